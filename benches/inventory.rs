@@ -5,7 +5,7 @@
 use std::{fmt::Write as _, fs};
 
 use divan::{Bencher, counter::ItemsCount};
-use pooldeck::inventory;
+use pooldeck_model::inventory;
 
 fn main() {
     divan::main();

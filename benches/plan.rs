@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
-use pooldeck::{
-    model::{
-        Bytes, Capacity, Cni, ExpectedHardware, Facts, FileLocation, Fleet, FleetId, MachineId,
-        Observed, Repos, Server, ServerStatus, SshAccess,
-    },
+use pooldeck_model::{
+    Bytes, Capacity, Cni, ExpectedHardware, Facts, FileLocation, Fleet, FleetId, MachineId,
+    Observed, Repos, Server, ServerStatus, SshAccess,
+};
+use pooldeck_planner::{
     ops::{Create, Plan, Request, plan},
     plan::Site,
 };
@@ -48,8 +48,8 @@ fn fleet(distinct: bool) -> (Fleet, Observed) {
     (fleet, observed)
 }
 
-fn server(n: u32) -> (pooldeck::model::ServerName, Server) {
-    let Ok(name) = format!("s{n:04}").parse::<pooldeck::model::ServerName>() else {
+fn server(n: u32) -> (pooldeck_model::ServerName, Server) {
+    let Ok(name) = format!("s{n:04}").parse::<pooldeck_model::ServerName>() else {
         unreachable!("it is a label")
     };
     let server = Server {
@@ -85,7 +85,7 @@ fn plan_create(fleet: &Fleet, observed: &Observed, cores: u32, gib: u64) -> Plan
         unreachable!("it is a label")
     };
     let request = Request::Create(Create {
-        only: pooldeck::model::labels::LabelSelector::default(),
+        only: pooldeck_model::pool::labels::LabelSelector::default(),
         fit: None,
         pool,
         desired: Capacity::new(cores, Bytes::gib(gib)),
@@ -96,11 +96,11 @@ fn plan_create(fleet: &Fleet, observed: &Observed, cores: u32, gib: u64) -> Plan
         pod_cidr: None,
         service_cidr: None,
         cni: Cni::Flannel,
-        addons: pooldeck::plan::addons::AddonSelection::default(),
-        endpoint: pooldeck::plan::endpoint::EndpointRequest::default(),
+        addons: pooldeck_planner::plan::addons::AddonSelection::default(),
+        endpoint: pooldeck_planner::plan::procedures::endpoint::EndpointRequest::default(),
         sources: None,
-        security: pooldeck::model::security::SecurityRequest::default(),
-        scheduling: pooldeck::model::labels::PoolScheduling::default(),
+        security: pooldeck_model::pool::security::SecurityRequest::default(),
+        scheduling: pooldeck_model::pool::labels::PoolScheduling::default(),
         accept_less: false,
     });
     let site = Site::default();

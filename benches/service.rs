@@ -18,26 +18,24 @@ use std::{
 };
 
 use jiff::{SignedDuration, Timestamp};
-use pooldeck::{
-    api::{ApiServer, ServerOptions},
-    captain::{CaptainOptions, InventoryProvider, captain, use_one_malloc_arena},
-    model::{
-        Capacity,
-        token::{Token, TokenRole},
-    },
-    sim::{
-        Clock,
-        fleet::{self, Anomalies},
-        populate::{PoolTemplate, populate_with},
-    },
-    store::{
-        Store,
-        command::CommandKind,
-        location::{DefaultLocations, OpenMode, StoreLocation},
-        snapshot::Snapshot,
-    },
-    wall::publish::{self, PublishOptions},
+use pooldeck::api::{ApiServer, ServerOptions};
+use pooldeck_captain::{CaptainOptions, InventoryProvider, captain, use_one_malloc_arena};
+use pooldeck_model::{
+    Capacity,
+    auth::token::{Token, TokenRole},
 };
+use pooldeck_sim::{
+    Clock,
+    fleet::{self, Anomalies},
+    populate::{PoolTemplate, populate_with},
+};
+use pooldeck_state::store::{
+    Store,
+    command::CommandKind,
+    location::{DefaultLocations, OpenMode, StoreLocation},
+    snapshot::Snapshot,
+};
+use pooldeck_tui::wall::publish::{self, PublishOptions};
 use rustix::time::{ClockId, clock_gettime};
 use tokio::runtime::Runtime;
 
@@ -150,7 +148,7 @@ fn start_captain(store: &Arc<dyn Store>) -> Runtime {
 
 fn create_token(store: &dyn Store) -> String {
     let (name, now) = ("reader".parse().unwrap(), Timestamp::now());
-    let secret = Token::secret(&name, pooldeck::store::host::random().unwrap());
+    let secret = Token::secret(&name, pooldeck_state::store::host::random().unwrap());
     let token = Token {
         name,
         role: TokenRole::Viewer,
@@ -161,7 +159,7 @@ fn create_token(store: &dyn Store) -> String {
         expires: now + SignedDuration::from_hours(1),
         sha256: Token::digest(&secret),
     };
-    pooldeck::client::send(
+    pooldeck_client::send(
         store,
         &"benchmark".into(),
         CommandKind::CreateToken(token),

@@ -27,19 +27,19 @@ use std::{
 
 use clap::Parser;
 use jiff::SignedDuration;
-use pooldeck::{
-    captain::{CaptainOptions, InventoryProvider, Retention, captain},
-    model::{AutomationMode, BootId, Bytes, Capacity, FleetId, FleetSettings, units::Interval},
-    sim::{
-        Clock,
-        cluster::{PodController, SimCluster},
-        fleet::{self, Anomalies, SimFleet},
-        populate::{self, PoolTemplate},
-        simulator::SimState,
-    },
-    store::{
-        Commit, Store, host::BootTime, json, memory::MemoryStore, record::key, snapshot::Snapshot,
-    },
+use pooldeck_captain::{CaptainOptions, InventoryProvider, Retention, captain};
+use pooldeck_model::{
+    AutomationMode, BootId, Bytes, Capacity, FleetId, FleetSettings, units::Interval,
+};
+use pooldeck_sim::{
+    Clock,
+    cluster::{PodController, SimCluster},
+    fleet::{self, Anomalies, SimFleet},
+    populate::{self, PoolTemplate},
+    simulator::SimState,
+};
+use pooldeck_state::store::{
+    Commit, Store, host::BootTime, json, memory::MemoryStore, record::key, snapshot::Snapshot,
 };
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;

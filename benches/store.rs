@@ -5,10 +5,8 @@
 use std::collections::BTreeMap;
 
 use divan::Bencher;
-use pooldeck::{
-    model::Epoch,
-    store::{Commit, Store, sqlite::SqliteStore},
-};
+use pooldeck_model::Epoch;
+use pooldeck_state::store::{Commit, Store, sqlite::SqliteStore};
 use tempfile::TempDir;
 
 fn main() {

@@ -14,16 +14,13 @@ use std::{
 };
 
 use jiff::Timestamp;
-use pooldeck::{
-    external::ssh::{
-        Transport, UnitName, UnitState,
-        openssh::{OpenSsh, SshOptions},
-        probe, scripts,
-    },
-    model::{
-        ConnectErrorKind, ExpectedHardware, FileLocation, Repos, Script, ScriptVerb, Server,
-        SshAccess,
-    },
+use pooldeck_external::ssh::{
+    Transport, UnitName, UnitState,
+    openssh::{OpenSsh, SshOptions},
+    probe, scripts,
+};
+use pooldeck_model::{
+    ConnectErrorKind, ExpectedHardware, FileLocation, Repos, Script, ScriptVerb, Server, SshAccess,
 };
 use secrecy::SecretString;
 

@@ -47,7 +47,7 @@ patches: |
           spec:
             priorityClassName: system-node-critical
             containers: [{name: helper-pod, image: "docker.io/library/busybox:1.37.0", imagePullPolicy: IfNotPresent}]
-# The kubelet reports only the whole disk for these volumes. `pool usage` reads this DaemonSet's log (src/external/k8s/volume_usage.rs).
+# The kubelet reports only the whole disk for these volumes. `pool usage` reads this DaemonSet's log (src/external/src/k8s/volume_usage.rs).
 template: |
   apiVersion: apps/v1
   kind: DaemonSet

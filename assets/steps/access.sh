@@ -3,7 +3,7 @@
 # plane, outside a run. POOLDECK_GRANT is the ID to issue, or the IDs to delete.
 #
 # Each grant is a ServiceAccount with a name that is never reused, and bindings with that name as a label. The token
-# must never reach argv, a log or a disk. Results go to stdout as parsed by src/client/access/mod.rs, and everything
+# must never reach argv, a log or a disk. Results go to stdout as parsed by src/client/src/access/mod.rs, and everything
 # else to stderr.
 #
 # Facts: `edit` and `admin` can act as any ServiceAccount of a namespace in which they are bound, so they are never
@@ -81,7 +81,7 @@ issue() {
 
 # Sets `namespaces` to those that get a binding, or `*`. Sets `unconfined` to those in which the user could run a
 # privileged pod; POOLDECK_POD_SECURITY is the default level. Keep the system namespaces in sync
-# with src/model/access.rs.
+# with src/model/src/auth/access.rs.
 select_namespaces() {
     namespaces='*' unconfined=
     case $POOLDECK_CLUSTER_ROLE:$POOLDECK_NAMESPACE in view: | cluster-admin:) return 0 ;; esac

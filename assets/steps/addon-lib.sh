@@ -3,7 +3,7 @@
 # The ConfigMap kube-system/pooldeck-addon-NAME records what the add-on owns, so removing it needs no download:
 #   objects    one line `API_VERSION KIND NAME [NAMESPACE]` per object, in the order of their creation
 #   workloads  one line `KIND NAMESPACE/NAME` per Deployment, DaemonSet and StatefulSet
-#              (read by src/external/k8s/addons.rs)
+#              (read by src/external/src/k8s/addons.rs)
 #   record     the pool's record of the add-on, for `pooldeck recover`
 #   helm       the namespace of the Helm release, if it is one
 #   installed, ready  FLEET-RUN of the last run that installed it or found it ready; run IDs restart after `recover`

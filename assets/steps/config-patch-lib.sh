@@ -1,5 +1,5 @@
 # shellcheck shell=sh
-# Applies POOLDECK_PATCH and POOLDECK_LIST_EDITS to a document. See src/plan/config_patch.rs.
+# Applies POOLDECK_PATCH and POOLDECK_LIST_EDITS to a document. See src/planner/src/plan/config/config_patch.rs.
 
 # list_patch DOCUMENT EDIT: prints a merge patch with the whole edited list.
 list_patch() {

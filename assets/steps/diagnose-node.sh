@@ -1,5 +1,5 @@
 # shellcheck shell=sh
-# Collects evidence on why a node fails. Read-only, and bounded in time and size. src/model/evidence.rs parses the
+# Collects evidence on why a node fails. Read-only, and bounded in time and size. src/model/src/host/evidence.rs parses the
 # output and describes its lines.
 # POOLDECK_POD_CIDRS: the pod CIDRs of the other nodes, to which Flannel must have routes.
 # POOLDECK_THOROUGH=1: also inspects the services, the system containers, the configuration and the host.

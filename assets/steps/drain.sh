@@ -2,7 +2,7 @@
 # Drains a node through the eviction API, which honours PodDisruptionBudgets (PDBs). Irreversible.
 #
 # DaemonSet and mirror pods stay. Any other pod that does not leave is reported with its cause; see
-# src/model/blocked_pod.rs. If any pod would lose data without the operator's consent, nothing is evicted.
+# src/model/src/cluster/blocked_pod.rs. If any pod would lose data without the operator's consent, nothing is evicted.
 #
 # POOLDECK_MAY_LOSE: workloads (NAMESPACE/KIND/NAME, or `*`) that may lose local data or have no controller. Losing a
 # node-local PersistentVolume needs the suffix `/volume`.

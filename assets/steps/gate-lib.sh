@@ -1,6 +1,6 @@
 # shellcheck shell=sh disable=SC2154 # the caller sets the fields of the gate
 # Evaluates the pool's own gates, and reads the availability of workloads. Runs on a control plane.
-# POOLDECK_GATES: the gates, one per line; see src/model/gate.rs.
+# POOLDECK_GATES: the gates, one per line; see src/model/src/pool/gate.rs.
 
 # Prints the state of each object that the gate in `kind namespace name type selector path value` selects:
 #   open|closed TEXT   the object passes the gate, or does not

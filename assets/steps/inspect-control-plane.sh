@@ -2,7 +2,7 @@
 # Reports etcd's members and alarms, the readiness of the API servers in POOLDECK_CONTROL_PLANES, and whether the
 # endpoint POOLDECK_API answers, if that is set. With Flannel, also tests the overlay network to each node. Read-only.
 # Also evaluates the gates in POOLDECK_GATES, and counts the pods of POOLDECK_WORKLOADS (NAMESPACE/KIND/NAME).
-# src/model/control_plane.rs parses the output.
+# src/model/src/cluster/control_plane.rs parses the output.
 # Facts: a member list that is not linearizable needs no quorum. Concurrent writes of up to 4096 bytes to a pipe do not
 # mix.
 # include: certificates-lib gate-lib overlay-lib

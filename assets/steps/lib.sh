@@ -2,7 +2,7 @@
 # Shared by all step scripts: the entry point `main`, result records, claim and epoch checks, the host lock, atomic
 # file updates and polling. Secrets never go to output, argv or disk. See docs/protocol.md.
 #
-# A host receives the environment, this file, the step's includes (src/steps/include.rs), its script and `main VERB`,
+# A host receives the environment, this file, the step's includes (src/planner/src/steps/include.rs), its script and `main VERB`,
 # and runs them as root.
 #
 # Facts: flock is from util-linux. Daemons are started by systemd, so they cannot inherit the lock (descriptor 9).
@@ -17,7 +17,7 @@ export STATE=/var/lib/pooldeck RESTORE=/var/lib/pooldeck/restore MARK='written b
 export KUBECACHEDIR=/run/pooldeck/kubectl
 
 say() { printf '%s\n' "$*"; }
-# report TAG TEXT: prints each line of TEXT as a record for src/model/script_output.rs.
+# report TAG TEXT: prints each line of TEXT as a record for src/model/src/script/script_output.rs.
 report() { printf '%s\n' "$2" | while IFS= read -r record_line; do say "::$1:: $record_line"; done; }
 # exit_with CODE MESSAGE [HINT]
 exit_with() {

@@ -20,5 +20,5 @@ $log" "check that the pod \`load\` still exists in the namespace $(drill_namespa
         "pooldeck/drill-report=$(say "$log" | summarize "$phase" "$POOLDECK_RATE")"
 }
 
-# summarize POD_PHASE RATE: turns the generator's log into a DrillReport (src/model/drill.rs).
+# summarize POD_PHASE RATE: turns the generator's log into a DrillReport (src/model/src/pool/drill.rs).
 summarize() { awk -v phase="$1" -v rate="$2" "$DRILL_REPORT_AWK"; }

@@ -2,7 +2,7 @@
 # Stops the remaining containers and shuts the server down. Irreversible.
 #
 # The check is never satisfied, because it needs a running server. The captain decides the result from the BMC and from
-# SSH (src/captain/step_task/power.rs).
+# SSH (src/captain/src/runs/step_task/power.rs).
 # POOLDECK_GRACE: the longest that a container may take to exit, in seconds. It is unset on a spare.
 # include: shutdown-lib
 

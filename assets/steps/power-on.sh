@@ -1,6 +1,6 @@
 # shellcheck shell=sh
 # Verifies that a server has booted and, with POOLDECK_NODE, that its node is Ready. The captain powers it on through
-# its BMC (src/captain/step_task/power.rs).
+# its BMC (src/captain/src/runs/step_task/power.rs).
 #
 # Apply only starts the kubelet, which an interrupted shutdown can leave stopped on a running server.
 

@@ -1,7 +1,7 @@
 # shellcheck shell=sh
 # Reports everything that would keep this server from working as a node. Read-only, apart from a temporary directory.
 # The captain also runs `check` outside a run, without a claim, pool or role. Requirements that follow from the probe
-# (root, OS, clock, disk and listeners) are checked in src/model/preflight.rs.
+# (root, OS, clock, disk and listeners) are checked in src/model/src/host/preflight.rs.
 # Facts: every supported system has bash and util-linux, but may lack curl.
 # tests/lab/scenarios/hosts.py cites bug reports.
 # include: cleanup-lib containerd-lib firewall-lib install-lib packages-lib signing-key-lib source-check-lib
@@ -321,7 +321,7 @@ apply() {
     $stop "$(say "$errors" | cut -f 3)" "$(say "$errors" | cut -f 4 | uniq | paste -s | sed 's/\t/; /g')"
 }
 
-# Verifies all sources for `server check`, and prints the report's size first. See src/model/source_report.rs.
+# Verifies all sources for `server check`, and prints the report's size first. See src/model/src/host/source_report.rs.
 may_run_unclaimed() { [ "${verb:?}" = fetch ]; }
 fetch() {
     report=$( (verify_sources all) | sort -u)

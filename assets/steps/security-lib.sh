@@ -1,5 +1,5 @@
 # shellcheck shell=sh
-# The files and checks of a pool's security settings. See src/plan/security.rs.
+# The files and checks of a pool's security settings. See src/planner/src/plan/config/security.rs.
 # POOLDECK_API_SERVER_FILES: one `NAME JSON` per line. POOLDECK_OIDC_ISSUER, POOLDECK_OIDC_CA: the provider to verify.
 
 # each_api_server_file COMMAND: calls it with each file's path and text, until it fails.

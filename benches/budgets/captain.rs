@@ -12,7 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use pooldeck::store::{
+use pooldeck_state::store::{
     LEASE_TTL, Store, heartbeat::CaptainStatus, record::cache_key, sqlite::SqliteStore,
 };
 

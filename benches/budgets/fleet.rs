@@ -7,21 +7,21 @@ use std::{
 };
 
 use jiff::Timestamp;
-use pooldeck::{
-    model::{
-        AutomationSettings, Bytes, Capacity, Claim, ClusterStatus, Cni, ConnectError,
-        ConnectErrorKind, ExpectedHardware, Facts, FileLocation, FlannelRelease, MachineId, Member,
-        NodeStatus, Pool, Repos, Role, Server, ServerName, ServerStatus, SshAccess, Usage,
+use pooldeck_model::{
+    AutomationSettings, Bytes, Capacity, Claim, ClusterStatus, Cni, ConnectError, ConnectErrorKind,
+    ExpectedHardware, Facts, FileLocation, FlannelRelease, MachineId, Member, NodeStatus, Pool,
+    Repos, Role, Server, ServerName, ServerStatus, SshAccess, Usage,
+    cluster::{
         pods::{EvictablePods, NamedPod},
         scheduling::{PodTemplate, Workload},
-        usage::{HistoryRange, UsageHistory, UsageScope, Utilization},
     },
-    store::{
-        Commit, Store,
-        heartbeat::CaptainStatus,
-        record::{InventoryRecord, cache_key, key},
-        usage,
-    },
+    usage::{HistoryRange, UsageHistory, UsageScope, Utilization},
+};
+use pooldeck_state::store::{
+    Commit, Store,
+    heartbeat::CaptainStatus,
+    record::{InventoryRecord, cache_key, key},
+    usage,
 };
 use serde::Serialize;
 
@@ -241,7 +241,7 @@ fn pool(n: usize, names: &[ServerName]) -> Pool {
         name: format!("pool{n:02}").parse().unwrap(),
         desired: Capacity::new(16, Bytes::gib(63)),
         control_planes: 1,
-        endpoint: pooldeck::model::Endpoint::Hosts,
+        endpoint: pooldeck_model::Endpoint::Hosts,
         adopted: false,
         loans: std::collections::BTreeMap::new(),
         schedules: std::collections::BTreeMap::new(),
@@ -257,11 +257,11 @@ fn pool(n: usize, names: &[ServerName]) -> Pool {
         env: Some("PROD".to_owned()),
         protected: true,
         automation: AutomationSettings::default(),
-        patching: pooldeck::model::patching::PatchingSettings::default(),
+        patching: pooldeck_model::pool::patching::PatchingSettings::default(),
         backups: None,
-        scheduling: pooldeck::model::labels::PoolScheduling::default(),
+        scheduling: pooldeck_model::pool::labels::PoolScheduling::default(),
         usage_label: None,
-        security: pooldeck::model::security::PoolSecurity::default(),
+        security: pooldeck_model::pool::security::PoolSecurity::default(),
         generation: 1,
         members: (0..).zip(names).map(member).collect(),
     }
@@ -300,7 +300,7 @@ fn cluster(pool: &Pool, now: Timestamp) -> ClusterStatus {
     });
     ClusterStatus {
         broken_webhooks: Some(Vec::new()),
-        inspection: Some(pooldeck::model::control_plane::Inspection::healthy(
+        inspection: Some(pooldeck_model::cluster::control_plane::Inspection::healthy(
             pool, now,
         )),
         last_seen: Some(now),
@@ -318,7 +318,7 @@ fn cluster(pool: &Pool, now: Timestamp) -> ClusterStatus {
                 })
                 .collect(),
         ),
-        pending_requests: pooldeck::model::pods::Resources::default(),
+        pending_requests: pooldeck_model::cluster::pods::Resources::default(),
         warnings: Some(Vec::new()),
         budgets: Some(std::collections::BTreeMap::new()),
         volumes_known: true,

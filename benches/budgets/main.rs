@@ -20,11 +20,10 @@ use std::{
 };
 
 use jiff::Timestamp;
-use pooldeck::store::sqlite::SqliteStore;
+use pooldeck_state::store::sqlite::SqliteStore;
+use report::Report;
 
 use crate::{captain::FakeCaptain, process::Dashboard};
-
-use report::Report;
 
 const OVERVIEW: &str = "NODES";
 const KEYS_PER_SCREEN: usize = 400;

@@ -8,10 +8,8 @@ use std::{
 };
 
 use async_trait::async_trait;
-use pooldeck::{
-    external::k8s::{ClusterApi, WatchError, watch::stream_snapshots},
-    model::{ClusterStatus, Pool, Role, Server},
-};
+use pooldeck_external::k8s::{ClusterApi, WatchError, watch::stream_snapshots};
+use pooldeck_model::{ClusterStatus, Pool, Role, Server};
 use secrecy::SecretString;
 use serde_json::{Value, json};
 

@@ -20,23 +20,20 @@ use std::{
 };
 
 use jiff::Timestamp;
-use pooldeck::{
-    captain::{CaptainOptions, InventoryProvider, captain},
-    model::{Pool, Role},
-    sim::{
-        Clock,
-        demo::{DemoOptions, demo},
-        fleet::{self, Anomalies},
-        populate::{PoolTemplate, populate_with},
-    },
-    store::{
-        Commit, Store,
-        record::{json, key},
-        snapshot::Snapshot,
-        sqlite::SqliteStore,
-    },
+use pooldeck_captain::{CaptainOptions, InventoryProvider, captain};
+use pooldeck_model::{Pool, Role};
+use pooldeck_sim::{
+    Clock,
+    demo::{DemoOptions, demo},
+    fleet::{self, Anomalies},
+    populate::{PoolTemplate, populate_with},
 };
-
+use pooldeck_state::store::{
+    Commit, Store,
+    record::{json, key},
+    snapshot::Snapshot,
+    sqlite::SqliteStore,
+};
 use tokio::runtime::Runtime;
 
 use self::{api::LocalApi, report::Report};
@@ -51,7 +48,7 @@ const REPETITIONS: usize = 7;
 const TOLERANCE: f64 = 2.5;
 
 fn main() -> ExitCode {
-    pooldeck::captain::use_one_malloc_arena();
+    pooldeck_captain::use_one_malloc_arena();
     // `benches/large-cluster` needs only the captain.
     if let Ok(kubeconfig) = env::var("POOLDECK_BENCH_KUBECONFIG") {
         let (runtime, path) = (

@@ -3,7 +3,7 @@
 use std::io::Write;
 
 use flate2::{Compression, write::GzEncoder};
-use pooldeck::external::backup::archive::{inspect, sha256};
+use pooldeck_external::backup::archive::{inspect, sha256};
 use tar::{Builder, EntryType, Header};
 
 /// Returns why an archive with these entries and this `SHA256SUMS` is rejected.

@@ -2,11 +2,9 @@
 
 use std::{env, fs, path::Path};
 
-use pooldeck::{
-    client::declarative::{ChangeKind, Effect, PoolDiff, PoolFile, Projection},
-    model::{AutomationMode, BackupSettings, Role},
-    ops::{Plan, Request, Resize},
-};
+use pooldeck_client::declarative::{ChangeKind, Effect, PoolDiff, PoolFile, Projection};
+use pooldeck_model::{AutomationMode, BackupSettings, Role};
+use pooldeck_planner::ops::{Plan, Request, Resize};
 
 use crate::plan::fixtures::{fleet_of, name, now, pool, server};
 
@@ -331,7 +329,7 @@ fn lender_does_not_replace_a_worker_that_it_has_lent() {
     state.plan(&removal.into(), now()).unwrap();
     assert!(!compare(&state, "web", "cores: 16").is_in_sync());
 
-    let loan = pooldeck::model::schedule::Loan {
+    let loan = pooldeck_model::pool::schedule::Loan {
         lender: pool("web"),
         until: now(),
     };

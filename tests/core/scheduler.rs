@@ -2,14 +2,12 @@
 
 use std::sync::Arc;
 
-use pooldeck::{
-    model::{
-        Bytes, ClusterStatus, NodeStatus,
-        scheduling::{AffinityTerm, PodTemplate, Selector, SpreadConstraint, Taint},
-    },
-    plan::scheduler::{Cluster, NodeFate},
-    sim::prng::Prng,
+use pooldeck_model::{
+    Bytes, ClusterStatus, NodeStatus,
+    cluster::scheduling::{AffinityTerm, PodTemplate, Selector, SpreadConstraint, Taint},
 };
+use pooldeck_planner::plan::scheduler::{Cluster, NodeFate};
+use pooldeck_sim::prng::Prng;
 
 use crate::plan::fixtures::{deployment, resources};
 

@@ -1,6 +1,6 @@
 //! Fuzzes the claim file parser.
 
-use pooldeck::model::{Claim, FleetId};
+use pooldeck_model::{Claim, FleetId};
 
 use super::text;
 

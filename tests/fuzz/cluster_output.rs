@@ -1,14 +1,12 @@
 //! Fuzzes the parsers for cluster output: drain results, API lists, quantities and certificates.
 
-use pooldeck::{
-    external::k8s::snapshot,
-    model::{
-        cluster_health::{Certificate, PressureKind},
-        quantity::parse_milli,
-    },
-    run::BlockedPod,
-    services::recovery::{ClusterDescription, HostHistory},
+use pooldeck_captain::services::recovery::{ClusterDescription, HostHistory};
+use pooldeck_external::k8s::snapshot;
+use pooldeck_model::{
+    cluster::cluster_health::{Certificate, PressureKind},
+    units::quantity::parse_milli,
 };
+use pooldeck_state::run::BlockedPod;
 
 use super::{now, text};
 

@@ -6,8 +6,8 @@ use std::{
     time::Duration,
 };
 
-use pooldeck::{
-    model::{BootId, FleetId},
+use pooldeck_model::{BootId, FleetId};
+use pooldeck_state::{
     run::{Event, Run, estimate::StepTimings},
     status::FleetStatus,
     store::{

@@ -2,10 +2,9 @@
 
 use std::{collections::BTreeSet, fs, path::Path};
 
-use pooldeck::{
-    inventory,
-    inventory::export,
-    model::{FileLocation, Fleet, FleetId, Server},
+use pooldeck_model::{
+    FileLocation, Fleet, FleetId, Server,
+    inventory::{self, export},
 };
 use tempfile::TempDir;
 
@@ -28,7 +27,7 @@ pub fn inventory(data: &[u8]) {
     });
 }
 
-type Servers = std::collections::BTreeMap<pooldeck::model::ServerName, Server>;
+type Servers = std::collections::BTreeMap<pooldeck_model::ServerName, Server>;
 
 fn read(file: &Path, data: &[u8]) -> Result<Servers, Vec<inventory::InventoryError>> {
     fs::write(file, data).expect("write temporary file");

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use pooldeck::external::ssh::known_hosts::{add, check_existing, names};
+use pooldeck_external::ssh::known_hosts::{add, check_existing, names};
 use tempfile::TempDir;
 
 use super::text;

@@ -1,10 +1,8 @@
 //! Fuzzes the parsers for names, quantities and expiry times.
 
 use jiff::tz::TimeZone;
-use pooldeck::{
-    model::{Bytes, PoolName, ServerName, SizeChange, note::parse_expiry},
-    store::metadata::AlertId,
-};
+use pooldeck_model::{Bytes, PoolName, ServerName, SizeChange, fleet::note::parse_expiry};
+use pooldeck_state::store::metadata::AlertId;
 
 use super::{now, text};
 

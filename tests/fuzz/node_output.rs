@@ -2,10 +2,10 @@
 
 use std::fmt::Write;
 
-use pooldeck::{
-    external::ssh::probe,
-    model::{Epoch, RunId, ServerStatus, script_output},
-    plan::Action,
+use pooldeck_external::ssh::probe;
+use pooldeck_model::{Epoch, RunId, ServerStatus, script::script_output};
+use pooldeck_planner::plan::Action;
+use pooldeck_state::{
     run::{BlockedPod, Event, EventKind, StepResult},
     status::FleetStatus,
     store::record::{cache_key, key},

@@ -1,9 +1,7 @@
 //! Fuzzes the probe output parser.
 
-use pooldeck::{
-    external::ssh::probe::{ProbeError, parse},
-    model::{Facts, Usage, preflight},
-};
+use pooldeck_external::ssh::probe::{ProbeError, parse};
+use pooldeck_model::{Facts, Usage, host::preflight};
 
 use super::{now, text};
 

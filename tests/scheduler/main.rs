@@ -7,10 +7,8 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
-use pooldeck::{
-    external::k8s::snapshot::from_objects,
-    plan::scheduler::{Cluster, NodeFate},
-};
+use pooldeck_external::k8s::snapshot::from_objects;
+use pooldeck_planner::plan::scheduler::{Cluster, NodeFate};
 use serde::Deserialize;
 use serde_json::Value;
 

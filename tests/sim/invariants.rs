@@ -6,18 +6,22 @@ use std::{
 };
 
 use jiff::{SignedDuration, Timestamp};
-use pooldeck::model::power::{OffReason, PowerGoal};
-use pooldeck::{
-    model::{Automation, AutomationMode, Epoch, PoolName, Role, RunId, Script, ServerName},
+use pooldeck_model::{
+    Automation, AutomationMode, Epoch, PoolName, Role, RunId, Script, ServerName,
+    host::power::{OffReason, PowerGoal},
+};
+use pooldeck_planner::{
     ops::Request,
     plan::{Action, Step, StepId},
+};
+use pooldeck_sim::{
+    Simulator,
+    cluster::{PodController, SimPod},
+    host::SimHost,
+    prng::CANARY,
+};
+use pooldeck_state::{
     run::{Event, EventKind, Outcome, Run, StepProgress, StepState},
-    sim::{
-        Simulator,
-        cluster::{PodController, SimPod},
-        host::SimHost,
-        prng::CANARY,
-    },
     store::{
         record::{ServerRecord, key},
         snapshot::Snapshot,

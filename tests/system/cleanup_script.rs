@@ -26,7 +26,8 @@ const RESET: &str = "
 /// Returns the exit code, and whether the mounted file and the kubelet's file remain.
 fn clean_up(layout: &str, target: &str, commands: &str) -> (Option<i32>, [bool; 2]) {
     let root = tempfile::tempdir().unwrap();
-    let parts = pooldeck::steps::parts(pooldeck::steps::source, "cleanup-lib").unwrap();
+    let parts =
+        pooldeck_planner::steps::parts(pooldeck_planner::steps::source, "cleanup-lib").unwrap();
     let libraries: String = parts.into_iter().map(|part| part.code).collect();
     let script = format!(
         "{libraries}

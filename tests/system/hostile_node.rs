@@ -17,25 +17,27 @@ use std::{
 
 use async_trait::async_trait;
 use jiff::{SignedDuration, Timestamp};
-use pooldeck::{
-    api::{ApiServer, ServerOptions},
-    captain::{CaptainOptions, InventoryProvider, captain},
-    external::{
-        k8s::{ClusterApi, WatchError, watch::stream_snapshots},
-        ssh::{
-            ProbeOutput, ScriptOutput, Stream, Transport, TransportError, UnitName, UnitState,
-            openssh::OpenSsh,
-        },
+use pooldeck::api::{ApiServer, ServerOptions};
+use pooldeck_captain::{CaptainOptions, InventoryProvider, captain};
+use pooldeck_external::{
+    k8s::{ClusterApi, WatchError, watch::stream_snapshots},
+    ssh::{
+        ProbeOutput, ScriptOutput, Stream, Transport, TransportError, UnitName, UnitState,
+        openssh::OpenSsh,
     },
-    model::{
-        BackupLocation, BackupSettings, BackupTarget, Capacity, ClusterStatus, Pool, Script,
-        ScriptVerb, Server, ServerName,
-        token::{Token, TokenRole},
-    },
+};
+use pooldeck_model::{
+    BackupLocation, BackupSettings, BackupTarget, Capacity, ClusterStatus, Pool, Script,
+    ScriptVerb, Server, ServerName,
+    auth::token::{Token, TokenRole},
+};
+use pooldeck_planner::{
     ops::{Reboot, Request, Resize, plan},
     plan::{Confirmation, IfBlocked, Site},
+};
+use pooldeck_sim::{Clock, Simulator, fleet, populate::populate};
+use pooldeck_state::{
     run::{Outcome, Run},
-    sim::{Clock, Simulator, fleet, populate::populate},
     status::FleetStatus,
     store::{
         Commit, Store,
@@ -368,8 +370,8 @@ fn backup_schedule(sshd: &TestSshd) -> CommandKind {
         destination: BackupLocation::Path(sshd.dir.path().to_owned()),
         recipients: vec![recipient.parse().unwrap()],
     };
-    let mut update = pooldeck::model::PoolUpdate::new(HOSTILE_POOL.parse().unwrap());
-    update.backups = pooldeck::model::pool_update::BackupUpdate::to(Some(BackupSettings {
+    let mut update = pooldeck_model::PoolUpdate::new(HOSTILE_POOL.parse().unwrap());
+    update.backups = pooldeck_model::pool::pool_update::BackupUpdate::to(Some(BackupSettings {
         target,
         every: SignedDuration::from_mins(1),
         keep: 2,
@@ -428,7 +430,7 @@ async fn start_hostile_token(
         expires: now + SignedDuration::from_hours(1),
         sha256: Token::digest(&secret),
     };
-    pooldeck::client::send(
+    pooldeck_client::send(
         &**store,
         &"ops1".into(),
         CommandKind::CreateToken(token),
@@ -508,7 +510,7 @@ async fn attack() {
     let (server, clients) = start_hostile_token(shared, rack.hostile.first().unwrap(), &stop).await;
 
     let resize = Request::Resize(Resize {
-        only: pooldeck::model::labels::LabelSelector::default(),
+        only: pooldeck_model::pool::labels::LabelSelector::default(),
         fit: None,
         keep_until: None,
         scheduled: false,

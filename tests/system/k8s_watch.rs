@@ -3,14 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use pooldeck::{
-    external::{
-        k8s::{ClusterApi, watch::KubeApi},
-        ssh::Transport,
-    },
-    model::{
-        AutomationSettings, Capacity, Cni, FlannelRelease, Pool, Repos, labels::PoolScheduling,
-    },
+use pooldeck_external::{
+    k8s::{ClusterApi, watch::KubeApi},
+    ssh::Transport,
+};
+use pooldeck_model::{
+    AutomationSettings, Capacity, Cni, FlannelRelease, Pool, Repos, pool::labels::PoolScheduling,
 };
 use secrecy::SecretString;
 
@@ -36,7 +34,7 @@ async fn watch_reports_closed_ssh_connection() {
         name: "web".parse().unwrap(),
         desired: Capacity::default(),
         control_planes: 1,
-        endpoint: pooldeck::model::Endpoint::Hosts,
+        endpoint: pooldeck_model::Endpoint::Hosts,
         adopted: false,
         external_etcd: false,
         version: "v1.37.3".to_owned(),
@@ -49,14 +47,14 @@ async fn watch_reports_closed_ssh_connection() {
         env: None,
         protected: true,
         automation: AutomationSettings::default(),
-        patching: pooldeck::model::patching::PatchingSettings::default(),
+        patching: pooldeck_model::pool::patching::PatchingSettings::default(),
         backups: None,
         scheduling: PoolScheduling::default(),
         usage_label: None,
         schedules: BTreeMap::new(),
         resized_by_schedule: false,
         loans: BTreeMap::new(),
-        security: pooldeck::model::security::PoolSecurity::default(),
+        security: pooldeck_model::pool::security::PoolSecurity::default(),
         generation: 1,
         members: std::collections::BTreeMap::new(),
     };

@@ -11,10 +11,8 @@ use std::{
 };
 
 use jiff::Timestamp;
-use pooldeck::{
-    model::FleetId,
-    services::notifications::{Config, Message},
-};
+use pooldeck_captain::services::notifications::{Config, Message};
+use pooldeck_model::FleetId;
 use serde_json::{Value, json};
 
 struct Daemon(Child);

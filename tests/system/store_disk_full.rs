@@ -7,7 +7,7 @@ use std::{
     process::Command,
 };
 
-use pooldeck::store::{Commit, FREE_TO_COMMIT, Store, StoreError, disk, sqlite::SqliteStore};
+use pooldeck_state::store::{Commit, FREE_TO_COMMIT, Store, StoreError, disk, sqlite::SqliteStore};
 use rusqlite::Connection;
 
 /// Passes the mount point to the child process in the new mount namespace.

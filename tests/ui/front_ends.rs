@@ -2,10 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use pooldeck::{
-    cli::Cli,
-    commands::{Spec, Values, registry},
-};
+use pooldeck::cli::Cli;
+use pooldeck_state::commands::{Spec, Values, registry};
 
 use crate::tui::driver::Driver;
 
@@ -48,7 +46,7 @@ fn ids(spec: &Spec) -> BTreeSet<String> {
 fn cli_has_only_registered_and_exempt_commands() {
     let (mut registered, mut others) = (0, BTreeSet::new());
     for (path, command) in leaves(&Cli::command(), "") {
-        let Some(spec) = pooldeck::commands::find(&path) else {
+        let Some(spec) = pooldeck_state::commands::find(&path) else {
             others.insert(path);
             continue;
         };
@@ -143,7 +141,7 @@ fn invalid_values_name_their_field_and_are_not_quoted() {
         let values: Values = pairs
             .map(|(id, it)| (id.to_owned(), vec![it.to_owned()]))
             .collect();
-        let invalid = pooldeck::commands::find(path)
+        let invalid = pooldeck_state::commands::find(path)
             .unwrap()
             .parse(&values)
             .unwrap_err();

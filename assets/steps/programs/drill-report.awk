@@ -1,4 +1,4 @@
-# Prints a DrillReport (src/model/drill.rs) as one line of JSON. The service has recovered if the load was still running
+# Prints a DrillReport (src/model/src/pool/drill.rs) as one line of JSON. The service has recovered if the load was still running
 # and its last five seconds had no errors.
 #
 # Input: the load generator's log, with `window SECOND SUCCEEDED FAILED MILLISECONDS:COUNT...` lines in any order.

@@ -1,8 +1,8 @@
 //! Calling Ansible, with a shell script in its place. `ansible-agrees` uses the real one.
 
-use pooldeck::{
+use pooldeck_model::{
+    Diagnostic,
     inventory::{self, Environment, Inventory, InventoryError},
-    model::Diagnostic,
 };
 
 use super::project;

@@ -14,9 +14,9 @@ use std::{
     process::Command,
 };
 
-use pooldeck::{
+use pooldeck_model::{
+    Repos, Server,
     inventory::{self, Environment},
-    model::{Repos, Server},
 };
 
 /// Writes `(path, contents)` pairs to a new directory. Scripts are made executable.
@@ -252,7 +252,7 @@ fn salt_roster_keeps_host_key_checking_and_describes_membership() {
 
     let servers = [server("s01"), server("s02"), server("s03").zone("{{ no }}")];
     let fleet = fleet_of(servers).pool("web", "s01", &["s02"]).fleet;
-    let text = pooldeck::inventory::salt::yaml(&fleet);
+    let text = pooldeck_model::inventory::salt::yaml(&fleet);
     assert!(text.starts_with("#!yaml\n"), "{text}");
     let roster: serde_json::Value = serde_yaml::from_str(&text).unwrap();
     let grain = |server: &str, key: &str| roster[server]["grains"]["pooldeck"][key].as_str();

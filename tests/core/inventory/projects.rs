@@ -2,9 +2,9 @@
 
 use std::{collections::BTreeMap, fs, os::unix::fs::PermissionsExt, path::Path};
 
-use pooldeck::{
+use pooldeck_model::{
+    Fleet, FleetId,
     inventory::{self, Environment, export},
-    model::{Fleet, FleetId},
 };
 use serde_json::{Value, json};
 

@@ -2,12 +2,9 @@
 
 use std::{collections::BTreeMap, fs, net::IpAddr};
 
-use pooldeck::{
-    inventory,
-    inventory::export,
-    model::{
-        Bytes, ExpectedHardware, FileLocation, Fleet, FleetId, Repos, Server, ServerName, SshAccess,
-    },
+use pooldeck_model::{
+    Bytes, ExpectedHardware, FileLocation, Fleet, FleetId, Repos, Server, ServerName, SshAccess,
+    inventory::{self, export},
 };
 use proptest::{collection, option, prelude::*};
 
@@ -72,7 +69,7 @@ ignores_gpus: false,
             allowed_services: Vec::new(),
             expected: ExpectedHardware { gpus: None, cores, memory: memory.map(Bytes) },
             node_address: None,
-            bmc: bmc.map(|name| pooldeck::sim::bmc::settings(&name.parse().unwrap()).into()),
+            bmc: bmc.map(|name| pooldeck_sim::bmc::settings(&name.parse().unwrap()).into()),
             repos,
             location: FileLocation::default(),
         }

@@ -1,6 +1,6 @@
 //! What VMs take from the inventory. Invalid settings are among the snapshot cases.
 
-use pooldeck::inventory;
+use pooldeck_model::inventory;
 
 use super::project;
 

@@ -1,8 +1,9 @@
 //! The variables that give a sudo password.
 
-use pooldeck::{
+use pooldeck_model::{
+    SudoPassword,
+    auth::credentials::PasswordSource,
     inventory::{self, Environment, Inventory, InventoryError},
-    model::{SudoPassword, credentials::PasswordSource},
 };
 use secrecy::ExposeSecret;
 

@@ -1,27 +1,12 @@
-//! Planner tests.
+//! Tests of the planner together with the Kubernetes and SSH clients.
 
-mod addons;
-mod adopt;
-mod causes;
-mod compare;
-mod control_planes;
-mod create;
-mod drill;
+#[expect(dead_code, reason = "the planner's own tests use the rest")]
+#[path = "../../../src/planner/tests/plan/fixtures.rs"]
 pub mod fixtures;
-mod lint;
-mod maintain;
-mod network;
-mod pods;
+#[expect(dead_code, reason = "the planner's own tests use the rest")]
+#[path = "../../../src/planner/tests/plan/preview.rs"]
 mod preview;
-mod properties;
-mod reboot;
-mod renew_certs;
-mod resize;
-mod restore;
-mod rollout;
-mod scripts;
-mod security;
+mod scaling;
 mod settings;
-mod size;
 mod what_if;
 mod workloads;

@@ -7,10 +7,11 @@ use std::{
     process::Command,
 };
 
-use pooldeck::{
-    external::ssh::secrets,
-    inventory,
-    model::{Repos, RunId, Script, ScriptVerb, credentials::PasswordSource, release},
+use pooldeck_external::ssh::secrets;
+use pooldeck_model::{
+    Repos, RunId, Script, ScriptVerb, auth::credentials::PasswordSource, inventory, pool::release,
+};
+use pooldeck_planner::{
     ops::{Plan, SetSources},
     plan::{
         Action,

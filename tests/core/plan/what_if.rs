@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use pooldeck::{
-    model::{AutomationMode, Endpoint, ErrorKind, Pool, Role, control_plane::Inspection},
+use pooldeck_model::{
+    AutomationMode, Endpoint, ErrorKind, Pool, Role, cluster::control_plane::Inspection,
+};
+use pooldeck_state::{
     status::{
         AlertKind, FleetStatus, Health,
         what_if::{Failure, PoolOutcome, WhatIf},

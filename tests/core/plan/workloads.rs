@@ -1,15 +1,14 @@
 //! Previews from API objects. Those in `clusters/` were read from kube-apiserver 1.37.
 
-use pooldeck::{
-    external::k8s::snapshot::from_objects,
+use pooldeck_external::k8s::snapshot::from_objects;
+use pooldeck_planner::{
     ops::{Plan, Request},
     plan::{Confirmation, compare::regressions},
 };
 use serde_json::{Value, json};
 
 use super::{
-    fixtures::{TestFleet, fleet_of, name, now, resize, server},
-    pods::{maintain, remove},
+    fixtures::{TestFleet, fleet_of, maintain, name, now, remove, resize, server},
     preview,
 };
 

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
-use pooldeck::{
-    model::{
-        Bytes, PoolName,
-        pool_usage::{
-            Grouping, MAX_GROUPS, Metric, OTHER, PodRecord, UsageSample, metrics_not_installed,
-        },
-        usage::HistoryRange::{self, Day, Hour},
+use pooldeck_model::{
+    Bytes, PoolName,
+    cluster::pool_usage::{
+        Grouping, MAX_GROUPS, Metric, OTHER, PodRecord, UsageSample, metrics_not_installed,
     },
+    usage::HistoryRange::{self, Day, Hour},
+};
+use pooldeck_state::{
     status::{
         pool_usage::{UsageReport, UsageSection, amount_text},
         usage_csv,

@@ -6,15 +6,13 @@ use std::{
     thread,
 };
 
-use pooldeck::{
-    external::k8s::watch::stream_snapshots,
-    model::{
-        ClusterStatus, ErrorKind, Pool,
-        pool_usage::{Groups, Metric, UsageSample},
-    },
-    sim::{Clock, fleet, populate::populate},
-    store::memory::MemoryStore,
+use pooldeck_external::k8s::watch::stream_snapshots;
+use pooldeck_model::{
+    ClusterStatus, ErrorKind, Pool,
+    cluster::pool_usage::{Groups, Metric, UsageSample},
 };
+use pooldeck_sim::{Clock, fleet, populate::populate};
+use pooldeck_state::store::memory::MemoryStore;
 use serde_json::{Value, json};
 
 const METRICS: &str = r#"{"kind": "PodMetricsList", "items": [

@@ -1,11 +1,11 @@
 //! A drill cleans up however it ends, and reports only what was observed.
 
-use pooldeck::{
-    model::{Diagnostic, Epoch, ErrorKind, ScriptVerb, drill::DrillReport},
+use pooldeck_model::{Diagnostic, Epoch, ErrorKind, ScriptVerb, pool::drill::DrillReport};
+use pooldeck_planner::{
     ops::Drill,
     plan::{Action, StepId},
-    run::{Event, EventKind, Outcome, RollbackCause, Run, StepResult, StepState},
 };
+use pooldeck_state::run::{Event, EventKind, Outcome, RollbackCause, Run, StepResult, StepState};
 
 use super::{driver::RunDriver, web};
 use crate::plan::fixtures::{name, pool};
@@ -116,7 +116,7 @@ fn node_recovery_is_unknown_if_the_captain_changed_during_the_reboot() {
         let result = StepResult::parse(Action::MeasureDrill, &output).unwrap();
         push(&mut run, &EventKind::Reported(result), 15, epoch);
         assert_eq!(
-            pooldeck::status::drill::report(&run)
+            pooldeck_state::status::drill::report(&run)
                 .unwrap()
                 .node_recovery_seconds,
             expected

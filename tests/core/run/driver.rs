@@ -3,11 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
-use pooldeck::{
-    model::{Diagnostic, Epoch, ErrorKind, RunId, ScriptVerb, ServerName},
+use pooldeck_model::{Diagnostic, Epoch, ErrorKind, RunId, ScriptVerb, ServerName};
+use pooldeck_planner::{
     ops::{Plan, Request},
     plan::{Action, MemberChange, StepId},
-    run::{Departure, Event, EventKind, Job, RollbackCause, Run, RunRecord, StepState},
+};
+use pooldeck_state::run::{
+    Departure, Event, EventKind, Job, RollbackCause, Run, RunRecord, StepState,
 };
 
 use crate::plan::fixtures::now;

@@ -2,14 +2,14 @@
 
 use std::{collections::BTreeSet, fs, process::Command};
 
-use pooldeck::{
-    model::{Fleet, PendingCleanup, RunId, ScriptVerb, ServerName},
+use pooldeck_model::{Fleet, PendingCleanup, RunId, ScriptVerb, ServerName};
+use pooldeck_planner::{
     ops::{Clean, Maintain, Plan, Request, Return},
     plan::{Action, StepId, Undo, script},
-    run::{
-        Direction, EventKind, Outcome, RollbackCause, Run, StepState,
-        manual::{ManualGoal, ManualProcedure, ManualSection},
-    },
+};
+use pooldeck_state::run::{
+    Direction, EventKind, Outcome, RollbackCause, Run, StepState,
+    manual::{ManualGoal, ManualProcedure, ManualSection},
 };
 use proptest::prelude::*;
 
@@ -30,8 +30,8 @@ fn every_kind() -> Vec<Plan> {
         reason: "it's a new disk".to_owned(),
     };
     let mut in_maintenance = web();
-    let note = pooldeck::model::Note::new("ops1", now(), maintain.until, &maintain.reason).unwrap();
-    let maintained = pooldeck::model::Maintenance {
+    let note = pooldeck_model::Note::new("ops1", now(), maintain.until, &maintain.reason).unwrap();
+    let maintained = pooldeck_model::Maintenance {
         note,
         run: Some(RunId(4)),
     };
@@ -47,8 +47,8 @@ fn every_kind() -> Vec<Plan> {
         .servers
         .get_mut(&name("s03"))
         .unwrap();
-    status.error = Some(pooldeck::model::ConnectError::new(
-        pooldeck::model::ConnectErrorKind::Unreachable,
+    status.error = Some(pooldeck_model::ConnectError::new(
+        pooldeck_model::ConnectErrorKind::Unreachable,
         "Connection timed out",
         now(),
     ));
@@ -247,7 +247,10 @@ fn every_step_gets_its_real_script_and_variables() {
         for step in &plan.steps {
             let print = "for name in $step_sources; do source_$name; done";
             commands.push(format!("step_{}; {print}", step.id.0));
-            let parts = pooldeck::steps::parts(pooldeck::steps::source, step.action.script());
+            let parts = pooldeck_planner::steps::parts(
+                pooldeck_planner::steps::source,
+                step.action.script(),
+            );
             expected.extend(parts.unwrap().into_iter().map(|part| part.code));
             for (name, value) in script::script(step, ScriptVerb::Apply, &env, &plan).env {
                 commands.push(format!("printf %s \"${name}\""));
@@ -373,7 +376,7 @@ fn worker_in_a_large_run_stores_only_its_own_steps() {
 fn pending_cleanup() -> PendingCleanup {
     PendingCleanup {
         pool: pool("web"),
-        machine: pooldeck::model::MachineId("0".repeat(32)),
+        machine: pooldeck_model::MachineId("0".repeat(32)),
         run: RunId(1),
         since: now(),
         reason: "unreachable".to_owned(),

@@ -10,22 +10,19 @@ mod retries;
 use std::collections::BTreeMap;
 
 use jiff::SignedDuration;
-use pooldeck::{
-    model::{Diagnostic, Epoch, ErrorKind, RunId},
+use pooldeck_model::{Diagnostic, Epoch, ErrorKind, RunId};
+use pooldeck_planner::{
     ops::{Plan, Request},
     plan::{Action, StepId},
-    run::{
-        Estimate, Event, EventKind, Outcome, RollbackCause, Run, RunRecord, StepState, StepStatus,
-        StepTimings,
-    },
+};
+use pooldeck_state::run::{
+    Estimate, Event, EventKind, Outcome, RollbackCause, Run, RunRecord, StepState, StepStatus,
+    StepTimings,
 };
 use proptest::prelude::*;
 
 use self::driver::{Next, RunDriver};
-use crate::plan::{
-    fixtures,
-    fixtures::{TestFleet, create, destroy, fleet_of, name, resize, server},
-};
+use crate::plan::fixtures::{self, TestFleet, create, destroy, fleet_of, name, resize, server};
 
 fn spare() -> TestFleet {
     fleet_of((1..=8).map(|n| server(&format!("s{n:02}")).size(4, 16)))

@@ -1,12 +1,12 @@
 //! Tests of failure and rollback policies.
 
 use jiff::SignedDuration;
-use pooldeck::{
-    model::{Diagnostic, ErrorKind},
+use pooldeck_model::{Diagnostic, ErrorKind};
+use pooldeck_planner::{
     ops::{Plan, Reboot, Request},
     plan::{Action, RunPolicy, ServerGroup, StepId},
-    run::{EventKind, Outcome, RollbackCause, StepState},
 };
+use pooldeck_state::run::{EventKind, Outcome, RollbackCause, StepState};
 use proptest::prelude::*;
 
 use super::{

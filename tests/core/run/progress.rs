@@ -1,8 +1,8 @@
 //! The table of servers by phase.
 
-use pooldeck::{
-    model::{Diagnostic, ErrorKind},
-    plan::{Action, StepId},
+use pooldeck_model::{Diagnostic, ErrorKind};
+use pooldeck_planner::plan::{Action, StepId};
+use pooldeck_state::{
     run::{EventKind, StepState},
     status::progress::{RunProgress, ServerProgress},
 };

@@ -1,11 +1,9 @@
 //! Tests of retry scheduling, deadline extensions and PDB overrides.
 
 use jiff::SignedDuration;
-use pooldeck::{
-    model::{Diagnostic, Epoch, ErrorKind},
-    plan::Action,
-    run::{BlockedPod, EventKind, Reply},
-};
+use pooldeck_model::{Diagnostic, Epoch, ErrorKind};
+use pooldeck_planner::plan::Action;
+use pooldeck_state::run::{BlockedPod, EventKind, Reply};
 
 use super::{driver::RunDriver, plans};
 
@@ -86,7 +84,7 @@ fn retry_is_due_after_clock_is_set_back() {
 
 #[test]
 fn overridden_pdb_is_ignored_in_late_reports() {
-    let drains = |step: &&pooldeck::plan::Step| step.action == Action::Drain;
+    let drains = |step: &&pooldeck_planner::plan::Step| step.action == Action::Drain;
     let mut plans = plans().into_iter();
     let plan = plans.find(|plan| plan.steps.iter().any(|it| drains(&it)));
     let mut driver = RunDriver::new(plan.unwrap());

@@ -2,10 +2,8 @@
 
 use std::{collections::BTreeMap, sync::Arc, thread};
 
-use pooldeck::{
-    model::{Epoch, FleetId},
-    store::{Commit, MAX_RECORD_BYTES, RestoredState, Store, StoreError},
-};
+use pooldeck_model::{Epoch, FleetId};
+use pooldeck_state::store::{Commit, MAX_RECORD_BYTES, RestoredState, Store, StoreError};
 
 /// One empty store.
 pub trait Backend {

@@ -1,17 +1,15 @@
 //! Hosts that failover depends on are kept out of pools.
 
 use jiff::Timestamp;
-use pooldeck::{
-    model::{MachineId, ServerName},
-    sim::{clock::Clock, fleet::generate},
-    store::{
-        Store,
-        failover::{CaptainHost, FailoverRecord},
-        json,
-        memory::MemoryStore,
-        record::{InventoryRecord, ServerRecord, key},
-        snapshot::Snapshot,
-    },
+use pooldeck_model::{MachineId, ServerName};
+use pooldeck_sim::{clock::Clock, fleet::generate};
+use pooldeck_state::store::{
+    Store,
+    failover::{CaptainHost, FailoverRecord},
+    json,
+    memory::MemoryStore,
+    record::{InventoryRecord, ServerRecord, key},
+    snapshot::Snapshot,
 };
 
 use super::contract::put;

@@ -10,13 +10,11 @@ use std::{
     time::Duration,
 };
 
-use pooldeck::{
-    model::{BootId, Epoch},
-    store::{
-        Commit, Store, StoreError,
-        host::{BootTime, Clock},
-        sqlite::SqliteStore,
-    },
+use pooldeck_model::{BootId, Epoch};
+use pooldeck_state::store::{
+    Commit, Store, StoreError,
+    host::{BootTime, Clock},
+    sqlite::SqliteStore,
 };
 use rusqlite::Connection;
 use tempfile::TempDir;

@@ -1,14 +1,12 @@
 //! Migration between two local stores. The system tests migrate to and from etcd.
 
-use pooldeck::{
-    model::ErrorKind,
-    store::{
-        Store,
-        location::StoreLocation,
-        memory::MemoryStore,
-        migrate::{check, migrate, records, require_not_migrated},
-        sqlite::SqliteStore,
-    },
+use pooldeck_model::ErrorKind;
+use pooldeck_state::store::{
+    Store,
+    location::StoreLocation,
+    memory::MemoryStore,
+    migrate::{check, migrate, records, require_not_migrated},
+    sqlite::SqliteStore,
 };
 use serde_json::json;
 

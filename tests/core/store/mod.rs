@@ -12,14 +12,12 @@ use std::{
     time::Duration,
 };
 
-use pooldeck::{
-    model::BootId,
-    store::{
-        LEASE_TTL, Store,
-        host::{BootTime, Clock, new_fleet_id},
-        memory::MemoryStore,
-        sqlite::SqliteStore,
-    },
+use pooldeck_model::BootId;
+use pooldeck_state::store::{
+    LEASE_TTL, Store,
+    host::{BootTime, Clock, new_fleet_id},
+    memory::MemoryStore,
+    sqlite::SqliteStore,
 };
 
 use self::contract::Backend;

@@ -12,7 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use pooldeck::store::{Commit, Store, StoreError, sqlite::SqliteStore};
+use pooldeck_state::store::{Commit, Store, StoreError, sqlite::SqliteStore};
 
 const STORE: &str = "POOLDECK_TEST_STORE";
 

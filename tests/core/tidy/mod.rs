@@ -4,7 +4,8 @@ mod rules;
 mod shell;
 mod suggestions;
 
-use pooldeck::{external::ssh::scripts, plan::Action};
+use pooldeck_external::ssh::scripts;
+use pooldeck_planner::plan::Action;
 
 use self::rules::{
     Files, captain_cycles, embedded, engine_special_cases, forbidden_imports, ignored_tests,
@@ -14,8 +15,8 @@ use self::rules::{
 #[test]
 fn modules_import_only_allowed_layers() {
     let bad = sample(
-        "src/plan/deep/step.rs",
-        "use crate::{model::{Pool, ssh}, store};\nfn f() { crate::tui::draw() }",
+        "src/planner/src/plan/deep/step.rs",
+        "use crate::{steps::{Action, ssh}, ops};\nfn f() { crate::tui::draw() }",
     );
     assert_eq!(
         forbidden_imports(&bad).len(),
@@ -23,18 +24,20 @@ fn modules_import_only_allowed_layers() {
         "{:?}",
         forbidden_imports(&bad)
     );
-    let via_super = sample("src/plan/mod.rs", "use super::captain::Engine;");
+    let via_super = sample("src/planner/src/plan/mod.rs", "use super::ops::Resize;");
     assert_eq!(
         forbidden_imports(&via_super),
-        ["src/plan/mod.rs: `plan` must not import `captain`"]
+        ["src/planner/src/plan/mod.rs: `plan` must not import `ops`"]
     );
-    let unlisted = sample("src/kitchen/mod.rs", "");
+    let upwards = sample("src/tui/src/app.rs", "use crate::{theme, wall};");
+    assert_eq!(forbidden_imports(&upwards).len(), 1);
+    let unlisted = sample("src/state/src/kitchen/mod.rs", "");
     assert_eq!(
         forbidden_imports(&unlisted),
-        ["src/kitchen/mod.rs: `kitchen` is not listed in LAYERS"]
+        ["src/state/src/kitchen/mod.rs: `kitchen` is not listed in LAYERS"]
     );
-    let good = "use super::tui;\nuse crate::{model, plan::{self, tui}}; // crate::ssh\n#[cfg(test)]\nmod tests { use crate::sim::Rack; }";
-    assert!(forbidden_imports(&sample("src/store/deep/x.rs", good)).is_empty());
+    let good = "use super::tui;\nuse crate::{store, run::{self, tui}}; // crate::ssh\n#[cfg(test)]\nmod tests { use crate::sim::Rack; }";
+    assert!(forbidden_imports(&sample("src/state/src/store/deep/x.rs", good)).is_empty());
 
     assert_none(&forbidden_imports(&read("src", &["rs"])));
 }
@@ -42,17 +45,20 @@ fn modules_import_only_allowed_layers() {
 #[test]
 fn engine_is_independent_of_operations_and_steps() {
     let bad = "matches!(request, Request::Destroy(_));\nAction::Drain;\nplan.summary.incoming;";
-    assert_eq!(engine_special_cases(&sample("src/run/a.rs", bad)).len(), 3);
-    assert!(engine_special_cases(&sample("src/ops/a.rs", bad)).is_empty());
+    assert_eq!(
+        engine_special_cases(&sample("src/state/src/run/a.rs", bad)).len(),
+        3
+    );
+    assert!(engine_special_cases(&sample("src/planner/src/ops/a.rs", bad)).is_empty());
 
     assert_none(&engine_special_cases(&read("src", &["rs"])));
 }
 
 #[test]
 fn captain_has_no_import_cycle() {
-    let mut bad = sample("src/captain/a.rs", "use super::{b::B};");
-    bad.extend(sample("src/captain/b.rs", "use super::a::A;"));
-    assert_eq!(captain_cycles(&bad), ["a", "b"]);
+    let mut bad = sample("src/captain/src/a.rs", "use crate::{runs::b::B};");
+    bad.extend(sample("src/captain/src/runs/b.rs", "use crate::a::A;"));
+    assert_eq!(captain_cycles(&bad), ["a", "runs/b"]);
 
     assert_none(&captain_cycles(&read("src", &["rs"])));
 }
@@ -72,11 +78,11 @@ fn no_test_is_ignored() {
 fn pure_modules_do_no_io() {
     let bad =
         "use std::time::{Duration, Instant};\nuse jiff::Timestamp;\nfn f() { Timestamp::now(); }";
-    assert_eq!(impure(&sample("src/plan/a.rs", bad)).len(), 2);
-    assert!(impure(&sample("src/store/a.rs", bad)).is_empty());
+    assert_eq!(impure(&sample("src/planner/src/plan/a.rs", bad)).len(), 2);
+    assert!(impure(&sample("src/state/src/store/a.rs", bad)).is_empty());
     let file = "use std::{collections::BTreeMap, fs};";
-    assert_eq!(impure(&sample("src/run/a.rs", file)).len(), 1);
-    assert!(impure(&sample("src/inventory/a.rs", file)).is_empty());
+    assert_eq!(impure(&sample("src/state/src/run/a.rs", file)).len(), 1);
+    assert!(impure(&sample("src/model/src/inventory/a.rs", file)).is_empty());
 
     assert_none(&impure(&read("src", &["rs"])));
 }

@@ -6,62 +6,74 @@ use std::{
     path::Path,
 };
 
-use pooldeck::plan::Action;
+use pooldeck_planner::plan::Action;
 
 /// File contents by path, relative to the repository root.
 pub type Files = BTreeMap<String, String>;
 
-/// Each top-level module and the modules it may import.
-#[rustfmt::skip]
-const LAYERS: &[(&str, &str)] = &[
-    ("model", ""),
-    ("inventory", "model"),
-    ("steps", "model"),
-    ("plan", "model steps"),
-    ("ops", "model steps plan"),
-    ("run", "model steps plan ops"),
-    ("store", "model steps plan ops run"),
-    ("rules", "model plan ops run store"),
-    ("status", "model inventory steps plan ops run store rules"),
-    ("commands", "model plan ops run store rules status"),
-    ("external", "model steps plan"),
-    ("client", "model inventory steps plan ops run store status commands external"),
-    ("services", "model inventory steps plan ops run store rules status external client"),
-    ("captain", "model inventory steps plan ops run store rules commands external services"),
-    ("json", "model inventory steps plan ops run store status client services"),
-    ("tui", "model inventory steps plan ops run store status commands client"),
-    ("wall", "model steps plan run store status client tui"),
-    ("cli", "model inventory steps plan ops run store status commands external client services json"),
-    ("api", "model plan ops run store status commands client json"),
-    ("sim", "model inventory steps plan ops run store external captain"),
+/// The layers within a crate, each with the other modules of that crate that it may import.
+/// Cargo enforces the layers between crates.
+const LAYERS: &[(&str, &[&str])] = &[
+    ("src/planner/src/steps/", &[]),
+    ("src/planner/src/plan/", &["steps"]),
+    ("src/planner/src/ops/", &["steps", "plan"]),
+    ("src/state/src/run/", &[]),
+    ("src/state/src/store/", &["run"]),
+    ("src/state/src/rules/", &["run", "store"]),
+    ("src/state/src/status/", &["run", "store", "rules"]),
+    (
+        "src/state/src/commands/",
+        &["run", "store", "rules", "status"],
+    ),
+    ("src/captain/src/services/", &[]),
+    ("src/pooldeck/json/", &[]),
+    ("src/pooldeck/api/", &["json"]),
+    ("src/pooldeck/cli/", &["json"]),
 ];
+
+/// The crates whose folders must all be in [`LAYERS`].
+const LAYERED_CRATES: [&str; 3] = ["src/planner/src/", "src/state/src/", "src/pooldeck/"];
+
+/// Modules that build on the rest of their crate, which therefore must not import them.
+const TOP_LAYERS: [(&str, &str); 2] = [("src/model/src/", "inventory"), ("src/tui/src/", "wall")];
 
 pub fn forbidden_imports(files: &Files) -> Vec<String> {
     let test_files = test_modules(files);
     let mut violations = BTreeSet::new();
     for (path, text) in files.iter().filter(|(path, _)| !test_files.contains(*path)) {
-        let Some((module, _)) = path
-            .strip_prefix("src/")
-            .and_then(|path| path.split_once('/'))
-        else {
+        let Some((root, relative)) = split_at_crate_root(path) else {
             continue;
         };
-        let Some((_, allowed)) = LAYERS.iter().find(|(name, _)| *name == module) else {
+        let module = relative.split(['/', '.']).next().unwrap();
+        let layer = LAYERS.iter().find(|(folder, _)| path.starts_with(folder));
+        if layer.is_none() && LAYERED_CRATES.contains(&root) && relative.contains('/') {
             violations.insert(format!("{path}: `{module}` is not listed in LAYERS"));
-            continue;
-        };
-        let depth = path.matches('/').count() - usize::from(path.ends_with("/mod.rs"));
+        }
+
+        let depth = relative.trim_end_matches("/mod.rs").split('/').count();
         let code = code(text);
         let up = "super::".repeat(depth);
         let imported = [first_names(&code, "crate::"), first_names(&code, &up)].concat();
         for other in imported {
-            let is_module = LAYERS.iter().any(|(name, _)| *name == other);
-            if is_module && other != module && !allowed.split(' ').any(|name| name == other) {
+            let is_allowed = match layer {
+                Some((_, allowed)) => allowed.contains(&other.as_str()),
+                None => !TOP_LAYERS.contains(&(root, other.as_str())),
+            };
+            if !is_allowed && other != module && !other.is_empty() {
                 violations.insert(format!("{path}: `{module}` must not import `{other}`"));
             }
         }
     }
     violations.into_iter().collect()
+}
+
+/// Splits a path into its crate's source folder and the rest. Returns `None` for a crate's tests.
+fn split_at_crate_root(path: &str) -> Option<(&str, &str)> {
+    let relative = match path.strip_prefix("src/pooldeck/") {
+        Some(relative) => relative,
+        None => path.split_once("/src/")?.1,
+    };
+    Some((path.strip_suffix(relative)?, relative))
 }
 
 /// Returns the path segments after `prefix`: `a` and `c` in `crate::{a::{b}, c}`.
@@ -121,21 +133,23 @@ pub fn impure(files: &Files) -> Vec<String> {
     let mut violations = Vec::new();
     for (path, text) in files {
         let pure = [
-            "src/services/automation/",
-            "src/client/declarative/",
-            "src/model/",
-            "src/inventory/",
-            "src/rules/",
-            "src/steps/",
-            "src/ops/",
-            "src/plan/",
-            "src/run/",
+            "src/captain/src/services/automation/",
+            "src/client/src/declarative/",
+            "src/model/src/",
+            "src/state/src/rules/",
+            "src/planner/src/steps/",
+            "src/planner/src/ops/",
+            "src/planner/src/plan/",
+            "src/state/src/run/",
         ]
         .iter()
         .any(|module| path.starts_with(module))
-            && !["src/inventory/ansible.rs", "src/inventory/environment.rs"]
-                .contains(&path.as_str());
-        let reads = path.starts_with("src/inventory");
+            && ![
+                "src/model/src/inventory/ansible.rs",
+                "src/model/src/inventory/environment.rs",
+            ]
+            .contains(&path.as_str());
+        let reads = path.starts_with("src/model/src/inventory");
         let code = code(text);
         let words = SIDE_EFFECTS
             .iter()
@@ -155,7 +169,7 @@ pub fn impure(files: &Files) -> Vec<String> {
 pub fn engine_special_cases(files: &Files) -> Vec<String> {
     let mut violations = Vec::new();
     for (path, text) in files {
-        if !path.starts_with("src/run/") && !path.starts_with("src/captain/") {
+        if !path.starts_with("src/state/src/run/") && captain_module(path).is_none() {
             continue;
         }
         let code = code(text)
@@ -328,16 +342,41 @@ pub fn stale_patches(patches: &Files, sources: &Files) -> Vec<String> {
     violations
 }
 
+/// Returns the name of the module in `path` if it is part of the captain, but not of its services.
+fn captain_module(path: &str) -> Option<&str> {
+    let relative = path.strip_prefix("src/captain/src/")?;
+    if relative.starts_with("services/") {
+        return None;
+    }
+    Some(relative.strip_suffix(".rs")?.trim_end_matches("/mod"))
+}
+
+/// Returns every path that `code` imports from its own crate, such as `runs/engine` for `module`
+/// `runs/transfer` and `use super::engine::Engine`. Each prefix of a path is included.
+fn imported_paths(module: &str, code: &str) -> Vec<String> {
+    let folder = &module[..module.rfind('/').map_or(0, |slash| slash + 1)];
+    let siblings = first_names(code, "super::").into_iter();
+    let mut paths: Vec<String> = siblings.map(|name| format!("{folder}{name}")).collect();
+
+    for top in first_names(code, "crate::") {
+        let children = first_names(code, &format!("{top}::"));
+        paths.extend(children.iter().map(|child| format!("{top}/{child}")));
+        paths.push(top);
+    }
+    paths
+}
+
 /// Returns the files of the captain that import each other, directly or through others.
 pub fn captain_cycles(files: &Files) -> Vec<String> {
     let mut imports: BTreeMap<&str, Vec<String>> = files
         .iter()
         .filter_map(|(path, text)| {
-            let name = path.strip_prefix("src/captain/")?.strip_suffix(".rs")?;
+            let name = captain_module(path)?;
             // `channel` only lists the message types of the files that send on it.
-            (name != "channel").then(|| (name, first_names(&code(text), "super::")))
+            (name != "channel").then(|| (name, imported_paths(name, &code(text))))
         })
         .collect();
+
     // What remains after repeatedly removing the files without imports is in or above a cycle.
     loop {
         let names: BTreeSet<_> = imports.keys().copied().collect();

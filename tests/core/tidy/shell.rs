@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, process::Command};
 
-use pooldeck::steps;
+use pooldeck_planner::steps;
 
 use super::{
     assert_none,

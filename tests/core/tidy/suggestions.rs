@@ -1,6 +1,8 @@
 //! Every command that a hint, a message or a script suggests must exist.
 
-use pooldeck::{cli::Cli, commands::find, model::SuggestedCommand};
+use pooldeck::cli::Cli;
+use pooldeck_model::SuggestedCommand;
+use pooldeck_state::commands::find;
 use regex::Regex;
 
 use super::rules::{Files, read};
@@ -20,7 +22,7 @@ fn invalid_suggestions(files: &Files) -> (Vec<String>, usize) {
     let (mut violations, mut count) = (Vec::new(), 0);
     for (path, found) in files
         .iter()
-        .filter(|(path, _)| *path != "src/model/hint.rs")
+        .filter(|(path, _)| *path != "src/model/src/hint.rs")
         .flat_map(|(path, text)| call.captures_iter(text).map(move |found| (path, found)))
     {
         count += 1;

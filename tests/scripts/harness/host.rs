@@ -2,7 +2,7 @@
 
 use std::{fmt::Write, rc::Rc};
 
-use pooldeck::model::{ScriptVerb, script::exit};
+use pooldeck_model::{ScriptVerb, script::exit};
 
 use super::{
     Call, Reply, Root, Step,

@@ -1,10 +1,8 @@
 //! A step with its variables, and the result of executing it.
 
-use pooldeck::{
-    external::ssh::scripts,
-    model::{Script, ScriptVerb},
-    steps::Action,
-};
+use pooldeck_external::ssh::scripts;
+use pooldeck_model::{Script, ScriptVerb};
+use pooldeck_planner::steps::Action;
 
 use crate::fakes::{ADDRESS, FLEET, MACHINE_ID, NODE};
 

@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 
 use flate2::read::GzDecoder;
-use pooldeck::model::ScriptVerb;
+use pooldeck_model::ScriptVerb;
 
 use crate::{
     fakes::System,

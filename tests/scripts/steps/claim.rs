@@ -1,6 +1,6 @@
 //! `claim.sh`, `release.sh` and `fence.sh`: which fleet, pool and captain may change a server.
 
-use pooldeck::model::{ScriptVerb, script::exit};
+use pooldeck_model::{ScriptVerb, script::exit};
 
 use crate::{
     fakes::FLEET,

@@ -5,7 +5,7 @@ use std::{fs::File, io::Write};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use flate2::{Compression, write::GzEncoder};
 use jiff::{SignedDuration, Timestamp, tz};
-use pooldeck::model::script_output::diagnose;
+use pooldeck_model::script::script_output::diagnose;
 
 use crate::harness::{Host, Reply, Step};
 

@@ -1,6 +1,6 @@
 //! `diagnose-node.sh`: the evidence that it collects, as the captain parses it.
 
-use pooldeck::model::evidence::Evidence;
+use pooldeck_model::host::evidence::Evidence;
 use serde_json::json;
 
 use super::repair::{MANIFEST, tracked_control_plane};

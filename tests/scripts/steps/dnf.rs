@@ -1,6 +1,6 @@
 //! `dnf-lib.sh`: the package upgrades on the RHEL family.
 
-use pooldeck::model::script::exit;
+use pooldeck_model::script::exit;
 
 use super::rollout::{fail_once, worker_step};
 use crate::harness::{FaultSearch, Host, Reply, Step};

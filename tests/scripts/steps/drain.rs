@@ -3,7 +3,9 @@
 //! The fake does not evaluate Go templates, so each pod here states what the template prints for it.
 //! `tests/steps/drain-rule` tests the templates.
 
-use pooldeck::model::{ErrorKind, ScriptVerb, blocked_pod::BlockedPod, script_output::diagnose};
+use pooldeck_model::{
+    ErrorKind, ScriptVerb, cluster::blocked_pod::BlockedPod, script::script_output::diagnose,
+};
 use serde_json::{Value, json};
 
 use crate::{

@@ -1,6 +1,6 @@
 //! The load generator and the summary of a drill.
 
-use pooldeck::model::drill::{DrillReport, Latency};
+use pooldeck_model::pool::drill::{DrillReport, Latency};
 use serde_json::json;
 
 use crate::harness::{Host, Reply, Step};

@@ -1,7 +1,7 @@
 //! Rotating the key with which the API servers encrypt Secrets.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use pooldeck::model::checksum::sha256;
+use pooldeck_model::text::checksum::sha256;
 use serde_json::{Value, json};
 
 use crate::harness::{Call, FaultSearch, Host, Reply, Root, Step};

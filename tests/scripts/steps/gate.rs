@@ -1,6 +1,6 @@
 //! `gate.sh`: the conditions that hold back the next batch of a run.
 
-use pooldeck::model::{gate::Gate, unavailable_workload::UnavailableWorkload};
+use pooldeck_model::{cluster::unavailable_workload::UnavailableWorkload, pool::gate::Gate};
 use serde_json::{Value, json};
 
 use crate::{

@@ -4,7 +4,8 @@
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use jiff::Timestamp;
-use pooldeck::{external::ssh::probe, model::Facts};
+use pooldeck_external::ssh::probe;
+use pooldeck_model::Facts;
 
 use crate::harness::{Host, Step};
 
@@ -46,7 +47,7 @@ fn is_serious(sample: &str, values: &[(&str, &str)]) -> Option<bool> {
     let faults = parse(&summary).devices.faults;
     faults
         .first()
-        .map(pooldeck::model::PreflightFinding::is_error)
+        .map(pooldeck_model::PreflightFinding::is_error)
 }
 
 #[test]
@@ -127,7 +128,7 @@ fn nvidia_card_that_shows_the_console_is_not_a_gpu() {
 
 #[test]
 fn certificate_in_a_kubeconfig_is_read() {
-    let certificate = STANDARD.encode(include_str!("../../../src/external/testdata/leaf.crt"));
+    let certificate = STANDARD.encode(include_str!("../../../src/external/src/testdata/leaf.crt"));
     let mut host = Host::new();
     let kubeconfig = format!("users:\n- user:\n    client-certificate-data: {certificate}\n");
     host.root().write("/etc/kubernetes/admin.conf", &kubeconfig);

@@ -1,6 +1,6 @@
 //! `init.sh`: creating a cluster on its first control plane.
 
-use pooldeck::model::ScriptVerb;
+use pooldeck_model::ScriptVerb;
 use serde_json::json;
 
 use crate::{

@@ -3,7 +3,7 @@
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use flate2::{Compression, write::GzEncoder};
-use pooldeck::model::{ScriptVerb, script::exit};
+use pooldeck_model::{ScriptVerb, script::exit};
 use serde_json::json;
 
 use crate::{

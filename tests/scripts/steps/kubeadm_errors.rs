@@ -1,6 +1,9 @@
 //! `lib.sh`: how a failure of kubeadm is reported.
 
-use pooldeck::model::{Diagnostic, script::exit, script_output::diagnose};
+use pooldeck_model::{
+    Diagnostic,
+    script::{exit, script_output::diagnose},
+};
 
 use crate::harness::{Host, Reply, Step};
 

@@ -1,6 +1,6 @@
 //! `check-control-plane.sh`: finding requests for APIs that the next Kubernetes release removes.
 
-use pooldeck::model::script_output::diagnose;
+use pooldeck_model::script::script_output::diagnose;
 
 use crate::harness::{Host, Reply, Step};
 

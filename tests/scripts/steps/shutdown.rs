@@ -89,7 +89,7 @@ fn member_stops_its_services_before_it_powers_off() {
     let mut host = host();
     host.run(
         &Step::new("power-off").with("GRACE", "5"),
-        pooldeck::model::ScriptVerb::Apply,
+        pooldeck_model::ScriptVerb::Apply,
     );
     assert!(!host.system.runtime.tasks.contains_key("engine") && host.called("systemctl poweroff"));
 }

@@ -1,6 +1,6 @@
 //! The steps that wait for a new node's pods, and how steps report a write that the API server rejects.
 
-use pooldeck::model::{Diagnostic, ErrorKind, ScriptVerb, script_output::diagnose};
+use pooldeck_model::{Diagnostic, ErrorKind, ScriptVerb, script::script_output::diagnose};
 use serde_json::{Value, json};
 
 use crate::{

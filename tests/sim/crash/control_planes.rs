@@ -1,10 +1,8 @@
 //! The crash scenarios that change a pool's control planes or its endpoint.
 
-use pooldeck::{
-    model::RunId,
-    ops::{Replace, Request},
-    store::command::CommandKind,
-};
+use pooldeck_model::RunId;
+use pooldeck_planner::ops::{Replace, Request};
+use pooldeck_state::store::command::CommandKind;
 
 use super::scenario::{build_site, start_with_retry};
 use crate::support::{

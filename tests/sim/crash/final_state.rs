@@ -2,12 +2,10 @@
 
 use std::{collections::BTreeMap, fmt::Write as _};
 
-use pooldeck::{
-    model::{RunId, ServerName},
-    plan::{Action, RunsOn},
-    run::Run,
-    sim::simulator::SimState,
-};
+use pooldeck_model::{RunId, ServerName};
+use pooldeck_planner::plan::{Action, RunsOn};
+use pooldeck_sim::simulator::SimState;
+use pooldeck_state::run::Run;
 
 use crate::support::site::{TestSite, describe_run};
 

@@ -12,13 +12,13 @@ use std::{
 };
 
 use async_trait::async_trait;
-use pooldeck::{
-    captain::captain,
-    external::ssh::{ProbeOutput, ScriptOutput, Transport, TransportError, UnitName, UnitState},
-    model::{Script, Server},
-    sim::Disconnect,
-    store::Store,
+use pooldeck_captain::captain;
+use pooldeck_external::ssh::{
+    ProbeOutput, ScriptOutput, Transport, TransportError, UnitName, UnitState,
 };
+use pooldeck_model::{Script, Server};
+use pooldeck_sim::Disconnect;
+use pooldeck_state::store::Store;
 use secrecy::SecretString;
 use tokio::{sync::Notify, task::JoinHandle};
 
@@ -203,7 +203,7 @@ impl Transport for CrashingTransport {
         &self,
         server: &Server,
         script: &Script,
-        stream: pooldeck::external::ssh::Stream<'_>,
+        stream: pooldeck_external::ssh::Stream<'_>,
     ) -> Result<ScriptOutput, TransportError> {
         // Unlike a command, a transfer does not outlive the captain.
         match self.next_command() {

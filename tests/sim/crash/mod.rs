@@ -16,13 +16,10 @@ mod suspend;
 
 use std::time::Duration;
 
-use pooldeck::{
-    model::{Role, ScriptVerb},
-    ops::Request,
-    plan::Action,
-    run::{Outcome, StepState},
-    sim::{Disconnect, ScriptFault, prng::Prng},
-};
+use pooldeck_model::{Role, ScriptVerb};
+use pooldeck_planner::{ops::Request, plan::Action};
+use pooldeck_sim::{Disconnect, ScriptFault, prng::Prng};
+use pooldeck_state::run::{Outcome, StepState};
 
 use self::{
     injection::CrashPoint,

@@ -1,6 +1,7 @@
 //! The crash scenarios that back up and restore a pool.
 
-use pooldeck::{model::ServerName, ops::Request};
+use pooldeck_model::ServerName;
+use pooldeck_planner::ops::Request;
 
 use super::scenario::{build_site, start_with_retry};
 use crate::support::{

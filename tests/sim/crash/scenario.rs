@@ -2,13 +2,16 @@
 
 use std::time::Duration;
 
-use crate::support::requests::{addon_selection, enable_addons};
-use pooldeck::{
-    model::{Bytes, Claim, Cni, ErrorKind, PendingCleanup, Role, RunId, ScriptVerb, ServerName},
+use pooldeck_model::{
+    Bytes, Claim, Cni, ErrorKind, PendingCleanup, Role, RunId, ScriptVerb, ServerName,
+};
+use pooldeck_planner::{
     ops::{Create, DisableAddons, Move, Prewarm, Request, Return},
     plan::Action,
+};
+use pooldeck_sim::{Clock, ScriptFault, fleet, host::Prepared};
+use pooldeck_state::{
     run::{AnswerRequest, Outcome, Reply, Run, StepState},
-    sim::{Clock, ScriptFault, fleet, host::Prepared},
     store::{
         Commit, Store,
         command::CommandKind,
@@ -18,6 +21,7 @@ use pooldeck::{
 use tokio::time::sleep;
 
 use super::{control_planes::Change, remove_worker, restore::Recovery};
+use crate::support::requests::{addon_selection, enable_addons};
 use crate::{
     scenarios::{
         adopt, certificates, control_planes::create_ha, maintenance::maintenance_request, rollout,
@@ -384,7 +388,7 @@ impl Scenario {
             Self::HaShrink => remove_worker(site, "fast"),
             Self::Reboot => reboot("web", 1, true),
             Self::HaReboot => reboot("fast", 1, false),
-            Self::Drill => pooldeck::ops::Drill::new("web".parse().unwrap()).into(),
+            Self::Drill => pooldeck_planner::ops::Drill::new("web".parse().unwrap()).into(),
             Self::HaUpgrade | Self::FiveUpgrade => rollout::upgrade("fast", false),
             Self::SurgeUpgrade => rollout::upgrade("web", true),
             Self::HaReconfigure => rollout::reconfigure("fast"),

@@ -13,13 +13,13 @@ use std::{
 };
 
 use async_trait::async_trait;
-use pooldeck::{
-    captain::{ExitReason, captain},
-    external::ssh::{ProbeOutput, ScriptOutput, Transport, TransportError, UnitName, UnitState},
-    model::{Script, Server},
-    sim::Simulator,
-    store::{Store, StoreError},
+use pooldeck_captain::{ExitReason, captain};
+use pooldeck_external::ssh::{
+    ProbeOutput, ScriptOutput, Transport, TransportError, UnitName, UnitState,
 };
+use pooldeck_model::{Script, Server};
+use pooldeck_sim::Simulator;
+use pooldeck_state::store::{Store, StoreError};
 use secrecy::SecretString;
 use tokio::{
     sync::watch,
@@ -88,7 +88,7 @@ impl Transport for SuspendingTransport {
         &self,
         server: &Server,
         script: &Script,
-        stream: pooldeck::external::ssh::Stream<'_>,
+        stream: pooldeck_external::ssh::Stream<'_>,
     ) -> Result<ScriptOutput, TransportError> {
         self.pass(self.sim.transfer(server, script, stream)).await
     }

@@ -1,11 +1,8 @@
 //! Add-ons with the real captain: downloads, certificate approval and alerts.
 
-use pooldeck::{
-    model::{ErrorKind, ScriptVerb, addon::Capability},
-    run::Outcome,
-    sim::ScriptFault,
-    status::FleetStatus,
-};
+use pooldeck_model::{ErrorKind, ScriptVerb, addon::Capability};
+use pooldeck_sim::ScriptFault;
+use pooldeck_state::{run::Outcome, status::FleetStatus};
 
 use crate::{
     crash::scenario::build_site,

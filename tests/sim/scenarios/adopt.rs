@@ -2,12 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use pooldeck::{
-    model::{ConnectErrorKind, RunId, ScriptVerb, ServerName},
+use pooldeck_model::{ConnectErrorKind, RunId, ScriptVerb, ServerName};
+use pooldeck_planner::{
     ops::{Adopt, Clean, Request},
     plan::Action,
+};
+use pooldeck_sim::{ScriptFault, unmanaged};
+use pooldeck_state::{
     run::{Outcome, StepState},
-    sim::{ScriptFault, unmanaged},
     store::command::CommandKind,
 };
 

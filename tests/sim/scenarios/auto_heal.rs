@@ -3,16 +3,18 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use jiff::SignedDuration;
-use pooldeck::{
-    captain::{CaptainOptions, ExitReason, captain},
-    model::{
-        Automation::AutoHeal, AutomationMode, Bytes, ConnectErrorKind, ScriptVerb, ServerName,
-        power::PowerAction,
-    },
+use pooldeck_captain::{CaptainOptions, ExitReason, captain};
+use pooldeck_model::{
+    Automation::AutoHeal, AutomationMode, Bytes, ConnectErrorKind, ScriptVerb, ServerName,
+    host::power::PowerAction,
+};
+use pooldeck_planner::{
     ops::Replace,
     plan::{Confirmation, WarningKind},
+};
+use pooldeck_sim::fault::{ApiFault, ScriptFault};
+use pooldeck_state::{
     run::Outcome,
-    sim::fault::{ApiFault, ScriptFault},
     status::{
         FleetStatus,
         what_if::{Failure, WhatIf},

@@ -1,13 +1,13 @@
 //! Autoscale: growth, shrinkage and their limits. Every worker has 16 cores.
 
 use jiff::SignedDuration;
-use pooldeck::{
-    model::{
-        Automation::Autoscale,
-        AutomationMode, AutomationSettings, Bytes, Capacity,
-        token::{Token, TokenRole},
-    },
-    sim::cluster::PodController,
+use pooldeck_model::{
+    Automation::Autoscale,
+    AutomationMode, AutomationSettings, Bytes, Capacity,
+    auth::token::{Token, TokenRole},
+};
+use pooldeck_sim::cluster::PodController;
+use pooldeck_state::{
     status::{AlertKind, FleetStatus},
     store::{
         command::CommandKind,
@@ -106,9 +106,8 @@ async fn growth_stops_at_a_token_quota_until_the_token_is_replaced() {
         sha256: String::new(),
     };
     token.quota.cores = token.usage(&site.snapshot().fleet).cores + 31;
-    let apply = |kind: CommandKind| {
-        pooldeck::client::send(&*site.store, &"ops1".into(), kind, now).unwrap()
-    };
+    let apply =
+        |kind: CommandKind| pooldeck_client::send(&*site.store, &"ops1".into(), kind, now).unwrap();
     apply(CommandKind::CreateToken(token.clone()));
     set_pods(&site, 3, 10);
     site.expect_decision(Autoscale, Blocked, "quota of token \"shop\"")

@@ -3,15 +3,15 @@
 use std::{fs, time::Duration};
 
 use jiff::SignedDuration;
-use pooldeck::{
-    external::backup::{Archive, Source},
-    model::{
-        BackupLocation, BackupSettings, BackupStatus, PoolUpdate, Role, ScriptVerb, ServerName,
-        pool_update::BackupUpdate,
-    },
-    ops::{Restore, Upgrade},
+use pooldeck_external::backup::{Archive, Source};
+use pooldeck_model::{
+    BackupLocation, BackupSettings, BackupStatus, PoolUpdate, Role, ScriptVerb, ServerName,
+    pool::pool_update::BackupUpdate,
+};
+use pooldeck_planner::ops::{Restore, Upgrade};
+use pooldeck_sim::{LinkFault, ScriptFault, prng::CANARY};
+use pooldeck_state::{
     run::Outcome,
-    sim::{LinkFault, ScriptFault, prng::CANARY},
     status::{AlertKind, FleetStatus, details},
     store::{
         command::{BackupQuery, CommandKind, CommandResult},
@@ -87,7 +87,7 @@ async fn backup_is_encrypted_and_recorded() {
     let archive = Archive::open(&site.sim, Source::Stored(&location, Some(&identity))).await;
     let members = archive.unwrap().contents.pool.members;
     assert_eq!(members, site.pool("web").unwrap().members);
-    let digest = pooldeck::external::backup::archive::sha256(&bytes);
+    let digest = pooldeck_external::backup::archive::sha256(&bytes);
     site.wait_until("backup reported", |snapshot| {
         let last = snapshot.observed.last_backup(&snapshot.fleet.pools["web"]);
         matches!(last, BackupStatus::Taken { sha256, .. } if sha256 == digest).then_some(())
@@ -195,7 +195,7 @@ async fn scheduled_backup_waits_while_the_disk_is_nearly_full() {
 
 #[tokio::test(start_paused = true)]
 async fn new_captain_repeats_a_long_read_but_no_other_command() {
-    use pooldeck::store::command::{BackupQuery, Command};
+    use pooldeck_state::store::command::{BackupQuery, Command};
     let (site, dir) = (Scenario::Reboot.setup().await, BackupDir::new());
     let (pool, location) = ("web".parse().unwrap(), dir.target.destination.clone());
     let at = site.sim.clock.now() - SignedDuration::from_mins(2);
@@ -368,7 +368,7 @@ async fn schedule_warns_unless_the_captain_is_permanent() {
     for is_temporary in [false, true] {
         let mut snapshot = site.snapshot();
         snapshot.captain.as_mut().unwrap().autostarted = is_temporary;
-        let preview = pooldeck::commands::preview(&snapshot, &update, site.sim.clock.now());
+        let preview = pooldeck_state::commands::preview(&snapshot, &update, site.sim.clock.now());
         let warnings = preview.unwrap().warnings.join("\n");
         assert_eq!(warnings.contains("no permanent captain"), is_temporary);
     }
@@ -460,7 +460,8 @@ async fn other_keys_and_a_shorter_retention_need_confirmation() {
             ..BackupUpdate::default()
         });
         let preview =
-            pooldeck::commands::preview(&site.snapshot(), &update, site.sim.clock.now()).unwrap();
+            pooldeck_state::commands::preview(&site.snapshot(), &update, site.sim.clock.now())
+                .unwrap();
         assert_eq!(preview.confirm.is_some(), warning.is_some());
         assert!(
             preview

@@ -2,15 +2,17 @@
 
 use std::time::Duration;
 
-use pooldeck::{
-    model::{Bytes, ConnectErrorKind, Role, RunId, ScriptVerb, ServerName},
+use pooldeck_model::{Bytes, ConnectErrorKind, Role, RunId, ScriptVerb, ServerName};
+use pooldeck_planner::{
     ops::Request,
     plan::{Action, IfBlocked},
+};
+use pooldeck_sim::{
+    cluster::{PodController, SimCluster, SimPod},
+    fault::ScriptFault,
+};
+use pooldeck_state::{
     run::{AnswerRequest, BlockedPod, Outcome, Reply, Run, StepState},
-    sim::{
-        cluster::{PodController, SimCluster, SimPod},
-        fault::ScriptFault,
-    },
     store::command::{CommandKind, CommandResult},
 };
 
@@ -313,7 +315,7 @@ fn answer_command(
     server: &ServerName,
     reply: Reply,
     typed: Option<&str>,
-) -> pooldeck::store::command::Submission {
+) -> pooldeck_state::store::command::Submission {
     CommandKind::Decide(AnswerRequest {
         run,
         server: server.clone(),
@@ -326,7 +328,7 @@ fn force(
     run: RunId,
     server: &ServerName,
     typed: Option<&str>,
-) -> pooldeck::store::command::Submission {
+) -> pooldeck_state::store::command::Submission {
     answer_command(
         run,
         server,
@@ -337,7 +339,7 @@ fn force(
 
 async fn expect_rejection(
     site: &TestSite,
-    command: impl Into<pooldeck::store::command::Submission>,
+    command: impl Into<pooldeck_state::store::command::Submission>,
 ) -> String {
     match site.submit(command).await {
         CommandResult::Rejected(reason) => reason.to_string(),
@@ -346,7 +348,7 @@ async fn expect_rejection(
 }
 
 fn pods_on(site: &TestSite, server: &ServerName, set: &str) -> usize {
-    let on = |pod: &&pooldeck::sim::cluster::SimPod| {
+    let on = |pod: &&pooldeck_sim::cluster::SimPod| {
         pod.workload == set && pod.node.as_deref() == Some(server.as_str())
     };
     site.sim

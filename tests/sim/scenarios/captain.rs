@@ -10,12 +10,14 @@ use std::{
 };
 
 use jiff::SignedDuration;
-use pooldeck::{
-    captain::{Retention, captain},
-    model::{ConnectErrorKind, MachineId, PoolName, RunId, ScriptVerb, ServerState, server_state},
-    plan::IfBlocked,
+use pooldeck_captain::{Retention, captain};
+use pooldeck_model::{
+    ConnectErrorKind, MachineId, PoolName, RunId, ScriptVerb, ServerState, server_state,
+};
+use pooldeck_planner::plan::IfBlocked;
+use pooldeck_sim::{ScriptFault, host::SimDisk};
+use pooldeck_state::{
     run::Outcome,
-    sim::{ScriptFault, host::SimDisk},
     status::{
         FleetStatus,
         timeline::{EntryType, TimelineEntry},
@@ -119,7 +121,7 @@ fn stored_run_bytes(site: &TestSite) -> usize {
 
 fn pruned(snapshot: &Snapshot) -> BTreeSet<RunId> {
     let runs = snapshot.runs.values().filter(|run| run.is_pruned());
-    runs.map(pooldeck::run::Run::id).collect()
+    runs.map(pooldeck_state::run::Run::id).collect()
 }
 
 /// Runs a captain with these retention limits and returns the resulting snapshot.
@@ -207,7 +209,7 @@ async fn run_with_a_full_journal_stops_retrying() {
     let gates = plan
         .steps
         .iter()
-        .filter(|step| step.effect() == pooldeck::steps::NodeEffect::Holds);
+        .filter(|step| step.effect() == pooldeck_planner::steps::NodeEffect::Holds);
     let limit =
         plan.steps.len() * 8 * 1024 + gates.map(|it| it.timeout_s as usize * 4).sum::<usize>();
     let run = site.start(request).await;

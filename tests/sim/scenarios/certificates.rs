@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use jiff::SignedDuration;
-use pooldeck::{
-    model::{Automation::AutoRenew, AutomationMode, ScriptVerb, ServerName},
+use pooldeck_model::{Automation::AutoRenew, AutomationMode, ScriptVerb, ServerName};
+use pooldeck_planner::{
     ops::{RenewCerts, Request},
     plan::Action,
+};
+use pooldeck_sim::{ScriptFault, host::SimCertificates};
+use pooldeck_state::{
     run::{Outcome, StepState},
-    sim::{ScriptFault, host::SimCertificates},
     store::{command::CommandKind, decision::DecisionState},
 };
 

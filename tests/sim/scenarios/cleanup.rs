@@ -2,12 +2,14 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use pooldeck::{
-    model::{Role, RunId, ScriptVerb, ServerName, ServerState, server_state},
+use pooldeck_model::{Role, RunId, ScriptVerb, ServerName, ServerState, server_state};
+use pooldeck_planner::{
     ops::{Clean, Request},
     plan::Confirmation,
+};
+use pooldeck_sim::{ApiFault, ScriptFault};
+use pooldeck_state::{
     run::{Outcome, Run},
-    sim::{ApiFault, ScriptFault},
     status::FleetStatus,
     store::{
         Commit, Store,

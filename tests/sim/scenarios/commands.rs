@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use jiff::SignedDuration;
-use pooldeck::{
-    model::{AutomationMode, PoolUpdate, Role, RunId},
-    ops::Request,
-    plan::Confirmation,
-    sim::ApiFault,
+use pooldeck_model::{AutomationMode, PoolUpdate, Role, RunId};
+use pooldeck_planner::{ops::Request, plan::Confirmation};
+use pooldeck_sim::ApiFault;
+use pooldeck_state::{
     status::FleetStatus,
     store::{
         command::{CommandKind, CommandResult},
@@ -216,10 +215,10 @@ async fn cancel_needs_the_pool_name_once_a_node_has_joined() {
     // Keep the run open after the join.
     for server in &site.plan(&request).await.unwrap().control_planes {
         site.sim
-            .set_link_fault(server, Some(pooldeck::sim::LinkFault::Slow(3_000)));
+            .set_link_fault(server, Some(pooldeck_sim::LinkFault::Slow(3_000)));
     }
     let run = site.start(request).await;
-    let has_joined = |it: &pooldeck::store::snapshot::Snapshot| {
+    let has_joined = |it: &pooldeck_state::store::snapshot::Snapshot| {
         (!it.runs[&run].nodes_lost_on_rollback().is_empty()).then_some(())
     };
     site.wait_until("a node has joined", has_joined).await;
@@ -242,7 +241,7 @@ async fn delayed_settings_command_keeps_a_later_change() {
     let mut heal = renewal.clone();
     renewal.automation.renew_certs = Some(AutomationMode::Auto);
     heal.automation.auto_heal = Some(AutomationMode::Off);
-    pooldeck::client::send(
+    pooldeck_client::send(
         &*site.store,
         &"ops2".into(),
         CommandKind::SetPool(Box::new(heal)),
@@ -260,12 +259,12 @@ async fn delayed_settings_command_keeps_a_later_change() {
 
 #[tokio::test(start_paused = true)]
 async fn scoped_token_does_not_see_the_destination_of_a_move() {
-    use pooldeck::store::{Store, record::key, replica::Entry};
+    use pooldeck_state::store::{Store, record::key, replica::Entry};
     let site = TestSite::new(18, 3);
     site.captain();
     let (from, to) = (site.pool("web").unwrap(), site.pool("lab").unwrap());
     let server = from.with_role(Role::Worker).next().unwrap().0.clone();
-    let request = pooldeck::ops::Move::one(server, from.name, to.name.clone());
+    let request = pooldeck_planner::ops::Move::one(server, from.name, to.name.clone());
     let key = key::run(site.start(request.into()).await);
     let stored = site.store.get(&key).unwrap().unwrap();
     let entry = Entry {
@@ -278,7 +277,7 @@ async fn scoped_token_does_not_see_the_destination_of_a_move() {
         "expires": "2100-01-01T00:00:00Z", "sha256": "",
     }));
     let (token, snapshot) = (token.unwrap(), site.snapshot());
-    let visible = pooldeck::commands::Visibility::new(&token, &snapshot)
+    let visible = pooldeck_state::commands::Visibility::new(&token, &snapshot)
         .redact(&entry)
         .unwrap();
     let secret = to.pod_cidr.to_string();

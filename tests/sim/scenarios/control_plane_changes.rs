@@ -3,14 +3,16 @@
 use std::net::Ipv4Addr;
 
 use jiff::SignedDuration;
-use pooldeck::{
-    model::{
-        Automation::AutoHeal, AutomationMode, Diagnostic, Endpoint, RunId, ScriptVerb, ServerName,
-    },
+use pooldeck_model::{
+    Automation::AutoHeal, AutomationMode, Diagnostic, Endpoint, RunId, ScriptVerb, ServerName,
+};
+use pooldeck_planner::{
     ops::{Replace, Request, SetEndpoint, plan},
-    plan::{Action, Site, endpoint::EndpointRequest},
+    plan::{Action, Site, procedures::endpoint::EndpointRequest},
+};
+use pooldeck_sim::{Clock, ScriptFault, fleet, host::LoadBalancer};
+use pooldeck_state::{
     run::{Outcome, StepState},
-    sim::{Clock, ScriptFault, fleet, host::LoadBalancer},
     status::FleetStatus,
     store::{command::CommandKind, decision::DecisionState},
 };

@@ -1,12 +1,11 @@
 //! Pools with three control planes.
 
-use pooldeck::{
-    captain::ExitReason,
-    model::{Role, RunId, ScriptVerb, ServerName},
-    ops::Request,
-    plan::Action,
+use pooldeck_captain::ExitReason;
+use pooldeck_model::{Role, RunId, ScriptVerb, ServerName};
+use pooldeck_planner::{ops::Request, plan::Action};
+use pooldeck_sim::{Clock, ScriptFault, fleet};
+use pooldeck_state::{
     run::{Outcome, StepState},
-    sim::{Clock, ScriptFault, fleet},
     store::{StoreError, command::CommandKind},
 };
 use tokio::task::JoinHandle;

@@ -3,9 +3,9 @@
 use std::{sync::atomic::Ordering, time::Duration};
 
 use jiff::SignedDuration;
-use pooldeck::{
-    external::ssh::UnitName,
-    model::{Claim, MachineId, NodeStatus, PendingCleanup, RunId, ServerName},
+use pooldeck_external::ssh::UnitName;
+use pooldeck_model::{Claim, MachineId, NodeStatus, PendingCleanup, RunId, ServerName};
+use pooldeck_state::{
     run::Outcome,
     status::{
         Alert, AlertKind, FleetStatus,
@@ -126,11 +126,11 @@ async fn reports_stray_unit_and_unexpected_claim() {
     assert_eq!(fresh_findings(&site).await, []);
     let snapshot = site.snapshot();
     let (fleet, spare) = (snapshot.fleet.id.0.clone(), clean_spare(&snapshot));
-    let unit = pooldeck::external::ssh::unit_name(&snapshot.fleet.id, 812, 3, 1, "apply");
+    let unit = pooldeck_external::ssh::unit_name(&snapshot.fleet.id, 812, 3, 1, "apply");
     let inject = |server: &ServerName, unit: UnitName| {
         let at = site.sim.clock.now();
-        let boot = |machine: &mut pooldeck::sim::host::SimHost| {
-            let left = pooldeck::sim::host::SimUnit::new(1, true, at);
+        let boot = |machine: &mut pooldeck_sim::host::SimHost| {
+            let left = pooldeck_sim::host::SimUnit::new(1, true, at);
             machine.boot.units.insert(unit, left);
         };
         site.sim.machine(server, boot).unwrap();
@@ -287,7 +287,7 @@ fn shift_heartbeat(snapshot: &mut Snapshot, seconds: i64) {
 fn edit_facts(
     snapshot: &mut Snapshot,
     of: fn(&Snapshot) -> ServerName,
-    change: fn(&mut pooldeck::model::Facts),
+    change: fn(&mut pooldeck_model::Facts),
 ) {
     let observed = snapshot.observed.servers.get_mut(&of(snapshot)).unwrap();
     change(observed.facts.as_mut().unwrap());
@@ -416,7 +416,7 @@ async fn abandoned_and_paused_runs_suggest_resume() {
     );
     let mut known = site.snapshot();
     let id = AlertId::new(&format!("run {run}"), "paused");
-    let note = pooldeck::model::Note::new(
+    let note = pooldeck_model::Note::new(
         "ops1",
         site.sim.clock.now(),
         site.sim.clock.now() + SignedDuration::from_hours(1),
@@ -425,7 +425,7 @@ async fn abandoned_and_paused_runs_suggest_resume() {
     .unwrap();
     known.acknowledged.insert(
         id,
-        pooldeck::store::metadata::Acknowledged {
+        pooldeck_state::store::metadata::Acknowledged {
             severity: Severity::Critical,
             note,
         },
@@ -462,7 +462,7 @@ async fn slow_probe_is_not_clock_skew() {
     let member = first_member(&site.snapshot());
     // A server that answers slowly reports the time at which it started.
     site.sim
-        .set_link_fault(&member, Some(pooldeck::sim::LinkFault::Slow(8_000)));
+        .set_link_fault(&member, Some(pooldeck_sim::LinkFault::Slow(8_000)));
     site.sim.set_clock_skew(&member, -8.0);
     assert_eq!(fresh_findings(&site).await, []);
     captain.abort();
@@ -477,7 +477,7 @@ async fn idle_run_is_an_alert_unless_it_was_stopped() {
     let mut snapshot = site.snapshot();
     captain.abort();
     let run = snapshot.runs.get_mut(&id).unwrap();
-    *run = pooldeck::run::Run::new(run.record.clone());
+    *run = pooldeck_state::run::Run::new(run.record.clone());
     run.last_event_at -= SignedDuration::from_mins(20);
     let now = site.sim.clock.now();
     let is_stalled = |snapshot: &Snapshot| {

@@ -1,17 +1,13 @@
 //! Drills.
 
 use jiff::SignedDuration;
-use pooldeck::{
-    commands::Authorizer,
-    model::{
-        AutomationMode, Bytes, Capacity, ErrorKind, PoolUpdate, RunId, ServerName,
-        token::{Token, TokenRole},
-    },
-    ops::Drill,
-    run::Outcome,
-    status::drill::report,
-    steps::NodeEffect,
-    store::command::CommandKind,
+use pooldeck_model::{
+    AutomationMode, Bytes, Capacity, ErrorKind, PoolUpdate, RunId, ServerName,
+    auth::token::{Token, TokenRole},
+};
+use pooldeck_planner::{ops::Drill, steps::NodeEffect};
+use pooldeck_state::{
+    commands::Authorizer, run::Outcome, status::drill::report, store::command::CommandKind,
 };
 
 use crate::{
@@ -76,8 +72,8 @@ fn power_cut(pool: &str) -> Drill {
 async fn start(site: &TestSite, drill: Drill) -> (RunId, ServerName) {
     site.wait_until("the drill can be planned", |it| {
         let (request, now) = (drill.clone().into(), site.sim.clock.now());
-        let place = pooldeck::plan::Site::default();
-        pooldeck::ops::plan(&it.fleet, &it.observed, &request, now, &place).ok()
+        let place = pooldeck_planner::plan::Site::default();
+        pooldeck_planner::ops::plan(&it.fleet, &it.observed, &request, now, &place).ok()
     })
     .await;
     let id = site.start(drill.into()).await;
@@ -113,7 +109,7 @@ async fn power_cut_is_measured_at_the_url_and_auto_heal_stays_out() {
     let mut update = PoolUpdate::protect("web".parse().unwrap(), true);
     update.automation.auto_heal = Some(AutomationMode::Auto);
     let (by, now) = ("ops1".into(), site.sim.clock.now());
-    pooldeck::client::send(&*site.store, &by, CommandKind::SetPool(update.into()), now).unwrap();
+    pooldeck_client::send(&*site.store, &by, CommandKind::SetPool(update.into()), now).unwrap();
     let drill = Drill {
         url: Some("http://page.shop".to_owned()),
         rate: 60,
@@ -205,7 +201,7 @@ async fn stop_or_changed_identity_after_the_preview_prevents_the_cut() {
         let before = boot();
         if stops {
             let (stop, now) = (CommandKind::Stop { all: false }, site.sim.clock.now());
-            pooldeck::client::send(&*site.store, &"ops1".into(), stop, now).unwrap();
+            pooldeck_client::send(&*site.store, &"ops1".into(), stop, now).unwrap();
         } else {
             let other = site.run(id).plan().steps[0].target.clone();
             let other = site.sim.machine(&other, |it| it.hardware.seed).unwrap();

@@ -8,13 +8,15 @@ use std::{
 };
 
 use async_trait::async_trait;
-use pooldeck::{
-    captain::{ExitReason, captain},
-    external::ssh::{ProbeOutput, ScriptOutput, Transport, TransportError, UnitName, UnitState},
-    model::{RunId, Script, Server},
-    plan::{Action, Step},
+use pooldeck_captain::{ExitReason, captain};
+use pooldeck_external::ssh::{
+    ProbeOutput, ScriptOutput, Transport, TransportError, UnitName, UnitState,
+};
+use pooldeck_model::{RunId, Script, Server};
+use pooldeck_planner::plan::{Action, Step};
+use pooldeck_sim::Simulator;
+use pooldeck_state::{
     run::{Outcome, StepProgress, StepState},
-    sim::Simulator,
     store::{Store, StoreError},
 };
 use secrecy::SecretString;
@@ -51,7 +53,7 @@ impl Transport for DelayingTransport {
         &self,
         server: &Server,
         script: &Script,
-        stream: pooldeck::external::ssh::Stream<'_>,
+        stream: pooldeck_external::ssh::Stream<'_>,
     ) -> Result<ScriptOutput, TransportError> {
         self.sim.transfer(server, script, stream).await
     }

@@ -1,13 +1,13 @@
 //! GPUs, selectors, pools without workers and failing hardware. Every server has 16 cores.
 
-use pooldeck::{
-    model::{
-        Automation::{AutoHeal, Autoscale},
-        AutomationMode, Bytes, Role, ServerName,
-    },
-    ops::{Create, Request, SetScheduling},
+use pooldeck_model::{
+    Automation::{AutoHeal, Autoscale},
+    AutomationMode, Bytes, Role, ServerName,
+};
+use pooldeck_planner::ops::{Create, Request, SetScheduling};
+use pooldeck_sim::cluster::PodController;
+use pooldeck_state::{
     run::Outcome,
-    sim::cluster::PodController,
     store::decision::DecisionState::{Blocked, Proposed},
 };
 

@@ -2,18 +2,22 @@
 
 use std::{num::NonZeroUsize, time::Duration};
 
-use pooldeck::{
-    model::{
-        Automation, AutomationMode, Bytes, ConnectErrorKind, Diagnostic, ServerName,
+use pooldeck_model::{
+    Automation, AutomationMode, Bytes, ConnectErrorKind, Diagnostic, ServerName,
+    cluster::{
         cluster_health::BrokenWebhook,
         etcd::EtcdAlarm,
         logs::{LogQuery, LogSource},
-        power::PowerAction,
     },
+    host::power::PowerAction,
+};
+use pooldeck_planner::{
     ops::{Reboot, Repair, RepairPool, Request, TestPool},
     plan::{Action, Confirmation},
+};
+use pooldeck_sim::{Clock, fleet};
+use pooldeck_state::{
     run::{Outcome, StepState, StepTimings},
-    sim::{Clock, fleet},
     status::{Alert, AlertKind, FleetStatus, PoolState, review::PlanReview},
     store::{
         command::{CommandKind, CommandResult},
@@ -417,12 +421,12 @@ async fn etcd_that_cannot_be_inspected_is_unknown_and_blocks_restarts() {
     let mut snapshot = site.snapshot();
     snapshot.observed.pools.get_mut(POOL).unwrap().inspection = None;
     let now = site.sim.clock.now();
-    let planned = pooldeck::ops::plan(
+    let planned = pooldeck_planner::ops::plan(
         &snapshot.fleet,
         &snapshot.observed,
         &reboot(&planes[0]),
         now,
-        &pooldeck::plan::Site::default(),
+        &pooldeck_planner::plan::Site::default(),
     );
     assert!(
         Diagnostic::from(planned.unwrap_err())
@@ -474,12 +478,17 @@ async fn crashing_api_server_is_explained_by_its_edited_manifest() {
         source: LogSource::KubeApiserver,
         ..LogQuery::default()
     };
-    let log = pooldeck::services::logs::tail(&site.sim, &site.snapshot(), &planes[2], &query)
-        .await
-        .unwrap();
-    let on_worker =
-        pooldeck::services::logs::tail(&site.sim, &site.snapshot(), &site.workers(POOL)[0], &query)
-            .await;
+    let log =
+        pooldeck_captain::services::logs::tail(&site.sim, &site.snapshot(), &planes[2], &query)
+            .await
+            .unwrap();
+    let on_worker = pooldeck_captain::services::logs::tail(
+        &site.sim,
+        &site.snapshot(),
+        &site.workers(POOL)[0],
+        &query,
+    )
+    .await;
     assert!(on_worker.unwrap_err().summary().contains("is a worker"));
     assert_eq!(
         log.lines.last().unwrap().text,

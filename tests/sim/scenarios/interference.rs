@@ -3,12 +3,11 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use pooldeck::{
-    model,
-    model::{ConnectErrorKind, MachineId, Role, RunId, ScriptVerb, Server, ServerName},
-    plan::{Action, MemberChange},
+use pooldeck_model::{ConnectErrorKind, MachineId, Role, RunId, ScriptVerb, Server, ServerName};
+use pooldeck_planner::plan::{Action, MemberChange};
+use pooldeck_sim::{ScriptFault, cluster::SimPod};
+use pooldeck_state::{
     run::{Outcome, StepState},
-    sim::{ScriptFault, cluster::SimPod},
     store::{
         Commit, Store,
         command::{CommandKind, CommandResult},
@@ -191,7 +190,8 @@ async fn released_server_is_spare_only_after_new_probe() {
     let now = site.sim.clock.now();
     let mut observed = snapshot.observed.servers[&leaving].clone();
     observed.facts_at = Some(left);
-    let state_of = |observed| model::server_state(&snapshot.fleet, Some(observed), &leaving, now);
+    let state_of =
+        |observed| pooldeck_model::server_state(&snapshot.fleet, Some(observed), &leaving, now);
     assert_eq!(state_of(&observed).label(), "unknown");
     site.wait_until("probed again", |snapshot| {
         (snapshot.observed.servers[&leaving].facts_at > Some(left)).then_some(())

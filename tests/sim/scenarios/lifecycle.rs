@@ -7,14 +7,18 @@ use std::{
 };
 
 use async_trait::async_trait;
-use pooldeck::{
-    captain::captain,
-    external::k8s::{ClusterApi, WatchError},
-    model::{Claim, ClusterStatus, Pool, PoolName, Role, RunId, ScriptVerb, Server, ServerName},
+use pooldeck_captain::captain;
+use pooldeck_external::k8s::{ClusterApi, WatchError};
+use pooldeck_model::{
+    Claim, ClusterStatus, Pool, PoolName, Role, RunId, ScriptVerb, Server, ServerName,
+};
+use pooldeck_planner::{
     ops::{Destroy, Request},
     plan::Action,
+};
+use pooldeck_sim::{ScriptFault, Simulator};
+use pooldeck_state::{
     run::{Outcome, StepState},
-    sim::{ScriptFault, Simulator},
     store::{Store, command::CommandKind},
 };
 use secrecy::SecretString;
@@ -300,7 +304,7 @@ async fn rollback_verifies_node_deletion() {
         "{}",
         describe_run(&site.run(run))
     );
-    let node = |cluster: &mut pooldeck::sim::cluster::SimCluster| {
+    let node = |cluster: &mut pooldeck_sim::cluster::SimCluster| {
         cluster.nodes.contains_key(server.as_str())
     };
     assert_eq!(site.sim.cluster("web", node), Some(false));

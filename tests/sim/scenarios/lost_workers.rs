@@ -2,14 +2,16 @@
 
 use std::time::Duration;
 
-use pooldeck::{
-    model::{
-        ConnectErrorKind, MachineId, Role, RunId, ScriptVerb, ServerName, ServerState, server_state,
-    },
+use pooldeck_model::{
+    ConnectErrorKind, MachineId, Role, RunId, ScriptVerb, ServerName, ServerState, server_state,
+};
+use pooldeck_planner::{
     ops::Request,
     plan::{Action, Confirmation},
+};
+use pooldeck_sim::{ScriptFault, host::SimHost};
+use pooldeck_state::{
     run::{Outcome, StepState},
-    sim::{ScriptFault, host::SimHost},
     store::{
         command::{CommandKind, CommandResult},
         metadata::MetadataUpdate,

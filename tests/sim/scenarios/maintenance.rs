@@ -3,12 +3,14 @@
 use std::{collections::BTreeSet, sync::atomic::Ordering, time::Duration};
 
 use jiff::SignedDuration;
-use pooldeck::{
-    model::{AutomationMode, Bytes, Role, RunId, ServerName, ServerState, server_state},
+use pooldeck_model::{AutomationMode, Bytes, Role, RunId, ServerName, ServerState, server_state};
+use pooldeck_planner::{
     ops::{Maintain, Request, Return},
     plan::Action,
+};
+use pooldeck_sim::cluster::{PodController, SimCluster, SimPod};
+use pooldeck_state::{
     run::{Outcome, StepState},
-    sim::cluster::{PodController, SimCluster, SimPod},
     status::{AlertKind, FleetStatus, Health},
     store::{
         command::{CommandKind, CommandResult},
@@ -91,7 +93,7 @@ async fn spare_in_maintenance_cannot_join_a_pool() {
     site.sim.power_off(&server);
     tokio::time::sleep(std::time::Duration::from_mins(5)).await;
     let world = FleetStatus::new(site.snapshot(), site.sim.clock.now());
-    let for_server = |it: &&pooldeck::status::Alert| it.subject == server.as_str();
+    let for_server = |it: &&pooldeck_state::status::Alert| it.subject == server.as_str();
     assert_eq!(world.alerts.iter().find(for_server), None);
     site.sim.power_on(&server);
 

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use pooldeck::{
-    model::{Role, RunId, ScriptVerb, ServerName},
-    plan::Action,
+use pooldeck_model::{Role, RunId, ScriptVerb, ServerName};
+use pooldeck_planner::plan::Action;
+use pooldeck_sim::{ScriptFault, host::SimDisk};
+use pooldeck_state::{
     run::{Outcome, StepState, manual},
-    sim::{ScriptFault, host::SimDisk},
     store::command::CommandKind,
 };
 

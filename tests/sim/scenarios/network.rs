@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use jiff::SignedDuration;
-use pooldeck::{
-    model::{Cni, Role},
-    ops::Request,
-    plan::Action,
+use pooldeck_model::{Cni, Role};
+use pooldeck_planner::{ops::Request, plan::Action};
+use pooldeck_sim::cluster::SimCni;
+use pooldeck_state::{
     run::{Outcome, StepState},
-    sim::cluster::SimCni,
     status::{FleetStatus, PoolState, ServerCondition},
 };
 
@@ -99,7 +98,7 @@ async fn recreated_node_is_reported_as_untested() {
     let status = settled_status(&site).await;
     assert_eq!(
         status.server(&server).unwrap().condition,
-        ServerCondition::Fault(pooldeck::model::health::FaultKind::Untested)
+        ServerCondition::Fault(pooldeck_model::health::FaultKind::Untested)
     );
     captain.abort();
 }

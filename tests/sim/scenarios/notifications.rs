@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
-use pooldeck::{
-    model::{ConnectErrorKind, Role, ServerName},
-    services::notifications::{Evaluation, Ledger, ReceiverKind},
-    sim::ApiFault,
+use pooldeck_captain::services::notifications::{Evaluation, Ledger, ReceiverKind};
+use pooldeck_model::{ConnectErrorKind, Role, ServerName};
+use pooldeck_sim::ApiFault;
+use pooldeck_state::{
     status::{AlertTarget, FleetStatus},
     store::{
         command::CommandKind,
@@ -200,7 +200,7 @@ async fn rejected_ticket_does_not_block_that_of_another_server() {
     let site = TestSite::uniform(&[("web", 2)], 0);
     let started = site.sim.clock.now();
     site.configure("web", |it| {
-        it.auto_heal = pooldeck::model::AutomationMode::Off;
+        it.auto_heal = pooldeck_model::AutomationMode::Off;
     });
     site.captain();
     for worker in site.workers("web") {

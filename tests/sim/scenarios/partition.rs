@@ -2,8 +2,8 @@
 
 use std::{sync::atomic::Ordering, time::Duration};
 
-use pooldeck::{
-    model::{ConnectErrorKind, ServerName},
+use pooldeck_model::{ConnectErrorKind, ServerName};
+use pooldeck_state::{
     run::{Outcome, Run},
     status::{AlertTarget, FleetStatus, Health},
     store::snapshot::Snapshot,

@@ -3,15 +3,17 @@
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
-use pooldeck::{
-    model::{
-        Automation, AutomationMode, Bytes, PoolUpdate, Role, RunId, ServerName,
-        patching::PatchingUpdate,
-    },
+use pooldeck_model::{
+    Automation, AutomationMode, Bytes, PoolUpdate, Role, RunId, ServerName,
+    pool::patching::PatchingUpdate,
+};
+use pooldeck_planner::{
     ops::{Reboot, Request, Resize, Upgrade},
     plan::Action,
+};
+use pooldeck_sim::cluster::{PodController, SimCluster};
+use pooldeck_state::{
     run::{AnswerRequest, Outcome},
-    sim::cluster::{PodController, SimCluster},
     status::{
         FleetStatus,
         progress::{PhaseState, RunProgress},

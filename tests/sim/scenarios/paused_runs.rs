@@ -1,12 +1,16 @@
 //! Urgent work passes a run that is paused or waits at a gate, and that run is checked before it continues.
 
 use jiff::SignedDuration;
-use pooldeck::{
-    model::{AutomationMode, Bytes, ConnectErrorKind, ErrorKind, RunId, ScriptVerb, ServerName},
+use pooldeck_model::{
+    AutomationMode, Bytes, ConnectErrorKind, ErrorKind, RunId, ScriptVerb, ServerName,
+};
+use pooldeck_planner::{
     ops::{Replace, Request},
     plan::Action,
+};
+use pooldeck_sim::{ScriptFault, cluster::PodController};
+use pooldeck_state::{
     run::{Outcome, Run, StepState},
-    sim::{ScriptFault, cluster::PodController},
     store::command::{CommandKind, CommandResult},
 };
 
@@ -196,7 +200,7 @@ async fn pause_after_the_server_leaves_nothing_cordoned() {
     let run = site.start(reboot(&workers)).await;
     site.wait_until("a reboot", |_| started(&site, run, Action::Reboot).pop())
         .await;
-    let preview = pooldeck::commands::preview(
+    let preview = pooldeck_state::commands::preview(
         &site.snapshot(),
         &CommandKind::Pause(run),
         site.sim.clock.now(),
@@ -299,7 +303,7 @@ async fn cancelled_run_keeps_the_size_that_was_set_meanwhile() {
     let run = held_reboot(&site, &workers).await;
     let mut pool = site.pool("web").unwrap();
     pool.desired.cores -= 1;
-    site.write(pooldeck::store::record::key::pool(&pool.name), &pool);
+    site.write(pooldeck_state::store::record::key::pool(&pool.name), &pool);
     site.submit(CommandKind::Cancel(run)).await;
     site.wait_for_outcome(run).await;
     assert_eq!(site.pool("web").unwrap().desired, pool.desired);

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use pooldeck::{
-    model::{
-        ErrorKind, Role, ServerName,
-        power::{Fencing, PowerAction, fencing},
-    },
-    sim::bmc,
+use pooldeck_model::{
+    ErrorKind, Role, ServerName,
+    host::power::{Fencing, PowerAction, fencing},
+};
+use pooldeck_sim::bmc;
+use pooldeck_state::{
     status::{AlertKind, FleetStatus, power::PowerPreview},
     store::{
         command::{Command, CommandKind, CommandResult},
@@ -16,8 +16,7 @@ use pooldeck::{
 };
 use tokio::time::sleep;
 
-use crate::crash::control_planes::Change;
-use crate::support::site::TestSite;
+use crate::{crash::control_planes::Change, support::site::TestSite};
 
 fn member(site: &TestSite, role: Role) -> ServerName {
     site.pool("web")
@@ -29,7 +28,10 @@ fn member(site: &TestSite, role: Role) -> ServerName {
         .clone()
 }
 
-fn confirmed(server: &ServerName, action: PowerAction) -> pooldeck::store::command::Submission {
+fn confirmed(
+    server: &ServerName,
+    action: PowerAction,
+) -> pooldeck_state::store::command::Submission {
     CommandKind::Power {
         server: server.clone(),
         action,
@@ -39,7 +41,7 @@ fn confirmed(server: &ServerName, action: PowerAction) -> pooldeck::store::comma
 
 async fn rejection(
     site: &TestSite,
-    command: impl Into<pooldeck::store::command::Submission>,
+    command: impl Into<pooldeck_state::store::command::Submission>,
 ) -> Option<ErrorKind> {
     match site.submit(command).await {
         CommandResult::Rejected(error) => Some(error.kind),
@@ -190,7 +192,7 @@ async fn preview_counts_a_control_plane_that_was_just_powered_off_as_down() {
     let site = Change::ThreeToOne.setup().await;
     let (names, _captain) = (site.control_planes("ha"), site.captain());
     site.wait_for_ready_control_planes("ha", 3).await;
-    let keeps_quorum = |mut snapshot: pooldeck::store::snapshot::Snapshot| {
+    let keeps_quorum = |mut snapshot: pooldeck_state::store::snapshot::Snapshot| {
         // As if no probe had failed yet.
         snapshot
             .observed

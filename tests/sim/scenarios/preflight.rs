@@ -1,13 +1,17 @@
 //! Failing early: preflight before and during a run, and the limit on retries.
 
-use pooldeck::{
-    model::{PreflightFinding, RunId, ScriptVerb, ServerName, preflight::SIGNING_KEY},
-    plan::Action,
+use pooldeck_model::{
+    PreflightFinding, RunId, ScriptVerb, ServerName, host::preflight::SIGNING_KEY,
+};
+use pooldeck_planner::plan::Action;
+use pooldeck_sim::ScriptFault;
+use pooldeck_state::{
     run::Outcome,
-    sim::ScriptFault,
     status::FleetStatus,
-    store::command::{CommandKind, CommandResult},
-    store::snapshot::Snapshot,
+    store::{
+        command::{CommandKind, CommandResult},
+        snapshot::Snapshot,
+    },
 };
 
 use crate::support::{

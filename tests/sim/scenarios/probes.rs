@@ -3,15 +3,11 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use jiff::Timestamp;
-use pooldeck::{
-    captain::{CaptainOptions, captain},
-    client::{MAX_FACTS_AGE, stale_before_preview, stale_for_preview},
-    model::{ConnectErrorKind, MachineId, Role, ServerName, ServerStatus},
-    run::Outcome,
-    sim::{Clock, LinkFault, fleet, host::SimHost},
-    status::FleetStatus,
-    store::command::CommandKind,
-};
+use pooldeck_captain::{CaptainOptions, captain};
+use pooldeck_client::{MAX_FACTS_AGE, stale_before_preview, stale_for_preview};
+use pooldeck_model::{ConnectErrorKind, MachineId, Role, ServerName, ServerStatus};
+use pooldeck_sim::{Clock, LinkFault, fleet, host::SimHost};
+use pooldeck_state::{run::Outcome, status::FleetStatus, store::command::CommandKind};
 
 use crate::support::site::{TestSite, resize};
 

@@ -5,13 +5,13 @@
 use std::{env, time::Duration};
 
 use jiff::{SignedDuration, Timestamp};
-use pooldeck::{
-    model::{
-        AutomationMode, BackupSettings, PoolUpdate, ScriptVerb, ServerName,
-        pool_update::BackupUpdate,
-    },
+use pooldeck_model::{
+    AutomationMode, BackupSettings, PoolUpdate, ScriptVerb, ServerName,
+    pool::pool_update::BackupUpdate,
+};
+use pooldeck_sim::{ScriptFault, prng::Prng};
+use pooldeck_state::{
     run::Run,
-    sim::{ScriptFault, prng::Prng},
     status::{FleetStatus, deadlines},
     store::command::CommandKind,
 };

@@ -2,13 +2,12 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use pooldeck::{
-    model::{BootId, Bytes, Role, RunId, ScriptVerb, ServerName},
-    plan::Action,
+use pooldeck_model::{BootId, Bytes, Role, RunId, ScriptVerb, ServerName};
+use pooldeck_planner::{plan::Action, steps::NodeEffect};
+use pooldeck_sim::ScriptFault;
+use pooldeck_state::{
     run::{AnswerRequest, Outcome, Reply, StepState},
-    sim::ScriptFault,
     status::{AlertKind, AlertTarget, FleetStatus},
-    steps::NodeEffect,
     store::command::CommandKind,
 };
 
@@ -320,7 +319,7 @@ async fn restart_reaches_every_healthy_member_without_a_drain() {
     let site = TestSite::new(18, 3);
     site.captain();
     let pool = site.pool("lab").unwrap();
-    let request = pooldeck::ops::Restart {
+    let request = pooldeck_planner::ops::Restart {
         pool: pool.name,
         max_unavailable: std::num::NonZeroUsize::MIN,
     };

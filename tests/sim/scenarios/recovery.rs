@@ -8,19 +8,21 @@ use std::{
 };
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use pooldeck::{
-    captain::InventoryProvider,
-    model::{
-        Bytes, Capacity, Epoch, PoolName, Quarantine, Role, RunId, ScriptVerb, ServerName,
-        ServerState, server_state,
-    },
-    ops::{Clean, Destroy, Request},
-    run::Outcome,
+use pooldeck_captain::{
+    InventoryProvider,
     services::recovery::{
         BackupFile, Evidence, Recovery, RecoveryKey, SavedConfiguration, collect::collect_evidence,
         rebuild, require_empty, write,
     },
-    sim::ScriptFault,
+};
+use pooldeck_model::{
+    Bytes, Capacity, Epoch, PoolName, Quarantine, Role, RunId, ScriptVerb, ServerName, ServerState,
+    server_state,
+};
+use pooldeck_planner::ops::{Clean, Destroy, Request};
+use pooldeck_sim::ScriptFault;
+use pooldeck_state::{
+    run::Outcome,
     store::{
         Store,
         command::{CommandKind, CommandResult},
@@ -59,7 +61,7 @@ fn add_foreign_step_logs(site: &TestSite) {
     });
 }
 
-fn inventory_of(site: &TestSite) -> BTreeMap<ServerName, pooldeck::model::Server> {
+fn inventory_of(site: &TestSite) -> BTreeMap<ServerName, pooldeck_model::Server> {
     match site.options().source {
         InventoryProvider::Fixed(listed) => listed,
         InventoryProvider::Path(_) | InventoryProvider::Dynamic(_) => unreachable!(),
@@ -345,7 +347,7 @@ async fn collection_is_read_only_and_nonempty_store_is_detected() {
         let original = &fleet.pools[name];
         assert_eq!(recovered.pool.members, original.members, "{name}");
         let settings =
-            |pool: &pooldeck::model::Pool| (pool.desired, pool.env.clone(), pool.repos.clone());
+            |pool: &pooldeck_model::Pool| (pool.desired, pool.env.clone(), pool.repos.clone());
         assert_eq!(settings(&recovered.pool), settings(original), "{name}");
     }
     assert!(
@@ -607,7 +609,7 @@ async fn adopted_pool_is_recovered_with_its_endpoint_and_automation_off() {
     expected.generation = recovery.revision;
     // Without a backup, the desired capacity is that of the three workers.
     expected.desired = Capacity::new(48, Bytes::gib(192));
-    expected.security = pooldeck::model::security::PoolSecurity::UNKNOWN;
+    expected.security = pooldeck_model::pool::security::PoolSecurity::UNKNOWN;
     assert_eq!(site.pool("legacy"), Some(expected));
     assert!(recovery.cleanups.is_empty() && recovery.conflicts.is_empty());
 }
@@ -665,8 +667,8 @@ async fn pool_is_recovered_with_its_virtual_ip_and_control_planes() {
 /// Every record that `RecordKind` declares as restored must come back unchanged.
 #[tokio::test(start_paused = true)]
 async fn recovery_with_the_key_restores_every_record_that_it_does_not_list() {
-    use pooldeck::model::{AutomationMode, token};
-    use pooldeck::store::record::key;
+    use pooldeck_model::{AutomationMode, auth::token};
+    use pooldeck_state::store::record::key;
 
     let mut site = TestSite::uniform(&[("web", 3), ("batch", 1)], 2);
     site.store.backups.store(true, Ordering::SeqCst);
@@ -740,7 +742,7 @@ async fn recovery_with_the_key_restores_every_record_that_it_does_not_list() {
     assert!(
         snapshot.records[&dead].updates_due.is_some()
             && snapshot.records[&dead].hardware
-                != pooldeck::model::hardware_id::HardwareId::default()
+                != pooldeck_model::host::hardware_id::HardwareId::default()
     );
 }
 

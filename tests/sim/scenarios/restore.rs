@@ -2,17 +2,18 @@
 
 use std::{fs, sync::atomic::Ordering, time::Duration};
 
-use pooldeck::{
-    captain::ExitReason,
-    model::{
-        AutomationMode, BackupLocation, Bytes, ConnectErrorKind, Role, RunId, ScriptVerb,
-        ServerName,
-        power::{Fencing, PowerAction, fencing},
-    },
+use pooldeck_captain::ExitReason;
+use pooldeck_model::{
+    AutomationMode, BackupLocation, Bytes, ConnectErrorKind, Role, RunId, ScriptVerb, ServerName,
+    host::power::{Fencing, PowerAction, fencing},
+};
+use pooldeck_planner::{
     ops::{Backup, Request, Restore, SetScheduling},
     plan::{Action, Confirmation},
+};
+use pooldeck_sim::ScriptFault;
+use pooldeck_state::{
     run::{Outcome, StepState},
-    sim::ScriptFault,
     status::{FleetStatus, power::PowerPreview},
     store::{StoreError, command::CommandKind},
 };
@@ -426,12 +427,13 @@ async fn returning_control_plane_with_a_volume_is_stopped_but_not_wiped() {
     let reset = site.wait_until("the reset starts", |it| {
         let mut runs = it.runs.values();
         let reset = runs.find(|it| matches!(it.plan().request, Request::Clean(_)));
-        reset.map(pooldeck::run::Run::id)
+        reset.map(pooldeck_state::run::Run::id)
     });
     site.expect_success(reset.await).await;
     tokio::time::sleep(Duration::from_mins(10)).await;
     let snapshot = site.snapshot();
-    let is_cleanup = |it: &&pooldeck::run::Run| matches!(it.plan().request, Request::Clean(_));
+    let is_cleanup =
+        |it: &&pooldeck_state::run::Run| matches!(it.plan().request, Request::Clean(_));
     assert_eq!(snapshot.runs.values().filter(is_cleanup).count(), 1);
     let facts = snapshot.observed.servers[old].facts.as_ref().unwrap();
     assert!(!facts.runs_kubelet() && snapshot.fleet.pending_cleanups.contains_key(old));

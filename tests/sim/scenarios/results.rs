@@ -1,11 +1,13 @@
 //! What a run verifies after its changes: each node, and the workloads that it evicted.
 
-use pooldeck::{
-    model::{Bytes, PoolUpdate, RunId, ScriptVerb, ServerName},
+use pooldeck_model::{Bytes, PoolUpdate, RunId, ScriptVerb, ServerName};
+use pooldeck_planner::{
     ops::{Reboot, Request, Resize, TestPool},
     plan::Action,
+};
+use pooldeck_sim::ScriptFault;
+use pooldeck_state::{
     run::{AnswerRequest, Outcome, StepState},
-    sim::ScriptFault,
     status::{FleetStatus, PoolState, doctor},
     store::command::CommandKind,
 };
@@ -247,10 +249,10 @@ async fn ended_run_reports_the_skipped_node_that_it_leaves_cordoned() {
         .machine(server, |host| host.faults.drops_pod_traffic = true);
     let run = site.start(reboot(&workers[1..2])).await;
     await_pause(&site, run).await;
-    let skip = pooldeck::run::AnswerRequest {
+    let skip = pooldeck_state::run::AnswerRequest {
         run,
         server: server.clone(),
-        reply: pooldeck::run::Reply::Skip,
+        reply: pooldeck_state::run::Reply::Skip,
     };
     site.submit(CommandKind::Decide(skip)).await;
     site.wait_for_outcome(run).await;

@@ -2,12 +2,14 @@
 
 use std::{collections::BTreeSet, num::NonZeroUsize};
 
-use pooldeck::{
-    model::{Repos, Role, RunId, ScriptVerb, ServerName},
+use pooldeck_model::{Repos, Role, RunId, ScriptVerb, ServerName};
+use pooldeck_planner::{
     ops::{Reconfigure, Request, Upgrade},
     plan::Action,
+};
+use pooldeck_sim::ScriptFault;
+use pooldeck_state::{
     run::{Outcome, StepState},
-    sim::ScriptFault,
     store::command::CommandKind,
 };
 use serde_json::json;
@@ -17,7 +19,7 @@ use crate::{
     support::site::{TestSite, describe_run},
 };
 
-const OLD: &str = pooldeck::model::release::DEFAULT_VERSION;
+const OLD: &str = pooldeck_model::pool::release::DEFAULT_VERSION;
 const NEW: &str = "v1.37.99";
 
 pub fn upgrade(pool: &str, surge: bool) -> Request {
@@ -29,7 +31,7 @@ pub fn upgrade(pool: &str, surge: bool) -> Request {
 
 pub fn reconfigure(pool: &str) -> Request {
     Request::Reconfigure(Reconfigure {
-        security: pooldeck::model::security::SecurityRequest::default(),
+        security: pooldeck_model::pool::security::SecurityRequest::default(),
         pool: pool.parse().unwrap(),
         max_unavailable: NonZeroUsize::MIN,
     })
@@ -37,7 +39,7 @@ pub fn reconfigure(pool: &str) -> Request {
 
 pub fn rotate_key(pool: &str) -> Request {
     let pool = pool.parse().unwrap();
-    pooldeck::ops::RotateEncryptionKey { pool }.into()
+    pooldeck_planner::ops::RotateEncryptionKey { pool }.into()
 }
 
 /// Returns one override of each kind.

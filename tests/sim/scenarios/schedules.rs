@@ -3,15 +3,14 @@
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
-use pooldeck::{
-    client,
+use pooldeck_model::{
+    Automation::Autoscale,
+    AutomationMode, Bytes, Capacity, Diagnostic,
+    auth::token::{Token, TokenRole},
+};
+use pooldeck_sim::cluster::PodController;
+use pooldeck_state::{
     commands::{self, Intent},
-    model::{
-        Automation::Autoscale,
-        AutomationMode, Bytes, Capacity, Diagnostic,
-        token::{Token, TokenRole},
-    },
-    sim::cluster::PodController,
     status::capacity::CapacityWeek,
     store::{
         command::CommandKind,
@@ -46,7 +45,8 @@ fn schedule(
     };
     let mut warnings = commands::preview(&site.snapshot(), &kind, site.sim.clock.now())?.warnings;
     warnings.retain(|warning| !warning.contains("permanent captain"));
-    client::send(&*site.store, &"ops1".into(), kind, site.sim.clock.now()).map(|_| warnings)
+    pooldeck_client::send(&*site.store, &"ops1".into(), kind, site.sim.clock.now())
+        .map(|_| warnings)
 }
 
 fn sizes(site: &TestSite) -> [usize; 2] {
@@ -66,7 +66,7 @@ async fn sleep_until(site: &TestSite, time: Timestamp) {
 }
 
 fn pending(site: &TestSite, pool: &str) -> usize {
-    site.sim.with(pooldeck::sim::simulator::SimState::advance);
+    site.sim.with(pooldeck_sim::simulator::SimState::advance);
     site.sim
         .cluster(pool, |cluster| {
             cluster.pods.iter().filter(|pod| pod.node.is_none()).count()
@@ -86,7 +86,7 @@ fn create_token(site: &TestSite, pool: &str, cores: u32) {
         expires: now + SignedDuration::from_hours(24),
         sha256: String::new(),
     };
-    client::send(
+    pooldeck_client::send(
         &*site.store,
         &"ops1".into(),
         CommandKind::CreateToken(token),
@@ -306,7 +306,7 @@ async fn schedule_respects_the_reserve_and_the_quota_and_ends_with_its_token() {
     site.expect_decision(Autoscale, Blocked, "quota of token")
         .await;
     assert_eq!(site.workers("web").len(), 2);
-    client::send(
+    pooldeck_client::send(
         &*site.store,
         &"ops1".into(),
         CommandKind::RevokeToken("team".parse().unwrap()),
@@ -390,7 +390,7 @@ async fn workers_of_two_pools_are_offered_lent_and_returned_while_the_captain_cr
     site.restarting_captain();
     sleep_minutes(1).await;
     let (snapshot, now, request) = (site.snapshot(), site.sim.clock.now(), resize("web", "+48"));
-    let cause = client::preview(&snapshot, &request, now)
+    let cause = pooldeck_client::preview(&snapshot, &request, now)
         .unwrap_err()
         .cause
         .unwrap();
@@ -400,11 +400,12 @@ async fn workers_of_two_pools_are_offered_lent_and_returned_while_the_captain_cr
             && !cause.contains("busy"),
         "{cause}"
     );
-    let scoped = client::preview_within(&snapshot, &request, now, &|pool| pool.as_str() == "web")
-        .unwrap_err();
+    let scoped =
+        pooldeck_client::preview_within(&snapshot, &request, now, &|pool| pool.as_str() == "web")
+            .unwrap_err();
     assert_eq!(scoped.cause, None);
 
-    let mut loan = client::suggest_move(&snapshot, &request, now).unwrap();
+    let mut loan = pooldeck_client::suggest_move(&snapshot, &request, now).unwrap();
     loan.until = Some(now + SignedDuration::from_mins(15));
     let before = snapshot.fleet.pools;
     site.crash_every(13);

@@ -2,14 +2,10 @@
 
 use std::sync::Arc;
 
-use pooldeck::{
-    captain::{CaptainOptions, captain},
-    commands::Intent,
-    model::{AutomationMode, Bytes, RunId, ScriptVerb},
-    run::Outcome,
-    sim::fault::ScriptFault,
-    store::command::CommandResult,
-};
+use pooldeck_captain::{CaptainOptions, captain};
+use pooldeck_model::{AutomationMode, Bytes, RunId, ScriptVerb};
+use pooldeck_sim::fault::ScriptFault;
+use pooldeck_state::{commands::Intent, run::Outcome, store::command::CommandResult};
 
 use crate::support::{
     automation::sleep_minutes,
@@ -85,7 +81,7 @@ async fn pool_keeps_its_members_and_pods_while_the_captain_crashes() {
             (site.alerts(), site.sim.powered_off().len()),
             (Vec::new(), 5)
         );
-        let refusal = pooldeck::client::preview(
+        let refusal = pooldeck_client::preview(
             &site.snapshot(),
             &resize("web", "+16"),
             site.sim.clock.now(),
@@ -362,7 +358,7 @@ async fn fleet_shutdown_warns_of_a_missing_backup_also_in_a_pool_named_api() {
         panic!("not a command")
     };
     let preview =
-        pooldeck::commands::preview(&site.snapshot(), &kind, site.sim.clock.now()).unwrap();
+        pooldeck_state::commands::preview(&site.snapshot(), &kind, site.sim.clock.now()).unwrap();
     let warnings = preview.warnings.concat();
     assert!(
         warnings.contains("neither backed up nor cordoned"),
@@ -387,7 +383,8 @@ async fn fleet_start_names_an_unreachable_server_that_it_omits() {
     let Ok(Intent::Command(kind)) = site.resolve("fleet start", &[]) else {
         panic!("not a command")
     };
-    let preview = pooldeck::commands::preview(&snapshot, &kind, site.sim.clock.now()).unwrap();
+    let preview =
+        pooldeck_state::commands::preview(&snapshot, &kind, site.sim.clock.now()).unwrap();
     assert_eq!(preview.details, [format!("start {}", servers[0])]);
     let warnings = preview.warnings.concat();
     assert!(
@@ -411,7 +408,7 @@ async fn silence_does_not_outweigh_a_bmc_that_has_reported_the_power_on() {
     let run = switch(&site, "shutdown", &[("no_backup", "")]).await;
     sleep_minutes(1).await;
     site.sim.machine(&worker, |host| {
-        host.faults.connect_error = Some(pooldeck::model::ConnectErrorKind::Unreachable);
+        host.faults.connect_error = Some(pooldeck_model::ConnectErrorKind::Unreachable);
     });
     tokio::time::sleep(std::time::Duration::from_secs(10)).await;
     site.sim

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
-use pooldeck::{
-    external::ssh::{Transport, UnitName, UnitState},
-    model::{Bytes, Capacity, ConnectErrorKind, MachineId, Script, ScriptVerb, Server, ServerName},
-    sim::{
-        Clock, Disconnect, ScriptFault, Simulator,
-        host::{SimHardware, SimHost},
-    },
+use pooldeck_external::ssh::{Transport, UnitName, UnitState};
+use pooldeck_model::{
+    Bytes, Capacity, ConnectErrorKind, MachineId, Script, ScriptVerb, Server, ServerName,
+};
+use pooldeck_sim::{
+    Clock, Disconnect, ScriptFault, Simulator,
+    host::{SimHardware, SimHost},
 };
 
 fn name(text: &str) -> ServerName {
@@ -40,7 +40,7 @@ fn simulator_with(names: &[&str]) -> Simulator {
             host_key: "SHA256:x".to_owned(),
             seed: n as u64,
         };
-        let boot = sim.with(|world| pooldeck::model::BootId(world.prng.uuid()));
+        let boot = sim.with(|world| pooldeck_model::BootId(world.prng.uuid()));
         sim.add(SimHost::new(hardware, boot, start));
     }
     sim

@@ -1,11 +1,13 @@
 //! Rolling operations skip a member that is dead or keeps failing, and an alert lasts until it has caught up.
 
-use pooldeck::{
-    model::{AutomationMode, ScriptVerb, ServerName},
+use pooldeck_model::{AutomationMode, ScriptVerb, ServerName};
+use pooldeck_planner::{
     ops::{Request, Restart, Upgrade},
     plan::Action,
+};
+use pooldeck_sim::ScriptFault;
+use pooldeck_state::{
     run::{AnswerRequest, Outcome, Reply},
-    sim::ScriptFault,
     store::command::CommandKind,
 };
 
@@ -158,7 +160,7 @@ async fn overdue_clock_survives_the_loss_of_the_cache() {
         .machine(&workers[0], |host| host.disk.os_updates.push("openssl"));
     site.submit(CommandKind::CheckPackages("web".parse().unwrap()))
         .await;
-    let durable = pooldeck::store::snapshot::Snapshot::read_durable(&*site.store).unwrap();
+    let durable = pooldeck_state::store::snapshot::Snapshot::read_durable(&*site.store).unwrap();
     assert!(durable.fleet.updates_due.contains_key(&workers[0]));
 }
 
@@ -171,7 +173,7 @@ async fn captain_host_is_skipped_only_by_a_reboot() {
     let machine = &snapshot.fleet.pools["web"].members[&workers[0]].machine;
     snapshot.captain.as_mut().unwrap().machine = Some(machine.clone());
     let omitted = |request: Request| {
-        let plan = pooldeck::client::preview(&snapshot, &request, site.sim.clock.now());
+        let plan = pooldeck_client::preview(&snapshot, &request, site.sim.clock.now());
         plan.unwrap().policy.omitted.into_keys().collect::<Vec<_>>()
     };
     assert_eq!(omitted(reboot(&[])), workers[..1]);

@@ -1,11 +1,11 @@
 //! New nodes that are slow to become Ready, or whose CNI pod is rejected.
 
 use jiff::SignedDuration;
-use pooldeck::{
-    model::{AutomationMode, Bytes, ErrorKind, Role, RunId, ServerName},
-    ops::Request,
+use pooldeck_model::{AutomationMode, Bytes, ErrorKind, Role, RunId, ServerName};
+use pooldeck_planner::ops::Request;
+use pooldeck_sim::fault::CniFault;
+use pooldeck_state::{
     run::{Outcome, Run},
-    sim::fault::CniFault,
     store::command::CommandKind,
 };
 

@@ -2,11 +2,11 @@
 
 use std::{fs, path::Path};
 
-use pooldeck::{
-    model::Repos,
-    ops::SetSources,
+use pooldeck_model::Repos;
+use pooldeck_planner::ops::SetSources;
+use pooldeck_sim::prng::CANARY;
+use pooldeck_state::{
     run::{Outcome, manual::ManualProcedure},
-    sim::prng::CANARY,
     status::{AlertKind, FleetStatus},
     store::{Store, command::CommandKind},
 };

@@ -2,16 +2,12 @@
 
 use std::time::Duration;
 
-use pooldeck::{
-    model::{
-        Diagnostic, ErrorKind, FleetSettingsUpdate, ScriptVerb, ServerName, ServerState,
-        server_state,
-    },
-    ops::Prewarm,
-    run::Outcome,
-    sim::fault::ScriptFault,
-    store::command::CommandKind,
+use pooldeck_model::{
+    Diagnostic, ErrorKind, FleetSettingsUpdate, ScriptVerb, ServerName, ServerState, server_state,
 };
+use pooldeck_planner::ops::Prewarm;
+use pooldeck_sim::fault::ScriptFault;
+use pooldeck_state::{run::Outcome, store::command::CommandKind};
 use tokio::time::sleep;
 
 use crate::{
@@ -103,9 +99,9 @@ async fn captain_keeps_spares_warm_and_backs_off() {
         sleep(Duration::from_mins(if fails { 9 } else { 1 })).await;
         assert_eq!(prewarmed().len(), 1);
         if !fails {
-            let add = pooldeck::ops::Resize {
+            let add = pooldeck_planner::ops::Resize {
                 add: prewarmed().into_iter().collect(),
-                ..pooldeck::ops::Resize::unchanged("web".parse().unwrap())
+                ..pooldeck_planner::ops::Resize::unchanged("web".parse().unwrap())
             };
             site.start(add.into()).await;
         }
@@ -144,7 +140,7 @@ async fn move_reserves_the_server_and_both_pools_throughout() {
     let error = Diagnostic::from(site.plan(&destroy("fast")).await.unwrap_err());
     assert_eq!(error.kind, ErrorKind::Conflict);
     site.submit(
-        CommandKind::SetPool(Box::new(pooldeck::model::PoolUpdate::protect(
+        CommandKind::SetPool(Box::new(pooldeck_model::PoolUpdate::protect(
             "fast".parse().unwrap(),
             false,
         )))

@@ -2,10 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use pooldeck::{
-    captain::{CaptainOptions, ExitReason, captain},
-    model::{ConnectErrorKind, ErrorKind, RunId, ServerName},
-    ops::{Plan, plan},
+use pooldeck_captain::{CaptainOptions, ExitReason, captain};
+use pooldeck_model::{ConnectErrorKind, ErrorKind, RunId, ServerName};
+use pooldeck_planner::ops::{Plan, plan};
+use pooldeck_state::{
     run::{Outcome, Run},
     status::{FleetStatus, runbook},
     store::{Store, StoreError, snapshot::Snapshot},

@@ -1,7 +1,7 @@
 //! Idle spares are powered off, and woken by whatever needs them.
 
 use jiff::SignedDuration;
-use pooldeck::model::{AutomationMode, Bytes, units::Interval};
+use pooldeck_model::{AutomationMode, Bytes, units::Interval};
 
 use crate::support::{
     automation::sleep_minutes,

@@ -1,7 +1,7 @@
 //! A captain with a replicated store reports the store's members, and yields to a better standby.
 
-use pooldeck::{
-    model::ConnectErrorKind,
+use pooldeck_model::ConnectErrorKind;
+use pooldeck_state::{
     status::{AlertKind, FleetStatus},
     store::{
         Store,

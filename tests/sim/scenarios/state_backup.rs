@@ -3,13 +3,10 @@
 use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use pooldeck::{
-    model::{Maintenance, Note, ScriptVerb, ServerName},
-    run::Outcome,
-    services::recovery::BackupFile,
-    sim::ScriptFault,
-    store::metadata::maintenance_key,
-};
+use pooldeck_captain::services::recovery::BackupFile;
+use pooldeck_model::{Maintenance, Note, ScriptVerb, ServerName};
+use pooldeck_sim::ScriptFault;
+use pooldeck_state::{run::Outcome, store::metadata::maintenance_key};
 
 use super::{interference::edit_inventory, recovery::recover_store};
 use crate::support::site::{TestSite, resize};
@@ -62,10 +59,10 @@ fn site_with_backups() -> TestSite {
 
 fn stop(site: &TestSite) {
     let (change, now) = (
-        pooldeck::store::command::CommandKind::Stop { all: false },
+        pooldeck_state::store::command::CommandKind::Stop { all: false },
         site.sim.clock.now(),
     );
-    pooldeck::client::send(&*site.store, &"ops1".into(), change, now).unwrap();
+    pooldeck_client::send(&*site.store, &"ops1".into(), change, now).unwrap();
 }
 
 async fn await_error(site: &TestSite, wanted: bool) {

@@ -2,9 +2,9 @@
 
 use std::{sync::atomic::Ordering, time::Duration};
 
-use pooldeck::{
-    model::RunId,
-    ops::Request,
+use pooldeck_model::RunId;
+use pooldeck_planner::ops::Request;
+use pooldeck_state::{
     run::{Outcome, Run, StepState},
     store::FREE_TO_START,
 };

@@ -3,21 +3,23 @@
 use std::sync::Arc;
 
 use jiff::SignedDuration;
-use pooldeck::{
-    captain::{AuditSink, CaptainOptions},
-    model::{
-        Actor,
-        Automation::{AutoHeal, Autoscale},
-        AutomationMode, BackupSettings, Bytes, Capacity, ConnectErrorKind, PendingCleanup,
-        PoolUpdate, RunId, ServerName,
+use pooldeck_captain::{AuditSink, CaptainOptions};
+use pooldeck_model::{
+    Actor,
+    Automation::{AutoHeal, Autoscale},
+    AutomationMode, BackupSettings, Bytes, Capacity, ConnectErrorKind, PendingCleanup, PoolUpdate,
+    RunId, ServerName,
+    auth::{
         access::{AccessChange, AccessRequest, AccessRole},
-        logs::LogRequest,
-        pool_update::BackupUpdate,
         token::{Token, TokenRole},
     },
-    ops::{Backup, Move, Request},
+    cluster::logs::LogRequest,
+    pool::pool_update::BackupUpdate,
+};
+use pooldeck_planner::ops::{Backup, Move, Request};
+use pooldeck_sim::LinkFault;
+use pooldeck_state::{
     run::Outcome,
-    sim::LinkFault,
     store::{
         Commit, Store,
         command::{Command, CommandKind, CommandResult},
@@ -34,7 +36,7 @@ use crate::support::{
 
 fn apply(site: &TestSite, change: CommandKind) {
     let now = site.sim.clock.now();
-    pooldeck::client::send(&*site.store, &"ops1".into(), change, now).unwrap();
+    pooldeck_client::send(&*site.store, &"ops1".into(), change, now).unwrap();
 }
 
 /// Creates an operator token for `shop*`, and waits until the captain has seen it.
@@ -195,7 +197,7 @@ async fn pool_is_released_as_a_whole_once_no_token_covers_it() {
     let token = shop_token(&site).await;
     let release = CommandKind::Release(site.workers("shop").remove(0));
     let now = site.sim.clock.now();
-    assert!(pooldeck::commands::preview(&site.snapshot(), &release, now).is_err());
+    assert!(pooldeck_state::commands::preview(&site.snapshot(), &release, now).is_err());
 
     apply(&site, CommandKind::RevokeToken(token.name));
     site.submit(release).await;
@@ -357,7 +359,7 @@ async fn token_cannot_occupy_every_slot_for_log_collection() {
         ))
     };
     let keys = [0, 1, 2].map(|_| {
-        pooldeck::client::send(
+        pooldeck_client::send(
             &*site.store,
             &token.actor(),
             logs("shop"),
@@ -423,7 +425,7 @@ async fn backups_of_a_token_do_not_displace_those_of_an_admin() {
 /// Submits a command as `token`, and waits for its result.
 async fn submit_as(site: &TestSite, token: &Token, kind: CommandKind) -> CommandResult {
     let (by, now) = (Actor::Token(token.name.clone()), site.sim.clock.now());
-    let key = pooldeck::client::send(&*site.store, &by, kind, now).unwrap();
+    let key = pooldeck_client::send(&*site.store, &by, kind, now).unwrap();
     site.wait_until("the result", |snapshot| {
         snapshot.commands.get(&key)?.result.clone()
     })
@@ -528,7 +530,7 @@ async fn grants_of_a_revoked_token_are_deleted_once_the_cluster_responds() {
     site.captain();
     let token = shop_token(&site).await;
     let issue = |by: Actor, id| {
-        pooldeck::commands::execute(
+        pooldeck_state::commands::execute(
             &*site.store,
             &Command::new(by, site.sim.clock.now(), grant(id)),
         )
@@ -565,7 +567,7 @@ async fn token_cannot_displace_its_entries_from_the_exported_audit_log() {
         ..site.options()
     };
     let sim = Arc::new(site.sim.clone());
-    tokio::spawn(pooldeck::captain::captain(
+    tokio::spawn(pooldeck_captain::captain(
         site.store.clone(),
         sim.clone(),
         sim,
@@ -578,7 +580,7 @@ async fn token_cannot_displace_its_entries_from_the_exported_audit_log() {
             site.sim.clock.now(),
             grant(&format!("ann-{number}")),
         );
-        pooldeck::commands::execute(&*site.store, &command).unwrap();
+        pooldeck_state::commands::execute(&*site.store, &command).unwrap();
     };
     (0..300).for_each(issue);
     sleep_minutes(5).await;
@@ -596,7 +598,7 @@ async fn kubeconfig_of_a_pool_without_an_api_names_its_run() {
     let site = TestSite::uniform(&[("web", 1)], 2);
     let _captain = site.captain();
     let run = site.start(crate::support::site::create("new", 1, 1)).await;
-    let access = pooldeck::client::access::PoolAccess {
+    let access = pooldeck_client::access::PoolAccess {
         store: &*site.store,
         snapshot: &site.snapshot(),
         pool: &site.pool("new").unwrap(),

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use jiff::SignedDuration;
-use pooldeck::{
-    model::{ConnectErrorKind, Role, ServerName},
+use pooldeck_model::{ConnectErrorKind, Role, ServerName};
+use pooldeck_sim::ApiFault;
+use pooldeck_state::{
     run::Outcome,
-    sim::ApiFault,
     status::{
         FleetStatus,
         timeline::{self, EntryType, TimelineEntry, TimelineFilter},
@@ -145,7 +145,7 @@ async fn restart_neither_repeats_nor_ends_an_incident() {
     captain.abort();
     minutes(20).await;
     // As after a failover, the new captain has no observations.
-    let store: &dyn pooldeck::store::Store = &*site.store;
+    let store: &dyn pooldeck_state::store::Store = &*site.store;
     let cache = store.read_cache("").unwrap().into_keys();
     store
         .write_cache(&cache.map(|it| (it, None)).collect())

@@ -2,12 +2,14 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use pooldeck::{
-    model::{BootId, FleetId, Role, RunId, ScriptVerb, ServerName},
+use pooldeck_model::{BootId, FleetId, Role, RunId, ScriptVerb, ServerName};
+use pooldeck_planner::{
     ops::{Plan, Request},
     plan::{Action, Confirmation},
+};
+use pooldeck_sim::ScriptFault;
+use pooldeck_state::{
     run::{Outcome, StepState},
-    sim::ScriptFault,
     store::{
         command::{CommandKind, CommandResult},
         host::BootTime,

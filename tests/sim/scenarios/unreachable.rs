@@ -2,12 +2,16 @@
 
 use std::time::Duration;
 
-use pooldeck::{
-    model::{ConnectErrorKind, MachineId, Role, ScriptVerb, ServerName, ServerState, server_state},
+use pooldeck_model::{
+    ConnectErrorKind, MachineId, Role, ScriptVerb, ServerName, ServerState, server_state,
+};
+use pooldeck_planner::{
     ops::{Destroy, Request, plan},
     plan::{Action, Site as Place},
+};
+use pooldeck_sim::ScriptFault;
+use pooldeck_state::{
     run::{Outcome, StepState},
-    sim::ScriptFault,
     status::FleetStatus,
     store::command::{CommandKind, CommandResult},
 };

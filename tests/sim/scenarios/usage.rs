@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use pooldeck::{
-    client::{pool_usage, usage_history},
-    model::{
-        Bytes, Role, ServerName,
-        usage::{HistoryRange, Resource, UsageHistory, UsageScope},
-    },
+use pooldeck_client::{pool_usage, usage_history};
+use pooldeck_model::{
+    Bytes, Role, ServerName,
+    usage::{HistoryRange, Resource, UsageHistory, UsageScope},
+};
+use pooldeck_sim::{Clock, fleet};
+use pooldeck_state::{
     run::Outcome,
-    sim::{Clock, fleet},
     status::{AlertKind, FleetStatus, PoolState},
 };
 use tokio::time::sleep;
@@ -87,8 +87,8 @@ async fn history_is_deleted_with_its_pool_or_server() {
     site.fleet.inventory.remove(&spare);
     sleep(Duration::from_mins(5)).await;
     // `TestSite::plan` expects observations of listed servers only.
-    let observation = pooldeck::store::record::cache_key::server(&spare);
-    pooldeck::store::Store::write_cache(&*site.store, &[(observation, None)].into()).unwrap();
+    let observation = pooldeck_state::store::record::cache_key::server(&spare);
+    pooldeck_state::store::Store::write_cache(&*site.store, &[(observation, None)].into()).unwrap();
     let captain = site.captain();
     sleep(Duration::from_secs(10)).await;
     assert!(!is_empty(&site, &server));

@@ -3,17 +3,19 @@
 use std::{sync::atomic::Ordering, time::Duration};
 
 use jiff::SignedDuration;
-use pooldeck::{
-    model::{
-        Automation::{AutoHeal, Autoscale},
-        AutomationMode, Bytes, ConnectErrorKind, Diagnostic, ErrorKind, ServerName, ServerState,
+use pooldeck_model::{
+    Automation::{AutoHeal, Autoscale},
+    AutomationMode, Bytes, ConnectErrorKind, Diagnostic, ErrorKind, ServerName, ServerState,
+    host::{
         proxmox::ProxmoxSettings,
-        server_state,
         vm::{Vm, VmCommand, VmPhase, VmRequest},
     },
-    ops::Resize,
+    server_state,
+};
+use pooldeck_planner::ops::Resize;
+use pooldeck_sim::proxmox::{self, SimGuest, SimProxmox};
+use pooldeck_state::{
     run::Outcome,
-    sim::proxmox::{self, SimGuest, SimProxmox},
     store::{
         command::{CommandKind, CommandResult},
         decision::DecisionState::{Blocked, Proposed, Waiting},
@@ -492,7 +494,7 @@ async fn partition_does_not_use_up_the_time_limit_of_a_starting_vm() {
         for name in site.pool("web").unwrap().members.keys() {
             site.sim.set_connect_error(
                 name,
-                is_off.then_some(pooldeck::model::ConnectErrorKind::Unreachable),
+                is_off.then_some(pooldeck_model::ConnectErrorKind::Unreachable),
             );
         }
     };

@@ -2,13 +2,10 @@
 
 use std::time::Duration;
 
-use pooldeck::{
-    model::{Bytes, Role, RunId},
-    ops::Resize,
-    run::Outcome,
-    sim::cluster::PodController,
-    status::workloads::WorkloadTable,
-};
+use pooldeck_model::{Bytes, Role, RunId};
+use pooldeck_planner::ops::Resize;
+use pooldeck_sim::cluster::PodController;
+use pooldeck_state::{run::Outcome, status::workloads::WorkloadTable};
 
 use crate::support::site::TestSite;
 

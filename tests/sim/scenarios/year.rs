@@ -6,12 +6,12 @@
 use std::{collections::BTreeMap, env, time::Duration};
 
 use jiff::{SignedDuration, Timestamp};
-use pooldeck::{
-    captain::Retention,
-    model::{
-        Capacity, FleetSettingsUpdate,
-        token::{Token, TokenRole},
-    },
+use pooldeck_captain::Retention;
+use pooldeck_model::{
+    Capacity, FleetSettingsUpdate,
+    auth::token::{Token, TokenRole},
+};
+use pooldeck_state::{
     status::FleetStatus,
     store::{Store, command::CommandKind, pool_usage, record::key},
 };

@@ -6,18 +6,20 @@ use std::{
     time::Duration,
 };
 
-use pooldeck::{
-    model::{
-        Actor, Bytes, Capacity, Cni, FleetSettingsUpdate, PoolName, Role, RunId, ServerName,
-        SizeChange, labels::PoolScheduling,
-    },
+use pooldeck_model::{
+    Actor, Bytes, Capacity, Cni, FleetSettingsUpdate, PoolName, Role, RunId, ServerName,
+    SizeChange, pool::labels::PoolScheduling,
+};
+use pooldeck_planner::{
     ops::{
         Clean, Create, Destroy, Maintain, Move, Plan, Prewarm, Replace, Request, Resize, Return,
         plan,
     },
     plan::{Action, Confirmation, IfBlocked, Site as Place},
+};
+use pooldeck_sim::{cluster::PodController, prng::Prng};
+use pooldeck_state::{
     run::{AnswerRequest, Reply, Run},
-    sim::{cluster::PodController, prng::Prng},
     store::{
         command::{CommandKind, CommandResult, Submission},
         metadata::MetadataUpdate,
@@ -30,10 +32,12 @@ use super::{
     faults::random_index,
     simulation::{OPERATOR, Simulation},
 };
-use crate::scenarios::rollout;
-use crate::support::{
-    control_planes::{resize_to, set_vip},
-    site::reboot,
+use crate::{
+    scenarios::rollout,
+    support::{
+        control_planes::{resize_to, set_vip},
+        site::reboot,
+    },
 };
 
 const SUBMIT_ATTEMPTS: u32 = 3;
@@ -220,11 +224,11 @@ fn random_action(
         19 if prng.chance(30) => ("reconfigure", run(rollout::reconfigure(pool?.as_str()))),
         20 if prng.chance(30) => (
             "set sources",
-            run(pooldeck::ops::SetSources { pool: pool? }.into()),
+            run(pooldeck_planner::ops::SetSources { pool: pool? }.into()),
         ),
         19 if prng.chance(25) => (
             "renew certificates",
-            run(pooldeck::ops::RenewCerts { pool: pool? }.into()),
+            run(pooldeck_planner::ops::RenewCerts { pool: pool? }.into()),
         ),
         20 if prng.chance(20) => ("rotate key", run(rollout::rotate_key(pool?.as_str()))),
         20 if prng.chance(30) => ("restart", run(restart(pool?))),
@@ -320,7 +324,7 @@ fn random_command(
             (
                 "protect",
                 RandomAction::Command(Box::new(
-                    CommandKind::SetPool(Box::new(pooldeck::model::PoolUpdate::protect(pool?, on)))
+                    CommandKind::SetPool(Box::new(pooldeck_model::PoolUpdate::protect(pool?, on)))
                         .typed(typed),
                 )),
             )
@@ -350,7 +354,7 @@ fn random_command(
 
 fn restart(pool: PoolName) -> Request {
     let max_unavailable = 1.try_into().unwrap();
-    pooldeck::ops::Restart {
+    pooldeck_planner::ops::Restart {
         pool,
         max_unavailable,
     }
@@ -359,7 +363,7 @@ fn restart(pool: PoolName) -> Request {
 
 fn random_create(prng: &mut Prng) -> Request {
     Request::Create(Create {
-        only: pooldeck::model::labels::LabelSelector::default(),
+        only: pooldeck_model::pool::labels::LabelSelector::default(),
         fit: None,
         pool: ["fast", "tmp"][random_index(prng, 2)].parse().unwrap(),
         desired: Capacity::new(u32::try_from(prng.between(1, 40)).unwrap(), Bytes::gib(4)),
@@ -370,18 +374,18 @@ fn random_create(prng: &mut Prng) -> Request {
         pod_cidr: None,
         service_cidr: None,
         cni: Cni::Flannel,
-        addons: pooldeck::plan::addons::AddonSelection::default(),
-        endpoint: pooldeck::plan::endpoint::EndpointRequest::default(),
+        addons: pooldeck_planner::plan::addons::AddonSelection::default(),
+        endpoint: pooldeck_planner::plan::procedures::endpoint::EndpointRequest::default(),
         scheduling: PoolScheduling::default(),
         sources: None,
-        security: pooldeck::model::security::SecurityRequest::default(),
+        security: pooldeck_model::pool::security::SecurityRequest::default(),
         accept_less: false,
     })
 }
 
 fn resize(pool: PoolName, change: impl FnOnce(&mut Resize)) -> Request {
     let mut params = Resize {
-        only: pooldeck::model::labels::LabelSelector::default(),
+        only: pooldeck_model::pool::labels::LabelSelector::default(),
         fit: None,
         keep_until: None,
         scheduled: false,

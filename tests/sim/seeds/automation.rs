@@ -3,10 +3,8 @@
 use std::time::Duration;
 
 use jiff::SignedDuration;
-use pooldeck::{
-    model::{AutomationMode, AutomationSettings, Bytes},
-    sim::{cluster::PodController, prng::Prng},
-};
+use pooldeck_model::{AutomationMode, AutomationSettings, Bytes};
+use pooldeck_sim::{cluster::PodController, prng::Prng};
 use tokio::time::sleep;
 
 use super::{

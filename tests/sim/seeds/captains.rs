@@ -12,12 +12,10 @@ use std::{
 };
 
 use futures::FutureExt;
-use pooldeck::{
-    captain::{CaptainOptions, ExitReason, captain},
-    model::{Epoch, FleetId},
-    sim::Simulator,
-    store::{Commit, Lease, RestoredState, Revision, Store, StoreError, Versioned},
-};
+use pooldeck_captain::{CaptainOptions, ExitReason, captain};
+use pooldeck_model::{Epoch, FleetId};
+use pooldeck_sim::Simulator;
+use pooldeck_state::store::{Commit, Lease, RestoredState, Revision, Store, StoreError, Versioned};
 use tokio::{sync::watch, task::JoinSet};
 
 use crate::{

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use pooldeck::{
-    model::{Pool, ServerName},
+use pooldeck_model::{Pool, ServerName};
+use pooldeck_state::{
     run::{Outcome, Run, StepState},
     store::snapshot::Snapshot,
 };
@@ -53,7 +53,7 @@ fn check_pool(
     let control_planes = pool
         .members
         .iter()
-        .filter(|(_, it)| it.role == pooldeck::model::Role::ControlPlane);
+        .filter(|(_, it)| it.role == pooldeck_model::Role::ControlPlane);
     if control_planes
         .into_iter()
         .any(|(name, _)| lost.contains(name))

@@ -3,15 +3,13 @@
 use std::{collections::BTreeMap, future::ready, time::Duration};
 
 use futures::{StreamExt, future::LocalBoxFuture, stream::FuturesUnordered};
-use pooldeck::{
-    model::{Bytes, ConnectErrorKind, ScriptVerb, Server, ServerName},
-    sim::{ApiFault, Disconnect, LinkFault, ScriptFault, fault::HostFaults, prng::Prng},
-    steps::{Action, RunsOn, Undo},
-    store::{
-        Commit, Store, StoreError,
-        record::{EmergencyStop, key},
-        snapshot::Snapshot,
-    },
+use pooldeck_model::{Bytes, ConnectErrorKind, ScriptVerb, Server, ServerName};
+use pooldeck_planner::steps::{Action, RunsOn, Undo};
+use pooldeck_sim::{ApiFault, Disconnect, LinkFault, ScriptFault, fault::HostFaults, prng::Prng};
+use pooldeck_state::store::{
+    Commit, Store, StoreError,
+    record::{EmergencyStop, key},
+    snapshot::Snapshot,
 };
 use tokio::time::sleep;
 
@@ -378,7 +376,7 @@ pub fn inject_script_fault(simulation: &Simulation, server: &ServerName, prng: &
     let control_planes = simulation.site.store.with(|it| {
         let pools = it.fleet.pools.values();
         pools
-            .flat_map(|pool| pool.with_role(pooldeck::model::Role::ControlPlane))
+            .flat_map(|pool| pool.with_role(pooldeck_model::Role::ControlPlane))
             .map(|(name, _)| name.clone())
             .collect::<Vec<_>>()
     });

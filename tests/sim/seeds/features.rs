@@ -2,17 +2,16 @@
 
 use std::{cell::OnceCell, time::Duration};
 
-use pooldeck::{
-    client,
-    model::{
-        AutomationMode, Bytes, Capacity, PoolName, PoolUpdate, ScriptVerb, ServerName,
-        patching::PatchingUpdate,
-        token::{Token, TokenRole},
-        vm::{VmCommand, VmPhase, VmRequest},
-    },
-    ops::{DisableAddons, RenewCerts, Replace, Request, Resize},
+use pooldeck_model::{
+    AutomationMode, Bytes, Capacity, PoolName, PoolUpdate, ScriptVerb, ServerName,
+    auth::token::{Token, TokenRole},
+    host::vm::{VmCommand, VmPhase, VmRequest},
+    pool::patching::PatchingUpdate,
+};
+use pooldeck_planner::ops::{DisableAddons, RenewCerts, Replace, Request, Resize};
+use pooldeck_sim::{ScriptFault, prng::Prng, proxmox};
+use pooldeck_state::{
     run::{Outcome, Run},
-    sim::{ScriptFault, prng::Prng, proxmox},
     store::{
         command::{BackupQuery, CommandKind, CommandResult},
         record::{InventoryRecord, key},
@@ -58,7 +57,7 @@ fn set_patching(simulation: &Simulation, patching: PatchingUpdate) {
         },
     );
     // The pool may be gone, or the store full.
-    drop(client::send(
+    drop(pooldeck_client::send(
         &*site.store,
         &OPERATOR.into(),
         CommandKind::SetPool(Box::new(update)),
@@ -206,7 +205,7 @@ async fn use_token(simulation: &Simulation, mut prng: Prng) {
     let site = &simulation.site;
     // A full store rejects the change, which is one more case to cover.
     let send = |kind| {
-        drop(client::send(
+        drop(pooldeck_client::send(
             &*site.store,
             &OPERATOR.into(),
             kind,

@@ -11,11 +11,16 @@ use std::{
     time::Duration,
 };
 
-use pooldeck::{
-    captain::InventoryProvider,
-    model::{Actor, Bytes, PoolName, Server, ServerName},
+use pooldeck_captain::InventoryProvider;
+use pooldeck_model::{Actor, Bytes, PoolName, Server, ServerName};
+use pooldeck_sim::{
+    Clock,
+    fleet::{self, Anomalies},
+    populate::{self, PoolTemplate},
+    prng::Prng,
+};
+use pooldeck_state::{
     run::Run,
-    sim::{Clock, fleet, fleet::Anomalies, populate, populate::PoolTemplate, prng::Prng},
     store::{
         Commit, Store, StoreError,
         command::{Command, CommandResult, Submission},
@@ -61,7 +66,7 @@ pub struct Simulation {
     /// Initial state per server: whether it was powered off, and its clock offset in seconds.
     pub initial: BTreeMap<ServerName, (bool, f64)>,
     /// A paused run that the simulated operator does not resume for now.
-    pub forgotten: Mutex<Option<pooldeck::model::RunId>>,
+    pub forgotten: Mutex<Option<pooldeck_model::RunId>>,
     disks: BTreeMap<ServerName, Bytes>,
     stats: Mutex<SimulationStats>,
     next_command: AtomicU64,
@@ -117,7 +122,7 @@ impl Simulation {
         }
     }
 
-    pub fn forgotten_run(&self) -> Option<pooldeck::model::RunId> {
+    pub fn forgotten_run(&self) -> Option<pooldeck_model::RunId> {
         *self.forgotten.lock().unwrap()
     }
 
@@ -268,7 +273,7 @@ pub struct SimulationResult {
 
 pub async fn simulate(seed: u64, verbose: bool) -> SimulationResult {
     let simulation = Simulation::new(seed, verbose);
-    let fork_prng = |salt: u64| Prng::new(pooldeck::sim::prng::mix(seed) ^ salt);
+    let fork_prng = |salt: u64| Prng::new(pooldeck_sim::prng::mix(seed) ^ salt);
     let mut prng = fork_prng(0);
     let (first, second) = (prng.between(1, 2), prng.below(4) / 3);
     automation::enable(&simulation, fork_prng(7));

@@ -2,16 +2,17 @@
 
 use std::time::Duration;
 
-use pooldeck::commands::{self, Intent, State};
-use pooldeck::model::Diagnostic;
-use pooldeck::{
-    model::{Automation, AutomationSettings, Bytes, Capacity, FleetSettings, Role, ServerName},
-    ops::Request,
+use pooldeck_model::{
+    Automation, AutomationSettings, Bytes, Capacity, Diagnostic, FleetSettings, Role, ServerName,
+};
+use pooldeck_planner::ops::Request;
+use pooldeck_sim::{
+    Clock, fleet,
+    populate::{self, PoolTemplate},
+};
+use pooldeck_state::{
+    commands::{self, Intent, State},
     run::Run,
-    sim::{
-        Clock, fleet,
-        populate::{self, PoolTemplate},
-    },
     status::FleetStatus,
     store::{
         Commit, Store,
@@ -236,10 +237,10 @@ impl TestSite {
     }
 
     /// Returns the alerts, after checking that each command in their hints is a remedy that the registry accepts.
-    fn checked_alerts(&self) -> Vec<pooldeck::status::Alert> {
+    fn checked_alerts(&self) -> Vec<pooldeck_state::status::Alert> {
         let alerts = FleetStatus::new(self.snapshot(), self.sim.clock.now()).alerts;
         for hint in alerts.iter().map(|alert| &alert.hint) {
-            for spec in pooldeck::commands::registry() {
+            for spec in pooldeck_state::commands::registry() {
                 let quoted = [" ", "`"].map(|end| {
                     hint.matches(&format!("`pooldeck {}{end}", spec.path))
                         .count()
@@ -260,7 +261,7 @@ impl TestSite {
                         && !remedy
                             .arguments
                             .iter()
-                            .any(|word| pooldeck::model::SuggestedCommand::is_placeholder(word));
+                            .any(|word| pooldeck_model::SuggestedCommand::is_placeholder(word));
                     assert!(!is_complete || spec.parse(&values).is_ok(), "{hint}");
                 }
             }

@@ -3,15 +3,13 @@
 use std::{fs, path::PathBuf};
 
 use age::{secrecy::ExposeSecret, x25519::Identity};
-use pooldeck::{
-    model::{
-        BackupLocation, BackupTarget, Diagnostic, ServerName,
-        power::{Fencing, fencing},
-    },
-    ops::{Backup, Request, Restore},
-    sim::host::SimDisk,
-    store::command::{BackupQuery, CommandKind, CommandResult},
+use pooldeck_model::{
+    BackupLocation, BackupTarget, Diagnostic, ServerName,
+    host::power::{Fencing, fencing},
 };
+use pooldeck_planner::ops::{Backup, Request, Restore};
+use pooldeck_sim::host::SimDisk;
+use pooldeck_state::store::command::{BackupQuery, CommandKind, CommandResult};
 use tempfile::TempDir;
 
 use super::site::TestSite;

@@ -2,13 +2,13 @@
 
 use std::net::Ipv4Addr;
 
-use pooldeck::{
-    model::{Role, RunId, ScriptVerb, ServerName},
+use pooldeck_model::{Role, RunId, ScriptVerb, ServerName};
+use pooldeck_planner::{
     ops::{Create, Request, ResizeControlPlanes, SetEndpoint},
-    plan::endpoint::EndpointRequest,
-    run::Outcome,
-    sim::ScriptFault,
+    plan::procedures::endpoint::EndpointRequest,
 };
+use pooldeck_sim::ScriptFault;
+use pooldeck_state::run::Outcome;
 
 use super::site::{TestSite, create, describe_run};
 

@@ -2,15 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use pooldeck::{
-    model::{Bytes, Capacity, Cni, SizeChange, labels::PoolScheduling},
+use pooldeck_model::{Bytes, Capacity, Cni, SizeChange, pool::labels::PoolScheduling};
+use pooldeck_planner::{
     ops::{Create, Destroy, Reboot, Request, Resize},
     plan::addons::AddonSelection,
 };
 
 pub fn create(pool: &str, cores: u32, gib: u64) -> Request {
     Request::Create(Create {
-        only: pooldeck::model::labels::LabelSelector::default(),
+        only: pooldeck_model::pool::labels::LabelSelector::default(),
         pool: pool.parse().unwrap(),
         desired: Capacity::new(cores, Bytes::gib(gib)),
         fit: None,
@@ -21,11 +21,11 @@ pub fn create(pool: &str, cores: u32, gib: u64) -> Request {
         pod_cidr: None,
         service_cidr: None,
         cni: Cni::Flannel,
-        addons: pooldeck::plan::addons::AddonSelection::default(),
-        endpoint: pooldeck::plan::endpoint::EndpointRequest::default(),
+        addons: pooldeck_planner::plan::addons::AddonSelection::default(),
+        endpoint: pooldeck_planner::plan::procedures::endpoint::EndpointRequest::default(),
         scheduling: PoolScheduling::default(),
         sources: None,
-        security: pooldeck::model::security::SecurityRequest::default(),
+        security: pooldeck_model::pool::security::SecurityRequest::default(),
         accept_less: false,
     })
 }
@@ -62,7 +62,7 @@ pub fn reboot(pool: &str, max_unavailable: usize, update_os: bool) -> Request {
 /// `words` are names and `ADDON.KEY=VALUE` settings.
 pub fn enable_addons(pool: &str, words: &str) -> Request {
     let selection = addon_selection(words);
-    Request::EnableAddons(pooldeck::ops::EnableAddons {
+    Request::EnableAddons(pooldeck_planner::ops::EnableAddons {
         pool: pool.parse().unwrap(),
         addons: selection.addons,
         set: selection.set,

@@ -9,14 +9,18 @@ use std::{
     time::Duration,
 };
 
-use pooldeck::{
-    captain::{CaptainOptions, ExitReason, InventoryProvider, Retention, captain},
-    external::ssh::Transport,
-    model::{BootId, Diagnostic, ErrorKind, FleetId, Pool, PoolName, Role, RunId, ServerName},
+use pooldeck_captain::{CaptainOptions, ExitReason, InventoryProvider, Retention, captain};
+use pooldeck_external::ssh::Transport;
+use pooldeck_model::{
+    BootId, Diagnostic, ErrorKind, FleetId, Pool, PoolName, Role, RunId, ServerName,
+};
+use pooldeck_planner::{
     ops::{Plan, Request, plan},
     plan::{Action, Confirmation, PlanError, Site as Place},
+};
+use pooldeck_sim::{Clock, Simulator, fleet, populate};
+use pooldeck_state::{
     run::{Outcome, Run, StepState},
-    sim::{Clock, Simulator, fleet, populate},
     store::{
         Commit, Store, StoreError,
         command::{Command, CommandKind, CommandResult, Submission},

@@ -8,16 +8,13 @@ use std::{
     },
 };
 
-use pooldeck::{
-    model::{Epoch, FleetId, Observed, RunId, ServerName},
-    sim::{Simulator, prng::CANARY},
-    store::{
-        Commit, FREE_TO_COMMIT, Lease, RestoredState, Revision, Store, StoreError, Versioned,
-        incident::INCIDENT_PREFIX, memory::MemoryStore, record::cache_key, snapshot::Snapshot,
-    },
+use pooldeck_model::{Epoch, FleetId, Observed, RunId, ServerName};
+use pooldeck_sim::{Simulator, prng::CANARY};
+use pooldeck_state::store::{
+    Commit, FREE_TO_COMMIT, Lease, RestoredState, Revision, Store, StoreError, Versioned,
+    incident::INCIDENT_PREFIX, memory::MemoryStore, record::cache_key, snapshot::Snapshot,
 };
-
-use pooldeck::store::{
+use pooldeck_state::store::{
     etcd_url::TlsFiles,
     failover::{CaptainProcess, EndpointStatus, Replicated},
 };

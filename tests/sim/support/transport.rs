@@ -3,11 +3,11 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use async_trait::async_trait;
-use pooldeck::{
-    external::ssh::{ProbeOutput, ScriptOutput, Transport, TransportError, UnitName, UnitState},
-    model::{Script, Server},
-    sim::Simulator,
+use pooldeck_external::ssh::{
+    ProbeOutput, ScriptOutput, Transport, TransportError, UnitName, UnitState,
 };
+use pooldeck_model::{Script, Server};
+use pooldeck_sim::Simulator;
 use secrecy::SecretString;
 use tokio::sync::watch;
 
@@ -76,7 +76,7 @@ impl Transport for CheckedTransport {
         &self,
         server: &Server,
         script: &Script,
-        stream: pooldeck::external::ssh::Stream<'_>,
+        stream: pooldeck_external::ssh::Stream<'_>,
     ) -> Result<ScriptOutput, TransportError> {
         self.before_send(script).await;
         let output = self.sim.transfer(server, script, stream).await;

@@ -112,7 +112,7 @@ fn older_format_is_upgraded_and_newer_one_is_refused() {
     let (store, url) = (etcd.store_on("a"), etcd.url("a"));
     let incident = r#"{"kind":"outage","target":{"Pool":"web"},"pool":"web","severity":"critical",
         "message":"down","started_at":"2026-12-01T00:00:00Z","ended_at":"2026-12-01T00:05:00Z","count":1}"#;
-    let commit = pooldeck::store::Commit {
+    let commit = pooldeck_state::store::Commit {
         writes: [("incident/1".to_owned(), Some(incident.to_owned()))].into(),
         ..Default::default()
     };

@@ -12,7 +12,7 @@ use std::{
 };
 
 use etcd_client::{Client, Error, GetOptions};
-use pooldeck::store::{
+use pooldeck_state::store::{
     Store, StoreError,
     location::{DefaultLocations, OpenMode, StoreLocation},
 };

@@ -20,7 +20,7 @@ use std::{
 };
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use pooldeck::store::{Commit, Store, StoreError, location::OpenMode};
+use pooldeck_state::store::{Commit, Store, StoreError, location::OpenMode};
 use rustix::process::Signal;
 
 use self::{

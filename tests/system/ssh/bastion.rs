@@ -2,11 +2,8 @@
 
 use std::fs;
 
-use pooldeck::{
-    external::ssh::{Transport, host_keys, operator_command},
-    inventory,
-    model::{ConnectErrorKind, ScriptVerb},
-};
+use pooldeck_external::ssh::{Transport, host_keys, operator_command};
+use pooldeck_model::{ConnectErrorKind, ScriptVerb, inventory};
 
 use super::{script, scripts, sshd::TestSshd};
 

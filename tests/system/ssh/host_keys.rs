@@ -2,10 +2,8 @@
 
 use std::fs;
 
-use pooldeck::{
-    external::ssh::{Transport, host_keys},
-    model::ScriptVerb,
-};
+use pooldeck_external::ssh::{Transport, host_keys};
+use pooldeck_model::ScriptVerb;
 
 use super::{script, scripts, sshd::TestSshd};
 

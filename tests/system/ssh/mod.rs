@@ -8,10 +8,8 @@ mod sudo;
 
 use std::{fs, sync::Arc};
 
-use pooldeck::{
-    external::ssh::{Transport, UnitName, UnitState, relay::Relay},
-    model::{ConnectErrorKind, Script, ScriptVerb},
-};
+use pooldeck_external::ssh::{Transport, UnitName, UnitState, relay::Relay};
+use pooldeck_model::{ConnectErrorKind, Script, ScriptVerb};
 use secrecy::{ExposeSecret, SecretString};
 
 use self::sshd::{TestSshd, wait_until};

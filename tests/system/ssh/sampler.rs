@@ -7,10 +7,8 @@ use std::{
     time::Duration,
 };
 
-use pooldeck::{
-    external::ssh::{Transport, probe::parse_sample},
-    model::ScriptVerb,
-};
+use pooldeck_external::ssh::{Transport, probe::parse_sample};
+use pooldeck_model::ScriptVerb;
 use rustix::process::Signal;
 
 use super::{

@@ -9,10 +9,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use pooldeck::{
-    external::ssh::openssh::{OpenSsh, SshOptions},
-    model::{ExpectedHardware, FileLocation, Repos, Server, SshAccess},
-};
+use pooldeck_external::ssh::openssh::{OpenSsh, SshOptions};
+use pooldeck_model::{ExpectedHardware, FileLocation, Repos, Server, SshAccess};
 
 /// A running sshd, stopped on drop.
 pub struct TestSshd {

@@ -10,11 +10,9 @@ use std::{
 };
 
 use futures::future::join_all;
-use pooldeck::{
-    external::ssh::{Stream, Transport, TransportError, openssh::OpenSsh},
-    model::{
-        ConnectErrorKind, Script, ScriptVerb, Server, SudoPassword, credentials::PasswordSource,
-    },
+use pooldeck_external::ssh::{Stream, Transport, TransportError, openssh::OpenSsh};
+use pooldeck_model::{
+    ConnectErrorKind, Script, ScriptVerb, Server, SudoPassword, auth::credentials::PasswordSource,
 };
 
 use super::sshd::{TestSshd, wait_until};

@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use pooldeck::model::{RunId, ServerName};
+use pooldeck_model::{RunId, ServerName};
 
 use super::Sandbox;
 

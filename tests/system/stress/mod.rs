@@ -15,14 +15,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use pooldeck::{
-    model::{Actor, ServerName},
-    store::{
-        Store,
-        command::{CommandKind, CommandResult},
-        snapshot::Snapshot,
-        sqlite::SqliteStore,
-    },
+use pooldeck_model::{Actor, ServerName};
+use pooldeck_state::store::{
+    Store,
+    command::{CommandKind, CommandResult},
+    snapshot::Snapshot,
+    sqlite::SqliteStore,
 };
 use portable_pty::CommandBuilder;
 
@@ -164,8 +162,8 @@ fn spares(sandbox: &Sandbox) -> Vec<ServerName> {
         let now = jiff::Timestamp::now();
         let spare = |name: &&ServerName| {
             let status = snapshot.observed.servers.get(*name);
-            pooldeck::model::server_state(&snapshot.fleet, status, name, now)
-                == pooldeck::model::ServerState::Spare
+            pooldeck_model::server_state(&snapshot.fleet, status, name, now)
+                == pooldeck_model::ServerState::Spare
         };
         let found: Vec<ServerName> = snapshot
             .fleet
@@ -288,7 +286,7 @@ fn discrepancies(sandbox: &Sandbox, results: &[Invocation]) -> Vec<String> {
                 CommandKind::Check(_) | CommandKind::CheckSources(_)
             )
         });
-    let commands: Vec<&pooldeck::store::command::Command> = commands.collect();
+    let commands: Vec<&pooldeck_state::store::command::Command> = commands.collect();
     let count = |predicate: fn(&CommandResult) -> bool| {
         commands
             .iter()

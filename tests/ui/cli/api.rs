@@ -2,15 +2,13 @@
 
 use std::{process::Command, sync::Arc};
 
-use pooldeck::{
-    api::{ApiServer, ServerOptions},
-    model::{
-        AutomationMode, Diagnostic, PoolUpdate, ServerName,
-        logs::{LogLine, LogQuery, LogTail},
-        token::Token,
-    },
-    store::{Store, command::CommandKind, snapshot::Snapshot, sqlite::SqliteStore},
+use pooldeck::api::{ApiServer, ServerOptions};
+use pooldeck_model::{
+    AutomationMode, Diagnostic, PoolUpdate, ServerName,
+    auth::token::Token,
+    cluster::logs::{LogLine, LogQuery, LogTail},
 };
+use pooldeck_state::store::{Store, command::CommandKind, snapshot::Snapshot, sqlite::SqliteStore};
 use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
@@ -134,7 +132,7 @@ fn serve(store: Arc<dyn Store>) -> ApiServer {
 /// Answers with the name of the log, in place of a server.
 struct EchoLogReader;
 
-impl pooldeck::client::LogReader for EchoLogReader {
+impl pooldeck_client::LogReader for EchoLogReader {
     fn read(
         &self,
         _: &Snapshot,
@@ -367,7 +365,7 @@ fn timeline_hides_the_incidents_of_other_pools() {
     let viewer = api.token("eyes --role viewer");
     let shop = api.token("shop --role operator --pool shop --no-quota");
     // Both incidents concern a server that is now a spare, which every token can see.
-    let mut commit = pooldeck::store::Commit::default();
+    let mut commit = pooldeck_state::store::Commit::default();
     for (pool, message) in [("other", "hidden outage"), ("shop", "own outage")] {
         let incident = json!({
             "kind": "outage", "target": {"Server": "s09"}, "pool": pool, "severity": "critical",
@@ -420,7 +418,7 @@ fn bad_requests_change_nothing() {
         ..api.snapshot().tokens["root"].clone()
     };
     let now = token.expires;
-    pooldeck::client::send(
+    pooldeck_client::send(
         &*api.store,
         &"test".into(),
         CommandKind::CreateToken(token),
@@ -559,7 +557,7 @@ fn cli_works_through_the_api_and_skips_a_standby() {
     let dir = tempfile::tempdir().unwrap();
     let idle = SqliteStore::open(&dir.path().join("standby.db")).unwrap();
     let token = CommandKind::CreateToken(api.snapshot().tokens["shop"].clone());
-    pooldeck::client::send(&idle, &"test".into(), token, jiff::Timestamp::now()).unwrap();
+    pooldeck_client::send(&idle, &"test".into(), token, jiff::Timestamp::now()).unwrap();
     let standby = serve(Arc::new(idle));
     let alone = api.cli_at(standby.url(), &shop, "pool list");
     assert!(

@@ -1,6 +1,6 @@
 //! Reporting and resolving a drain that a PodDisruptionBudget blocks.
 
-use pooldeck::model::Bytes;
+use pooldeck_model::Bytes;
 
 use super::support::{CliFleet, eventually};
 

@@ -2,7 +2,8 @@
 
 use std::fs;
 
-use pooldeck::{model::ScriptVerb, sim::ScriptFault};
+use pooldeck_model::ScriptVerb;
+use pooldeck_sim::ScriptFault;
 use serde_json::json;
 
 use super::{

@@ -6,13 +6,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use pooldeck::{
-    client,
-    model::{
-        pool_usage::{Grouping, Metric},
-        usage::{HistoryRange, Resource, UsageScope},
-    },
-    sim::demo::{Demo, DemoOptions, demo},
+use pooldeck_model::{
+    cluster::pool_usage::{Grouping, Metric},
+    usage::{HistoryRange, Resource, UsageScope},
+};
+use pooldeck_sim::demo::{Demo, DemoOptions, demo};
+use pooldeck_state::{
     status::{FleetStatus, PoolState, pool_usage::UsageReport},
     store::{Store, StoreError, location::StoreLocation, snapshot::Snapshot, sqlite::SqliteStore},
 };
@@ -54,7 +53,7 @@ fn demo_populates_and_removes_its_temporary_store() {
         .fleet
         .pools
         .keys()
-        .map(pooldeck::model::PoolName::as_str)
+        .map(pooldeck_model::PoolName::as_str)
         .collect();
     assert_eq!(pools, ["batch", "lab", "web"]);
     for pool in snapshot.fleet.pools.values() {
@@ -68,7 +67,7 @@ fn demo_populates_and_removes_its_temporary_store() {
     }
     let states = snapshot.fleet.servers.keys().map(|name| {
         let now = jiff::Timestamp::now();
-        pooldeck::model::server_state(
+        pooldeck_model::server_state(
             &snapshot.fleet,
             snapshot.observed.servers.get(name),
             name,
@@ -104,7 +103,7 @@ fn demo_reuses_its_store_and_rejects_a_real_one() {
 
     let real = dir.path().join("real.db");
     let store = SqliteStore::open(&real).unwrap();
-    let mut commit = pooldeck::store::Commit::default();
+    let mut commit = pooldeck_state::store::Commit::default();
     commit
         .writes
         .insert("inventory".to_owned(), Some("{}".to_owned()));
@@ -147,7 +146,7 @@ fn demo_opens_with_usage_history_and_past_runs() {
         }
         for pool in &status.pools {
             let scope = UsageScope::Pool(pool.name.clone());
-            let history = client::usage_history(&*demo.store, &scope).unwrap();
+            let history = pooldeck_client::usage_history(&*demo.store, &scope).unwrap();
             let series = HistoryRange::ALL.map(|it| history.series(Resource::Cpu, it, now));
             assert_eq!(
                 series.each_ref().map(|it| it.contains(&None)),
@@ -156,7 +155,8 @@ fn demo_opens_with_usage_history_and_past_runs() {
             let newest = series[0].last().unwrap().unwrap();
             assert!(newest.abs_diff(pool.usage.cpu.unwrap().percent()) < 15);
 
-            let usage = client::pool_usage(&*demo.store, &pool.name, HistoryRange::Month).unwrap();
+            let usage =
+                pooldeck_client::pool_usage(&*demo.store, &pool.name, HistoryRange::Month).unwrap();
             let total = UsageReport::new(&usage, Grouping::Label, "team", now).total;
             let known = |metric| total.series(metric).into_iter().flatten().count();
             assert!(known(Metric::StorageRequested) >= 59);

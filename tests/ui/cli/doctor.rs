@@ -7,7 +7,7 @@ use std::{
     path::Path,
 };
 
-use pooldeck::store::{Commit, Store, sqlite::SqliteStore};
+use pooldeck_state::store::{Commit, Store, sqlite::SqliteStore};
 
 use super::{
     SIZES,

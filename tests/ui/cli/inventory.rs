@@ -2,7 +2,7 @@
 
 use std::{fs, os::unix::fs::symlink, path::Path};
 
-use pooldeck::store::{
+use pooldeck_state::store::{
     Commit, Store, json,
     record::{InventoryRecord, key},
     sqlite::SqliteStore,
@@ -78,7 +78,7 @@ fn two_fleets(root: &Path, loaded_on: Option<&str>) -> SqliteStore {
     }
     let path = root.join("prod/inventory");
     let record = InventoryRecord {
-        servers: pooldeck::inventory::read(&path).unwrap().servers,
+        servers: pooldeck_model::inventory::read(&path).unwrap().servers,
         path: path.display().to_string(),
         loaded_at: Some(jiff::Timestamp::now()),
         loaded_on: loaded_on.map(str::to_owned),
@@ -137,7 +137,7 @@ fn inventory_of_another_fleet_changes_nothing() {
     assert_eq!(store.lease().unwrap().map(|it| it.epoch), None);
 
     // An emergency stop must not depend on the working directory, or on other records.
-    let mut commit = pooldeck::store::Commit::default();
+    let mut commit = pooldeck_state::store::Commit::default();
     commit
         .writes
         .insert("pool/web".to_owned(), Some("{".to_owned()));

@@ -31,7 +31,7 @@ mod support;
 mod support_bundle;
 mod vms;
 
-use pooldeck::model::ServerName;
+use pooldeck_model::ServerName;
 
 use self::support::{CliFleet, eventually, run};
 
@@ -282,7 +282,7 @@ fn failed_submission_is_withdrawn() {
 
 #[test]
 fn preflight_findings_appear_in_check_and_preview() {
-    use pooldeck::model::PreflightFinding;
+    use pooldeck_model::PreflightFinding;
     let fleet = CliFleet::new(&SIZES).probed();
     let add = |finding| {
         fleet

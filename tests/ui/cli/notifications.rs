@@ -10,11 +10,9 @@ use std::{
     time::Duration,
 };
 
-use pooldeck::{
-    captain::{CaptainOptions, ExitReason, InventoryProvider, captain},
-    sim::{Clock, Simulator},
-    store::{Store, sqlite::SqliteStore},
-};
+use pooldeck_captain::{CaptainOptions, ExitReason, InventoryProvider, captain};
+use pooldeck_sim::{Clock, Simulator};
+use pooldeck_state::store::{Store, sqlite::SqliteStore};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 

@@ -3,10 +3,8 @@
 use std::{collections::BTreeMap, fs, io::Read, os::unix::fs::PermissionsExt, path::Path};
 
 use flate2::read::GzDecoder;
-use pooldeck::{
-    model::Bytes,
-    store::{Store, sqlite::SqliteStore},
-};
+use pooldeck_model::Bytes;
+use pooldeck_state::store::{Store, sqlite::SqliteStore};
 use serde_json::{Value, json};
 
 use super::{

@@ -1,6 +1,7 @@
 //! The preview and the progress of a run, on a terminal and in a pipe.
 
-use pooldeck::{model::ScriptVerb, sim::ScriptFault};
+use pooldeck_model::ScriptVerb;
+use pooldeck_sim::ScriptFault;
 use portable_pty::CommandBuilder;
 
 use super::{SIZES, support::CliFleet};

@@ -1,6 +1,9 @@
 //! `pooldeck run` on paused, unattended and pruned runs.
 
-use pooldeck::{captain::Retention, model::ScriptVerb, run::PRUNED, sim::ScriptFault};
+use pooldeck_captain::Retention;
+use pooldeck_model::ScriptVerb;
+use pooldeck_sim::ScriptFault;
+use pooldeck_state::run::PRUNED;
 
 use super::{
     SIZES,

@@ -1,6 +1,6 @@
 //! `server check` and creates with a source that does not work.
 
-use pooldeck::model::{PreflightFinding, ServerName};
+use pooldeck_model::{PreflightFinding, ServerName};
 
 use super::{SIZES, json::assert_matches_schema, support::CliFleet};
 

@@ -8,9 +8,9 @@ use std::{
 };
 
 use flate2::read::GzDecoder;
-use pooldeck::{
-    sim::demo::{DemoOptions, demo},
-    store::{Commit, Store, snapshot::Snapshot, sqlite::SqliteStore, upgrade::FORMAT},
+use pooldeck_sim::demo::{DemoOptions, demo};
+use pooldeck_state::store::{
+    Commit, Store, snapshot::Snapshot, sqlite::SqliteStore, upgrade::FORMAT,
 };
 use serde_json::Value;
 use tempfile::TempDir;
@@ -93,7 +93,7 @@ fn every_format_keeps_its_records_and_finishes_its_open_run() {
                 .outcome
                 .clone()
         });
-        assert_eq!(outcome, pooldeck::run::Outcome::Succeeded);
+        assert_eq!(outcome, pooldeck_state::run::Outcome::Succeeded);
     };
     std::thread::scope(|scope| {
         for format in OLDEST_FORMAT..=FORMAT {
@@ -108,7 +108,7 @@ fn upgrade_needs_confirmation_and_a_free_lease_and_keeps_a_backup() {
     let (old, usage) = (store.open(), "usage/fleet".to_owned());
     old.write_cache(&[(usage.clone(), Some("{}".to_owned()))].into())
         .unwrap();
-    let values = |store: &SqliteStore| pooldeck::store::migrate::records(store).unwrap();
+    let values = |store: &SqliteStore| pooldeck_state::store::migrate::records(store).unwrap();
     let before = values(&old);
 
     store.assert_refuses("pool list", "store upgrade`");

@@ -11,19 +11,18 @@ use std::{
 };
 
 use jiff::Timestamp;
-use pooldeck::{
-    captain::{CaptainOptions, InventoryProvider, Retention, captain},
-    model::{
-        BootId, Bytes, Capacity, ExpectedHardware, FileLocation, MachineId, Repos, Server,
-        ServerName, SshAccess,
-    },
-    services::recovery::RecoveryKey,
-    sim::{
-        Clock, Simulator,
-        host::{SimHardware, SimHost},
-    },
-    store::{Store, snapshot::Snapshot, sqlite::SqliteStore},
+use pooldeck_captain::{
+    CaptainOptions, InventoryProvider, Retention, captain, services::recovery::RecoveryKey,
 };
+use pooldeck_model::{
+    BootId, Bytes, Capacity, ExpectedHardware, FileLocation, MachineId, Repos, Server, ServerName,
+    SshAccess,
+};
+use pooldeck_sim::{
+    Clock, Simulator,
+    host::{SimHardware, SimHost},
+};
+use pooldeck_state::store::{Store, snapshot::Snapshot, sqlite::SqliteStore};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
@@ -141,7 +140,7 @@ impl CliFleet {
     pub fn pending_commands(&self) -> usize {
         let store = SqliteStore::open_read_only(&self.dir.path().join("store.db")).unwrap();
         let snapshot = Snapshot::read(&store).unwrap();
-        let open = |command: &&pooldeck::store::command::Command| command.result.is_none();
+        let open = |command: &&pooldeck_state::store::command::Command| command.result.is_none();
         snapshot.commands.values().filter(open).count()
     }
 
@@ -244,7 +243,7 @@ fn server(name: &ServerName, enabled: bool) -> Server {
         allowed_services: Vec::new(),
         expected: ExpectedHardware::default(),
         node_address: None,
-        bmc: Some(pooldeck::sim::bmc::settings(name).into()),
+        bmc: Some(pooldeck_sim::bmc::settings(name).into()),
         repos: Repos::default(),
         location: FileLocation::default(),
     }

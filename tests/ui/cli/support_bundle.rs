@@ -3,7 +3,8 @@
 use std::{collections::BTreeMap, fs, os::unix::fs::PermissionsExt, path::Path, process::Command};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
-use pooldeck::{model::ScriptVerb, sim::ScriptFault};
+use pooldeck_model::ScriptVerb;
+use pooldeck_sim::ScriptFault;
 use serde_json::Value;
 
 use super::{

@@ -1,8 +1,8 @@
 //! `pooldeck vm`.
 
-use pooldeck::{
-    sim::proxmox,
-    store::{Commit, Store, json, record::key, snapshot::Snapshot, sqlite::SqliteStore},
+use pooldeck_sim::proxmox;
+use pooldeck_state::store::{
+    Commit, Store, json, record::key, snapshot::Snapshot, sqlite::SqliteStore,
 };
 
 use super::{SIZES, json::assert_matches_schema, support::CliFleet};

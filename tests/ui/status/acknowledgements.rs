@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use jiff::SignedDuration;
-use pooldeck::{
-    model::ConnectErrorKind,
+use pooldeck_model::ConnectErrorKind;
+use pooldeck_state::{
     status::FleetStatus,
     store::{
         metadata::{Acknowledged, AlertId, Severity},
@@ -83,7 +83,7 @@ fn acknowledgement_does_not_cover_a_different_or_worse_alert() {
     let full = |megabytes: u64, severity| {
         let mut snapshot = fixture::world().snapshot;
         let captain = snapshot.captain.as_mut().unwrap();
-        captain.store_free = Some(pooldeck::model::Bytes(megabytes * 1_000_000));
+        captain.store_free = Some(pooldeck_model::Bytes(megabytes * 1_000_000));
         snapshot
             .acknowledged
             .insert(store_full.clone(), acknowledgement(severity));

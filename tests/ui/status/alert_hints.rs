@@ -1,12 +1,12 @@
 //! Every kind of alert has a hint.
 
-use pooldeck::{
-    model::{
-        Bytes, ConnectError, ConnectErrorKind, Diagnostic, ErrorKind, ExpectedHardware,
-        Maintenance, Note, RunId,
-        cluster_health::{Pressure, PressureKind},
-        power::PowerAction,
-    },
+use pooldeck_model::{
+    Bytes, ConnectError, ConnectErrorKind, Diagnostic, ErrorKind, ExpectedHardware, Maintenance,
+    Note, RunId,
+    cluster::cluster_health::{Pressure, PressureKind},
+    host::power::PowerAction,
+};
+use pooldeck_state::{
     run::Outcome,
     status::FleetStatus,
     store::{
@@ -21,7 +21,7 @@ use crate::tui::fixture::{self, ago, blocked_drain::Story, name};
 
 type Fault = fn(&mut Snapshot);
 
-fn node(it: &mut Snapshot) -> &mut pooldeck::model::NodeStatus {
+fn node(it: &mut Snapshot) -> &mut pooldeck_model::NodeStatus {
     let lab = it.observed.pools.get_mut("lab").unwrap();
     lab.nodes.get_mut("s22").unwrap()
 }

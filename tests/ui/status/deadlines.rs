@@ -1,11 +1,11 @@
 //! Each kind of deadline is listed, and raises its alert when its notice period begins.
 
 use jiff::{SignedDuration, Timestamp};
-use pooldeck::{
-    model::{
-        Facts, Role,
-        cluster_health::{Certificate, KubeletCertificate},
-    },
+use pooldeck_model::{
+    Facts, Role,
+    cluster::cluster_health::{Certificate, KubeletCertificate},
+};
+use pooldeck_state::{
     status::deadlines,
     store::{
         heartbeat::{CertificatePurpose, LocalCertificate},

@@ -1,7 +1,7 @@
 //! Server and pool status under maintenance and connection failures.
 
-use pooldeck::{
-    model::{ConnectError, ConnectErrorKind, ServerName, ServerState},
+use pooldeck_model::{ConnectError, ConnectErrorKind, ServerName, ServerState};
+use pooldeck_state::{
     status::{FleetStatus, Health},
     store::{heartbeat::SuspectedPartition, snapshot::Snapshot},
 };
@@ -114,7 +114,7 @@ fn unreachable_api_makes_node_state_unknown() {
     assert_eq!(state(cordoned), "no API");
 }
 
-fn of_s04(snapshot: &mut Snapshot) -> &mut pooldeck::model::NodeStatus {
+fn of_s04(snapshot: &mut Snapshot) -> &mut pooldeck_model::NodeStatus {
     let pool = snapshot.observed.pools.get_mut("web").unwrap();
     pool.nodes.get_mut("s04").unwrap()
 }

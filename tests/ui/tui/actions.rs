@@ -1,22 +1,22 @@
 //! The action menu and its dialogs.
 
 use jiff::Timestamp;
-use pooldeck::{
-    model::{
-        Automation, AutomationMode, BackupSettings, BackupTarget, PoolUpdate,
-        discovery::Discovery,
+use pooldeck_model::{
+    Automation, AutomationMode, BackupSettings, BackupTarget, PoolUpdate,
+    cluster::discovery::Discovery,
+    host::{
         packages::PackageReport,
         power::PowerAction,
         vm::{VmCommand, VmRequest},
     },
-    ops::{Request, Resize},
-    store::{
-        command::CommandKind,
-        decision::{AutomaticChange, Decision, DecisionState, Verdict},
-        metadata::{Acknowledged, AlertId, MetadataUpdate, Severity},
-    },
-    tui::{Effect, Msg},
 };
+use pooldeck_planner::ops::{Request, Resize};
+use pooldeck_state::store::{
+    command::CommandKind,
+    decision::{AutomaticChange, Decision, DecisionState, Verdict},
+    metadata::{Acknowledged, AlertId, MetadataUpdate, Severity},
+};
+use pooldeck_tui::{Effect, Msg};
 use serde_json::json;
 
 use super::{
@@ -84,7 +84,7 @@ fn power_off_needs_the_server_name() {
     let server = name("s05");
     let status = fixture::changed(|snapshot| {
         snapshot.fleet.servers.get_mut(&server).unwrap().bmc =
-            Some(pooldeck::sim::bmc::settings(&server).into());
+            Some(pooldeck_sim::bmc::settings(&server).into());
     });
     let mut ui = Driver::on(status, ":s05 Enter");
     ui.choose("Power off s05")
@@ -104,7 +104,7 @@ fn power_off_needs_the_server_name() {
 #[test]
 fn vm_is_previewed_before_it_is_created_and_needs_its_name_to_be_deleted() {
     let status = fixture::changed(|snapshot| {
-        let settings = pooldeck::sim::proxmox::settings(&snapshot.fleet.servers["s05"]);
+        let settings = pooldeck_sim::proxmox::settings(&snapshot.fleet.servers["s05"]);
         snapshot.inventory.proxmox = Some(settings.into());
         let catalog = json!({"Ok": {
             "nodes": [{"name": "pve1", "online": true}],

@@ -1,16 +1,14 @@
 //! The capacity page, and the totals that it shows.
 
 use jiff::SignedDuration;
-use pooldeck::{
-    model::{
-        Bytes, Capacity,
-        pool_usage::{Grouping, Metric, step},
-        schedule::Schedule,
-        usage::HistoryRange,
-    },
-    status::usage_totals::UsageTotals,
-    tui::Msg,
+use pooldeck_model::{
+    Bytes, Capacity,
+    cluster::pool_usage::{Grouping, Metric, step},
+    pool::schedule::Schedule,
+    usage::HistoryRange,
 };
+use pooldeck_state::status::usage_totals::UsageTotals;
+use pooldeck_tui::Msg;
 
 use super::{driver::Driver, fixture};
 
@@ -62,7 +60,7 @@ fn page_shows_schedules_shortages_and_usage() {
         .press("G")
         .shows("Reading");
     let day = SignedDuration::from_hours(24);
-    assert!(ui.effects.iter().any(|effect| matches!(effect, pooldeck::tui::Effect::Subscribe(wanted) if wanted.usage_totals == Some(day))));
+    assert!(ui.effects.iter().any(|effect| matches!(effect, pooldeck_tui::Effect::Subscribe(wanted) if wanted.usage_totals == Some(day))));
     let points = day.as_secs() / step(HistoryRange::Day).as_secs();
     ui.send(Msg::UsageTotals(totals(points.try_into().unwrap())))
         .press("G");
@@ -72,7 +70,7 @@ fn page_shows_schedules_shortages_and_usage() {
 #[test]
 fn overdue_loan_is_listed() {
     let status = fixture::changed(|snapshot| {
-        let loan = pooldeck::model::schedule::Loan {
+        let loan = pooldeck_model::pool::schedule::Loan {
             lender: "lab".parse().unwrap(),
             until: fixture::ago(60),
         };

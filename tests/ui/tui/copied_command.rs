@@ -3,17 +3,20 @@
 use std::{cell::Cell, process::Command};
 
 use jiff::Timestamp;
-use pooldeck::{
-    cli::{self, Cli, CliContext, CliExit},
-    model::{Bytes, Capacity, Cni, SizeChange, labels::PoolScheduling},
+use pooldeck::cli::{self, Cli, CliContext, CliExit};
+use pooldeck_model::{Bytes, Capacity, Cni, SizeChange, pool::labels::PoolScheduling};
+use pooldeck_planner::{
     ops::{Clean, Create, Destroy, Maintain, Plan, Request, Resize, Return, plan},
     plan::{IfBlocked, Site},
-    store::heartbeat::CaptainStatus,
-    tui::Settings,
 };
+use pooldeck_state::store::heartbeat::CaptainStatus;
+use pooldeck_tui::Settings;
 use proptest::prelude::*;
 
-use super::{driver::Driver, fixture, fixture::Files};
+use super::{
+    driver::Driver,
+    fixture::{self, Files},
+};
 
 fn plan_of(files: &Files, request: &Request) -> Option<Plan> {
     let snapshot = &files.world.snapshot;
@@ -57,7 +60,7 @@ fn typed(files: &Files, line: &str) -> Result<String, String> {
     Ok(plan["id"].as_str().unwrap_or_default().to_owned())
 }
 
-fn pools() -> impl Strategy<Value = pooldeck::model::PoolName> {
+fn pools() -> impl Strategy<Value = pooldeck_model::PoolName> {
     prop::sample::select(vec!["web", "lab"]).prop_map(|name| name.parse().unwrap())
 }
 
@@ -71,7 +74,7 @@ fn changes(most: u32) -> impl Strategy<Value = Option<SizeChange<u32>>> {
 
 fn servers(
     from: std::ops::Range<u32>,
-) -> impl Strategy<Value = std::collections::BTreeSet<pooldeck::model::ServerName>> {
+) -> impl Strategy<Value = std::collections::BTreeSet<pooldeck_model::ServerName>> {
     let names = from.prop_map(|n| fixture::name(&format!("s{n:02}")));
     prop::collection::btree_set(names, 0..3)
 }
@@ -89,7 +92,7 @@ fn resizes() -> impl Strategy<Value = Request> {
                 SizeChange::Less(n) => SizeChange::Less(mib(n)),
             });
             Request::Resize(Resize {
-                only: pooldeck::model::labels::LabelSelector::default(),
+                only: pooldeck_model::pool::labels::LabelSelector::default(),
                 fit: None,
                 keep_until: None,
                 scheduled: false,
@@ -111,9 +114,9 @@ fn requests() -> impl Strategy<Value = Request> {
     let creates = (0..60_u32, 0..200_u64, servers(20..30), any::<bool>());
     let creates = creates.prop_map(|(cores, gib, servers, accept_less)| {
         Request::Create(Create {
-            only: pooldeck::model::labels::LabelSelector::default(),
+            only: pooldeck_model::pool::labels::LabelSelector::default(),
             fit: None,
-            endpoint: pooldeck::plan::endpoint::EndpointRequest {
+            endpoint: pooldeck_planner::plan::procedures::endpoint::EndpointRequest {
                 vip: Some([10, 0, 0, 9].into()),
                 vrrp_id: Some(7),
                 endpoint: None,
@@ -127,10 +130,10 @@ fn requests() -> impl Strategy<Value = Request> {
             pod_cidr: None,
             service_cidr: None,
             cni: Cni::Flannel,
-            addons: pooldeck::plan::addons::AddonSelection::default(),
+            addons: pooldeck_planner::plan::addons::AddonSelection::default(),
             scheduling: PoolScheduling::default(),
             sources: None,
-            security: pooldeck::model::security::SecurityRequest::default(),
+            security: pooldeck_model::pool::security::SecurityRequest::default(),
             accept_less,
         })
     });

@@ -4,15 +4,13 @@ use std::sync::Arc;
 
 use crossterm::event::{KeyEvent, KeyModifiers};
 use jiff::{SignedDuration, Timestamp};
-use pooldeck::{
-    client,
-    inventory::enable::EnableFile,
-    ops::Plan,
-    plan::MemberChange,
+use pooldeck_model::inventory::enable::EnableFile;
+use pooldeck_planner::{ops::Plan, plan::MemberChange};
+use pooldeck_state::{
     status::FleetStatus,
     store::command::{Command, CommandKind, CommandResult},
-    tui::{App, Effect, INPUT_GUARD, Msg, Settings, keymap::Key},
 };
+use pooldeck_tui::{App, Effect, INPUT_GUARD, Msg, Settings, keymap::Key};
 use ratatui::{Terminal, backend::TestBackend, buffer::Buffer};
 
 use super::fixture;
@@ -74,12 +72,15 @@ impl Driver {
     fn perform(&self, effect: &Effect) -> Vec<Msg> {
         match effect {
             Effect::Plan(ticket, request) => {
-                let plan = client::preview(&self.app.status().snapshot, request, self.now);
+                let plan = pooldeck_client::preview(&self.app.status().snapshot, request, self.now);
                 vec![Msg::Planned(*ticket, plan.map(Arc::new))]
             }
             Effect::WhatIf(ticket, failure) => {
-                let result =
-                    pooldeck::status::what_if::WhatIf::new(self.app.status(), failure, self.now);
+                let result = pooldeck_state::status::what_if::WhatIf::new(
+                    self.app.status(),
+                    failure,
+                    self.now,
+                );
                 vec![Msg::Predicted(*ticket, result.map(Arc::new))]
             }
             Effect::Submit(_) => vec![Msg::Submitted(Ok(COMMAND_KEY.to_owned()))],
@@ -216,7 +217,7 @@ impl Driver {
 
     /// Asserts that exactly one command was submitted, and returns it.
     #[track_caller]
-    pub fn submission(&mut self) -> pooldeck::store::command::Submission {
+    pub fn submission(&mut self) -> pooldeck_state::store::command::Submission {
         match &self.writes()[..] {
             [Effect::Submit(command)] => command.clone(),
             other => panic!("{} writes:\n{}", other.len(), self.text()),

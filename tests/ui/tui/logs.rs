@@ -1,12 +1,10 @@
 //! Following logs, and opening a shell.
 
-use pooldeck::{
-    model::{
-        Diagnostic, ErrorKind,
-        logs::{LogLine, LogQuery, LogSource, LogTail},
-    },
-    tui::{Effect, Msg, Settings},
+use pooldeck_model::{
+    Diagnostic, ErrorKind,
+    cluster::logs::{LogLine, LogQuery, LogSource, LogTail},
 };
+use pooldeck_tui::{Effect, Msg, Settings};
 
 use super::{driver::Driver, fixture};
 
@@ -156,12 +154,12 @@ fn only_a_local_operator_of_real_servers_gets_a_shell() {
 #[test]
 fn pool_opens_the_log_of_the_failed_component_before_its_fault_is_reported() {
     let crashed = fixture::changed(|snapshot| {
-        let evidence = pooldeck::model::evidence::Evidence::parse(
+        let evidence = pooldeck_model::host::evidence::Evidence::parse(
             "container kube-apiserver 1 unknown flag\nend",
             str::to_owned,
         );
         snapshot.observed.servers.get_mut("s02").unwrap().evidence = evidence.map(|evidence| {
-            pooldeck::model::evidence::Evidence {
+            pooldeck_model::host::evidence::Evidence {
                 at: fixture::now(),
                 ..evidence
             }

@@ -6,7 +6,7 @@ use std::{
     sync::atomic::{AtomicUsize, Ordering},
 };
 
-use pooldeck::{
+use pooldeck_state::{
     status::FleetStatus,
     store::{record::cache_key, snapshot::SnapshotReader},
 };

@@ -1,6 +1,6 @@
 //! Selection, filtering and movement between screens.
 
-use pooldeck::tui::{Effect, Msg};
+use pooldeck_tui::{Effect, Msg};
 
 use super::{driver::Driver, fixture};
 

@@ -2,7 +2,8 @@
 
 use std::fs;
 
-use pooldeck::{inventory, tui::Effect};
+use pooldeck_model::inventory;
+use pooldeck_tui::Effect;
 
 use super::{
     driver::Driver,

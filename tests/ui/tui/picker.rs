@@ -1,12 +1,10 @@
 //! Choosing a size or servers to create and resize pools.
 
-use pooldeck::{
-    model::{
-        Bytes, Capacity, Role,
-        scheduling::{PodTemplate, Selector, Workload},
-    },
-    tui::Effect,
+use pooldeck_model::{
+    Bytes, Capacity, Role,
+    cluster::scheduling::{PodTemplate, Selector, Workload},
 };
+use pooldeck_tui::Effect;
 
 use super::{
     driver::{Driver, names},
@@ -250,7 +248,7 @@ fn filter_limits_what_a_size_and_plus_select() {
         let mut ui = Driver::at(keys);
         ui.shows("ZONE");
         let plan = ui.press("Enter Y").submitted_plan();
-        let zone = |member: &pooldeck::plan::MemberChange| {
+        let zone = |member: &pooldeck_planner::plan::MemberChange| {
             fixture::world()
                 .server(&member.server)
                 .unwrap()

@@ -1,11 +1,9 @@
 //! The usage page of a pool, and the action that collects its logs.
 
 use jiff::SignedDuration;
-use pooldeck::{
-    model::logs::LogRequest,
-    store::command::{CommandKind, CommandResult},
-    tui::{Effect, Msg},
-};
+use pooldeck_model::cluster::logs::LogRequest;
+use pooldeck_state::store::command::{CommandKind, CommandResult};
+use pooldeck_tui::{Effect, Msg};
 
 use super::{driver::Driver, fixture};
 

@@ -2,10 +2,8 @@
 
 use std::cell::Cell;
 
-use pooldeck::{
-    store::command::CommandKind,
-    tui::{Effect, Msg, Settings},
-};
+use pooldeck_state::store::command::CommandKind;
+use pooldeck_tui::{Effect, Msg, Settings};
 use proptest::{collection::vec, prelude::*, sample::select};
 
 use super::{driver::Driver, fixture, screens::every_screen};

@@ -1,11 +1,9 @@
 //! Opening the command that an alert or a refusal suggests.
 
-use pooldeck::{
-    model::{AutomationMode, Diagnostic, ErrorKind, Hint},
-    ops::Request,
-    store::command::{CommandKind, CommandResult},
-    tui::Msg,
-};
+use pooldeck_model::{AutomationMode, Diagnostic, ErrorKind, Hint};
+use pooldeck_planner::ops::Request;
+use pooldeck_state::store::command::{CommandKind, CommandResult};
+use pooldeck_tui::Msg;
 
 use super::{
     driver::{Driver, GROW},
@@ -128,7 +126,7 @@ fn first_backup_schedule_creates_its_key() {
         .press("Enter");
     assert_eq!(
         ui.writes(),
-        [pooldeck::tui::Effect::CreateBackupKey(
+        [pooldeck_tui::Effect::CreateBackupKey(
             "lab-backup.key".into()
         )]
     );

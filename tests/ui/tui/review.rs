@@ -1,10 +1,8 @@
 //! Review, confirmation and submission of plans.
 
-use pooldeck::{
-    model::{Diagnostic, ErrorKind, RunId},
-    store::command::{COMMAND_RESULT_TIMEOUT, CommandResult},
-    tui::{Effect, Msg},
-};
+use pooldeck_model::{Diagnostic, ErrorKind, RunId};
+use pooldeck_state::store::command::{COMMAND_RESULT_TIMEOUT, CommandResult};
+use pooldeck_tui::{Effect, Msg};
 
 use super::{
     driver::{COMMAND_KEY, Driver, GROW, SHRINK, names},

@@ -1,7 +1,9 @@
 //! The run page: failures, blocked drains and their choices.
 
-use pooldeck::{
-    model::{ConnectError, ConnectErrorKind, Diagnostic, ErrorKind, RunId, drill::DrillReport},
+use pooldeck_model::{
+    ConnectError, ConnectErrorKind, Diagnostic, ErrorKind, RunId, pool::drill::DrillReport,
+};
+use pooldeck_state::{
     run::{AnswerRequest, Reply, StepState},
     store::command::CommandKind,
 };
@@ -19,8 +21,8 @@ fn drill_report_is_shown() {
             failed_requests: 3,
             ..DrillReport::default()
         });
-        let action = pooldeck::steps::Action::MeasureDrill;
-        let result = pooldeck::run::StepResult {
+        let action = pooldeck_planner::steps::Action::MeasureDrill;
+        let result = pooldeck_state::run::StepResult {
             action,
             value,
             reboot_seconds: None,
@@ -215,8 +217,8 @@ fn force_dialog_scrolls_through_a_full_node() {
 }
 
 /// Adds the outages of `count` servers of `web`, which began five minutes ago and lasted for two.
-fn with_outages(count: usize) -> pooldeck::status::FleetStatus {
-    use pooldeck::store::{
+fn with_outages(count: usize) -> pooldeck_state::status::FleetStatus {
+    use pooldeck_state::store::{
         incident::{Incident, IncidentKind},
         metadata::{AlertTarget, Severity},
     };

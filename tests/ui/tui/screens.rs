@@ -1,10 +1,8 @@
 //! Snapshots, and properties that hold on every screen.
 
-use pooldeck::{
-    model::{Diagnostic, ErrorKind},
-    status::FleetStatus,
-    tui::{Appearance, BufferedBackend, Effect, FrameBuffer, MIN_SIZE, Msg, Settings},
-};
+use pooldeck_model::{Diagnostic, ErrorKind};
+use pooldeck_state::status::FleetStatus;
+use pooldeck_tui::{Appearance, BufferedBackend, Effect, FrameBuffer, MIN_SIZE, Msg, Settings};
 use ratatui::{
     Terminal,
     layout::Size,

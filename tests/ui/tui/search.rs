@@ -1,6 +1,6 @@
 //! Finding actions by the user's words, and clicking.
 
-use pooldeck::tui::Msg;
+use pooldeck_tui::Msg;
 
 use super::{driver::Driver, fixture};
 

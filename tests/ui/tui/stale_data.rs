@@ -1,9 +1,7 @@
 //! Display of stale and unknown data.
 
-use pooldeck::{
-    model::{Diagnostic, ErrorKind},
-    tui::{Msg, Settings},
-};
+use pooldeck_model::{Diagnostic, ErrorKind};
+use pooldeck_tui::{Msg, Settings};
 use ratatui::style::Modifier;
 
 use super::{

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use pooldeck::tui::{
+use pooldeck_tui::{
     Settings, Theme,
     config::{parse_keys, parse_theme},
 };
@@ -43,7 +43,7 @@ fn guide_examples_are_valid() {
     let theme = parse_theme(block("# theme.yaml"), Theme::PALETTE).unwrap();
     assert_ne!(theme, Theme::DARK);
     let keys = parse_keys(block("# keys.yaml")).unwrap();
-    assert_ne!(keys, pooldeck::tui::keymap::KeyMap::default());
+    assert_ne!(keys, pooldeck_tui::keymap::KeyMap::default());
 }
 
 #[test]

@@ -6,10 +6,10 @@ mod staleness;
 mod view;
 
 use jiff::{SignedDuration, tz::TimeZone};
-use pooldeck::{
-    model::{Diagnostic, usage::UsageHistory},
-    status::FleetStatus,
-    tui::{Appearance, Theme},
+use pooldeck_model::{Diagnostic, usage::UsageHistory};
+use pooldeck_state::status::FleetStatus;
+use pooldeck_tui::{
+    Appearance, Theme,
     wall::{WallModel, WallMsg, WallView, draw, feed::FeedMessage, update},
 };
 use ratatui::{

@@ -9,7 +9,7 @@ use std::{
 };
 
 use jiff::Timestamp;
-use pooldeck::wall::{WallView, feed::FeedMessage};
+use pooldeck_tui::wall::{WallView, feed::FeedMessage};
 use portable_pty::CommandBuilder;
 use rustix::process::Signal;
 

@@ -3,11 +3,9 @@
 use std::collections::BTreeSet;
 
 use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
-use pooldeck::{
-    model::usage::Ratio,
-    status::Health,
-    wall::{WallEffect, WallMsg, WallView, update, view::WallPool},
-};
+use pooldeck_model::usage::Ratio;
+use pooldeck_state::status::Health;
+use pooldeck_tui::wall::{WallEffect, WallMsg, WallView, update, view::WallPool};
 use proptest::prelude::*;
 use ratatui::style::{Color, Modifier};
 

@@ -1,9 +1,7 @@
 //! Missing or old data is never shown as current.
 
-use pooldeck::{
-    model::{Diagnostic, ErrorKind, usage::Ratio},
-    wall::{Freshness, WallView, remote::backoff},
-};
+use pooldeck_model::{Diagnostic, ErrorKind, usage::Ratio};
+use pooldeck_tui::wall::{Freshness, WallView, remote::backoff};
 use proptest::prelude::*;
 
 use super::{advance, model_with, receive, text, view};

@@ -8,18 +8,18 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use pooldeck::{
-    model::{
-        ConnectError, ConnectErrorKind, Diagnostic, ErrorKind, MachineId, Repos,
-        usage::{UsageHistory, UsageScope},
-    },
+use pooldeck_model::{
+    ConnectError, ConnectErrorKind, Diagnostic, ErrorKind, MachineId, Repos,
+    usage::{UsageHistory, UsageScope},
+};
+use pooldeck_state::{
     status::{FleetStatus, Health},
     store::{Store, memory::MemoryStore, record::key, snapshot::Snapshot, usage},
-    wall::{
-        WallView,
-        feed::{FeedMessage, ViewReader},
-        publish::{ViewFile, spawn},
-    },
+};
+use pooldeck_tui::wall::{
+    WallView,
+    feed::{FeedMessage, ViewReader},
+    publish::{ViewFile, spawn},
 };
 
 use super::{model_with, receive, text, view, view_of};
@@ -79,7 +79,7 @@ fn fleet_with_canaries() -> FleetStatus {
         captain.machine = Some(MachineId(canary("captain")));
         captain.blocked_reason = Some(leaky_message());
         captain.backup_error = Some(leaky_message());
-        captain.store_free = Some(pooldeck::model::Bytes(1_000_000));
+        captain.store_free = Some(pooldeck_model::Bytes(1_000_000));
     }
     snapshot.location = format!("/var/lib/{}/pooldeck.db", canary("place"));
     for run in snapshot.runs.values_mut() {
@@ -142,7 +142,7 @@ fn redaction_keeps_harmless_text() {
     let view = view();
     let pools = |health| view.pools.iter().filter(move |pool| pool.health == health);
     assert_eq!(pools(Health::Degraded).next().unwrap().name, "lab");
-    let has_no_path = |alert: &&pooldeck::status::Alert| !alert.message.contains("`/");
+    let has_no_path = |alert: &&pooldeck_state::status::Alert| !alert.message.contains("`/");
     for alert in world.alerts.iter().filter(has_no_path) {
         let hangs = view
             .alerts

@@ -2,7 +2,7 @@
 
 use std::{fs, os::unix::fs::PermissionsExt, path::Path};
 
-use pooldeck::store::{snapshot::Snapshot, sqlite::SqliteStore};
+use pooldeck_state::store::{snapshot::Snapshot, sqlite::SqliteStore};
 use portable_pty::CommandBuilder;
 use rustix::process::Signal;
 

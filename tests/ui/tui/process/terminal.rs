@@ -3,13 +3,11 @@
 use std::{collections::BTreeMap, sync::Arc, thread, time::Duration};
 
 use jiff::Timestamp;
-use pooldeck::{
-    model::{Epoch, FleetId},
-    store::{
-        Commit, Lease, RestoredState, Revision, Store, StoreError, Versioned, memory::MemoryStore,
-    },
-    tui::{DashboardOptions, dashboard},
+use pooldeck_model::{Epoch, FleetId};
+use pooldeck_state::store::{
+    Commit, Lease, RestoredState, Revision, Store, StoreError, Versioned, memory::MemoryStore,
 };
+use pooldeck_tui::{DashboardOptions, dashboard};
 use portable_pty::CommandBuilder;
 use rustix::process::Signal;
 

@@ -1,0 +1,940 @@
+//! The captain's event loop. It owns all mutable state and handles one input at a time.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use jiff::Timestamp;
+use pooldeck_external::{
+    k8s::ClusterApi,
+    ssh::{Transport, TransportError},
+};
+use pooldeck_model::{
+    BootId, Bytes, ClusterStatus, Diagnostic, Epoch, ErrorKind, MachineId, PoolName, RunId,
+    ScriptVerb, ServerName, ServerStatus, hint, suggest,
+};
+use pooldeck_planner::plan::Site;
+use pooldeck_state::{
+    rules::{
+        hold::{Hold, JobKind},
+        resume::require_turn,
+    },
+    run::{Direction, EventKind, Run},
+    store::{
+        Commit, FREE_TO_COMMIT, Store, StoreError,
+        heartbeat::{CaptainStatus, GatewayStatus},
+        incident::INCIDENT_PREFIX,
+        json,
+        snapshot::Snapshot,
+    },
+};
+use tokio::{
+    sync::mpsc,
+    task::JoinSet,
+    time::{MissedTickBehavior, interval},
+};
+
+use crate::{
+    ExitReason,
+    cache_writer::CacheWriter,
+    channel::CaptainInput,
+    commands::{CommandQueue, Handler},
+    housekeeping::{audit_export::AuditExport, expiry, retention, state_backup::StateUploads},
+    leadership::{
+        fence::{self, FenceOutcome},
+        lifecycle::{self, ShutdownSignals},
+        standby,
+    },
+    observers::{
+        cluster_watch::ClusterWatches,
+        diagnoses::Diagnoses,
+        gateway,
+        inspections::Inspections,
+        inventory_watch,
+        local_certificates::LocalCertificates,
+        package_checks::PackageChecks,
+        partition::detect_partition,
+        prober::{ProbeResult, Prober, merge_probe},
+        usage_recorder::{self, UsageRecorder},
+    },
+    options::{CaptainOptions, InventoryProvider},
+    reconcilers::{
+        automation, backup_schedule::BackupSchedule, power::PowerControl, reconcile,
+        revocations::Revocations, serving_certificates::ServingCertificates, vms::VmControl,
+    },
+    runs::{
+        engine::Engine, external_change, manual_upload::ManualUploader, paused_runs,
+        workload_outcome,
+    },
+    services::{automation::Scanner, notifications::Notifier, timeline::Recorder},
+    state::CaptainState,
+};
+
+/// The lease expires after 10 seconds.
+const LEASE_RENEW_INTERVAL: Duration = Duration::from_secs(3);
+
+/// How often a full or locked store is retried.
+pub const STORE_RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Event loop state for one epoch.
+pub struct Captain {
+    state: CaptainState,
+    options: CaptainOptions,
+    transport: Arc<dyn Transport>,
+    cluster: Arc<dyn ClusterApi>,
+    engine: Engine,
+    prober: Prober,
+    power: PowerControl,
+    vms: VmControl,
+    watches: ClusterWatches,
+    inspections: Inspections,
+    diagnoses: Diagnoses,
+    packages: PackageChecks,
+    fences: JoinSet<()>,
+    /// Servers pending cleanup that were not fenced at startup (disabled or in maintenance).
+    deferred_fences: BTreeSet<ServerName>,
+    commands: CommandQueue,
+    inventory: inventory_watch::InventoryLoader,
+    backup: StateUploads,
+    pool_backups: BackupSchedule,
+    serving_certificates: ServingCertificates,
+    revocations: Revocations,
+    audit: AuditExport,
+    notifier: Option<Notifier>,
+    captains: Option<standby::CaptainWatch>,
+    certificates: LocalCertificates,
+    manuals: ManualUploader,
+    usage: UsageRecorder,
+    scanner: Scanner,
+    timeline: Recorder,
+    gateway: Option<GatewayStatus>,
+    cache: CacheWriter,
+    /// When a client or a run last needed the captain. Drives the idle exit.
+    last_needed: Timestamp,
+    sender: mpsc::Sender<CaptainInput>,
+    receiver: mpsc::Receiver<CaptainInput>,
+}
+
+impl Captain {
+    /// Loads the store. The caller must hold the lease for `epoch`.
+    pub fn new(
+        store: Arc<dyn Store>,
+        epoch: Epoch,
+        transport: Arc<dyn Transport>,
+        cluster: Arc<dyn ClusterApi>,
+        options: CaptainOptions,
+    ) -> Result<Self, StoreError> {
+        // When the channel is full, run events wait and output lines are dropped.
+        let (sender, receiver) = mpsc::channel(1024);
+        let usage = UsageRecorder::load(store.as_ref(), (options.clock)())?;
+        let mut state = CaptainState::new(store, epoch, (options.clock)())?;
+        state.site = Site {
+            machine: options.machine.clone(),
+            networks: options.networks.clone(),
+            forwarded_agent: options.forwarded_agent,
+            ..Site::default()
+        };
+        Ok(Self {
+            usage,
+            timeline: Recorder::new(&state.snapshot, (options.clock)()),
+            pool_backups: BackupSchedule::new(&state),
+            serving_certificates: ServingCertificates::default(),
+            revocations: Revocations::default(),
+            audit: AuditExport::resume(&state.snapshot),
+            state,
+            engine: Engine::new(Arc::clone(&transport), sender.clone(), &options),
+            prober: Prober::new(
+                Arc::clone(&transport),
+                sender.clone(),
+                Arc::clone(&options.clock),
+            ),
+            power: PowerControl::new(Arc::clone(&options.bmcs)),
+            vms: VmControl::new(Arc::clone(&options.proxmox), Arc::clone(&transport)),
+            watches: ClusterWatches::new(),
+            inspections: Inspections::default(),
+            diagnoses: Diagnoses::default(),
+            packages: PackageChecks::default(),
+            fences: JoinSet::new(),
+            deferred_fences: BTreeSet::new(),
+            commands: CommandQueue::default(),
+            inventory: inventory_watch::InventoryLoader::default(),
+            backup: StateUploads::default(),
+            notifier: None,
+            captains: None,
+            certificates: LocalCertificates::default(),
+            manuals: ManualUploader::default(),
+            scanner: Scanner::new((options.clock)()),
+            gateway: None,
+            cache: CacheWriter::default(),
+            last_needed: (options.clock)(),
+            options,
+            transport,
+            cluster,
+            sender,
+            receiver,
+        })
+    }
+
+    /// Runs the event loop. `lease_age` is the time since the previous holder renewed the lease.
+    ///
+    /// # Errors
+    /// Any store error except a conflict, which is retried, or fencing, which is an exit reason.
+    pub async fn run(
+        mut self,
+        lease_age: Option<Duration>,
+        signals: &mut ShutdownSignals,
+    ) -> Result<ExitReason, StoreError> {
+        let now = self.now();
+        let _watcher = self.watch_inventory();
+        inventory_watch::reload(&mut self.inventory, &mut self.state, &self.options, now)?;
+        // The stored inventory may enable servers that have since been disabled.
+        while self.inventory.is_loading() {
+            tokio::select! {
+                () = signals.recv() => return Ok(ExitReason::Terminated),
+                () = tokio::time::sleep(Duration::from_millis(250)) => self.state.renew_lease()?,
+            }
+            self.state.refresh()?;
+            self.poll_inventory(self.now())?;
+        }
+        self.restore_sudo_blocks();
+        self.publish_owners();
+        lifecycle::pause_stale_runs(&mut self.state, lease_age, now)?;
+        self.fence_servers(&fence::servers_to_fence(&self.state));
+        let pending_cleanup = self.state.snapshot.fleet.pending_cleanups.keys();
+        let deferred_fences =
+            pending_cleanup.filter(|name| !self.state.unfenced.contains_key(*name));
+        self.deferred_fences = deferred_fences.cloned().collect();
+        let previous_error = self
+            .state
+            .snapshot
+            .captain
+            .as_ref()
+            .and_then(|it| it.notification_error.clone());
+        self.notifier = Notifier::start(
+            Arc::clone(&self.state.store),
+            self.state.epoch,
+            previous_error,
+        );
+        self.captains = standby::CaptainWatch::start(&self.state.store);
+        let (mut tick, mut renew, mut housekeeping) = (
+            interval(self.options.tick_interval),
+            interval(LEASE_RENEW_INTERVAL),
+            interval(self.options.housekeeping_interval),
+        );
+        for timer in [&mut tick, &mut renew, &mut housekeeping] {
+            timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        }
+        loop {
+            // Timers have priority so that a flood of input cannot delay a cancel. Each restarts
+            // after its handler returns so that timers cannot starve the input.
+            let result = tokio::select! {
+                biased;
+                () = signals.recv() => Ok(Some(ExitReason::Terminated)),
+                _ = renew.tick() => self.state.renew_lease().map(|()| None),
+                _ = tick.tick() => (self.tick(), tick.reset()).0,
+                _ = housekeeping.tick() => (self.housekeeping(), housekeeping.reset()).0,
+                Some(input) = self.receiver.recv() => self.on_input(input).map(|()| None),
+            };
+            if self.commands.take_due() {
+                tick.reset_immediately();
+            }
+            match result {
+                Ok(Some(exit)) => return Ok(exit),
+                Err(error @ StoreError::Fenced { .. }) => {
+                    return Ok(ExitReason::Fenced(error.to_string()));
+                }
+                // A conflict has already refreshed the snapshot; the next tick retries.
+                Ok(None) | Err(StoreError::Conflict(_)) => (),
+                // One pool's data must not stop the captain of all pools.
+                Err(error @ (StoreError::TooLarge { .. } | StoreError::Undecodable { .. })) => {
+                    tracing::warn!("{error}");
+                }
+                Err(error @ StoreError::Full { .. }) => {
+                    return self.wait_for_disk_space(error, signals).await;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    fn on_input(&mut self, input: CaptainInput) -> Result<(), StoreError> {
+        let now = self.now();
+        match input {
+            CaptainInput::Record { run, events, ack } => {
+                // Pick up a concurrent `pooldeck stop`: no step may start after it returns.
+                self.state.store.sync()?;
+                self.state.refresh()?;
+                if self.accepts_events(run, &events, now) {
+                    self.state.record(run, &events, now)?;
+                    self.sample_retried_targets(run, &events, now);
+                    // The task may have exited already.
+                    ack.send(()).ok();
+                }
+            }
+            CaptainInput::TaskExited { run, job } => {
+                self.engine.on_task_exit(run, job);
+                if self
+                    .state
+                    .snapshot
+                    .runs
+                    .get(&run)
+                    .is_none_or(|run| !run.is_open())
+                {
+                    self.cache.release_run(run);
+                }
+                self.start_ready_steps();
+            }
+            CaptainInput::Line { run, step, text } => self.cache.line(run, step, now, text),
+            CaptainInput::Probed { server, result } => {
+                self.on_probe_result(&server, result, now)?;
+            }
+            CaptainInput::Cluster { pool, mut status } => {
+                if let Some(sample) = status.usage.take() {
+                    usage_recorder::record_workloads(
+                        &self.state,
+                        &pool,
+                        *sample,
+                        &mut self.cache,
+                        now,
+                    );
+                }
+                self.on_cluster_update(&pool, &status, now)?;
+                workload_outcome::record(&mut self.state, &pool, &status, now)?;
+            }
+            CaptainInput::Inspected { pool, inspection } => {
+                self.inspections.finish(&pool);
+                self.commands.on_inspected();
+                workload_outcome::record_recoveries(&mut self.state, &pool, &inspection, now)?;
+                self.state
+                    .record_inspection(&mut self.cache, &pool, inspection, now);
+            }
+            CaptainInput::Diagnosed { server, evidence } => {
+                self.diagnoses.finish(
+                    &mut self.state,
+                    &mut self.cache,
+                    (&server, evidence),
+                    now,
+                )?;
+            }
+            CaptainInput::ClusterLost { pool, reason } => {
+                self.on_cluster_lost(&pool, reason, now);
+            }
+            CaptainInput::FenceAttempted { server, outcome } => {
+                self.on_fence_outcome(&server, outcome, now)?;
+            }
+            CaptainInput::InventoryChanged => self.on_inventory_changed(now)?,
+            CaptainInput::HigherEpoch { server, reason } => {
+                // The store decides who holds the lease. Renewal fails if we were superseded.
+                self.state.store.renew(self.state.epoch)?;
+                self.on_epoch_conflict(&server, &reason, now)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Handles queued commands and starts due probes, watches and steps.
+    fn tick(&mut self) -> Result<Option<ExitReason>, StoreError> {
+        let now = self.now();
+        self.state.refresh()?;
+        // Prune first: a command may create a pool with the name of a deleted one.
+        self.usage.prune(&self.state.snapshot, &mut self.cache, now);
+        self.power.collect(&mut self.state, &mut self.cache, now)?;
+        let handler = &mut Handler {
+            state: &mut self.state,
+            cache: &mut self.cache,
+            prober: &mut self.prober,
+            inspections: &mut self.inspections,
+            packages: &mut self.packages,
+            power: &mut self.power,
+            vms: &mut self.vms,
+            scanner: &mut self.scanner,
+            transport: &self.transport,
+            options: &self.options,
+        };
+        self.commands.tick(handler, now)?;
+        self.prober.start_due(&self.state, &self.options, now);
+        self.watches
+            .sync(&self.state, &self.transport, &self.cluster, &self.sender);
+        self.inspections
+            .start_due(&self.state, &self.transport, &self.sender, now);
+        self.start_ready_steps();
+        Ok(None)
+    }
+
+    /// Runs the background jobs: partition detection, reconciliation, pruning, uploads and the heartbeat.
+    fn housekeeping(&mut self) -> Result<Option<ExitReason>, StoreError> {
+        let now = self.now();
+        let snapshot = &self.state.snapshot;
+        let fleet = &snapshot.fleet;
+        let is_switching_power = |name: &ServerName| {
+            let run = fleet.busy.get(name).and_then(|id| snapshot.runs.get(id));
+            run.is_some_and(|run| run.plan().policy.power.is_some())
+        };
+        // A server that is in maintenance or off on purpose is no sign of a partition.
+        let listed = fleet.servers.keys();
+        let listed = listed.filter(|name| {
+            fleet.maintenance(name, now).is_none()
+                && !fleet.powered_off.contains_key(*name)
+                && !is_switching_power(name)
+        });
+        let statuses = listed.filter_map(|name| snapshot.observed.servers.get_key_value(name));
+        self.gateway = gateway::refresh(self.gateway, &self.options.gateway, now);
+        let is_confined = |servers: &[&ServerName]| fleet.is_confined(servers);
+        self.state.partition = detect_partition(statuses, is_confined, self.gateway.as_ref(), now);
+        self.diagnoses
+            .start_due(&self.state, &self.transport, &self.sender, now);
+        self.poll_inventory(now)?;
+        self.state.sync_tenancies()?;
+        self.publish_owners();
+        self.hold_disabled_servers(now)?;
+        self.fence_deferred(now);
+        self.power.poll_due(&self.state, now);
+        self.vms.tick(&mut self.state, &mut self.cache, now)?;
+        self.packages
+            .tick(&mut self.state, &mut self.cache, &self.transport, now)?;
+        automation::close_windows(&mut self.state, now)?;
+        paused_runs::tick(&mut self.state, now)?;
+        automation::submit_due(&mut self.scanner, &mut self.state, now)?;
+        if self.state.conditions().hold(JobKind::NewRun).is_none() {
+            reconcile::start_next_run(&mut self.state, now)?;
+        }
+        self.revocations
+            .tick(&mut self.state, &self.transport, &self.options.holder, now)?;
+        self.audit.tick(&self.state.snapshot, &self.options);
+        expiry::prune_commands(&mut self.state, self.audit.status.as_ref(), now)?;
+        expiry::prune_notes(&mut self.state, now)?;
+        expiry::prune_power_records(&mut self.state)?;
+        retention::prune_one_run(&mut self.state, self.options.retention)?;
+        self.backup
+            .tick(&self.state, &self.transport, &self.options, now);
+        let backed_up =
+            self.pool_backups
+                .tick(&self.state, &self.transport, &self.options.holder, now);
+        self.prober.expire(&backed_up);
+        self.serving_certificates
+            .tick(&self.state, &self.transport, &self.options.holder, now);
+        let uploaded = self
+            .manuals
+            .tick(&self.state, &self.transport, &self.options, now);
+        self.prober.expire(&uploaded);
+        self.prober.expire_run_targets(&self.state, now);
+        self.prober.prune(&self.state);
+        self.usage
+            .sample_totals(&self.state.snapshot, &mut self.cache, now);
+        self.certificates
+            .refresh(self.state.store.as_ref(), &self.options, now);
+        let heartbeat = self.heartbeat(now);
+        if heartbeat.notifies {
+            self.state.confirm_notifications()?;
+        }
+        self.cache.heartbeat(&heartbeat);
+        self.cache.backups(self.backup.schedule.latest());
+        self.state.snapshot.captain = Some(heartbeat);
+        // Before the flush: once a new boot ID is stored, the next captain cannot see the reboot.
+        self.record_incidents(now)?;
+        self.cache.flush(self.state.store.as_ref())?;
+        if let Some(host) = standby::better_standby(&self.state, now) {
+            let reason = format!("this host reaches no server, but the standby on {host} does");
+            return Ok(Some(ExitReason::Fenced(reason)));
+        }
+        if !self.exits_when_idle() || !lifecycle::is_idle(&self.state, self.options.idle_after, now)
+        {
+            self.last_needed = now;
+        }
+        let idle_for = now.duration_since(self.last_needed);
+        let limit = jiff::SignedDuration::try_from(self.options.idle_after).unwrap_or_default();
+        Ok((limit < idle_for && self.engine.is_idle()).then_some(ExitReason::Idle))
+    }
+
+    /// Commits all changes to the timeline's outages, reboots and alerts at once.
+    fn record_incidents(&mut self, now: Timestamp) -> Result<(), StoreError> {
+        let mut commit = Commit::default();
+        for (name, incident) in self.timeline.changes(&self.state.snapshot, now) {
+            let value = incident.as_ref().map(json).transpose()?;
+            commit
+                .writes
+                .insert(format!("{INCIDENT_PREFIX}{name}"), value);
+        }
+        if commit.writes.is_empty() {
+            return Ok(());
+        }
+        match self.state.commit(commit) {
+            Ok(()) => self.timeline.on_committed(),
+            // Monitoring continues without the timeline, whose changes are retried.
+            Err(StoreError::Busy | StoreError::Full { .. }) => (),
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    /// Passes the stored sudo password rejections to the transport. Otherwise every restart would
+    /// add an authentication failure, and a few restarts would lock the account.
+    fn restore_sudo_blocks(&self) {
+        let snapshot = &self.state.snapshot;
+        for (name, server) in &snapshot.fleet.servers {
+            let status = snapshot.observed.servers.get(name);
+            if let Some(block) = status.and_then(|it| it.error.as_ref()?.sudo_block) {
+                self.transport.block_sudo_password(server, block);
+            }
+        }
+    }
+
+    /// Tells the transport who has root on each server that has a sudo password.
+    fn publish_owners(&self) {
+        let fleet = &self.state.snapshot.fleet;
+        let servers = fleet
+            .servers
+            .values()
+            .filter(|server| server.access.sudo_password);
+        let owners = servers.map(|server| (server.name.clone(), fleet.owners(&server.name)));
+        self.transport.set_owners(owners.collect());
+    }
+
+    /// Reloads the inventory if it may have changed.
+    fn poll_inventory(&mut self, now: Timestamp) -> Result<(), StoreError> {
+        if matches!(self.options.source, InventoryProvider::Fixed(_)) {
+            return Ok(());
+        }
+        inventory_watch::reload(&mut self.inventory, &mut self.state, &self.options, now)
+    }
+
+    fn watch_inventory(&self) -> Option<notify::RecommendedWatcher> {
+        match &self.options.source {
+            // Without inotify, polling detects changes a few seconds later.
+            InventoryProvider::Path(directory) => {
+                inventory_watch::watch(directory, self.sender.clone()).ok()
+            }
+            InventoryProvider::Fixed(_) | InventoryProvider::Dynamic(_) => None,
+        }
+    }
+
+    fn exits_when_idle(&self) -> bool {
+        self.options.until_idle && !self.notifier.as_ref().is_some_and(Notifier::is_configured)
+    }
+
+    fn now(&self) -> Timestamp {
+        (self.options.clock)()
+    }
+
+    fn start_ready_steps(&mut self) {
+        let suspended = self.state.conditions().hold(JobKind::RunStep).is_some();
+        self.engine
+            .start_ready(&self.state, &self.options.holder, suspended);
+    }
+
+    /// Rejects events for a finished run, and the start of a step that was paused or cancelled
+    /// while its first check ran.
+    fn accepts_events(&self, id: RunId, events: &[EventKind], now: Timestamp) -> bool {
+        let open = |run: &&Run| run.is_open();
+        let Some(run) = self.state.snapshot.runs.get(&id).filter(open) else {
+            return false;
+        };
+        let starting = events.iter().find_map(|event| match event {
+            EventKind::Started { step, .. } => Some((*step, ScriptVerb::Apply)),
+            EventKind::UndoStarted { step, .. } => Some((*step, ScriptVerb::Undo)),
+            _ => None,
+        });
+        starting.is_none_or(|starting| {
+            let is_held = |kind| self.state.conditions().hold(kind).is_some();
+            let step = run.plan().step(starting.0);
+            let cuts_power = step.is_some_and(|it| it.policy.power_off_s.is_some());
+            !is_held(JobKind::of_step(run))
+                && run.ready(now).iter().any(|job| {
+                    (job.step, job.verb) == starting
+                        && !(cuts_power && job.attempt == 1 && is_held(JobKind::PowerChange))
+                })
+        })
+    }
+
+    /// The status that the captain publishes every second.
+    fn heartbeat(&self, now: Timestamp) -> CaptainStatus {
+        let partition = self.state.partition.as_ref();
+        let low_disk = || {
+            self.state
+                .conditions()
+                .error(Hold::LowDisk)
+                .map(|it| it.message)
+        };
+        CaptainStatus {
+            holder: self.options.holder.clone(),
+            host: self.options.host.clone(),
+            pid: std::process::id(),
+            at: now,
+            started_at: Some(self.state.started_at),
+            until_idle: self.exits_when_idle(),
+            autostarted: self.options.until_idle,
+            notifies: self.notifier.as_ref().is_some_and(Notifier::is_configured),
+            certificates: self.certificates.all.clone(),
+            store_members: self
+                .captains
+                .as_ref()
+                .map(standby::CaptainWatch::members)
+                .unwrap_or_default(),
+            forwarded_agent: self.options.forwarded_agent,
+            networks: self.options.networks.clone(),
+            machine: self.options.machine.clone(),
+            blocked_reason: partition.map(|it| it.reason.clone()).or_else(low_disk),
+            partition: partition.cloned(),
+            decisions: self.scanner.decisions().to_vec(),
+            gateway: self.gateway,
+            state_backup_at: self.backup.schedule.latest().map(|it| it.at),
+            backup_error: self.backup.schedule.last_error(),
+            backups: self.pool_backups.status.clone(),
+            proxmox: self.vms.status.clone(),
+            captains: self
+                .captains
+                .as_ref()
+                .and_then(standby::CaptainWatch::latest),
+            notification_error: self.notifier.as_ref().and_then(Notifier::error),
+            store_free: self.state.store.free_bytes().map(Bytes),
+            store_files: self.state.store.files(),
+            audit_export: self.audit.status.clone(),
+        }
+    }
+
+    /// Publishes only heartbeats until the store has space again. Step tasks that report meanwhile
+    /// are aborted; the next epoch reattaches to their units, as after a crash.
+    ///
+    /// # Errors
+    /// Returns `reason` once space is available. The epoch must end because events may have been
+    /// lost.
+    async fn wait_for_disk_space(
+        mut self,
+        reason: StoreError,
+        signals: &mut ShutdownSignals,
+    ) -> Result<ExitReason, StoreError> {
+        let mut retry = interval(STORE_RETRY_INTERVAL);
+        // Discard buffered observations, so that the next epoch sees the same changes and reacts to
+        // them.
+        self.cache = CacheWriter::default();
+        loop {
+            let input = tokio::select! {
+                biased;
+                () = signals.recv() => return Ok(ExitReason::Terminated),
+                _ = retry.tick() => None,
+                input = self.receiver.recv() => input,
+            };
+            if input.is_some() {
+                continue;
+            }
+            let store = self.state.store.as_ref();
+            if let Err(error @ StoreError::Fenced { .. }) = store.renew(self.state.epoch) {
+                return Ok(ExitReason::Fenced(error.to_string()));
+            }
+            let now = self.now();
+            let heartbeat = self.heartbeat(now);
+            self.cache.heartbeat(&heartbeat);
+            // If this fails too, clients see the previous heartbeat and its age.
+            drop(self.cache.flush(store));
+            if store.free_bytes().is_none_or(|free| FREE_TO_COMMIT <= free) {
+                return Err(reason);
+            }
+            let idle = lifecycle::is_idle(&self.state, self.options.idle_after, now);
+            if self.exits_when_idle() && idle {
+                return Ok(ExitReason::Idle);
+            }
+        }
+    }
+
+    /// Stores a probe result, then applies it to open runs and waiting commands.
+    fn on_probe_result(
+        &mut self,
+        server: &ServerName,
+        result: Result<Box<ProbeResult>, TransportError>,
+        now: Timestamp,
+    ) -> Result<(), StoreError> {
+        let sent = self
+            .prober
+            .finish(server, result.as_deref().ok())
+            .unwrap_or(now);
+        let is_sample_only = result.as_ref().is_ok_and(|it| it.is_sample_only());
+        let snapshot = &mut self.state.snapshot;
+        let pinned = snapshot.fleet.machines.get(server);
+        let before = snapshot.observed.servers.remove(server);
+        let previous_boot = before.as_ref().and_then(boot_identity);
+        let last_seen = before.as_ref().and_then(|it| it.last_seen);
+        let status = merge_probe(server, before, pinned, result, sent, now);
+        let rebooted = previous_boot.zip(boot_identity(&status)).is_some_and(
+            |((machine, old_boot), (new_machine, new_boot))| {
+                machine == new_machine && old_boot != new_boot
+            },
+        );
+        self.cache.server(server, &status);
+        // Only a probe shows that sudo works and that the machine is the same.
+        let healthy = status.error.is_none() && !is_sample_only;
+        let facts = status.facts.as_ref();
+        let (capacity, machine) = (
+            facts.map(|facts| facts.capacity),
+            facts.and_then(|facts| facts.machine.clone()),
+        );
+        if status.awaits_cpu_sample() {
+            self.prober.reschedule();
+        }
+        snapshot.observed.servers.insert(server.clone(), status);
+        if let Some(last_seen) = last_seen.filter(|_| rebooted) {
+            self.timeline.on_reboot(snapshot, server, last_seen, now);
+        }
+        self.usage
+            .sample_server(snapshot, server, &mut self.cache, now);
+        if let (true, None, Some(machine)) = (healthy, snapshot.fleet.machines.get(server), machine)
+        {
+            let own = &self.state.snapshot.inventory.captain_host;
+            let is_own =
+                self.options.machine.as_ref() == Some(&machine) || own.as_ref() == Some(server);
+            self.state.pin_machine(server, machine)?;
+            self.state.sync_tenancies()?;
+            self.power.expire(server);
+            if is_own {
+                inventory_watch::find_own_host(&mut self.state, &self.options)?;
+            }
+        }
+        if healthy {
+            standby::reserve_member_host(&mut self.state, server)?;
+            if self.state.sync_hardware(server)? {
+                self.power.expire(server);
+            }
+            if let Some(capacity) = capacity {
+                self.state.sync_capacity(server, capacity)?;
+            }
+            let owner = self.state.snapshot.fleet.busy.get(server).copied();
+            self.record_for_open_runs(now, |snapshot, run| {
+                // A run that has passed this one may reboot the server.
+                let held = (rebooted && owner == Some(run.id()))
+                    .then(|| external_change::rebooted(run, server))
+                    .flatten();
+                held.or_else(|| resume_event(snapshot, run, server))
+                    .into_iter()
+                    .collect()
+            })?;
+        }
+        let stale_probe = self.commands.on_probed(server, sent, is_sample_only);
+        if let (true, Some(target)) = (stale_probe, self.state.snapshot.fleet.servers.get(server)) {
+            self.prober.probe_now(&self.state, target, now);
+        }
+        Ok(())
+    }
+
+    /// Stores a cluster snapshot and detects nodes that were uncordoned externally.
+    fn on_cluster_update(
+        &mut self,
+        pool: &PoolName,
+        status: &ClusterStatus,
+        now: Timestamp,
+    ) -> Result<(), StoreError> {
+        let previous = self.state.snapshot.observed.pools.get(pool);
+        let pending_since = previous.and_then(|it| it.pending_since).unwrap_or(now);
+        let status = &ClusterStatus {
+            inspection: previous.and_then(|it| it.inspection.clone()),
+            onsets: previous.map(|it| it.onsets.clone()).unwrap_or_default(),
+            pending_since: (status.pending > 0).then_some(pending_since),
+            last_attempt: Some(now),
+            ..status.clone()
+        };
+        let pools = &mut self.state.snapshot.observed.pools;
+        let before = pools.insert(pool.clone(), status.clone());
+        self.state.publish_cluster(&mut self.cache, pool, now);
+        let Some(before) = before else {
+            return Ok(());
+        };
+        if let Some(pool) = self.state.snapshot.fleet.pools.get(pool) {
+            self.prober
+                .expire_changed_nodes(pool.members.keys(), &before, status);
+        }
+        self.record_for_open_runs(now, |_, run| {
+            let same_pool = run.plan().pool.as_ref().is_some_and(|it| it.name == *pool);
+            if same_pool {
+                external_change::uncordoned(run, &before, status)
+            } else {
+                Vec::new()
+            }
+        })
+    }
+
+    fn on_cluster_lost(&mut self, pool: &PoolName, reason: String, now: Timestamp) {
+        let pools = &mut self.state.snapshot.observed.pools;
+        let status = pools.entry(pool.clone()).or_default();
+        (status.error, status.last_attempt) = (Some(reason), Some(now));
+        self.state.publish_cluster(&mut self.cache, pool, now);
+    }
+
+    /// Handles a server whose epoch is higher than the store's: its claim was edited, or a second
+    /// copy of the store is in use.
+    ///
+    /// Only that server is put on hold. Exiting instead would let one server stop every captain.
+    fn on_epoch_conflict(
+        &mut self,
+        server: &ServerName,
+        reason: &str,
+        now: Timestamp,
+    ) -> Result<(), StoreError> {
+        // The server rejects all our scripts, so fencing it cannot succeed.
+        self.state.unfenced.remove(server);
+        self.record_for_open_runs(now, |_, run| {
+            let is_control_plane = run.plan().control_planes.contains(server);
+            let involved = is_control_plane || run.plan().targets().contains(&server);
+            let id = run.id();
+            let reason = Diagnostic::new(
+                ErrorKind::Conflict,
+                "the server's epoch is higher than the store's",
+            )
+            .with_cause(reason)
+            .with_hint(hint!(
+                "check for an edited claim or a second copy of the store, then run {}",
+                suggest!("run resume", "{id}")
+            ));
+            // A rollback leaves the server pending cleanup, unless other servers' steps run on it.
+            let reverting = run.rollback.is_some() || run.direction(server) != Direction::Forward;
+            let server = server.clone();
+            let waits = involved
+                && (is_control_plane || !reverting)
+                && !run.awaiting_operator.contains(&server);
+            waits
+                .then_some(EventKind::AwaitingOperator { server, reason })
+                .into_iter()
+                .collect()
+        })
+    }
+
+    /// Starts fencing these servers. No step runs on one until it is fenced.
+    fn fence_servers(&mut self, names: &BTreeSet<ServerName>) {
+        let waiting = names.iter().map(|name| (name.clone(), None));
+        self.state.unfenced.extend(waiting);
+        fence::spawn_fences(
+            &mut self.fences,
+            &self.transport,
+            &self.state,
+            &self.options,
+            names,
+            &self.sender,
+        );
+    }
+
+    /// Fences deferred servers that have since been enabled or returned from maintenance.
+    fn fence_deferred(&mut self, now: Timestamp) {
+        let fenceable = fence::fenceable_cleanups(&self.state, now);
+        let due = fenceable
+            .filter(|name| self.deferred_fences.contains(*name))
+            .cloned();
+        let due: BTreeSet<ServerName> = due.collect();
+        if !due.is_empty() {
+            self.deferred_fences.retain(|name| !due.contains(name));
+            self.fence_servers(&due);
+        }
+    }
+
+    fn on_fence_outcome(
+        &mut self,
+        server: &ServerName,
+        outcome: FenceOutcome,
+        now: Timestamp,
+    ) -> Result<(), StoreError> {
+        if let FenceOutcome::Busy(reason) | FenceOutcome::Failed(reason) = &outcome {
+            self.log_fence_wait(server, reason, now);
+        }
+        match (outcome, self.state.unfenced.get_mut(server)) {
+            (FenceOutcome::Fenced, _) => {
+                self.state.unfenced.remove(server);
+                fence::record_fenced(&mut self.state, server)?;
+                self.start_ready_steps();
+            }
+            (FenceOutcome::Failed(reason), Some(failure)) => {
+                failure.get_or_insert((now, reason));
+            }
+            (FenceOutcome::Unknown | FenceOutcome::Busy(_), Some(failure)) => *failure = None,
+            (_, None) => (),
+        }
+        Ok(())
+    }
+
+    /// Adds the reason to the log of each step that waits for `server` to be fenced.
+    fn log_fence_wait(&mut self, server: &ServerName, reason: &str, now: Timestamp) {
+        let waits = self
+            .engine
+            .awaiting_fence
+            .iter()
+            .filter(|(_, blocker)| *blocker == server);
+        let text = format!("waiting to fence {server}: {reason}");
+        for ((run, step), _) in waits {
+            // Fencing retries every few seconds; log each reason once.
+            if self.cache.last_line(*run, *step) != Some(&text) {
+                self.cache.line(*run, *step, now, text.clone());
+            }
+        }
+    }
+
+    fn on_inventory_changed(&mut self, now: Timestamp) -> Result<(), StoreError> {
+        self.inventory.notify();
+        self.poll_inventory(now)?;
+        self.hold_disabled_servers(now)
+    }
+
+    /// Puts servers on hold that were disabled in the inventory while joining or being cleaned.
+    fn hold_disabled_servers(&mut self, now: Timestamp) -> Result<(), StoreError> {
+        let snapshot = &self.state.snapshot;
+        let runs = self.state.snapshot.runs.values();
+        let open = runs.filter(|run| run.is_open());
+        let wanted = open.flat_map(|run| run.plan().must_be_enabled());
+        let disabled = wanted.filter(|name| !snapshot.is_enabled(name));
+        let disabled: BTreeSet<ServerName> = disabled.cloned().collect();
+        if disabled.is_empty() {
+            return Ok(());
+        }
+        self.record_for_open_runs(now, |_, run| {
+            let held = |server: &ServerName| external_change::disabled(run, server);
+            disabled.iter().filter_map(held).collect()
+        })
+    }
+
+    /// Samples the target of each retried step immediately, to detect a reboot.
+    fn sample_retried_targets(&mut self, run: RunId, events: &[EventKind], now: Timestamp) {
+        let Some(run) = self.state.snapshot.runs.get(&run) else {
+            return;
+        };
+        for event in events {
+            if let EventKind::Retrying { step, .. } = event
+                && let Some(step) = run.plan().step(*step)
+                && let Some(server) = self.state.snapshot.fleet.servers.get(&step.target)
+            {
+                self.prober.sample_now(&self.state, server, now);
+            }
+        }
+    }
+
+    /// Journals the events that `events_for` returns for each open run.
+    fn record_for_open_runs(
+        &mut self,
+        now: Timestamp,
+        events_for: impl Fn(&Snapshot, &Run) -> Vec<EventKind>,
+    ) -> Result<(), StoreError> {
+        let runs = self.state.snapshot.runs.values();
+        let open = runs.filter(|run| run.is_open());
+        let all: Vec<(RunId, Vec<EventKind>)> = open
+            .map(|run| (run.id(), events_for(&self.state.snapshot, run)))
+            .collect();
+        for (run, events) in all {
+            if !events.is_empty() {
+                self.state.record(run, &events, now)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn boot_identity(status: &ServerStatus) -> Option<(Option<MachineId>, BootId)> {
+    let facts = status.facts.as_ref()?;
+    Some((facts.machine.clone(), facts.boot.clone()?))
+}
+
+/// Resumes a server that is reachable again, unless it awaits the operator.
+///
+/// Ending the wait restarts the interrupted step, even in a paused run. A run that was paused for an
+/// urgent run therefore keeps waiting until that has ended and its membership changes are journaled.
+fn resume_event(snapshot: &Snapshot, run: &Run, server: &ServerName) -> Option<EventKind> {
+    let waits = run.waiting.contains_key(server) && !run.awaiting_operator.contains(server);
+    let is_passed = || {
+        run.paused.is_some()
+            && (require_turn(snapshot, run).is_err()
+                || run.member_changes(&snapshot.fleet).is_some())
+    };
+    (waits && !is_passed()).then(|| EventKind::WaitEnded {
+        server: server.clone(),
+    })
+}

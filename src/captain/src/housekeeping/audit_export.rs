@@ -1,0 +1,120 @@
+//! Copies each audit entry to a file or the journal before it can be pruned, as one line of JSON.
+//!
+//! The position is part of the heartbeat, so a crash can repeat entries but not lose any.
+
+use std::{
+    fs::OpenOptions,
+    io::{self, Write},
+    os::unix::fs::OpenOptionsExt,
+    path::Path,
+};
+
+use pooldeck_state::store::{
+    Revision,
+    audit::{AUDIT_PREFIX, AuditEntry},
+    command::CommandResult,
+    heartbeat::AuditExportStatus,
+    snapshot::Snapshot,
+};
+use serde_json::json;
+
+use crate::options::{AuditSink, CaptainOptions};
+
+/// How far the export has come.
+pub struct AuditExport {
+    /// `None` unless the export is configured.
+    pub status: Option<AuditExportStatus>,
+}
+
+impl AuditExport {
+    /// Continues where the previous captain stopped.
+    pub fn resume(snapshot: &Snapshot) -> Self {
+        let status = snapshot
+            .captain
+            .as_ref()
+            .and_then(|captain| captain.audit_export.clone());
+        Self { status }
+    }
+
+    /// Writes the entries that were committed since the last successful call.
+    pub fn tick(&mut self, snapshot: &Snapshot, options: &CaptainOptions) {
+        let Some(sink) = &options.audit_log else {
+            self.status = None;
+            return;
+        };
+        let status = self.status.get_or_insert_default();
+        if status.revision == snapshot.revision {
+            return;
+        }
+        let lines = lines_after(snapshot, status.revision);
+        status.error = match sink {
+            _ if lines.is_empty() => None,
+            AuditSink::Journal => {
+                for line in &lines {
+                    (options.log)(&format!("audit: {line}"));
+                }
+                None
+            }
+            AuditSink::File(path) => append(path, &lines)
+                .err()
+                .map(|error| format!("{}: {error}", path.display())),
+        };
+        if status.error.is_none() {
+            status.revision = snapshot.revision;
+        }
+    }
+}
+
+/// Returns the audit entries and the commands for runs that were committed after `revision`, oldest first.
+fn lines_after(snapshot: &Snapshot, revision: Revision) -> Vec<String> {
+    let committed = |key: &str| {
+        snapshot
+            .revisions
+            .get(key)
+            .copied()
+            .filter(|at| *at > revision)
+    };
+    let entries = snapshot.audit_log.iter().filter_map(|(name, entry)| {
+        let key = format!("{AUDIT_PREFIX}{name}");
+        Some((committed(&key)?, key, entry.clone(), None))
+    });
+    let runs = snapshot.commands.iter().filter_map(|(key, command)| {
+        let (at, Some(CommandResult::Run(run))) = (committed(key)?, &command.result) else {
+            return None;
+        };
+        let entry = AuditEntry::new(&command.by, command.at, command.kind.describe()?, None);
+        Some((
+            at,
+            key.clone(),
+            entry.about_command(&command.kind, snapshot),
+            Some(*run),
+        ))
+    });
+    let mut all: Vec<_> = entries.chain(runs).collect();
+    all.sort_by_key(|(at, ..)| *at);
+    let line = |(_, id, entry, run): (_, String, AuditEntry, _)| {
+        let AuditEntry {
+            by,
+            at,
+            action,
+            rejection,
+            pool,
+            server,
+        } = entry;
+        json!({"id": id, "at": at, "by": by.to_string(), "action": action, "rejection": rejection, "pool": pool, "server": server, "run": run})
+    };
+    all.into_iter()
+        .map(|entry| line(entry).to_string())
+        .collect()
+}
+
+/// Opens the file each time, so that logrotate needs no signal.
+fn append(path: &Path, lines: &[String]) -> io::Result<()> {
+    let mut file = OpenOptions::new()
+        .append(true)
+        .create(true)
+        .mode(0o600)
+        .open(path)?;
+    file.write_all((lines.join("\n") + "\n").as_bytes())?;
+    file.sync_data()
+}

@@ -1,0 +1,374 @@
+//! A captain's part in failover: it registers its host, reports its role, and while it is a standby
+//! checks that it could take over.
+
+use std::{collections::BTreeMap, convert::Infallible, net::IpAddr, sync::Arc, time::Duration};
+
+use futures::{StreamExt, stream};
+use ipnet::IpNet;
+use jiff::{SignedDuration, Timestamp};
+use pooldeck_external::ssh::Transport;
+use pooldeck_model::{
+    Epoch, Server, ServerName,
+    cluster::cluster_health::RENEW_BEFORE,
+    inventory::{self, Environment},
+    text::plural::count,
+};
+use pooldeck_planner::plan::format::list;
+use pooldeck_state::store::{
+    Commit, Store, StoreError,
+    failover::{CaptainHost, CaptainProcess, EndpointStatus, FailoverRecord, StandbyCheck},
+    json,
+    record::{InventoryRecord, key},
+    snapshot::decode,
+};
+use tokio::{
+    sync::watch,
+    task::spawn_blocking,
+    time::{sleep, timeout},
+};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::{
+    options::{CaptainOptions, InventoryProvider},
+    services::recovery::RecoveryKey,
+    state::CaptainState,
+};
+
+/// Long enough that fail2ban, with its default settings, does not ban a standby with a wrong key.
+const CHECK_INTERVAL: Duration = Duration::from_mins(5);
+const WATCH_INTERVAL: Duration = Duration::from_secs(10);
+/// How long the active captain must have reached no server before a standby's check counts against it.
+const YIELD_AFTER: SignedDuration = SignedDuration::from_mins(1);
+const MAX_CONCURRENT_PROBES: usize = 16;
+const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
+
+type Servers = BTreeMap<ServerName, Server>;
+
+/// Records this host and the addresses of the store's members, which keeps them out of pools. Does
+/// nothing for a local store.
+pub fn register(store: &dyn Store, options: &CaptainOptions) -> Result<(), StoreError> {
+    let Some(replicated) = store.replicated() else {
+        return Ok(());
+    };
+    let addresses = replicated.member_addresses()?;
+    FailoverRecord::update(store, |record| {
+        record.captains.insert(own_host(options));
+        record.member_addresses.clone_from(&addresses);
+    })
+}
+
+/// Publishes this captain's role: active under `epoch`, or else standby.
+pub fn announce(
+    store: &dyn Store,
+    options: &CaptainOptions,
+    epoch: Option<Epoch>,
+    check: Option<StandbyCheck>,
+) {
+    if let Some(replicated) = store.replicated() {
+        replicated.announce(Some(CaptainProcess {
+            host: own_host(options),
+            pid: std::process::id(),
+            epoch,
+            check,
+            key_fingerprint: key_fingerprint(options),
+        }));
+    }
+}
+
+fn key_fingerprint(options: &CaptainOptions) -> Option<String> {
+    let key = RecoveryKey::read_pinned(options.recovery_key.as_deref()?);
+    Some(key.ok()?.fingerprint())
+}
+
+fn own_host(options: &CaptainOptions) -> CaptainHost {
+    CaptainHost {
+        name: options.host.clone(),
+        machine: options.machine.clone(),
+    }
+}
+
+/// The active captain's view of the running captains and of the store's members. It is refreshed in the
+/// background, so that a slow store does not delay the event loop.
+pub struct CaptainWatch {
+    latest: watch::Receiver<Option<Vec<CaptainProcess>>>,
+    members: watch::Receiver<Vec<EndpointStatus>>,
+    _task: AbortOnDropHandle<()>,
+}
+
+impl CaptainWatch {
+    /// Starts polling, or returns `None` for a local store.
+    pub fn start(store: &Arc<dyn Store>) -> Option<Self> {
+        store.replicated()?;
+        let (store, (sender, latest)) = (Arc::clone(store), watch::channel(None));
+        let (member_sender, members) = watch::channel(Vec::new());
+        let task = tokio::spawn(async move {
+            loop {
+                // Sleep first, so that captains that start together have all announced themselves.
+                sleep(WATCH_INTERVAL).await;
+                let store = Arc::clone(&store);
+                let read = spawn_blocking(move || {
+                    let replicated = store.replicated()?;
+                    Some((replicated.captains().ok()?, replicated.endpoints()))
+                });
+                if let Ok(Some((running, endpoints))) = read.await {
+                    sender.send_replace(Some(running));
+                    member_sender.send_replace(endpoints);
+                }
+            }
+        });
+        Some(Self {
+            latest,
+            members,
+            _task: AbortOnDropHandle::new(task),
+        })
+    }
+
+    /// Returns the result of the last successful poll.
+    pub fn latest(&self) -> Option<Vec<CaptainProcess>> {
+        self.latest.borrow().clone()
+    }
+
+    /// Returns the health of the store's members at the last successful poll.
+    pub fn members(&self) -> Vec<EndpointStatus> {
+        self.members.borrow().clone()
+    }
+}
+
+/// Returns the host of a standby that has reached servers since this captain lost contact with all of them.
+pub fn better_standby(state: &CaptainState, now: Timestamp) -> Option<&str> {
+    let (snapshot, since) = (
+        &state.snapshot,
+        state.partition.as_ref()?.since.max(state.started_at),
+    );
+    let enabled = || {
+        snapshot
+            .fleet
+            .servers
+            .keys()
+            .filter(|name| snapshot.is_enabled(name))
+    };
+    let is_reachable = |name: &ServerName| {
+        snapshot
+            .observed
+            .servers
+            .get(name)
+            .is_some_and(|status| status.error.is_none())
+    };
+    if now.duration_since(since) < YIELD_AFTER || enabled().any(is_reachable) {
+        return None;
+    }
+    let is_better = |check: &StandbyCheck| {
+        since + YIELD_AFTER <= check.at
+            && check.problems.is_empty()
+            && check.unreachable.len() * 2 < enabled().count()
+    };
+    let mut running = snapshot.captain.as_ref()?.captains.as_ref()?.iter();
+    let standby = running.find(|captain| captain.check.as_ref().is_some_and(is_better))?;
+    Some(&standby.host.name)
+}
+
+/// Records that `server` runs a member of the store, if its last probe found a member's address.
+pub fn reserve_member_host(
+    state: &mut CaptainState,
+    server: &ServerName,
+) -> Result<(), StoreError> {
+    let snapshot = &state.snapshot;
+    let record = &snapshot.failover;
+    if record.member_addresses.is_empty() || record.member_hosts.contains(server) {
+        return Ok(());
+    }
+    let facts = snapshot
+        .observed
+        .servers
+        .get(server)
+        .and_then(|it| it.facts.as_ref());
+    let assigned = facts.into_iter().flat_map(|facts| &facts.addresses);
+    let assigned = assigned.filter_map(|text| Some(text.parse::<IpNet>().ok()?.addr()));
+    let mut addresses = assigned.chain(facts.and_then(|facts| facts.ssh_address));
+    if !addresses.any(|address: IpAddr| record.member_addresses.contains(&address)) {
+        return Ok(());
+    }
+    let mut record = record.clone();
+    record.member_hosts.insert(server.clone());
+    let mut commit = Commit::default();
+    commit.put(snapshot, key::FAILOVER.to_owned(), Some(json(&record)?));
+    state.commit(commit)
+}
+
+/// Checks this host now and at intervals, and logs and publishes the result.
+///
+/// # Errors
+/// Returns only if the store fails.
+pub async fn check_periodically(
+    store: &dyn Store,
+    transport: &Arc<dyn Transport>,
+    options: &CaptainOptions,
+) -> Result<Infallible, StoreError> {
+    if store.replicated().is_none() {
+        return std::future::pending().await;
+    }
+    if let Some(lease) = store.lease()? {
+        (options.log)(&format!("standby: {} holds the lease", lease.holder));
+    }
+    let mut previous = None;
+    loop {
+        let check = check(store, transport.as_ref(), options).await?;
+        let mut lines: Vec<_> = check
+            .problems
+            .iter()
+            .map(|it| format!("warning: {it}"))
+            .collect();
+        if !check.unreachable.is_empty() {
+            lines.push(format!(
+                "warning: cannot reach {}",
+                list(&check.unreachable, 5)
+            ));
+        }
+        if lines.is_empty() {
+            lines.push("standby: ready to take over".to_owned());
+        }
+        if previous.as_ref() != Some(&lines) {
+            for line in &lines {
+                (options.log)(line);
+            }
+        }
+        previous = Some(lines);
+        announce(store, options, None, Some(check));
+        sleep(CHECK_INTERVAL).await;
+        register(store, options)?;
+    }
+}
+
+async fn check(
+    store: &dyn Store,
+    transport: &dyn Transport,
+    options: &CaptainOptions,
+) -> Result<StandbyCheck, StoreError> {
+    let mut check = StandbyCheck {
+        at: (options.clock)(),
+        problems: Vec::new(),
+        unreachable: Vec::new(),
+    };
+    match read_inventory(&options.source).await {
+        Ok(servers) => {
+            // Probe first: an active captain that has only just started needs time to store its inventory.
+            probe_all(transport, &servers, &mut check).await;
+            if let Some(stored) = store.get(key::INVENTORY)? {
+                let active: InventoryRecord = decode(key::INVENTORY, &stored.value)?;
+                check.problems.extend(compare(&servers, &active.servers));
+            }
+        }
+        Err(errors) => check
+            .problems
+            .push(format!("the inventory is invalid: {}", list(errors, 1))),
+    }
+    let has_receivers = store
+        .get(key::NOTIFICATIONS)?
+        .is_some_and(|it| it.value != "{}");
+    if let Some(file) = store
+        .local_file(pooldeck_state::store::NOTIFICATIONS_FILE)
+        .filter(|it| has_receivers && !it.exists())
+    {
+        let file = file.display();
+        check.problems.push(format!(
+            "`{file}` is missing, so no notifications would be sent"
+        ));
+    }
+    for certificate in crate::observers::local_certificates::read(store, options) {
+        if let Some(at) = certificate
+            .expires
+            .filter(|at| at.duration_since(check.at) <= RENEW_BEFORE)
+        {
+            let (path, date) = (certificate.path.display(), at.strftime("%F"));
+            check
+                .problems
+                .push(format!("`{path}` is valid only until {date}"));
+        }
+    }
+    if let (Some(file), Some(replicated)) = (&options.recovery_key, store.replicated()) {
+        let mut active = replicated
+            .captains()?
+            .into_iter()
+            .filter(|it| it.epoch.is_some());
+        let expected = active.find_map(|it| it.key_fingerprint);
+        if expected.is_some() && expected != key_fingerprint(options) {
+            let file = file.display();
+            check.problems.push(format!(
+                "`{file}` is not a readable copy of the active captain's recovery key"
+            ));
+        }
+    }
+    Ok(check)
+}
+
+async fn read_inventory(source: &InventoryProvider) -> Result<Servers, Vec<String>> {
+    let path = match source {
+        InventoryProvider::Path(path) => path.clone(),
+        InventoryProvider::Fixed(servers) => return Ok(servers.clone()),
+        InventoryProvider::Dynamic(servers) => return servers.borrow().clone(),
+    };
+    match spawn_blocking(move || inventory::read_in(&path, &Environment::current())).await {
+        Ok(Ok(inventory)) => Ok(inventory.servers),
+        Ok(Err(errors)) => Err(errors.iter().map(ToString::to_string).collect()),
+        Err(error) => Err(vec![error.to_string()]),
+    }
+}
+
+/// Logs in to every enabled server. Reports one problem per kind of failure.
+async fn probe_all(transport: &dyn Transport, servers: &Servers, check: &mut StandbyCheck) {
+    let mut probes = Vec::new();
+    for server in servers.values().filter(|server| server.enabled) {
+        transport.update_access(server);
+        probes.push(async move {
+            (
+                server,
+                timeout(PROBE_TIMEOUT, transport.probe(server)).await,
+            )
+        });
+    }
+    let mut results = stream::iter(probes).buffered(MAX_CONCURRENT_PROBES);
+    let mut failures: BTreeMap<_, (String, Vec<&ServerName>)> = BTreeMap::new();
+    while let Some((server, result)) = results.next().await {
+        match result {
+            Ok(Ok(_)) => (),
+            Ok(Err(error)) if !error.kind.may_be_partition() => {
+                let entry = failures.entry(error.kind.label());
+                entry
+                    .or_insert_with(|| (error.summary(), Vec::new()))
+                    .1
+                    .push(&server.name);
+                // The next check must see whether the operator has fixed `known_hosts`.
+                transport.clear_host_key_error(&server.name);
+            }
+            _ => check.unreachable.push(server.name.to_string()),
+        }
+    }
+    for (summary, names) in failures.into_values() {
+        check
+            .problems
+            .push(format!("SSH fails for {}: {summary}", list(names, 3)));
+    }
+}
+
+/// Describes how the standby's inventory differs from the one in use. Paths may differ by host.
+fn compare(own: &Servers, active: &Servers) -> Option<String> {
+    let differs = |name: &&ServerName| match (own.get(*name), active.get(*name)) {
+        (Some(own), Some(active)) => {
+            let mut own = own.clone();
+            own.location.clone_from(&active.location);
+            own.access.key_file.clone_from(&active.access.key_file);
+            own.access.options.clone_from(&active.access.options);
+            own != *active
+        }
+        _ => true,
+    };
+    let added = own.keys().filter(|name| !active.contains_key(*name));
+    let names: Vec<_> = active.keys().chain(added).filter(differs).collect();
+    (!names.is_empty()).then(|| {
+        let servers = count(names.len(), "server");
+        format!(
+            "the inventory differs from the active captain's in {servers}: {}",
+            list(names, 3)
+        )
+    })
+}

@@ -1,0 +1,190 @@
+//! Runs one Kubernetes watch per pool, with reconnection and failover between control planes.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use jiff::Timestamp;
+use pooldeck_external::{
+    k8s::{ClusterApi, WatchError},
+    ssh::Transport,
+};
+use pooldeck_model::{
+    FileLocation, Pool, PoolName, Role, RunId, Script, ScriptVerb, Server, ServerName,
+    error::truncate, pool::labels::LabelSelector,
+};
+use pooldeck_planner::plan::RunsOn;
+use pooldeck_state::{run::Run, store::Revision};
+use tokio::{
+    sync::mpsc,
+    task::{AbortHandle, JoinSet},
+    time::sleep,
+};
+
+use crate::{channel::CaptainInput, state::CaptainState};
+
+const RECONNECT_INTERVAL: Duration = Duration::from_secs(3);
+/// The delay after a cluster has exceeded a limit. Each attempt lists the whole cluster again.
+const OVER_LIMIT_INTERVAL: Duration = Duration::from_mins(1);
+/// Size limit for a watch error, which may quote a whole response.
+const MAX_REASON_BYTES: usize = 1024;
+
+/// The pool settings that a watch depends on: the usage label and the `--wait-for` selectors.
+type WatchSettings = (String, Vec<LabelSelector>);
+
+fn settings(pool: &Pool) -> WatchSettings {
+    (
+        pool.usage_label().to_owned(),
+        pool.patching.wait_for.clone(),
+    )
+}
+
+/// The running watch tasks, by pool.
+pub struct ClusterWatches {
+    tasks: JoinSet<()>,
+    /// Each task with the control planes and the settings that it was started with.
+    running: BTreeMap<PoolName, (Vec<Server>, WatchSettings, AbortHandle)>,
+    /// The store revision that `running` was last reconciled with.
+    synced_at: Option<Revision>,
+}
+
+impl ClusterWatches {
+    pub fn new() -> Self {
+        Self {
+            tasks: JoinSet::new(),
+            running: BTreeMap::new(),
+            synced_at: None,
+        }
+    }
+
+    /// Starts and stops watches to match the pools. A watch restarts only if its control planes
+    /// or its settings change.
+    pub fn sync(
+        &mut self,
+        state: &CaptainState,
+        transport: &Arc<dyn Transport>,
+        cluster: &Arc<dyn ClusterApi>,
+        sender: &mpsc::Sender<CaptainInput>,
+    ) {
+        while self.tasks.try_join_next().is_some() {}
+        let revision = Some(state.snapshot.revision);
+        if std::mem::replace(&mut self.synced_at, revision) == revision {
+            return;
+        }
+        let pools = &state.snapshot.fleet.pools;
+        self.running.retain(|name, (watched, used, task)| {
+            let pool = pools.get(name);
+            let current = pool.is_some_and(|pool| {
+                control_planes(state, pool) == *watched && settings(pool) == *used
+            });
+            if !current {
+                task.abort();
+            }
+            current
+        });
+        for pool in pools.values() {
+            let control_planes = control_planes(state, pool);
+            if control_planes.is_empty() || self.running.contains_key(&pool.name) {
+                continue;
+            }
+            let endpoints = control_planes.iter().map(|server| {
+                let script = kubeconfig_script(state, pool, &server.name);
+                (server.clone(), script)
+            });
+            let watch = watch(
+                Arc::clone(transport),
+                Arc::clone(cluster),
+                pool.clone(),
+                endpoints.collect(),
+                sender.clone(),
+            );
+            let task = self.tasks.spawn(watch);
+            self.running
+                .insert(pool.name.clone(), (control_planes, settings(pool), task));
+        }
+    }
+}
+
+impl Default for ClusterWatches {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+/// The control planes whose API server should be up. Trying one that is still being installed would
+/// cost a login every three seconds and report a false error.
+fn control_planes(state: &CaptainState, pool: &Pool) -> Vec<Server> {
+    let snapshot = &state.snapshot;
+    let runs = snapshot.runs.values().filter(|run| run.is_open());
+    let same_pool = |run: &&Run| run.plan().request.pool() == Some(&pool.name);
+    let runs: Vec<&Run> = runs.filter(same_pool).collect();
+    pool.with_role(Role::ControlPlane)
+        .filter(|(name, _)| runs.iter().all(|run| run.serves_api(name)))
+        .filter_map(|(name, _)| {
+            let server = snapshot.fleet.servers.get(name)?.clone();
+            // Ignore the inventory position, so that unrelated edits do not restart the watch.
+            let place = FileLocation::default();
+            Some(Server {
+                location: place,
+                ..server
+            })
+        })
+        .collect()
+}
+
+fn kubeconfig_script(state: &CaptainState, pool: &Pool, control_plane: &ServerName) -> Script {
+    let now = Timestamp::UNIX_EPOCH;
+    let env = state.env(RunId(0), Some(pool.name.clone()), "", now);
+    let script = env
+        .script(
+            "kubeconfig",
+            ScriptVerb::Fetch,
+            control_plane,
+            RunsOn::ControlPlane,
+        )
+        .with("POOLDECK_STEP", &"kubeconfig");
+    state.bind_to_machine(script, control_plane)
+}
+
+/// Tries the control planes in turn and reports an error only when all of them have failed, or
+/// one has exceeded a limit.
+async fn watch(
+    transport: Arc<dyn Transport>,
+    cluster: Arc<dyn ClusterApi>,
+    pool: Pool,
+    control_planes: Vec<(Server, Script)>,
+    sender: mpsc::Sender<CaptainInput>,
+) {
+    let mut failures = 0;
+    for (control_plane, script) in control_planes.iter().cycle() {
+        let error = match transport.fetch(control_plane, script).await {
+            Ok(kubeconfig) => {
+                let name = pool.name.clone();
+                let mut update = |update| {
+                    failures = 0;
+                    drop(sender.try_send(CaptainInput::Cluster {
+                        pool: name.clone(),
+                        status: Box::new(update),
+                    }));
+                };
+                cluster
+                    .watch(&pool, control_plane, kubeconfig, &mut update)
+                    .await
+            }
+            Err(error) => WatchError::Unreachable(error.summary()),
+        };
+        failures += 1;
+        let (mut reason, delay) = match error {
+            WatchError::Unreachable(_) if failures < control_planes.len() => continue,
+            WatchError::Unreachable(reason) => (reason, RECONNECT_INTERVAL),
+            WatchError::OverLimit(reason) => (reason, OVER_LIMIT_INTERVAL),
+        };
+        truncate(&mut reason, MAX_REASON_BYTES);
+        let lost = CaptainInput::ClusterLost {
+            pool: pool.name.clone(),
+            reason,
+        };
+        if sender.send(lost).await.is_err() {
+            return;
+        }
+        sleep(delay).await;
+    }
+}

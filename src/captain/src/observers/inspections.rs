@@ -1,0 +1,189 @@
+//! Inspects each pool's etcd, API servers and endpoint over SSH, through one control plane at a time.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use jiff::{SignedDuration, Timestamp};
+use pooldeck_external::ssh::Transport;
+use pooldeck_model::{
+    Pool, PoolName, Role, Script, Server,
+    cluster::{
+        control_plane::{ControlPlaneStatus, Inspection, MAX_WORKLOADS},
+        etcd::EtcdStatus,
+    },
+    health::{FaultKind, INSPECTION_INTERVAL},
+};
+use tokio::sync::mpsc;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::{channel::CaptainInput, runs::workload_outcome, state::CaptainState};
+
+/// Time between inspections while something is down. It is short enough to observe the end of a
+/// failover before that would be reported as a fault.
+const RETRY_INTERVAL: SignedDuration = SignedDuration::from_secs(8);
+
+/// The inspections in flight, at most one per pool.
+#[derive(Default)]
+pub struct Inspections {
+    tasks: BTreeMap<PoolName, AbortOnDropHandle<()>>,
+    /// Pools whose next inspection must start as soon as possible.
+    requested: BTreeSet<PoolName>,
+}
+
+impl Inspections {
+    /// Makes an inspection of the pool due, even if one is in flight.
+    pub fn request(&mut self, pool: &PoolName) {
+        self.requested.insert(pool.clone());
+    }
+
+    /// Records that the pool's inspection has reported its result.
+    pub fn finish(&mut self, pool: &PoolName) {
+        self.tasks.remove(pool);
+    }
+
+    /// Starts the inspections that are due.
+    pub fn start_due(
+        &mut self,
+        state: &CaptainState,
+        transport: &Arc<dyn Transport>,
+        sender: &mpsc::Sender<CaptainInput>,
+        now: Timestamp,
+    ) {
+        let pools = &state.snapshot.fleet.pools;
+        self.tasks.retain(|name, _| pools.contains_key(name));
+        self.requested.retain(|name| pools.contains_key(name));
+        for pool in pools.values() {
+            // A pool that is being created has no entry until it has an API server.
+            let Some(cluster) = state.snapshot.observed.pools.get(&pool.name) else {
+                continue;
+            };
+            if self.tasks.contains_key(&pool.name)
+                || !self.requested.remove(&pool.name)
+                    && cluster
+                        .inspection
+                        .as_ref()
+                        .is_some_and(|it| is_current(state, pool, it, now))
+            {
+                continue;
+            }
+            let (observers, transport) = (observers(state, pool), Arc::clone(transport));
+            let (pool, sender, name) = (pool.clone(), sender.clone(), pool.name.clone());
+            let task = tokio::spawn(async move {
+                let result = best_view(&*transport, &pool, &observers).await;
+                let inspection = Inspection { at: now, result };
+                drop(
+                    sender
+                        .send(CaptainInput::Inspected {
+                            pool: pool.name,
+                            inspection,
+                        })
+                        .await,
+                );
+            });
+            self.tasks.insert(name, AbortOnDropHandle::new(task));
+        }
+    }
+}
+
+fn is_current(state: &CaptainState, pool: &Pool, inspection: &Inspection, now: Timestamp) -> bool {
+    let cluster = state.snapshot.observed.pools.get(&pool.name);
+    let mut onsets = cluster.into_iter().flat_map(|it| &it.onsets);
+    let has_network_fault = onsets.any(|it| it.kind == FaultKind::PodNetwork);
+    let mut disruptions = cluster.into_iter().flat_map(|it| &it.disruptions);
+    let is_recovering = disruptions
+        .any(|disruption| workload_outcome::has_recovered(&disruption.workload, inspection));
+    let interval = match &inspection.result {
+        Ok(status) if !status.covers(pool) || !status.covers_gates(pool) => return false,
+        Ok(status) if is_recovering || status.invalid_gate(pool).is_some() => RETRY_INTERVAL,
+        Ok(status) if status.all_work() && !has_network_fault => INSPECTION_INTERVAL,
+        _ => RETRY_INTERVAL,
+    };
+    let released_at = &state.snapshot.fleet.released_at;
+    let mut changes = pool
+        .with_role(Role::ControlPlane)
+        .filter_map(|(name, _)| released_at.get(name));
+    state.is_in_epoch(inspection.at, now)
+        && (SignedDuration::ZERO..interval).contains(&now.duration_since(inspection.at))
+        && !changes.any(|at| (inspection.at..=now).contains(at))
+}
+
+/// Returns the reachable control planes, each with its script. Those that last worked come first.
+fn observers(state: &CaptainState, pool: &Pool) -> Vec<(Server, Script)> {
+    let (fleet, observed) = (&state.snapshot.fleet, &state.snapshot.observed);
+    let inspection = observed
+        .pools
+        .get(&pool.name)
+        .and_then(|it| it.inspection.as_ref());
+    let previous = inspection.and_then(|it| it.result.as_ref().ok());
+    let mut names: Vec<_> = pool
+        .with_role(Role::ControlPlane)
+        .map(|(name, _)| name)
+        .collect();
+    names.retain(|name| {
+        observed
+            .servers
+            .get(*name)
+            .is_none_or(|it| it.error.is_none())
+    });
+    names.sort_by_key(|name| {
+        previous
+            .and_then(|it| it.api_servers.get(*name))
+            .is_none_or(Result::is_err)
+    });
+    let disruptions = state.snapshot.disruptions(&pool.name);
+    let workloads = disruptions.iter().take(MAX_WORKLOADS);
+    let workloads: Vec<_> = workloads.map(|it| it.workload.workload.as_str()).collect();
+    let script = ControlPlaneStatus::script(pool).with("POOLDECK_WORKLOADS", &workloads.join(" "));
+    let observer = |name| {
+        let script = state.bind_to_machine(script.clone(), name);
+        Some((fleet.servers.get(name)?.clone(), script))
+    };
+    names.into_iter().filter_map(observer).collect()
+}
+
+/// Returns the first report in which etcd has quorum, or else the healthiest one. A control
+/// plane that is cut off from the others sees them all as down.
+async fn best_view(
+    transport: &dyn Transport,
+    pool: &Pool,
+    observers: &[(Server, Script)],
+) -> Result<ControlPlaneStatus, String> {
+    let mut best = Err("no control plane is reachable over SSH".to_owned());
+    for (server, script) in observers {
+        let view = inspect(transport, pool, server, script).await;
+        // A member that has lost its data can report a quorum of its own.
+        let majority = pool.with_role(Role::ControlPlane).count() / 2 + 1;
+        let is_conclusive =
+            |status: &ControlPlaneStatus| match status.etcd().map(EtcdStatus::voters) {
+                Some(voters) => voters.has_quorum() && voters.healthy >= majority,
+                None => status.all_work(),
+            };
+        if view.as_ref().is_ok_and(is_conclusive) {
+            return view;
+        }
+        let rank = |view: &Result<ControlPlaneStatus, String>| {
+            view.as_ref().ok().map(ControlPlaneStatus::working)
+        };
+        if rank(&view) >= rank(&best) {
+            best = view;
+        }
+    }
+    best
+}
+
+/// Runs `script`, which is [`ControlPlaneStatus::script`], on one control plane.
+///
+/// # Errors
+/// Why it gave no complete report.
+pub(crate) async fn inspect(
+    transport: &dyn Transport,
+    pool: &Pool,
+    server: &Server,
+    script: &Script,
+) -> Result<ControlPlaneStatus, String> {
+    let result = transport.preflight(server, script).await;
+    let output = result.map_err(|error| error.summary())?.output;
+    ControlPlaneStatus::parse(&output, pool).map_err(|error| format!("{}: {error}", server.name))
+}

@@ -1,0 +1,729 @@
+//! Samples and probes servers over SSH.
+//!
+//! A sample is cheap, needs no privileges and reports usage. Its interval grows with the size of the
+//! fleet. A probe collects all facts as root, so it follows a sample only every few minutes, on
+//! request, and when the facts may have changed.
+//!
+//! Some probes of an enabled server outside pools also run preflight, and report both together.
+//! If an operator requests a probe of a control plane by name, it also describes the cluster.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    hash::{DefaultHasher, Hash, Hasher},
+    ops::Range,
+    sync::Arc,
+    time::Duration,
+};
+
+use jiff::{SignedDuration, Timestamp};
+use pooldeck_external::ssh::{
+    ProbeOutput, Transport, TransportError,
+    probe::{self, Sample},
+};
+use pooldeck_model::{
+    BootId, ClusterStatus, ConnectErrorKind, Diagnostic, ErrorKind, ExpectedHardware, MachineId,
+    NodeStatus, PreflightReport, Repos, RunId, Script, ScriptVerb, Server, ServerName,
+    ServerStatus, SshAccess, Usage,
+    cluster::discovery::{DiscoveredCluster, Discovery},
+    hint,
+    host::connect::ConnectStage,
+    suggest,
+};
+use pooldeck_planner::plan::{RunsOn, checks::preflight};
+use pooldeck_state::store::Revision;
+use secrecy::ExposeSecret;
+use tokio::{sync::mpsc, task::JoinSet, time::timeout};
+
+use crate::{
+    channel::CaptainInput,
+    options::{CaptainOptions, Clock},
+    state::CaptainState,
+};
+
+/// The transport limits concurrent logins separately.
+const MAX_CONCURRENT_PROBES: usize = 64;
+/// Maximum number of servers polled over SSH at once, per CPU core of the captain's host.
+///
+/// Opening an SSH connection takes up to 0.4 s of CPU time on that host. Opening too many at once
+/// saturates its CPU, so polls exceed [`PROBE_TIMEOUT`] and healthy servers appear unreachable.
+const MAX_PROBES_PER_CORE: usize = 32;
+/// Probe interval for an unused server that denies access. By default fail2ban bans an address
+/// after five failures in ten minutes, which locks out every user of a jump host. `server check` or
+/// new connection settings probe immediately.
+const ACCESS_DENIED_INTERVAL: SignedDuration = SignedDuration::from_mins(3);
+
+/// A probe normally takes 100 ms. A server that connects but hangs counts as unreachable.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Preflight starts a few hundred processes and waits for connections, so a slow server needs longer.
+const PREFLIGHT_TIMEOUT: Duration = Duration::from_secs(25);
+
+/// Longest time between two probes. See [`probe_interval`].
+const MAX_PROBE_INTERVAL: SignedDuration = SignedDuration::from_mins(5);
+/// Minimum time between probes that a change triggers, as when a kubelet crash-loops or sudo keeps failing.
+const MIN_PROBE_INTERVAL: SignedDuration = SignedDuration::from_secs(15);
+/// Time until a failed preflight check is repeated. With its probe, preflight makes two sudo calls.
+const FAILED_PREFLIGHT_INTERVAL: SignedDuration = SignedDuration::from_mins(2);
+
+/// Holds a server's CPU and memory reading, and its full host facts if those were also collected.
+#[derive(Debug)]
+pub struct ProbeResult {
+    sample: Sample,
+    probe: Option<ProbeReport>,
+}
+
+impl ProbeResult {
+    pub const fn is_sample_only(&self) -> bool {
+        self.probe.is_none()
+    }
+}
+
+#[derive(Debug)]
+struct ProbeReport {
+    output: ProbeOutput,
+    /// From sending the probe until `output` arrived, for computing clock skew.
+    round_trip: Range<Timestamp>,
+    settings: ProbeSettings,
+    /// `None` if preflight was not due.
+    preflight: Option<PreflightReport>,
+    /// `None` unless it was requested and the server is a control plane.
+    discovery: Option<Box<Discovery>>,
+}
+
+/// The conditions under which a server's current facts were collected.
+#[derive(Debug)]
+struct Baseline {
+    at: Timestamp,
+    boot: Option<BootId>,
+    fingerprint: String,
+    settings: ProbeSettings,
+}
+
+/// The inventory variables that determine how a probe's output is interpreted.
+#[derive(Debug, Clone, PartialEq)]
+struct ProbeSettings {
+    allowed_services: Vec<String>,
+    expected: ExpectedHardware,
+    ignores_gpus: bool,
+}
+
+impl ProbeSettings {
+    fn of(server: &Server) -> Self {
+        Self {
+            allowed_services: server.allowed_services.clone(),
+            expected: server.expected,
+            ignores_gpus: server.ignores_gpus,
+        }
+    }
+}
+
+/// Decides whether a probe follows a sample.
+enum ProbeCondition {
+    Always,
+    /// Only if the sample differs from these values. The fingerprint is `None` while probes are
+    /// rate-limited.
+    Changed {
+        boot: Option<BootId>,
+        fingerprint: Option<String>,
+    },
+}
+
+impl ProbeCondition {
+    fn is_met(&self, sample: &Sample) -> bool {
+        match self {
+            Self::Always => true,
+            Self::Changed { boot, fingerprint } => {
+                *boot != sample.boot
+                    || fingerprint
+                        .as_ref()
+                        .is_some_and(|it| *it != sample.fingerprint)
+            }
+        }
+    }
+}
+
+/// Schedules samples and probes, at most one per server at a time.
+pub struct Prober {
+    transport: Arc<dyn Transport>,
+    sender: mpsc::Sender<CaptainInput>,
+    tasks: JoinSet<()>,
+    clock: Clock,
+    /// The time and settings of each server's last preflight.
+    preflights: BTreeMap<ServerName, (Timestamp, Repos)>,
+    /// Servers whose next probe includes a discovery.
+    discoveries: BTreeSet<ServerName>,
+    in_flight: BTreeSet<ServerName>,
+    /// The time and connection settings of each server's last sample.
+    last: BTreeMap<ServerName, (Timestamp, SshAccess)>,
+    /// A server without a baseline is probed after its next sample.
+    baselines: BTreeMap<ServerName, Baseline>,
+    /// Servers that may have changed since their last probe was sent.
+    expired: BTreeSet<ServerName>,
+    /// Run events before this time have been applied to `expired`.
+    runs_checked_at: Timestamp,
+    /// When a probe of the whole fleet was last requested.
+    refresh_requested: Option<Timestamp>,
+    /// No sample is due in this time range, as long as the store stays at this revision.
+    idle_window: Option<(Revision, Range<Timestamp>)>,
+}
+
+impl Prober {
+    pub fn new(
+        transport: Arc<dyn Transport>,
+        sender: mpsc::Sender<CaptainInput>,
+        clock: Clock,
+    ) -> Self {
+        Self {
+            transport,
+            sender,
+            tasks: JoinSet::new(),
+            runs_checked_at: clock(),
+            clock,
+            preflights: BTreeMap::new(),
+            discoveries: BTreeSet::new(),
+            in_flight: BTreeSet::new(),
+            last: BTreeMap::new(),
+            baselines: BTreeMap::new(),
+            expired: BTreeSet::new(),
+            refresh_requested: None,
+            idle_window: None,
+        }
+    }
+
+    /// Starts due samples, least recently sampled first. Unreachable servers occupy a slot for
+    /// seconds, so any other order could starve some servers.
+    pub fn start_due(&mut self, state: &CaptainState, options: &CaptainOptions, now: Timestamp) {
+        while self.tasks.try_join_next().is_some() {}
+        let revision = state.snapshot.revision;
+        let idle_window = self.idle_window.as_ref();
+        if idle_window.is_some_and(|(at, span)| *at == revision && span.contains(&now)) {
+            return;
+        }
+        let fleet = &state.snapshot.fleet;
+        let min_interval =
+            SignedDuration::try_from(options.probe_interval).unwrap_or(SignedDuration::MAX);
+        let interval = min_interval.max(fleet.sample_interval());
+        let mut next = now + interval;
+        let mut due = Vec::new();
+        for server in fleet.servers.values() {
+            let interval = match &server.name {
+                name if is_denied_and_unused(state, name) => interval.max(ACCESS_DENIED_INTERVAL),
+                name if fails_after_login(state, name) => interval.max(MIN_PROBE_INTERVAL),
+                name if min_interval < interval && awaits_cpu_sample(state, name) => min_interval,
+                _ => interval,
+            };
+            let last = self.last.get(&server.name);
+            let is_due = last.is_none_or(|(last, access)| {
+                !is_within(*last, interval, now)
+                    || *access != server.access
+                    || self.is_superseded(state, &server.name, *last, now)
+            });
+            let last = last.map(|(last, _)| *last);
+            if is_due && !self.in_flight.contains(&server.name) {
+                due.push((last, server));
+            }
+            next = next.min(last.map_or(now, |last| last + interval));
+        }
+        self.idle_window = due.is_empty().then_some((revision, now..next));
+        due.sort_by_key(|(last, _)| *last);
+        let limit = MAX_CONCURRENT_PROBES.min(MAX_PROBES_PER_CORE * options.cores);
+        let free = limit.saturating_sub(self.in_flight.len());
+        for (_, server) in due.into_iter().take(free) {
+            self.sample_now(state, server, now);
+        }
+    }
+
+    /// Returns whether a run released the server, or all probes were requested, after `at`.
+    fn is_superseded(
+        &self,
+        state: &CaptainState,
+        server: &ServerName,
+        at: Timestamp,
+        now: Timestamp,
+    ) -> bool {
+        let released_at = state.snapshot.fleet.released_at.get(server);
+        self.refresh_requested
+            .is_some_and(|requested| at < requested && requested <= now)
+            || released_at.is_some_and(|released_at| (at..=now).contains(released_at))
+    }
+
+    /// Marks the facts of the servers as outdated. They are probed as soon as the rate limit allows.
+    pub fn expire<'a>(&mut self, servers: impl IntoIterator<Item = &'a ServerName>) {
+        self.expired.extend(servers.into_iter().cloned());
+    }
+
+    /// Expires the servers on which a step has ended, and those that a run is waiting for. The
+    /// targets of a finished run are probed after their next sample, regardless of the rate limit.
+    pub fn expire_run_targets(&mut self, state: &CaptainState, now: Timestamp) {
+        let since = std::mem::replace(&mut self.runs_checked_at, now);
+        let is_new = |at: Timestamp| (since..=now).contains(&at);
+        for run in state.snapshot.runs.values() {
+            if run.is_open() {
+                let waiting = run.waiting.keys();
+                self.expire(waiting.filter(|name| !run.awaiting_operator.contains(*name)));
+                let ended = run
+                    .progress()
+                    .filter(|(_, it)| it.ended_at.is_some_and(is_new));
+                self.expire(ended.map(|(step, _)| &step.target));
+            } else if is_new(run.last_event_at) {
+                for name in run.plan().targets() {
+                    self.baselines.remove(name);
+                    // A probe that is in flight restores the baseline, but may predate the end.
+                    self.expire([name]);
+                }
+            }
+        }
+    }
+
+    /// Expires the members whose Node appeared, disappeared or changed its readiness.
+    pub fn expire_changed_nodes<'a>(
+        &mut self,
+        members: impl Iterator<Item = &'a ServerName>,
+        before: &ClusterStatus,
+        after: &ClusterStatus,
+    ) {
+        let readiness = |node: &NodeStatus| (node.ready, node.not_ready_since);
+        self.expire(members.filter(|name| {
+            let name = name.as_str();
+            before.nodes.get(name).map(readiness) != after.nodes.get(name).map(readiness)
+        }));
+    }
+
+    /// Disconnects from the servers that have left the fleet, which stops their samplers.
+    pub fn prune(&mut self, state: &CaptainState) {
+        let servers = &state.snapshot.fleet.servers;
+        let is_removed =
+            |name: &ServerName| !servers.contains_key(name) && !self.in_flight.contains(name);
+        for (name, _) in self.last.extract_if(.., |name, _| is_removed(name)) {
+            self.transport.disconnect(&name);
+            self.baselines.remove(&name);
+            self.preflights.remove(&name);
+            self.expired.remove(&name);
+        }
+    }
+
+    /// Makes the next [`Self::start_due`] recompute which servers are due.
+    pub fn reschedule(&mut self) {
+        self.idle_window = None;
+    }
+
+    /// Marks every server as due. The concurrency limit still applies.
+    pub fn probe_all(&mut self, now: Timestamp) {
+        (self.refresh_requested, self.idle_window) = (Some(now), None);
+        self.preflights.clear();
+    }
+
+    /// Makes the server's next probe include preflight.
+    pub fn expire_preflight(&mut self, server: &ServerName) {
+        self.preflights.remove(server);
+    }
+
+    /// Makes the server's next probe describe its cluster. This uses the admin credentials of a
+    /// cluster that is not ours, so it never happens periodically.
+    pub fn request_discovery(&mut self, server: &ServerName) {
+        self.discoveries.insert(server.clone());
+    }
+
+    fn take_discovery(
+        &mut self,
+        state: &CaptainState,
+        server: &Server,
+        now: Timestamp,
+    ) -> Option<Script> {
+        const SCRIPT: &str = "discover-cluster";
+        let name = &server.name;
+        (self.discoveries.remove(name) && server.enabled && is_unused(state, name)).then(|| {
+            let env = state.env(RunId(0), None, "", now);
+            let script = env.script(SCRIPT, ScriptVerb::Fetch, name, RunsOn::ControlPlane);
+            state.bind_to_machine(script.with("POOLDECK_STEP", &SCRIPT), name)
+        })
+    }
+
+    /// Returns the preflight script if it is due, and records it as sent.
+    fn take_preflight(
+        &mut self,
+        state: &CaptainState,
+        server: &Server,
+        now: Timestamp,
+    ) -> Option<Script> {
+        let (snapshot, name) = (&state.snapshot, &server.name);
+        if !server.enabled || !is_unused(state, name) {
+            self.expire_preflight(name);
+            return None;
+        }
+        let status = snapshot
+            .observed
+            .servers
+            .get(name)
+            .filter(|it| it.error.is_none());
+        let interval = match status.and_then(|it| it.preflight.as_ref()) {
+            None => SignedDuration::ZERO,
+            Some(report) if report.first_error().is_some() => FAILED_PREFLIGHT_INTERVAL,
+            Some(_) => probe_interval(name),
+        };
+        let is_current = self.preflights.get(name).is_some_and(|(at, repos)| {
+            now.duration_since(*at).abs() < interval
+                && *repos == server.repos
+                && snapshot.fleet.released_at.get(name) < Some(at)
+        });
+        if is_current {
+            return None;
+        }
+        self.preflights
+            .insert(name.clone(), (now, server.repos.clone()));
+        Some(preflight::script(&server.repos, checks_keys(state, server)))
+    }
+
+    /// Probes the server now. If a sample or probe is in flight, expires the server instead.
+    pub fn probe_now(&mut self, state: &CaptainState, server: &Server, now: Timestamp) {
+        if self.in_flight.contains(&server.name) {
+            self.expire([&server.name]);
+        } else {
+            self.baselines.remove(&server.name);
+            self.sample_now(state, server, now);
+        }
+    }
+
+    /// Samples the server now, unless that is already in flight. A probe follows if it is due.
+    pub fn sample_now(&mut self, state: &CaptainState, server: &Server, now: Timestamp) {
+        if !self.in_flight.insert(server.name.clone()) {
+            return;
+        }
+        let preflight = self.take_preflight(state, server, now);
+        let discovery = self.take_discovery(state, server, now);
+        let condition = if preflight.is_some() || discovery.is_some() {
+            ProbeCondition::Always
+        } else {
+            self.probe_condition(state, server, now)
+        };
+        if matches!(condition, ProbeCondition::Always) {
+            self.expired.remove(&server.name);
+        }
+        self.last
+            .insert(server.name.clone(), (now, server.access.clone()));
+        self.transport.update_access(server);
+        let (transport, sender, server) = (
+            Arc::clone(&self.transport),
+            self.sender.clone(),
+            server.clone(),
+        );
+        let clock = Arc::clone(&self.clock);
+        self.tasks.spawn(async move {
+            let result = async {
+                let refresh = matches!(condition, ProbeCondition::Always);
+                let sample = with_timeout(transport.sample(&server, refresh)).await?;
+                let sample = probe::parse_sample(&sample);
+                let probe = if condition.is_met(&sample) {
+                    Some(run_probe(&*transport, &server, preflight, discovery, &clock).await?)
+                } else {
+                    None
+                };
+                Ok(Box::new(ProbeResult { sample, probe }))
+            };
+            let result = result.await;
+            let server = server.name;
+            drop(sender.send(CaptainInput::Probed { server, result }).await);
+        });
+    }
+
+    fn probe_condition(
+        &self,
+        state: &CaptainState,
+        server: &Server,
+        now: Timestamp,
+    ) -> ProbeCondition {
+        let name = &server.name;
+        let status = state.snapshot.observed.servers.get(name);
+        let last = self.last.get(name);
+        let is_current = |it: &&Baseline| {
+            // Only a probe can clear an error, because a sample checks neither sudo nor the machine ID.
+            status.is_some_and(|status| status.error.is_none())
+                && last.is_some_and(|(_, access)| *access == server.access)
+                && it.settings == ProbeSettings::of(server)
+                && is_within(it.at, probe_interval(name), now)
+                && !self.is_superseded(state, name, it.at, now)
+        };
+        let Some(baseline) = self.baselines.get(name).filter(is_current) else {
+            return ProbeCondition::Always;
+        };
+        let is_allowed = !is_within(baseline.at, MIN_PROBE_INTERVAL, now);
+        if is_allowed && self.expired.contains(name) {
+            return ProbeCondition::Always;
+        }
+        ProbeCondition::Changed {
+            boot: baseline.boot.clone(),
+            fingerprint: is_allowed.then(|| baseline.fingerprint.clone()),
+        }
+    }
+
+    /// Marks the sample as finished and returns when it was sent.
+    pub fn finish(
+        &mut self,
+        server: &ServerName,
+        result: Option<&ProbeResult>,
+    ) -> Option<Timestamp> {
+        self.in_flight.remove(server);
+        let (sent, _) = *self.last.get(server)?;
+        if let Some(ProbeResult {
+            sample,
+            probe: Some(probe),
+        }) = result
+        {
+            let baseline = Baseline {
+                at: sent,
+                boot: sample.boot.clone(),
+                fingerprint: sample.fingerprint.clone(),
+                settings: probe.settings.clone(),
+            };
+            self.baselines.insert(server.clone(), baseline);
+        }
+        Some(sent)
+    }
+}
+
+/// Returns whether the server's preflight checks the signing keys. Only the first of the servers
+/// with the same sources and OS does, so that a fleet does not flood the repositories with requests.
+fn checks_keys(state: &CaptainState, server: &Server) -> bool {
+    let snapshot = &state.snapshot;
+    let os = |name| {
+        let facts = snapshot.observed.current_facts(name);
+        facts.filter(|it| it.root).map(|it| &it.os)
+    };
+    let own = os(&server.name);
+    let mut earlier = snapshot
+        .fleet
+        .servers
+        .range::<ServerName, _>(..&server.name);
+    !earlier.any(|(name, other)| {
+        other.enabled
+            && is_unused(state, name)
+            && os(name).is_some_and(|it| own.is_none_or(|own| own == it))
+            && other.repos == server.repos
+    })
+}
+
+/// Returns the time between two periodic probes: four to five minutes, depending on the name, so
+/// that servers that were first probed together drift apart.
+fn probe_interval(server: &ServerName) -> SignedDuration {
+    let mut hasher = DefaultHasher::new();
+    server.hash(&mut hasher);
+    MAX_PROBE_INTERVAL - SignedDuration::from_secs((hasher.finish() % 60).cast_signed())
+}
+
+/// Returns whether `at` is less than `age` ago. It is not if the clock went backwards.
+fn is_within(at: Timestamp, age: SignedDuration, now: Timestamp) -> bool {
+    (SignedDuration::ZERO..age).contains(&now.duration_since(at))
+}
+
+async fn with_timeout<R>(
+    request: impl Future<Output = Result<R, TransportError>>,
+) -> Result<R, TransportError> {
+    timeout(PROBE_TIMEOUT, request)
+        .await
+        .map_err(|_| timeout_error())?
+}
+
+async fn run_probe(
+    transport: &dyn Transport,
+    server: &Server,
+    preflight: Option<Script>,
+    discovery: Option<Script>,
+    clock: &Clock,
+) -> Result<ProbeReport, TransportError> {
+    let sent = clock();
+    let output = with_timeout(transport.probe(server)).await?;
+    let received = clock();
+    let facts = (preflight.is_some() || discovery.is_some())
+        .then(|| probe::parse(&output.text, received).ok())
+        .flatten()
+        .map(|(facts, _)| facts);
+    let address = (server.node_address).or_else(|| facts.as_ref()?.ssh_address);
+    let preflight = preflight.map(|script| match address {
+        Some(address) => script.with("POOLDECK_NODE_IP", &address),
+        None => script,
+    });
+    let preflight = match preflight {
+        None => None,
+        Some(script) => Some(
+            match timeout(PREFLIGHT_TIMEOUT, transport.preflight(server, &script)).await {
+                Ok(result) => {
+                    result.map(|it| PreflightReport::parse(it.code, &it.output, received))?
+                }
+                Err(_) => PreflightReport::incomplete("timed out", received),
+            },
+        ),
+    };
+    let is_control_plane = facts.is_some_and(|facts| facts.has_admin_kubeconfig());
+    let discovery = match discovery.filter(|_| is_control_plane) {
+        None => None,
+        Some(script) => Some(Box::new(Discovery {
+            at: received,
+            result: discover(transport, server, &script).await,
+        })),
+    };
+    Ok(ProbeReport {
+        discovery,
+        output,
+        round_trip: sent..received,
+        settings: ProbeSettings::of(server),
+        preflight,
+    })
+}
+
+async fn discover(
+    transport: &dyn Transport,
+    server: &Server,
+    script: &Script,
+) -> Result<DiscoveredCluster, String> {
+    match timeout(PROBE_TIMEOUT, transport.fetch(server, script)).await {
+        Ok(Ok(output)) => DiscoveredCluster::parse(output.expose_secret()),
+        Ok(Err(error)) => Err(error.summary()),
+        Err(_) => Err(format!("timed out after {}s", PROBE_TIMEOUT.as_secs())),
+    }
+}
+
+fn awaits_cpu_sample(state: &CaptainState, server: &ServerName) -> bool {
+    let status = state.snapshot.observed.servers.get(server);
+    status.is_some_and(ServerStatus::awaits_cpu_sample)
+}
+
+/// Whether the server's samples succeed while its probes fail.
+fn fails_after_login(state: &CaptainState, server: &ServerName) -> bool {
+    let status = state.snapshot.observed.servers.get(server);
+    let error = status.and_then(|status| status.error.as_ref());
+    error.is_some_and(|it| matches!(it.stage(), (ConnectStage::Login, _)))
+}
+
+/// Whether the server denies login or sudo, and no pool, run or cleanup needs it.
+fn is_denied_and_unused(state: &CaptainState, server: &ServerName) -> bool {
+    let failure = state.snapshot.observed.servers.get(server);
+    let failure = failure.and_then(|status| status.error.as_ref());
+    let denied = [
+        ConnectErrorKind::Authentication,
+        ConnectErrorKind::CredentialsLost,
+        ConnectErrorKind::SudoRefused,
+    ];
+    failure.is_some_and(|it| denied.contains(&it.kind)) && is_unused(state, server)
+}
+
+/// Whether the server is in no pool, run or pending cleanup.
+pub(crate) fn is_unused(state: &CaptainState, server: &ServerName) -> bool {
+    let fleet = &state.snapshot.fleet;
+    !fleet.busy.contains_key(server)
+        && !fleet.pending_cleanups.contains_key(server)
+        && fleet.pool_of(server).is_none()
+}
+
+fn timeout_error() -> TransportError {
+    let seconds = PROBE_TIMEOUT.as_secs();
+    let error = Diagnostic::new(
+        ErrorKind::Timeout,
+        format!("the probe timed out after {seconds}s"),
+    )
+    .with_hint("check whether the server is overloaded or still booting");
+    TransportError::new(ConnectErrorKind::Unreachable, error)
+}
+
+/// Merges a sample or probe into the server's status. The data is dated `sent`, because the probe may
+/// have missed later changes.
+pub fn merge_probe(
+    server: &ServerName,
+    before: Option<ServerStatus>,
+    pinned: Option<&MachineId>,
+    result: Result<Box<ProbeResult>, TransportError>,
+    sent: Timestamp,
+    now: Timestamp,
+) -> ServerStatus {
+    let mut status = before.unwrap_or_default();
+    status.last_attempt = Some(sent);
+    let failure = match result.map(|it| (it.sample, it.probe)) {
+        Ok((sample, None)) => {
+            merge_usage(&mut status, sample.usage, sent);
+            return status;
+        }
+        Ok((_, Some(report))) => merge_report(&mut status, report, sent)
+            .and_then(|()| check_machine(server, &status, pinned))
+            .err(),
+        Err(error)
+            if error.kind == ConnectErrorKind::Authentication && status.last_seen.is_some() =>
+        {
+            Some(TransportError {
+                kind: ConnectErrorKind::CredentialsLost,
+                ..error
+            })
+        }
+        Err(error) => Some(error),
+    };
+    status.error = failure.map(|error| {
+        let kind = error.kind;
+        // A server in a boot loop alternates between refusing and timing out. That is one outage.
+        let continues =
+            |old: ConnectErrorKind| old == kind || old.is_unresponsive() && kind.is_unresponsive();
+        let same = status.error.as_ref().filter(|old| continues(old.kind));
+        error.since(same.map_or(now, |old| old.since))
+    });
+    status
+}
+
+fn merge_usage(status: &mut ServerStatus, mut usage: Usage, sent: Timestamp) {
+    // An average over an outage is not the current usage.
+    if let (None, Some(previous), Some(facts)) = (&status.error, &status.usage, &status.facts) {
+        usage.measure_cpu(previous, facts.capacity.cores);
+    }
+    (status.usage, status.last_seen) = (Some(usage), Some(sent));
+}
+
+fn merge_report(
+    status: &mut ServerStatus,
+    report: ProbeReport,
+    sent: Timestamp,
+) -> Result<(), TransportError> {
+    status.host_key = report.output.host_key.or(status.host_key.take());
+    status.preflight = report.preflight.or(status.preflight.take());
+    let Range { start, end } = report.round_trip;
+    let (mut facts, usage) = probe::parse(&report.output.text, end)
+        .map_err(|error| TransportError::new(ConnectErrorKind::InvalidResponse, error.into()))?;
+    facts.ignore_services(&report.settings.allowed_services);
+    let mut expected = report.settings.expected;
+    if report.settings.ignores_gpus {
+        facts.ignore_gpus();
+        expected.gpus = Some(0);
+    }
+    if let Some(earlier) = &status.facts {
+        facts.detect_missing_hardware(earlier, expected);
+    }
+    // The server read its clock at some point of the round trip. A slow probe is not clock skew.
+    let delay = end.duration_since(start).as_secs_f64().max(0.0);
+    facts.clock_ahead += (-facts.clock_ahead).clamp(0.0, delay);
+    let earlier = status.discovery.take();
+    status.discovery = report
+        .discovery
+        .or(earlier.filter(|_| facts.has_admin_kubeconfig()));
+    if status.facts.as_ref().is_none_or(|it| it.boot != facts.boot) {
+        status.usage = None;
+    }
+    (status.facts, status.facts_at) = (Some(facts), Some(sent));
+    merge_usage(status, usage, sent);
+    Ok(())
+}
+
+fn check_machine(
+    server: &ServerName,
+    status: &ServerStatus,
+    pinned: Option<&MachineId>,
+) -> Result<(), TransportError> {
+    let machine = status.facts.as_ref().and_then(|it| it.machine.as_ref());
+    if pinned.is_none() || machine == pinned {
+        return Ok(());
+    }
+    let hint = hint!(
+        "if it was reinstalled, run {} for a member of a pool, or else {}",
+        suggest!("server repair", "{server}"),
+        suggest!("server forget", "{server}")
+    );
+    let error = Diagnostic::new(ErrorKind::FailedPrecondition, "the machine ID has changed");
+    Err(TransportError::new(
+        ConnectErrorKind::MachineIdMismatch,
+        error.with_hint(hint),
+    ))
+}

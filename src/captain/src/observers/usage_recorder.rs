@@ -1,0 +1,155 @@
+//! Records the usage history of servers, pools and the fleet.
+
+use std::collections::BTreeMap;
+
+use jiff::{SignedDuration, Timestamp};
+use pooldeck_model::{
+    PoolName, ServerName,
+    cluster::pool_usage::UsageSample,
+    usage::{HistoryRange, Resource, UsageHistory, UsageScope, Utilization},
+};
+use pooldeck_state::store::{self, Revision, Store, StoreError, snapshot::Snapshot};
+
+use crate::{cache_writer::CacheWriter, state::CaptainState};
+
+/// How often pool and fleet totals are sampled. Servers are sampled on every probe.
+const TOTALS_INTERVAL: SignedDuration = SignedDuration::from_secs(5);
+const SAVE_INTERVAL: SignedDuration = HistoryRange::Hour.step();
+
+/// All histories, of about 1.5 kB each.
+pub struct UsageRecorder {
+    scopes: BTreeMap<UsageScope, Recording>,
+    totals_sampled_at: Timestamp,
+    pruned_at: Option<Revision>,
+}
+
+#[derive(Default)]
+struct Recording {
+    history: UsageHistory,
+    saved_at: Timestamp,
+    /// Whether the last saved sample had a CPU value.
+    was_known: bool,
+}
+
+impl UsageRecorder {
+    pub fn load(store: &dyn Store, now: Timestamp) -> Result<Self, StoreError> {
+        let resume = |(scope, history)| {
+            (
+                scope,
+                Recording {
+                    history,
+                    ..Recording::default()
+                },
+            )
+        };
+        Ok(Self {
+            scopes: store::usage::read_all(store)?
+                .into_iter()
+                .map(resume)
+                .collect(),
+            // Gives the first probes time to replace the previous captain's observations.
+            totals_sampled_at: now,
+            pruned_at: None,
+        })
+    }
+
+    /// Samples a server that has just been probed.
+    pub fn sample_server(
+        &mut self,
+        snapshot: &Snapshot,
+        name: &ServerName,
+        cache: &mut CacheWriter,
+        now: Timestamp,
+    ) {
+        let fleet = &snapshot.fleet;
+        // The server may have left the inventory during the probe.
+        if fleet.servers.contains_key(name)
+            && let Some(status) = snapshot.observed.servers.get(name)
+        {
+            let interval = fleet.sample_interval();
+            let usage = Utilization::of_server(status, now);
+            self.record(
+                &UsageScope::Server(name.clone()),
+                usage,
+                interval,
+                cache,
+                now,
+            );
+        }
+    }
+
+    /// Samples the pools and the fleet if that is due.
+    pub fn sample_totals(&mut self, snapshot: &Snapshot, cache: &mut CacheWriter, now: Timestamp) {
+        if now.duration_since(self.totals_sampled_at).abs() < TOTALS_INTERVAL {
+            return;
+        }
+        self.totals_sampled_at = now;
+        let Snapshot {
+            fleet, observed, ..
+        } = snapshot;
+        let usage = Utilization::of_fleet(fleet, observed, now);
+        self.record(&UsageScope::Fleet, usage, TOTALS_INTERVAL, cache, now);
+        for pool in fleet.pools.values() {
+            let scope = UsageScope::Pool(pool.name.clone());
+            let usage = Utilization::of_pool(pool, observed, now);
+            self.record(&scope, usage, TOTALS_INTERVAL, cache, now);
+        }
+    }
+
+    /// Deletes the history of pools and servers that no longer exist. A server gets a day's grace,
+    /// because it may have left the inventory by mistake.
+    pub fn prune(&mut self, snapshot: &Snapshot, cache: &mut CacheWriter, now: Timestamp) {
+        if self.pruned_at.replace(snapshot.revision) != Some(snapshot.revision) {
+            for (scope, _) in self.scopes.extract_if(.., |scope, recording| {
+                let last_day = || {
+                    recording
+                        .history
+                        .series(Resource::Memory, HistoryRange::Day, now)
+                };
+                !scope.exists_in(&snapshot.fleet)
+                    && (matches!(scope, UsageScope::Pool(_))
+                        || last_day().iter().all(Option::is_none))
+            }) {
+                cache.delete_usage(&scope);
+            }
+        }
+    }
+
+    fn record(
+        &mut self,
+        scope: &UsageScope,
+        usage: Utilization,
+        interval: SignedDuration,
+        cache: &mut CacheWriter,
+        now: Timestamp,
+    ) {
+        let recording = self.scopes.entry(scope.clone()).or_default();
+        recording.history.record(now, usage, interval);
+        // Readers extend the last saved sample to the present, so save both ends of a gap at once.
+        let is_known = usage.cpu.is_some();
+        if is_known != recording.was_known
+            || now.duration_since(recording.saved_at).abs() >= SAVE_INTERVAL
+        {
+            (recording.saved_at, recording.was_known) = (now, is_known);
+            cache.usage(scope, &recording.history);
+        }
+    }
+}
+
+/// Adds a sample of a pool's workloads to their history. If the store cannot be read, the sample is
+/// dropped.
+pub fn record_workloads(
+    state: &CaptainState,
+    pool: &PoolName,
+    sample: UsageSample,
+    cache: &mut CacheWriter,
+    now: Timestamp,
+) {
+    let sample = UsageSample { at: now, ..sample };
+    // The pool may have been destroyed while the sample was in the channel.
+    if state.snapshot.fleet.pools.contains_key(pool)
+        && let Ok(entries) = store::pool_usage::record(&*state.store, pool, sample)
+    {
+        cache.extend(entries);
+    }
+}

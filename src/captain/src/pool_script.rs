@@ -1,0 +1,45 @@
+//! Runs a script on one of a pool's control planes, outside a run.
+
+use std::sync::Arc;
+
+use jiff::Timestamp;
+use pooldeck_external::ssh::Transport;
+use pooldeck_model::{Diagnostic, ErrorKind, Pool, Role, RunId, ScriptVerb};
+use pooldeck_planner::plan::RunsOn;
+
+use crate::state::CaptainState;
+
+/// Returns a job that calls the script's `fetch` on each control plane in turn, until one succeeds.
+/// It omits those that are disabled, unreachable or in maintenance, and fails with the last error.
+pub fn run(
+    state: &CaptainState,
+    transport: &Arc<dyn Transport>,
+    pool: &Pool,
+    (script, variables): (&'static str, &[(&str, String)]),
+    (holder, now): (&str, Timestamp),
+) -> impl Future<Output = Result<(), Diagnostic>> + Send + use<> {
+    let (snapshot, transport) = (&state.snapshot, Arc::clone(transport));
+    let env = state.env(RunId(0), Some(pool.name.clone()), holder, now);
+    let attempts: Vec<_> = pool
+        .with_role(Role::ControlPlane)
+        .filter(|(name, _)| snapshot.allows_background_work(name, now))
+        .filter_map(|(name, _)| {
+            let script = env.script(script, ScriptVerb::Fetch, name, RunsOn::ControlPlane);
+            let script = variables
+                .iter()
+                .fold(script, |script, (key, value)| script.with(key, value));
+            let server = snapshot.fleet.servers.get(name)?.clone();
+            Some((server, state.bind_to_machine(script, name)))
+        })
+        .collect();
+    async move {
+        let mut error = Diagnostic::new(ErrorKind::Unavailable, "no control plane is available");
+        for (server, script) in attempts {
+            match transport.fetch(&server, &script).await {
+                Ok(_) => return Ok(()),
+                Err(cause) => error = Diagnostic::from(cause).context(&server.name),
+            }
+        }
+        Err(error)
+    }
+}

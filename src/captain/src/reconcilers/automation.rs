@@ -1,0 +1,146 @@
+//! Submits the actions of auto-heal and autoscale to the command queue, one at a time.
+//!
+//! They are probed, planned again, linted and audited like an operator's commands.
+
+use jiff::Timestamp;
+use pooldeck_model::{
+    Actor, Diagnostic, ErrorKind,
+    host::{power::PowerAction, vm::VmCommand},
+};
+use pooldeck_planner::{ops::plan, plan::Confirmation};
+use pooldeck_state::{
+    rules::hold::{Hold, JobKind},
+    store::{
+        Commit, StoreError,
+        audit::AuditEntry,
+        command::{Command, CommandKind, Submission},
+        decision::{AutomaticChange, Decision, DecisionState},
+        json,
+        record::key,
+    },
+};
+
+use crate::{services::automation::Scanner, state::CaptainState};
+
+/// Scans the pools if that is due, and submits the most urgent action.
+pub fn submit_due(
+    scanner: &mut Scanner,
+    state: &mut CaptainState,
+    now: Timestamp,
+) -> Result<(), StoreError> {
+    if !scanner.is_due(now) {
+        return Ok(());
+    }
+    scan(scanner, state, now);
+    let snapshot = &state.snapshot;
+    if snapshot
+        .commands
+        .values()
+        .any(|it| it.result.is_none() && it.by.automation().is_some())
+    {
+        return Ok(());
+    }
+    let Some((decision, kind)) = due_actions(scanner)
+        .find_map(|(decision, action)| Some((decision, command_for(state, action, now)?)))
+    else {
+        return Ok(());
+    };
+    let command = Command::new(Actor::Automation(decision.automation), now, kind);
+    let name = format!("{:015}-{}", now.as_millisecond(), decision.automation);
+    let mut commit = Commit::default();
+    commit.put(snapshot, key::command(&name), Some(json(&command)?));
+    AuditEntry::new(
+        &command.by,
+        now,
+        format!(
+            "decision for {}: {}",
+            decision.pool, decision.verdict.reason
+        ),
+        None,
+    )
+    .about(Some(&decision.pool), decision.server.as_ref())
+    .add_to(&mut commit, &format!("{name}-decision"))?;
+    state.commit(commit)
+}
+
+/// Skips the remaining servers of each run whose maintenance window has closed.
+pub fn close_windows(state: &mut CaptainState, now: Timestamp) -> Result<(), StoreError> {
+    let runs = state.snapshot.runs.values();
+    let mut due = runs.map(|run| (run.id(), run.close_window(now)));
+    match due.find(|(_, events)| !events.is_empty()) {
+        Some((run, events)) => state.record(run, &events, now),
+        None => Ok(()),
+    }
+}
+
+/// Rejects an automatic command that a new scan would no longer submit.
+pub fn obsolete_action(
+    scanner: &mut Scanner,
+    state: &CaptainState,
+    command: &Command,
+    now: Timestamp,
+) -> Option<Diagnostic> {
+    command.by.automation()?;
+    scan(scanner, state, now);
+    let is_due = due_actions(scanner).any(|(_, action)| action.matches(&command.kind));
+    (!is_due).then(|| {
+        Diagnostic::new(
+            ErrorKind::Cancelled,
+            "the situation changed before the action started",
+        )
+    })
+}
+
+fn scan(scanner: &mut Scanner, state: &CaptainState, now: Timestamp) {
+    let halted = state.conditions().hold(JobKind::NewRun).map(Hold::reason);
+    scanner.scan(&state.snapshot, &state.site, halted, now);
+}
+
+fn due_actions(scanner: &Scanner) -> impl Iterator<Item = (&Decision, &AutomaticChange)> {
+    scanner
+        .decisions()
+        .iter()
+        .filter(|it| it.verdict.state == DecisionState::Acting)
+        .filter_map(|it| Some((it, it.verdict.action.as_ref()?)))
+}
+
+/// Returns the command for an action. The pool's `auto` mode stands in for the operator's typed confirmation,
+/// except to delete volumes.
+fn command_for(
+    state: &CaptainState,
+    action: &AutomaticChange,
+    now: Timestamp,
+) -> Option<Submission> {
+    let snapshot = &state.snapshot;
+    Some(match action {
+        AutomaticChange::PowerOff(server) => CommandKind::Power {
+            server: server.clone(),
+            action: PowerAction::Off,
+        }
+        .typed(Some(server.to_string())),
+        AutomaticChange::PowerOn(server) => CommandKind::Power {
+            server: server.clone(),
+            action: PowerAction::On,
+        }
+        .into(),
+        AutomaticChange::CreateVm(request) => {
+            CommandKind::Vm(VmCommand::Create((**request).clone())).into()
+        }
+        AutomaticChange::Run(request) => {
+            let plan = plan(
+                &snapshot.fleet,
+                &snapshot.observed,
+                request,
+                now,
+                &state.site,
+            )
+            .ok()
+            .filter(|it| !it.deletes_local_volumes())?;
+            let typed = match &plan.summary.confirm {
+                Confirmation::Yes => None,
+                Confirmation::TypeName { name, .. } => Some(name.clone()),
+            };
+            CommandKind::Confirm(Box::new(plan)).typed(typed)
+        }
+    })
+}

@@ -1,0 +1,317 @@
+//! Takes each pool's scheduled backups and applies their retention.
+//!
+//! These are not runs, so they neither lock a pool nor wait for a paused run. Their status is part
+//! of the heartbeat. If it is lost, the next backup is only taken early.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use jiff::{SignedDuration, Timestamp};
+use pooldeck_external::{
+    backup::{
+        self,
+        storage::{BackupKind, Storage},
+    },
+    ssh::{Transport, UnitName, upload::run_upload},
+};
+use pooldeck_model::{
+    BackupFailure, BackupSettings, BackupTarget, Diagnostic, ErrorKind, Pool, PoolName, Role,
+    RunId, ScheduleStatus, Script, ScriptVerb, Server, ServerName, StoredBackup,
+};
+use pooldeck_planner::plan::{self, RunsOn};
+use pooldeck_state::rules::hold::JobKind;
+use tokio::time::timeout;
+
+use crate::{jobs::Job, state::CaptainState};
+
+const RETRY_INTERVAL: SignedDuration = SignedDuration::from_mins(5);
+/// How often the destination is listed to see that the last backup is still there.
+const CHECK_INTERVAL: SignedDuration = SignedDuration::from_mins(10);
+/// Timeout of a backup attempt on one control plane.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_hours(1);
+/// Each backup takes a CPU core and temporary disk space on the captain's host.
+const MAX_CONCURRENT_BACKUPS: usize = 2;
+/// How long a backup counts against [`MAX_CONCURRENT_BACKUPS`]. A slower one continues.
+const SLOT_TIME: SignedDuration = SignedDuration::from_mins(2);
+
+/// The stored backup with the space that is left, and the error. There are both if only the retention failed.
+type Outcome = (Option<(StoredBackup, Option<u64>)>, Option<Diagnostic>);
+
+pub struct BackupSchedule {
+    pub status: BTreeMap<PoolName, ScheduleStatus>,
+    running: BTreeMap<PoolName, (BackupTarget, Option<Job<Outcome>>)>,
+    checks: BTreeMap<PoolName, LossCheck>,
+}
+
+/// The latest search for a pool's last backup at its destination.
+struct LossCheck {
+    started: Timestamp,
+    job: Option<Job<Option<Diagnostic>>>,
+}
+
+impl BackupSchedule {
+    /// Continues from the status in the previous captain's heartbeat. An attempt that it left
+    /// unfinished counts as failed, because it may have crashed that captain.
+    pub fn new(state: &CaptainState) -> Self {
+        let previous = state.snapshot.captain.as_ref();
+        let mut status = previous.map(|it| it.backups.clone()).unwrap_or_default();
+        for status in status.values_mut().filter(|it| it.started.is_some()) {
+            let message = "the captain stopped during the backup";
+            let error = Diagnostic::new(ErrorKind::Cancelled, message)
+                .with_hint("if this recurs, check the captain's log and its memory limit");
+            finish_attempt(status, Some(error), state.started_at);
+        }
+        Self {
+            status,
+            running: BTreeMap::new(),
+            checks: BTreeMap::new(),
+        }
+    }
+
+    /// Collects finished backups and starts those that are due. Returns the control planes of the
+    /// pools that have a new backup.
+    pub fn tick(
+        &mut self,
+        state: &CaptainState,
+        transport: &Arc<dyn Transport>,
+        holder: &str,
+        now: Timestamp,
+    ) -> Vec<ServerName> {
+        let snapshot = &state.snapshot;
+        self.status.retain(|name, status| {
+            let pool = snapshot.fleet.pools.get(name);
+            pool.and_then(|it| it.backups.as_ref())
+                .is_some_and(|it| it.target == status.target)
+        });
+        let backed_up = self.collect(now);
+        self.check_for_losses(state, now);
+        let started = self.status.values().filter_map(|it| it.started);
+        let mut used_slots = started
+            .filter(|at| !has_passed(*at, SLOT_TIME, now))
+            .count();
+        for pool in snapshot.fleet.pools.values() {
+            let Some(settings) = &pool.backups else {
+                continue;
+            };
+            let status = self.status.entry(pool.name.clone());
+            let status = status.or_insert_with(|| ScheduleStatus {
+                target: settings.target.clone(),
+                since: now,
+                last: None,
+                started: None,
+                free_bytes: None,
+                failure: None,
+                loss: None,
+                rejected_test: None,
+            });
+            status.rejected_test = (snapshot.commands.values())
+                .filter_map(|command| command.rejected_restore_test(&pool.name))
+                .chain(status.rejected_test.take())
+                .max_by_key(|test| test.at);
+            if self.running.contains_key(&pool.name)
+                || used_slots >= MAX_CONCURRENT_BACKUPS
+                || state.room_for(JobKind::ScheduledBackup) == 0
+                || !is_due(settings, status, now)
+                || is_replaced_by_run(state, pool)
+            {
+                continue;
+            }
+            let sources = sources(state, pool, holder, now);
+            // A new captain has yet to probe the control planes.
+            if sources.is_empty() && now.duration_since(state.started_at).abs().as_mins() < 1 {
+                continue;
+            }
+            let task = take(
+                Arc::clone(transport),
+                sources,
+                settings.clone(),
+                (pool.name.clone(), now),
+            );
+            if let job @ Some(_) =
+                state.start_job(JobKind::ScheduledBackup, async { Ok(task.await) })
+            {
+                // The heartbeat that follows this tick records the attempt for the next captain.
+                status.started = Some(now);
+                used_slots += 1;
+                self.running
+                    .insert(pool.name.clone(), (settings.target.clone(), job));
+            }
+        }
+        let pools = backed_up
+            .iter()
+            .filter_map(|name| snapshot.fleet.pools.get(name));
+        let control_planes = pools.flat_map(|pool| pool.with_role(Role::ControlPlane));
+        control_planes.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Collects finished checks and starts those that are due.
+    ///
+    /// A loss does not bring the next backup forward, because a job that moves the files elsewhere
+    /// would then cause a backup after every check.
+    fn check_for_losses(&mut self, state: &CaptainState, now: Timestamp) {
+        self.checks.retain(|pool, _| self.status.contains_key(pool));
+        for (pool, status) in &mut self.status {
+            if let Some(check) = self.checks.get_mut(pool) {
+                // A failed listing proves nothing. The next backup reports a lasting failure.
+                if let Some(Ok(loss)) = Job::take(&mut check.job) {
+                    status.loss = loss;
+                }
+                if check.job.is_some() || !has_passed(check.started, CHECK_INTERVAL, now) {
+                    continue;
+                }
+            }
+            let Some(last) = status.last.clone() else {
+                continue;
+            };
+            let (name, destination) = (pool.clone(), status.target.destination.clone());
+            let job = state.start_job(JobKind::BackupListing, async move {
+                match Storage::open(&destination) {
+                    Err(error) if error.kind == ErrorKind::NotFound => Ok(Some(error)),
+                    storage => storage?.find_loss(&name, &last).await,
+                }
+            });
+            if job.is_some() {
+                self.checks
+                    .insert(pool.clone(), LossCheck { started: now, job });
+            }
+        }
+    }
+
+    /// Records the finished backups, and returns the pools whose backup was stored.
+    fn collect(&mut self, now: Timestamp) -> Vec<PoolName> {
+        let mut backed_up = Vec::new();
+        self.running.retain(|pool, (target, job)| {
+            let Some(result) = Job::take(job) else {
+                return true;
+            };
+            let (stored, error) = result.unwrap_or_else(|error| (None, Some(error)));
+            backed_up.extend(stored.is_some().then(|| pool.clone()));
+            if let Some(status) = self.status.get_mut(pool).filter(|it| it.target == *target) {
+                if let Some((backup, free_bytes)) = stored {
+                    (status.last, status.free_bytes) = (Some(backup), free_bytes);
+                    status.loss = None;
+                    self.checks.insert(
+                        pool.clone(),
+                        LossCheck {
+                            started: now,
+                            job: None,
+                        },
+                    );
+                }
+                finish_attempt(status, error, now);
+            }
+            false
+        });
+        backed_up
+    }
+}
+
+fn finish_attempt(status: &mut ScheduleStatus, error: Option<Diagnostic>, at: Timestamp) {
+    let count = status.failure.as_ref().map_or(0, |it| it.count) + 1;
+    status.started = None;
+    status.failure = error.map(|mut error| {
+        error.truncate();
+        BackupFailure { at, count, error }
+    });
+}
+
+/// Returns whether `wait` has elapsed since `at`, or the clock was set back to before `at`.
+fn has_passed(at: Timestamp, wait: SignedDuration, now: Timestamp) -> bool {
+    !(SignedDuration::ZERO..wait).contains(&now.duration_since(at))
+}
+
+fn is_due(settings: &BackupSettings, status: &ScheduleStatus, now: Timestamp) -> bool {
+    let (last, failure) = (status.last.as_ref(), status.failure.as_ref());
+    last.is_none_or(|it| has_passed(it.at, settings.every, now))
+        && failure.is_none_or(|it| has_passed(it.at, retry_delay(it, settings), now))
+}
+
+/// Doubles the delay for each failure, up to 160 minutes, if the last attempt ended with its
+/// captain. The pool's interval does not shorten that, because a crash affects all pools.
+fn retry_delay(failure: &BackupFailure, settings: &BackupSettings) -> SignedDuration {
+    match failure.error.kind {
+        ErrorKind::Cancelled => RETRY_INTERVAL * (1_i32 << (failure.count.clamp(1, 6) - 1)),
+        _ => RETRY_INTERVAL.min(settings.every),
+    }
+}
+
+/// Whether an open run creates, destroys or restores the cluster, which has no data worth keeping
+/// until then.
+fn is_replaced_by_run(state: &CaptainState, pool: &Pool) -> bool {
+    let mut runs = state.snapshot.runs.values().filter(|run| run.is_open());
+    runs.any(|run| {
+        let plan = run.plan();
+        plan.request.pool() == Some(&pool.name)
+            && (plan.destroys_pool() || !plan.control_planes.iter().any(|it| run.serves_api(it)))
+    })
+}
+
+/// Returns the control planes to try, each with its script and the name of its unit.
+fn sources(
+    state: &CaptainState,
+    pool: &Pool,
+    holder: &str,
+    now: Timestamp,
+) -> Vec<(Server, Script, UnitName)> {
+    let snapshot = &state.snapshot;
+    let env = state.env(RunId(0), Some(pool.name.clone()), holder, now);
+    let unit = format!("pooldeck-{}-backup-{}", env.fleet, now.as_second());
+    pool.with_role(Role::ControlPlane)
+        .filter(|(name, _)| snapshot.allows_background_work(name, now))
+        .filter_map(|(name, _)| {
+            // Like a kubectl step, it does not take the host lock.
+            let mut script = env
+                .script("backup", ScriptVerb::Fetch, name, RunsOn::ControlPlane)
+                .with("POOLDECK_STEP", &"backup")
+                .with("POOLDECK_SCHEDULED", &1);
+            script.env.extend(plan::procedures::backup::variables(pool));
+            let server = snapshot.fleet.servers.get(name)?.clone();
+            let script = state.bind_to_machine(script, name);
+            Some((server, script, UnitName(unit.clone())))
+        })
+        .collect()
+}
+
+/// Tries each control plane in turn. Old backups are deleted only once the new one is verified.
+async fn take(
+    transport: Arc<dyn Transport>,
+    sources: Vec<(Server, Script, UnitName)>,
+    settings: BackupSettings,
+    (pool, now): (PoolName, Timestamp),
+) -> Outcome {
+    let (transport, target) = (&*transport, &settings.target);
+    let mut error = Diagnostic::new(
+        ErrorKind::Unavailable,
+        "no control plane is enabled and reachable",
+    )
+    .with_hint(format!("see `pooldeck pool show {pool}`"));
+    for (server, mut script, unit) in sources {
+        let name = (&pool, now, BackupKind::Scheduled);
+        let taken = backup::take(transport, &server, &script, target, name);
+        let receipt = match timeout(ATTEMPT_TIMEOUT, taken).await {
+            Ok(Ok(receipt)) => receipt,
+            Ok(Err(failure)) => {
+                error = failure;
+                continue;
+            }
+            Err(_) => {
+                error = Diagnostic::new(ErrorKind::Timeout, "timed out after an hour");
+                continue;
+            }
+        };
+        script.verb = ScriptVerb::Apply;
+        receipt.attach(&mut script);
+        // A failure to record the backup on the server affects only the displayed status.
+        drop(run_upload(transport, &server, &unit, &script, &mut |_| ()).await);
+        let pruned = async {
+            let storage = Storage::open(&target.destination)?;
+            storage.prune(&pool, &receipt.backup, settings.keep).await?;
+            Ok(storage.free_bytes())
+        };
+        let pruned: Result<_, Diagnostic> = pruned.await;
+        return (
+            Some((receipt.backup, pruned.clone().ok().flatten())),
+            pruned.err(),
+        );
+    }
+    (None, Some(error))
+}

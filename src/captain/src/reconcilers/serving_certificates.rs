@@ -1,0 +1,82 @@
+//! Approves the kubelets' requests for serving certificates, including renewals.
+//!
+//! These are not runs: a joining node needs its certificate while its own run is open.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use jiff::{SignedDuration, Timestamp};
+use pooldeck_external::ssh::Transport;
+use pooldeck_model::{Pool, PoolName};
+use pooldeck_state::rules::hold::JobKind;
+
+use crate::{jobs::Job, pool_script, state::CaptainState};
+
+/// Longer than the poll that shows the result, so that a request is normally approved only once.
+const RETRY_INTERVAL: SignedDuration = SignedDuration::from_secs(7);
+/// The script calls kubectl once per request, and must finish within the limit of a `fetch`.
+const MAX_BATCH: usize = 25;
+
+/// The latest attempt for each pool, with its start time.
+#[derive(Default)]
+pub struct ServingCertificates(BTreeMap<PoolName, (Timestamp, Option<Job<()>>)>);
+
+impl ServingCertificates {
+    /// Starts an approval for each pool that has valid pending requests.
+    pub fn tick(
+        &mut self,
+        state: &CaptainState,
+        transport: &Arc<dyn Transport>,
+        holder: &str,
+        now: Timestamp,
+    ) {
+        self.0.retain(|_, (started, job)| {
+            if let Some(Err(error)) = Job::take(job) {
+                tracing::warn!(
+                    "failed to approve serving certificates: {}",
+                    error.summary()
+                );
+            }
+            job.is_some() || now.duration_since(*started).abs() < RETRY_INTERVAL
+        });
+        for pool in state.snapshot.fleet.pools.values() {
+            // An adopted cluster may have an approver of its own.
+            let is_ours = !pool.adopted || pool.node_requirements().serving_certificates;
+            if !is_ours || self.0.contains_key(&pool.name) {
+                continue;
+            }
+            let requests = approvable(state, pool);
+            if requests.is_empty() {
+                continue;
+            }
+            let variables = [("POOLDECK_REQUESTS", requests.clone())];
+            let approval = pool_script::run(
+                state,
+                transport,
+                pool,
+                ("approve-certificates", &variables),
+                (holder, now),
+            );
+            let job = state.start_job(JobKind::CertificateApproval, async move {
+                approval.await?;
+                tracing::info!("approved serving certificates: {requests}");
+                Ok(())
+            });
+            self.0
+                .extend(job.map(|job| (pool.name.clone(), (now, Some(job)))));
+        }
+    }
+}
+
+/// Returns the requests that match a member, as `NAME/UID` separated by spaces.
+fn approvable(state: &CaptainState, pool: &Pool) -> String {
+    let cluster = state.snapshot.observed.pools.get(&pool.name);
+    let cluster = cluster.filter(|it| it.error.is_none());
+    let requests = cluster.iter().flat_map(|it| &it.addons);
+    let valid = requests
+        .flat_map(|it| &it.serving_requests)
+        .filter(|it| it.rejection(pool).is_none());
+    let words = valid
+        .take(MAX_BATCH)
+        .map(|it| format!("{}/{}", it.name, it.uid));
+    words.collect::<Vec<_>>().join(" ")
+}

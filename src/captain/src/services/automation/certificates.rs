@@ -1,0 +1,68 @@
+//! Decides when to renew a pool's control-plane certificates.
+
+use jiff::{SignedDuration, Timestamp};
+use pooldeck_model::{AutomationMode, Pool, Role, cluster::cluster_health::RENEW_BEFORE};
+use pooldeck_planner::ops::{RenewCerts, Request};
+use pooldeck_state::{run::Outcome, store::decision::Verdict};
+
+use super::scan::{HISTORY, Scan};
+
+/// Returns `None` while no renewal is due.
+pub(super) fn decide<'a>(scan: &Scan<'a>, pool: &'a Pool) -> Option<Verdict> {
+    let (server, expires) = pool
+        .with_role(Role::ControlPlane)
+        // A run skips control planes that it cannot change, so counting them would repeat it forever.
+        .filter(|(name, _)| scan.context.can_change(name))
+        .filter_map(|(name, _)| Some((name, scan.snapshot.observed.renewal_deadline(pool, name)?)))
+        .min_by_key(|(_, expires)| *expires)?;
+    let remaining = expires.duration_since(scan.now);
+    if remaining > RENEW_BEFORE {
+        return None;
+    }
+    let renewals = || {
+        let runs = scan.runs(pool);
+        runs.filter(|run| matches!(run.plan().request, Request::RenewCerts(_)))
+    };
+    let renewed = renewals().find(|run| run.outcome == Some(Outcome::Succeeded));
+    if renewed.is_some_and(|run| remaining > lead_time(run.last_event_at, expires)) {
+        return None;
+    }
+
+    let fleet = &scan.snapshot.fleet;
+    let mut reserved = pool.members.keys().filter_map(|name| fleet.busy.get(name));
+    if let Some(run) = reserved.find(|run| !fleet.idle_runs.contains_key(*run)) {
+        return Some(Verdict::waiting(format!("run {run} is in progress"), None));
+    }
+    // Also covers the time until the next probe reports the new certificates.
+    if let Some(run) = renewals()
+        .next()
+        .filter(|run| scan.is_within(run.last_event_at, HISTORY))
+    {
+        return (run.outcome != Some(Outcome::Succeeded)).then(|| {
+            let reason = format!("run {} did not succeed; trying again", run.id());
+            Verdict::waiting(reason, Some(run.last_event_at + HISTORY))
+        });
+    }
+    let has_expired = !remaining.is_positive();
+    // Without current data, the plan would treat healthy control planes as down.
+    if !has_expired && let Err(verdict) = scan.cluster(pool) {
+        return Some(verdict);
+    }
+    let verb = if has_expired { "expired" } else { "expire" };
+    Some(Verdict::run(
+        pool.automation.renew_certs == AutomationMode::Auto,
+        format!(
+            "certificates on {server} {verb} on {}",
+            expires.strftime("%-d %b %Y")
+        ),
+        RenewCerts {
+            pool: pool.name.clone(),
+        },
+    ))
+}
+
+/// Returns how long before `expires` a certificate from the renewal at `renewed` is due. One with a
+/// short validity period is due after two thirds of it, as in cert-manager, instead of at once.
+fn lead_time(renewed: Timestamp, expires: Timestamp) -> SignedDuration {
+    (expires.duration_since(renewed) / 3).clamp(SignedDuration::ZERO, RENEW_BEFORE)
+}

@@ -1,0 +1,146 @@
+//! Creates a VM when no spare fits. It becomes a spare, which a later scan adds to the pool.
+
+use jiff::SignedDuration;
+use pooldeck_model::{
+    Automation, Bytes, Capacity, Pool, ServerName, hint,
+    host::vm::{Vm, VmPhase, VmRequest},
+    suggest,
+};
+use pooldeck_planner::plan::format;
+use pooldeck_state::store::decision::{AutomaticChange, DecisionState, Verdict};
+
+use super::scan::{FAILURE_BACKOFF, Scan};
+
+/// How long a newly ready VM has to become a spare, which takes a first probe and preflight.
+const PROBE_WAIT: SignedDuration = SignedDuration::from_mins(1);
+
+/// Maximum number of times that the retry backoff doubles, once for each further failed VM.
+const MAX_DOUBLINGS: usize = 4;
+
+/// The VM that automation would create.
+pub(super) struct NewVm {
+    pub name: ServerName,
+    /// Its size in Proxmox.
+    pub nominal: Capacity,
+    /// A low estimate of what its kernel reports.
+    pub capacity: Capacity,
+    limit: usize,
+}
+
+impl NewVm {
+    /// Returns the VM that automation would create, or `None` if Proxmox is not configured,
+    /// `max_automatic_vms` is 0, or the pool has a selector, which a new VM might not match.
+    pub fn allowed(scan: &Scan<'_>, pool: &Pool) -> Option<Self> {
+        let settings = scan.snapshot.proxmox().ok()?;
+        let nominal = settings.size.capacity();
+        (settings.max_automatic_vms > 0 && pool.scheduling.selector.is_empty()).then(|| Self {
+            name: scan.snapshot.next_vm_name(),
+            nominal,
+            capacity: Capacity::new(nominal.cores, Bytes(nominal.memory.0 / 100 * 95)),
+            limit: settings.max_automatic_vms as usize,
+        })
+    }
+
+    /// Returns how many VMs provide `missing`, and at least one.
+    pub fn count_for(&self, missing: Capacity) -> usize {
+        let by_cores = u64::from(missing.cores.div_ceil(self.capacity.cores.max(1)));
+        let by_memory = missing.memory.0.div_ceil(self.capacity.memory.0.max(1));
+        usize::try_from(by_cores.max(by_memory).max(1)).unwrap_or(usize::MAX)
+    }
+
+    /// Decides whether to create the next of the `needed` VMs that would resolve `shortage`.
+    /// Without `is_auto`, the creation is only proposed.
+    pub fn decide(
+        &self,
+        scan: &Scan<'_>,
+        (pool, automation): (&Pool, Automation),
+        is_auto: bool,
+        needed: usize,
+        shortage: &str,
+    ) -> Verdict {
+        let snapshot = scan.snapshot;
+        if let Some(verdict) = await_last_vm(scan, (pool, automation), shortage) {
+            return verdict;
+        }
+        let automatic = || snapshot.vms.values().filter(|vm| vm.is_automatic());
+        if automatic().count().saturating_add(needed) > self.limit {
+            return Verdict::blocked(
+                format!(
+                    "{shortage}; {} would exceed the limit of {}",
+                    format::count(needed, "more VM"),
+                    self.limit
+                ),
+                "raise `max_automatic_vms`, or delete unused VMs; see `pooldeck vm list`",
+            );
+        }
+        let failed: Vec<&Vm> = automatic()
+            .filter(|it| it.phase == VmPhase::Failed)
+            .collect();
+        if let Some(last) = failed.iter().max_by_key(|vm| vm.since) {
+            let backoff = FAILURE_BACKOFF * (1 << (failed.len() - 1).min(MAX_DOUBLINGS));
+            if is_auto && scan.is_within(last.since, backoff) {
+                let name = &last.spec.name;
+                let reason = format!("{shortage}; creating {name} failed; trying again");
+                return Verdict::waiting(reason, Some(last.since + backoff));
+            }
+        }
+        let request = VmRequest::for_pool(&pool.name);
+        if let Err(error) = snapshot.plan_vm(&request) {
+            return Verdict::blocked(
+                format!("{shortage}; cannot create a VM: {}", error.summary()),
+                error
+                    .hint
+                    .clone()
+                    .unwrap_or_else(|| "see `pooldeck vm list`".into()),
+            );
+        }
+        let acting = Verdict::acting(
+            format!(
+                "{shortage}: create a VM with {}",
+                format::size(self.nominal)
+            ),
+            AutomaticChange::CreateVm(Box::new(request)),
+        );
+        if is_auto {
+            return acting;
+        }
+        Verdict {
+            state: DecisionState::Proposed,
+            hint: Some(hint!("review it with {}", suggest!("vm create"))),
+            ..acting
+        }
+    }
+}
+
+/// Returns a waiting verdict while a VM for this pool, or one that an operator requested, is about
+/// to become a spare. Returns a blocked verdict if an automatic VM has not become one within
+/// [`PROBE_WAIT`], and `None` if no VM is in the way.
+fn await_last_vm(
+    scan: &Scan<'_>,
+    (pool, automation): (&Pool, Automation),
+    shortage: &str,
+) -> Option<Verdict> {
+    let (snapshot, spares) = (scan.snapshot, scan.spares(pool, automation));
+    let vms = snapshot.vms.iter();
+    let mut vms = vms.filter(|(_, vm)| vm.pool.as_ref().is_none_or(|it| *it == pool.name));
+    vms.find_map(|(name, vm)| {
+        // The VM is ready and no run has used it, but it is not a spare for this pool.
+        let is_unusable = vm.phase == VmPhase::Ready
+            && snapshot.fleet.generation(name) == 0
+            && !scan.held.contains_key(name)
+            && spares.iter().all(|it| it.name() != name);
+        if vm.is_being_created() || is_unusable && scan.is_within(vm.since, PROBE_WAIT) {
+            return Some(Verdict::waiting(
+                format!("{shortage}; waiting for VM {name}"),
+                None,
+            ));
+        }
+        // The next clone of the template would be no better.
+        (is_unusable && vm.is_automatic()).then(|| {
+            Verdict::blocked(
+                format!("{shortage}; the new VM {name} cannot join the pool"),
+                format!("see `pooldeck server show {name}`; fix it, or delete it"),
+            )
+        })
+    })
+}

@@ -1,0 +1,85 @@
+//! Sends a request from the active captain once a minute, so that a dead man's switch notices when it stops.
+
+use std::time::{Duration, Instant};
+
+use futures::FutureExt;
+use jiff::Timestamp;
+use pooldeck_model::{Diagnostic, FleetId};
+use serde::Deserialize;
+use serde_json::json;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{ReceiverKind, webhook::Webhook};
+
+const INTERVAL: Duration = Duration::from_mins(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+const FAILURES_BEFORE_ALERT: u32 = 3;
+
+/// The `heartbeat` of `notifications.yaml`, which has the keys of a webhook.
+#[derive(Clone, Deserialize)]
+#[serde(try_from = "Webhook")]
+pub struct Heartbeat(Webhook);
+
+impl TryFrom<Webhook> for Heartbeat {
+    type Error = String;
+
+    fn try_from(webhook: Webhook) -> Result<Self, String> {
+        webhook
+            .validate(ReceiverKind::Webhook)
+            .map(|()| Self(webhook))
+    }
+}
+
+impl Heartbeat {
+    /// Posts one heartbeat, within 30 seconds. Errors contain no secrets.
+    pub async fn send(&self, fleet: &FleetId, now: Timestamp) -> Result<(), Diagnostic> {
+        let body = json!({ "fleet": fleet, "status": "alive", "at": now });
+        self.0.post(self.0.url()?, &body, None).await
+    }
+}
+
+/// Sends heartbeats, one at a time.
+#[derive(Default)]
+pub(super) struct HeartbeatSender {
+    attempt: Option<AbortOnDropHandle<Result<(), Diagnostic>>>,
+    started: Option<Instant>,
+    /// Consecutive failed attempts.
+    failures: u32,
+    /// Set once several attempts in a row have failed.
+    pub error: Option<String>,
+}
+
+impl HeartbeatSender {
+    /// Collects the result of the last heartbeat, and starts the next if it is due.
+    pub fn tick(&mut self, heartbeat: &Heartbeat, fleet: &FleetId) {
+        if let Some(task) = &mut self.attempt {
+            let Some(result) = task.now_or_never() else {
+                return;
+            };
+            let error = result.ok().and_then(Result::err);
+            self.failures = if error.is_some() {
+                self.failures + 1
+            } else {
+                0
+            };
+            self.error = error
+                .filter(|_| self.failures >= FAILURES_BEFORE_ALERT)
+                .map(|error| error.summary());
+            self.attempt = None;
+        }
+        let interval = if (1..FAILURES_BEFORE_ALERT).contains(&self.failures) {
+            RETRY_INTERVAL
+        } else {
+            INTERVAL
+        };
+        if self
+            .started
+            .is_none_or(|started| started.elapsed() >= interval)
+        {
+            let (heartbeat, fleet) = (heartbeat.clone(), fleet.clone());
+            let task = tokio::spawn(async move { heartbeat.send(&fleet, Timestamp::now()).await });
+            (self.attempt, self.started) =
+                (Some(AbortOnDropHandle::new(task)), Some(Instant::now()));
+        }
+    }
+}

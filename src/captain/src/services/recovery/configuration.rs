@@ -1,0 +1,233 @@
+//! The part of a state backup that is encrypted with the [`RecoveryKey`].
+//!
+//! These records select code to run, hosts to connect to and the recipients of backups, and they
+//! describe every pool. A server that holds the backup must neither read nor change them.
+
+use std::{collections::BTreeMap, io, sync::Arc};
+
+use jiff::Timestamp;
+use pooldeck_model::{
+    AutomationSettings, BackupSettings, FleetSettings, MachineId, Pool, PoolName, Server,
+    ServerName,
+    addon::AddonCatalog,
+    auth::{tenancy::Tenancy, token::Token},
+    host::{
+        hardware_id::HardwareId,
+        power::{PowerAction, PoweredOff},
+        proxmox::ProxmoxSettings,
+        vm::{Vm, VmPhase},
+    },
+    name::{ScheduleName, TokenName},
+    pool::{
+        patching::PatchingSettings,
+        schedule::{Loan, Schedule},
+    },
+    text::json_bytes,
+};
+use pooldeck_state::store::{Revision, record::ServerRecord, snapshot::Snapshot};
+use serde::{Deserialize, Serialize};
+
+use super::{Evidence, RecoveryKey, pool_state::PoolState};
+
+/// The records that no server or cluster can report.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Configuration {
+    pub settings: FleetSettings,
+    pub addons: Arc<AddonCatalog>,
+    pub vms: BTreeMap<ServerName, Vm>,
+    pub tenancies: BTreeMap<ServerName, Tenancy>,
+    pub pools: BTreeMap<PoolName, PoolConfiguration>,
+    /// `None` in a backup from before store format 16.
+    #[serde(default)]
+    pub tokens: Option<BTreeMap<TokenName, Token>>,
+    #[serde(default)]
+    pub servers: BTreeMap<ServerName, ServerHistory>,
+    #[serde(default)]
+    pub kubeconfigs: BTreeMap<PoolName, Timestamp>,
+    #[serde(default)]
+    pub grants: BTreeMap<String, pooldeck_model::auth::access::GrantRecord>,
+    /// Whether the captain had notification settings. The file itself has secrets, and is not saved.
+    #[serde(default)]
+    pub notifies: bool,
+}
+
+/// The fields of a [`ServerRecord`] that a server cannot report, at least while it is down.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServerHistory {
+    machine: Option<MachineId>,
+    hardware: HardwareId,
+    previous_pool: Option<PoolName>,
+    last_power_change: Option<(PowerAction, Timestamp)>,
+    updates_due: Option<Timestamp>,
+    update_failed: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    powered_off: Option<PoweredOff>,
+}
+
+impl ServerHistory {
+    fn of(record: &ServerRecord) -> Self {
+        Self {
+            machine: record.machine.clone(),
+            hardware: record.hardware.clone(),
+            previous_pool: record.previous_pool.clone(),
+            last_power_change: record.last_power_change,
+            updates_due: record.updates_due,
+            update_failed: record.update_failed,
+            powered_off: record.powered_off,
+        }
+    }
+
+    /// Completes a recovered record, unless another machine now has the server's name.
+    pub(super) fn apply_to(self, record: &mut ServerRecord) {
+        if record.machine.is_none() || record.machine == self.machine {
+            Self {
+                machine: record.machine,
+                hardware: record.hardware,
+                previous_pool: record.previous_pool,
+                last_power_change: record.last_power_change,
+                updates_due: record.updates_due,
+                update_failed: record.update_failed,
+                powered_off: record.powered_off,
+            } = self;
+        }
+    }
+}
+
+/// The fields of a [`Pool`] that `pool set` changes, and its security settings, schedules and loans.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PoolConfiguration {
+    env: Option<String>,
+    protected: bool,
+    automation: AutomationSettings,
+    patching: PatchingSettings,
+    backups: Option<BackupSettings>,
+    usage_label: Option<String>,
+    #[serde(default)]
+    security: pooldeck_model::pool::security::PoolSecurity,
+    #[serde(default)]
+    schedules: BTreeMap<ScheduleName, Schedule>,
+    #[serde(default)]
+    resized_by_schedule: bool,
+    #[serde(default)]
+    loans: BTreeMap<ServerName, Loan>,
+}
+
+/// A [`Configuration`], and the store revision and time at which it was saved.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct SavedConfiguration {
+    pub revision: Revision,
+    pub at: Timestamp,
+    pub configuration: Configuration,
+    /// The state of every pool, which only the captain can have written. `None` in a backup from before
+    /// store format 17.
+    #[serde(default)]
+    pub pools: Option<Vec<PoolState>>,
+}
+
+impl Configuration {
+    pub(super) fn of(snapshot: &Snapshot) -> Self {
+        let fleet = &snapshot.fleet;
+        let pools = fleet.pools.iter();
+        Self {
+            settings: fleet.settings,
+            addons: fleet.addons.clone(),
+            vms: snapshot.vms.clone(),
+            tenancies: fleet.tenancies.clone(),
+            tokens: Some(snapshot.tokens.clone()),
+            servers: (snapshot.records.iter())
+                .map(|(name, record)| (name.clone(), ServerHistory::of(record)))
+                .collect(),
+            kubeconfigs: snapshot.kubeconfigs.clone(),
+            grants: snapshot.grants.clone(),
+            notifies: snapshot
+                .captain
+                .as_ref()
+                .is_some_and(|captain| captain.notifies)
+                || snapshot
+                    .recovered
+                    .as_ref()
+                    .is_some_and(|record| record.lost_notifications),
+            pools: pools
+                .map(|(name, pool)| (name.clone(), PoolConfiguration::of(pool)))
+                .collect(),
+        }
+    }
+
+    /// Returns the VMs whose records are restored. Any other VM may have left its phase since the
+    /// backup, and continuing that phase could change or delete a VM that is in use.
+    pub fn ready_vms(&self) -> impl Iterator<Item = (&ServerName, &Vm)> {
+        self.vms.iter().filter(|(_, vm)| vm.phase == VmPhase::Ready)
+    }
+
+    /// Returns the ready VMs as servers, with their pinned host keys.
+    pub fn vm_servers(&self, proxmox: &ProxmoxSettings) -> impl Iterator<Item = Server> {
+        self.ready_vms()
+            .filter_map(|(_, vm)| Some(proxmox.server(&vm.spec, vm.connection.as_ref()?)))
+    }
+}
+
+impl PoolConfiguration {
+    fn of(pool: &Pool) -> Self {
+        Self {
+            env: pool.env.clone(),
+            protected: pool.protected,
+            automation: pool.automation,
+            patching: pool.patching.clone(),
+            backups: pool.backups.clone(),
+            usage_label: pool.usage_label.clone(),
+            security: pool.security.clone(),
+            schedules: pool.schedules.clone(),
+            resized_by_schedule: pool.resized_by_schedule,
+            loans: pool.loans.clone(),
+        }
+    }
+
+    pub(super) fn apply_to(self, pool: &mut Pool) {
+        Self {
+            env: pool.env,
+            protected: pool.protected,
+            automation: pool.automation,
+            patching: pool.patching,
+            backups: pool.backups,
+            usage_label: pool.usage_label,
+            security: pool.security,
+            schedules: pool.schedules,
+            resized_by_schedule: pool.resized_by_schedule,
+            loans: pool.loans,
+        } = self;
+        pool.loans.retain(|name, _| pool.members.contains_key(name));
+    }
+}
+
+impl SavedConfiguration {
+    /// Returns the value of [`super::BackupFile::configuration`].
+    pub(super) fn encrypt(&self, snapshot: &Snapshot, key: &RecoveryKey) -> io::Result<String> {
+        key.encrypt(&snapshot.fleet.id, &serde_json::to_vec(self)?)
+    }
+
+    /// Returns the newest configuration in any pool's backup that one of `keys` decrypts, and that key.
+    pub fn newest<'a>(
+        evidence: &Evidence,
+        keys: &'a [RecoveryKey],
+    ) -> Option<(Self, &'a RecoveryKey)> {
+        let files = evidence.backups.values().map(|it| &it.file);
+        let decrypt = |text: &Option<String>| {
+            keys.iter().find_map(|key| {
+                let plain = key.decrypt(&evidence.fleet, text.as_ref()?)?;
+                Some((json_bytes::parse::<Self>(&plain).ok()?, key))
+            })
+        };
+        let current = files
+            .clone()
+            .filter_map(|file| decrypt(&file.configuration));
+        current.max_by_key(|(saved, _)| saved.revision).or_else(|| {
+            let earlier = files.filter_map(|file| decrypt(&file.undecrypted));
+            let (mut saved, key) = earlier.max_by_key(|(saved, _)| saved.revision)?;
+            // Nobody could revoke these tokens in the store that replaced theirs.
+            saved.configuration.tokens = None;
+            // That store has changed the pools since.
+            saved.pools = None;
+            Some((saved, key))
+        })
+    }
+}

@@ -1,0 +1,354 @@
+//! Decides which outages, reboots and alerts to record for the timeline. It performs no I/O.
+//!
+//! The ongoing incidents are in the store, so a new captain continues them. It uses the same
+//! [`Evaluation`] as notifications, so missing or old observations neither start nor end one.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jiff::{SignedDuration, Timestamp};
+use pooldeck_model::{
+    PoolName, ServerName,
+    health::FaultKind,
+    host::power::{BOOT_TIME, PowerAction},
+};
+use pooldeck_planner::steps::NodeEffect;
+use pooldeck_state::{
+    run::Run,
+    status::{self, Alert, AlertKind, AlertTarget, ServerCondition, ServerRow, format},
+    store::{
+        incident::{self, Incident, IncidentKind, MAX_INCIDENTS},
+        metadata::Severity,
+        snapshot::Snapshot,
+    },
+};
+
+use super::notifications::Evaluation;
+
+/// Evaluation interval per 1,000 servers. A condition is recorded after two consecutive evaluations.
+const INTERVAL: SignedDuration = SignedDuration::from_secs(5);
+/// How long a condition must be gone before its end is written. Faster flapping costs no writes.
+const CLEAR_HOLD: SignedDuration = SignedDuration::from_secs(30);
+/// A recurrence within this time of the end continues the same incident.
+const MERGE_WINDOW: SignedDuration = SignedDuration::from_mins(10);
+/// A shorter time without a captain, such as a restart or a failover, is not recorded.
+const MIN_GAP: SignedDuration = SignedDuration::from_mins(1);
+const MAX_MESSAGE_CHARS: usize = 200;
+
+/// The target and kind of an incident. Repeats of the same outage or alert have the same key.
+type Key = (AlertTarget, IncidentKind);
+
+/// Changes to [`Snapshot::incidents`] by name; `None` deletes one.
+pub type Changes = BTreeMap<String, Option<Incident>>;
+
+/// Turns the captain's observations into [`Incident`] records.
+pub struct Recorder {
+    /// When this captain started.
+    started: Timestamp,
+    evaluated_at: Option<Timestamp>,
+    /// The conditions of the previous evaluation, and when each was first seen.
+    seen: BTreeMap<Key, Timestamp>,
+    /// When the condition of each ongoing incident was first seen to be absent, by incident name.
+    clear_since: BTreeMap<String, Timestamp>,
+    /// Reboots and the period before this captain started, until they are committed.
+    buffered: Vec<Incident>,
+}
+
+impl Recorder {
+    /// Creates the recorder of a captain that starts `now`. If the previous captain's last heartbeat
+    /// in `snapshot` is over a minute old, the time since then is recorded as not monitored.
+    pub fn new(snapshot: &Snapshot, now: Timestamp) -> Self {
+        let heartbeat = snapshot.captain.as_ref().map(|it| it.at);
+        let gap = heartbeat.filter(|at| MIN_GAP < now.duration_since(*at));
+        Self {
+            started: now,
+            evaluated_at: None,
+            seen: BTreeMap::new(),
+            clear_since: BTreeMap::new(),
+            buffered: Vec::from_iter(gap.map(|at| Incident::monitoring_gap(at, now))),
+        }
+    }
+
+    /// Buffers a reboot. `last_seen` is the last response of the server with its previous boot ID.
+    pub fn on_reboot(
+        &mut self,
+        snapshot: &Snapshot,
+        server: &ServerName,
+        last_seen: Timestamp,
+        now: Timestamp,
+    ) {
+        let status = snapshot.observed.servers.get(server);
+        let booted_at = status.and_then(|it| {
+            let uptime = it.usage.as_ref()?.uptime.try_into().ok()?;
+            now.checked_sub(SignedDuration::from_secs(uptime)).ok()
+        });
+        let at = booted_at.filter(|it| last_seen <= *it).unwrap_or(now);
+        let run = snapshot.runs.values().rev().find(|run| {
+            run.steps_on(server).any(|(step, progress)| {
+                matches!(step.effect(), NodeEffect::Reboots | NodeEffect::PowersOn)
+                    && progress.changes
+                    && progress.started_at.is_some()
+                    && progress
+                        .ended_at
+                        .map_or(run.is_open(), |it| last_seen <= it)
+            })
+        });
+        let power_change =
+            (snapshot.records.get(server)).and_then(|record| record.last_power_change);
+        let message = match (run, power_change) {
+            (Some(run), _) => format!("rebooted by run {}", run.id()),
+            (None, Some((PowerAction::On | PowerAction::Cycle, sent_at)))
+                if (SignedDuration::ZERO..BOOT_TIME).contains(&at.duration_since(sent_at)) =>
+            {
+                "booted after a power command".to_owned()
+            }
+            (None, _) => "rebooted outside a run".to_owned(),
+        };
+        let target = AlertTarget::Server(server.clone());
+        // Bounds the buffer while the store rejects commits.
+        self.buffered.truncate(MAX_INCIDENTS - 1);
+        self.buffered.push(Incident {
+            kind: IncidentKind::Reboot(run.map(Run::id)),
+            pool: pool_of(snapshot, &target),
+            target,
+            severity: Severity::Warning,
+            message,
+            started_at: at,
+            ended_at: Some(at),
+            cleared: true,
+            count: 1,
+        });
+    }
+
+    /// Returns the changes to commit now, usually none. If they are not committed, a later call
+    /// returns them again.
+    pub fn changes(&mut self, snapshot: &Snapshot, now: Timestamp) -> Changes {
+        let thousands = snapshot.fleet.servers.len().div_ceil(1000).clamp(1, 6);
+        let interval = INTERVAL * i32::try_from(thousands).unwrap_or(1);
+        let is_due = (self.evaluated_at).is_none_or(|at| interval <= now.duration_since(at).abs());
+        if !is_due && self.buffered.is_empty() {
+            return Changes::new();
+        }
+        let mut log = Log::new(&snapshot.incidents, now);
+        for incident in &self.buffered {
+            log.start(incident.clone());
+        }
+        if is_due {
+            self.evaluated_at = Some(now);
+            // The clock may have been set back.
+            self.started = self.started.min(now);
+            self.evaluate(snapshot, &mut log, now);
+            for name in incident::expired(&snapshot.incidents, now) {
+                log.changes.entry(name.to_owned()).or_insert(None);
+            }
+        }
+        log.changes
+    }
+
+    /// Discards the buffered incidents. Call it once the result of [`Self::changes`] is committed.
+    pub fn on_committed(&mut self) {
+        self.buffered.clear();
+    }
+
+    fn evaluate(&mut self, snapshot: &Snapshot, log: &mut Log<'_>, now: Timestamp) {
+        let (servers, _, alerts) = status::assess(snapshot, now);
+        let evaluation = Evaluation::of(snapshot, &servers, &alerts, self.started, now);
+        let current = conditions(snapshot, &evaluation, &servers, &alerts, now);
+        let ongoing = || (snapshot.incidents.iter()).filter(|(_, it)| it.ended_at.is_none());
+
+        let mut clear_since = BTreeMap::new();
+        let mut recorded = BTreeSet::new();
+        for (name, incident) in ongoing() {
+            let key = key(incident);
+            let mut updated = incident.clone();
+            match current.get(&key) {
+                Some(condition) => escalate(&mut updated, condition),
+                None if is_over(&evaluation, incident) => {
+                    let since = *self.clear_since.get(name).unwrap_or(&now);
+                    clear_since.insert(name.clone(), since);
+                    updated.ended_at = (CLEAR_HOLD <= now.duration_since(since).abs())
+                        .then(|| since.max(incident.started_at));
+                    updated.cleared =
+                        updated.ended_at.is_some() && evaluation.is_monitored(&incident.target);
+                }
+                None => (),
+            }
+            if updated != *incident {
+                log.changes.insert(name.clone(), Some(updated));
+            }
+            recorded.insert(key);
+        }
+        self.clear_since = clear_since;
+
+        let mut room = MAX_INCIDENTS.saturating_sub(recorded.len());
+        let previous = std::mem::take(&mut self.seen);
+        for (key, mut condition) in current {
+            if !evaluation.is_observed(&condition.target) {
+                continue;
+            }
+            let first_seen = previous.get(&key).copied();
+            if let Some(at) = first_seen.filter(|_| room > 0 && !recorded.contains(&key)) {
+                condition.started_at = condition.started_at.min(at);
+                log.start(condition);
+                room -= 1;
+            }
+            self.seen.insert(key, first_seen.unwrap_or(now));
+        }
+    }
+}
+
+/// The stored incidents and the changes that one call of [`Recorder::changes`] makes to them.
+struct Log<'a> {
+    stored: &'a BTreeMap<String, Incident>,
+    /// The name of the newest incident of each condition.
+    latest: BTreeMap<(&'a AlertTarget, &'a IncidentKind), &'a String>,
+    changes: Changes,
+    now: Timestamp,
+}
+
+impl<'a> Log<'a> {
+    fn new(stored: &'a BTreeMap<String, Incident>, now: Timestamp) -> Self {
+        // Names sort by the time of recording, so later ones replace earlier ones.
+        let latest = stored
+            .iter()
+            .map(|(name, it)| ((&it.target, &it.kind), name));
+        Self {
+            stored,
+            latest: latest.collect(),
+            changes: Changes::new(),
+            now,
+        }
+    }
+
+    /// Adds an incident, or counts it as a recurrence of one that has only just ended.
+    fn start(&mut self, mut incident: Incident) {
+        let name = self
+            .latest
+            .get(&(&incident.target, &incident.kind))
+            .copied();
+        let previous = name.and_then(|name| Some((name, self.stored.get(name)?)));
+        if let Some((name, previous)) = previous
+            && let Some(end) = previous.ended_at
+        {
+            incident.started_at = incident.started_at.max(end.min(self.now));
+            if previous.pool == incident.pool
+                && incident.started_at.duration_since(end).abs() < MERGE_WINDOW
+            {
+                let mut merged = Incident {
+                    ended_at: incident.ended_at,
+                    cleared: incident.cleared,
+                    count: previous.count.saturating_add(1),
+                    ..previous.clone()
+                };
+                escalate(&mut merged, &incident);
+                self.changes.insert(name.clone(), Some(merged));
+                return;
+            }
+        }
+        let name = format!("{:015}-{}", self.now.as_millisecond(), self.changes.len());
+        self.changes.insert(name, Some(incident));
+    }
+}
+
+fn key(incident: &Incident) -> Key {
+    (incident.target.clone(), incident.kind.clone())
+}
+
+/// Copies the severity and message of `current` into `incident` if `current` is more severe.
+fn escalate(incident: &mut Incident, current: &Incident) {
+    // After a move, the message could name a pool that the record's readers must not see.
+    if incident.severity < current.severity && incident.pool == current.pool {
+        incident.severity = current.severity;
+        incident.message.clone_from(&current.message);
+    }
+}
+
+/// Returns whether the absence of an incident's condition shows that it has ended.
+fn is_over(evaluation: &Evaluation<'_>, incident: &Incident) -> bool {
+    evaluation.is_conclusive(&incident.target)
+        || incident.kind == IncidentKind::Outage && evaluation.is_up(&incident.target)
+}
+
+/// Returns each current outage and alert as an ongoing incident.
+fn conditions(
+    snapshot: &Snapshot,
+    evaluation: &Evaluation<'_>,
+    servers: &[ServerRow],
+    alerts: &[Alert],
+    now: Timestamp,
+) -> BTreeMap<Key, Incident> {
+    let mut conditions = BTreeMap::new();
+    let mut add =
+        |kind, target: &AlertTarget, severity, message: &str, since: Option<Timestamp>| {
+            let printable = format::first_line(message).replace(char::is_control, " ");
+            let incident = Incident {
+                kind,
+                target: target.clone(),
+                pool: pool_of(snapshot, target),
+                severity,
+                message: format::cut(&printable, MAX_MESSAGE_CHARS),
+                started_at: since.map_or(now, |it| it.min(now)),
+                ended_at: None,
+                cleared: false,
+                count: 1,
+            };
+            let worst = (conditions.entry(key(&incident))).or_insert_with(|| incident.clone());
+            escalate(worst, &incident);
+        };
+    for alert in alerts {
+        let kind = if is_outage(&alert.kind) {
+            IncidentKind::Outage
+        } else {
+            IncidentKind::Alert(alert.id.clone())
+        };
+        // The message of such an alert includes its age, which a record must not.
+        let failure = match &alert.target {
+            AlertTarget::Server(name) => evaluation.server(name).filter(|row| {
+                matches!(row.condition, ServerCondition::Fault(kind) if alert.kind == AlertKind::Fault(kind))
+                    || matches!(alert.kind, AlertKind::Server(it) if it.health() >= status::Health::Degraded)
+            }),
+            _ => None,
+        };
+        let message = failure.map_or(alert.message.as_str(), ServerRow::failure);
+        add(kind, &alert.target, alert.severity(), message, alert.since);
+    }
+    // These servers share one alert, but each of them may really be down.
+    for row in servers
+        .iter()
+        .filter(|it| it.condition == ServerCondition::Partitioned)
+    {
+        let target = AlertTarget::Server(row.name.clone());
+        let message = "SSH unreachable during a suspected network partition";
+        add(
+            IncidentKind::Outage,
+            &target,
+            Severity::Warning,
+            message,
+            row.since,
+        );
+    }
+    conditions
+}
+
+const fn is_outage(kind: &AlertKind) -> bool {
+    match kind {
+        AlertKind::ApiUnreachable
+        | AlertKind::Server(ServerCondition::Down)
+        | AlertKind::Fault(FaultKind::NotReady) => true,
+        AlertKind::Server(ServerCondition::ConnectFailed(error)) => error.is_offline(),
+        AlertKind::Fault(fault) => fault.is_outage(),
+        _ => false,
+    }
+}
+
+/// Returns the pool that a target belongs to, or that a run is adding it to.
+fn pool_of(snapshot: &Snapshot, target: &AlertTarget) -> Option<PoolName> {
+    let of_run = |id| snapshot.runs.get(id)?.plan().request.pool();
+    let pool = match target {
+        AlertTarget::Fleet => None,
+        AlertTarget::Pool(name) => Some(name),
+        AlertTarget::Run(id) => of_run(id),
+        AlertTarget::Server(name) => (snapshot.fleet.pool_of(name).map(|it| &it.name))
+            .or_else(|| of_run(snapshot.fleet.busy.get(name)?)),
+    };
+    pool.cloned()
+}

@@ -1,0 +1,465 @@
+//! Adds a pool's context to the user's kubeconfig.
+//!
+//! Files are edited as untyped YAML, so that unknown fields survive. As with `kubectl config`,
+//! comments do not.
+
+use std::{
+    env,
+    fs::{self, DirBuilder, File},
+    io,
+    os::unix::fs::{DirBuilderExt, MetadataExt, lchown},
+    path::{Path, PathBuf},
+};
+
+use pooldeck_model::{Diagnostic, ErrorKind};
+use pooldeck_state::store::atomic_write::{self, WriteOptions};
+use serde_yaml::{Mapping, Value};
+
+/// The files that kubectl reads, in order of precedence. Only the first is ever written.
+pub struct UserKubeconfig {
+    path: PathBuf,
+    others: Vec<PathBuf>,
+}
+
+/// The result of [`UserKubeconfig::merge`].
+#[derive(Debug)]
+pub struct MergedContext {
+    pub name: String,
+    /// Whether kubectl uses it without `--context`.
+    pub is_current: bool,
+}
+
+/// The names of the three entries that make up a context.
+struct EntryNames {
+    cluster: String,
+    user: String,
+    context: String,
+}
+
+impl UserKubeconfig {
+    /// Returns the files in `$KUBECONFIG`, or else `~/.kube/config`.
+    ///
+    /// # Errors
+    /// If there is no home directory, or an existing file is unreadable or not a kubeconfig.
+    pub fn from_env() -> Result<Self, Diagnostic> {
+        let list = env::var_os("KUBECONFIG").unwrap_or_default();
+        let mut paths = env::split_paths(&list).filter(|it| !it.as_os_str().is_empty());
+        let default = || Some(env::home_dir()?.join(".kube/config"));
+        let path = paths.next().or_else(default).ok_or_else(|| {
+            Diagnostic::invalid_input("the home directory is unknown", "set KUBECONFIG")
+        })?;
+        // The write replaces the file, which must not happen to a device such as /dev/null.
+        if path.exists() && !path.is_file() {
+            let message = format!("{} is not a regular file", path.display());
+            return Err(Diagnostic::invalid_input(
+                message,
+                "set KUBECONFIG to another file",
+            ));
+        }
+        let others: Vec<_> = paths.collect();
+        // Fail before the caller issues credentials.
+        for path in others.iter().chain([&path]) {
+            read(path)?;
+        }
+        Ok(Self { path, others })
+    }
+
+    /// Returns the file that [`Self::merge`] writes.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Adds or updates the only context of the kubeconfig `issued`, atomically and with mode 0600.
+    ///
+    /// The context is named `cluster`, or `USER@CLUSTER` for limited access. It becomes the current
+    /// context only if there is none.
+    ///
+    /// # Errors
+    /// If any file uses one of the names for a cluster with another CA certificate, or if the file
+    /// is locked or cannot be written. Nothing is changed then.
+    pub fn merge(
+        &self,
+        issued: &str,
+        cluster: &str,
+        user: Option<&str>,
+    ) -> Result<MergedContext, Diagnostic> {
+        let limited = user.map(|it| format!("{it}@{cluster}"));
+        let names = EntryNames {
+            cluster: cluster.to_owned(),
+            user: limited.clone().unwrap_or(format!("{cluster}-personal")),
+            context: limited.unwrap_or(cluster.to_owned()),
+        };
+        let issued: Value = serde_yaml::from_str(issued)
+            .map_err(|_| Diagnostic::new(ErrorKind::Internal, "the new kubeconfig is invalid"))?;
+        let _lock = Lock::acquire(&self.path)?;
+        let mut config = read(&self.path)?;
+        reject_conflicts(&self.path, &config, &issued, &names)?;
+        let mut current = current_context(&config);
+        for path in &self.others {
+            let other = read(path)?;
+            reject_conflicts(path, &other, &issued, &names)?;
+            current = current.or(current_context(&other));
+        }
+        insert(&mut config, &issued, &names);
+        if current.is_none() {
+            config["current-context"] = names.context.as_str().into();
+        }
+        write(&self.path, config).map_err(|error| io_error("write", &self.path, &error))?;
+        Ok(MergedContext {
+            is_current: current.is_none_or(|it| it == names.context),
+            name: names.context,
+        })
+    }
+}
+
+/// The `FILE.lock` that kubectl also creates while it changes a kubeconfig. Removed on drop.
+struct Lock(PathBuf);
+
+impl Lock {
+    fn acquire(config: &Path) -> Result<Self, Diagnostic> {
+        let path = config.with_added_extension("lock");
+        let directory = path.parent().unwrap_or(Path::new(""));
+        let created = DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(directory);
+        created.map_err(|error| io_error("create", directory, &error))?;
+        match File::create_new(&path) {
+            Ok(_) => Ok(Self(path)),
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+                Err(io_error("create", &path, &error)
+                    .with_hint("retry; if no kubectl is running, delete that file"))
+            }
+            Err(error) => Err(io_error("create", &path, &error)),
+        }
+    }
+}
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        drop(fs::remove_file(&self.0));
+    }
+}
+
+fn io_error(verb: &str, path: &Path, error: &io::Error) -> Diagnostic {
+    Diagnostic::new(
+        ErrorKind::Io,
+        format!("failed to {verb} {}", path.display()),
+    )
+    .with_cause(error)
+    .with_hint("check its permissions, or set KUBECONFIG to another file")
+}
+
+/// Reads a kubeconfig. A missing or empty file is treated as an empty kubeconfig.
+///
+/// Fails if the file is some other kind of YAML. Otherwise a typo in `$KUBECONFIG` could write
+/// credentials into an unrelated file.
+fn read(path: &Path) -> Result<Value, Diagnostic> {
+    const FIELDS: [&str; 6] = [
+        "kind",
+        "clusters",
+        "users",
+        "contexts",
+        "current-context",
+        "preferences",
+    ];
+    let text = match fs::read_to_string(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
+        result => result.map_err(|error| io_error("read", path, &error))?,
+    };
+    let invalid = || {
+        let message = format!("{} is not a valid kubeconfig", path.display());
+        Diagnostic::invalid_input(message, "fix it, or set KUBECONFIG to another file")
+    };
+    let mut config = match serde_yaml::from_str(&text) {
+        Ok(Value::Null) => Mapping::new(),
+        Ok(Value::Mapping(it))
+            if it.is_empty() || FIELDS.iter().any(|key| it.contains_key(*key)) =>
+        {
+            it
+        }
+        Ok(_) => return Err(invalid()),
+        Err(error) => return Err(invalid().with_cause(error)),
+    };
+    for (key, value) in [("apiVersion", "v1"), ("kind", "Config")] {
+        config.entry(key.into()).or_insert(value.into());
+    }
+    let config = Value::Mapping(config);
+    let has_list = |kind: &str| match &config[format!("{kind}s")] {
+        Value::Sequence(all) => all.iter().all(|it| {
+            matches!(it, Value::Mapping(_)) && matches!(it[kind], Value::Mapping(_) | Value::Null)
+        }),
+        other => other.is_null(),
+    };
+    let is_valid =
+        config["kind"] == "Config" && ["cluster", "user", "context"].into_iter().all(has_list);
+    is_valid.then_some(config).ok_or_else(invalid)
+}
+
+fn current_context(config: &Value) -> Option<String> {
+    let name = config["current-context"].as_str();
+    name.filter(|it| !it.is_empty()).map(str::to_owned)
+}
+
+/// Returns the entries of `kind`, which is `cluster`, `user` or `context`.
+fn entries<'c>(config: &'c Value, kind: &str) -> impl Iterator<Item = &'c Value> + use<'c> {
+    config[format!("{kind}s")]
+        .as_sequence()
+        .into_iter()
+        .flatten()
+}
+
+/// Fails if `config` uses one of `names` for a cluster other than the one of `issued`.
+///
+/// Clusters are compared by CA certificate, because addresses change and are reused.
+fn reject_conflicts(
+    path: &Path,
+    config: &Value,
+    issued: &Value,
+    names: &EntryNames,
+) -> Result<(), Diagnostic> {
+    let authority = |entry: &Value| entry["cluster"]["certificate-authority-data"].clone();
+    let find = |kind, name: &str| entries(config, kind).find(|it| it["name"] == name);
+    let is_same = find("cluster", &names.cluster)
+        .is_some_and(|it| authority(it) == authority(&issued["clusters"][0]));
+    let is_foreign = |context: &Value| !is_same || context["context"]["cluster"] != names.cluster;
+    let has_foreign_user = !is_same && find("user", &names.user).is_some()
+        || entries(config, "context")
+            .any(|it| it["context"]["user"] == names.user && is_foreign(it));
+    let has_foreign_cluster = !is_same
+        && (find("cluster", &names.cluster).is_some()
+            || entries(config, "context").any(|it| it["context"]["cluster"] == names.cluster));
+    let (kind, name) = if has_foreign_cluster {
+        ("cluster", &names.cluster)
+    } else if find("context", &names.context).is_some_and(is_foreign) {
+        ("context", &names.context)
+    } else if has_foreign_user {
+        ("user", &names.user)
+    } else {
+        return Ok(());
+    };
+    let path = path.display();
+    let message = format!("the {kind} name \"{name}\" in {path} belongs to another cluster");
+    Err(Diagnostic::new(ErrorKind::Conflict, message).with_hint(
+        "choose another name with `--context NAME`, or remove the old entries with `kubectl config delete-context`, `delete-cluster` and `delete-user`",
+    ))
+}
+
+/// Adds the entries of `issued` under `names`. Existing ones keep the user's own settings, such as
+/// a proxy or a namespace, but not their credentials.
+fn insert(config: &mut Value, issued: &Value, names: &EntryNames) {
+    let mut context = issued["contexts"][0]["context"].clone();
+    context["cluster"] = names.cluster.as_str().into();
+    context["user"] = names.user.as_str().into();
+    for (kind, name, new) in [
+        ("cluster", &names.cluster, &issued["clusters"][0]["cluster"]),
+        ("user", &names.user, &issued["users"][0]["user"]),
+        ("context", &names.context, &context),
+    ] {
+        let mut all: Vec<Value> = entries(config, kind).cloned().collect();
+        let index = all
+            .iter()
+            .position(|it| it["name"] == *name)
+            .unwrap_or_else(|| {
+                all.push(Mapping::from_iter([("name".into(), name.as_str().into())]).into());
+                all.len() - 1
+            });
+        let old = all[index][kind].as_mapping().filter(|_| kind != "user");
+        let mut fields = old.cloned().unwrap_or_default();
+        // The new address may not need one.
+        fields.shift_remove("tls-server-name");
+        fields.extend(new.as_mapping().cloned().unwrap_or_default());
+        all[index][kind] = fields.into();
+        config[format!("{kind}s")] = all.into();
+    }
+}
+
+/// Writes `config` to `path` atomically, with mode 0600, following a symbolic link.
+///
+/// When running as root, the file keeps its previous owner and group.
+fn write(path: &Path, mut config: Value) -> io::Result<()> {
+    mark_ambiguous(&mut config);
+    let text = serde_yaml::to_string(&config).map_err(io::Error::other)?;
+    let text = text.replace(r#""\x01\x01"#, "\"");
+    let options = WriteOptions {
+        mode: 0o600,
+        group: None,
+        overwrite: true,
+        sync: true,
+    };
+    let target = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
+    let old = fs::metadata(&target);
+    atomic_write::write(&target, text.as_bytes(), options)?;
+    match old {
+        // Under sudo, the new file belongs to root.
+        Ok(old) if rustix::process::geteuid().is_root() => {
+            lchown(&target, Some(old.uid()), Some(old.gid()))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Returns whether kubectl, which reads YAML 1.1, could take the unquoted `text` for a boolean or a
+/// number, such as `yes`, `1_000` or `0X1F`.
+fn is_ambiguous(text: &str) -> bool {
+    let text = text.to_lowercase();
+    let is_numeric = text.starts_with(|it: char| it.is_ascii_digit() || "+-.".contains(it))
+        && text
+            .chars()
+            .all(|it| it.is_ascii_hexdigit() || "_xo+-.".contains(it));
+    is_numeric || ["y", "n", "yes", "no", "on", "off"].contains(&text.as_str())
+}
+
+/// Forces double quotes around the strings for which [`is_ambiguous`] returns true.
+///
+/// The serializer has no option for that, but it quotes strings that contain control characters.
+/// This adds two as a prefix, and [`write`] removes them from the output.
+fn mark_ambiguous(value: &mut Value) {
+    const BOOLEANS: [&str; 3] = [
+        "insecure-skip-tls-verify",
+        "disable-compression",
+        "provideClusterInfo",
+    ];
+    match value {
+        Value::String(text) if is_ambiguous(text) => {
+            text.insert_str(0, "\x01\x01");
+        }
+        Value::Sequence(all) => all.iter_mut().for_each(mark_ambiguous),
+        Value::Mapping(all) => all
+            .iter_mut()
+            .filter(|(key, _)| key.as_str().is_none_or(|it| !BOOLEANS.contains(&it)))
+            .for_each(|(_, it)| mark_ambiguous(it)),
+        _ => (),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::{PermissionsExt, symlink};
+
+    use super::*;
+
+    const ISSUED: &str = "{clusters: [{name: web, cluster: {server: 'https://new', certificate-authority-data: QUJD}}],
+        users: [{name: u, user: {token: new}}], contexts: [{name: web, context: {cluster: web, user: u}}]}";
+
+    /// Writes each text to its own file in `dir`.
+    fn files(dir: &Path, texts: &[&str]) -> UserKubeconfig {
+        let mut others: Vec<_> = (0..texts.len()).map(|n| dir.join(n.to_string())).collect();
+        for (path, text) in others.iter().zip(texts) {
+            fs::write(path, text).unwrap();
+        }
+        let path = others.remove(0);
+        UserKubeconfig { path, others }
+    }
+
+    #[test]
+    fn other_entries_and_unknown_fields_are_kept() {
+        let dir = tempfile::tempdir().unwrap();
+        let text = "{current-context: prod, future: {a: 1},
+            clusters: [{name: prod, cluster: {server: 'https://prod', future: 2}},
+                {name: web, cluster: {server: 'https://old', tls-server-name: old, proxy-url: p, certificate-authority-data: QUJD}}],
+            users: [{name: me, user: {exec: {env: [{name: A, value: 'yes'}]}}}, {name: web-personal, user: {client-key-data: old}}],
+            contexts: [{name: prod, context: {cluster: prod, user: me}}, {name: web, context: {cluster: web, user: web-personal, namespace: shop}}]}";
+        let mut file = files(dir.path(), &[text]);
+        let (target, link) = (file.path.clone(), dir.path().join("link"));
+        symlink(&target, &link).unwrap();
+        file.path = link;
+        let mut expected = read(&target).unwrap();
+
+        assert!(!file.merge(ISSUED, "web", None).unwrap().is_current);
+        let parse = |text| serde_yaml::from_str::<Value>(text).unwrap();
+        expected["clusters"][1]["cluster"] =
+            parse("{server: 'https://new', proxy-url: p, certificate-authority-data: QUJD}");
+        expected["users"][1]["user"] = parse("{token: new}");
+        assert_eq!(read(&target).unwrap(), expected);
+        assert!(
+            fs::read_to_string(&target)
+                .unwrap()
+                .contains("value: \"yes\"\n")
+        );
+        assert_eq!(
+            target.metadata().unwrap().permissions().mode() & 0o777,
+            0o600
+        );
+
+        assert_eq!(
+            file.merge(ISSUED, "web", Some("ann")).unwrap().name,
+            "ann@web"
+        );
+        let merged = read(&target).unwrap();
+        assert_eq!(merged["contexts"][1], expected["contexts"][1]);
+        assert_eq!(
+            merged["contexts"][2]["context"],
+            parse("{cluster: web, user: ann@web}")
+        );
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2);
+    }
+
+    #[test]
+    fn strings_that_kubectl_reads_as_numbers_are_quoted() {
+        let dir = tempfile::tempdir().unwrap();
+        let text = "users: [{name: me, user: {exec: {args: ['1_000', '0X1F', '-1_0.5']}}}]";
+        let file = files(dir.path(), &[text]);
+        file.merge(ISSUED, "2026_01", None).unwrap();
+        let merged = fs::read_to_string(&file.path).unwrap();
+        for text in ["1_000", "0X1F", "-1_0.5", "2026_01"] {
+            assert!(merged.contains(&format!(" \"{text}\"\n")), "{merged}");
+            assert!(!merged.contains(&format!(" {text}\n")), "{merged}");
+        }
+    }
+
+    #[test]
+    fn owner_is_kept() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = files(dir.path(), &[""]);
+        // Only root can give a file away. Other users check that it stays theirs.
+        drop(lchown(&file.path, Some(65534), None));
+        let owner = file.path.metadata().unwrap().uid();
+        file.merge(ISSUED, "web", None).unwrap();
+        assert_eq!(file.path.metadata().unwrap().uid(), owner);
+    }
+
+    #[test]
+    fn names_of_another_cluster_are_rejected_in_any_file() {
+        let ours = "clusters: [{name: web, cluster: {certificate-authority-data: QUJD}}]";
+        for text in [
+            "clusters: [{name: web, cluster: {server: 'https://new', certificate-authority-data: WFla}}]",
+            "users: [{name: web-personal, user: {token: t}}]",
+            "contexts: [{name: prod, context: {cluster: web, user: me}}]",
+            &format!("{ours}\ncontexts: [{{name: web, context: {{cluster: prod}}}}]"),
+            &format!(
+                "{ours}\ncontexts: [{{name: a, context: {{cluster: prod, user: web-personal}}}}]"
+            ),
+        ] {
+            for texts in [[text, ""], ["", text]] {
+                let dir = tempfile::tempdir().unwrap();
+                let file = files(dir.path(), &texts);
+                let error = file.merge(ISSUED, "web", None).unwrap_err();
+                assert_eq!(error.kind, ErrorKind::Conflict, "{text}");
+                assert_eq!(fs::read_to_string(&file.path).unwrap(), texts[0]);
+                assert!(file.merge(ISSUED, "other", None).unwrap().is_current);
+            }
+        }
+    }
+
+    #[test]
+    fn invalid_or_locked_file_is_not_changed() {
+        let dir = tempfile::tempdir().unwrap();
+        for text in [
+            "a: [",
+            "text",
+            "kind: Pod",
+            "all: {hosts: {s01: {}}}",
+            "users: 1",
+            "users: [1]",
+            "users: [{user: 1}]",
+        ] {
+            let file = files(dir.path(), &[text]);
+            assert!(file.merge(ISSUED, "web", None).is_err(), "{text}");
+            assert_eq!(fs::read_to_string(&file.path).unwrap(), text);
+        }
+        let (file, lock) = (files(dir.path(), &[""]), dir.path().join("0.lock"));
+        fs::write(&lock, "").unwrap();
+        assert!(file.merge(ISSUED, "web", None).is_err() && lock.exists());
+    }
+}

@@ -1,0 +1,123 @@
+//! Offers the workers of other pools when a request finds too few spares.
+
+use jiff::Timestamp;
+use pooldeck_model::{Diagnostic, PoolName, hint};
+use pooldeck_planner::{
+    ops::{Move, Request, Resize},
+    plan::{
+        PlanContext, PlanError, Site,
+        sizing::lending::{self, Offer},
+    },
+};
+use pooldeck_state::store::snapshot::Snapshot;
+
+/// Returns the offers of the visible pools that would ease `error`, which is none unless it is a shortage.
+fn offers(
+    snapshot: &Snapshot,
+    request: &Request,
+    error: &PlanError,
+    now: Timestamp,
+    is_visible: &dyn Fn(&PoolName) -> bool,
+) -> Vec<Offer> {
+    let (PlanError::Shortage(shortage), Some(pool)) = (error, request.pool()) else {
+        return Vec::new();
+    };
+    let context = PlanContext {
+        fleet: &snapshot.fleet,
+        observed: &snapshot.observed,
+        now,
+        site: &Site::default(),
+        simulates_drains: true,
+    };
+    let only = match request {
+        Request::Resize(Resize { only, .. })
+        | Request::Create(pooldeck_planner::ops::Create { only, .. }) => only.clone(),
+        _ => pooldeck_model::pool::labels::LabelSelector::default(),
+    };
+    lending::offers(&context, pool, shortage.missing(), &only, is_visible)
+}
+
+/// Returns the move that takes up `offers`, if the request resizes a pool.
+fn move_for(request: &Request, offers: &[Offer]) -> Option<Move> {
+    let Request::Resize(Resize {
+        pool, keep_until, ..
+    }) = request
+    else {
+        return None;
+    };
+    let servers = offers.iter().flat_map(|offer| {
+        offer
+            .servers
+            .iter()
+            .map(|server| (server.clone(), offer.pool.clone()))
+    });
+    (!offers.is_empty()).then(|| Move {
+        servers: servers.collect(),
+        to: pool.clone(),
+        until: *keep_until,
+    })
+}
+
+/// Converts `error`, and adds what the visible pools can spare.
+pub(crate) fn explain(
+    snapshot: &Snapshot,
+    request: &Request,
+    error: PlanError,
+    now: Timestamp,
+    is_visible: &dyn Fn(&PoolName) -> bool,
+) -> Diagnostic {
+    let offers = offers(snapshot, request, &error, now, is_visible);
+    let offered = offers.iter().map(|offer| offer.capacity).sum();
+    let rest = match &error {
+        PlanError::Shortage(shortage) => {
+            shortage.missing().saturating_sub(offered).format_nonzero()
+        }
+        PlanError::Rejected(_) => None,
+    };
+    let mut error = Diagnostic::from(error);
+    let Some(first) = offers.first() else {
+        return error;
+    };
+    // The picker has room for only the first lines.
+    let causes: Vec<_> = offers
+        .iter()
+        .map(Offer::describe)
+        .chain(rest.map(|rest| format!("even with those, the request is {rest} short")))
+        .chain(error.cause.take())
+        .collect();
+    let release = || {
+        Request::from(Resize {
+            remove: first.servers.iter().cloned().collect(),
+            ..Resize::unchanged(first.pool.clone())
+        })
+    };
+    let advice = match move_for(request, &offers) {
+        Some(request) => {
+            let placeholder = request.until.is_none().then_some("TIME");
+            hint!(
+                "or first borrow workers with {}",
+                Request::from(request)
+                    .operation()
+                    .command()
+                    .option("until", placeholder)
+            )
+        }
+        None => hint!("or first free workers, as with {}", &release()),
+    };
+    error
+        .with_cause(causes.join("\n"))
+        .with_further_hint(advice)
+}
+
+/// Returns the move that would ease the shortage of a resize, if it fails for that reason.
+pub fn suggest_move(snapshot: &Snapshot, request: &Request, now: Timestamp) -> Option<Move> {
+    let error = pooldeck_planner::ops::plan(
+        &snapshot.fleet,
+        &snapshot.observed,
+        request,
+        now,
+        &Site::default(),
+    )
+    .err()?;
+    move_for(request, &offers(snapshot, request, &error, now, &|_| true))
+}

@@ -1,0 +1,115 @@
+//! A temporary file in the age format (<https://age-encryption.org/v1>), with a key that reads it.
+
+use std::{
+    fs::File,
+    io::{BufReader, Read, Seek},
+    os::fd::{AsFd, BorrowedFd},
+    path::Path,
+};
+
+use age::{DecryptError, Decryptor, Encryptor, IdentityFile, pq, stream::StreamWriter, x25519};
+use pooldeck_model::{ArchiveSummary, Diagnostic, ErrorKind, Recipient};
+
+use super::{archive, temporary_file, temporary_file_error};
+
+type Identities = Vec<Box<dyn age::Identity + Send + Sync>>;
+
+pub(super) struct EncryptedFile {
+    file: File,
+    identities: Identities,
+}
+
+impl EncryptedFile {
+    pub fn new(file: File, identities: Identities) -> Self {
+        Self { file, identities }
+    }
+
+    /// Creates a file for `recipients`, and the writer that fills it.
+    ///
+    /// It is also encrypted to a random key that exists only in this value. That lets the captain
+    /// decrypt and verify a backup without having any recipient's private key.
+    #[expect(
+        deprecated,
+        reason = "age cannot mix post-quantum and X25519 recipients"
+    )]
+    pub fn create(recipients: &[Recipient]) -> Result<(Self, StreamWriter<File>), Diagnostic> {
+        let (own, public): (
+            Box<dyn age::Identity + Send + Sync>,
+            Box<dyn age::Recipient>,
+        ) = if recipients.iter().any(Recipient::is_post_quantum) {
+            let own = pq::Identity::generate();
+            let public = own.to_public();
+            (Box::new(own), Box::new(public))
+        } else {
+            let own = x25519::Identity::generate();
+            let public = own.to_public();
+            (Box::new(own), Box::new(public))
+        };
+        let keys = recipients.iter().map(Recipient::key).chain([Ok(public)]);
+        let keys = keys.collect::<Result<Vec<_>, _>>()?;
+        let encryptor =
+            Encryptor::with_recipients(keys.iter().map(|it| &**it)).map_err(|error| {
+                Diagnostic::new(ErrorKind::InvalidInput, "cannot encrypt to the recipients")
+                    .with_cause(error)
+            })?;
+        let file = temporary_file()?;
+        let writer = file.try_clone().and_then(|it| encryptor.wrap_output(it));
+        let writer = writer.map_err(temporary_file_error)?;
+        Ok((Self::new(file, vec![own]), writer))
+    }
+
+    /// Returns the file, rewound. All readers share one offset, so use one at a time.
+    pub fn ciphertext(&self) -> Result<File, Diagnostic> {
+        let mut file = self.file.try_clone().map_err(temporary_file_error)?;
+        file.rewind().map_err(temporary_file_error)?;
+        Ok(file)
+    }
+
+    /// Returns a reader that fails if the file is truncated or was modified.
+    pub fn plaintext(&self) -> Result<impl Read + Send + use<>, Diagnostic> {
+        let identities = self.identities.iter().map(|it| &**it as &dyn age::Identity);
+        Decryptor::new_buffered(BufReader::new(self.ciphertext()?))
+            .and_then(|decryptor| decryptor.decrypt(identities))
+            .map_err(|error| match error {
+                DecryptError::NoMatchingKeys => Diagnostic::invalid_input(
+                    "the backup is not encrypted to this key",
+                    "pass the private key of one of the backup's recipients with `--identity`",
+                ),
+                error => archive::corrupt(error),
+            })
+    }
+
+    /// Decrypts the archive and verifies its checksums.
+    pub async fn inspect(&self) -> Result<ArchiveSummary, Diagnostic> {
+        let plaintext = self.plaintext()?;
+        let inspected = tokio::task::spawn_blocking(|| archive::inspect(plaintext)).await;
+        inspected.map_err(|error| {
+            Diagnostic::new(ErrorKind::Internal, "failed to verify the backup").with_cause(error)
+        })?
+    }
+}
+
+impl AsFd for EncryptedFile {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.file.as_fd()
+    }
+}
+
+/// Reads the private keys in a file written by `age-keygen`.
+pub(super) fn read_identities(path: Option<&Path>) -> Result<Identities, Diagnostic> {
+    let path = path.ok_or_else(|| {
+        Diagnostic::invalid_input(
+            "a backup file must be encrypted, and needs its key",
+            "pass the `.age` file with `--from`, and its private key with `--identity FILE`",
+        )
+    })?;
+    let unreadable = Diagnostic::invalid_input(
+        format!("cannot read an age private key from {}", path.display()),
+        "use a file from `pooldeck pool create-backup-key` or `age-keygen` that the captain's user can read",
+    );
+    // The parser's errors give a line number, never the line.
+    let file = File::open(path).and_then(|it| IdentityFile::from_buffer(BufReader::new(it)));
+    let file = file.map_err(|error| unreadable.clone().with_cause(error))?;
+    let identities = file.into_identities().ok().filter(|it| !it.is_empty());
+    identities.ok_or(unreadable)
+}

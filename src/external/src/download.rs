@@ -1,0 +1,238 @@
+//! Fetches the manifests and Helm charts of add-ons on the captain's host, and verifies them.
+
+use std::{
+    env,
+    ffi::OsStr,
+    path::{Path, PathBuf},
+    process::Stdio,
+    time::Duration,
+};
+
+use futures::future::BoxFuture;
+use pooldeck_model::{Diagnostic, ErrorKind, addon::Chart, text::checksum};
+use pooldeck_planner::plan::policy::{Download, Downloads};
+use reqwest::{Certificate, Url, redirect::Policy};
+use tokio::{fs, process::Command, time::timeout};
+
+use crate::http;
+
+/// The largest upstream manifests, with their CRDs, have a few megabytes.
+const MAX_BYTES: usize = 32 << 20;
+/// Time limit for one file.
+const TIMEOUT: Duration = Duration::from_mins(2);
+
+/// The source of add-on files: the network and the local disk, or the simulator.
+pub trait Downloader: Send + Sync {
+    /// Returns the content of `file`, which is one of `downloads.files`.
+    ///
+    /// # Errors
+    /// If the file is unavailable, or does not have its pinned checksum or version.
+    fn fetch<'a>(
+        &'a self,
+        file: &'a Download,
+        downloads: &'a Downloads,
+    ) -> BoxFuture<'a, Result<Vec<u8>, Diagnostic>>;
+}
+
+/// The real [`Downloader`]. It uses the proxy variables and Helm's settings of the captain's process.
+pub struct NetworkDownloader;
+
+impl Downloader for NetworkDownloader {
+    fn fetch<'a>(
+        &'a self,
+        file: &'a Download,
+        downloads: &'a Downloads,
+    ) -> BoxFuture<'a, Result<Vec<u8>, Diagnostic>> {
+        Box::pin(async move {
+            timeout(TIMEOUT, fetch(file, downloads))
+                .await
+                .map_err(|_| {
+                    let message = format!("timed out fetching {}", file.file_name());
+                    Diagnostic::new(ErrorKind::Timeout, message).with_hint(MIRROR_HINT)
+                })?
+        })
+    }
+}
+
+const MIRROR_HINT: &str = "check that the captain's host can reach it, or set `addon_mirror` in `pooldeck_kubernetes`; `pooldeck addon sources` lists the files";
+
+async fn fetch(file: &Download, downloads: &Downloads) -> Result<Vec<u8>, Diagnostic> {
+    match file {
+        Download::Helm => read_file(&helm_path()?).await,
+        Download::Manifest(manifest) => {
+            let location = mirrored(downloads, manifest.mirror_path());
+            let location = location.unwrap_or_else(|| manifest.url.clone());
+            let content = read(&location, downloads).await?;
+            verify(&location, &content, &manifest.sha256)?;
+            Ok(content)
+        }
+        Download::Chart(chart) => chart_archive(chart, downloads).await,
+    }
+}
+
+fn mirrored(downloads: &Downloads, path: &str) -> Option<String> {
+    let mirror = downloads.mirror.as_ref()?;
+    Some(format!("{}/{path}", mirror.trim_end_matches('/')))
+}
+
+fn verify(location: &str, content: &[u8], expected: &str) -> Result<(), Diagnostic> {
+    let found = checksum::sha256(content);
+    if found == expected {
+        return Ok(());
+    }
+    Err(Diagnostic::new(
+        ErrorKind::Conflict,
+        format!("checksum mismatch for {location}"),
+    )
+    .with_cause(format!("expected SHA-256 {expected}, found {found}"))
+    .with_hint("the file was changed or damaged; replace it, or correct the definition"))
+}
+
+/// `location` is an absolute path or a URL.
+async fn read(location: &str, downloads: &Downloads) -> Result<Vec<u8>, Diagnostic> {
+    let content = match Url::parse(location) {
+        Ok(url) => get(url, &downloads.ca_certificates).await,
+        Err(_) => read_file(Path::new(location)).await,
+    };
+    content.map_err(|error| {
+        Diagnostic::new(error.kind, format!("failed to fetch {location}"))
+            .with_cause(error.cause.unwrap_or(error.message))
+            .with_hint(MIRROR_HINT)
+    })
+}
+
+async fn read_file(path: &Path) -> Result<Vec<u8>, Diagnostic> {
+    fs::read(path).await.map_err(|error| {
+        Diagnostic::new(ErrorKind::Io, format!("cannot read {}", path.display())).with_cause(error)
+    })
+}
+
+async fn get(url: Url, ca_certificates: &[String]) -> Result<Vec<u8>, Diagnostic> {
+    let roots = Certificate::from_pem_bundle(ca_certificates.join("\n").as_bytes());
+    // The request has no credentials and the content is verified, so any redirect is safe.
+    let client = http::client(&url, None)?
+        .redirect(Policy::default())
+        .timeout(TIMEOUT)
+        .connect_timeout(Duration::from_secs(15))
+        .tls_certs_merge(roots.map_err(http::error)?)
+        .build()
+        .map_err(http::error)?;
+    let mut response = http::send(client.get(url)).await?;
+    let mut content = Vec::new();
+    while let Some(chunk) = response.chunk().await.map_err(http::error)? {
+        content.extend_from_slice(&chunk);
+        if content.len() > MAX_BYTES {
+            let message = format!("it is larger than {} MiB", MAX_BYTES >> 20);
+            return Err(Diagnostic::new(ErrorKind::InvalidInput, message));
+        }
+    }
+    Ok(content)
+}
+
+async fn chart_archive(chart: &Chart, downloads: &Downloads) -> Result<Vec<u8>, Diagnostic> {
+    let io_error = |error| {
+        Diagnostic::new(ErrorKind::Io, "failed to use a temporary directory").with_cause(error)
+    };
+    let directory = tempfile::tempdir().map_err(io_error)?;
+    let destination = directory.path().as_os_str();
+    let (name, to) = (OsStr::new(&chart.name), OsStr::new("--destination"));
+    let location = match mirrored(downloads, &chart.mirror_path()) {
+        _ if chart.is_local() => (!Path::new(name).is_dir()).then(|| chart.name.clone()),
+        mirrored => mirrored,
+    };
+    if let Some(location) = location {
+        let content = read(&location, downloads).await?;
+        let archive = directory.path().join("chart.tgz");
+        fs::write(archive, content).await.map_err(io_error)?;
+    } else if chart.is_local() {
+        helm(&["package".as_ref(), name, to, destination]).await?;
+    } else {
+        let mut arguments = vec!["pull".as_ref(), name, to, destination];
+        arguments.extend([OsStr::new("--version"), chart.version.as_ref()]);
+        if let Some(repository) = &chart.repository {
+            arguments.extend([OsStr::new("--repo"), repository.as_ref()]);
+        }
+        helm(&arguments)
+            .await
+            .map_err(|it| it.with_hint(MIRROR_HINT))?;
+    }
+    let mut files = fs::read_dir(directory.path()).await.map_err(io_error)?;
+    let archive = files.next_entry().await.map_err(io_error)?;
+    let archive = archive.map(|it| it.path()).unwrap_or_default();
+    let content = read_file(&archive).await?;
+    if let Some(expected) = &chart.sha256 {
+        verify(&chart.describe(), &content, expected)?;
+    }
+    let metadata = helm(&["show".as_ref(), "chart".as_ref(), archive.as_os_str()]).await?;
+    let metadata: serde_json::Value = serde_yaml::from_slice(&metadata).unwrap_or_default();
+    let version = metadata["version"].as_str().unwrap_or("unknown");
+    if version.trim_start_matches('v') != chart.version.trim_start_matches('v') {
+        return Err(Diagnostic::invalid_input(
+            format!(
+                "the chart {} has version {version}, not {}",
+                chart.name, chart.version
+            ),
+            "correct `helm.chart.version`, and add the definition again",
+        ));
+    }
+    Ok(content)
+}
+
+fn helm_path() -> Result<PathBuf, Diagnostic> {
+    let path = env::var_os("PATH").unwrap_or_default();
+    let mut candidates = env::split_paths(&path).map(|it| it.join("helm"));
+    let configured = env::var_os("POOLDECK_HELM").map(PathBuf::from);
+    let found = configured.or_else(|| candidates.find(|it| it.is_file()));
+    found.ok_or_else(|| {
+        Diagnostic::new(ErrorKind::NotFound, "`helm` is not installed on the captain's host")
+            .with_hint("install it from https://helm.sh in the captain's PATH, or set POOLDECK_HELM for the captain")
+    })
+}
+
+/// Runs Helm and returns its standard output.
+async fn helm(arguments: &[&OsStr]) -> Result<Vec<u8>, Diagnostic> {
+    let failed = Diagnostic::new(
+        ErrorKind::InvalidInput,
+        format!("`helm {}` failed", arguments[0].display()),
+    );
+    let mut command = Command::new(helm_path()?);
+    command
+        .args(arguments)
+        .stdin(Stdio::null())
+        .kill_on_drop(true);
+    match command.output().await {
+        Ok(output) if output.status.success() => Ok(output.stdout),
+        Ok(output) => Err(failed.with_cause(String::from_utf8_lossy(&output.stderr).trim())),
+        Err(error) => Err(failed.with_cause(error)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use pooldeck_model::addon::Manifest;
+
+    #[tokio::test]
+    async fn manifest_comes_from_the_mirror_and_must_match_its_checksum() {
+        let mirror = tempfile::tempdir().unwrap();
+        let file = Download::Manifest(Manifest {
+            url: "https://example.invalid/v1/app.yaml".to_owned(),
+            sha256: checksum::sha256("kind: Namespace"),
+        });
+        let downloads = Downloads {
+            files: Vec::new(),
+            mirror: Some(mirror.path().display().to_string()),
+            ca_certificates: Vec::new(),
+        };
+        let fetch = || NetworkDownloader.fetch(&file, &downloads);
+        assert_eq!(fetch().await.unwrap_err().kind, ErrorKind::Io);
+
+        let path = mirror.path().join("example.invalid/v1/app.yaml");
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(&path, "kind: Namespace").unwrap();
+        assert_eq!(fetch().await.unwrap(), b"kind: Namespace");
+
+        std::fs::write(&path, "kind: DaemonSet").unwrap();
+        assert_eq!(fetch().await.unwrap_err().kind, ErrorKind::Conflict);
+    }
+}

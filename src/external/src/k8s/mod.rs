@@ -1,0 +1,56 @@
+//! Read-only view of Kubernetes clusters. All writes go through step scripts.
+
+mod addons;
+mod backends;
+mod claims;
+mod constraints;
+mod limits;
+mod log_delivery;
+mod pdb;
+mod pods;
+mod requests;
+mod serving_requests;
+pub mod snapshot;
+mod system_pods;
+mod templates;
+mod usage;
+mod volume_usage;
+mod volumes;
+mod warnings;
+pub mod watch;
+mod watch_cache;
+
+use std::fmt;
+
+use async_trait::async_trait;
+use pooldeck_model::{ClusterStatus, Pool, Server};
+use secrecy::SecretString;
+
+/// Why a watch has ended, with a summary.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum WatchError {
+    Unreachable(String),
+    /// The API server sent too much, and is likely to do so again.
+    OverLimit(String),
+}
+
+impl fmt::Display for WatchError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (Self::Unreachable(summary) | Self::OverLimit(summary)) = self;
+        f.write_str(summary)
+    }
+}
+
+/// A source of cluster snapshots: the real API through an SSH tunnel, or the simulator.
+#[async_trait]
+pub trait ClusterApi: Send + Sync + 'static {
+    /// Watches `pool` through `control_plane` and passes a full snapshot to `on_update` after each
+    /// change, at most once a second. Completes only on failure.
+    async fn watch(
+        &self,
+        pool: &Pool,
+        control_plane: &Server,
+        kubeconfig: SecretString,
+        on_update: &mut (dyn FnMut(ClusterStatus) + Send),
+    ) -> WatchError;
+}

@@ -1,0 +1,468 @@
+//! Summarizes pods and classifies how a drain would affect them.
+
+use std::{collections::BTreeMap, fmt::Write};
+
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::{
+    apps::v1::DaemonSet,
+    core::v1::{ContainerStatus, Pod, PodSpec},
+};
+use pooldeck_model::{
+    NodeStatus,
+    cluster::{
+        pods::{EvictablePods, NamedPod},
+        scheduling::{PodTemplate, Workload},
+    },
+};
+
+use super::{
+    constraints,
+    pdb::{self, CachedPdb, Eviction},
+    system_pods::PodReadiness,
+    usage::PodDetails,
+    volumes::{self, CachedVolume},
+};
+
+/// The fields of a pod that planning needs.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct CachedPod {
+    pub node: Option<String>,
+    /// The phase is `Succeeded` or `Failed`.
+    pub finished: bool,
+    pub terminating: bool,
+    /// The scheduler found no node for it and has not nominated one.
+    pub unschedulable: bool,
+    /// Formatted as `app=pg,tier=db,`. Labels cannot contain either separator.
+    pub labels: String,
+    pub template: Box<PodTemplate>,
+    /// `None` if a drain ignores the pod: static, `DaemonSet` and finished pods, and terminating
+    /// pods outside a `StatefulSet`.
+    pub eviction: Option<Box<EvictionInfo>>,
+    pub details: PodDetails,
+    pub readiness: PodReadiness,
+}
+
+/// What determines whether a pod can be evicted and what it would lose.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(super) struct EvictionInfo {
+    /// The controlling workload, such as `StatefulSet redis`.
+    pub owner: Option<String>,
+    /// Uses a disk-backed emptyDir, an ephemeral volume or a writable hostPath.
+    pub has_local_data: bool,
+    /// PVC names, such as `db/data-pg-0`.
+    pub claims: Vec<String>,
+    pub pending: bool,
+    pub ready: bool,
+    /// When a container was last restarted after a run of less than [`STABLE_AFTER`].
+    pub restarted_at: Option<Timestamp>,
+}
+
+/// Minimum run time of a container that is not crash-looping.
+const STABLE_AFTER: SignedDuration = SignedDuration::from_mins(1);
+
+impl EvictionInfo {
+    /// Returns whether the pod is Ready and likely to stay so. Without a readiness probe, a
+    /// crash-looping pod is Ready for a moment after each restart, and a drain outlasts that.
+    pub fn is_healthy(&self, now: Timestamp) -> bool {
+        self.ready
+            && self
+                .restarted_at
+                .is_none_or(|at| STABLE_AFTER <= now.duration_since(at))
+    }
+}
+
+fn restart_after_crash(container: &ContainerStatus) -> Option<Timestamp> {
+    let last = container.last_state.as_ref()?.terminated.as_ref()?;
+    let (started, finished) = (last.started_at.as_ref()?.0, last.finished_at.as_ref()?.0);
+    let running = container.state.as_ref()?.running.as_ref()?;
+    (finished.duration_since(started) < STABLE_AFTER).then_some(running.started_at.as_ref()?.0)
+}
+
+pub(super) fn summarize_pod(pod: &Pod) -> CachedPod {
+    let phase = pod
+        .status
+        .as_ref()
+        .and_then(|status| status.phase.as_deref());
+    let spec = pod.spec.as_ref();
+    let finished = matches!(phase, Some("Succeeded" | "Failed"));
+    let unschedulable = pod.status.as_ref().is_some_and(|status| {
+        let mut conditions = status.conditions.iter().flatten();
+        status
+            .nominated_node_name
+            .as_ref()
+            .is_none_or(String::is_empty)
+            && conditions.any(|it| {
+                it.type_ == "PodScheduled" && it.reason.as_deref() == Some("Unschedulable")
+            })
+    });
+    let labels = pod.metadata.labels.iter().flatten();
+    CachedPod {
+        node: spec.and_then(|spec| spec.node_name.clone()),
+        finished,
+        terminating: pod.metadata.deletion_timestamp.is_some(),
+        unschedulable,
+        labels: labels.fold(String::new(), |all, (key, value)| {
+            all + key + "=" + value + ","
+        }),
+        template: Box::new(constraints::template(
+            workload(pod),
+            &pod.metadata,
+            spec.unwrap_or(&PodSpec::default()),
+        )),
+        eviction: eviction_info(pod, phase == Some("Pending")).filter(|_| !finished),
+        details: PodDetails::of(pod),
+        readiness: PodReadiness::of(pod),
+    }
+}
+
+/// Summarizes the pod that a `DaemonSet` would create.
+pub(super) fn summarize_daemon_set(set: &DaemonSet) -> CachedPod {
+    let template = set
+        .spec
+        .as_ref()
+        .map(|it| it.template.clone())
+        .unwrap_or_default();
+    let mut metadata = template.metadata.unwrap_or_default();
+    metadata.namespace.clone_from(&set.metadata.namespace);
+    metadata.name.clone_from(&set.metadata.name);
+    let mut pod = summarize_pod(&Pod {
+        metadata,
+        spec: template.spec,
+        status: None,
+    });
+    "DaemonSet".clone_into(&mut pod.template.workload.kind);
+    pod
+}
+
+/// Splits [`CachedPod::labels`] into keys and values.
+pub(super) fn label_pairs(labels: &str) -> impl Iterator<Item = (&str, &str)> {
+    labels.split(',').filter_map(|label| label.split_once('='))
+}
+
+fn workload(pod: &Pod) -> Workload {
+    let meta = &pod.metadata;
+    let [namespace, name] =
+        [&meta.namespace, &meta.name].map(|it| it.as_deref().unwrap_or_default());
+    let name = format!("{namespace}/{name}");
+    if is_static(pod) {
+        return Workload::new("Node", &name);
+    }
+    NamedPod {
+        name,
+        owner: owner_name(pod),
+        ..NamedPod::default()
+    }
+    .workload()
+}
+
+pub(super) fn is_static(pod: &Pod) -> bool {
+    pod.metadata
+        .annotations
+        .iter()
+        .any(|all| all.contains_key("kubernetes.io/config.mirror"))
+}
+
+fn owner_name(pod: &Pod) -> Option<String> {
+    let meta = &pod.metadata;
+    let owner = meta
+        .owner_references
+        .iter()
+        .flatten()
+        .find(|it| it.controller == Some(true))?;
+    let hash = meta
+        .labels
+        .as_ref()
+        .and_then(|all| all.get("pod-template-hash"));
+    Some(workload_name(&owner.kind, &owner.name, hash))
+}
+
+fn eviction_info(pod: &Pod, pending: bool) -> Option<Box<EvictionInfo>> {
+    let meta = &pod.metadata;
+    let mut owners = meta.owner_references.iter().flatten();
+    let owner = owners.find(|owner| owner.controller == Some(true));
+    let node_bound = is_static(pod) || owner.is_some_and(|owner| owner.kind == "DaemonSet");
+    // A StatefulSet reuses the pod's name, so the replacement cannot start until this one is gone.
+    let is_stateful = owner.is_some_and(|owner| owner.kind == "StatefulSet");
+    if node_bound || meta.deletion_timestamp.is_some() && !is_stateful {
+        return None;
+    }
+    let conditions = pod
+        .status
+        .as_ref()
+        .and_then(|status| status.conditions.as_ref());
+    let mut conditions = conditions.into_iter().flatten();
+    let containers = pod.status.iter().flat_map(|it| &it.container_statuses);
+    Some(Box::new(EvictionInfo {
+        restarted_at: containers.flatten().filter_map(restart_after_crash).max(),
+        owner: owner_name(pod),
+        has_local_data: pod.spec.as_ref().is_some_and(volumes::has_local_data),
+        claims: volumes::claims(pod),
+        pending,
+        ready: conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True"),
+    }))
+}
+
+/// The effect of draining each node. Pods that would lose data or are blocked are listed by name.
+pub(super) fn drain_impact<'a>(
+    pods: &'a BTreeMap<String, CachedPod>,
+    budgets: Option<&BTreeMap<String, CachedPdb>>,
+    volumes: Option<&BTreeMap<String, CachedVolume>>,
+    nodes: &'a BTreeMap<String, NodeStatus>,
+    now: Timestamp,
+) -> BTreeMap<&'a str, EvictablePods> {
+    let volumes = volumes.map(volumes::by_claim).unwrap_or_default();
+    let mut impact: BTreeMap<&str, EvictablePods> = BTreeMap::new();
+    for (name, pod) in pods {
+        let (Some(node), Some(eviction)) = (&pod.node, &pod.eviction) else {
+            continue;
+        };
+        // On a Ready node a terminating pod is about to disappear.
+        if pod.terminating && nodes.get(node).is_some_and(|node| node.ready) {
+            continue;
+        }
+        let blocked_by = match budgets.map(|all| pdb::predict(name, pod, all, now)) {
+            Some(Eviction::Blocked(names)) => names,
+            Some(Eviction::Exempt(budget)) => {
+                let exempt = &mut impact.entry(node).or_default().exempt;
+                *exempt.entry(budget.to_owned()).or_default() += 1;
+                Vec::new()
+            }
+            Some(Eviction::Allowed) | None => Vec::new(),
+        };
+        let mut claimed = eviction.claims.iter();
+        let named = NamedPod {
+            name: name.clone(),
+            owner: eviction.owner.clone(),
+            local_data: eviction.has_local_data,
+            local_volume: claimed.any(|claim| {
+                let volume = volumes.get(claim.as_str());
+                volume.is_some_and(|volume| volume.is_local_to(node))
+            }),
+            unhealthy: !blocked_by.is_empty() && !eviction.is_healthy(now),
+            blocked_by,
+        };
+        let owner = eviction.owner.as_deref().unwrap_or_default();
+        if !eviction.pending
+            && let Some((_, job)) = owner.split_once("Job ")
+        {
+            let namespace = name.split('/').next().unwrap_or_default();
+            let jobs = &mut impact.entry(node).or_default().jobs;
+            if jobs.len() < EvictablePods::MAX_JOBS {
+                jobs.insert(format!("{namespace}/{job}"));
+            }
+        }
+        if named.loses_data() || !named.blocked_by.is_empty() {
+            impact.entry(node).or_default().named.push(named);
+        }
+    }
+    for (node, volume) in volumes::unused(pods, &volumes, nodes) {
+        impact.entry(node).or_default().named.push(volume);
+    }
+    impact
+}
+
+/// Returns `KIND NAME` of a pod's workload. Generated `ReplicaSet` and Job names change, so they
+/// resolve to their Deployment or `CronJob`.
+pub(super) fn workload_name(kind: &str, name: &str, hash: Option<&String>) -> String {
+    let (kind, name) = (url_escape(kind), url_escape(name));
+    let (prefix, suffix) = name.rsplit_once('-').unwrap_or(("", &name));
+    // A CronJob's Jobs end in the Unix time in minutes, which has eight digits until 2160.
+    let minute = suffix.len() == 8 && suffix.bytes().all(|byte| byte.is_ascii_digit());
+    match kind.as_str() {
+        "ReplicaSet" if hash.is_some_and(|hash| hash == suffix) => format!("Deployment {prefix}"),
+        "Job" if minute => format!("CronJob {prefix}"),
+        _ => format!("{kind} {name}"),
+    }
+}
+
+/// Escapes like Go's `urlquery`, which `drain-pods.gotmpl` uses. Kubernetes does not validate an owner's
+/// kind or name, and both are passed to scripts.
+fn url_escape(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for byte in text.bytes() {
+        match byte {
+            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'~' => {
+                escaped.push(char::from(byte));
+            }
+            b' ' => escaped.push('+'),
+            // Writing to a `String` cannot fail.
+            _ => write!(escaped, "%{byte:02X}").unwrap_or_default(),
+        }
+    }
+    escaped
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::k8s::volumes;
+
+    fn impact_of(list: &Value) -> EvictablePods {
+        impact_with_volumes(list, None)
+    }
+
+    fn impact_with_volumes(
+        list: &Value,
+        volumes: Option<&BTreeMap<String, CachedVolume>>,
+    ) -> EvictablePods {
+        let read = |it: &Value| {
+            let name = format!("a/{}", it["metadata"]["name"].as_str().unwrap());
+            let mut object = it.clone();
+            object["spec"]["nodeName"] = json!("s01");
+            object["spec"]["containers"] =
+                json!([{"name": "c", "resources": {"requests": {"cpu": "250m", "memory": "1Mi"}}}]);
+            (
+                name,
+                summarize_pod(&serde_json::from_value(object).unwrap()),
+            )
+        };
+        let pods = list.as_array().unwrap().iter().map(read).collect();
+        let nodes = BTreeMap::from([("s01".to_owned(), NodeStatus::default())]);
+        drain_impact(
+            &pods,
+            Some(&BTreeMap::new()),
+            volumes,
+            &nodes,
+            Timestamp::UNIX_EPOCH,
+        )
+        .remove("s01")
+        .unwrap_or_default()
+    }
+
+    fn owned_pod(name: &str, kind: &str, owner: &str, volumes: &Value) -> Value {
+        let owners = json!([{"apiVersion": "v1", "kind": kind, "name": owner, "uid": "u", "controller": true}]);
+        json!({
+            "metadata": {"namespace": "a", "name": name, "labels": {"pod-template-hash": "5d9f"}, "ownerReferences": owners},
+            "spec": {"volumes": volumes}, "status": {"phase": "Running"}
+        })
+    }
+
+    #[test]
+    fn lists_only_pods_with_data_loss_by_workload() {
+        let (disk, memory) = (
+            json!([{"name": "v", "emptyDir": {}}]),
+            json!([{"name": "v", "emptyDir": {"medium": "Memory"}}]),
+        );
+        let mut finished = owned_pod("over", "Job", "x", &disk);
+        finished["status"]["phase"] = json!("Succeeded");
+        let mut terminating = owned_pod("ending", "Job", "x", &disk);
+        terminating["metadata"]["deletionTimestamp"] = json!("2026-11-21T12:00:00Z");
+        let all = impact_of(&json!([
+            owned_pod("shop-1", "ReplicaSet", "shop-5d9f", &disk),
+            owned_pod("own-1", "ReplicaSet", "own-7777", &disk),
+            owned_pod("backup-1", "Job", "backup-29391040", &disk),
+            owned_pod("cache-0", "StatefulSet", "cache", &memory),
+            owned_pod("log-1", "DaemonSet", "log", &disk),
+            {"metadata": {"name": "etcd", "annotations": {"kubernetes.io/config.mirror": "x"}}},
+            {"metadata": {"name": "shell"}, "status": {"phase": "Running"}},
+            finished, terminating,
+        ]));
+        let workloads: Vec<String> = all.named.iter().map(NamedPod::workload_key).collect();
+        assert_eq!(
+            workloads,
+            [
+                "a/CronJob/backup",
+                "a/ReplicaSet/own-7777",
+                "a/Pod/shell",
+                "a/Deployment/shop"
+            ]
+        );
+
+        assert_eq!(all.jobs, ["a/backup".to_owned()].into());
+    }
+
+    #[test]
+    fn pod_with_local_volume_is_listed() {
+        let claims =
+            |claim: &str| json!([{"name": "v", "persistentVolumeClaim": {"claimName": claim}}]);
+        let pods = json!([
+            owned_pod("pg-0", "StatefulSet", "pg", &claims("here")),
+            owned_pod("my-0", "StatefulSet", "my", &claims("elsewhere")),
+        ]);
+        let volume = |claim: &str, kind: &str| {
+            let here =
+                json!([{"key": "kubernetes.io/hostname", "operator": "In", "values": ["s01"]}]);
+            let terms = if claim == "idle" {
+                json!([{"matchExpressions": here}])
+            } else {
+                json!([])
+            };
+            let spec = json!({
+                kind: {"path": "/srv", "server": "nas"},
+                "claimRef": {"namespace": "a", "name": claim},
+                "nodeAffinity": {"required": {"nodeSelectorTerms": terms}}
+            });
+            let object = json!({"spec": spec, "metadata": {}, "status": {"phase": "Bound"}});
+            let read = volumes::summarize_volume(&serde_json::from_value(object).unwrap());
+            (claim.to_owned(), read)
+        };
+        let volumes = [
+            volume("here", "hostPath"),
+            volume("elsewhere", "nfs"),
+            volume("idle", "local"),
+        ];
+        let volumes = volumes.into();
+        let all = impact_with_volumes(&pods, Some(&volumes));
+        let workloads: Vec<String> = all.named.iter().map(NamedPod::workload_key).collect();
+        assert_eq!(
+            workloads,
+            [
+                "a/StatefulSet/pg/volume",
+                "a/PersistentVolumeClaim/idle/volume"
+            ]
+        );
+    }
+
+    /// `tests/steps/drain-rule` checks `drain.sh` against the same file.
+    #[test]
+    fn preview_finds_the_same_losses_as_the_drain() {
+        #[derive(serde::Deserialize)]
+        struct Fixture {
+            pods: Vec<Pod>,
+            persistentvolumes: Vec<k8s_openapi::api::core::v1::PersistentVolume>,
+        }
+
+        let mut yaml: serde_yaml::Value =
+            serde_yaml::from_str(include_str!("testdata/drain-rule.yaml")).unwrap();
+        yaml.apply_merge().unwrap();
+        let fixture: Fixture = serde_yaml::from_value(yaml).unwrap();
+        let volumes = fixture.persistentvolumes.iter().map(|volume| {
+            let name = volume.metadata.name.clone().unwrap();
+            (name, volumes::summarize_volume(volume))
+        });
+        let volumes = volumes.collect();
+        let ready = NodeStatus {
+            ready: true,
+            ..NodeStatus::default()
+        };
+        let nodes = BTreeMap::from([("s01".to_owned(), ready)]);
+
+        for pod in &fixture.pods {
+            let name = pod.metadata.name.as_ref().unwrap();
+            let pods = BTreeMap::from([(name.clone(), summarize_pod(pod))]);
+            let impact = drain_impact(&pods, None, Some(&volumes), &nodes, Timestamp::UNIX_EPOCH);
+            let listed = impact["s01"].named.iter().find(|named| named.name == *name);
+            let loss = listed.map(|named| match (named.local_volume, &named.owner) {
+                (true, _) => "volume",
+                (false, None) => "bare",
+                (false, Some(_)) => "local",
+            });
+
+            let expected = &pod.metadata.annotations.as_ref().unwrap()["expected"];
+            let (state, owner) = expected.split_once(' ').unwrap_or((expected, ""));
+            let loses_data = ["volume", "bare", "local"].contains(&state);
+            assert_eq!(loss, loses_data.then_some(state), "{name}");
+            if !owner.is_empty() {
+                assert_eq!(listed.unwrap().owner.as_deref(), Some(owner), "{name}");
+            }
+        }
+    }
+
+    #[test]
+    fn url_escape_removes_whitespace() {
+        assert_eq!(url_escape("redis-7.2"), "redis-7.2");
+        assert_eq!(url_escape("y\nkube-system x"), "y%0Akube-system+x");
+    }
+}

@@ -1,0 +1,428 @@
+//! Builds a cluster's status from its cached nodes, pods, PDBs and volumes.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Node, NodeCondition, Taint};
+use pooldeck_model::{
+    ClusterStatus, NodeStatus, STARTUP_TAINT,
+    cluster::{
+        cluster_health::{Pressure, PressureKind},
+        scheduling::{self, PodTemplate},
+    },
+    host::packages::leading_version,
+    pool::{labels::MANAGED_ANNOTATION, patching::PatchingSettings},
+};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::{
+    claims::{Claims, provisions_on_demand, summarize_claim},
+    constraints,
+    pdb::{self, CachedPdb},
+    pods::{CachedPod, drain_impact, label_pairs, summarize_daemon_set, summarize_pod},
+    requests, system_pods,
+    templates::TemplateTable,
+    volumes::{CachedVolume, summarize_volume},
+    warnings::WarningCache,
+};
+
+/// Converts a Node. The pod totals are filled in by `build_status`.
+pub(super) fn summarize_node(node: &Node) -> NodeStatus {
+    let spec = node.spec.as_ref();
+    let status = node.status.as_ref();
+    let info = status.and_then(|status| status.node_info.as_ref());
+    let conditions = status.and_then(|status| status.conditions.as_ref());
+    let ready = conditions
+        .into_iter()
+        .flatten()
+        .find(|condition| condition.type_ == "Ready");
+    let allocatable = status.and_then(|status| status.allocatable.as_ref());
+    let (max, extended) = allocatable
+        .map(requests::from_quantities)
+        .unwrap_or_default();
+    let taints = || {
+        spec.and_then(|spec| spec.taints.as_ref())
+            .into_iter()
+            .flatten()
+    };
+    NodeStatus {
+        ready: ready.is_some_and(|ready| ready.status == "True"),
+        cordoned: spec.and_then(|spec| spec.unschedulable).unwrap_or(false),
+        version: info
+            .map(|it| short(&it.kubelet_version))
+            .unwrap_or_default(),
+        containerd: info.and_then(|it| {
+            leading_version(it.container_runtime_version.strip_prefix("containerd://")?)
+        }),
+        machine: info.map(|it| short(&it.machine_id)).unwrap_or_default(),
+        allocatable_millicores: max.millicores,
+        allocatable_memory: max.memory,
+        extended,
+        labels: node.metadata.labels.clone().unwrap_or_default(),
+        taints: taints()
+            .filter(|it| it.effect != "PreferNoSchedule")
+            .map(convert_taint)
+            .collect(),
+        managed: managed(node),
+        scale_down_disabled: constraints::autoscaler_annotation(
+            &node.metadata,
+            "scale-down-disabled",
+        ) == Some("true"),
+        max_pods: allocatable
+            .and_then(|all| all.get("pods")?.0.parse().ok())
+            .unwrap_or(0),
+        not_ready_since: ready
+            .filter(|ready| ready.status != "True")
+            .and_then(|ready| ready.last_transition_time.as_ref())
+            .map(|time| time.0),
+        pressures: conditions
+            .into_iter()
+            .flatten()
+            .filter_map(pressure)
+            .collect(),
+        tainted: taints().any(is_blocking_user_taint),
+        startup_taint: taints().any(|taint| taint.key == STARTUP_TAINT),
+        // The runtime's reason code appears only inside the message.
+        lacks_cni: ready
+            .filter(|ready| ready.status == "False")
+            .and_then(|ready| ready.message.as_ref())
+            .is_some_and(|message| message.contains("NetworkPluginNotReady")),
+        internal_ip: status.and_then(|status| {
+            let mut addresses = status.addresses.iter().flatten();
+            addresses
+                .find(|it| it.type_ == "InternalIP")?
+                .address
+                .parse()
+                .ok()
+        }),
+        pod_cidr: spec.and_then(|spec| spec.pod_cidr.as_ref()?.parse().ok()),
+        ..NodeStatus::default()
+    }
+}
+
+/// Returns the value of [`NodeStatus::managed`].
+fn managed(node: &Node) -> String {
+    let annotations = node.metadata.annotations.as_ref();
+    let owned = annotations.and_then(|it| it.get(MANAGED_ANNOTATION));
+    let current = |id: &str| match id.split_once(':') {
+        None => Some(format!("{id}={}", node.metadata.labels.as_ref()?.get(id)?)),
+        Some((key, effect)) => {
+            let mut taints = node.spec.as_ref()?.taints.iter().flatten();
+            taints
+                .find(|it| it.key == key && it.effect == effect)
+                .map(|it| convert_taint(it).to_string())
+        }
+    };
+    let owned: BTreeSet<_> = owned.into_iter().flat_map(|it| it.split(' ')).collect();
+    owned
+        .into_iter()
+        .filter_map(current)
+        .collect::<Vec<_>>()
+        .join(" ")
+}
+
+fn convert_taint(taint: &Taint) -> scheduling::Taint {
+    scheduling::Taint {
+        key: taint.key.clone(),
+        value: taint.value.clone().unwrap_or_default(),
+        effect: taint.effect.clone(),
+    }
+}
+
+/// Copies an identifier that a kubelet chooses freely, up to a length that fits into a message.
+fn short(text: &str) -> String {
+    text.chars().take(64).collect()
+}
+
+/// Whether a user-defined taint prevents scheduling. Built-in taints mirror node conditions and the
+/// control-plane role, which are tracked separately.
+fn is_blocking_user_taint(taint: &Taint) -> bool {
+    const BUILT_IN: [&str; 8] = [
+        "node-role.kubernetes.io/control-plane",
+        "node.kubernetes.io/not-ready",
+        "node.kubernetes.io/unreachable",
+        "node.kubernetes.io/unschedulable",
+        "node.kubernetes.io/memory-pressure",
+        "node.kubernetes.io/disk-pressure",
+        "node.kubernetes.io/pid-pressure",
+        "node.kubernetes.io/network-unavailable",
+    ];
+    taint.effect != "PreferNoSchedule" && !BUILT_IN.contains(&taint.key.as_str())
+}
+
+fn pressure(condition: &NodeCondition) -> Option<Pressure> {
+    let kind = PressureKind::from_condition(&condition.type_)?;
+    let since = condition.last_transition_time.as_ref().map(|time| time.0);
+    (condition.status == "True").then_some(Pressure { kind, since })
+}
+
+/// Summaries of a cluster's objects by `NAMESPACE/NAME`. `None` if a kind could not be listed.
+#[derive(Clone, Copy)]
+pub(super) struct CachedObjects<'a> {
+    pub nodes: &'a BTreeMap<String, NodeStatus>,
+    pub pods: &'a BTreeMap<String, CachedPod>,
+    pub budgets: Option<&'a BTreeMap<String, CachedPdb>>,
+    pub volumes: Option<&'a BTreeMap<String, CachedVolume>>,
+    pub claims: Option<Claims<'a>>,
+    pub daemon_sets: Option<&'a BTreeMap<String, CachedPod>>,
+}
+
+/// Builds a status from the items of `kubectl get nodes,pods,pdb,pv,pvc,sc,ds -A -o json
+/// --show-managed-fields`.
+///
+/// # Errors
+/// If an object is malformed.
+pub fn from_objects(
+    objects: &[Value],
+    observed_at: Timestamp,
+) -> serde_json::Result<ClusterStatus> {
+    fn cache<K: k8s_openapi::Resource + kube::Resource + DeserializeOwned, T>(
+        objects: &[Value],
+        summarize: fn(&K) -> T,
+    ) -> serde_json::Result<BTreeMap<String, T>> {
+        let objects = objects.iter().filter(|it| it["kind"] == K::KIND);
+        objects
+            .map(|it| K::deserialize(it).map(|it| (super::watch_cache::name(&it), summarize(&it))))
+            .collect()
+    }
+    Ok(build_status(
+        CachedObjects {
+            nodes: &cache(objects, summarize_node)?,
+            pods: &cache(objects, summarize_pod)?,
+            budgets: Some(&cache(objects, pdb::summarize_pdb)?),
+            volumes: Some(&cache(objects, summarize_volume)?),
+            claims: Some(Claims {
+                claims: &cache(objects, summarize_claim)?,
+                classes: &cache(objects, provisions_on_demand)?,
+            }),
+            daemon_sets: Some(&cache(objects, summarize_daemon_set)?),
+        },
+        None,
+        &PatchingSettings::default(),
+        observed_at,
+    ))
+}
+
+/// `None` for `warnings` means that they are not watched.
+pub(super) fn build_status(
+    objects: CachedObjects<'_>,
+    warnings: Option<&WarningCache>,
+    settings: &PatchingSettings,
+    observed_at: Timestamp,
+) -> ClusterStatus {
+    let CachedObjects {
+        nodes,
+        pods,
+        budgets,
+        volumes,
+        ..
+    } = objects;
+    let mut status = ClusterStatus {
+        last_seen: Some(observed_at),
+        nodes: nodes.clone(),
+        warnings: warnings.and_then(|it| it.recent(observed_at)),
+        budgets: budgets.map(pdb::active),
+        volumes_known: volumes.is_some(),
+        ..ClusterStatus::default()
+    };
+    system_pods::find_problems(&mut status, objects, warnings, observed_at);
+    let mut table = TemplateTable::new(objects);
+    // In a pool that has shrunk to one node, anti-affinity keeps the second CoreDNS replica Pending.
+    let has_one_node = status.nodes.len() == 1;
+    for (name, pod) in pods.iter().filter(|(_, pod)| !pod.finished) {
+        // The API lists a pod as running for up to a minute after its node is deleted.
+        match pod
+            .node
+            .as_ref()
+            .and_then(|node| status.nodes.get_mut(node))
+        {
+            // On a NotReady node a terminating pod stays listed alongside its replacement. Only a
+            // StatefulSet's pod has yet to be replaced.
+            Some(node) if pod.terminating && !node.ready => {
+                node.place(table.intern(pod, pod.eviction.is_none()));
+            }
+            Some(node) => {
+                node.add_requests(pod.template.requests);
+                let template = table.intern(pod, pod.terminating);
+                node.place(template);
+                if node.ready && !pod.terminating && !pod.readiness.is_ready {
+                    *status.unready_pods.entry(template).or_default() += 1;
+                }
+            }
+            None if pod.terminating || pod.node.is_some() && pod.eviction.is_none() => (),
+            None if has_one_node && system_pods::is_coredns(name, pod) => (),
+            None => {
+                status.pending += 1;
+                status.pending_requests = status
+                    .pending_requests
+                    .saturating_add(pod.template.requests);
+                let pending = status
+                    .pending_pods
+                    .entry(table.intern(pod, false))
+                    .or_default();
+                pending.count += 1;
+                let mut claims = pod.eviction.iter().flat_map(|it| &it.claims);
+                if (objects.claims).is_some_and(|all| claims.any(|it| all.blocks_scheduling(it))) {
+                    pending.awaiting_volume += 1;
+                } else if pod.unschedulable {
+                    pending.unschedulable += 1;
+                }
+            }
+        }
+    }
+    status.daemon_sets = table.daemon_sets();
+    status.templates = Arc::new(table.templates);
+    let label_keys: BTreeSet<&str> = status
+        .templates
+        .iter()
+        .flat_map(PodTemplate::node_label_keys)
+        .collect();
+    let mut impact = drain_impact(pods, budgets, volumes, nodes, observed_at);
+    for (name, pod) in pods.iter().filter(|it| it.1.eviction.is_some()) {
+        let label = |key: &str| Some(label_pairs(&pod.labels).find(|it| it.0 == key)?.1);
+        if let Some(node) = pod.node.as_deref().filter(|_| settings.awaits_pod(label)) {
+            impact.entry(node).or_default().awaited.push(name.clone());
+        }
+    }
+    for (name, node) in &mut status.nodes {
+        node.labels
+            .retain(|key, _| label_keys.contains(key.as_str()));
+        node.evictable = Some(Arc::new(impact.remove(name.as_str()).unwrap_or_default()));
+    }
+    status
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use pooldeck_model::Bytes;
+
+    fn read_pod(spec: &serde_json::Value, phase: &str) -> CachedPod {
+        let all = json!({"metadata": {"name": "p"}, "spec": spec, "status": {"phase": phase}});
+        summarize_pod(&serde_json::from_value(all).unwrap())
+    }
+
+    #[test]
+    fn only_built_in_taints_are_ignored() {
+        for (key, expected) in [
+            ("node.kubernetes.io/not-ready", (false, false)),
+            ("node-role.kubernetes.io/infra", (true, false)),
+            (STARTUP_TAINT, (true, true)),
+        ] {
+            let node = json!({"spec": {"taints": [{"key": key, "effect": "NoSchedule"}]}});
+            let status = summarize_node(&serde_json::from_value(node).unwrap());
+            assert_eq!((status.tainted, status.startup_taint), expected, "{key}");
+        }
+    }
+
+    #[test]
+    fn converts_all_node_fields() {
+        let object: Node = serde_json::from_value(json!({
+            "metadata": {"name": "s01"}, "spec": {"unschedulable": true},
+            "status": {
+                "allocatable": {"cpu": "1900m", "memory": "3Gi", "pods": "110"},
+                "conditions": [
+                    {"type": "MemoryPressure", "status": "True", "lastTransitionTime": "2026-11-21T11:00:00Z"},
+                    {"type": "DiskPressure", "status": "False"},
+                    {"type": "Ready", "status": "True", "lastHeartbeatTime": "2026-11-21T12:00:00Z"}
+                ],
+                "nodeInfo": {
+                    "kubeletVersion": "v1.37.3", "machineID": "3d12", "architecture": "", "bootID": "",
+                    "containerRuntimeVersion": "", "kernelVersion": "", "kubeProxyVersion": "",
+                    "operatingSystem": "", "osImage": "", "systemUUID": ""
+                }
+            }
+        })).unwrap();
+        let status = summarize_node(&object);
+        assert!(status.ready && status.cordoned);
+        assert_eq!(
+            (status.version.as_str(), status.machine.as_str()),
+            ("v1.37.3", "3d12")
+        );
+        assert_eq!(
+            (
+                status.allocatable_millicores,
+                status.allocatable_memory,
+                status.max_pods
+            ),
+            (1900, Bytes::gib(3), 110)
+        );
+        assert_eq!(status.pressures.len(), 1);
+        assert_eq!(status.pressures[0].kind, PressureKind::Memory);
+        assert_eq!(
+            status.pressures[0].since.unwrap().to_string(),
+            "2026-11-21T11:00:00Z"
+        );
+        assert_eq!(status.not_ready_since, None);
+    }
+
+    #[test]
+    fn not_ready_node_has_transition_time() {
+        let object: Node = serde_json::from_value(json!({"metadata": {"name": "s01"}, "status": {"conditions": [{
+            "type": "Ready", "status": "Unknown",
+            "lastHeartbeatTime": "2026-11-21T12:00:00Z", "lastTransitionTime": "2026-11-21T12:04:00Z"
+        }]}}))
+        .unwrap();
+        let since = summarize_node(&object).not_ready_since;
+        assert_eq!(since.unwrap().to_string(), "2026-11-21T12:04:00Z");
+    }
+
+    #[test]
+    fn node_without_status_is_not_ready() {
+        assert_eq!(summarize_node(&Node::default()), NodeStatus::default());
+    }
+
+    #[test]
+    fn pods_on_deleted_nodes_count_as_pending() {
+        let on = |node: &str| json!({"nodeName": node, "containers": [{"name": "c", "resources": {"requests": {"cpu": "250m", "memory": "1Mi"}}}]});
+        let daemon_pod = CachedPod {
+            eviction: None,
+            ..read_pod(&on("gone"), "Running")
+        };
+        let pods = [
+            read_pod(&on("s01"), "Running"),
+            read_pod(&on("s01"), "Pending"),
+            read_pod(&on("s01"), "Succeeded"),
+            read_pod(&on("gone"), "Running"),
+            read_pod(&json!({"containers": []}), "Pending"),
+            daemon_pod,
+        ];
+        let pods = pods
+            .into_iter()
+            .enumerate()
+            .map(|(n, pod)| (n.to_string(), pod))
+            .collect();
+        let nodes = ["s01", "s02"]
+            .map(|name| (name.to_owned(), NodeStatus::default()))
+            .into();
+        let objects = CachedObjects {
+            nodes: &nodes,
+            pods: &pods,
+            budgets: None,
+            volumes: None,
+            claims: None,
+            daemon_sets: None,
+        };
+        let status = build_status(
+            objects,
+            None,
+            &PatchingSettings::default(),
+            Timestamp::UNIX_EPOCH,
+        );
+        let s01 = &status.nodes["s01"];
+        assert_eq!(
+            (s01.pods, s01.requested_millicores, s01.requested_memory),
+            (2, 500, Bytes(2 << 20))
+        );
+        assert_eq!(
+            (status.nodes["s02"].pods, status.pending, status.nodes.len()),
+            (0, 2, 2)
+        );
+    }
+}

@@ -1,0 +1,337 @@
+//! Finds data that exists on only one node and is lost when the node is removed.
+//!
+//! A `PersistentVolume` is node-local if it is a `hostPath` or `local` volume, or if its node
+//! affinity allows only that node's name or only one hostname label. For a name, the label key is
+//! ignored: local-path, `TopoLVM`, `OpenEBS` and `DirectPV` each use their own, and network storage
+//! also sets affinities (a zone, an array, `openebs.io/csi-node: mayastor`). A volume that lists
+//! several nodes is replicated.
+//!
+//! Keep this rule in sync with `drain-pods.gotmpl` and `drain-local-claims.gotmpl` in
+//! `assets/steps/programs`. Both sides are tested with `testdata/drain-rule.yaml`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use k8s_openapi::api::core::v1::{
+    NodeSelectorTerm, PersistentVolume, PersistentVolumeSpec, Pod, PodSpec, Volume as OfPod,
+};
+use pooldeck_model::{
+    NodeStatus,
+    cluster::{pods::NamedPod, scheduling::NodeAffinity},
+};
+
+use super::{constraints, pods::CachedPod};
+
+/// The fields of a `PersistentVolume` that determine where its data is.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(super) struct CachedVolume {
+    /// The bound PVC, such as `db/data-pg-0`.
+    claim: Option<String>,
+    /// A `hostPath` or `local` volume.
+    on_host: bool,
+    /// Its node affinity names one host, which may have left the cluster.
+    is_pinned: bool,
+    /// Values of the single-valued `In` expressions in its node affinity.
+    affinity_values: Vec<String>,
+    pub affinity: Option<NodeAffinity>,
+}
+
+pub(super) fn summarize_volume(volume: &PersistentVolume) -> CachedVolume {
+    let phase = volume.status.as_ref().and_then(|it| it.phase.as_deref());
+    let spec = volume.spec.as_ref();
+    // A Released volume still references its old PVC, whose name may have been reused.
+    let claim = spec.and_then(|spec| spec.claim_ref.as_ref());
+    let claim = claim.filter(|_| phase == Some("Bound"));
+    let name = |it: &Option<String>| it.clone().unwrap_or_default();
+    let places = spec.map(single_values).unwrap_or_default();
+    CachedVolume {
+        claim: claim.map(|it| format!("{}/{}", name(&it.namespace), name(&it.name))),
+        on_host: spec.is_some_and(|spec| spec.host_path.is_some() || spec.local.is_some()),
+        is_pinned: places.iter().any(|it| it.0 == "kubernetes.io/hostname"),
+        affinity_values: places.into_iter().map(|it| it.1.to_owned()).collect(),
+        affinity: spec
+            .and_then(|it| it.node_affinity.as_ref()?.required.as_ref())
+            .map(constraints::node_affinity),
+    }
+}
+
+/// Returns the key and value of each single-valued `In` expression in the node affinity.
+fn single_values(spec: &PersistentVolumeSpec) -> Vec<(&str, &str)> {
+    let affinity = spec.node_affinity.as_ref();
+    let required = affinity.and_then(|it| it.required.as_ref());
+    // Terms are alternatives, so several terms mean several locations.
+    let Some(
+        [
+            NodeSelectorTerm {
+                match_expressions, ..
+            },
+        ],
+    ) = required.map(|it| &it.node_selector_terms[..])
+    else {
+        return Vec::new();
+    };
+    let all = match_expressions.iter().flatten();
+    let all = all.filter(|it| it.operator == "In");
+    let single = all.filter_map(|it| match it.values.as_deref() {
+        Some([single]) => Some((it.key.as_str(), single.as_str())),
+        _ => None,
+    });
+    single.collect()
+}
+
+/// The pod's PVCs, as `NAMESPACE/NAME`.
+pub(super) fn claims(pod: &Pod) -> Vec<String> {
+    let meta = &pod.metadata;
+    let [namespace, name] =
+        [&meta.namespace, &meta.name].map(|it| it.as_deref().unwrap_or_default());
+    let claim = |volume: &OfPod| match (&volume.persistent_volume_claim, &volume.ephemeral) {
+        (Some(claim), _) => Some(format!("{namespace}/{}", claim.claim_name)),
+        // Kubernetes names the PVC of a generic ephemeral volume `POD-VOLUME`.
+        (None, Some(_)) => Some(format!("{namespace}/{name}-{}", volume.name)),
+        (None, None) => None,
+    };
+    let volumes = pod.spec.as_ref().and_then(|spec| spec.volumes.as_ref());
+    volumes.into_iter().flatten().filter_map(claim).collect()
+}
+
+/// Indexes bound volumes by PVC name.
+pub(super) fn by_claim(volumes: &BTreeMap<String, CachedVolume>) -> BTreeMap<&str, &CachedVolume> {
+    let claimed = |it| CachedVolume::claim(it).map(|claim| (claim, it));
+    volumes.values().filter_map(claimed).collect()
+}
+
+impl CachedVolume {
+    fn claim(&self) -> Option<&str> {
+        self.claim.as_deref()
+    }
+
+    pub(super) fn affinity_values(&self) -> impl Iterator<Item = &str> {
+        self.affinity_values.iter().map(String::as_str)
+    }
+
+    /// Whether the data exists only on `node`, given that a pod there mounts the volume.
+    pub(super) fn is_local_to(&self, node: &str) -> bool {
+        self.on_host || self.is_pinned || self.affinity_values.iter().any(|place| place == node)
+    }
+}
+
+/// Node-local volumes that no pod mounts, such as those of a workload scaled to zero, with their
+/// node.
+pub(super) fn unused<'a>(
+    pods: &'a BTreeMap<String, CachedPod>,
+    volumes: &BTreeMap<&str, &CachedVolume>,
+    nodes: &'a BTreeMap<String, NodeStatus>,
+) -> Vec<(&'a str, NamedPod)> {
+    // Unscheduled pods and pods that are about to terminate do not count as users, so their volumes
+    // are reported here.
+    let is_ready = |node: &String| nodes.get(node).is_some_and(|node| node.ready);
+    let scheduled = pods.values();
+    let scheduled = scheduled.filter(|pod| {
+        pod.node
+            .as_ref()
+            .is_some_and(|node| !(pod.terminating && is_ready(node)))
+    });
+    let claims = scheduled.filter_map(|pod| pod.eviction.as_ref());
+    let used: BTreeSet<&str> = claims
+        .flat_map(|it| it.claims.iter().map(String::as_str))
+        .collect();
+    let unused = volumes.iter().filter(|(claim, _)| !used.contains(*claim));
+    let on_nodes = |(claim, volume): (&&str, &&CachedVolume)| {
+        let named = volume
+            .affinity_values()
+            .find_map(|it| nodes.get_key_value(it));
+        // A hostPath volume without affinity could be on any node.
+        let any = nodes
+            .iter()
+            .filter(|_| named.is_none() && volume.on_host && !volume.is_pinned);
+        let candidates = named.into_iter().chain(any);
+        let entries = candidates.map(|(node, _)| (node.as_str(), NamedPod::unused_volume(claim)));
+        entries.collect::<Vec<_>>()
+    };
+    unused.flat_map(on_nodes).collect()
+}
+
+/// Host paths that exist on every node and hold no pod data. Keep in sync with `drain-pods.gotmpl`
+/// and `testdata/drain-rule.yaml`.
+const SYSTEM_HOST_PATHS: [&str; 8] = [
+    "/dev",
+    "/etc/localtime",
+    "/proc",
+    "/run/containerd/containerd.sock",
+    "/run/docker.sock",
+    "/run/xtables.lock",
+    "/sys",
+    "/var/run/docker.sock",
+];
+
+/// Whether the pod has a disk-backed emptyDir, an ephemeral volume, or a writable hostPath directory
+/// or file. Memory-backed emptyDirs, read-only mounts, devices and sockets do not count.
+pub(super) fn has_local_data(spec: &PodSpec) -> bool {
+    local_data(spec).next().is_some()
+}
+
+/// The names of the volumes that [`has_local_data`] looks for.
+pub(super) fn local_data(spec: &PodSpec) -> impl Iterator<Item = &str> {
+    let local = spec.volumes.iter().flatten().filter(|volume| {
+        let empty = volume.empty_dir.as_ref();
+        let path = volume.host_path.as_ref();
+        let kinds = ["", "Directory", "DirectoryOrCreate", "File", "FileOrCreate"];
+        empty.is_some_and(|empty| empty.medium.as_deref() != Some("Memory"))
+            || volume.ephemeral.is_some()
+            || path.is_some_and(|path| {
+                kinds.contains(&path.type_.as_deref().unwrap_or_default())
+                    && !SYSTEM_HOST_PATHS.contains(&path.path.as_str())
+            }) && is_mounted_writable(spec, &volume.name)
+    });
+    local.map(|volume| volume.name.as_str())
+}
+
+fn is_mounted_writable(spec: &PodSpec, volume: &str) -> bool {
+    // Init containers include sidecars.
+    let containers = spec.init_containers.iter().flatten();
+    let containers = containers.chain(&spec.containers);
+    let mounts = containers.flat_map(|container| &container.volume_mounts);
+    let mut mounts = mounts.flatten().filter(|mount| mount.name == volume);
+    mounts.any(|mount| mount.read_only != Some(true))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn make_volume(kind: &str, terms: &Value, phase: &str) -> CachedVolume {
+        let spec = json!({
+            kind: {"path": "/srv/data", "driver": "d", "volumeHandle": "v"},
+            "claimRef": {"namespace": "db", "name": "data-pg-0"},
+            "nodeAffinity": {"required": {"nodeSelectorTerms": terms}},
+        });
+        let all = json!({"metadata": {"name": "pv"}, "spec": spec, "status": {"phase": phase}});
+        summarize_volume(&serde_json::from_value(all).unwrap())
+    }
+
+    fn term(key: &str, values: &[&str]) -> Value {
+        json!({"matchExpressions": [{"key": key, "operator": "In", "values": values}]})
+    }
+
+    #[test]
+    fn volume_is_local_only_when_pinned_to_one_node() {
+        let mut both = term("topology.kubernetes.io/zone", &["a"]);
+        let own = json!({"key": "topology.topolvm.io/node", "operator": "In", "values": ["s09"]});
+        both["matchExpressions"].as_array_mut().unwrap().push(own);
+        let mut other = term("kubernetes.io/hostname", &["s09"]);
+        other["matchExpressions"][0]["operator"] = json!("NotIn");
+        for (kind, terms, expected) in [
+            ("hostPath", json!([]), true),
+            (
+                "local",
+                json!([term("kubernetes.io/hostname", &["s09"])]),
+                true,
+            ),
+            ("csi", json!([term("openebs.io/nodename", &["s09"])]), true),
+            ("csi", json!([both]), true),
+            ("csi", json!([]), false),
+            ("csi", json!([other]), false),
+            (
+                "csi",
+                json!([term("topology.kubernetes.io/zone", &["a"])]),
+                false,
+            ),
+            (
+                "csi",
+                json!([term("openebs.io/csi-node", &["mayastor"])]),
+                false,
+            ),
+            (
+                "csi",
+                json!([term("linbit.com/hostname", &["s08", "s09"])]),
+                false,
+            ),
+            (
+                "csi",
+                json!([
+                    term("linbit.com/hostname", &["s08"]),
+                    term("linbit.com/hostname", &["s09"])
+                ]),
+                false,
+            ),
+        ] {
+            let volume = make_volume(kind, &terms, "Bound");
+            assert_eq!(volume.is_local_to("s09"), expected, "{kind} {terms}");
+        }
+    }
+
+    #[test]
+    fn unused_includes_terminating_pods_and_unpinned_host_paths() {
+        let pods_deleted_at = |deleted: Option<&str>| {
+            let owner = json!([{"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "pg", "uid": "1", "controller": true}]);
+            let meta = json!({"namespace": "db", "name": "pg-0", "deletionTimestamp": deleted, "ownerReferences": owner});
+            let volumes =
+                json!([{"name": "d", "persistentVolumeClaim": {"claimName": "data-pg-0"}}]);
+            let spec = json!({"nodeName": "s09", "containers": [], "volumes": volumes});
+            let pod = serde_json::from_value(json!({"metadata": meta, "spec": spec})).unwrap();
+            BTreeMap::from([("db/pg-0".to_owned(), crate::k8s::pods::summarize_pod(&pod))])
+        };
+        let ready = NodeStatus {
+            ready: true,
+            ..NodeStatus::default()
+        };
+        let nodes = ["s09", "s10"]
+            .map(|name| (name.to_owned(), ready.clone()))
+            .into();
+        let own = json!([term("kubernetes.io/hostname", &["s09"])]);
+        for (pods, kind, terms, expected) in [
+            (pods_deleted_at(None), "local", &own, vec![]),
+            (
+                pods_deleted_at(Some("2026-12-24T02:00:00Z")),
+                "local",
+                &own,
+                vec!["s09"],
+            ),
+            (BTreeMap::new(), "hostPath", &json!([]), vec!["s09", "s10"]),
+        ] {
+            let volumes = BTreeMap::from([("pv".to_owned(), make_volume(kind, terms, "Bound"))]);
+            let found = unused(&pods, &by_claim(&volumes), &nodes);
+            assert_eq!(
+                found.into_iter().map(|(node, _)| node).collect::<Vec<_>>(),
+                expected
+            );
+        }
+    }
+
+    #[test]
+    fn released_volume_has_no_claim() {
+        let bound = |phase| {
+            let all = BTreeMap::from([("pv".to_owned(), make_volume("local", &json!([]), phase))]);
+            by_claim(&all).contains_key("db/data-pg-0")
+        };
+        assert!(bound("Bound") && !bound("Released"));
+    }
+
+    #[test]
+    fn claims_include_ephemeral_volumes() {
+        let pod = json!({
+            "metadata": {"namespace": "db", "name": "pg-0"},
+            "spec": {"containers": [], "volumes": [
+                {"name": "data", "persistentVolumeClaim": {"claimName": "data-pg-0"}},
+                {"name": "scratch", "ephemeral": {}},
+                {"name": "tmp", "emptyDir": {}},
+            ]}
+        });
+        let pod = serde_json::from_value(pod).unwrap();
+        assert_eq!(claims(&pod), ["db/data-pg-0", "db/pg-0-scratch"]);
+    }
+
+    #[test]
+    fn writable_host_directory_is_local_data() {
+        let loses = |kind: &str, read_only: bool| {
+            let spec = json!({
+                "volumes": [{"name": "v", "hostPath": {"path": "/srv/pg", "type": kind}}],
+                "containers": [{"name": "c", "volumeMounts": [{"name": "v", "mountPath": "/d", "readOnly": read_only}]}],
+            });
+            has_local_data(&serde_json::from_value(spec).unwrap())
+        };
+        assert!(loses("", false) && loses("DirectoryOrCreate", false));
+        assert!(!loses("", true) && !loses("Socket", false));
+    }
+}

@@ -1,0 +1,145 @@
+//! Power control through baseboard management controllers (BMCs), with Redfish or IPMI.
+
+mod ipmi;
+mod redfish;
+
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use pooldeck_model::{
+    Diagnostic, ErrorKind,
+    host::{
+        hardware_id::HardwareId,
+        power::{Bmc, PowerAction, PowerState},
+    },
+};
+use reqwest::Url;
+use tokio::time::{sleep, timeout};
+
+use crate::secret;
+
+/// Time to connect, and time to reach each state. A cycle ends before its client stops waiting.
+const TIMEOUT: Duration = Duration::from_secs(25);
+const READ_BACK_INTERVAL: Duration = Duration::from_secs(1);
+
+pub type BmcFuture<'a, T> = BoxFuture<'a, Result<T, Diagnostic>>;
+
+/// Reaches BMCs. Implemented by [`NetworkBmcs`] and the simulator.
+pub trait BmcConnector: Send + Sync {
+    /// Logs in and reads the machine's identity and power state.
+    fn connect<'a>(&'a self, bmc: &'a Bmc) -> BmcFuture<'a, BmcSession>;
+}
+
+/// The power switch of one machine.
+pub trait PowerSwitch: Send + Sync {
+    fn read(&self) -> BmcFuture<'_, PowerState>;
+    /// Requests the change without waiting for it.
+    fn set(&self, on: bool) -> BmcFuture<'_, ()>;
+}
+
+/// A machine as its BMC has just reported it.
+pub struct BmcSession {
+    pub hardware: HardwareId,
+    pub power: PowerState,
+    pub switch: Box<dyn PowerSwitch>,
+}
+
+impl BmcSession {
+    /// Connects within 25 seconds.
+    pub async fn open(connector: &dyn BmcConnector, bmc: &Bmc) -> Result<Self, Diagnostic> {
+        let mut session = timeout(TIMEOUT, connector.connect(bmc))
+            .await
+            .unwrap_or_else(|_| Err(Diagnostic::new(ErrorKind::Timeout, "timed out")))
+            .map_err(|mut error| {
+                error.hint.get_or_insert_with(|| "check the BMC's network, and its address, credentials and TLS settings in `pooldeck_bmc`".into());
+                error.context(format!("cannot read BMC {}", bmc.address))
+            })?;
+        if bmc.ignore_uuid {
+            session.hardware = session.hardware.without_uuid();
+        }
+        Ok(session)
+    }
+
+    /// Requests each of the action's states once, and waits until the BMC reports it.
+    pub async fn apply(&mut self, action: PowerAction) -> Result<(), Diagnostic> {
+        for &state in action.states() {
+            if self.power != state {
+                self.power = PowerState::Unknown;
+                self.reach(state).await?;
+                self.power = state;
+            }
+        }
+        Ok(())
+    }
+
+    async fn reach(&self, state: PowerState) -> Result<(), Diagnostic> {
+        let mut failure = None;
+        let attempt = async {
+            // A request whose response was lost may have worked, so only the reading decides.
+            failure = self.switch.set(state == PowerState::On).await.err();
+            while self.switch.read().await != Ok(state) {
+                sleep(READ_BACK_INTERVAL).await;
+            }
+        };
+        let result = timeout(TIMEOUT, attempt).await;
+        result.map_err(|_| Diagnostic {
+            cause: failure.map(|it| it.summary()),
+            ..Diagnostic::new(
+                ErrorKind::Timeout,
+                format!(
+                    "the BMC did not report power {state} within {}s",
+                    TIMEOUT.as_secs()
+                ),
+            )
+        })
+    }
+}
+
+/// Real BMCs, reached directly from this host.
+pub struct NetworkBmcs;
+
+impl BmcConnector for NetworkBmcs {
+    fn connect<'a>(&'a self, bmc: &'a Bmc) -> BmcFuture<'a, BmcSession> {
+        Box::pin(async move {
+            let url = Url::parse(&bmc.address).map_err(|error| {
+                Diagnostic::new(ErrorKind::InvalidInput, "invalid address").with_cause(error)
+            })?;
+            let password = secret::read(&bmc.credentials.password, "the password")?.into();
+            match url.scheme() {
+                "ipmi" => ipmi::connect(bmc, &url, password).await,
+                _ => redfish::connect(bmc, url, password).await,
+            }
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    struct StuckOn;
+
+    impl PowerSwitch for StuckOn {
+        fn read(&self) -> BmcFuture<'_, PowerState> {
+            Box::pin(async { Ok(PowerState::On) })
+        }
+
+        fn set(&self, _: bool) -> BmcFuture<'_, ()> {
+            Box::pin(async { Ok(()) })
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn accepted_request_without_effect_fails() {
+        let mut session = BmcSession {
+            hardware: HardwareId::default(),
+            power: PowerState::On,
+            switch: Box::new(StuckOn),
+        };
+        let error = session.apply(PowerAction::Cycle).await.unwrap_err();
+        assert_eq!(
+            (error.kind, session.power),
+            (ErrorKind::Timeout, PowerState::Unknown)
+        );
+    }
+}

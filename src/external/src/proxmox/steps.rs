@@ -1,0 +1,246 @@
+//! Moves a VM one step towards the goal of its phase.
+//!
+//! Each step starts by reading the VM from Proxmox and checking its marker. It can therefore be
+//! interrupted and repeated at any point, including by another captain.
+
+use std::collections::BTreeSet;
+
+use pooldeck_model::{
+    Diagnostic, ErrorKind, Hint, hint,
+    host::{
+        proxmox::ProxmoxSettings,
+        vm::{Vm, VmConnection, VmPhase, parse_public_key},
+    },
+    suggest,
+};
+
+use super::{Change, Guest, ProxmoxApi};
+use crate::ssh::Transport;
+
+const HOST_KEY_FILE: &str = "/etc/ssh/ssh_host_ed25519_key.pub";
+
+/// The result of a step. An error instead means that it should be tried again.
+#[derive(Debug)]
+pub enum Progress {
+    /// The next step of the same phase can follow.
+    Continue,
+    Cloned,
+    Ready(VmConnection),
+    /// The creation cannot succeed.
+    Failed(Diagnostic),
+    /// The deletion is complete: no guest has the VMID.
+    Gone,
+}
+
+/// What Proxmox has under the VMID of a record.
+enum Occupant {
+    Nothing,
+    /// The recorded VM, unlocked.
+    Ours(Guest),
+    Other,
+}
+
+/// Returns a VMID that is neither in use nor `recorded`. A record holds its VMID even while
+/// Proxmox has no such VM.
+pub async fn free_vmid(api: &dyn ProxmoxApi, recorded: &BTreeSet<u32>) -> Result<u32, Diagnostic> {
+    let mut vmid = api.next_vmid().await?;
+    while recorded.contains(&vmid) || !api.is_free(vmid).await? {
+        vmid += 1;
+    }
+    Ok(vmid)
+}
+
+/// Performs the next step of the VM's phase. After an error, the caller should retry.
+pub async fn advance(
+    api: &dyn ProxmoxApi,
+    transport: &dyn Transport,
+    settings: &ProxmoxSettings,
+    vm: &Vm,
+) -> Result<Progress, Diagnostic> {
+    Ok(match (vm.phase, occupant(api, vm).await?) {
+        (VmPhase::Ready | VmPhase::Failed, _) => Progress::Continue,
+        (VmPhase::Cloning, Occupant::Nothing) => clone(api, settings, vm).await?,
+        (VmPhase::Cloning, Occupant::Ours(_)) => Progress::Cloned,
+        (VmPhase::Starting, Occupant::Nothing) => Progress::Failed(missing(vm)),
+        (VmPhase::Starting, Occupant::Ours(guest)) if guest.running => {
+            Progress::Ready(connect(api, transport, settings, vm, &guest).await?)
+        }
+        (VmPhase::Starting, Occupant::Ours(guest)) => start(api, settings, vm, &guest).await?,
+        (VmPhase::Cloning | VmPhase::Starting, Occupant::Other) => Progress::Failed(unmarked(vm)),
+        (VmPhase::Deleting, Occupant::Nothing) => Progress::Gone,
+        (VmPhase::Deleting, Occupant::Ours(guest)) => {
+            let change = if guest.running {
+                Change::Stop
+            } else {
+                Change::Destroy
+            };
+            api.change(&guest, change).await?;
+            Progress::Continue
+        }
+        (VmPhase::Deleting, Occupant::Other) => return Err(unmarked(vm)),
+    })
+}
+
+/// Reads the address and host key of a ready VM again, and logs in with them.
+pub async fn reconnect(
+    api: &dyn ProxmoxApi,
+    transport: &dyn Transport,
+    settings: &ProxmoxSettings,
+    vm: &Vm,
+) -> Result<VmConnection, Diagnostic> {
+    match occupant(api, vm).await? {
+        Occupant::Ours(guest) => connect(api, transport, settings, vm, &guest).await,
+        Occupant::Nothing => Err(missing(vm)),
+        Occupant::Other => Err(unmarked(vm)),
+    }
+}
+
+/// Looks up what has the record's VMID, and checks its marker.
+///
+/// Fails with `InProgress` while the VM is locked or hidden from the token, because its owner is
+/// then unknown. A clone is locked, has a temporary description and is not in its resource pool
+/// until its disks have been copied (`clone_vm` in `PVE::API2::Qemu`).
+async fn occupant(api: &dyn ProxmoxApi, vm: &Vm) -> Result<Occupant, Diagnostic> {
+    let vmid = vm.vmid;
+    let Some(guest) = api.guest(vmid).await? else {
+        if api.is_free(vmid).await? {
+            return Ok(Occupant::Nothing);
+        }
+        if vm.phase == VmPhase::Cloning {
+            let message = format!("waiting for VM {vmid} to become visible to the token");
+            return Err(Diagnostic::new(ErrorKind::InProgress, message));
+        }
+        let message = format!("VMID {vmid} is in use, but the token cannot see that VM");
+        return Err(Diagnostic::new(ErrorKind::InProgress, message)
+            .with_hint(hint!("grant it VM.Audit; {}", forget_hint(vm))));
+    };
+    if let Some(lock) = &guest.lock {
+        let message = format!("VM {vmid} is locked ({lock})");
+        return Err(
+            Diagnostic::new(ErrorKind::InProgress, message).with_hint(format!(
+                "if no task is using it, run `qm unlock {vmid}` on {}",
+                guest.node
+            )),
+        );
+    }
+    Ok(if vm.is_marked_in(&guest.description) {
+        Occupant::Ours(guest)
+    } else {
+        Occupant::Other
+    })
+}
+
+/// Clones the template. The creation fails only if Proxmox reports a failure and the VMID is still
+/// free.
+async fn clone(
+    api: &dyn ProxmoxApi,
+    settings: &ProxmoxSettings,
+    vm: &Vm,
+) -> Result<Progress, Diagnostic> {
+    match api.clone_template(vm, settings).await {
+        Err(error) if error.kind == ErrorKind::Unavailable => Err(error),
+        Err(error) if api.is_free(vm.vmid).await? => Ok(Progress::Failed(error)),
+        // Also after a rejection: an earlier request, whose response was lost, may have the VMID.
+        _ => Ok(Progress::Continue),
+    }
+}
+
+/// Grows the boot disk if it is too small, and otherwise configures and starts the VM.
+async fn start(
+    api: &dyn ProxmoxApi,
+    settings: &ProxmoxSettings,
+    vm: &Vm,
+    guest: &Guest,
+) -> Result<Progress, Diagnostic> {
+    if !guest.has_cloud_init {
+        let template = vm.spec.template.vmid;
+        let message = format!("template {template} has no cloud-init drive");
+        let error = Diagnostic::new(ErrorKind::FailedPrecondition, message)
+            .with_hint(format!("run `qm set {template} --ide2 STORAGE:cloudinit`"));
+        return Ok(Progress::Failed(error));
+    }
+    let wanted = vm.spec.size.disk;
+    let attempt = async {
+        if let Some((disk, _)) = guest.boot_disk.as_ref().filter(|(_, size)| *size < wanted) {
+            return api.change(guest, Change::Resize(disk, wanted)).await;
+        }
+        api.configure(guest, vm, settings).await?;
+        api.change(guest, Change::Start).await
+    };
+    match attempt.await {
+        Ok(()) => Ok(Progress::Continue),
+        Err(error) => match error.kind {
+            ErrorKind::PermissionDenied | ErrorKind::InvalidInput => Ok(Progress::Failed(error)),
+            // A start also fails if an earlier captain's has just succeeded.
+            ErrorKind::StepFailed => match api.guest(vm.vmid).await? {
+                Some(guest) if guest.running => Ok(Progress::Continue),
+                _ => Ok(Progress::Failed(error)),
+            },
+            _ => Err(error),
+        },
+    }
+}
+
+/// Reads the VM's address and host key from the guest agent, and verifies them with an SSH probe.
+///
+/// Every attempt reads the key again, because the agent can start before cloud-init has replaced
+/// the template's host key.
+async fn connect(
+    api: &dyn ProxmoxApi,
+    transport: &dyn Transport,
+    settings: &ProxmoxSettings,
+    vm: &Vm,
+    guest: &Guest,
+) -> Result<VmConnection, Diagnostic> {
+    let no_answer = |mut error: Diagnostic| {
+        let hint = "check that the template boots and has qemu-guest-agent enabled";
+        error.hint.get_or_insert_with(|| hint.into());
+        error.context("no answer from the guest agent")
+    };
+    let addresses = api.addresses(guest).await.map_err(no_answer)?;
+    let wanted = vm.spec.address();
+    let address = addresses
+        .into_iter()
+        .find(|it| wanted.is_none_or(|wanted| wanted == *it))
+        .ok_or_else(|| {
+            Diagnostic::new(ErrorKind::InProgress, "the VM does not have its address")
+                .with_hint("check cloud-init and DHCP on the VM's console")
+        })?;
+    let text = api.read_file(guest, HOST_KEY_FILE).await;
+    let host_key = parse_public_key(&text.map_err(no_answer)?).ok_or_else(|| {
+        let message = format!("{HOST_KEY_FILE} does not contain a public key");
+        Diagnostic::new(ErrorKind::InProgress, message)
+    })?;
+    let connection = VmConnection { address, host_key };
+    let server = settings.server(&vm.spec, &connection);
+    transport.update_access(&server);
+    transport.clear_host_key_error(&server.name);
+    transport.probe(&server).await.map_err(|error| {
+        Diagnostic::from(error).with_hint(
+            "check the route to the VM, and that `ssh_public_keys` has the captain's key",
+        )
+    })?;
+    Ok(connection)
+}
+
+fn missing(vm: &Vm) -> Diagnostic {
+    let message = format!("VM {} no longer exists in Proxmox", vm.vmid);
+    Diagnostic::new(ErrorKind::NotFound, message)
+}
+
+fn unmarked(vm: &Vm) -> Diagnostic {
+    let message = format!("VMID {} belongs to a VM without pooldeck's marker", vm.vmid);
+    Diagnostic::new(ErrorKind::Conflict, message).with_hint(hint!(
+        "if its notes were edited, add `{}` to them; {}",
+        &vm.marker,
+        forget_hint(vm)
+    ))
+}
+
+fn forget_hint(vm: &Vm) -> Hint {
+    let name = &vm.spec.name;
+    hint!(
+        "if it is another VM, run {}",
+        suggest!("vm delete", "{name} --forget")
+    )
+}

@@ -1,0 +1,214 @@
+//! Fetches a server's host key, without logging in, so that an operator can verify and trust it.
+
+use std::{
+    collections::BTreeMap,
+    env, io,
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+    sync::{Mutex, PoisonError},
+    time::{Duration, Instant},
+};
+
+use pooldeck_model::{ConnectErrorKind, Server, ServerName};
+
+use super::{TransportError, connection, error, known_hosts};
+
+/// A scan costs a connection, but a reinstall changes the key.
+const SCAN_CACHE_TTL: Duration = Duration::from_mins(5);
+
+/// An unverified host key presented by a server.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HostKey {
+    /// `SHA256:…`, as printed by `ssh-keygen -lf`.
+    pub fingerprint: String,
+    /// Key type, such as `ED25519`.
+    pub kind: String,
+    /// The `known_hosts` entry, under the name that ssh looks up.
+    pub line: String,
+    /// Whether `HashKnownHosts` is enabled.
+    pub hash_names: bool,
+    /// The `known_hosts` file that applies to this server.
+    pub file: PathBuf,
+}
+
+impl HostKey {
+    /// Adds the key to `known_hosts` unless it conflicts with an existing entry.
+    ///
+    /// # Errors
+    /// If `ssh-keygen` cannot run or the file cannot be written.
+    pub fn trust(&self) -> io::Result<known_hosts::KeyImport> {
+        // Hashed names are salted, so use ssh-keygen to find existing entries.
+        let existing = known_hosts::names(&self.line).map(|name| {
+            let mut keygen = Command::new("ssh-keygen");
+            output(keygen.args(["-F", name, "-f"]).arg(&self.file))
+        });
+        let existing: Vec<(String, String)> = existing.collect::<io::Result<_>>()?;
+        let existing: String = existing.into_iter().map(|(found, _)| found).collect();
+        match known_hosts::check_existing(&self.line, &existing) {
+            Some(added) => Ok(added),
+            None => known_hosts::add(&self.entry()?, &self.file),
+        }
+    }
+
+    /// Returns the entry, hashed if `HashKnownHosts` is enabled.
+    fn entry(&self) -> io::Result<String> {
+        if !self.hash_names {
+            return Ok(self.line.clone());
+        }
+        let dir = tempfile::tempdir()?;
+        let file = dir.path().join("hashed");
+        std::fs::write(&file, &self.line)?;
+        output(
+            Command::new("ssh-keygen")
+                .args(["-q", "-H", "-f"])
+                .arg(&file),
+        )?;
+        std::fs::read_to_string(&file)
+    }
+}
+
+/// Fetches the host key. Unlike `ssh-keyscan`, this honours the SSH configuration, including jump
+/// hosts.
+///
+/// # Errors
+/// If the server cannot be reached.
+pub fn scan(server: &Server, config: Option<&Path>) -> Result<HostKey, TransportError> {
+    connection::check_options(server, config)?;
+    let failed =
+        |line: String| error::transport_error(server, ConnectErrorKind::Unreachable, &line);
+    let dir = tempfile::tempdir().map_err(|error| failed(error.to_string()))?;
+    let scratch_file = dir.path().join("seen");
+    let mut ssh = Command::new("ssh");
+    // ssh records the key before authenticating. With no authentication method enabled, it never
+    // logs in.
+    for option in [
+        "BatchMode=yes",
+        "StrictHostKeyChecking=no",
+        "GlobalKnownHostsFile=/dev/null",
+        "PreferredAuthentications=none",
+        "HashKnownHosts=no",
+        "UpdateHostKeys=no",
+        "ControlPath=none",
+        "ConnectTimeout=5",
+        "LogLevel=INFO",
+    ] {
+        ssh.args(["-o", option]);
+    }
+    ssh.arg("-o")
+        .arg(format!("UserKnownHostsFile={}", scratch_file.display()));
+    let result = output(connection::destination(&mut ssh, &server.access, config).arg("true"));
+    let result = result.map_err(|error| failed(format!("ssh: {error}")))?;
+    let line = std::fs::read_to_string(&scratch_file).unwrap_or_default();
+    if line.trim().is_empty() {
+        let mut error = error::classify_connect(server, &result.1, false);
+        // The scan accepts any key from the server itself, so a jump host was rejected.
+        if matches!(
+            error.kind,
+            ConnectErrorKind::HostKeyUnknown | ConnectErrorKind::HostKeyChanged
+        ) {
+            error.message = format!(
+                "the host key of the bastion of {} is not trusted",
+                server.name
+            );
+            error.hint = Some("connect to the bastion with `ssh` and verify its key".into());
+        }
+        return Err(error);
+    }
+    let mut keygen = Command::new("ssh-keygen");
+    let listing = output(keygen.args(["-l", "-f"]).arg(&scratch_file));
+    let listing = listing
+        .map_err(|error| failed(format!("ssh-keygen: {error}")))?
+        .0;
+    // `256 SHA256:… s01 (ED25519)`
+    let fields: Vec<&str> = listing
+        .lines()
+        .next()
+        .unwrap_or_default()
+        .split_whitespace()
+        .collect();
+    let [_, fingerprint, .., kind] = fields[..] else {
+        return Err(failed(format!(
+            "unexpected ssh-keygen output `{}`",
+            listing.trim()
+        )));
+    };
+    let settings = effective_config(server, config).map_err(|error| failed(error.to_string()))?;
+    Ok(HostKey {
+        fingerprint: fingerprint.to_owned(),
+        kind: kind.trim_matches(['(', ')']).to_owned(),
+        line,
+        hash_names: settings.lines().any(|line| line == "hashknownhosts yes"),
+        file: configured_file(&settings).map_err(|error| failed(error.to_string()))?,
+    })
+}
+
+/// Returns the `known_hosts` file that ssh uses for this server.
+///
+/// # Errors
+/// If none is configured.
+pub fn known_hosts_file(server: &Server, config: Option<&Path>) -> io::Result<PathBuf> {
+    configured_file(&effective_config(server, config)?)
+}
+
+fn configured_file(settings: &str) -> io::Result<PathBuf> {
+    let home = env::var_os("HOME").map(PathBuf::from).unwrap_or_default();
+    known_hosts::first_file(settings, &home)
+        .ok_or_else(|| io::Error::other("no UserKnownHostsFile is configured"))
+}
+
+/// Returns the output of `ssh -G` for this server.
+fn effective_config(server: &Server, config: Option<&Path>) -> io::Result<String> {
+    let mut ssh = Command::new("ssh");
+    ssh.arg("-G");
+    let (settings, stderr) = output(connection::destination(&mut ssh, &server.access, config))?;
+    if settings.is_empty() {
+        return Err(io::Error::other(stderr.trim().to_owned()));
+    }
+    Ok(settings)
+}
+
+/// Runs a short command and returns its stdout and stderr.
+fn output(command: &mut Command) -> io::Result<(String, String)> {
+    let result = command.stdin(Stdio::null()).output()?;
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    Ok((text(&result.stdout), text(&result.stderr)))
+}
+
+/// Cache of the keys presented by untrusted servers. For display only.
+#[derive(Debug, Default)]
+pub(super) struct UntrustedHostKeys(Mutex<BTreeMap<ServerName, (Instant, Option<String>)>>);
+
+impl UntrustedHostKeys {
+    /// Adds the server's key (`ED25519 SHA256:…`) to a `HostKeyUnknown` error.
+    pub(super) async fn annotate(
+        &self,
+        server: &Server,
+        config: Option<PathBuf>,
+        mut error: TransportError,
+    ) -> TransportError {
+        let cached = |it: &Self| {
+            let cache = it.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let last = cache
+                .get(&server.name)
+                .filter(|(at, _)| at.elapsed() < SCAN_CACHE_TTL);
+            last.map(|(_, key)| key.clone())
+        };
+        error.presented_key = if let Some(key) = cached(self) {
+            key
+        } else {
+            let target = server.clone();
+            let task = tokio::task::spawn_blocking(move || scan(&target, config.as_deref()));
+            let key = task.await.ok().and_then(Result::ok);
+            let key = key.map(|it| format!("{} {}", it.kind, it.fingerprint));
+            let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            cache.insert(server.name.clone(), (Instant::now(), key.clone()));
+            key
+        };
+        error
+    }
+
+    pub(super) fn invalidate(&self, server: &ServerName) {
+        let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        cache.remove(server);
+    }
+}

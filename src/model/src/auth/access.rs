@@ -1,0 +1,292 @@
+//! Personal, expiring and revocable access to a pool's cluster. `assets/steps/access.sh` implements it.
+
+use std::{fmt, str::FromStr};
+
+use jiff::{SignedDuration, Timestamp};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::{Actor, Diagnostic, PoolName, name::is_label};
+
+/// The TokenRequest API rejects shorter lifetimes.
+const MIN_TTL: SignedDuration = SignedDuration::from_mins(10);
+const MAX_TTL: SignedDuration = SignedDuration::from_hours(30 * 24);
+/// Leaves room for a grant's suffix in a label value, which has at most 63 characters.
+const MAX_USER_LENGTH: usize = 50;
+const MAX_ID_LENGTH: usize = 63;
+/// Namespaces whose ServiceAccounts have rights elsewhere, or belong to other grants.
+const SYSTEM_PREFIXES: [&str; 2] = ["kube-", "pooldeck-"];
+
+/// One of the user-facing ClusterRoles that are built into Kubernetes.
+#[derive(
+    Debug,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    JsonSchema,
+    clap::ValueEnum,
+    strum::Display,
+)]
+#[serde(rename_all = "kebab-case")]
+#[strum(serialize_all = "kebab-case")]
+pub enum AccessRole {
+    View,
+    Edit,
+    Admin,
+    ClusterAdmin,
+}
+
+impl FromStr for AccessRole {
+    type Err = Diagnostic;
+
+    fn from_str(text: &str) -> Result<Self, Diagnostic> {
+        clap::ValueEnum::from_str(text, false).map_err(|_| {
+            Diagnostic::invalid_input(
+                format!("invalid role `{text}`"),
+                "use view, edit, admin or cluster-admin",
+            )
+        })
+    }
+}
+
+/// A request for access. Call [`Self::validate`] on one that was deserialized.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct AccessRequest {
+    pub user: String,
+    pub role: AccessRole,
+    /// `None` selects all namespaces, except the system namespaces for a role that can write.
+    pub namespace: Option<String>,
+    pub ttl: SignedDuration,
+}
+
+impl AccessRequest {
+    pub const DEFAULT_TTL: SignedDuration = SignedDuration::from_hours(8);
+
+    /// Validates a request.
+    ///
+    /// # Errors
+    /// If a name is malformed, `ttl` is out of range, or `role` could write to a system namespace.
+    pub fn new(
+        user: &str,
+        role: AccessRole,
+        namespace: Option<&str>,
+        ttl: SignedDuration,
+    ) -> Result<Self, Diagnostic> {
+        if user.len() > MAX_USER_LENGTH || !user.split('.').all(is_label) {
+            return Err(Diagnostic::invalid_input(
+                format!("invalid user name `{user}`"),
+                format!("use up to {MAX_USER_LENGTH} lowercase letters, digits, `-` and `.`"),
+            ));
+        }
+        if let Some(namespace) = namespace {
+            check_namespace(namespace, role)?;
+        }
+        if !(MIN_TTL..=MAX_TTL).contains(&ttl) {
+            return Err(Diagnostic::invalid_input(
+                format!("the lifetime {ttl:#} is out of range"),
+                format!("use {MIN_TTL:#} to {MAX_TTL:#}"),
+            ));
+        }
+        Ok(Self {
+            user: user.to_owned(),
+            role,
+            namespace: namespace.map(str::to_owned),
+            ttl,
+        })
+    }
+
+    /// Repeats the checks of [`Self::new`].
+    pub fn validate(&self) -> Result<(), Diagnostic> {
+        Self::new(&self.user, self.role, self.namespace.as_deref(), self.ttl).map(drop)
+    }
+
+    /// Converts a login or token name to a valid user name, such as `Ann_Lee` to `ann-lee`.
+    pub fn user_for(name: &str) -> String {
+        let words = name
+            .split(|c: char| !c.is_ascii_alphanumeric())
+            .filter(|word| !word.is_empty());
+        let mut user = words.collect::<Vec<_>>().join("-").to_ascii_lowercase();
+        user.truncate(MAX_USER_LENGTH);
+        match user.trim_end_matches('-') {
+            "" => "unknown".to_owned(),
+            user => user.to_owned(),
+        }
+    }
+
+    /// Shortens the lifetime to `limit`, or as close to it as Kubernetes allows.
+    pub fn limited_to(self, limit: SignedDuration) -> Self {
+        let seconds = self.ttl.min(limit).max(MIN_TTL).as_secs();
+        Self {
+            ttl: SignedDuration::from_secs(seconds),
+            ..self
+        }
+    }
+
+    /// Describes the access for a preview, as labels and values.
+    pub fn preview(&self) -> [(&'static str, String); 4] {
+        let rights = match self.role {
+            AccessRole::View => "reads most objects, but not Secrets",
+            AccessRole::Edit => "changes workloads and reads Secrets",
+            AccessRole::Admin => "changes workloads and RoleBindings, and reads Secrets",
+            AccessRole::ClusterAdmin => "everything, including root on the nodes",
+        };
+        let scope = match (&self.namespace, self.role) {
+            (Some(namespace), _) => namespace,
+            (None, AccessRole::View | AccessRole::ClusterAdmin) => "all",
+            (None, _) => "all that exist now, except kube-*, pooldeck-* and add-ons'",
+        };
+        [
+            ("User", self.user.clone()),
+            ("Role", format!("{} ({rights})", self.role)),
+            ("Namespaces", scope.to_owned()),
+            ("TTL", format!("up to {:#}", self.ttl)),
+        ]
+    }
+
+    /// Returns the flags of `pool kubeconfig` that make this request.
+    pub fn arguments(&self) -> Vec<String> {
+        let mut arguments = vec![
+            format!("--user={}", self.user),
+            format!("--role={}", self.role),
+            format!("--ttl={}s", self.ttl.as_secs()),
+        ];
+        arguments.extend(self.namespace.iter().map(|it| format!("--namespace={it}")));
+        arguments
+    }
+}
+
+/// Fails unless `role` may be bound in `namespace`.
+pub(crate) fn check_namespace(namespace: &str, role: AccessRole) -> Result<(), Diagnostic> {
+    if role == AccessRole::ClusterAdmin {
+        return Err(Diagnostic::invalid_input(
+            "`cluster-admin` cannot be limited to a namespace",
+            "use the role `view`, `edit` or `admin`",
+        ));
+    }
+    if !is_label(namespace) {
+        return Err(Diagnostic::invalid_input(
+            format!("invalid namespace `{namespace}`"),
+            "use a name from `kubectl get namespaces`",
+        ));
+    }
+    if role != AccessRole::View && SYSTEM_PREFIXES.iter().any(|it| namespace.starts_with(it)) {
+        return Err(Diagnostic::invalid_input(
+            format!("`{role}` in {namespace} could act as more privileged ServiceAccounts"),
+            "use the role `view` or `cluster-admin`, or another namespace",
+        ));
+    }
+    Ok(())
+}
+
+/// Validates a user name or grant ID.
+///
+/// # Errors
+/// If `text` can be neither.
+pub fn parse_subject(text: &str) -> Result<String, Diagnostic> {
+    let invalid = || {
+        Diagnostic::invalid_input(
+            format!("invalid user or grant `{text}`"),
+            "list the grants with `pooldeck pool list-grants NAME`",
+        )
+    };
+    let is_valid = text.len() <= MAX_ID_LENGTH && text.split('.').all(is_label);
+    is_valid.then(|| text.to_owned()).ok_or_else(invalid)
+}
+
+/// The store's record of a grant. It is written before the grant exists, so that a revocation cannot miss one.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GrantRecord {
+    pub pool: PoolName,
+    pub user: String,
+    /// Who issued it.
+    pub by: Actor,
+    pub expires: Timestamp,
+    /// When it was revoked. The record stays until the grant has been deleted from the cluster.
+    pub revoked: Option<Timestamp>,
+}
+
+/// A change to the credentials of a pool.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum AccessChange {
+    /// Issue the grant with this ID, which starts with the user's name.
+    Issue { id: String, request: AccessRequest },
+    /// Revoke the grant with this ID, or all grants of this user.
+    Revoke(String),
+    /// Download the permanent admin certificate.
+    DownloadAdmin,
+}
+
+/// Access that was issued.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Grant {
+    /// Also the name of its ServiceAccount in the namespace `pooldeck-access`.
+    pub id: String,
+    pub user: String,
+    pub role: AccessRole,
+    /// `null` means the whole cluster.
+    pub namespaces: Option<Vec<String>>,
+    /// As set by the API server.
+    pub expires: Timestamp,
+}
+
+impl Grant {
+    /// Parses `ID USER ROLE NAMESPACES EXPIRES`, where `NAMESPACES` is comma-separated or `*`.
+    pub fn parse(line: &str) -> Option<Self> {
+        let [id, user, role, namespaces, expires] = line.split(' ').collect::<Vec<_>>()[..] else {
+            return None;
+        };
+        Some(Self {
+            id: parse_subject(id).ok()?,
+            user: parse_subject(user).ok()?,
+            role: role.parse().ok()?,
+            namespaces: (namespaces != "*")
+                .then(|| namespaces.split(',').map(str::to_owned).collect()),
+            expires: expires.parse().ok()?,
+        })
+    }
+
+    /// Lists the namespaces for display.
+    pub fn scope(&self) -> String {
+        let namespaces = self.namespaces.as_ref();
+        namespaces.map_or_else(|| "all namespaces".to_owned(), |it| it.join(", "))
+    }
+}
+
+impl fmt::Display for Grant {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (id, role, expires) = (&self.id, self.role, self.expires);
+        write!(f, "{id} until {expires}: {role} in {}", self.scope())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{AccessRole::*, *};
+
+    #[test]
+    fn rejects_escalation_injection_and_extreme_lifetimes() {
+        let is_valid = |user, role, namespace, minutes| {
+            AccessRequest::new(user, role, namespace, SignedDuration::from_mins(minutes)).is_ok()
+        };
+        assert!(is_valid("ann.lee", Admin, Some("shop"), 10));
+        assert!(is_valid("ann", View, Some("kube-system"), 60));
+        assert!(!is_valid("ann", Edit, Some("kube-system"), 60));
+        assert!(!is_valid("ann", Admin, Some("pooldeck-access"), 60));
+        assert!(!is_valid("ann\nkind: x", View, None, 60));
+        assert!(!is_valid("ann", View, Some("a,b"), 60));
+        assert!(!is_valid("ann", ClusterAdmin, Some("shop"), 60));
+        let user = AccessRequest::user_for("_Ann Lee@CORP$");
+        assert!(AccessRequest::new(&user, ClusterAdmin, None, AccessRequest::DEFAULT_TTL).is_ok());
+        assert!(!is_valid("", View, None, 60));
+        assert!(!is_valid("ann", View, None, 9));
+        assert!(!is_valid("ann", View, None, 31 * 24 * 60));
+    }
+}

@@ -1,0 +1,157 @@
+//! Which scoped API tokens have had root on a server, and which pools may therefore use it.
+//!
+//! An operator token can become cluster-admin in its pools, which makes it root on their servers.
+//! Neither a cleanup nor revoking the token undoes what root has changed.
+
+use std::{collections::BTreeSet, fmt};
+
+use serde::{Deserialize, Serialize};
+
+use super::token::{PoolPattern, Token, TokenRole};
+use crate::{Capacity, Fleet, PoolName, ServerName};
+
+/// Kernels reserve different amounts of memory, so a small decrease is not a false report.
+const MEMORY_TOLERANCE_PERCENT: u64 = 10;
+
+/// The pools of a scoped operator token.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Scope(BTreeSet<PoolPattern>);
+
+impl Scope {
+    /// Returns `None` for a token that cannot become root, or that covers the whole fleet.
+    pub fn of(token: &Token) -> Option<Self> {
+        (token.role == TokenRole::Operator && !token.pools.is_empty())
+            .then(|| Self(token.pools.iter().cloned().collect()))
+    }
+
+    pub fn covers(&self, pool: &PoolName) -> bool {
+        self.0.iter().any(|it| it.matches(pool.as_str()))
+    }
+}
+
+impl fmt::Display for Scope {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let patterns: Vec<String> = self.0.iter().map(ToString::to_string).collect();
+        f.pad(&patterns.join(", "))
+    }
+}
+
+/// Records that scoped tokens have had root on a server. Lasts until `server release`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Tenancy {
+    /// The server may join only a pool that all of these cover. Never empty.
+    pub scopes: BTreeSet<Scope>,
+    /// The hardware that the server reported before any of those tokens had root on it.
+    pub capacity: Capacity,
+}
+
+impl Tenancy {
+    /// Describes the restriction on `server` and how to lift it.
+    pub fn describe(&self, server: &ServerName) -> String {
+        let scopes: Vec<String> = self.scopes.iter().map(ToString::to_string).collect();
+        format!(
+            "a token for {} had root on it; reinstall it, then run `pooldeck server release {server}`",
+            scopes.join(" and one for ")
+        )
+    }
+
+    /// Returns why `server`, which now reports `capacity`, may not join `pool`.
+    pub fn objection(
+        &self,
+        server: &ServerName,
+        capacity: Capacity,
+        pool: &PoolName,
+    ) -> Option<String> {
+        if !self.allows(pool) {
+            return Some(self.describe(server));
+        }
+        // Selection relies on the report, so a false one could take a pool past its quota.
+        let min_memory = self.capacity.memory.0 / 100 * (100 - MEMORY_TOLERANCE_PERCENT);
+        (capacity.cores < self.capacity.cores
+            || capacity.gpus < self.capacity.gpus
+            || capacity.memory.0 < min_memory)
+            .then(|| {
+                format!(
+                    "it reports less hardware than before {}",
+                    self.describe(server)
+                )
+            })
+    }
+
+    pub fn allows(&self, pool: &PoolName) -> bool {
+        self.scopes.iter().all(|it| it.covers(pool))
+    }
+}
+
+impl Fleet {
+    /// Returns the scopes that have root on the pool's servers: those of the current tokens, and
+    /// those of revoked ones that its members have recorded. The pool need not exist.
+    pub fn scopes_of(&self, pool: &PoolName) -> BTreeSet<&Scope> {
+        let members = self.pools.get(pool).into_iter();
+        let members = members.flat_map(|it| it.members.keys());
+        let recorded = members.filter_map(|name| self.tenancies.get(name));
+        let all = recorded.flat_map(|it| &it.scopes).chain(&self.scopes);
+        all.filter(|it| it.covers(pool)).collect()
+    }
+
+    /// Returns each member whose [`Tenancy`] lacks a scope of its pool, with the updated record.
+    pub fn unrecorded_tenancies(&self) -> Vec<(ServerName, Tenancy)> {
+        let mut updates = Vec::new();
+        for pool in self.pools.values() {
+            let scopes = self.scopes_of(&pool.name);
+            for (name, member) in &pool.members {
+                let old = self.tenancies.get(name);
+                let is_recorded = |it: &&Scope| old.is_some_and(|old| old.scopes.contains(*it));
+                if !scopes.iter().all(is_recorded) {
+                    let all = old.into_iter().flat_map(|it| &it.scopes);
+                    let tenancy = Tenancy {
+                        scopes: all.chain(scopes.iter().copied()).cloned().collect(),
+                        capacity: old.map_or(member.capacity, |it| it.capacity),
+                    };
+                    updates.push((name.clone(), tenancy));
+                }
+            }
+        }
+        updates
+    }
+
+    /// Returns a scope that has had root on every one of `servers`.
+    pub fn common_scope(&self, servers: &[&ServerName]) -> Option<&Scope> {
+        let scopes = |name: &ServerName| self.tenancies.get(name).map(|it| &it.scopes);
+        scopes(servers.first()?)?.iter().find(|scope| {
+            let is_exposed =
+                |name: &&ServerName| scopes(name).is_some_and(|it| it.contains(*scope));
+            servers.iter().all(is_exposed)
+        })
+    }
+
+    /// Names the pool and the scopes whose administrators have had root on `server`. Empty for a server
+    /// that only the fleet's own operators control.
+    pub fn owners(&self, server: &ServerName) -> BTreeSet<String> {
+        let scopes = self
+            .tenancies
+            .get(server)
+            .into_iter()
+            .flat_map(|tenancy| &tenancy.scopes);
+        let pool = self.pool_of(server).map(|pool| &pool.name);
+        let pool = pool.or_else(|| Some(&self.pending_cleanups.get(server)?.pool));
+        let scopes = scopes.map(|scope| format!("scope {scope}"));
+        scopes
+            .chain(pool.map(|name| format!("pool {name}")))
+            .collect()
+    }
+
+    /// Returns whether `servers` are all in one pool or within one scope.
+    pub fn is_confined(&self, servers: &[&ServerName]) -> bool {
+        let pool = servers.first().and_then(|name| self.pool_of(name));
+        pool.is_some_and(|pool| servers.iter().all(|it| pool.members.contains_key(*it)))
+            || self.common_scope(servers).is_some()
+    }
+
+    /// Returns what a server that reports `capacity` counts for in a quota.
+    pub fn charged_capacity(&self, server: &ServerName, capacity: Capacity) -> Capacity {
+        self.tenancies
+            .get(server)
+            .map_or(capacity, |it| capacity.max(it.capacity))
+    }
+}

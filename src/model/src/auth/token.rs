@@ -1,0 +1,409 @@
+//! Bearer tokens of the HTTP API: roles, pool scopes and quotas.
+
+use std::{collections::BTreeMap, fmt, str::FromStr};
+
+use ipnet::Ipv4Net;
+use jiff::Timestamp;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::tenancy::Scope;
+use crate::{
+    Capacity, Diagnostic, Endpoint, ErrorKind, Fleet, Pool, PoolName, ServerName,
+    addon::AddressRange,
+    name::{TokenName, is_label},
+    text::checksum,
+};
+
+/// Prefix of every token secret, which lets secret scanners recognize it.
+const SECRET_PREFIX: &str = "pooldeck_";
+
+/// The largest pod or service CIDR outside a scoped token's networks, which is also the default size.
+const UNASSIGNED_PREFIX: u8 = 16;
+/// The most virtual and load-balancer addresses in the pools of a scoped token that has no networks.
+const MAX_UNASSIGNED_ADDRESSES: u64 = 32;
+
+/// What a token may do. Each role includes the previous one.
+#[derive(
+    Debug,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Serialize,
+    Deserialize,
+    JsonSchema,
+    clap::ValueEnum,
+    strum::Display,
+)]
+#[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase")]
+pub enum TokenRole {
+    /// Read and preview
+    Viewer,
+    /// Create, change and destroy pools, and issue their kubeconfigs
+    Operator,
+    /// Everything, including servers, power, sources and custom add-ons
+    Admin,
+}
+
+/// A pool name, or a prefix followed by `*`.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct PoolPattern(String);
+
+impl PoolPattern {
+    pub fn matches(&self, pool: &str) -> bool {
+        match self.0.strip_suffix('*') {
+            Some(prefix) => pool.starts_with(prefix),
+            None => pool == self.0,
+        }
+    }
+}
+
+impl FromStr for PoolPattern {
+    type Err = Diagnostic;
+
+    fn from_str(text: &str) -> Result<Self, Diagnostic> {
+        let example = match text.strip_suffix('*') {
+            Some(prefix) => format!("{prefix}a"),
+            None => text.to_owned(),
+        };
+        if is_label(&example) {
+            return Ok(Self(text.to_owned()));
+        }
+        Err(Diagnostic::invalid_input(
+            format!("invalid pool pattern `{}`", text.escape_debug()),
+            "use a pool name, or a prefix and a star, such as 'shop-*'",
+        ))
+    }
+}
+
+impl TryFrom<String> for PoolPattern {
+    type Error = Diagnostic;
+
+    fn try_from(text: String) -> Result<Self, Diagnostic> {
+        text.parse()
+    }
+}
+
+impl From<PoolPattern> for String {
+    fn from(pattern: PoolPattern) -> Self {
+        pattern.0
+    }
+}
+
+impl fmt::Display for PoolPattern {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(&self.0)
+    }
+}
+
+/// The stored part of a token. It does not contain the secret.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Token {
+    pub name: TokenName,
+    pub role: TokenRole,
+    /// The pools that the token can see and change. Empty means the whole fleet.
+    pub pools: Vec<PoolPattern>,
+    /// Limit on the total hardware of those pools, including control planes. A zero component is
+    /// unlimited.
+    pub quota: Capacity,
+    /// The CIDRs from which a scoped token's pools may take addresses. See [`Self::check_addresses`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub networks: Vec<Ipv4Net>,
+    /// The Unix epoch for a token that predates store format 13.
+    #[serde(default)]
+    pub created: Timestamp,
+    pub expires: Timestamp,
+    /// Hex SHA-256 of the secret. The secret has 256 random bits, so a slow hash would add nothing.
+    pub sha256: String,
+}
+
+impl Token {
+    /// Builds the secret `pooldeck_NAME_HEX` from random bytes.
+    pub fn secret(name: &TokenName, random: [u8; 32]) -> String {
+        format!("{SECRET_PREFIX}{name}_{}", checksum::sha256(random))
+    }
+
+    /// Returns the value of [`Self::sha256`] for a secret.
+    pub fn digest(secret: &str) -> String {
+        checksum::sha256(secret)
+    }
+
+    /// Returns the name within a secret, without verifying the secret.
+    pub fn name_in(secret: &str) -> Option<TokenName> {
+        let (name, _) = secret.strip_prefix(SECRET_PREFIX)?.split_once('_')?;
+        name.parse().ok()
+    }
+
+    pub fn actor(&self) -> crate::Actor {
+        crate::Actor::Token(self.name.clone())
+    }
+
+    /// Rejects a scope or quota that the role would ignore.
+    pub fn validate(&self) -> Result<(), Diagnostic> {
+        let (message, hint) = match self.role {
+            TokenRole::Admin if !self.pools.is_empty() || self.has_quota() => (
+                "an admin token cannot have a pool scope or a quota",
+                "use `--role operator`",
+            ),
+            TokenRole::Viewer if self.has_quota() => (
+                "a viewer token cannot have a quota",
+                "use `--role operator`",
+            ),
+            TokenRole::Operator if self.has_quota() && self.pools.is_empty() => (
+                "a quota needs a pool scope",
+                "name the pools that count against it with `--pool`",
+            ),
+            _ if !self.networks.is_empty() && Scope::of(self).is_none() => (
+                "only an operator token with a pool scope can have networks",
+                "pass `--role operator` and `--pool`",
+            ),
+            _ => return Ok(()),
+        };
+        Err(Diagnostic::invalid_input(message, hint))
+    }
+
+    pub fn has_quota(&self) -> bool {
+        self.quota != Capacity::default()
+    }
+
+    /// Returns the most that the pools may have. A quota that names no GPUs allows none.
+    fn ceiling(&self) -> Capacity {
+        let ceiling = self.quota.or_unlimited();
+        if self.has_quota() {
+            ceiling.with_gpus(self.quota.gpus)
+        } else {
+            ceiling
+        }
+    }
+
+    /// Returns whether the pool is in scope. It need not exist.
+    pub fn covers(&self, pool: &str) -> bool {
+        self.pools.is_empty() || self.pools.iter().any(|it| it.matches(pool))
+    }
+
+    /// Formats the scope: `web, shop-*` or `all`.
+    pub fn scope(&self) -> String {
+        if self.pools.is_empty() {
+            return "all".to_owned();
+        }
+        let patterns: Vec<&str> = self.pools.iter().map(|it| it.0.as_str()).collect();
+        patterns.join(", ")
+    }
+
+    /// Formats the quota: `64 cores and 256 GiB` or `unlimited`.
+    pub fn limit(&self) -> String {
+        self.quota
+            .format_nonzero()
+            .unwrap_or_else(|| "unlimited".to_owned())
+    }
+
+    /// Fails with `PermissionDenied` unless the token has at least `role`. `action` is an
+    /// imperative phrase such as `control power`.
+    pub fn require_role(&self, role: TokenRole, action: &str) -> Result<(), Diagnostic> {
+        if self.role >= role {
+            return Ok(());
+        }
+        let message = format!("token \"{}\" may not {action}", self.name);
+        Err(Diagnostic::new(ErrorKind::PermissionDenied, message)
+            .with_cause(format!("this needs the {role} role, not {}", self.role))
+            .with_hint("ask an administrator"))
+    }
+
+    /// Fails with `PermissionDenied` unless the pool is in scope.
+    pub fn require_pool(&self, pool: &PoolName) -> Result<(), Diagnostic> {
+        if self.covers(pool.as_str()) {
+            return Ok(());
+        }
+        let message = format!(
+            "pool \"{pool}\" is outside the scope of token \"{}\"",
+            self.name
+        );
+        Err(Diagnostic::new(ErrorKind::PermissionDenied, message)
+            .with_hint(format!("use a pool that matches {}", self.scope())))
+    }
+
+    /// Returns the total hardware of the pools in scope, including servers that are still joining,
+    /// leaving or pending cleanup.
+    pub fn usage(&self, fleet: &Fleet) -> Capacity {
+        self.charges(fleet, fleet.pools.values())
+            .into_values()
+            .sum()
+    }
+
+    /// Returns the unused part of the quota. An unlimited component is close to its type's maximum.
+    pub fn room(&self, fleet: &Fleet) -> Capacity {
+        self.ceiling().saturating_sub(self.usage(fleet))
+    }
+
+    /// Fails with `PermissionDenied` if the `planned` pool records add a server and thereby exceed
+    /// the quota. Pools that are already over it can still be changed in other ways.
+    ///
+    /// A plan that takes a server from the shared spares is also charged for the spares that are
+    /// restricted to this scope. Otherwise a token could restrict every spare, one after another.
+    pub fn check_quota<'a>(
+        &self,
+        fleet: &'a Fleet,
+        planned: impl IntoIterator<Item = &'a Pool>,
+    ) -> Result<(), Diagnostic> {
+        let planned: Vec<_> = planned.into_iter().collect();
+        planned
+            .iter()
+            .try_for_each(|pool| self.check_addresses(fleet, pool))?;
+        let before = self.charges(fleet, fleet.pools.values());
+        let during = self.charges(fleet, fleet.pools.values().chain(planned));
+        let added: Vec<_> = during
+            .keys()
+            .filter(|it| !before.contains_key(*it))
+            .collect();
+        let is_own = |name: &ServerName| self.has_restricted(fleet, name);
+        let takes_shared = added.iter().any(|it| !is_own(it));
+        let idle = fleet.tenancies.iter().filter(|(name, _)| {
+            takes_shared
+                && is_own(name)
+                && !during.contains_key(name)
+                && fleet.servers.contains_key(*name)
+        });
+        let total = during
+            .values()
+            .copied()
+            .chain(idle.clone().map(|(_, it)| it.capacity))
+            .sum();
+        if added.is_empty() || self.ceiling().covers(total) {
+            return Ok(());
+        }
+        let hint = match idle
+            .map(|(name, _)| name.as_str())
+            .collect::<Vec<_>>()
+            .join(", ")
+        {
+            names if names.is_empty() => {
+                "request less, shrink another pool, or ask for a larger quota".to_owned()
+            }
+            names => format!(
+                "spares that its pools have used count too; use {names} first, or ask an admin to release them"
+            ),
+        };
+        let message = format!("the plan exceeds the quota of token \"{}\"", self.name);
+        Err(Diagnostic::new(ErrorKind::PermissionDenied, message)
+            .with_cause(format!(
+                "its pools would have {}, including control planes; the quota is {}",
+                total.format_nonzero().unwrap_or_default(),
+                self.limit()
+            ))
+            .with_hint(hint))
+    }
+
+    /// Returns whether the quota is already exceeded, counting the spares that are restricted to this
+    /// scope, and `joining` would take another of the shared spares.
+    ///
+    /// Auto-heal may go above a quota once, so that a pool at its quota still heals. A tenant can fake
+    /// failures, so it must not do so again.
+    pub fn forbids_replacement<'a>(
+        &self,
+        fleet: &Fleet,
+        joining: impl IntoIterator<Item = &'a ServerName>,
+    ) -> bool {
+        let mut charges = self.charges(fleet, fleet.pools.values());
+        for (name, tenancy) in &fleet.tenancies {
+            if self.has_restricted(fleet, name) && fleet.servers.contains_key(name) {
+                charges.entry(name).or_insert(tenancy.capacity);
+            }
+        }
+        joining.into_iter().any(|name| !charges.contains_key(name))
+            && !self.ceiling().covers(charges.into_values().sum())
+    }
+
+    /// Fails with `PermissionDenied` if the `planned` pool takes address space that other pools may need.
+    ///
+    /// A scoped token's pod and service CIDRs must be in its networks, or no larger than the default. Its
+    /// virtual IPs and load-balancer addresses must be in its networks or, if it has none, be few.
+    fn check_addresses(&self, fleet: &Fleet, planned: &Pool) -> Result<(), Diagnostic> {
+        let stored = fleet.pools.get(&planned.name);
+        let is_assigned = |range: AddressRange| {
+            self.networks
+                .iter()
+                .any(|net| net.contains(&range.first) && net.contains(&range.last))
+        };
+        let large = [planned.pod_cidr, planned.service_cidr]
+            .into_iter()
+            .find(|net| {
+                stored.is_none()
+                    && net.prefix_len() < UNASSIGNED_PREFIX
+                    && !is_assigned((*net).into())
+            });
+        let others = fleet
+            .pools
+            .values()
+            .filter(|pool| pool.name != planned.name && self.covers(pool.name.as_str()));
+        let all = others.chain([planned]).flat_map(service_addresses);
+        let count: u64 = all
+            .map(|range| u64::from(range.last.to_bits().saturating_sub(range.first.to_bits())) + 1)
+            .sum();
+        let unassigned = service_addresses(planned).find(|range| {
+            let is_new = stored
+                .into_iter()
+                .flat_map(service_addresses)
+                .all(|old| old != *range);
+            is_new
+                && !is_assigned(*range)
+                && (!self.networks.is_empty() || count > MAX_UNASSIGNED_ADDRESSES)
+        });
+        let refused = large
+            .map(|net| net.to_string())
+            .or(unassigned.map(|range| range.to_string()));
+        let Some(refused) = refused.filter(|_| Scope::of(self).is_some()) else {
+            return Ok(());
+        };
+        let message = format!("{refused} is not assigned to token \"{}\"", self.name);
+        let networks: Vec<_> = self.networks.iter().map(Ipv4Net::to_string).collect();
+        let cause = match &*networks.join(", ") {
+            "" => format!(
+                "without networks, it may use CIDRs up to /{UNASSIGNED_PREFIX} and {MAX_UNASSIGNED_ADDRESSES} load-balancer addresses"
+            ),
+            networks => format!("its networks are {networks}"),
+        };
+        Err(Diagnostic::new(ErrorKind::PermissionDenied, message)
+            .with_cause(cause)
+            .with_hint("choose other addresses, or ask an admin for a token with `--network`"))
+    }
+
+    /// Returns whether the server is restricted to this token's scope.
+    fn has_restricted(&self, fleet: &Fleet, server: &ServerName) -> bool {
+        let tenancy = fleet.tenancies.get(server).zip(Scope::of(self));
+        tenancy.is_some_and(|(tenancy, scope)| tenancy.scopes.contains(&scope))
+    }
+
+    /// Returns what each member of `pools` and each pending cleanup counts for, if it is in scope.
+    fn charges<'a>(
+        &self,
+        fleet: &'a Fleet,
+        pools: impl Iterator<Item = &'a Pool>,
+    ) -> BTreeMap<&'a ServerName, Capacity> {
+        let members = pools
+            .filter(|pool| self.covers(pool.name.as_str()))
+            .flat_map(|pool| &pool.members)
+            .map(|(name, member)| (name, member.capacity));
+        let cleanups = fleet.pending_cleanups.iter();
+        cleanups
+            .filter(|(_, cleanup)| self.covers(cleanup.pool.as_str()))
+            .map(|(name, _)| (name, Capacity::default()))
+            .chain(members)
+            .map(|(name, reported)| (name, fleet.charged_capacity(name, reported)))
+            .collect()
+    }
+}
+
+/// Returns the addresses that a pool takes from the nodes' subnet: its virtual IP and those of its Services.
+fn service_addresses(pool: &Pool) -> impl Iterator<Item = AddressRange> {
+    let vip = match pool.endpoint {
+        Endpoint::Vip { address, .. } => Some(Ipv4Net::from(address).into()),
+        _ => None,
+    };
+    let ranges = pool.addons.values().flat_map(|addon| &addon.addresses);
+    vip.into_iter().chain(ranges.copied())
+}

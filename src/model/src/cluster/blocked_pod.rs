@@ -1,0 +1,282 @@
+//! Why a pod is still on a node that is being drained, as reported by `assets/steps/drain.sh`.
+
+use std::fmt;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::script::script_output::{self, RecordTag};
+
+/// A pod that holds up a drain.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BlockedPod {
+    /// `namespace/name`.
+    pub pod: String,
+    /// The pod's controller, for example `StatefulSet pg`.
+    pub owner: String,
+    pub cause: BlockCause,
+}
+
+/// What holds a pod. PodDisruptionBudgets (PDBs) are named as `NAMESPACE/NAME`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, strum::IntoStaticStr)]
+#[serde(tag = "kind", rename_all = "kebab-case")]
+#[strum(serialize_all = "kebab-case")]
+pub enum BlockCause {
+    /// Its PDB allows no disruption. The counts are of all pods that the PDB covers.
+    Pdb {
+        name: String,
+        ready: u32,
+        total: u32,
+        /// The blocked pod itself is not Ready.
+        #[serde(default)]
+        unhealthy: bool,
+    },
+    /// The eviction API rejects any pod that has several PDBs.
+    MultiplePdbs { names: Vec<String> },
+    /// Its containers have stopped, but finalizers keep the object.
+    Finalizers { names: Vec<String> },
+    /// It is shutting down, with a longer grace period than the default of 30 seconds.
+    GracePeriod { seconds: u64 },
+    /// Its grace period is over, but the kubelet has not stopped it.
+    StuckTerminating,
+    /// No kubelet confirms that it has stopped.
+    KubeletDown,
+    /// An admission webhook denied the eviction or could not be called.
+    Webhook { name: String, message: String },
+    /// Evicting it would lose something that the preview did not list.
+    DataLoss { loss: PodLoss },
+    /// Its controller started it on the cordoned node, so evicting it achieves nothing.
+    Recreated,
+    /// The eviction failed for any other reason.
+    ApiError { message: String },
+    /// The API server refused what an earlier `force` requested.
+    ForceRefused { message: String },
+}
+
+/// What an eviction would lose.
+#[derive(
+    Debug,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    Serialize,
+    Deserialize,
+    JsonSchema,
+    strum::Display,
+    strum::EnumString,
+)]
+#[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase")]
+pub enum PodLoss {
+    /// A node-local PersistentVolume.
+    Volume,
+    /// The pod itself, which has no controller.
+    Bare,
+    /// An emptyDir, an ephemeral volume or a writable hostPath.
+    Local,
+}
+
+impl BlockCause {
+    pub fn kind(&self) -> &'static str {
+        self.into()
+    }
+
+    /// Completes `blocked by`.
+    pub fn label(&self) -> String {
+        match self {
+            Self::Pdb { name, .. } => format!("PDB {name}"),
+            Self::MultiplePdbs { names } => format!("overlapping PDBs {}", names.join(" and ")),
+            Self::Finalizers { names } => format!("finalizer {}", names.join(" and ")),
+            Self::GracePeriod { seconds } => format!("a {seconds}s grace period"),
+            Self::StuckTerminating => "a pod stuck in Terminating".to_owned(),
+            Self::KubeletDown => "an unresponsive kubelet".to_owned(),
+            Self::Webhook { name, .. } => format!("admission webhook {name}"),
+            Self::DataLoss { .. } => "unconfirmed data loss".to_owned(),
+            Self::Recreated => "a recreated pod".to_owned(),
+            Self::ApiError { .. } | Self::ForceRefused { .. } => "an API error".to_owned(),
+        }
+    }
+
+    /// Describes what `force` does with the pod.
+    pub const fn force_effect(&self) -> &'static str {
+        match self {
+            Self::Pdb { .. }
+            | Self::MultiplePdbs { .. }
+            | Self::Webhook { .. }
+            | Self::ApiError { .. } => "deleted without eviction, ignoring any PDB",
+            Self::Finalizers { .. } => "finalizers are removed, so their cleanup never runs",
+            Self::GracePeriod { .. } | Self::StuckTerminating | Self::KubeletDown => {
+                "deleted immediately; containers may keep running beside their replacements"
+            }
+            Self::DataLoss { .. } => "evicted, and the data is lost",
+            Self::Recreated | Self::ForceRefused { .. } => {
+                "left on the node, and killed when it is reset or rebooted"
+            }
+        }
+    }
+}
+
+impl fmt::Display for BlockCause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let label = self.label();
+        match self {
+            Self::Pdb {
+                ready,
+                total,
+                unhealthy,
+                ..
+            } => {
+                write!(f, "{label} allows no disruption ({ready} of {total} ready)")?;
+                if *unhealthy {
+                    f.write_str("; the pod is unhealthy, so waiting will not help")?;
+                }
+                Ok(())
+            }
+            Self::MultiplePdbs { .. } => write!(f, "{label} prevent any eviction"),
+            Self::Finalizers { .. } => write!(f, "stopped, but held by {label}"),
+            Self::GracePeriod { .. } => write!(f, "terminating with {label}"),
+            Self::StuckTerminating => f.write_str("still terminating after its grace period"),
+            Self::KubeletDown => f.write_str("terminating, but the kubelet is not responding"),
+            Self::Webhook { message, .. } => write!(f, "{label}: {message}"),
+            Self::DataLoss { loss } => write!(
+                f,
+                "{label}: {}",
+                match loss {
+                    PodLoss::Volume => "it uses a node-local PersistentVolume",
+                    PodLoss::Bare => "it has no controller and would not be recreated",
+                    PodLoss::Local => "it has local data (emptyDir, ephemeral or hostPath)",
+                }
+            ),
+            Self::Recreated => {
+                f.write_str("recreated on the cordoned node (nodeName or a toleration)")
+            }
+            Self::ApiError { message } => write!(f, "eviction failed: {message}"),
+            Self::ForceRefused { message } => write!(f, "force failed: {message}"),
+        }
+    }
+}
+
+impl BlockedPod {
+    /// Returns the latest report in a drain's output: the `blocked` records after the last `pod` record.
+    pub fn parse_all(output: &str) -> Vec<Self> {
+        let mut pods = Vec::new();
+        for record in output.lines().filter_map(script_output::parse) {
+            match record {
+                (RecordTag::Pod, _) => pods.clear(),
+                (RecordTag::Blocked, text) => pods.extend(Self::parse(text)),
+                _ => (),
+            }
+        }
+        pods
+    }
+
+    /// Parses a `POD OWNER CAUSE DETAIL...` record from `drain.sh`. Returns `None` if it is malformed.
+    ///
+    /// In `db/pg-1 StatefulSet/pg pdb db/pg 1 2`, the PDB `db/pg` blocks the eviction of `db/pg-1`,
+    /// and 1 of the PDB's 2 pods is Ready. A final `unhealthy` would mean that `db/pg-1` is not.
+    pub fn parse(record: &str) -> Option<Self> {
+        let mut words = record.split_whitespace().map(str::to_owned);
+        let (pod, owner, kind) = (words.next()?, words.next()?, words.next()?);
+        let details: Vec<_> = words.collect();
+        let cause = match (kind.as_str(), &details[..]) {
+            ("pdb", [name, ready, total, flags @ ..]) => BlockCause::Pdb {
+                name: name.clone(),
+                ready: ready.parse().ok()?,
+                total: total.parse().ok()?,
+                unhealthy: flags == ["unhealthy"],
+            },
+            ("multiple-pdbs", _) => BlockCause::MultiplePdbs { names: details },
+            ("finalizers", _) => BlockCause::Finalizers { names: details },
+            ("grace-period", [seconds]) => BlockCause::GracePeriod {
+                seconds: seconds.parse().ok()?,
+            },
+            ("stuck-terminating", []) => BlockCause::StuckTerminating,
+            ("kubelet-down", []) => BlockCause::KubeletDown,
+            ("webhook", [name, message @ ..]) => BlockCause::Webhook {
+                name: name.clone(),
+                message: message.join(" "),
+            },
+            ("data-loss", [loss]) => BlockCause::DataLoss {
+                loss: loss.parse().ok()?,
+            },
+            ("recreated", []) => BlockCause::Recreated,
+            ("api-error", _) => BlockCause::ApiError {
+                message: details.join(" "),
+            },
+            ("force-refused", _) => BlockCause::ForceRefused {
+                message: details.join(" "),
+            },
+            _ => return None,
+        };
+        Some(Self {
+            pod,
+            owner: owner.replacen('/', " ", 1),
+            cause,
+        })
+    }
+
+    /// Formats the pod as the drain script prints it.
+    pub fn to_line(&self) -> String {
+        let details = match &self.cause {
+            BlockCause::Pdb {
+                name,
+                ready,
+                total,
+                unhealthy,
+            } => {
+                let flag = if *unhealthy { " unhealthy" } else { "" };
+                format!("{name} {ready} {total}{flag}")
+            }
+            BlockCause::MultiplePdbs { names } | BlockCause::Finalizers { names } => {
+                names.join(" ")
+            }
+            BlockCause::GracePeriod { seconds } => seconds.to_string(),
+            BlockCause::Webhook { name, message } => format!("{name} {message}"),
+            BlockCause::DataLoss { loss } => loss.to_string(),
+            BlockCause::ApiError { message } | BlockCause::ForceRefused { message } => {
+                message.clone()
+            }
+            BlockCause::StuckTerminating | BlockCause::KubeletDown | BlockCause::Recreated => {
+                String::new()
+            }
+        };
+        let owner = self.owner.replacen(' ', "/", 1);
+        RecordTag::Blocked.record(&format!(
+            "{} {owner} {} {details}",
+            self.pod,
+            self.cause.kind()
+        ))
+    }
+
+    /// Returns the word in `POOLDECK_OVERRIDE` that forces this pod: `CAUSE:POD`, except that a PDB
+    /// is overridden as a whole, and a recreated pod by its workload because its name can change.
+    pub fn override_key(&self) -> String {
+        let subject = match &self.cause {
+            BlockCause::Pdb { name, .. } => name.clone(),
+            BlockCause::Recreated => {
+                format!("{}/{}", self.namespace(), self.owner.replacen(' ', "/", 1))
+            }
+            _ => self.pod.clone(),
+        };
+        format!("{}:{subject}", self.cause.kind())
+    }
+
+    /// Returns whether `object` (for example `pod db/pg-0`) is another pod of the same controller.
+    pub fn has_same_owner(&self, object: &str) -> bool {
+        let owner = self.owner.split_once(' ');
+        owner.is_some_and(|(_, name)| {
+            object.starts_with(&format!("pod {}/{name}-", self.namespace()))
+        }) && object.strip_prefix("pod ") != Some(&self.pod)
+    }
+
+    fn namespace(&self) -> &str {
+        self.pod.split('/').next().unwrap_or_default()
+    }
+}
+
+impl fmt::Display for BlockedPod {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.pod, self.cause)
+    }
+}

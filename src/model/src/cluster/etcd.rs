@@ -1,0 +1,209 @@
+//! A stacked etcd cluster as etcd itself reports it, and the quorum check of all operations.
+
+use std::{collections::BTreeSet, fmt};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Bytes, Hint, Pool, Role, ServerName};
+
+/// etcd's members and alarms at one moment.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EtcdStatus {
+    /// etcd's own member list, which can differ from the pool's control planes.
+    pub members: Vec<EtcdMember>,
+    /// `None` if they could not be read, which needs quorum.
+    pub alarms: Option<BTreeSet<EtcdAlarm>>,
+}
+
+/// An entry of etcd's member list.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EtcdMember {
+    pub id: u64,
+    /// Empty if the member has never started.
+    pub name: String,
+    /// The host of its first peer URL.
+    pub host: String,
+    pub is_learner: bool,
+    /// The member's own status, or why it gave none.
+    pub status: Result<MemberStatus, String>,
+}
+
+/// A member's response to etcd's `Status` call.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemberStatus {
+    /// ID of the leader that it follows, or `None` if it is not in contact with a quorum.
+    pub leader: Option<u64>,
+    /// Size of the database file, including free pages. The quota applies to this figure.
+    pub size: Bytes,
+    pub quota: Bytes,
+}
+
+/// A cluster-wide alarm. See "Maintenance" in the etcd documentation.
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, strum::Display,
+)]
+#[serde(rename_all = "UPPERCASE")]
+#[strum(serialize_all = "UPPERCASE")]
+pub enum EtcdAlarm {
+    /// A database reached its quota. etcd accepts only reads and deletions.
+    NoSpace,
+    /// The members' data differs. etcd rejects reads and writes.
+    Corrupt,
+}
+
+/// How many of etcd's voting members work. `Display` gives `2 of 3 etcd voters`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Voters {
+    pub healthy: usize,
+    pub total: usize,
+}
+
+impl Voters {
+    /// Returns how many more voters can fail, or `None` if the healthy ones are no majority.
+    pub const fn tolerance(self) -> Option<usize> {
+        self.healthy.checked_sub(self.total / 2 + 1)
+    }
+
+    pub const fn has_quorum(self) -> bool {
+        self.tolerance().is_some()
+    }
+}
+
+impl fmt::Display for Voters {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} of {} etcd voters", self.healthy, self.total)
+    }
+}
+
+impl EtcdMember {
+    /// Returns whether the member responds and follows a leader.
+    pub fn is_healthy(&self) -> bool {
+        self.status.as_ref().is_ok_and(|it| it.leader.is_some())
+    }
+
+    pub fn is_leader(&self) -> bool {
+        self.status
+            .as_ref()
+            .is_ok_and(|it| it.leader == Some(self.id))
+    }
+
+    /// Returns the control plane of `pool` that runs this member.
+    ///
+    /// kubeadm names a member after its node. The name identifies a member whose peer URL has another
+    /// address than its node, as in some adopted clusters.
+    pub fn server<'a>(&self, pool: &'a Pool) -> Option<&'a ServerName> {
+        let control_planes = || pool.with_role(Role::ControlPlane);
+        let host = self.host.parse().ok();
+        let by_address = control_planes().find(|(_, it)| Some(it.address) == host);
+        let by_name = || control_planes().find(|(name, _)| name.as_str() == self.name);
+        by_address.or_else(by_name).map(|(name, _)| name)
+    }
+}
+
+/// Formats the member as its hexadecimal ID and peer host: `8e9e05c52164694d at 10.0.0.9`.
+impl fmt::Display for EtcdMember {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:x} at {}", self.id, self.host)
+    }
+}
+
+impl EtcdStatus {
+    pub fn voters(&self) -> Voters {
+        self.count(|_| true)
+    }
+
+    /// Counts the voters that remain healthy while the control planes in `stopped` are down.
+    ///
+    /// This is the quorum check of every preview, step and power command that stops a control plane.
+    pub fn voters_without(&self, pool: &Pool, stopped: &[&ServerName]) -> Voters {
+        self.count(|member| member.server(pool).is_none_or(|it| !stopped.contains(&it)))
+    }
+
+    fn count(&self, is_running: impl Fn(&EtcdMember) -> bool) -> Voters {
+        let voters = self.members.iter().filter(|it| !it.is_learner);
+        Voters {
+            total: voters.clone().count(),
+            healthy: voters
+                .filter(|it| it.is_healthy() && is_running(it))
+                .count(),
+        }
+    }
+
+    /// Returns the member that a control plane runs. If several have its address or name, the
+    /// others are stale.
+    pub fn member_on(&self, pool: &Pool, server: &ServerName) -> Option<&EtcdMember> {
+        let (members, address) = (
+            self.members.iter(),
+            pool.members.get(server).map(|it| it.address),
+        );
+        members
+            .filter(|it| it.server(pool) == Some(server))
+            .min_by_key(|it| {
+                (
+                    it.status.is_err(),
+                    it.host.parse().ok() != address,
+                    it.name != server.as_str(),
+                )
+            })
+    }
+
+    /// Returns the members that are not those of the pool's control planes.
+    pub fn extra_members<'a>(&'a self, pool: &'a Pool) -> impl Iterator<Item = &'a EtcdMember> {
+        self.members.iter().filter(|member| {
+            let own = member.server(pool).and_then(|it| self.member_on(pool, it));
+            own.is_none_or(|it| it.id != member.id)
+        })
+    }
+
+    /// Returns the status of the member whose database is closest to its quota.
+    pub fn fullest(&self) -> Option<MemberStatus> {
+        let statuses = self.members.iter().filter_map(|it| it.status.clone().ok());
+        statuses.max_by_key(MemberStatus::percent_of_quota)
+    }
+
+    pub fn has_alarm(&self, alarm: EtcdAlarm) -> bool {
+        self.alarms.as_ref().is_some_and(|it| it.contains(&alarm))
+    }
+
+    /// Names the voters that are not healthy, for an error message.
+    pub fn describe_unhealthy(&self, pool: &Pool) -> String {
+        let unhealthy = self
+            .members
+            .iter()
+            .filter(|it| !it.is_learner && !it.is_healthy());
+        let server = |member: &EtcdMember| {
+            let is_extra = self.extra_members(pool).any(|it| it.id == member.id);
+            member.server(pool).filter(|_| !is_extra)
+        };
+        let each = unhealthy.map(|member| match (server(member), &member.status) {
+            (None, _) => format!("member {member} is not a control plane of the pool and is down"),
+            (Some(server), Ok(_)) => format!("etcd on {server} has no leader"),
+            (Some(server), Err(_)) => format!("etcd on {server} is down"),
+        });
+        each.collect::<Vec<_>>().join("; ")
+    }
+
+    /// Returns what makes the unhealthy voters healthy, or removes them.
+    pub fn quorum_hint(&self, pool: &Pool) -> Hint {
+        let name = &pool.name;
+        if !self.voters().has_quorum() {
+            hint!(
+                "start the members that are down, or run {}",
+                suggest!("pool restore", "{name} --from BACKUP")
+            )
+        } else if self.extra_members(pool).any(|it| it.status.is_err()) {
+            hint!(
+                "remove the stale member with {}",
+                suggest!("pool repair", "{name}")
+            )
+        } else {
+            format!("repair or replace that control plane; see `pooldeck pool show {name}`").into()
+        }
+    }
+}
+
+impl MemberStatus {
+    pub fn percent_of_quota(&self) -> u64 {
+        self.size.0.saturating_mul(100) / self.quota.0.max(1)
+    }
+}

@@ -1,0 +1,13 @@
+//! What Kubernetes and etcd report about a pool's cluster.
+
+pub mod blocked_pod;
+pub mod cluster_health;
+pub mod control_plane;
+pub mod discovery;
+pub mod etcd;
+pub mod logs;
+pub mod pods;
+pub mod pool_usage;
+pub mod scheduling;
+pub mod serving_request;
+pub mod unavailable_workload;

@@ -1,0 +1,194 @@
+//! The pod information needed to preview a drain.
+//!
+//! Only pods that would lose data or are blocked by a PodDisruptionBudget are listed by name. The
+//! rest are counted, because a pool can have 10,000 pods and clients read this every second.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::scheduling::Workload;
+use crate::units::capacity::Bytes;
+
+/// An amount of CPU and memory, requested or allocatable. Serialized as a pair to save space.
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
+#[serde(from = "(u64, Bytes)", into = "(u64, Bytes)")]
+pub struct Resources {
+    pub millicores: u64,
+    pub memory: Bytes,
+}
+
+impl Resources {
+    pub const fn saturating_add(self, other: Self) -> Self {
+        Self {
+            millicores: self.millicores.saturating_add(other.millicores),
+            memory: Bytes(self.memory.0.saturating_add(other.memory.0)),
+        }
+    }
+
+    pub const fn saturating_sub(self, other: Self) -> Self {
+        Self {
+            millicores: self.millicores.saturating_sub(other.millicores),
+            memory: Bytes(self.memory.0.saturating_sub(other.memory.0)),
+        }
+    }
+
+    pub const fn times(self, count: u32) -> Self {
+        Self {
+            millicores: self.millicores.saturating_mul(count as u64),
+            memory: Bytes(self.memory.0.saturating_mul(count as u64)),
+        }
+    }
+
+    /// Returns whether both CPU and memory are at least `other`.
+    pub const fn covers(self, other: Self) -> bool {
+        self.millicores >= other.millicores && self.memory.0 >= other.memory.0
+    }
+}
+
+impl From<(u64, Bytes)> for Resources {
+    fn from((millicores, memory): (u64, Bytes)) -> Self {
+        Self { millicores, memory }
+    }
+}
+
+impl From<Resources> for (u64, Bytes) {
+    fn from(resources: Resources) -> Self {
+        (resources.millicores, resources.memory)
+    }
+}
+
+/// The pods that a drain would evict from a node. Excludes `DaemonSet`, static and completed pods.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct EvictablePods {
+    /// Pods that would lose data or are blocked by a PodDisruptionBudget.
+    pub named: Vec<NamedPod>,
+    /// The first few Jobs with pods on the node (`ci/train-7`). An evicted Job pod restarts and
+    /// counts as a failure.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub jobs: BTreeSet<String>,
+    /// By PodDisruptionBudget: how many of its pods are evicted without using a disruption, because
+    /// they are Pending, terminating or covered by `unhealthyPodEvictionPolicy`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub exempt: BTreeMap<String, u32>,
+    /// The pods that a drain waits for (`jupyter/alice`). See `pool set --wait-for`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub awaited: Vec<String>,
+}
+
+impl EvictablePods {
+    /// Limit on Jobs listed per node. A batch pool can have thousands.
+    pub const MAX_JOBS: usize = 4;
+}
+
+/// A pod that a drain preview lists by name.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NamedPod {
+    /// `namespace/name`.
+    pub name: String,
+    /// Its controller, such as `StatefulSet redis`, or `None` for a bare pod.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub owner: Option<String>,
+    /// It uses a disk-backed `emptyDir`, an ephemeral volume or a writable `hostPath`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub local_data: bool,
+    /// It uses a PersistentVolume that exists only on this node.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub local_volume: bool,
+    /// PodDisruptionBudgets that currently block eviction (`cache/redis`). Kubernetes never evicts
+    /// a pod that matches more than one.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub blocked_by: Vec<String>,
+    /// It is blocked although it is not Ready or is crash-looping.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub unhealthy: bool,
+}
+
+/// Owner prefix of the entries created by [`NamedPod::unused_volume`].
+const PVC_OWNER_PREFIX: &str = "PersistentVolumeClaim ";
+
+impl NamedPod {
+    /// Creates an entry for a local PersistentVolume that no pod is using, named after its PVC
+    /// (`db/data`). Removing the node would lose that data too.
+    pub fn unused_volume(claim: &str) -> Self {
+        let (_, short_name) = claim.split_once('/').unwrap_or(("", claim));
+        Self {
+            name: claim.to_owned(),
+            owner: Some(format!("{PVC_OWNER_PREFIX}{short_name}")),
+            local_volume: true,
+            ..Self::default()
+        }
+    }
+
+    pub fn is_unused_volume(&self) -> bool {
+        let owner = self.owner.as_ref();
+        owner.is_some_and(|owner| owner.starts_with(PVC_OWNER_PREFIX))
+    }
+
+    /// Returns whether eviction permanently loses the pod or its data.
+    pub const fn loses_data(&self) -> bool {
+        self.local_data || self.local_volume || self.owner.is_none()
+    }
+
+    pub fn workload(&self) -> Workload {
+        let pod = Workload::new("Pod", &self.name);
+        match self.owner.as_ref().and_then(|it| it.split_once(' ')) {
+            Some((kind, name)) => Workload {
+                kind: kind.to_owned(),
+                name: name.to_owned(),
+                ..pod
+            },
+            None => pod,
+        }
+    }
+
+    /// Returns the key under which an operator accepts data loss: `cache/StatefulSet/redis` or
+    /// `debug/Pod/shell`.
+    ///
+    /// Consent covers all pods of a workload. Losing a PersistentVolume needs separate consent, so
+    /// its key ends in `/volume`. `drain.sh` builds the same keys.
+    pub fn workload_key(&self) -> String {
+        let (namespace, short_name) = self.name.split_once('/').unwrap_or(("", &self.name));
+        let suffix = if self.local_volume { "/volume" } else { "" };
+        match &self.owner {
+            Some(owner) => format!("{namespace}/{}{suffix}", owner.replacen(' ', "/", 1)),
+            None => format!("{namespace}/Pod/{short_name}{suffix}"),
+        }
+    }
+}
+
+/// Status of a PodDisruptionBudget.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BudgetStatus {
+    /// `status.currentHealthy`.
+    pub ready: u32,
+    /// `status.desiredHealthy`.
+    pub required: u32,
+    /// `status.expectedPods`.
+    pub total: u32,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn serialized_form_is_compact_and_round_trips() {
+        let pods = EvictablePods {
+            named: vec![NamedPod {
+                name: "debug/shell".to_owned(),
+                ..NamedPod::default()
+            }],
+            ..EvictablePods::default()
+        };
+        let text = serde_json::to_string(&pods).unwrap();
+        assert_eq!(text, r#"{"named":[{"name":"debug/shell"}]}"#);
+        assert_eq!(serde_json::from_str::<EvictablePods>(&text).unwrap(), pods);
+        assert_eq!(pods.named[0].workload_key(), "debug/Pod/shell");
+    }
+}

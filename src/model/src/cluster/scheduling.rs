@@ -1,0 +1,403 @@
+//! The parts of pods and nodes that determine where a pod can run.
+//!
+//! Pods that are equal in these respects share one [`PodTemplate`]. A template has no images,
+//! commands, environment variables or annotations, so it cannot carry a secret into the store.
+
+use std::{collections::BTreeMap, fmt};
+
+use serde::{Deserialize, Serialize};
+
+use super::pods::Resources;
+
+pub type Labels = BTreeMap<String, String>;
+
+/// An index into `ClusterStatus::templates`.
+pub type TemplateId = usize;
+
+pub const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
+
+/// The controller of a pod, or the pod itself if it has none.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Workload {
+    pub namespace: String,
+    pub name: String,
+    /// Such as `Deployment`. `Pod` for a bare pod and `Node` for a static pod.
+    pub kind: String,
+}
+
+impl Workload {
+    /// `path` is `NAMESPACE/NAME`.
+    pub fn new(kind: &str, path: &str) -> Self {
+        let (namespace, name) = path.split_once('/').unwrap_or(("", path));
+        Self {
+            namespace: namespace.to_owned(),
+            name: name.to_owned(),
+            kind: kind.to_owned(),
+        }
+    }
+
+    /// Returns whether its pods belong to their node, so that a drain ignores them.
+    pub fn is_node_bound(&self) -> bool {
+        matches!(self.kind.as_str(), "DaemonSet" | "Node")
+    }
+
+    pub fn is_bare_pod(&self) -> bool {
+        self.kind == "Pod"
+    }
+}
+
+impl fmt::Display for Workload {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.namespace, self.name)
+    }
+}
+
+/// The hard scheduling constraints of a pod. Preferences are left out.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default)]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "independent properties of a pod"
+)]
+pub struct PodTemplate {
+    pub workload: Workload,
+    pub requests: Resources,
+    /// Requests other than CPU and memory, in units or bytes.
+    #[serde(skip_serializing_if = "is_default")]
+    pub extended: BTreeMap<String, u64>,
+    /// Only those that a constraint of some pod refers to.
+    #[serde(skip_serializing_if = "is_default")]
+    pub labels: Labels,
+    /// The pod was created with `nodeName`, so its replacement bypasses the scheduler.
+    #[serde(skip_serializing_if = "is_default")]
+    pub pinned: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    pub node_selector: Selector,
+    #[serde(skip_serializing_if = "is_default")]
+    pub node_affinity: Option<NodeAffinity>,
+    /// One entry for each bound PersistentVolume that has a node affinity.
+    #[serde(skip_serializing_if = "is_default")]
+    pub volume_affinity: Vec<NodeAffinity>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub tolerations: Vec<Toleration>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub affinity: Vec<AffinityTerm>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub anti_affinity: Vec<AffinityTerm>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub spread: Vec<SpreadConstraint>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub host_ports: Vec<HostPort>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub priority: i32,
+    /// `preemptionPolicy: Never`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub never_preempts: bool,
+    /// The pod is shutting down. It holds its resources for an unknown time.
+    #[serde(skip_serializing_if = "is_default")]
+    pub terminating: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    pub unmodelled: Option<Unmodelled>,
+    /// A PodDisruptionBudget that covers the pod, as `NAMESPACE/NAME`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub budget: Option<String>,
+    /// Cluster Autoscaler's `safe-to-evict` annotation.
+    #[serde(skip_serializing_if = "is_default")]
+    pub safe_to_evict: Option<bool>,
+    /// The pod has local data that `safe-to-evict-local-volumes` does not list.
+    #[serde(skip_serializing_if = "is_default")]
+    pub needs_local_data: bool,
+}
+
+impl PodTemplate {
+    /// Returns whether a drain evicts the pod.
+    pub fn is_evictable(&self) -> bool {
+        !self.terminating && !self.workload.is_node_bound()
+    }
+
+    pub fn tolerates(&self, taint: &Taint) -> bool {
+        self.tolerations
+            .iter()
+            .any(|it| it.matches(&taint.key, &taint.value, &taint.effect))
+    }
+
+    /// Returns whether the pod can be scheduled on a cordoned node.
+    pub fn tolerates_cordon(&self) -> bool {
+        self.tolerations
+            .iter()
+            .any(|it| it.matches(Taint::UNSCHEDULABLE, "", "NoSchedule"))
+    }
+
+    /// Returns whether the pod is never evicted from a node that stops responding.
+    pub fn tolerates_unreachable(&self) -> bool {
+        self.tolerations
+            .iter()
+            .any(|it| it.matches("node.kubernetes.io/unreachable", "", "NoExecute"))
+    }
+
+    /// Returns whether a node satisfies the node selector and the node affinity.
+    pub fn selects_node(&self, name: &str, labels: &Labels) -> bool {
+        self.node_selector.matches(labels)
+            && self.node_affinity.iter().all(|it| it.matches(name, labels))
+    }
+
+    pub fn topology_keys(&self) -> impl Iterator<Item = &str> {
+        let terms = self.affinity.iter().chain(&self.anti_affinity);
+        terms
+            .map(|it| it.topology_key.as_str())
+            .chain(self.spread.iter().map(|it| it.topology_key.as_str()))
+    }
+
+    /// Returns the keys of the node labels that the constraints refer to.
+    pub fn node_label_keys(&self) -> impl Iterator<Item = &str> {
+        let terms = self
+            .node_affinity
+            .iter()
+            .chain(&self.volume_affinity)
+            .flat_map(|it| &it.0);
+        terms
+            .flat_map(|it| it.labels.keys())
+            .chain(self.node_selector.keys())
+            .chain(self.topology_keys())
+    }
+
+    /// Returns the keys of the pod labels that the constraints refer to.
+    pub fn pod_label_keys(&self) -> impl Iterator<Item = &str> {
+        let terms = self
+            .affinity
+            .iter()
+            .chain(&self.anti_affinity)
+            .map(|it| &it.selector);
+        terms
+            .chain(self.spread.iter().map(|it| &it.selector))
+            .flatten()
+            .flat_map(Selector::keys)
+    }
+}
+
+/// A feature whose effect on scheduling is not simulated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, strum::Display)]
+#[serde(rename_all = "snake_case")]
+pub enum Unmodelled {
+    #[strum(to_string = "a custom scheduler")]
+    Scheduler,
+    #[strum(to_string = "dynamic resource allocation")]
+    ResourceClaim,
+    #[strum(to_string = "a scheduling gate")]
+    SchedulingGate,
+    #[strum(to_string = "volume provisioning")]
+    UnboundVolume,
+    #[strum(to_string = "a namespaceSelector")]
+    NamespaceSelector,
+    #[strum(to_string = "a numeric toleration")]
+    NumericToleration,
+}
+
+/// Unscheduled pods of one template.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PendingPods {
+    pub count: u32,
+    /// How many of them have a claim that is missing, or that no node would get a volume for.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub awaiting_volume: u32,
+    /// How many of the others the scheduler has marked Unschedulable without nominating a node.
+    pub unschedulable: u32,
+}
+
+/// Requirements that must all hold. An empty selector matches everything.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Selector(pub Vec<Requirement>);
+
+impl Selector {
+    /// Requires each of the given `(key, value)` labels.
+    pub fn equal<K: AsRef<str>>(labels: impl IntoIterator<Item = (K, K)>) -> Self {
+        let requirement = |(key, value): (K, K)| Requirement {
+            key: key.as_ref().to_owned(),
+            operator: Operator::In,
+            values: vec![value.as_ref().to_owned()],
+        };
+        Self(labels.into_iter().map(requirement).collect())
+    }
+
+    pub fn matches(&self, labels: &Labels) -> bool {
+        self.matches_with(|key| labels.get(key).map(String::as_str))
+    }
+
+    /// Like [`Self::matches`], with a function that looks up a label.
+    pub fn matches_with<'a>(&self, value: impl Fn(&str) -> Option<&'a str>) -> bool {
+        self.0.iter().all(|it| it.matches(value(&it.key)))
+    }
+
+    fn keys(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().map(|it| it.key.as_str())
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Requirement {
+    pub key: String,
+    pub operator: Operator,
+    pub values: Vec<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, strum::EnumString)]
+pub enum Operator {
+    In,
+    NotIn,
+    Exists,
+    DoesNotExist,
+    Gt,
+    Lt,
+}
+
+impl Requirement {
+    fn matches(&self, value: Option<&str>) -> bool {
+        let is_listed = || self.values.iter().any(|it| Some(it.as_str()) == value);
+        let numbers = || {
+            value?
+                .parse::<i64>()
+                .ok()
+                .zip(self.values.first()?.parse::<i64>().ok())
+        };
+        match self.operator {
+            Operator::In => is_listed(),
+            Operator::NotIn => !is_listed(),
+            Operator::Exists => value.is_some(),
+            Operator::DoesNotExist => value.is_none(),
+            Operator::Gt => numbers().is_some_and(|(value, limit)| value > limit),
+            Operator::Lt => numbers().is_some_and(|(value, limit)| value < limit),
+        }
+    }
+}
+
+/// Alternatives, of which a node must match one.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct NodeAffinity(pub Vec<NodeTerm>);
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct NodeTerm {
+    pub labels: Selector,
+    /// `matchFields`, which supports only the node's name.
+    pub name: Selector,
+}
+
+impl NodeAffinity {
+    pub fn matches(&self, name: &str, labels: &Labels) -> bool {
+        self.0
+            .iter()
+            .any(|it| it.labels.matches(labels) && it.name.matches_with(|_| Some(name)))
+    }
+}
+
+/// A taint of a node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Taint {
+    pub key: String,
+    pub value: String,
+    pub effect: String,
+}
+
+impl Taint {
+    pub const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
+    /// The key of the taint that the node controller keeps on a cordoned node.
+    pub const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
+
+    pub fn no_schedule(key: &str) -> Self {
+        Self {
+            key: key.to_owned(),
+            value: String::new(),
+            effect: "NoSchedule".to_owned(),
+        }
+    }
+}
+
+/// A field that is `None` matches any taint.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Toleration {
+    #[serde(skip_serializing_if = "is_default")]
+    pub key: Option<String>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub value: Option<String>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub effect: Option<String>,
+}
+
+impl Toleration {
+    fn matches(&self, key: &str, value: &str, effect: &str) -> bool {
+        [
+            (&self.key, key),
+            (&self.value, value),
+            (&self.effect, effect),
+        ]
+        .into_iter()
+        .all(|(wanted, found)| wanted.as_ref().is_none_or(|it| it == found))
+    }
+}
+
+/// A required pod affinity or anti-affinity term.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct AffinityTerm {
+    /// `None` matches no pod.
+    pub selector: Option<Selector>,
+    pub namespaces: Vec<String>,
+    /// Whether the term applies to other namespaces too. `None` if that depends on their labels.
+    pub other_namespaces: Option<bool>,
+    pub topology_key: String,
+}
+
+impl AffinityTerm {
+    /// Returns `None` if the result depends on namespace labels, which are not watched.
+    pub fn matches(&self, pod: &PodTemplate) -> Option<bool> {
+        let in_scope = if self.namespaces.contains(&pod.workload.namespace) {
+            Some(true)
+        } else {
+            self.other_namespaces
+        };
+        if in_scope != Some(false)
+            && self
+                .selector
+                .as_ref()
+                .is_some_and(|it| it.matches(&pod.labels))
+        {
+            in_scope
+        } else {
+            Some(false)
+        }
+    }
+}
+
+/// A topology spread constraint with `whenUnsatisfiable: DoNotSchedule`.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct SpreadConstraint {
+    /// `None` counts no pod.
+    pub selector: Option<Selector>,
+    pub topology_key: String,
+    pub max_skew: u32,
+    pub min_domains: u32,
+    /// `nodeAffinityPolicy: Honor`.
+    pub honors_affinity: bool,
+    /// `nodeTaintsPolicy: Honor`.
+    pub honors_taints: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct HostPort {
+    pub port: i32,
+    pub protocol: String,
+    /// `None` for all addresses.
+    pub address: Option<String>,
+}
+
+impl HostPort {
+    pub fn conflicts_with(&self, other: &Self) -> bool {
+        self.port == other.port
+            && self.protocol == other.protocol
+            && (self.address.is_none() || other.address.is_none() || self.address == other.address)
+    }
+}
+
+/// For `skip_serializing_if`.
+pub fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}

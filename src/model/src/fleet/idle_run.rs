@@ -1,0 +1,51 @@
+//! An open run that is changing nothing at the moment, so that urgent work can pass it.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Fleet, PoolName, RunId, ServerName};
+
+/// A run that is paused, or waits for an operator, a gate or pods.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IdleRun {
+    /// The pools that it has reserved.
+    pub pools: BTreeSet<PoolName>,
+    /// The servers that it adds or removes. No other run may change them.
+    pub moving: BTreeSet<ServerName>,
+    /// The most intrusive work that may pass it.
+    pub admits: UrgentWork,
+}
+
+/// The work that can pass an idle run, least intrusive first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum UrgentWork {
+    Backup,
+    /// Repairs, replacements, certificate renewal, and patching in a maintenance window.
+    Repair,
+}
+
+impl Fleet {
+    /// Returns the idle runs that have reserved `pool`, oldest first.
+    pub fn idle_runs_of<'a>(
+        &'a self,
+        pool: &'a PoolName,
+    ) -> impl Iterator<Item = (RunId, &'a IdleRun)> {
+        let runs = self.idle_runs.iter().map(|(id, run)| (*id, run));
+        runs.filter(move |(_, run)| run.pools.contains(pool))
+    }
+
+    /// Returns the idle run that is adding or removing `server`.
+    pub fn moved_by(&self, server: &ServerName) -> Option<RunId> {
+        let mut runs = self.idle_runs.iter();
+        runs.find_map(|(id, run)| run.moving.contains(server).then_some(*id))
+    }
+
+    /// Returns the run that has reserved `server`, unless urgent work can take the server from it.
+    pub fn changed_by(&self, server: &ServerName) -> Option<RunId> {
+        let reserved = self.busy.get(server).copied();
+        let active = reserved.filter(|run| !self.idle_runs.contains_key(run));
+        active.or_else(|| self.moved_by(server))
+    }
+}

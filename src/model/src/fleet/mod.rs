@@ -1,0 +1,204 @@
+//! The desired state of all servers and pools.
+
+pub mod idle_run;
+pub mod note;
+pub mod quarantine;
+pub mod server_state;
+pub mod settings;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use jiff::{SignedDuration, Timestamp};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    FleetId, FleetLabel, FleetSettings, MachineId, Maintenance, PendingCleanup, Pool, PoolName,
+    Quarantine, Repos, Role, RunId, Script, Server, ServerName, addon, auth::tenancy, host::power,
+};
+
+/// Fleet-wide rate limit: 1,000 servers are each sampled every 20 seconds.
+const SAMPLES_PER_SECOND: i64 = 50;
+/// Long enough for a normal reboot.
+const MIN_STALE_AGE: SignedDuration = SignedDuration::from_mins(3);
+
+/// Desired state: the servers from the inventory and the pools from the store.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Fleet {
+    pub id: FleetId,
+    /// Derived from the path of the inventory, for display.
+    pub name: Option<String>,
+    pub settings: FleetSettings,
+    #[serde(default)]
+    pub addons: Arc<addon::AddonCatalog>,
+    /// Includes pool members that have been removed from the inventory.
+    pub servers: BTreeMap<ServerName, Server>,
+    pub pools: BTreeMap<PoolName, Pool>,
+    /// Servers that left a pool without verified cleanup.
+    pub pending_cleanups: BTreeMap<ServerName, PendingCleanup>,
+    /// Replaced servers, which no pool may add.
+    pub quarantined: BTreeMap<ServerName, Quarantine>,
+    /// The machine ID first observed under each name. It stays pinned until `server forget`.
+    pub machines: BTreeMap<ServerName, MachineId>,
+    /// Incremented by every accepted run that affects the server.
+    pub generations: BTreeMap<ServerName, u64>,
+    /// The latest open run that has reserved each server.
+    pub busy: BTreeMap<ServerName, RunId>,
+    /// The open runs that urgent work can pass.
+    pub idle_runs: BTreeMap<RunId, idle_run::IdleRun>,
+    /// Since when each member has needed OS updates or a reboot.
+    pub updates_due: BTreeMap<ServerName, Timestamp>,
+    /// The members whose last OS update failed.
+    pub failed_updates: BTreeSet<ServerName>,
+    /// Maps each duplicate name to the primary name with the same machine ID. Duplicates are never
+    /// acted on.
+    pub duplicates: BTreeMap<ServerName, ServerName>,
+    /// When a run last released each server. Earlier probe results are obsolete.
+    pub released_at: BTreeMap<ServerName, Timestamp>,
+    /// Maintenance windows, including expired ones. See [`Fleet::maintenance`].
+    #[serde(default)]
+    pub maintenance_windows: BTreeMap<ServerName, Maintenance>,
+    /// The pool that each server last left.
+    pub previous_pools: BTreeMap<ServerName, PoolName>,
+    /// Servers that a scoped token has had root on.
+    pub tenancies: BTreeMap<ServerName, tenancy::Tenancy>,
+    /// The scopes of the stored operator tokens, including expired ones.
+    pub scopes: BTreeSet<tenancy::Scope>,
+    /// Servers that are off on purpose.
+    pub powered_off: BTreeMap<ServerName, power::PoweredOff>,
+    /// The latest open run that shuts down or starts each pool.
+    pub power_runs: BTreeMap<PoolName, (RunId, power::PowerGoal)>,
+}
+
+impl Fleet {
+    /// Makes `script` refuse to run on another machine than the one that is pinned for `server`.
+    pub fn bind_to_machine(&self, script: Script, server: &ServerName) -> Script {
+        match self.machines.get(server) {
+            Some(machine) => script.with("POOLDECK_HOST_MACHINE", machine),
+            None => script,
+        }
+    }
+
+    /// Returns the inventory's `pooldeck_kubernetes` for a pool, which is that of its first enabled
+    /// control plane. Without one, returns the pool's own settings.
+    pub fn inventory_repos<'a>(&'a self, pool: &'a Pool) -> &'a Repos {
+        let control_planes = pool.with_role(Role::ControlPlane);
+        let mut servers = control_planes.filter_map(|(name, _)| self.servers.get(name));
+        servers
+            .find(|it| it.enabled)
+            .map_or(&pool.repos, |it| &it.repos)
+    }
+
+    pub fn empty(id: FleetId) -> Self {
+        Self {
+            id,
+            name: None,
+            settings: FleetSettings::default(),
+            addons: Arc::default(),
+            servers: BTreeMap::new(),
+            pools: BTreeMap::new(),
+            pending_cleanups: BTreeMap::new(),
+            quarantined: BTreeMap::new(),
+            machines: BTreeMap::new(),
+            generations: BTreeMap::new(),
+            busy: BTreeMap::new(),
+            idle_runs: BTreeMap::new(),
+            updates_due: BTreeMap::new(),
+            failed_updates: BTreeSet::new(),
+            duplicates: BTreeMap::new(),
+            released_at: BTreeMap::new(),
+            maintenance_windows: BTreeMap::new(),
+            previous_pools: BTreeMap::new(),
+            tenancies: BTreeMap::new(),
+            scopes: BTreeSet::new(),
+            powered_off: BTreeMap::new(),
+            power_runs: BTreeMap::new(),
+        }
+    }
+
+    pub fn label(&self) -> FleetLabel {
+        FleetLabel::new(&self.id, self.name.as_deref())
+    }
+
+    /// Returns the pool that `server` is a member of.
+    pub fn pool_of(&self, server: &ServerName) -> Option<&Pool> {
+        self.pools
+            .values()
+            .find(|pool| pool.members.contains_key(server))
+    }
+
+    /// Recomputes [`Fleet::duplicates`].
+    ///
+    /// The primary name is the one in a pool, in a run or pending cleanup, otherwise the first
+    /// alphabetically.
+    pub fn find_duplicates(&mut self) {
+        let mut names: BTreeMap<&MachineId, Vec<&ServerName>> = BTreeMap::new();
+        for (name, machine) in &self.machines {
+            if self.servers.contains_key(name) {
+                names.entry(machine).or_default().push(name);
+            }
+        }
+        let members: BTreeSet<&ServerName> = self
+            .pools
+            .values()
+            .flat_map(|pool| pool.members.keys())
+            .collect();
+        let in_use = |name: &ServerName| {
+            members.contains(name)
+                || self.pending_cleanups.contains_key(name)
+                || self.busy.contains_key(name)
+        };
+        let mut duplicates = BTreeMap::new();
+        for names in names.values().filter(|names| names.len() > 1) {
+            let primary = names.iter().find(|name| in_use(name)).unwrap_or(&names[0]);
+            let others = names.iter().filter(|name| *name != primary);
+            duplicates.extend(others.map(|name| ((*name).clone(), (*primary).clone())));
+        }
+        self.duplicates = duplicates;
+    }
+
+    /// Returns the server's maintenance window unless it has expired.
+    pub fn maintenance(&self, server: &ServerName, now: Timestamp) -> Option<&Maintenance> {
+        let window = self.maintenance_windows.get(server)?;
+        window.note.is_active(now).then_some(window)
+    }
+
+    /// Returns how many accepted runs have affected the server.
+    pub fn generation(&self, server: &ServerName) -> u64 {
+        self.generations.get(server).copied().unwrap_or(0)
+    }
+
+    /// Returns the time between two samples of one server that the rate limit allows.
+    pub fn sample_interval(&self) -> SignedDuration {
+        sample_interval(self.servers.len())
+    }
+
+    /// Returns the age of the last sample at which a server's status is too old to act on: two
+    /// sample intervals, and at least three minutes.
+    pub fn stale_after(&self) -> SignedDuration {
+        stale_after(self.servers.len())
+    }
+}
+
+fn sample_interval(servers: usize) -> SignedDuration {
+    let servers = i64::try_from(servers).unwrap_or(i64::MAX / 1000);
+    SignedDuration::from_millis(servers * 1000 / SAMPLES_PER_SECOND)
+}
+
+fn stale_after(servers: usize) -> SignedDuration {
+    MIN_STALE_AGE.max(sample_interval(servers) * 2)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stale_age_grows_with_fleet_size() {
+        assert_eq!(stale_after(60), MIN_STALE_AGE);
+        assert_eq!(sample_interval(10_000).as_secs(), 200);
+        assert_eq!(stale_after(10_000).as_secs(), 400);
+    }
+}

@@ -1,0 +1,16 @@
+//! A single server: how to reach it, its hardware, and what its probes report.
+
+pub mod claim;
+pub mod connect;
+pub mod devices;
+pub mod evidence;
+pub mod hardware_id;
+pub mod packages;
+pub mod power;
+pub mod preflight;
+pub mod proxmox;
+pub mod server;
+pub(crate) mod source_report;
+pub(crate) mod ssh_option;
+pub(crate) mod sudo_password;
+pub mod vm;

@@ -1,0 +1,716 @@
+//! Observed state: timestamped results of SSH probes and Kubernetes watches.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+    sync::Arc,
+};
+
+use jiff::{SignedDuration, Timestamp};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    addon::{AddonObservations, Capability},
+    backup::BackupStatus,
+    cluster::{
+        cluster_health::{
+            BrokenWebhook, Certificate, KubeletCertificate, Pressure, PressureKind, WarningEvent,
+        },
+        control_plane::Inspection,
+        discovery::Discovery,
+        pods::{BudgetStatus, EvictablePods, Resources},
+        scheduling::{Labels, PendingPods, PodTemplate, Taint, TemplateId, is_default},
+        unavailable_workload::Disruption,
+    },
+    health::FaultOnset,
+    host::{
+        claim::Claim,
+        connect::ConnectError,
+        devices::{Devices, count_gpus},
+        evidence::Evidence,
+        hardware_id::HardwareId,
+        packages::{ContainerdVersion, PackageReport, leading_version},
+        power::BmcStatus,
+        preflight::{PreflightFinding, PreflightReport, check_facts},
+        source_report::SourceReport,
+    },
+    id::{BootId, MachineId},
+    name::{PoolName, ServerName},
+    pool::{Pool, Role, cni::Cni},
+    units::capacity::{Bytes, Capacity},
+    usage::CpuTimes,
+};
+
+/// Pods are routinely Pending for a short time during a rollout or drain.
+const PENDING_GRACE: SignedDuration = SignedDuration::from_mins(1);
+
+/// Process names are truncated to 15 characters by the kernel.
+const KUBERNETES_PROCESSES: [&str; 6] = [
+    "etcd",
+    "kube-apiserver",
+    "kube-controller",
+    "kube-proxy",
+    "kube-scheduler",
+    "kubelet",
+];
+
+/// The latest observations of all servers and clusters.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct Observed {
+    /// A server is absent until its first probe attempt.
+    pub servers: BTreeMap<ServerName, ServerStatus>,
+    /// A pool is absent until its first watch attempt.
+    pub pools: BTreeMap<PoolName, ClusterStatus>,
+    /// Read through [`BmcStatus::of`], which skips the readings of a former address.
+    #[serde(default)]
+    pub bmcs: BTreeMap<ServerName, BmcStatus>,
+}
+
+impl Observed {
+    /// Returns whether a member is both gone over SSH and not Ready in a reachable cluster.
+    ///
+    /// Either signal alone could be a network fault or a hung kubelet.
+    pub fn is_lost(&self, pool: &PoolName, server: &ServerName) -> bool {
+        let status = self.servers.get(server);
+        let error = status.and_then(|status| status.error.as_ref());
+        error.is_some_and(|error| error.kind.is_gone())
+            && self.reachable_cluster(pool).is_some_and(|it| {
+                let node = it.nodes.get(server.as_str());
+                node.is_none_or(|node| !node.is_kubelet_up())
+            })
+    }
+
+    /// Returns whether a member is reachable over SSH but not Ready. Its pods cannot terminate
+    /// without a working kubelet.
+    pub fn is_kubelet_down(&self, pool: &PoolName, server: &ServerName) -> bool {
+        let reachable =
+            |status: &ServerStatus| status.error.is_none() && status.last_seen.is_some();
+        self.servers.get(server).is_some_and(reachable)
+            && self.reachable_cluster(pool).is_some_and(|it| {
+                let node = it.nodes.get(server.as_str());
+                node.is_some_and(|node| !node.is_kubelet_up())
+            })
+    }
+
+    /// Returns whether the operator has yet to install the CNI of a pool created without one.
+    pub fn awaits_cni(&self, pool: &Pool) -> bool {
+        pool.cni == Cni::None
+            && self.pools.get(&pool.name).is_some_and(|cluster| {
+                let nodes = || cluster.nodes.values();
+                nodes().all(|node| !node.ready) && nodes().any(|node| node.lacks_cni)
+            })
+    }
+
+    /// Returns whether a GPU server that joins the pool would get a device plugin.
+    pub fn has_device_plugin(&self, pool: &Pool) -> bool {
+        // An operator's own plugin has no pod while the pool has no GPU node.
+        let is_plugin = |it: &PodTemplate| {
+            [
+                "nvidia-device-plugin",
+                "amdgpu-device-plugin",
+                "gpu-operator",
+            ]
+            .iter()
+            .any(|name| it.workload.name.contains(name))
+        };
+        pool.addons
+            .values()
+            .any(|it| it.provides.contains(&Capability::Gpu))
+            || self.pools.get(&pool.name).is_some_and(|cluster| {
+                cluster.nodes.values().any(|it| it.allocatable_gpus() > 0)
+                    || cluster.templates.iter().any(is_plugin)
+            })
+    }
+
+    /// Returns the newest backup recorded on any of the pool's control planes.
+    pub fn last_backup(&self, pool: &Pool) -> BackupStatus {
+        let backup_of = |name| {
+            let status = self.servers.get(name);
+            let facts = status.and_then(|status| status.facts.as_ref());
+            facts.map_or(BackupStatus::Unknown, |facts| facts.backup.clone())
+        };
+        let control_planes = pool.with_role(Role::ControlPlane);
+        BackupStatus::newest(control_planes.map(|(name, _)| backup_of(name)).collect())
+    }
+
+    /// Returns the certificates that the last successful probe found on a control plane.
+    pub fn certificates(&self, server: &ServerName) -> &[Certificate] {
+        let facts = self.servers.get(server).and_then(|it| it.facts.as_ref());
+        facts.map_or(&[], |it| &it.certificates)
+    }
+
+    /// Returns when the first of a control plane's renewable certificates expires.
+    pub fn renewal_deadline(&self, pool: &Pool, server: &ServerName) -> Option<Timestamp> {
+        let certificates = self.certificates(server).iter();
+        let renewable = certificates.filter(|it| it.is_renewable(pool.external_etcd));
+        renewable.map(|it| it.expires).min()
+    }
+
+    /// Returns a control plane that lacks the key of one of the pool's CAs.
+    pub fn external_ca<'a>(&self, pool: &'a Pool) -> Option<&'a ServerName> {
+        let mut names = pool.with_role(Role::ControlPlane).map(|(name, _)| name);
+        names.find(|name| {
+            let facts = self.servers.get(*name).and_then(|it| it.facts.as_ref());
+            facts.is_some_and(|it| it.external_ca)
+        })
+    }
+
+    /// Returns the facts of the server's last successful probe, however old it is.
+    pub fn facts(&self, server: &ServerName) -> Option<&Facts> {
+        self.servers.get(server)?.facts.as_ref()
+    }
+
+    /// Returns the facts of a server whose last probe succeeded.
+    pub fn current_facts(&self, server: &ServerName) -> Option<&Facts> {
+        let status = self.servers.get(server).filter(|it| it.error.is_none());
+        status?.facts.as_ref()
+    }
+
+    /// Returns a member's containerd version: the installed one, unless its Node still reports an older one.
+    pub fn containerd(&self, pool: &Pool, server: &ServerName) -> Option<ContainerdVersion> {
+        let facts = self.facts(server)?;
+        let release = leading_version(facts.containerd.as_ref()?)?;
+        let node = self
+            .pools
+            .get(&pool.name)
+            .and_then(|it| it.nodes.get(server.as_str()));
+        let (release, revision) = match node.and_then(|it| it.containerd.clone()) {
+            Some(running) if running < release => (running, None),
+            _ => (release, facts.containerd_revision),
+        };
+        Some(ContainerdVersion { release, revision })
+    }
+
+    pub fn reachable_cluster(&self, pool: &PoolName) -> Option<&ClusterStatus> {
+        let cluster = self.pools.get(pool);
+        cluster.filter(|it| it.error.is_none() && it.last_seen.is_some())
+    }
+}
+
+/// The latest probe results for a server.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ServerStatus {
+    /// Time of the last attempt to sample or probe the server.
+    pub last_attempt: Option<Timestamp>,
+    /// Time of the last successful sample or probe, which produced `usage`.
+    pub last_seen: Option<Timestamp>,
+    /// Time of the last successful probe, which produced `facts`. It can precede `last_seen` by
+    /// minutes, so compare this one with the time of a change.
+    pub facts_at: Option<Timestamp>,
+    /// Why the last attempt failed, or `None` if it succeeded.
+    pub error: Option<ConnectError>,
+    /// Fingerprint of the SSH host key (`SHA256:…`).
+    pub host_key: Option<String>,
+    pub facts: Option<Facts>,
+    pub usage: Option<Usage>,
+    /// Only refreshed while the server is enabled and in no pool.
+    pub preflight: Option<PreflightReport>,
+    /// Only for a control plane that is enabled, in no pool, and was probed on request.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub discovery: Option<Box<Discovery>>,
+    /// Only refreshed while the server is in a pool.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub packages: Option<Arc<PackageReport>>,
+    /// Only refreshed by `server check`, while the server is enabled and in no pool.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sources: Option<Arc<SourceReport>>,
+    /// Only refreshed while the server is in a pool. Read it through
+    /// [`PoolHealth`](crate::health::PoolHealth), which ignores outdated evidence.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub evidence: Option<Arc<Evidence>>,
+}
+
+impl ServerStatus {
+    /// Returns whether the server has pending OS updates or needs a reboot. `None` if unknown.
+    pub fn needs_patching(&self) -> Option<bool> {
+        if self.facts.as_ref()?.reboot_required {
+            return Some(true);
+        }
+        let updates = self.packages.as_ref()?.updates.as_ref().ok()?;
+        Some(updates.count > 0)
+    }
+
+    /// Returns the time of the current `error`, or else that of `facts`.
+    pub const fn probed_at(&self) -> Option<Timestamp> {
+        if self.error.is_some() {
+            self.last_attempt
+        } else {
+            self.facts_at
+        }
+    }
+
+    /// Returns all preflight findings, errors first. They do not apply to a pool member.
+    pub fn findings(&self) -> Vec<PreflightFinding> {
+        let mut findings = self.facts.as_ref().map(check_facts).unwrap_or_default();
+        findings.extend(self.preflight.iter().flat_map(|it| &it.findings).cloned());
+        findings.sort_by_key(|it| it.severity);
+        findings
+    }
+
+    /// Returns whether the server needs a second sample before its CPU usage is known.
+    pub fn awaits_cpu_sample(&self) -> bool {
+        self.error.is_none()
+            && self
+                .usage
+                .is_some_and(|it| it.cpu.is_none() && it.cpu_times.is_some())
+    }
+}
+
+/// Host properties reported by `assets/steps/probe.sh`.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "independent properties of a host"
+)]
+pub struct Facts {
+    pub hostname: String,
+    pub machine: Option<MachineId>,
+    pub boot: Option<BootId>,
+    /// From the DMI table, which only root can read.
+    pub hardware: HardwareId,
+    /// Zero cores or memory means unknown.
+    pub capacity: Capacity,
+    pub devices: Devices,
+    /// Number of CPU sockets.
+    pub sockets: u32,
+    /// Size of the file system that holds `/var/lib`.
+    pub disk_total: Bytes,
+    pub disk_free: Bytes,
+    /// Distribution and version, such as `debian12`.
+    pub os: String,
+    pub kernel: String,
+    /// As printed by `uname -m`.
+    pub arch: String,
+    /// Clock skew relative to the captain, in seconds. Negative if the server is behind.
+    pub clock_ahead: f64,
+    /// Total active swap.
+    pub swap: Bytes,
+    /// cgroup version: 1, 2, or 0 if unknown.
+    pub cgroup: u8,
+    /// The server-side address of the SSH connection.
+    pub ssh_address: Option<IpAddr>,
+    /// Interface addresses in CIDR notation (`10.0.0.5/24`).
+    pub addresses: Vec<String>,
+    /// Route destinations.
+    pub routes: Vec<String>,
+    /// Whether root access is available.
+    pub root: bool,
+    /// Whether the server can resolve its own hostname.
+    pub resolves_itself: bool,
+    /// Installed containerd version.
+    pub containerd: Option<String>,
+    /// The revision of the containerd.io package. `None` for any other containerd.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub containerd_revision: Option<u32>,
+    /// Installed kubelet version.
+    pub kubelet: Option<String>,
+    /// Container images of an unclaimed server that has all the packages of a node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub images: Vec<String>,
+    /// Listening sockets other than standard system services: `tcp 389 slapd`.
+    pub listeners: Vec<String>,
+    /// A workload check that could not run. If set, the server may be in use.
+    pub failed_check: Option<String>,
+    /// Number of running containers outside the pool's cluster.
+    pub containers: u32,
+    /// Kubernetes files and processes found, such as `kubelet.conf` or `manifests`.
+    pub kubernetes: Vec<String>,
+    /// API server URL from the kubelet or admin kubeconfig.
+    pub cluster: Option<String>,
+    /// Hex SHA-256 of the cluster's CA certificate, which identifies the cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster_ca: Option<String>,
+    /// Configuration written by pooldeck that is present, such as `hosts` or `sysctl`.
+    pub marks: Vec<String>,
+    /// pooldeck's systemd units and their states: `pooldeck-FLEET-RUN-STEP-ATTEMPT-VERB.service
+    /// active/exited`.
+    pub units: Vec<String>,
+    pub claim: Option<Claim>,
+    /// Version of the manual procedure stored on the server: `run 7, event 24`.
+    pub manual_procedure: Option<String>,
+    pub reboot_required: bool,
+    /// Only reported by control planes.
+    pub certificates: Vec<Certificate>,
+    /// A control plane has the certificate of a CA, but not its key.
+    #[serde(skip_serializing_if = "is_default")]
+    pub external_ca: bool,
+    /// Only reported by control planes.
+    pub backup: BackupStatus,
+    /// When the kubelet last wrote its rotating client certificate.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kubelet_certificate_issued: Option<Timestamp>,
+    /// Only reported by claimed servers.
+    #[serde(skip_serializing_if = "is_default")]
+    pub kubelet_certificate: Option<KubeletCertificate>,
+    /// When `server repair` last restarted the kubelet without success during this boot.
+    #[serde(skip_serializing_if = "is_default")]
+    pub restart_failed: Option<Timestamp>,
+    /// IPv4 forwarding is off. Only reported by claimed servers.
+    #[serde(skip_serializing_if = "is_default")]
+    pub forwarding_disabled: bool,
+    /// Which of containerd and the virtual IP's systemd units are not active on a claimed server.
+    #[serde(skip_serializing_if = "is_default")]
+    pub stopped_services: Vec<String>,
+}
+
+impl Facts {
+    /// Drops the listeners that match a process name, `PORT/tcp` or `PORT/udp` in `allowed`.
+    pub fn ignore_services(&mut self, allowed: &[String]) {
+        self.listeners.retain(|listener| {
+            !allowed.iter().any(|entry| match entry.split_once('/') {
+                Some((port, protocol)) => listener.starts_with(&format!("{protocol} {port} ")),
+                // The kernel truncates process names.
+                None => process_name(listener) == entry.get(..15).unwrap_or(entry),
+            })
+        });
+    }
+
+    /// Removes what cleaning up a member of `pool` removes, to predict the facts of the spare.
+    pub fn forget_membership(&mut self, pool: &Pool) {
+        (self.claim, self.cluster) = (None, None);
+        self.kubernetes.clear();
+        self.ignore_services(&KUBERNETES_PROCESSES.map(str::to_owned));
+        for networks in [&mut self.addresses, &mut self.routes] {
+            networks.retain(|it| {
+                !it.parse::<ipnet::Ipv4Net>()
+                    .is_ok_and(|net| pool.pod_cidr.contains(&net))
+            });
+        }
+    }
+
+    /// Returns [`Self::addresses`] without their prefix lengths.
+    pub fn interface_addresses(&self) -> impl Iterator<Item = IpAddr> {
+        let addresses = self.addresses.iter();
+        addresses.filter_map(|cidr| cidr.split('/').next()?.parse().ok())
+    }
+
+    pub fn has_admin_kubeconfig(&self) -> bool {
+        self.kubernetes.iter().any(|mark| mark == "admin.conf")
+    }
+
+    pub fn runs_kubelet(&self) -> bool {
+        self.kubernetes.iter().any(|mark| mark == "kubelet-running")
+    }
+
+    /// Returns whether the kubelet has exited and systemd is about to start it again.
+    pub fn restarts_kubelet(&self) -> bool {
+        (self.kubernetes.iter()).any(|mark| mark == "kubelet-restarting")
+    }
+
+    /// Names the workloads that do not belong to a pool's node. A check that could not run counts
+    /// as one.
+    ///
+    /// On a claimed server, the probe already excludes the pool's own pods.
+    pub fn foreign_workloads(&self) -> BTreeSet<String> {
+        let containers = (self.containers > 0).then_some("containers");
+        let unchecked = self
+            .failed_check
+            .as_ref()
+            .map(|check| format!("not checked: {check}"));
+        let found = self.foreign_listeners().chain(containers);
+        found.map(str::to_owned).chain(unchecked).collect()
+    }
+
+    /// Names the listening processes that are not Kubernetes components.
+    pub fn foreign_listeners(&self) -> impl Iterator<Item = &str> {
+        let names = self.listeners.iter().map(|it| process_name(it));
+        names.filter(|name| !KUBERNETES_PROCESSES.contains(name))
+    }
+}
+
+/// Resource usage reported by a sample or probe.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+pub struct Usage {
+    /// Millicores in use since the previous reading. `None` until there are two comparable ones.
+    pub cpu: Option<u64>,
+    /// The reading that the next one is compared with.
+    pub cpu_times: Option<CpuTimes>,
+    /// One-minute load average.
+    pub load: f64,
+    /// `MemTotal` minus `MemAvailable`.
+    pub memory: Option<Bytes>,
+    /// Seconds since boot.
+    pub uptime: u64,
+}
+
+impl Usage {
+    /// Derives [`Self::cpu`] from the `previous` reading of the same boot.
+    pub fn measure_cpu(&mut self, previous: &Self, cores: u32) {
+        let Some((times, earlier)) = self.cpu_times.zip(previous.cpu_times) else {
+            return;
+        };
+        if self.uptime == previous.uptime {
+            // Less than a second has passed, so a new value would mostly measure the probe itself.
+            (self.cpu, self.cpu_times) = (previous.cpu, previous.cpu_times);
+        } else {
+            self.cpu = times.millicores_since(earlier, cores);
+        }
+    }
+}
+
+/// The latest watch results for a pool's cluster.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ClusterStatus {
+    /// Time of the last response from the API server.
+    pub last_seen: Option<Timestamp>,
+    /// Time of the last connection attempt.
+    pub last_attempt: Option<Timestamp>,
+    /// Why the API server is currently unreachable.
+    pub error: Option<String>,
+    /// By node name.
+    pub nodes: BTreeMap<String, NodeStatus>,
+    /// Number of unscheduled pods.
+    pub pending: u32,
+    /// Since when there have continuously been unscheduled pods. Set by the captain.
+    pub pending_since: Option<Timestamp>,
+    /// Total requests of the unscheduled pods.
+    pub pending_requests: Resources,
+    /// Warning events of the last hour, newest first. `None` if events could not be listed.
+    pub warnings: Option<Vec<WarningEvent>>,
+    /// PodDisruptionBudgets that require at least one healthy pod, by `namespace/name`. `None` if
+    /// they could not be listed.
+    pub budgets: Option<BTreeMap<String, BudgetStatus>>,
+    /// The distinct scheduling constraints of all pods and `DaemonSet`s.
+    pub templates: Arc<Vec<PodTemplate>>,
+    pub pending_pods: BTreeMap<TemplateId, PendingPods>,
+    /// The number of pods that are bound to a node but not Ready, by template.
+    #[serde(skip_serializing_if = "is_default")]
+    pub unready_pods: BTreeMap<TemplateId, u32>,
+    /// The pods that a new node receives if it matches their constraints.
+    pub daemon_sets: Vec<TemplateId>,
+    /// Whether PersistentVolumes could be listed. If not, pods with local volumes are not flagged.
+    pub volumes_known: bool,
+    /// `None` until the first poll, and after a failed one.
+    pub addons: Option<Arc<AddonObservations>>,
+    /// Why CoreDNS does not work.
+    pub dns_problem: Option<String>,
+    /// The node of the pod that `dns_problem` names.
+    #[serde(skip_serializing_if = "is_default")]
+    pub dns_problem_node: Option<String>,
+    /// No `DaemonSet` belongs to a CNI that pooldeck recognizes.
+    pub lacks_cni_daemon_set: bool,
+    /// kube-proxy has no `DaemonSet`.
+    pub lacks_kube_proxy: bool,
+    /// `None` if they could not be checked.
+    pub broken_webhooks: Option<Vec<BrokenWebhook>>,
+    /// Set by the captain, over SSH, even while the API server is unreachable. Read it through
+    /// [`PoolHealth`](crate::health::PoolHealth), which ignores an outdated one.
+    pub inspection: Option<Arc<Inspection>>,
+    /// The workloads that have not recovered from a run, newest run first. Set by the captain.
+    #[serde(skip_serializing_if = "is_default")]
+    pub disruptions: Vec<Disruption>,
+    /// One entry for each current fault. Set by the captain.
+    pub onsets: Vec<FaultOnset>,
+    /// Set on one update per sample interval. The captain moves it to the usage history, so a
+    /// snapshot never has it.
+    #[serde(skip)]
+    pub usage: Option<Box<crate::cluster::pool_usage::UsageSample>>,
+}
+
+impl ClusterStatus {
+    /// Returns the GPUs that the pods on `node` request.
+    pub fn requested_gpus(&self, node: &NodeStatus) -> u64 {
+        let pods = node.placed.iter().filter_map(|(id, count)| {
+            Some(count_gpus(&self.templates.get(*id)?.extended).saturating_mul((*count).into()))
+        });
+        pods.fold(0, u64::saturating_add)
+    }
+
+    /// Returns the templates of the pods on `node`, with a count for each.
+    pub fn pods_on<'a>(
+        &'a self,
+        node: &'a NodeStatus,
+    ) -> impl Iterator<Item = (&'a PodTemplate, u32)> {
+        node.placed
+            .iter()
+            .map(|(id, count)| (&self.templates[*id], *count))
+    }
+
+    /// Returns whether there have been unscheduled pods for a minute, or for an unknown time.
+    pub fn has_overdue_pods(&self, now: Timestamp) -> bool {
+        self.pending > 0
+            && self
+                .pending_since
+                .is_none_or(|since| now.duration_since(since).abs() >= PENDING_GRACE)
+    }
+}
+
+/// A node as reported by the Kubernetes API.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "independent properties of a Node"
+)]
+pub struct NodeStatus {
+    pub ready: bool,
+    pub cordoned: bool,
+    /// kubelet version.
+    pub version: String,
+    /// The version of the running containerd.
+    #[serde(skip_serializing_if = "is_default")]
+    pub containerd: Option<semver::Version>,
+    /// `status.nodeInfo.machineID`.
+    pub machine: String,
+    pub allocatable_millicores: u64,
+    pub allocatable_memory: Bytes,
+    pub requested_millicores: u64,
+    pub requested_memory: Bytes,
+    /// Number of pods on the node.
+    pub pods: u32,
+    /// Allocatable pod count, or 0 if not reported.
+    pub max_pods: u32,
+    /// Allocatable resources other than CPU, memory and pods, in units or bytes.
+    #[serde(skip_serializing_if = "is_default")]
+    pub extended: BTreeMap<String, u64>,
+    /// Only those that a constraint of some pod refers to.
+    #[serde(skip_serializing_if = "is_default")]
+    pub labels: Labels,
+    #[serde(skip_serializing_if = "is_default")]
+    pub taints: Vec<Taint>,
+    /// The current labels (`KEY=VALUE`) and taints whose keys pooldeck has set, separated by spaces.
+    #[serde(skip_serializing_if = "is_default")]
+    pub managed: String,
+    /// The pods on the node, with a count for each template.
+    pub placed: Vec<(TemplateId, u32)>,
+    /// Cluster Autoscaler's `scale-down-disabled` annotation.
+    #[serde(skip_serializing_if = "is_default")]
+    pub scale_down_disabled: bool,
+    /// Pods that a drain would evict, or `None` if unknown. Behind an `Arc` because this is the
+    /// bulk of the status, which is cloned on every store read.
+    pub evictable: Option<Arc<EvictablePods>>,
+    /// When the node stopped being Ready. The condition's heartbeat time is too coarse: the kubelet
+    /// updates it only every five minutes.
+    pub not_ready_since: Option<Timestamp>,
+    pub pressures: Vec<Pressure>,
+    /// The node has a custom taint, so ordinary pods are not scheduled on it.
+    pub tainted: bool,
+    /// The node still has the startup taint that the smoke test removes.
+    pub startup_taint: bool,
+    /// The kubelet works, but the node is NotReady because no CNI is configured.
+    pub lacks_cni: bool,
+    /// The first `InternalIP` in `status.addresses`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub internal_ip: Option<IpAddr>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub pod_cidr: Option<ipnet::Ipv4Net>,
+    /// Why pods get no network: the CNI or kube-proxy pod does not work, or sandboxes keep failing.
+    #[serde(skip_serializing_if = "is_default")]
+    pub network_problem: Option<String>,
+    /// How many of the CNI and kube-proxy `DaemonSet`s should have a pod on the node.
+    #[serde(skip_serializing_if = "is_default")]
+    pub network_pods: usize,
+    /// Why kube-controller-manager or kube-scheduler does not work on this control plane.
+    #[serde(skip_serializing_if = "is_default")]
+    pub control_plane_problem: Option<String>,
+}
+
+impl NodeStatus {
+    /// Returns the CPU and memory that pods can request on the node in total.
+    pub fn allocatable(&self) -> Resources {
+        (self.allocatable_millicores, self.allocatable_memory).into()
+    }
+
+    /// Returns the CPU and memory that the pods on the node request.
+    pub fn requested(&self) -> Resources {
+        (self.requested_millicores, self.requested_memory).into()
+    }
+
+    /// Returns the GPUs that the node's device plugin advertises.
+    pub fn allocatable_gpus(&self) -> u64 {
+        count_gpus(&self.extended)
+    }
+
+    /// Counts a pod in [`Self::placed`].
+    pub fn place(&mut self, template: TemplateId) {
+        match self.placed.binary_search_by_key(&template, |(id, _)| *id) {
+            Ok(index) => self.placed[index].1 += 1,
+            Err(index) => self.placed.insert(index, (template, 1)),
+        }
+    }
+
+    /// Adds a pod to the pod count and the requested totals.
+    pub const fn add_requests(&mut self, requests: Resources) {
+        self.pods += 1;
+        self.requested_millicores = self
+            .requested_millicores
+            .saturating_add(requests.millicores);
+        self.requested_memory.0 = self.requested_memory.0.saturating_add(requests.memory.0);
+    }
+
+    /// Returns whether the node is Ready, or would be if it had a CNI.
+    pub const fn is_kubelet_up(&self) -> bool {
+        self.ready || self.lacks_cni
+    }
+
+    /// Returns whether the node is Ready, uncordoned and free of pressure taints. Memory pressure
+    /// is ignored because most pods tolerate it.
+    pub fn is_schedulable(&self) -> bool {
+        let mut pressures = self.pressures.iter();
+        self.ready && !self.cordoned && pressures.all(|it| it.kind == PressureKind::Memory)
+    }
+}
+
+/// Extracts `slapd` from `tcp 389 slapd`. Returns the whole entry if the process is unknown.
+fn process_name(listener: &str) -> &str {
+    let name = listener.splitn(3, ' ').nth(2);
+    name.filter(|name| *name != "-").unwrap_or(listener)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn allowed_services_match_by_process_or_port() {
+        let listeners = [
+            "tcp 80 nginx",
+            "udp 80 quic",
+            "tcp 8080 java",
+            "tcp 9 a-very-long-dae",
+        ];
+        let mut facts = Facts {
+            listeners: listeners.map(str::to_owned).into(),
+            ..Facts::default()
+        };
+        facts.ignore_services(&["80/tcp", "a-very-long-daemon", "jav"].map(str::to_owned));
+        assert_eq!(facts.listeners, ["udp 80 quic", "tcp 8080 java"]);
+    }
+
+    #[test]
+    fn foreign_workloads_exclude_kubernetes_components() {
+        let foreign_workloads = |listeners: &[&str], containers| {
+            let listeners = listeners.iter().map(|it| (*it).to_owned()).collect();
+            let facts = Facts {
+                listeners,
+                containers,
+                ..Facts::default()
+            };
+            facts
+                .foreign_workloads()
+                .into_iter()
+                .collect::<Vec<_>>()
+                .join(", ")
+        };
+        let kubernetes = ["tcp 10250 kubelet", "tcp 10257 kube-controller"];
+        assert_eq!(foreign_workloads(&kubernetes, 0), "");
+        let k3s = [
+            "tcp 6443 k3s-server",
+            "tcp 10250 k3s-server",
+            "tcp 8080 -",
+            "virtual machine kvm",
+        ];
+        assert_eq!(
+            foreign_workloads(&k3s, 2),
+            "containers, k3s-server, kvm, tcp 8080 -"
+        );
+        let unchecked = Facts {
+            failed_check: Some("what listens there (ss)".to_owned()),
+            ..Facts::default()
+        };
+        assert_eq!(unchecked.foreign_workloads().len(), 1);
+    }
+}

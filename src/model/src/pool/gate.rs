@@ -1,0 +1,282 @@
+//! A pool's own conditions for starting the next batch of a rolling or shrinking run.
+
+use std::{collections::BTreeMap, fmt, str::FromStr};
+
+use serde::{Deserialize, Serialize};
+
+use super::labels::LabelSelector;
+use crate::{Diagnostic, name::is_label};
+
+const MAX_LENGTH: usize = 500;
+const QUOTES: [char; 2] = ['\'', '"'];
+
+/// A condition that must hold before a batch starts, written like the arguments of `kubectl wait` or
+/// `kubectl create job`:
+///
+/// ```text
+/// TYPE[/NAME] [-n NAMESPACE] [-l SELECTOR] --for condition=TYPE[=STATUS]
+/// TYPE[/NAME] [-n NAMESPACE] [-l SELECTOR] --for jsonpath={PATH}=VALUE    (or !=VALUE)
+/// job --from cronjob/NAME -n NAMESPACE
+/// ```
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct Gate {
+    text: String,
+    record: String,
+}
+
+/// The current state of a gate. Each variant describes the first object in that state.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum GateState {
+    Open(String),
+    Closed(String),
+    /// The gate selects no object, or its path does not lead to a single value.
+    Invalid(String),
+    /// The gate's `CronJob` exists. Its result is known only when a run starts it.
+    Exists(String),
+    /// The gate could not be evaluated. Contains the error.
+    Unknown(String),
+}
+
+impl GateState {
+    /// Parses `STATE TEXT`, as `assets/steps/inspect-control-plane.sh` prints it.
+    pub fn parse(response: Result<String, String>) -> Self {
+        let line = match response {
+            Ok(line) => line,
+            Err(error) => return Self::Unknown(error),
+        };
+        match line.split_once(' ') {
+            Some(("open", text)) => Self::Open(text.to_owned()),
+            Some(("closed", text)) => Self::Closed(text.to_owned()),
+            Some(("invalid", text)) => Self::Invalid(text.to_owned()),
+            Some(("exists", text)) => Self::Exists(text.to_owned()),
+            _ => Self::Unknown(line),
+        }
+    }
+}
+
+/// Formats the state to follow the gate in a sentence: `is open now: cm/vol (healthy)`.
+impl fmt::Display for GateState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Open(text) => write!(f, "is open now: {text}"),
+            Self::Closed(text) => write!(f, "is closed now: {text}"),
+            Self::Invalid(text) => write!(f, "can never open: {text}"),
+            Self::Exists(text) => write!(f, "starts a Job from {text}"),
+            Self::Unknown(error) => write!(f, "could not be evaluated: {error}"),
+        }
+    }
+}
+
+impl Gate {
+    /// Returns the operator's next action for an [invalid](GateState::Invalid) gate of `pool`.
+    pub fn invalid_hint(pool: &crate::PoolName) -> crate::Hint {
+        hint!(
+            "a gate must select at least one object, with one value each; correct it with {}",
+            suggest!("pool set", "{pool} --gate GATE")
+        )
+    }
+
+    /// Returns the line that `assets/steps/gate.sh` reads, with `-` for an omitted field:
+    /// `is|not NAMESPACE NAME TYPE SELECTOR JSONPATH VALUE`, or `job NAMESPACE CRONJOB`.
+    pub fn record(&self) -> &str {
+        &self.record
+    }
+}
+
+fn is_name(text: &str) -> bool {
+    text.starts_with(|it: char| it.is_ascii_alphanumeric())
+        && text
+            .chars()
+            .all(|it| it.is_ascii_alphanumeric() || ".-_:".contains(it))
+}
+
+/// Removes one pair of enclosing quotes, which a command copied from a shell may have.
+fn unquote(text: &str) -> &str {
+    let strip = |quote| text.strip_prefix(quote)?.strip_suffix(quote);
+    strip('\'').or_else(|| strip('"')).unwrap_or(text)
+}
+
+/// Converts the value of `--for` to a comparison, a path and a value.
+fn parse_condition(text: &str) -> Option<(&'static str, String, &str)> {
+    if let Some(condition) = text.strip_prefix("condition=") {
+        let (kind, status) = condition.split_once('=').unwrap_or((condition, "True"));
+        let status = ["True", "False"]
+            .into_iter()
+            .find(|it| it.eq_ignore_ascii_case(status))?;
+        let mut kind = kind.split('/').all(is_name).then(|| kind.to_owned())?;
+        // kubectl ignores case, and a condition type without a domain starts with a capital.
+        if !kind.contains('/') {
+            kind[..1].make_ascii_uppercase();
+        }
+        let path = format!("{{.status.conditions[?(@.type==\"{kind}\")].status}}");
+        return Some(("is", path, status));
+    }
+    let text = text.strip_prefix("jsonpath=")?.trim_start_matches(QUOTES);
+    let (path, rest) = text.strip_prefix("{.")?.split_once('}')?;
+    let rest = rest.trim_start_matches(QUOTES);
+    let (comparison, value) = match rest.strip_prefix("!=") {
+        Some(value) => ("not", unquote(value)),
+        None => ("is", unquote(rest.strip_prefix('=')?)),
+    };
+    // With a stray quote, `!=` would match every value.
+    (!path.is_empty() && !path.contains('{') && !value.is_empty() && !value.contains(QUOTES))
+        .then(|| (comparison, format!("{{.{path}}}"), value))
+}
+
+/// Returns the [record](Gate::record) of a gate, or the reason why it is invalid.
+fn parse(words: &[&str]) -> Result<String, &'static str> {
+    // All namespaces are the default.
+    let words = words
+        .iter()
+        .copied()
+        .filter(|it| !["-A", "--all-namespaces", "--all"].contains(it));
+    let words: Vec<_> = words.collect();
+    let (resource, mut rest) = match &words[..] {
+        [kind, name, rest @ ..] if !name.starts_with('-') => (format!("{kind}/{name}"), rest),
+        [resource, rest @ ..] => ((*resource).to_owned(), rest),
+        [] => return Err("it is empty"),
+    };
+    let mut options = BTreeMap::new();
+    while let [word, tail @ ..] = rest {
+        let (flag, value);
+        (flag, value, rest) = match (word.split_once('='), tail) {
+            (Some((flag, value)), _) => (flag, value, tail),
+            (None, [value, tail @ ..]) => (*word, *value, tail),
+            (None, []) => return Err("an option lacks its value"),
+        };
+        let flag = match flag {
+            "-n" | "--namespace" => "-n",
+            "-l" | "--selector" => "-l",
+            "--for" | "--from" => flag,
+            _ => return Err("the options are -n, -l, --for and --from"),
+        };
+        if options.insert(flag, unquote(value)).is_some() {
+            return Err("an option is repeated");
+        }
+    }
+    let namespace = options.remove("-n");
+    if !namespace.is_none_or(is_label) {
+        return Err("the namespace is invalid");
+    }
+    if let Some(from) = options.remove("--from") {
+        let name = from.strip_prefix("cronjob/").filter(|it| is_name(it));
+        let job = (name.zip(namespace)).filter(|_| resource == "job" && options.is_empty());
+        let (name, namespace) = job.ok_or("write `job --from cronjob/NAME -n NAMESPACE`")?;
+        return Ok(format!("job {namespace} {name}"));
+    }
+    let (kind, name) =
+        (resource.split_once('/')).map_or((&*resource, None), |it| (it.0, Some(it.1)));
+    if !is_name(kind) || !name.is_none_or(is_name) {
+        return Err("it must start with TYPE or TYPE/NAME");
+    }
+    let singular = kind.split('.').next().unwrap_or_default().to_lowercase();
+    if singular.trim_end_matches('s') == "secret" {
+        return Err("the run would store and display the Secret's value");
+    }
+    let selector = options.remove("-l");
+    if selector.is_some_and(|it| it.is_empty() || it.parse::<LabelSelector>().is_err()) {
+        return Err("the label selector is invalid");
+    }
+    let (comparison, path, value) = (options.remove("--for").and_then(parse_condition))
+        .ok_or("it needs `--for condition=TYPE[=False]` or `--for jsonpath={.PATH}=VALUE`")?;
+    let [namespace, name, selector] = [namespace, name, selector].map(|it| it.unwrap_or("-"));
+    Ok(format!(
+        "{comparison} {namespace} {name} {kind} {selector} {path} {value}"
+    ))
+}
+
+impl FromStr for Gate {
+    type Err = Diagnostic;
+
+    fn from_str(text: &str) -> Result<Self, Diagnostic> {
+        let words: Vec<_> = text.split_whitespace().collect();
+        let text = words.join(" ");
+        let record = if text.len() > MAX_LENGTH || text.contains(char::is_control) {
+            Err("it is too long, or has control characters")
+        } else {
+            parse(&words)
+        };
+        let record = record.map_err(|reason| {
+            Diagnostic::invalid_input(
+                format!("invalid gate `{}`: {reason}", text.escape_debug()),
+                "write it like the arguments of `kubectl wait`, such as 'deployment/db -n shop --for condition=Available'",
+            )
+        })?;
+        Ok(Self { text, record })
+    }
+}
+
+impl TryFrom<String> for Gate {
+    type Error = Diagnostic;
+
+    fn try_from(text: String) -> Result<Self, Diagnostic> {
+        text.parse()
+    }
+}
+
+impl From<Gate> for String {
+    fn from(gate: Gate) -> Self {
+        gate.text
+    }
+}
+
+impl fmt::Display for Gate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(&self.text)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn converts_kubectl_syntax_to_records() {
+        for (text, record) in [
+            (
+                "cephcluster/main -n rook-ceph --for jsonpath={.status.ceph.health}=HEALTH_OK",
+                "is rook-ceph main cephcluster - {.status.ceph.health} HEALTH_OK",
+            ),
+            (
+                "volumes.longhorn.io --for=jsonpath={.status.robustness}!=degraded -l a=b",
+                "not - - volumes.longhorn.io a=b {.status.robustness} degraded",
+            ),
+            (
+                "node --for condition=DiskPressure=False",
+                r#"is - - node - {.status.conditions[?(@.type=="DiskPressure")].status} False"#,
+            ),
+            (
+                "deploy page -A --for=jsonpath='{.a}'!='2'",
+                "not - page deploy - {.a} 2",
+            ),
+            (
+                "pod --for 'condition=ready=false'",
+                r#"is - - pod - {.status.conditions[?(@.type=="Ready")].status} False"#,
+            ),
+            ("job --from cronjob/check -n shop", "job shop check"),
+        ] {
+            assert_eq!(text.parse::<Gate>().unwrap().record(), record);
+        }
+    }
+
+    #[test]
+    fn rejects_invalid_gates() {
+        for text in [
+            "pod",
+            "--raw=/ --for condition=Ready",
+            "pod --for condition=Ready --kubeconfig /tmp/x",
+            "pod --for condition=Ready=Maybe",
+            "pod --for jsonpath={.a}",
+            "pod --for jsonpath={.a}!='b",
+            "pod --for jsonpath={.a}{.b}=c",
+            "pod -n A --for condition=Ready",
+            "pod,secret --for jsonpath={.data.a}=b",
+            "Secrets.v1./db --for jsonpath={.data.password}=a",
+            "job --from cronjob/check",
+        ] {
+            assert!(text.parse::<Gate>().is_err(), "{text}");
+        }
+    }
+}

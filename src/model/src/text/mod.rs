@@ -1,0 +1,5 @@
+//! Small helpers that format and parse text.
+
+pub mod checksum;
+pub mod json_bytes;
+pub mod plural;

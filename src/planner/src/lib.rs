@@ -1,0 +1,5 @@
+//! Turns a request into a plan.
+
+pub mod ops;
+pub mod plan;
+pub mod steps;

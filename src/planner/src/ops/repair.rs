@@ -1,0 +1,349 @@
+//! `server repair`: applies the remedy for a node's fault, and then tests the node.
+
+use pooldeck_model::{
+    ConnectErrorKind, Hint, Pool, PoolName, ServerName,
+    fleet::idle_run::UrgentWork,
+    health::{Explanation, Fault, FaultKind, NodeRemedy},
+    hint,
+    host::evidence::HostChange,
+    suggest,
+};
+use serde::{Deserialize, Serialize};
+
+use super::{Draft, Operation, rejoin::Rejoin};
+use crate::plan::{
+    Action, PlanContext, PlanError, StepId, UndoRule, WarningKind,
+    builder::StepBuilder,
+    command::CommandLine,
+    procedures::node_test,
+    script::env::{self, Env},
+};
+
+/// Repairs a pool member in place.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Repair {
+    pub pool: PoolName,
+    pub server: ServerName,
+    /// Reboot a NotReady node, whatever remedy its fault has.
+    pub reboot: bool,
+}
+
+impl Operation for Repair {
+    fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
+        let (pool, name) = (
+            context.pool_for(&self.pool, Some(UrgentWork::Repair))?,
+            &self.server,
+        );
+        self.require_access(context, pool)?;
+        if has_new_machine(context, name) {
+            return self.rejoin(context, pool);
+        }
+        let (fault, remedy) = self.diagnose(context, pool)?;
+        let mut draft = if remedy == NodeRemedy::Rejoin {
+            self.rejoin(context, pool)?
+        } else {
+            let mut builder = StepBuilder::default();
+            let repaired = builder.chain(name, &[], self.steps(context, pool, &fault, remedy));
+            self.tested(context, pool, (builder, &repaired), remedy)
+        };
+        let summary = &mut draft.summary;
+        summary.cautions.insert(0, fault.to_string());
+        if fault.explanation == Explanation::Unknown {
+            summary
+                .cautions
+                .push("this may not help, because the cause is unknown".to_owned());
+        }
+        match remedy {
+            NodeRemedy::RestoreConfiguration => {
+                summary.effects.extend(fault.evidence);
+                summary.cautions.push(if fault.changed_files.is_empty() {
+                    "turns swap off if the kubelet needs that, and loads the kernel modules".to_owned()
+                } else {
+                    "reverts those changes, and keeps the replaced files in /var/lib/pooldeck/replaced".to_owned()
+                });
+                // An edit may have moved etcd's data or encrypted the Secrets.
+                let mut files = fault.changed_files.iter();
+                if let Some(file) = files.find(|file| file.ends_with("/etcd.yaml") || file.ends_with("/kube-apiserver.yaml")) {
+                    let message = format!("if an edit of {file} moved or encrypted data, the control plane loses access to it");
+                    summary.warn(WarningKind::Disruption, name, message);
+                    draft.require_name(&pool.name, format!("the edits of {file} are reverted"));
+                }
+            }
+            NodeRemedy::RebuildEtcd => {
+                let message = format!(
+                    "removes the etcd member of {name} and adds it again; the other members supply its data, and the old data stays in etcd's directory"
+                );
+                summary.warn(WarningKind::Disruption, name, message);
+                draft.require_name(&pool.name, format!("the etcd data of {name} is replaced"));
+            }
+            NodeRemedy::Restart | NodeRemedy::RenewCertificate => {
+                summary.effects.push("restarts containerd and the kubelet; containers keep running".to_owned());
+            }
+            NodeRemedy::RestartNetwork | NodeRemedy::Register => summary.cautions.push(
+                "recreates its CNI and kube-proxy pods; other pods restart only if its pod CIDR has changed".to_owned(),
+            ),
+            NodeRemedy::Reboot => {
+                let message = format!("pods on {name} stop without a drain, because the node is NotReady");
+                summary.warn(WarningKind::Disruption, name, message);
+            }
+            NodeRemedy::Rejoin => (),
+        }
+        if remedy == NodeRemedy::Register {
+            let caution =
+                "restores the inventory's labels, but not labels or taints that were set by hand";
+            draft.summary.cautions.push(caution.to_owned());
+        }
+        Ok(draft)
+    }
+
+    fn command(&self) -> CommandLine {
+        CommandLine::new("server repair", &self.server).flag("reboot", self.reboot)
+    }
+
+    fn pool(&self) -> Option<&PoolName> {
+        Some(&self.pool)
+    }
+
+    fn server(&self) -> Option<&ServerName> {
+        Some(&self.server)
+    }
+
+    fn activity(&self) -> &'static str {
+        "healing"
+    }
+}
+
+impl Repair {
+    /// Returns the draft that runs the steps of `builder`, and then tests the node.
+    fn tested(
+        &self,
+        context: &PlanContext<'_>,
+        pool: &Pool,
+        (mut builder, needs): (StepBuilder, &[StepId]),
+        remedy: NodeRemedy,
+    ) -> Draft {
+        let (name, awaits_cni) = (&self.server, context.observed.awaits_cni(pool));
+        if !awaits_cni {
+            node_test::add(
+                &mut builder,
+                context,
+                pool,
+                (Action::VerifyNode, name),
+                needs,
+            );
+        }
+        for step in &mut builder.steps {
+            step.policy.undo = UndoRule::Never;
+        }
+        let mut draft = Draft::for_pool(self.clone().into(), pool.clone(), builder.steps);
+        draft.policy.must_be_enabled.insert(name.clone());
+        draft.policy.awaits_cni = awaits_cni;
+        // The fault may be the reason why the API is down.
+        draft.policy.works_without_api =
+            pool.is_control_plane(name) && context.cluster(pool).is_err();
+        draft.baseline(context, pool);
+        draft.note_rollback(if awaits_cni {
+            "the node is not tested, because the pool has no CNI yet"
+        } else {
+            "the repair succeeds only if the node passes a network smoke test"
+        });
+        draft.summary.title = format!("repair {name} in {}: {}", pool.name, remedy.label());
+        draft
+    }
+
+    fn rejoin(&self, context: &PlanContext<'_>, pool: &Pool) -> Result<Draft, PlanError> {
+        if self.reboot {
+            return Err(self.reject("its machine ID has changed", "omit `--reboot`"));
+        }
+        let (rejoin, mut builder) = (Rejoin::new(self, context, pool)?, StepBuilder::default());
+        let joined = rejoin.add_steps(&mut builder, context)?;
+        let mut draft = self.tested(
+            context,
+            &rejoin.pool,
+            (builder, &joined),
+            NodeRemedy::Rejoin,
+        );
+        rejoin.describe(&mut draft, context)?;
+        Ok(draft)
+    }
+
+    pub(super) fn restart_network(&self, context: &PlanContext<'_>, pool: &Pool) -> (Action, Env) {
+        let cluster = context.cluster(pool).ok();
+        let node = cluster.and_then(|cluster| cluster.nodes.get(self.server.as_str()));
+        let mut variables = env::node_name(&self.server);
+        variables.extend(env::env([
+            ("CNI", pool.cni.to_string()),
+            (
+                "NETWORK_PODS",
+                node.map_or(0, |node| node.network_pods).to_string(),
+            ),
+        ]));
+        (Action::RestartNetwork, variables)
+    }
+
+    /// Returns the variable with the kubelet's version, which is not the pool's during an unfinished upgrade.
+    pub(super) fn installed_version(&self, context: &PlanContext<'_>) -> Env {
+        let version = context
+            .facts(&self.server)
+            .and_then(|facts| facts.kubelet.clone());
+        version
+            .map(|version| env::env([("VERSION", version)]))
+            .unwrap_or_default()
+    }
+
+    pub(super) fn reject(&self, reason: &str, hint: impl Into<Hint>) -> PlanError {
+        PlanError::cannot("repair", &self.server, reason, hint)
+    }
+
+    fn require_access(&self, context: &PlanContext<'_>, pool: &Pool) -> Result<(), PlanError> {
+        let name = &self.server;
+        let is_enabled = context.server(name)?.enabled;
+        let error = context
+            .observed
+            .servers
+            .get(name)
+            .and_then(|it| it.error.as_ref());
+        if !pool.members.contains_key(name) {
+            let reason = format!("it is not a member of pool \"{}\"", pool.name);
+            Err(self.reject(&reason, format!("see `pooldeck pool show {}`", pool.name)))
+        } else if !is_enabled {
+            Err(self.reject(
+                "it is not enabled in the inventory",
+                "set `pooldeck_use: true` for it",
+            ))
+        } else if let Some(error) = error.filter(|_| !has_new_machine(context, name)) {
+            Err(self.reject(
+                &format!("no SSH connection ({})", error.kind.label()),
+                hint!(
+                    "run {} or {}",
+                    suggest!("server power", "{name} cycle"),
+                    suggest!("server replace", "{name}")
+                ),
+            ))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Returns the node's fault and the remedy to apply.
+    fn diagnose(
+        &self,
+        context: &PlanContext<'_>,
+        pool: &Pool,
+    ) -> Result<(Fault, NodeRemedy), PlanError> {
+        let name = &self.server;
+        let drain_first = hint!(
+            "to drain and reboot it, run {}",
+            suggest!("pool reboot", "{} --server {name}", pool.name)
+        );
+        let Some(fault) = context.health(pool).node_fault(name) else {
+            context.cluster(pool)?;
+            return Err(self.reject("no fault is observed on it", &drain_first));
+        };
+        match fault.remedy.on_node() {
+            _ if self.reboot && fault.kind == FaultKind::NotReady => {
+                Ok((fault, NodeRemedy::Reboot))
+            }
+            _ if self.reboot => Err(self.reject(
+                &format!(
+                    "a reboot without a drain is not the remedy: {}",
+                    fault.cause
+                ),
+                fault.hint(),
+            )),
+            Some(remedy) => Ok((fault, remedy)),
+            None => Err(self.reject(&fault.cause, fault.hint())),
+        }
+    }
+
+    fn steps(
+        &self,
+        context: &PlanContext<'_>,
+        pool: &Pool,
+        fault: &Fault,
+        remedy: NodeRemedy,
+    ) -> Vec<(Action, Env)> {
+        let (name, member) = (&self.server, &pool.members[&self.server]);
+        let is_control_plane = pool.is_control_plane(name);
+        let node = |extra: Env| {
+            env::node_name(name)
+                .into_iter()
+                .chain(extra)
+                .collect::<Env>()
+        };
+        let flag = |key, is_set: bool| env::env([(key, if is_set { "1" } else { "" }.to_owned())]);
+
+        let own_member = env::etcd_members(&[member.address]).filter(|_| is_control_plane);
+        let restart = (
+            Action::RestartKubelet,
+            node(own_member.into_iter().collect()),
+        );
+        let mut registered = node(flag("AWAITS_NETWORK", true));
+        // An adopted control plane may run workloads, so it gets no taint.
+        registered.extend(flag("MARK_ROLE", is_control_plane && !pool.adopted));
+        let register = (Action::RestartKubelet, registered);
+        let observed = context
+            .cluster(pool)
+            .ok()
+            .and_then(|it| it.nodes.get(name.as_str()));
+        let network = self.restart_network(context, pool);
+        let mut labels = env::await_ready(context, pool, name, member);
+        labels.extend(self.installed_version(context));
+        let label = (Action::AwaitReady, labels);
+
+        match remedy {
+            NodeRemedy::Restart => vec![restart],
+            NodeRemedy::RestoreConfiguration => {
+                let evidence = context.health(pool).evidence(name);
+                let has_swap = evidence.is_some_and(|it| it.host.contains(&HostChange::Swap));
+                let mut variables = flag("SWAP", has_swap && fault.changed_files.is_empty());
+                variables.extend(env::env([("FILES", fault.changed_files.join(" "))]));
+                let needs_network =
+                    fault.kind == FaultKind::PodNetwork || observed.is_some_and(|it| it.lacks_cni);
+                let restore = (Action::RestoreConfiguration, variables);
+                vec![restore, if needs_network { network } else { restart }]
+            }
+            NodeRemedy::RebuildEtcd => {
+                let others = context.health(pool).etcd_majority_without(name);
+                let mut variables = node(env::env([("NODE_IP", member.address.to_string())]));
+                variables.extend(env::etcd_members(&others.unwrap_or_default()));
+                vec![(Action::RebuildEtcdMember, variables), restart]
+            }
+            NodeRemedy::RenewCertificate => vec![(Action::RenewKubeletCert, Env::new()), restart],
+            NodeRemedy::RestartNetwork => vec![network],
+            NodeRemedy::Register if context.observed.awaits_cni(pool) => vec![register, label],
+            NodeRemedy::Register => vec![register, network, label],
+            // Planned by `Rejoin`.
+            NodeRemedy::Rejoin => Vec::new(),
+            NodeRemedy::Reboot => {
+                let reboot = (Action::Reboot, node(flag("UNLESS_READY", true)));
+                [reboot]
+                    .into_iter()
+                    .chain(is_control_plane.then_some(restart))
+                    .collect()
+            }
+        }
+    }
+}
+
+/// Returns whether another machine than the pinned one answers at the server's address.
+fn has_new_machine(context: &PlanContext<'_>, name: &ServerName) -> bool {
+    let status = context.observed.servers.get(name);
+    let error = status.and_then(|status| status.error.as_ref());
+    error.is_some_and(|error| error.kind == ConnectErrorKind::MachineIdMismatch)
+}
+
+/// Returns whether `plan` is that of a repair that applied `remedy` to `server`.
+pub fn applies(plan: &super::Plan, server: &ServerName, remedy: NodeRemedy) -> bool {
+    let action = match remedy {
+        NodeRemedy::Restart | NodeRemedy::Register => Action::RestartKubelet,
+        NodeRemedy::RestartNetwork => Action::RestartNetwork,
+        NodeRemedy::RenewCertificate => Action::RenewKubeletCert,
+        NodeRemedy::Rejoin => return plan.policy.rejoins.as_ref() == Some(server),
+        NodeRemedy::Reboot => Action::Reboot,
+        NodeRemedy::RestoreConfiguration => Action::RestoreConfiguration,
+        NodeRemedy::RebuildEtcd => Action::RebuildEtcdMember,
+    };
+    matches!(&plan.request, super::Request::Repair(repair) if repair.server == *server)
+        && plan.steps.first().is_some_and(|step| step.action == action)
+}

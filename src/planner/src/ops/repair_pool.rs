@@ -1,0 +1,251 @@
+//! `pool repair`: restores the virtual IP and Flannel, and repairs etcd after a backup.
+
+use pooldeck_model::{
+    Hint, Pool, PoolName, Role, ServerName,
+    cluster::etcd::{EtcdMember, EtcdStatus},
+    fleet::idle_run::UrgentWork,
+    health::{ETCD_SIZE_WARNING_PERCENT, Fault, FaultKind, Remedy},
+};
+use serde::{Deserialize, Serialize};
+
+use super::{Draft, Operation};
+use crate::plan::{
+    Action, OnFailure, PlanContext, PlanError, StepId, UndoRule, WarningKind,
+    builder::StepBuilder,
+    command::CommandLine,
+    format,
+    procedures::{backup, endpoint},
+    script::env::{self, Env},
+};
+
+/// Repairs the parts of a pool that belong to no single node.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, clap::Args)]
+pub struct RepairPool {
+    /// Pool name
+    #[arg(value_name = "NAME")]
+    pub pool: PoolName,
+    /// Do not remove stale etcd members
+    #[arg(long)]
+    pub keep_members: bool,
+}
+
+impl Operation for RepairPool {
+    fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
+        let pool = context.pool_for(&self.pool, Some(UrgentWork::Repair))?;
+        let mut faults = context.health(pool).pool_faults();
+        faults.retain(|it| matches!(it.remedy, Remedy::Pool(_)));
+        let has = |kind| faults.iter().any(|it| it.kind == kind);
+        let vip = has(FaultKind::ApiEndpoint) || has(FaultKind::VipFailover);
+        let cni = has(FaultKind::CniMissing);
+        // An outage is repaired first, so that nothing else can block its repair.
+        let repairs_etcd = !vip && !cni || has(FaultKind::EtcdAlarm);
+        // Defragmentation needs every other member, which the removal of a stale one must not.
+        let only_members =
+            !self.keep_members && faults.len() == 1 && has(FaultKind::EtcdExtraMember);
+        let etcd = repairs_etcd
+            .then(|| EtcdRepair::new(context, pool, self.keep_members, !only_members))
+            .transpose()?;
+
+        let mut builder = StepBuilder::new(OnFailure::RollBack);
+        let (mut needs, mut parts) = (Vec::new(), Vec::new());
+        if vip {
+            let control_planes = pool.with_role(Role::ControlPlane).map(|(name, _)| name);
+            for name in control_planes.filter(|name| context.can_change(name)) {
+                let variables = endpoint::load_balancer_env(pool, name);
+                needs = builder.chain(name, &needs, [(Action::LoadBalancer, variables)]);
+            }
+            parts.push("virtual IP");
+        }
+        if let Some(etcd) = &etcd {
+            needs = etcd.add_steps(&mut builder, &needs);
+            parts.push("etcd");
+        }
+        let coordinator = super::backup::source(context, pool)?;
+        if cni {
+            needs = vec![builder.add(Action::Network, coordinator, &needs, Env::new())];
+            parts.push("Flannel");
+        }
+        if vip || cni {
+            // Proves that the endpoint works and that the nodes have recovered.
+            let unavailable = context.unavailable(pool, &[]);
+            builder.add(
+                Action::VerifyPool,
+                coordinator,
+                &needs,
+                env::verify(pool, unavailable.iter()),
+            );
+        }
+        for step in &mut builder.steps {
+            step.policy.undo = UndoRule::Never;
+        }
+
+        let mut draft = Draft::for_pool(self.clone().into(), pool.clone(), builder.steps);
+        draft.policy.must_be_enabled = draft.steps.iter().map(|it| it.target.clone()).collect();
+        draft.policy.works_without_api = true;
+        draft.baseline(context, pool);
+        draft.note_rollback("the run ends at the first failure, and undoes nothing");
+        draft.summary.title = format!("repair {}: {}", pool.name, parts.join(", "));
+        draft
+            .summary
+            .cautions
+            .extend(faults.into_iter().map(|it| it.cause));
+        if vip {
+            draft.allow_node_networks(context);
+        }
+        if let Some(etcd) = &etcd {
+            etcd.describe(&mut draft);
+        }
+        Ok(draft)
+    }
+
+    fn command(&self) -> CommandLine {
+        CommandLine::new("pool repair", &self.pool).flag("keep-members", self.keep_members)
+    }
+
+    fn pool(&self) -> Option<&PoolName> {
+        Some(&self.pool)
+    }
+
+    fn activity(&self) -> &'static str {
+        "repairing"
+    }
+}
+
+struct EtcdRepair<'a> {
+    pool: &'a Pool,
+    status: &'a EtcdStatus,
+    /// Control planes with a healthy member. The leader is last, which avoids a second election.
+    servers: Vec<&'a ServerName>,
+    stale: Vec<&'a EtcdMember>,
+    defragments: bool,
+}
+
+impl<'a> EtcdRepair<'a> {
+    fn new(
+        context: &PlanContext<'a>,
+        pool: &'a Pool,
+        keep_members: bool,
+        defragments: bool,
+    ) -> Result<Self, PlanError> {
+        pool.require_stacked_etcd()?;
+        let health = context.health(pool);
+        let show = format!("see `pooldeck pool show {}`", pool.name);
+        let reject = |reason: &str, hint: Hint| {
+            PlanError::precondition(
+                format!("cannot repair pool \"{}\": {reason}", pool.name),
+                hint,
+            )
+        };
+        let status = health.etcd().and_then(|it| it.ok_or("it is external"));
+        let status = status.map_err(|cause| {
+            reject(
+                &format!("the state of etcd is unknown: {cause}"),
+                show.clone().into(),
+            )
+        })?;
+        let mut faults = health.pool_faults().into_iter();
+        let is_manual = |it: &Fault| {
+            matches!(
+                (it.kind, &it.remedy),
+                (
+                    FaultKind::EtcdQuorum | FaultKind::EtcdAlarm,
+                    Remedy::Manual(_)
+                )
+            )
+        };
+        if let Some(fault) = faults.find(is_manual) {
+            return Err(reject(&fault.cause, fault.hint()));
+        }
+        let control_planes = pool.with_role(Role::ControlPlane).map(|(name, _)| name);
+        let member = |name| status.member_on(pool, name);
+        let mut servers: Vec<_> = control_planes
+            .filter(|name| {
+                context.can_change(name) && member(name).is_some_and(EtcdMember::is_healthy)
+            })
+            .collect();
+        servers.sort_by_key(|name| member(name).is_some_and(EtcdMember::is_leader));
+        if servers.is_empty() {
+            return Err(reject(
+                "no control plane is enabled, reachable and healthy",
+                show.into(),
+            ));
+        }
+        let extra = status.extra_members(pool);
+        let stale = extra
+            .filter(|it| it.status.is_err() && !keep_members)
+            .collect();
+        Ok(Self {
+            pool,
+            status,
+            servers,
+            stale,
+            defragments,
+        })
+    }
+
+    /// Returns the dependencies for whatever follows.
+    fn add_steps(&self, builder: &mut StepBuilder, needs: &[StepId]) -> Vec<StepId> {
+        let first = self.servers[0];
+        let mut needs = vec![backup::step(builder, self.pool, first, needs)];
+        let removals = self.stale.iter().map(|member| {
+            let variables = [
+                ("MEMBER", member.id.to_string()),
+                ("MEMBER_HOST", member.host.clone()),
+            ];
+            (Action::RemoveStaleMember, env::env(variables))
+        });
+        needs = builder.chain(first, &needs, removals);
+        if !self.defragments {
+            return needs;
+        }
+        for name in &self.servers {
+            needs = builder.chain(name, &needs, [(Action::DefragmentEtcd, Env::new())]);
+        }
+        let addresses = self
+            .servers
+            .iter()
+            .map(|name| self.pool.members[*name].address);
+        let quotas = self
+            .status
+            .members
+            .iter()
+            .filter_map(|it| it.status.as_ref().ok());
+        let variables = env::env([
+            ("ETCD", env::space_separated(addresses)),
+            (
+                "QUOTA",
+                quotas.map(|it| it.quota.0).min().unwrap_or(1).to_string(),
+            ),
+            ("PERCENT", ETCD_SIZE_WARNING_PERCENT.to_string()),
+        ]);
+        builder.chain(first, &needs, [(Action::ClearEtcdAlarms, variables)])
+    }
+
+    fn describe(&self, draft: &mut Draft) {
+        let pool = self.pool;
+        let summary = &mut draft.summary;
+        for member in &self.stale {
+            let message =
+                format!("removes the etcd member {member}, which is down; it can never rejoin");
+            summary.warn(WarningKind::Disruption, member, message);
+        }
+        summary
+            .cautions
+            .push(backup::describe(pool, self.servers[0]));
+        if self.defragments {
+            summary.cautions.push(format!(
+                "discards etcd's history, then defragments one member at a time: {}",
+                format::list(&self.servers, usize::MAX)
+            ));
+            let control_planes = pool.with_role(Role::ControlPlane).map(|(name, _)| name);
+            let skipped = control_planes.filter(|name| !self.servers.contains(name));
+            let skipped = skipped.map(|name| {
+                format!("{name} is unhealthy, disabled or unreachable, and is skipped")
+            });
+            summary.cautions.extend(skipped);
+        }
+        if !self.stale.is_empty() {
+            draft.require_name(&pool.name, "an etcd member is removed".to_owned());
+        }
+    }
+}

@@ -1,0 +1,370 @@
+//! `server replace`: restores a worker's cores and memory from spares, then removes and quarantines
+//! it. A Ready worker is drained; the Node of a NotReady one is deleted. Control planes are
+//! replaced by `plan::control_planes`.
+
+use std::collections::BTreeSet;
+
+use jiff::SignedDuration;
+use pooldeck_model::{
+    Bytes, Capacity, Pool, PoolName, Role, ServerName,
+    fleet::idle_run::UrgentWork,
+    hint,
+    host::power::{Fencing, fencing},
+    suggest,
+};
+use serde::{Deserialize, Serialize};
+
+use super::{Draft, Operation};
+use crate::plan::{
+    IfBlocked, PlanContext, PlanError, WarningKind, builder,
+    checks::removal,
+    command::CommandLine,
+    config::{
+        cidr,
+        repos::{ResolvedRepos, parse_version},
+    },
+    context::join_version,
+    format,
+    pods::{self, PodImpact},
+    procedures::{control_planes::ControlPlaneChange, warm},
+    sizing::{
+        candidates::{Candidate, Survey},
+        placement,
+        workers::{self, WorkerQuery},
+    },
+};
+
+/// A worker that fails again this soon after its replacement is not replaced a second time.
+const SAME_FAILURE: SignedDuration = SignedDuration::from_mins(10);
+
+/// Replaces a member. Repeating the request after `keep_node` only removes the worker.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Replace {
+    pub pool: PoolName,
+    pub server: ServerName,
+    /// The spares to add. If empty, the planner selects them.
+    pub with: BTreeSet<ServerName>,
+    /// Only add the spares. The worker keeps its Node and its pods.
+    pub keep_node: bool,
+}
+
+impl Operation for Replace {
+    fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
+        let (pool, name) = (
+            context.pool_for(&self.pool, Some(UrgentWork::Repair))?,
+            &self.server,
+        );
+        if pool.is_control_plane(name) {
+            return self.plan_control_plane(context, pool);
+        }
+        context.require_worker("replace", pool, name)?;
+        let is_down = context.is_down(pool, name)?;
+        let mut survey = context.survey();
+        placement::retain_compatible(context, pool, &mut survey);
+        survey.exclude(|it| placement::selector_mismatch(&pool.scheduling, Role::Worker, it));
+        let spares = self.spares(context, pool, &survey)?;
+
+        let worker = std::slice::from_ref(name);
+        let incoming: Vec<_> = spares.iter().map(|it| it.name().clone()).collect();
+        let outgoing = if self.keep_node { &[] } else { worker };
+        let lost = if is_down { outgoing } else { &[] };
+        let mut next = Pool {
+            version: join_version(context, pool),
+            ..pool.clone()
+        };
+        next.members.extend(
+            spares
+                .iter()
+                .map(|it| (it.name().clone(), it.to_member(Role::Worker))),
+        );
+        cidr::check_capacity(&next)?;
+        let remaining = next.capacity().saturating_sub(pool.members[name].capacity);
+        next.desired = pool.desired.min(remaining);
+
+        let repos = ResolvedRepos::of(&pool.repos, &parse_version(&next.version)?)?;
+        let joining: Vec<_> = spares.iter().map(|it| (it.name(), it.capacity)).collect();
+        let impact = PodImpact::of(context, pool, outgoing, lost, &joining);
+        let awaits_cni = context.observed.awaits_cni(pool);
+        let steps = if incoming.is_empty() && outgoing.is_empty() {
+            Vec::new()
+        } else {
+            builder::change(&builder::MembershipChange {
+                pool: &next,
+                context,
+                repos: &repos,
+                incoming: &incoming,
+                outgoing,
+                lost,
+                unavailable: &context.unavailable(pool, outgoing),
+                accepted_losses: &impact.accepted_losses(),
+                awaits_cni,
+                cni: None,
+            })
+        };
+
+        let mut draft = Draft::for_pool(self.clone().into(), next.clone(), steps);
+        draft.policy.awaits_cni = awaits_cni;
+        draft.policy.replaces = Some(name.clone());
+        draft.incoming(&incoming, |_, _| format!("replaces {name}"));
+        draft.outgoing(outgoing, |_, _| "replaced".to_owned());
+        draft.baseline(context, pool);
+        draft.summary.after = if self.keep_node {
+            next.capacity()
+        } else {
+            remaining
+        };
+        draft.summary.desired = next.desired;
+        draft.summary.pods = impact;
+        self.describe(&mut draft, pool, &incoming);
+        if !incoming.is_empty() {
+            draft.describe_joining(context, &survey, &repos);
+        }
+        if !lost.is_empty() {
+            self.warn_node_deletion(&mut draft, context, pool);
+        } else if !self.keep_node {
+            removal::summarize(&mut draft, context, pool, IfBlocked::Revert, &[]);
+        }
+        Ok(draft)
+    }
+
+    fn command(&self) -> CommandLine {
+        CommandLine::new("server replace", &self.server)
+            .option("with", &self.with)
+            .flag("keep-node", self.keep_node)
+    }
+
+    fn pool(&self) -> Option<&PoolName> {
+        Some(&self.pool)
+    }
+
+    fn activity(&self) -> &'static str {
+        "healing"
+    }
+}
+
+impl Replace {
+    /// Returns a request for a complete replacement with automatically selected spares.
+    pub const fn new(pool: PoolName, server: ServerName) -> Self {
+        Self {
+            pool,
+            server,
+            with: BTreeSet::new(),
+            keep_node: false,
+        }
+    }
+
+    fn plan_control_plane(
+        &self,
+        context: &PlanContext<'_>,
+        pool: &Pool,
+    ) -> Result<Draft, PlanError> {
+        let name = &self.server;
+        if self.keep_node {
+            return Err(PlanError::invalid(
+                format!("`--keep-node` does not apply to the control plane {name}"),
+                "omit it: a failed member must leave etcd before another can join",
+            ));
+        }
+        let change = ControlPlaneChange {
+            pool,
+            count: pool.intended_control_planes().into(),
+            add: &self.with,
+            remove: &[name.clone()].into(),
+        };
+        let mut draft = change.plan(context, self.clone().into())?;
+        draft.policy.replaces = Some(name.clone());
+        draft.summary.cautions.push(format!(
+            "{name} is quarantined until `pooldeck server return {name}`"
+        ));
+        Ok(draft)
+    }
+
+    fn spares<'s, 'a>(
+        &self,
+        context: &PlanContext<'_>,
+        pool: &Pool,
+        survey: &'s Survey<'a>,
+    ) -> Result<Vec<&'s Candidate<'a>>, PlanError> {
+        let name = &self.server;
+        for spare in &self.with {
+            context.require_compatible_spare(survey, spare)?;
+        }
+        let missing = missing_capacity(context, pool, name);
+        let names = if !self.with.is_empty() || missing == Capacity::default() {
+            self.with.clone()
+        } else {
+            select(context, pool, name, &survey.candidates).ok_or_else(|| {
+                let reason = format!("the spares cannot provide its {}", format::size(missing));
+                let hint = hint!(
+                    "enable another server, choose a smaller one with `--with`, or run {}",
+                    suggest!("pool resize", "{} --remove {name}", pool.name)
+                );
+                PlanError::cannot("replace", name, reason, hint)
+            })?
+        };
+        Ok(survey
+            .candidates
+            .iter()
+            .filter(|it| names.contains(it.name()))
+            .collect())
+    }
+
+    fn describe(&self, draft: &mut Draft, pool: &Pool, incoming: &[ServerName]) {
+        let (name, summary) = (&self.server, &mut draft.summary);
+        summary.title = match incoming {
+            [] if self.keep_node => format!("{name} is already replaced"),
+            [] => format!("remove replaced {name} from {}", pool.name),
+            _ => format!(
+                "replace {name} in {} with {}",
+                pool.name,
+                format::list(incoming, 3)
+            ),
+        };
+        if self.keep_node {
+            summary.cautions.push(format!(
+                "{name} keeps its Node and its pods until `pooldeck server replace {name}`"
+            ));
+        }
+        summary.cautions.push(format!(
+            "{name} is quarantined until `pooldeck server return {name}`"
+        ));
+        if summary.desired != pool.desired {
+            summary.cautions.push(format!(
+                "the desired capacity of {} drops to {}",
+                pool.name,
+                summary.desired.format_desired()
+            ));
+        }
+    }
+
+    fn warn_node_deletion(&self, draft: &mut Draft, context: &PlanContext<'_>, pool: &Pool) {
+        let (name, summary) = (&self.server, &mut draft.summary);
+        summary.warn(WarningKind::DataLoss, name, format!("pods and local data on {name}: it is NotReady, so its Node is deleted without a drain"));
+        summary
+            .unknown
+            .extend(pods::unknown(context, pool, std::slice::from_ref(name)));
+        summary.notes.push(removal::CLEANED_LATER.to_owned());
+        let doubt = match fencing(context.fleet, context.observed, name, context.now) {
+            Fencing::Off => None,
+            Fencing::On => Some(format!("{name} is still powered on")),
+            Fencing::Unavailable(reason) => Some(format!("{name} may still be running ({reason})")),
+        };
+        if let Some(doubt) = &doubt {
+            summary.warn(WarningKind::Disruption, name, format!("{doubt}, so its pods could run twice and corrupt shared storage; power it off first, or pass `--keep-node`"));
+        }
+        for step in draft.steps.iter_mut().filter(|it| it.target == *name) {
+            step.policy.requires_power_off = doubt.is_none();
+        }
+        draft.note_rollback("the Node is deleted last, which cannot be undone");
+        draft.require_name(
+            &pool.name,
+            doubt.unwrap_or_else(|| format!("{name} is powered off and cannot be drained")),
+        );
+    }
+}
+
+/// Returns the part of a worker's capacity that no earlier run has replaced.
+///
+/// If the worker recovered and failed again much later, its replacement may have left the pool.
+pub fn missing_capacity(context: &PlanContext<'_>, pool: &Pool, worker: &ServerName) -> Capacity {
+    let cluster = context.observed.pools.get(&pool.name);
+    let failed_at = cluster.and_then(|it| it.nodes.get(worker.as_str())?.not_ready_since);
+    let has_others = pool.workload_nodes().nth(1).is_some();
+    let previous = context
+        .facts(worker)
+        .and_then(|it| it.devices.previous_capacity);
+    context
+        .fleet
+        .quarantined
+        .get(worker)
+        .filter(|it| {
+            has_others && failed_at.is_none_or(|at| at.duration_since(it.since) < SAME_FAILURE)
+        })
+        .map_or(
+            pool.members[worker]
+                .capacity
+                .max(previous.unwrap_or_default()),
+            |it| it.missing,
+        )
+}
+
+/// Returns the least capacity that counts as a replacement for `desired`. Servers with the same DIMMs
+/// report slightly different totals.
+pub fn sufficient(desired: Capacity) -> Capacity {
+    Capacity::new(desired.cores.max(1), Bytes(desired.memory.0 / 100 * 95)).with_gpus(desired.gpus)
+}
+
+/// Selects spares with the worker's capacity, preferring those with its labels. Failing that, it
+/// settles for the pool's desired capacity. `None` if the spares provide neither. A GPU worker is
+/// replaced only by as many GPUs of the same model.
+pub fn select(
+    context: &PlanContext<'_>,
+    pool: &Pool,
+    worker: &ServerName,
+    spares: &[Candidate<'_>],
+) -> Option<BTreeSet<ServerName>> {
+    if spares.is_empty() {
+        return None;
+    }
+    let server = context.fleet.servers.get(worker)?;
+    let is_allowed = |it: &Candidate<'_>| {
+        placement::selector_mismatch(&pool.scheduling, Role::Worker, it).is_none()
+            && placement::has_gpu_model_of(context, worker, it)
+    };
+    let choose = |desired: Capacity, is_suitable: &dyn Fn(&Candidate<'_>) -> bool| {
+        let desired = sufficient(desired);
+        let suitable: Vec<_> = spares
+            .iter()
+            .filter(|it| is_allowed(it) && is_suitable(it))
+            .cloned()
+            .collect();
+        let movable: Vec<_> = suitable.iter().map(placement::worker_option).collect();
+        let mut selection = workers::choose(&WorkerQuery {
+            desired,
+            shrinks: false,
+            fixed: &[],
+            movable: &movable,
+            accept_less: false,
+            base: Capacity::default(),
+        })
+        .ok()?;
+        warm::prefer(&mut selection, pool, &suitable, &BTreeSet::new(), desired);
+        Some(
+            selection
+                .workers
+                .iter()
+                .map(|it| it.name.clone())
+                .collect::<BTreeSet<_>>(),
+        )
+    };
+    let has_labels = |it: &Candidate<'_>| {
+        server
+            .labels
+            .iter()
+            .all(|(key, value)| it.server.labels.get(key) == Some(value))
+            && it.server.taints == server.taints
+    };
+    let in_zone = |it: &Candidate<'_>| has_labels(it) && it.server.zone == server.zone;
+    let missing = missing_capacity(context, pool, worker);
+    let choose_for_pool = || {
+        let working = pool
+            .workload_nodes()
+            .filter(|(name, _)| *name != worker && !context.fleet.quarantined.contains_key(*name));
+        let shortfall = pool
+            .desired
+            .saturating_sub(working.map(|(_, capacity)| capacity).sum())
+            .with_gpus(missing.gpus);
+        choose(shortfall, &|_| shortfall != Capacity::default())
+    };
+    // Pods that spread over zones need the same zone, but that is not worth an extra server.
+    let local = choose(missing, &in_zone);
+    if local.as_ref().is_some_and(|it| it.len() == 1) {
+        return local;
+    }
+    [local, choose(missing, &has_labels)]
+        .into_iter()
+        .flatten()
+        .min_by_key(BTreeSet::len)
+        .or_else(|| choose(missing, &|_| true))
+        .or_else(choose_for_pool)
+}

@@ -1,0 +1,339 @@
+//! `pool shutdown`: stops a pool's workloads without evicting them, and powers its servers off.
+//!
+//! Applications stop first, then the workers, and the control planes last.
+
+use jiff::SignedDuration;
+use pooldeck_model::{
+    Pool, PoolName, Role, ServerName,
+    cluster::cluster_health::KubeletCertificate,
+    host::power::{BmcStatus, OffReason, PowerAction, PowerGoal, PowerState},
+    units::Interval,
+};
+use serde::{Deserialize, Serialize};
+
+use super::{Draft, Operation};
+use crate::plan::{
+    Action, OnFailure, PlanContext, PlanError, StepId, StepScope, WarningKind,
+    builder::StepBuilder,
+    command::CommandLine,
+    format,
+    procedures::{
+        backup,
+        power::{self, LISTED_SERVERS},
+    },
+    script::env::{self, Env},
+};
+
+const MIN_DEADLINE: SignedDuration = SignedDuration::from_mins(2);
+const MAX_DEADLINE: SignedDuration = SignedDuration::from_hours(24);
+/// The preview names certificates that expire within this time.
+const EXPIRY_NOTICE: SignedDuration = SignedDuration::from_hours(60 * 24);
+
+/// Shuts a pool down.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, clap::Args)]
+pub struct Shutdown {
+    /// Pool name
+    #[arg(value_name = "NAME")]
+    pub pool: PoolName,
+    #[command(flatten)]
+    pub options: ShutdownOptions,
+}
+
+/// The options of `pool shutdown` and `fleet shutdown`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize, clap::Args)]
+pub struct ShutdownOptions {
+    /// Finish within this time, such as 5m: continue after any step that fails or is late, and pause other runs
+    #[arg(long, value_name = "DURATION")]
+    pub deadline: Option<Interval>,
+    /// Do not back up etcd first
+    #[arg(long)]
+    pub no_backup: bool,
+}
+
+impl ShutdownOptions {
+    /// Checks the options.
+    ///
+    /// # Errors
+    /// If the deadline is out of range.
+    pub fn validate(&self) -> Result<(), PlanError> {
+        match self.deadline {
+            Some(deadline) if !(MIN_DEADLINE..=MAX_DEADLINE).contains(&deadline.0) => {
+                Err(PlanError::invalid(
+                    "the deadline is out of range",
+                    "use a duration from 2m to 24h",
+                ))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Limits `step` to a share of the deadline, if there is one, and makes the run continue without it.
+    pub(super) fn apply_deadline(self, builder: &mut StepBuilder, step: StepId, percent: u32) {
+        if let Some(deadline) = self.deadline {
+            let seconds = u32::try_from(deadline.0.as_secs()).unwrap_or_default();
+            let step = &mut builder.steps[step.0 as usize];
+            step.timeout_s = step.timeout_s.min(seconds * percent / 100);
+            step.policy.on_failure = OnFailure::Proceed;
+        }
+    }
+}
+
+impl Operation for Shutdown {
+    fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
+        self.options.validate()?;
+        let pool = self.find_pool(context)?;
+        let (targets, omitted): (Vec<_>, Vec<_>) = pool.members.keys().partition(|name| {
+            let status = context.observed.servers.get(*name);
+            let error = status.and_then(|status| status.error.as_ref());
+            context.server(name).is_ok_and(|server| server.enabled)
+                && error.is_none_or(|error| !error.kind.is_offline())
+        });
+        let mut draft = Draft::for_pool(self.clone().into(), pool.clone(), Vec::new());
+        draft.baseline(context, pool);
+        if targets.is_empty() {
+            if !context.fleet.is_shut_down(pool) {
+                let message = format!(
+                    "no server of pool \"{}\" is enabled and reachable",
+                    pool.name
+                );
+                return Err(PlanError::precondition(
+                    message,
+                    format!("see `pooldeck pool show {}`", pool.name),
+                ));
+            }
+            draft.summary.title = format!("{} is already shut down", pool.name);
+            return Ok(draft);
+        }
+        draft.control_planes.retain(|name| targets.contains(&name));
+        let mut builder = StepBuilder::new(OnFailure::RollBack);
+        let prepared = self.prepare(&mut builder, &mut draft, context, pool);
+        self.stop_servers(&mut builder, pool, &targets, prepared);
+        draft.steps = builder.steps;
+        draft.policy.power = Some(PowerGoal::Off(OffReason::Shutdown));
+        draft.policy.works_without_api = true;
+        draft.policy.decisive = targets.iter().map(|name| (*name).clone()).collect();
+        draft
+            .policy
+            .must_be_enabled
+            .clone_from(&draft.policy.decisive);
+        let running = omitted
+            .into_iter()
+            .filter(|name| !is_known_off(context, name));
+        let reason = "it is disabled or unreachable, so it was not shut down";
+        draft.policy.omitted = running
+            .map(|name| (name.clone(), reason.to_owned()))
+            .collect();
+        self.describe(&mut draft, context, pool, &targets);
+        Ok(draft)
+    }
+
+    fn command(&self) -> CommandLine {
+        let deadline = self
+            .options
+            .deadline
+            .map(|deadline| format!("{}s", deadline.0.as_secs()));
+        CommandLine::new("pool shutdown", &self.pool)
+            .option("deadline", deadline)
+            .flag("no-backup", self.options.no_backup)
+    }
+
+    fn pool(&self) -> Option<&PoolName> {
+        Some(&self.pool)
+    }
+
+    fn activity(&self) -> &'static str {
+        "shutting down"
+    }
+}
+
+impl Shutdown {
+    /// Returns the pool, unless an open run keeps it from being shut down.
+    fn find_pool<'a>(&self, context: &PlanContext<'a>) -> Result<&'a Pool, PlanError> {
+        let (fleet, pool) = (context.fleet, power::find_pool(context, &self.pool)?);
+        if let Some((run, PowerGoal::Off(_))) = fleet.power_runs.get(&pool.name) {
+            return Err(power::conflict(pool, run, "shutting down"));
+        }
+        let mut runs = pool.members.keys().filter_map(|name| fleet.busy.get(name));
+        match runs.find(|run| !fleet.idle_runs.contains_key(*run)) {
+            Some(run) if self.options.deadline.is_none() => {
+                Err(power::conflict(pool, run, "changing"))
+            }
+            _ => Ok(pool),
+        }
+    }
+
+    /// Adds the backup and the cordon, if the pool's state allows them. Returns the last of these steps.
+    fn prepare(
+        &self,
+        builder: &mut StepBuilder,
+        draft: &mut Draft,
+        context: &PlanContext<'_>,
+        pool: &Pool,
+    ) -> Option<StepId> {
+        let source = super::backup::source(context, pool).ok();
+        let Some(source) = source.filter(|_| context.cluster(pool).is_ok()) else {
+            let message =
+                "the Kubernetes API is unreachable, so the pool is neither backed up nor cordoned";
+            draft.summary.warn(
+                WarningKind::Disruption,
+                &format!("{}/api", pool.name),
+                message,
+            );
+            return None;
+        };
+        let mut backed_up = None;
+        if pool.external_etcd {
+            draft
+                .summary
+                .cautions
+                .push("etcd is external: back it up, and stop it after this run".to_owned());
+        } else if !self.options.no_backup {
+            let step = backup::step(builder, pool, source, &[]);
+            self.options.apply_deadline(builder, step, 20);
+            backed_up = Some(step);
+            draft
+                .summary
+                .effects
+                .push(format!("backs up etcd; {}", backup::describe(pool, source)));
+        }
+        let cordon = builder.add(Action::CordonPool, source, backed_up.as_slice(), Env::new());
+        builder.policy(cordon).scope = StepScope::Pool;
+        // etcd may reject writes, which is no reason to keep the servers running.
+        builder.policy(cordon).on_failure = OnFailure::Proceed;
+        self.options.apply_deadline(builder, cordon, 10);
+        Some(cordon)
+    }
+
+    /// Adds four stages, each of which waits for the whole of the previous one.
+    fn stop_servers(
+        &self,
+        builder: &mut StepBuilder,
+        pool: &Pool,
+        targets: &[&ServerName],
+        prepared: Option<StepId>,
+    ) {
+        // The control planes stop their pods after the workers, so that the number of dependencies grows
+        // only linearly with the pool.
+        let stages = [
+            (Action::StopPods, Role::Worker, 25),
+            (Action::StopPods, Role::ControlPlane, 10),
+            (Action::PowerOff, Role::Worker, 15),
+            (Action::PowerOff, Role::ControlPlane, 20),
+        ];
+        let (mut previous, mut unused_percent) = (Vec::from_iter(prepared), 0);
+        for (action, role, percent) in stages {
+            let servers = targets
+                .iter()
+                .filter(|name| pool.members[**name].role == role);
+            let add = |name: &&ServerName| {
+                let id = builder.add(action, name, &previous, Env::new());
+                builder.policy(id).on_failure = OnFailure::Proceed;
+                self.options
+                    .apply_deadline(builder, id, percent + unused_percent);
+                let step = &mut builder.steps[id.0 as usize];
+                // The rest of the time is for flushing the disks, or for the operating system.
+                let grace = match action {
+                    Action::StopPods => step.timeout_s * 2 / 3,
+                    _ => (step.timeout_s / 4).min(60),
+                };
+                step.env = env::env([("GRACE", grace.to_string())]);
+                id
+            };
+            let stage: Vec<_> = servers.map(add).collect();
+            if stage.is_empty() {
+                unused_percent = percent;
+            } else {
+                (previous, unused_percent) = (stage, 0);
+            }
+        }
+    }
+
+    fn describe(
+        &self,
+        draft: &mut Draft,
+        context: &PlanContext<'_>,
+        pool: &Pool,
+        targets: &[&ServerName],
+    ) {
+        let name = &pool.name;
+        draft.require_name(name, format!("every workload of {name} stops"));
+        power::note_passed_runs(draft, context, pool);
+        draft.note_rollback(match self.options.deadline {
+            Some(deadline) => format!(
+                "the run ends within {:#}, and continues after any step that fails",
+                deadline.0
+            ),
+            None => "a failed backup ends the run before anything stops".to_owned(),
+        });
+        draft.note_rollback("cancelling restarts the pods until the first server powers off, and then has no effect");
+        let summary = &mut draft.summary;
+        summary.title = format!(
+            "shut down {name}: {}",
+            format::count(targets.len(), "server")
+        );
+        summary.quorum.lowest.0 = 0;
+        let message = format!(
+            "all workloads and the Kubernetes API are down until `pooldeck pool start {name}`"
+        );
+        summary.warn(WarningKind::Disruption, name, message);
+        summary.effects.push("stops the pods without evicting them, then powers off the workers and the control planes".to_owned());
+        summary.notes.push(
+            "preStop hooks do not run, and a pod with `restartPolicy: Never` does not start again"
+                .to_owned(),
+        );
+        for server in draft.policy.omitted.keys() {
+            let message = format!("{server} is disabled or unreachable, so it may keep running");
+            summary.warn(WarningKind::Disruption, server, message);
+        }
+        summary.cautions.extend(power::without_bmc(context, targets.iter().copied()).map(|names| {
+            format!("someone must switch these servers on again, because they have no verified BMC: {names}")
+        }));
+        summary
+            .cautions
+            .extend(expiring_certificates(context, pool));
+    }
+}
+
+/// Returns whether a run has powered the server off, or its verified BMC last reported that it is off.
+fn is_known_off(context: &PlanContext<'_>, name: &ServerName) -> bool {
+    let (fleet, observed) = (context.fleet, context.observed);
+    let reading = BmcStatus::of(fleet, observed, name)
+        .and_then(|bmc| bmc.permit(name, PowerAction::Off).ok());
+    fleet.powered_off.contains_key(name)
+        || reading.is_some_and(|reading| reading.power == PowerState::Off)
+}
+
+/// Describes the certificates that could expire while the pool is off, which would keep it from starting.
+fn expiring_certificates(context: &PlanContext<'_>, pool: &Pool) -> Vec<String> {
+    let mut cautions = Vec::new();
+    let mut check =
+        |what: &str, remedy: &str, expiry: &dyn Fn(&ServerName) -> Option<jiff::Timestamp>| {
+            let expiries = pool
+                .members
+                .keys()
+                .filter_map(|name| Some((expiry(name)?, name)));
+            let soon: Vec<_> = expiries
+                .filter(|(at, _)| at.duration_since(context.now) < EXPIRY_NOTICE)
+                .collect();
+            cautions.extend(soon.iter().min().map(|(first, _)| {
+                let names = format::list(soon.iter().map(|(_, name)| name), LISTED_SERVERS);
+                format!(
+                    "the {what} of {names} expire from {}; {remedy}",
+                    first.strftime("%-d %b %Y")
+                )
+            }));
+        };
+    let renew = format!("run `pooldeck pool renew-certs {}` first", pool.name);
+    check("control-plane certificates", &renew, &|name| {
+        context.observed.renewal_deadline(pool, name)
+    });
+    check(
+        "kubelet certificates",
+        "a node that is off until then needs `pooldeck server repair` after the start",
+        &|name| match context.facts(name)?.kubelet_certificate.as_ref()? {
+            KubeletCertificate::Expires(at) => Some(*at),
+            _ => None,
+        },
+    );
+    cautions
+}

@@ -1,0 +1,185 @@
+//! Borrows spares for the duration of a rolling change, so that the pool's capacity never drops.
+//!
+//! The spares join in a run before the change and leave in a run after it. Cancelling the change
+//! therefore leaves them in the pool, instead of wiping nodes that have received its evicted pods.
+
+use pooldeck_model::{Bytes, Capacity, Pool, Role, ServerName};
+
+use super::{Draft, Request, Resize};
+use crate::plan::{
+    Confirmation, IfBlocked, PlanContext, PlanError,
+    builder::{self, MembershipChange},
+    config::{
+        cidr,
+        repos::{ResolvedRepos, parse_version},
+    },
+    format,
+    pods::PodImpact,
+    sizing::{
+        placement,
+        workers::{self, WorkerQuery},
+    },
+};
+
+/// The spares that a pool borrows.
+pub(crate) struct Surge {
+    /// The pool with the spares as workers, at the version with which they join.
+    pub pool: Pool,
+    spares: Vec<ServerName>,
+}
+
+impl Surge {
+    /// Selects spares with the cores and memory of the largest of the worker `batches`.
+    ///
+    /// # Errors
+    /// If the spares are too small, or the pod CIDR has no room for them.
+    pub fn select(
+        context: &PlanContext<'_>,
+        pool: &Pool,
+        batches: &[Vec<ServerName>],
+        version: String,
+    ) -> Result<Self, PlanError> {
+        let sizes = batches.iter().map(|batch| {
+            let sizes = batch.iter().map(|name| pool.members[name].capacity);
+            sizes.sum::<Capacity>()
+        });
+        let largest = sizes.fold(Capacity::default(), Capacity::max);
+        let mut survey = context.survey();
+        placement::retain_compatible(context, pool, &mut survey);
+        survey.exclude(|it| placement::selector_mismatch(&pool.scheduling, Role::Worker, it));
+        let candidates = survey.candidates.iter();
+        let selection = workers::choose(&WorkerQuery {
+            // Servers with the same DIMMs report slightly different totals.
+            desired: Capacity::new(largest.cores, Bytes(largest.memory.0 / 100 * 95))
+                .with_gpus(largest.gpus),
+            shrinks: false,
+            fixed: &[],
+            movable: &candidates
+                .clone()
+                .map(placement::worker_option)
+                .collect::<Vec<_>>(),
+            accept_less: false,
+            base: Capacity::default(),
+        })
+        .map_err(|_| {
+            PlanError::precondition(
+                format!(
+                    "the spares cannot provide the {} of the largest batch",
+                    format::size(largest)
+                ),
+                "enable another server, lower `--max-unavailable`, or omit `--surge`",
+            )
+        })?;
+        let spares = selection
+            .workers
+            .iter()
+            .map(|it| it.name.clone())
+            .collect::<Vec<_>>();
+        let mut pool = Pool {
+            version,
+            ..pool.clone()
+        };
+        let selected = candidates.filter(|it| spares.contains(it.name()));
+        pool.members
+            .extend(selected.map(|it| (it.name().clone(), it.to_member(Role::Worker))));
+        cidr::check_capacity(&pool)?;
+        Ok(Self { pool, spares })
+    }
+
+    /// Returns the spares with their capacities.
+    pub fn nodes(&self) -> Vec<(&ServerName, Capacity)> {
+        let spares = self.spares.iter();
+        spares
+            .map(|name| (name, self.pool.members[name].capacity))
+            .collect()
+    }
+
+    /// Returns the plan that adds the spares, followed by `change` and by their removal. `change`
+    /// must be a plan for [`Self::pool`], and `request` is what the operator confirms.
+    pub fn around(
+        &self,
+        context: &PlanContext<'_>,
+        request: Request,
+        mut change: Draft,
+        version_after: &str,
+    ) -> Result<Draft, PlanError> {
+        let (pool, spares) = (&self.pool, format::list(&self.spares, 3));
+        let repos = ResolvedRepos::of(&pool.repos, &parse_version(&pool.version)?)?;
+        let unavailable = context.unavailable(pool, &self.spares);
+        let membership = MembershipChange {
+            pool,
+            context,
+            repos: &repos,
+            incoming: &[],
+            outgoing: &[],
+            lost: &[],
+            unavailable: &unavailable,
+            accepted_losses: "",
+            awaits_cni: false,
+            cni: None,
+        };
+        let borrowed = self.nodes().into_iter().map(|(_, size)| size).sum();
+        let own_capacity = pool.capacity().saturating_sub(borrowed);
+        let draft = |request, pool: Pool, steps| {
+            let mut draft = Draft::for_pool(request, pool, steps);
+            draft.baseline(context, &self.pool);
+            // If the pool is already below its desired size, the preview must not report that as new.
+            draft.summary.desired = draft.summary.desired.min(own_capacity);
+            draft
+        };
+
+        // The pods on the spares are those that the change evicts.
+        let pods = PodImpact {
+            rescheduling: None,
+            ..change.summary.pods.clone()
+        };
+        // The preview says that volumes return with their server, which a spare's would not.
+        let mut without_volumes = pods.clone();
+        without_volumes.affected.retain(|it| !it.pod.local_volume);
+        let steps = builder::change(&MembershipChange {
+            outgoing: &self.spares,
+            accepted_losses: &without_volumes.accepted_losses(),
+            ..membership
+        });
+        let resize = Resize {
+            remove: self.spares.iter().cloned().collect(),
+            ..Resize::unchanged(pool.name.clone())
+        };
+        let upgraded = Pool {
+            version: version_after.to_owned(),
+            ..pool.clone()
+        };
+        let mut removal = draft(resize.into(), upgraded, steps);
+        removal.outgoing(&self.spares, |_, _| "borrowed".to_owned());
+        removal.policy.if_blocked = IfBlocked::Wait;
+        removal.summary.title = format!("surge (3 of 3): return {spares} to the spares");
+        removal.summary.after = own_capacity;
+        removal.summary.pods = pods;
+        removal.note_rollback("a removal can be cancelled until its drain ends");
+        let reason = format!("{spares} will be drained and wiped");
+        removal.require_name(&pool.name, reason.clone());
+
+        let steps = builder::change(&MembershipChange {
+            incoming: &self.spares,
+            ..membership
+        });
+        let mut addition = draft(request, pool.clone(), steps);
+        addition.incoming(&self.spares, |_, _| "covers the largest batch".to_owned());
+        addition.summary.title = format!("surge (1 of 3): borrow {spares} for {}", pool.name);
+        addition.summary.before = own_capacity;
+        addition.note_repos(context, &repos);
+        addition.allow_node_networks(context);
+        addition.summary.confirm = change.summary.confirm.clone();
+        if addition.summary.confirm == Confirmation::Yes {
+            addition.require_name(&pool.name, reason);
+        }
+
+        change.summary.title = format!("surge (2 of 3): {}", change.summary.title);
+        change.note_rollback(format!(
+            "if it is cancelled, {spares} will stay in the pool"
+        ));
+        change.next = Some(Box::new(removal.finish(context.fleet)));
+        addition.next = Some(Box::new(change.finish(context.fleet)));
+        Ok(addition)
+    }
+}

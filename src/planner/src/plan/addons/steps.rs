@@ -1,0 +1,196 @@
+//! Builds the steps that install add-ons and prepare nodes for them.
+
+use pooldeck_model::{
+    Pool, ServerName,
+    addon::{AddonName, InstalledAddon, NodeRequirements},
+};
+use serde_json::json;
+
+use super::{Installation, Installations};
+use crate::plan::{
+    Action, OnFailure, StateChange, StepId, StepScope,
+    builder::StepBuilder,
+    policy::{Download, Downloads, Transfer},
+    script::env::{self, Env, space_separated},
+};
+
+/// Returns the variables of [`Action::PrepareAddons`] for a member of `pool`.
+pub(crate) fn node_env(pool: &Pool, name: &ServerName) -> Env {
+    let nodes = pool.node_requirements();
+    let mut variables = env::prepare(pool, &pool.members[name]);
+    variables.extend(env::env([
+        ("NODE", name.to_string()),
+        ("ADDON_PACKAGES", space_separated(&nodes.deb_packages)),
+        ("ADDON_PACKAGES_RPM", space_separated(&nodes.rpm_packages)),
+        (
+            "SERVING_CERTIFICATE",
+            u8::from(nodes.serving_certificates).to_string(),
+        ),
+    ]));
+    variables
+}
+
+/// Adds a step of the whole pool. Its failure ends the run and undoes nothing, so that it never
+/// costs a new pool.
+pub(crate) fn pool_step(
+    builder: &mut StepBuilder,
+    action: Action,
+    coordinator: &ServerName,
+    needs: &[StepId],
+    env: Env,
+) -> StepId {
+    let step = builder.add(action, coordinator, needs, env);
+    let policy = builder.policy(step);
+    (policy.scope, policy.on_failure) = (StepScope::Pool, OnFailure::Stop);
+    step
+}
+
+/// Returns the transfer that gives a step the listed files, if there are any.
+pub(crate) fn downloads(pool: &Pool, files: Vec<Download>) -> Option<Box<Transfer>> {
+    (!files.is_empty()).then(|| {
+        Box::new(Transfer::Download(Downloads {
+            files,
+            mirror: pool.repos.addon_mirror.clone(),
+            ca_certificates: pool.repos.ca_certificates.clone(),
+        }))
+    })
+}
+
+impl Installation {
+    /// Adds [`Action::InstallCni`], whose failure rolls back the new pool.
+    pub fn install_cni(
+        &self,
+        builder: &mut StepBuilder,
+        pool: &Pool,
+        (control_plane, needs): (&ServerName, &[StepId]),
+    ) -> StepId {
+        let step = builder.add(Action::InstallCni, control_plane, needs, self.install_env());
+        builder.policy(step).transfer = downloads(pool, self.files());
+        step
+    }
+
+    fn files(&self) -> Vec<Download> {
+        let manifests = self.definition.manifests.iter().cloned();
+        let helm = self.definition.helm.iter();
+        let helm = helm.flat_map(|it| [Download::Helm, Download::Chart(it.chart.clone())]);
+        manifests.map(Download::Manifest).chain(helm).collect()
+    }
+
+    fn install_env(&self) -> Env {
+        let (definition, rendered) = (&self.definition, &self.rendered);
+        let manifests = definition.manifests.iter();
+        let manifests: Vec<_> = manifests
+            .map(|it| format!("{} {}", it.sha256, it.url))
+            .collect();
+        let helm = definition.helm.as_ref();
+        let mut variables = env::env([
+            ("ADDON", self.name().to_string()),
+            ("ADDON_RECORD", json!(rendered.record).to_string()),
+            ("MANIFESTS", manifests.join("\n")),
+            ("TEMPLATE", rendered.template.clone()),
+            ("PATCHES", json!(rendered.patches).to_string()),
+            ("CONFIGURE", rendered.configure.clone()),
+            (
+                "HELM_NAMESPACE",
+                helm.map(|it| it.namespace.clone()).unwrap_or_default(),
+            ),
+            ("HELM_VALUES", rendered.values.clone()),
+        ]);
+        variables.retain(|_, value| !value.is_empty());
+        variables
+    }
+
+    fn await_ready(
+        &self,
+        builder: &mut StepBuilder,
+        coordinator: &ServerName,
+        needs: &[StepId],
+    ) -> StepId {
+        let conditions = self.rendered.wait.iter().map(|it| {
+            let namespace = it.namespace.as_deref().unwrap_or("default");
+            format!("{namespace} {} {}", it.resource, it.condition)
+        });
+        let env = env::env([
+            ("ADDON", self.name().to_string()),
+            ("CONFIGURE", self.rendered.configure.clone()),
+            ("DEADLINE", self.definition.timeout_seconds.to_string()),
+            ("CONDITIONS", conditions.collect::<Vec<_>>().join("\n")),
+        ]);
+        let step = pool_step(builder, Action::AwaitAddon, coordinator, needs, env);
+        builder.steps[step.0 as usize].timeout_s += u32::from(self.definition.timeout_seconds);
+        let complete = InstalledAddon {
+            complete: true,
+            ..self.rendered.record.clone()
+        };
+        let change = StateChange::SetAddon(self.name().clone(), Some(Box::new(complete)));
+        builder.policy(step).on_success.push(change);
+        step
+    }
+}
+
+impl Installations {
+    pub fn cni(&self) -> Option<&Installation> {
+        self.0.iter().find(|it| it.is_cni())
+    }
+
+    /// Returns whether existing nodes must be changed or checked first.
+    pub fn affects_nodes(&self) -> bool {
+        self.0.iter().any(|it| {
+            it.definition.nodes != NodeRequirements::default() || it.rendered.nfs_export.is_some()
+        })
+    }
+
+    /// Returns the variable that makes [`Action::PrepareAddons`] test the NFS exports.
+    ///
+    /// Nodes that join later do not get it: an outage of the NFS server must not stop auto-heal.
+    pub fn export_checks(&self) -> Env {
+        let exports = self.0.iter().flat_map(|it| &it.rendered.nfs_export);
+        env::env([("NFS_EXPORTS", space_separated(exports))])
+    }
+
+    /// Makes the servers of a new pool test the NFS exports before they join.
+    pub fn check_exports(&self, builder: &mut StepBuilder) {
+        let steps = builder.steps.iter_mut();
+        for step in steps.filter(|it| it.action == Action::PrepareAddons) {
+            step.env.extend(self.export_checks());
+        }
+    }
+
+    /// Adds the steps that install the add-ons after `needs`, except for one that is `installed`.
+    ///
+    /// Applying objects takes seconds, whereas pods may take minutes. Every add-on whose
+    /// requirements are ready is therefore applied before the next wait, and they start in parallel.
+    pub fn add_steps(
+        &self,
+        builder: &mut StepBuilder,
+        pool: &Pool,
+        (coordinator, needs): (&ServerName, &[StepId]),
+        installed: Option<&AddonName>,
+    ) {
+        let mut needs = needs.to_vec();
+        let (mut starting, mut pending): (Vec<_>, Vec<_>) =
+            self.0.iter().partition(|it| Some(it.name()) == installed);
+        while !pending.is_empty() || !starting.is_empty() {
+            let next = pending.iter().position(|it| {
+                let mut unready = starting.iter().chain(&pending);
+                !unready.any(|other| it.requires(other))
+            });
+            let step = if let Some(index) = next {
+                let addon = pending.remove(index);
+                starting.push(addon);
+                let env = addon.install_env();
+                let step = pool_step(builder, Action::InstallAddon, coordinator, &needs, env);
+                builder.policy(step).transfer = downloads(pool, addon.files());
+                step
+            } else {
+                let is_required =
+                    |it: &&Installation| pending.iter().any(|other| other.requires(it));
+                let index = starting.iter().position(is_required).unwrap_or(0);
+                starting
+                    .remove(index)
+                    .await_ready(builder, coordinator, &needs)
+            };
+            needs = vec![step];
+        }
+    }
+}

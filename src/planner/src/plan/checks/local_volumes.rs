@@ -1,0 +1,54 @@
+//! Names the `local-path` volumes that a plan deletes, from what the servers report.
+//!
+//! Kubernetes does not know all of them: a restore forgets newer volumes, and a destroyed control
+//! plane knows none. `assets/steps/clean.sh` keeps the volumes of a server that has more than were
+//! confirmed, so automatic cleanups delete none.
+
+use crate::plan::{Action, Confirmation, Plan, PlanContext, WarningKind, draft::Draft, format};
+
+/// How many volumes a `clean` step may delete.
+const CONFIRMED: &str = "POOLDECK_VOLUMES";
+
+/// Warns of the volumes on the servers that the plan cleans, and requires typed confirmation.
+pub(crate) fn confirm_deletion<R>(draft: &mut Draft<R>, context: &PlanContext<'_>) {
+    let (mut total, mut servers, mut claims) = (0, Vec::new(), Vec::new());
+    for step in (draft.steps.iter_mut()).filter(|it| it.action == Action::Clean) {
+        let facts = context.facts(&step.target);
+        let Some(volumes) = facts.and_then(|it| it.devices.local_volumes.as_ref()) else {
+            continue;
+        };
+        step.env
+            .insert(CONFIRMED.to_owned(), volumes.count.to_string());
+        total += volumes.count as usize;
+        servers.push(step.target.clone());
+        claims.extend(&volumes.claims);
+    }
+    let Some(first) = servers.first() else { return };
+    claims.truncate(3);
+    let message = format!(
+        "the data in {} on {}{} {}",
+        format::count(total, "local-path volume"),
+        format::list(&servers, 5),
+        if claims.len() < total {
+            ", such as"
+        } else {
+            ":"
+        },
+        format::list(claims, usize::MAX)
+    );
+    let subject = format!("{total} volumes");
+    draft.summary.warn(WarningKind::DataLoss, &subject, message);
+    let name = match (&draft.summary.confirm, &draft.pool) {
+        (Confirmation::TypeName { name, .. }, _) => name.clone(),
+        (_, Some(pool)) => pool.name.to_string(),
+        (_, None) => first.to_string(),
+    };
+    draft.require_name(&name, "local volumes are deleted".to_owned());
+}
+
+impl<R> Plan<R> {
+    /// Returns whether the run may delete `local-path` volumes.
+    pub fn deletes_local_volumes(&self) -> bool {
+        self.steps.iter().any(|it| it.env.contains_key(CONFIRMED))
+    }
+}

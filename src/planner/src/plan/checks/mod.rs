@@ -1,0 +1,8 @@
+//! Checks that reject a request or add warnings to its preview.
+
+pub(crate) mod availability;
+pub mod health;
+pub(crate) mod local_volumes;
+pub mod preflight;
+pub mod removal;
+pub mod skip;

@@ -1,0 +1,130 @@
+//! The rule by which rolling operations skip a member, so that it does not block the others.
+
+use std::collections::BTreeMap;
+
+use pooldeck_model::{Hint, Pool, Role, ServerName, hint, suggest};
+
+use crate::plan::{PlanContext, PlanError, WarningKind, draft::Draft};
+
+/// Why a member cannot be changed now.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Obstacle {
+    pub reason: String,
+    /// The operator's next action.
+    pub hint: Hint,
+}
+
+/// The members that a rolling operation skips.
+pub(crate) type Skipped = BTreeMap<ServerName, Obstacle>;
+
+impl Obstacle {
+    fn new(reason: impl Into<String>, hint: impl Into<Hint>) -> Self {
+        Self {
+            reason: reason.into(),
+            hint: hint.into(),
+        }
+    }
+
+    /// Returns the error for an operation that cannot do without the member. `verb` names the operation.
+    pub fn reject(&self, verb: &str, name: &ServerName) -> PlanError {
+        PlanError::cannot(verb, name, &self.reason, &self.hint)
+    }
+}
+
+/// Returns what keeps the member itself from being changed, if anything does.
+pub fn obstacle(context: &PlanContext<'_>, pool: &Pool, name: &ServerName) -> Option<Obstacle> {
+    let (fleet, observed) = (context.fleet, context.observed);
+    let cluster = observed.pools.get(&pool.name);
+    let node = cluster.and_then(|cluster| cluster.nodes.get(name.as_str()));
+    let error = observed
+        .servers
+        .get(name)
+        .and_then(|status| status.error.as_ref());
+    Some(if let Some(run) = fleet.moved_by(name) {
+        Obstacle::new(
+            format!("run {run} is adding or removing it"),
+            "resume or cancel that run",
+        )
+    } else if fleet.maintenance_windows.contains_key(name) || node.is_some_and(|node| node.cordoned)
+    {
+        Obstacle::new("it is cordoned or in maintenance", "return it to service")
+    } else if !fleet.servers.get(name).is_some_and(|server| server.enabled) {
+        Obstacle::new(
+            "it is not enabled in the inventory",
+            "set `pooldeck_use: true` for it",
+        )
+    } else if let Some(error) = error {
+        Obstacle::new(error.kind.label(), context.hint(name, "restore SSH access"))
+    } else if !node.is_some_and(|node| node.ready) {
+        Obstacle::new("the node is NotReady", "repair or replace it first")
+    } else {
+        return None;
+    })
+}
+
+/// Like [`obstacle`], but also protects the captain's own host.
+pub fn reboot_obstacle(
+    context: &PlanContext<'_>,
+    pool: &Pool,
+    name: &ServerName,
+) -> Option<Obstacle> {
+    let machine = &pool.members.get(name)?.machine;
+    let hosts_captain = context.site.machine.as_ref() == Some(machine);
+    let captain = || {
+        hosts_captain
+            .then(|| Obstacle::new("the captain runs on it", "run the captain on another host"))
+    };
+    obstacle(context, pool, name).or_else(captain)
+}
+
+/// Returns the members to skip: those for which `obstacle` returns one, and every control plane while etcd or
+/// another control plane is not healthy.
+pub fn members(
+    context: &PlanContext<'_>,
+    pool: &Pool,
+    obstacle: fn(&PlanContext<'_>, &Pool, &ServerName) -> Option<Obstacle>,
+) -> Skipped {
+    let shared = control_plane_obstacle(context, pool);
+    let of_member = |name: &ServerName| {
+        let shared = || shared.clone().filter(|_| pool.is_control_plane(name));
+        Some((name.clone(), obstacle(context, pool, name).or_else(shared)?))
+    };
+    pool.members.keys().filter_map(of_member).collect()
+}
+
+/// Returns why no control plane may restart, if one is down or may go down at any time.
+fn control_plane_obstacle(context: &PlanContext<'_>, pool: &Pool) -> Option<Obstacle> {
+    let (health, (ready, total)) = (context.health(pool), context.healthy(pool));
+    let mut names = pool.with_role(Role::ControlPlane).map(|(name, _)| name);
+    if let Some(name) = names.find(|name| context.fleet.maintenance_windows.contains_key(*name)) {
+        let hint = hint!("run {}", suggest!("server return", "{name}"));
+        return Some(Obstacle::new(
+            format!("the control plane {name} is in maintenance"),
+            hint,
+        ));
+    }
+    let show = format!(
+        "repair the control planes first; see `pooldeck pool show {}`",
+        pool.name
+    );
+    if ready < total {
+        return Some(Obstacle::new(
+            format!("only {ready} of {total} control planes are Ready"),
+            show,
+        ));
+    }
+    let etcd = health.etcd().ok()??;
+    let is_healthy = etcd.members.iter().all(|member| member.status.is_ok());
+    (!is_healthy).then(|| Obstacle::new("an etcd member is down", show))
+}
+
+/// Marks the plan as rolling, and previews the `skipped` members.
+pub(crate) fn describe<R>(draft: &mut Draft<R>, skipped: &Skipped) {
+    draft.policy.rolling = true;
+    for (name, Obstacle { reason, .. }) in skipped {
+        draft.policy.omitted.insert(name.clone(), reason.clone());
+        let message =
+            format!("skips {name} ({reason}); an alert lasts until that server has caught up");
+        draft.summary.warn(WarningKind::Disruption, name, message);
+    }
+}

@@ -1,0 +1,449 @@
+//! Turns a pool's security settings into flags, files and RBAC objects.
+//!
+//! A file's name depends on its content. A change to it is therefore a change of a flag, which
+//! `pool reconfigure` rolls through the control planes, and reverts on one that does not start.
+
+use std::collections::BTreeSet;
+
+use pooldeck_model::{
+    Cni, Hint, Pool, Repos, ServerName,
+    addon::Capability,
+    auth::access::AccessRole,
+    pool::{
+        overrides::Overrides,
+        security::{
+            GroupBinding, OidcProvider, POOL_PLACEHOLDER, PoolSecurity, SecurityRequest,
+            SingleSignOn,
+        },
+    },
+    text::checksum,
+};
+use serde_json::{Value, json};
+
+use super::{
+    config_patch,
+    kubeadm::{self, API_SERVER_FILES},
+};
+use crate::plan::{
+    Action, PlanContext, PlanError, PlanSummary, StepId, StepScope,
+    builder::StepBuilder,
+    command::{CommandLine, quoted},
+    format,
+    script::env::{Env, env},
+};
+
+/// The add-on that enforces NetworkPolicy in a Flannel pool.
+pub(crate) const POLICY_ADDON: &str = "network-policy";
+/// The prefix of OIDC user and group names. It keeps a provider from asserting `system:masters`.
+const OIDC_PREFIX: &str = "oidc:";
+const AUTHENTICATION_FLAG: &str = "authentication-config";
+const ADMISSION_FLAG: &str = "admission-control-config-file";
+/// Makes an API server notice a new encryption key within a minute, without a restart.
+pub(crate) const RELOAD_FLAG: &str = "encryption-provider-config-automatic-reload";
+
+/// Each component, flag and value. The first four are checks 1.2.15, 1.3.2, 1.4.1 and 1.2.30 of the CIS
+/// Kubernetes Benchmark 1.12.
+const DEFAULT_FLAGS: [(&str, &str, &str); 5] = [
+    ("apiServer", "profiling", "false"),
+    ("controllerManager", "profiling", "false"),
+    ("scheduler", "profiling", "false"),
+    (
+        "apiServer",
+        "service-account-extend-token-expiration",
+        "false",
+    ),
+    ("apiServer", RELOAD_FLAG, "true"),
+];
+
+/// Returns the settings of `pool` after `request`, with the provider of the inventory's `repos`.
+///
+/// # Errors
+/// If the request is invalid, the inventory has no provider, or its overrides would replace a flag.
+pub(crate) fn resolve(
+    pool: &Pool,
+    request: &SecurityRequest,
+    repos: &Repos,
+) -> Result<PoolSecurity, PlanError> {
+    let hardened = request.hardened.unwrap_or(pool.security.hardened);
+    if hardened && pool.adopted {
+        return Err(PlanError::precondition(
+            format!("cannot harden pool \"{}\": it was adopted", pool.name),
+            "label its namespaces with `pod-security.kubernetes.io/enforce=baseline` instead",
+        ));
+    }
+    let groups = request
+        .groups()?
+        .unwrap_or_else(|| pool.security.groups().cloned().collect());
+    let oidc = match repos.oidc.clone() {
+        _ if groups.is_empty() => None,
+        Some(mut provider) => {
+            provider.client_id = provider
+                .client_id
+                .replace(POOL_PLACEHOLDER, pool.name.as_str());
+            Some(SingleSignOn { provider, groups })
+        }
+        None => {
+            return Err(PlanError::precondition(
+                format!(
+                    "pool \"{}\" would have OIDC groups, but the inventory has no provider",
+                    pool.name
+                ),
+                "set `oidc` in `pooldeck_kubernetes`, or end single sign-on with `--oidc-group ''`",
+            ));
+        }
+    };
+    let conflicts = |name: &&str| {
+        hardened && *name == ADMISSION_FLAG
+            || oidc.is_some() && (*name == AUTHENTICATION_FLAG || name.starts_with("oidc-"))
+    };
+    if let Some(name) = overridden(repos, "apiServer").find(conflicts) {
+        return Err(PlanError::precondition(
+            format!(
+                "the API server's flag `{name}` conflicts with the security settings of pool \"{}\"",
+                pool.name
+            ),
+            "remove it from `cluster_configuration`",
+        ));
+    }
+    Ok(PoolSecurity {
+        has_default_flags: !pool.adopted,
+        hardened,
+        oidc,
+        is_unverified: false,
+    })
+}
+
+/// Returns the names of the flags that the operator sets for `component`.
+pub(crate) fn overridden<'a>(
+    repos: &'a Repos,
+    component: &str,
+) -> impl Iterator<Item = &'a str> + use<'a> {
+    let flags = repos.cluster_configuration.0[component]["extraArgs"].as_array();
+    flags
+        .into_iter()
+        .flatten()
+        .filter_map(|flag| flag["name"].as_str())
+}
+
+/// Fails if `pool` is hardened, and pooldeck manages its network but nothing enforces NetworkPolicy.
+pub(crate) fn require_network_policy(pool: &Pool, hint: Hint) -> Result<(), PlanError> {
+    let mut capabilities = pool.addons.values().flat_map(|addon| &addon.provides);
+    if pool.security.hardened
+        && pool.cni != Cni::None
+        && !capabilities.any(|provided| *provided == Capability::NetworkPolicy)
+    {
+        let message = format!(
+            "nothing would enforce NetworkPolicy in the hardened pool \"{}\"",
+            pool.name
+        );
+        return Err(PlanError::precondition(message, hint));
+    }
+    Ok(())
+}
+
+/// Returns each file that the settings give the API server, as its flag, its name and its JSON.
+fn files(security: &PoolSecurity) -> Vec<(&'static str, String, String)> {
+    let admission = security
+        .hardened
+        .then(|| (ADMISSION_FLAG, "admission", admission_configuration()));
+    let authentication = (security.oidc.as_ref()).map(|oidc| {
+        (
+            AUTHENTICATION_FLAG,
+            "authentication",
+            authentication_configuration(&oidc.provider),
+        )
+    });
+    let name = |(flag, kind, document): (_, _, Value)| {
+        let text = document.to_string();
+        (
+            flag,
+            format!("{kind}-{}.json", &checksum::sha256(&text)[..12]),
+            text,
+        )
+    };
+    admission
+        .into_iter()
+        .chain(authentication)
+        .map(name)
+        .collect()
+}
+
+fn admission_configuration() -> Value {
+    json!({
+        "apiVersion": "apiserver.config.k8s.io/v1",
+        "kind": "AdmissionConfiguration",
+        "plugins": [{"name": "PodSecurity", "configuration": {
+            "apiVersion": "pod-security.admission.config.k8s.io/v1",
+            "kind": "PodSecurityConfiguration",
+            "defaults": {"enforce": "baseline", "warn": "baseline", "audit": "baseline"},
+            "exemptions": {"namespaces": ["kube-system"]},
+        }}],
+    })
+}
+
+/// An API server contacts the issuer in the background, so it starts, and accepts certificates and
+/// ServiceAccount tokens, while the provider is down. See "Authentication configuration from a file" in
+/// the Kubernetes documentation.
+fn authentication_configuration(provider: &OidcProvider) -> Value {
+    let mut issuer = json!({"url": provider.issuer, "audiences": [provider.client_id]});
+    if let Some(authority) = provider.authority() {
+        issuer["certificateAuthority"] = authority.into();
+    }
+    json!({
+        "apiVersion": "apiserver.config.k8s.io/v1",
+        "kind": "AuthenticationConfiguration",
+        "jwt": [{"issuer": issuer, "claimMappings": {
+            "username": {"claim": provider.username_claim, "prefix": OIDC_PREFIX},
+            "groups": {"claim": provider.groups_claim, "prefix": OIDC_PREFIX},
+        }}],
+    })
+}
+
+/// Returns the flags as overrides of `ClusterConfiguration`, without those that the operator sets.
+fn flags_of<'a>(pool: &Pool, flags: impl Iterator<Item = (&'a str, &'a str, String)>) -> Value {
+    let mut document = Value::Null;
+    for (component, name, value) in flags {
+        if overridden(&pool.repos, component).all(|other| other != name) {
+            document =
+                Overrides(json!({component: {"extraArgs": [{"name": name, "value": value}]}}))
+                    .apply(document);
+        }
+    }
+    document
+}
+
+fn own_overrides(pool: &Pool) -> Value {
+    let defaults = DEFAULT_FLAGS
+        .into_iter()
+        .filter(|_| pool.security.has_default_flags);
+    let defaults = defaults.map(|(component, name, value)| (component, name, value.to_owned()));
+    let files = files(&pool.security).into_iter();
+    let files =
+        files.map(|(flag, name, _)| ("apiServer", flag, format!("{API_SERVER_FILES}/{name}")));
+    let mut document = flags_of(pool, defaults.chain(files));
+    if pool.adopted && pool.security.oidc.is_some() {
+        document["apiServer"]["extraVolumes"] = json!([kubeadm::api_server_files_volume()]);
+    }
+    document
+}
+
+/// Returns what the security settings and the operator change in the generated `ClusterConfiguration`.
+pub(crate) fn cluster_overrides(pool: &Pool) -> Overrides {
+    Overrides(pool.repos.cluster_configuration.apply(own_overrides(pool)))
+}
+
+/// Returns what the security settings and the operator change in the `KubeletConfiguration`.
+pub(crate) fn kubelet_overrides(pool: &Pool) -> Overrides {
+    let own = if pool.security.hardened {
+        json!({"seccompDefault": true})
+    } else {
+        Value::Null
+    };
+    Overrides(pool.repos.kubelet_configuration.apply(own))
+}
+
+/// Returns the variable with the API server's files, one `NAME JSON` per line. Empty if there are none.
+pub(crate) fn files_env(pool: &Pool) -> Env {
+    let lines: Vec<_> = files(&pool.security)
+        .into_iter()
+        .map(|(_, name, text)| format!("{name} {text}"))
+        .collect();
+    if lines.is_empty() {
+        Env::new()
+    } else {
+        env([("API_SERVER_FILES", lines.join("\n"))])
+    }
+}
+
+/// Returns the edit of a `ClusterConfiguration` from the overrides `old` to `new`. It also removes
+/// the security files that an incomplete change or a backup has left in the flags.
+pub(crate) fn edit(pool: &Pool, generated: &Value, old: &Overrides, new: &Overrides) -> Env {
+    let admission = (!pool.adopted).then(|| ("apiServer", ADMISSION_FLAG, String::new()));
+    let old = Overrides(old.apply(flags_of(pool, admission.into_iter())));
+    // The edit sets the admission flag even if it was removed by hand, so its file must be mounted.
+    let volume = (!pool.adopted)
+        .then(|| json!({"apiServer": {"extraVolumes": [kubeadm::api_server_files_volume()]}}));
+    let new = Overrides(new.apply(volume.unwrap_or_default()));
+    let mut variables = config_patch::between(generated, &old, &new);
+    // An adopted cluster can have this flag with a file of its own, so the value decides.
+    if overridden(&pool.repos, "apiServer").all(|flag| flag != AUTHENTICATION_FLAG) {
+        let others = &variables["POOLDECK_LIST_EDITS"];
+        let edits = format!("apiServer.extraArgs\t\t{API_SERVER_FILES}/authentication-\n{others}");
+        variables.extend(env([("LIST_EDITS", edits)]));
+    }
+    variables
+}
+
+/// Returns the variables that give a backup's configuration the pool's current security settings, so
+/// that a restore neither ends its hardening nor trusts a former provider again. If they are unknown,
+/// the backup keeps its own.
+pub(crate) fn restore_env(pool: &Pool, generated: &Value) -> Env {
+    if pool.security == PoolSecurity::UNKNOWN {
+        return Env::new();
+    }
+    let mut variables = edit(
+        pool,
+        generated,
+        &Overrides(Value::Null),
+        &Overrides(own_overrides(pool)),
+    );
+    variables.extend(files_env(pool));
+    variables
+}
+
+/// Returns the variable with the namespaces in which `new` lets more groups write than `old`.
+pub(crate) fn writable_env(old: &PoolSecurity, new: &PoolSecurity) -> Env {
+    let added = new.groups().filter(|group| {
+        group.role != AccessRole::View
+            && (old.is_unverified || old.groups().all(|other| other != *group))
+    });
+    let namespaces: Vec<_> = added
+        .filter_map(|group| group.namespace.as_deref())
+        .collect();
+    env([("WRITABLE", namespaces.join(" "))])
+}
+
+/// Returns the variables with which a step verifies that the pool's provider responds, if it has one.
+pub(crate) fn provider_env(pool: &Pool) -> Env {
+    let provider = pool.security.oidc.as_ref().map(|oidc| &oidc.provider);
+    provider.map_or_else(Env::new, |provider| {
+        env([
+            ("OIDC_ISSUER", provider.issuer.clone()),
+            ("OIDC_CA", provider.authority().unwrap_or_default()),
+        ])
+    })
+}
+
+/// Adds the step that gives the pool's groups their roles, and removes those of other groups.
+pub(crate) fn bind_groups(
+    builder: &mut StepBuilder,
+    pool: &Pool,
+    (server, needs): (&ServerName, &[StepId]),
+    mut variables: Env,
+) -> StepId {
+    let lines: Vec<_> = pool.security.groups().map(binding).collect();
+    variables.extend(env([("BINDINGS", lines.join("\n"))]));
+    let step = builder.add(Action::BindGroups, server, needs, variables);
+    builder.policy(step).scope = StepScope::Pool;
+    step
+}
+
+/// Returns `NAMESPACE/NAME JSON`. A binding's role cannot change, so its name depends on it.
+fn binding(binding: &GroupBinding) -> String {
+    let name = format!(
+        "pooldeck-oidc-{}",
+        &checksum::sha256(binding.to_string())[..12]
+    );
+    let namespace = binding.namespace.as_deref().unwrap_or_default();
+    let group = "rbac.authorization.k8s.io";
+    let object = json!({
+        "apiVersion": format!("{group}/v1"),
+        "kind": if namespace.is_empty() { "ClusterRoleBinding" } else { "RoleBinding" },
+        "metadata": {"name": name, "namespace": namespace, "labels": {"pooldeck/oidc": "true"}},
+        "roleRef": {"apiGroup": group, "kind": "ClusterRole", "name": binding.role},
+        "subjects": [{"apiGroup": group, "kind": "Group", "name": format!("{OIDC_PREFIX}{}", binding.group)}],
+    });
+    format!("{namespace}/{name} {object}")
+}
+
+/// Appends the flags that make `request`.
+pub(crate) fn add_options(mut command: CommandLine, request: &SecurityRequest) -> CommandLine {
+    if let Some(hardened) = request.hardened {
+        command = command.flag(
+            if hardened {
+                "hardened"
+            } else {
+                "hardened=false"
+            },
+            true,
+        );
+    }
+    let mut groups = request.oidc_groups.clone().unwrap_or_default();
+    groups.extend((request.oidc_groups.is_some() && groups.is_empty()).then(String::new));
+    command.option("oidc-group", groups.iter().map(|group| quoted(group)))
+}
+
+/// Adds to the preview how the settings of `pool` differ from `old`.
+pub(crate) fn describe(
+    summary: &mut PlanSummary,
+    context: &PlanContext<'_>,
+    old: &PoolSecurity,
+    pool: &Pool,
+) {
+    let (new, lines) = (&pool.security, &mut summary.cautions);
+    if old.is_unverified {
+        lines.push(format!(
+            "the cluster's security settings are unknown, and are replaced; hardened: {}, single sign-on: {}",
+            new.describe_hardened(),
+            new.describe_oidc()
+        ));
+    }
+    match (old.hardened, new.hardened) {
+        (false, true) => lines.push(
+            "hardened: rejects pods that violate Pod Security `baseline`, except in kube-system and in namespaces with their own level, and gives new containers the default seccomp profile".to_owned(),
+        ),
+        (true, false) => lines.push("no longer hardened: any user who can create pods can become root on a node".to_owned()),
+        _ => (),
+    }
+    if !new.hardened && !writable_env(old, new)["POOLDECK_WRITABLE"].is_empty() {
+        lines.push("`edit` and `admin` can become root on a node, unless their namespace enforces Pod Security".to_owned());
+    }
+    if new.hardened && !old.hardened && pool.cni == Cni::None {
+        lines.push("NetworkPolicy is enforced only if your CNI does so".to_owned());
+    }
+    let [before, after] =
+        [old, new].map(|security| security.oidc.as_ref().map(|oidc| &oidc.provider));
+    match (before, after) {
+        _ if before == after => (),
+        (
+            _,
+            Some(OidcProvider {
+                issuer,
+                client_id,
+                username_claim,
+                groups_claim,
+                ..
+            }),
+        ) => {
+            lines.push(format!(
+                "trusts {issuer} for the client {client_id}; users are named by `{username_claim}` and grouped by `{groups_claim}`"
+            ));
+            let shares_client = |other: &&Pool| {
+                let provider = other.security.oidc.as_ref().map(|oidc| &oidc.provider);
+                other.name != pool.name
+                    && provider.is_some_and(|other| {
+                        other.issuer == *issuer && other.client_id == *client_id
+                    })
+            };
+            if context
+                .fleet
+                .pools
+                .values()
+                .any(|other| shares_client(&other))
+            {
+                lines.push(format!(
+                    "another pool accepts the same tokens, so root on a control plane of one can reuse them in the other; put `{POOL_PLACEHOLDER}` into `client_id`"
+                ));
+            }
+        }
+        (Some(provider), None) => lines.push(format!("no longer trusts {}", provider.issuer)),
+        (None, None) => (),
+    }
+    for (verb, from, without) in [("grants", new, old), ("revokes", old, new)] {
+        let groups = from
+            .groups()
+            .filter(|group| without.groups().all(|other| other != *group));
+        let groups = format::list(groups, usize::MAX);
+        lines.extend((!groups.is_empty()).then(|| format!("{verb} {groups}")));
+    }
+    let added = new
+        .groups()
+        .filter(|group| old.groups().all(|other| other != *group));
+    let namespaces: BTreeSet<_> = added.filter_map(|group| group.namespace.as_ref()).collect();
+    if !namespaces.is_empty() {
+        let namespaces = format::list(namespaces, usize::MAX);
+        lines.push(format!(
+            "creates these namespaces if they are missing: {namespaces}"
+        ));
+    }
+}

@@ -1,0 +1,399 @@
+//! The inputs of planning, and lookups that all operations share.
+
+use std::{collections::BTreeSet, net::IpAddr};
+
+use ipnet::Ipv4Net;
+use jiff::Timestamp;
+use pooldeck_model::{
+    ClusterStatus, ConnectError, Endpoint, Facts, Fleet, NodeStatus, Observed, Pool, PoolName,
+    PreflightFinding, Role, Server, ServerName, ServerState, ServerStatus,
+    error::{Diagnostic, ErrorKind},
+    fleet::idle_run::UrgentWork,
+    health::PoolHealth,
+    hint, suggest,
+};
+
+use super::{
+    PlanError, Site,
+    procedures::control_planes::{api_unreachable_hint, options_without_quorum},
+    sizing::candidates::{self, Survey},
+};
+
+/// Everything an operation may read while planning.
+#[derive(Clone, Copy)]
+pub struct PlanContext<'a> {
+    pub fleet: &'a Fleet,
+    pub observed: &'a Observed,
+    pub now: Timestamp,
+    pub site: &'a Site,
+    /// If false, the effect of a drain on scheduling is left unknown. Such a plan only shows which servers it affects.
+    pub simulates_drains: bool,
+}
+
+impl<'a> PlanContext<'a> {
+    /// Classifies all servers as candidates or exclusions.
+    pub fn survey(&self) -> Survey<'a> {
+        candidates::survey(self.fleet, self.observed, self.now, self.site)
+    }
+
+    /// Returns the pool's `node_networks`, or else the subnets of its members and of all enabled
+    /// servers, so that adding one of them later changes no other node.
+    pub fn node_networks(&self, pool: &Pool) -> Vec<Ipv4Net> {
+        if !pool.repos.node_networks.is_empty() {
+            return Ipv4Net::aggregate(&pool.repos.node_networks);
+        }
+        let facts = |name: &ServerName| self.facts(name);
+        let enabled = self.fleet.servers.values().filter(|it| it.enabled);
+        let enabled = enabled.filter_map(|it| {
+            Some((
+                &it.name,
+                it.node_address.or_else(|| facts(&it.name)?.ssh_address)?,
+            ))
+        });
+        let members = pool.members.iter().map(|(name, it)| (name, it.address));
+        let subnets = enabled.chain(members).filter_map(|(name, address)| {
+            let IpAddr::V4(address) = address else {
+                return None;
+            };
+            let interfaces = facts(name).into_iter().flat_map(|it| &it.addresses);
+            let subnet = interfaces
+                .filter_map(|it| it.parse::<Ipv4Net>().ok())
+                .find(|it| it.addr() == address);
+            Some(subnet.map_or(Ipv4Net::from(address), |it| it.trunc()))
+        });
+        Ipv4Net::aggregate(&subnets.collect())
+    }
+
+    /// Returns the result of the server's last successful probe.
+    pub fn facts(&self, name: &ServerName) -> Option<&'a Facts> {
+        self.observed.servers.get(name)?.facts.as_ref()
+    }
+
+    pub const fn health(&self, pool: &'a Pool) -> PoolHealth<'a> {
+        PoolHealth::new(self.fleet, self.observed, pool, self.now)
+    }
+
+    pub fn zone(&self, name: &ServerName) -> Option<&'a str> {
+        self.fleet.servers.get(name)?.zone.as_deref()
+    }
+
+    /// Returns whether a server has pending OS updates or needs a reboot. `None` if that is unknown,
+    /// or a run may have patched it since it was last observed.
+    pub fn needs_patching(&self, name: &ServerName) -> Option<bool> {
+        let status = self.observed.servers.get(name)?;
+        let released = self
+            .fleet
+            .released_at
+            .get(name)
+            .copied()
+            .filter(|it| *it <= self.now);
+        let report = status.packages.as_ref().filter(|it| it.has_updates());
+        let is_current =
+            released <= status.facts_at && report.is_none_or(|it| released <= Some(it.at));
+        status.needs_patching().filter(|_| is_current)
+    }
+
+    /// Returns whether the server is enabled, reachable, not in maintenance, and not joining or leaving
+    /// in an idle run.
+    pub fn can_change(&self, name: &ServerName) -> bool {
+        self.fleet.servers.get(name).is_some_and(|it| it.enabled)
+            && self
+                .observed
+                .servers
+                .get(name)
+                .is_some_and(|it| it.error.is_none())
+            && !self.fleet.maintenance_windows.contains_key(name)
+            && self.fleet.moved_by(name).is_none()
+    }
+
+    /// Looks up a server of the inventory.
+    pub fn server(&self, name: &ServerName) -> Result<&'a Server, PlanError> {
+        self.fleet.servers.get(name).ok_or_else(|| {
+            let message = format!("server \"{name}\" not found");
+            PlanError::new(ErrorKind::NotFound, message, "run `pooldeck server list`")
+        })
+    }
+
+    /// Looks up a pool. Fails if it does not exist or has an open run.
+    pub fn pool(&self, name: &PoolName) -> Result<&'a Pool, PlanError> {
+        self.pool_for(name, None)
+    }
+
+    /// Like [`Self::pool`], but accepts the idle runs that admit `work`.
+    pub fn pool_for(
+        &self,
+        name: &PoolName,
+        work: Option<UrgentWork>,
+    ) -> Result<&'a Pool, PlanError> {
+        let fleet = self.fleet;
+        let pool = fleet.pools.get(name).ok_or_else(|| {
+            let message = format!("pool \"{name}\" not found");
+            PlanError::new(ErrorKind::NotFound, message, "run `pooldeck pool list`")
+        })?;
+        if fleet.is_shut_down(pool) {
+            return Err(super::procedures::power::shut_down_error(pool).into());
+        }
+        let conflict = |run, state: &str, action: &str| {
+            Err(PlanError::new(
+                ErrorKind::Conflict,
+                format!("run {run} is {state} on pool \"{name}\""),
+                format!(
+                    "{action} (`pooldeck run show {run}`) or cancel it (`pooldeck run cancel {run}`)"
+                ),
+            ))
+        };
+        let mut reserved = pool
+            .members
+            .keys()
+            .filter_map(|member| fleet.busy.get(member));
+        if let Some(run) = reserved.find(|run| !fleet.idle_runs.contains_key(*run)) {
+            return conflict(*run, "in progress", "wait for it");
+        }
+        let blocking = fleet
+            .idle_runs_of(name)
+            .filter(|(_, run)| work.is_none_or(|work| run.admits < work));
+        match blocking.last() {
+            Some((run, _)) => conflict(run, "paused or waiting", "finish it"),
+            None => Ok(pool),
+        }
+    }
+
+    /// Returns the observed cluster. Fails if its API is unreachable.
+    pub fn cluster(&self, pool: &Pool) -> Result<&'a ClusterStatus, PlanError> {
+        let unreachable = |reason: &str| {
+            let name = &pool.name;
+            let message = format!("the Kubernetes API of pool \"{name}\" is unreachable");
+            let hint = api_unreachable_hint(self.observed, pool, self.now);
+            let error = Diagnostic::new(ErrorKind::Unavailable, message);
+            PlanError::from(error.with_cause(reason).with_hint(hint))
+        };
+        let Some(status) = self.observed.pools.get(&pool.name) else {
+            return Err(unreachable("no response received yet"));
+        };
+        match (&status.error, status.last_seen) {
+            (Some(error), _) => Err(unreachable(error)),
+            (None, None) => Err(unreachable("no response received yet")),
+            (None, Some(_)) => Ok(status),
+        }
+    }
+
+    /// Fails unless the API answers and a majority of the control planes is Ready.
+    pub fn require_quorum(&self, pool: &Pool) -> Result<(), PlanError> {
+        let (ready, total) = self.healthy(pool);
+        let registered = |cluster: &ClusterStatus| {
+            let names = pool.with_role(Role::ControlPlane);
+            names
+                .filter(|(name, _)| cluster.nodes.contains_key(name.as_str()))
+                .count()
+        };
+        let (cause, hint) = match self.cluster(pool) {
+            // A control plane without a Node, as a cancelled restore leaves, is not an etcd member.
+            Ok(cluster) if usize::from(ready) > registered(cluster) / 2 => return Ok(()),
+            Ok(_) => (
+                format!("only {ready} of {total} control planes are Ready"),
+                options_without_quorum(pool),
+            ),
+            Err(error) => (
+                Diagnostic::from(error).summary(),
+                api_unreachable_hint(self.observed, pool, self.now),
+            ),
+        };
+        let message = format!(
+            "cannot change the control planes of pool \"{}\" without etcd quorum",
+            pool.name
+        );
+        let error = Diagnostic::new(ErrorKind::Unavailable, message);
+        Err(error.with_cause(cause).with_hint(hint).into())
+    }
+
+    /// Fails if pooldeck cannot add or remove control planes of this pool.
+    pub fn require_managed_control_plane(&self, pool: &Pool) -> Result<(), PlanError> {
+        if pool.external_etcd {
+            return Err(PlanError::precondition(
+                format!("pool \"{}\" uses external etcd", pool.name),
+                "pooldeck adds and removes control planes only with stacked etcd",
+            ));
+        }
+        if matches!(pool.endpoint, Endpoint::Direct(_)) {
+            return Err(PlanError::precondition(
+                format!("pool \"{}\" has no controlPlaneEndpoint", pool.name),
+                hint!(
+                    "first run {}",
+                    suggest!("pool set-endpoint", "{} --vip ADDRESS", pool.name)
+                ),
+            ));
+        }
+        Ok(())
+    }
+
+    /// Fails unless the server is a worker of the pool. `verb` names the operation.
+    pub fn require_worker(
+        &self,
+        verb: &str,
+        pool: &Pool,
+        name: &ServerName,
+    ) -> Result<(), PlanError> {
+        self.server(name)?;
+        if pool
+            .members
+            .get(name)
+            .is_some_and(|it| it.role == Role::Worker)
+        {
+            return Ok(());
+        }
+        let pool = &pool.name;
+        Err(PlanError::cannot(
+            verb,
+            name,
+            format!("it is not a worker of pool \"{pool}\""),
+            format!("see `pooldeck pool show {pool}`"),
+        ))
+    }
+
+    /// Returns whether a member's Node is missing, or NotReady for a reason other than a pool
+    /// without a CNI. Fails if the API is unreachable.
+    pub fn is_down(&self, pool: &Pool, name: &ServerName) -> Result<bool, PlanError> {
+        let node = self.cluster(pool)?.nodes.get(name.as_str());
+        Ok(!node.is_some_and(|it| it.ready || it.lacks_cni && self.observed.awaits_cni(pool)))
+    }
+
+    /// Returns the members, other than `outgoing`, that are in maintenance or lost, or that an idle run
+    /// is adding or removing.
+    pub fn unavailable(&self, pool: &Pool, outgoing: &[ServerName]) -> Vec<ServerName> {
+        pool.members
+            .keys()
+            .filter(|name| !outgoing.contains(name))
+            .filter(|name| {
+                self.fleet.maintenance(name, self.now).is_some()
+                    || self.observed.is_lost(&pool.name, name)
+                    || self.fleet.moved_by(name).is_some()
+            })
+            .cloned()
+            .collect()
+    }
+
+    /// Returns the number of control planes as `(Ready, total)`.
+    pub fn healthy(&self, pool: &Pool) -> (u8, u8) {
+        let nodes = self
+            .observed
+            .pools
+            .get(&pool.name)
+            .map(|status| &status.nodes);
+        let ready = |name: &ServerName| {
+            nodes
+                .and_then(|nodes| nodes.get(name.as_str()))
+                .is_some_and(NodeStatus::is_kubelet_up)
+        };
+        let all = pool.with_role(Role::ControlPlane).count();
+        let healthy = pool
+            .with_role(Role::ControlPlane)
+            .filter(|(name, _)| ready(name))
+            .count();
+        let number = |n: usize| u8::try_from(n).unwrap_or(u8::MAX);
+        (number(healthy), number(all))
+    }
+
+    /// Fails with the reason if a named server is not a candidate.
+    pub fn require_spare(&self, survey: &Survey<'_>, name: &ServerName) -> Result<(), PlanError> {
+        if survey.candidates.iter().any(|it| it.name() == name) {
+            return Ok(());
+        }
+        let server = self.server(name)?;
+        let state =
+            candidates::classify(self.fleet, self.observed, server, self.now, self.site).err();
+        // A spare is missing from the candidates only if this request excludes it.
+        let exclusion = survey.excluded.iter().find(|it| it.server == *name);
+        let state = state.or_else(|| exclusion.map(|it| it.state.clone()));
+        let is_fixable = matches!(
+            state,
+            Some(ServerState::Ineligible(_) | ServerState::InUse(_))
+        );
+        let status = self.observed.servers.get(name).filter(|_| is_fixable);
+        let findings = status.into_iter().flat_map(ServerStatus::findings);
+        let mut remedies: Vec<_> = findings
+            .filter(PreflightFinding::is_error)
+            .map(|it| it.remedy)
+            .collect();
+        remedies.dedup();
+        if remedies.is_empty() {
+            remedies.push("choose another server".to_owned());
+        }
+        let reason = state.map_or_else(String::new, |state| state.to_string());
+        let hint = self.hint(name, &remedies.join("; "));
+        Err(PlanError::cannot("add", name, reason, hint))
+    }
+
+    /// Like [`Self::require_spare`], for a survey that is limited to the spares of one pool.
+    pub fn require_compatible_spare(
+        &self,
+        survey: &Survey<'_>,
+        name: &ServerName,
+    ) -> Result<(), PlanError> {
+        if let Some(exclusion) = survey.excluded.iter().find(|it| it.server == *name) {
+            let hint = self.hint(name, "choose another server");
+            return Err(PlanError::cannot("add", name, &exclusion.state, hint));
+        }
+        self.require_spare(survey, name)
+    }
+
+    /// Returns the hint of the server's connection error, or a generic one based on `fallback`.
+    pub fn hint(&self, name: &ServerName, fallback: &str) -> String {
+        let status = self.observed.servers.get(name);
+        let error = status.and_then(|status| status.error.as_ref());
+        match error.and_then(ConnectError::hint) {
+            Some(hint) => hint.to_owned(),
+            None => format!("{fallback}; see `pooldeck server show {name}`"),
+        }
+    }
+}
+
+/// Returns the version that the nodes report, which differs from the record after a manual `kubeadm
+/// upgrade`. Ignores nodes that are leaving, lost or in maintenance, and workers that an upgrade would
+/// skip.
+///
+/// # Errors
+/// If the nodes report different versions.
+pub fn current_version(
+    context: &PlanContext<'_>,
+    pool: &Pool,
+    outgoing: &[ServerName],
+) -> Result<String, PlanError> {
+    let observed = context.observed.pools.get(&pool.name).map(|it| &it.nodes);
+    let relevant = pool.members.keys().filter(|name| {
+        !outgoing.contains(name)
+            && !context.fleet.maintenance_windows.contains_key(*name)
+            && !context.observed.is_lost(&pool.name, name)
+            && (pool.is_control_plane(name)
+                || super::checks::skip::obstacle(context, pool, name).is_none())
+    });
+    let nodes = relevant.filter_map(|name| observed?.get(name.as_str()));
+    let versions: BTreeSet<&str> = nodes.map(|node| node.version.as_str()).collect();
+    let mut versions: Vec<_> = versions.into_iter().filter(|it| !it.is_empty()).collect();
+    versions.sort_by_key(|it| super::config::repos::parse_version(it).ok());
+    match versions[..] {
+        [] => Ok(pool.version.clone()),
+        [only] => Ok(only.to_owned()),
+        [oldest, .., newest] => Err(PlanError::precondition(
+            format!("pool \"{}\" runs both {oldest} and {newest}", pool.name),
+            hint!(
+                "finish the upgrade first with {}",
+                suggest!("pool upgrade", "{} --version {newest}", pool.name)
+            ),
+        )),
+    }
+}
+
+/// Returns the version for new nodes: the newest that a control plane reports.
+///
+/// Unlike [`current_version`], this works during an unfinished upgrade, which cannot continue until a
+/// failed node is replaced.
+pub fn join_version(context: &PlanContext<'_>, pool: &Pool) -> String {
+    let nodes = context.observed.pools.get(&pool.name).map(|it| &it.nodes);
+    let control_planes = pool.with_role(Role::ControlPlane);
+    control_planes
+        .filter_map(|(name, _)| {
+            super::config::repos::parse_version(&nodes?.get(name.as_str())?.version).ok()
+        })
+        .max()
+        .map_or_else(|| pool.version.clone(), |version| format!("v{version}"))
+}

@@ -1,0 +1,469 @@
+//! Checks the invariants of a finished plan.
+//!
+//! The captain lints every plan before starting it. The rules come from the step specs and from
+//! what the plan does, never from the kind of request, so they also cover new operations.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use pooldeck_model::{Capacity, Pool, Role, ServerName};
+
+use super::{
+    Confirmation, OnCancel, Plan, PlanRequest, Step, StepId, StepScope, pods::ANY_WORKLOAD,
+};
+use crate::steps::{Action, AppliesTo, Phase, RunsOn};
+
+/// Describes every violated invariant. Empty for a valid plan.
+pub fn lint<R: PlanRequest>(plan: &Plan<R>) -> Vec<String> {
+    // Adopted nodes are previewed as incoming, but nothing joins the cluster.
+    let joining = plan.summary.incoming.iter().filter(|_| !plan.policy.adopts);
+    let mut linter = Linter {
+        plan,
+        joining: joining.map(|it| &it.server).collect(),
+        leaving: plan.summary.outgoing.iter().map(|it| &it.server).collect(),
+        violations: Vec::new(),
+    };
+    linter.check_steps();
+    linter.check_targets();
+    linter.check_server_order();
+    linter.check_pool_order();
+    linter.check_member_changes();
+    linter.check_drains();
+    linter
+        .violations
+        .extend(plan.next.iter().flat_map(|next| lint(next)));
+    if let Some(pool) = &plan.pool {
+        linter.check_members(pool);
+        linter.check_confirmation(pool);
+        if !plan.destroys_pool() {
+            if linter.restores() {
+                linter.check_restore(pool);
+            } else {
+                linter.check_control_planes(pool);
+            }
+            linter.check_capacity(pool);
+        }
+    }
+    linter.violations
+}
+
+struct Linter<'a, R> {
+    plan: &'a Plan<R>,
+    joining: BTreeSet<&'a ServerName>,
+    leaving: BTreeSet<&'a ServerName>,
+    violations: Vec<String>,
+}
+
+impl<'a, R: PlanRequest> Linter<'a, R> {
+    fn report(&mut self, violation: impl Into<String>) {
+        self.violations.push(violation.into());
+    }
+
+    fn steps(&self, action: Action) -> impl Iterator<Item = &'a Step> + use<'a, R> {
+        self.plan
+            .steps
+            .iter()
+            .filter(move |step| step.action == action)
+    }
+
+    fn targets(&self, action: Action) -> BTreeSet<&'a ServerName> {
+        self.steps(action).map(|step| &step.target).collect()
+    }
+
+    /// Returns each server's steps, without those that are done on behalf of the whole pool.
+    fn steps_by_server(&self) -> BTreeMap<&'a ServerName, Vec<&'a Step>> {
+        let mut by_server: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for step in &self.plan.steps {
+            if !matches!(step.action, Action::VerifyPool | Action::VerifyWorkloads) {
+                by_server.entry(&step.target).or_default().push(step);
+            }
+        }
+        by_server
+    }
+
+    /// Returns the members that stay in the pool but are out of service after the run.
+    fn left_cordoned(&self) -> BTreeSet<&'a ServerName> {
+        &(&self.targets(Action::Cordon) - &self.targets(Action::Uncordon)) - &self.leaving
+    }
+
+    /// Returns whether the plan replaces the whole etcd cluster.
+    fn restores(&self) -> bool {
+        self.steps(Action::RestoreControlPlane).next().is_some()
+    }
+
+    fn changes_membership(&self) -> bool {
+        !self.joining.is_empty() || !self.leaving.is_empty()
+    }
+
+    /// Reports each of `earlier` on which `step` does not depend, directly or transitively.
+    fn require_after(&mut self, step: &Step, earlier: impl IntoIterator<Item = &'a Step>) {
+        let mut ancestors = None;
+        for other in earlier {
+            if step.needs.contains(&other.id) {
+                continue;
+            }
+            let ancestors = ancestors.get_or_insert_with(|| ancestors_of(self.plan, step));
+            if !ancestors.contains(&other.id) {
+                self.report(format!("{} does not wait for {}", name(step), name(other)));
+            }
+        }
+    }
+
+    fn check_steps(&mut self) {
+        for (index, step) in self.plan.steps.iter().enumerate() {
+            let name = name(step);
+            if step.id.0 as usize != index {
+                self.report(format!("{name} has ID {} at index {index}", step.id.0));
+            }
+            if step.needs.iter().any(|need| *need >= step.id) {
+                self.report(format!("{name} depends on itself or a later step"));
+            }
+            if step.timeout_s == 0 {
+                self.report(format!("{name} has no timeout"));
+            }
+            for variable in step.action.spec().variables {
+                let variable = format!("POOLDECK_{variable}");
+                if step.env.get(&variable).is_none_or(String::is_empty) {
+                    self.report(format!("{name} lacks {variable}"));
+                }
+            }
+        }
+    }
+
+    fn check_targets(&mut self) {
+        let plan = self.plan;
+        let restores = self.restores();
+        for step in &plan.steps {
+            let allowed = match (&plan.pool, step.action.spec().applies_to) {
+                (Some(pool), _) if restores && step.action == Action::SmokeTest => {
+                    pool.members.contains_key(&step.target)
+                }
+                (Some(_), _) if plan.policy.rejoins.as_ref() == Some(&step.target) => true,
+                (Some(_), AppliesTo::Joining) => self.joining.contains(&step.target),
+                (Some(_), AppliesTo::Leaving) => self.leaving.contains(&step.target),
+                (Some(pool), AppliesTo::AnyMember) => pool.members.contains_key(&step.target),
+                // Outside a pool, a server can only be claimed, prewarmed, cleaned up, and powered off or on.
+                (None, applies_to) => {
+                    applies_to == AppliesTo::Leaving
+                        || matches!(
+                            step.action,
+                            Action::Claim
+                                | Action::Preflight
+                                | Action::Prewarm
+                                | Action::PowerOff
+                                | Action::PowerOn
+                        )
+                }
+            };
+            // The other members must learn the address of a control plane that joins again.
+            let requested = plan.request.server().is_none_or(|it| *it == step.target)
+                || plan.policy.rejoins.is_some() && step.policy.scope == StepScope::Pool;
+            let adopts = matches!(step.action, Action::Adopt | Action::VerifyPool);
+            if !allowed || !requested || plan.policy.adopts && !adopts {
+                self.report(format!("{} is not allowed on that server", name(step)));
+            }
+        }
+        for server in plan.targets() {
+            if !plan.generations.servers.contains_key(server) {
+                self.report(format!("the generation of {server} is not recorded"));
+            }
+        }
+    }
+
+    /// A server's steps form one chain, in an order that their specs allow.
+    fn check_server_order(&mut self) {
+        for steps in self.steps_by_server().into_values() {
+            for pair in steps.windows(2) {
+                self.require_after(pair[1], [pair[0]]);
+            }
+            for (index, step) in steps.iter().enumerate() {
+                for later in &steps[index + 1..] {
+                    if step.action.spec().after.contains(&later.action) {
+                        self.report(format!("{} comes before {}", name(step), name(later)));
+                    }
+                }
+            }
+        }
+    }
+
+    fn check_pool_order(&mut self) {
+        let plan = self.plan;
+        // New capacity is available before any is taken away.
+        let mut joined: Vec<&Step> = self
+            .steps(Action::AwaitReady)
+            .chain(self.steps(Action::SmokeTest))
+            .collect();
+        joined.retain(|step| self.joining.contains(&step.target));
+        for cordon in self.steps(Action::Cordon) {
+            self.require_after(cordon, joined.iter().copied());
+        }
+        for join in self.steps(Action::Join) {
+            self.require_after(join, self.steps(Action::Init));
+        }
+        // The API outlives every step that uses it.
+        for stop in self.steps(Action::StopKubelet) {
+            if plan.destroys_pool() && plan.control_planes.contains(&stop.target) {
+                let uses_api = |step: &&Step| step.action.runs_on() == RunsOn::ControlPlane;
+                self.require_after(stop, plan.steps.iter().filter(uses_api));
+            }
+        }
+        if let Some(verify) = self.steps(Action::VerifyPool).last() {
+            // A restore deletes the old cluster, and add-ons are installed, only after the verification.
+            let restores = self.restores();
+            let creates = self.steps(Action::Init).next().is_some();
+            let may_follow = |step: &Step| {
+                restores
+                    || step.action == Action::VerifyWorkloads
+                    || step.action.phase() == Phase::Addons
+                    // The device plugin is one of those add-ons.
+                    || creates && step.action == Action::AwaitGpus
+            };
+            let is_earlier =
+                |step: &&Step| step.id < verify.id || step.id > verify.id && !may_follow(step);
+            self.require_after(verify, plan.steps.iter().filter(is_earlier));
+        } else if self.changes_membership() && !plan.destroys_pool() {
+            self.report("the membership changes but the pool is not verified");
+        }
+    }
+
+    fn check_member_changes(&mut self) {
+        let (summary, pool) = (&self.plan.summary, self.plan.pool.as_ref());
+        let policy = &self.plan.policy;
+        if self.joining != policy.joining.iter().collect()
+            || self.leaving != policy.leaving.iter().collect()
+        {
+            self.report("the preview and the policy list different servers");
+        }
+        // The test needs a second node, which a restored pool may lack.
+        let is_alone = self.restores() && self.targets(Action::AwaitReady).len() == 1;
+        if !policy.awaits_cni && !is_alone {
+            for server in &self.joining - &self.targets(Action::SmokeTest) {
+                self.report(format!("{server} joins without a smoke test"));
+            }
+        }
+        for server in &self.joining & &self.leaving {
+            self.report(format!("{server} both joins and leaves"));
+        }
+        for change in summary.incoming.iter().chain(&summary.outgoing) {
+            let server = &change.server;
+            if change.reason.is_empty() || summary.rollback.is_empty() {
+                self.report(format!("{server} has no reason or rollback note"));
+            }
+            let member = pool.and_then(|pool| pool.members.get(server));
+            if member.is_none_or(|it| it.role != change.role || it.capacity != change.capacity) {
+                self.report(format!("{server} differs from its member record"));
+            }
+        }
+        for excluded in &summary.excluded {
+            if self.joining.contains(&excluded.server) {
+                self.report(format!("{} is excluded but joins", excluded.server));
+            }
+        }
+        let by_server = self.steps_by_server();
+        for server in &self.leaving - &self.targets(Action::Release) {
+            let force_removed = matches!(
+                by_server.get(server).map(Vec::as_slice),
+                Some([.., step]) if step.action == Action::RemoveNode && step.env.contains_key("POOLDECK_LOST")
+            );
+            if !force_removed {
+                self.report(format!("{server} leaves without being released"));
+            }
+        }
+    }
+
+    /// Cordon and drain come as a pair, and a drain loses only what the preview shows.
+    fn check_drains(&mut self) {
+        for server in &self.targets(Action::Cordon) ^ &self.targets(Action::Drain) {
+            self.report(format!("{server} must be both cordoned and drained"));
+        }
+        let losing = self.plan.summary.pods.losing();
+        let mut previewed: BTreeSet<String> = losing.map(|it| it.pod.workload_key()).collect();
+        if self.plan.destroys_pool() {
+            previewed.insert(ANY_WORKLOAD.to_owned());
+        }
+        for step in &self.plan.steps {
+            let accepted = step.env.get("POOLDECK_MAY_LOSE").map_or("", String::as_str);
+            for workload in accepted.split_whitespace() {
+                if !previewed.contains(workload) {
+                    let name = name(step);
+                    self.report(format!("{name} may lose {workload} without a warning"));
+                }
+            }
+        }
+    }
+
+    fn check_members(&mut self, pool: &Pool) {
+        let members = || pool.members.values();
+        let machines: BTreeSet<_> = members().map(|it| &it.machine).collect();
+        let addresses: BTreeSet<_> = members().map(|it| it.address).collect();
+        if [machines.len(), addresses.len()] != [pool.members.len(); 2] {
+            self.report("two members share a machine ID or address");
+        }
+        let (pods, services) = (pool.pod_cidr, pool.service_cidr);
+        if pods.contains(&services) || services.contains(&pods) {
+            self.report("the pod and service CIDRs overlap");
+        }
+    }
+
+    /// Protects etcd quorum: control planes are taken out of service one at a time, and only through
+    /// a checked removal from etcd or after a check of its quorum.
+    fn check_control_planes(&mut self, pool: &Pool) {
+        let names: Vec<_> = pool
+            .with_role(Role::ControlPlane)
+            .map(|(name, _)| name)
+            .collect();
+        let remaining = names
+            .iter()
+            .filter(|it| !self.leaving.contains(**it))
+            .count();
+        let changes = names
+            .iter()
+            .any(|it| self.joining.contains(it) || self.leaving.contains(it));
+        if changes && remaining.is_multiple_of(2) {
+            self.report(format!("even control-plane count {remaining}"));
+        }
+        let removed = self.targets(Action::RemoveEtcdMember);
+        let mut out_of_service = self.leaving.clone();
+        if !self.plan.summary.keeps_quorum {
+            out_of_service.extend(self.left_cordoned());
+        }
+        for server in &out_of_service - &removed {
+            if names.contains(&server) {
+                self.report(format!("control plane {server} does not stay in service"));
+            }
+        }
+        let mut membership: Vec<&Step> = self.plan.steps.iter().collect();
+        membership.retain(|step| {
+            step.action == Action::RemoveEtcdMember
+                || step.action == Action::Join && names.contains(&&step.target)
+        });
+        for pair in membership.windows(2).filter(|_| !removed.is_empty()) {
+            self.require_after(pair[1], [pair[0]]);
+        }
+        for step in self.steps(Action::RemoveEtcdMember) {
+            let count = |key| {
+                step.env
+                    .get(key)
+                    .map_or(0, |it| it.split_whitespace().count())
+            };
+            if count("POOLDECK_ETCD") < count("POOLDECK_ETCD_OPTIONAL") {
+                self.report(format!("{} does not require a quorum", name(step)));
+            }
+        }
+        let mut cordons: Vec<&Step> = self.steps(Action::Cordon).collect();
+        cordons.retain(|step| names.contains(&&step.target));
+        for pair in cordons.windows(2) {
+            let uncordons = self.steps(Action::Uncordon);
+            self.require_after(
+                pair[1],
+                uncordons.filter(|step| step.target == pair[0].target),
+            );
+        }
+    }
+
+    /// Protects the data: the backup is verified before anything stops, the old cluster has stopped
+    /// before the new one starts, and nothing is deleted before the new one is verified.
+    fn check_restore(&mut self, pool: &Pool) {
+        let mut remaining: BTreeSet<_> = pool
+            .with_role(Role::ControlPlane)
+            .map(|(name, _)| name)
+            .collect();
+        remaining.retain(|name| !self.leaving.contains(name));
+        if remaining.len().is_multiple_of(2)
+            || remaining != self.targets(Action::RestoreControlPlane)
+        {
+            self.report(
+                "the restore does not start an odd number of control planes, and only those",
+            );
+        }
+        for server in &(&remaining - &self.joining) - &self.targets(Action::StopControlPlane) {
+            self.report(format!("control plane {server} is not stopped"));
+        }
+        for step in &self.plan.steps {
+            let earlier: &[Action] = match step.action {
+                Action::StopControlPlane => &[Action::LoadBackup, Action::ConfirmStopped],
+                Action::RestoreControlPlane => &[
+                    Action::LoadBackup,
+                    Action::ConfirmStopped,
+                    Action::StopControlPlane,
+                ],
+                Action::FinishRestore | Action::StopKubelet | Action::RemoveNode => {
+                    &[Action::VerifyPool]
+                }
+                _ => continue,
+            };
+            for action in earlier {
+                self.require_after(step, self.steps(*action));
+            }
+        }
+        if self.plan.policy.on_cancel != OnCancel::Halt
+            || self.plan.summary.confirm == Confirmation::Yes
+        {
+            self.report("a restore must need typed confirmation and halt when cancelled");
+        }
+    }
+
+    fn check_capacity(&mut self, pool: &Pool) {
+        let summary = &self.plan.summary;
+        let workers_except = |pool: &Pool, absent: BTreeSet<&ServerName>| -> Vec<Capacity> {
+            let present = pool
+                .workload_nodes()
+                .filter(|(name, _)| !absent.contains(name));
+            present.map(|(_, capacity)| capacity).collect()
+        };
+        let returning = &self.targets(Action::Uncordon) - &self.targets(Action::Cordon);
+        let before = workers_except(pool, &self.joining | &returning);
+        let target = self.plan.target_pool();
+        let after = workers_except(
+            target.as_ref().unwrap_or(pool),
+            &self.leaving | &self.left_cordoned(),
+        );
+        // A pool that was adopted or restored without workers has none until it is resized.
+        if after.is_empty() && (!before.is_empty() || self.steps(Action::Init).next().is_some()) {
+            self.report("no worker remains in service");
+        }
+        let [before, after]: [Capacity; 2] = [before, after].map(|all| all.into_iter().sum());
+        if (before, after) != (summary.before, summary.after) {
+            self.report("the previewed capacity differs from that of the members");
+        }
+        // An existing shortfall was accepted by the run that caused it.
+        let unreported = !after.covers(summary.desired) && summary.near_match.is_none();
+        if unreported
+            && (&self.joining | &self.leaving)
+                .iter()
+                .any(|it| !pool.is_control_plane(it))
+        {
+            self.report("the capacity is below the request without a warning");
+        }
+    }
+
+    fn check_confirmation(&mut self, pool: &Pool) {
+        let summary = &self.plan.summary;
+        let removed = self.leaving.len() + self.left_cordoned().len();
+        let members = pool.members.len().saturating_sub(self.joining.len());
+        let typed = summary.confirm != Confirmation::Yes;
+        if !typed && removed > 0 && (pool.protected || removed * 4 >= members) {
+            self.report("servers are taken out of service without typed confirmation");
+        }
+        let drains = self.steps(Action::Drain).next().is_some();
+        let is_harmless = !drains && summary.warnings.is_empty() && self.plan.next.is_none();
+        if typed && removed == 0 && is_harmless {
+            self.report("typed confirmation is required although nothing is at risk");
+        }
+    }
+}
+
+/// Returns every step that must finish before `step` starts.
+fn ancestors_of<R: PlanRequest>(plan: &Plan<R>, step: &Step) -> BTreeSet<StepId> {
+    let mut ancestors = BTreeSet::new();
+    let mut pending = step.needs.clone();
+    while let Some(id) = pending.pop() {
+        if ancestors.insert(id) {
+            pending.extend(plan.step(id).into_iter().flat_map(|step| &step.needs));
+        }
+    }
+    ancestors
+}
+
+fn name(step: &Step) -> String {
+    format!("{} of {}", step.action.name(), step.target)
+}

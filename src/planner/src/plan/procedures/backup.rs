@@ -1,0 +1,47 @@
+//! The step that backs up a pool, for `pool backup` and for operations that take a backup first.
+
+use pooldeck_model::{ArchivedPool, Pool, ServerName};
+use serde_json::json;
+
+use crate::plan::{
+    Action, StepId,
+    builder::StepBuilder,
+    policy::Transfer,
+    script::env::{Env, env},
+};
+
+/// Adds a verified backup of `pool`, taken on `control_plane` after `needs`.
+///
+/// It is stored at the pool's backup destination. Without one, the control plane keeps it, readable
+/// only by root, until its next such backup or its cleanup. `pool` is recorded in the archive, so
+/// pass it as it is before the run changes it.
+pub(crate) fn step(
+    builder: &mut StepBuilder,
+    pool: &Pool,
+    control_plane: &ServerName,
+    needs: &[StepId],
+) -> StepId {
+    let step = builder.add(Action::Backup, control_plane, needs, variables(pool));
+    let target = pool.backups.as_ref().map(|it| it.target.clone());
+    builder.policy(step).transfer = target.map(|it| Box::new(Transfer::Store(it)));
+    step
+}
+
+/// Says where [`step`] leaves the backup, for a preview.
+pub(crate) fn describe(pool: &Pool, control_plane: &ServerName) -> String {
+    match &pool.backups {
+        Some(settings) => format!(
+            "the backup is encrypted and stored in {}",
+            settings.target.destination
+        ),
+        None => format!(
+            "the pool has no backup destination, so the backup stays unencrypted on {control_plane}; restore it with `pooldeck pool restore {} --from server:{control_plane}`",
+            pool.name
+        ),
+    }
+}
+
+/// Returns the variables of `backup.sh`.
+pub fn variables(pool: &Pool) -> Env {
+    env([("ARCHIVED_POOL", json!(ArchivedPool::from(pool)).to_string())])
+}

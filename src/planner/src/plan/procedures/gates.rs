@@ -1,0 +1,251 @@
+//! Builds the steps that protect workloads: gates, waits for the pods that match `--wait-for`, and
+//! the check that ends a run.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jiff::SignedDuration;
+use pooldeck_model::{
+    Fleet, Pool, ServerName,
+    pool::gate::{Gate, GateState},
+};
+
+use crate::plan::{
+    Action, OnFailure, Plan, PlanContext, PlanError, Step, StepId, StepScope,
+    builder::StepBuilder,
+    draft::Draft,
+    format,
+    script::env::{self, Env},
+};
+
+/// The variable that lists the servers of a gate's batch, separated by spaces.
+pub const BATCH: &str = "POOLDECK_BATCH";
+
+/// The step that ends every run that evicts pods.
+pub const FINAL_CHECK: Action = Action::VerifyWorkloads;
+/// The steps that report workloads. The result of the first supersedes that of the second.
+pub const WORKLOAD_REPORTERS: [Action; 2] = [FINAL_CHECK, Action::Gate];
+
+/// Seconds by which a step's timeout exceeds its wait, so that the script ends the wait itself. Keep
+/// it in sync with `hold_until` in `assets/steps/rollout-lib.sh`.
+pub const HOLD_MARGIN_SECONDS: u32 = 30;
+
+const LISTED_PODS: usize = 6;
+
+fn timeout(wait: SignedDuration) -> u32 {
+    u32::try_from(wait.as_secs()).unwrap_or_default() + HOLD_MARGIN_SECONDS
+}
+
+/// Adds the gate of `batch` after `needs`. Returns the dependencies of the batch.
+///
+/// A pool without gates gets only the first, which records the available pods for [`add_final_check`].
+pub(crate) fn gate(
+    builder: &mut StepBuilder,
+    pool: &Pool,
+    batch: &[ServerName],
+    needs: &[StepId],
+) -> Vec<StepId> {
+    let previous = builder.steps.iter().rfind(|it| it.is_gate());
+    let is_needed = pool.patching.has_gates() || previous.is_none();
+    let Some(first) = batch.first().filter(|_| is_needed) else {
+        return needs.to_vec();
+    };
+    // The steps of a skipped server count as done, so only this keeps later batches in order.
+    let mut needs = needs.to_vec();
+    needs.extend(previous.map(|it| it.id).filter(|it| !needs.contains(it)));
+    let variables = [(BATCH.to_owned(), env::space_separated(batch))].into();
+    let id = builder.add(Action::Gate, first, &needs, variables);
+    let step = &mut builder.steps[id.0 as usize];
+    step.timeout_s = timeout(pool.patching.gate_timeout);
+    step.policy.scope = StepScope::Pool;
+    step.policy.on_failure = OnFailure::Pause;
+    step.policy.pauses_on_timeout = true;
+    vec![id]
+}
+
+/// Ends a plan that evicts pods with a check that the workloads are as available as at its gates.
+///
+/// A plan has no gate if it drains only nodes that are down, or destroys its pool.
+pub(crate) fn add_final_check<R>(draft: &mut Draft<R>) {
+    let (Some(pool), Some(last)) = (&draft.pool, draft.steps.last()) else {
+        return;
+    };
+    if !draft.steps.iter().any(Step::evicts) || !draft.steps.iter().any(Step::is_gate) {
+        return;
+    }
+    let awaited: BTreeSet<_> = draft.steps.iter().flat_map(|step| &step.needs).collect();
+    let ids = draft.steps.iter().map(|step| step.id);
+    let needs: Vec<_> = ids.filter(|id| !awaited.contains(id)).collect();
+    let target = last.target.clone();
+    let mut builder = StepBuilder::after(std::mem::take(&mut draft.steps));
+    final_check(&mut builder, pool, &target, &needs);
+    draft.steps = builder.steps;
+}
+
+/// Adds the check of the pool's workloads after `needs`, listed under `target`.
+pub(crate) fn final_check(
+    builder: &mut StepBuilder,
+    pool: &Pool,
+    target: &ServerName,
+    needs: &[StepId],
+) {
+    let id = builder.add(
+        FINAL_CHECK,
+        target,
+        needs,
+        env::env([("FINAL", "1".to_owned())]),
+    );
+    builder.policy(id).scope = StepScope::Pool;
+    builder.policy(id).on_failure = OnFailure::Stop;
+    builder.steps[id.0 as usize].timeout_s = timeout(pool.patching.gate_timeout);
+}
+
+/// Gives a run that passes others its own record of the workloads, so that it does not overwrite theirs.
+pub(crate) fn separate_state<R>(draft: &mut Draft<R>, fleet: &Fleet) {
+    let passed = draft
+        .pool
+        .as_ref()
+        .map_or(0, |pool| fleet.idle_runs_of(&pool.name).count());
+    let reporters = draft.steps.iter_mut().filter(|step| {
+        WORKLOAD_REPORTERS.contains(&step.action) || step.action == Action::UncordonPool
+    });
+    for step in reporters.filter(|_| passed > 0) {
+        step.env.extend(env::env([(
+            "GATE_STATE",
+            format!("pooldeck-gate-{passed}"),
+        )]));
+    }
+}
+
+/// Adds the wait for the pods that may finish on a cordoned node, if the pool names any. Returns the
+/// step that the drain follows.
+pub(crate) fn await_pods(
+    builder: &mut StepBuilder,
+    pool: &Pool,
+    name: &ServerName,
+    cordon: StepId,
+) -> StepId {
+    if pool.patching.wait_for.is_empty() {
+        return cordon;
+    }
+    let id = builder.add(Action::AwaitPods, name, &[cordon], env::node_name(name));
+    builder.steps[id.0 as usize].timeout_s = timeout(pool.patching.wait_limit);
+    id
+}
+
+/// Sorts the servers without `--wait-for` pods first, keeping the order otherwise.
+pub(crate) fn idle_first(context: &PlanContext<'_>, pool: &Pool, servers: &mut [ServerName]) {
+    servers.sort_by_cached_key(|it| !awaited_pods(context, pool, it).is_empty());
+}
+
+fn awaited_pods<'a>(context: &PlanContext<'a>, pool: &Pool, name: &ServerName) -> &'a [String] {
+    let cluster = context.observed.pools.get(&pool.name);
+    let pods = cluster.and_then(|it| it.nodes.get(name.as_str())?.evictable.as_ref());
+    pods.map_or(&[], |it| &it.awaited)
+}
+
+/// Returns the pool's variables for `gate.sh` and `await-pods.sh`.
+pub(crate) fn pool_env<R>(pool: &Pool, plan: &Plan<R>) -> Env {
+    let settings = &pool.patching;
+    let gates: Vec<_> = settings.gates.iter().map(Gate::record).collect();
+    let selectors: Vec<_> = settings.wait_for.iter().map(ToString::to_string).collect();
+    env::env([
+        (
+            "WORKLOAD_GATE",
+            u8::from(settings.workload_gate).to_string(),
+        ),
+        ("GATES", gates.join("\n")),
+        ("WAIT_FOR", selectors.join("\n")),
+        ("PREDICTED_LOSSES", predicted_losses(plan)),
+    ])
+}
+
+/// Lists the pods that the preview expects not to return, as words of `NAMESPACE/KIND/NAME=PODS`.
+/// The operator has confirmed their loss.
+fn predicted_losses<R>(plan: &Plan<R>) -> String {
+    // Pods that do not fit during a drain return with their node.
+    if plan
+        .steps
+        .iter()
+        .any(|step| step.action == Action::Uncordon)
+    {
+        return String::new();
+    }
+    let pods = &plan.summary.pods;
+    let mut lost = BTreeMap::new();
+    for affected in pods.affected.iter().filter(|it| it.pod.local_volume) {
+        *lost.entry(affected.pod.workload()).or_insert(0) += 1;
+    }
+    if pods.rescheduling.as_ref().is_some_and(|it| it.pending > 0) {
+        for impact in pods.workloads() {
+            let count = lost.entry(impact.workload.clone()).or_insert(0);
+            *count = (impact.unschedulable + impact.uncertain).max(*count);
+        }
+    }
+    let words = lost.iter().filter(|(_, count)| **count > 0);
+    env::space_separated(words.map(|(workload, count)| {
+        let (namespace, kind, name) = (&workload.namespace, &workload.kind, &workload.name);
+        format!("{namespace}/{kind}/{name}={count}")
+    }))
+}
+
+/// Adds the current state of each of the pool's own gates to the preview.
+///
+/// # Errors
+/// If one of them can never open.
+pub(crate) fn evaluate<R>(
+    draft: &mut Draft<R>,
+    context: &PlanContext<'_>,
+) -> Result<(), PlanError> {
+    let has_gate = draft.steps.iter().any(Step::is_gate);
+    let stored = (draft.pool.as_ref()).and_then(|pool| context.fleet.pools.get(&pool.name));
+    let Some(pool) = stored.filter(|_| has_gate) else {
+        return Ok(());
+    };
+    let status = context.health(pool).control_plane();
+    for gate in &pool.patching.gates {
+        let state = status.and_then(|status| {
+            let state = status.gates.get(&gate.to_string());
+            state.ok_or("the captain has not inspected it yet")
+        });
+        let state = state.map_or_else(|error| GateState::Unknown(error.to_owned()), Clone::clone);
+        let line = format!("gate `{gate}` {state}");
+        match state {
+            GateState::Invalid(_) => {
+                return Err(PlanError::precondition(
+                    line,
+                    Gate::invalid_hint(&pool.name),
+                ));
+            }
+            GateState::Unknown(_) => draft.summary.unknown.push(line),
+            _ => draft.summary.cautions.push(line),
+        }
+    }
+    Ok(())
+}
+
+/// Adds the plan's gates, and the pods that its drains wait for, to the preview.
+pub(crate) fn describe<R>(draft: &mut Draft<R>, context: &PlanContext<'_>) {
+    let Some(pool) = &draft.pool else { return };
+    let settings = &pool.patching;
+    let steps = |action| draft.steps.iter().filter(move |it| it.action == action);
+    let summary = &mut draft.summary;
+    if steps(Action::Gate).count() > usize::from(settings.gates.is_empty()) {
+        let note = format!("gates for each batch: {}", settings.describe_gates());
+        summary.notes.push(note);
+    }
+    let pods = steps(Action::AwaitPods).flat_map(|step| {
+        let pods = awaited_pods(context, pool, &step.target).iter();
+        pods.map(move |pod| format!("{pod} on {}", step.target))
+    });
+    match format::list(pods, LISTED_PODS) {
+        _ if steps(Action::AwaitPods).next().is_none() => (),
+        pods if pods.is_empty() => summary.notes.push(format!(
+            "no pod that a drain would wait for runs now: {}",
+            settings.describe_wait()
+        )),
+        pods => summary.cautions.push(format!(
+            "each drain waits up to {:#} for these pods to finish, and then evicts them: {pods}",
+            settings.wait_limit
+        )),
+    }
+}

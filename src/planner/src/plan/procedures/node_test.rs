@@ -1,0 +1,60 @@
+//! The test that a member must pass after a change: its system pods, its GPUs and its network.
+
+use pooldeck_model::{Pool, ServerName};
+
+use crate::plan::{
+    Action, PlanContext, StepId,
+    builder::StepBuilder,
+    script::env::{self, Env},
+};
+
+/// Adds the test of a node after `needs`. `action` is [`Action::RetestNode`] before an uncordon, and
+/// otherwise [`Action::VerifyNode`].
+pub(crate) fn add(
+    builder: &mut StepBuilder,
+    context: &PlanContext<'_>,
+    pool: &Pool,
+    (action, name): (Action, &ServerName),
+    needs: &[StepId],
+) -> StepId {
+    let mut variables = variables(context, pool, name);
+    // A run can test a node several times.
+    variables.extend(env::env([("TEST", builder.steps.len().to_string())]));
+    builder.add(action, name, needs, variables)
+}
+
+fn variables(context: &PlanContext<'_>, pool: &Pool, name: &ServerName) -> Env {
+    let mut variables = env::smoke_test(context, pool, name);
+    variables.extend(env::env([
+        ("SYSTEM_PODS", "1".to_owned()),
+        ("LOCAL_PEER", "1".to_owned()),
+    ]));
+    // GPUs that were missing before the run have a fault of their own, and must not block it.
+    let cluster = context.observed.pools.get(&pool.name);
+    let node = cluster.and_then(|cluster| cluster.nodes.get(name.as_str()));
+    let installed = pool
+        .members
+        .get(name)
+        .map_or(0, |member| member.capacity.gpus);
+    let gpus = node.map_or(0, |node| node.allocatable_gpus().min(installed.into()));
+    if gpus > 0 {
+        variables.extend(env::env([("GPUS", gpus.to_string())]));
+    }
+    variables
+}
+
+/// Returns whether CoreDNS, which the test needs, can run while the servers of `batch` are drained.
+/// kubeadm's CoreDNS pods tolerate only the taint of control planes.
+pub(crate) fn has_dns_without(
+    context: &PlanContext<'_>,
+    pool: &Pool,
+    batch: &[ServerName],
+) -> bool {
+    let cluster = context.observed.pools.get(&pool.name);
+    let mut others = pool.members.keys().filter(|name| !batch.contains(name));
+    others.any(|name| {
+        // A borrowed spare has no Node yet.
+        let node = cluster.and_then(|cluster| cluster.nodes.get(name.as_str()));
+        node.is_none_or(|node| node.is_schedulable() && !node.tainted)
+    })
+}

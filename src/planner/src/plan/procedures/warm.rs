@@ -1,0 +1,131 @@
+//! Warm spares: servers that already have the packages and images of a worker.
+
+use std::collections::BTreeSet;
+
+use pooldeck_model::{
+    Capacity, Facts, FlannelRelease, Fleet, Pool, PoolName, Repos, ServerName,
+    pool::release::DEFAULT_VERSION,
+};
+
+use crate::plan::{
+    PlanError,
+    config::{
+        flannel,
+        repos::{ResolvedRepos, parse_version},
+    },
+    script::env,
+    sizing::{candidates::Candidate, placement::worker_option, select, workers::WorkerSelection},
+};
+
+/// Servers with the same cores are comparable if their memory differs by at most this much.
+const COMPARABLE_MEMORY_PERCENT: u64 = 5;
+
+/// What a worker downloads before it can join.
+pub(crate) struct NodeSoftware<'a> {
+    pub repos: ResolvedRepos,
+    /// Images besides those of kubeadm.
+    pub extra_images: Vec<&'a str>,
+}
+
+impl<'a> NodeSoftware<'a> {
+    pub fn of_pool(pool: &'a Pool) -> Result<Self, PlanError> {
+        Ok(Self {
+            repos: ResolvedRepos::of(&pool.repos, &parse_version(&pool.version)?)?,
+            extra_images: env::extra_images(pool, false),
+        })
+    }
+
+    /// Returns the software of a new pool with these inventory settings and the default CNI.
+    pub fn of_inventory(repos: &'a Repos) -> Result<Self, PlanError> {
+        let version = parse_version(repos.version.as_deref().unwrap_or(DEFAULT_VERSION))?;
+        let [daemon, plugin] = flannel::images(repos, FlannelRelease::LATEST);
+        Ok(Self {
+            repos: ResolvedRepos::of(repos, &version)?,
+            extra_images: vec![daemon, plugin, env::smoke_image(repos)],
+        })
+    }
+
+    /// Returns the script variables that name this software and its sources.
+    pub fn env(&self) -> env::Env {
+        let mut variables = self.repos.env();
+        variables.extend(self.repos.image_env());
+        variables.extend(env::env([("EXTRA_IMAGES", self.extra_images.join(" "))]));
+        variables
+    }
+
+    /// Returns whether the probe found all of it on the server.
+    pub fn is_installed(&self, facts: &Facts) -> bool {
+        let (registry, version) = (&self.repos.images, format!("v{}", self.repos.version));
+        let has = |image: &str| facts.images.iter().any(|it| it == image);
+        // Only kubeadm knows the tags of these.
+        let has_any_tag = |name| {
+            let repository = format!("{registry}/{name}");
+            facts.images.iter().any(|it| it.starts_with(&repository))
+        };
+        facts.kubelet.as_ref() == Some(&version)
+            && self.repos.outdated_containerd(facts).is_none()
+            && has(&format!("{registry}/kube-proxy:{version}"))
+            && ["pause", "coredns"].into_iter().all(has_any_tag)
+            && self.extra_images.iter().copied().all(has)
+    }
+}
+
+pub(crate) fn is_warm_for(pool: &Pool, facts: &Facts) -> bool {
+    !facts.images.is_empty() && NodeSoftware::of_pool(pool).is_ok_and(|it| it.is_installed(facts))
+}
+
+/// Returns the pools that a spare is warm for, or `None` if it is cold. The list is empty if the
+/// spare is warm only for its inventory settings.
+pub fn pools(fleet: &Fleet, server: &ServerName, facts: &Facts) -> Option<Vec<PoolName>> {
+    if facts.images.is_empty() {
+        return None;
+    }
+    let pools = fleet.pools.values().filter(|pool| is_warm_for(pool, facts));
+    let pools: Vec<_> = pools.map(|pool| pool.name.clone()).collect();
+    let inventory = NodeSoftware::of_inventory(&fleet.servers.get(server)?.repos);
+    (!pools.is_empty() || inventory.is_ok_and(|it| it.is_installed(facts))).then_some(pools)
+}
+
+/// Replaces each selected spare, unless it is `named`, with a comparable one that joins sooner: a running one for
+/// one in standby, and a warm one for a cold one. The total never falls further short of `desired`.
+pub(crate) fn prefer<'a>(
+    selection: &mut WorkerSelection<'a>,
+    pool: &Pool,
+    candidates: &[Candidate<'a>],
+    named: &BTreeSet<ServerName>,
+    desired: Capacity,
+) {
+    let running = candidates.iter().filter(|spare| !spare.is_in_standby);
+    substitute(&mut selection.workers, running, named, desired);
+    let warm = candidates.iter().filter(|spare| spare.is_warm_for(pool));
+    substitute(&mut selection.workers, warm, named, desired);
+}
+
+fn substitute<'a: 'c, 'c>(
+    workers: &mut [select::WorkerOption<'a>],
+    preferred: impl Iterator<Item = &'c Candidate<'a>>,
+    named: &BTreeSet<ServerName>,
+    desired: Capacity,
+) {
+    let (selected, mut unused): (Vec<_>, Vec<_>) = preferred
+        .map(worker_option)
+        .partition(|warm| workers.iter().any(|it| it.name == warm.name));
+    let mut total = select::total(&*workers);
+    for cold in workers.iter_mut().filter(|it| {
+        !it.member && !named.contains(it.name) && selected.iter().all(|warm| warm.name != it.name)
+    }) {
+        let (size, shortfall) = (cold.capacity, desired.saturating_sub(total));
+        let others = total.saturating_sub(size);
+        let comparable = unused.iter().enumerate().filter(|(_, it)| {
+            (it.capacity.cores, it.capacity.gpus) == (size.cores, size.gpus)
+                && it.capacity.memory.0.abs_diff(size.memory.0)
+                    <= size.memory.0 / 100 * COMPARABLE_MEMORY_PERCENT
+                && (others + it.capacity + shortfall).covers(desired)
+        });
+        if let Some((index, _)) = comparable.min_by_key(|(_, it)| it.zone != cold.zone) {
+            *cold = unused.remove(index);
+            total = others + cold.capacity;
+        }
+    }
+    workers.sort_by_key(|it| it.name);
+}

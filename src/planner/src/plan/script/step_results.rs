@@ -1,0 +1,40 @@
+//! The type of the result that each step reports.
+
+use pooldeck_model::{
+    cluster::unavailable_workload::UnavailableWorkload, pool::drill::DrillReport,
+};
+use serde::{Serialize, de::DeserializeOwned};
+
+use crate::{plan::procedures::gates::WORKLOAD_REPORTERS, steps::Action};
+
+/// Parses `json` as the result type of `action`, which drops unknown fields and bounds the depth.
+///
+/// Returns `None` if it has another shape, or if `action` reports no result.
+pub fn normalize(action: Action, json: &str) -> Option<serde_json::Value> {
+    match action {
+        Action::MeasureDrill => round_trip::<DrillReport>(json),
+        _ if WORKLOAD_REPORTERS.contains(&action) => round_trip::<Vec<UnavailableWorkload>>(json),
+        _ => None,
+    }
+}
+
+fn round_trip<T: DeserializeOwned + Serialize>(json: &str) -> Option<serde_json::Value> {
+    serde_json::to_value(serde_json::from_str::<T>(json).ok()?).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nested_values_never_reach_the_journal() {
+        let nested = "[".repeat(125) + &"]".repeat(125);
+        for action in Action::ALL {
+            assert_eq!(normalize(action, &nested), None);
+        }
+        let fields = r#""workload":"a/b/c","available":0,"needed":1,"failing":true,"reason":"""#;
+        let json = format!(r#"[{{{fields},"extra":{nested}}}]"#);
+        let value = normalize(Action::Gate, &json).unwrap();
+        assert!(!value.to_string().contains("extra"));
+    }
+}

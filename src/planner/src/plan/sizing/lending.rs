@@ -1,0 +1,200 @@
+//! Finds the workers that other pools can spare when the spares have run out. Only an operator moves them.
+
+use std::collections::BTreeMap;
+
+use pooldeck_model::{
+    AutomationMode, Capacity, NodeStatus, Pool, PoolName, Role, ServerName, pool::schedule::Loan,
+};
+
+use crate::plan::{
+    Draft, PlanContext, format,
+    pods::{self, Eviction, PodImpact},
+};
+
+/// Bounds the time that an error takes in a large fleet.
+const MAX_SIMULATIONS: usize = 16;
+
+/// Workers that one pool can lose together, without harm to any pod.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Offer {
+    pub pool: PoolName,
+    pub servers: Vec<ServerName>,
+    /// Their total capacity.
+    pub capacity: Capacity,
+    /// The pool's capacity without them.
+    pub remaining: Capacity,
+    /// The pool's CPU and memory requests without them, in percent of allocatable.
+    pub requested: Option<(u64, u64)>,
+}
+
+impl Offer {
+    /// Formats the offer with its effect: `batch can spare s05 (16 cores and 64 GiB); it keeps ...`.
+    pub fn describe(&self) -> String {
+        let requested = self
+            .requested
+            .map(|(cpu, memory)| format!(", {cpu}% and {memory}% requested"));
+        format!(
+            "{} can spare {} ({}); it keeps {}{}",
+            self.pool,
+            format::list(&self.servers, 8),
+            format::size(self.capacity),
+            format::size(self.remaining),
+            requested.unwrap_or_default()
+        )
+    }
+}
+
+/// Returns whether `server`, which is in no pool or another, could be a worker of `pool`. This checks less than a
+/// plan does, because a member's probe says little about it as a spare.
+pub fn can_join(context: &PlanContext<'_>, server: &ServerName, pool: &Pool) -> bool {
+    let facts = context.facts(server);
+    let arch = pool
+        .members
+        .keys()
+        .find_map(|name| context.facts(name))
+        .map(|facts| &facts.arch);
+    context
+        .fleet
+        .tenancies
+        .get(server)
+        .is_none_or(|tenancy| tenancy.allows(&pool.name))
+        && context
+            .server(server)
+            .is_ok_and(|listed| listed.enabled && pool.scheduling.selector.matches(listed, facts))
+        && arch
+            .zip(facts)
+            .is_none_or(|(arch, facts)| *arch == facts.arch)
+}
+
+/// Selects the emptiest workers of the visible pools until they provide `missing` for the pool `to`, which need
+/// not exist. The offers may provide less.
+pub fn offers(
+    context: &PlanContext<'_>,
+    to: &PoolName,
+    missing: Capacity,
+    only: &pooldeck_model::pool::labels::LabelSelector,
+    is_visible: &dyn Fn(&PoolName) -> bool,
+) -> Vec<Offer> {
+    let fleet = context.fleet;
+    let mut candidates = Vec::new();
+    for name in fleet
+        .pools
+        .keys()
+        .filter(|name| *name != to && is_visible(name))
+    {
+        let Ok((pool, cluster)) = context
+            .pool(name)
+            .and_then(|pool| Ok((pool, context.cluster(pool)?)))
+        else {
+            continue;
+        };
+        for (server, member) in pool.with_role(Role::Worker) {
+            let is_allowed = fleet.pools.get(to).map_or_else(
+                || {
+                    fleet
+                        .tenancies
+                        .get(server)
+                        .is_none_or(|tenancy| tenancy.allows(to))
+                },
+                |destination| can_join(context, server, destination),
+            );
+            let is_working = cluster
+                .nodes
+                .get(server.as_str())
+                .is_some_and(NodeStatus::is_schedulable);
+            let is_selected = context.server(server).is_ok_and(|listed| {
+                only.mismatch_reason(listed, context.facts(server))
+                    .is_none()
+            });
+            if is_allowed
+                && is_selected
+                && is_working
+                && (member.capacity.gpus > 0) == (missing.gpus > 0)
+                && !pool.loans.contains_key(server)
+            {
+                candidates.push((
+                    pods::node_utilization(cluster, server.as_str()),
+                    pool.automation.priority,
+                    server,
+                    pool,
+                ));
+            }
+        }
+    }
+    candidates.sort_by_key(|&(utilization, priority, server, _)| (utilization, priority, server));
+    let (mut offers, mut simulations) = (BTreeMap::<&PoolName, Offer>::new(), 0);
+    for (_, _, server, pool) in candidates {
+        if simulations == MAX_SIMULATIONS
+            || offers
+                .values()
+                .map(|offer| offer.capacity)
+                .sum::<Capacity>()
+                .covers(missing)
+        {
+            break;
+        }
+        let mut servers = offers
+            .get(&pool.name)
+            .map(|offer| offer.servers.clone())
+            .unwrap_or_default();
+        servers.push(server.clone());
+        let capacity: Capacity = servers.iter().map(|name| pool.members[name].capacity).sum();
+        let remaining = pool.capacity().saturating_sub(capacity);
+        if remaining.cores == 0 || !keeps_minimum(context, pool, remaining) {
+            continue;
+        }
+        simulations += 1;
+        let impact = PodImpact::of(context, pool, &servers, &[], &[]);
+        let mut workloads = impact.workloads().iter();
+        if impact.unschedulable().is_none()
+            && workloads.all(|workload| workload.uncertain == 0)
+            && pods::scale_down_blocker(context, pool, server, Eviction::MustReschedule).is_none()
+        {
+            let requested = impact
+                .rescheduling
+                .map(|rescheduling| rescheduling.after.percent());
+            servers.sort();
+            offers.insert(
+                &pool.name,
+                Offer {
+                    pool: pool.name.clone(),
+                    servers,
+                    capacity,
+                    remaining,
+                    requested,
+                },
+            );
+        }
+    }
+    offers.into_values().collect()
+}
+
+/// Returns whether automation would leave the pool at `capacity`.
+fn keeps_minimum(context: &PlanContext<'_>, pool: &Pool, capacity: Capacity) -> bool {
+    let limits = pool.limits_at(context.now);
+    let autoscales = pool.automation.autoscale != AutomationMode::Off;
+    limits.fits.is_empty()
+        && capacity.covers(limits.min)
+        && (!autoscales || capacity.covers(pool.automation.min))
+}
+
+/// Adds a caution for each borrowed worker that leaves its pool, if `is_lost` accepts its loan.
+pub(crate) fn warn_of_lost_loans<R>(
+    draft: &mut Draft<R>,
+    context: &PlanContext<'_>,
+    is_lost: impl Fn(&Loan) -> bool,
+) {
+    for name in &draft.policy.leaving {
+        let loan = context
+            .fleet
+            .pool_of(name)
+            .and_then(|pool| pool.loans.get(name));
+        if let Some(Loan { lender, .. }) =
+            loan.filter(|loan| is_lost(loan) && context.fleet.pools.contains_key(&loan.lender))
+        {
+            draft.summary.cautions.push(format!(
+                "{name} is borrowed, and does not return to {lender}; to return it, run `pooldeck server move {name} --to {lender}`"
+            ));
+        }
+    }
+}

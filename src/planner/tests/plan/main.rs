@@ -1,0 +1,26 @@
+//! Tests of the planner. Those that need the Kubernetes or SSH client are in `tests/core/plan`.
+
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
+
+mod addons;
+mod adopt;
+mod causes;
+mod compare;
+mod control_planes;
+mod create;
+mod drill;
+mod fixtures;
+mod lint;
+mod maintain;
+mod network;
+mod pods;
+mod preview;
+mod properties;
+mod reboot;
+mod renew_certs;
+mod resize;
+mod restore;
+mod rollout;
+mod scripts;
+mod security;
+mod size;

@@ -1,0 +1,303 @@
+//! Resizing and destroying pools, and cleaning up servers.
+
+use pooldeck_planner::{
+    ops::Request,
+    plan::{Confirmation, PlanSummary},
+};
+
+use super::{fixtures::*, preview::text};
+
+#[test]
+fn grow_selects_closest_fit() {
+    let fixture = fleet_of([
+        server("s01").size(2, 4),
+        server("s02"),
+        server("s03"),
+        server("s04").size(24, 94),
+        server("s05"),
+    ])
+    .pool("web", "s01", &["s02"]);
+    let request = Request::Resize(resize("web", "16", ""));
+    insta::assert_snapshot!(text(&fixture.plan(&request)));
+}
+
+fn web() -> TestFleet {
+    fleet_of(vec![
+        server("s01").size(2, 4),
+        server("s02").zone("a"),
+        server("s03").zone("b"),
+        server("s04").size(24, 94).zone("a"),
+        server("s05").zone("b"),
+        server("s06").zone("c"),
+    ])
+    .pool("web", "s01", &["s02", "s03", "s04", "s05"])
+}
+
+#[test]
+fn rejects_removing_more_gpus_than_the_pool_has() {
+    let mut request = resize("web", "", "");
+    request.gpus = Some("-9".parse().unwrap());
+    let error = web().plan(&request.into()).unwrap_err();
+    assert!(error.to_string().contains("has only 0 GPUs"), "{error}");
+}
+
+#[test]
+fn rejects_server_with_overlapping_network() {
+    let mut fixture = web();
+    let pods = fixture.fleet.pools[&pool("web")].pod_cidr;
+    let own = pods.subnets(24).unwrap().nth(7).unwrap();
+    fixture.add(server("s09").routing(&own.to_string()));
+    let mut request = resize("web", "", "");
+    request.add = [name("s09")].into();
+    let error = fixture
+        .plan(&Request::Resize(request))
+        .unwrap_err()
+        .to_string();
+    assert!(error.contains("overlaps the CIDRs of web"), "{error}");
+}
+
+#[test]
+fn shrink_removes_fewest_servers() {
+    let mut request = resize("web", "-24", "-90GiB");
+    insta::assert_snapshot!(text(&web().plan(&Request::Resize(request.clone()))));
+    request.cores = Some("24".parse().unwrap());
+    request.memory = Some("100GiB".parse().unwrap());
+    let error = web().plan(&Request::Resize(request.clone())).unwrap_err();
+    insta::assert_snapshot!(error.to_string());
+    request.shrink = true;
+    assert!(web().plan(&Request::Resize(request)).is_ok());
+}
+
+#[test]
+fn explains_shrink_that_removes_nothing() {
+    let fixture = fleet_of([
+        server("s01").size(2, 4),
+        server("s02").size(8, 31),
+        server("s03").size(8, 31),
+    ])
+    .pool("web", "s01", &["s02", "s03"]);
+    let plan = fixture
+        .plan(&Request::Resize(resize("web", "-8", "")))
+        .unwrap();
+    assert!(plan.is_empty());
+    assert_eq!(
+        plan.summary
+            .cannot_shrink
+            .map(|it| it.to_string())
+            .as_deref(),
+        Some(
+            "no server can be removed: without s02 the pool has 8 cores and 31 GiB, below the desired 62 GiB (lower the memory too)\nhint: to remove it anyway, run `pooldeck pool resize web --remove s02`"
+        )
+    );
+}
+
+#[test]
+fn replacement_joins_before_removal() {
+    let fixture = fleet_of([
+        server("s01").size(2, 4),
+        server("s02").size(1, 16),
+        server("s03").size(2, 4),
+    ])
+    .pool("web", "s01", &["s02"]);
+    let request = Request::Resize(resize("web", "+1", "-12GiB"));
+    insta::assert_snapshot!(text(&fixture.plan(&request)));
+}
+
+#[test]
+fn destroy_removes_control_plane_last() {
+    let plan = web().plan(&destroy("web", false));
+    insta::assert_snapshot!(text(&plan));
+}
+
+#[test]
+fn unreachable_api_allows_only_destroy_without_drain() {
+    let mut fixture = web();
+    fixture.observed.pools.clear();
+    let grow = Request::Resize(resize("web", "+8", ""));
+    insta::assert_snapshot!(text(&fixture.plan(&grow)));
+    assert!(fixture.plan(&destroy("web", false)).is_err());
+    let plan = fixture.plan(&destroy("web", true)).unwrap();
+    let on_control_plane = |step: &&pooldeck_planner::plan::Step| {
+        step.action.runs_on() == pooldeck_planner::plan::RunsOn::ControlPlane
+    };
+    assert_eq!(plan.steps.iter().find(on_control_plane), None);
+}
+
+#[test]
+fn rejects_pool_with_open_run() {
+    let mut fixture = web();
+    fixture
+        .fleet
+        .busy
+        .insert(name("s03"), pooldeck_model::RunId(12));
+    let request = Request::Resize(resize("web", "+8", ""));
+    insta::assert_snapshot!(text(&fixture.plan(&request)));
+}
+
+#[test]
+fn named_servers_are_used_or_rejected() {
+    let fixture = web();
+    let mut request = resize("web", "", "");
+    request.add = [name("s06")].into();
+    request.remove = [name("s04")].into();
+    let plan = fixture.plan(&Request::Resize(request)).unwrap();
+    assert_eq!(plan.summary.incoming[0].server, name("s06"));
+    assert_eq!(plan.summary.outgoing[0].server, name("s04"));
+    let rejection = |add: &[&str], remove: &[&str]| {
+        let mut request = resize("web", "", "");
+        request.add = add.iter().map(|it| name(it)).collect();
+        request.remove = remove.iter().map(|it| name(it)).collect();
+        fixture
+            .plan(&Request::Resize(request))
+            .unwrap_err()
+            .to_string()
+    };
+    let all = [
+        rejection(&[], &["s01"]),
+        rejection(&[], &["s06"]),
+        rejection(&["s77"], &[]),
+        rejection(&["s02"], &["s02"]),
+        rejection(&[], &["s02", "s03", "s04", "s05"]),
+    ];
+    insta::assert_snapshot!(all.join("\n\n"));
+}
+
+#[test]
+fn clean_requires_own_record_or_claim() {
+    let ours = "91c2aabbccddeeff";
+    let fixture = fleet_of([
+        server("s01").pending_cleanup_for("old").claimed_by(ours),
+        server("s02").claimed_by(ours),
+        server("s03").claimed_by("0011223344556677"),
+        server("s04"),
+        server("s05").serving("tcp 80 nginx"),
+    ]);
+    let clean = |text: &str| Request::Clean(pooldeck_planner::ops::Clean::new(name(text)));
+    let all: Vec<String> = ["s01", "s02", "s03", "s04", "s05", "s99"]
+        .map(|it| text(&fixture.plan(&clean(it))))
+        .into();
+    insta::assert_snapshot!(all.join("\n"));
+}
+
+#[test]
+fn clean_rejects_disabled_server() {
+    let ours = "91c2aabbccddeeff";
+    let fixture = fleet_of([server("s01")
+        .pending_cleanup_for("old")
+        .claimed_by(ours)
+        .disabled()]);
+    let status = fixture.observed.servers.get(&name("s01"));
+    let state = pooldeck_model::server_state(&fixture.fleet, status, &name("s01"), now());
+    assert_eq!(state.label(), "needs cleanup");
+    let clean = Request::Clean(pooldeck_planner::ops::Clean::new(name("s01")));
+    let error = fixture.plan(&clean).unwrap_err().to_string();
+    assert!(error.contains("disabled"), "{error}");
+}
+
+#[test]
+fn unreachable_member_is_reported_and_counted() {
+    let mut fixture = web();
+    let status = fixture.observed.servers.get_mut(&name("s04")).unwrap();
+    status.error = server("s04").unreachable().status.error;
+    let nodes = &mut fixture.observed.pools.get_mut("web").unwrap().nodes;
+    nodes.get_mut("s01").unwrap().ready = false;
+    let request = Request::Resize(resize("web", "+8", ""));
+    let plan = fixture.plan(&request).unwrap();
+    assert_eq!(plan.summary.quorum.before, (0, 1));
+    assert_eq!(plan.summary.before.cores, 48);
+    insta::assert_snapshot!(plan.summary.unknown.join("\n"));
+}
+
+#[test]
+fn grow_uses_observed_version() {
+    let mut fixture = web();
+    let upgrade = |fixture: &mut TestFleet, only: &str| {
+        let nodes = &mut fixture.observed.pools.get_mut("web").unwrap().nodes;
+        for (name, node) in nodes {
+            let version = if name.contains(only) {
+                "v1.37.5"
+            } else {
+                "v1.37.3"
+            };
+            node.version = version.to_owned();
+        }
+    };
+    let request = Request::Resize(resize("web", "+8", ""));
+    upgrade(&mut fixture, "s01");
+    let error = fixture.plan(&request).unwrap_err().to_string();
+    assert!(error.contains("finish the upgrade first"), "{error}");
+    upgrade(&mut fixture, "");
+    let plan = fixture.plan(&request).unwrap();
+    assert_eq!(plan.pool.unwrap().version, "v1.37.5");
+    assert!(
+        plan.summary.notes[0].contains("v1.37.5"),
+        "{:?}",
+        plan.summary.notes
+    );
+}
+
+#[test]
+fn warns_before_draining_not_ready_node() {
+    let mut fixture = web();
+    let nodes = &mut fixture.observed.pools.get_mut("web").unwrap().nodes;
+    nodes.get_mut("s04").unwrap().ready = false;
+    let mut request = resize("web", "", "");
+    request.remove = [name("s04")].into();
+    let plan = fixture.plan(&Request::Resize(request)).unwrap();
+    let blocked = plan.summary.all_blocked(0).join("\n");
+    assert!(
+        blocked.starts_with("s04 is NotReady, so its pods cannot terminate"),
+        "{blocked}"
+    );
+}
+
+#[test]
+fn clean_skips_api_without_control_plane() {
+    let servers = [
+        server("s01"),
+        server("s02"),
+        server("s03").pending_cleanup_for("web"),
+    ];
+    let mut fixture = fleet_of(servers).pool("web", "s01", &["s02"]);
+    let request = Request::Clean(pooldeck_planner::ops::Clean::new(name("s03")));
+    let deletes_node = |fixture: &super::fixtures::TestFleet| {
+        let plan = fixture.plan(&request).unwrap();
+        let mut steps = plan.steps.iter();
+        steps.any(|step| step.action == pooldeck_planner::plan::Action::RemoveNode)
+    };
+    assert!(deletes_node(&fixture));
+    let web = fixture.fleet.pools.get_mut("web").unwrap();
+    web.members.remove("s01");
+    assert!(
+        !deletes_node(&fixture),
+        "no control plane can delete the node"
+    );
+}
+
+#[test]
+fn removing_last_healthy_worker_requires_name() {
+    let servers = ["s01", "s02", "s03"].map(|name| server(name).size(4, 16));
+    let mut fixture = fleet_of(servers).pool("web", "s01", &["s02", "s03"]);
+    let remove_s02 = |fixture: &TestFleet| {
+        let mut request = resize("web", "", "");
+        request.remove = [name("s02")].into();
+        fixture.plan(&Request::Resize(request)).unwrap().summary
+    };
+    let warnings = |summary: &PlanSummary| {
+        let lost = summary.all_lost(0).into_iter();
+        lost.filter(|line| line.starts_with("the last healthy worker; the rest (s03)"))
+            .count()
+    };
+    assert_eq!(warnings(&remove_s02(&fixture)), 0);
+    let nodes = &mut fixture.observed.pools.get_mut("web").unwrap().nodes;
+    nodes.get_mut("s03").unwrap().ready = false;
+    let summary = remove_s02(&fixture);
+    assert_eq!(warnings(&summary), 1, "{:?}", summary.warnings);
+    let Confirmation::TypeName { reason, .. } = &summary.confirm else {
+        panic!("{:?}", summary.confirm);
+    };
+    assert!(
+        reason.contains("no healthy worker would remain"),
+        "{reason}"
+    );
+}

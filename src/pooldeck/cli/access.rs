@@ -1,0 +1,241 @@
+//! `pooldeck pool kubeconfig`, `list-grants` and `revoke-grant`: manage access to a pool's cluster.
+
+use clap::{Args, builder::NonEmptyStringValueParser};
+use jiff::SignedDuration;
+use pooldeck_client::access::{GrantListJson, KubeconfigJson, PoolAccess, merge::UserKubeconfig};
+use pooldeck_model::{
+    Diagnostic, PoolName,
+    auth::access::{AccessChange, AccessRequest, AccessRole, Grant},
+    pool::automation::parse_duration,
+};
+use pooldeck_state::store::{
+    actor::{actor, login},
+    command::CommandKind,
+};
+use reqwest::Method;
+use serde::de::DeserializeOwned;
+use serde_json::json;
+
+use super::{
+    CliContext, CliError, CliResult, confirm, pool, session,
+    table::{Align::Left, field, table},
+};
+use crate::json::AccessPreviewJson;
+
+#[derive(Debug, Args)]
+pub struct KubeconfigArgs {
+    /// Pool name
+    name: PoolName,
+    /// User that the cluster's audit log names [default: your login, or the API token's name]
+    #[arg(long, requires = "role")]
+    user: Option<String>,
+    /// Built-in ClusterRole to grant [default: cluster-admin; required with --user]
+    #[arg(long)]
+    role: Option<AccessRole>,
+    /// Limit the access to this namespace [default: all; edit and admin exclude system namespaces]
+    #[arg(long, requires = "role")]
+    namespace: Option<String>,
+    /// Time until the access expires, from 10m to 720h [default: 8h]
+    #[arg(long)]
+    #[arg(value_name = "DURATION", value_parser = parse_duration)]
+    ttl: Option<SignedDuration>,
+    /// Sign in through the pool's OIDC provider, with kubelogin; the file has no secret
+    #[arg(long, conflicts_with_all = ["user", "role", "ttl"])]
+    oidc: bool,
+    /// Download the permanent admin certificate, which cannot be revoked; for emergencies
+    #[arg(long, conflicts_with_all = ["user", "role", "ttl", "oidc"])]
+    admin: bool,
+    /// Add a context to the first file in $KUBECONFIG, or to ~/.kube/config, instead of printing
+    #[arg(long)]
+    merge: bool,
+    /// Name for the context and cluster that --merge adds; with --user, --role, --oidc or --admin, the context is USER@NAME [default: the pool name]
+    #[arg(long, value_name = "NAME", requires = "merge", value_parser = NonEmptyStringValueParser::new())]
+    context: Option<String>,
+}
+
+#[expect(
+    clippy::redundant_closure_for_method_calls,
+    reason = "the method is not generic over the lifetime"
+)]
+pub fn kubeconfig(ctx: &mut CliContext<'_>, args: &KubeconfigArgs) -> CliResult {
+    let name = &args.name;
+    let user = args
+        .user
+        .clone()
+        .unwrap_or_else(|| AccessRequest::user_for(&login()));
+    let (role, ttl) = (
+        args.role.unwrap_or(AccessRole::ClusterAdmin),
+        args.ttl.unwrap_or(AccessRequest::DEFAULT_TTL),
+    );
+    let request =
+        AccessRequest::new(&user, role, args.namespace.as_deref(), ttl).map_err(CliError::Usage)?;
+    if ctx.flags.plan_only {
+        if args.admin || args.oidc {
+            return Err(CliError::usage(
+                "`--admin` and `--oidc` have no preview",
+                "omit `--plan-only`",
+            ));
+        }
+        return preview(ctx, name, &request);
+    }
+    let file = args.merge.then(UserKubeconfig::from_env).transpose()?;
+    let issued = if args.admin {
+        download_admin(ctx, name)?
+    } else if args.oidc {
+        perform(
+            ctx,
+            name,
+            (Method::GET, "oidc-kubeconfig", None),
+            |access| access.single_sign_on(),
+        )?
+    } else {
+        let body = json!({"user": args.user, "role": role, "namespace": args.namespace, "ttl_seconds": ttl.as_secs()});
+        perform(ctx, name, (Method::POST, "grants", Some(body)), |access| {
+            access.issue(&request)
+        })?
+    };
+    if let Some(grant) = &issued.grant {
+        ctx.note(format!("issued {grant}"))?;
+    }
+    issued
+        .warnings
+        .iter()
+        .try_for_each(|warning| ctx.warn(warning))?;
+    let Some(file) = file else {
+        if ctx.flags.json {
+            return ctx.print_json(&issued);
+        }
+        return ctx.print_all([issued.kubeconfig.trim_end()]);
+    };
+    let cluster = args.context.as_deref().unwrap_or(name.as_str());
+    // Only one's own full access gets the pool's plain name.
+    let owner = match (&issued.grant, args.admin) {
+        (None, true) => Some("kubernetes-admin"),
+        (None, false) => Some("oidc"),
+        (Some(grant), _) => {
+            Some(&*grant.user).filter(|_| args.user.is_some() || role != AccessRole::ClusterAdmin)
+        }
+    };
+    let context = file.merge(&issued.kubeconfig, cluster, owner)?;
+    let (name, path) = (&context.name, file.path().display());
+    let exit = ctx.done(format!("merged context \"{name}\" into {path}"))?;
+    if !context.is_current {
+        ctx.hint(format!(
+            "switch to it with `kubectl config use-context {name}`"
+        ))?;
+    }
+    Ok(exit)
+}
+
+fn preview(ctx: &mut CliContext<'_>, name: &PoolName, request: &AccessRequest) -> CliResult {
+    pool::find(&session::open(ctx)?.snapshot()?.fleet, name)?;
+    if ctx.flags.json {
+        return ctx.print_json(&AccessPreviewJson::from(request));
+    }
+    ctx.print(format!("Issue a kubeconfig for {name}"))?;
+    ctx.print_all(request.preview().map(|(label, value)| field(label, value)))
+}
+
+/// Runs `local` over the operator's SSH login or, with `--api`, has the captain do the same.
+fn perform<T: DeserializeOwned>(
+    ctx: &mut CliContext<'_>,
+    name: &PoolName,
+    (method, path, body): (Method, &str, Option<serde_json::Value>),
+    local: impl FnOnce(&PoolAccess<'_>) -> Result<T, Diagnostic>,
+) -> CliResult<T> {
+    if let Some(api) = session::api(ctx)? {
+        ctx.require_writable()?;
+        return Ok(api.call(&method, &format!("v1/pools/{name}/{path}"), body.as_ref())?);
+    }
+    let opened = session::open_for_ssh(ctx)?;
+    let snapshot = opened.snapshot()?;
+    Ok(local(&PoolAccess {
+        store: &*opened.store,
+        snapshot: &snapshot,
+        pool: pool::find(&snapshot.fleet, name)?,
+        by: &actor(),
+    })?)
+}
+
+/// Downloads the permanent admin certificate, once the pool's name has been typed.
+fn download_admin(ctx: &mut CliContext<'_>, name: &PoolName) -> CliResult<KubeconfigJson> {
+    let kind = CommandKind::Access(name.clone(), AccessChange::DownloadAdmin);
+    let opened = session::open_writable(ctx)?;
+    let preview = super::command::authorized_preview(ctx, &opened, &kind)?;
+    let typed = preview
+        .required_name()
+        .map(|(name, reason)| confirm::name(ctx, name, reason))
+        .transpose()?;
+    let call = (
+        Method::POST,
+        "admin-kubeconfig",
+        Some(json!({"confirm": typed})),
+    );
+    perform(ctx, name, call, |access| access.admin(typed))
+}
+
+/// Prints the grants of `subject`, or all if it is empty.
+pub fn list(ctx: &mut CliContext<'_>, name: &PoolName, subject: &str) -> CliResult {
+    let path = format!("grants/{subject}");
+    let call = (Method::GET, path.trim_end_matches('/'), None);
+    let found: GrantListJson = perform(ctx, name, call, |access| access.list(subject))?;
+    if ctx.flags.json {
+        return ctx.print_json(&found);
+    }
+    let now = ctx.now();
+    let cells = |it: &Grant| {
+        let expires = if it.expires <= now {
+            "expired".to_owned()
+        } else if found.pending_revocations.contains(&it.id) {
+            "revocation pending".to_owned()
+        } else {
+            it.expires.to_string()
+        };
+        [
+            it.id.clone(),
+            it.user.clone(),
+            it.role.to_string(),
+            expires,
+            found
+                .issuers
+                .get(&it.id)
+                .map_or("-", String::as_str)
+                .to_owned(),
+            it.scope(),
+        ]
+    };
+    let heading = [
+        "GRANT",
+        "USER",
+        "ROLE",
+        "EXPIRES",
+        "ISSUED BY",
+        "NAMESPACES",
+    ]
+    .map(|title| (title, Left));
+    ctx.print_all(table(
+        heading,
+        &found.grants.iter().map(cells).collect::<Vec<_>>(),
+    ))
+}
+
+/// Revokes the grants of `subject`. With `--plan-only`, lists them instead.
+pub fn revoke(ctx: &mut CliContext<'_>, name: &PoolName, subject: &str) -> CliResult {
+    if ctx.flags.plan_only {
+        return list(ctx, name, subject);
+    }
+    let call = (Method::DELETE, &*format!("grants/{subject}"), None);
+    let revoked: GrantListJson = perform(ctx, name, call, |access| access.revoke(subject))?;
+    if revoked
+        .grants
+        .iter()
+        .any(|grant| grant.role != AccessRole::View)
+    {
+        ctx.warn("whatever the user has created stays, including other credentials; see \"After a leak\" in the security guide")?;
+    }
+    if ctx.flags.json {
+        return ctx.print_json(&revoked);
+    }
+    let ids: Vec<&str> = revoked.grants.iter().map(|it| it.id.as_str()).collect();
+    ctx.print_all([format!("revoked {}", ids.join(", "))])
+}

@@ -1,0 +1,76 @@
+//! Confirmation by prompt, `--yes` or `--confirm`.
+
+use pooldeck_model::{Diagnostic, ErrorKind};
+use pooldeck_planner::{ops::Plan, plan::Confirmation};
+
+use super::{CliContext, CliError, CliResult, flags::shell_word};
+
+/// Obtains the confirmation that `plan` requires. Returns the name, if the operator gave one.
+pub fn plan(ctx: &mut CliContext<'_>, plan: &Plan) -> CliResult<Option<String>> {
+    match (&plan.summary.confirm, ctx.flags.confirm.clone()) {
+        (Confirmation::TypeName { name, reason }, _) => self::name(ctx, name, reason).map(Some),
+        // The pool name is the stronger confirmation, so it also counts as yes.
+        (Confirmation::Yes, Some(given)) if !ctx.flags.yes => match plan.request.pool() {
+            Some(pool) if given == pool.as_str() => Ok(Some(given)),
+            _ => Err(mismatch(&given)),
+        },
+        (Confirmation::Yes, _) => yes(ctx, "apply this plan").map(|()| None),
+    }
+}
+
+/// Asks a yes/no question. `action` is an imperative phrase such as `cancel run 3`.
+pub fn yes(ctx: &mut CliContext<'_>, action: &str) -> CliResult<()> {
+    if ctx.flags.yes {
+        return Ok(());
+    }
+    if !ctx.interactive {
+        return Err(required()
+            .with_hint(format!("add `--yes` to {action}"))
+            .into());
+    }
+    match ctx
+        .prompt(&format!("{action}? [y/N]"))?
+        .to_lowercase()
+        .as_str()
+    {
+        "y" | "yes" => Ok(()),
+        _ => {
+            Err(Diagnostic::new(ErrorKind::Cancelled, "not confirmed; nothing was changed").into())
+        }
+    }
+}
+
+/// Requires `name` to be typed or passed with `--confirm`. `--yes` is never enough.
+pub fn name(ctx: &mut CliContext<'_>, name: &str, reason: &str) -> CliResult<String> {
+    let given = match ctx.flags.confirm.clone() {
+        Some(given) => given,
+        None if ctx.interactive => ctx.prompt(&format!("{reason}\ntype \"{name}\" to confirm:"))?,
+        None => {
+            let hint = format!(
+                "add `--confirm {}`; `--yes` is not sufficient",
+                shell_word(name)
+            );
+            return Err(required().with_cause(reason).with_hint(hint).into());
+        }
+    };
+    if given == name {
+        Ok(given)
+    } else {
+        Err(mismatch(&given))
+    }
+}
+
+pub fn required() -> Diagnostic {
+    Diagnostic::new(
+        ErrorKind::FailedPrecondition,
+        "confirmation required; nothing was changed",
+    )
+}
+
+fn mismatch(given: &str) -> CliError {
+    CliError::failed(
+        ErrorKind::InvalidInput,
+        format!("confirmation \"{given}\" does not match; nothing was changed"),
+        "enter the name exactly as the prompt shows it; without `--confirm`, the command says which",
+    )
+}

@@ -1,0 +1,66 @@
+//! The flags that narrow the `list` commands.
+
+use clap::Args;
+use pooldeck_model::{PoolName, name::natural_cmp, pool::labels::LabelSelector};
+use pooldeck_state::status::{FleetStatus, ServerRow};
+
+use super::{CliResult, pool};
+
+/// Selects rows by their STATE column.
+#[derive(Debug, Args)]
+pub struct StateFilter {
+    /// Show only those with one of these comma-separated values in the STATE column
+    #[arg(long, value_delimiter = ',')]
+    state: Vec<String>,
+}
+
+impl StateFilter {
+    /// Returns whether a row with this state is selected. Case is ignored, and `-` matches a space.
+    pub fn matches(&self, state: &str) -> bool {
+        let normalize = |text: &str| text.to_lowercase().replace('-', " ");
+        self.state.is_empty()
+            || self
+                .state
+                .iter()
+                .any(|it| normalize(it) == normalize(state))
+    }
+}
+
+/// Selects the servers that match every given flag.
+#[derive(Debug, Args)]
+pub struct ServerFilter {
+    /// Show only the members of this pool
+    #[arg(long, value_name = "NAME")]
+    pool: Option<PoolName>,
+    #[command(flatten)]
+    state: StateFilter,
+    /// Show only the servers in one of these comma-separated zones
+    #[arg(long, value_delimiter = ',')]
+    zone: Vec<String>,
+    /// Show only the servers that match this label selector, such as disk=ssd
+    #[arg(short = 'l', long)]
+    selector: Option<LabelSelector>,
+}
+
+impl ServerFilter {
+    /// Returns the selected servers in natural order. Fails if the pool does not exist.
+    pub fn select<'s>(&self, status: &'s FleetStatus) -> CliResult<Vec<&'s ServerRow>> {
+        let (fleet, observed) = (&status.snapshot.fleet, &status.snapshot.observed);
+        if let Some(name) = &self.pool {
+            pool::find(fleet, name)?;
+        }
+        let has_labels = |row: &ServerRow| {
+            let both = self.selector.as_ref().zip(fleet.servers.get(&row.name));
+            both.is_none_or(|(selector, it)| selector.matches(it, observed.facts(&row.name)))
+        };
+        let is_selected = |row: &&ServerRow| {
+            (self.pool.is_none() || row.pool == self.pool)
+                && self.state.matches(row.state_label())
+                && (self.zone.is_empty() || row.zone.iter().any(|it| self.zone.contains(it)))
+                && has_labels(row)
+        };
+        let mut rows: Vec<_> = status.servers.iter().filter(is_selected).collect();
+        rows.sort_by(|a, b| natural_cmp(a.name.as_str(), b.name.as_str()));
+        Ok(rows)
+    }
+}

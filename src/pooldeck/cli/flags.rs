@@ -1,0 +1,212 @@
+//! Flags that several commands share.
+
+use std::{
+    ffi::OsString,
+    path::{self, PathBuf},
+};
+
+use clap::{Arg, ArgMatches, Args, arg, parser::ValueSource};
+use pooldeck_planner::plan::command::{PROGRAM, quoted};
+
+const STORE_VARIABLE: &str = "POOLDECK_STORE";
+
+/// Flags that select the fleet. They may appear before or after the subcommand.
+#[derive(Debug, Clone, Args)]
+#[command(next_help_heading = "Global options")]
+pub struct GlobalFlags {
+    #[arg(
+        long,
+        global = true,
+        value_name = "PATH",
+        help = "Inventory file, directory or ansible.cfg [default: $POOLDECK_INVENTORY, ./ansible.cfg, ./inventory, ~/.config/pooldeck/inventory]"
+    )]
+    pub inventory: Option<PathBuf>,
+    #[arg(long, global = true, value_name = "URL")]
+    #[arg(env = STORE_VARIABLE, hide_env_values = true)]
+    #[arg(help = "State store: sqlite:FILE or etcd://HOST,HOST,HOST/PREFIX")]
+    pub store: Option<String>,
+    #[arg(long, global = true, value_name = "URL")]
+    #[arg(
+        help = "Use a captain's HTTP API, with the token in $POOLDECK_TOKEN or $POOLDECK_TOKEN_FILE"
+    )]
+    #[arg(env = "POOLDECK_API", hide_env_values = true)]
+    pub api: Option<String>,
+    /// Reject all changes and do not start a captain
+    #[arg(long, global = true)]
+    pub read_only: bool,
+}
+
+impl GlobalFlags {
+    /// Returns the arguments that make another `pooldeck` process use the same fleet.
+    pub fn fleet_args(&self) -> Vec<OsString> {
+        let mut args = Vec::new();
+        let inherited = std::env::var(STORE_VARIABLE).ok();
+        if let Some(store) = self.store.as_ref().filter(|_| self.store != inherited) {
+            args.extend(["--store".into(), store.into()]);
+        }
+        if let Some(api) = &self.api {
+            args.extend(["--api".into(), api.into()]);
+        }
+        if let Some(inventory) = &self.inventory {
+            let inventory = path::absolute(inventory).unwrap_or_else(|_| inventory.clone());
+            args.extend(["--inventory".into(), inventory.into()]);
+        }
+        args
+    }
+
+    /// Returns `pooldeck` followed by [`Self::fleet_args`], quoted for a shell.
+    pub fn program(&self) -> String {
+        let mut words = vec![PROGRAM.to_owned()];
+        words.extend(
+            self.fleet_args()
+                .iter()
+                .map(|arg| shell_word(&arg.to_string_lossy())),
+        );
+        words.join(" ")
+    }
+}
+
+/// Quotes `text` if a shell would not read it as one literal word.
+pub(super) fn shell_word(text: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:=".contains(c);
+    if text.chars().all(is_plain) {
+        text.to_owned()
+    } else {
+        quoted(text)
+    }
+}
+
+/// Flags of the dashboard.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
+#[command(next_help_heading = "Dashboard options")]
+pub struct DisplayFlags {
+    /// Colour theme: palette, light, dark, colour-blind, mono or a theme file
+    #[arg(long, value_name = "NAME|FILE")]
+    pub theme: Option<String>,
+    /// Use only ASCII characters (automatic if the locale is not UTF-8)
+    #[arg(long)]
+    pub ascii: bool,
+    /// Limit background updates to about 150 bytes per second
+    #[arg(long)]
+    pub slow_link: bool,
+}
+
+/// Values of the output, confirmation and waiting flags.
+///
+/// A subcommand opts in with `#[command(args = ...)]` and the functions below, so that its help
+/// lists only flags that it honours. The others keep their default values.
+#[derive(Debug, Clone, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent flags")]
+pub struct CommandFlags {
+    pub json: bool,
+    pub csv: bool,
+    pub plan_only: bool,
+    /// Prefix of the plan ID that the operator reviewed.
+    pub plan: Option<String>,
+    pub verbose: bool,
+    pub yes: bool,
+    pub confirm: Option<String>,
+    /// `None` if neither `--wait` nor `--no-wait` was given.
+    pub wait: Option<bool>,
+}
+
+impl CommandFlags {
+    pub(super) fn from_matches(root: &ArgMatches) -> Self {
+        let matches = leaf(root);
+        let is_set = |id| matches!(matches.try_get_one::<bool>(id), Ok(Some(true)));
+        let value = |id| matches.try_get_one::<String>(id).ok().flatten().cloned();
+        Self {
+            json: explicit_output(matches).or(explicit_output(root)) == Some("json"),
+            csv: explicit_output(matches) == Some("csv"),
+            plan_only: is_set("plan-only"),
+            plan: value("plan"),
+            verbose: is_set("verbose"),
+            yes: is_set("yes"),
+            confirm: value("confirm"),
+            wait: (is_set("wait") || is_set("no-wait")).then(|| is_set("wait")),
+        }
+    }
+}
+
+/// Returns the matches of the innermost subcommand.
+fn leaf(matches: &ArgMatches) -> &ArgMatches {
+    matches.subcommand().map_or(matches, |(_, it)| leaf(it))
+}
+
+fn output_format(matches: &ArgMatches) -> Option<&str> {
+    matches
+        .try_get_one::<String>("output")
+        .ok()?
+        .map(String::as_str)
+}
+
+fn explicit_output(matches: &ArgMatches) -> Option<&str> {
+    output_format(matches)
+        .filter(|_| matches.value_source("output") == Some(ValueSource::CommandLine))
+}
+
+/// Returns whether a leading `--output` is not followed by a command that has this flag.
+pub(super) fn has_unused_output(root: &ArgMatches) -> bool {
+    explicit_output(root).is_some()
+        && (root.subcommand().is_none() || output_format(leaf(root)).is_none())
+}
+
+/// Returns `--output` and the flags in `names`, which are separated by spaces.
+pub(super) fn named(names: &str) -> Vec<Arg> {
+    let has = |name: &str| names.split(' ').any(|it| it == name);
+    let no_wait = if has("wait") {
+        no_wait()
+    } else {
+        arg!(--"no-wait" "Return once the captain has accepted the change")
+    };
+    let all = [
+        plan_only(),
+        plan(),
+        yes(),
+        confirm(),
+        wait(),
+        no_wait,
+        verbose(),
+    ];
+    let named = all.into_iter().filter(|it| has(it.get_id().as_str()));
+    named.chain([output()]).collect()
+}
+
+pub(super) fn output() -> Arg {
+    arg!(-o --output <FORMAT> "Output format")
+        .value_parser(["table", "json"])
+        .default_value("table")
+}
+
+pub(super) fn plan_only() -> Arg {
+    arg!(--"plan-only" "Print the preview without changing anything")
+}
+
+fn plan() -> Arg {
+    arg!(--plan <ID> "Proceed only if the plan still has this ID (at least 4 characters)")
+        .value_parser(|id: &str| match id.len() {
+            ..4 => Err("give at least 4 characters of the plan ID"),
+            _ => Ok(id.to_owned()),
+        })
+}
+
+pub(super) fn verbose() -> Arg {
+    arg!(-v --verbose "Show all details, and script output while following a run")
+}
+
+pub(super) fn yes() -> Arg {
+    arg!(-y --yes "Skip the yes/no prompt")
+}
+
+pub(super) fn confirm() -> Arg {
+    arg!(--confirm <NAME> "Confirm a destructive change with the name that the prompt asks for")
+}
+
+pub(super) fn wait() -> Arg {
+    arg!(--wait "Follow the run until it ends or needs operator action")
+}
+
+pub(super) fn no_wait() -> Arg {
+    arg!(--"no-wait" "Return without following the run (the default without a terminal)")
+        .overrides_with("wait")
+}

@@ -1,0 +1,279 @@
+//! Prints the progress of a run until it ends. Interrupting this never affects the run.
+
+use std::{
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    thread,
+    time::{Duration, Instant},
+};
+
+use pooldeck_client::{OpenStore, POLL_INTERVAL, RunFollower, RunUpdate};
+use pooldeck_model::RunId;
+use pooldeck_state::{
+    run::{EventKind, Outcome, StepTimings},
+    status::{
+        Health,
+        events::{self, BriefLog},
+    },
+};
+
+use super::{
+    CliContext, CliExit, CliResult,
+    progress::LiveProgress,
+    session,
+    slow_steps::{SAMPLE_INTERVAL, SlowSteps},
+    style::Tone,
+};
+use crate::json::{OperationJson, PlanJson};
+
+/// Delay after a captain failed to start. The host may be overloaded.
+const AUTOSTART_RETRY: Duration = Duration::from_secs(10);
+
+/// Prints `run ID STATUS`, or the run as JSON, without waiting for it.
+pub fn detach(
+    ctx: &mut CliContext<'_>,
+    opened: &OpenStore,
+    id: RunId,
+    plan: Option<PlanJson>,
+    status: &str,
+) -> CliResult {
+    let (run, _) = pooldeck_client::read_run(&*opened.store, id)?;
+    if ctx.flags.json {
+        return ctx.print_json(&OperationJson {
+            plan,
+            run: (&run).into(),
+        });
+    }
+    ctx.print(format!("run {id} {status}"))?;
+    ctx.hint(if run.paused.is_some() {
+        format!("continue with `pooldeck run resume {id}`")
+    } else {
+        format!("follow it with `pooldeck run show {id} --wait`")
+    })?;
+    Ok(CliExit::Success)
+}
+
+/// Follows a run until it ends, it needs operator action or the user presses Ctrl-C.
+pub fn follow(
+    ctx: &mut CliContext<'_>,
+    opened: &OpenStore,
+    id: RunId,
+    plan: Option<PlanJson>,
+) -> CliResult {
+    let interrupted = interrupt_flag()?;
+    if let Some(RunUpdate { run, stopped, .. }) = &watch(ctx, opened, id, &interrupted)? {
+        if let Some(next) = run.next {
+            for line in events::result_lines(run) {
+                ctx.note(line)?;
+            }
+            return follow(ctx, opened, next, plan);
+        }
+        if run.is_open() {
+            ctx.note(format!("run {id} needs operator action"))?;
+            ctx.hint(if *stopped {
+                "clear the emergency stop with `pooldeck resume`".to_owned()
+            } else if run.has_timed_out() {
+                run.resume_hint().to_string()
+            } else {
+                format!("see `pooldeck run show {id}`")
+            })?;
+        }
+        if ctx.flags.json {
+            ctx.print_json(&OperationJson {
+                plan,
+                run: run.into(),
+            })?;
+        } else if run.outcome.is_some() {
+            ctx.print_all(events::result_lines(run))?;
+        }
+        if let Some(hint) = events::support_hint(run) {
+            ctx.hint(hint)?;
+        }
+        return Ok(run.outcome.as_ref().map_or(CliExit::NeedsOperator, exit));
+    }
+    let snapshot = opened.snapshot()?;
+    let status = snapshot
+        .runs
+        .get(&id)
+        .map_or("has ended", |run| snapshot.detached_status(run));
+    ctx.note(format!("\nrun {id} {status}"))?;
+    ctx.hint(format!(
+        "use `pooldeck run show {id}` or `pooldeck run cancel {id}`"
+    ))?;
+    Ok(CliExit::Cancelled)
+}
+
+/// Follows concurrent runs one after another, and prints the result of each unless the output is JSON.
+///
+/// Returns the exit status for the first run that has not succeeded.
+pub fn follow_all(
+    ctx: &mut CliContext<'_>,
+    opened: &OpenStore,
+    runs: &[RunId],
+) -> CliResult<Option<CliExit>> {
+    let (interrupted, mut failure) = (interrupt_flag()?, None);
+    for &id in runs {
+        let Some(RunUpdate { run, .. }) = &watch(ctx, opened, id, &interrupted)? else {
+            ctx.note("\nthe runs continue; see `pooldeck run list`")?;
+            return Ok(Some(CliExit::Cancelled));
+        };
+        if run.is_open() {
+            ctx.note(format!(
+                "run {id} needs operator action; see `pooldeck run show {id}`"
+            ))?;
+        } else if !ctx.flags.json {
+            ctx.print_all(events::result_lines(run))?;
+        }
+        let status = run.outcome.as_ref().map_or(CliExit::NeedsOperator, exit);
+        failure = failure.or((status != CliExit::Success).then_some(status));
+    }
+    Ok(failure)
+}
+
+/// Shows progress until the run ends or cannot continue. Returns `None` if interrupted.
+fn watch(
+    ctx: &mut CliContext<'_>,
+    opened: &OpenStore,
+    id: RunId,
+    interrupted: &AtomicBool,
+) -> CliResult<Option<RunUpdate>> {
+    let live = if !ctx.flags.json && LiveProgress::is_supported() {
+        Some(LiveProgress::new(StepTimings::from_runs(
+            &opened.snapshot()?.runs,
+            Some(id),
+        ))?)
+    } else {
+        None
+    };
+    let mut log = BriefLog::new(live.is_none());
+    let mut follower = RunFollower::new(id);
+    let (mut latest, mut had_captain) = (None, true);
+    let (mut slow_steps, mut sampled) = (SlowSteps::default(), Instant::now());
+    while !interrupted.load(Ordering::Relaxed) {
+        // Buffered, so that the live lines are hidden only if there is something to print.
+        let mut messages = Vec::new();
+        let buffered = &mut ctx.buffered(&mut messages);
+        let delay = match follower.poll(&*opened.store)? {
+            Some(update) => {
+                print_update(buffered, &mut log, latest.insert(update))?;
+                POLL_INTERVAL
+            }
+            None => check_captain(buffered, opened, &mut had_captain)?,
+        };
+        if let Some(RunUpdate { run, .. }) = &latest
+            && sampled.elapsed() >= SAMPLE_INTERVAL
+        {
+            sampled = Instant::now();
+            let time = events::clock(buffered.now());
+            for notice in slow_steps.sample(run, |step| follower.last_line(step)) {
+                buffered.note(format!("{time}  {notice}"))?;
+            }
+        }
+        match &live {
+            Some(live) if !messages.is_empty() => live.suspend(|| ctx.write_stderr(&messages))?,
+            _ => ctx.write_stderr(&messages)?,
+        }
+        if let Some(RunUpdate { run, stopped, .. }) = &latest {
+            // A script would wait forever for a run that is stopped or needs an operator.
+            if !run.is_open() || *stopped || run.needs_operator() {
+                if let Some(live) = live {
+                    live.finish(ctx, run)?;
+                }
+                return Ok(latest);
+            }
+            if let Some(live) = &live {
+                live.draw(ctx, run);
+            }
+        }
+        thread::sleep(delay);
+    }
+    if let Some(live) = live {
+        live.abandon();
+    }
+    Ok(None)
+}
+
+/// Replaces the captain if it has died. Returns the time until the next poll.
+fn check_captain(
+    ctx: &mut CliContext<'_>,
+    opened: &OpenStore,
+    had_captain: &mut bool,
+) -> CliResult<Duration> {
+    match session::try_ensure_captain(ctx, opened) {
+        Ok(has_captain) => {
+            if *had_captain && !has_captain {
+                ctx.warn("no captain is running, so the run cannot make progress")?;
+                ctx.hint("start one with `pooldeck captain --inventory PATH`")?;
+            }
+            *had_captain = has_captain;
+            Ok(POLL_INTERVAL)
+        }
+        Err(error) => {
+            ctx.warn(error)?;
+            Ok(AUTOSTART_RETRY)
+        }
+    }
+}
+
+fn print_update(ctx: &mut CliContext<'_>, log: &mut BriefLog, update: &RunUpdate) -> CliResult<()> {
+    let RunUpdate {
+        run, new_events, ..
+    } = update;
+    let verbose = ctx.flags.verbose;
+    for event in new_events {
+        let line = if verbose {
+            events::line(run, event)
+        } else {
+            log.line(run, event)
+        };
+        let tone = match event.kind {
+            EventKind::Failed { .. } | EventKind::UndoFailed { .. } => Tone::Health(Health::Down),
+            _ => Tone::Plain,
+        };
+        if let Some(line) = line {
+            ctx.note_styled(&[vec![(tone, line)]])?;
+        }
+    }
+    if new_events
+        .iter()
+        .any(|event| matches!(event.kind, EventKind::Blocked { .. }))
+    {
+        for line in events::blocked_drain_lines(run) {
+            ctx.note(line)?;
+        }
+    }
+    for (server, line) in update.new_output.iter().filter(|_| verbose) {
+        ctx.note(format!("{:10}{server}  {}", "", line.text))?;
+    }
+    Ok(())
+}
+
+pub const fn exit(outcome: &Outcome) -> CliExit {
+    match outcome {
+        Outcome::Succeeded => CliExit::Success,
+        Outcome::Degraded(_)
+        | Outcome::SucceededWithout(_)
+        | Outcome::Failed(_)
+        | Outcome::RolledBack => CliExit::Failure,
+        Outcome::Cancelled => CliExit::Cancelled,
+        Outcome::Stuck(_) => CliExit::NeedsOperator,
+    }
+}
+
+/// Returns a flag that Ctrl-C sets.
+pub fn interrupt_flag() -> io::Result<Arc<AtomicBool>> {
+    let interrupted = Arc::new(AtomicBool::new(false));
+    let flag = Arc::clone(&interrupted);
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    thread::spawn(move || {
+        if runtime.block_on(tokio::signal::ctrl_c()).is_ok() {
+            flag.store(true, Ordering::Relaxed);
+        }
+    });
+    Ok(interrupted)
+}

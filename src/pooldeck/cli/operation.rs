@@ -1,0 +1,153 @@
+//! The steps common to every operation: preview, confirm, submit and follow.
+
+use std::{collections::BTreeSet, io};
+
+use pooldeck_client::{MAX_FACTS_AGE, OpenStore};
+use pooldeck_model::{Diagnostic, ErrorKind, ServerName};
+use pooldeck_planner::ops::{Plan, Request};
+use pooldeck_state::{
+    run::StepTimings,
+    status::review::PlanReview,
+    store::{command::CommandKind, snapshot::SnapshotReader},
+};
+
+use super::{
+    CliContext, CliError, CliExit, CliResult, confirm, follow, preview,
+    session::{self, Accepted},
+    style::OutputStyle,
+};
+use crate::json::PlanJson;
+
+/// Maximum rounds of probing. Fresh facts can make the planner select other servers.
+const MAX_PROBE_ROUNDS: usize = 3;
+
+/// Previews `request` and, once it is confirmed, has the captain execute it.
+pub fn run(
+    ctx: &mut CliContext<'_>,
+    opened: &OpenStore,
+    mut reader: SnapshotReader,
+    request: &Request,
+) -> CliResult {
+    let plan = current_plan(ctx, opened, &mut reader, request)??;
+    let snapshot = reader.snapshot();
+    check_plan_id(ctx, &plan)?;
+    let timings = StepTimings::from_runs(&snapshot.runs, None);
+    let review = PlanReview::new(&plan, &timings);
+    let document = PlanJson::from(&plan);
+
+    if ctx.flags.plan_only || plan.is_empty() {
+        if ctx.flags.json {
+            ctx.print_json(&document)?;
+        } else {
+            let style = OutputStyle::detect(&io::stdout());
+            ctx.print_styled(&preview::lines(ctx, &plan, &review, style))?;
+        }
+        if plan.is_empty() {
+            ctx.note("nothing to do")?;
+        }
+        return Ok(CliExit::Success);
+    }
+
+    if !ctx.flags.json || ctx.interactive {
+        let style = OutputStyle::detect(&io::stderr());
+        ctx.note_styled(&preview::lines(ctx, &plan, &review, style))?;
+    }
+    let typed = confirm::plan(ctx, &plan)?;
+    let plan = Box::new(plan);
+    let id = match session::submit(ctx, opened, CommandKind::Confirm(plan).typed(typed))? {
+        Accepted::Run(id) => id,
+        Accepted::Done(message) => {
+            let error = Diagnostic::new(ErrorKind::Internal, "the captain did not start a run");
+            return Err(error.with_cause(message).into());
+        }
+    };
+    if ctx.waits() {
+        ctx.note(format!("run {id} started"))?;
+        return follow::follow(ctx, opened, id, Some(document));
+    }
+    follow::detach(ctx, opened, id, Some(document), "started")
+}
+
+/// Plans `request` with fresh facts. The inner error is the planner's.
+pub fn current_plan(
+    ctx: &mut CliContext<'_>,
+    opened: &OpenStore,
+    reader: &mut SnapshotReader,
+    request: &Request,
+) -> CliResult<Result<Plan, Diagnostic>> {
+    let snapshot = reader.snapshot();
+    if let Some(error) = snapshot.inventory.blocking_error() {
+        return Err(CliError::Usage(error));
+    }
+    // Probe first, because simulating drains is slow on a large cluster.
+    let is_probed_first = !ctx.global.read_only && opened.store.remote().is_none();
+    let mut plan = (!is_probed_first)
+        .then(|| pooldeck_client::plan(&*opened.store, snapshot, request, ctx.now()));
+    let mut checked = BTreeSet::new();
+    for _ in 0..MAX_PROBE_ROUNDS {
+        let snapshot = reader.snapshot();
+        let stale = match (request.inspects(), &plan) {
+            (Some(server), _) => BTreeSet::from([server.clone()]),
+            (None, None) => pooldeck_client::stale_before_preview(snapshot, request, ctx.now()),
+            (None, Some(plan)) => pooldeck_client::stale_for_preview(
+                snapshot,
+                Some(request),
+                plan.as_ref().ok(),
+                MAX_FACTS_AGE,
+                ctx.now(),
+            ),
+        };
+        let due = stale
+            .difference(&checked)
+            .filter(|name| snapshot.fleet.servers.contains_key(*name));
+        if check_servers(ctx, opened, due.cloned().collect())? {
+            checked.extend(stale);
+            reader.refresh(&*opened.store)?;
+        } else if plan.is_some() {
+            break;
+        }
+        plan = Some(pooldeck_client::plan(
+            &*opened.store,
+            reader.snapshot(),
+            request,
+            ctx.now(),
+        ));
+    }
+    Ok(plan.unwrap_or_else(|| {
+        pooldeck_client::plan(&*opened.store, reader.snapshot(), request, ctx.now())
+    }))
+}
+
+/// Asks the captain to probe `servers` and run preflight on them. Returns whether it sent a request.
+pub fn check_servers(
+    ctx: &mut CliContext<'_>,
+    opened: &OpenStore,
+    servers: Vec<ServerName>,
+) -> CliResult<bool> {
+    if servers.is_empty() || ctx.global.read_only {
+        return Ok(false);
+    }
+    // A preview must work on a full disk, and the captain checks again on confirmation.
+    match session::submit(ctx, opened, CommandKind::Check(servers)) {
+        // A viewer's preview uses the last report.
+        Err(CliError::Failed(error)) if error.kind == ErrorKind::PermissionDenied => (),
+        Err(error) => ctx.warn(format!("failed to probe the servers: {error}"))?,
+        Ok(_) => (),
+    }
+    Ok(true)
+}
+
+/// Fails if `--plan` names a different plan than the current one.
+fn check_plan_id(ctx: &CliContext<'_>, plan: &Plan) -> CliResult<()> {
+    match &ctx.flags.plan {
+        Some(reviewed) if !plan.id.0.starts_with(reviewed) => Err(CliError::failed(
+            ErrorKind::Conflict,
+            format!(
+                "the plan has changed from {reviewed} to {}",
+                plan.id.short()
+            ),
+            format!("review it with `{} --plan-only`", plan.request),
+        )),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,408 @@
+//! `pooldeck pool`: lists and shows pools.
+
+use jiff::Timestamp;
+use pooldeck_client::{OpenStore, declarative::Difference};
+use pooldeck_model::{
+    AutomationMode, Fleet, Pool, PoolName, PoolUpdate, Role, name::natural_cmp,
+    text::plural::count, usage::Ratio,
+};
+use pooldeck_planner::ops::Request;
+use pooldeck_state::{
+    status::{
+        FleetStatus, PoolRow, ResourceTotals, Total, automation, details,
+        format::{amount, exact_age, sentence},
+        upgrades::{AvailableUpgrades, ComponentUpgrades, UpgradeChoice},
+    },
+    store::{command::CommandKind, snapshot::Snapshot},
+};
+
+use super::{
+    CliContext, CliError, CliResult, access, alert,
+    args::PoolCommand,
+    backup, diff,
+    filter::StateFilter,
+    pool_logs, pool_usage, run, server, session,
+    table::{
+        Align::{self, Left, Right},
+        field, or_dash, percent, table,
+    },
+};
+use crate::json::{PoolDetailJson, PoolListJson, SettingsPreviewJson};
+
+const MILLICORES_PER_CORE: u64 = 1000;
+const BYTES_PER_GIB: u64 = 1 << 30;
+const COLUMNS: usize = 17;
+
+pub fn dispatch(ctx: &mut CliContext<'_>, command: &PoolCommand) -> CliResult {
+    match command {
+        PoolCommand::List(states) => list(ctx, states),
+        PoolCommand::Show { name } => show(ctx, name),
+        PoolCommand::Export { names } => diff::export(ctx, names),
+        PoolCommand::Usage(args) => pool_usage::usage(ctx, args),
+        PoolCommand::Logs(args) => pool_logs::logs(ctx, args),
+        PoolCommand::Kubeconfig(args) => access::kubeconfig(ctx, args),
+        PoolCommand::ListGrants { name } => access::list(ctx, name, ""),
+        PoolCommand::RevokeGrant { name, subject } => access::revoke(ctx, name, subject),
+        PoolCommand::CreateBackupKey { file } => backup::create_key(ctx, file),
+        PoolCommand::ListBackups { name, from } => backup::list(ctx, name, from.as_ref()),
+    }
+}
+
+pub fn find<'f>(fleet: &'f Fleet, name: &PoolName) -> CliResult<&'f Pool> {
+    fleet
+        .pools
+        .get(name)
+        .ok_or_else(|| CliError::not_found("pool", name))
+}
+
+/// Starts a captain if the pool's settings need one, and points out what would keep automation from
+/// doing what the operator expects.
+pub fn explain_settings(
+    ctx: &mut CliContext<'_>,
+    opened: &OpenStore,
+    name: &PoolName,
+) -> CliResult<()> {
+    let snapshot = &opened.snapshot()?;
+    let pool = find(&snapshot.fleet, name)?;
+    let runs = snapshot
+        .runs
+        .values()
+        .filter(|it| it.is_open() && it.automation().is_some());
+    for run in runs.filter(|it| it.plan().request.pool() == Some(name)) {
+        let (id, title) = (run.id(), &run.plan().summary.title);
+        ctx.warn(format!("automatic run {id} continues with the old settings: {title}; to stop it, run `pooldeck run cancel {id}`"))?;
+    }
+    if !pool.needs_captain() {
+        return Ok(());
+    }
+    let settings = &pool.automation;
+    let without_bmc = pool
+        .with_role(Role::Worker)
+        .filter(|(name, _)| {
+            snapshot
+                .fleet
+                .servers
+                .get(*name)
+                .is_none_or(|it| it.bmc.is_none())
+        })
+        .count();
+    if settings.auto_heal == AutomationMode::Auto && without_bmc > 0 {
+        ctx.warn(format!("{} without `pooldeck_bmc` can be replaced, but you must confirm the release of their pods", count(without_bmc, "worker")))?;
+    }
+    if !settings.upper_limit().covers(pool.capacity()) {
+        ctx.warn("the pool is above its maximum; autoscaling removes only underused workers")?;
+    }
+    session::ensure_captain(ctx, opened).map(drop)
+}
+
+/// Prints the settings that `update` would change, and the `warnings` of its preview.
+pub fn preview_settings(
+    ctx: &mut CliContext<'_>,
+    snapshot: &Snapshot,
+    update: &PoolUpdate,
+    warnings: Vec<String>,
+) -> CliResult {
+    let pool = find(&snapshot.fleet, &update.pool)?;
+    let differences = Difference::of_settings(pool, &update.applied_to(pool.clone())?);
+    if ctx.flags.json {
+        return ctx.print_json(&SettingsPreviewJson {
+            differences,
+            warnings,
+        });
+    }
+    let changes = count(differences.len(), "setting");
+    ctx.print(format!("Change {changes} of {}", pool.name))?;
+    let exit = ctx.print_all(differences.iter().map(diff::describe))?;
+    warnings.iter().try_for_each(|it| ctx.warn(it))?;
+    Ok(exit)
+}
+
+/// Returns the pools in natural order.
+fn sorted(status: &FleetStatus) -> Vec<&PoolRow> {
+    let mut rows: Vec<_> = status.pools.iter().collect();
+    rows.sort_by(|a, b| natural_cmp(a.name.as_str(), b.name.as_str()));
+    rows
+}
+
+fn list(ctx: &mut CliContext<'_>, states: &StateFilter) -> CliResult {
+    let status = session::status(ctx)?;
+    let mut rows = sorted(&status);
+    rows.retain(|it| states.matches(it.state.label()));
+    if ctx.flags.json {
+        return ctx.print_json(&PoolListJson::new(&status, rows.into_iter()));
+    }
+    let mut rows: Vec<_> = rows.into_iter().map(pool_cells).collect();
+    rows.extend(states.matches("spare").then(|| spare_cells(&status)));
+    ctx.print_all(table(heading(&status, ctx.flags.verbose), &rows))
+}
+
+/// Renders all pools and the spares.
+pub fn summary_table(status: &FleetStatus) -> Vec<String> {
+    let pools = sorted(status).into_iter().map(pool_cells);
+    let rows: Vec<_> = pools.chain([spare_cells(status)]).collect();
+    table(heading(status, false), &rows)
+}
+
+fn heading(status: &FleetStatus, verbose: bool) -> [(&'static str, Align); COLUMNS] {
+    let number = |title, is_shown| (if is_shown { title } else { "" }, Right);
+    [
+        ("POOL", Left),
+        ("ENV", Left),
+        ("STATE", Left),
+        ("CONTROL", Right),
+        ("WORKERS", Right),
+        ("CORES", Right),
+        ("CPU%", Right),
+        number("CORES-USED", verbose),
+        number("CORES-REQ", verbose),
+        number("CORES-ALLOC", verbose),
+        ("GiB", Right),
+        ("MEM%", Right),
+        number("GiB-USED", verbose),
+        number("GiB-REQ", verbose),
+        number("GiB-ALLOC", verbose),
+        number("GPUs", status.has_gpus()),
+        number("GPUs-REQ", verbose && status.has_gpus()),
+    ]
+}
+
+/// Prints the versions that the pool can be upgraded to, after a new check if the caller may request one.
+pub fn list_upgrades(ctx: &mut CliContext<'_>, opened: &OpenStore, name: &PoolName) -> CliResult {
+    if !ctx.global.read_only && !ctx.flags.plan_only {
+        session::submit(ctx, opened, CommandKind::CheckPackages(name.clone()))?;
+    }
+    let snapshot = opened.snapshot()?;
+    let upgrades = AvailableUpgrades::new(&snapshot, find(&snapshot.fleet, name)?);
+    if ctx.flags.json {
+        return ctx.print_json(&upgrades);
+    }
+    match (&upgrades.error, upgrades.checked_at) {
+        (Some(error), _) => ctx.warn(format!("failed to read a repository: {error}"))?,
+        (None, Some(at)) => ctx.note(format!(
+            "repositories checked {} ago",
+            exact_age(at, ctx.now())
+        ))?,
+        (None, None) => ctx.warn("the repositories have not been checked")?,
+    }
+    let cells = |it: &ComponentUpgrades| {
+        let labels = |all: &Vec<UpgradeChoice>| {
+            all.iter()
+                .map(UpgradeChoice::label)
+                .collect::<Vec<_>>()
+                .join(", ")
+        };
+        let available = it
+            .available
+            .as_ref()
+            .map_or_else(|| "unknown".to_owned(), labels);
+        [it.name.to_owned(), it.installed.join(", "), available]
+    };
+    let heading = [
+        ("COMPONENT", Left),
+        ("INSTALLED", Left),
+        ("AVAILABLE", Left),
+    ];
+    let rows: Vec<_> = upgrades.components.iter().map(cells).collect();
+    let exit = ctx.print_all(table(heading, &rows))?;
+    for newest in upgrades
+        .components
+        .iter()
+        .filter_map(|it| it.available.as_ref()?.last())
+    {
+        ctx.hint(format!("`{}`", Request::from(newest.request.clone())))?;
+    }
+    Ok(exit)
+}
+
+fn pool_cells(row: &PoolRow) -> [String; COLUMNS] {
+    let [cpu_used, cpu_requested, cpu_allocatable, cpu_capacity] =
+        totals(row.usage.cpu, &row.cpus, MILLICORES_PER_CORE);
+    let [used, requested, allocatable, capacity] =
+        totals(row.usage.memory, &row.memory, BYTES_PER_GIB);
+    let [_, gpus_requested, _, gpus] = totals(None, &row.gpus.unwrap_or_default(), 1);
+    [
+        row.name.to_string(),
+        or_dash(row.env.as_ref()),
+        row.label(),
+        format!(
+            "{}/{}",
+            or_dash(row.control_planes_ready),
+            row.control_planes
+        ),
+        format!("{}/{}", or_dash(row.workers_ready), row.workers),
+        cpu_capacity,
+        percent(row.usage.cpu),
+        cpu_used,
+        cpu_requested,
+        cpu_allocatable,
+        capacity,
+        percent(row.usage.memory),
+        used,
+        requested,
+        allocatable,
+        gpus,
+        gpus_requested,
+    ]
+}
+
+fn spare_cells(status: &FleetStatus) -> [String; COLUMNS] {
+    let spares: Vec<_> = status.spares().map(|row| row.name.clone()).collect();
+    let capacity = status.capacity(&spares);
+    let servers = count(spares.len(), "server");
+    // Servers in an unknown state may be spare too, which makes the sums lower bounds.
+    let unknown = status.unknown_count();
+    let sum = |value: String| match unknown {
+        0 => value,
+        _ if spares.is_empty() => String::new(),
+        _ => format!("≥{value}"),
+    };
+    std::array::from_fn(|column| match column {
+        0 => "spare".to_owned(),
+        2 if unknown > 0 => format!("{servers}, {unknown} unknown"),
+        2 => servers.clone(),
+        5 => sum(capacity.cores.to_string()),
+        10 => sum(amount(capacity.memory.0, BYTES_PER_GIB)),
+        15 => sum(capacity.gpus.to_string()),
+        _ => String::new(),
+    })
+}
+
+/// Formats used, requested, allocatable and capacity. `≥` marks a sum with unknown parts.
+fn totals(usage: Option<Ratio>, totals: &ResourceTotals, unit: u64) -> [String; 4] {
+    let format = |total: Total| {
+        let prefix = if total.partial { "≥" } else { "" };
+        format!("{prefix}{}", amount(total.value, unit))
+    };
+    [
+        usage.map(Total::used),
+        totals.requested,
+        totals.allocatable,
+        totals.capacity,
+    ]
+    .map(|total| or_dash(total.map(format)))
+}
+
+fn show(ctx: &mut CliContext<'_>, name: &PoolName) -> CliResult {
+    let status = session::status(ctx)?;
+    let pool = find(&status.snapshot.fleet, name)?;
+    let row = status
+        .pool(name)
+        .ok_or_else(|| CliError::not_found("pool", name))?;
+    if ctx.flags.json {
+        return ctx.print_json(&PoolDetailJson::new(&status, pool, row, ctx.now()));
+    }
+    let (now, verbose) = (ctx.now(), ctx.flags.verbose);
+    let mut lines = vec![format!("{name}  {}", row.label())];
+    for fault in status.faults_of(row) {
+        lines.push(field("Fault", fault));
+        lines.extend(server::evidence_lines(fault));
+        lines.push(field("Remedy", fault.hint()));
+    }
+    lines.extend(capacity_lines(row));
+    let format = |(label, value): details::Field| field(label, value);
+    lines.extend(
+        details::pool_state(&status, pool, row, verbose, now)
+            .into_iter()
+            .map(format),
+    );
+    if verbose {
+        lines.extend(run::recent(status.runs_of(name), now));
+        lines.extend([String::new(), "Settings".to_owned()]);
+        lines.extend(
+            details::pool_settings(&status.snapshot, pool, now)
+                .into_iter()
+                .map(format),
+        );
+    } else {
+        lines.extend(decision_lines(&status.snapshot, name, now));
+        lines.extend(run::recent(status.open_run_of(name).into_iter(), now));
+    }
+    lines.push(String::new());
+    let members = status
+        .servers
+        .iter()
+        .filter(|row| row.pool.as_ref() == Some(name));
+    lines.extend(server::server_table(members, now));
+    lines.push(String::new());
+    if alert::of_pool(&status, name).next().is_some() {
+        lines.extend(alert::summary_table(alert::of_pool(&status, name), now));
+        lines.push(String::new());
+    }
+    lines.extend(warning_lines(&status, name, verbose, now));
+    let exit = ctx.print_all(lines)?;
+    if !verbose && ctx.interactive {
+        ctx.hint("add `-v` for settings, certificates, past runs and events")?;
+    }
+    Ok(exit)
+}
+
+fn capacity_lines(row: &PoolRow) -> Vec<String> {
+    let usage = |ratio, resource, unit| {
+        let [used, requested, allocatable, capacity] = totals(ratio, resource, unit);
+        let used = format!("{used} ({})", percent(ratio));
+        format!(
+            "used {used}, requested {requested}, allocatable {allocatable}, capacity {capacity}"
+        )
+    };
+    let nodes = format!(
+        "{}/{} control planes, {}/{} workers",
+        or_dash(row.control_planes_ready),
+        row.control_planes,
+        or_dash(row.workers_ready),
+        row.workers
+    );
+    vec![
+        field("Ready nodes", nodes),
+        field(
+            "Cores",
+            usage(row.usage.cpu, &row.cpus, MILLICORES_PER_CORE),
+        ),
+        field(
+            "Memory (GiB)",
+            usage(row.usage.memory, &row.memory, BYTES_PER_GIB),
+        ),
+    ]
+}
+
+/// Formats the current decisions of the pool's automation.
+fn decision_lines(snapshot: &Snapshot, name: &PoolName, now: Timestamp) -> Vec<String> {
+    let mut lines = Vec::new();
+    for it in automation::decisions(snapshot, now)
+        .iter()
+        .filter(|it| it.pool == *name)
+    {
+        let label = sentence(&it.automation.to_string());
+        lines.push(field(&label, automation::explain(&it.verdict, now)));
+        lines.extend(
+            it.verdict
+                .hint
+                .iter()
+                .map(|hint| field("  Next step", hint)),
+        );
+    }
+    lines
+}
+
+fn warning_lines(
+    status: &FleetStatus,
+    name: &PoolName,
+    verbose: bool,
+    now: Timestamp,
+) -> Vec<String> {
+    let cluster = status.snapshot.observed.pools.get(name);
+    let events = cluster
+        .filter(|cluster| cluster.error.is_none())
+        .and_then(|cluster| cluster.warnings.as_ref());
+    let mut lines = vec![format!(
+        "Warning events in the last hour: {}",
+        or_dash(events.map(Vec::len))
+    )];
+    for event in events.filter(|_| verbose).into_iter().flatten() {
+        let age = exact_age(event.last, now);
+        lines.push(format!(
+            "  {} {}x {age} ago  {}  {}",
+            event.reason, event.count, event.object, event.message
+        ));
+    }
+    lines
+}

@@ -1,0 +1,616 @@
+//! `pooldeck recover`: rebuilds a lost store from the servers and clusters.
+//!
+//! It never writes to a server and never overwrites a store that is in use.
+
+use std::collections::BTreeMap;
+
+use jiff::Timestamp;
+use pooldeck_captain::services::recovery::{
+    Conflict, Evidence, EvidenceSource, RecoveredPool, Recovery, RecoveryKey, SavedConfiguration,
+    rebuild, require_empty, write,
+};
+use pooldeck_model::{
+    Diagnostic, ErrorKind, Quarantine, Server, ServerName, host::vm::VmPhase, text::plural::count,
+};
+use pooldeck_state::store::{
+    RECOVERY_KEY_FILE, StoreError, actor::actor, kind::RecordKind, snapshot::Snapshot,
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::{
+    CliContext, CliError, CliResult,
+    args::RecoverArgs,
+    confirm, session,
+    table::{Align, gib, table},
+};
+
+/// Previews the store rebuilt from the evidence that `collect` returns, and writes it after
+/// confirmation.
+pub fn recover(
+    ctx: &mut CliContext<'_>,
+    args: &RecoverArgs,
+    collect: impl Fn(&BTreeMap<ServerName, Server>, Option<&str>) -> Result<Evidence, Diagnostic>,
+) -> CliResult {
+    ctx.require_writable()?;
+    let fleet_prefix = args.fleet.as_deref();
+    if fleet_prefix.is_some_and(|fleet| fleet.len() < 4) {
+        return Err(CliError::usage(
+            "the fleet ID is too short",
+            "pass at least 4 characters",
+        ));
+    }
+    let inventory = session::inventory(ctx)?;
+    session::open_or_create(ctx)?;
+    let opened = session::open_for_ssh(ctx)?;
+    let store = opened.store.as_ref();
+    if pooldeck_client::has_captain(store)? {
+        return Err(store_in_use().into());
+    }
+    let before = Snapshot::read(store)?;
+    require_empty(&before)?;
+    let key_file = store.local_file(RECOVERY_KEY_FILE);
+    let files = args
+        .keys
+        .iter()
+        .chain(key_file.iter().filter(|it| it.exists()));
+    let keys: Vec<_> = files
+        .map(|it| RecoveryKey::read(it))
+        .collect::<Result<_, _>>()?;
+    let mut servers = inventory.servers;
+    // VMs are not in the inventory, so they can be queried only after a backup has named them.
+    let (mut evidence, saved) = loop {
+        let evidence = collect(&servers, fleet_prefix)?;
+        // The key of this host may be newer, from a recovery that lacked the named one.
+        let (named, local) = keys.split_at(args.keys.len());
+        let saved = SavedConfiguration::newest(&evidence, named)
+            .or_else(|| SavedConfiguration::newest(&evidence, local));
+        if let (Some((saved, _)), Some(proxmox)) = (&saved, &inventory.proxmox) {
+            for vm in saved.configuration.vm_servers(proxmox) {
+                servers.entry(vm.name.clone()).or_insert(vm);
+            }
+        }
+        if servers.len() == evidence.servers.len() {
+            break (evidence, saved);
+        }
+    };
+    if let Some((saved, _)) = &saved {
+        evidence.authenticate(saved);
+    }
+    let mut recovery = rebuild(&evidence);
+    recovery.add_stop(before.stop.as_ref());
+    let (saved, key) = saved.unzip();
+    match saved {
+        Some(saved) => recovery.configure(saved),
+        None if args.keys.is_empty() => (),
+        None => {
+            return Err(CliError::failed(
+                ErrorKind::FailedPrecondition,
+                "the recovery key decrypts no state backup; nothing was written",
+                "pass the key of the last active captain, or omit `--key` to recover without the settings",
+            ));
+        }
+    }
+    let mut output = RecoverOutput::new(&evidence, &recovery, &args.without);
+    let mut lines = preview(&evidence, &recovery, &output);
+    if ctx.flags.plan_only {
+        lines.extend(output.blocked_error().map(|error| format!("\n{error}")));
+    } else {
+        if !ctx.flags.json || ctx.interactive {
+            for line in &lines {
+                ctx.note(line)?;
+            }
+        }
+        if let Some(error) = output.blocked_error() {
+            return Err(error.into());
+        }
+        let fleet = evidence.fleet.short();
+        confirm::yes(
+            ctx,
+            &format!(
+                "write the recovered state of fleet {fleet} to {}",
+                store.location()
+            ),
+        )?;
+        // The next captain must use the key of which the operator has a copy.
+        match (key, &key_file) {
+            (Some(key), Some(file)) => key.save(file)?,
+            (None, Some(file)) => RecoveryKey::create_if_missing(file)?,
+            (_, None) => (),
+        }
+        match write(
+            store,
+            before.revision,
+            &evidence,
+            &recovery,
+            &actor().to_string(),
+        ) {
+            Err(StoreError::Fenced { .. } | StoreError::Conflict(_)) => {
+                return Err(store_in_use().into());
+            }
+            result => result?,
+        }
+        output.written = true;
+        lines = vec![
+            format!(
+                "Recovered fleet {fleet}: {}, {} pending cleanup.",
+                count(recovery.pools.len(), "pool"),
+                count(recovery.cleanups.len(), "server")
+            ),
+            "Start the captain to fence the previous one and run the cleanups.".to_owned(),
+        ];
+    }
+    if ctx.flags.json {
+        return ctx.print_json(&output);
+    }
+    ctx.print_all(lines)
+}
+
+fn store_in_use() -> Diagnostic {
+    Diagnostic::new(ErrorKind::Conflict, "another pooldeck process is using this store")
+        .with_hint("stop the captain and retry; one that started automatically exits after a minute without clients")
+}
+
+/// The JSON output of `pooldeck recover`.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct RecoverOutput {
+    /// False for a preview.
+    written: bool,
+    fleet: String,
+    /// The state backups that were used, at most one for each pool.
+    backups: Vec<UsedBackup>,
+    next_epoch: u64,
+    next_run: u64,
+    pools: Vec<RecoveredPoolOutput>,
+    /// When the restored settings, add-ons and VM records were saved. `null` without the recovery key.
+    #[schemars(with = "Option<String>")]
+    configuration_saved_at: Option<Timestamp>,
+    /// The settings, add-ons and VM records that are restored.
+    restored: Vec<NamedDetail>,
+    /// What the lost store had, or may have had, and the recovered one lacks.
+    not_restored: Vec<NamedDetail>,
+    /// Runs that were open in the backup. They are not restored.
+    abandoned_runs: Vec<NamedDetail>,
+    /// Servers that the next captain cleans automatically.
+    cleanups: Vec<NamedDetail>,
+    /// Maintenance windows restored from the backup.
+    maintenance: Vec<NamedDetail>,
+    /// Quarantines restored from the backups.
+    quarantined: Vec<NamedDetail>,
+    conflicts: Vec<Conflict>,
+    /// Servers claimed by another fleet.
+    foreign: Vec<NamedDetail>,
+    warnings: Vec<String>,
+    /// Servers and pools in an unknown state that `--without` names.
+    excluded: Vec<NamedDetail>,
+    /// Servers and pools in an unknown state. They block recovery until `--without` names them.
+    blocked: Vec<NamedDetail>,
+    /// Pool members missing from the inventory. They always block recovery.
+    unlisted: Vec<NamedDetail>,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+struct UsedBackup {
+    pool: String,
+    server: String,
+    revision: u64,
+    /// Time of its latest run event, in RFC 3339 format.
+    #[schemars(with = "Option<String>")]
+    last_event: Option<Timestamp>,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+struct RecoveredPoolOutput {
+    name: String,
+    version: String,
+    /// The API endpoint, as `HOST:PORT`.
+    endpoint: String,
+    adopted: bool,
+    desired_control_planes: u8,
+    source: EvidenceSource,
+    desired_cores: u32,
+    desired_memory_bytes: u64,
+    /// The desired size was unknown and is set to the current capacity.
+    size_inferred: bool,
+    /// Package repository from the inventory; null for the default.
+    packages: Option<String>,
+    /// Image registry from the inventory; null for the default.
+    images: Option<String>,
+    members: Vec<RecoveredMember>,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+struct RecoveredMember {
+    server: String,
+    role: &'static str,
+    sources: Vec<EvidenceSource>,
+}
+
+/// A server, pool or run with a human-readable explanation.
+#[derive(Debug, Serialize, JsonSchema)]
+struct NamedDetail {
+    name: String,
+    detail: String,
+}
+
+fn details<N: ToString, V>(
+    items: impl IntoIterator<Item = (N, V)>,
+    describe: impl Fn(V) -> String,
+) -> Vec<NamedDetail> {
+    items
+        .into_iter()
+        .map(|(name, value)| detail(&name, describe(value)))
+        .collect()
+}
+
+fn detail(name: &impl ToString, detail: impl Into<String>) -> NamedDetail {
+    NamedDetail {
+        name: name.to_string(),
+        detail: detail.into(),
+    }
+}
+
+/// Lists the parts of the decrypted configuration that are written.
+fn restored(recovery: &Recovery) -> Vec<NamedDetail> {
+    let Some(saved) = recovery.saved.as_ref().map(|it| &it.configuration) else {
+        return Vec::new();
+    };
+    let mut items = vec![detail(&"fleet", "settings and default add-ons")];
+    let pools = recovery.pools.iter();
+    let pools = pools.filter(|(name, _)| saved.pools.contains_key(*name));
+    items.extend(details(pools, |it| {
+        without_name(&it.pool.describe_settings()).to_owned()
+    }));
+    items.extend(details(&saved.addons.custom, |it| {
+        format!("add-on {}", it.version)
+    }));
+    items.extend(details(saved.tokens.iter().flatten(), |token| {
+        format!(
+            "API token, {} of {}, quota {}; revoke it again if you did so after the backup",
+            token.role,
+            token.scope(),
+            token.limit()
+        )
+    }));
+    items.extend(details(saved.ready_vms(), |vm| format!("VM {}", vm.vmid)));
+    items.extend(
+        saved
+            .tenancies
+            .iter()
+            .map(|(name, it)| detail(name, it.describe(name))),
+    );
+    items
+}
+
+/// Lists what the operator has to set again or check.
+fn not_restored(evidence: &Evidence, recovery: &Recovery) -> Vec<NamedDetail> {
+    let saved = recovery.saved.as_ref().map(|it| &it.configuration);
+    let mut items = vec![detail(
+        &"fleet",
+        RecordKind::lost_in_recovery(saved.is_some()).join(", "),
+    )];
+    if saved.is_none_or(|saved| saved.notifies) {
+        items.push(detail(
+            &"notifications.yaml",
+            "copy it next to the store; nobody is notified of alerts without it",
+        ));
+    }
+    if saved.is_some_and(|saved| saved.tokens.is_none()) {
+        items.push(detail(&"tokens", "this backup has no usable ones, so automatic autoscaling changes to `propose` until you set the quotas again"));
+    }
+    for name in recovery.pools.keys() {
+        if saved.is_none_or(|it| !it.pools.contains_key(name)) {
+            let described = evidence
+                .backups
+                .get(name)
+                .map(|it| &it.file.state.described_settings);
+            let text = described.filter(|it| !it.is_empty()).map_or_else(
+                || "backup schedule and other `pool set` values".to_owned(),
+                |it| {
+                    format!(
+                        "`pool set` values, which its unsigned backup gives as: {}",
+                        without_name(it)
+                    )
+                },
+            );
+            items.push(detail(name, text));
+        }
+    }
+    match saved {
+        Some(saved) => {
+            let vms = saved
+                .vms
+                .iter()
+                .filter(|(_, vm)| vm.phase != VmPhase::Ready);
+            items.extend(details(vms, |vm| {
+                format!(
+                    "VM {} was in the phase {}; delete it in Proxmox only if its notes contain {} and it is not a node",
+                    vm.vmid, vm.phase, vm.marker
+                )
+            }));
+        }
+        None => items.push(detail(
+            &"servers",
+            "the hardware identity of those that are down, their last pool, power change and update, and which ones a scoped token had root on; disable such spares until they are reinstalled",
+        )),
+    }
+    items
+}
+
+/// Removes the leading `POOL: ` from the text of `Pool::describe_settings`.
+fn without_name(settings: &str) -> &str {
+    settings.split_once(": ").map_or(settings, |(_, rest)| rest)
+}
+
+impl RecoverOutput {
+    fn new(evidence: &Evidence, recovery: &Recovery, without: &[String]) -> Self {
+        let states = evidence.backups.values().map(|it| &it.file.state);
+        let unknown = [
+            details(&recovery.unreachable, String::clone),
+            details(&recovery.unrecoverable, String::clone),
+            details(&recovery.busy, |unit| format!("{unit} is still running")),
+            details(evidence.rejected_backups.clone(), |reason| {
+                format!("unusable state backup: {reason}")
+            }),
+        ];
+        let (excluded, blocked) = unknown
+            .into_iter()
+            .flatten()
+            .partition(|item| without.contains(&item.name));
+        let mut warnings = Vec::new();
+        if let Some((name, idle)) = recovery
+            .recent_activity
+            .iter()
+            .min_by_key(|(_, idle)| **idle)
+        {
+            warnings.push(format!(
+                "the previous captain may still be running: {name} was changed {idle}s ago"
+            ));
+        }
+        warnings.extend(evidence.outdated_backups().map(|pool| {
+            format!("the backup of pool {pool} misses several runs; check its desired size")
+        }));
+        if let Some(stop) = &recovery.stop {
+            warnings.push(format!(
+                "the emergency stop by {} stays in effect until `pooldeck resume`",
+                stop.by
+            ));
+        }
+        if recovery.saved.is_none() && !recovery.pools.is_empty() {
+            warnings.push("backup schedules and other settings need the lost store's recovery key, and without it root on a server can pose as a control plane; pass it with `--key FILE`; the state backups keep them for a later `recover` into another store".to_owned());
+        }
+        if let Some(saved) = &recovery.saved
+            && evidence
+                .backups
+                .values()
+                .any(|it| saved.revision < it.revision)
+        {
+            warnings.push(
+                "a newer backup was encrypted with another key, so the settings may be outdated"
+                    .to_owned(),
+            );
+        }
+        Self {
+            written: false,
+            fleet: evidence.fleet.to_string(),
+            backups: evidence
+                .backups
+                .iter()
+                .map(|(pool, backup)| UsedBackup {
+                    pool: pool.to_string(),
+                    server: backup.server.to_string(),
+                    revision: backup.revision,
+                    last_event: backup.file.last_event_at,
+                })
+                .collect(),
+            next_epoch: recovery.epoch.0 + 1,
+            next_run: recovery.run.0 + 1,
+            pools: recovery
+                .pools
+                .values()
+                .map(RecoveredPoolOutput::new)
+                .collect(),
+            configuration_saved_at: recovery.saved.as_ref().map(|it| it.at),
+            restored: restored(recovery),
+            not_restored: not_restored(evidence, recovery),
+            abandoned_runs: details(states.flat_map(|state| &state.open_runs), String::clone),
+            cleanups: details(&recovery.cleanups, |cleanup| {
+                format!("pool {}: {}", cleanup.pool, cleanup.reason)
+            }),
+            maintenance: details(&recovery.maintenance, |window| {
+                format!("until {:.0}: {}", window.note.until, window.note.reason)
+            }),
+            quarantined: details(&recovery.quarantined, Quarantine::reason),
+            conflicts: recovery.conflicts.clone(),
+            foreign: details(&recovery.foreign, String::clone),
+            warnings,
+            excluded,
+            blocked,
+            unlisted: details(&recovery.unlisted, |pool| format!("member of pool {pool}")),
+        }
+    }
+
+    fn blocked_error(&self) -> Option<Diagnostic> {
+        let names = |items: &[NamedDetail], separator: &str| {
+            items
+                .iter()
+                .map(|item| item.name.as_str())
+                .collect::<Vec<_>>()
+                .join(separator)
+        };
+        let (cause, hint) = if !self.unlisted.is_empty() {
+            (format!("not in the inventory: {}", names(&self.unlisted, ", ")), "add them to the inventory, or run `kubectl delete node` for servers that no longer exist".to_owned())
+        } else if !self.blocked.is_empty() {
+            (
+                format!("state unknown: {}", names(&self.blocked, ", ")),
+                format!(
+                    "fix or wait for them and retry, or leave them out of the recovered store with `--without {}`",
+                    names(&self.blocked, " ")
+                ),
+            )
+        } else {
+            return None;
+        };
+        Some(
+            Diagnostic::new(
+                ErrorKind::FailedPrecondition,
+                "recovery is blocked; nothing was written",
+            )
+            .with_cause(cause)
+            .with_hint(hint),
+        )
+    }
+}
+
+impl UsedBackup {
+    fn describe(&self) -> String {
+        let age = self
+            .last_event
+            .map(|at| format!(", last run event {at:.0}"));
+        let age = age.unwrap_or_default();
+        format!("revision {} from {}{age}", self.revision, self.server)
+    }
+}
+
+impl RecoveredPoolOutput {
+    fn new(recovered: &RecoveredPool) -> Self {
+        let pool = &recovered.pool;
+        let members = pool.members.iter().map(|(name, member)| RecoveredMember {
+            server: name.to_string(),
+            role: member.role.as_str(),
+            sources: recovered.member_sources[name].clone(),
+        });
+        Self {
+            name: pool.name.to_string(),
+            version: pool.version.clone(),
+            endpoint: pool.api().to_string(),
+            adopted: pool.adopted,
+            desired_control_planes: pool.control_planes,
+            source: recovered.source,
+            desired_cores: pool.desired.cores,
+            desired_memory_bytes: pool.desired.memory.0,
+            size_inferred: recovered.size_inferred,
+            packages: pool.repos.packages.clone(),
+            images: pool.repos.images.clone(),
+            members: members.collect(),
+        }
+    }
+}
+
+fn preview(evidence: &Evidence, recovery: &Recovery, output: &RecoverOutput) -> Vec<String> {
+    let reachable = evidence
+        .servers
+        .values()
+        .filter(|host| host.facts.is_ok())
+        .count();
+    let mut lines = vec![
+        format!(
+            "Fleet {}: {reachable} of {} servers reachable",
+            output.fleet,
+            evidence.servers.len()
+        ),
+        format!(
+            "Next epoch: {}, next run: {}",
+            output.next_epoch, output.next_run
+        ),
+    ];
+    lines.extend(
+        output
+            .warnings
+            .iter()
+            .map(|warning| format!("Warning: {warning}")),
+    );
+    for (pool, recovered) in output.pools.iter().zip(recovery.pools.values()) {
+        let desired = recovered.pool.desired;
+        let backup = output.backups.iter().find(|it| it.pool == pool.name);
+        let backup = backup.map_or_else(|| "none".to_owned(), UsedBackup::describe);
+        let origin = if pool.size_inferred {
+            "current capacity"
+        } else {
+            "from backup"
+        };
+        lines.extend([
+            String::new(),
+            format!(
+                "Pool {}: {} (from {})",
+                pool.name, pool.version, pool.source
+            ),
+            format!("  State backup: {backup}"),
+            format!(
+                "  Desired size: {}, {} GiB ({origin})",
+                desired.cpus(),
+                gib(desired.memory)
+            ),
+            format!(
+                "  API endpoint: {} ({})",
+                pool.endpoint,
+                recovered.pool.endpoint.label()
+            ),
+        ]);
+        for (label, repo) in [("Packages", &pool.packages), ("Images", &pool.images)] {
+            lines.push(format!(
+                "  {label}: {} (from inventory)",
+                repo.as_deref().unwrap_or("default")
+            ));
+        }
+        let rows: Vec<[String; 3]> = pool
+            .members
+            .iter()
+            .map(|member| {
+                let sources: Vec<String> = member.sources.iter().map(ToString::to_string).collect();
+                [
+                    member.server.clone(),
+                    member.role.to_owned(),
+                    sources.join(", "),
+                ]
+            })
+            .collect();
+        let heading = ["SERVER", "ROLE", "SOURCES"].map(|title| (title, Align::Left));
+        lines.extend(table(heading, &rows).iter().map(|row| format!("  {row}")));
+    }
+    let conflicts = output
+        .conflicts
+        .iter()
+        .map(|conflict| (&conflict.subject, conflict));
+    let conflicts = details(conflicts, |conflict| {
+        format!("{} ({})", conflict.finding, conflict.resolution)
+    });
+    let saved_at = output.configuration_saved_at.unwrap_or_default();
+    let restored = format!("Restored with the recovery key, as of {saved_at:.0}");
+    for (heading, items) in [
+        (restored.as_str(), &output.restored),
+        ("Not restored", &output.not_restored),
+        (
+            "Runs open in the backup (not resumed; repeat them if needed)",
+            &output.abandoned_runs,
+        ),
+        (
+            "Cleaned automatically when the captain starts",
+            &output.cleanups,
+        ),
+        (
+            "In maintenance according to the backup",
+            &output.maintenance,
+        ),
+        ("Quarantined according to the backup", &output.quarantined),
+        ("Conflicts", &conflicts),
+        ("Claimed by another fleet", &output.foreign),
+        ("Excluded with --without", &output.excluded),
+        ("State unknown", &output.blocked),
+        ("Missing from the inventory", &output.unlisted),
+    ] {
+        if !items.is_empty() {
+            lines.extend([String::new(), format!("{heading}:")]);
+            lines.extend(
+                items
+                    .iter()
+                    .map(|item| format!("  {}: {}", item.name, item.detail)),
+            );
+        }
+    }
+    // Text from a backup must not be able to add lines to the preview.
+    lines
+        .iter()
+        .map(|line| line.replace(char::is_control, " "))
+        .collect()
+}

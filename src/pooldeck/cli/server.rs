@@ -1,0 +1,249 @@
+//! `pooldeck server`: inspects and probes servers.
+
+use std::collections::BTreeMap;
+
+use jiff::Timestamp;
+use pooldeck_model::{PreflightFinding, ServerName, ServerState, SourceReport, name::natural_cmp};
+use pooldeck_planner::plan::format;
+use pooldeck_state::{
+    status::{FleetStatus, ServerRow, details, format::exact_age, runbook},
+    store::command::CommandKind,
+};
+
+use super::{
+    CliContext, CliError, CliExit, CliResult,
+    args::ServerCommand,
+    host_keys, run, session,
+    table::{
+        Align::{Left, Right},
+        field, gib, or_dash, percent, table,
+    },
+};
+use crate::json::{ServerCheckJson, ServerDetailJson, ServerListJson};
+
+pub fn dispatch(ctx: &mut CliContext<'_>, command: &ServerCommand) -> CliResult {
+    match command {
+        ServerCommand::List(filter) => {
+            let status = session::status(ctx)?;
+            super::inventory::mention_warnings(ctx, &status.snapshot)?;
+            print_list(ctx, filter.select(&status)?.into_iter())
+        }
+        ServerCommand::Show { name } => show(ctx, name),
+        ServerCommand::Logs(args) => super::server_logs::logs(ctx, args),
+        ServerCommand::Ssh(args) => Ok(super::server_ssh::ssh(ctx, args)),
+        ServerCommand::Trust { names } => host_keys::trust(ctx, names),
+    }
+}
+
+fn find<'s>(status: &'s FleetStatus, name: &ServerName) -> CliResult<&'s ServerRow> {
+    status
+        .server(name)
+        .ok_or_else(|| CliError::not_found("server", name))
+}
+
+fn print_list<'r>(
+    ctx: &mut CliContext<'_>,
+    rows: impl Iterator<Item = &'r ServerRow>,
+) -> CliResult {
+    if ctx.flags.json {
+        let servers = rows.map(Into::into).collect();
+        return ctx.print_json(&ServerListJson { servers });
+    }
+    ctx.print_all(server_table(rows, ctx.now()))
+}
+
+pub fn server_table<'r>(rows: impl Iterator<Item = &'r ServerRow>, now: Timestamp) -> Vec<String> {
+    let mut rows: Vec<_> = rows.collect();
+    rows.sort_by(|a, b| natural_cmp(a.name.as_str(), b.name.as_str()));
+    let has_gpus = rows.iter().any(|it| it.gpus().is_some());
+    let has_updates = rows.iter().any(|it| it.updates_label().is_some());
+    let heading = [
+        ("SERVER", Left),
+        ("POOL", Left),
+        ("ROLE", Left),
+        ("STATE", Left),
+        ("CORES", Right),
+        ("CPU%", Right),
+        ("GiB", Right),
+        ("MEM%", Right),
+        (if has_gpus { "GPUs" } else { "" }, Right),
+        ("ZONE", Left),
+        ("OS", Left),
+        (if has_updates { "UPDATES" } else { "" }, Left),
+        ("LAST SEEN", Right),
+    ];
+    let cells = |row: &ServerRow| {
+        [
+            row.name.to_string(),
+            or_dash(row.pool.as_ref()),
+            or_dash(row.role),
+            row.state_label().to_owned(),
+            or_dash(row.capacity.map(|capacity| capacity.cores)),
+            percent(row.usage.cpu),
+            or_dash(row.capacity.map(|capacity| gib(capacity.memory))),
+            percent(row.usage.memory),
+            or_dash(row.gpus()),
+            or_dash(row.zone.as_ref()),
+            row.os.clone(),
+            or_dash(row.updates_label()),
+            or_dash(row.last_seen.map(|at| exact_age(at, now))),
+        ]
+    };
+    table(heading, &rows.into_iter().map(cells).collect::<Vec<_>>())
+}
+
+/// Formats the evidence for a fault as one labelled block.
+pub fn evidence_lines(fault: &pooldeck_model::health::Fault) -> impl Iterator<Item = String> {
+    let labels = ["Evidence"].into_iter().chain(std::iter::repeat(""));
+    labels
+        .zip(&fault.evidence)
+        .map(|(label, line)| field(label, line))
+}
+
+fn show(ctx: &mut CliContext<'_>, name: &ServerName) -> CliResult {
+    let status = session::status(ctx)?;
+    let row = find(&status, name)?;
+    if ctx.flags.json {
+        return ctx.print_json(&ServerDetailJson::new(&status, row));
+    }
+    let now = ctx.now();
+    let fleet = &status.snapshot.fleet;
+    let observed = status.snapshot.observed.servers.get(name);
+    let facts = observed.and_then(|observed| observed.facts.as_ref());
+
+    let mut lines = vec![format!("{name}  {}", row.state)];
+    if let Some(error) = observed.and_then(|observed| observed.error.as_ref()) {
+        lines.push(field(
+            "Connection",
+            format!("{} for {}", error.stage().1, exact_age(error.since, now)),
+        ));
+        lines.push(field("Error", error.message()));
+        lines.extend(error.hint().map(|hint| field("Hint", hint)));
+    }
+    if let Some(fault) = &row.fault {
+        lines.push(field("Fault", &fault.cause));
+        lines.extend(evidence_lines(fault));
+    }
+    lines.extend(
+        details::server_state(&status, row, now)
+            .into_iter()
+            .map(|(label, value)| field(label, value)),
+    );
+    let [cpu, memory, disk] = [row.usage.cpu, row.usage.memory, row.usage.disk].map(percent);
+    lines.push(field(
+        "Usage",
+        format!("CPU {cpu}, memory {memory}, disk {disk}"),
+    ));
+    let findings = status.findings(row);
+    if findings.is_empty() && row.is_spare() && observed.is_some_and(|it| it.preflight.is_some()) {
+        lines.push(field("Preflight", "passed"));
+    }
+    for finding in &findings {
+        lines.extend([
+            field("Preflight", finding),
+            field("Remedy", &finding.remedy),
+        ]);
+    }
+    lines.extend(
+        runbook::for_server(&status, name)
+            .iter()
+            .map(|step| field("Next step", step)),
+    );
+    lines.extend(run::recent(status.runs_on(name), now));
+    match facts {
+        Some(facts) => lines.extend(
+            details::server_facts(fleet.servers.get(name), facts)
+                .into_iter()
+                .map(|(label, value)| field(label, value)),
+        ),
+        None => lines.push(field(
+            "Probe",
+            format!("no data yet; run `pooldeck server check {name}`"),
+        )),
+    }
+    ctx.print_all(lines)
+}
+
+/// Lists what the servers would install, once for all servers with the same result.
+fn source_lines<'r>(
+    status: &FleetStatus,
+    rows: impl Iterator<Item = &'r ServerRow>,
+) -> Vec<String> {
+    let mut groups: BTreeMap<String, Vec<&ServerName>> = BTreeMap::new();
+    for row in rows {
+        if let Some(summary) = status.source_report(row).and_then(SourceReport::summary) {
+            groups.entry(summary).or_default().push(&row.name);
+        }
+    }
+    let describe = |(summary, names): (String, Vec<_>)| {
+        [
+            String::new(),
+            format!("Available to {}:", format::list(&names, 6)),
+            format!("  {summary}"),
+        ]
+    };
+    groups.into_iter().flat_map(describe).collect()
+}
+
+/// Submits `command`, which probes `names`, and prints the results.
+pub fn check(ctx: &mut CliContext<'_>, names: &[ServerName], command: &CommandKind) -> CliResult {
+    let opened = session::open_for_planning(ctx)?;
+    let status = opened.status()?;
+    // The captain would check the settings of the last valid inventory.
+    let errors = session::inventory_errors(ctx, &status);
+    if !errors.is_empty() && !opened.is_demo()? {
+        return Err(super::context::CliError::Inventory(errors));
+    }
+    super::inventory::mention_warnings(ctx, &status.snapshot)?;
+    for name in names {
+        find(&status, name)?;
+    }
+    let since = ctx.now();
+    let accepted = session::submit(ctx, &opened, command.clone())?;
+    ctx.note(accepted)?;
+
+    let is_selected = |name: &ServerName| names.is_empty() || names.contains(name);
+    let status = pooldeck_client::await_probes(&opened, is_selected, since)?;
+    let rows = status.servers.iter().filter(|row| is_selected(&row.name));
+    let mut lines = server_table(rows.clone(), ctx.now());
+    lines.extend(source_lines(&status, rows.clone()));
+    let mut failed = false;
+    // Unless the operator named them, these are allowed to be down.
+    let is_exempt = |row: &ServerRow| {
+        names.is_empty() && (row.in_maintenance() || row.state == ServerState::Disabled)
+    };
+    for row in rows.clone().filter(|row| !is_exempt(row)) {
+        let observed = status.snapshot.observed.servers.get(&row.name);
+        let error = observed.and_then(|it| it.error.as_ref());
+        let findings = status.findings(row);
+        // Likewise, a server is allowed to be used for something else.
+        let must_pass = !names.is_empty()
+            || matches!(row.state, ServerState::Ineligible(_) | ServerState::Spare);
+        failed |= error.is_some()
+            || observed.is_none_or(|it| it.last_seen.is_none())
+            || must_pass && findings.iter().any(PreflightFinding::is_error);
+        if error.is_some() || !findings.is_empty() {
+            lines.extend([String::new(), format!("{}:", row.name)]);
+        }
+        if let Some(error) = error {
+            lines.push(format!("  error: {}", error.message()));
+            lines.extend(error.hint().map(|hint| format!("    hint: {hint}")));
+        }
+        for finding in findings {
+            lines.extend([
+                format!("  {finding}"),
+                format!("    hint: {}", finding.remedy),
+            ]);
+        }
+    }
+    if ctx.flags.json {
+        ctx.print_json(&ServerCheckJson::new(&status, rows))?;
+    } else {
+        ctx.print_all(lines)?;
+    }
+    Ok(if failed {
+        CliExit::Failure
+    } else {
+        CliExit::Success
+    })
+}

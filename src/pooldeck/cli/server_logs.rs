@@ -1,0 +1,120 @@
+//! `pooldeck server logs`: prints or follows one log of a server.
+
+use std::{
+    io,
+    sync::{Arc, OnceLock},
+    thread,
+};
+
+use clap::Args;
+use pooldeck_captain::services::logs::SshLogReader;
+use pooldeck_client::LogReader;
+use pooldeck_external::ssh::openssh::{OpenSsh, SshOptions};
+use pooldeck_model::{
+    Diagnostic, ErrorKind, ServerName,
+    cluster::logs::{LogQuery, LogTail},
+};
+use pooldeck_state::{status::time_zone, store::snapshot::Snapshot};
+use tokio::runtime::Runtime;
+
+use super::{CliContext, CliError, CliExit, CliResult, CommandFlags, GlobalFlags, session};
+
+#[derive(Debug, Args)]
+pub struct ServerLogsArgs {
+    /// Server name
+    name: ServerName,
+    #[command(flatten)]
+    query: LogQuery,
+    /// Keep printing new lines
+    #[arg(short, long, conflicts_with = "previous")]
+    follow: bool,
+}
+
+pub fn logs(ctx: &mut CliContext<'_>, args: &ServerLogsArgs) -> CliResult {
+    args.query.validate().map_err(CliError::Usage)?;
+    ctx.require_writable()?;
+    let opened = if ctx.global.api.is_some() {
+        session::open(ctx)?
+    } else {
+        session::open_for_ssh(ctx)?
+    };
+    let (reader, zone, mut query) = (log_reader(ctx)?, time_zone::local(), args.query.clone());
+    loop {
+        let tail = reader.read(&opened.snapshot()?, &args.name, &query)?;
+        if !ctx.flags.json {
+            tail.gap.iter().try_for_each(|gap| ctx.warn(gap))?;
+            for line in &tail.lines {
+                let time = line
+                    .at
+                    .map(|at| zone.to_datetime(at).strftime("%F %T ").to_string());
+                writeln!(ctx.stdout, "{}{}", time.unwrap_or_default(), line.text)?;
+            }
+        } else if !tail.lines.is_empty() || !args.follow {
+            ctx.print_json(&tail)?;
+        }
+        if !args.follow {
+            return Ok(CliExit::Success);
+        }
+        query.advance(&tail);
+        thread::sleep(LogQuery::POLL_INTERVAL);
+    }
+}
+
+/// Returns a reader that uses the operator's SSH login or, with `--api`, the captain's.
+pub fn log_reader(ctx: &CliContext<'_>) -> CliResult<Arc<dyn LogReader>> {
+    Ok(match session::api(ctx)? {
+        Some(api) => Arc::new(api),
+        None => Arc::new(OperatorLogReader {
+            global: ctx.global.clone(),
+            ssh: OnceLock::new(),
+        }),
+    })
+}
+
+/// Sets up SSH at the first read, so that the dashboard's first frame does not wait for the inventory.
+struct OperatorLogReader {
+    global: GlobalFlags,
+    ssh: OnceLock<CliResult<(SshLogReader, Runtime)>>,
+}
+
+impl OperatorLogReader {
+    fn connect(&self, snapshot: &Snapshot) -> CliResult<(SshLogReader, Runtime)> {
+        let silent = &mut CliContext {
+            global: self.global.clone(),
+            flags: CommandFlags::default(),
+            stdout: &mut io::sink(),
+            stderr: &mut io::sink(),
+            stdin: &mut io::empty(),
+            interactive: false,
+        };
+        session::load_ssh_options(silent, &snapshot.fleet)?;
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(1)
+            .enable_all()
+            .build()?;
+        let transport = Arc::new(runtime.block_on(async { OpenSsh::new(SshOptions::from_env()) })?);
+        Ok((
+            SshLogReader {
+                transport,
+                runtime: runtime.handle().clone(),
+            },
+            runtime,
+        ))
+    }
+}
+
+impl LogReader for OperatorLogReader {
+    fn read(
+        &self,
+        snapshot: &Snapshot,
+        server: &ServerName,
+        query: &LogQuery,
+    ) -> Result<LogTail, Diagnostic> {
+        match self.ssh.get_or_init(|| self.connect(snapshot)) {
+            Ok((reader, _)) => reader.read(snapshot, server, query),
+            Err(error) => {
+                Err(Diagnostic::new(ErrorKind::Io, "failed to initialize SSH").with_cause(error))
+            }
+        }
+    }
+}

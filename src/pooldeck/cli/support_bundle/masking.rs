@@ -1,0 +1,181 @@
+//! Finds the secrets and names that a support bundle must not reveal.
+
+use std::io;
+
+use pooldeck_captain::services::logs::{KnownSecrets, NameKind, Pseudonyms};
+use pooldeck_model::{Actor, Repos, Server, auth::credentials::PasswordSource};
+use pooldeck_state::{
+    run::Run,
+    status::FleetStatus,
+    store::{NOTIFICATIONS_FILE, RECOVERY_KEY_FILE, actor::actor, location::StoreLocation},
+};
+
+use super::{Bundle, Settings};
+use crate::cli::CliResult;
+
+/// Returns the secrets of the inventory, the pools, the store's local files and the environment.
+pub fn secrets(
+    settings: &Settings,
+    status: Option<&FleetStatus>,
+    store: Option<&StoreLocation>,
+) -> KnownSecrets {
+    let mut secrets = KnownSecrets::default();
+    secrets.add_environment();
+    for server in &settings.servers {
+        secrets.add_server(server);
+    }
+    for proxmox in &settings.proxmox {
+        secrets.add_source(&proxmox.login.token);
+    }
+    for pool in status
+        .iter()
+        .flat_map(|status| status.snapshot.fleet.pools.values())
+    {
+        secrets.add_sources(&pool.repos);
+    }
+    if let Some(file) = store.and_then(|store| store.local_file(RECOVERY_KEY_FILE)) {
+        secrets.add_source(&PasswordSource::File(file));
+    }
+    if let Some(file) = store.and_then(|store| store.local_file(NOTIFICATIONS_FILE)) {
+        secrets.add_notifications(&file);
+    }
+    secrets
+}
+
+/// Masks the bundle's paths and contents, and returns the legend of the placeholders.
+pub fn mask_names(
+    bundle: &mut Bundle,
+    settings: &Settings,
+    status: Option<&FleetStatus>,
+) -> CliResult<String> {
+    let mut names = Pseudonyms::new().map_err(io::Error::other)?;
+    for server in &settings.servers {
+        names.add(NameKind::Server, server.name.as_str());
+    }
+    if let Some(status) = status {
+        add_fleet_names(&mut names, status);
+    }
+    for server in &settings.servers {
+        add_server_names(&mut names, server);
+    }
+    add_operator(&mut names, &actor());
+    for text in bundle.files.values() {
+        names.add_url_hosts(text);
+    }
+    let files = std::mem::take(&mut bundle.files).into_iter();
+    bundle.files = files
+        .map(|(path, text)| (names.mask(&path), names.mask(&text)))
+        .collect();
+    Ok(names.legend())
+}
+
+fn add_fleet_names(names: &mut Pseudonyms, status: &FleetStatus) {
+    let snapshot = &status.snapshot;
+    // Runs also name pools and servers that no longer exist.
+    let plans = snapshot.runs.values().map(Run::plan);
+    for pool in plans
+        .clone()
+        .filter_map(|plan| plan.pool.as_ref())
+        .chain(snapshot.fleet.pools.values())
+    {
+        names.add(NameKind::Pool, pool.name.as_str());
+        for member in pool.members.keys() {
+            names.add(NameKind::Server, member.as_str());
+        }
+        names.add_host(&pool.api().host);
+        add_source_names(names, &pool.repos);
+    }
+    for pool in snapshot
+        .audit_log
+        .values()
+        .filter_map(|entry| entry.pool.as_ref())
+    {
+        names.add(NameKind::Pool, pool.as_str());
+    }
+    let statuses = snapshot.observed.servers.values();
+    for facts in statuses.filter_map(|status| status.facts.as_ref()) {
+        names.add_host(&facts.hostname);
+    }
+    let starters = snapshot.runs.values().map(|run| &run.record.by);
+    for actor in starters.chain(snapshot.audit_log.values().map(|entry| &entry.by)) {
+        add_operator(names, actor);
+    }
+    if let Some(lease) = &snapshot.lease {
+        add_login(names, lease.holder.split(' ').next().unwrap_or_default());
+    }
+}
+
+fn add_server_names(names: &mut Pseudonyms, server: &Server) {
+    names.add_host(server.inventory_name());
+    names.add_host(&server.access.host);
+    names.add(
+        NameKind::User,
+        server.access.user.as_deref().unwrap_or_default(),
+    );
+    names.add(NameKind::Zone, server.zone.as_deref().unwrap_or_default());
+    let jump_hosts = server
+        .access
+        .proxy()
+        .and_then(|option| option.public_value());
+    for login in jump_hosts.into_iter().flat_map(|hosts| hosts.split(',')) {
+        add_login(names, login);
+    }
+    if let Some(bmc) = &server.bmc {
+        names.add_host(bmc.address.split('/').nth(2).unwrap_or_default());
+        names.add(NameKind::User, &bmc.credentials.username);
+    }
+    add_source_names(names, &server.repos);
+}
+
+fn add_source_names(names: &mut Pseudonyms, repos: &Repos) {
+    let images = [
+        &repos.images,
+        &repos.flannel_image,
+        &repos.flannel_cni_plugin_image,
+        &repos.smoke_image,
+        &repos.drill_image,
+    ];
+    let registries = images
+        .into_iter()
+        .flatten()
+        .filter_map(|image| image.split('/').next());
+    let urls = [&repos.packages, &repos.containerd_packages]
+        .into_iter()
+        .flatten();
+    let urls = urls.chain(repos.registry_mirrors.values().flatten());
+    let urls = urls.chain(repos.proxy.as_ref().map(|proxy| &proxy.url));
+    let keys = repos
+        .registry_mirrors
+        .keys()
+        .chain(repos.registry_credentials.keys());
+    let direct = repos.proxy.iter().flat_map(|proxy| &proxy.no_proxy);
+    let direct = direct
+        .flat_map(|hosts| hosts.split(','))
+        .filter(|host| !host.contains('/'));
+    for host in registries
+        .chain(urls.filter_map(|url| url.split('/').nth(2)))
+        .chain(keys.map(String::as_str))
+        .chain(direct.map(|host| host.trim_start_matches(['*', '.'])))
+    {
+        names.add_host(host);
+    }
+    let proxy = repos.proxy.iter().flat_map(|proxy| &proxy.credentials);
+    for credentials in proxy.chain(repos.registry_credentials.values()) {
+        names.add(NameKind::User, &credentials.username);
+    }
+}
+
+fn add_operator(names: &mut Pseudonyms, actor: &Actor) {
+    match actor {
+        Actor::Operator(login) => add_login(names, login),
+        Actor::Token(name) => names.add(NameKind::User, name.as_str()),
+        Actor::Automation(_) | Actor::Housekeeping(_) => (),
+    }
+}
+
+/// Adds the parts of `[USER@]HOST`.
+fn add_login(names: &mut Pseudonyms, login: &str) {
+    let (user, host) = login.rsplit_once('@').unwrap_or(("", login));
+    names.add(NameKind::User, user);
+    names.add_host(host);
+}

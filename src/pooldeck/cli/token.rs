@@ -1,0 +1,189 @@
+//! `pooldeck token`: creates and lists tokens for the HTTP API.
+
+use clap::{Args, Subcommand, value_parser};
+use jiff::SignedDuration;
+use pooldeck_model::{
+    Bytes, Capacity, Fleet, PoolName,
+    auth::{
+        tenancy::Scope,
+        token::{PoolPattern, Token, TokenRole},
+    },
+    name::TokenName,
+    pool::automation::parse_duration,
+};
+use pooldeck_state::{
+    status::format::local_time,
+    store::{command::CommandKind, host},
+};
+
+use super::{
+    CliContext, CliError, CliResult,
+    args::example,
+    flags, session,
+    table::{Align::Left, field, table},
+};
+use crate::json::{NewTokenJson, TokenJson, TokenListJson};
+
+const MAX_TTL: SignedDuration = SignedDuration::from_hours(24 * 3650);
+
+#[derive(Debug, Subcommand)]
+pub enum TokenCommand {
+    /// Create a token and print its secret, which cannot be shown again
+    #[command(args = [flags::plan_only(), flags::output()])]
+    #[command(after_help = example("token create shop --role operator --pool shop --quota-cores 64"))]
+    Create(CreateTokenArgs),
+    /// List tokens with their scope, quota and expiry
+    #[command(arg = flags::output(), after_help = example("token list"))]
+    List,
+}
+
+#[derive(Debug, Args)]
+pub struct CreateTokenArgs {
+    /// Name of the person, team or program, as shown in the audit log
+    name: TokenName,
+    /// What the token may do
+    #[arg(long)]
+    role: TokenRole,
+    /// Pool name, or a prefix such as 'shop-*' (repeatable) [default: the whole fleet]
+    #[arg(long, value_name = "PATTERN")]
+    pool: Vec<PoolPattern>,
+    /// Most cores that these pools may have in total, including control planes
+    #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..))]
+    quota_cores: Option<u32>,
+    /// Most memory that these pools may have in total, such as 256GiB
+    #[arg(long, value_name = "SIZE")]
+    quota_memory: Option<Bytes>,
+    /// Most GPUs that these pools may have in total [default: none, if there is another quota]
+    #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..))]
+    quota_gpus: Option<u32>,
+    /// Let a scoped operator token take, and so restrict, any number of spares
+    #[arg(long, conflicts_with_all = ["quota_cores", "quota_memory", "quota_gpus"])]
+    no_quota: bool,
+    /// IPv4 range for the virtual IPs, load-balancer addresses and large CIDRs of these pools (repeatable)
+    #[arg(long = "network", value_name = "CIDR")]
+    networks: Vec<ipnet::Ipv4Net>,
+    /// Time until the token expires
+    #[arg(long, value_name = "DURATION", default_value = "90d", value_parser = parse_duration)]
+    ttl: SignedDuration,
+}
+
+pub fn dispatch(ctx: &mut CliContext<'_>, command: &TokenCommand) -> CliResult {
+    match command {
+        TokenCommand::Create(args) => create(ctx, args),
+        TokenCommand::List => list(ctx),
+    }
+}
+
+fn create(ctx: &mut CliContext<'_>, args: &CreateTokenArgs) -> CliResult {
+    if !args.ttl.is_positive() || args.ttl > MAX_TTL {
+        return Err(CliError::usage(
+            "`--ttl` is out of range",
+            "use 1s to 3650d",
+        ));
+    }
+    if args.quota_memory == Some(Bytes(0)) {
+        let hint = "omit it for unlimited memory";
+        return Err(CliError::usage("`--quota-memory` must not be 0", hint));
+    }
+    let secret = Token::secret(&args.name, host::random()?);
+    let token = Token {
+        name: args.name.clone(),
+        role: args.role,
+        pools: args.pool.clone(),
+        quota: Capacity::new(
+            args.quota_cores.unwrap_or_default(),
+            args.quota_memory.unwrap_or_default(),
+        )
+        .with_gpus(args.quota_gpus.unwrap_or_default()),
+        networks: args.networks.clone(),
+        created: ctx.now(),
+        expires: ctx.now() + args.ttl,
+        sha256: Token::digest(&secret),
+    };
+    token.validate().map_err(CliError::Usage)?;
+    if Scope::of(&token).is_some() && !token.has_quota() && !args.no_quota {
+        return Err(CliError::usage(
+            "a scoped operator token needs a quota, because every server that it takes is restricted to its pools",
+            "pass `--quota-cores` or `--quota-memory`, or `--no-quota` to let it take every spare",
+        ));
+    }
+    let opened = session::open(ctx)?;
+    let fleet = opened.snapshot()?.fleet;
+    let secret = (!ctx.flags.plan_only).then_some(secret);
+    if secret.is_some() {
+        ctx.require_writable()?;
+        session::submit(ctx, &opened, CommandKind::CreateToken(token.clone()))?;
+    }
+    if ctx.flags.json {
+        let token = TokenJson::new(&token, &fleet);
+        return ctx.print_json(&NewTokenJson { token, secret });
+    }
+    let mut lines = describe(&token, &fleet).into_iter();
+    let Some(secret) = secret else {
+        return ctx.print_all(lines);
+    };
+    lines.try_for_each(|line| ctx.note(line))?;
+    ctx.note("store the secret now; it cannot be shown again")?;
+    ctx.print_all([secret])
+}
+
+fn describe(token: &Token, fleet: &Fleet) -> Vec<String> {
+    let pools = fleet.pools.keys().map(PoolName::as_str);
+    let existing: Vec<&str> = pools.filter(|it| token.covers(it)).collect();
+    let existing = match &existing[..] {
+        [] => "none".to_owned(),
+        names => format!(
+            "{} ({})",
+            pooldeck_planner::plan::format::list(names, 5),
+            used(token, fleet)
+        ),
+    };
+    let mut lines = vec![
+        field("Token", &token.name),
+        field("Role", token.role),
+        field("Scope", token.scope()),
+        field("Matches", existing),
+        field("Quota", token.limit()),
+        field("Expires", local_time(token.expires)),
+    ];
+    if !token.networks.is_empty() {
+        lines.push(field(
+            "Networks",
+            pooldeck_planner::plan::format::list(&token.networks, usize::MAX),
+        ));
+    }
+    if token.role >= TokenRole::Operator {
+        let text = "cluster-admin in these pools, and therefore root on their servers";
+        lines.push(field("Can become", text));
+    }
+    if Scope::of(token).is_some() {
+        let text = "those servers can then join only pools in this scope, until `server release`";
+        lines.push(field("Restricts", text));
+    }
+    lines
+}
+
+fn used(token: &Token, fleet: &Fleet) -> String {
+    let used = token.usage(fleet);
+    format!("{}, {}", used.cpus(), used.memory)
+}
+
+fn list(ctx: &mut CliContext<'_>) -> CliResult {
+    let snapshot = session::open(ctx)?.snapshot()?;
+    let (tokens, fleet, now) = (snapshot.tokens.values(), &snapshot.fleet, ctx.now());
+    if ctx.flags.json {
+        let tokens = tokens.map(|it| TokenJson::new(it, fleet)).collect();
+        return ctx.print_json(&TokenListJson { tokens });
+    }
+    let rows = tokens.map(|it| {
+        let expires = if it.expires <= now {
+            "expired".to_owned()
+        } else {
+            local_time(it.expires)
+        };
+        let (name, role) = (it.name.to_string(), it.role.to_string());
+        [name, role, it.scope(), it.limit(), used(it, fleet), expires]
+    });
+    let heading = ["NAME", "ROLE", "POOLS", "QUOTA", "USED", "EXPIRES"].map(|it| (it, Left));
+    ctx.print_all(table(heading, &rows.collect::<Vec<_>>()))
+}

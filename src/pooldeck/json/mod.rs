@@ -1,0 +1,106 @@
+//! The documents that `-o json` prints, and their JSON Schema.
+//!
+//! These types are the public interface for scripts, so they are separate from the stored records.
+//! Field names include their unit, unknown values are `null`, and doc comments become the schema's
+//! descriptions.
+
+mod access;
+mod addon;
+mod automation;
+mod capacity;
+mod deadline;
+mod declarative;
+mod health;
+mod inventory;
+mod notify;
+mod plan;
+mod pool;
+mod pool_usage;
+mod power;
+mod run;
+mod server;
+mod status;
+mod timeline;
+mod token;
+mod usage;
+mod vm;
+mod what_if;
+
+use pooldeck_model::{Capacity, Diagnostic};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+pub use self::{
+    access::AccessPreviewJson,
+    addon::{AddonJson, AddonListJson, EnabledAddonJson, SourceListJson},
+    capacity::{CapacityWeekJson, UsageTotalsJson},
+    deadline::DeadlineListJson,
+    declarative::{AppliedChangeJson, ApplyJson, DiffJson, SettingsPreviewJson},
+    health::{AlertListJson, DoctorJson, DoctorOverviewJson},
+    inventory::{CandidateListJson, InventoryJson},
+    notify::{NotifyTestJson, ReceiverJson},
+    plan::PlanJson,
+    pool::{BackupListJson, PoolDetailJson, PoolListJson},
+    pool_usage::PoolUsageJson,
+    power::PowerJson,
+    run::{FleetRunsJson, LogLineJson, OperationJson, RunDetailJson, RunListJson, RunLogsJson},
+    server::{ServerCheckJson, ServerDetailJson, ServerListJson},
+    status::StatusJson,
+    timeline::TimelineJson,
+    token::{NewTokenJson, TokenJson, TokenListJson},
+    usage::UsageReportJson,
+    vm::{VmChangeJson, VmListJson},
+    what_if::WhatIfJson,
+};
+
+/// Output of commands that only report success, such as `stop`, `pool set` and `alert ack`.
+#[derive(Serialize, JsonSchema)]
+pub struct MessageJson {
+    pub message: String,
+}
+
+/// Output of a command that was rejected or could not be executed.
+#[derive(Serialize, JsonSchema)]
+pub struct ErrorsJson {
+    pub errors: Vec<Diagnostic>,
+}
+
+/// Hardware capacity.
+#[derive(Serialize, JsonSchema)]
+pub struct CapacityJson {
+    cores: u32,
+    memory_bytes: u64,
+    /// Omitted if there are none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    gpus: Option<u32>,
+}
+
+impl From<Capacity> for CapacityJson {
+    fn from(capacity: Capacity) -> Self {
+        Self {
+            cores: capacity.cores,
+            memory_bytes: capacity.memory.0,
+            gpus: Some(capacity.gpus).filter(|it| *it > 0),
+        }
+    }
+}
+
+/// Minimum total capacity of a pool's workers. `null` means no minimum.
+#[derive(Serialize, JsonSchema)]
+struct DesiredJson {
+    cores: Option<u32>,
+    memory_bytes: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    gpus: Option<u32>,
+}
+
+impl From<Capacity> for DesiredJson {
+    fn from(desired: Capacity) -> Self {
+        let (cores, memory) = desired.constraints();
+        Self {
+            cores,
+            memory_bytes: memory.map(|memory| memory.0),
+            gpus: Some(desired.gpus).filter(|it| *it > 0),
+        }
+    }
+}

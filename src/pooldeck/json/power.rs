@@ -1,0 +1,72 @@
+//! JSON output of `pooldeck server power`.
+
+use jiff::Timestamp;
+use pooldeck_model::{
+    Diagnostic, ServerName,
+    host::{
+        hardware_id::Ownership,
+        power::{BmcStatus, PowerAction, PowerState},
+    },
+};
+use pooldeck_state::{status::power::PowerPreview, store::snapshot::Snapshot};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+/// Output of `server power`.
+#[derive(Serialize, JsonSchema)]
+pub struct PowerJson {
+    server: String,
+    action: PowerAction,
+    /// The action was executed and verified. False for `status` and `--plan-only`.
+    applied: bool,
+    /// The value that `--confirm` requires, if any.
+    confirm: Option<String>,
+    warnings: Vec<String>,
+    bmc: Option<BmcJson>,
+}
+
+impl PowerJson {
+    pub fn new(
+        snapshot: &Snapshot,
+        name: &ServerName,
+        action: PowerAction,
+        preview: PowerPreview,
+        applied: bool,
+    ) -> Self {
+        Self {
+            server: name.to_string(),
+            action,
+            applied,
+            confirm: preview.risk.is_some().then_some(preview.confirm),
+            warnings: preview.warnings,
+            bmc: BmcJson::new(snapshot, name),
+        }
+    }
+}
+
+/// A server's baseboard management controller and its latest reading.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct BmcJson {
+    address: String,
+    checked_at: Option<Timestamp>,
+    power: Option<PowerState>,
+    /// The BMC reported this server's system UUID or serial number.
+    verified: bool,
+    error: Option<Diagnostic>,
+}
+
+impl BmcJson {
+    pub(super) fn new(snapshot: &Snapshot, name: &ServerName) -> Option<Self> {
+        let bmc = snapshot.fleet.servers.get(name)?.bmc.as_ref()?;
+        let status = BmcStatus::of(&snapshot.fleet, &snapshot.observed, name);
+        let result = status.map(|it| it.permit(name, PowerAction::Status));
+        let reading = result.clone().and_then(Result::ok);
+        Some(Self {
+            address: bmc.address.clone(),
+            checked_at: status.map(|it| it.at),
+            power: reading.map(|it| it.power),
+            verified: reading.is_some_and(|it| it.ownership == Ownership::Verified),
+            error: result.and_then(Result::err),
+        })
+    }
+}

@@ -1,0 +1,54 @@
+//! JSON output of `pooldeck status`.
+
+use jiff::Timestamp;
+use pooldeck_model::FleetLabel;
+use pooldeck_state::{status::FleetStatus, store::record::EmergencyStop};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::{CapacityJson, health::AlertJson, pool::PoolJson, run::RunJson};
+
+/// Output of `status`.
+#[derive(Serialize, JsonSchema)]
+pub struct StatusJson {
+    fleet: FleetLabel,
+    /// The name of the active captain; `null` if none is running.
+    captain: Option<String>,
+    stop: Option<EmergencyStop>,
+    pools: Vec<PoolJson>,
+    spares: SparesJson,
+    /// Oldest first.
+    open_runs: Vec<RunJson>,
+    /// Unacknowledged alerts first, then by descending severity.
+    alerts: Vec<AlertJson>,
+}
+
+/// The servers that can join a pool.
+#[derive(Serialize, JsonSchema)]
+struct SparesJson {
+    servers: usize,
+    capacity: CapacityJson,
+    /// Servers outside pools whose state is unknown. They are not part of the totals.
+    unknown_servers: usize,
+}
+
+impl StatusJson {
+    pub fn new(status: &FleetStatus, now: Timestamp) -> Self {
+        let snapshot = &status.snapshot;
+        let is_running = status.no_captain_since(now).is_none();
+        let captain = snapshot.captain.as_ref().filter(|_| is_running);
+        Self {
+            fleet: snapshot.fleet.label(),
+            captain: captain.map(|it| it.holder.clone()),
+            stop: snapshot.stop.clone(),
+            pools: status.pools.iter().map(Into::into).collect(),
+            spares: SparesJson {
+                servers: status.spare.0,
+                capacity: status.spare.1.into(),
+                unknown_servers: status.unknown_count(),
+            },
+            open_runs: status.open_runs().map(Into::into).collect(),
+            alerts: status.alerts.iter().map(Into::into).collect(),
+        }
+    }
+}

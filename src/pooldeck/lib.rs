@@ -1,0 +1,6 @@
+//! pooldeck manages on-prem servers as resource pools, each a kubeadm Kubernetes cluster.
+
+pub mod api;
+pub mod cli;
+pub mod json;
+pub mod start;

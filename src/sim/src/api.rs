@@ -1,0 +1,230 @@
+//! Implements [`ClusterApi`] for simulated clusters.
+
+use std::{sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use pooldeck_external::k8s::{ClusterApi, WatchError};
+use pooldeck_model::{
+    ClusterStatus, NodeStatus, Pool, STARTUP_TAINT, Server, ServerName,
+    cluster::{
+        cluster_health::WarningEvent, pods::Resources, pool_usage::SAMPLE_INTERVAL,
+        scheduling::Taint,
+    },
+};
+use secrecy::{ExposeSecret, SecretString};
+
+use crate::{
+    cluster::{SimCluster, SimPod},
+    fault::ApiFault,
+    pool_usage,
+    simulator::{SimState, Simulator},
+};
+
+/// Time until a watch notices that the API server is gone.
+const WATCH_TIMEOUT: Duration = Duration::from_secs(3);
+
+#[async_trait]
+impl ClusterApi for Simulator {
+    async fn watch(
+        &self,
+        pool: &Pool,
+        control_plane: &Server,
+        kubeconfig: SecretString,
+        on_update: &mut (dyn FnMut(ClusterStatus) + Send),
+    ) -> WatchError {
+        let (mut last, mut next_sample) = (None, jiff::Timestamp::MIN);
+        loop {
+            let snapshot =
+                self.with(|world| snapshot(world, pool, &control_plane.name, &kubeconfig));
+            let Some(snapshot) = snapshot else {
+                self.clock.sleep(WATCH_TIMEOUT).await;
+                return WatchError::Unreachable(format!(
+                    "API server of {} on {} is unreachable",
+                    pool.name, control_plane.name
+                ));
+            };
+            let fault = self.with(|world| world.api_faults.get(pool.name.as_str()).copied());
+            if last.as_ref() != Some(&snapshot) && fault != Some(ApiFault::StaleWatch) {
+                if fault == Some(ApiFault::Slow) {
+                    self.clock.sleep(ApiFault::DELAY).await;
+                }
+                let (mut update, now) = (snapshot.clone(), self.clock.now());
+                if next_sample <= now {
+                    next_sample = now + SAMPLE_INTERVAL;
+                    update.usage = self.with(|world| {
+                        let cluster = world.clusters.get(&world.api_on(&control_plane.name)?)?;
+                        Some(Box::new(pool_usage::sample(
+                            world,
+                            pool,
+                            cluster,
+                            &update.nodes,
+                            now,
+                        )))
+                    });
+                }
+                on_update(update);
+                last = Some(snapshot);
+            }
+            tokio::time::sleep(self.with(|world| world.watch_interval)).await;
+        }
+    }
+}
+
+/// Returns `None` if the API is unavailable or rejects the kubeconfig.
+fn snapshot(
+    world: &mut SimState,
+    pool: &Pool,
+    server: &ServerName,
+    kubeconfig: &SecretString,
+) -> Option<ClusterStatus> {
+    let (id, now) = (world.api_on(server)?, world.now());
+    world
+        .clusters
+        .get_mut(&id)?
+        .advance(id, &world.machines, now);
+    if !kubeconfig
+        .expose_secret()
+        .contains(&format!("cluster-{id}"))
+    {
+        return None;
+    }
+    let cluster = world.clusters.get(&id)?;
+    let mut status = status(cluster, world.now());
+    for pod in cluster.awaited_pods(&pool.patching.wait_for) {
+        let node = pod.node.as_ref().and_then(|it| status.nodes.get_mut(it));
+        if let Some(pods) = node.and_then(|it| it.evictable.as_mut()) {
+            Arc::make_mut(pods).awaited.push(pod.name.clone());
+        }
+    }
+    Some(status)
+}
+
+pub(crate) fn status(cluster: &SimCluster, now: jiff::Timestamp) -> ClusterStatus {
+    // Round to the ten-second heartbeat, so that time alone does not change the snapshot.
+    let heartbeat = jiff::Timestamp::from_second(now.as_second() / 10 * 10).ok();
+    let mut status = ClusterStatus {
+        last_seen: heartbeat,
+        nodes: nodes(cluster, now),
+        warnings: Some(warnings(cluster, heartbeat.unwrap_or(now))),
+        budgets: Some(cluster.all_budgets(now)),
+        volumes_known: true,
+        broken_webhooks: Some(cluster.broken_webhooks.clone()),
+        addons: Some(Arc::new(
+            cluster.observe_addons(heartbeat.unwrap_or(now), now),
+        )),
+        ..ClusterStatus::default()
+    };
+    let mut distinct: Vec<&SimPod> = Vec::new();
+    for pod in &cluster.pods {
+        let id = distinct
+            .iter()
+            .rposition(|it| it.has_same_template(pod))
+            .unwrap_or_else(|| {
+                distinct.push(pod);
+                distinct.len() - 1
+            });
+        if let Some(name) = &pod.node {
+            if let Some(node) = status.nodes.get_mut(name) {
+                node.add_requests(requests(pod));
+                node.place(id);
+                if cluster.is_failing(pod) {
+                    *status.unready_pods.entry(id).or_default() += 1;
+                }
+            }
+        } else {
+            status.pending += 1;
+            status.pending_requests = status.pending_requests.saturating_add(requests(pod));
+            let pending = status.pending_pods.entry(id).or_default();
+            pending.count += 1;
+            if cluster.awaiting_volume.contains(&pod.workload.as_str()) {
+                pending.awaiting_volume += 1;
+            } else {
+                pending.unschedulable += 1;
+            }
+        }
+    }
+    status.templates = Arc::new(distinct.iter().map(|it| it.template(cluster)).collect());
+    status
+}
+
+fn requests(pod: &SimPod) -> Resources {
+    Resources::from((pod.millicores, pod.memory))
+}
+
+/// Returns the scheduler's warning events for pending pods, then the recurring ones.
+fn warnings(cluster: &SimCluster, now: jiff::Timestamp) -> Vec<WarningEvent> {
+    let waiting = cluster.pods.iter().filter(|pod| pod.node.is_none());
+    let warning = |pod: &crate::cluster::SimPod| WarningEvent {
+        reason: "FailedScheduling".to_owned(),
+        object: format!("pod {}", pod.name),
+        message: format!(
+            "0/{} nodes are available: {}",
+            cluster.nodes.len(),
+            if pod.node_selector.is_some() {
+                "no node matches the node selector and has room"
+            } else {
+                "insufficient cpu or memory"
+            }
+        ),
+        count: 1,
+        last: now,
+    };
+    let recurring = cluster
+        .recurring_warnings
+        .iter()
+        .filter_map(|&[workload, reason, message]| {
+            let pod = cluster.pods.iter().find(|pod| pod.workload == workload)?;
+            Some(WarningEvent {
+                reason: reason.to_owned(),
+                object: format!("pod {}", pod.name),
+                message: message.to_owned(),
+                count: 12,
+                last: jiff::Timestamp::from_second(now.as_second() / 300 * 300).ok()?,
+            })
+        });
+    waiting.take(20).map(warning).chain(recurring).collect()
+}
+
+fn nodes(
+    cluster: &SimCluster,
+    now: jiff::Timestamp,
+) -> std::collections::BTreeMap<String, NodeStatus> {
+    let mut leaving = cluster.evictable(now);
+    let status = cluster.nodes.iter().map(|(name, node)| {
+        let taints = [
+            (node.control_plane && !node.runs_workloads).then_some(Taint::CONTROL_PLANE),
+            node.startup_taint.then_some(STARTUP_TAINT),
+            node.cordoned.is_some().then_some(Taint::UNSCHEDULABLE),
+        ];
+        let status = NodeStatus {
+            ready: node.ready,
+            cordoned: node.cordoned.is_some(),
+            version: node.version.clone(),
+            machine: node.machine.clone(),
+            allocatable_millicores: u64::from(node.allocatable.cores) * 1000,
+            allocatable_memory: node.allocatable.memory,
+            // The simulated scheduler has no pod limit.
+            max_pods: 0,
+            labels: node.labels.clone(),
+            taints: taints
+                .into_iter()
+                .flatten()
+                .map(Taint::no_schedule)
+                .chain(node.taints.iter().cloned())
+                .collect(),
+            evictable: Some(Arc::new(leaving.remove(name.as_str()).unwrap_or_default())),
+            not_ready_since: (!node.ready && !cluster.lacks_cni(node, now))
+                .then_some(node.last_heartbeat),
+            pressures: Vec::new(),
+            managed: node.managed.clone(),
+            extended: crate::cluster::gpu_resource(cluster.advertised_gpus(node)),
+            tainted: node.startup_taint || !node.taints.is_empty(),
+            startup_taint: node.startup_taint,
+            lacks_cni: cluster.lacks_cni(node, now),
+            network_problem: node.network_problem.clone(),
+            ..NodeStatus::default()
+        };
+        (name.clone(), status)
+    });
+    status.collect()
+}

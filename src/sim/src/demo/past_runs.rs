@@ -1,0 +1,151 @@
+//! Generates finished runs, which also give new runs a time estimate.
+//!
+//! The plans come from the planner. Only their journals are generated.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use jiff::{SignedDuration, Timestamp};
+use pooldeck_model::{Epoch, Fleet, Observed, Role, RunId};
+use pooldeck_planner::{
+    ops::{Plan, Request, Resize, plan},
+    plan::{Action, IfBlocked, Site, pods::ActualPods},
+};
+use pooldeck_state::{
+    run::{Event, EventKind, Outcome, RunRecord},
+    store::{Commit, StoreError, json, record::key},
+};
+
+/// Adds runs to `commit` in which a worker left its pool and later rejoined it.
+pub fn record(
+    mut fleet: Fleet,
+    mut observed: Observed,
+    now: Timestamp,
+    commit: &mut Commit,
+) -> Result<(), StoreError> {
+    let mut id = RunId(0);
+    // A fast and a slow pair of runs, so that live durations fall between them.
+    for (pool, minutes_ago, percent) in [("batch", [8710, 5935], 80), ("web", [1570, 143], 140)] {
+        let plans = remove_and_add(&mut fleet, &mut observed, pool, now);
+        for (plan, minutes) in plans.into_iter().flatten().zip(minutes_ago) {
+            id.0 += 1;
+            let record = RunRecord {
+                id,
+                plan: Arc::new(plan),
+                by: "simulated operator".into(),
+                accepted: now - SignedDuration::from_mins(minutes),
+            };
+            commit.writes.insert(key::run(id), Some(json(&record)?));
+            for (number, event) in journal(&record, percent).iter().enumerate() {
+                commit
+                    .writes
+                    .insert(key::event(id, number), Some(json(event)?));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Plans both runs and leaves the worker spare. Returns `None` if the pool cannot shrink.
+fn remove_and_add(
+    fleet: &mut Fleet,
+    observed: &mut Observed,
+    pool: &str,
+    now: Timestamp,
+) -> Option<[Plan; 2]> {
+    let pool = fleet.pools.get(pool)?;
+    let (worker, _) = pool
+        .with_role(Role::Worker)
+        .min_by_key(|(_, it)| it.capacity.cores)?;
+    let (name, worker) = (pool.name.clone(), worker.clone());
+    let resize = |add, remove| {
+        Request::Resize(Resize {
+            fit: None,
+            keep_until: None,
+            scheduled: false,
+            pool: name.clone(),
+            cores: None,
+            memory: None,
+            gpus: None,
+            add,
+            remove,
+            shrink: true,
+            only: pooldeck_model::pool::labels::LabelSelector::default(),
+            accept_less: false,
+            if_blocked: IfBlocked::default(),
+        })
+    };
+    let request = resize(BTreeSet::new(), [worker.clone()].into());
+    let shrink = plan(fleet, observed, &request, now, &Site::default()).ok()?;
+
+    let pool = fleet.pools.get_mut(&name)?;
+    pool.members.remove(&worker);
+    pool.desired = pool.capacity();
+    observed.pools.get_mut(&name)?.nodes.remove(worker.as_str());
+    let facts = observed.servers.get_mut(&worker)?.facts.as_mut()?;
+    (facts.claim, facts.cluster) = (None, None);
+    facts.kubernetes.clear();
+    facts.marks.clear();
+    facts.routes.clear();
+    let request = resize([worker].into(), BTreeSet::new());
+    Some([
+        shrink,
+        plan(fleet, observed, &request, now, &Site::default()).ok()?,
+    ])
+}
+
+/// Returns the events of a successful run whose steps took `percent` of their usual time.
+fn journal(record: &RunRecord, percent: i32) -> Vec<Event> {
+    let event = |at, kind| Event {
+        at,
+        epoch: Epoch::default(),
+        kind,
+    };
+    let (mut events, mut ends) = (Vec::new(), Vec::<Timestamp>::new());
+    for step in &record.plan.steps {
+        let dependencies = step.needs.iter().filter_map(|id| ends.get(id.0 as usize));
+        let start = dependencies.max().copied().unwrap_or(record.accepted);
+        let end = start + usual_duration(step.action) * percent / 100;
+        let step = step.id;
+        events.push(event(
+            start,
+            EventKind::Started {
+                step,
+                attempt: 1,
+                changes: true,
+                executor: None,
+            },
+        ));
+        events.push(event(end, EventKind::Verified { step }));
+        ends.push(end);
+    }
+    events.sort_by_key(|event| event.at);
+    let (end, outcome) = (ends.into_iter().max(), Outcome::Succeeded);
+    events.push(event(
+        end.unwrap_or(record.accepted),
+        EventKind::Ended { outcome },
+    ));
+    if let (Some(end), Some(predicted)) = (end, record.plan.rescheduling()) {
+        let workloads = predicted.workloads.iter().map(|it| ActualPods {
+            scheduled: it.rescheduled() + it.uncertain,
+            unready: 0,
+            pending: it.unschedulable,
+        });
+        events.push(event(
+            end,
+            EventKind::PodsSettled {
+                workloads: workloads.collect(),
+            },
+        ));
+    }
+    events
+}
+
+/// Approximates the models in `sim::steps`.
+const fn usual_duration(action: Action) -> SignedDuration {
+    SignedDuration::from_millis(match action {
+        Action::Prepare => 5500,
+        Action::Drain | Action::Join | Action::Reset => 2000,
+        Action::Clean | Action::AwaitReady => 1400,
+        _ => 500,
+    })
+}

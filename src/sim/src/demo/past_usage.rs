@@ -1,0 +1,103 @@
+//! Generates 30 days of usage history from the curves that the simulated probes follow.
+
+use std::{collections::BTreeMap, ops::Range};
+
+use jiff::{SignedDuration, Timestamp};
+use pooldeck_model::{
+    Fleet, Role,
+    usage::{HistoryRange, Ratio, UsageHistory, UsageScope, Utilization},
+};
+use pooldeck_state::store::usage;
+
+use super::{
+    past_incidents::{POWER_FAILURE, failed_worker},
+    site::OUTAGE_AGE,
+};
+use crate::{
+    host::SimHost,
+    load::{LoadCurve, share},
+    simulator::SimState,
+};
+
+/// The ages at which no captain was running.
+pub const GAP: Range<SignedDuration> =
+    SignedDuration::from_hours(15)..SignedDuration::from_hours(17);
+
+/// Returns the cache entries of every scope.
+pub fn entries(world: &SimState, fleet: &Fleet) -> BTreeMap<String, Option<String>> {
+    let now = world.clock.start();
+    let enabled = fleet.servers.values().filter(|server| server.enabled);
+    let hosts = enabled.filter_map(|server| world.machines.get(&server.name));
+    let mut entries = usage::entries(&UsageScope::Fleet, &history(hosts, now, None));
+    for pool in fleet.pools.values() {
+        let hosts = pool
+            .with_role(Role::Worker)
+            .filter_map(|(name, _)| world.machines.get(name));
+        entries.extend(usage::entries(
+            &UsageScope::Pool(pool.name.clone()),
+            &history(hosts, now, None),
+        ));
+    }
+    let mut by_curve = BTreeMap::new();
+    for (name, host) in &world.machines {
+        let history = by_curve
+            .entry((LoadCurve::of(host), host.power))
+            .or_insert_with(|| history([host], now, None));
+        entries.extend(usage::entries(&UsageScope::Server(name.clone()), history));
+    }
+    if let Some((name, host)) = failed_worker(fleet).and_then(|it| world.machines.get_key_value(it))
+    {
+        let history = history([host], now, Some(&POWER_FAILURE));
+        entries.extend(usage::entries(&UsageScope::Server(name.clone()), &history));
+    }
+    entries
+}
+
+/// Returns the combined history of `hosts`, without the samples whose age is in `outage`.
+fn history<'a>(
+    hosts: impl IntoIterator<Item = &'a SimHost>,
+    now: Timestamp,
+    outage: Option<&Range<SignedDuration>>,
+) -> UsageHistory {
+    let mut capacities = BTreeMap::<_, [u64; 3]>::new();
+    for host in hosts {
+        let [cpu, memory, disk] = capacities
+            .entry((LoadCurve::of(host), host.power))
+            .or_default();
+        *cpu += u64::from(host.hardware.capacity.cores) * 1000;
+        *memory += host.hardware.capacity.memory.0;
+        *disk += host.hardware.disk.0;
+    }
+    let mut history = UsageHistory::default();
+    for (age, interval) in sample_ages() {
+        if outage.is_some_and(|it| it.contains(&age)) {
+            continue;
+        }
+        let up = capacities
+            .iter()
+            .filter(|((_, power), _)| *power || OUTAGE_AGE < age);
+        let usage = up.map(|((curve, _), [millicores, bytes, disk])| {
+            let (cpu, memory) = curve.at(now - age, now);
+            let ratio = |total: &u64, fraction| Ratio::new(share(*total, fraction), *total);
+            Utilization {
+                cpu: ratio(millicores, cpu),
+                memory: ratio(bytes, memory),
+                // Disks fill by about a quarter of their current usage per month.
+                disk: ratio(disk, curve.disk() * (1.0 - age.as_secs_f64() / 1e7)),
+            }
+        });
+        history.record(now - age, usage.sum(), interval);
+    }
+    history
+}
+
+/// Returns each sample's age and interval, oldest first: one for every point of every range.
+fn sample_ages() -> impl Iterator<Item = (SignedDuration, SignedDuration)> {
+    let mut ages = BTreeMap::new();
+    for step in HistoryRange::ALL.map(HistoryRange::step) {
+        for point in 0..=i32::from(HistoryRange::POINTS) {
+            ages.entry(step * point).or_insert(step);
+        }
+    }
+    ages.into_iter().rev().filter(|(age, _)| !GAP.contains(age))
+}

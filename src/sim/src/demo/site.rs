@@ -1,0 +1,304 @@
+//! The demo's servers, pools, workloads and faults.
+
+use jiff::SignedDuration;
+use pooldeck_model::{Bytes, Diagnostic, Pool, PreflightFinding, Role, addon::Capability};
+use pooldeck_planner::plan::procedures::gpus::NVIDIA_ADDON;
+use pooldeck_state::store::{Store, StoreError, snapshot::Snapshot};
+
+use super::DemoOptions;
+use crate::{
+    Clock,
+    cluster::{PodController, SimCluster},
+    fleet::{self, Anomalies, MAX_SERVERS, SimFleet},
+    host::SimWorkloads,
+    load::{LoadCurve, share},
+    populate::{self, PoolTemplate},
+    proxmox,
+    simulator::SimState,
+    unmanaged,
+};
+
+/// Enough for two pools and a spare.
+const MIN_SERVERS: usize = 6;
+/// Smaller demos need all their spares for healing and autoscaling.
+const MIN_SERVERS_FOR_GPUS: usize = 24;
+/// Leaves room to grow within the 256 node CIDRs of a pool.
+const MAX_WORKERS: usize = 200;
+/// How long before the demo a worker of `lab` lost power.
+pub const OUTAGE_AGE: SignedDuration = SignedDuration::from_mins(12);
+
+/// Pool, Deployment, pods per worker, and total requests in percent of the pool's CPU and memory.
+const WORKLOADS: [(&str, &str, u64, u64, u64); 10] = [
+    ("web", "shop/frontend", 3, 20, 10),
+    ("web", "shop/api", 2, 18, 14),
+    ("web", "shop/checkout", 1, 7, 6),
+    ("web", "search/query", 1, 8, 14),
+    ("web", "ingress/traefik", 1, 5, 2),
+    ("batch", "media/transcode", 4, 40, 28),
+    ("batch", "analytics/etl", 4, 28, 32),
+    ("batch", "reports/render", 2, 12, 12),
+    ("lab", "ci/runner", 3, 14, 9),
+    ("lab", "staging/shop", 2, 6, 5),
+];
+
+const WEB_ADDONS: [(&str, Option<(&str, &str)>); 4] = [
+    ("metallb", Some(("addresses", "198.18.0.230-198.18.0.239"))),
+    ("traefik", None),
+    ("metrics-server", None),
+    ("network-policy", None),
+];
+
+/// What uses the add-ons of `web`.
+const CONSUMERS: [(Capability, &str); 5] = [
+    (Capability::LoadBalancer, "traefik/traefik"),
+    (Capability::Ingress, "shop/frontend"),
+    (Capability::Ingress, "search/query"),
+    (Capability::Metrics, "shop/api"),
+    (Capability::NetworkPolicy, "shop/checkout"),
+];
+
+/// Pool, namespace, the value of its `team` label, and the GiB of its volume claims.
+const NAMESPACES: [(&str, &str, &str, &[u64]); 8] = [
+    ("web", "shop", "storefront", &[200, 50]),
+    ("web", "search", "discovery", &[120, 120, 120]),
+    ("web", "ingress", "platform", &[]),
+    ("batch", "media", "content", &[2000]),
+    ("batch", "analytics", "data", &[800, 400]),
+    ("batch", "reports", "data", &[50]),
+    ("lab", "ci", "platform", &[100]),
+    ("lab", "staging", "storefront", &[20]),
+];
+
+/// Deployment, reason and message of recurring Warning events.
+const WARNINGS: [[&str; 3]; 3] = [
+    [
+        "search/query",
+        "Unhealthy",
+        "Readiness probe failed: HTTP probe failed with statuscode: 503",
+    ],
+    [
+        "reports/render",
+        "BackOff",
+        "Back-off restarting failed container render",
+    ],
+    [
+        "staging/shop",
+        "Unhealthy",
+        "Liveness probe failed: context deadline exceeded",
+    ],
+];
+
+/// The packages with pending OS updates on some workers of `web`.
+const OS_UPDATES: [&str; 5] = ["libssl3", "openssl", "tzdata", "curl", "libcurl4"];
+
+pub fn validate(options: DemoOptions) -> Result<(), Diagnostic> {
+    if (MIN_SERVERS..=MAX_SERVERS).contains(&options.servers) {
+        return Ok(());
+    }
+    Err(Diagnostic::invalid_input(
+        format!("invalid number of demo servers: {}", options.servers),
+        format!("set `--servers` to a value from {MIN_SERVERS} to {MAX_SERVERS}"),
+    ))
+}
+
+/// Generates the fleet. Pools that are already in the store take precedence over the defaults.
+pub fn build(
+    options: DemoOptions,
+    clock: Clock,
+    store: &dyn Store,
+) -> Result<SimFleet, StoreError> {
+    let servers = options.servers;
+    let per_rack = servers.div_ceil(2).min(fleet::rack_size(servers));
+    let mut fleet = fleet::generate_racks(servers, per_rack, options.seed, clock)
+        .map_err(StoreError::InvalidLocation)?;
+    let pool = |name, percent: usize, min| PoolTemplate {
+        name,
+        env: (name == "web").then_some("PROD"),
+        protected: name != "lab",
+        workers: (servers * percent / 100).clamp(min, MAX_WORKERS),
+        addons: match name {
+            "web" => &WEB_ADDONS,
+            "batch" if servers >= MIN_SERVERS_FOR_GPUS => {
+                &[("metrics-server", None), (NVIDIA_ADDON, None)]
+            }
+            "batch" => &[("metrics-server", None)],
+            _ => &[],
+        },
+    };
+    let mut templates = vec![pool("web", 21, 2), pool("batch", 13, 1)];
+    templates.extend((servers >= 10).then(|| pool("lab", 8, 2)));
+    let anomalies = Anomalies {
+        kinds: [0, 1, 3].into_iter().take(servers / 8).collect(),
+        disabled: servers / 20,
+    };
+    if servers >= MIN_SERVERS_FOR_GPUS {
+        // The pools take the large servers in order, so these are two workers of `batch` and a spare.
+        let batch = templates[0].workers;
+        for name in [batch, batch + 1, fleet.large.len() - 1]
+            .iter()
+            .filter_map(|it| fleet.large.get(*it))
+        {
+            fleet.sim.machine(name, |it| it.hardware.capacity.gpus = 4);
+        }
+    }
+    let stored = Snapshot::read(store)?;
+    fleet.sim.with(|world| {
+        for (name, vm) in &stored.vms {
+            proxmox::restore(world, vm, stored.fleet.machines.get(name));
+        }
+    });
+    let pools =
+        populate::populate_with_workloads(&mut fleet, store, &templates, &anomalies, deploy)?;
+    fleet.sim.with(|world| {
+        for host in world.machines.values_mut() {
+            host.disk.free = Bytes(share(
+                host.hardware.disk.0,
+                1.0 - LoadCurve::of(host).disk(),
+            ));
+            if host.clock_ahead > 30.0 {
+                host.disk.findings = preflight_findings();
+            }
+            if host.disk.etcd
+                && host
+                    .disk
+                    .kubernetes
+                    .as_ref()
+                    .is_some_and(|it| it.pool == "batch")
+            {
+                host.disk
+                    .record_backup(clock.start() - SignedDuration::from_hours(50));
+            }
+        }
+        let web = pools.iter().filter(|pool| pool.name.as_str() == "web");
+        let members = web.flat_map(|pool| pool.with_role(Role::Worker));
+        for ((name, _), count) in members.zip([2, 5, 3]) {
+            if let Some(host) = world.machines.get_mut(name) {
+                host.disk.os_updates = OS_UPDATES[..count].to_vec();
+            }
+        }
+        build_unmanaged_cluster(world);
+        let lab = pools.iter().find(|pool| pool.name.as_str() == "lab");
+        lab.and_then(|pool| fail_worker(world, pool));
+    });
+    Ok(fleet)
+}
+
+/// Makes the server of the foreign cluster its control plane, so that it can be adopted.
+fn build_unmanaged_cluster(world: &mut SimState) -> Option<u64> {
+    let mut hosts = world.machines.iter_mut();
+    let (name, host) = hosts.find(|(_, it)| it.foreign.cluster.is_some())?;
+    // An earlier session with the same store has adopted it.
+    if host.disk.claim.is_some() {
+        host.foreign = SimWorkloads::default();
+        return None;
+    }
+    let name = name.clone();
+    unmanaged::build(world, &[name], &[])
+}
+
+/// Further problems of the server whose clock is wrong.
+fn preflight_findings() -> Vec<PreflightFinding> {
+    vec![
+        PreflightFinding::error(
+            "mount-noexec",
+            "/opt is mounted noexec, so CNI plugins in /opt/cni/bin cannot run",
+            "run `mount -o remount,bind,exec /opt` and remove noexec from /etc/fstab",
+        ),
+        PreflightFinding::warning(
+            "kubelet-flags",
+            "/etc/default/kubelet overrides the kubelet's configuration with --max-pods",
+            "remove any flags left from an earlier installation",
+        ),
+    ]
+}
+
+fn deploy(cluster: &mut SimCluster, pool: &Pool) {
+    for (capability, name) in CONSUMERS
+        .into_iter()
+        .filter(|_| pool.name.as_str() == "web")
+    {
+        let consumers = cluster.addons.consumers.entry(capability).or_default();
+        consumers.push(name.to_owned());
+    }
+    let (capacity, workers) = (pool.capacity(), pool.with_role(Role::Worker).count());
+    let name = pool.name.as_str();
+    // Even a small `web` must have room for the pods of one worker.
+    let divisor = if name == "web" && workers < 4 {
+        250
+    } else {
+        100
+    };
+    // `batch` is nearly full, so its pods must suit the servers with the least memory per core.
+    let pool_memory = match name {
+        "batch" => Bytes::gib(4 * u64::from(capacity.cores)),
+        _ => capacity.memory,
+    };
+    for (_, workload, per_worker, cpu, memory) in WORKLOADS.into_iter().filter(|it| it.0 == name) {
+        let pods = per_worker * workers as u64;
+        let request = |total: u64, percent: u64, unit| {
+            (total * percent / divisor / pods).next_multiple_of(unit)
+        };
+        for _ in 0..pods {
+            let millicores = request(u64::from(capacity.cores) * 1000, cpu, 50);
+            let memory = Bytes(request(pool_memory.0, memory, 256 << 20));
+            cluster.add_pod(workload, PodController::Deployment, millicores, memory);
+        }
+    }
+    for _ in 0..capacity.gpus * 3 / 8 {
+        cluster
+            .add_pod(
+                "analytics/train",
+                PodController::Deployment,
+                100,
+                Bytes::gib(1),
+            )
+            .gpus = 2;
+    }
+    if name == "web" {
+        cluster.budgets.insert("shop/api".to_owned(), workers);
+        cluster
+            .add_pod("shop/cache", PodController::Deployment, 500, Bytes::gib(4))
+            .local = true;
+        // Only one worker can run the database, so removing it is predicted to cause an outage.
+        if let Some(node) = cluster
+            .nodes
+            .values_mut()
+            .filter(|it| !it.control_plane)
+            .nth(1)
+        {
+            node.labels.insert("disk".to_owned(), "ssd".to_owned());
+        }
+        cluster
+            .add_pod("shop/db", PodController::Deployment, 500, Bytes::gib(2))
+            .node_selector = Some(("disk", "ssd"));
+    }
+    cluster.recurring_warnings = WARNINGS.to_vec();
+    for (_, namespace, team, claims) in NAMESPACES.into_iter().filter(|it| it.0 == name) {
+        let labels = [("team".to_owned(), team.to_owned())].into();
+        cluster
+            .namespace_labels
+            .insert(namespace.to_owned(), labels);
+        let claims = claims
+            .iter()
+            .map(|gib| (namespace.to_owned(), Bytes::gib(*gib)));
+        cluster.volume_claims.extend(claims);
+    }
+}
+
+/// Powers off the pool's second worker, as if that had happened [`OUTAGE_AGE`] ago.
+fn fail_worker(world: &mut SimState, pool: &Pool) -> Option<()> {
+    let (name, _) = pool.with_role(Role::Worker).nth(1)?;
+    let since = world.clock.start() - OUTAGE_AGE;
+    world.machines.get_mut(name)?.power = false;
+    let id = world.cluster_of(pool.name.as_str())?;
+    let cluster = world.clusters.get_mut(&id)?;
+    cluster.nodes.get_mut(name.as_str())?.last_heartbeat = since;
+    // Kubernetes replaces the pods of an unreachable node after five minutes.
+    for pod in &mut cluster.pods {
+        if pod.owner == PodController::Deployment && pod.node.as_deref() == Some(name.as_str()) {
+            pod.terminates_at = Some(since);
+        }
+    }
+    world.advance();
+    Some(())
+}

@@ -1,0 +1,127 @@
+//! Simulated CPU and memory usage as a function of time, for live probes and the demo's history.
+
+use std::f64::consts::TAU;
+
+use jiff::Timestamp;
+use pooldeck_model::Role;
+
+use crate::{host::SimHost, prng::mix};
+
+const HOUR: i32 = 3600;
+const DAY: i32 = 24 * HOUR;
+/// Hosts share this many curves per workload, which bounds the cost of generating their history.
+const VARIANTS: u64 = 12;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Workload {
+    Idle,
+    Light,
+    /// Follows a daily cycle.
+    Service,
+    /// Comes in bursts. The last one begins shortly before the simulation and does not end.
+    Batch,
+}
+
+/// A host's usage over time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct LoadCurve {
+    workload: Workload,
+    variant: u64,
+}
+
+impl LoadCurve {
+    pub fn of(host: &SimHost) -> Self {
+        let node = host.disk.kubernetes.as_ref();
+        let workload = match node.map(|it| (it.role, it.pool.as_str())) {
+            Some((Role::Worker, "web")) => Workload::Service,
+            Some((Role::Worker, "batch")) => Workload::Batch,
+            None if host.foreign.containers == 0 => Workload::Idle,
+            _ => Workload::Light,
+        };
+        Self {
+            workload,
+            variant: host.hardware.seed % VARIANTS,
+        }
+    }
+
+    /// Returns the curve of the same host without its workload.
+    #[must_use]
+    pub const fn idle(self) -> Self {
+        Self {
+            workload: Workload::Idle,
+            ..self
+        }
+    }
+
+    /// Returns a plausible fraction of the disk in use.
+    pub fn disk(self) -> f64 {
+        let typical = match self.workload {
+            Workload::Idle => 0.04,
+            Workload::Light => 0.2,
+            Workload::Service => 0.35,
+            Workload::Batch => 0.55,
+        };
+        typical * (1.0 + 0.2 * noise(self.variant, 0, 1))
+    }
+
+    /// Returns the fractions of CPU and memory in use, in a simulation that began at `start`.
+    pub fn at(self, at: Timestamp, start: Timestamp) -> (f64, f64) {
+        let elapsed = at.as_second() - start.as_second();
+        let shared = |period| noise(self.workload as u64, elapsed, period);
+        let own = |period| noise(mix(self.variant + 1), elapsed, period);
+        let (cpu, memory) = match self.workload {
+            Workload::Idle => (0.012 + 0.006 * own(20), 0.03),
+            Workload::Light => {
+                let demand = 0.08 * shared(9 * HOUR) + 0.07 * shared(420);
+                (0.22 + demand + 0.04 * own(15), 0.3 + demand / 2.0)
+            }
+            Workload::Service => {
+                // Peaks at 14:00 UTC.
+                let daily = (TAU * (phase(at.as_second(), DAY) - 14.0 / 24.0)).cos();
+                let demand = 0.11 * daily + 0.07 * shared(3 * DAY) + 0.12 * shared(330);
+                let demand = demand + 0.1 * own(5 * DAY);
+                (
+                    0.5 + demand + 0.03 * shared(70) + 0.05 * own(12),
+                    0.42 + demand / 2.5,
+                )
+            }
+            Workload::Batch => {
+                let earlier = (0.5 + 2.0 * shared(2 * HOUR) + shared(2 * DAY)).clamp(0.0, 1.0);
+                let minutes = at.duration_since(start).as_secs_f64() / 60.0;
+                let ramp = |minutes: f64| (minutes / 6.0).clamp(0.0, 1.0);
+                let burst = earlier * ramp(-70.0 - minutes) + ramp(minutes + 42.0);
+                let cpu = 0.24 + 0.67 * burst + 0.03 * shared(150) + 0.03 * own(12);
+                (cpu, 0.3 + 0.42 * burst + 0.04 * own(600))
+            }
+        };
+        (cpu.clamp(0.0, 1.0), memory.clamp(0.0, 1.0))
+    }
+}
+
+/// Returns `fraction` of `total`.
+#[expect(
+    clippy::cast_precision_loss,
+    clippy::cast_possible_truncation,
+    clippy::cast_sign_loss,
+    reason = "an approximate value between 0 and `total`"
+)]
+pub fn share(total: u64, fraction: f64) -> u64 {
+    (total as f64 * fraction) as u64
+}
+
+/// Value noise in `-1.0..1.0`: a smooth curve through one random value every `period` seconds.
+pub(crate) fn noise(seed: u64, seconds: i64, period: i32) -> f64 {
+    let value = |index: i64| {
+        let [byte, ..] =
+            mix(mix(seed ^ u64::from(period.unsigned_abs())) ^ index.cast_unsigned()).to_le_bytes();
+        f64::from(byte) / 128.0 - 1.0
+    };
+    let (index, phase) = (seconds.div_euclid(period.into()), phase(seconds, period));
+    let weight = phase * phase * (3.0 - 2.0 * phase);
+    value(index) * (1.0 - weight) + value(index + 1) * weight
+}
+
+/// Returns the position within a period, in `0.0..1.0`.
+fn phase(seconds: i64, period: i32) -> f64 {
+    f64::from(i32::try_from(seconds.rem_euclid(period.into())).unwrap_or(0)) / f64::from(period)
+}

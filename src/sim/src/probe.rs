@@ -1,0 +1,294 @@
+//! Generates the output of `assets/steps/probe.sh` for a simulated host, so that the real parser is
+//! exercised.
+
+use std::fmt::{Display, Write};
+
+use jiff::Timestamp;
+use pooldeck_external::ssh::ProbeOutput;
+use pooldeck_model::ServerName;
+
+use crate::{
+    host::{CERTIFICATE_LIFETIME, SimHost},
+    load::{LoadCurve, share},
+    simulator::SimState,
+};
+
+/// Enough bytes for a pool member's output.
+const OUTPUT_CAPACITY: usize = 2048;
+
+/// Returns a server's probe output.
+pub fn text(world: &mut SimState, server: &ServerName, now: Timestamp) -> ProbeOutput {
+    let is_drained = is_drained(world, server);
+    let Some(machine) = world.machines.get_mut(server) else {
+        return ProbeOutput {
+            text: String::new(),
+            host_key: None,
+        };
+    };
+    let mut lines = ProbeWriter(String::with_capacity(OUTPUT_CAPACITY));
+    lines.0.push_str("pooldeck-probe-1\n");
+    machine_lines(&mut lines, machine, now);
+    usage_lines(&mut lines, machine, is_drained, now, world.clock.start());
+    network_lines(&mut lines, machine);
+    workload_lines(&mut lines, machine);
+    kubelet_lines(&mut lines, machine);
+    lines.0.push_str("pooldeck-probe-end\n");
+    ProbeOutput {
+        text: lines.0,
+        host_key: Some(machine.hardware.host_key.clone()),
+    }
+}
+
+/// Returns a server's response to `assets/transport/sample.sh`.
+pub fn sample(world: &mut SimState, server: &ServerName, now: Timestamp) -> String {
+    let is_drained = is_drained(world, server);
+    let Some(machine) = world.machines.get_mut(server) else {
+        return String::new();
+    };
+    let mut lines = ProbeWriter(String::new());
+    usage_lines(&mut lines, machine, is_drained, now, world.clock.start());
+    let listeners = machine.foreign.listeners.iter();
+    let ports: Vec<_> = listeners.filter(|it| it.starts_with("tcp ")).collect();
+    let (kubelet, address) = (machine.boot.kubelet, machine.hardware.address);
+    let keepalived = machine.boot.keepalived_stopped;
+    lines.out(
+        "fingerprint",
+        format_args!("{kubelet}/{keepalived}/{address} {ports:?}"),
+    );
+    lines.0.replace('\n', ";")
+}
+
+struct ProbeWriter(String);
+
+impl ProbeWriter {
+    fn out(&mut self, key: &str, value: impl Display) {
+        // Writing to a `String` cannot fail.
+        writeln!(self.0, "{key}={value}").ok();
+    }
+}
+
+fn machine_lines(lines: &mut ProbeWriter, machine: &SimHost, now: Timestamp) {
+    let hardware = &machine.hardware;
+    lines.out("hostname", &hardware.name);
+    lines.out("machine_id", &hardware.machine);
+    lines.out("product_serial", hardware.serial());
+    lines.out("kernel", "6.1.0-31-amd64");
+    lines.out("arch", "x86_64");
+    lines.out("cores", hardware.capacity.cores);
+    lines.out("sockets", hardware.sockets);
+    lines.out("cpu_model", "Intel(R) Xeon(R) Silver 4314 CPU @ 2.40GHz");
+    for _ in 0..hardware.capacity.gpus {
+        lines.out("gpu", "nvidia nvidia 48305799168 NVIDIA L40S");
+        lines.out("nvidia_toolkit", 1);
+    }
+    lines.out(
+        "disk",
+        format_args!("nvme0n1 nvme {}", hardware.disk.0 / 512),
+    );
+    lines.out("link_speed", 25_000);
+    if machine.faults.degraded_raid {
+        lines.out("raid", "md0 1 idle");
+    }
+    if machine.faults.orphaned_volume {
+        lines.out("local_volumes", "1 pvc-0c1e_shop_orders");
+    }
+    lines.out("swap", 0);
+    lines.out("disk_total", hardware.disk.0);
+    lines.out("disk_free", machine.disk.free.0);
+    lines.out("os", "debian12");
+    let clock = now.as_millisecond() + millis(machine.clock_ahead);
+    lines.out(
+        "clock",
+        format!("{}.{:03}", clock.div_euclid(1000), clock.rem_euclid(1000)),
+    );
+    lines.out("cgroup", "v2");
+    lines.out("systemd", 252);
+    lines.out("virt", "none");
+    lines.out("reboot_required", 0);
+    lines.out("sudo", "ok");
+}
+
+/// Extracts the run and event number from a manual procedure's first line.
+fn stamp(text: &str) -> Option<&str> {
+    let (_, rest) = text.lines().next()?.split_once('(')?;
+    rest.split_once(')').map(|(stamp, _)| stamp)
+}
+
+fn kubelet_lines(lines: &mut ProbeWriter, machine: &SimHost) {
+    let disk = &machine.disk;
+    if disk.claim.is_some() && disk.kubernetes.is_none() {
+        lines.out("kubelet_certificate", "no-kubeconfig");
+    } else if disk.certificates.kubelet_expired {
+        lines.out(
+            "kubelet_certificate",
+            "20000101000000 kubelet-client-current.pem",
+        );
+    }
+    if let Some(at) = machine.boot.restart_failed {
+        lines.out("restart_failed", at);
+    }
+    if machine.boot.keepalived_stopped {
+        lines.out("stopped_service", "kube-api-keepalived");
+    }
+}
+
+fn network_lines(lines: &mut ProbeWriter, machine: &SimHost) {
+    let address = machine.hardware.address;
+    lines.out("ssh_address", address);
+    lines.out("address", format!("{address}/15"));
+    lines.out("route_default", "198.18.0.1 dev eth0");
+    lines.out("route", "198.18.0.0/15");
+    lines.out("dns_self", "ok");
+}
+
+fn workload_lines(lines: &mut ProbeWriter, machine: &SimHost) {
+    let disk = &machine.disk;
+    let version = disk.packages.as_deref().unwrap_or_default();
+    let containerd = disk
+        .containerd
+        .unwrap_or(crate::steps::packages::CONTAINERD_VERSIONS[0]);
+    if let Some((release, revision)) = containerd.split_once('-').filter(|_| !version.is_empty()) {
+        lines.out("containerd", release);
+        lines.out("containerd_revision", revision);
+    }
+    lines.out("kubelet", version);
+    for image in disk.images.iter().filter(|_| disk.claim.is_none()) {
+        lines.out("image", image);
+    }
+    for listener in &machine.foreign.listeners {
+        lines.out("listener", listener);
+    }
+    let pods = u32::from(disk.kubernetes.is_some() && disk.claim.is_none());
+    lines.out("container", machine.foreign.containers + pods * 4);
+    let joined = disk.kubernetes.is_some() || machine.foreign.cluster.is_some();
+    let control_plane = disk.etcd && disk.kubernetes.is_some();
+    for (present, trace) in [
+        (
+            machine.boot.kubelet || machine.foreign.cluster.is_some() && disk.kubernetes.is_none(),
+            "kubelet-running",
+        ),
+        (joined, "kubelet.conf"),
+        (control_plane, "admin.conf"),
+        (control_plane, "manifests"),
+        (disk.etcd, "etcd-data"),
+        (disk.kubernetes.is_some(), "cni-conf"),
+        (disk.kubernetes.is_some(), "cni-link"),
+    ] {
+        if present {
+            lines.out("kubernetes", trace);
+        }
+    }
+    if let Some(cluster) = machine.api_url() {
+        lines.out("cluster", cluster);
+    }
+    if let Some(kubernetes) = &disk.kubernetes {
+        let certificate = crate::steps::backup::ca_certificate(kubernetes.cluster);
+        lines.out(
+            "cluster_ca",
+            pooldeck_external::backup::archive::sha256(certificate.as_bytes()),
+        );
+    }
+    if let Some(kubernetes) = disk.kubernetes.as_ref().filter(|_| control_plane) {
+        let expires = disk
+            .certificates
+            .expires
+            .unwrap_or(kubernetes.since + CERTIFICATE_LIFETIME);
+        let expires = expires.strftime("%Y%m%d%H%M%S");
+        for file in ["apiserver.crt", "front-proxy-client.crt", "etcd/server.crt"] {
+            lines.out("certificate", format!("{expires} {file}"));
+        }
+        let never = || format!("never {}", kubernetes.since);
+        lines.out("backup", disk.backed_up.clone().unwrap_or_else(never));
+    }
+    for (present, mark) in [
+        (disk.prepared.is_some(), "hosts"),
+        (disk.prepared.is_some(), "containerd"),
+        (disk.prepared.is_some(), "sysctl"),
+        (disk.prepared.is_some(), "modules"),
+        (disk.claim.is_some(), "motd"),
+    ] {
+        if present {
+            lines.out("mark", mark);
+        }
+    }
+    if let Some(stamp) = disk.manual.text().and_then(stamp) {
+        lines.out("manual_procedure", stamp);
+    }
+    if let Some(claim) = &disk.claim {
+        for (key, value) in [
+            ("fleet", &claim.fleet),
+            ("epoch", &claim.epoch.to_string()),
+            ("store", &claim.store),
+            ("holder", &claim.holder),
+            ("pool", &claim.pool),
+            ("role", &claim.role),
+            ("run", &claim.run),
+            ("server", &claim.server),
+            ("at", &claim.at),
+        ] {
+            lines.out("claim", format!("{key}={value}"));
+        }
+        for (key, value) in &claim.extra {
+            lines.out("claim", format!("{key}={value}"));
+        }
+    }
+    for (name, unit) in &machine.boot.units {
+        let state = if unit.result.is_some() {
+            "active/exited"
+        } else {
+            "active/running"
+        };
+        lines.out("unit", format!("{name}.service {state}"));
+    }
+}
+
+/// Returns whether the server is a cordoned worker that runs no pod of a Deployment.
+fn is_drained(world: &SimState, server: &ServerName) -> bool {
+    world.clusters.values().any(|cluster| {
+        let node = cluster.nodes.get(server.as_str());
+        node.is_some_and(|it| it.cordoned.is_some() && !it.control_plane)
+            && !cluster.pods.iter().any(|pod| {
+                pod.owner == crate::cluster::PodController::Deployment
+                    && pod.node.as_deref() == Some(server.as_str())
+            })
+    })
+}
+
+/// Advances the host's CPU counters to `now` and reports its usage.
+fn usage_lines(
+    lines: &mut ProbeWriter,
+    machine: &mut SimHost,
+    is_drained: bool,
+    now: Timestamp,
+    start: Timestamp,
+) {
+    let curve = LoadCurve::of(machine);
+    let (cpu, memory) = if is_drained { curve.idle() } else { curve }.at(now, start);
+    let capacity = machine.hardware.capacity;
+    let uptime = u64::try_from(now.duration_since(machine.boot.since).as_millis()).unwrap_or(0);
+    let times = &mut machine.boot.cpu_times;
+    let elapsed = uptime.saturating_sub(times.busy + times.idle);
+    let busy = share(elapsed, cpu);
+    times.busy += busy;
+    times.idle += elapsed - busy;
+    lines.out(
+        "cpu_times",
+        format_args!("{} 0 0 {} 0 0 0 0 0 0", times.busy, times.idle),
+    );
+    lines.out(
+        "load1",
+        format_args!("{:.2}", cpu * f64::from(capacity.cores)),
+    );
+    lines.out("boot_id", &machine.boot.id);
+    lines.out("uptime", uptime / 1000);
+    lines.out("memory", capacity.memory.0);
+    lines.out("memory_available", share(capacity.memory.0, 1.0 - memory));
+}
+
+#[expect(
+    clippy::cast_possible_truncation,
+    reason = "simulated clock skew is small"
+)]
+fn millis(seconds: f64) -> i64 {
+    (seconds * 1000.0) as i64
+}

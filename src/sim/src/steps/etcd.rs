@@ -1,0 +1,155 @@
+//! Models of the scripts that check and change etcd's membership.
+//!
+//! etcd's own check of a removal is not modelled: it takes seconds to notice a failed member.
+
+use pooldeck_model::ServerName;
+
+use super::{ScriptCall, ScriptExit, Shell, node};
+use crate::simulator::SimState;
+
+/// Returns the ID of the cluster whose API this control plane serves.
+fn cluster_id(world: &SimState, call: &ScriptCall) -> Result<u64, ScriptExit> {
+    world
+        .api_on(&call.server)
+        .ok_or_else(|| ScriptExit::unknown("etcd has no quorum"))
+}
+
+/// Returns each member's address and name.
+fn members(world: &SimState, id: u64) -> Vec<(String, ServerName)> {
+    let names = world.clusters[&id].etcd.keys();
+    names
+        .filter_map(|name| {
+            Some((
+                world.machines.get(name)?.hardware.address.to_string(),
+                name.clone(),
+            ))
+        })
+        .collect()
+}
+
+fn health(world: &SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
+    for address in call.env("POOLDECK_ETCD").split_whitespace() {
+        ScriptExit::require(
+            world.api_at(address).is_some(),
+            &format!("etcd on {address} is down or has no quorum"),
+        )?;
+    }
+    Ok(())
+}
+
+fn unexpected(world: &SimState, call: &ScriptCall, id: u64) -> Vec<(String, ServerName)> {
+    let known = ["POOLDECK_ETCD", "POOLDECK_ETCD_OPTIONAL"]
+        .map(|it| call.env(it))
+        .join(" ");
+    let mut members = members(world, id);
+    members.retain(|(address, _)| !known.split_whitespace().any(|it| it == address));
+    members
+}
+
+/// Fails like a write through kubectl during an alarm.
+pub fn accepts_writes(world: &SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
+    let alarm = world
+        .api_on(&call.server)
+        .and_then(|id| world.clusters[&id].etcd_alarm);
+    alarm.map_or(Ok(()), |it| {
+        Err(ScriptExit::retry(&format!("etcd has the alarm {it}")))
+    })
+}
+
+pub fn is_healthy(world: &SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
+    health(world, call)?;
+    let id = cluster_id(world, call)?;
+    ScriptExit::require(
+        unexpected(world, call, id).is_empty(),
+        "etcd has unexpected members",
+    )
+}
+
+/// Waits for the members to be healthy, as `require_healthy_etcd` does.
+async fn await_health(shell: &Shell) {
+    for _ in 0..30 {
+        if shell.world(|world| health(world, &shell.call)).is_ok() {
+            return;
+        }
+        shell
+            .sim
+            .clock
+            .sleep(std::time::Duration::from_secs(1))
+            .await;
+    }
+}
+
+fn require_healthy(world: &mut SimState, call: &ScriptCall) -> Result<u64, ScriptExit> {
+    health(world, call).map_err(|error| {
+        let message = format!("refusing to change etcd membership: {}", error.text);
+        ScriptExit::fail(&message, "repair that control plane first")
+    })?;
+    let id = cluster_id(world, call).map_err(node::retryable)?;
+    if !call.env("POOLDECK_CLEANUP").is_empty() {
+        return Ok(id);
+    }
+    for (address, name) in unexpected(world, call, id) {
+        let mut abandoned = call.env("POOLDECK_ETCD_ABANDONED").split_whitespace();
+        if world.api_on(&name).is_some() || !abandoned.any(|it| it == address) {
+            let message = format!("etcd has a member at {address} that the plan does not expect");
+            return Err(ScriptExit::fail(&message, "create a new plan"));
+        }
+        remove(world, id, &name);
+    }
+    Ok(id)
+}
+
+fn remove(world: &mut SimState, id: u64, name: &ServerName) {
+    if let Some(cluster) = world.clusters.get_mut(&id) {
+        cluster.etcd.remove(name);
+    }
+}
+
+pub async fn check(shell: &Shell) -> Result<(), ScriptExit> {
+    await_health(shell).await;
+    shell
+        .world(|world| require_healthy(world, &shell.call))
+        .map(drop)
+}
+
+fn target(world: &SimState, call: &ScriptCall, id: u64) -> Option<ServerName> {
+    let mut members = members(world, id).into_iter();
+    members
+        .find(|(address, _)| address == call.env("POOLDECK_NODE_IP"))
+        .map(|(_, name)| name)
+}
+
+pub fn is_removed(world: &SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
+    let id = cluster_id(world, call)?;
+    ScriptExit::require(
+        target(world, call, id).is_none(),
+        "it is still an etcd member",
+    )
+}
+
+pub async fn remove_member(shell: &Shell) -> Result<(), ScriptExit> {
+    let call = &shell.call;
+    if call.server.as_str() == call.env("POOLDECK_NODE") {
+        return Err(ScriptExit::in_progress(
+            "no other control plane is available to remove this member",
+        ));
+    }
+    shell.sleep(400).await;
+    await_health(shell).await;
+    shell.world(|world| {
+        if !call.env("POOLDECK_LOST").is_empty() {
+            let cluster = node::cluster(world, call).map_err(node::retryable)?;
+            if node::node(cluster, call).is_some_and(|it| it.ready) {
+                return Err(ScriptExit::fail(
+                    "the node is Ready again",
+                    "nothing needs to be replaced",
+                ));
+            }
+        }
+        let id = require_healthy(world, call)?;
+        if let Some(name) = target(world, call, id) {
+            remove(world, id, &name);
+        }
+        Ok(())
+    })
+}

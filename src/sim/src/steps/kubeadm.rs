@@ -1,0 +1,430 @@
+//! Models of the scripts that add a host to a cluster or remove it: init, join, token, reset and
+//! clean.
+
+use pooldeck_model::{Role, STARTUP_TAINT, ScriptVerb};
+use secrecy::SecretString;
+
+use super::{ScriptCall, ScriptExit, Shell, adopt, recovery::cluster_config};
+use crate::{
+    host::{BackupFiles, KubeadmState, ManualFile, SimCertificates, SimHost},
+    prng::{CANARY, Prng},
+    simulator::SimState,
+};
+
+/// Refuses to touch a host in another cluster, regardless of its claim.
+pub fn require_own_cluster(machine: &SimHost, call: &ScriptCall) -> Result<(), ScriptExit> {
+    let pool = call.env("POOLDECK_POOL");
+    let claim = machine.disk.claim.as_ref();
+    if let Some(claim) = claim.filter(|claim| claim.pool != pool) {
+        let message = format!(
+            "this server is claimed for pool `{}`, not `{pool}`",
+            claim.pool
+        );
+        return Err(ScriptExit::fail(&message, "create a new plan"));
+    }
+    match machine.api_url() {
+        Some(here)
+            if machine
+                .disk
+                .kubernetes
+                .as_ref()
+                .is_none_or(|it| it.pool != pool) =>
+        {
+            let message = format!("the cluster on this server is `{here}`, not pool `{pool}`");
+            Err(ScriptExit::fail(
+                &message,
+                "choose another server, or reset this one manually",
+            ))
+        }
+        _ => Ok(()),
+    }
+}
+
+pub fn is_initialized(
+    machine: &SimHost,
+    call: &ScriptCall,
+    api_available: bool,
+) -> Result<(), ScriptExit> {
+    let Some(kubernetes) = &machine.disk.kubernetes else {
+        return Err(ScriptExit::unsatisfied(
+            "the control plane is not initialized",
+        ));
+    };
+    let ours = kubernetes.finished && kubernetes.pool == call.env("POOLDECK_POOL");
+    ScriptExit::require(ours, "the manifest of kube-apiserver is missing")?;
+    if api_available {
+        Ok(())
+    } else {
+        Err(ScriptExit::unknown("the API server is unreachable"))
+    }
+}
+
+pub async fn init(shell: &Shell) -> Result<(), ScriptExit> {
+    let pool = shell.env("POOLDECK_POOL").to_owned();
+    begin_kubeadm(shell)?;
+    let id = shell.world(|world| {
+        let id = world.create_cluster(&pool, &shell.call.server);
+        if let Some(cluster) = world.clusters.get_mut(&id) {
+            cluster.config = cluster_config(shell.env("POOLDECK_KUBEADM"));
+            shell.env("POOLDECK_API").clone_into(&mut cluster.endpoint);
+        }
+        kubeadm_files(world, shell, id, &pool, Role::ControlPlane);
+        id
+    });
+    let lines = [
+        "[preflight] Running pre-flight checks",
+        "[kubelet-start] Starting the kubelet",
+        "[api-check] Waiting for a healthy API server",
+        "[addons] Applied essential addon: CoreDNS",
+    ];
+    shell.print_slowly(7_000, &lines).await;
+    finish(shell, id, true);
+    Ok(())
+}
+
+pub fn is_joined(machine: &SimHost, call: &ScriptCall) -> Result<(), ScriptExit> {
+    let Some(kubernetes) = &machine.disk.kubernetes else {
+        return Err(ScriptExit::unsatisfied("not joined yet"));
+    };
+    let ours = kubernetes.pool == call.env("POOLDECK_POOL");
+    ScriptExit::require(
+        ours,
+        &format!("this server is in the cluster `{}`", kubernetes.pool),
+    )?;
+    ScriptExit::require(kubernetes.finished, "a previous join was interrupted")?;
+    ScriptExit::require(machine.boot.kubelet, "kubelet is not running")
+}
+
+pub async fn join(shell: &Shell) -> Result<(), ScriptExit> {
+    let joined = shell.machine(|machine| {
+        let finished = machine
+            .disk
+            .kubernetes
+            .as_ref()
+            .is_some_and(|it| it.finished);
+        if finished {
+            (machine.boot.kubelet, machine.disk.kubelet) = (true, true);
+        }
+        finished
+    });
+    if joined == Some(true) {
+        shell.print("already joined; started kubelet");
+        return Ok(());
+    }
+    leave_etcd(shell)?;
+    begin_kubeadm(shell)?;
+    let role = match shell.env("POOLDECK_ETCD") {
+        "" => Role::Worker,
+        _ => Role::ControlPlane,
+    };
+    let token = shell.call.secret("token");
+    let has_key = !shell.call.secret("key").is_empty();
+    if token.is_empty() || has_key != (role == Role::ControlPlane) {
+        return Err(ScriptExit::fail(
+            "internal error: the step received no bootstrap token",
+            "report this bug",
+        ));
+    }
+    shell
+        .print_slowly(
+            700,
+            &[
+                "[preflight] Running pre-flight checks",
+                "[kubelet-start] Starting the kubelet",
+            ],
+        )
+        .await;
+    let pool = shell.env("POOLDECK_POOL").to_owned();
+    let cluster = shell.world(|world| {
+        let now = world.now();
+        let id = world.cluster_of(&pool).filter(|id| {
+            world
+                .clusters
+                .get(id)
+                .is_some_and(|it| it.tokens.get(&token).is_some_and(|until| *until > now))
+        });
+        id.inspect(|id| kubeadm_files(world, shell, *id, &pool, role))
+    });
+    let Some(id) = cluster else {
+        shell.print("error: couldn't validate the identity of the API Server");
+        return Err(ScriptExit::retry("kubeadm join failed"));
+    };
+    shell
+        .print_slowly(800, &["[kubelet-check] The kubelet is healthy"])
+        .await;
+    if role == Role::ControlPlane {
+        let line = "[etcd] Waiting for the new etcd member to join the cluster";
+        shell.print_slowly(5_000, &[line]).await;
+        // Promoting a learner needs quorum.
+        let is_promoted = shell.world(|world| {
+            let (now, it) = (world.now(), world.clusters.get(&id));
+            it.is_some_and(|it| it.has_quorum(id, &world.machines, now))
+        });
+        if !is_promoted {
+            return Err(ScriptExit::retry("kubeadm join failed"));
+        }
+    }
+    finish(shell, id, false);
+    Ok(())
+}
+
+/// Checks the preconditions of init and join, and resets an incomplete earlier attempt.
+fn begin_kubeadm(shell: &Shell) -> Result<(), ScriptExit> {
+    let result = shell.machine(|machine| {
+        require_own_cluster(machine, &shell.call)?;
+        if machine
+            .disk
+            .kubernetes
+            .as_ref()
+            .is_some_and(|it| it.finished)
+        {
+            let hint = "check `journalctl -u kubelet` on this server";
+            return Err(ScriptExit::fail(
+                "this control plane is already initialized but does not respond",
+                hint,
+            ));
+        }
+        if machine.disk.prepared.is_none() || machine.disk.packages.is_none() {
+            return Err(ScriptExit::fail(
+                "kubeadm: not found",
+                "prepare this server first",
+            ));
+        }
+        reset_files(machine);
+        machine.disk.etcd = false;
+        machine.disk.markers.insert("kubernetes");
+        Ok(())
+    });
+    result.unwrap_or(Ok(()))
+}
+
+/// Models a half-finished kubeadm: files written, kubelet running, and an etcd learner on a control
+/// plane.
+fn kubeadm_files(world: &mut SimState, shell: &Shell, cluster: u64, pool: &str, role: Role) {
+    let since = world.now();
+    if let Some(machine) = world.machines.get_mut(&shell.call.server) {
+        machine.disk.kubernetes = Some(KubeadmState {
+            cluster,
+            pool: pool.to_owned(),
+            role,
+            finished: false,
+            startup_taint: shell.env("POOLDECK_KUBEADM").contains(STARTUP_TAINT),
+            since,
+        });
+        machine.disk.endpoint = world.clusters.get(&cluster).map(|it| it.endpoint.clone());
+        machine.disk.etcd = role == Role::ControlPlane;
+        (machine.disk.kubelet, machine.boot.kubelet) = (true, true);
+    }
+    if role == Role::Worker {
+        world.register(&shell.call.server);
+    } else if let Some(it) = world.clusters.get_mut(&cluster) {
+        it.etcd.entry(shell.call.server.clone()).or_insert(false);
+    }
+}
+
+fn finish(shell: &Shell, cluster: u64, is_init: bool) {
+    shell.world(|world| {
+        if let Some(machine) = world.machines.get_mut(&shell.call.server) {
+            if let Some(kubernetes) = machine
+                .disk
+                .kubernetes
+                .as_mut()
+                .filter(|it| it.cluster == cluster)
+            {
+                kubernetes.finished = true;
+            }
+            machine
+                .disk
+                .markers
+                .insert(if is_init { "initialised" } else { "joined" });
+        }
+        if let Some(votes) = world
+            .clusters
+            .get_mut(&cluster)
+            .and_then(|it| it.etcd.get_mut(&shell.call.server))
+        {
+            *votes = true;
+        }
+        world.register(&shell.call.server);
+    });
+}
+
+pub fn token(world: &mut SimState, call: &ScriptCall) -> Result<SecretString, ScriptExit> {
+    let Some(id) = world.api_on(&call.server) else {
+        return Err(ScriptExit::fail(
+            "this server is not a running control plane",
+            "use another server",
+        ));
+    };
+    let seconds: i64 = call.env("POOLDECK_TTL").parse().unwrap_or(900);
+    let now = world.now();
+    let mut until = now
+        .checked_add(jiff::SignedDuration::from_secs(seconds))
+        .unwrap_or(jiff::Timestamp::MAX);
+    let mut prng = Prng::new(world.prng.draw());
+    let token = format!("{}.{CANARY}{}", prng.hex(6), prng.hex(10));
+    let Some(cluster) = world.clusters.get_mut(&id) else {
+        return Err(ScriptExit::unknown("the API server is unreachable"));
+    };
+    if cluster.stale_tokens > 0 {
+        (cluster.stale_tokens, until) = (cluster.stale_tokens - 1, now);
+    }
+    cluster.tokens.insert(token.clone(), until);
+    let server = format!("https://{}", cluster.endpoint);
+    if until == now {
+        world.record_fault("join token expired".to_owned());
+    }
+    let mut secret = serde_json::json!({"token": token, "ca": "c2ltdWxhdGVk", "server": server});
+    if call.env("POOLDECK_ROLE") == Role::ControlPlane.as_str() {
+        secret["key"] = format!("{CANARY}{}", prng.hex(32)).into();
+    }
+    Ok(secret.to_string().into())
+}
+
+pub fn kubeconfig(world: &mut SimState, call: &ScriptCall) -> Result<SecretString, ScriptExit> {
+    let Some(id) = world.api_on(&call.server) else {
+        return Err(ScriptExit::fail(
+            "no admin.conf on this server",
+            "use another server",
+        ));
+    };
+    let user = format!("users:\n- user: {{token: {CANARY}-{id}}}\n");
+    Ok(format!("apiVersion: v1\nkind: Config\nclusters:\n- name: cluster-{id}\n{user}").into())
+}
+
+pub fn is_stopped(machine: &SimHost) -> Result<(), ScriptExit> {
+    ScriptExit::require(!machine.boot.kubelet, "kubelet is running")?;
+    ScriptExit::require(!machine.disk.kubelet, "kubelet is enabled")
+}
+
+pub async fn stop_kubelet(shell: &Shell) -> Result<(), ScriptExit> {
+    shell.sleep(300).await;
+    change_own_host(shell, |machine| {
+        (machine.boot.kubelet, machine.disk.kubelet) = (false, false);
+    })?;
+    shell.print("kubelet is stopped and disabled");
+    Ok(())
+}
+
+pub fn is_reset(machine: &SimHost) -> Result<(), ScriptExit> {
+    ScriptExit::require(!machine.boot.kubelet, "kubelet is running")?;
+    let gone = machine.disk.kubernetes.is_none();
+    ScriptExit::require(gone, "`/etc/kubernetes/kubelet.conf` still exists")
+}
+
+/// Removes the host's etcd member before its join is undone or retried. Needs quorum before and
+/// after.
+pub fn leave_etcd(shell: &Shell) -> Result<(), ScriptExit> {
+    let server = &shell.call.server;
+    if shell.env("POOLDECK_ETCD").is_empty() {
+        return Ok(());
+    }
+    shell.world(|world| {
+        let (now, machine) = (world.now(), world.machines.get(server));
+        let id = machine.and_then(|it| Some(it.disk.kubernetes.as_ref()?.cluster));
+        let Some((id, cluster)) = id.and_then(|id| Some((id, world.clusters.get_mut(&id)?))) else {
+            return Ok(());
+        };
+        let Some(votes) = cluster.etcd.get(server).copied() else {
+            return Ok(());
+        };
+        let had_quorum = cluster.has_quorum(id, &world.machines, now);
+        cluster.etcd.remove(server);
+        if had_quorum && cluster.has_quorum(id, &world.machines, now) {
+            return Ok(());
+        }
+        cluster.etcd.insert(server.clone(), votes);
+        Err(ScriptExit::in_progress(
+            "etcd member removal failed on all peers",
+        ))
+    })
+}
+
+pub async fn reset(shell: &Shell) -> Result<(), ScriptExit> {
+    change_own_host(shell, |_| ())?;
+    leave_etcd(shell)?;
+    shell
+        .print_slowly(
+            1_800,
+            &[
+                "[reset] Stopping the kubelet service",
+                "[reset] Deleting contents of directories",
+            ],
+        )
+        .await;
+    let undo = shell.call.verb == ScriptVerb::Undo;
+    change_own_host(shell, |machine| {
+        reset_files(machine);
+        // An undo also deletes the etcd data, since the pool was never ready.
+        if undo {
+            (machine.disk.etcd, machine.disk.backed_up) = (false, None);
+            machine.disk.backup = BackupFiles::default();
+            machine.disk.markers.remove("kubernetes");
+        }
+    })?;
+    shell.print("reset");
+    Ok(())
+}
+
+pub fn reset_files(machine: &mut SimHost) {
+    if machine.disk.kubernetes.take().is_some() && machine.disk.markers.contains(adopt::MARKER) {
+        machine.foreign.cluster = None;
+    }
+    machine.disk.certificates = SimCertificates::default();
+    machine.disk.endpoint = None;
+    machine.disk.certificate_names.clear();
+    (machine.boot.kubelet, machine.disk.kubelet) = (false, false);
+    machine.disk.markers.remove("joined");
+    machine.disk.markers.remove("initialised");
+}
+
+/// Applies `change` unless the host is in another cluster.
+fn change_own_host(shell: &Shell, change: impl FnOnce(&mut SimHost)) -> Result<(), ScriptExit> {
+    shell.world(|world| match world.machines.get_mut(&shell.call.server) {
+        Some(machine) => require_own_cluster(machine, &shell.call).map(|()| change(machine)),
+        None => Err(ScriptExit::unknown("no such server")),
+    })
+}
+
+pub fn is_cleaned(machine: &SimHost) -> Result<(), ScriptExit> {
+    ScriptExit::require(
+        machine.disk.markers.is_empty(),
+        "the record of changes still exists",
+    )?;
+    has_no_traces(machine)
+}
+
+pub async fn clean(shell: &Shell) -> Result<(), ScriptExit> {
+    change_own_host(shell, |_| ())?;
+    shell.sleep(1_200).await;
+    change_own_host(shell, |machine| {
+        reset_files(machine);
+        let disk = &mut machine.disk;
+        (disk.prepared, disk.etcd) = (None, false);
+        (disk.backed_up, disk.backup) = (None, BackupFiles::default());
+        disk.load_balancer = None;
+        disk.images.clear();
+        disk.markers.clear();
+        disk.manual = ManualFile::Refused;
+    })?;
+    shell.print("cleaned");
+    Ok(())
+}
+
+pub fn has_no_traces(machine: &SimHost) -> Result<(), ScriptExit> {
+    let traces = machine.traces();
+    ScriptExit::require(traces.is_empty(), &traces.join("\n"))
+}
+
+pub async fn verify_clean(shell: &Shell) -> Result<(), ScriptExit> {
+    shell.sleep(150).await;
+    let result = shell
+        .machine(|machine| has_no_traces(machine))
+        .unwrap_or(Ok(()));
+    result.map_err(|error| {
+        ScriptExit::fail(
+            &format!("this server is not clean\n{}", error.text),
+            "run `pooldeck server clean`",
+        )
+    })
+}

@@ -1,0 +1,324 @@
+//! The model of lib.sh: output, exit codes, the host lock, and the claim and epoch checks.
+
+use std::time::Duration;
+
+use pooldeck_external::ssh::UnitName;
+use pooldeck_model::script::{exit, script_output::RecordTag};
+use pooldeck_planner::steps::Action;
+
+use super::{ScriptCall, ScriptKind, api_delay, host, step};
+use crate::{
+    fault::ScriptFault,
+    host::SimHost,
+    simulator::{SimState, Simulator, StartedUnit},
+};
+
+/// The context of a running script.
+#[derive(Debug)]
+pub struct Shell {
+    pub sim: Simulator,
+    pub call: ScriptCall,
+    pub unit: UnitName,
+}
+
+/// A non-zero exit of a script.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ScriptExit {
+    pub code: i32,
+    /// The final output.
+    pub text: String,
+}
+
+impl ScriptExit {
+    /// A permanent failure.
+    pub fn fail(message: &str, hint: &str) -> Self {
+        Self {
+            code: exit::UNSATISFIED,
+            text: [
+                RecordTag::Error.record(message),
+                RecordTag::Hint.record(hint),
+            ]
+            .join("\n"),
+        }
+    }
+
+    /// A wait that stopped making progress.
+    pub fn time_out(message: &str, cause: &str, hint: &str) -> Self {
+        let rest = Self::fail(cause, hint);
+        Self {
+            text: [RecordTag::Timeout.record(message), rest.text].join("\n"),
+            ..rest
+        }
+    }
+
+    /// A temporary failure.
+    pub fn retry(message: &str) -> Self {
+        Self {
+            code: exit::RETRY,
+            text: RecordTag::Error.record(message),
+        }
+    }
+
+    /// The step needs another attempt, although nothing has failed.
+    pub fn in_progress(message: &str) -> Self {
+        Self {
+            code: exit::RETRY,
+            text: RecordTag::Progress.record(message),
+        }
+    }
+
+    pub fn unsatisfied(message: &str) -> Self {
+        Self {
+            code: exit::UNSATISFIED,
+            text: message.to_owned(),
+        }
+    }
+
+    /// A check that could not determine the state.
+    pub fn unknown(message: &str) -> Self {
+        Self {
+            code: 3,
+            text: message.to_owned(),
+        }
+    }
+
+    /// Returns an unsatisfied result unless `condition` holds.
+    pub fn require(condition: bool, message: &str) -> Result<(), Self> {
+        if condition {
+            Ok(())
+        } else {
+            Err(Self::unsatisfied(message))
+        }
+    }
+}
+
+impl Shell {
+    pub fn print(&self, line: &str) {
+        self.machine(|machine| {
+            if let Some(unit) = machine.boot.units.get_mut(&self.unit) {
+                unit.print(line);
+            }
+        });
+    }
+
+    /// Sleeps for `millis` ± 20%.
+    pub async fn sleep(&self, millis: u64) {
+        let millis = self
+            .sim
+            .with(|world| world.prng.between(millis * 4 / 5, millis * 6 / 5));
+        self.sim.clock.sleep(Duration::from_millis(millis)).await;
+    }
+
+    /// Prints lines spread over about `millis`.
+    pub async fn print_slowly(&self, millis: u64, lines: &[&str]) {
+        let pause = millis / (lines.len() as u64 + 1);
+        for line in lines {
+            self.sleep(pause).await;
+            self.print(line);
+        }
+        self.sleep(pause).await;
+    }
+
+    pub fn env(&self, key: &str) -> &str {
+        self.call.env(key)
+    }
+
+    /// Runs `f` on the script's host.
+    pub fn machine<R>(&self, f: impl FnOnce(&mut SimHost) -> R) -> Option<R> {
+        self.sim.machine(&self.call.server, f)
+    }
+
+    /// Runs `f` on the simulator's state, advanced to the current time.
+    pub fn world<R>(&self, f: impl FnOnce(&mut SimState) -> R) -> R {
+        self.sim.with(|world| {
+            world.advance();
+            f(world)
+        })
+    }
+}
+
+/// Runs a unit to completion and stores its result.
+pub async fn unit(sim: Simulator, unit: UnitName, call: ScriptCall) {
+    let shell = Shell { sim, call, unit };
+    let code = match main(&shell).await {
+        Ok(()) => exit::OK,
+        Err(error) => {
+            shell.print(&error.text);
+            error.code
+        }
+    };
+    shell.machine(|machine| {
+        let boot = machine.boot.id.clone();
+        if let Some(unit) = machine.boot.units.get_mut(&shell.unit) {
+            unit.end(code, boot);
+        }
+    });
+}
+
+/// `main` of lib.sh for apply and undo: lock, fence, counter, then the step.
+async fn main(shell: &Shell) -> Result<(), ScriptExit> {
+    let call = &shell.call;
+    let on_target = call.env("POOLDECK_ON") == "target";
+    let lock = shell.machine(|machine| machine.boot.lock.clone());
+    let _held = match lock.filter(|_| on_target) {
+        Some(lock) => {
+            if call.kind == ScriptKind::Fence {
+                host::before_fence(shell).await?;
+            }
+            let overrides = call.kind == ScriptKind::Step(Action::PowerOff)
+                && !call.env("POOLDECK_GRACE").is_empty();
+            let limit = Duration::from_secs(if overrides { 5 } else { 20 });
+            match tokio::time::timeout(limit, lock.lock_owned()).await {
+                Err(_) if !overrides => {
+                    return Err(ScriptExit::in_progress(
+                        "another step holds the lock on this server",
+                    ));
+                }
+                held => held.ok(),
+            }
+        }
+        None => None,
+    };
+    shell
+        .machine(|machine| record_start(machine, call))
+        .unwrap_or(Ok(()))?;
+    shell.sim.with(|world| {
+        let at = world.now();
+        world.started.push(StartedUnit {
+            server: call.server.clone(),
+            script: call.script,
+            verb: call.verb,
+            node: call.env("POOLDECK_NODE").to_owned(),
+            pool: call.env("POOLDECK_POOL").to_owned(),
+            run: call.env("POOLDECK_RUN").to_owned(),
+            step: call.env("POOLDECK_STEP").to_owned(),
+            overrides: call.env("POOLDECK_OVERRIDE").to_owned(),
+            epoch: call.epoch(),
+            at,
+        });
+    });
+    api_delay(&shell.sim, call).await;
+    let fault = shell
+        .sim
+        .with(|world| world.take_fault(&call.server, call.script, call.verb));
+    match fault {
+        None => step(shell).await,
+        Some(ScriptFault::Fails(code)) => Err(ScriptExit {
+            code,
+            text: "injected failure".to_owned(),
+        }),
+        Some(ScriptFault::FalseFailure(code)) => {
+            step(shell).await?;
+            Err(ScriptExit {
+                code,
+                text: "injected failure after the change".to_owned(),
+            })
+        }
+        Some(ScriptFault::FalseSuccess) => Ok(()),
+        Some(ScriptFault::Slow(seconds)) => {
+            shell.sleep(seconds * 1000).await;
+            step(shell).await
+        }
+        Some(ScriptFault::Hangs) => std::future::pending().await,
+        Some(ScriptFault::Reboots(after)) => {
+            // Reboot before the result can be read, even if the step finishes first.
+            tokio::select! {
+                biased;
+                () = shell.sleep(after) => (),
+                _ = step(shell) => (),
+            }
+            shell.sim.reboot(&call.server);
+            std::future::pending().await
+        }
+    }
+}
+
+/// Checks the claim and appends to the host's `applied` log.
+fn record_start(machine: &mut SimHost, call: &ScriptCall) -> Result<(), ScriptExit> {
+    guard(machine, call)?;
+    if machine.disk.free.0 < 1 << 20 {
+        let message = "cannot write /var/lib/pooldeck/applied";
+        return Err(ScriptExit::fail(
+            message,
+            "free up disk space on this server",
+        ));
+    }
+    let line = format!(
+        "{} {} {} {}",
+        call.env("POOLDECK_RUN"),
+        call.env("POOLDECK_STEP"),
+        call.verb.as_str(),
+        call.env("POOLDECK_FLEET")
+    );
+    machine.disk.applied.push(line);
+    Ok(())
+}
+
+/// Rejects a host with an unexpected machine ID, since addresses can be reassigned.
+pub fn check_machine_id(machine: &SimHost, call: &ScriptCall) -> Result<(), ScriptExit> {
+    let (expected, found) = (
+        call.env("POOLDECK_HOST_MACHINE"),
+        &machine.hardware.machine.0,
+    );
+    if expected.is_empty() || expected == found {
+        return Ok(());
+    }
+    Err(ScriptExit {
+        code: exit::MACHINE_ID_MISMATCH,
+        ..ScriptExit::fail(
+            &format!("machine ID mismatch: expected {expected}, found {found}"),
+            "check the address in the inventory",
+        )
+    })
+}
+
+/// Rejects a call if the host is claimed by another fleet or has seen a newer epoch.
+pub fn guard(machine: &SimHost, call: &ScriptCall) -> Result<(), ScriptExit> {
+    check_machine_id(machine, call)?;
+    let Some(claim) = &machine.disk.claim else {
+        check_epoch(highest_epoch(machine, call), call)?;
+        return if call.may_run_unclaimed() {
+            Ok(())
+        } else {
+            Err(ScriptExit::fail(
+                "no fleet has claimed this server",
+                "the claim was released; create a new plan",
+            ))
+        };
+    };
+    if claim.fleet != call.env("POOLDECK_FLEET") {
+        return Err(ScriptExit {
+            code: exit::FOREIGN_CLAIM,
+            ..ScriptExit::fail(
+                &claim.describe(),
+                "release the server from that fleet, or choose another server",
+            )
+        });
+    }
+    check_epoch(claim.epoch, call)
+}
+
+fn check_epoch(epoch: u64, call: &ScriptCall) -> Result<(), ScriptExit> {
+    if epoch <= call.epoch() {
+        return Ok(());
+    }
+    let own = call.epoch();
+    Err(ScriptExit {
+        code: exit::FENCED,
+        ..ScriptExit::fail(
+            &format!("a newer captain (epoch {epoch}) has taken over; this one has epoch {own}"),
+            "no action needed: the newer captain continues the run",
+        )
+    })
+}
+
+/// Returns the highest epoch of the caller's fleet that the host has seen.
+pub fn highest_epoch(machine: &SimHost, call: &ScriptCall) -> u64 {
+    let recorded = machine.disk.epoch.as_ref();
+    let ours = recorded.filter(|(fleet, _)| fleet == call.env("POOLDECK_FLEET"));
+    ours.map_or(0, |(_, epoch)| *epoch)
+}
+
+pub fn record_epoch(machine: &mut SimHost, call: &ScriptCall) {
+    machine.disk.epoch = Some((call.env("POOLDECK_FLEET").to_owned(), call.epoch()));
+}

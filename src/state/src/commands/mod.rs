@@ -1,0 +1,65 @@
+//! The one path for every change.
+//!
+//! A command's arguments are one struct, listed in the [`registry`]. Its flags, its API body and its
+//! dashboard form are all derived from that struct. The arguments resolve to an [`Intent`], which a
+//! client previews and submits, and which [`admit`] turns into [`Work`].
+
+mod admit;
+mod arguments;
+mod authorize;
+mod fleet_power;
+mod prepare;
+mod records;
+mod registry;
+mod runs;
+mod schedule;
+mod spec;
+mod visibility;
+
+use std::fmt;
+
+use jiff::{Timestamp, tz::TimeZone};
+use pooldeck_model::{Diagnostic, Pool, PoolName};
+use pooldeck_planner::ops::Request;
+
+pub use self::{
+    admit::{admit, admit_next, execute, permit, preview},
+    authorize::Authorizer,
+    prepare::{Preview, Work},
+    registry::{find, registry},
+    runs::require_no_regression,
+    spec::{Field, FieldKind, InvalidField, Spec, Values},
+    visibility::Visibility,
+};
+use crate::store::{command::CommandKind, snapshot::Snapshot};
+
+/// The parsed arguments of a command.
+pub trait Arguments: fmt::Debug {
+    /// Completes the arguments from the fleet's state, such as with the pool of a named server.
+    ///
+    /// # Errors
+    /// If an object does not exist, or the arguments do not apply to it.
+    fn resolve(&self, state: &State<'_>) -> Result<Intent, Diagnostic>;
+}
+
+/// The snapshot, time and time zone for [`Arguments::resolve`].
+pub struct State<'a> {
+    pub snapshot: &'a Snapshot,
+    pub now: Timestamp,
+    /// The zone of times such as `18:30`.
+    pub zone: &'a TimeZone,
+}
+
+/// What a command asks for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "few exist at a time")]
+pub enum Intent {
+    /// A run. The client plans it and submits the plan as [`CommandKind::Confirm`].
+    Run(Request),
+    Command(CommandKind),
+}
+
+fn find_pool<'a>(snapshot: &'a Snapshot, name: &PoolName) -> Result<&'a Pool, Diagnostic> {
+    let pool = snapshot.fleet.pools.get(name);
+    pool.ok_or_else(|| Diagnostic::not_found("pool", name))
+}

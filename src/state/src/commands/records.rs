@@ -1,0 +1,615 @@
+//! The commands that change only the store. Each method adds to one commit, and returns the message
+//! for the operator.
+
+use std::{collections::BTreeSet, net::IpAddr};
+
+use jiff::Timestamp;
+use pooldeck_model::{
+    Actor, AutomationMode, ConnectErrorKind, Diagnostic, ErrorKind, Fleet, FleetSettingsUpdate,
+    Hint, Maintenance, Note, PendingCleanup, Pool, PoolName, PoolUpdate, RunId, ServerName,
+    addon::{AddonCatalog, AddonDefinition, AddonName, Assignment, Capability},
+    auth::{
+        access::{AccessChange, GrantRecord, parse_subject},
+        token::Token,
+    },
+    hint,
+    name::TokenName,
+    suggest,
+    units::Interval,
+};
+use pooldeck_planner::plan::{addons, format};
+use serde::Serialize;
+
+use crate::store::{
+    Commit, json,
+    metadata::{self, Acknowledged, MetadataUpdate},
+    record::{EmergencyStop, ServerRecord, key},
+    snapshot::Snapshot,
+};
+
+/// Each grant has a record until it expires, so this bounds a token's share of the store.
+const MAX_GRANTS_PER_TOKEN: usize = 500;
+
+type Message = Result<String, Diagnostic>;
+
+/// A commit in preparation. It conflicts if a record that it writes has changed since `snapshot`.
+pub(super) struct Writer<'a> {
+    pub snapshot: &'a Snapshot,
+    pub by: &'a Actor,
+    pub now: Timestamp,
+    pub commit: Commit,
+}
+
+impl Writer<'_> {
+    fn put(&mut self, key: String, value: &impl Serialize) -> Result<(), Diagnostic> {
+        self.commit.put(self.snapshot, key, Some(json(value)?));
+        Ok(())
+    }
+
+    fn delete(&mut self, key: String) {
+        self.commit.put(self.snapshot, key, None);
+    }
+
+    pub fn set_pool(&mut self, update: &PoolUpdate) -> Message {
+        let pool = update.applied_to(super::find_pool(self.snapshot, &update.pool)?.clone())?;
+        self.put(key::pool(&pool.name), &pool)?;
+        Ok(if update.schedules.is_empty() {
+            format!("set {}", pool.describe_settings())
+        } else {
+            format!("{} has {}", pool.name, pool.describe_schedules())
+        })
+    }
+
+    pub fn set_fleet(&mut self, update: FleetSettingsUpdate) -> Message {
+        let servers = self.snapshot.fleet.servers.len();
+        if update
+            .reserve_spares
+            .is_some_and(|count| count as usize > servers.max(1))
+        {
+            return Err(Diagnostic::invalid_input(
+                format!("cannot reserve more spares than the fleet has servers ({servers})"),
+                "to keep a pool from growing, run `pooldeck pool set POOL --autoscale off`",
+            ));
+        }
+        let is_short = |after: Interval| !after.0.is_zero() && after.0.as_mins() < 1;
+        if update.standby_after.is_some_and(is_short) {
+            return Err(Diagnostic::invalid_input(
+                "standby-after is out of range",
+                "use at least 1m, or 0s to keep spares on",
+            ));
+        }
+        let settings = update.applied_to(self.snapshot.fleet.settings);
+        self.put(key::SETTINGS.to_owned(), &settings)?;
+        Ok(format!("set {update}"))
+    }
+
+    pub fn stop(&mut self, all: bool) -> Message {
+        // A plain `stop` must not resume runs that `stop --all` paused.
+        let all = all || self.snapshot.stopped().is_some();
+        let (by, at) = (self.by.to_string(), self.now);
+        self.put(key::STOP.to_owned(), &EmergencyStop { by, at, all })?;
+        let effect = if all {
+            "open runs are paused"
+        } else {
+            "automation is halted; other open runs continue"
+        };
+        Ok(format!(
+            "emergency stop set: new runs are blocked and {effect}"
+        ))
+    }
+
+    pub fn clear_stop(&mut self) -> String {
+        if self.snapshot.stop.is_none() {
+            return "no emergency stop is set".to_owned();
+        }
+        self.delete(key::STOP.to_owned());
+        "emergency stop cleared".to_owned()
+    }
+
+    /// Deletes an unreadable run, and ends its reservations. Its pool keeps the members that it has now.
+    pub fn discard_run(&mut self, run: RunId) -> Message {
+        let (snapshot, prefix) = (self.snapshot, key::run(run));
+        for name in snapshot
+            .revisions
+            .keys()
+            .filter(|name| name.starts_with(&prefix))
+        {
+            self.delete(name.clone());
+        }
+        for (name, record) in snapshot
+            .records
+            .iter()
+            .filter(|(_, record)| record.busy == Some(run))
+        {
+            let released = ServerRecord {
+                busy: None,
+                released_at: Some(self.now),
+                ..record.clone()
+            };
+            self.put(key::server(name), &released)?;
+        }
+        Ok(format!("deleted the unreadable run {run}"))
+    }
+
+    pub fn create_token(&mut self, token: &Token) -> Message {
+        token.validate()?;
+        let name = &token.name;
+        if self.snapshot.tokens.contains_key(name) {
+            let message = format!("token \"{name}\" already exists");
+            let hint = hint!(
+                "choose another name, or run {} first",
+                suggest!("token revoke", "{name}")
+            );
+            return Err(Diagnostic::new(ErrorKind::Conflict, message).with_hint(hint));
+        }
+        self.put(key::token(name), token)?;
+        Ok(format!(
+            "created {} token {name}: pools {}; quota {}; expires {}",
+            token.role,
+            token.scope(),
+            token.limit(),
+            token.expires.strftime("%F %R UTC")
+        ))
+    }
+
+    /// Forgets a retired captain or etcd member. If it still has one of the `members` addresses, its next
+    /// probe reserves it again.
+    pub fn forget_host(&mut self, host: &str, members: Option<&BTreeSet<IpAddr>>) -> Message {
+        let mut record = self.snapshot.failover.clone();
+        record.captains.retain(|captain| captain.name != host);
+        record.member_hosts.retain(|name| name.as_str() != host);
+        if record == self.snapshot.failover {
+            let message = format!("no captain or etcd member is recorded on \"{host}\"");
+            return Err(Diagnostic::new(ErrorKind::NotFound, message)
+                .with_hint("list them with `pooldeck store status`"));
+        }
+        if let Some(members) = members {
+            record.member_addresses.clone_from(members);
+        }
+        self.put(key::FAILOVER.to_owned(), &record)?;
+        Ok(format!("forgot {host}"))
+    }
+
+    /// Deletes the token, and switches autoscaling from `auto` to `propose` in each pool that no
+    /// other quota limits, whose scheduled minimums it also removes.
+    /// Otherwise, revoking a leaked token would let its pools take every spare.
+    pub fn revoke_token(&mut self, name: &TokenName) -> Message {
+        let Snapshot { tokens, fleet, .. } = self.snapshot;
+        let token = tokens
+            .get(name)
+            .ok_or_else(|| Diagnostic::not_found("token", name))?;
+        self.delete(key::token(name));
+        let revoked = self.revoke_grants(|_, grant| grant.by.token() == Some(name))?;
+        let (mut switched, mut unscheduled) = (Vec::new(), Vec::new());
+        for pool in fleet.pools.values() {
+            let limits = |token: &Token| token.has_quota() && token.covers(pool.name.as_str());
+            let is_limited = tokens.values().any(|it| it.name != *name && limits(it));
+            let mut limited = pool.clone();
+            if limited.automation.autoscale == AutomationMode::Auto {
+                limited.automation.autoscale = AutomationMode::Propose;
+            }
+            limited
+                .schedules
+                .retain(|_, schedule| !schedule.has_minimum());
+            if limits(token) && !is_limited && limited != *pool {
+                self.put(key::pool(&pool.name), &limited)?;
+                switched
+                    .extend((limited.automation != pool.automation).then(|| pool.name.to_string()));
+                unscheduled
+                    .extend((limited.schedules != pool.schedules).then(|| pool.name.to_string()));
+            }
+        }
+        let mut parts = vec![format!("revoked token {name}")];
+        parts.extend((revoked > 0).then(|| {
+            format!(
+                "the captain deletes its {} from the clusters",
+                format::count(revoked, "grant")
+            )
+        }));
+        parts.extend(
+            (!switched.is_empty())
+                .then(|| format!("autoscaling is now `propose` in {}", switched.join(", "))),
+        );
+        parts.extend((!unscheduled.is_empty()).then(|| {
+            format!(
+                "removed the scheduled minimums of {}",
+                unscheduled.join(", ")
+            )
+        }));
+        Ok(parts.join("; "))
+    }
+
+    /// Records a grant or its revocation. The audit entry is the record of an admin download.
+    pub fn change_access(
+        &mut self,
+        pool: &PoolName,
+        change: &AccessChange,
+    ) -> Result<(), Diagnostic> {
+        let pool = super::find_pool(self.snapshot, pool)?;
+        match change {
+            AccessChange::DownloadAdmin => Ok(()),
+            AccessChange::Revoke(subject) => {
+                let subject = &parse_subject(subject)?;
+                let matches = |id: &String, grant: &GrantRecord| {
+                    grant.pool == pool.name && (id == subject || grant.user == *subject)
+                };
+                self.revoke_grants(matches).map(drop)
+            }
+            AccessChange::Issue { id, request } => {
+                request.validate()?;
+                let grants = &self.snapshot.grants;
+                if grants.contains_key(&parse_subject(id)?) {
+                    return Err(Diagnostic::new(
+                        ErrorKind::Conflict,
+                        format!("the grant {id} already exists"),
+                    )
+                    .with_hint("retry"));
+                }
+                let issued = grants.values().filter(|grant| grant.by == *self.by);
+                if self.by.token().is_some() && issued.count() >= MAX_GRANTS_PER_TOKEN {
+                    let message = format!("the token has {MAX_GRANTS_PER_TOKEN} grants");
+                    return Err(Diagnostic::new(ErrorKind::FailedPrecondition, message)
+                        .with_hint("revoke some with `pooldeck pool revoke-grant`"));
+                }
+                let record = GrantRecord {
+                    pool: pool.name.clone(),
+                    user: request.user.clone(),
+                    by: self.by.clone(),
+                    expires: self.now + request.ttl,
+                    revoked: None,
+                };
+                self.put(key::grant(id), &record)
+            }
+        }
+    }
+
+    /// Marks the selected grants as revoked, and returns their number.
+    fn revoke_grants(
+        &mut self,
+        is_selected: impl Fn(&String, &GrantRecord) -> bool,
+    ) -> Result<usize, Diagnostic> {
+        let grants = self.snapshot.grants.iter();
+        let selected: Vec<_> = grants
+            .filter(|(id, grant)| grant.revoked.is_none() && is_selected(id, grant))
+            .collect();
+        for (id, grant) in &selected {
+            self.put(
+                key::grant(id),
+                &GrantRecord {
+                    revoked: Some(self.now),
+                    ..(*grant).clone()
+                },
+            )?;
+        }
+        Ok(selected.len())
+    }
+
+    pub fn update_metadata(&mut self, update: &MetadataUpdate) -> Message {
+        let (snapshot, by) = (self.snapshot, self.by.to_string());
+        // A time of day that has just passed means tomorrow, so this includes the date.
+        let expiry = |at: &Timestamp| at.strftime("%-d %b %H:%M UTC").to_string();
+        match update {
+            MetadataUpdate::Acknowledge {
+                alert,
+                severity,
+                until,
+                reason,
+            } => {
+                let (severity, note) = (*severity, Note::new(&by, self.now, *until, reason)?);
+                self.put(
+                    metadata::acknowledged_key(alert),
+                    &Acknowledged { severity, note },
+                )?;
+                Ok(format!("{alert} is acknowledged until {}", expiry(until)))
+            }
+            MetadataUpdate::Unacknowledge(alert) => {
+                if !snapshot.acknowledged.contains_key(alert) {
+                    let message = format!("`{alert}` is not acknowledged");
+                    let hint = "list alerts with `pooldeck alert list`";
+                    return Err(Diagnostic::new(ErrorKind::NotFound, message).with_hint(hint));
+                }
+                self.delete(metadata::acknowledged_key(alert));
+                Ok(format!("{alert} is no longer acknowledged"))
+            }
+            MetadataUpdate::EndQuarantine(server) => {
+                if !snapshot.fleet.quarantined.contains_key(server) {
+                    let message = format!("`{server}` is not quarantined");
+                    let error = Diagnostic::new(ErrorKind::FailedPrecondition, message);
+                    return Err(error.with_hint(format!("see `pooldeck server show {server}`")));
+                }
+                self.delete(metadata::quarantine_key(server));
+                Ok(format!("{server} is no longer quarantined"))
+            }
+            MetadataUpdate::Maintain {
+                server,
+                until,
+                reason,
+            } => {
+                let run = check_start_maintenance(snapshot, server)?;
+                let note = Note::new(&by, self.now, *until, reason)?;
+                self.put(
+                    metadata::maintenance_key(server),
+                    &Maintenance { note, run },
+                )?;
+                Ok(format!(
+                    "{server} is in maintenance until {}",
+                    expiry(until)
+                ))
+            }
+            MetadataUpdate::EndMaintenance(server) => {
+                check_end_maintenance(snapshot, server)?;
+                self.delete(metadata::maintenance_key(server));
+                Ok(format!("{server} is no longer in maintenance"))
+            }
+        }
+    }
+
+    /// Unpins a name, so that another machine can use it.
+    pub fn forget(&mut self, server: &ServerName) -> Message {
+        let snapshot = self.snapshot;
+        let refuse = |kind, reason: &str, hint: &str| {
+            Err(Diagnostic::new(kind, format!("`{server}` {reason}")).with_hint(hint))
+        };
+        let pool = snapshot.fleet.pool_of(server);
+        if let Some(Pool { name, .. }) =
+            pool.filter(|it| !is_erased_control_plane(snapshot, it, server))
+        {
+            let hint = hint!(
+                "run {} to keep it there, or first {}",
+                suggest!("server repair", "{server}"),
+                suggest!("pool resize", "{name} --remove {server}")
+            );
+            return refuse(
+                ErrorKind::FailedPrecondition,
+                &format!("is in pool `{name}`"),
+                &hint,
+            );
+        }
+        let Some(record) = snapshot.records.get(server) else {
+            let hint = "list servers with `pooldeck server list`";
+            return refuse(ErrorKind::NotFound, "has no pinned machine ID", hint);
+        };
+        if record.busy.is_some() {
+            return refuse(
+                ErrorKind::Conflict,
+                "is in use by a run",
+                "wait for the run to finish",
+            );
+        }
+        if let Some(PendingCleanup { pool, .. }) = blocking_cleanup(snapshot, server) {
+            let reason = format!("needs cleanup and may still be a node of pool `{pool}`");
+            let hint = "make it reachable for cleanup, or remove it from the inventory first";
+            return refuse(ErrorKind::FailedPrecondition, &reason, hint);
+        }
+        let fresh = ServerRecord {
+            generation: record.generation + 1,
+            // Root can change the machine ID without a reinstallation.
+            previous_pool: record.previous_pool.clone(),
+            tenancy: record.tenancy.clone(),
+            ..ServerRecord::default()
+        };
+        self.put(key::server(server), &fresh)?;
+        if let Some(mut pool) = pool.cloned() {
+            pool.members.remove(server);
+            pool.generation += 1;
+            if pool.members.is_empty() {
+                self.delete(key::pool(&pool.name));
+            } else {
+                self.put(key::pool(&pool.name), &pool)?;
+            }
+        }
+        Ok(format!(
+            "forgot the machine ID of {server}; the next probe pins a new one"
+        ))
+    }
+
+    /// Lets any pool use a server on which a scoped token had root. For a member, it releases the
+    /// whole pool, because root on one member restricts the others.
+    pub fn release(&mut self, server: &ServerName) -> Message {
+        let Snapshot { fleet, records, .. } = self.snapshot;
+        let pool = fleet.pool_of(server);
+        let servers: Vec<_> = pool.map_or(vec![server], |it| it.members.keys().collect());
+        let is_changing = |name: &&ServerName| {
+            fleet.busy.contains_key(*name) || fleet.pending_cleanups.contains_key(*name)
+        };
+        let obstacle = if !fleet.tenancies.contains_key(server) {
+            "it is not restricted"
+        } else if pool.is_some_and(|pool| fleet.scopes.iter().any(|it| it.covers(&pool.name))) {
+            "a scoped token still covers its pool; revoke the token first"
+        } else if servers.iter().any(is_changing) {
+            "a run or its cleanup has not finished"
+        } else {
+            for name in servers {
+                let mut record = records.get(name).cloned().unwrap_or_default();
+                record.tenancy = None;
+                self.put(key::server(name), &record)?;
+            }
+            return Ok(match pool {
+                Some(pool) => format!("released every server of pool {}", pool.name),
+                None => format!("released {server}; any pool can use it"),
+            });
+        };
+        let message = format!("cannot release {server}: {obstacle}");
+        let hint = format!("see `pooldeck server show {server}`");
+        Err(Diagnostic::new(ErrorKind::FailedPrecondition, message).with_hint(hint))
+    }
+
+    /// Stores the add-on catalog after `change` has modified it.
+    pub fn change_addons(
+        &mut self,
+        change: impl FnOnce(&mut AddonCatalog, &Fleet) -> Message,
+    ) -> Message {
+        let mut catalog = (*self.snapshot.fleet.addons).clone();
+        let message = change(&mut catalog, &self.snapshot.fleet)?;
+        self.put(key::ADDONS.to_owned(), &catalog)?;
+        Ok(message)
+    }
+}
+
+pub(super) fn set_default_addons(
+    catalog: &mut AddonCatalog,
+    names: &[AddonName],
+    set: &[Assignment],
+) -> Message {
+    for name in names {
+        if catalog.find(name)?.provides.contains(&Capability::Cni) {
+            return Err(Diagnostic::invalid_input(
+                format!("{name} is a CNI, and cannot be a default add-on"),
+                "choose it with `pooldeck pool create --cni`",
+            ));
+        }
+    }
+    let set = addons::qualify(set, names)?;
+    for Assignment { addon, key, value } in &set {
+        let addon = addon.as_ref().filter(|it| names.contains(it));
+        let spec = addon.and_then(|it| catalog.get(it)?.settings.get(key));
+        let spec = spec.ok_or_else(|| {
+            Diagnostic::invalid_input(
+                format!("`{key}` is not a setting of the named add-ons"),
+                "list the settings with `pooldeck addon show ADDON`",
+            )
+        })?;
+        spec.parse(value).map_err(|error| error.context(key))?;
+    }
+    (catalog.defaults, catalog.default_settings) = (names.to_vec(), set);
+    Ok(match names {
+        [] => "new pools get no add-ons".to_owned(),
+        _ => format!("new pools get {}", format::list(names, usize::MAX)),
+    })
+}
+
+pub(super) fn define_addon(
+    catalog: &mut AddonCatalog,
+    fleet: &Fleet,
+    definition: &AddonDefinition,
+) -> Message {
+    let (name, version) = (definition.name.clone(), definition.version.clone());
+    if catalog.get(&name).is_some() && !catalog.custom.contains_key(&name) {
+        return Err(Diagnostic::invalid_input(
+            format!("{name} is a built-in add-on"),
+            "give yours another `name`",
+        ));
+    }
+    let digest = definition.digest();
+    let installed = fleet.pools.values().filter_map(|it| it.addons.get(&name));
+    let upgrades = match installed.filter(|it| it.definition != digest).count() {
+        0 => String::new(),
+        count => format!(
+            "; `addon upgrade` applies it to {}",
+            format::count(count, "pool")
+        ),
+    };
+    catalog.custom.insert(name.clone(), definition.clone());
+    Ok(format!("defined add-on {name} {version}{upgrades}"))
+}
+
+pub(super) fn remove_addon(catalog: &mut AddonCatalog, fleet: &Fleet, name: &AddonName) -> Message {
+    catalog.find(name)?;
+    let refuse = |reason: String, hint: Hint| {
+        Err(Diagnostic::invalid_input(
+            format!("cannot remove {name}: {reason}"),
+            hint,
+        ))
+    };
+    if catalog.custom.remove(name).is_none() {
+        let hint = format!("to remove it from a pool, run `pooldeck addon disable POOL {name}`");
+        return refuse("it is built in".to_owned(), hint.into());
+    }
+    if let Some(pool) = fleet.pools.values().find(|it| it.addons.contains_key(name)) {
+        let hint = hint!(
+            "run {} first",
+            suggest!("addon disable", "{} {name}", pool.name)
+        );
+        return refuse(format!("it is enabled in pool \"{}\"", pool.name), hint);
+    }
+    if catalog.defaults.contains(name) {
+        let hint = hint!(
+            "change the defaults with {} first",
+            suggest!("addon set-defaults")
+        );
+        return refuse("new pools get it".to_owned(), hint);
+    }
+    Ok(format!("removed the definition of add-on {name}"))
+}
+
+/// Checks that the server can enter maintenance without a drain. When a drained member's
+/// maintenance is extended, returns the run that drained it.
+fn check_start_maintenance(
+    snapshot: &Snapshot,
+    server: &ServerName,
+) -> Result<Option<RunId>, Diagnostic> {
+    let fleet = &snapshot.fleet;
+    let Some(listed) = fleet.servers.get(server) else {
+        return Err(Diagnostic::not_found("server", server));
+    };
+    if let Some(run) = fleet.busy.get(server) {
+        return Err(Diagnostic::new(
+            ErrorKind::Conflict,
+            format!("`{server}` is in use by run {run}"),
+        )
+        .with_hint(format!(
+            "wait for it to finish; see `pooldeck run show {run}`"
+        )));
+    }
+    let record = fleet.maintenance_windows.get(server);
+    match fleet.pool_of(server) {
+        Some(_) if record.is_some_and(|it| it.run.is_some()) => Ok(record.and_then(|it| it.run)),
+        Some(pool) => Err(Diagnostic::new(
+            ErrorKind::FailedPrecondition,
+            format!(
+                "`{server}` is in pool `{}` and must be drained first",
+                pool.name
+            ),
+        )
+        .with_hint(hint!("run {}", suggest!("server maintain", "{server}")))),
+        None if !listed.enabled => Err(Diagnostic::new(
+            ErrorKind::FailedPrecondition,
+            format!("`{server}` is not enabled"),
+        )
+        .with_hint("no maintenance is needed: pooldeck never changes a disabled server")),
+        None => Ok(None),
+    }
+}
+
+fn check_end_maintenance(snapshot: &Snapshot, server: &ServerName) -> Result<(), Diagnostic> {
+    let fleet = &snapshot.fleet;
+    match fleet.maintenance_windows.get(server) {
+        None => Err(Diagnostic::new(
+            ErrorKind::FailedPrecondition,
+            format!("`{server}` is not in maintenance"),
+        )
+        .with_hint(format!("see `pooldeck server show {server}`"))),
+        Some(_) if fleet.pool_of(server).is_some() => Err(Diagnostic::new(
+            ErrorKind::FailedPrecondition,
+            format!("`{server}` is still cordoned"),
+        )
+        .with_hint(hint!("run {}", suggest!("server return", "{server}")))),
+        Some(_) => Ok(()),
+    }
+}
+
+/// Returns whether a control plane was reinstalled while its cluster is down. No run can remove it then,
+/// and a restore may need it as a spare.
+fn is_erased_control_plane(snapshot: &Snapshot, pool: &Pool, server: &ServerName) -> bool {
+    let observed = &snapshot.observed;
+    let error = observed
+        .servers
+        .get(server)
+        .and_then(|it| it.error.as_ref());
+    pool.is_control_plane(server)
+        && error.is_some_and(|it| it.kind == ConnectErrorKind::MachineIdMismatch)
+        && observed
+            .pools
+            .get(&pool.name)
+            .is_some_and(|it| it.error.is_some())
+}
+
+/// Returns the server's pending cleanup, unless the machine was replaced or removed from the inventory.
+fn blocking_cleanup<'a>(snapshot: &'a Snapshot, server: &ServerName) -> Option<&'a PendingCleanup> {
+    let fleet = &snapshot.fleet;
+    let cleanup = fleet.pending_cleanups.get(server)?;
+    let status = snapshot.observed.servers.get(server);
+    let machine = status.and_then(|status| status.facts.as_ref()?.machine.as_ref());
+    let replaced = machine.is_some_and(|machine| *machine != cleanup.machine);
+    (snapshot.is_listed(server) && !replaced).then_some(cleanup)
+}

@@ -1,0 +1,283 @@
+//! A command's definition, from which each front end derives its input.
+//!
+//! The API and the dashboard pass their values through the CLI's parser, so all three have the same
+//! options, defaults and validation.
+
+use std::{collections::BTreeMap, error::Error as _};
+
+use clap::{
+    Arg, ArgAction, ArgMatches, Args,
+    builder::ValueParser,
+    error::{ContextKind, ContextValue, ErrorKind as ClapError},
+};
+use pooldeck_model::{Diagnostic, ErrorKind, Pool};
+
+use super::Arguments;
+
+type Parsed = Box<dyn Arguments>;
+
+/// The text of each given field, by its ID. A flag that is set has an entry without values.
+pub type Values = BTreeMap<String, Vec<String>>;
+
+/// One entry of the [`registry`](super::registry).
+#[derive(Debug)]
+pub struct Spec {
+    /// The words of the CLI command, such as `pool upgrade`.
+    pub path: &'static str,
+    /// Help text. The first line is the summary.
+    pub about: &'static str,
+    /// The arguments of the example in `--help`.
+    pub example: &'static str,
+    /// The CLI's shared flags that the command honours, such as `yes`, separated by spaces.
+    pub flags: &'static str,
+    /// The label in a pool's action menu, before the pool's name.
+    pub menu: Option<&'static str>,
+    /// Describes the current state in a pool's form.
+    pub current: Option<fn(&Pool) -> String>,
+    augment: fn(clap::Command) -> clap::Command,
+    parse: fn(&ArgMatches) -> Result<Parsed, clap::Error>,
+}
+
+/// An option of a command.
+#[derive(Debug, Clone)]
+pub struct Field {
+    /// The name of the struct's field, which is also its key in an API body.
+    pub id: String,
+    /// The CLI's spelling, such as `--pod-cidr`. `None` for a positional argument.
+    pub flag: Option<String>,
+    pub kind: FieldKind,
+    pub help: String,
+    pub required: bool,
+    pub default: Option<String>,
+    /// The allowed values, if they are few.
+    pub choices: Vec<String>,
+    /// The heading in `--help`, if any.
+    pub section: Option<String>,
+    parser: ValueParser,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FieldKind {
+    Flag,
+    Value,
+    List,
+}
+
+/// An error in the values, with the ID of the field that causes it.
+#[derive(Debug)]
+pub struct InvalidField {
+    pub id: Option<String>,
+    pub error: Diagnostic,
+}
+
+impl Spec {
+    pub(super) fn new<T: Args + Arguments + 'static>(
+        path: &'static str,
+        flags: &'static str,
+        about: &'static str,
+        example: &'static str,
+    ) -> Self {
+        Self {
+            path,
+            about,
+            example,
+            flags,
+            menu: None,
+            current: None,
+            augment: T::augment_args,
+            parse: |matches| Ok(Box::new(T::from_arg_matches(matches)?)),
+        }
+    }
+
+    pub(super) const fn menu(self, label: &'static str) -> Self {
+        Self {
+            menu: Some(label),
+            ..self
+        }
+    }
+
+    pub(super) const fn current(self, describe: fn(&Pool) -> String) -> Self {
+        Self {
+            current: Some(describe),
+            ..self
+        }
+    }
+
+    /// Returns the command's name in the API, such as `pool-upgrade`.
+    pub fn operation(&self) -> String {
+        self.path.replace(' ', "-")
+    }
+
+    pub fn summary(&self) -> &'static str {
+        self.about.lines().next().unwrap_or_default()
+    }
+
+    /// Returns the CLI subcommand, without the shared flags.
+    pub fn command(&self) -> clap::Command {
+        let name = self.path.rsplit(' ').next().unwrap_or_default();
+        (self.augment)(clap::Command::new(name))
+            .about(self.summary())
+            .long_about(self.about.contains('\n').then_some(self.about))
+    }
+
+    /// Reads the arguments from the matches of [`Self::command`].
+    pub fn arguments(&self, matches: &ArgMatches) -> Result<Parsed, clap::Error> {
+        (self.parse)(matches)
+    }
+
+    pub fn fields(&self) -> Vec<Field> {
+        self.command().get_arguments().map(Field::new).collect()
+    }
+
+    /// Assigns the arguments of a command line to the fields, without checking the values. Required ones may be
+    /// missing.
+    ///
+    /// # Errors
+    /// If an option is unknown, lacks its value or conflicts with another.
+    pub fn values(&self, arguments: &[String]) -> Result<Values, clap::Error> {
+        let as_text = |arg: Arg| {
+            if arg.get_action().takes_values() {
+                arg.value_parser(ValueParser::string())
+            } else {
+                arg
+            }
+        };
+        let command = self.command().no_binary_name(true).mut_args(as_text);
+        let matches = match command.clone().try_get_matches_from(arguments) {
+            Err(error) if error.kind() == ClapError::MissingRequiredArgument => command
+                .ignore_errors(true)
+                .try_get_matches_from(arguments)?,
+            result => result?,
+        };
+        let given = self.fields().into_iter().filter(|field| {
+            matches.value_source(&field.id) == Some(clap::parser::ValueSource::CommandLine)
+        });
+        let with_values = |field: Field| {
+            let texts = matches
+                .get_raw(&field.id)
+                .filter(|_| field.kind != FieldKind::Flag)
+                .into_iter()
+                .flatten();
+            let texts = texts
+                .map(|text| text.to_string_lossy().into_owned())
+                .collect();
+            (field.id, texts)
+        };
+        Ok(given.map(with_values).collect())
+    }
+
+    /// Parses the values of a form or an API body.
+    pub fn parse(&self, values: &Values) -> Result<Parsed, InvalidField> {
+        let mut command = self.command().no_binary_name(true).disable_help_flag(true);
+        command.build();
+        let invalid = |id: &String, problem| InvalidField {
+            id: Some(id.clone()),
+            error: Diagnostic::new(ErrorKind::InvalidInput, format!("`{id}` {problem}")),
+        };
+        if let Some(id) = values
+            .keys()
+            .find(|id| command.get_arguments().all(|it| it.get_id() != *id))
+        {
+            return Err(invalid(id, "is not a field of this command"));
+        }
+        let (mut words, mut positional) = (Vec::new(), vec!["--".to_owned()]);
+        for arg in command.get_arguments() {
+            let id = arg.get_id().to_string();
+            match (values.get(&id), arg.get_long()) {
+                // Otherwise the next positional value would take its place.
+                (None, _) if arg.is_required_set() => return Err(invalid(&id, "is required")),
+                (None, _) => (),
+                (Some(given), _)
+                    if Field::new(arg).kind == FieldKind::Value && given.len() != 1 =>
+                {
+                    return Err(invalid(&id, "takes one value"));
+                }
+                (Some(given), None) => positional.extend(given.iter().cloned()),
+                (Some(given), Some(long)) if given.is_empty() => words.push(format!("--{long}")),
+                (Some(given), Some(long)) => {
+                    words.extend(given.iter().map(|value| format!("--{long}={value}")));
+                }
+            }
+        }
+        let matches = command.try_get_matches_from_mut(words.into_iter().chain(positional));
+        let parsed = matches.and_then(|it| self.arguments(&it));
+        parsed.map_err(|error| describe_error(&command, &error))
+    }
+}
+
+impl Field {
+    fn new(arg: &Arg) -> Self {
+        let kind = match arg.get_action() {
+            ArgAction::SetTrue => FieldKind::Flag,
+            ArgAction::Append => FieldKind::List,
+            _ => FieldKind::Value,
+        };
+        let default = arg.get_default_values().first();
+        let choices = arg
+            .get_value_parser()
+            .possible_values()
+            .filter(|_| kind != FieldKind::Flag);
+        Self {
+            id: arg.get_id().to_string(),
+            flag: arg.get_long().map(|it| format!("--{it}")),
+            kind,
+            help: arg.get_help().map(ToString::to_string).unwrap_or_default(),
+            required: arg.is_required_set(),
+            default: default.map(|it| it.to_string_lossy().into_owned()),
+            choices: (choices.into_iter().flatten())
+                .map(|it| it.get_name().to_owned())
+                .collect(),
+            section: arg.get_help_heading().map(str::to_owned),
+            parser: arg.get_value_parser().clone(),
+        }
+    }
+
+    /// Parses one value without regard to the other fields.
+    ///
+    /// # Errors
+    /// If the value is malformed. The error does not name the field.
+    pub fn check(&self, value: &str) -> Result<(), Diagnostic> {
+        let arg = Arg::new("value").value_parser(self.parser.clone());
+        let command = clap::Command::new("check").arg(arg);
+        let Err(error) = command.try_get_matches_from(["check", "--", value]) else {
+            return Ok(());
+        };
+        let cause = error.source();
+        let diagnostic = cause.and_then(|it| it.downcast_ref::<Diagnostic>().cloned());
+        Err(diagnostic.unwrap_or_else(|| {
+            let message = cause.map_or_else(|| "invalid value".to_owned(), ToString::to_string);
+            Diagnostic::new(ErrorKind::InvalidInput, message)
+        }))
+    }
+}
+
+/// Converts a parser error, naming fields instead of flags. It omits the value, which may be a
+/// secret in the wrong field.
+fn describe_error(command: &clap::Command, error: &clap::Error) -> InvalidField {
+    let field = |context| {
+        let usage = match error.get(context)? {
+            ContextValue::String(usage) => usage,
+            ContextValue::Strings(usages) => usages.first()?,
+            _ => return None,
+        };
+        let mut args = command.get_arguments();
+        args.find(|it| it.to_string() == *usage).map(Field::new)
+    };
+    let (subject, other) = (field(ContextKind::InvalidArg), field(ContextKind::PriorArg));
+    let message = match (&subject, other, error.kind()) {
+        (None, _, ClapError::MissingRequiredArgument) => "no change requested".to_owned(),
+        (Some(it), _, ClapError::MissingRequiredArgument) => format!("`{}` is required", it.id),
+        (Some(it), Some(other), _) => format!("`{}` cannot be used with `{}`", it.id, other.id),
+        (Some(it), None, _) => format!("invalid value for `{}`", it.id),
+        (None, ..) => "invalid arguments".to_owned(),
+    };
+    let choices = subject.as_ref().filter(|it| !it.choices.is_empty());
+    let cause = error.source().map(ToString::to_string);
+    InvalidField {
+        error: Diagnostic {
+            cause: cause.or_else(|| Some(format!("expected {}", choices?.choices.join(", ")))),
+            ..Diagnostic::new(ErrorKind::InvalidInput, message)
+        },
+        id: subject.map(|it| it.id),
+    }
+}

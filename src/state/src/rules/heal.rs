@@ -1,0 +1,156 @@
+//! Decides whether auto-heal acts on a failed member by itself. Auto-heal and what-if both ask here.
+
+use std::collections::BTreeSet;
+
+use jiff::{SignedDuration, Timestamp};
+use pooldeck_model::{
+    Automation, AutomationMode, ClusterStatus, Pool, ServerName,
+    host::power::{Fencing, fencing},
+};
+use pooldeck_planner::{
+    ops::Request,
+    plan::{PlanContext, format, pods},
+};
+
+use crate::{
+    run::{RollbackCause, Run},
+    store::snapshot::Snapshot,
+};
+
+/// How long failed, cancelled and completed runs affect decisions.
+pub const HISTORY: SignedDuration = SignedDuration::from_hours(1);
+/// After this many failures the cause is unlikely to be in the spares.
+pub const MAX_FAILED_REPLACEMENTS: usize = 3;
+
+/// The failure of some members of a pool, observed or assumed.
+pub struct Outage<'a> {
+    pub snapshot: &'a Snapshot,
+    pub context: &'a PlanContext<'a>,
+    pub pool: &'a Pool,
+    pub cluster: &'a ClusterStatus,
+    /// One run replaces all of these.
+    pub failed_control_planes: &'a [&'a ServerName],
+}
+
+impl Outage<'_> {
+    /// Returns why auto-heal would only propose the repair of `name`, or `None` if it would start it.
+    /// `earlier` counts the repairs that start first but are not runs yet.
+    pub fn inhibitor(&self, name: &ServerName, earlier: usize) -> Option<String> {
+        let (snapshot, pool, now) = (self.snapshot, self.pool, self.context.now);
+        let is_cordoned = (self.cluster.nodes.get(name.as_str())).is_some_and(|node| node.cordoned);
+        let reason = match pool.automation.auto_heal {
+            AutomationMode::Off => "auto-heal is off",
+            AutomationMode::Propose => "auto-heal only proposes it",
+            AutomationMode::Auto if !snapshot.is_enabled(name) => "it is not enabled",
+            AutomationMode::Auto if is_cordoned => "it is cordoned",
+            AutomationMode::Auto if self.may_run_pods_twice(name) => {
+                "it has local volumes or may still run application pods"
+            }
+            AutomationMode::Auto => {
+                let failures = snapshot.failed_replacements(pool, name, now).count();
+                return (snapshot.repair_limit(pool, name, earlier, now))
+                    .or_else(|| {
+                        (failures >= MAX_FAILED_REPLACEMENTS)
+                            .then(|| format!("{MAX_FAILED_REPLACEMENTS} attempts failed"))
+                    })
+                    .or_else(|| snapshot.cancellation(pool, Automation::AutoHeal, now));
+            }
+        };
+        Some(reason.to_owned())
+    }
+
+    /// Replacing a control plane deletes the Nodes of all failed ones at once. Leaving etcd fences
+    /// their Kubernetes components, but not the applications that tolerate their taint.
+    fn may_run_pods_twice(&self, name: &ServerName) -> bool {
+        let (context, failed) = (self.context, self.failed_control_planes);
+        failed.contains(&name)
+            && failed.iter().any(|name| {
+                let node = self.cluster.nodes.get(name.as_str());
+                let mut workloads = node.into_iter().flat_map(|node| self.cluster.pods_on(node));
+                let is_off =
+                    fencing(context.fleet, context.observed, name, context.now) == Fencing::Off;
+                pods::has_local_volumes(context, self.cluster, name) != Some(false)
+                    || !is_off
+                        && workloads.any(|(pod, _)| {
+                            !pod.workload.is_node_bound() && pod.workload.namespace != "kube-system"
+                        })
+            })
+    }
+}
+
+impl Snapshot {
+    /// Returns the pool's runs that were active within [`HISTORY`], newest first.
+    fn recent_runs<'a>(&'a self, pool: &'a Pool, now: Timestamp) -> impl Iterator<Item = &'a Run> {
+        self.runs.values().rev().filter(move |run| {
+            run.plan().request.pool() == Some(&pool.name)
+                && (run.is_open() || now.duration_since(run.last_event_at).abs() < HISTORY)
+        })
+    }
+
+    /// Returns the recent runs that did not complete the replacement of `server`, newest first.
+    pub fn failed_replacements<'a>(
+        &'a self,
+        pool: &'a Pool,
+        server: &'a ServerName,
+        now: Timestamp,
+    ) -> impl Iterator<Item = &'a Run> {
+        self.recent_runs(pool, now).filter(move |run| {
+            matches!(&run.plan().request, Request::Replace(replace) if replace.server == *server)
+                && !run.is_complete()
+        })
+    }
+
+    /// Describes a quota that keeps auto-heal from adding the `joining` servers to the pool.
+    pub fn exceeded_quota<'a>(
+        &self,
+        pool: &Pool,
+        joining: impl IntoIterator<Item = &'a ServerName>,
+    ) -> Option<String> {
+        let joining: Vec<_> = joining.into_iter().collect();
+        let mut tokens = self.tokens.values();
+        let token = tokens.find(|token| {
+            token.has_quota()
+                && token.covers(pool.name.as_str())
+                && token.forbids_replacement(&self.fleet, joining.iter().copied())
+        })?;
+        Some(format!(
+            "the servers that token \"{}\" uses or has restricted exceed its quota of {}",
+            token.name,
+            token.limit()
+        ))
+    }
+
+    /// Describes the pool's hourly limit if it forbids healing `server` after `earlier` other repairs.
+    pub fn repair_limit(
+        &self,
+        pool: &Pool,
+        server: &ServerName,
+        earlier: usize,
+        now: Timestamp,
+    ) -> Option<String> {
+        let automatic = (self.recent_runs(pool, now))
+            .filter(|run| run.automation() == Some(Automation::AutoHeal));
+        let healed: BTreeSet<_> = automatic
+            .filter_map(|run| run.plan().request.heal_target())
+            .collect();
+        let limit = self.fleet.settings.max_repairs_per_hour as usize;
+        (healed.len() + earlier >= limit && !healed.contains(server)).then(|| {
+            format!(
+                "the limit of {} per hour is reached",
+                format::count(limit, "repair")
+            )
+        })
+    }
+
+    /// Describes a recent cancellation of an automatic run, which must not simply start again.
+    pub fn cancellation(
+        &self,
+        pool: &Pool,
+        automation: Automation,
+        now: Timestamp,
+    ) -> Option<String> {
+        let run = (self.recent_runs(pool, now)).find(|run| run.automation() == Some(automation))?;
+        let (cause, by) = run.rollback.as_ref()?;
+        (*cause != RollbackCause::Failure).then(|| format!("{by} cancelled run {}", run.id()))
+    }
+}

@@ -1,0 +1,318 @@
+//! Tracks blocked drains, as reported by the drain script.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jiff::{SignedDuration, Timestamp};
+use pooldeck_model::{ClusterStatus, ServerName, cluster::blocked_pod::BlockedPod};
+use pooldeck_planner::{
+    plan::{IfBlocked, OnFailure, Step, StepId, format},
+    steps::NodeEffect,
+};
+
+use super::{Direction, EventKind, Reply, Run, StepState};
+
+/// The latest report from a blocked drain.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DrainReport {
+    /// Start of the current uninterrupted block.
+    pub since: Timestamp,
+    /// In the order reported.
+    pub pods: Vec<BlockedPod>,
+}
+
+/// A blocked drain, with the details an operator needs to answer it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BlockedDrain<'a> {
+    pub step: StepId,
+    pub server: &'a ServerName,
+    pub since: Timestamp,
+    pub pods: &'a [BlockedPod],
+    /// When retries stop. `None` while the drain waits for an operator.
+    pub until: Option<Timestamp>,
+    /// What happens at `until`.
+    pub on_timeout: IfBlocked,
+}
+
+impl BlockedDrain<'_> {
+    /// `s11 drain blocked by PDB db/pg`.
+    pub fn describe(&self) -> String {
+        format!("{} drain blocked by {}", self.server, self.causes())
+    }
+
+    /// Names a few distinct causes.
+    pub fn causes(&self) -> String {
+        let labels: BTreeSet<_> = self.pods.iter().map(|it| it.cause.label()).collect();
+        format::list(&labels, 3)
+    }
+
+    /// Returns a key for each blocker of this drain, such as a PDB or a finalizer. Forcing the
+    /// drain bypasses the blockers with these keys.
+    pub fn overrides(&self) -> BTreeSet<String> {
+        self.pods.iter().map(BlockedPod::override_key).collect()
+    }
+
+    /// Previews `overrides`: each effect with its pod count, and then each pod.
+    pub fn force_preview(&self, overrides: &BTreeSet<String>) -> Vec<String> {
+        let pods = || {
+            self.pods
+                .iter()
+                .filter(|it| overrides.contains(&it.override_key()))
+        };
+        let mut counts = BTreeMap::<_, usize>::new();
+        for pod in pods() {
+            *counts
+                .entry((pod.cause.force_effect(), pod.cause.label()))
+                .or_default() += 1;
+        }
+        let effects = counts.into_iter().map(|((effect, cause), count)| {
+            format!("{} ({cause}): {effect}", format::count(count, "pod"))
+        });
+        effects.chain(pods().map(|it| format!("- {it}"))).collect()
+    }
+
+    /// Describes what happens if the timeout expires without an answer.
+    pub fn timeout_effect(&self) -> String {
+        let server = self.server;
+        match self.on_timeout {
+            IfBlocked::Wait => format!("{server} waits for an operator"),
+            IfBlocked::Revert => format!("{server} is uncordoned and stays in its pool"),
+            IfBlocked::Suggest => {
+                format!("{server} is uncordoned and another server is suggested")
+            }
+        }
+    }
+
+    /// Explains a PDB that cannot recover because the replacement of an evicted pod is
+    /// unschedulable.
+    pub fn unschedulable_replacement(&self, cluster: &ClusterStatus) -> Option<String> {
+        if cluster.pending == 0 {
+            return None;
+        }
+        let warnings = cluster.warnings.iter().flatten();
+        let mut unschedulable = warnings.filter(|it| it.reason == "FailedScheduling");
+        let found = unschedulable.find(|it| {
+            self.pods
+                .iter()
+                .any(|blocked| blocked.has_same_owner(&it.object))
+        })?;
+        let (object, reason) = (&found.object, &found.message);
+        Some(format!("{object} is unschedulable: {reason}"))
+    }
+}
+
+impl Run {
+    /// Returns the drains that are currently blocked.
+    pub fn blocked_drains(&self) -> impl Iterator<Item = BlockedDrain<'_>> {
+        self.blocked.iter().filter_map(|(id, blocked)| {
+            let (step, progress) = (self.plan().step(*id)?, self.progress_of(*id)?);
+            let waits = matches!(
+                progress.state,
+                StepState::Running | StepState::Retrying { .. }
+            );
+            let forward = self.is_open() && self.is_advancing(&step.target);
+            let unattended =
+                self.paused.is_none() && !self.awaiting_operator.contains(&step.target);
+            // A deadline that overflows is treated as no deadline.
+            let until = || {
+                let began = progress.started_at?.checked_add(progress.grace).ok()?;
+                began.checked_add(eviction_timeout(step)).ok()
+            };
+            (waits && forward).then(|| BlockedDrain {
+                step: *id,
+                server: &step.target,
+                since: blocked.since,
+                pods: &blocked.pods,
+                until: unattended.then(until).flatten(),
+                on_timeout: self.on_timeout(step),
+            })
+        })
+    }
+
+    pub fn blocked_drain(&self, server: &ServerName) -> Option<BlockedDrain<'_>> {
+        self.blocked_drains().find(|it| it.server == server)
+    }
+
+    /// Returns what happens when a drain times out. An operator's answer overrides the plan.
+    pub(super) fn on_timeout(&self, drain: &Step) -> IfBlocked {
+        let chose_wait = self
+            .answers
+            .iter()
+            .any(|it| it.server == drain.target && it.reply == Reply::Wait);
+        if chose_wait || drain.policy.on_failure == OnFailure::Pause {
+            IfBlocked::Wait
+        } else {
+            self.plan().policy.if_blocked
+        }
+    }
+
+    /// Returns whether this report equals the one already recorded.
+    pub fn is_reported(&self, step: StepId, pods: &[BlockedPod]) -> bool {
+        let known = self.blocked.get(&step);
+        known.map_or(&[][..], |it| &it.pods) == pods
+    }
+
+    fn is_overridden(&self, server: &ServerName, pod: &BlockedPod) -> bool {
+        let mut answers = self.answers.iter();
+        answers.any(|it| it.overrides(server, pod))
+    }
+
+    /// Records a report. Forced pods are dropped, since an attempt that predates the override
+    /// still reports them.
+    fn record_blocked(&mut self, step: StepId, pods: &[BlockedPod], at: Timestamp) {
+        let server = self.plan().step(step).map(|it| it.target.clone());
+        let still_blocks = |it: &&BlockedPod| {
+            let server = server.as_ref();
+            !server.is_some_and(|server| self.is_overridden(server, it))
+        };
+        let pods: Vec<BlockedPod> = pods.iter().filter(still_blocks).cloned().collect();
+        if pods.is_empty() {
+            self.blocked.remove(&step);
+            return;
+        }
+        let fresh = DrainReport {
+            since: at,
+            pods: Vec::new(),
+        };
+        self.blocked.entry(step).or_insert(fresh).pods = pods;
+    }
+
+    pub(super) fn apply_drain_event(&mut self, kind: &EventKind, at: Timestamp) {
+        match kind {
+            EventKind::Blocked { step, pods } => self.record_blocked(*step, pods, at),
+            EventKind::Answered { server, by, reply } => {
+                let drain = self.steps_on(server).find(|(step, _)| step.evicts());
+                let attempts = drain.map_or(0, |(_, progress)| progress.attempt_times.len());
+                let drain = drain.map(|(step, _)| step.id);
+                self.answers.push(super::RecordedAnswer {
+                    at,
+                    by: by.clone(),
+                    server: server.clone(),
+                    reply: reply.clone(),
+                    attempts,
+                });
+                let known = |drain| Some((drain, self.blocked.get(&drain)?.pods.clone()));
+                if let Some((drain, pods)) = drain.and_then(known) {
+                    self.record_blocked(drain, &pods, at);
+                }
+                if reply.restarts_timeout() {
+                    self.restart_timeouts(Some(server), at);
+                }
+            }
+            _ => (),
+        }
+    }
+
+    /// Returns whether the running attempt of a drain or a wait should be stopped instead of awaited, because
+    /// it was skipped, cancelled or given new instructions. A rollback also ends a power cut early.
+    pub fn should_interrupt(&self, step: &Step) -> bool {
+        if step.policy.power_off_s.is_some() {
+            return self.rollback.is_some()
+                && self.progress_of(step.id).is_some_and(|it| it.attempt == 1);
+        }
+        match step.effect() {
+            NodeEffect::Evicts => {
+                self.step_direction(step) != Direction::Forward || self.is_outdated(step)
+            }
+            NodeEffect::Holds => self.should_end_hold(step),
+            _ => false,
+        }
+    }
+
+    /// Returns the servers whose drain, or the wait before it, has started and is still being attempted.
+    pub(super) fn draining(&self) -> impl Iterator<Item = &ServerName> {
+        self.progress()
+            .filter(|(step, progress)| {
+                (step.evicts() || step.precedes_drain())
+                    && matches!(
+                        progress.state,
+                        StepState::Running | StepState::Retrying { .. }
+                    )
+                    && !self.is_excluded(&step.target)
+            })
+            .map(|(step, _)| &step.target)
+    }
+
+    /// Returns whether the running attempt predates an answer that restarted the timeout. Its
+    /// failure is then not final.
+    pub(super) fn is_outdated(&self, step: &Step) -> bool {
+        // Compare attempt counts, since an attempt and an answer can share a timestamp. Requiring
+        // `Running` prevents endless retries of an attempt that fails before it starts.
+        let running = self
+            .progress_of(step.id)
+            .filter(|it| it.state == StepState::Running);
+        let Some(attempts) = running.map(|it| it.attempt_times.len()) else {
+            return false;
+        };
+        let since = |it: &super::RecordedAnswer| {
+            it.server == step.target && it.reply.restarts_timeout() && it.attempts == attempts
+        };
+        self.answers.iter().any(since)
+    }
+}
+
+/// Returns the eviction timeout that the drain script enforces.
+fn eviction_timeout(step: &Step) -> SignedDuration {
+    let seconds = step.env.get("POOLDECK_DEADLINE");
+    let seconds = seconds.and_then(|text| text.parse().ok());
+    SignedDuration::from_secs(seconds.unwrap_or_else(|| step.timeout_s.into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use jiff::Timestamp;
+
+    use super::*;
+    use pooldeck_model::cluster::cluster_health::WarningEvent;
+    use pooldeck_planner::plan::{IfBlocked, StepId};
+
+    #[test]
+    fn reports_unschedulable_replacement_pod() {
+        let blocked = [BlockedPod::parse("db/pg-1 StatefulSet/pg pdb db/pg 1 2").unwrap()];
+        let server = "s11".parse().unwrap();
+        let drain = BlockedDrain {
+            step: StepId(0),
+            server: &server,
+            since: Timestamp::UNIX_EPOCH,
+            pods: &blocked,
+            until: None,
+            on_timeout: IfBlocked::Revert,
+        };
+        let cluster = |pending, object: &str, reason: &str| ClusterStatus {
+            pending,
+            warnings: Some(vec![WarningEvent {
+                reason: reason.to_owned(),
+                object: object.to_owned(),
+                message: "0/3 nodes are available: 3 Insufficient cpu".to_owned(),
+                count: 4,
+                last: Timestamp::UNIX_EPOCH,
+            }]),
+            ..ClusterStatus::default()
+        };
+        let actual =
+            drain.unschedulable_replacement(&cluster(1, "pod db/pg-0", "FailedScheduling"));
+        let expected = "pod db/pg-0 is unschedulable: 0/3 nodes are available: 3 Insufficient cpu";
+        assert_eq!(actual.as_deref(), Some(expected));
+        // Already scheduled, another namespace, another owner, the blocked pod itself, an unrelated
+        // warning.
+        for (pending, object, reason) in [
+            (0, "pod db/pg-0", "FailedScheduling"),
+            (1, "pod web/pg-0", "FailedScheduling"),
+            (1, "pod db/shop-0", "FailedScheduling"),
+            (1, "pod db/pg-1", "FailedScheduling"),
+            (1, "pod db/pg-0", "BackOff"),
+        ] {
+            assert_eq!(
+                drain.unschedulable_replacement(&cluster(pending, object, reason)),
+                None
+            );
+        }
+    }
+
+    #[test]
+    fn only_the_latest_report_counts() {
+        let pod = BlockedPod::parse("db/pg-1 StatefulSet/pg pdb db/pg 1 2").unwrap();
+        let earlier = "::blocked:: db/old-1 Pod/old-1 kubelet-down\n::pod:: 1 pod remains";
+        let output = format!("{earlier}\n{}\ndb/log-1 Pod/log-1 recreated", pod.to_line());
+        assert_eq!(BlockedPod::parse_all(&output), [pod]);
+    }
+}

@@ -1,0 +1,216 @@
+//! Describes paused and waiting runs, and ends them when they expire.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use jiff::{SignedDuration, Timestamp};
+use pooldeck_model::{
+    Fleet, Member, ServerName,
+    fleet::idle_run::{IdleRun, UrgentWork},
+};
+use pooldeck_planner::{
+    plan::{OnCancel, StateChange, Step, procedures::gates::FINAL_CHECK},
+    steps::NodeEffect,
+};
+
+use super::{AUTOMATIC, Direction, EventKind, RollbackCause, Run, StepProgress, StepState};
+
+/// How long an automatic run waits for an operator or a server before it is cancelled.
+const MAX_AUTOMATIC_WAIT: SignedDuration = SignedDuration::from_hours(1);
+
+impl Run {
+    /// Describes the run if it is changing nothing, and its pool can take other work meanwhile.
+    pub fn idle(&self) -> Option<IdleRun> {
+        let plan = self.plan();
+        if !self.is_open() || !self.is_waiting() || plan.pool.is_none() {
+            return None;
+        }
+        if plan.destroys_pool() || plan.policy.adopts || plan.policy.on_cancel == OnCancel::Halt {
+            return None;
+        }
+        let mut moving = &plan.policy.joining | &plan.policy.leaving;
+        // A repair would plan with an endpoint or an etcd membership that is only partly in effect.
+        let changes_api = plan.request.excludes_repairs()
+            || plan.policy.rejoins.is_some()
+            || plan
+                .pools()
+                .any(|pool| moving.iter().any(|name| pool.is_control_plane(name)));
+        moving.retain(|name| plan.next.is_some() || !self.has_released(name));
+        Some(IdleRun {
+            pools: plan.pools().map(|pool| pool.name.clone()).collect(),
+            moving,
+            admits: if changes_api {
+                UrgentWork::Backup
+            } else {
+                UrgentWork::Repair
+            },
+        })
+    }
+
+    /// Returns whether the server has become a spare or is pending cleanup.
+    fn has_released(&self, server: &ServerName) -> bool {
+        self.steps_on(server).any(|(step, progress)| {
+            let changes = match progress.state {
+                StepState::Verified => &step.policy.on_success,
+                StepState::Undone => &step.policy.on_undo,
+                _ => return false,
+            };
+            changes.contains(&StateChange::Release) || changes.contains(&StateChange::ForceRemove)
+        })
+    }
+
+    /// Returns whether every step that has started or could start is paused or only waits.
+    fn is_waiting(&self) -> bool {
+        let waits = |step: &Step, progress: &StepProgress| {
+            // The final check could end the run, and so start the next plan beside the urgent run.
+            let is_held = step.effect() == NodeEffect::Holds
+                && (step.action != FINAL_CHECK || self.plan().next.is_none());
+            is_held && progress.waiting_for.is_some() || self.waiting.contains_key(&step.target)
+        };
+        if self
+            .progress()
+            .any(|(step, progress)| progress.is_active() && !waits(step, progress))
+        {
+            return false;
+        }
+        self.paused.is_some()
+            || self.needs_operator()
+            || self
+                .runnable()
+                .all(|(step, _)| waits(step, &self.steps[step.id.0 as usize]))
+    }
+
+    /// Returns the members that the run has cordoned, and has neither uncordoned nor removed.
+    pub fn cordoned(&self) -> BTreeSet<&ServerName> {
+        let mut cordoned = BTreeSet::new();
+        for (step, progress) in self.progress() {
+            match (step.effect(), &progress.state) {
+                (_, StepState::Pending | StepState::Undone | StepState::Failed { .. }) => (),
+                (NodeEffect::Cordons, _) => drop(cordoned.insert(&step.target)),
+                (NodeEffect::Uncordons, StepState::Verified) => drop(cordoned.remove(&step.target)),
+                _ => (),
+            }
+        }
+        cordoned.retain(|name| !self.has_left(name) && !self.left.contains(*name));
+        cordoned
+    }
+
+    /// Returns the cordoned servers that a requested pause waits for. A removal cordons all of its
+    /// servers at once, so only those whose drain has started count.
+    pub fn current_servers(&self) -> BTreeSet<&ServerName> {
+        let mut servers = self.cordoned();
+        servers.retain(|name| {
+            self.direction(name) != Direction::Halted
+                && (!self.is_leaving(name) || self.has_started(name, NodeEffect::Evicts))
+        });
+        servers
+    }
+
+    /// Returns the event for a requested pause, once the current servers are finished.
+    pub fn requested_pause(&self) -> Option<EventKind> {
+        let by = self
+            .pause_requested
+            .clone()
+            .filter(|_| self.paused.is_none())?;
+        (self.current_servers().is_empty() && self.final_outcome().is_none()).then(|| {
+            EventKind::Paused {
+                by,
+                reason: "requested by the operator".to_owned(),
+            }
+        })
+    }
+
+    /// Returns the event that records how other runs have changed the pool's members, if they have.
+    /// A member with a new machine ID or address has both left and joined.
+    pub fn member_changes(&self, fleet: &Fleet) -> Option<EventKind> {
+        let planned = self.plan().pool.as_ref()?;
+        let stored = fleet.pools.get(&planned.name)?;
+        let differs = |name: &ServerName| {
+            let identity = |member: &Member| (member.machine.clone(), member.address);
+            planned.members.get(name).map(identity) != stored.members.get(name).map(identity)
+                && !self.is_joining(name)
+                && !self.is_leaving(name)
+        };
+        let left: BTreeSet<_> = planned
+            .members
+            .keys()
+            .filter(|name| differs(name))
+            .cloned()
+            .collect();
+        let mut joined = stored.members.clone();
+        joined.retain(|name, _| differs(name));
+        (!left.is_empty() || !joined.is_empty())
+            .then_some(EventKind::MembersChanged { left, joined })
+    }
+
+    pub(super) fn follow_members(
+        &mut self,
+        left: &BTreeSet<ServerName>,
+        joined: &BTreeMap<ServerName, Member>,
+    ) {
+        for (step, progress) in self.record.plan.steps.iter().zip(&mut self.steps) {
+            // An attempt that waited for the server's login never ends by itself.
+            if left.contains(&step.target)
+                && progress.is_active()
+                && self.waiting.contains_key(&step.target)
+            {
+                progress.state = StepState::Pending;
+            }
+        }
+        for name in left {
+            self.end_wait(name);
+        }
+        self.left.extend(left.iter().cloned());
+        self.added.extend(joined.keys().cloned());
+        Arc::make_mut(&mut self.record.plan).follow_members(left, joined);
+    }
+
+    /// Returns the events for a run that is paused when its maintenance window closes, or an automatic
+    /// one that has waited for an hour. It is cancelled, unless that needs an operator's consent.
+    pub fn expiry(&self, now: Timestamp) -> Vec<EventKind> {
+        let is_paused_by_operator = self.paused.as_ref().is_some_and(|(by, _)| by != AUTOMATIC);
+        let is_abandoned = self.automation().is_some()
+            && self.is_stuck()
+            && !is_paused_by_operator
+            && now.duration_since(self.last_event_at) >= MAX_AUTOMATIC_WAIT;
+        let is_expired = is_abandoned || self.paused.is_some() && self.is_past_window(now);
+        // A cancellation would finish such a server, which someone has stopped on purpose.
+        let is_held = |name: &&ServerName| {
+            self.is_committed(name)
+                && (is_paused_by_operator || self.awaiting_operator.contains(*name))
+        };
+        if !self.is_open() || !is_expired || self.cordoned().iter().any(is_held) {
+            return Vec::new();
+        }
+        let by = AUTOMATIC.to_owned();
+        if self.rollback.is_none() && self.nodes_lost_on_rollback().is_empty() {
+            let cause = RollbackCause::Cancel;
+            return vec![EventKind::RollingBack { by, cause }];
+        }
+        let mut waiting = self.waiting.keys().filter(|_| self.rollback.is_none());
+        match waiting.find_map(|name| self.skip_joining(name, AUTOMATIC).ok()) {
+            Some(skip) => skip,
+            None => Vec::from_iter(
+                (is_abandoned && self.paused.is_some()).then_some(EventKind::Resumed { by }),
+            ),
+        }
+    }
+
+    /// Returns the members that a rolling run has not changed, each with the reason.
+    pub fn omitted(&self) -> BTreeMap<&ServerName, String> {
+        let policy = &self.plan().policy;
+        let later = self
+            .skipped
+            .iter()
+            .chain(&self.reverted)
+            .filter(|_| policy.rolling);
+        let later = later.map(|(name, reason)| (name, reason.summary()));
+        let planned = policy
+            .omitted
+            .iter()
+            .map(|(name, reason)| (name, reason.clone()));
+        planned.chain(later).collect()
+    }
+}

@@ -1,0 +1,965 @@
+//! Interprets the plan's policy: the consequences of a failure, rollback, and membership changes.
+//!
+//! A server's first irreversible step is its point of no return, after which a rollback finishes
+//! the server instead of undoing it. A drain is a special case: evictions cannot be undone, but the
+//! server can still be reverted by uncordoning it.
+
+use std::collections::BTreeSet;
+
+use jiff::Timestamp;
+use pooldeck_model::{
+    Capacity, Diagnostic, ErrorKind, Hint, Pool, PoolName, Quarantine, ServerName, hint,
+    host::power::{PowerGoal, PoweredOff},
+    suggest,
+};
+use pooldeck_planner::{
+    plan::{IfBlocked, OnCancel, OnFailure, StateChange, Step, StepScope, Undo, UndoRule},
+    steps::{AppliesTo, NodeEffect},
+};
+
+use super::{EventKind, Outcome, RollbackCause, Run, StepProgress, StepState, step_failure};
+
+/// Recorded as the author of automatic pauses and rollbacks.
+pub const AUTOMATIC: &str = "captain";
+
+impl Run {
+    /// Returns the events to store for `event`: usually the event itself and its consequences.
+    ///
+    /// They must go into one commit, because a captain that restarts does not derive them again.
+    pub fn with_consequences(&self, event: &EventKind, now: Timestamp) -> Vec<EventKind> {
+        let mut events = vec![event.clone()];
+        match event {
+            EventKind::Failed { step, reason } => {
+                if let Some(step) = self.plan().step(*step) {
+                    if let Some(instead) = self.defer_failure(step, reason, now) {
+                        return instead;
+                    }
+                    events.extend(self.after_failure(step, reason));
+                }
+            }
+            // A late report from an attempt that predates the rollback must not delay it.
+            EventKind::Waiting { server, .. }
+                if !self.is_advancing(server) && !self.is_undoing(server) =>
+            {
+                return Vec::new();
+            }
+            EventKind::Blocked { step, pods } if self.is_reported(*step, pods) => {
+                return Vec::new();
+            }
+            EventKind::Reported(result) if self.repeats_workloads(result) => return Vec::new(),
+            EventKind::Reported(result) => {
+                let reboot_seconds = self.reboot_seconds();
+                return vec![EventKind::Reported(super::StepResult {
+                    reboot_seconds,
+                    ..result.clone()
+                })];
+            }
+            _ => (),
+        }
+        if events
+            .iter()
+            .any(|it| matches!(it, EventKind::RollingBack { .. }))
+        {
+            events.extend(self.after_rollback_started());
+        }
+        events
+    }
+
+    /// Returns whether the server's steps proceed as planned, with no rollback, skip or revert.
+    pub fn is_advancing(&self, server: &ServerName) -> bool {
+        self.rollback.is_none() && self.direction(server) == Direction::Forward
+    }
+
+    /// Returns the events that replace a drain's failure if it must wait for an operator.
+    fn defer_failure(
+        &self,
+        step: &Step,
+        reason: &Diagnostic,
+        now: Timestamp,
+    ) -> Option<Vec<EventKind>> {
+        let server = &step.target;
+        if !step.evicts() || !self.is_advancing(server) {
+            return None;
+        }
+        if self.is_outdated(step) {
+            return Some(vec![EventKind::retrying(step.id, reason.clone(), now)]);
+        }
+        // Only a drain with blocked pods can be resolved. Other failures still pause the run.
+        let pauses =
+            step.policy.on_failure == OnFailure::Pause && self.blocked_drain(server).is_none();
+        if pauses || self.on_timeout(step) != IfBlocked::Wait {
+            return None;
+        }
+        let id = self.id();
+        let reason = reason.clone().with_hint(hint!(
+            "unblock these pods and run {}, or uncordon {server} with {}",
+            suggest!("run resume", "{id}"),
+            suggest!("run cancel", "{id}")
+        ));
+        Some(vec![
+            EventKind::retrying(step.id, reason.clone(), now),
+            EventKind::AwaitingOperator {
+                server: server.clone(),
+                reason,
+            },
+        ])
+    }
+
+    fn after_failure(&self, step: &Step, reason: &Diagnostic) -> Vec<EventKind> {
+        let server = &step.target;
+        let rolling_back = self.rollback.is_some();
+        let already_decided = match step.policy.scope {
+            StepScope::Server => self.is_excluded(server),
+            StepScope::Pool => rolling_back,
+        };
+        if already_decided {
+            return Vec::new();
+        }
+        let message = step_failure(step, reason).message;
+        let on_failure = if self.pauses_for_timeout(step, reason) {
+            OnFailure::Pause
+        } else if step.is_gate() && self.automation().is_some() {
+            OnFailure::RollBack
+        } else if step.policy.on_failure == OnFailure::Pause && self.automation().is_some() {
+            // Nobody would resume the run.
+            OnFailure::Abort
+        } else {
+            step.policy.on_failure
+        };
+        let reason = reason.clone().context(step.action.name());
+        let revert = || EventKind::RemovalReverted {
+            server: server.clone(),
+            reason: reason.clone(),
+        };
+        let roll_back = || EventKind::RollingBack {
+            by: AUTOMATIC.to_owned(),
+            cause: RollbackCause::Failure,
+        };
+        let breaks_group = !rolling_back && !self.must_finish() && self.is_required(server);
+        match on_failure {
+            OnFailure::Stop | OnFailure::Proceed => Vec::new(),
+            OnFailure::Pause | OnFailure::Abort if rolling_back => vec![revert()],
+            OnFailure::Continue if rolling_back || !self.is_second_failure(server) => {
+                vec![revert()]
+            }
+            OnFailure::Abort | OnFailure::Continue => vec![revert(), roll_back()],
+            OnFailure::Pause if self.paused.is_some() && self.yielded_to.is_none() => Vec::new(),
+            OnFailure::Pause => vec![EventKind::Paused {
+                by: AUTOMATIC.to_owned(),
+                reason: message,
+            }],
+            OnFailure::RollBack if !rolling_back => vec![roll_back()],
+            OnFailure::RevertServer if self.is_revertible(server) => [revert()]
+                .into_iter()
+                .chain(breaks_group.then(roll_back))
+                .collect(),
+            // Skipping would remove the server from a pool that the rollback preserves.
+            _ if rolling_back && self.is_leaving(server) && self.is_revertible(server) => {
+                vec![revert()]
+            }
+            _ if breaks_group && !self.is_irreversible(server) => vec![roll_back()],
+            _ => self.skip(server, reason),
+        }
+    }
+
+    /// Returns the failures of the steps with [`OnFailure::Proceed`], and then one for each member that a shutdown
+    /// had to omit.
+    pub(super) fn shutdown_failures(&self) -> impl Iterator<Item = Diagnostic> {
+        let policy = &self.plan().policy;
+        let failed = self
+            .progress()
+            .filter_map(|(step, progress)| match &progress.state {
+                StepState::Failed { reason } if step.policy.on_failure == OnFailure::Proceed => {
+                    Some(step_failure(step, reason))
+                }
+                _ => None,
+            });
+        let omitted = policy
+            .omitted
+            .iter()
+            .filter(|_| matches!(policy.power, Some(PowerGoal::Off(_))));
+        failed.chain(omitted.map(|(name, reason)| {
+            Diagnostic::new(
+                ErrorKind::FailedPrecondition,
+                format!("{name} may still be running"),
+            )
+            .with_cause(reason)
+            .with_hint("shut it down manually")
+        }))
+    }
+
+    /// Returns the record that each server should have, if a step has changed whether it is off on purpose.
+    pub fn power_changes(&self) -> impl Iterator<Item = (&ServerName, Option<PoweredOff>)> {
+        let goal = self.plan().policy.power;
+        // After a start that has failed, a server that is still off is a fault.
+        let has_failed_to_start = goal == Some(PowerGoal::On)
+            && matches!(self.outcome, Some(Outcome::Failed(_) | Outcome::Stuck(_)));
+        // Otherwise a member that the start had to omit would keep its pool in the state "shut down".
+        let has_started = goal == Some(PowerGoal::On) && !self.is_open() && self.rollback.is_none();
+        let omitted = self
+            .plan()
+            .policy
+            .omitted
+            .keys()
+            .filter(move |_| has_started || has_failed_to_start);
+        let switched = self.progress().filter_map(move |(step, progress)| {
+            let record = match (step.effect(), goal) {
+                (NodeEffect::PowersOff, Some(PowerGoal::Off(reason))) => {
+                    let since = progress.ended_at.or(progress.started_at)?;
+                    // A spare that keeps running must stay visible.
+                    (!progress.has_failed || self.plan().pool.is_some())
+                        .then_some(PoweredOff { reason, since })
+                }
+                (NodeEffect::PowersOn, _) if progress.ended_at.is_some() || has_failed_to_start => {
+                    None
+                }
+                _ => return None,
+            };
+            Some((&step.target, record))
+        });
+        switched.chain(omitted.map(|name| (name, None)))
+    }
+
+    /// Returns whether both `server` and another one have failed unexpectedly. See [`OnFailure::Continue`].
+    fn is_second_failure(&self, server: &ServerName) -> bool {
+        let is_unexpected = |name| !self.plan().policy.failed_before.contains(name);
+        is_unexpected(server)
+            && self.progress().any(|(step, progress)| {
+                progress.has_failed
+                    && step.policy.on_failure == OnFailure::Continue
+                    && is_unexpected(&step.target)
+            })
+    }
+
+    /// See [`StepPolicy::pauses_on_timeout`](pooldeck_planner::plan::StepPolicy::pauses_on_timeout).
+    fn pauses_for_timeout(&self, step: &Step, reason: &Diagnostic) -> bool {
+        step.policy.pauses_on_timeout
+            && reason.kind == ErrorKind::Timeout
+            && self.automation().is_none()
+            && self.rollback.is_none()
+    }
+
+    /// Returns whether the run has paused because a new node or a gate took too long, so that resuming it
+    /// means waiting again.
+    pub fn has_timed_out(&self) -> bool {
+        self.paused_failures()
+            .any(|(step, reason)| self.pauses_for_timeout(step, reason))
+    }
+
+    /// Lists the operator's choices for a paused run.
+    pub fn resume_hint(&self) -> Hint {
+        let id = self.id();
+        if let Some(run) = self.yielded_to {
+            format!("it continues after run {run}, unless its remaining steps have become worse")
+                .into()
+        } else if let Some(gate) = self
+            .held_steps()
+            .find(|it| it.step.is_gate())
+            .filter(|_| self.has_timed_out())
+        {
+            let server = &gate.step.target;
+            hint!(
+                "keep waiting with {}; to skip the gate, first run {}",
+                suggest!("run resume", "{id}"),
+                suggest!("run resolve", "{id} {server} force")
+            )
+        } else if let Some(test) = self.held_steps().find(|held| held.step.is_node_test()) {
+            let server = &test.step.target;
+            hint!(
+                "test {server} again with {}, or run {}; to skip the test, first run {}",
+                suggest!("run resume", "{id}"),
+                suggest!("run cancel", "{id}"),
+                suggest!("run resolve", "{id} {server} force")
+            )
+        } else if self.has_timed_out() {
+            hint!(
+                "keep waiting with {}, or roll back with {}",
+                suggest!("run resume", "{id}"),
+                suggest!("run cancel", "{id}")
+            )
+        } else if self.rollback.is_some() {
+            hint!(
+                "continue the rollback with {}",
+                suggest!("run resume", "{id}")
+            )
+        } else if let Some((step, _)) = self
+            .paused_failures()
+            .find(|(step, _)| self.can_skip_member(&step.target))
+        {
+            hint!(
+                "run {} or {}, or continue without {} with {}",
+                suggest!("run resume", "{id}"),
+                suggest!("run cancel", "{id}"),
+                step.target.to_string(),
+                suggest!("run resolve", "{id} {} skip", step.target)
+            )
+        } else {
+            hint!(
+                "run {} or {}",
+                suggest!("run resume", "{id}"),
+                suggest!("run cancel", "{id}")
+            )
+        }
+    }
+
+    /// Returns the failed steps that resuming the run will retry.
+    pub(super) fn paused_failures(&self) -> impl Iterator<Item = (&Step, &Diagnostic)> {
+        self.progress()
+            .filter_map(|(step, progress)| match &progress.state {
+                StepState::Failed { reason }
+                    if (step.policy.on_failure == OnFailure::Pause
+                        || self.pauses_for_timeout(step, reason))
+                        && self.rollback.is_none()
+                        && self.step_direction(step) == Direction::Forward =>
+                {
+                    Some((step, reason))
+                }
+                _ => None,
+            })
+    }
+
+    /// Returns whether the server was skipped or reverted, or another run has removed it.
+    pub(super) fn is_excluded(&self, server: &ServerName) -> bool {
+        self.skipped.contains_key(server)
+            || self.reverted.contains_key(server)
+            || self.left.contains(server)
+    }
+
+    /// Returns whether one of the plan's groups would miss its minimum without this server.
+    pub(super) fn is_required(&self, server: &ServerName) -> bool {
+        let remains = |other: &&ServerName| *other != server && !self.is_excluded(other);
+        self.plan().policy.groups.iter().any(|group| {
+            group.servers.contains(server)
+                && group.servers.iter().filter(remains).count() < group.min_successes
+        })
+    }
+
+    /// Skips a server and reverts the removals that depend on it.
+    pub(super) fn skip(&self, server: &ServerName, reason: Diagnostic) -> Vec<EventKind> {
+        let skipped = EventKind::Skipped {
+            server: server.clone(),
+            reason,
+        };
+        let reverted = self.replaced_by(server).into_iter().map(|kept| {
+            let message = format!("its replacement {server} did not join");
+            EventKind::RemovalReverted {
+                server: kept.clone(),
+                reason: Diagnostic::new(ErrorKind::FailedPrecondition, message),
+            }
+        });
+        [skipped].into_iter().chain(reverted).collect()
+    }
+
+    /// Returns the members whose pending removal waits for `joining` to join.
+    fn replaced_by(&self, joining: &ServerName) -> BTreeSet<&ServerName> {
+        if !self.is_joining(joining) {
+            return BTreeSet::new();
+        }
+        let plan = self.plan();
+        let dependents = plan.steps.iter().filter(|step| {
+            let mut needs = step.needs.iter().filter_map(|id| plan.step(*id));
+            needs.any(|need| need.target == *joining)
+        });
+        dependents
+            .map(|step| &step.target)
+            .filter(|server| self.is_leaving(server) && !self.has_left(server))
+            .filter(|server| !self.reverted.contains_key(*server))
+            .collect()
+    }
+
+    /// Returns whether a server's steps are currently applied or undone.
+    pub fn direction(&self, server: &ServerName) -> Direction {
+        // Lazy, because this function runs for every step and rarely needs the scan.
+        let exempt = || self.rollback.is_none() || self.survives_rollback(server);
+        if self.is_halted() || self.left.contains(server) {
+            Direction::Halted
+        } else if self.reverted.contains_key(server) {
+            Direction::Back
+        } else if self.skipped.contains_key(server) {
+            if self.is_irreversible(server) || exempt() && self.has_joined(server) {
+                Direction::Halted
+            } else {
+                Direction::Back
+            }
+        } else if exempt() || self.is_irreversible(server) || self.must_finish() {
+            Direction::Forward
+        } else {
+            Direction::Back
+        }
+    }
+
+    /// Returns whether cancelling would now leave every server as it is. See [`OnCancel::Halt`].
+    pub fn halts_on_cancel(&self) -> bool {
+        self.plan().policy.on_cancel == OnCancel::Halt && self.any_irreversible()
+    }
+
+    fn is_halted(&self) -> bool {
+        self.rollback.is_some() && self.halts_on_cancel()
+    }
+
+    pub(super) fn step_direction(&self, step: &Step) -> Direction {
+        if step.policy.scope == StepScope::Server || self.rollback.is_some() {
+            return self.direction(&step.target);
+        }
+        // A pool-wide step that is listed under a worker changes that worker, unless it is a gate.
+        let is_skipped = self.plan().policy.rolling
+            && self.is_excluded(&step.target)
+            && step.effect() != NodeEffect::Holds
+            && !self.plan().control_planes.contains(&step.target);
+        if is_skipped {
+            Direction::Halted
+        } else {
+            Direction::Forward
+        }
+    }
+
+    fn irreversible_steps(&self) -> impl Iterator<Item = &Step> {
+        self.progress()
+            .filter(|(step, progress)| progress.changes && step.action.undo() == Undo::Irreversible)
+            .map(|(step, _)| step)
+    }
+
+    /// Returns whether the server is past its point of no return.
+    pub fn is_irreversible(&self, server: &ServerName) -> bool {
+        self.irreversible_steps().any(|step| step.target == *server)
+    }
+
+    /// Returns whether any server is past its point of no return.
+    pub fn any_irreversible(&self) -> bool {
+        self.irreversible_steps().next().is_some()
+    }
+
+    /// Returns whether an irreversible step other than a drain has started on the server.
+    pub fn is_committed(&self, server: &ServerName) -> bool {
+        if self.is_force_removed(server) {
+            // Nothing runs on the server, so it is a member until its Node is deleted.
+            return self.has_recorded(server, &StateChange::ForceRemove);
+        }
+        self.steps_on(server)
+            .any(|(step, progress)| match step.effect() {
+                NodeEffect::Evicts => false,
+                // Cleaning up a server whose removal was refused would wipe a live etcd member.
+                NodeEffect::LeavesEtcd => progress.state == StepState::Verified,
+                _ => progress.changes && step.action.undo() == Undo::Irreversible,
+            })
+    }
+
+    /// Returns whether the run as a whole is past its point of no return.
+    pub(super) fn must_finish(&self) -> bool {
+        let decisive = &self.plan().policy.decisive;
+        !decisive.is_empty()
+            && self
+                .irreversible_steps()
+                .any(|step| decisive.contains(&step.target))
+    }
+
+    pub(super) fn is_revertible(&self, server: &ServerName) -> bool {
+        !self.is_committed(server) && !self.must_finish()
+    }
+
+    fn has_irreversible_removal(&self) -> bool {
+        self.irreversible_steps()
+            .any(|step| self.is_leaving(&step.target))
+    }
+
+    /// Returns whether the server is exempt from rollback because a removal in the same run is
+    /// irreversible. Ready replacements then stay, so the pool never loses both servers.
+    pub(super) fn survives_rollback(&self, server: &ServerName) -> bool {
+        !self.plan().policy.joining.is_empty()
+            && !self.is_leaving(server)
+            && self.has_irreversible_removal()
+            && (!self.is_joining(server) || self.has_joined(server))
+    }
+
+    /// Returns the new Ready nodes that a rollback would now reset without a drain, losing their
+    /// pods' local data.
+    pub fn nodes_lost_on_rollback(&self) -> Vec<&ServerName> {
+        if self.has_irreversible_removal() || self.halts_on_cancel() {
+            return Vec::new();
+        }
+        let joining = self.plan().policy.joining.iter();
+        joining.filter(|name| self.has_joined(name)).collect()
+    }
+
+    /// Like [`Self::result_label`], but also distinguishes a replacement that completed despite a
+    /// cancel and a shrink that removed nothing.
+    pub fn outcome_label(&self) -> Option<&'static str> {
+        let outcome = self.outcome.as_ref()?;
+        let policy = &self.plan().policy;
+        let completed = self.rollback.is_some()
+            && !policy.joining.is_empty()
+            && !policy.leaving.is_empty()
+            && policy.joining.iter().all(|it| self.has_joined(it))
+            && policy.leaving.iter().all(|it| self.has_left(it));
+        Some(if completed {
+            "cancelled too late"
+        } else if matches!(outcome, Outcome::SucceededWithout(_))
+            && policy.joining.is_empty()
+            && !policy.leaving.is_empty()
+            && policy
+                .leaving
+                .iter()
+                .all(|it| self.reverted.contains_key(it))
+        {
+            "reverted"
+        } else {
+            self.result_label()?
+        })
+    }
+
+    /// Returns the outcome's label, distinguishing a pool without a CNI and a grow that added nothing.
+    pub fn result_label(&self) -> Option<&'static str> {
+        let policy = &self.plan().policy;
+        let added_nothing = policy.leaving.is_empty()
+            && !policy.joining.is_empty()
+            && policy
+                .joining
+                .iter()
+                .all(|it| self.skipped.contains_key(it));
+        Some(match self.outcome.as_ref()? {
+            Outcome::Succeeded if policy.awaits_cni => "waiting for a CNI",
+            Outcome::SucceededWithout(_) if added_nothing => "failed",
+            outcome => outcome.label(),
+        })
+    }
+
+    /// Returns whether a step failed for good, so that the run ended badly or is paused.
+    pub fn has_failed(&self) -> bool {
+        match &self.outcome {
+            Some(Outcome::Failed(_) | Outcome::Stuck(_)) => true,
+            Some(Outcome::SucceededWithout(_)) => !self.skipped.is_empty(),
+            Some(Outcome::RolledBack) => self.failure.is_some(),
+            Some(Outcome::Succeeded | Outcome::Degraded(_) | Outcome::Cancelled) => false,
+            None => self.paused_failures().next().is_some(),
+        }
+    }
+
+    /// Returns what remains to be done after the run.
+    pub fn follow_up(&self) -> Option<Hint> {
+        if let Some(next) = self.next {
+            return Some(format!("continued in run {next}").into());
+        }
+        if let Some(next) = &self.plan().next {
+            if !next.policy.leaving.is_empty() && next.next.is_none() {
+                return (!self.is_open())
+                    .then(|| hint!("to return the borrowed servers, run {}", &next.request));
+            }
+            let has_left = next.policy.joining.iter().any(|it| self.has_left(it));
+            return (has_left && !self.is_open())
+                .then(|| hint!("to finish the move, run {}", &next.request));
+        }
+
+        if self.plan().policy.adopts && matches!(self.outcome, Some(Outcome::Stuck(_))) {
+            return Some(hint!(
+                "the cluster is unchanged; adopt it again, or remove the remaining claims with {}",
+                suggest!("server clean")
+            ));
+        }
+
+        if self.is_halted() {
+            let request = &self.plan().request;
+            return Some(hint!(
+                "the servers were left as they were; to start again, run {}",
+                request
+            ));
+        }
+        let pool = self.plan().pool.as_ref()?;
+        let succeeded = matches!(
+            self.outcome,
+            Some(Outcome::Succeeded | Outcome::SucceededWithout(_))
+        );
+        (succeeded && self.plan().policy.awaits_cni).then(|| {
+            format!(
+                "install a CNI for the pod CIDR {}; until then the nodes are NotReady",
+                pool.pod_cidr
+            )
+            .into()
+        })
+    }
+
+    /// Returns the events that accompany [`EventKind::RollingBack`], which must not be applied yet.
+    ///
+    /// All waits end. Removals that wait for an operator or a drain are reverted if possible, and so
+    /// are members that were only drained temporarily.
+    pub fn after_rollback_started(&self) -> Vec<EventKind> {
+        let end_wait = |server: &ServerName| EventKind::WaitEnded {
+            server: server.clone(),
+        };
+        let unattended = |server: &&ServerName| !self.awaiting_operator.contains(*server);
+        let mut events = Vec::new();
+        for server in &self.awaiting_operator {
+            let reverted =
+                self.try_revert_removal(server, "the run was cancelled while awaiting an operator");
+            events.push(reverted.unwrap_or_else(|| end_wait(server)));
+        }
+        for server in self.draining().filter(unattended) {
+            events
+                .extend(self.try_revert_removal(server, "the run was cancelled during the drain"));
+        }
+        events.extend(self.waiting.keys().filter(unattended).map(end_wait));
+
+        // The rollback itself undoes a new server that timed out.
+        let failures: Vec<_> = self
+            .paused_failures()
+            .filter(|(step, _)| step.policy.on_failure == OnFailure::Pause)
+            .collect();
+        events.extend(
+            failures
+                .iter()
+                .map(|(step, reason)| EventKind::RemovalReverted {
+                    server: step.target.clone(),
+                    reason: (*reason).clone().context(step.action.name()),
+                }),
+        );
+        for step in &self.plan().steps {
+            let server = &step.target;
+            if step.effect() == NodeEffect::Cordons
+                && !self.is_leaving(server)
+                && !self.left.contains(server)
+                && self.has_needs_met(step)
+                && self.is_revertible(server)
+                && failures.iter().all(|(failed, _)| failed.target != *server)
+            {
+                events.push(revert(server, "the run was rolled back"));
+            }
+        }
+        events
+    }
+
+    fn try_revert_removal(&self, server: &ServerName, message: &str) -> Option<EventKind> {
+        (self.is_leaving(server) && self.is_revertible(server)).then(|| revert(server, message))
+    }
+
+    pub(super) fn may_undo(&self, step: &Step) -> bool {
+        self.needs_undo(step)
+            && !self.progress().any(|(other, progress)| {
+                self.undoes_before(other, step) && self.blocks_undo(other, progress)
+            })
+    }
+
+    /// Returns whether `first` must be undone before `second`.
+    pub(super) fn undoes_before(&self, first: &Step, second: &Step) -> bool {
+        let cleans_up = |step: &Step| step.policy.undo == UndoRule::CleansUpAfter(second.id);
+        match &second.policy.undo {
+            UndoRule::CleansUpAfter(creator) if *creator == first.id => true,
+            UndoRule::After(steps) if steps.contains(&first.id) => true,
+            _ if cleans_up(first) => false,
+            // Depending on a step's cleanup step counts as depending on the step itself.
+            _ => {
+                first.target == second.target && first.id > second.id
+                    || first.needs.iter().any(|need| {
+                        *need == second.id || self.plan().step(*need).is_some_and(cleans_up)
+                    })
+            }
+        }
+    }
+
+    /// Returns whether the step is reversible and made a change, or has to clean up after one.
+    pub(super) fn has_undo_work(&self, step: &Step) -> bool {
+        let changed = |id| self.progress_of(id).is_some_and(|it| it.changes);
+        step.action.undo() == Undo::Reversible
+            && match step.policy.undo {
+                UndoRule::Never => false,
+                UndoRule::CleansUpAfter(creator) => changed(creator) || changed(step.id),
+                UndoRule::InReverse | UndoRule::After(_) => changed(step.id),
+            }
+    }
+
+    fn needs_undo(&self, step: &Step) -> bool {
+        self.has_undo_work(step)
+            && self.progress_of(step.id).is_some_and(|it| {
+                !it.is_active()
+                    && !matches!(it.state, StepState::Undone | StepState::UndoFailed { .. })
+            })
+    }
+
+    fn blocks_undo(&self, step: &Step, progress: &StepProgress) -> bool {
+        // After a failed undo, earlier steps stay in place and the server keeps its claim.
+        progress.is_active()
+            || matches!(progress.state, StepState::UndoFailed { .. })
+            || self.needs_undo(step) && self.direction(&step.target) == Direction::Back
+    }
+
+    /// Returns whether all undo work is finished and the run is not rolling back. Until then the
+    /// cluster can have extra nodes.
+    pub(super) fn no_undo_pending(&self) -> bool {
+        // After a failed undo the rest is left for a later cleanup.
+        let abandoned = |server| {
+            self.steps_on(server)
+                .any(|(_, it)| matches!(it.state, StepState::UndoFailed { .. }))
+        };
+        self.rollback.is_none()
+            && !self.progress().any(|(step, progress)| {
+                self.direction(&step.target) == Direction::Back
+                    && (progress.is_active() || self.needs_undo(step) && !abandoned(&step.target))
+            })
+    }
+
+    pub(super) fn is_joining(&self, server: &ServerName) -> bool {
+        self.plan().policy.joining.contains(server)
+    }
+
+    pub(super) fn is_leaving(&self, server: &ServerName) -> bool {
+        self.plan().policy.leaving.contains(server)
+    }
+
+    /// Returns the state changes of all verified steps, each with its server.
+    pub fn state_changes(&self) -> impl Iterator<Item = (&ServerName, &StateChange)> {
+        self.progress()
+            .filter(|(_, progress)| progress.state == StepState::Verified)
+            .flat_map(|(step, _)| {
+                step.policy
+                    .on_success
+                    .iter()
+                    .map(|change| (&step.target, change))
+            })
+    }
+
+    pub(super) fn has_recorded(&self, server: &ServerName, change: &StateChange) -> bool {
+        self.state_changes().any(|it| it == (server, change))
+    }
+
+    /// Returns whether this run added the server and verified its node.
+    pub fn has_joined(&self, server: &ServerName) -> bool {
+        self.has_recorded(server, &StateChange::AddMember)
+    }
+
+    /// Returns the new servers that were skipped before they became working nodes. If a failure
+    /// rolled back an automatic run, any of them may be the cause.
+    pub fn failed_to_join(&self) -> impl Iterator<Item = &ServerName> {
+        let all = self.automation().is_some()
+            && matches!(self.rollback, Some((RollbackCause::Failure, _)));
+        let joining = self.plan().policy.joining.iter();
+        joining.filter(move |server| {
+            (all || self.skipped.contains_key(*server)) && !self.has_joined(server)
+        })
+    }
+
+    /// Returns the new servers that may have caused this run to fail, which automation then avoids.
+    ///
+    /// A server in [`Self::failed_to_join`] counts if the run continued without it, if one of its
+    /// steps failed, or if it had started to join the cluster.
+    pub fn suspect_spares(&self) -> impl Iterator<Item = &ServerName> {
+        self.failed_to_join().filter(|server| {
+            self.skipped.contains_key(*server)
+                || self.steps_on(server).any(|(step, progress)| {
+                    progress.has_failed
+                        || step.effect() == NodeEffect::Starts && progress.started_at.is_some()
+                })
+        })
+    }
+
+    /// Returns whether the server's removal is past the drain and can no longer be reverted.
+    pub fn has_left(&self, server: &ServerName) -> bool {
+        self.is_leaving(server) && self.is_committed(server)
+    }
+
+    /// Returns whether the server is unreachable and is removed only by deleting its Node.
+    pub fn is_force_removed(&self, server: &ServerName) -> bool {
+        self.steps_on(server)
+            .any(|(step, _)| step.policy.on_success.contains(&StateChange::ForceRemove))
+    }
+
+    /// Returns whether a leaving server is removed from the pool even if its steps fail.
+    pub(super) fn must_leave(&self, server: &ServerName) -> bool {
+        let mut steps = self.steps_on(server);
+        self.must_finish()
+            || self.rollback.is_none()
+                && steps.all(|(step, _)| step.policy.on_failure == OnFailure::SkipServer)
+    }
+
+    /// Returns the server that the run has replaced so far, with its quarantine record.
+    pub fn quarantine(&self) -> Option<(&ServerName, Quarantine)> {
+        let plan = self.plan();
+        let (server, pool) = (plan.policy.replaces.as_ref()?, plan.pool.as_ref()?);
+        let stays = |name| self.has_joined(name) && self.direction(name) != Direction::Back;
+        let (joined, failed): (Vec<_>, Vec<_>) =
+            plan.policy.joining.iter().partition(|it| stays(*it));
+        let is_replaced = self.has_left(server) || !self.is_open() && !joined.is_empty();
+        is_replaced.then(|| {
+            (
+                server,
+                Quarantine {
+                    pool: pool.name.clone(),
+                    run: self.id(),
+                    since: self.record.accepted,
+                    missing: failed.iter().map(|it| pool.members[*it].capacity).sum(),
+                },
+            )
+        })
+    }
+
+    /// Returns the departure that `event` causes immediately.
+    pub fn departure_after(&self, event: &EventKind) -> Option<Departure> {
+        let (step, changes) = match event {
+            EventKind::Verified { step } => self
+                .plan()
+                .step(*step)
+                .map(|it| (it, &it.policy.on_success))?,
+            EventKind::Undone { step } => {
+                self.plan().step(*step).map(|it| (it, &it.policy.on_undo))?
+            }
+            _ => return None,
+        };
+        changes.iter().find_map(|change| match change {
+            StateChange::Release => Some(Departure::Free(step.target.clone())),
+            // Not deferred to the end: if the server comes back, its kubelet registers again.
+            StateChange::ForceRemove => Some(self.needs_cleanup(&step.target)),
+            _ => None,
+        })
+    }
+
+    /// Returns the departures that remain to be recorded when the run ends.
+    pub fn final_departures(&self) -> Vec<Departure> {
+        let policy = &self.plan().policy;
+        if policy.adopts && self.rollback.is_some() {
+            // Even if an undo failed: a pending cleanup would reset a node of a running cluster.
+            let members = self.plan().targets().into_iter().cloned();
+            return members.map(Departure::Free).collect();
+        }
+        let leaving = policy
+            .leaving
+            .iter()
+            .filter_map(|it| self.unfinished_removal(it));
+        let joining = policy
+            .joining
+            .iter()
+            .filter_map(|it| self.unfinished_join(it));
+        leaving
+            .chain(joining)
+            .chain(self.unreleased_spares())
+            .collect()
+    }
+
+    /// Returns the spares that the run claimed without adding them to a pool, and failed to release.
+    fn unreleased_spares(&self) -> impl Iterator<Item = Departure> {
+        self.progress()
+            .filter(|(step, progress)| {
+                step.policy.on_undo.contains(&StateChange::Release)
+                    && !self.is_joining(&step.target)
+                    && progress.attempt > 0
+                    && progress.state != StepState::Undone
+                    && !self.has_recorded(&step.target, &StateChange::Release)
+            })
+            .map(|(step, _)| self.needs_cleanup(&step.target))
+    }
+
+    /// Returns the pool that the claims of the run's servers name.
+    pub fn claimed_for(&self) -> Option<PoolName> {
+        match &self.plan().pool {
+            Some(pool) => Some(pool.name.clone()),
+            None => self
+                .plan()
+                .steps
+                .first()?
+                .env
+                .get("POOLDECK_POOL")?
+                .parse()
+                .ok(),
+        }
+    }
+
+    fn unfinished_removal(&self, server: &ServerName) -> Option<Departure> {
+        if self.has_recorded(server, &StateChange::Release) || self.is_force_removed(server) {
+            return None;
+        }
+        // Stopping a control plane removes nothing. It leaves only once its cleanup has begun.
+        if self.plan().policy.on_cancel == OnCancel::Halt {
+            let mut steps = self.steps_on(server);
+            let is_cleanup = |step: &Step| step.action.spec().applies_to == AppliesTo::Leaving;
+            let has_begun =
+                steps.any(|(step, it)| is_cleanup(step) && it.state != StepState::Pending);
+            return has_begun.then(|| self.needs_cleanup(server));
+        }
+        let gone =
+            self.has_left(server) || self.skipped.contains_key(server) && self.must_leave(server);
+        gone.then(|| self.needs_cleanup(server))
+    }
+
+    fn unfinished_join(&self, server: &ServerName) -> Option<Departure> {
+        let claim = self.steps_on(server).find(|(step, progress)| {
+            step.policy.on_undo.contains(&StateChange::Release) && progress.attempt > 0
+        });
+        let Some((_, claim)) = claim else {
+            return Some(Departure::Free(server.clone()));
+        };
+        let failed = self.skipped.contains_key(server) && !self.has_joined(server);
+        let stays = self.is_halted()
+            || !failed && (self.rollback.is_none() || self.survives_rollback(server));
+        (!stays && claim.state != StepState::Undone).then(|| self.needs_cleanup(server))
+    }
+
+    fn needs_cleanup(&self, server: &ServerName) -> Departure {
+        let id = self.id();
+        let reason = match self.skipped.get(server) {
+            Some(reason) => reason.summary(),
+            None if self.is_force_removed(server) => {
+                format!("unreachable when run {id} removed it")
+            }
+            None => format!("run {id} ended before the cleanup was verified"),
+        };
+        Departure::NeedsCleanup(server.clone(), reason)
+    }
+
+    /// Returns the desired capacity of `pool` after the run has ended.
+    ///
+    /// This is the requested size on success, the previous size if membership is unchanged, and
+    /// otherwise the size reached, clamped between the two.
+    pub fn desired_at_end(&self, pool: &Pool) -> Capacity {
+        let before = self.plan().policy.desired_before;
+        let requested = self
+            .plan()
+            .pool_after()
+            .map_or_else(Capacity::default, |after| after.desired);
+        // A run that does not resize the pool must keep the size that an urgent run has set meanwhile.
+        if self.is_complete() || requested == before {
+            return pool.desired;
+        }
+        if self.has_original_members(pool) {
+            return before;
+        }
+        let reached = pool.capacity();
+        Capacity::new(
+            clamp_between(reached.cores, before.cores, requested.cores),
+            clamp_between(reached.memory, before.memory, requested.memory),
+        )
+        .with_gpus(clamp_between(reached.gpus, before.gpus, requested.gpus))
+    }
+
+    fn has_original_members(&self, pool: &Pool) -> bool {
+        let planned = self.plan().pool.iter().flat_map(|pool| pool.members.keys());
+        planned
+            .filter(|name| !self.is_joining(name))
+            .eq(pool.members.keys())
+    }
+}
+
+/// Whether a server's steps are applied or undone.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Direction {
+    Forward,
+    Back,
+    /// Neither. Another run has removed the server, or it was skipped after its point of no return, or after it became a Ready
+    /// node that may run pods.
+    Halted,
+}
+
+pub(super) fn revert(server: &ServerName, message: &str) -> EventKind {
+    EventKind::RemovalReverted {
+        server: server.clone(),
+        reason: Diagnostic::new(ErrorKind::Cancelled, message),
+    }
+}
+
+/// How a server leaves its pool.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Departure {
+    /// Verified clean, never changed, or left in the cluster that it was to be adopted with.
+    Free(ServerName),
+    /// Not verified clean, with the reason.
+    NeedsCleanup(ServerName, String),
+}
+
+fn clamp_between<T: Ord + Copy>(value: T, a: T, b: T) -> T {
+    value.clamp(a.min(b), a.max(b))
+}

@@ -1,0 +1,61 @@
+//! The workloads that a run has left with fewer available pods, from the results of its gates.
+
+use pooldeck_model::{Diagnostic, ErrorKind, cluster::unavailable_workload::UnavailableWorkload};
+use pooldeck_planner::plan::procedures::gates::{FINAL_CHECK, WORKLOAD_REPORTERS};
+
+use super::{Outcome, Run, StepResult};
+
+impl StepResult {
+    /// Returns whether the value is a list of [`UnavailableWorkload`].
+    pub(super) fn lists_workloads(&self) -> bool {
+        WORKLOAD_REPORTERS.contains(&self.action)
+    }
+}
+
+impl Run {
+    /// Returns the workloads that were unavailable when a step last checked, including those that
+    /// have recovered since.
+    pub fn reported_workloads(&self) -> Vec<UnavailableWorkload> {
+        let latest = WORKLOAD_REPORTERS
+            .iter()
+            .find_map(|action| self.results.get(action));
+        let listed: Option<Vec<UnavailableWorkload>> = latest.and_then(StepResult::decode);
+        let listed = listed.into_iter().flatten();
+        listed.filter_map(UnavailableWorkload::sanitized).collect()
+    }
+
+    /// Returns the reported workloads that have not recovered. While the run is open, it omits those
+    /// whose pods are still starting.
+    pub fn unavailable_workloads(&self) -> Vec<UnavailableWorkload> {
+        let mut workloads = self.reported_workloads();
+        workloads.retain(|workload| {
+            !self.recovered.contains(&workload.workload) && (workload.failing || !self.is_open())
+        });
+        workloads
+    }
+
+    /// Returns whether journaling `result` would add nothing to the list of workloads.
+    pub(super) fn repeats_workloads(&self, result: &StepResult) -> bool {
+        let is_empty = result.value.as_array().is_some_and(Vec::is_empty);
+        let previous = self.results.get(&result.action);
+        result.lists_workloads()
+            && (is_empty && self.reported_workloads().is_empty()
+                || self.recovered.is_empty() && previous.is_some_and(|it| it.value == result.value))
+    }
+
+    /// Returns the outcome of a run that has verified every step.
+    pub(super) fn outcome_for_workloads(&self) -> Outcome {
+        let is_checked = self.results.contains_key(&FINAL_CHECK);
+        let workloads = self.reported_workloads();
+        let Some(first) = workloads.first().filter(|_| is_checked) else {
+            return Outcome::Succeeded;
+        };
+        let message = match workloads.len() - 1 {
+            0 => format!("{} did not recover", first.workload),
+            more => format!("{} and {more} more did not recover", first.workload),
+        };
+        let causes: Vec<_> = workloads.iter().map(ToString::to_string).collect();
+        let error = Diagnostic::new(ErrorKind::Unavailable, message);
+        Outcome::Degraded(error.with_cause(causes.join("\n")).with_hint(first.hint()))
+    }
+}

@@ -1,0 +1,119 @@
+//! The state of a pool's add-ons, from its record and the captain's latest poll of its cluster.
+
+use jiff::Timestamp;
+use pooldeck_model::{
+    Pool,
+    addon::{AddonName, AddonObservations, InstalledAddon},
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::{Health, is_recent};
+use crate::store::snapshot::Snapshot;
+
+/// The state of an enabled add-on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, JsonSchema, strum::Display)]
+#[serde(rename_all = "kebab-case")]
+#[strum(serialize_all = "kebab-case")]
+pub enum AddonState {
+    Healthy,
+    /// A run is installing, upgrading or removing it.
+    Changing,
+    /// A workload is missing or lacks ready pods, or logs are not delivered.
+    Degraded,
+    /// The last run that changed it failed or was cancelled.
+    Incomplete,
+    /// The cluster has no record of it, for example after the restore of an older backup.
+    Missing,
+    /// The cluster has another version or other settings, for the same reason.
+    Drifted,
+    /// The cluster has not been read since it last changed.
+    Unknown,
+}
+
+impl AddonState {
+    pub const fn health(self) -> Health {
+        match self {
+            Self::Healthy => Health::Ok,
+            Self::Changing => Health::Changing,
+            Self::Degraded | Self::Incomplete | Self::Missing | Self::Drifted => Health::Degraded,
+            Self::Unknown => Health::Unknown,
+        }
+    }
+}
+
+/// One enabled add-on.
+#[derive(Debug, Clone)]
+pub struct AddonRow<'a> {
+    pub name: &'a AddonName,
+    pub installed: &'a InstalledAddon,
+    pub state: AddonState,
+    /// What is wrong with a degraded add-on.
+    pub problems: &'a [String],
+    /// Since when it has been degraded.
+    pub since: Option<Timestamp>,
+}
+
+impl AddonRow<'_> {
+    /// Returns the version that `addon upgrade` would install. It is the installed version if only the
+    /// definition has changed.
+    pub fn upgrade<'s>(&self, snapshot: &'s Snapshot) -> Option<&'s str> {
+        let definition = snapshot.fleet.addons.get(self.name)?;
+        (definition.digest() != self.installed.definition).then_some(&definition.version)
+    }
+
+    /// Returns the state, followed by the problems.
+    pub fn describe(&self) -> String {
+        match self.problems {
+            [] => self.state.to_string(),
+            problems => format!("{}: {}", self.state, problems.join("; ")),
+        }
+    }
+}
+
+/// Returns the latest poll of the pool's cluster, unless it is outdated.
+pub fn observations<'a>(
+    snapshot: &'a Snapshot,
+    pool: &Pool,
+    now: Timestamp,
+) -> Option<&'a AddonObservations> {
+    let cluster = snapshot.observed.pools.get(&pool.name)?;
+    let is_current = cluster.error.is_none() && is_recent(cluster.last_seen?, now);
+    cluster.addons.as_deref().filter(|_| is_current)
+}
+
+/// Returns the pool's add-ons, by name.
+pub fn rows<'a>(snapshot: &'a Snapshot, pool: &'a Pool, now: Timestamp) -> Vec<AddonRow<'a>> {
+    if pool.addons.is_empty() {
+        return Vec::new();
+    }
+    let observed = observations(snapshot, pool, now);
+    let is_busy = snapshot.active_run_of(&pool.name).is_some();
+    let mut runs = snapshot.runs.values();
+    let last_run = runs.rfind(|run| run.plan().request.pool() == Some(&pool.name));
+    let predates_run =
+        |it: &AddonObservations| last_run.is_some_and(|run| it.at < run.last_event_at);
+    let row = |(name, installed): (&'a AddonName, &'a InstalledAddon)| {
+        let health = observed.and_then(|it| it.health.get(name.as_str()));
+        let configuration = health.and_then(|it| it.configuration.as_ref());
+        let differs = configuration.is_some_and(|it| *it != installed.configuration());
+        let state = match health {
+            _ if !installed.complete && is_busy => AddonState::Changing,
+            _ if !installed.complete => AddonState::Incomplete,
+            Some(health) if health.problems.is_empty() && !differs => AddonState::Healthy,
+            _ if observed.is_none_or(predates_run) => AddonState::Unknown,
+            Some(_) if differs => AddonState::Drifted,
+            Some(_) => AddonState::Degraded,
+            None => AddonState::Missing,
+        };
+        let health = health.filter(|_| state != AddonState::Unknown);
+        AddonRow {
+            name,
+            installed,
+            state,
+            problems: health.map_or(&[], |it| &it.problems),
+            since: health.and_then(|it| it.since),
+        }
+    };
+    pool.addons.iter().map(row).collect()
+}

@@ -1,0 +1,41 @@
+//! Alerts for decisions of auto-heal and autoscale that need an operator.
+
+use jiff::Timestamp;
+use pooldeck_model::Automation;
+
+use super::{Alert, AlertKind, AlertTarget};
+use crate::{
+    status::automation::decisions,
+    store::{decision::DecisionState, snapshot::Snapshot},
+};
+
+pub(super) fn detect(snapshot: &Snapshot, now: Timestamp) -> impl Iterator<Item = Alert> {
+    decisions(snapshot, now).iter().filter_map(|decision| {
+        let verdict = &decision.verdict;
+        let kind = match (decision.automation, verdict.state) {
+            (Automation::AutoHeal, DecisionState::Proposed) => AlertKind::HealProposed,
+            (Automation::AutoHeal, DecisionState::Blocked) => AlertKind::HealBlocked,
+            (Automation::Autoscale, DecisionState::Proposed) => AlertKind::ScaleProposed,
+            (Automation::Autoscale, DecisionState::Blocked) => AlertKind::ScaleBlocked,
+            (Automation::AutoPatch, DecisionState::Proposed) => AlertKind::PatchProposed,
+            (Automation::AutoPatch, DecisionState::Blocked) => AlertKind::PatchBlocked,
+            _ => return None,
+        };
+        let target = decision.server.clone().map_or_else(
+            || AlertTarget::Pool(decision.pool.clone()),
+            AlertTarget::Server,
+        );
+        let suffix = if verdict.state == DecisionState::Proposed {
+            " proposal"
+        } else {
+            ""
+        };
+        let message = format!("{}{suffix}: {}", decision.automation, verdict.reason);
+        let alert = Alert::new(target, kind, message, verdict.hint.clone()?);
+        Some(if alert.kind == AlertKind::HealBlocked {
+            alert.critical()
+        } else {
+            alert
+        })
+    })
+}

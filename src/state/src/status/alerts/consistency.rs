@@ -1,0 +1,292 @@
+//! Consistency alerts: differences between the store and what servers and clusters report.
+//!
+//! Servers and pools that a run is changing, or has changed since they were observed, are skipped.
+
+use jiff::{SignedDuration, Timestamp};
+use pooldeck_model::{Facts, Hint, Pool, RunId, ServerName, hint, suggest};
+use pooldeck_planner::plan::format::list;
+
+use super::{Alert, AlertKind, AlertTarget};
+use crate::{
+    run::Run,
+    status::{ServerCondition, ServerRow},
+    store::snapshot::Snapshot,
+};
+
+/// Upper bound for a Node deletion to reach the store through the cluster watch.
+const WATCH_DELAY: SignedDuration = SignedDuration::from_secs(30);
+/// A run's last transient units are normally removed within seconds of its end.
+const UNIT_CLEANUP_DELAY: SignedDuration = SignedDuration::from_mins(1);
+/// Harmless to certificates and leases, but enough to confuse log comparison.
+const WARN_SKEW_SECONDS: f64 = 5.0;
+/// Beyond this, a server outside a pool is already shown as ineligible.
+const INELIGIBLE_SKEW_SECONDS: f64 = 30.0;
+
+/// A reachable server and its last probe.
+struct Probed<'a> {
+    row: &'a ServerRow,
+    facts: &'a Facts,
+    at: Timestamp,
+}
+
+pub(super) fn detect(snapshot: &Snapshot, servers: &[ServerRow], now: Timestamp) -> Vec<Alert> {
+    let fleet = &snapshot.fleet;
+    let pools = fleet.pools.values();
+    let mut alerts: Vec<_> = pools
+        .filter_map(|pool| unmanaged_nodes(snapshot, pool))
+        .collect();
+    alerts.extend(fleet.duplicates.iter().map(duplicate_host));
+    // A duplicate reports the facts of another server.
+    let distinct = servers
+        .iter()
+        .filter(|row| !fleet.duplicates.contains_key(&row.name));
+    let probed: Vec<_> = distinct
+        .filter_map(|row| {
+            let status = snapshot.observed.servers.get(&row.name)?;
+            let facts = status.facts.as_ref().filter(|_| status.error.is_none())?;
+            let at = status.facts_at?;
+            Some(Probed { row, facts, at })
+        })
+        .collect();
+    for server in &probed {
+        let found = [
+            claim_mismatch(snapshot, server),
+            newer_epoch(snapshot, server),
+            leftover_config(snapshot, server),
+        ];
+        // `is_settled` searches the runs, so it is called only for the rare server with a finding.
+        alerts.extend(
+            found
+                .into_iter()
+                .flatten()
+                .filter(|_| is_settled(snapshot, server, now)),
+        );
+        alerts.extend(orphaned_units(snapshot, server));
+    }
+    alerts.extend(clock_skew(snapshot, &probed));
+    alerts
+}
+
+fn on_server(name: &ServerName, kind: AlertKind, message: String, hint: impl Into<Hint>) -> Alert {
+    Alert::new(AlertTarget::Server(name.clone()), kind, message, hint)
+}
+
+/// Returns whether the server is idle and was probed after its last run.
+fn is_settled(snapshot: &Snapshot, server: &Probed<'_>, now: Timestamp) -> bool {
+    let (fleet, name) = (&snapshot.fleet, &server.row.name);
+    // A change dated in the future predates a clock correction and must not hide the server.
+    let is_unseen = |at: &Timestamp| (server.at..=now).contains(at);
+    let has_changed_it = |run: &Run| {
+        is_unseen(&run.last_event_at) && run.plan().steps.iter().any(|it| it.target == *name)
+    };
+    !fleet.busy.contains_key(name)
+        && !fleet.released_at.get(name).is_some_and(is_unseen)
+        && !snapshot.runs.values().any(has_changed_it)
+}
+
+fn unmanaged_nodes(snapshot: &Snapshot, pool: &Pool) -> Option<Alert> {
+    let name = &pool.name;
+    let cluster = snapshot.observed.reachable_cluster(name)?;
+    // The captain deletes the Node of a server that is pending cleanup.
+    let is_known = |node: &str| {
+        let cleanup = snapshot.fleet.pending_cleanups.get(node);
+        pool.members.contains_key(node) || cleanup.is_some_and(|it| it.pool == *name)
+    };
+    let nodes: Vec<_> = cluster
+        .nodes
+        .keys()
+        .filter(|node| !is_known(node))
+        .collect();
+    let (node, watched_at) = (nodes.first()?, cluster.last_seen?);
+    let is_changing = snapshot.runs.values().any(|run| {
+        run.plan().pool.as_ref().is_some_and(|it| it.name == *name)
+            && (run.is_open() || watched_at.duration_since(run.last_event_at) <= WATCH_DELAY)
+    });
+    if is_changing {
+        return None;
+    }
+    let message = match nodes.len() {
+        1 => format!("node `{node}` is in the cluster but is not a pool member"),
+        _ => format!(
+            "nodes in the cluster that are not pool members: {}",
+            list(&nodes, 3)
+        ),
+    };
+    let hint = format!(
+        "find out who joined {node}; to remove it, run `kubectl drain {node}` and \
+         `kubectl delete node {node}`"
+    );
+    let target = AlertTarget::Pool(name.clone());
+    Some(Alert::new(target, AlertKind::UnmanagedNode, message, hint).critical())
+}
+
+fn duplicate_host((name, original): (&ServerName, &ServerName)) -> Alert {
+    let message = format!("has the same machine ID as {original} and is ignored");
+    let hint = hint!(
+        "remove one of them from the inventory; for a cloned machine, regenerate /etc/machine-id and run {}",
+        suggest!("server forget", "{name}")
+    );
+    on_server(name, AlertKind::DuplicateHost, message, &hint)
+}
+
+/// Compares the claim file on a server with its pool membership in the store.
+fn claim_mismatch(snapshot: &Snapshot, server: &Probed<'_>) -> Option<Alert> {
+    let (fleet, row, name) = (&snapshot.fleet, server.row, &server.row.name);
+    let needs_cleanup =
+        fleet.pending_cleanups.contains_key(name) || row.condition == ServerCondition::NeedsCleanup;
+    let (message, hint) = match (&server.facts.claim, &row.pool) {
+        (Some(claim), None) if claim.belongs_to(&fleet.id) && !needs_cleanup => (
+            format!(
+                "claimed for pool {} by run {}, but the store has no such member",
+                claim.pool, claim.run
+            ),
+            "make sure that no other copy of the store is in use, then enable and clean the server",
+        ),
+        (None, Some(pool)) => (
+            format!("member of pool {pool} without a claim, so another fleet could take it"),
+            "find out why /var/lib/pooldeck/claim is missing, then remove the server from its pool",
+        ),
+        (Some(claim), Some(pool)) if !claim.belongs_to(&fleet.id) => (
+            format!("member of pool {pool}, but {}", claim.describe()),
+            "contact that fleet's operator; its claim blocks all changes to the server",
+        ),
+        (Some(claim), Some(pool)) if claim.pool != pool.as_str() => (
+            format!("member of pool {pool}, but claimed for pool {}", claim.pool),
+            "another copy of the store may be in use; /var/lib/pooldeck/claim names its captain",
+        ),
+        _ => return None,
+    };
+    Some(on_server(name, AlertKind::ClaimMismatch, message, hint).critical())
+}
+
+fn newer_epoch(snapshot: &Snapshot, server: &Probed<'_>) -> Option<Alert> {
+    let (name, claim) = (&server.row.name, server.facts.claim.as_ref()?);
+    let epoch = snapshot.lease.as_ref()?.epoch.0;
+    (claim.belongs_to(&snapshot.fleet.id) && epoch < claim.epoch).then(|| {
+        let message = format!(
+            "claim has epoch {}, but the store is at {epoch}",
+            claim.epoch
+        );
+        let hint = "this store is an outdated copy; find the current one before starting any run";
+        on_server(name, AlertKind::NewerEpoch, message, hint).critical()
+    })
+}
+
+fn leftover_config(snapshot: &Snapshot, server: &Probed<'_>) -> Option<Alert> {
+    let (fleet, name, facts) = (&snapshot.fleet, &server.row.name, server.facts);
+    let released = server.row.pool.is_none()
+        && !fleet.pending_cleanups.contains_key(name)
+        && facts.claim.is_none();
+    (released && !facts.marks.is_empty()).then(|| {
+        let message = format!("leftover pool configuration: {}", facts.marks.join(", "));
+        let hint = "remove the entries marked `pooldeck` from /etc/hosts, /etc/fstab, \
+                    /etc/containerd and /etc/systemd/system";
+        on_server(name, AlertKind::LeftoverConfig, message, hint)
+    })
+}
+
+fn clock_skew(snapshot: &Snapshot, servers: &[Probed<'_>]) -> Vec<Alert> {
+    let managed = servers
+        .iter()
+        .filter(|it| it.row.pool.is_some() || snapshot.is_enabled(&it.row.name));
+    let skewed = managed
+        .clone()
+        .map(|it| (it.row, it.facts.clock_ahead))
+        .filter(|(_, skew)| WARN_SKEW_SECONDS < skew.abs());
+    let count = skewed.clone().count();
+    if count == 0 {
+        return Vec::new();
+    }
+    let total = managed.count();
+    // If most servers disagree with the captain, the captain's clock is the wrong one.
+    if 2 < count && total < count * 2 {
+        let message = format!("the captain's clock differs from {count} of {total} servers");
+        let hint = "check `timedatectl` on the captain's host";
+        return vec![
+            Alert::new(AlertTarget::Fleet, AlertKind::CaptainClock, message, hint).critical(),
+        ];
+    }
+    skewed
+        .filter(|(row, skew)| row.pool.is_some() || skew.abs() <= INELIGIBLE_SKEW_SECONDS)
+        .map(|(row, skew)| {
+            let direction = if skew > 0.0 { "ahead" } else { "behind" };
+            let message = format!("clock is {:.0} s {direction}", skew.abs());
+            let hint = "enable NTP with chrony or systemd-timesyncd";
+            on_server(&row.name, AlertKind::ClockSkew, message, hint)
+        })
+        .collect()
+}
+
+/// Reports the step units that belong to no open run, naming a running one if there is any.
+fn orphaned_units(snapshot: &Snapshot, server: &Probed<'_>) -> Option<Alert> {
+    // Each line is `UNIT ACTIVE/SUB`.
+    let orphans = server.facts.units.iter().filter_map(|line| {
+        let (unit, state) = line.split_once(' ').unwrap_or((line, "unknown"));
+        Some((
+            state.ends_with("/running"),
+            unit,
+            state,
+            former_owner(snapshot, server, unit)?,
+        ))
+    });
+    let (is_running, unit, state, owner) = orphans.clone().max()?;
+    let more = match orphans.clone().count() - 1 {
+        0 => String::new(),
+        count => format!(", and {count} more"),
+    };
+    let message = format!("orphaned unit {unit} ({state}) from {owner}{more}");
+    let all = orphans.map(|it| it.1).take(8).collect::<Vec<_>>().join(" ");
+    let hint = format!("check `systemctl status {unit}`, then run `systemctl stop {all}`");
+    let alert = on_server(&server.row.name, AlertKind::OrphanedUnit, message, &hint);
+    Some(if is_running { alert.critical() } else { alert })
+}
+
+/// Describes what left a step unit behind, or returns `None` if the unit is not orphaned.
+fn former_owner(snapshot: &Snapshot, server: &Probed<'_>, unit: &str) -> Option<String> {
+    let (fleet, id) = parse_step_unit(unit)?;
+    if fleet != snapshot.fleet.id.0 {
+        // Another fleet's units matter only on members of this fleet's pools.
+        return server.row.pool.is_some().then(|| format!("fleet {fleet}"));
+    }
+    let is_recent = |at: &Timestamp| server.at.duration_since(*at) < UNIT_CLEANUP_DELAY;
+    if let Some(run) = snapshot.runs.get(&id) {
+        let is_current = run.is_open() || is_recent(&run.last_event_at);
+        return (!is_current).then(|| format!("finished run {id}"));
+    }
+    // An API token does not see the runs of other pools, but it sees the servers that they release.
+    let released_at = snapshot.fleet.released_at.get(&server.row.name);
+    (!released_at.is_some_and(is_recent)).then(|| format!("unknown run {id}"))
+}
+
+/// Extracts the fleet and run from `pooldeck-FLEET-RUN-STEP-ATTEMPT-VERB.service`.
+fn parse_step_unit(unit: &str) -> Option<(&str, RunId)> {
+    let parts: Vec<&str> = unit.strip_prefix("pooldeck-")?.rsplitn(5, '-').collect();
+    let [_verb, attempt, step, run, fleet] = parts[..] else {
+        return None;
+    };
+    match [attempt, step, run].map(str::parse::<u64>) {
+        [Ok(_), Ok(_), Ok(run)] => Some((fleet, RunId(run))),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_step_units_are_parsed() {
+        assert_eq!(
+            parse_step_unit("pooldeck-91c2-12-7-1-apply.service"),
+            Some(("91c2", RunId(12)))
+        );
+        for other in [
+            "pooldeck-wall.service",
+            "pooldeck-91c2-copy-812.service",
+            "pooldeck-91c2-fence-5.service",
+            "ssh.service",
+        ] {
+            assert_eq!(parse_step_unit(other), None, "{other}");
+        }
+    }
+}

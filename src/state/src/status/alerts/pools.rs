@@ -1,0 +1,423 @@
+//! Pool alerts: API availability, quorum, capacity, patching and backups.
+
+use jiff::{SignedDuration, Timestamp};
+use pooldeck_model::{
+    AutomationMode, BackupStatus, Bytes, ClusterStatus, Hint, NodeStatus, Pool, Role, ServerStatus,
+    health::{Explanation, FaultKind, PoolHealth},
+    hint,
+    host::preflight::pool_keys,
+    pool::gate::Gate,
+    suggest,
+    usage::Utilization,
+};
+use pooldeck_planner::{
+    ops::Request,
+    plan::{pods::PendingCauses, procedures::control_planes},
+};
+
+use super::{Alert, AlertKind, AlertTarget};
+use crate::{
+    status::{PoolRow, PoolState, backups, downtime, format, resilience},
+    store::snapshot::Snapshot,
+};
+
+/// A new pool is assumed to be in setup, with nothing worth backing up, for this long.
+const FIRST_BACKUP_DUE: SignedDuration = SignedDuration::from_hours(24);
+const MAX_BACKUP_AGE: SignedDuration = SignedDuration::from_hours(24 * 7);
+
+pub(super) fn detect(snapshot: &Snapshot, row: &PoolRow, now: Timestamp) -> Vec<Alert> {
+    let pool = &snapshot.fleet.pools[&row.name];
+    if snapshot.fleet.is_shut_down(pool) {
+        return not_started(snapshot, pool).into_iter().collect();
+    }
+    let request = snapshot
+        .active_run_of(&row.name)
+        .map(|run| &run.plan().request);
+    let mut alerts: Vec<_> = row
+        .faults
+        .iter()
+        .map(|fault| {
+            let alert = alert(
+                pool,
+                AlertKind::Fault(fault.kind),
+                fault.cause.clone(),
+                fault.hint(),
+            );
+            alert
+                .with_health(PoolState::Fault(fault.kind).health())
+                .since(fault.since)
+        })
+        .collect();
+    // An open run, even a paused one, has an alert of its own and explains these.
+    if snapshot.open_run_of(&row.name).is_none() {
+        alerts.extend(below_desired(pool).filter(|_| pool.limits_at(now).lowered_by.is_empty()));
+        alerts.extend(incomplete_control_planes(pool, row));
+        alerts.extend(version_skew(pool, row));
+    }
+    if request.is_none() {
+        alerts.extend(outdated_sources(snapshot, pool));
+        let keys = pool_keys(pool, &snapshot.observed);
+        alerts.extend(keys.first().map(|key| {
+            alert(
+                pool,
+                AlertKind::SigningKey,
+                key.message.clone(),
+                &key.remedy,
+            )
+        }));
+    }
+    // These operations pass through placements that the operator did not ask for.
+    if !matches!(request, Some(Request::Create(_) | Request::Destroy(_))) {
+        alerts.extend(zone_risk(snapshot, pool));
+    }
+    if !downtime::is_incomplete(snapshot, pool)
+        && let Some(cluster) = snapshot.observed.pools.get(&row.name)
+    {
+        if !row.api_unreachable {
+            alerts.extend(quorum(snapshot, pool, row, cluster, now));
+            if !snapshot.observed.awaits_cni(pool) {
+                alerts.extend(pending_pods(pool, cluster, now));
+            }
+            alerts.extend(memory_overuse(snapshot, pool, row, now));
+        } else if !row.partitioned && !downtime::is_api_down(snapshot, pool, now) {
+            alerts.extend(api_unreachable(snapshot, pool, cluster, now));
+        }
+    }
+    alerts.extend(super::addons::detect(snapshot, pool, now));
+    alerts.extend(overdue_patches(snapshot, pool, now));
+    alerts.extend(super::skipped::detect(snapshot, pool));
+    alerts.extend(invalid_gate(snapshot, pool, now));
+    if pool.backups.is_some() {
+        let problem = backups::problem(snapshot, pool, now);
+        alerts
+            .extend(problem.map(|(message, hint)| alert(pool, AlertKind::Backup, message, &hint)));
+    } else if let Some(message) = backup_overdue(&row.backup, now) {
+        let hint = hint!(
+            "run {}",
+            suggest!(
+                "pool set",
+                "{} --backup-to DIR --backup-recipient KEY",
+                pool.name
+            )
+        );
+        alerts.push(alert(pool, AlertKind::Backup, message, &hint));
+    }
+    alerts
+}
+
+fn alert(pool: &Pool, kind: AlertKind, message: String, hint: impl Into<Hint>) -> Alert {
+    Alert::new(AlertTarget::Pool(pool.name.clone()), kind, message, hint)
+}
+
+/// Reports servers that run although their pool is shut down, as they do when the power returns. Their nodes
+/// are cordoned, and nothing monitors them.
+fn not_started(snapshot: &Snapshot, pool: &Pool) -> Option<Alert> {
+    let (fleet, name) = (&snapshot.fleet, &pool.name);
+    let since = fleet
+        .shut_down_since(pool)
+        .filter(|_| !fleet.power_runs.contains_key(name))?;
+    let running = pool.members.keys().filter(|server| {
+        let status = snapshot.observed.servers.get(*server);
+        snapshot.is_enabled(server)
+            && status.is_some_and(|status| status.error.is_none() && Some(since) < status.last_seen)
+    });
+    let names = pooldeck_planner::plan::format::list(running, 3);
+    let hint = hint!(
+        "run {}, or {} again",
+        suggest!("pool start", "{name}"),
+        suggest!("pool shutdown", "{name}")
+    );
+    (!names.is_empty()).then(|| {
+        alert(
+            pool,
+            AlertKind::NotStarted,
+            format!("shut down, but still running: {names}"),
+            &hint,
+        )
+    })
+}
+
+fn api_unreachable(
+    snapshot: &Snapshot,
+    pool: &Pool,
+    cluster: &ClusterStatus,
+    now: Timestamp,
+) -> Option<Alert> {
+    let error = cluster.error.as_ref()?;
+    let health = PoolHealth::new(&snapshot.fleet, &snapshot.observed, pool, now);
+    let control_planes = pool.with_role(Role::ControlPlane);
+    let mut faults = control_planes.filter_map(|(name, _)| health.node_fault(name));
+    let (cause, hint) = match faults.find(|fault| fault.explanation == Explanation::Found) {
+        Some(fault) => (fault.to_string(), fault.hint()),
+        None => (
+            format::first_line(error).to_owned(),
+            control_planes::api_unreachable_hint(&snapshot.observed, pool, now),
+        ),
+    };
+    let message = format!("API server unreachable: {cause}");
+    Some(
+        alert(pool, AlertKind::ApiUnreachable, message, &hint)
+            .critical()
+            .since(cluster.last_seen),
+    )
+}
+
+/// Reports a control plane that is down, unless a run has stopped it.
+fn quorum(
+    snapshot: &Snapshot,
+    pool: &Pool,
+    row: &PoolRow,
+    cluster: &ClusterStatus,
+    now: Timestamp,
+) -> Option<Alert> {
+    let message = row.quorum_warning()?;
+    let health = PoolHealth::new(&snapshot.fleet, &snapshot.observed, pool, now);
+    let control_planes = pool.with_role(Role::ControlPlane).map(|(name, _)| name);
+    let mut control_planes =
+        control_planes.filter(|name| snapshot.fleet.maintenance(name, now).is_none());
+    control_planes.find(|name| {
+        let is_down = cluster
+            .nodes
+            .get(name.as_str())
+            .is_none_or(|node| !node.is_kubelet_up());
+        let fault = health.node_fault(name).filter(|it| it.is_persistent(now));
+        is_down && !downtime::is_rebooting(snapshot, name, now)
+            || fault.is_some_and(|it| it.kind == FaultKind::EtcdMember)
+                && !downtime::is_changing(snapshot, name, now)
+    })?;
+    let hint = format!(
+        "repair or replace the failed control plane; see `pooldeck pool show {}`",
+        pool.name
+    );
+    Some(alert(pool, AlertKind::Quorum, message, &hint))
+}
+
+/// A NotReady control plane raises the same kind of alert, and takes precedence.
+fn incomplete_control_planes(pool: &Pool, row: &PoolRow) -> Option<Alert> {
+    let (present, wanted) = (row.control_planes, pool.intended_control_planes());
+    (present != usize::from(wanted) && row.control_planes_ready == Some(present)).then(|| {
+        let message = format!(
+            "{} instead of {wanted}",
+            format::count(present, "control plane")
+        );
+        let hint = hint!(
+            "run {}",
+            suggest!("pool resize", "{} --control-planes {wanted}", pool.name)
+        );
+        alert(pool, AlertKind::Quorum, message, &hint)
+    })
+}
+
+/// Reports a production pool that the failure of one zone takes down.
+fn zone_risk(snapshot: &Snapshot, pool: &Pool) -> Option<Alert> {
+    let message = pool
+        .is_production()
+        .then(|| resilience::fatal_zone(&snapshot.fleet, pool))??;
+    let enabled = snapshot
+        .fleet
+        .servers
+        .values()
+        .filter(|server| server.enabled);
+    let zones: std::collections::BTreeSet<_> =
+        enabled.filter_map(|server| server.zone.as_ref()).collect();
+    let hint = if zones.len() < 3 && !pool.external_etcd {
+        format!(
+            "etcd needs 3 zones to survive the loss of any one, but the fleet has {}; add servers in another zone, or keep backups off-site and acknowledge this alert",
+            zones.len()
+        ).into()
+    } else {
+        hint!(
+            "spread the workers and at least 3 control planes over 3 zones with {}",
+            suggest!("pool resize", "{}", pool.name)
+        )
+    };
+    Some(alert(pool, AlertKind::ZoneRisk, message, &hint))
+}
+
+fn pending_pods(pool: &Pool, cluster: &ClusterStatus, now: Timestamp) -> Option<Alert> {
+    let pods = match cluster.pending {
+        _ if !cluster.has_overdue_pods(now) => return None,
+        1 => "1 pod is Pending".to_owned(),
+        count => format!("{count} pods are Pending"),
+    };
+    let causes = PendingCauses::of(cluster);
+    let message = if causes.other == cluster.pending {
+        pods
+    } else {
+        format!("{pods}: {causes}")
+    };
+    Some(alert(pool, AlertKind::PodsPending, message, causes.hint()).since(cluster.pending_since))
+}
+
+/// Usage above both the requests and 85% of allocatable memory tends to end in evictions.
+fn memory_overuse(
+    snapshot: &Snapshot,
+    pool: &Pool,
+    row: &PoolRow,
+    now: Timestamp,
+) -> Option<Alert> {
+    // Only schedulable nodes count as allocatable.
+    let nodes = &snapshot.observed.pools.get(&pool.name)?.nodes;
+    let schedulable = pool.workload_nodes().map(|(name, _)| name).filter(|name| {
+        nodes
+            .get(name.as_str())
+            .is_some_and(NodeStatus::is_schedulable)
+    });
+    let usage = Utilization::of_servers(schedulable, &snapshot.observed, now);
+    let (used, requested) = (usage.memory?.used, row.memory.requested?.value);
+    let nearly_full = row.memory.allocatable?.value * 85 < used * 100;
+    (0 < requested && requested < used && nearly_full).then(|| {
+        let (used, requested) = (Bytes(used).as_gib(), Bytes(requested).as_gib());
+        let message = format!("{used:.0} GiB of memory in use, only {requested:.0} GiB requested");
+        let hint = "add a server, or raise the pods' memory requests";
+        alert(pool, AlertKind::MemoryOveruse, message, hint)
+    })
+}
+
+/// Tolerates a shortfall of 5%, which the operator may have accepted when sizing the pool.
+fn below_desired(pool: &Pool) -> Option<Alert> {
+    let (actual, desired) = (pool.capacity(), pool.desired);
+    let short = |actual: u64, desired: u64| actual.saturating_mul(100) < desired.saturating_mul(95);
+    let is_short = short(actual.cores.into(), desired.cores.into())
+        || short(actual.memory.0, desired.memory.0)
+        || actual.gpus < desired.gpus;
+    is_short.then(|| {
+        let (cpus, memory, desired) = (actual.cpus(), actual.memory, desired.format_desired());
+        let message = format!(
+            "has {cpus}, {memory}{}, below the desired {desired}",
+            actual.gpu_suffix()
+        );
+        let hint = "add a server, or lower the desired size";
+        alert(pool, AlertKind::BelowDesired, message, hint)
+    })
+}
+
+fn version_skew(pool: &Pool, row: &PoolRow) -> Option<Alert> {
+    let [oldest, .., newest] = &row.versions[..] else {
+        return None;
+    };
+    let message = format!("nodes run both v{oldest} and v{newest}");
+    let hint = hint!(
+        "finish the upgrade with {}",
+        suggest!("pool upgrade", "{} --version {newest}", pool.name)
+    );
+    Some(alert(pool, AlertKind::VersionSkew, message, &hint))
+}
+
+/// Reports package repositories and keys that `pool set-sources` would change.
+fn outdated_sources(snapshot: &Snapshot, pool: &Pool) -> Option<Alert> {
+    let wanted = snapshot.fleet.inventory_repos(pool).package_repos();
+    let mut pairs = pool.repos.package_repos().into_iter().zip(wanted);
+    let (used, _) = pairs.find(|(used, wanted)| used != wanted)?;
+    let message = format!(
+        "its `{}` repository or signing key differs from the inventory",
+        used.setting
+    );
+    let hint = hint!("run {}", suggest!("pool set-sources", "{}", pool.name));
+    Some(alert(pool, AlertKind::Sources, message, &hint))
+}
+
+/// Reports a gate that can never open, which would block the next drain.
+fn invalid_gate(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Option<Alert> {
+    let health = PoolHealth::new(&snapshot.fleet, &snapshot.observed, pool, now);
+    let (gate, state) = health.control_plane().ok()?.invalid_gate(pool)?;
+    let message = format!("gate `{gate}` {state}");
+    Some(alert(
+        pool,
+        AlertKind::Gate,
+        message,
+        Gate::invalid_hint(&pool.name),
+    ))
+}
+
+/// Reports members that have needed updates or a reboot for too long. With auto-patch, also reports
+/// those whose updates cannot be listed, because it would never patch them.
+fn overdue_patches(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Option<Alert> {
+    let (name, settings) = (&pool.name, &pool.patching);
+    let status = |name| snapshot.observed.servers.get(name);
+    let overdue = pool.members.keys().filter(|name| {
+        let age = snapshot
+            .fleet
+            .updates_due
+            .get(*name)
+            .map(|since| now.duration_since(*since));
+        status(*name).and_then(ServerStatus::needs_patching) != Some(false)
+            && age >= Some(settings.patch_within)
+    });
+    let names = pooldeck_planner::plan::format::list(overdue, 3);
+    let failure = (pool.members.keys())
+        .filter_map(|name| {
+            Some((
+                name,
+                status(name)?.packages.as_ref()?.updates.as_ref().err()?,
+            ))
+        })
+        .map(|(server, error)| format!("cannot list the OS updates of {server}: {error}"))
+        .next()
+        .filter(|_| settings.auto_patch != AutomationMode::Off);
+    if !names.is_empty() {
+        let limit = format::age(settings.patch_within);
+        let also = failure.map(|it| format!("; {it}")).unwrap_or_default();
+        let message =
+            format!("OS updates or a reboot have been due for over {limit} on {names}{also}");
+        let hint = hint!(
+            "run {}",
+            suggest!("pool reboot", "{name} --update-os --if-needed")
+        );
+        return Some(alert(pool, AlertKind::PatchOverdue, message, &hint));
+    }
+    let message = failure?;
+    let hint = hint!(
+        "fix its package sources, then run {}",
+        suggest!("pool upgrade", "{name} --list")
+    );
+    Some(alert(pool, AlertKind::PatchOverdue, message, &hint))
+}
+
+/// Describes an overdue backup. An unknown backup status is not treated as overdue.
+fn backup_overdue(backup: &BackupStatus, now: Timestamp) -> Option<String> {
+    match backup {
+        BackupStatus::Never { since } if FIRST_BACKUP_DUE < now.duration_since(*since) => {
+            Some("never backed up".to_owned())
+        }
+        BackupStatus::Taken { at, .. } if MAX_BACKUP_AGE < now.duration_since(*at) => {
+            let days = now.duration_since(*at).as_hours() / 24;
+            Some(format!("last backup {days} days ago"))
+        }
+        // A wrong clock would otherwise suppress the warning until that date.
+        BackupStatus::Taken { at, .. } if FIRST_BACKUP_DUE < at.duration_since(now) => {
+            Some("last backup is dated in the future".to_owned())
+        }
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backup_is_due_after_first_day_then_weekly() {
+        let now: Timestamp = "2026-11-21T12:00:00Z".parse().unwrap();
+        let ago = |hours| now - SignedDuration::from_hours(hours);
+        let never = |hours| BackupStatus::Never { since: ago(hours) };
+        let taken = |hours| BackupStatus::Taken {
+            at: ago(hours),
+            size: 1,
+            sha256: String::new(),
+        };
+        for (backup, expected) in [
+            (BackupStatus::Unknown, None),
+            (never(24), None),
+            (never(25), Some("never backed up")),
+            (taken(24 * 7), None),
+            (taken(24 * 9), Some("last backup 9 days ago")),
+        ] {
+            assert_eq!(
+                backup_overdue(&backup, now).as_deref(),
+                expected,
+                "{backup:?}"
+            );
+        }
+    }
+}

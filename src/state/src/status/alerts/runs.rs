@@ -1,0 +1,257 @@
+//! Run alerts: open runs that are blocked or paused, and recent failures.
+
+use std::mem::discriminant;
+
+use jiff::{SignedDuration, Timestamp};
+use pooldeck_model::{hint, suggest};
+use pooldeck_planner::{
+    ops::Request,
+    plan::{Action, Phase},
+};
+
+use super::{Alert, AlertKind, AlertTarget};
+use crate::{
+    run::{Outcome, Run, StepState},
+    status::{Health, outcome_health},
+    store::snapshot::Snapshot,
+};
+
+/// How long a failed or stuck run is reported.
+const FAILURE_RETENTION: SignedDuration = SignedDuration::from_hours(24 * 7);
+
+/// Reports each run that cannot be decoded.
+pub(super) fn unreadable(snapshot: &Snapshot) -> impl Iterator<Item = Alert> {
+    snapshot.unreadable_runs.iter().map(|(id, cause)| {
+        let message = format!("run {id} cannot be read, and keeps its servers reserved: {cause}");
+        let hint = hint!("delete it with {}", suggest!("run cancel", "{id}"));
+        Alert::new(
+            AlertTarget::Fleet,
+            AlertKind::Unreadable(*id),
+            message,
+            hint,
+        )
+        .critical()
+    })
+}
+
+pub(super) fn detect(snapshot: &Snapshot, run: &Run, now: Timestamp) -> Vec<Alert> {
+    let Some(outcome) = &run.outcome else {
+        return blockers(run);
+    };
+    // A failed repair leaves nothing behind, and the fault has an alert of its own.
+    if matches!(
+        run.plan().request,
+        Request::Repair(_) | Request::RepairPool(_)
+    ) || failed_only_in_addons(run)
+    {
+        return Vec::new();
+    }
+    let (kind, error) = match outcome {
+        Outcome::Stuck(error) => (AlertKind::Stuck, error),
+        Outcome::Failed(error) => (AlertKind::Failed, error),
+        Outcome::Cancelled | Outcome::RolledBack => {
+            return incomplete(snapshot, run).into_iter().collect();
+        }
+        _ => return Vec::new(),
+    };
+    if now.duration_since(run.last_event_at) >= FAILURE_RETENTION
+        || was_cleaned_up(snapshot, run)
+        || was_retested(snapshot, run)
+        || was_backed_up(snapshot, run)
+        || is_obsolete_replacement(snapshot, run)
+    {
+        return Vec::new();
+    }
+    let id = run.id();
+    let message = format!("{kind}: {}", error.summary());
+    let hint = hint!(
+        "see `pooldeck run show {id}`; once fixed, run {}",
+        suggest!("alert ack", "run-{id}/{kind} --until 7d --reason TEXT")
+    );
+    let alert = Alert::new(AlertTarget::Run(id), kind, message, hint)
+        .with_health(outcome_health(outcome))
+        .since(Some(run.last_event_at));
+    vec![alert]
+}
+
+/// Reports each member that an ended run has left cordoned, because it failed its test.
+pub(super) fn left_cordoned(snapshot: &Snapshot, run: &Run) -> Vec<Alert> {
+    let (id, fleet) = (run.id(), &snapshot.fleet);
+    let failed = run.progress().filter(|(step, progress)| {
+        !run.is_open() && step.is_node_test() && matches!(progress.state, StepState::Failed { .. })
+    });
+    let alerts = failed.filter_map(|(step, _)| {
+        let name = &step.target;
+        let pool = &fleet.pool_of(name)?.name;
+        let node = snapshot
+            .observed
+            .pools
+            .get(pool)?
+            .nodes
+            .get(name.as_str())?;
+        let is_explained =
+            fleet.maintenance_windows.contains_key(name) || fleet.busy.contains_key(name);
+        (node.cordoned && !is_explained && run.cordoned().contains(name)).then(|| {
+            let message =
+                format!("{name} is still cordoned, because it failed its test in run {id}");
+            let hint = hint!(
+                "once {} passes, run `kubectl uncordon {name}`",
+                suggest!("pool test", "{pool} --server {name}")
+            );
+            Alert::new(
+                AlertTarget::Run(id),
+                AlertKind::LeftCordoned(name.clone()),
+                message,
+                hint,
+            )
+            .since(Some(run.last_event_at))
+        })
+    });
+    alerts.collect()
+}
+
+/// An incomplete add-on has an alert of its own, which ends when it is repaired or disabled.
+fn failed_only_in_addons(run: &Run) -> bool {
+    let mut unfinished = run
+        .progress()
+        .filter(|(_, it)| it.state != StepState::Verified);
+    match run.plan().request {
+        Request::EnableAddons(_) | Request::UpgradeAddons(_) | Request::DisableAddons(_) => true,
+        Request::Create(_) => unfinished.all(|(step, _)| step.action.phase() == Phase::Addons),
+        _ => false,
+    }
+}
+
+/// Reports a cancelled run that reverts nothing and leaves no other symptom, until it is repeated.
+fn incomplete(snapshot: &Snapshot, run: &Run) -> Option<Alert> {
+    let (id, request) = (run.id(), &run.plan().request);
+    let has_changed = match request {
+        Request::SetEndpoint(_) | Request::Reconfigure(_) | Request::RotateEncryptionKey(_) => {
+            (run.progress()).any(|(_, it)| it.changes && it.state != StepState::Undone)
+        }
+        Request::Upgrade(it) if it.flannel => run
+            .progress()
+            .any(|(step, it)| step.action == Action::Network && it.changes),
+        Request::Restore(_) => run.halts_on_cancel(),
+        _ => false,
+    };
+    let pool = request
+        .pool()
+        .filter(|it| has_changed && snapshot.fleet.pools.contains_key(*it))?;
+    let supersedes = |later: &Run| {
+        let other = &later.plan().request;
+        let is_repetition = match other {
+            Request::Restore(restore) if restore.verify_only => false,
+            Request::Upgrade(it) if !it.flannel => false,
+            Request::Destroy(_) => true,
+            _ => discriminant(other) == discriminant(request),
+        };
+        is_repetition && other.pool() == Some(pool) && (later.is_open() || later.is_complete())
+    };
+    let mut later = snapshot.runs.range(id..).skip(1);
+    (!later.any(|(_, it)| supersedes(it))).then(|| {
+        let message = format!("cancelled partway: {}", run.plan().summary.title);
+        let hint = hint!("to finish it, run {}", request);
+        Alert::new(AlertTarget::Run(id), AlertKind::Incomplete, message, hint)
+            .since(Some(run.last_event_at))
+    })
+}
+
+/// Returns whether `run` is a manual backup that was later repeated successfully with the same options.
+fn was_backed_up(snapshot: &Snapshot, run: &Run) -> bool {
+    let request = &run.plan().request;
+    let mut later = snapshot.runs.range(run.id()..).skip(1);
+    matches!(request, Request::Backup(_))
+        && later.any(|(_, later)| later.plan().request == *request && later.is_complete())
+}
+
+/// Returns whether a failed auto-heal replacement of a control plane no longer needs an alert.
+///
+/// That requires both of these:
+/// - The run failed only at removing the old etcd member, and was rolled back.
+/// - The old node has become Ready since, or a later run has replaced it.
+///
+/// `remove-etcd-member.sh` fails on purpose if the node is Ready again, for example because it was
+/// only rebooting. The operator then has nothing to fix.
+fn is_obsolete_replacement(snapshot: &Snapshot, run: &Run) -> bool {
+    let Request::Replace(replace) = &run.plan().request else {
+        return false;
+    };
+    let mut failed = run.progress().filter(|(_, progress)| progress.has_failed);
+    let only_removal_failed = matches!(run.outcome, Some(Outcome::Failed(_)))
+        && failed.all(|(step, _)| step.action == Action::RemoveEtcdMember);
+    let cluster = snapshot.observed.pools.get(&replace.pool);
+    let node = cluster.and_then(|cluster| cluster.nodes.get(replace.server.as_str()));
+    let has_recovered =
+        node.is_some_and(|node| node.ready || node.not_ready_since > Some(run.last_event_at));
+    let was_replaced = snapshot.runs.range(run.id()..).any(|(_, later)| {
+        later.is_complete()
+            && matches!(&later.plan().request, Request::Replace(other) if other.server == replace.server)
+    });
+    run.automation().is_some() && only_removal_failed && (has_recovered || was_replaced)
+}
+
+/// Returns whether the run is a `pool test`, and a later one has passed on all of its nodes.
+fn was_retested(snapshot: &Snapshot, run: &Run) -> bool {
+    let is_test = |run: &Run| matches!(run.plan().request, Request::TestPool(_));
+    let mut later = snapshot
+        .runs
+        .range(run.id()..)
+        .skip(1)
+        .map(|(_, later)| later);
+    let failed = || run.progress().filter(|(_, progress)| progress.has_failed);
+    is_test(run)
+        && later.any(|later| {
+            is_test(later)
+                && later.is_complete()
+                && failed().all(|(step, _)| later.steps_on(&step.target).next().is_some())
+        })
+}
+
+/// Returns whether later runs have cleaned every server that this run failed to roll back.
+fn was_cleaned_up(snapshot: &Snapshot, run: &Run) -> bool {
+    let fleet = &snapshot.fleet;
+    let mut failed = run
+        .progress()
+        .filter(|(_, progress)| matches!(progress.state, StepState::UndoFailed { .. }))
+        .peekable();
+    failed.peek().is_some()
+        && failed.all(|(step, _)| {
+            let released = fleet.released_at.get(&step.target);
+            released.is_some_and(|at| run.last_event_at < *at)
+                && (fleet.pending_cleanups.get(&step.target)).is_none_or(|it| it.run != run.id())
+        })
+}
+
+fn blockers(run: &Run) -> Vec<Alert> {
+    let id = run.id();
+    let alert = |kind, message, hint| Alert::new(AlertTarget::Run(id), kind, message, hint);
+    let mut alerts = Vec::new();
+    for drain in run.blocked_drains() {
+        let kind = AlertKind::DrainBlocked(drain.server.clone());
+        let hint = run.answer_hint(&drain);
+        alerts.push(alert(kind, drain.describe(), hint).since(Some(drain.since)));
+    }
+    for (server, reason) in &run.waiting {
+        if run.blocked_drain(server).is_some() {
+            continue;
+        }
+        let message = format!("waiting for {server}: {}", reason.summary());
+        let next = if run.awaiting_operator.contains(server) {
+            hint!("fix the cause, then run {}", suggest!("run resume", "{id}"))
+        } else {
+            "the run continues once this clears".into()
+        };
+        let hint = hint!("{}; `pooldeck run cancel {id}` cancels it", next);
+        alerts.push(alert(AlertKind::Waiting(server.clone()), message, hint));
+    }
+    if let Some((by, reason)) = run.paused.as_ref().filter(|_| run.yielded_to.is_none()) {
+        let message = match pooldeck_planner::plan::format::list(run.cordoned(), 3) {
+            names if names.is_empty() => format!("paused by {by}: {reason}"),
+            names => format!("paused by {by}: {reason}; still cordoned: {names}"),
+        };
+        let paused = alert(AlertKind::Paused, message, run.resume_hint());
+        alerts.push(paused.with_health(Health::Maintenance).since(run.paused_at));
+    }
+    alerts
+}

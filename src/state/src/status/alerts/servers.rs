@@ -1,0 +1,273 @@
+//! Server alerts. A server that is disabled, in maintenance or shut down raises none.
+
+use jiff::Timestamp;
+use pooldeck_model::{
+    ConnectErrorKind, ErrorKind, Hint, PoolName, Role, ServerName, ServerState,
+    health::{Fault, FaultKind},
+    hint,
+    host::{
+        hardware_id::Ownership,
+        power::{BOOT_TIME, BmcStatus, PowerAction},
+    },
+    suggest,
+};
+
+use super::{Alert, AlertKind, AlertTarget};
+use crate::{
+    status::{Health, ServerCondition, ServerRow, automation, format, runbook},
+    store::snapshot::Snapshot,
+};
+
+pub(super) fn detect(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Vec<Alert> {
+    if row.in_maintenance() || row.condition == ServerCondition::ShutDown {
+        return Vec::new();
+    }
+    let alerts = [
+        unhealthy(snapshot, row, now),
+        quarantined(snapshot, row),
+        unusable_bmc(snapshot, row),
+        failing_hardware(snapshot, row),
+    ];
+    alerts.into_iter().flatten().collect()
+}
+
+fn alert(row: &ServerRow, kind: AlertKind, message: &str, hint: impl Into<Hint>) -> Alert {
+    Alert::new(AlertTarget::Server(row.name.clone()), kind, message, hint)
+}
+
+fn unhealthy(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Option<Alert> {
+    let kind = match row.condition {
+        ServerCondition::Fault(kind) => AlertKind::Fault(kind),
+        // A host in a reboot loop alternates between timeouts and refusals. Use one alert ID, so
+        // that an acknowledgement covers both.
+        ServerCondition::ConnectFailed(kind) if kind.is_offline() => AlertKind::Server(
+            ServerCondition::ConnectFailed(ConnectErrorKind::Unreachable),
+        ),
+        condition => AlertKind::Server(condition),
+    };
+    Some(match (&row.state, &row.maintenance) {
+        (ServerState::Disabled, _) => return None,
+        _ if row.condition == ServerCondition::Quarantined => return None,
+        // An expired window does not uncordon the node, because the work may be unfinished.
+        (ServerState::Member(_), Some(window)) if row.condition == ServerCondition::Cordoned => {
+            let message = "maintenance expired, still cordoned";
+            let hint = hint!("run {}", suggest!("server return", "{}", row.name));
+            alert(row, AlertKind::MaintenanceExpired, message, &hint).since(Some(window.note.until))
+        }
+        (ServerState::NeedsCleanup(reason), _) => {
+            let kind = AlertKind::Server(ServerCondition::NeedsCleanup);
+            let hint = cleanup_hint(snapshot, &row.name);
+            alert(row, kind, reason, &hint).with_health(Health::Unavailable)
+        }
+        _ if row.health >= Health::Degraded => {
+            let message = describe_failure(row, now);
+            alert(
+                row,
+                kind,
+                &message,
+                heal_status(snapshot, row, now).unwrap_or_else(|| repair_hint(snapshot, row, now)),
+            )
+            .with_health(row.health)
+            .since(row.since)
+        }
+        _ => {
+            let message = hardware_mismatch(snapshot, row)?;
+            let hint = "check for failed hardware, or correct the inventory";
+            alert(row, AlertKind::HardwareMismatch, &message, hint)
+        }
+    })
+}
+
+fn quarantined(snapshot: &Snapshot, row: &ServerRow) -> Option<Alert> {
+    let name = &row.name;
+    let quarantine = snapshot
+        .fleet
+        .quarantined
+        .get(name)
+        .filter(|_| row.state != ServerState::Disabled)?;
+    let hint = match row.pool {
+        Some(_) => hint!(
+            "remove it with {}, or keep it with {}",
+            suggest!("server replace", "{name}"),
+            suggest!("server return", "{name}")
+        ),
+        None => hint!(
+            "repair it, then run {}",
+            suggest!("server return", "{name}")
+        ),
+    };
+    let (kind, message) = (
+        AlertKind::Server(ServerCondition::Quarantined),
+        format!("quarantined: {}", quarantine.reason()),
+    );
+    Some(alert(row, kind, &message, &hint).since(Some(quarantine.since)))
+}
+
+/// Returns what auto-heal does about a failed worker, or asks the operator to do.
+fn heal_status(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Option<Hint> {
+    let decision = automation::decisions(snapshot, now)
+        .iter()
+        .find(|it| it.server.as_ref() == Some(&row.name))?;
+    let explain = || format!("auto-heal: {}", automation::explain(&decision.verdict, now));
+    // A decision with a hint has an alert of its own, so this one can offer the alternative.
+    let hint = decision.verdict.hint.clone();
+    if let Some(fault) = &row.fault {
+        let status = hint.is_none().then(|| format!("; {}", explain()));
+        return Some(hint!("{}{}", fault.hint(), status.unwrap_or_default()));
+    }
+    Some(match hint {
+        Some(hint) => runbook::power_on(snapshot, &row.name).unwrap_or(hint),
+        None => hint!("{}; {}", repair_hint(snapshot, row, now), explain()),
+    })
+}
+
+/// For example `SSH unreachable for 4m (pool web)`.
+fn describe_failure(row: &ServerRow, now: Timestamp) -> String {
+    if let Some(fault) = &row.fault {
+        return format!("{} (pool {})", fault.cause, fault.pool);
+    }
+    let failure = row.failure();
+    let age = row
+        .since
+        .map(|since| format!(" for {}", format::age(now.duration_since(since))));
+    let pool = row.pool.as_ref().map(|pool| format!(" (pool {pool})"));
+    format!(
+        "{failure}{}{}",
+        age.unwrap_or_default(),
+        pool.unwrap_or_default()
+    )
+}
+
+/// Returns the server's pool if the server is a worker and not the only one.
+fn removable_from<'a>(snapshot: &'a Snapshot, row: &ServerRow) -> Option<&'a PoolName> {
+    let pool = snapshot.fleet.pool_of(&row.name)?;
+    let removable = row.role == Some(Role::Worker) && pool.workload_nodes().count() > 1;
+    removable.then_some(&pool.name)
+}
+
+fn repair_hint(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Hint {
+    let name = &row.name;
+    if let Some(hint) = runbook::power_on(snapshot, name).or(row.fault.as_ref().map(Fault::hint)) {
+        return hint;
+    }
+    let last = snapshot
+        .records
+        .get(name)
+        .and_then(|record| record.last_power_change);
+    if let Some((PowerAction::On | PowerAction::Cycle, at)) = last
+        && now.duration_since(at) < BOOT_TIME
+        && snapshot
+            .observed
+            .servers
+            .get(name)
+            .and_then(|status| status.error.as_ref())
+            .is_some_and(|error| error.kind.is_offline())
+    {
+        return format!(
+            "it was powered on {} ago; wait for it to boot",
+            format::age(now.duration_since(at))
+        )
+        .into();
+    }
+    if let Some(pool) = removable_from(snapshot, row)
+        && row.active_run().is_none()
+        && snapshot.observed.is_lost(pool, name)
+    {
+        let replace = suggest!("server replace", "{name}");
+        // A replacement can start beside a paused run, but a resize cannot.
+        if snapshot.open_run_of(pool).is_some() {
+            return hint!("restore it, or run {}", replace);
+        }
+        let remove = suggest!("pool resize", "{pool} --remove {name}");
+        return hint!("restore it, or run {} or {}", replace, remove);
+    }
+    let observed = snapshot.observed.servers.get(name);
+    let error = observed.and_then(|it| it.error.as_ref());
+    error
+        .zip(snapshot.fleet.servers.get(name))
+        .and_then(|(error, server)| {
+            runbook::for_connect_error(error.kind, server)
+                .into_iter()
+                .next()
+        })
+        .unwrap_or_else(|| runbook::for_condition(row.condition, name))
+}
+
+fn cleanup_hint(snapshot: &Snapshot, name: &ServerName) -> Hint {
+    let observed = snapshot.observed.servers.get(name);
+    let facts = observed.and_then(|it| it.facts.as_ref());
+    let cleanup = snapshot.fleet.pending_cleanups.get(name).zip(facts);
+    if !snapshot.is_enabled(name) {
+        "enable the server so that it can be cleaned".into()
+    } else if observed.is_none_or(|it| it.error.is_some()) {
+        runbook::replaced_control_plane(snapshot, name)
+            .unwrap_or_else(|| "restore SSH access so that it can be cleaned".to_owned())
+            .into()
+    } else if cleanup.is_some_and(|(cleanup, facts)| cleanup.may_be_obsolete(facts)) {
+        format!("a later run has claimed it; check `kubectl get node {name}` before cleaning")
+            .into()
+    } else if facts.is_some_and(|it| it.devices.local_volumes.is_some()) {
+        hint!(
+            "copy what you need from its /var/lib/pooldeck-volumes; {} then deletes those volumes",
+            suggest!("server clean", "{name}")
+        )
+    } else {
+        hint!("run {}", suggest!("server clean", "{name}"))
+    }
+}
+
+/// Reports a BMC that could not fence its server.
+fn unusable_bmc(snapshot: &Snapshot, row: &ServerRow) -> Option<Alert> {
+    let status = BmcStatus::of(&snapshot.fleet, &snapshot.observed, &row.name)?;
+    let error = status.permit(&row.name, PowerAction::Off).err()?;
+    let is_inconclusive = match &status.reading {
+        // BMCs drop the occasional request.
+        Err(_) => {
+            row.partitioned
+                || status.failures < 2
+                    && matches!(error.kind, ErrorKind::Unavailable | ErrorKind::Timeout)
+        }
+        Ok(reading) => reading.ownership == Ownership::Unverified && row.last_seen.is_none(),
+    };
+    let hint = error.hint.clone().unwrap_or_default();
+    (!is_inconclusive && snapshot.is_enabled(&row.name))
+        .then(|| alert(row, AlertKind::Bmc, &error.summary(), hint))
+}
+
+/// Reports the worst hardware fault, unless it is already the server's condition.
+fn failing_hardware(snapshot: &Snapshot, row: &ServerRow) -> Option<Alert> {
+    let is_reported = row.condition == ServerCondition::Fault(FaultKind::Hardware);
+    let facts = snapshot
+        .observed
+        .current_facts(&row.name)
+        .filter(|_| !is_reported && row.state != ServerState::Disabled)?;
+    let fault = facts.devices.faults.first()?;
+    Some(
+        alert(
+            row,
+            AlertKind::Fault(FaultKind::Hardware),
+            &fault.message,
+            &fault.remedy,
+        )
+        .with_health(Health::Degraded),
+    )
+}
+
+/// Compares the probed hardware with the inventory, which reveals faults such as a dead DIMM.
+fn hardware_mismatch(snapshot: &Snapshot, row: &ServerRow) -> Option<String> {
+    let expected = snapshot.fleet.servers.get(&row.name)?.expected;
+    let actual = row.capacity?;
+    if let Some(cores) = expected.cores.filter(|cores| *cores != actual.cores) {
+        return Some(format!("{} found, {cores} expected", actual.cpus()));
+    }
+    if let Some(gpus) = expected.gpus.filter(|gpus| *gpus != actual.gpus) {
+        return Some(format!(
+            "{} found, {gpus} expected",
+            format::count(actual.gpus as usize, "GPU")
+        ));
+    }
+    let memory = expected.memory?;
+    // The kernel reserves a few percent of the installed memory.
+    let short = actual.memory.0 * 100 < memory.0 * 94;
+    short.then(|| format!("{} found, {memory} expected", actual.memory))
+}

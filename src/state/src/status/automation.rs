@@ -1,0 +1,107 @@
+//! Presents the decisions of auto-heal and autoscale.
+
+use jiff::Timestamp;
+use pooldeck_model::{Automation, Pool};
+
+use super::{HEARTBEAT_TIMEOUT, format};
+use crate::store::{
+    decision::{Decision, Verdict},
+    snapshot::Snapshot,
+};
+
+/// Returns the captain's current decisions. Empty if no captain is running.
+pub fn decisions(snapshot: &Snapshot, now: Timestamp) -> &[Decision] {
+    let captain = snapshot
+        .captain
+        .as_ref()
+        .filter(|it| now.duration_since(it.at).abs() <= HEARTBEAT_TIMEOUT);
+    captain.map_or(&[], |it| &it.decisions)
+}
+
+/// Returns the verdict's reason, with the time until it is due.
+pub fn explain(verdict: &Verdict, now: Timestamp) -> String {
+    match verdict.due {
+        Some(due) => format!(
+            "{} in {}",
+            verdict.reason,
+            format::age(due.max(now).duration_since(now))
+        ),
+        None => verdict.reason.clone(),
+    }
+}
+
+/// Returns labelled lines with the schedules and the borrowed workers of a pool.
+pub fn calendar_fields(pool: &Pool, now: Timestamp) -> Vec<(&'static str, String)> {
+    let mut fields = Vec::new();
+    for (name, schedule) in &pool.schedules {
+        let state = if schedule.until.is_some_and(|until| until <= now) {
+            " (ended)"
+        } else {
+            ""
+        };
+        fields.push((
+            "Schedule",
+            format!("{name}{state}: {}", schedule.describe()),
+        ));
+    }
+    for (name, loan) in &pool.loans {
+        fields.push((
+            "Borrowed",
+            format!(
+                "{name} from {} until {}",
+                loan.lender,
+                format::local_time(loan.until)
+            ),
+        ));
+    }
+    fields
+}
+
+/// Returns labelled lines with the settings and decisions of a pool.
+pub fn fields(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Vec<(&'static str, String)> {
+    let mut fields = Vec::new();
+    let (settings, patching) = (&pool.automation, &pool.patching);
+    for (label, automation, text) in [
+        ("Auto-heal", Automation::AutoHeal, settings.describe_heal()),
+        (
+            "Autoscale",
+            Automation::Autoscale,
+            settings.describe_autoscale(),
+        ),
+        (
+            "Renew certs",
+            Automation::AutoRenew,
+            settings.renew_certs.to_string(),
+        ),
+        (
+            "Auto-patch",
+            Automation::AutoPatch,
+            patching.describe_auto_patch(),
+        ),
+    ] {
+        fields.push((label, text));
+        for decision in decisions(snapshot, now)
+            .iter()
+            .filter(|it| it.pool == pool.name && it.automation == automation)
+        {
+            fields.push(("  Decision", explain(&decision.verdict, now)));
+            fields.extend(
+                decision
+                    .verdict
+                    .hint
+                    .clone()
+                    .map(|hint| ("  Next step", hint.to_string())),
+            );
+        }
+    }
+    fields.push((
+        "OS updates",
+        super::upgrades::summarize_updates(snapshot, pool),
+    ));
+    fields.push(("Gates", patching.describe_gates()));
+    if !patching.wait_for.is_empty() {
+        fields.push(("Wait for", patching.describe_wait()));
+    }
+    fields.push(("Priority", pool.automation.priority.to_string()));
+    fields
+}

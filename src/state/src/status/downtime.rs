@@ -1,0 +1,126 @@
+//! Suppresses the faults that a confirmed run is expected to cause.
+
+use jiff::{SignedDuration, Timestamp};
+use pooldeck_model::{
+    Pool, Role, ServerName,
+    health::{Fault, FaultKind, PoolHealth},
+};
+use pooldeck_planner::{
+    ops::Request,
+    plan::Step,
+    steps::{Action, NodeEffect, Outage},
+};
+
+use crate::{
+    run::{StepProgress, StepState},
+    store::snapshot::Snapshot,
+};
+
+/// Time for probes and the cluster watch to reconnect and observe the result of a step.
+pub(super) const SETTLE_TIME: SignedDuration = SignedDuration::from_secs(30);
+
+/// Returns the pool's own faults that have lasted, except those that a run is expected to cause.
+pub(super) fn pool_faults(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Vec<Fault> {
+    let mut faults = PoolHealth::new(&snapshot.fleet, &snapshot.observed, pool, now).pool_faults();
+    faults.retain(|fault| fault.is_persistent(now));
+    if faults.is_empty() || is_incomplete(snapshot, pool) || snapshot.fleet.is_shut_down(pool) {
+        return Vec::new();
+    }
+    let mut control_planes = pool.with_role(Role::ControlPlane);
+    let is_changing = control_planes.any(|(name, _)| is_changing(snapshot, name, now));
+    let is_down = is_api_down(snapshot, pool, now);
+    faults.retain(|fault| match fault.kind {
+        FaultKind::EtcdQuorum | FaultKind::CoreDns | FaultKind::Webhook => !is_down,
+        FaultKind::ApiEndpoint
+        | FaultKind::VipConflict
+        | FaultKind::VipFailover
+        | FaultKind::HealthUnknown => !is_changing,
+        _ => true,
+    });
+    faults
+}
+
+/// Returns whether running steps are building, removing, stopping or starting the pool's cluster. A run that is paused or
+/// waits explains nothing, because it has no deadline.
+pub(super) fn is_incomplete(snapshot: &Snapshot, pool: &Pool) -> bool {
+    let run = snapshot.open_run_of(&pool.name);
+    let running = run.filter(|run| !run.is_stuck() && snapshot.stop_of(run).is_none());
+    running.is_some_and(|run| match &run.plan().request {
+        Request::Create(_) => {
+            let mut joining = run.plan().policy.joining.iter();
+            run.rollback.is_some()
+                || joining.any(|name| !run.has_joined(name) && run.is_advancing(name))
+        }
+        Request::Restore(_) => run.any_irreversible(),
+        Request::Adopt(_) | Request::Destroy(_) | Request::Shutdown(_) | Request::Start(_) => true,
+        _ => false,
+    })
+}
+
+/// Returns whether a step is causing API downtime that its preview showed.
+pub(super) fn is_api_down(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> bool {
+    let is_single = pool.with_role(Role::ControlPlane).count() == 1;
+    pool.with_role(Role::ControlPlane).any(|(name, _)| {
+        has_active_step(snapshot, name, now, |step| {
+            match step.action.spec().outage {
+                Outage::None => false,
+                Outage::Etcd if !pool.external_etcd => !step.policy.requires_quorum,
+                Outage::Etcd | Outage::ApiServer => is_single,
+            }
+        })
+    })
+}
+
+/// Returns whether a step that can cause a fault is running on the server, or has only just ended.
+pub(super) fn is_changing(snapshot: &Snapshot, name: &ServerName, now: Timestamp) -> bool {
+    has_active_step(snapshot, name, now, |step| {
+        !matches!(
+            step.action,
+            Action::Gate
+                | Action::AwaitPods
+                | Action::Cordon
+                | Action::Drain
+                | Action::Uncordon
+                | Action::Backup
+                | Action::VerifyPool
+                | Action::VerifyRollout
+                | Action::VerifyWorkloads
+        )
+    })
+}
+
+/// Returns whether a run is rebooting the server or has only just verified its reboot.
+pub(super) fn is_rebooting(snapshot: &Snapshot, name: &ServerName, now: Timestamp) -> bool {
+    has_active_step(snapshot, name, now, |step| {
+        step.effect() == NodeEffect::Reboots
+    })
+}
+
+fn has_active_step(
+    snapshot: &Snapshot,
+    name: &ServerName,
+    now: Timestamp,
+    is_relevant: impl Fn(&Step) -> bool,
+) -> bool {
+    snapshot
+        .runs
+        .values()
+        .filter(|run| run.is_open() || now.duration_since(run.last_event_at) < SETTLE_TIME)
+        .any(|run| {
+            run.steps_on(name)
+                .filter(|(step, progress)| is_relevant(step) && progress.changes)
+                .any(|(_, progress)| match progress.state {
+                    StepState::Running => true,
+                    // A paused step has no deadline, so it could hide an outage indefinitely.
+                    StepState::Retrying { .. } => run.paused.is_none(),
+                    StepState::Verified => just_ended(progress, now),
+                    _ => false,
+                })
+        })
+}
+
+pub(super) fn just_ended(progress: &StepProgress, now: Timestamp) -> bool {
+    progress
+        .ended_at
+        .is_some_and(|at| now.duration_since(at) < SETTLE_TIME)
+}

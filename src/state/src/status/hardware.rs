@@ -1,0 +1,65 @@
+//! The lines about hardware and scheduling that the CLI and the dashboard share.
+
+use pooldeck_model::{Facts, Pool, Server};
+
+use super::{PoolRow, Total, details::Field};
+
+const NO_SMART_DATA: &str = "unknown: no SMART data; install smartmontools 7 or newer";
+
+/// Describes a server's devices, labels and taints. Omits what it does not have.
+pub fn server_fields(server: Option<&Server>, facts: &Facts) -> Vec<Field> {
+    let devices = &facts.devices;
+    let labels = server
+        .into_iter()
+        .flat_map(|it| it.node_labels(Some(facts)));
+    let labels: Vec<_> = labels
+        .map(|(key, value)| format!("{key}={value}"))
+        .collect();
+    let taints: Vec<_> = server
+        .into_iter()
+        .flat_map(|it| &it.taints)
+        .map(ToString::to_string)
+        .collect();
+    let is_unmonitored =
+        !devices.disks.is_empty() && !devices.is_virtual && !devices.has_smart_data;
+    let mut fields = vec![
+        ("CPU model", devices.cpu_model.clone().unwrap_or_default()),
+        ("GPUs", devices.describe_gpus()),
+        ("Disks", devices.describe_disks()),
+        (
+            "Disk health",
+            if is_unmonitored { NO_SMART_DATA } else { "" }.to_owned(),
+        ),
+        ("Link", devices.describe_link().unwrap_or_default()),
+        ("Labels", labels.join(", ")),
+        ("Taints", taints.join(", ")),
+    ];
+    fields.retain(|(_, text)| !text.is_empty());
+    fields
+}
+
+/// Formats a pool's requested, allocatable and total GPUs. `None` if it has none.
+pub fn describe_gpus(row: &PoolRow) -> Option<String> {
+    let number = |it: Option<Total>| it.map_or_else(|| "-".to_owned(), |it| it.value.to_string());
+    row.gpus.map(|it| {
+        let [requested, allocatable, capacity] =
+            [it.requested, it.allocatable, it.capacity].map(number);
+        format!("requested {requested}, allocatable {allocatable}, capacity {capacity}")
+    })
+}
+
+/// Returns labelled lines with a pool's selectors and workload placement, omitting defaults.
+pub fn scheduling_fields(pool: &Pool) -> Vec<Field> {
+    let scheduling = &pool.scheduling;
+    let mut fields = vec![
+        ("Selector", scheduling.selector.to_string()),
+        ("CP selector", scheduling.control_plane_selector.to_string()),
+    ];
+    fields.retain(|(_, text)| !text.is_empty());
+    fields.extend(
+        scheduling
+            .schedule_on_control_planes
+            .then(|| ("Workloads", "also run on the control planes".to_owned())),
+    );
+    fields
+}

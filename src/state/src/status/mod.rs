@@ -1,0 +1,375 @@
+//! Fleet status derived from a store snapshot, shared by the CLI, the dashboard and the wall.
+//!
+//! Nothing here depends on a terminal, and the current time is always a parameter.
+
+pub mod addons;
+mod alerts;
+pub mod automation;
+pub mod backups;
+pub mod capacity;
+mod certificates;
+pub mod deadlines;
+pub mod details;
+pub mod doctor;
+mod downtime;
+pub mod drill;
+pub mod events;
+pub mod failover;
+pub mod fleet_map;
+pub mod format;
+pub mod hardware;
+mod health;
+pub mod onboarding;
+pub mod pool_usage;
+mod pools;
+pub mod power;
+pub mod progress;
+pub mod resilience;
+pub mod review;
+pub mod runbook;
+mod runs;
+mod servers;
+pub mod time_zone;
+pub mod timeline;
+pub mod upgrades;
+pub mod usage_csv;
+pub mod usage_totals;
+pub mod vms;
+pub mod what_if;
+pub mod workloads;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jiff::{SignedDuration, Timestamp};
+use pooldeck_model::{
+    Capacity, ClusterStatus, ConnectError, NodeStatus, PoolName, PreflightFinding, RunId,
+    ServerName, ServerState, ServerStatus, SourceReport,
+    health::{Explanation, Fault},
+    usage::Utilization,
+};
+use pooldeck_planner::plan::{Action, RunsOn};
+
+pub use self::{
+    alerts::{Alert, AlertKind, AlertTarget, Area},
+    certificates::{CertificateExpiry, certificate_expiries},
+    health::Health,
+    onboarding::{OnboardingRow, Readiness, onboarding_rows},
+    pools::{PoolActivity, PoolRow, PoolState, ResourceTotals, Total},
+    runs::{run_activity, run_health},
+    servers::{ServerCondition, ServerRow, is_recent},
+    timeline::outcome_health,
+};
+use crate::{
+    run::{Direction, Estimate, Run, StepState, StepTimings},
+    store::{LEASE_TTL, metadata::AlertId, snapshot::Snapshot},
+};
+
+/// A captain whose last heartbeat is older than this has lost its lease.
+pub const HEARTBEAT_TIMEOUT: SignedDuration =
+    SignedDuration::from_secs(LEASE_TTL.as_secs().cast_signed());
+
+/// A store snapshot and the rows derived from it at one point in time.
+#[derive(Debug, Clone)]
+pub struct FleetStatus {
+    pub snapshot: Snapshot,
+    /// Sorted by name.
+    pub pools: Vec<PoolRow>,
+    /// Sorted by name.
+    pub servers: Vec<ServerRow>,
+    /// Unacknowledged alerts first, then by descending severity.
+    pub alerts: Vec<Alert>,
+    /// Open runs first, then newest first.
+    pub runs: Vec<RunId>,
+    /// Newest first.
+    pub timeline: Vec<timeline::TimelineEntry>,
+    /// Width of the server name column in cells, from 6 to 24.
+    pub name_width: u16,
+    /// Length of the longest zone name, or 0 if no server has a zone.
+    pub zone_width: usize,
+    has_gpus: bool,
+    /// Number of enabled servers.
+    pub enabled: usize,
+    /// Total usage of the enabled servers.
+    pub usage: Utilization,
+    /// Oldest observation of any enabled server or pool, ignoring those never observed.
+    pub oldest: Option<Timestamp>,
+    /// Number and total capacity of spare servers.
+    pub spare: (usize, Capacity),
+    /// Step durations of past runs, used for estimates.
+    pub step_times: StepTimings,
+}
+
+impl FleetStatus {
+    /// Derives all rows from `snapshot` as of `now`.
+    pub fn new(snapshot: Snapshot, now: Timestamp) -> Self {
+        let (servers, pools, alerts) = assess(&snapshot, now);
+        let enabled = snapshot.fleet.servers.values();
+        let enabled = enabled.filter(|server| server.enabled).count();
+        let oldest = oldest_observation(&snapshot);
+        let spares: Vec<Capacity> = servers
+            .iter()
+            .filter(|row| row.is_spare())
+            .map(|row| row.capacity.unwrap_or_default())
+            .collect();
+        let spare = (spares.len(), spares.into_iter().sum());
+        let lengths = servers.iter().map(|row| row.name.as_str().len());
+        let name_width = lengths.max().unwrap_or(0).clamp(6, 24);
+        let name_width = u16::try_from(name_width).unwrap_or(24);
+        let timeline = timeline::entries(&snapshot);
+        let mut runs: Vec<RunId> = snapshot.runs.keys().rev().copied().collect();
+        runs.sort_by_key(|id| !snapshot.runs[id].is_open());
+        let step_times = StepTimings::from_runs(&snapshot.runs, None);
+        Self {
+            usage: Utilization::of_fleet(&snapshot.fleet, &snapshot.observed, now),
+            zone_width: servers
+                .iter()
+                .filter_map(|row| row.zone.as_deref())
+                .map(str::len)
+                .max()
+                .unwrap_or(0),
+            has_gpus: servers.iter().any(|row| row.gpus().is_some()),
+            snapshot,
+            pools,
+            servers,
+            alerts,
+            runs,
+            timeline,
+            name_width,
+            enabled,
+            oldest,
+            spare,
+
+            step_times,
+        }
+    }
+
+    /// Estimates the time an open run still needs; `None` if unknown or if the fleet is stopped.
+    pub fn time_remaining(&self, run: &Run, now: Timestamp) -> Option<Estimate> {
+        let is_running =
+            self.snapshot.stop_of(run).is_none() && self.unreachable_in(run).is_empty();
+        is_running
+            .then(|| self.step_times.remaining(run, now))
+            .flatten()
+    }
+
+    /// Returns the unreachable servers on which an open run still has work, except those that it is
+    /// rebooting.
+    pub fn unreachable_in<'a>(
+        &'a self,
+        run: &'a Run,
+    ) -> BTreeMap<&'a ServerName, &'a ConnectError> {
+        let unfinished = run.progress().filter(|(step, progress)| {
+            run.is_open() && step.action.runs_on() == RunsOn::Target && progress.ended_at.is_none()
+        });
+        unfinished
+            .filter_map(|(step, _)| {
+                let name = &step.target;
+                let error = self.snapshot.observed.servers.get(name)?.error.as_ref()?;
+                (self.server(name)?.health >= Health::Unknown
+                    && run.direction(name) == Direction::Forward)
+                    .then_some((name, error))
+            })
+            .collect()
+    }
+
+    /// Returns the numbers of unacknowledged and acknowledged alerts.
+    pub fn alert_counts(&self) -> (usize, usize) {
+        let acknowledged = self.alerts.iter().filter(|it| it.acknowledged.is_some());
+        let acknowledged = acknowledged.count();
+        (self.alerts.len() - acknowledged, acknowledged)
+    }
+
+    pub fn alert(&self, id: &AlertId) -> Option<&Alert> {
+        self.alerts.iter().find(|it| it.id == *id)
+    }
+
+    pub fn server(&self, name: &ServerName) -> Option<&ServerRow> {
+        let index = self.servers.binary_search_by(|row| row.name.cmp(name));
+        index.ok().map(|index| &self.servers[index])
+    }
+
+    /// Returns the findings of preflight and of the last source check, errors first. Only a reachable
+    /// server that is in no pool has any.
+    pub fn findings(&self, row: &ServerRow) -> Vec<PreflightFinding> {
+        let status = self.snapshot.observed.servers.get(&row.name);
+        let status = status.filter(|it| it.error.is_none() && row.pool.is_none());
+        let mut findings = status.map(ServerStatus::findings).unwrap_or_default();
+        let sources = self.source_report(row).into_iter();
+        findings.extend(sources.flat_map(|report| &report.findings).cloned());
+        findings.sort_by_key(|finding| finding.severity);
+        // Both checks report an unreachable source or an expiring key.
+        let mut messages = BTreeSet::new();
+        findings.retain(|finding| messages.insert(finding.message.clone()));
+        findings
+    }
+
+    /// Returns the last source check of a reachable, enabled server that is in no pool, unless its
+    /// settings have changed or a run has used it since.
+    pub fn source_report(&self, row: &ServerRow) -> Option<&SourceReport> {
+        let (fleet, name) = (&self.snapshot.fleet, &row.name);
+        let (server, status) = (
+            fleet.servers.get(name)?,
+            self.snapshot.observed.servers.get(name)?,
+        );
+        status.sources.as_deref().filter(|report| {
+            server.enabled
+                && status.error.is_none()
+                && row.pool.is_none()
+                && fleet.released_at.get(name) < Some(&report.at)
+                && report.is_about(&server.repos)
+        })
+    }
+
+    pub fn pool(&self, name: &PoolName) -> Option<&PoolRow> {
+        self.pools.iter().find(|row| row.name == *name)
+    }
+
+    /// Returns the faults of a pool and of its members. Those with a known cause on a node come first,
+    /// because they can explain the others.
+    pub fn faults_of<'a>(&'a self, pool: &'a PoolRow) -> impl Iterator<Item = &'a Fault> {
+        let of_members = self.servers.iter().filter_map(|row| row.fault.as_ref());
+        let (explained, others): (Vec<_>, Vec<_>) = of_members
+            .filter(|fault| fault.pool == pool.name)
+            .partition(|fault| fault.explanation == Explanation::Found);
+        explained.into_iter().chain(&pool.faults).chain(others)
+    }
+
+    /// Returns a pool's cluster status, unless its API server is unreachable or the data is stale.
+    pub fn cluster(&self, pool: &PoolName, now: Timestamp) -> Option<&ClusterStatus> {
+        let cluster = self.snapshot.observed.pools.get(pool)?;
+        (cluster.error.is_none() && is_recent(cluster.last_seen?, now)).then_some(cluster)
+    }
+
+    /// Returns a member's Node, under the same conditions as [`Self::cluster`].
+    pub fn node(&self, server: &ServerRow, now: Timestamp) -> Option<&NodeStatus> {
+        self.cluster(server.pool.as_ref()?, now)?
+            .nodes
+            .get(server.name.as_str())
+    }
+
+    pub fn run(&self, id: RunId) -> Option<&Run> {
+        self.snapshot.runs.get(&id)
+    }
+
+    /// Returns unfinished runs, oldest first.
+    pub fn open_runs(&self) -> impl Iterator<Item = &Run> {
+        self.snapshot.runs.values().filter(|run| run.is_open())
+    }
+
+    pub fn open_run_of(&self, pool: &PoolName) -> Option<&Run> {
+        self.snapshot.open_run_of(pool)
+    }
+
+    /// Returns the runs of a pool, newest first.
+    pub fn runs_of(&self, pool: &PoolName) -> impl Iterator<Item = &Run> {
+        let runs = self.snapshot.runs.values().rev();
+        runs.filter(move |run| run.plan().request.pool() == Some(pool))
+    }
+
+    /// Returns the runs that involve a server, newest first.
+    pub fn runs_on(&self, server: &ServerName) -> impl Iterator<Item = &Run> {
+        let runs = self.snapshot.runs.values().rev();
+        runs.filter(move |run| timeline::involves(run, server))
+    }
+
+    pub fn spares(&self) -> impl Iterator<Item = &ServerRow> {
+        self.servers.iter().filter(|row| row.is_spare())
+    }
+
+    /// Returns whether any server has a GPU.
+    pub const fn has_gpus(&self) -> bool {
+        self.has_gpus
+    }
+
+    /// Counts enabled servers outside pools whose state is unknown.
+    pub fn unknown_count(&self) -> usize {
+        let unknown = |row: &&ServerRow| matches!(row.state, ServerState::Unknown(_));
+        self.servers.iter().filter(unknown).count()
+    }
+
+    /// Sums the capacity of the named servers, skipping those never probed.
+    pub fn capacity<'a>(&self, names: impl IntoIterator<Item = &'a ServerName>) -> Capacity {
+        let rows = names.into_iter().filter_map(|name| self.server(name));
+        rows.filter_map(|row| row.capacity).sum()
+    }
+
+    /// Returns `None` while a captain is running, otherwise the last heartbeat, if there ever was
+    /// one.
+    pub fn no_captain_since(&self, now: Timestamp) -> Option<Option<Timestamp>> {
+        match &self.snapshot.captain {
+            None => Some(None),
+            // A heartbeat in the future means that the clock was set back.
+            Some(captain) if now.duration_since(captain.at).abs() > HEARTBEAT_TIMEOUT => {
+                Some(Some(captain.at))
+            }
+            Some(_) => None,
+        }
+    }
+
+    /// Counts the named servers per zone. Servers without a zone count under `""`.
+    pub fn zones<'a>(
+        &self,
+        names: impl IntoIterator<Item = &'a ServerName>,
+    ) -> BTreeMap<String, usize> {
+        let mut zones = BTreeMap::new();
+        for row in names.into_iter().filter_map(|name| self.server(name)) {
+            *zones
+                .entry(row.zone.clone().unwrap_or_default())
+                .or_default() += 1;
+        }
+        zones
+    }
+}
+
+/// Derives the server rows, pool rows and alerts from a borrowed snapshot. [`FleetStatus::new`] derives
+/// the same, but takes ownership.
+pub fn assess(snapshot: &Snapshot, now: Timestamp) -> (Vec<ServerRow>, Vec<PoolRow>, Vec<Alert>) {
+    let activities = servers::activities(snapshot, now);
+    let servers: Vec<ServerRow> = snapshot
+        .fleet
+        .servers
+        .keys()
+        .map(|name| ServerRow::new(snapshot, activities.get(name).copied(), name, now))
+        .collect();
+    let pools: Vec<PoolRow> = snapshot
+        .fleet
+        .pools
+        .values()
+        .map(|pool| PoolRow::new(snapshot, &servers, pool, now))
+        .collect();
+    let alerts = alerts::detect(snapshot, &servers, &pools, now);
+    (servers, pools, alerts)
+}
+
+fn oldest_observation(snapshot: &Snapshot) -> Option<Timestamp> {
+    let observed = &snapshot.observed;
+    let servers = observed.servers.iter();
+    let enabled = servers.filter(|(name, _)| {
+        snapshot.is_enabled(name) && !snapshot.fleet.powered_off.contains_key(*name)
+    });
+    let pools = &snapshot.fleet.pools;
+    let running = pools
+        .values()
+        .filter(|pool| !snapshot.fleet.is_shut_down(pool));
+    let pools = running.filter_map(|pool| observed.pools.get(&pool.name)?.last_seen);
+    enabled
+        .filter_map(|(_, it)| it.last_seen)
+        .chain(pools)
+        .min()
+}
+
+/// Returns the run, step and error if the server's latest run failed on it.
+pub fn last_failure_on<'w>(
+    status: &'w FleetStatus,
+    server: &ServerName,
+) -> Option<(RunId, Action, &'w str)> {
+    let run = status.runs_on(server).next()?;
+    run.progress()
+        .filter(|(step, _)| step.target == *server)
+        .find_map(|(step, progress)| match &progress.state {
+            StepState::Failed { reason } | StepState::UndoFailed { reason } => {
+                Some((run.id(), step.action, reason.message.as_str()))
+            }
+            _ => None,
+        })
+}

@@ -1,0 +1,469 @@
+//! Pool status: state, node readiness and resource totals.
+
+use std::{collections::BTreeSet, fmt};
+
+use jiff::Timestamp;
+use pooldeck_model::{
+    BackupStatus, ClusterStatus, NodeStatus, Pool, PoolName, Role,
+    cluster::etcd::EtcdStatus,
+    health::{Fault, FaultKind, PoolHealth},
+    pool::release,
+    usage::{Ratio, Utilization},
+};
+use pooldeck_planner::ops::Request;
+use semver::Version;
+
+use super::{
+    Health, ServerCondition, ServerRow, downtime, resilience::Resilience, servers::is_recent,
+};
+use crate::{
+    run::{Run, RunActivity},
+    store::snapshot::Snapshot,
+};
+
+/// A resource sum over servers, some of which may not have reported.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Total {
+    /// Millicores or bytes.
+    pub value: u64,
+    /// At least one server is missing from the sum, so `value` is a lower bound.
+    pub partial: bool,
+}
+
+impl Total {
+    /// Returns the amount in use.
+    pub const fn used(ratio: Ratio) -> Self {
+        Self {
+            value: ratio.used,
+            partial: ratio.partial,
+        }
+    }
+}
+
+/// CPU (millicores), memory (bytes) or GPU totals of the nodes that run workloads. `None` means unknown.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct ResourceTotals {
+    /// Sum of pod requests.
+    pub requested: Option<Total>,
+    /// Allocatable resources of nodes that are Ready, uncordoned and not under pressure.
+    pub allocatable: Option<Total>,
+    /// Hardware capacity.
+    pub capacity: Option<Total>,
+}
+
+impl ResourceTotals {
+    /// Returns the requested share of the capacity, if both are known.
+    pub fn requested_ratio(&self) -> Option<Ratio> {
+        let requested = self.requested?;
+        Some(Ratio {
+            partial: requested.partial,
+            ..Ratio::new(requested.value, self.capacity?.value)?
+        })
+    }
+}
+
+/// The observed state of a pool. `Display` gives its table label.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PoolState {
+    Ok,
+    /// Not observed yet, or behind a suspected network partition.
+    Unknown,
+    /// A member is unhealthy or pods have been Pending for a minute.
+    Degraded,
+    ApiUnreachable,
+    /// The most severe fault of the pool itself.
+    Fault(FaultKind),
+    /// Powered off on purpose.
+    ShutDown,
+    /// Created with `--cni none`, and the operator has yet to install one.
+    AwaitingCni,
+    /// A running step explains why the cluster cannot be observed, or a finished change has not been
+    /// observed yet.
+    Changing,
+}
+
+/// What a pool's open run is doing. It is shown beside the state, and never affects the health.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PoolActivity {
+    /// Such as `growing` or `paused`.
+    pub label: &'static str,
+    /// The health of the run.
+    pub health: Health,
+}
+
+impl PoolActivity {
+    fn of(run: &Run) -> Self {
+        let plan = run.plan();
+        let summary = &plan.summary;
+        let label = match run.activity() {
+            RunActivity::DrainBlocked(_) => "blocked",
+            RunActivity::Paused(_) if run.has_active_step() => "pausing",
+            RunActivity::Paused(_) => "paused",
+            RunActivity::Waiting(_) => "waiting",
+            RunActivity::RollingBack => "rollback",
+            RunActivity::Finishing => "finishing",
+            RunActivity::Running => match (&plan.request, &*summary.incoming, &*summary.outgoing) {
+                (Request::Resize(_), [_, ..], []) => "growing",
+                (Request::Resize(_), [], [_, ..]) => "shrinking",
+                (request, ..) => request.activity(),
+            },
+        };
+        let health = super::run_health(run);
+        Self { label, health }
+    }
+}
+
+impl PoolState {
+    pub const fn health(self) -> Health {
+        self.describe().0
+    }
+
+    pub const fn label(self) -> &'static str {
+        self.describe().1
+    }
+
+    const fn describe(self) -> (Health, &'static str) {
+        match self {
+            Self::Ok => (Health::Ok, "ready"),
+            Self::Unknown | Self::Fault(FaultKind::HealthUnknown) => (Health::Unknown, "unknown"),
+            Self::ApiUnreachable => (Health::Down, "no API"),
+            Self::ShutDown => (Health::Maintenance, "shut down"),
+            Self::Fault(kind) if kind.is_outage() => (Health::Down, kind.label()),
+            Self::Degraded | Self::Fault(_) => (Health::Degraded, "degraded"),
+            Self::AwaitingCni => (Health::Changing, "waiting for a CNI"),
+            Self::Changing => (Health::Changing, "changing"),
+        }
+    }
+}
+
+impl fmt::Display for PoolState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.label())
+    }
+}
+
+/// Derived status of one pool.
+#[derive(Debug, Clone)]
+pub struct PoolRow {
+    pub name: PoolName,
+    /// Environment tag, such as `prod`.
+    pub env: Option<String>,
+    pub health: Health,
+    pub state: PoolState,
+    /// `None` if the pool has no open run.
+    pub activity: Option<PoolActivity>,
+    /// Faults that concern no single server, most severe first.
+    pub faults: Vec<Fault>,
+    /// `None` if etcd is external or its state is unknown.
+    pub etcd: Option<EtcdStatus>,
+    /// `None` while the state of the nodes or of etcd is unknown.
+    pub resilience: Option<Resilience>,
+    /// The members' kubelet versions, oldest first, or the pool's recorded one if none is known.
+    pub versions: Vec<Version>,
+    /// `None` while the API server is unreachable.
+    pub control_planes_ready: Option<usize>,
+    pub control_planes: usize,
+    /// `None` while the API server is unreachable.
+    pub workers_ready: Option<usize>,
+    pub workers: usize,
+    /// Total usage of the workers.
+    pub usage: Utilization,
+    pub cpus: ResourceTotals,
+    pub memory: ResourceTotals,
+    /// `None` if the pool has no GPUs.
+    pub gpus: Option<ResourceTotals>,
+    /// If set, the requested and allocatable totals are the last known values.
+    pub api_unreachable: bool,
+    pub backup: BackupStatus,
+    /// The API server and every control plane are behind a suspected network partition.
+    pub partitioned: bool,
+}
+
+impl PoolRow {
+    /// Returns the state followed by the activity: `degraded, paused`. An activity replaces `changing`.
+    pub fn label(&self) -> String {
+        match (self.state, self.activity) {
+            (state, None) => state.to_string(),
+            (PoolState::Changing, Some(activity)) => activity.label.to_owned(),
+            (state, Some(activity)) => format!("{state}, {}", activity.label),
+        }
+    }
+
+    /// Returns `v1.37.3`, or `v1.36.8, v1.37.3` during an upgrade.
+    pub fn version_label(&self) -> String {
+        let labels: Vec<_> = self.versions.iter().map(|it| format!("v{it}")).collect();
+        labels.join(", ")
+    }
+
+    /// Describes the etcd voters or control planes that are down.
+    pub fn quorum_warning(&self) -> Option<String> {
+        let voters = self.etcd.as_ref().map(EtcdStatus::voters);
+        if let Some(voters) = voters.filter(|it| it.healthy < it.total) {
+            // A lost quorum is a fault of its own.
+            return Some(match voters.tolerance()? {
+                0 => format!("{voters} are healthy: one more failure loses quorum"),
+                more => format!("{voters} are healthy: quorum tolerates {more} more down"),
+            });
+        }
+        let (ready, all) = (self.control_planes_ready?, self.control_planes);
+        (all / 2 < ready && ready < all)
+            .then(|| format!("{ready} of {all} control planes are Ready"))
+    }
+
+    /// Describes the largest single failure that the pool survives, or returns `unknown`.
+    pub fn describe_resilience(&self) -> String {
+        (self.resilience.as_ref()).map_or_else(|| "unknown".to_owned(), ToString::to_string)
+    }
+
+    /// Describes etcd on one line: `3 of 3 voters healthy, leader s01, 12% of its 2 GiB quota`.
+    pub fn describe_etcd(&self, pool: &Pool) -> String {
+        let Some(etcd) = &self.etcd else {
+            return if pool.external_etcd {
+                "external"
+            } else {
+                "unknown"
+            }
+            .to_owned();
+        };
+        let voters = etcd.voters();
+        let mut parts = vec![format!(
+            "{} of {} voters healthy",
+            voters.healthy, voters.total
+        )];
+        let leader = etcd.members.iter().find(|it| it.is_leader());
+        parts.push(leader.map_or_else(
+            || "no leader".to_owned(),
+            |it| {
+                format!(
+                    "leader {}",
+                    it.server(pool)
+                        .map_or(it.host.as_str(), |name| name.as_str())
+                )
+            },
+        ));
+        parts.extend(
+            etcd.fullest()
+                .map(|it| format!("{}% of its {} quota", it.percent_of_quota(), it.quota)),
+        );
+        parts.extend(etcd.alarms.iter().flatten().map(|it| format!("{it} alarm")));
+        parts.join(", ")
+    }
+
+    pub(super) fn new(
+        snapshot: &Snapshot,
+        servers: &[ServerRow],
+        pool: &Pool,
+        now: Timestamp,
+    ) -> Self {
+        let cluster = snapshot.observed.pools.get(&pool.name);
+        let fresh = |at: Timestamp| is_recent(at, now);
+        // A watch takes a while to notice that its API server has been powered off.
+        let shut_down_since = snapshot.fleet.shut_down_since(pool);
+        let recent = cluster.filter(|cluster| {
+            cluster.last_seen.is_some_and(fresh) && shut_down_since < cluster.last_seen
+        });
+        // Readiness from an unreachable API server is stale.
+        let reachable = recent.filter(|cluster| cluster.error.is_none());
+        let ready = |role| {
+            reachable.map(|cluster| {
+                pool.with_role(role)
+                    .filter(|(name, _)| {
+                        let node = cluster.nodes.get(name.as_str());
+                        node.is_some_and(|node| node.ready)
+                    })
+                    .count()
+            })
+        };
+        let run = snapshot.open_run_of(&pool.name);
+        let members: Vec<&ServerRow> = servers
+            .iter()
+            .filter(|row| row.pool.as_ref() == Some(&pool.name))
+            .collect();
+        let control_planes = members
+            .iter()
+            .filter(|row| row.role == Some(Role::ControlPlane));
+        let api_unreachable = cluster.is_some_and(|cluster| cluster.error.is_some());
+        let is_cut_off = control_planes.clone().count() > 0
+            && control_planes.into_iter().all(|row| row.partitioned);
+        let partitioned = api_unreachable && is_cut_off;
+        let health = PoolHealth::new(&snapshot.fleet, &snapshot.observed, pool, now);
+        let faults = if is_cut_off {
+            Vec::new()
+        } else {
+            downtime::pool_faults(snapshot, pool, now)
+        };
+        let is_explained = downtime::is_incomplete(snapshot, pool)
+            || api_unreachable && downtime::is_api_down(snapshot, pool, now);
+        let state = if is_explained {
+            PoolState::Changing
+        } else if snapshot.fleet.is_shut_down(pool) {
+            PoolState::ShutDown
+        } else {
+            pool_state(run, cluster, &members, partitioned, now)
+        };
+        let state = match faults.first().map(|it| PoolState::Fault(it.kind)) {
+            Some(fault) if fault.health() > state.health() => fault,
+            _ if state == PoolState::Ok && !health.is_fully_checked() => PoolState::Unknown,
+            _ => state,
+        };
+        let etcd = health.etcd().ok().flatten();
+        let (cpus, memory, gpus) = resource_totals(pool, recent, &members);
+        Self {
+            name: pool.name.clone(),
+            env: pool.env.clone(),
+            health: state.health(),
+            state,
+            activity: run.map(PoolActivity::of),
+            faults,
+            etcd: etcd.cloned(),
+            resilience: reachable.and_then(|it| Resilience::of(&snapshot.fleet, pool, it, etcd)),
+            versions: kubelet_versions(pool, cluster),
+            control_planes_ready: ready(Role::ControlPlane),
+            control_planes: pool.with_role(Role::ControlPlane).count(),
+            workers_ready: ready(Role::Worker),
+            workers: pool.with_role(Role::Worker).count(),
+            usage: Utilization::of_pool(pool, &snapshot.observed, now),
+            cpus,
+            memory,
+            gpus,
+            api_unreachable,
+            backup: snapshot.observed.last_backup(pool),
+            partitioned,
+        }
+    }
+}
+
+pub(super) fn kubelet_versions(pool: &Pool, cluster: Option<&ClusterStatus>) -> Vec<Version> {
+    let nodes = (pool.members.keys()).filter_map(|name| cluster?.nodes.get(name.as_str()));
+    let reported: BTreeSet<_> = nodes.map(|node| node.version.as_str()).collect();
+    let parse = |text| release::parse_version(text).ok();
+    let mut versions: BTreeSet<_> = reported.into_iter().filter_map(parse).collect();
+    if versions.is_empty() {
+        versions.extend(parse(&pool.version));
+    }
+    versions.into_iter().collect()
+}
+
+fn pool_state(
+    run: Option<&Run>,
+    cluster: Option<&ClusterStatus>,
+    members: &[&ServerRow],
+    partitioned: bool,
+    now: Timestamp,
+) -> PoolState {
+    let Some(cluster) = cluster else {
+        return PoolState::Unknown;
+    };
+    if cluster.error.is_some() && !partitioned {
+        return PoolState::ApiUnreachable;
+    }
+    // Servers that have yet to join, or have left, run no workloads.
+    let is_node = |name| {
+        run.is_none_or(|run| {
+            !run.has_left(name)
+                && (run.has_joined(name) || !run.plan().policy.joining.contains(name))
+        })
+    };
+    let visible = members.iter().filter(|row| {
+        !row.partitioned && row.condition != ServerCondition::Waiting && is_node(&row.name)
+    });
+    let worst = visible.map(|row| row.health).max();
+    let awaits_cni = members
+        .iter()
+        .any(|row| row.condition == ServerCondition::AwaitingCni);
+    if worst.is_some_and(|worst| worst >= Health::Unknown)
+        || !awaits_cni && cluster.has_overdue_pods(now)
+    {
+        return PoolState::Degraded;
+    }
+    if members.iter().any(|row| row.partitioned) {
+        return PoolState::Unknown;
+    }
+    if awaits_cni {
+        return PoolState::AwaitingCni;
+    }
+    // A new node takes about a second to appear in the watch cache.
+    let is_unfinished = run.map_or(worst == Some(Health::Changing), |run| {
+        matches!(
+            run.plan().request,
+            Request::Create(_) | Request::Adopt(_) | Request::Destroy(_)
+        )
+    });
+    if is_unfinished {
+        return PoolState::Changing;
+    }
+    PoolState::Ok
+}
+
+/// Sums the known parts; `None` if there are none.
+fn total(parts: impl Iterator<Item = Option<u64>>) -> Option<Total> {
+    let (mut value, mut known, mut partial) = (0_u64, false, false);
+    for part in parts {
+        match part {
+            Some(part) => (value, known) = (value.saturating_add(part), true),
+            None => partial = true,
+        }
+    }
+    known.then_some(Total { value, partial })
+}
+
+fn resource_totals(
+    pool: &Pool,
+    cluster: Option<&ClusterStatus>,
+    members: &[&ServerRow],
+) -> (ResourceTotals, ResourceTotals, Option<ResourceTotals>) {
+    let workers: Vec<&&ServerRow> = members
+        .iter()
+        .filter(|row| row.role.is_some_and(|it| pool.runs_workloads(it)))
+        .collect();
+    let hardware = pool.capacity();
+    let exact = |value| {
+        (value > 0).then_some(Total {
+            value,
+            partial: false,
+        })
+    };
+    let nodes = |part: &dyn Fn(&NodeStatus) -> Option<u64>| {
+        cluster.and_then(|cluster| {
+            total(
+                workers
+                    .iter()
+                    .map(|row| cluster.nodes.get(row.name.as_str()).map_or(Some(0), part)),
+            )
+        })
+    };
+    let cpus = ResourceTotals {
+        requested: nodes(&|node| Some(node.requested_millicores)),
+        allocatable: nodes(&|node| {
+            Some(if node.is_schedulable() {
+                node.allocatable_millicores
+            } else {
+                0
+            })
+        }),
+        capacity: exact(u64::from(hardware.cores) * 1000),
+    };
+    let memory = ResourceTotals {
+        requested: nodes(&|node| Some(node.requested_memory.0)),
+        allocatable: nodes(&|node| {
+            Some(if node.is_schedulable() {
+                node.allocatable_memory.0
+            } else {
+                0
+            })
+        }),
+        capacity: exact(hardware.memory.0),
+    };
+    let gpus = (hardware.gpus > 0).then(|| ResourceTotals {
+        requested: nodes(&|node| Some(cluster?.requested_gpus(node))),
+        allocatable: nodes(&|node| {
+            Some(if node.is_schedulable() {
+                node.allocatable_gpus()
+            } else {
+                0
+            })
+        }),
+        capacity: exact(hardware.gpus.into()),
+    });
+    (cpus, memory, gpus)
+}

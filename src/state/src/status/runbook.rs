@@ -1,0 +1,306 @@
+//! Troubleshooting steps for connection errors, server states and failed steps.
+
+use pooldeck_model::{
+    ConnectErrorKind, Hint, Server, ServerName, ServerState,
+    cluster::cluster_health::PressureKind,
+    hint,
+    host::power::{BmcStatus, Fencing, fencing},
+    suggest,
+};
+use pooldeck_planner::{ops::Request, plan::Action};
+
+use super::{FleetStatus, ServerCondition};
+use crate::{run::Run, store::snapshot::Snapshot};
+
+/// Returns the steps for a server's connection error, or else for its state.
+pub fn for_server(status: &FleetStatus, name: &ServerName) -> Vec<Hint> {
+    let observed = status.snapshot.observed.servers.get(name);
+    let error = observed.and_then(|it| it.error.as_ref());
+    if let Some(step) = power_on(&status.snapshot, name) {
+        return vec![step];
+    }
+    if let Some((error, server)) = error.zip(status.snapshot.fleet.servers.get(name)) {
+        return for_connect_error(error.kind, server);
+    }
+    status
+        .server(name)
+        .map_or_else(Vec::new, |row| match &row.fault {
+            Some(fault) => vec![fault.hint()],
+            None => for_state(&row.state, name),
+        })
+}
+
+/// Warns against starting a control plane that a restore has replaced, until it is cleaned.
+///
+/// It has the CA and the virtual IP of the restored cluster, so the nodes would trust both.
+pub fn replaced_control_plane(snapshot: &Snapshot, name: &ServerName) -> Option<String> {
+    let is_restore_of_its_pool = |run: &&Run| {
+        let plan = run.plan();
+        matches!(plan.request, Request::Restore(_))
+            && run.halts_on_cancel()
+            && (plan.pool.as_ref()).is_some_and(|it| it.is_control_plane(name))
+    };
+    let run = snapshot.runs.values().rev().find(is_restore_of_its_pool)?;
+    let (fleet, plan) = (&snapshot.fleet, run.plan());
+    let is_released = fleet
+        .released_at
+        .get(name)
+        .is_some_and(|at| *at >= run.last_event_at);
+    let is_dirty = fleet.pending_cleanups.contains_key(name) || fleet.pool_of(name).is_some();
+    (plan.policy.leaving.contains(name) && is_dirty && !is_released).then(|| {
+        format!(
+            "run {} replaced it, and it still has the old cluster's data and keys; erase it, or start only one such server at a time, after the restore is complete",
+            run.id()
+        )
+    })
+}
+
+/// Returns the operator's hint for an unreachable server: a warning if it is a control plane that a
+/// restore replaced, or else the power-on command if its BMC last reported it off.
+pub fn power_on(snapshot: &Snapshot, name: &ServerName) -> Option<Hint> {
+    let error = snapshot.observed.servers.get(name)?.error.as_ref()?;
+    if error.kind.is_offline()
+        && let Some(warning) = replaced_control_plane(snapshot, name)
+    {
+        return Some(warning.into());
+    }
+    let (fleet, observed) = (&snapshot.fleet, &snapshot.observed);
+    let read_at = BmcStatus::of(fleet, observed, name)?.at;
+    (fencing(fleet, observed, name, read_at) == Fencing::Off).then(|| {
+        hint!(
+            "it was last seen powered off; run {}",
+            suggest!("server power", "{name} on")
+        )
+    })
+}
+
+/// Returns steps in the order to try them. The first one also serves as the alert's hint.
+pub fn for_connect_error(kind: ConnectErrorKind, server: &Server) -> Vec<Hint> {
+    let (name, host) = (&server.name, &server.access.host);
+    let user = server.access.user.as_deref();
+    let ssh = ssh_arguments(server);
+    let mut steps: Vec<Hint> = match kind {
+        ConnectErrorKind::Unreachable => vec![
+            "check power and network".into(),
+            format!("run `ssh {ssh} true` on the captain's host").into(),
+            "a timeout suggests a firewall or no power; no route, a wrong address".into(),
+        ],
+        ConnectErrorKind::Refused => vec![
+            "start sshd from the console: `systemctl start ssh`".into(),
+            "if sshd uses another port, set `ansible_port` in the inventory".into(),
+        ],
+        ConnectErrorKind::Authentication => vec![
+            format!("check that `ssh {ssh} true` logs in without a prompt").into(),
+            format!("run `ssh-copy-id {ssh}` on the captain's host to install its key").into(),
+            "check `ansible_user` and `ansible_ssh_private_key_file`".into(),
+        ],
+        ConnectErrorKind::CredentialsLost => vec![
+            "reconnect your SSH agent, or load the key with `ssh-add`".into(),
+            "waiting runs then continue automatically".into(),
+        ],
+        ConnectErrorKind::HostKeyUnknown => vec![
+            format!("run `pooldeck server trust {name}` to review the key and trust it").into(),
+            "verify it on the console: `ssh-keygen -lf /etc/ssh/ssh_host_ed25519_key.pub`".into(),
+            "for many servers, run `pooldeck inventory import-host-keys FILE`".into(),
+            "`@cert-authority` lines in known_hosts are also accepted".into(),
+            "so are SSHFP records, with DNSSEC and `VerifyHostKeyDNS yes`".into(),
+        ],
+        ConnectErrorKind::HostKeyChanged => vec![
+            "find out why: this could be a man-in-the-middle attack".into(),
+            format!("after a reinstall, `pooldeck server trust {name}` names the key to remove")
+                .into(),
+        ],
+        ConnectErrorKind::SudoRefused if server.access.sudo_password => {
+            return vec![
+                hint!(
+                    "correct the sudo password, then run {}",
+                    suggest!("server check", "{name}")
+                ),
+                "a rejected password is not tried again until then".into(),
+                format!(
+                    "on the server, check `sudo -l -U {0}` and `faillock --user {0}`",
+                    user.unwrap_or("USER")
+                )
+                .into(),
+            ];
+        }
+        ConnectErrorKind::SudoRefused => vec![
+            "allow passwordless sudo with `visudo`".into(),
+            sudoers_line(user).into(),
+            format!("Defaults:{} !requiretty", user.unwrap_or("USER")).into(),
+            "or set `pooldeck_become_password_file` or `ansible_user: root`".into(),
+        ],
+        ConnectErrorKind::Disconnected => vec![
+            "wait for the automatic reconnect; running steps continue".into(),
+            format!("if it happens often, check the network and `ssh {ssh} uptime`").into(),
+        ],
+        ConnectErrorKind::InvalidResponse => vec![
+            format!("check that `ssh {ssh} true` succeeds").into(),
+            "check the login scripts, the key file and the SSH configuration".into(),
+        ],
+        ConnectErrorKind::MachineIdMismatch => vec![hint!(
+            "check which machine has this address now; if it was reinstalled, run {} for a member of a pool, or else {}",
+            suggest!("server repair", "{name}"),
+            suggest!("server forget", "{name}")
+        )],
+    };
+    if matches!(
+        kind,
+        ConnectErrorKind::SudoRefused | ConnectErrorKind::Authentication
+    ) {
+        if user.is_none() {
+            steps.push(format!("`ssh -G {host}` shows the login USER").into());
+        }
+        steps.push(hint!(
+            "then run {}, or wait up to 3 minutes for a retry",
+            suggest!("server check", "{name}")
+        ));
+    }
+    steps
+}
+
+/// Returns the sudoers line that grants `user` passwordless root.
+pub fn sudoers_line(user: Option<&str>) -> String {
+    format!("{} ALL=(ALL:ALL) NOPASSWD: ALL", user.unwrap_or("USER"))
+}
+
+/// Formats the port and destination, for example `-p 2222 ops@10.0.0.5`.
+fn ssh_arguments(server: &Server) -> String {
+    let access = &server.access;
+    let port = access.port.map(|port| format!("-p {port} "));
+    let user = access.user.as_ref().map(|user| format!("{user}@"));
+    let jump = access.proxy_jump().map(|hosts| format!("-J {hosts} "));
+    jump.unwrap_or_default() + &port.unwrap_or_default() + &user.unwrap_or_default() + &access.host
+}
+
+/// Returns the steps that make a reachable server available; empty if none are needed.
+pub fn for_state(state: &ServerState, name: &ServerName) -> Vec<Hint> {
+    let step = match state {
+        ServerState::Maintenance(_) => {
+            hint!(
+                "wait for the window to end, or run {}",
+                suggest!("server return", "{name}")
+            )
+        }
+        ServerState::Quarantined(_) => {
+            hint!(
+                "repair it, then run {}",
+                suggest!("server return", "{name}")
+            )
+        }
+        ServerState::InUse(_) => "stop and remove its workloads manually; pooldeck never does".into(),
+        ServerState::Foreign(_) => {
+            "ask its owner to release it, or run `pooldeck recover` if its fleet is yours and the store was lost".into()
+        }
+        ServerState::NeedsCleanup(_) => hint!("run {}", suggest!("server clean", "{name}")),
+        ServerState::Ineligible(_) => {
+            hint!(
+                "fix the errors, then run {}",
+                suggest!("server check", "{name}")
+            )
+        }
+        ServerState::Disabled => "set `pooldeck_use: true` for the server in the inventory".into(),
+        ServerState::ShutDown => hint!("run {}", suggest!("server start", "{name}")),
+        ServerState::Standby
+        | ServerState::Unknown(_)
+        | ServerState::Member(_)
+        | ServerState::Busy(_)
+        | ServerState::Spare => return Vec::new(),
+    };
+    vec![step]
+}
+
+/// Returns the first thing to try for a reachable server in this condition.
+pub(super) fn for_condition(condition: ServerCondition, name: &ServerName) -> Hint {
+    let step = match condition {
+        ServerCondition::Cordoned => "run `kubectl uncordon` unless this is intended",
+        ServerCondition::NotCordoned => "run `kubectl cordon`, or end the maintenance",
+        ServerCondition::NotListed => "add it back to the inventory, or remove it from its pool",
+        ServerCondition::Waiting => "see its run for the cause",
+        ServerCondition::Pressure(PressureKind::Memory) => "add a server, or set memory limits",
+        ServerCondition::Pressure(PressureKind::Disk) => "check `du -xhd1 /var/lib`",
+        ServerCondition::Pressure(PressureKind::Pid) => "check `ps -eLf` for a process leak",
+        ServerCondition::Pressure(PressureKind::Network) => "check the CNI pod on the node",
+        _ => return format!("see `pooldeck server show {name}`").into(),
+    };
+    step.into()
+}
+
+/// Returns the steps to try after `action` failed permanently.
+pub fn for_step(action: Action) -> Vec<Hint> {
+    vec![action.spec().hint.into()]
+}
+
+#[cfg(test)]
+mod tests {
+    use strum::IntoEnumIterator;
+
+    use super::*;
+    use pooldeck_model::{ExpectedHardware, FileLocation, Repos, SshAccess};
+
+    fn server(user: Option<&str>) -> Server {
+        Server {
+            name: "s01".parse().unwrap(),
+            inventory_name: None,
+            access: SshAccess {
+                host: "10.0.0.5".to_owned(),
+                port: Some(2222),
+                user: user.map(str::to_owned),
+                key_file: None,
+                sudo: true,
+                sudo_password: false,
+                options: Vec::new(),
+                host_key: None,
+            },
+            enabled: false,
+            zone: None,
+            labels: std::collections::BTreeMap::new(),
+            taints: Vec::new(),
+            ignores_gpus: false,
+            allowed_services: Vec::new(),
+            expected: ExpectedHardware::default(),
+            node_address: None,
+            bmc: None,
+            repos: Repos::default(),
+            location: FileLocation::default(),
+        }
+    }
+
+    #[test]
+    fn every_connect_error_and_step_has_advice() {
+        let kinds: Vec<_> = ConnectErrorKind::iter()
+            .map(|kind| for_connect_error(kind, &server(Some("ops"))))
+            .collect();
+        let steps = Action::ALL.map(for_step);
+        for all in kinds.iter().chain(&steps) {
+            assert!((1..=6).contains(&all.len()), "{all:?}");
+            for line in all {
+                assert!(
+                    !line.is_empty() && line.len() < 160 && !line.ends_with('.'),
+                    "{line}"
+                );
+                assert_eq!(line.matches('`').count() % 2, 0, "{line}");
+            }
+        }
+    }
+
+    #[test]
+    fn advice_names_the_configured_user() {
+        let steps = |kind, user| -> Vec<String> {
+            for_connect_error(kind, &server(user))
+                .iter()
+                .map(Hint::to_string)
+                .collect()
+        };
+        let all = steps(ConnectErrorKind::SudoRefused, Some("ops"));
+        assert!(
+            all.contains(&"ops ALL=(ALL:ALL) NOPASSWD: ALL".to_owned()),
+            "{all:?}"
+        );
+        assert!(!all.concat().contains("USER"));
+        let unknown = steps(ConnectErrorKind::SudoRefused, None).concat();
+        assert!(unknown.contains("ssh -G 10.0.0.5"), "{unknown}");
+        let login = steps(ConnectErrorKind::Authentication, Some("ops")).concat();
+        assert!(login.contains("ssh -p 2222 ops@10.0.0.5"), "{login}");
+    }
+}

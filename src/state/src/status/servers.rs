@@ -1,0 +1,669 @@
+//! Server status: combines SSH probes, the Node object and open runs into one condition.
+
+use std::{collections::HashMap, fmt};
+
+use jiff::{SignedDuration, Timestamp};
+use pooldeck_model::{
+    Capacity, ConnectErrorKind, Maintenance, NodeStatus, PoolName, Role, RunId, ServerName,
+    ServerState,
+    cluster::cluster_health::PressureKind,
+    health::{Explanation, Fault, FaultKind, PoolHealth, Remedy},
+    hint, server_state, suggest,
+    usage::{MAX_AGE, Utilization},
+};
+use pooldeck_planner::{
+    ops::{Request, repair},
+    plan::{Action, procedures::warm},
+    steps::NodeEffect,
+};
+
+use super::{
+    Health,
+    downtime::{SETTLE_TIME, is_changing, is_incomplete, is_rebooting, just_ended},
+};
+use crate::{
+    run::{Direction, Run, StepState},
+    store::{failover::HostRole, snapshot::Snapshot},
+};
+
+/// Time for a change to a Node to reach the store through the cluster watch.
+const WATCH_DELAY: SignedDuration = SignedDuration::from_secs(10);
+/// How long a remedy that did not help is not recommended again.
+const FAILED_REMEDY_MEMORY: SignedDuration = SignedDuration::from_hours(1);
+
+/// Returns whether a measurement taken at `observed` may still be shown as a number.
+pub fn is_recent(observed: Timestamp, now: Timestamp) -> bool {
+    now.duration_since(observed) < MAX_AGE
+}
+
+/// The most important fact about a server right now. `Display` gives its table label.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ServerCondition {
+    Ok,
+    /// A spare that has the packages and images of a pool, or those that the inventory names.
+    Warm,
+    /// A spare that only the pools of a scoped token can use.
+    Restricted,
+    Disabled,
+    /// Disabled, and runs the captain.
+    CaptainHost,
+    /// Disabled, and runs a member of the etcd store.
+    StoreHost,
+    Maintenance,
+    /// A spare that is powered off until a run needs it.
+    Standby,
+    /// Powered off by a shutdown. It stays off, and raises no alerts, until an operator starts it.
+    ShutDown,
+    InUse,
+    Foreign,
+    NeedsCleanup,
+    Quarantined,
+    Ineligible,
+    /// Reserved by a run that has not started on it.
+    Queued,
+    Joining,
+    Leaving,
+    /// Between two steps, or a finished change has not been observed yet.
+    Changing,
+    /// Executing this step.
+    Running(Action),
+    RollingBack,
+    /// Its run is waiting for a precondition or for an operator.
+    Waiting,
+    /// There is no recent probe result.
+    PendingProbe,
+    /// Unreachable during a suspected network partition.
+    Partitioned,
+    /// SSH works, but the Node cannot be read.
+    ApiUnreachable,
+    ConnectFailed(ConnectErrorKind),
+    /// Unreachable over SSH and NotReady.
+    Down,
+    /// A pool member with this fault.
+    Fault(FaultKind),
+    /// NotReady only because the operator has yet to install a CNI.
+    AwaitingCni,
+    Pressure(PressureKind),
+    /// Cordoned outside a maintenance window.
+    Cordoned,
+    /// Schedulable during a maintenance window.
+    NotCordoned,
+    /// A pool member that was removed from the inventory.
+    NotListed,
+}
+
+impl ServerCondition {
+    pub fn health(self) -> Health {
+        self.describe().0
+    }
+
+    pub fn label(self) -> &'static str {
+        self.describe().1
+    }
+
+    fn describe(self) -> (Health, &'static str) {
+        match self {
+            Self::Ok => (Health::Ok, "ready"),
+            Self::Warm => (Health::Ok, "warm"),
+            Self::Restricted => (Health::Ok, "restricted"),
+            Self::Disabled => (Health::Disabled, "disabled"),
+            Self::CaptainHost => (Health::Disabled, "captain host"),
+            Self::StoreHost => (Health::Disabled, "store host"),
+            Self::Maintenance => (Health::Maintenance, "maintenance"),
+            Self::Standby => (Health::Ok, "standby"),
+            Self::ShutDown => (Health::Maintenance, "shut down"),
+            Self::InUse => (Health::Unavailable, "in use"),
+            Self::Foreign => (Health::Unavailable, "foreign"),
+            Self::NeedsCleanup => (Health::Unavailable, "needs cleanup"),
+            Self::Quarantined => (Health::Unavailable, "quarantined"),
+            Self::Ineligible => (Health::Unavailable, "ineligible"),
+            Self::Queued => (Health::Changing, "queued"),
+            Self::Joining => (Health::Changing, "joining"),
+            Self::Leaving => (Health::Changing, "leaving"),
+            Self::Changing => (Health::Changing, "changing"),
+            Self::Running(action) => (Health::Changing, action.spec().label),
+            Self::RollingBack => (Health::Changing, "rolling back"),
+            Self::Waiting => (Health::Degraded, "waiting"),
+            Self::PendingProbe => (Health::Unknown, "pending probe"),
+            Self::Partitioned => (Health::Unknown, "unknown"),
+            Self::ApiUnreachable => (Health::Unknown, "no API"),
+            Self::ConnectFailed(kind) => (Health::Degraded, kind.label()),
+            Self::Down => (Health::Down, "down"),
+            Self::Fault(kind) => (Health::Degraded, kind.label()),
+            Self::AwaitingCni => (Health::Changing, "no CNI"),
+            Self::Pressure(kind) => (Health::Degraded, kind.label()),
+            Self::Cordoned => (Health::Degraded, "cordoned"),
+            Self::NotCordoned => (Health::Degraded, "not cordoned"),
+            Self::NotListed => (Health::Degraded, "not listed"),
+        }
+    }
+}
+
+impl fmt::Display for ServerCondition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.label())
+    }
+}
+
+/// Derived status of one server.
+#[derive(Debug, Clone)]
+pub struct ServerRow {
+    pub name: ServerName,
+    pub pool: Option<PoolName>,
+    pub role: Option<Role>,
+    pub health: Health,
+    pub condition: ServerCondition,
+    /// The cause and remedy of [`ServerCondition::Fault`].
+    pub fault: Option<Fault>,
+    /// When the connection error, fault or node pressure began.
+    pub since: Option<Timestamp>,
+    /// Availability for planning.
+    pub state: ServerState,
+    /// The pools that this spare can join without downloading anything.
+    pub warm_for: Vec<PoolName>,
+    /// The number of pending OS updates of a pool member. `None` if unknown.
+    pub os_updates: Option<usize>,
+    pub reboot_required: bool,
+    /// Probed hardware, or else the hardware recorded when the server joined.
+    pub capacity: Option<Capacity>,
+    /// Unknown while the server is unreachable.
+    pub usage: Utilization,
+    pub zone: Option<String>,
+    /// For example `debian12`; empty before the first probe.
+    pub os: String,
+    /// Time of the last successful probe.
+    pub last_seen: Option<Timestamp>,
+    /// The maintenance window, which may have expired.
+    pub maintenance: Option<Maintenance>,
+    /// Became unreachable together with many other servers or with the captain's gateway.
+    pub partitioned: bool,
+}
+
+impl ServerRow {
+    /// `activity` is this server's entry in [`activities`].
+    pub(super) fn new(
+        snapshot: &Snapshot,
+        activity: Option<ServerCondition>,
+        name: &ServerName,
+        now: Timestamp,
+    ) -> Self {
+        let fleet = &snapshot.fleet;
+        let observed = snapshot.observed.servers.get(name);
+        let error = observed.and_then(|it| it.error.as_ref());
+        let facts = observed.and_then(|it| it.facts.as_ref());
+        let last_seen = observed.and_then(|it| it.last_seen);
+        let pool = fleet.pool_of(name);
+        let member = pool.and_then(|pool| pool.members.get(name));
+        let state = server_state(fleet, observed, name, now);
+        let in_maintenance = fleet.maintenance(name, now).is_some();
+        let is_off = fleet.powered_off.contains_key(name);
+        let partition = snapshot
+            .captain
+            .as_ref()
+            .and_then(|it| it.partition.as_ref());
+        // A partition does not explain a server that was never reachable.
+        let partitioned = last_seen.is_some()
+            && !in_maintenance
+            && !is_off
+            && partition
+                .zip(error)
+                .is_some_and(|(partition, error)| partition.explains(error));
+        let connect_failed = error.map(|error| ServerCondition::ConnectFailed(error.kind));
+        let warm_for = facts
+            .filter(|_| state == ServerState::Spare)
+            .and_then(|facts| warm::pools(fleet, name, facts));
+        let fault = pool.and_then(|pool| {
+            PoolHealth::new(fleet, &snapshot.observed, pool, now).node_fault(name)
+        });
+        let fault = fault.filter(|it| it.is_persistent(now));
+        let fault = fault.or_else(|| failed_test(snapshot, &pool?.name, name));
+        let fault_kind = fault.as_ref().map(|it| it.kind);
+        let condition = match &state {
+            ServerState::Disabled => match snapshot.host_role(name) {
+                Some(HostRole::Captain) => ServerCondition::CaptainHost,
+                Some(HostRole::Store) => ServerCondition::StoreHost,
+                None => ServerCondition::Disabled,
+            },
+            ServerState::Maintenance(_) => ServerCondition::Maintenance,
+            ServerState::Standby => ServerCondition::Standby,
+            ServerState::ShutDown => ServerCondition::ShutDown,
+            ServerState::Busy(run) if is_switching_power(snapshot, *run, name) => match activity {
+                Some(activity) => activity,
+                None if is_off => ServerCondition::ShutDown,
+                None => ServerCondition::Changing,
+            },
+            ServerState::Busy(_) | ServerState::Member(_) if is_off => ServerCondition::ShutDown,
+            _ if partitioned => ServerCondition::Partitioned,
+            ServerState::Busy(run) => match (activity, pool) {
+                (Some(activity), _)
+                    if error.is_none()
+                        && (fault.is_none() || explains_faults(snapshot, *run, name, now)) =>
+                {
+                    activity
+                }
+                (_, Some(pool)) => member_condition(snapshot, &pool.name, name, fault_kind, now),
+                (_, None) => connect_failed.unwrap_or(ServerCondition::Queued),
+            },
+            ServerState::Member(pool) if in_maintenance => {
+                maintenance_condition(snapshot, pool, name)
+            }
+            ServerState::Member(pool) => member_condition(snapshot, pool, name, fault_kind, now),
+            ServerState::Unknown(_) => connect_failed.unwrap_or(ServerCondition::PendingProbe),
+            ServerState::InUse(_) => ServerCondition::InUse,
+            ServerState::Foreign(_) => ServerCondition::Foreign,
+            ServerState::NeedsCleanup(_)
+                if error.is_some() && fleet.quarantined.contains_key(name) =>
+            {
+                ServerCondition::Quarantined
+            }
+            ServerState::Quarantined(_) => ServerCondition::Quarantined,
+            ServerState::NeedsCleanup(_) => ServerCondition::NeedsCleanup,
+            ServerState::Ineligible(_) => ServerCondition::Ineligible,
+            ServerState::Spare if fleet.tenancies.contains_key(name) => ServerCondition::Restricted,
+            ServerState::Spare if warm_for.is_some() => ServerCondition::Warm,
+            ServerState::Spare => ServerCondition::Ok,
+        };
+        let condition = if is_planned(snapshot, name, condition, now) {
+            activity.unwrap_or(ServerCondition::Changing)
+        } else {
+            condition
+        };
+        let fault = fault.filter(|it| condition == ServerCondition::Fault(it.kind));
+        let fault = fault.map(|fault| without_failed_remedy(snapshot, name, fault, now));
+        let node_since = || {
+            let node = node(snapshot, &pool?.name, name)?;
+            if condition == ServerCondition::Fault(FaultKind::NotReady) {
+                return node.not_ready_since;
+            }
+            let mut pressures = node.pressures.iter();
+            pressures
+                .find(|it| condition == ServerCondition::Pressure(it.kind))?
+                .since
+        };
+
+        Self {
+            name: name.clone(),
+            pool: pool.map(|pool| pool.name.clone()),
+            role: member.map(|member| member.role),
+            health: condition.health(),
+            condition,
+            since: error
+                .map(|error| error.since)
+                .or_else(node_since)
+                .or(fault.as_ref().and_then(|it| it.since)),
+            fault,
+            state,
+            warm_for: warm_for.unwrap_or_default(),
+            os_updates: (observed.filter(|_| member.is_some()))
+                .and_then(|it| Some(it.packages.as_ref()?.updates.as_ref().ok()?.count)),
+            reboot_required: facts.is_some_and(|it| it.reboot_required),
+            capacity: facts
+                .map(|facts| facts.capacity)
+                .or(member.map(|member| member.capacity)),
+            usage: observed
+                .map(|it| Utilization::of_server(it, now))
+                .unwrap_or_default(),
+            zone: fleet.servers.get(name).and_then(|it| it.zone.clone()),
+            os: facts.map(|facts| facts.os.clone()).unwrap_or_default(),
+            last_seen,
+            maintenance: fleet.maintenance_windows.get(name).cloned(),
+            partitioned,
+        }
+    }
+
+    /// Describes what is wrong with the server, without its age or pool: `SSH unreachable`.
+    pub fn failure(&self) -> &str {
+        if let Some(fault) = &self.fault {
+            return &fault.cause;
+        }
+        match self.condition {
+            ServerCondition::Down => "NotReady and SSH unreachable",
+            ServerCondition::ConnectFailed(kind) => match kind {
+                ConnectErrorKind::Unreachable => "SSH unreachable",
+                ConnectErrorKind::Disconnected => "SSH disconnected",
+                ConnectErrorKind::Authentication => "SSH authentication failing",
+                ConnectErrorKind::HostKeyUnknown => "SSH host key unknown",
+                ConnectErrorKind::HostKeyChanged => "SSH host key mismatch",
+                ConnectErrorKind::InvalidResponse => "invalid probe response",
+                ConnectErrorKind::MachineIdMismatch => "machine ID mismatch",
+                other => other.label(),
+            },
+            ServerCondition::NotCordoned => "not cordoned during maintenance",
+            ServerCondition::NotListed => "not listed in the inventory",
+            other => other.label(),
+        }
+    }
+
+    /// Summarizes what the server needs: `12`, `12, reboot`, `reboot` or `0`. `None` if unknown.
+    pub fn updates_label(&self) -> Option<String> {
+        super::upgrades::updates_label(self.os_updates, self.reboot_required)
+    }
+
+    /// Names the pools that a warm spare is warm for.
+    pub fn describe_warm(&self) -> Option<String> {
+        let pools: Vec<_> = self.warm_for.iter().map(PoolName::as_str).collect();
+        (self.condition == ServerCondition::Warm).then(|| {
+            if pools.is_empty() {
+                "new pools".to_owned()
+            } else {
+                pools.join(", ")
+            }
+        })
+    }
+
+    /// Returns the number of GPUs, or `None` if there are none.
+    pub fn gpus(&self) -> Option<u32> {
+        self.capacity.map(|it| it.gpus).filter(|it| *it > 0)
+    }
+
+    /// Returns whether the server can join a pool, if necessary after it is woken.
+    pub fn is_spare(&self) -> bool {
+        matches!(self.state, ServerState::Spare | ServerState::Standby)
+    }
+
+    /// Returns the text of the STATE column. A healthy server outside a pool is `spare`.
+    pub fn state_label(&self) -> &'static str {
+        match self.condition {
+            ServerCondition::Ok if self.pool.is_none() => "spare",
+            condition => condition.label(),
+        }
+    }
+
+    /// Returns whether the server is enabled and in no pool, whether or not it is usable.
+    pub fn is_free(&self) -> bool {
+        self.pool.is_none() && self.state != ServerState::Disabled
+    }
+
+    pub fn in_maintenance(&self) -> bool {
+        self.condition == ServerCondition::Maintenance
+    }
+
+    /// Returns the open run that has reserved the server.
+    pub const fn active_run(&self) -> Option<RunId> {
+        match self.state {
+            ServerState::Busy(run) => Some(run),
+            _ => None,
+        }
+    }
+}
+
+/// Returns whether an open run is shutting the server down, starting it or waking it. A run that is paused
+/// explains nothing, because it has no deadline.
+fn is_switching_power(snapshot: &Snapshot, run: RunId, name: &ServerName) -> bool {
+    let run = snapshot.runs.get(&run).filter(|run| !run.is_stuck());
+    run.is_some_and(|run| {
+        run.steps_on(name).any(|(step, progress)| {
+            let is_settling = progress.ended_at.is_none() || run.plan().policy.power.is_some();
+            step.switches_power() && !progress.has_failed && is_settling
+        })
+    })
+}
+
+/// Returns whether any fault of a server is expected at this point of its open run.
+fn explains_faults(snapshot: &Snapshot, run: RunId, name: &ServerName, now: Timestamp) -> bool {
+    let is_moving = snapshot.runs.get(&run).is_some_and(|run| {
+        let policy = &run.plan().policy;
+        policy.joining.contains(name) || run.has_left(name)
+    });
+    let pool = snapshot.fleet.pool_of(name);
+    is_moving
+        || is_changing(snapshot, name, now)
+        || pool.is_some_and(|it| is_incomplete(snapshot, it))
+}
+
+/// Returns the fault of a node that has failed `pool test`, until it passes a test or joins again.
+fn failed_test(snapshot: &Snapshot, pool: &PoolName, name: &ServerName) -> Option<Fault> {
+    let is_test =
+        |run: &&Run| matches!(&run.plan().request, Request::TestPool(test) if test.pool == *pool);
+    let (run, reason) = snapshot
+        .runs
+        .values()
+        .rev()
+        .filter(is_test)
+        .find_map(|run| {
+            run.steps_on(name)
+                .find_map(|(_, progress)| match &progress.state {
+                    StepState::Failed { reason } => Some((run, reason)),
+                    _ => None,
+                })
+        })?;
+    let has_passed = |later: &Run| {
+        let mut steps = later.steps_on(name);
+        later.plan().policy.joining.contains(name)
+            || steps.any(|(step, progress)| {
+                step.is_node_test() && progress.state == StepState::Verified
+            })
+    };
+    let (id, mut later) = (run.id(), snapshot.runs.range(run.id()..));
+    (!later.any(|(_, later)| has_passed(later))).then(|| Fault {
+        kind: FaultKind::PodNetwork,
+        pool: pool.clone(),
+        server: Some(name.clone()),
+        cause: format!("it failed its test in run {id}: {}", reason.message),
+        remedy: Remedy::Manual(hint!(
+            "fix the cause in `pooldeck run show {id}`, then run {}",
+            suggest!("pool test", "{pool} --server {name}")
+        )),
+        explanation: Explanation::None,
+        evidence: Vec::new(),
+        changed_files: Vec::new(),
+        since: Some(run.last_event_at),
+    })
+}
+
+/// Replaces the fault's remedy with the next action, if a recent repair has applied it without effect.
+fn without_failed_remedy(
+    snapshot: &Snapshot,
+    name: &ServerName,
+    fault: Fault,
+    now: Timestamp,
+) -> Fault {
+    let Some(remedy) = fault.remedy.on_node() else {
+        return fault;
+    };
+    let mut runs = snapshot.runs.values().rev();
+    let last = runs.find(|run| run.plan().request.heal_target() == Some(name));
+    let failed = last.filter(|run| {
+        // A complete repair has verified the files, so they were changed again since.
+        let has_outlasted = fault.changed_files.is_empty()
+            && fault.since.is_some_and(|since| since < run.record.accepted)
+            && now.duration_since(run.last_event_at) > SETTLE_TIME;
+        repair::applies(run.plan(), name, remedy)
+            && now.duration_since(run.last_event_at) < FAILED_REMEDY_MEMORY
+            && (run.has_failed() || run.is_complete() && has_outlasted)
+    });
+    let Some(id) = failed.map(Run::id) else {
+        return fault;
+    };
+    let first = match &fault.remedy {
+        Remedy::After(action, _) => hint!("{}; ", action),
+        _ => pooldeck_model::Hint::default(),
+    };
+    let text = hint!(
+        "{}run {id} has already tried to {}; see `pooldeck run show {id}` and `pooldeck pool logs {}`, or run {}",
+        first,
+        remedy.label().to_string(),
+        fault.pool.to_string(),
+        suggest!("server replace", "{name}")
+    );
+    Fault {
+        remedy: Remedy::Manual(text),
+        ..fault
+    }
+}
+
+/// Returns whether an unhealthy condition is the intended effect of a run.
+fn is_planned(
+    snapshot: &Snapshot,
+    name: &ServerName,
+    condition: ServerCondition,
+    now: Timestamp,
+) -> bool {
+    match condition {
+        ServerCondition::Cordoned => is_cordoned_by_run(snapshot, name, now),
+        ServerCondition::Down | ServerCondition::Fault(FaultKind::NotReady) => {
+            is_rebooting(snapshot, name, now)
+        }
+        ServerCondition::Fault(_) => is_changing(snapshot, name, now),
+        ServerCondition::ConnectFailed(kind) => {
+            kind.is_offline() && is_rebooting(snapshot, name, now)
+        }
+        _ => false,
+    }
+}
+
+/// Returns whether an open run holds the node's cordon or has only just removed it.
+fn is_cordoned_by_run(snapshot: &Snapshot, name: &ServerName, now: Timestamp) -> bool {
+    let runs = &snapshot.runs;
+    let mut idle = snapshot
+        .fleet
+        .idle_runs
+        .keys()
+        .filter_map(|id| runs.get(id));
+    if idle.any(|run| run.cordoned().contains(name)) {
+        return true;
+    }
+    let Some(run) = snapshot.fleet.busy.get(name).and_then(|id| runs.get(id)) else {
+        return false;
+    };
+    let mut held = false;
+    for (step, progress) in run.steps_on(name) {
+        match (step.effect(), &progress.state) {
+            (NodeEffect::Cordons, StepState::Verified) => held = progress.changes,
+            (NodeEffect::Cordons, StepState::Undone)
+            | (NodeEffect::Uncordons, StepState::Verified) => held = just_ended(progress, now),
+            _ => (),
+        }
+    }
+    held
+}
+
+fn node<'a>(snapshot: &'a Snapshot, pool: &PoolName, name: &ServerName) -> Option<&'a NodeStatus> {
+    snapshot.observed.pools.get(pool)?.nodes.get(name.as_str())
+}
+
+fn member_condition(
+    snapshot: &Snapshot,
+    pool: &PoolName,
+    name: &ServerName,
+    fault: Option<FaultKind>,
+    now: Timestamp,
+) -> ServerCondition {
+    use ServerCondition as C;
+
+    let fleet = &snapshot.fleet;
+    let observed = snapshot.observed.servers.get(name);
+    let cluster = snapshot.observed.pools.get(pool);
+    let watched_at = cluster.and_then(|cluster| cluster.last_seen);
+    let node = node(snapshot, pool, name);
+    if let Some(error) = observed.and_then(|it| it.error.as_ref()) {
+        // `Down` needs two independent signals: SSH and the Node.
+        let not_ready = watched_at.is_some() && node.is_none_or(|node| !node.is_kubelet_up());
+        return if error.kind.is_offline() && not_ready {
+            C::Down
+        } else {
+            C::ConnectFailed(error.kind)
+        };
+    }
+    let stale_after = fleet.stale_after();
+    let probed_at = observed.and_then(|it| it.last_seen);
+    if probed_at.is_none_or(|at| now.duration_since(at) > stale_after) {
+        return C::PendingProbe;
+    }
+    let pressure = node.and_then(|node| node.pressures.iter().min_by_key(|it| it.kind.label()));
+    let condition = match (node, pressure) {
+        _ if let Some(kind) = fault => C::Fault(kind),
+        (Some(node), _) if node.lacks_cni && snapshot.observed.awaits_cni(&fleet.pools[pool]) => {
+            C::AwaitingCni
+        }
+        (_, Some(pressure)) => C::Pressure(pressure.kind),
+        (Some(node), _) if node.cordoned => C::Cordoned,
+        _ if !snapshot.is_listed(name) => C::NotListed,
+        _ => C::Ok,
+    };
+    let api_unreachable = cluster.is_some_and(|cluster| cluster.error.is_some());
+    // A run that just ended has verified the Node more recently than the watch has.
+    let watch_lags = fleet.released_at.get(name).is_some_and(|&released| {
+        now.duration_since(released) < WATCH_DELAY * 2
+            && watched_at.is_none_or(|at| at.duration_since(released) <= WATCH_DELAY)
+    });
+    match condition {
+        C::Ok | C::AwaitingCni | C::Cordoned if api_unreachable => C::ApiUnreachable,
+        C::Fault(FaultKind::NodeMissing) if watch_lags => C::Joining,
+        C::Fault(FaultKind::NotReady | FaultKind::Untested) | C::Cordoned if watch_lags => {
+            C::Changing
+        }
+        other => other,
+    }
+}
+
+fn maintenance_condition(
+    snapshot: &Snapshot,
+    pool: &PoolName,
+    name: &ServerName,
+) -> ServerCondition {
+    let window = snapshot.fleet.maintenance_windows.get(name);
+    let drained_at = window.and_then(|it| Some(snapshot.runs.get(&it.run?)?.last_event_at));
+    let watched_at = snapshot
+        .observed
+        .pools
+        .get(pool)
+        .and_then(|it| it.last_seen);
+    // Ignore a Node that was observed before the cordon could show.
+    let is_current = watched_at.is_some_and(|watched| {
+        drained_at.is_none_or(|at| WATCH_DELAY < watched.duration_since(at))
+    });
+    if is_current && node(snapshot, pool, name).is_some_and(NodeStatus::is_schedulable) {
+        ServerCondition::NotCordoned
+    } else {
+        ServerCondition::Maintenance
+    }
+}
+
+/// Returns what the open runs are doing to each server that they are working on.
+pub(super) fn activities(
+    snapshot: &Snapshot,
+    now: Timestamp,
+) -> HashMap<&ServerName, ServerCondition> {
+    let mut activities = HashMap::new();
+    for run in snapshot.runs.values().filter(|run| run.is_open()) {
+        let plan = run.plan();
+        let started = |server: &ServerName| {
+            run.progress()
+                .any(|(step, progress)| step.target == *server && progress.started_at.is_some())
+        };
+        // These apply between steps. Later insertions take precedence.
+        for server in plan.summary.incoming.iter().map(|it| &it.server) {
+            // The cluster watch reports a new Node a little after the run has verified it.
+            let settling = || run.steps_on(server).any(|(_, it)| just_ended(it, now));
+            if started(server) && (!run.has_joined(server) || settling()) {
+                activities.insert(server, ServerCondition::Joining);
+            }
+        }
+        if let Some(server) = plan.request.maintenance_target().filter(|it| started(it)) {
+            activities.insert(server, ServerCondition::Changing);
+        }
+        for server in plan.summary.outgoing.iter().map(|it| &it.server) {
+            if started(server) && run.direction(server) == Direction::Forward {
+                activities.insert(server, ServerCondition::Leaving);
+            }
+        }
+        for (step, progress) in run
+            .progress()
+            .filter(|(_, it)| super::runs::is_active(&it.state))
+        {
+            let undoing = matches!(
+                progress.state,
+                StepState::Undoing | StepState::UndoRetrying { .. }
+            );
+            let activity = if undoing || run.direction(&step.target) == Direction::Back {
+                ServerCondition::RollingBack
+            } else {
+                ServerCondition::Running(step.action)
+            };
+            activities.insert(&step.target, activity);
+        }
+        activities.extend(run.waiting.keys().map(|it| (it, ServerCondition::Waiting)));
+    }
+    activities
+}

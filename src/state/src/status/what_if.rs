@@ -1,0 +1,596 @@
+//! Predicts what happens to each pool if some servers or zones fail. Changes nothing.
+//!
+//! Pods are predicted by the scheduling simulation of the previews, and replacements are selected
+//! by the same functions as in auto-heal.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
+
+use jiff::Timestamp;
+use pooldeck_model::{
+    AutomationMode, Capacity, ClusterStatus, Diagnostic, ErrorKind, Pool, PoolName, Role,
+    ServerName,
+    cluster::{etcd::Voters, pods::Resources},
+    name::natural_cmp,
+    pool::automation::is_mass_failure,
+};
+use pooldeck_planner::{
+    ops::replace,
+    plan::{
+        PlanContext,
+        format::list,
+        pods::{PodImpact, Rescheduling, WorkloadResult},
+        procedures::control_planes,
+        sizing::{
+            candidates::{Candidate, Survey},
+            placement,
+        },
+    },
+};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    Health, ServerRow,
+    format::count,
+    resilience::{keeps_control_plane, sum},
+    workloads::WorkloadTable,
+};
+use crate::{status::FleetStatus, store::heartbeat::CaptainStatus};
+
+/// Maximum number of server names in the text of one finding.
+const LISTED: usize = 5;
+const MASS_FAILURE: &str = "auto-heal stops in an outage this large";
+/// Warning for a prediction that was made from only the pools in an API token's scope.
+pub const SCOPE_WARNING: &str = "pools outside this token's scope may take the spares first";
+
+/// The zones and servers that fail together.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, JsonSchema, clap::Args)]
+#[serde(default, deny_unknown_fields)]
+#[group(required = true, multiple = true)]
+pub struct Failure {
+    /// Zones whose servers all fail
+    #[arg(long = "zone", value_name = "ZONE", num_args = 1..)]
+    pub zones: Vec<String>,
+    /// Servers that fail
+    #[arg(long = "server", value_name = "NAME", num_args = 1..)]
+    pub servers: Vec<ServerName>,
+}
+
+impl Failure {
+    /// Formats as `r1 fails` or `r1, s07 fail`.
+    pub fn describe(&self) -> String {
+        let servers = self.servers.iter().map(ServerName::as_str);
+        let names: Vec<_> = self
+            .zones
+            .iter()
+            .map(String::as_str)
+            .chain(servers)
+            .collect();
+        let verb = if names.len() == 1 { "fails" } else { "fail" };
+        format!("{} {verb}", list(names, 3))
+    }
+
+    /// Returns the named servers and those in the named zones, or an error for an unknown name.
+    fn resolve(&self, status: &FleetStatus) -> Result<BTreeSet<ServerName>, Diagnostic> {
+        let not_found = |message: String, hint: String| {
+            Diagnostic::new(ErrorKind::NotFound, message).with_hint(hint)
+        };
+        let mut failed = BTreeSet::new();
+        for name in &self.servers {
+            let row = status.server(name).ok_or_else(|| {
+                let hint = "run `pooldeck server list`".to_owned();
+                not_found(format!("server \"{name}\" not found"), hint)
+            })?;
+            failed.insert(row.name.clone());
+        }
+        let zones: BTreeSet<_> = status.servers.iter().flat_map(|it| &it.zone).collect();
+        if let Some(zone) = self.zones.iter().find(|it| !zones.contains(it)) {
+            let hint = if zones.is_empty() {
+                "set `pooldeck_zone` for the servers in the inventory".to_owned()
+            } else {
+                format!("the zones are {}", list(zones, 20))
+            };
+            let message = format!("zone \"{}\" not found", zone.escape_debug());
+            return Err(not_found(message, hint));
+        }
+        let in_zone = |row: &&ServerRow| row.zone.iter().any(|it| self.zones.contains(it));
+        failed.extend(
+            status
+                .servers
+                .iter()
+                .filter(in_zone)
+                .map(|it| it.name.clone()),
+        );
+        Ok(failed)
+    }
+}
+
+/// The predicted result of a [`Failure`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WhatIf {
+    /// Every server that fails, including spares.
+    pub failed: BTreeSet<ServerName>,
+    /// Whether the captain runs on a failed server, so that nothing heals unless another takes over.
+    pub stops_captain: bool,
+    /// The pools that lose a member, worst first.
+    pub pools: Vec<PoolOutcome>,
+    /// The other pools.
+    pub unaffected: Vec<PoolName>,
+}
+
+/// What a failure does to one pool.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PoolOutcome {
+    pub pool: PoolName,
+    /// The members that fail.
+    pub failed: Vec<ServerName>,
+    /// Whether etcd keeps quorum and an API server remains. `None` if etcd's state is unknown.
+    pub keeps_quorum: Option<bool>,
+    /// The etcd voters that remain. `None` if etcd is external or its state is unknown.
+    pub voters: Option<Voters>,
+    /// Whether the API endpoint is the address of a failed server, as in some adopted clusters.
+    pub loses_endpoint: bool,
+    /// Whether no Ready node is left for pods.
+    pub loses_all_nodes: bool,
+    /// Where the pods of the failed nodes go, provided that quorum is kept and before any spare
+    /// joins. `None` if the cluster's pods are unknown.
+    pub pods: Option<Rescheduling>,
+    /// `None` if the pool loses quorum or its API server is unreachable now.
+    pub healing: Option<Healing>,
+}
+
+/// The spares that would replace a pool's failed members.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, JsonSchema)]
+pub struct Healing {
+    /// The spares that would join the pool.
+    pub spares: BTreeSet<ServerName>,
+    /// The failed members for which no suitable spare is left.
+    pub unreplaced: Vec<ServerName>,
+    /// Whether a spare that this pool could use was assigned to another pool.
+    pub is_contested: bool,
+    /// Why auto-heal would not start the replacements by itself. `null` if it would.
+    pub manual_because: Option<String>,
+}
+
+impl WhatIf {
+    /// Predicts the result of `failure` from the current observations.
+    ///
+    /// # Errors
+    /// [`ErrorKind::NotFound`] if a server or zone is not in the inventory.
+    pub fn new(
+        status: &FleetStatus,
+        failure: &Failure,
+        now: Timestamp,
+    ) -> Result<Self, Diagnostic> {
+        let failed = failure.resolve(status)?;
+        let (snapshot, fleet) = (&status.snapshot, &status.snapshot.fleet);
+        let site = snapshot.captain.as_ref().map(CaptainStatus::site);
+        let site = site.unwrap_or_default();
+        let context = PlanContext {
+            fleet,
+            observed: &snapshot.observed,
+            now,
+            site: &site,
+            simulates_drains: true,
+        };
+        let mut spares = context.survey();
+        spares.candidates.retain(|it| !failed.contains(it.name()));
+        let enabled = failed.iter().filter(|it| snapshot.is_enabled(it)).count();
+        let machine = |name| context.facts(name)?.machine.as_ref();
+        let stops_captain =
+            (failed.iter().filter_map(machine)).any(|it| site.machine.as_ref() == Some(it));
+        let mut healer = Healer {
+            snapshot,
+            context,
+            spares,
+            taken: BTreeSet::new(),
+            halted: [
+                (stops_captain, "the captain is down"),
+                (snapshot.stop.is_some(), "an emergency stop is set"),
+                (is_mass_failure(enabled, status.enabled), MASS_FAILURE),
+            ]
+            .into_iter()
+            .find_map(|(applies, reason)| applies.then_some(reason)),
+        };
+
+        // Pools get spares by descending priority. Those with auto-heal off come last.
+        let mut by_priority: Vec<_> = fleet.pools.values().collect();
+        by_priority.sort_by_key(|it| {
+            let is_off = it.automation.auto_heal == AutomationMode::Off;
+            (is_off, Reverse(it.automation.priority))
+        });
+        let (mut pools, mut unaffected) = (Vec::new(), Vec::new());
+        for pool in by_priority {
+            // A pool that already has failed members needs spares too.
+            let outcome = PoolOutcome::new(status, &mut healer, pool, &failed);
+            if outcome.failed.is_empty() {
+                unaffected.push(outcome.pool);
+            } else {
+                pools.push(outcome);
+            }
+        }
+        pools.sort_by_cached_key(|it| (Reverse(it.health()), it.pool.clone()));
+        unaffected.sort();
+        Ok(Self {
+            failed,
+            stops_captain,
+            pools,
+            unaffected,
+        })
+    }
+
+    /// Returns the findings that concern no single affected pool.
+    pub fn findings(&self) -> Vec<(Health, String)> {
+        let captain = self.stops_captain.then(|| {
+            let text = "The captain stops, so nothing heals unless a standby captain takes over";
+            (Health::Down, text.to_owned())
+        });
+        let unaffected = (!self.unaffected.is_empty()).then(|| {
+            let names = list(&self.unaffected, 20);
+            (Health::Ok, format!("Not affected: {names}"))
+        });
+        captain.into_iter().chain(unaffected).collect()
+    }
+}
+
+impl PoolOutcome {
+    fn new(
+        status: &FleetStatus,
+        healer: &mut Healer<'_>,
+        pool: &Pool,
+        failed: &BTreeSet<ServerName>,
+    ) -> Self {
+        let context = healer.context;
+        let down: Vec<_> = pool
+            .members
+            .keys()
+            .filter(|it| failed.contains(*it))
+            .collect();
+        let row = status.pool(&pool.name);
+        let etcd = row.and_then(|it| it.etcd.as_ref());
+        // The row has no readiness while the observations are stale.
+        let cluster = row
+            .and_then(|it| it.workers_ready)
+            .and_then(|_| context.cluster(pool).ok());
+        let keeps_quorum = match cluster {
+            Some(cluster) => keeps_control_plane(pool, cluster, etcd, &down),
+            None => (pool.with_role(Role::ControlPlane))
+                .all(|(name, _)| failed.contains(name))
+                .then_some(false),
+        };
+        let members: Vec<_> = down.iter().copied().cloned().collect();
+        let mut nodes = pool.workload_nodes().map(|(name, _)| name).peekable();
+        let is_lost = |name: &ServerName| {
+            let node = cluster.and_then(|it| it.nodes.get(name.as_str()));
+            failed.contains(name) || node.is_some_and(|node| !node.ready || node.cordoned)
+        };
+        let loses_endpoint = pool.endpoint_owner().is_some_and(|it| failed.contains(it));
+        Self {
+            loses_endpoint,
+            pool: pool.name.clone(),
+            keeps_quorum,
+            voters: etcd.map(|it| it.voters_without(pool, &down)),
+            loses_all_nodes: nodes.peek().is_some() && nodes.all(is_lost),
+            pods: cluster
+                .filter(|_| !members.is_empty())
+                .and_then(|_| PodImpact::failure(&context, pool, &members).rescheduling),
+            healing: cluster
+                .filter(|_| keeps_quorum != Some(false) && !loses_endpoint)
+                .map(|cluster| healer.heal(pool, cluster, failed)),
+            failed: members,
+        }
+    }
+
+    /// Returns whether the nodes lose the Kubernetes API, so that no pod is replaced.
+    pub fn loses_api(&self) -> bool {
+        self.keeps_quorum == Some(false) || self.loses_endpoint
+    }
+
+    /// Returns `Down` if the pool stops working, and otherwise the worst of its findings, at most
+    /// `Degraded`.
+    pub fn health(&self) -> Health {
+        if self.loses_api() || self.loses_all_nodes {
+            return Health::Down;
+        }
+        let worst = self.findings().into_iter().map(|(health, _)| health).max();
+        worst.unwrap_or(Health::Ok).min(Health::Degraded)
+    }
+
+    /// Formats as `web goes down (loses s01, s02)`.
+    pub fn title(&self) -> String {
+        let result = match self.health() {
+            Health::Down => "goes down",
+            Health::Degraded => "is degraded",
+            Health::Ok => "survives",
+            _ => "may be affected",
+        };
+        format!("{} {result} (loses {})", self.pool, list(&self.failed, 3))
+    }
+
+    /// Describes the effect on the control plane, on pods and on healing, in that order.
+    pub fn findings(&self) -> Vec<(Health, String)> {
+        let remaining = self
+            .voters
+            .map_or(String::new(), |it| format!(": {it} remain"));
+        let quorum = match (self.keeps_quorum, self.voters) {
+            (Some(true), None) => (
+                Health::Unknown,
+                "An API server remains, but external etcd is not checked".to_owned(),
+            ),
+            (Some(true), Some(_)) => (Health::Ok, format!("etcd keeps quorum{remaining}")),
+            (Some(false), None) => (Health::Down, "No control plane remains".to_owned()),
+            (Some(false), Some(_)) => (Health::Down, format!("etcd loses quorum{remaining}")),
+            (None, _) => (Health::Unknown, "The state of etcd is unknown".to_owned()),
+        };
+        let mut findings = vec![quorum];
+        if self.loses_endpoint {
+            let text = "The API endpoint is the address of a failed server";
+            findings.push((Health::Down, text.to_owned()));
+        }
+        if self.loses_api() {
+            let text = "Pods on the other nodes keep running, but nothing is rescheduled or healed until the control planes return or a backup is restored";
+            findings.push((Health::Down, text.to_owned()));
+            return findings;
+        }
+        findings.extend(self.pod_findings());
+        findings.extend(self.healing.iter().flat_map(Healing::findings));
+        findings
+    }
+
+    fn pod_findings(&self) -> Vec<(Health, String)> {
+        let Some(pods) = &self.pods else {
+            return vec![(Health::Unknown, "The effect on pods is unknown".to_owned())];
+        };
+        let workloads = || pods.workloads.iter();
+        let lose_data = workloads()
+            .filter(|it| it.loses_data || it.result() == WorkloadResult::Deleted)
+            .count();
+        let stop = workloads().filter(|it| it.unaffected == 0).count();
+        let waiting = workloads().filter(|it| it.awaits_node_deletion()).count();
+        let placement = if pods.pending > 0 {
+            let is_exact = workloads().all(|it| it.uncertain == 0);
+            let bound = if is_exact { "" } else { "At least " };
+            let (pending, all) = (pods.pending, count(pods.pods as usize, "pod"));
+            (
+                Health::Degraded,
+                format!(
+                    "{bound}{pending} of {all} cannot be rescheduled{}",
+                    pods.capacity_bound()
+                ),
+            )
+        } else if workloads().any(|it| it.uncertain > 0) {
+            (Health::Unknown, "Some pods may not find a node".to_owned())
+        } else if pods.pods == 0 {
+            (Health::Ok, "No pod needs another node".to_owned())
+        } else {
+            let all = count(pods.pods as usize, "pod");
+            (Health::Ok, format!("The other nodes have room for {all}"))
+        };
+        let losses = [
+            (stop, "Every replica stops"),
+            (
+                waiting,
+                "StatefulSet pods stay down until their Node is deleted",
+            ),
+            (lose_data, "Local data or pods are lost"),
+        ];
+        let losses = losses.into_iter().filter(|(workloads, _)| *workloads > 0);
+        let losses = losses.map(|(workloads, text)| {
+            (
+                Health::Degraded,
+                format!("{text} in {}", count(workloads, "workload")),
+            )
+        });
+        std::iter::once(placement).chain(losses).collect()
+    }
+
+    /// Returns the workloads with pods on the failed nodes, worst first.
+    pub fn workloads(&self) -> WorkloadTable {
+        let workloads = self.pods.as_ref().map_or(&[][..], |it| &it.workloads);
+        WorkloadTable::after_failure(workloads, !self.loses_api())
+    }
+}
+
+impl Healing {
+    fn findings(&self) -> Vec<(Health, String)> {
+        let mut findings = Vec::new();
+        if !self.unreplaced.is_empty() {
+            let names = list(&self.unreplaced, LISTED);
+            let cause = if self.is_contested {
+                "; other pools take theirs first"
+            } else {
+                ""
+            };
+            findings.push((
+                Health::Degraded,
+                format!("No spare is left for {names}{cause}"),
+            ));
+        }
+        if !self.spares.is_empty() {
+            let spares = list(&self.spares, LISTED);
+            findings.push(match &self.manual_because {
+                None => (Health::Ok, format!("Auto-heal adds {spares}")),
+                Some(reason) => (
+                    Health::Ok,
+                    format!("An operator can add {spares}; {reason}"),
+                ),
+            });
+        }
+        findings
+    }
+}
+
+/// Assigns the surviving spares to one pool after another.
+struct Healer<'a> {
+    snapshot: &'a crate::store::snapshot::Snapshot,
+    context: PlanContext<'a>,
+    spares: Survey<'a>,
+    /// The spares that earlier pools have taken.
+    taken: BTreeSet<ServerName>,
+    /// Why auto-heal would start nothing in any pool.
+    halted: Option<&'static str>,
+}
+
+impl Healer<'_> {
+    /// Selects replacements for the members in `failed` and those that are NotReady already.
+    fn heal(
+        &mut self,
+        pool: &Pool,
+        cluster: &ClusterStatus,
+        failed: &BTreeSet<ServerName>,
+    ) -> Healing {
+        let context = &self.context;
+        let down = |role| -> Vec<&ServerName> {
+            let needs_spare = |name: &&ServerName| {
+                let is_not_ready = cluster.nodes.get(name.as_str()).is_some_and(|it| !it.ready);
+                failed.contains(*name)
+                    || is_not_ready && !context.fleet.maintenance_windows.contains_key(*name)
+            };
+            pool.with_role(role)
+                .map(|(name, _)| name)
+                .filter(needs_spare)
+                .collect()
+        };
+        let (control_planes, workers) = (down(Role::ControlPlane), down(Role::Worker));
+        let mut healing = Healing::default();
+        if control_planes.is_empty() && workers.is_empty() {
+            return healing;
+        }
+        let mut survey = self.spares.clone();
+        placement::retain_compatible(context, pool, &mut survey);
+        let (contested, mut spares): (Vec<_>, Vec<_>) =
+            (survey.candidates.into_iter()).partition(|it| self.taken.contains(it.name()));
+        spares.sort_by_key(|it| !it.is_warm_for(pool));
+        let mut assign = |members: &[&ServerName], select: &dyn Fn(&[Candidate<'_>]) -> _| {
+            let selected: Option<BTreeSet<ServerName>> = select(&spares);
+            match selected {
+                Some(selected) => {
+                    spares.retain(|it| !selected.contains(it.name()));
+                    healing.spares.extend(selected);
+                }
+                None => healing.unreplaced.extend(members.iter().copied().cloned()),
+            }
+        };
+        if !control_planes.is_empty() {
+            assign(&control_planes, &|spares| {
+                context.require_managed_control_plane(pool).ok()?;
+                control_planes::replacements(context, pool, &control_planes, spares)
+            });
+        }
+        for name in &workers {
+            if replace::missing_capacity(context, pool, name) != Capacity::default() {
+                assign(&[name], &|spares| {
+                    replace::select(context, pool, name, spares)
+                });
+            }
+        }
+        self.taken.extend(healing.spares.iter().cloned());
+
+        healing.is_contested = !contested.is_empty();
+        healing.manual_because = self.manual_reason(pool, cluster, &control_planes, &workers);
+        healing
+    }
+
+    /// Returns why auto-heal would not replace all of these failed members by itself.
+    fn manual_reason(
+        &self,
+        pool: &Pool,
+        cluster: &ClusterStatus,
+        control_planes: &[&ServerName],
+        workers: &[&ServerName],
+    ) -> Option<String> {
+        let is_outage = is_mass_failure(workers.len(), pool.with_role(Role::Worker).count());
+        let halted = self.halted.or(is_outage.then_some(MASS_FAILURE));
+        let mode = pool.automation.auto_heal;
+        if let Some(reason) = halted.filter(|_| mode != AutomationMode::Off) {
+            return Some(reason.to_owned());
+        }
+        let outage = crate::rules::heal::Outage {
+            snapshot: self.snapshot,
+            context: &self.context,
+            pool,
+            cluster,
+            failed_control_planes: control_planes,
+        };
+        // All control planes count as one repair.
+        let repairs = control_planes.iter().map(|name| (0, name));
+        let first_worker = usize::from(!control_planes.is_empty());
+        repairs
+            .chain((first_worker..).zip(workers))
+            .find_map(|(earlier, name)| {
+                let reason = outage.inhibitor(name, earlier)?;
+                Some(match mode {
+                    AutomationMode::Auto => {
+                        format!("healing {name} is not automatic because {reason}")
+                    }
+                    _ => reason,
+                })
+            })
+    }
+}
+
+/// The unused capacity in one zone.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ZoneCapacity {
+    /// `None` for the servers without a zone.
+    pub zone: Option<String>,
+    /// The number of enabled servers and pool members.
+    pub servers: usize,
+    /// The total size of the spare servers.
+    pub spare: Capacity,
+    /// What pods could still request on the schedulable nodes. `None` if the API server of a pool
+    /// with nodes in the zone is unreachable.
+    pub unrequested: Option<Resources>,
+}
+
+impl ZoneCapacity {
+    /// Returns the unused capacity of `servers`, sorted by zone with those in no zone last.
+    pub fn of<'a>(status: &FleetStatus, servers: impl Iterator<Item = &'a ServerRow>) -> Vec<Self> {
+        let snapshot = &status.snapshot;
+        let mut zones: BTreeMap<&Option<String>, Vec<&ServerRow>> = BTreeMap::new();
+        for row in servers.filter(|it| it.pool.is_some() || snapshot.is_enabled(&it.name)) {
+            zones.entry(&row.zone).or_default().push(row);
+        }
+        let unrequested = |row: &&ServerRow| {
+            let pool = row
+                .pool
+                .as_ref()
+                .and_then(|it| snapshot.fleet.pools.get(it));
+            let Some(pool) = pool.filter(|it| row.role.is_some_and(|role| it.runs_workloads(role)))
+            else {
+                return Some(Resources::default());
+            };
+            status.pool(&pool.name)?.workers_ready?;
+            let node = snapshot
+                .observed
+                .pools
+                .get(&pool.name)?
+                .nodes
+                .get(row.name.as_str());
+            let free = node
+                .filter(|it| it.is_schedulable())
+                .map(|it| it.allocatable().saturating_sub(it.requested()));
+            Some(free.unwrap_or_default())
+        };
+        let capacity = |(zone, rows): (&Option<String>, Vec<&ServerRow>)| {
+            let parts: Option<Vec<_>> = rows.iter().map(unrequested).collect();
+            Self {
+                zone: zone.clone(),
+                servers: rows.len(),
+                spare: (rows.iter().filter(|it| it.is_spare()))
+                    .filter_map(|it| it.capacity)
+                    .sum(),
+                unrequested: parts.map(|it| sum(it.into_iter())),
+            }
+        };
+        let mut zones: Vec<_> = zones.into_iter().map(capacity).collect();
+        zones.sort_by(|a, b| match (&a.zone, &b.zone) {
+            (Some(a), Some(b)) => natural_cmp(a, b),
+            (a, b) => b.cmp(a),
+        });
+        zones
+    }
+}

@@ -1,0 +1,176 @@
+//! A bounded audit log of rejected commands and of operator actions that create no run.
+
+use std::{cmp::Reverse, collections::BTreeMap};
+
+use jiff::{SignedDuration, Timestamp};
+use pooldeck_model::{Actor, PoolName, ServerName, host::vm::VmCommand};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    Commit, Store, StoreError, command::CommandKind, metadata::MetadataUpdate, record::unique_name,
+    snapshot::Snapshot,
+};
+
+/// Key prefix of [`AuditEntry`] records.
+pub const AUDIT_PREFIX: &str = "audit/";
+
+/// Limits the log to a few hundred kilobytes.
+const MAX_ENTRIES: usize = 1000;
+/// Each API token has its own allowance, so that it cannot displace the entries of others.
+const MAX_TOKEN_ENTRIES: usize = 250;
+const RETENTION: SignedDuration = SignedDuration::from_hours(24 * 90);
+/// Texts are truncated because a rejection can list every server in the fleet.
+const MAX_TEXT_CHARS: usize = 300;
+
+/// One operator action. Never includes the text typed as confirmation.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AuditEntry {
+    pub by: Actor,
+    pub at: Timestamp,
+    /// The action in the imperative, such as `protect web`.
+    pub action: String,
+    /// Why the action was rejected, or `None` if it succeeded.
+    pub rejection: Option<String>,
+    /// The pool that the action concerns, or that its server was in.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pool: Option<PoolName>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub server: Option<ServerName>,
+}
+
+impl AuditEntry {
+    /// Creates an entry, keeping only the first line of `rejection`.
+    pub fn new(by: &Actor, at: Timestamp, action: String, rejection: Option<&str>) -> Self {
+        let first_line = |reason: &str| reason.lines().next().unwrap_or_default().to_owned();
+        // A newline in a rejected request would look like another entry.
+        let truncate = |text: String| {
+            let printable = text
+                .chars()
+                .map(|it| if it.is_control() { ' ' } else { it });
+            printable.take(MAX_TEXT_CHARS).collect()
+        };
+        Self {
+            by: by.clone(),
+            at,
+            action: truncate(action),
+            rejection: rejection.map(first_line).map(truncate),
+            pool: None,
+            server: None,
+        }
+    }
+
+    /// Sets the pool and the server that the timeline lists the entry under.
+    #[must_use]
+    pub fn about(self, pool: Option<&PoolName>, server: Option<&ServerName>) -> Self {
+        Self {
+            pool: pool.cloned(),
+            server: server.cloned(),
+            ..self
+        }
+    }
+
+    /// Sets the entry's pool and server to those that the command affects.
+    #[must_use]
+    pub fn about_command(self, kind: &CommandKind, snapshot: &Snapshot) -> Self {
+        use CommandKind as Kind;
+        use MetadataUpdate as Update;
+        let fleet = &snapshot.fleet;
+        let of_run = |id| snapshot.runs.get(id)?.plan().request.pool();
+        let (pool, server) = match kind {
+            Kind::Confirm(plan) => (plan.request.pool(), None),
+            Kind::Pause(id) | Kind::Resume(id) | Kind::Cancel(id) | Kind::Rollback(id) => {
+                (of_run(id), None)
+            }
+            Kind::Decide(answer) => (of_run(&answer.run), Some(&answer.server)),
+            Kind::SetPool(update) => (Some(&update.pool), None),
+            Kind::Access(pool, _) => (Some(pool), None),
+            Kind::CollectLogs(request) => (request.pool.as_ref(), None),
+            Kind::Trust(server)
+            | Kind::Forget(server)
+            | Kind::Release(server)
+            | Kind::Power { server, .. }
+            | Kind::Vm(VmCommand::Reconnect(server) | VmCommand::Delete { name: server, .. })
+            | Kind::UpdateMetadata(
+                Update::EndQuarantine(server)
+                | Update::Maintain { server, .. }
+                | Update::EndMaintenance(server),
+            ) => (None, Some(server)),
+            Kind::UpdateMetadata(
+                Update::Acknowledge { alert, .. } | Update::Unacknowledge(alert),
+            ) => (
+                fleet.pools.get(alert.subject()).map(|it| &it.name),
+                fleet.servers.get(alert.subject()).map(|it| &it.name),
+            ),
+            _ => (None, None),
+        };
+        self.about(pool.or_else(|| Some(&fleet.pool_of(server?)?.name)), server)
+    }
+
+    /// Commits the entry by itself, for an action that does not change the store.
+    pub fn write(&self, store: &dyn Store) -> Result<(), StoreError> {
+        let mut commit = Commit::default();
+        self.add_to(&mut commit, &unique_name(self.at))?;
+        store.commit(&commit)
+    }
+
+    /// Adds the entry under a unique `name` to the commit that performs the action.
+    pub fn add_to(&self, commit: &mut Commit, name: &str) -> Result<(), StoreError> {
+        let text = super::json(self)?;
+        commit
+            .writes
+            .insert(format!("{AUDIT_PREFIX}{name}"), Some(text));
+        Ok(())
+    }
+}
+
+/// Returns the names of entries that exceed the age or count limit.
+pub fn expired(entries: &BTreeMap<String, AuditEntry>, now: Timestamp) -> Vec<&str> {
+    let mut newest: Vec<_> = entries.iter().collect();
+    newest.sort_unstable_by_key(|(name, entry)| Reverse((entry.at, *name)));
+    let mut counts: BTreeMap<_, usize> = BTreeMap::new();
+    newest.retain(|(_, entry)| {
+        let token = entry.by.token();
+        // A token's rejected requests do not displace its changes either.
+        let class = token.map(|name| (name, entry.rejection.is_some()));
+        let count = counts.entry(class).or_default();
+        *count += 1;
+        let limit = token.map_or(MAX_ENTRIES, |_| MAX_TOKEN_ENTRIES);
+        limit < *count || RETENTION < now.duration_since(entry.at)
+    });
+    newest.into_iter().map(|(name, _)| &**name).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn expires_entries_by_age_and_count() {
+        let now = Timestamp::UNIX_EPOCH + RETENTION * 2;
+        let hours = |n: i32| now - SignedDuration::from_hours(1) * n;
+        let entry_aged = |n: i32| {
+            let entry = AuditEntry::new(&"ops1".into(), hours(n), "protect web".to_owned(), None);
+            (format!("{n}"), entry)
+        };
+        let few: BTreeMap<String, AuditEntry> = [0, 24 * 90, 24 * 90 + 1].map(entry_aged).into();
+        assert_eq!(expired(&few, now), ["2161"]);
+        let many: BTreeMap<String, AuditEntry> = (0..1002).map(entry_aged).collect();
+        assert_eq!(expired(&many, now), ["1000", "1001"]);
+    }
+
+    #[test]
+    fn token_cannot_displace_or_forge_entries() {
+        let at = |second| Timestamp::from_second(second).unwrap();
+        let (operator, token) = ("ops1".into(), Actor::Token("a".parse().unwrap()));
+        let entry = |by, second, rejection| {
+            let entry = AuditEntry::new(by, at(second), "a\nb".to_owned(), rejection);
+            (format!("{second}"), entry)
+        };
+        let mut entries = BTreeMap::from([entry(&operator, 0, None), entry(&token, 1, None)]);
+        entries.extend((2..1100).map(|second| entry(&token, second, Some("no"))));
+        let expired = expired(&entries, at(1100));
+        assert_eq!(expired.len(), 1098 - MAX_TOKEN_ENTRIES);
+        assert!(!expired.contains(&"0") && !expired.contains(&"1"));
+        assert_eq!(entries["0"].action, "a b");
+    }
+}

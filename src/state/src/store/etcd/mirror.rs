@@ -1,0 +1,174 @@
+//! This process's copy of the store, from which all reads are served.
+
+use std::{collections::BTreeMap, time::Instant};
+
+use etcd_client::KeyValue;
+use pooldeck_model::Epoch;
+
+use super::layout::{
+    self, CHECKPOINT, CHUNKS, Checkpoint, EPOCH, Entry, EpochRecord, HEAD, Head, Keys, LEADER, LOG,
+    Stored, damaged,
+};
+use crate::store::{
+    Commit, Revision, StoreError, Versioned,
+    upgrade::{FORMAT, OLDEST_FORMAT, format_error},
+};
+
+/// The keys below [`layout::META`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Meta {
+    pub head: Stored<Head>,
+    pub epoch: Stored<EpochRecord>,
+    pub checkpoint: Stored<Checkpoint>,
+    /// The ID of the captain's etcd lease, unless it has expired or was released.
+    pub lease: Option<i64>,
+}
+
+impl Meta {
+    fn decode(keys: &Keys, pairs: &[KeyValue]) -> Result<Self, StoreError> {
+        let find = |name| pairs.iter().find(|pair| keys.name(pair) == name);
+        let head = find(HEAD).ok_or_else(|| damaged(format!("`{}` is missing", keys.of(HEAD))))?;
+        let head = Stored::<Head>::decode(head)?;
+        if !(OLDEST_FORMAT..=FORMAT).contains(&head.value.format) {
+            return Err(format_error("the store", head.value.format));
+        }
+        Ok(Self {
+            head,
+            epoch: find(EPOCH)
+                .map(Stored::decode)
+                .transpose()?
+                .unwrap_or_default(),
+            checkpoint: find(CHECKPOINT)
+                .map(Stored::decode)
+                .transpose()?
+                .unwrap_or_default(),
+            lease: find(LEADER).map(KeyValue::lease),
+        })
+    }
+
+    /// Fails unless `epoch` is the latest and has not resigned.
+    pub fn fence(&self, epoch: Epoch) -> Result<(), StoreError> {
+        let latest = &self.epoch.value;
+        if latest.epoch == epoch && latest.held {
+            return Ok(());
+        }
+        Err(StoreError::Fenced {
+            current: latest.epoch,
+            stale: epoch,
+        })
+    }
+}
+
+/// An in-memory copy of the store's metadata and records.
+pub struct Mirror {
+    pub meta: Meta,
+    pub records: BTreeMap<String, Versioned>,
+    /// Counts the changes to `meta`.
+    pub version: u64,
+    /// About how many bytes the log has gained since the checkpoint.
+    pub log_bytes: usize,
+    /// When this copy was last known to be current.
+    pub confirmed: Instant,
+    /// Why the last attempt to update it failed, if it did.
+    pub error: Option<StoreError>,
+}
+
+impl Mirror {
+    /// Builds a mirror from the metadata, the chunks and the whole log.
+    pub fn load(keys: &Keys, pairs: &[KeyValue]) -> Result<Self, StoreError> {
+        let meta = Meta::decode(keys, pairs)?;
+        let Checkpoint { id, revision } = meta.checkpoint.value.clone();
+        let mut mirror = Self {
+            meta: meta.clone(),
+            records: BTreeMap::new(),
+            version: 0,
+            log_bytes: 0,
+            confirmed: Instant::now(),
+            error: None,
+        };
+        if meta.checkpoint.modified != 0 {
+            let directory = format!("{CHUNKS}{id}/");
+            let chunks = pairs
+                .iter()
+                .filter(|it| keys.name(it).starts_with(&directory));
+            let chunks: Vec<_> = chunks.map(KeyValue::value).collect();
+            mirror.records = layout::decode(&chunks.concat())?;
+        }
+        mirror.meta.head.value.revision = revision;
+        if !mirror.advance(keys, pairs)? {
+            return Err(damaged("the log is incomplete"));
+        }
+        Ok(mirror)
+    }
+
+    pub const fn revision(&self) -> Revision {
+        self.meta.head.value.revision
+    }
+
+    /// Applies the metadata and the newer log entries in `pairs`. Returns false and changes nothing
+    /// if they do not continue this copy, for example because a checkpoint has replaced them.
+    pub fn advance(&mut self, keys: &Keys, pairs: &[KeyValue]) -> Result<bool, StoreError> {
+        let meta = Meta::decode(keys, pairs)?;
+        // The format goes back if etcd is restored from a snapshot that predates an upgrade.
+        if meta.head.value.format < self.meta.head.value.format {
+            return Err(format_error("the store", meta.head.value.format));
+        }
+        let mut entries = Vec::new();
+        for pair in pairs {
+            if let Some(number) = keys.name(pair).strip_prefix(LOG) {
+                let revision: Revision = number.parse().map_err(damaged)?;
+                if revision > self.revision() {
+                    entries.push((revision, layout::decode(pair.value())?, pair.value().len()));
+                }
+            }
+        }
+        let head = &meta.head.value;
+        if head.fleet != self.meta.head.value.fleet
+            || head.revision != self.revision() + entries.len() as u64
+        {
+            return Ok(false);
+        }
+        for (revision, entry, bytes) in entries {
+            self.apply(revision, &entry, bytes);
+        }
+        if meta.checkpoint != self.meta.checkpoint {
+            self.log_bytes = 0;
+        }
+        self.version += u64::from(meta != self.meta);
+        (self.meta, self.confirmed, self.error) = (meta, Instant::now(), None);
+        Ok(true)
+    }
+
+    /// Applies a log entry whose encoded size is `bytes`.
+    pub fn apply(&mut self, revision: Revision, entry: &Entry<'_>, bytes: usize) {
+        apply_writes(&mut self.records, revision, &entry.writes);
+        self.log_bytes += bytes;
+    }
+
+    /// Checks the epoch and the preconditions of a commit against this copy.
+    pub fn check(&self, commit: &Commit) -> Result<(), StoreError> {
+        if let Some(epoch) = commit.epoch {
+            self.meta.fence(epoch)?;
+        }
+        for (key, expected) in &commit.reads {
+            if self.records.get(key).map_or(0, |record| record.revision) != *expected {
+                return Err(StoreError::Conflict(key.clone()));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Applies `writes` to `records` at `revision`. A `None` value deletes its record.
+pub fn apply_writes(
+    records: &mut BTreeMap<String, Versioned>,
+    revision: Revision,
+    writes: &BTreeMap<String, Option<String>>,
+) {
+    for (key, value) in writes {
+        match value.clone() {
+            Some(value) => records.insert(key.clone(), Versioned { revision, value }),
+            None => records.remove(key),
+        };
+    }
+}

@@ -1,0 +1,587 @@
+//! The dashboard's event loop and I/O.
+//!
+//! Store reads, planning, input and terminal writes each have a thread, so a stalled terminal and a
+//! slow store cannot block each other.
+
+mod access;
+mod ansi;
+mod autostart;
+pub mod backend;
+mod clipboard;
+mod enable_servers;
+mod external_tool;
+pub mod input;
+mod log_worker;
+mod pacing;
+mod planning;
+pub mod screen;
+pub mod signals;
+mod store_watcher;
+pub mod terminal;
+mod worker;
+
+use std::{
+    ffi::OsString,
+    path::PathBuf,
+    sync::{
+        Arc,
+        mpsc::{Receiver, Sender, channel},
+    },
+    thread,
+    time::{Duration, Instant},
+};
+
+use base64::{Engine, prelude::BASE64_STANDARD};
+use color_eyre::eyre::{Result, eyre};
+use jiff::Timestamp;
+use pooldeck_model::{
+    Diagnostic, ErrorKind, PoolName,
+    inventory::{Environment, enable},
+};
+use pooldeck_state::{
+    status::{FleetStatus, time_zone},
+    store::Store,
+};
+
+use self::{
+    autostart::CaptainStarter,
+    input::InputThread,
+    pacing::{DisplayLag, FramePacer, RedrawCause},
+    screen::TerminalScreen,
+    store_watcher::WatcherRequest,
+    worker::Worker,
+};
+pub use self::{
+    backend::{BufferedBackend, FrameBuffer},
+    worker::PendingWrites,
+};
+use crate::{App, Appearance, Effect, Msg, Settings, config::UserConfig};
+
+/// Time for SIGTSTP to stop every thread.
+const SUSPEND_DELAY: Duration = Duration::from_millis(100);
+
+/// How long exit waits for confirmed commands to be stored. Slightly above the SQLite busy timeout.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(6);
+
+/// Prevents a busy loop just before a deadline.
+const MIN_WAIT: Duration = Duration::from_millis(1);
+
+/// xterm and tmux drop longer OSC 52 payloads. k9s uses the same limit.
+const MAX_OSC52_BYTES: usize = 74_994;
+
+/// Starts a captain and waits until it is running.
+pub type AutostartFn = Arc<dyn Fn() -> Result<(), Diagnostic> + Send + Sync>;
+
+/// Options for [`dashboard`].
+pub struct DashboardOptions {
+    /// The inventory that the operator selected. Ansible is run for no other.
+    pub inventory: Option<PathBuf>,
+    pub settings: Settings,
+    /// Recorded in the audit history, for example `ops1@jump1`.
+    pub operator: pooldeck_model::Actor,
+    /// Theme name or file. Overrides the environment and the user's `theme.yaml`.
+    pub theme: Option<String>,
+    /// Forces the reduced frame rate.
+    pub slow_link: bool,
+    pub now: fn() -> Timestamp,
+    /// `pooldeck pool` for this fleet, without a subcommand. Empty for simulated pools.
+    pub pool_command: Vec<OsString>,
+    /// `pooldeck server` for this fleet, without a subcommand. Empty for simulated servers.
+    pub server_command: Vec<OsString>,
+    /// `None` if the servers are simulated by another process.
+    pub logs: Option<Arc<dyn pooldeck_client::LogReader>>,
+    /// `pooldeck support-bundle` for this fleet.
+    pub bundle_command: Vec<OsString>,
+    /// Called after the first frame; `None` if no captain should be started.
+    pub autostart: Option<AutostartFn>,
+}
+
+impl DashboardOptions {
+    /// Returns the defaults for the current environment.
+    pub fn new(operator: pooldeck_model::Actor) -> Self {
+        let appearance = Appearance::detect(|name| std::env::var(name).ok());
+        Self {
+            settings: Settings {
+                appearance,
+                zone: time_zone::local(),
+                ..Settings::default()
+            },
+            operator,
+            theme: None,
+            slow_link: false,
+            now: Timestamp::now,
+            pool_command: Vec::new(),
+            server_command: Vec::new(),
+            logs: None,
+            bundle_command: Vec::new(),
+            inventory: None,
+            autostart: None,
+        }
+    }
+}
+
+/// Input to the UI thread. The wall uses it with its own message type.
+#[derive(Debug)]
+pub enum UiEvent<M = Msg> {
+    Msg(M),
+    Resized,
+    /// A frame was written, taking this long.
+    FrameWritten(Duration),
+    /// The process received SIGCONT.
+    Continued,
+    /// The external tool has released the terminal, possibly with a result.
+    ToolExited(Option<M>),
+    /// The terminal was closed.
+    Hangup,
+}
+
+/// Runs the dashboard until the user quits.
+///
+/// # Errors
+/// If there is no terminal or the store cannot be read.
+pub fn dashboard(store: Arc<dyn Store>, options: DashboardOptions) -> Result<()> {
+    if !terminal::is_interactive() {
+        let error = Diagnostic::new(ErrorKind::Io, "the dashboard needs a terminal");
+        return Err(eyre!(error.with_hint(
+            "use `pooldeck pool list` or `pooldeck server list` instead"
+        )));
+    }
+    terminal::install_panic_hook();
+    let mut reader = pooldeck_client::StatusReader::default();
+    let status = reader.read(&*store, options.now)?;
+    let ui = thread::Builder::new()
+        .name("tui-ui".to_owned())
+        .spawn(move || {
+            let mut event_loop = EventLoop::open(store, reader, options, status)?;
+            let result = event_loop.run();
+            event_loop.worker.pending.wait(FLUSH_TIMEOUT);
+            result
+        })?;
+    let result = ui.join();
+    external_tool::remove_kubeconfig();
+    terminal::restore();
+    result.unwrap_or_else(|_| {
+        let error = Diagnostic::new(
+            ErrorKind::Internal,
+            "internal error: the dashboard panicked",
+        );
+        Err(eyre!(error.with_hint(
+            "runs are not affected; start the dashboard again"
+        )))
+    })
+}
+
+/// State of the UI thread.
+struct EventLoop {
+    app: App,
+    options: DashboardOptions,
+    store: Arc<dyn Store>,
+    screen: TerminalScreen,
+    events: Receiver<UiEvent>,
+    sender: Sender<UiEvent>,
+    watcher: Sender<WatcherRequest>,
+    worker: Worker,
+    logs: Sender<log_worker::LogRead>,
+    input: InputThread,
+    pacer: FramePacer,
+    lag: DisplayLag,
+    starter: Option<CaptainStarter>,
+    /// The Unix time of the last tick, in seconds.
+    second: i64,
+    mouse: bool,
+    quit: bool,
+}
+
+impl EventLoop {
+    /// Draws the first frame before starting the input and store threads.
+    fn open(
+        store: Arc<dyn Store>,
+        reader: pooldeck_client::StatusReader,
+        options: DashboardOptions,
+        status: FleetStatus,
+    ) -> Result<Self> {
+        let mut settings = options.settings.clone();
+        let config = UserConfig::load(
+            settings.appearance.theme,
+            options.theme.as_deref(),
+            |name| std::env::var(name).ok(),
+        );
+        (settings.appearance.theme, settings.keys) = (config.theme, config.keys);
+        let (sender, events) = channel();
+        let (watcher, requests) = channel();
+        let mut this = Self {
+            app: App::new(settings, Arc::new(status), (options.now)()),
+            store: Arc::clone(&store),
+            screen: TerminalScreen::open(sender.clone())?,
+            events,
+            sender: sender.clone(),
+            watcher,
+            worker: Worker::start(sender.clone())?,
+            logs: log_worker::start(options.logs.clone(), sender.clone())?,
+            input: InputThread::default(),
+            pacer: FramePacer::new(options.slow_link),
+            lag: DisplayLag::default(),
+            starter: None,
+            second: 0,
+            mouse: false,
+            quit: false,
+            options,
+        };
+        this.tick()?;
+        if this.options.autostart.is_some() {
+            this.dispatch(Msg::CaptainStarting)?;
+        }
+        if let Some(error) = config.errors.into_iter().next() {
+            this.dispatch(Msg::Notice(Err(error)))?;
+        }
+        signals::start(sender.clone(), this.worker.pending.clone())?;
+        this.reclaim_terminal()?;
+        terminal::restore_on_kill();
+        this.input = InputThread::start(sender.clone())?;
+        store_watcher::start(
+            store,
+            reader,
+            this.options.now,
+            this.options.settings.read_only,
+            requests,
+            sender.clone(),
+        )?;
+        this.starter = this
+            .options
+            .autostart
+            .take()
+            .map(|autostart| CaptainStarter::new(autostart, sender));
+        Ok(this)
+    }
+
+    fn run(&mut self) -> Result<()> {
+        loop {
+            let next_frame = self
+                .pacer
+                .wait(Instant::now())
+                .filter(|_| !self.screen.is_busy() && !external_tool::is_running());
+            let elapsed = Duration::from_nanos(
+                (self.options.now)()
+                    .subsec_nanosecond()
+                    .unsigned_abs()
+                    .into(),
+            );
+            let timeout = Duration::from_secs(1)
+                .saturating_sub(elapsed)
+                .min(next_frame.unwrap_or(Duration::MAX));
+            let mut next = self.events.recv_timeout(timeout.max(MIN_WAIT)).ok();
+            self.tick()?;
+            while let Some(event) = next {
+                self.handle(event)?;
+                if self.quit {
+                    return Ok(());
+                }
+                next = self.events.try_recv().ok();
+            }
+            self.draw()?;
+        }
+    }
+
+    fn tick(&mut self) -> Result<()> {
+        let now = (self.options.now)();
+        self.dispatch(Msg::Time(now))?;
+        if std::mem::replace(&mut self.second, now.as_second()) == now.as_second() {
+            return Ok(());
+        }
+        self.pacer.request(RedrawCause::Background);
+        let slow = self.pacer.is_slow(Instant::now());
+        self.dispatch(Msg::SlowLink(slow))?;
+        if self.app.status().no_captain_since(now).is_some()
+            && self.starter.as_mut().is_some_and(CaptainStarter::retry)
+        {
+            self.dispatch(Msg::CaptainStarting)?;
+        }
+        Ok(())
+    }
+
+    fn handle(&mut self, event: UiEvent) -> Result<()> {
+        match event {
+            // While an external tool has the terminal, queued input is obsolete and SIGCONT must
+            // not reclaim the terminal.
+            UiEvent::Msg(Msg::Key(_) | Msg::Paste(_) | Msg::Wheel(_) | Msg::Click(_))
+            | UiEvent::Continued
+                if external_tool::is_running() => {}
+            UiEvent::Msg(msg @ (Msg::Key(_) | Msg::Paste(_) | Msg::Wheel(_) | Msg::Click(_))) => {
+                self.check_lag()?;
+                self.pacer.request(RedrawCause::Input);
+                self.dispatch(msg)?;
+            }
+            UiEvent::Msg(msg) => {
+                let previous = matches!(msg, Msg::Status(_)).then(|| Arc::clone(self.app.status()));
+                self.pacer.request(RedrawCause::Background);
+                self.dispatch(msg)?;
+                if let Some(previous) = previous {
+                    drop(self.watcher.send(WatcherRequest::Free(previous)));
+                }
+            }
+            UiEvent::Resized => {
+                self.screen.resize()?;
+                self.pacer.request(RedrawCause::Input);
+            }
+            UiEvent::FrameWritten(elapsed) => {
+                self.pacer.record_write(elapsed, Instant::now());
+                if self.lag.arrived() {
+                    self.dispatch(Msg::DisplayCurrent(true))?;
+                }
+            }
+            UiEvent::Continued => self.reclaim_terminal()?,
+            UiEvent::ToolExited(result) => {
+                self.reclaim_terminal()?;
+                self.input.resume();
+                if let Some(msg) = result {
+                    self.dispatch(msg)?;
+                }
+            }
+            UiEvent::Hangup => signals::exit(129, &self.worker.pending),
+        }
+        Ok(())
+    }
+
+    fn dispatch(&mut self, msg: Msg) -> Result<()> {
+        let effects = self.app.update(msg);
+        if self.app.needs_prompt_redraw() {
+            self.pacer.request(RedrawCause::Input);
+        }
+        effects
+            .into_iter()
+            .try_for_each(|effect| self.perform(effect))
+    }
+
+    fn perform(&mut self, effect: Effect) -> Result<()> {
+        let (store, status, now) = (
+            Arc::clone(&self.store),
+            Arc::clone(self.app.status()),
+            (self.options.now)(),
+        );
+        let inventory = PathBuf::from(&status.snapshot.inventory.path);
+        // The path comes from the store, so it must not be able to select a script to run.
+        let env = if self.options.inventory.as_ref() == Some(&inventory) {
+            Environment::current
+        } else {
+            Environment::default
+        };
+        match effect {
+            Effect::Quit => self.quit = true,
+            Effect::Repaint => self.screen.clear()?,
+            Effect::Suspend => {
+                terminal::restore();
+                rustix::process::kill_current_process_group(rustix::process::Signal::TSTP)?;
+                // The signal may be delivered to another thread. Write nothing until it takes
+                // effect.
+                thread::sleep(SUSPEND_DELAY);
+                self.reclaim_terminal()?;
+            }
+            Effect::Copy(text) => self.copy(&text)?,
+            Effect::Mouse(on) => {
+                self.mouse = on;
+                self.screen.write(if on {
+                    terminal::MOUSE
+                } else {
+                    terminal::NO_MOUSE
+                })?;
+            }
+            Effect::ReadLog {
+                ticket,
+                server,
+                query,
+                delay,
+            } => {
+                drop(self.logs.send(log_worker::LogRead {
+                    ticket,
+                    server,
+                    query,
+                    delay,
+                    status,
+                }));
+            }
+            Effect::Shell(server) => {
+                let command = self.options.server_command.clone();
+                self.run_in_foreground(move || {
+                    Some(Msg::Notice(Err(
+                        external_tool::shell(&command, &server).err()?
+                    )))
+                })?;
+            }
+            Effect::LaunchTool(pool) => self.launch_tool(pool)?,
+            Effect::IssueKubeconfig(pool, request, file) => self.change_access(move |command| {
+                access::issue(command, &pool, request.as_ref(), &file).map(Msg::Issued)
+            })?,
+            Effect::RevokeAccess(pool, subject) => self.change_access(move |command| {
+                access::revoke(command, &pool, &subject).map(|done| Msg::Finished(Ok(done)))
+            })?,
+            Effect::SupportBundle { masks_names } => {
+                let command = self.options.bundle_command.clone();
+                self.run_in_foreground(move || {
+                    Some(Msg::Finished(external_tool::support_bundle(
+                        &command,
+                        masks_names,
+                    )))
+                })?;
+            }
+            Effect::Subscribe(subscription) => {
+                drop(self.watcher.send(WatcherRequest::Subscribe(subscription)));
+            }
+            Effect::Plan(ticket, request) => {
+                let options = &self.options;
+                let operator = (!options.settings.read_only).then(|| options.operator.clone());
+                self.worker.run(
+                    move |result| Msg::Planned(ticket, result),
+                    move || planning::plan(&*store, &status, &request, operator.as_ref(), now),
+                );
+            }
+            Effect::WhatIf(ticket, failure) => self.worker.run(
+                move |result| Msg::Predicted(ticket, result),
+                move || {
+                    pooldeck_state::status::what_if::WhatIf::new(&status, &failure, now)
+                        .map(Arc::new)
+                },
+            ),
+            Effect::Submit(command) => {
+                let operator = self.options.operator.clone();
+                let report = if command.kind.is_direct() {
+                    Msg::Finished
+                } else {
+                    Msg::Submitted
+                };
+                self.worker.write(report, move || {
+                    pooldeck_client::send(&*store, &operator, command, now)
+                });
+                drop(self.watcher.send(WatcherRequest::PollFast));
+            }
+            Effect::Withdraw(key) => self.worker.write(Msg::Withdrawn, move || {
+                pooldeck_client::withdraw(&*store, &key)
+            }),
+            Effect::SaveLogs(key) => self.worker.write(Msg::Finished, move || {
+                let (file, manifest) = pooldeck_client::save_logs(&*store, &key, None)?;
+                Ok(crate::logs::describe(&file, &manifest))
+            }),
+            Effect::CreateBackupKey(file) => self.worker.write(Msg::BackupKeyCreated, move || {
+                let file = access::expand_home(&file);
+                pooldeck_client::create_backup_key(&file)
+                    .map(|recipient| (std::path::absolute(&file).unwrap_or(file), recipient))
+            }),
+            Effect::PreviewEnable(ticket, names) => self.worker.run(
+                move |result| Msg::EnablePreviewed(ticket, result),
+                move || enable::generate(&inventory, &env(), &names).map(Box::new),
+            ),
+            Effect::Enable(names, previewed) => self.worker.write(Msg::Finished, move || {
+                enable_servers::write(&inventory, &env(), &names, &previewed)?;
+                Ok(format!("Wrote {}.", previewed.file.display()))
+            }),
+        }
+        Ok(())
+    }
+
+    /// Copies with OSC 52, which works over SSH, and also to a file unless the dashboard is
+    /// read-only.
+    fn copy(&mut self, text: &str) -> Result<()> {
+        let mut places = Vec::new();
+        let encoded = BASE64_STANDARD.encode(text);
+        if encoded.len() <= MAX_OSC52_BYTES {
+            self.screen
+                .write(format!("\x1b]52;c;{encoded}\x07").as_bytes())?;
+            places.push("the terminal's clipboard".to_owned());
+        }
+        if !self.options.settings.read_only {
+            places.extend(clipboard::save(text).map(|path| path.display().to_string()));
+        }
+        self.dispatch(Msg::Notice(if places.is_empty() {
+            Err(Diagnostic::new(
+                ErrorKind::Io,
+                "the text is too long for the terminal's clipboard",
+            ))
+        } else {
+            Ok(format!("Sent to {}", places.join(" and ")))
+        }))
+    }
+
+    fn launch_tool(&mut self, pool: PoolName) -> Result<()> {
+        let fetch = self.options.pool_command.clone();
+        if fetch.is_empty() {
+            return self.report_unavailable("simulated pools have no Kubernetes API");
+        }
+        self.run_in_foreground(move || {
+            let message = external_tool::run_tool(&pool, &fetch).err()?;
+            Some(Msg::Notice(Err(Diagnostic::new(ErrorKind::Io, message))))
+        })
+    }
+
+    /// Runs `job` with the `pooldeck pool` command line, releasing the terminal so that ssh can prompt.
+    fn change_access(
+        &mut self,
+        job: impl FnOnce(&[OsString]) -> Result<Msg, Diagnostic> + Send + 'static,
+    ) -> Result<()> {
+        let command = self.options.pool_command.clone();
+        if command.is_empty() {
+            return self.report_unavailable("simulated pools have no Kubernetes API");
+        }
+        self.run_in_foreground(move || {
+            Some(job(&command).unwrap_or_else(|error| Msg::Finished(Err(error))))
+        })
+    }
+
+    fn run_in_foreground(
+        &mut self,
+        job: impl FnOnce() -> Option<Msg> + Send + 'static,
+    ) -> Result<()> {
+        if !self.input.pause() {
+            return self.report_unavailable("failed to release the terminal; try again");
+        }
+        terminal::restore();
+        Ok(external_tool::start(job, self.sender.clone())?)
+    }
+
+    fn report_unavailable(&mut self, reason: &str) -> Result<()> {
+        self.dispatch(Msg::Finished(Err(Diagnostic::new(
+            ErrorKind::Unavailable,
+            reason,
+        ))))
+    }
+
+    /// Takes the terminal and redraws everything, assuming nothing about its state.
+    fn reclaim_terminal(&mut self) -> Result<()> {
+        terminal::acquire()?;
+        if self.mouse {
+            self.screen.write(terminal::MOUSE)?;
+        }
+        self.screen.reset()?;
+        self.pacer.request(RedrawCause::Input);
+        self.draw()
+    }
+
+    /// Draws a frame if one is due and the terminal is free.
+    fn draw(&mut self) -> Result<()> {
+        if external_tool::is_running() || self.pacer.wait(Instant::now()) != Some(Duration::ZERO) {
+            return Ok(());
+        }
+        if self.screen.is_busy() {
+            return self.check_lag();
+        }
+        let started = Instant::now();
+        let bytes = self.screen.draw_now(|frame| self.app.view(frame))?;
+        self.pacer.record_frame(started, bytes);
+        self.lag.sent();
+        // An unchanged frame writes nothing, so no completion event will follow.
+        if !self.screen.is_busy() && self.lag.arrived() {
+            self.dispatch(Msg::DisplayCurrent(true))?;
+        }
+        Ok(())
+    }
+
+    /// Reports a stalled display, so that a key cannot confirm something not yet visible.
+    fn check_lag(&mut self) -> Result<()> {
+        if self.screen.is_busy()
+            && self
+                .lag
+                .skipped(self.pacer.since_last_frame(Instant::now()))
+        {
+            self.dispatch(Msg::DisplayCurrent(false))?;
+        }
+        Ok(())
+    }
+}

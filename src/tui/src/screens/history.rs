@@ -1,0 +1,154 @@
+//! The history tab: the timeline of runs, commands, decisions, outages, reboots and alerts.
+
+use pooldeck_model::{PoolName, ServerName};
+use pooldeck_state::status::{
+    Health, format,
+    timeline::{self, EntryType, TimelineEntry, TimelineKey},
+};
+use ratatui::{
+    buffer::Buffer,
+    layout::{Position, Rect},
+};
+
+use super::{KeyHint, Screen, run::RunPage, text_page::TextPage};
+use crate::{
+    context::Context,
+    keymap::Command,
+    widgets::{
+        input::Filter,
+        panel,
+        table::{Column, KeyedTable},
+    },
+};
+
+#[derive(Default)]
+pub struct HistoryList {
+    table: KeyedTable<TimelineKey>,
+    /// The entries of each row of the table, as positions in the timeline at the last refresh.
+    rows: Vec<Vec<usize>>,
+    filter: Filter,
+}
+
+/// Returns the entries of the row with this key, which is that of its oldest entry.
+fn row<'a>(ctx: &'a Context, rows: &[Vec<usize>], key: &TimelineKey) -> Vec<&'a TimelineEntry> {
+    let entry = |index: &usize| ctx.status.timeline.get(*index);
+    let has_key = |row: &&Vec<usize>| row.last().and_then(entry).is_some_and(|it| it.key == *key);
+    let found = rows.iter().find(has_key);
+    found.into_iter().flatten().filter_map(entry).collect()
+}
+
+impl Screen for HistoryList {
+    fn hints(&self, _: &Context) -> Vec<KeyHint> {
+        vec![(Command::Open, "details"), (Command::Filter, "filter")]
+    }
+
+    fn filter(&mut self) -> Option<&mut Filter> {
+        Some(&mut self.filter)
+    }
+
+    fn refresh(&mut self, ctx: &mut Context) {
+        let all = &ctx.status.timeline;
+        let rows = timeline::rows(all.iter().filter(|it| {
+            self.filter.matches(&[
+                it.source(),
+                it.kind.into(),
+                &it.description,
+                it.pool.as_ref().map_or("", PoolName::as_str),
+                it.server.as_ref().map_or("", ServerName::as_str),
+            ])
+        }));
+        self.table
+            .set_rows(rows.iter().filter_map(|it| Some(it.last()?.key.clone())));
+        let position = |entry: &&TimelineEntry| {
+            all.partition_point(|it| (it.at, &it.key) > (entry.at, &entry.key))
+        };
+        self.rows = (rows.iter().map(|row| row.iter().map(position).collect())).collect();
+    }
+
+    fn on_command(&mut self, ctx: &mut Context, command: Command) -> bool {
+        let (Command::Open, Some(key)) = (command, self.table.selected()) else {
+            return self.table.on_command(command);
+        };
+        if let TimelineKey::Run(id, _) = key {
+            ctx.push(RunPage::new(*id));
+        } else {
+            let entries = row(ctx, &self.rows, key).into_iter().cloned().collect();
+            ctx.push(details(entries));
+        }
+        true
+    }
+
+    fn on_click(&mut self, _: &mut Context, position: Position) -> Option<Command> {
+        self.table.click(position)?.then_some(Command::Open)
+    }
+
+    fn view(&mut self, ctx: &Context, area: Rect, buf: &mut Buffer) {
+        let theme = ctx.theme();
+        let columns = [
+            Column::text("TIME", 12),
+            Column::number("LASTED", 7),
+            Column::text("POOL", 8).grow(16).from(110),
+            Column::number("RUN", 4).from(100),
+            Column::text("SOURCE", 7).grow(if area.width < 100 { 10 } else { 24 }),
+            Column::text("EVENT", 30).grow(500),
+        ];
+        self.table.render(
+            theme,
+            panel(theme, "History"),
+            &columns,
+            area,
+            buf,
+            |key, _| {
+                let entry = timeline::summarize(&row(ctx, &self.rows, key))?;
+                let health = entry.health.unwrap_or(Health::Disabled);
+                let lasted = match entry.ended_at {
+                    Some(_) => entry.lasted().into(),
+                    None => theme.bold(entry.lasted()),
+                };
+                let pool = entry.pool.as_ref().map(ToString::to_string);
+                let run = entry.run.map(|id| id.to_string());
+                Some(vec![
+                    ctx.time(entry.at).into(),
+                    lasted.into(),
+                    pool.unwrap_or_default().into(),
+                    run.unwrap_or_default().into(),
+                    theme.muted(entry.source()).into(),
+                    vec![theme.badge(health, ""), describe(&entry).into()].into(),
+                ])
+            },
+        );
+    }
+}
+
+/// Capitalizes the description, unless it starts with the name of a server or pool.
+fn describe(entry: &TimelineEntry) -> String {
+    match entry.kind {
+        EntryType::Outage | EntryType::Reboot | EntryType::Alert => entry.description.clone(),
+        _ => format::sentence(&entry.description),
+    }
+}
+
+/// Returns a page with the full text and the start and end of each entry.
+fn details(entries: Vec<TimelineEntry>) -> TextPage {
+    TextPage::new("Entry", move |ctx, text, filter| {
+        let entries = entries
+            .iter()
+            .filter(|it| filter.matches(&[&it.description]));
+        let sections = entries.map(|entry| {
+            text.plain(&describe(entry));
+            let (start, source) = (ctx.time(entry.at), entry.source());
+            text.section(match entry.ended_at {
+                _ if entry.by.is_some() => format!("{start} by {source}"),
+                None => format!("{} since {start}", format::sentence(source)),
+                Some(end) if end == entry.at => format!("{} at {start}", format::sentence(source)),
+                Some(end) => format!(
+                    "{} from {start} to {} ({})",
+                    format::sentence(source),
+                    ctx.time(end),
+                    entry.lasted()
+                ),
+            })
+        });
+        sections.collect()
+    })
+}

@@ -1,0 +1,531 @@
+//! The overview tab: pools, usage charts, the fleet map, runs and alerts.
+
+use std::cmp::Reverse;
+
+use pooldeck_model::{
+    PoolName, ServerName,
+    name::natural_cmp,
+    usage::{Ratio, Resource, UsageScope},
+};
+use pooldeck_state::status::{
+    Health, automation, fleet_map::FleetMap, format, progress::RunProgress, run_activity,
+    run_health,
+};
+use ratatui::{
+    buffer::Buffer,
+    layout::{Constraint, Layout, Position, Rect},
+    text::{Line, Span},
+    widgets::Widget,
+};
+
+use super::{
+    KeyHint, Screen, WIDE, or_dash,
+    pool::{self, PoolPage},
+    runs,
+    servers::ServerList,
+    usage::{UsagePanels, requested_percent},
+};
+use crate::{
+    Subscription,
+    actions::Target,
+    context::Context,
+    keymap::Command,
+    widgets::{
+        PANEL_MARGIN, caption, cells,
+        chart::sparkline,
+        fleet_map::FleetMapView,
+        gauge,
+        input::Filter,
+        panel, render_lines, render_panel,
+        table::{Column, KeyedTable},
+        take_bottom, take_top,
+        text::Paragraphs,
+    },
+};
+
+/// Limits the histories that are read for the trend column, and the list of busy servers.
+const MAX_LISTED: usize = 40;
+
+#[derive(Default)]
+pub struct Overview {
+    /// The last row, `None`, stands for the whole fleet.
+    pools: KeyedTable<Option<PoolName>>,
+    filter: Filter,
+    map: FleetMap,
+    busiest: KeyedTable<ServerName>,
+}
+
+impl Screen for Overview {
+    fn hints(&self, ctx: &Context) -> Vec<KeyHint> {
+        let actions = (Command::Actions, "actions");
+        let mut hints = match self.selected() {
+            Some(_) => vec![
+                (Command::Open, "open"),
+                (Command::Resize, "resize"),
+                (Command::Usage, "usage"),
+                (Command::NewPool, "new"),
+                actions,
+            ],
+            None => vec![
+                (Command::Open, "servers"),
+                (Command::Usage, "usage"),
+                (Command::NewPool, "new pool"),
+                actions,
+            ],
+        };
+        if !ctx.status.pools.is_empty() {
+            hints.extend([
+                (Command::Find, "find"),
+                (Command::Filter, "filter"),
+                (Command::Range, "time range"),
+            ]);
+        }
+        hints
+    }
+
+    fn target(&self, _: &Context) -> Target {
+        self.selected()
+            .map_or(Target::Fleet, |name| Target::Pool(name.clone(), None))
+    }
+
+    fn subscription(&self, _: &Context) -> Subscription {
+        let pools = self
+            .pools
+            .keys()
+            .iter()
+            .flatten()
+            .take(MAX_LISTED)
+            .chain(self.selected());
+        Subscription::history(
+            pools
+                .cloned()
+                .map(UsageScope::Pool)
+                .chain([UsageScope::Fleet]),
+        )
+    }
+
+    fn filter(&mut self) -> Option<&mut Filter> {
+        Some(&mut self.filter)
+    }
+
+    fn refresh(&mut self, ctx: &mut Context) {
+        let status = &ctx.status;
+        let pools = status
+            .pools
+            .iter()
+            .filter(|row| self.filter.matches(&[row.name.as_str(), &row.label()]));
+        let mut pools: Vec<_> = pools.map(|row| row.name.clone()).collect();
+        pools.sort_by(|a, b| natural_cmp(a.as_str(), b.as_str()));
+        let fleet = (!status.pools.is_empty()).then_some(None);
+        self.pools
+            .set_rows(pools.into_iter().map(Some).chain(fleet));
+        self.map = FleetMap::new(status);
+
+        let enabled = status
+            .servers
+            .iter()
+            .filter(|row| row.health != Health::Disabled);
+        let mut busy: Vec<_> = enabled
+            .filter_map(|row| Some((Reverse(row.usage.cpu?.percent()), &row.name)))
+            .collect();
+        busy.sort_by_key(|(cpu, _)| *cpu);
+        self.busiest.set_rows(
+            busy.into_iter()
+                .take(MAX_LISTED)
+                .map(|(_, name)| name.clone()),
+        );
+        self.busiest.on_command(Command::Top);
+        self.busiest.focused = false;
+    }
+
+    fn on_command(&mut self, ctx: &mut Context, command: Command) -> bool {
+        match (command, self.selected()) {
+            (Command::Open, Some(name)) => ctx.push(PoolPage::new(name.clone())),
+            (Command::Open, None) => ctx.push(ServerList::default()),
+            _ => return self.pools.on_command(command),
+        }
+        true
+    }
+
+    fn on_click(&mut self, _: &mut Context, position: Position) -> Option<Command> {
+        self.pools.click(position)?.then_some(Command::Open)
+    }
+
+    fn view(&mut self, ctx: &Context, mut area: Rect, buf: &mut Buffer) {
+        let theme = ctx.theme();
+        if ctx.status.pools.is_empty() {
+            let lines = getting_started(ctx, area.width - PANEL_MARGIN);
+            let top = take_top(&mut area, cells(lines.len()) + 2);
+            render_lines(
+                lines,
+                render_panel(panel(theme, "Get started"), top, buf),
+                buf,
+            );
+        } else {
+            let height = self.pools.height().min((area.height * 2 / 5 + 1).max(7));
+            self.render_pools(ctx, take_top(&mut area, height), buf);
+        }
+        let is_large = area.width >= WIDE && area.height >= 26;
+        if area.height >= 12 {
+            let height = if is_large {
+                area.height / 3
+            } else {
+                area.height * 7 / 15
+            };
+            let charts = match self.selected().and_then(|name| ctx.status.pool(name)) {
+                Some(row) => pool::charts(row, false),
+                None => UsagePanels {
+                    scope: UsageScope::Fleet,
+                    usage: ctx.status.usage,
+                    totals: None,
+                    detailed: false,
+                },
+            };
+            charts.render(ctx, take_top(&mut area, height), buf);
+        }
+        let shares = if is_large { [2, 1] } else { [3, 4] };
+        let [mut left, mut right] = area.layout(&Layout::horizontal(shares.map(Constraint::Fill)));
+        let list = |title,
+                    area: Rect,
+                    buf: &mut Buffer,
+                    content: fn(&Context, Rect) -> Vec<Line<'static>>| {
+            let inner = render_panel(panel(theme, title), area, buf);
+            render_lines(content(ctx, inner), inner, buf);
+        };
+        if is_large {
+            let height = area.height * 2 / 5;
+            list(
+                "Alerts and events",
+                take_bottom(&mut left, height),
+                buf,
+                |ctx, area| [alert_lines(ctx, area), event_lines(ctx)].concat(),
+            );
+            list("Runs", take_bottom(&mut right, height), buf, |ctx, area| {
+                [open_run_lines(ctx, area), finished_run_lines(ctx, area)].concat()
+            });
+            self.render_busiest(ctx, right, buf);
+        } else {
+            list("Activity", right, buf, |ctx, area| {
+                let runs = open_run_lines(
+                    ctx,
+                    Rect {
+                        height: area.height.saturating_sub(2),
+                        ..area
+                    },
+                );
+                let alerts = alert_lines(
+                    ctx,
+                    Rect {
+                        height: area.height.saturating_sub(cells(runs.len())),
+                        ..area
+                    },
+                );
+                [runs, alerts, finished_run_lines(ctx, area)].concat()
+            });
+        }
+        let inner = render_panel(panel(theme, fleet_title(ctx)), left, buf);
+        FleetMapView::new(theme, &self.map).render(inner, buf);
+    }
+}
+
+impl Overview {
+    fn selected(&self) -> Option<&PoolName> {
+        self.pools.selected()?.as_ref()
+    }
+
+    fn render_pools(&mut self, ctx: &Context, area: Rect, buf: &mut Buffer) {
+        let (theme, status) = (ctx.theme(), &ctx.status);
+        let names = status
+            .pools
+            .iter()
+            .map(|row| pool::name_with_env(ctx, &row.name).width());
+        let badges = status.pools.iter().map(|row| pool::badge(ctx, row).width());
+        let columns = [
+            Column::text("NAME", cells(names.max().unwrap_or(0)).clamp(5, 24)),
+            Column::text("STATUS", cells(badges.max().unwrap_or(0)).clamp(12, 24)),
+            Column::number(
+                "NODES",
+                cells(2 * status.enabled.to_string().len() + 1).max(5),
+            ),
+            Column::text(" CPU cores", 10).grow(44),
+            Column::text(" MEMORY GiB", 10).grow(44),
+            Column::text("GPU REQ", 10)
+                .grow(14)
+                .from(76)
+                .only_if(status.pools.iter().any(|it| it.gpus.is_some())),
+            Column::text("CPU TREND", 16).from(WIDE),
+            Column::number("CPU REQ", 7).from(140),
+            Column::number("MEM REQ", 7).from(140),
+            Column::number("PODS", 5).from(100),
+            Column::text("BACKUP", 8).from(150),
+        ];
+        let (spares, capacity) = status.spare;
+        let spare = format!(
+            "{}: {}",
+            format::count(spares, "spare server"),
+            super::servers::size(capacity)
+        );
+        let mut block = panel(theme, "Pools").title_bottom(caption(theme.muted(spare)));
+        if area.width >= 80 && status.usage.cpu.is_some_and(|it| it.partial) {
+            block = block
+                .title_bottom(caption(theme.muted("* reporting servers only")).right_aligned());
+        }
+        self.pools
+            .render(theme, block, &columns, area, buf, |name, widths| {
+                let row = name.as_ref().and_then(|name| status.pool(name));
+                let usage = row.map_or(status.usage, |row| row.usage);
+                let scope = name.clone().map_or(UsageScope::Fleet, UsageScope::Pool);
+                let mut line: Vec<Line> = match row {
+                    Some(row) => vec![
+                        pool::name_with_env(ctx, &row.name),
+                        pool::badge(ctx, row),
+                        pool::ready_nodes(row).into(),
+                    ],
+                    None => vec![
+                        theme.muted("Fleet").into(),
+                        theme.muted("all enabled").into(),
+                        theme.muted(status.enabled.to_string()).into(),
+                    ],
+                };
+                line.extend([
+                    gauge::usage(theme, Resource::Cpu, usage.cpu, widths[3]),
+                    gauge::usage(theme, Resource::Memory, usage.memory, widths[4]),
+                    row.and_then(|it| it.gpus)
+                        .map(|it| gauge::gpus(theme, it.requested_ratio(), widths[5]))
+                        .unwrap_or_default(),
+                    sparkline(&ctx.series(&scope, Resource::Cpu), widths[6], theme.cpu),
+                ]);
+                if let Some(row) = row {
+                    line.extend(pool::totals(row).map(|it| {
+                        or_dash(requested_percent(&it).map(|it| format!("{it}%"))).into()
+                    }));
+                    line.extend([
+                        or_dash(pool::pod_count(ctx, &row.name)).into(),
+                        pool::backup_age(ctx, row).into(),
+                    ]);
+                }
+                Some(line)
+            });
+    }
+
+    fn render_busiest(&mut self, ctx: &Context, area: Rect, buf: &mut Buffer) {
+        let theme = ctx.theme();
+        let columns = [
+            Column::text("SERVER", ctx.status.name_width),
+            Column::text("POOL", 7).from(1),
+            Column::text(" CPU", 10).grow(30),
+            Column::text(" MEMORY", 10).grow(30),
+        ];
+        self.busiest.render(
+            theme,
+            panel(theme, "Busiest servers"),
+            &columns,
+            area,
+            buf,
+            |name, widths| {
+                let row = ctx.status.server(name)?;
+                let percent = |ratio: Option<Ratio>, width| {
+                    gauge::percent(theme, ratio.map(|it| it.percent().into()), width)
+                };
+                Some(vec![
+                    name.to_string().into(),
+                    theme.muted(or_dash(row.pool.as_ref())).into(),
+                    percent(row.usage.cpu, widths[2]),
+                    percent(row.usage.memory, widths[3]),
+                ])
+            },
+        );
+    }
+}
+
+/// Counts the enabled servers, which the map shows, and the others, which the Servers tab also lists.
+fn fleet_title(ctx: &Context) -> String {
+    let (enabled, all) = (ctx.status.enabled, ctx.status.servers.len());
+    if enabled < all {
+        format!("Fleet: {enabled} of {all} enabled")
+    } else {
+        format!("Fleet: {}", format::count(all, "server"))
+    }
+}
+
+/// Explains the next step for a fleet without pools.
+fn getting_started(ctx: &Context, width: u16) -> Vec<Line<'static>> {
+    let status = &ctx.status;
+    let mut text = Paragraphs::new(ctx.theme(), width);
+    let (spares, capacity) = status.spare;
+    let (state, next) = if status.servers.is_empty() && ctx.is_captain_starting() {
+        ("Reading the inventory…".to_owned(), String::new())
+    } else if status.servers.is_empty() {
+        let next = "Run `pooldeck init HOST...`, pass an Ansible inventory with `--inventory PATH`, or try `pooldeck demo`.";
+        ("No servers yet.".to_owned(), next.to_owned())
+    } else if status.enabled == 0 {
+        let [servers, mark, enable] =
+            [Command::Servers, Command::Mark, Command::Enable].map(|it| ctx.key(it));
+        let next = format!(
+            "Press {servers}, select servers with {mark}, then press {enable} to enable them."
+        );
+        (
+            "No servers are enabled, so pooldeck changes none.".to_owned(),
+            next,
+        )
+    } else {
+        let next = if spares < 2 {
+            format!(
+                "A pool needs at least two. Press {} to see why servers are unavailable.",
+                ctx.key(Command::Servers)
+            )
+        } else {
+            format!(
+                "Press {} to create a pool. Nothing changes until you confirm.",
+                ctx.key(Command::NewPool)
+            )
+        };
+        (
+            format!(
+                "No pools yet. {}: {}.",
+                format::count(spares, "spare server"),
+                super::servers::size(capacity)
+            ),
+            next,
+        )
+    };
+    text.styled(&state, ctx.theme().strong);
+    text.plain(&next);
+    for error in &status.snapshot.inventory.errors {
+        text.finding(Health::Down, error);
+    }
+    text.limit(10)
+}
+
+fn open_run_lines(ctx: &Context, area: Rect) -> Vec<Line<'static>> {
+    let theme = ctx.theme();
+    let mut lines = Vec::new();
+    for run in ctx
+        .status
+        .open_runs()
+        .take(usize::from(area.height / 2).max(1))
+    {
+        let health = run_health(run);
+        let percent = RunProgress::new(run, ctx.now).percent;
+        let detail =
+            runs::time_left(ctx, run).unwrap_or_else(|| run_activity(&ctx.status.snapshot, run));
+        let mut progress = Line::from("  ");
+        progress.extend(gauge::bar(
+            theme,
+            percent.into(),
+            area.width * 2 / 5,
+            theme.health(health),
+        ));
+        progress.extend([format!(" {percent}% ").into(), theme.muted(detail)]);
+        lines.extend([
+            vec![theme.badge(health, ""), runs::title(run).into()].into(),
+            progress,
+        ]);
+    }
+    lines
+}
+
+fn finished_run_lines(ctx: &Context, area: Rect) -> Vec<Line<'static>> {
+    let finished = ctx
+        .status
+        .snapshot
+        .runs
+        .values()
+        .rev()
+        .filter(|run| !run.is_open());
+    finished
+        .take(area.height.into())
+        .map(|run| runs::summary_line(ctx, run))
+        .collect()
+}
+
+/// Lists unacknowledged alerts. They are wrapped if space allows.
+fn alert_lines(ctx: &Context, area: Rect) -> Vec<Line<'static>> {
+    let theme = ctx.theme();
+    let (count, acknowledged) = ctx.status.alert_counts();
+    let rows = usize::from(area.height);
+    if count == 0 {
+        let suffix = if acknowledged > 0 {
+            format!(" ({acknowledged} acknowledged)")
+        } else {
+            String::new()
+        };
+        let none = vec![
+            Span::styled("✓ ", theme.ok),
+            theme.muted(format!("No alerts{suffix}")),
+        ];
+        return if ctx.is_stale() {
+            Vec::new()
+        } else {
+            vec![none.into()]
+        };
+    }
+    let shown = if count > rows {
+        rows.saturating_sub(1).max(1)
+    } else {
+        count
+    };
+    let format_alerts = |width: u16| {
+        let mut text = Paragraphs::new(theme, width);
+        for alert in &ctx.status.alerts[..shown] {
+            text.finding(
+                alert.health,
+                &format!("{}: {}", alert.subject, format::first_line(&alert.message)),
+            );
+            let mut decisions = automation::decisions(&ctx.status.snapshot, ctx.now).iter();
+            let heal = decisions.find(|it| {
+                it.server
+                    .as_ref()
+                    .is_some_and(|name| name.as_str() == alert.subject)
+            });
+            if let Some(due) = heal
+                .and_then(|it| it.verdict.due)
+                .filter(|_| count * 2 <= rows)
+            {
+                text.line(theme.muted(format!(
+                    "  Auto-heal is due in {}",
+                    format::age(due.max(ctx.now).duration_since(ctx.now))
+                )));
+            }
+        }
+        if shown < count {
+            text.line(theme.muted(format!(
+                "  {} more: press {}",
+                count - shown,
+                ctx.key(Command::Alerts)
+            )));
+        }
+        text.lines
+    };
+    Some(format_alerts(area.width))
+        .filter(|lines| lines.len() <= rows)
+        .unwrap_or_else(|| format_alerts(u16::MAX))
+}
+
+/// Lists the newest Kubernetes warning events of all pools.
+fn event_lines(ctx: &Context) -> Vec<Line<'static>> {
+    let mut events = Vec::new();
+    for row in &ctx.status.pools {
+        let warnings = ctx
+            .status
+            .cluster(&row.name, ctx.now)
+            .and_then(|it| it.warnings.as_ref());
+        events.extend(
+            warnings
+                .into_iter()
+                .flatten()
+                .map(|event| (&row.name, event)),
+        );
+    }
+    events.sort_by_key(|(_, event)| Reverse(event.last));
+    let texts = events.into_iter().take(MAX_LISTED).map(|(pool, it)| {
+        format!(
+            "· {pool}: {} ago, {} {}: {}",
+            ctx.age(it.last),
+            it.reason,
+            it.object,
+            it.message
+        )
+    });
+    texts.map(|text| ctx.theme().muted(text).into()).collect()
+}

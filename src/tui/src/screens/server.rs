@@ -1,0 +1,242 @@
+//! The page of one server: usage, what is wrong and what to do, probe results and events.
+
+use pooldeck_model::{
+    NodeStatus, PreflightFinding, ServerName, ServerState,
+    usage::{Resource, UsageScope},
+};
+use pooldeck_state::status::{
+    AlertTarget, Health, ResourceTotals, ServerRow, Total, details, format, last_failure_on,
+    runbook,
+};
+use ratatui::{buffer::Buffer, layout::Rect, style::Style, text::Line};
+
+use super::{
+    KeyHint, Screen, WIDE, or_dash,
+    pods::{PodScope, PodsPage},
+    pool, runs, servers,
+    usage::UsagePanels,
+};
+use crate::{
+    Subscription,
+    actions::Target,
+    context::Context,
+    keymap::Command,
+    widgets::{
+        PANEL_MARGIN, columns, render_lines, take_top,
+        text::{Paragraphs, ScrollView},
+    },
+};
+
+pub struct ServerPage {
+    name: ServerName,
+    /// The left and right column. A narrow terminal has only the first.
+    scroll: [ScrollView; 2],
+}
+
+impl ServerPage {
+    pub fn new(name: ServerName) -> Self {
+        Self {
+            name,
+            scroll: Default::default(),
+        }
+    }
+}
+
+impl Screen for ServerPage {
+    fn title(&self) -> String {
+        self.name.to_string()
+    }
+
+    fn hints(&self, ctx: &Context) -> Vec<KeyHint> {
+        let pool = self.target(ctx).pool(&ctx.status);
+        let mut hints = vec![(Command::Log, "logs"), (Command::Shell, "shell")];
+        hints.extend(pool.map(|_| (Command::Open, "pods")));
+        hints.extend([
+            (Command::Actions, "actions"),
+            (Command::Up, ""),
+            (Command::Down, "scroll"),
+            (Command::Range, "time range"),
+        ]);
+        hints
+    }
+
+    fn target(&self, _: &Context) -> Target {
+        Target::server(&self.name)
+    }
+
+    fn subscription(&self, _: &Context) -> Subscription {
+        Subscription::history([UsageScope::Server(self.name.clone())])
+    }
+
+    fn on_command(&mut self, ctx: &mut Context, command: Command) -> bool {
+        if let (Command::Open, Some(pool)) = (command, self.target(ctx).pool(&ctx.status)) {
+            ctx.push(PodsPage::new(pool, PodScope::Node(self.name.to_string())));
+            return true;
+        }
+        self.scroll.iter_mut().all(|it| it.on_command(command))
+    }
+
+    fn view(&mut self, ctx: &Context, mut area: Rect, buf: &mut Buffer) {
+        let theme = ctx.theme();
+        let Some(row) = ctx.status.server(&self.name) else {
+            let state = ctx.status.snapshot.vms.get(&self.name).map_or_else(
+                || "no longer in the inventory".to_owned(),
+                |vm| format!("a VM that is not in the fleet ({})", vm.phase),
+            );
+            return render_lines([format!(" {} is {state}.", self.name).into()], area, buf);
+        };
+        let height = if area.height < 20 {
+            4
+        } else {
+            area.height * 2 / 5
+        };
+        render_lines([summary(ctx, row)], take_top(&mut area, 1), buf);
+        charts(ctx, row, true).render(ctx, take_top(&mut area, height), buf);
+
+        let is_wide = area.width >= WIDE;
+        let mut text = Paragraphs::new(
+            theme,
+            area.width / if is_wide { 2 } else { 1 } - PANEL_MARGIN,
+        );
+        diagnosis(ctx, row, &mut text);
+        let diagnosis = text.section("Needs attention");
+        details(ctx, row, &mut text);
+        let details = text.section("Details");
+        if let Some(name) = &row.pool {
+            let object = format!("node {}", row.name);
+            pool::events(ctx, name, &mut text, |event| event.object == object);
+        }
+        text.lines.extend(
+            ctx.status
+                .runs_on(&row.name)
+                .take(10)
+                .map(|run| runs::summary_line(ctx, run)),
+        );
+        if text.lines.is_empty() {
+            text.styled("No run has involved this server.", theme.dim);
+        }
+        let events = text.section("Events");
+        if is_wide {
+            let [left, right] = columns(area);
+            self.scroll[0].render(theme, vec![diagnosis, events], left, buf);
+            self.scroll[1].render(theme, vec![details], right, buf);
+        } else {
+            self.scroll[0].render(theme, vec![diagnosis, details, events], area, buf);
+        }
+    }
+}
+
+/// Returns the CPU and memory totals of the server's node.
+pub fn totals(ctx: &Context, row: &ServerRow) -> [ResourceTotals; 2] {
+    let node = ctx.status.node(row, ctx.now);
+    let total = |value| Total {
+        value,
+        partial: false,
+    };
+    let totals = |capacity: Option<u64>, values: fn(&NodeStatus) -> [u64; 2]| ResourceTotals {
+        requested: node.map(|it| total(values(it)[0])),
+        allocatable: node.map(|it| total(values(it)[1])),
+        capacity: capacity.filter(|it| *it > 0).map(total),
+    };
+    [
+        totals(row.capacity.map(|it| u64::from(it.cores) * 1000), |it| {
+            [it.requested_millicores, it.allocatable_millicores]
+        }),
+        totals(row.capacity.map(|it| it.memory.0), |it| {
+            [it.requested_memory.0, it.allocatable_memory.0]
+        }),
+    ]
+}
+
+pub(super) fn charts(ctx: &Context, row: &ServerRow, detailed: bool) -> UsagePanels {
+    let totals = row.pool.is_some().then(|| totals(ctx, row));
+    UsagePanels {
+        scope: UsageScope::Server(row.name.clone()),
+        usage: row.usage,
+        totals,
+        detailed,
+    }
+}
+
+fn summary(ctx: &Context, row: &ServerRow) -> Line<'static> {
+    let theme = ctx.theme();
+    let mut line = Line::from(vec![" ".into(), servers::badge(ctx, row)]);
+    if let Some((name, role)) = row.pool.as_ref().zip(row.role) {
+        line.push_span(theme.muted(format!("  {role} in ")));
+        line.extend(pool::name_with_env(ctx, name));
+        line.extend([
+            theme.muted("  pods "),
+            or_dash(ctx.status.node(row, ctx.now).map(|it| it.pods)).into(),
+        ]);
+    }
+    line.extend([
+        theme.muted("  zone "),
+        or_dash(row.zone.as_ref()).into(),
+        theme.muted("  disk"),
+    ]);
+    line.extend(servers::usage(ctx, row, Resource::Disk, 14));
+    line
+}
+
+/// Describes what is wrong with the server and what to try.
+fn diagnosis(ctx: &Context, row: &ServerRow, text: &mut Paragraphs) {
+    let snapshot = &ctx.status.snapshot;
+    let observed = snapshot.observed.servers.get(&row.name);
+    let mut steps = runbook::for_server(&ctx.status, &row.name);
+    let target = AlertTarget::Server(row.name.clone());
+    for alert in ctx.status.alerts.iter().filter(|it| it.target == target) {
+        text.finding(alert.health, &format::sentence(&alert.message));
+        if !steps.contains(&alert.hint) {
+            steps.push(alert.hint.clone());
+        }
+    }
+    for line in row.fault.iter().flat_map(|fault| &fault.evidence) {
+        text.hanging("  ".into(), line, ctx.theme().dim);
+    }
+    let findings = ctx.status.findings(row);
+    let is_explained = !text.lines.is_empty()
+        || matches!(row.state, ServerState::Ineligible(_))
+            && findings.iter().any(PreflightFinding::is_error);
+    if let Some(error) = observed.and_then(|it| it.error.as_ref()) {
+        text.finding(Health::Degraded, &error.message());
+    } else if let Some(reason) = row.state.reason().filter(|_| !is_explained) {
+        text.finding(Health::Degraded, &format::sentence(reason));
+    }
+    for finding in findings {
+        let health = if finding.is_error() {
+            Health::Down
+        } else {
+            Health::Degraded
+        };
+        text.finding(health, &format::sentence(&finding.message));
+        text.hanging(
+            ctx.theme().muted("  → "),
+            &ctx.hint(&finding.remedy),
+            Style::new(),
+        );
+    }
+    if let Some((run, action, reason)) = last_failure_on(&ctx.status, &row.name) {
+        text.finding(
+            Health::Degraded,
+            &format!("The {} step failed in run {run}: {reason}", action.name()),
+        );
+        steps.extend(runbook::for_step(action));
+    }
+    for step in steps {
+        text.hanging(ctx.theme().muted("→ "), &ctx.hint(&step), Style::new());
+    }
+}
+
+fn details(ctx: &Context, row: &ServerRow, text: &mut Paragraphs) {
+    let snapshot = &ctx.status.snapshot;
+    let facts = snapshot
+        .observed
+        .facts(&row.name)
+        .map(|facts| details::server_facts(snapshot.fleet.servers.get(&row.name), facts));
+    for (label, value) in details::server_state(&ctx.status, row, ctx.now)
+        .into_iter()
+        .chain(facts.into_iter().flatten())
+    {
+        text.field(label, &value);
+    }
+}

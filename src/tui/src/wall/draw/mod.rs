@@ -1,0 +1,225 @@
+//! Draws the status bar, the outage banner and the effects that apply to the whole screen.
+
+mod font;
+mod overview;
+mod tile;
+
+use pooldeck_state::status::{Health, format};
+use ratatui::{
+    Frame,
+    buffer::Buffer,
+    layout::Rect,
+    style::{Color, Modifier, Style},
+    symbols::border,
+    text::{Line, Span},
+    widgets::{Block, Widget},
+};
+
+use self::font::Font;
+use super::{
+    model::{Freshness, WallModel},
+    schedule,
+};
+use crate::{
+    MIN_SIZE, Theme,
+    theme::to_ascii,
+    too_small,
+    widgets::{
+        PANEL_MARGIN, cells, panel, render_lines, render_panel, take_bottom, take_top,
+        text::Paragraphs,
+    },
+};
+
+/// Draws one frame.
+pub fn view(model: &WallModel, frame: &mut Frame) {
+    let screen = frame.area();
+    if screen.width < MIN_SIZE.width || screen.height < MIN_SIZE.height {
+        return too_small(screen, frame);
+    }
+    let (theme, buf) = (model.theme(), frame.buffer_mut());
+    let (x, y) = schedule::origin(model.now);
+    let mut area = Rect::new(x, y, screen.width - 1, screen.height - 1);
+    let take = if schedule::clock_is_below(model.now) {
+        take_bottom
+    } else {
+        take_top
+    };
+    let bar = take(&mut area, 1);
+
+    let outage = outage(model);
+    if let Some((headline, detail)) = &outage {
+        render_banner(model, headline, detail, &mut area, buf);
+    } else if let Some(error) = &model.error {
+        render_lines(
+            [theme.badge(Health::Degraded, &error.summary()).into()],
+            take(&mut area, 1),
+            buf,
+        );
+    }
+    let page = model
+        .recent_view()
+        .and_then(|view| overview::render(model, view, area, buf));
+    if outage.is_some() {
+        fade(theme, area, buf);
+    }
+    render_status_bar(model, outage.map(|(headline, _)| headline), page, bar, buf);
+
+    if model.dim && schedule::is_night(model.now, &model.zone) {
+        for cell in &mut buf.content {
+            if Some(cell.fg) != theme.down.fg || !cell.modifier.contains(theme.down.add_modifier) {
+                cell.modifier.insert(Modifier::DIM);
+            }
+        }
+    }
+    if model.appearance.ascii {
+        to_ascii(buf);
+    } else if model.console {
+        to_console(buf);
+    }
+}
+
+/// Returns a headline and an explanation, unless the data is current.
+fn outage(model: &WallModel) -> Option<(&'static str, String)> {
+    let (headline, since, cause) = match model.freshness() {
+        Freshness::Current => return None,
+        Freshness::NoView(since) => ("NO VIEW", since, "no fleet data is available"),
+        Freshness::StaleView(at) => (
+            "STALE VIEW",
+            Some(at),
+            "the captain is down or cannot write the view",
+        ),
+        Freshness::NoCaptain(since) => ("NO CAPTAIN", since, "the data is stale"),
+        Freshness::StalePools(at) => ("STALE POOLS", Some(at), "the captain cannot reach any pool"),
+    };
+    let since = since.map_or("yet".to_owned(), |at| {
+        let at = at.checked_add(model.clock_offset).unwrap_or(at);
+        format!("since {}", format::moment(at, model.now, &model.zone))
+    });
+    Some((headline, format!("{headline} {since}: {cause}")))
+}
+
+/// Takes the top of `area`, or all of it if no recent values can be shown below.
+fn render_banner(
+    model: &WallModel,
+    headline: &str,
+    detail: &str,
+    area: &mut Rect,
+    buf: &mut Buffer,
+) {
+    let theme = model.theme();
+    let mut text = Paragraphs::new(theme, area.width - PANEL_MARGIN);
+    text.styled(detail, theme.down);
+    if let Some(error) = &model.error {
+        text.error(Health::Degraded, error);
+    }
+    let rows = cells(text.lines.len());
+    let mut height = (area.height / 4).max(7) + rows + 2;
+    if model.recent_view().is_none() || height + tile::MIN_SIZE.height > area.height {
+        height = area.height;
+    }
+    let mut inner = render_panel(
+        health_panel(model, Health::Down, ""),
+        take_top(area, height),
+        buf,
+    );
+    render_lines(text.lines, take_bottom(&mut inner, rows), buf);
+    render_large(model, headline, theme.down, inner, buf);
+}
+
+fn render_status_bar(
+    model: &WallModel,
+    outage: Option<&str>,
+    page: Option<String>,
+    mut area: Rect,
+    buf: &mut Buffer,
+) {
+    let (theme, view) = (model.theme(), model.view.as_ref());
+    let (health, summary) = match (outage, view) {
+        (None, Some(view)) => model.alert_summary(view),
+        _ => (Health::Down, outage.unwrap_or_default().to_owned()),
+    };
+    let title = view
+        .and_then(|it| it.title.as_deref())
+        .unwrap_or("pooldeck");
+    let title = format::cut(title, usize::from(area.width / 4));
+    let captain = view
+        .and_then(|it| it.captain.as_ref())
+        .filter(|_| outage.is_none());
+    let note = page.or_else(|| Some(format!("captain {}", format::cut(&captain?.host, 12))));
+    let clock = format::clock(model.now, &model.zone);
+    let right = Line::from(vec![
+        Span::raw(note.unwrap_or_default()),
+        theme.bold(format!("  {clock} ")),
+    ]);
+    let left = Line::from(vec![
+        theme.bold(format!(" {title}  ")),
+        theme.badge(health, &summary),
+    ]);
+    if health == Health::Down {
+        buf.set_style(area, theme.down.reversed());
+    }
+    let width = cells(right.width());
+    right.right_aligned().render(area, buf);
+    area.width = area.width.saturating_sub(width + 1);
+    render_lines([left], area, buf);
+}
+
+/// Returns a panel whose frame is solid for a failure, so that it stands out without colour.
+fn health_panel(
+    model: &WallModel,
+    health: Health,
+    title: impl Into<Line<'static>>,
+) -> Block<'static> {
+    let theme = model.theme();
+    let block = panel(theme, title);
+    if health < Health::Degraded {
+        return block;
+    }
+    let frame = if model.has_half_blocks() {
+        border::PROPORTIONAL_TALL
+    } else {
+        border::FULL
+    };
+    block.border_set(frame).border_style(theme.health(health))
+}
+
+/// Draws `text` in the largest block letters that fit, or else as ordinary text.
+fn render_large(model: &WallModel, text: &str, style: Style, mut area: Rect, buf: &mut Buffer) {
+    if let Some(font) = Font::fit(text, area.width, area.height, model.has_half_blocks()) {
+        return font.render(text, style, area, buf);
+    }
+    let margin = area.height / 2;
+    take_top(&mut area, margin);
+    render_lines(
+        [Line::styled(text.to_owned(), style.bold()).centered()],
+        area,
+        buf,
+    );
+}
+
+/// Greys out stale values.
+fn fade(theme: &Theme, area: Rect, buf: &mut Buffer) {
+    buf.set_style(
+        area,
+        Style::new().fg(Color::Reset).not_bold().patch(theme.dim),
+    );
+}
+
+/// Replaces the symbols that Linux console fonts lack. They have at most 512 glyphs.
+fn to_console(buf: &mut Buffer) {
+    let original = buf.content.clone();
+    to_ascii(buf);
+    for (cell, original) in buf.content.iter_mut().zip(&original) {
+        cell.set_symbol(match original.symbol() {
+            "╭" => "┌",
+            "╮" => "┐",
+            "╰" => "└",
+            "╯" => "┘",
+            "▂" | "▃" => "░",
+            "▄" | "▅" => "▒",
+            "▆" | "▇" => "█",
+            symbol @ ("─" | "│" | "┤" | "█" | "░" | "■" | "·") => symbol,
+            _ => continue,
+        });
+    }
+}

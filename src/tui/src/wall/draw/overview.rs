@@ -1,0 +1,251 @@
+//! The main screen: a grid of pool tiles above the fleet map, alerts and runs.
+
+use pooldeck_state::status::{Health, format};
+use ratatui::{
+    buffer::Buffer,
+    layout::{
+        Constraint::{Fill, Length},
+        Layout, Rect,
+    },
+    style::Style,
+    text::Line,
+    widgets::Widget,
+};
+
+use super::{
+    font::Font,
+    health_panel, render_large,
+    tile::{self, Tile},
+};
+use crate::{
+    wall::{
+        WallModel, WallView, schedule,
+        view::{WallAlert, WallPool, WallRun},
+    },
+    widgets::{
+        PANEL_MARGIN, caption, cells, fleet_map::FleetMapView, gauge, panel, render_lines,
+        render_panel, take_bottom, take_top, text::Paragraphs,
+    },
+};
+
+const MIN_PANEL_HEIGHT: u16 = 7;
+/// Height in rows of an alert in the largest block letters, including its message.
+const ALERT_HEIGHT: u16 = 6;
+/// The approximate width of a server on the map, with its name and gauge.
+const MAP_SERVER_WIDTH: u16 = 24;
+
+/// Draws the screen. Returns a page label if the pools need several pages.
+pub fn render(
+    model: &WallModel,
+    view: &WallView,
+    mut area: Rect,
+    buf: &mut Buffer,
+) -> Option<String> {
+    if area.height >= tile::MIN_SIZE.height + MIN_PANEL_HEIGHT {
+        let map_width = area.width * if view.servers > 100 { 5 } else { 4 } / 10;
+        let height = panel_height(view, map_width, area);
+        let [map, mut activity] = take_bottom(&mut area, height)
+            .layout(&Layout::horizontal([Length(map_width), Fill(1)]));
+        render_map(model, view, map, buf);
+        if !view.runs.is_empty() {
+            let rows = cells(view.runs.len()).min(height / 2 - 2) + 2;
+            let block = panel(model.theme(), format!("Runs: {}", view.open_runs));
+            let inner = render_panel(block, take_bottom(&mut activity, rows), buf);
+            for (run, row) in view.runs.iter().zip(inner.rows()) {
+                render_run(model, run, row, buf);
+            }
+        }
+        render_alerts(model, view, activity, buf);
+    }
+    render_pools(model, view, area, buf)
+}
+
+/// Returns the height that the lower panels need, reduced if that saves the pools from paging.
+fn panel_height(view: &WallView, map_width: u16, area: Rect) -> u16 {
+    let per_row = usize::from((map_width - PANEL_MARGIN) / MAP_SERVER_WIDTH).max(1);
+    let map: usize = view
+        .map
+        .zones
+        .values()
+        .map(|it| it.len().div_ceil(per_row))
+        .sum();
+    // Independent of the alerts and runs, so that they do not move the tiles.
+    let activity = usize::from(ALERT_HEIGHT) * 2;
+    let most = (area.height * 3 / 8).max(MIN_PANEL_HEIGHT);
+    let least = (area.height / 5).max(MIN_PANEL_HEIGHT);
+    let wanted = (cells(map.max(activity)) + 5).clamp(least, most);
+    let tile_rows = cells(view.pools.len()).div_ceil(area.width / tile::MIN_SIZE.width);
+    // One extra row gives a tile its trends.
+    [tile::MIN_SIZE.height + 1, tile::MIN_SIZE.height]
+        .into_iter()
+        .map(|height| area.height.saturating_sub(tile_rows.saturating_mul(height)))
+        .find(|left| *left >= least)
+        .map_or(wanted, |left| left.min(wanted))
+}
+
+fn render_pools(
+    model: &WallModel,
+    view: &WallView,
+    area: Rect,
+    buf: &mut Buffer,
+) -> Option<String> {
+    let mut tiles: Vec<_> = view.pools.iter().map(|it| Tile::pool(model, it)).collect();
+    if tiles.is_empty() {
+        tiles.push(Tile::fleet(model, view));
+    }
+    let (width, height) = (usize::from(area.width), usize::from(area.height));
+    let max_columns = usize::from(area.width / tile::MIN_SIZE.width);
+    let max_rows = usize::from(area.height / tile::MIN_SIZE.height);
+    let per_page = tiles.len().min(max_columns * max_rows);
+    // Prefers the largest tiles that have about three columns per row.
+    let rows = (per_page.div_ceil(max_columns).max(1)..=max_rows)
+        .max_by_key(|rows| (width / per_page.div_ceil(*rows)).min(height / rows * 3 - 1))?;
+
+    let pages = tiles.len().div_ceil(per_page);
+    let has_outage = |pools: &[WallPool]| pools.iter().any(|it| it.health == Health::Down);
+    let pinned: Vec<_> = (view.pools.chunks(per_page).enumerate())
+        .filter_map(|(page, pools)| has_outage(pools).then_some(page))
+        .collect();
+    let page = schedule::page(model.now, model.page_seconds, pages, &pinned);
+    // The last page overlaps the previous one, so that it is full.
+    let tiles = &tiles[(page * per_page).min(tiles.len() - per_page)..];
+    for (index, row) in Layout::vertical(vec![Fill(1); rows])
+        .split(area)
+        .iter()
+        .enumerate()
+    {
+        let tiles = &tiles[index * per_page / rows..(index + 1) * per_page / rows];
+        let areas = Layout::horizontal(vec![Fill(1); tiles.len()]).split(*row);
+        for (tile, area) in tiles.iter().zip(areas.iter()) {
+            tile.render(*area, buf);
+        }
+    }
+    (pages > 1).then(|| {
+        format!(
+            "page {}/{pages}{}",
+            page + 1,
+            if pinned.is_empty() { "" } else { " pinned" }
+        )
+    })
+}
+
+fn render_map(model: &WallModel, view: &WallView, area: Rect, buf: &mut Buffer) {
+    let theme = model.theme();
+    let note = match view.map.servers().count() {
+        shown if shown < view.servers => format!("{} spare, {shown} shown", view.spare),
+        _ => format!("{} spare", view.spare),
+    };
+    let block = panel(
+        theme,
+        format!("Fleet: {}", format::count(view.servers, "server")),
+    )
+    .title_bottom(caption(note).right_aligned());
+    FleetMapView::new(theme, &view.map).render(render_panel(block, area, buf), buf);
+    // From a distance, a thin cross is lost among hundreds of letters.
+    for position in area.positions() {
+        if buf[position].symbol() == Health::Down.symbol() {
+            buf[position].set_style(Style::new().reversed());
+        }
+    }
+}
+
+fn render_alerts(model: &WallModel, view: &WallView, area: Rect, buf: &mut Buffer) {
+    let theme = model.theme();
+    let (health, summary) = model.alert_summary(view);
+    // A solid frame for every warning would make critical alerts easy to miss.
+    let frame = if health == Health::Down {
+        health
+    } else {
+        Health::Ok
+    };
+    let mut block = health_panel(model, frame, "Alerts");
+    if view.acknowledged > 0 {
+        block = block.title_bottom(caption(format!("{} acknowledged", view.acknowledged)));
+    }
+    let mut inner = block.inner(area);
+    if view.alerts.is_empty() {
+        render_large(model, &summary, theme.health(health), inner, buf);
+    }
+    // If not all alerts fit in block letters, half of the panel lists the others in plain text.
+    let fitting = inner.height / ALERT_HEIGHT;
+    let (large, rows) = match cells(view.alerts.len()) {
+        count @ 1.. if count <= fitting => (count, inner.height / count),
+        // The smallest block letters and a message take four rows.
+        _ if fitting < 2 => (1, 4),
+        _ => (fitting / 2, ALERT_HEIGHT),
+    };
+    let mut shown = 0;
+    for alert in &view.alerts {
+        if inner.is_empty() {
+            break;
+        }
+        if shown < usize::from(large) {
+            render_headline(model, alert, rows, &mut inner, buf);
+        }
+        let mut text = Paragraphs::new(theme, inner.width);
+        let subject = theme.badge(alert.health, &format!("{} ", alert.subject));
+        text.hanging(subject.clone(), &alert.text, Style::new());
+        // A message wraps only into rows that no other alert needs.
+        if text.lines.len() + view.alerts.len() - shown - 1 > usize::from(inner.height) {
+            text.lines = vec![Line::from(vec![subject, alert.text.clone().into()])];
+        }
+        let height = cells(text.lines.len());
+        render_lines(text.lines, take_top(&mut inner, height), buf);
+        shown += 1;
+    }
+    let total = view.critical.saturating_add(view.warnings);
+    if let hidden @ 1.. = total.saturating_sub(shown) {
+        block = block.title_bottom(caption(format!("{hidden} more")).right_aligned());
+    }
+    block.render(area, buf);
+}
+
+/// Draws an alert's subject and label in block letters, or only its subject if both do not fit.
+/// Takes fewer than `rows` from the top of `area`, which leaves one for the message.
+fn render_headline(
+    model: &WallModel,
+    alert: &WallAlert,
+    rows: u16,
+    area: &mut Rect,
+    buf: &mut Buffer,
+) {
+    let height = rows.min(area.height).saturating_sub(1);
+    let headlines = [
+        format!("{} {}", alert.subject, alert.label),
+        alert.subject.clone(),
+    ];
+    for text in headlines {
+        if let Some(font) = Font::fit(&text, area.width, height, model.has_half_blocks()) {
+            let style = model.theme().health(alert.health);
+            return font.render(&text, style, take_top(area, font.height()), buf);
+        }
+    }
+}
+
+fn render_run(model: &WallModel, run: &WallRun, area: Rect, buf: &mut Buffer) {
+    let theme = model.theme();
+    let [label, progress] = area.layout(&Layout::horizontal([Fill(2), Fill(1)]).spacing(1));
+    let detail = format!(
+        "  {}, {}, {}",
+        run.phase,
+        format::age(model.age(run.since)),
+        run.by
+    );
+    render_lines(
+        [Line::from(vec![
+            theme.badge(run.health, &run.title),
+            theme.muted(detail),
+        ])],
+        label,
+        buf,
+    );
+    let mut bar = Line::from(format!("{:>3}% ", run.percent));
+    let width = progress.width.saturating_sub(cells(bar.width()));
+    bar.extend(gauge::bar(
+        theme,
+        run.percent.into(),
+        width,
+        theme.health(run.health),
+    ));
+    bar.render(progress, buf);
+}

@@ -1,0 +1,293 @@
+//! The JSON document that the captain publishes and the wall displays.
+//!
+//! It is built from [`FleetStatus`], so the wall and the dashboard agree. Passers-by can read a
+//! wall, so the view holds no addresses, SSH users, paths or keys.
+
+use jiff::Timestamp;
+use pooldeck_model::{
+    Diagnostic, ErrorKind,
+    usage::{HistoryRange, Ratio, Resource, UsageHistory, UsageScope, Utilization},
+};
+use pooldeck_state::{
+    run::Run,
+    status::{
+        AlertKind, FleetStatus, Health, PoolRow,
+        fleet_map::{FleetMap, MapServer},
+        format,
+        progress::RunProgress,
+        run_activity, run_health,
+    },
+    store::heartbeat::CaptainStatus,
+};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::redact::Redactor;
+
+/// Incremented on every incompatible change.
+pub const FORMAT: u32 = 3;
+/// Size limit for readers.
+pub const MAX_VIEW_BYTES: usize = 1 << 20;
+/// Limit on alerts and, separately, on runs.
+const MAX_ITEMS: usize = 40;
+const MAX_MAP_SERVERS: usize = 1000;
+/// The trends of a pool cost one store query and about 1 kB.
+const MAX_POOLS_WITH_TRENDS: usize = 200;
+/// Interval at which the cluster watcher polls an idle API server.
+const API_POLL_SECONDS: i64 = 10;
+
+/// A redacted summary of the fleet.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct WallView {
+    /// The writer's [`FORMAT`]. Must stay the first field.
+    pub format: u32,
+    /// Write time. The view is rewritten at least every 5 s as a heartbeat.
+    pub at: Timestamp,
+    pub title: Option<String>,
+    /// `None` if no captain has ever run.
+    pub captain: Option<WallCaptain>,
+    /// Number of enabled servers.
+    pub servers: usize,
+    pub spare: usize,
+    pub cpu: WallUsage,
+    pub memory: WallUsage,
+    /// Above 1,000 servers, holds only the least healthy of each group of neighbours.
+    pub map: FleetMap,
+    /// Sorted by name, so that a change of health moves no tile.
+    pub pools: Vec<WallPool>,
+    /// Unacknowledged alerts, most severe first, truncated.
+    pub alerts: Vec<WallAlert>,
+    /// Number of critical alerts before truncation.
+    pub critical: usize,
+    /// Number of other alerts before truncation.
+    pub warnings: usize,
+    pub acknowledged: usize,
+    /// Open runs, oldest first, truncated.
+    pub runs: Vec<WallRun>,
+    pub open_runs: usize,
+}
+
+impl WallView {
+    /// Builds the redacted view of `status`. `history` supplies the trends.
+    pub fn new(
+        status: &FleetStatus,
+        history: impl Fn(&UsageScope) -> UsageHistory,
+        now: Timestamp,
+        title: Option<String>,
+    ) -> Self {
+        let redactor = Redactor::new(&status.snapshot);
+        let usage = |current: Utilization, scope: Option<UsageScope>| {
+            let history = scope.as_ref().map(&history);
+            [Resource::Cpu, Resource::Memory].map(|resource| WallUsage {
+                current: current.get(resource),
+                trend: history
+                    .iter()
+                    .flat_map(|it| it.series(resource, HistoryRange::Hour, now))
+                    .collect(),
+            })
+        };
+        let pools = status.pools.iter().enumerate().map(|(index, row)| {
+            let scope = (index < MAX_POOLS_WITH_TRENDS).then(|| UsageScope::Pool(row.name.clone()));
+            WallPool::new(status, row, usage(row.usage, scope))
+        });
+        let unacknowledged = || status.alerts.iter().filter(|it| it.acknowledged.is_none());
+        let critical = unacknowledged()
+            .filter(|it| it.health == Health::Down)
+            .count();
+        let alerts = unacknowledged().map(|alert| WallAlert {
+            health: alert.health,
+            subject: alert.subject.clone(),
+            label: match &alert.kind {
+                AlertKind::Backup => "backup due".to_owned(),
+                kind => redactor.redact(&kind.to_string()).replace('-', " "),
+            },
+            text: redactor.redact(format::first_line(&alert.message)),
+        });
+        let runs = status
+            .open_runs()
+            .map(|run| WallRun::new(status, run, &redactor, now));
+        let [cpu, memory] = usage(status.usage, Some(UsageScope::Fleet));
+        Self {
+            format: FORMAT,
+            at: now,
+            title,
+            captain: status.snapshot.captain.as_ref().map(WallCaptain::new),
+            servers: status.enabled,
+            spare: status.spare.0,
+            cpu,
+            memory,
+            map: public_map(status, &redactor),
+            pools: pools.collect(),
+            alerts: alerts.take(MAX_ITEMS).collect(),
+            critical,
+            warnings: unacknowledged().count() - critical,
+            acknowledged: status.alert_counts().1,
+            runs: runs.take(MAX_ITEMS).collect(),
+            open_runs: status.open_runs().count(),
+        }
+    }
+
+    /// Parses a view.
+    ///
+    /// # Errors
+    /// If the JSON is invalid or has another [`FORMAT`].
+    pub fn parse(text: &str) -> Result<Self, Diagnostic> {
+        #[derive(Deserialize)]
+        struct Header {
+            format: u32,
+        }
+        let invalid = |error: serde_json::Error| {
+            Diagnostic::new(ErrorKind::InvalidInput, "invalid view").with_cause(error)
+        };
+        let header: Header = serde_json::from_str(text).map_err(invalid)?;
+        if header.format != FORMAT {
+            return Err(Diagnostic::invalid_input(
+                format!("unsupported view format {}", header.format),
+                "use the same pooldeck version as the captain",
+            ));
+        }
+        serde_json::from_str(text).map_err(invalid)
+    }
+}
+
+/// Returns the fleet map with redacted names and at most [`MAX_MAP_SERVERS`] servers.
+fn public_map(status: &FleetStatus, redactor: &Redactor<'_>) -> FleetMap {
+    let mut map = FleetMap::new(status);
+    let zones = std::mem::take(&mut map.zones);
+    let servers: Vec<_> = zones
+        .iter()
+        .flat_map(|(zone, servers)| servers.iter().map(move |it| (zone, it)))
+        .collect();
+    let groups = servers.chunks(servers.len().div_ceil(MAX_MAP_SERVERS).max(1));
+    let worst = groups.filter_map(|group| {
+        group
+            .iter()
+            .max_by_key(|(_, it)| it.health.max(Health::Unavailable))
+    });
+    for &(zone, server) in worst {
+        let name = redactor.redact(&server.name);
+        let zone = map.zones.entry(redactor.redact(zone)).or_default();
+        zone.push(MapServer { name, ..*server });
+    }
+    map
+}
+
+/// The captain's host and last heartbeat.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct WallCaptain {
+    pub host: String,
+    pub at: Timestamp,
+}
+
+impl WallCaptain {
+    pub fn new(captain: &CaptainStatus) -> Self {
+        Self {
+            host: captain.host.clone(),
+            at: captain.at,
+        }
+    }
+}
+
+/// Usage of one resource. `None` means unknown.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct WallUsage {
+    pub current: Option<Ratio>,
+    /// Percentages over the last hour, oldest first.
+    pub trend: Vec<Option<u8>>,
+}
+
+/// The content of a pool tile.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct WallPool {
+    pub name: String,
+    /// Environment tag, such as `prod`.
+    pub env: Option<String>,
+    pub health: Health,
+    pub state: String,
+    /// What its open run is doing, such as `paused`. Omitted if `state` already says that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub activity: Option<String>,
+    pub nodes: usize,
+    /// `None` while the API server is unreachable.
+    pub nodes_ready: Option<usize>,
+    /// The older of the last API response and the last member probe; `None` if either is missing.
+    pub last_seen: Option<Timestamp>,
+    /// Expected interval between observations.
+    pub interval_seconds: u32,
+    pub cpu: WallUsage,
+    pub memory: WallUsage,
+    /// Requested and installed GPUs. Omitted if the pool has none or the requests are unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gpus: Option<Ratio>,
+}
+
+impl WallPool {
+    fn new(status: &FleetStatus, row: &PoolRow, [cpu, memory]: [WallUsage; 2]) -> Self {
+        let cluster = status.snapshot.observed.pools.get(&row.name);
+        let members = status.servers.iter();
+        let members = members.filter(|server| server.pool.as_ref() == Some(&row.name));
+        // One unreachable member is a separate alert. The pool is stale only when all members are.
+        let last_probe = members.filter_map(|server| server.last_seen).max();
+        let interval = status.snapshot.fleet.sample_interval().as_secs();
+        let ready = row.control_planes_ready.zip(row.workers_ready);
+        let is_changing = row.state == pooldeck_state::status::PoolState::Changing;
+        Self {
+            name: row.name.to_string(),
+            env: row.env.clone(),
+            health: row.health,
+            state: if is_changing {
+                row.label()
+            } else {
+                row.state.to_string()
+            },
+            activity: (row.activity.filter(|_| !is_changing)).map(|it| it.label.to_owned()),
+            nodes: row.control_planes + row.workers,
+            nodes_ready: ready.map(|(control_planes, workers)| control_planes + workers),
+            last_seen: cluster.and_then(|it| it.last_seen).min(last_probe),
+            interval_seconds: u32::try_from(interval.max(API_POLL_SECONDS)).unwrap_or(u32::MAX),
+            cpu,
+            memory,
+            gpus: row.gpus.and_then(|it| it.requested_ratio()),
+        }
+    }
+}
+
+/// An alert with a redacted message and no hint.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct WallAlert {
+    pub health: Health,
+    pub subject: String,
+    /// The kind of alert in a word or two, such as `down` or `pods pending`.
+    pub label: String,
+    pub text: String,
+}
+
+/// Progress of an open run.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct WallRun {
+    pub health: Health,
+    pub title: String,
+    /// The operator who submitted the run.
+    pub by: String,
+    /// Current activity, such as `join s15`.
+    pub phase: String,
+    pub percent: u8,
+    /// When the run was accepted.
+    pub since: Timestamp,
+}
+
+impl WallRun {
+    fn new(status: &FleetStatus, run: &Run, redactor: &Redactor<'_>, now: Timestamp) -> Self {
+        // Drops the client address that follows the name.
+        let by = run.record.by.to_string();
+        let operator = by.split_whitespace().next();
+        Self {
+            health: run_health(run),
+            title: redactor.redact(&run.plan().summary.title),
+            by: operator.unwrap_or_default().to_owned(),
+            phase: redactor.redact(&run_activity(&status.snapshot, run)),
+            percent: RunProgress::new(run, now).percent,
+            since: run.record.accepted,
+        }
+    }
+}

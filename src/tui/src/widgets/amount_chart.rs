@@ -1,0 +1,95 @@
+//! A chart of cores or GiB over time, with a scale that fits its values.
+
+use pooldeck_model::cluster::pool_usage::Metric;
+use pooldeck_state::status::pool_usage::amount_text;
+use ratatui::{buffer::Buffer, layout::Rect, style::Style, widgets::Widget};
+
+use super::chart::{AXIS_WIDTH, Chart, bar_heights, plot_area};
+use crate::Theme;
+
+/// One series as a filled area and another as a line. Both are oldest first, and `None` is a gap.
+pub struct AmountChart<'a> {
+    pub theme: &'a Theme,
+    /// Selects the unit of the axis.
+    pub metric: Metric,
+    pub area: &'a [Option<u64>],
+    pub line: &'a [Option<u64>],
+    pub style: Style,
+}
+
+impl Widget for AmountChart<'_> {
+    fn render(self, area: Rect, buf: &mut Buffer) {
+        if area.width <= AXIS_WIDTH || area.height == 0 {
+            return;
+        }
+        let peak = self.area.iter().chain(self.line).flatten().max();
+        let top = axis_top(peak.copied().unwrap_or(0), self.metric.unit());
+        for (index, row) in (0..).zip(area.rows()) {
+            let label = match index {
+                0 if peak.is_some() => axis_label(self.metric, top),
+                _ if index + 1 == area.height => "0".to_owned(),
+                _ => String::new(),
+            };
+            self.theme.muted(format!("{label:>4}┤")).render(row, buf);
+        }
+        let plot = plot_area(area);
+        // An empty area says "no data", which would be wrong next to a line.
+        if self.area.iter().any(Option::is_some) || peak.is_none() {
+            let chart = Chart {
+                theme: self.theme,
+                series: &percentages(self.area, top),
+                style: self.style,
+            };
+            chart.render_plot(plot, buf);
+        }
+        let heights = bar_heights(&percentages(self.line, top), plot.width, plot.height);
+        for (x, eighths) in (plot.x..).zip(heights) {
+            let rows = eighths.and_then(|it| u16::try_from(it.div_ceil(8)).ok());
+            if let Some(cell) = rows.and_then(|it| buf.cell_mut((x, plot.bottom() - it))) {
+                // A cell cannot show both, so a mostly filled one becomes the line's background.
+                let is_filled = matches!(cell.symbol(), "▅" | "▆" | "▇" | "█");
+                let style = if is_filled {
+                    self.style.reversed()
+                } else {
+                    Style::reset()
+                };
+                cell.set_symbol("─").set_style(style);
+            }
+        }
+    }
+}
+
+/// Rounds up to a number with one significant digit, or to 1.5 or 2.5 times a power of ten.
+fn axis_top(peak: u64, unit: u64) -> u64 {
+    let hundredths = (u128::from(peak) * 100).div_ceil(unit.into()).max(10);
+    let magnitude = 10_u128.pow(hundredths.ilog10() - 1);
+    let steps = [10, 15, 20, 25, 30, 40, 50, 60, 80, 100].map(|it| it * magnitude);
+    let top = steps.into_iter().find(|it| *it >= hundredths);
+    let top = (top.unwrap_or(hundredths) * u128::from(unit)).div_ceil(100);
+    top.try_into().unwrap_or(u64::MAX)
+}
+
+fn axis_label(metric: Metric, top: u64) -> String {
+    match top / metric.unit() {
+        units @ 10_000.. => format!("{}k", units / 1000),
+        _ => amount_text(metric, Some(top)),
+    }
+}
+
+fn percentages(series: &[Option<u64>], top: u64) -> Vec<Option<u8>> {
+    let percent = |value| u8::try_from(u128::from(value) * 100 / u128::from(top)).ok();
+    series.iter().map(|it| it.and_then(percent)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn axis_ends_at_a_round_number_above_the_peak() {
+        for (peak, top) in [(0, 100), (101, 150), (8000, 8000), (61_000, 80_000)] {
+            assert_eq!(axis_top(peak, 1000), top);
+        }
+        assert_eq!(axis_top(u64::MAX, 1 << 30), u64::MAX);
+    }
+}

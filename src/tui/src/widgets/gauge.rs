@@ -1,0 +1,103 @@
+//! One-line gauges. They are text, unlike ratatui's, so that they fit in table cells.
+
+use pooldeck_model::usage::{Ratio, Resource};
+use pooldeck_state::status::format;
+use ratatui::{
+    style::Style,
+    text::{Line, Span},
+};
+
+use super::cells;
+use crate::Theme;
+
+/// Returns `■■■■····`. The bar is empty only at 0% and full only from 100%.
+pub fn bar(theme: &Theme, percent: u64, width: u16, style: Style) -> Line<'static> {
+    let width = usize::from(width);
+    let filled = match usize::try_from(percent) {
+        Ok(0) => 0,
+        Ok(percent @ ..100) => ((percent * width + 50) / 100)
+            .max(1)
+            .min(width.saturating_sub(1)),
+        _ => width,
+    };
+    Line::from(vec![
+        Span::styled("■".repeat(filled), style),
+        theme.muted("·".repeat(width - filled)),
+    ])
+}
+
+/// Returns ` 52% ■■■■····` in `width` cells, coloured by load. An unknown value has no bar.
+pub fn percent(theme: &Theme, percent: Option<u64>, width: u16) -> Line<'static> {
+    let Some(percent) = percent else {
+        return theme
+            .muted(format!("{:1$}", "   -", usize::from(width)))
+            .into();
+    };
+    let mut line = bar(theme, percent, width.saturating_sub(5), theme.load(percent));
+    line.spans.insert(0, format!("{percent:>3}% ").into());
+    line
+}
+
+/// Like [`percent`], followed by `used/total` if there is room. `*` marks a partial total.
+pub fn usage(theme: &Theme, resource: Resource, ratio: Option<Ratio>, width: u16) -> Line<'static> {
+    let figures: u16 = match width {
+        ..21 => 0,
+        21..30 => 10,
+        _ => 11,
+    };
+    let mut line = percent(theme, ratio.map(|it| it.percent().into()), width - figures);
+    if let Some(ratio) = ratio {
+        if ratio.partial {
+            line.spans[0] = format!("{:>3}%*", ratio.percent()).into();
+        }
+        let text = format!(
+            " {}/{}",
+            amount(resource, ratio.used),
+            amount(resource, ratio.total)
+        );
+        line.extend((text.len() <= figures.into()).then(|| theme.muted(text)));
+    }
+    line
+}
+
+/// Returns `■■■· 3/4` for the requested and installed GPUs, or `-` if the requests are unknown.
+pub fn gpus(theme: &Theme, ratio: Option<Ratio>, width: u16) -> Line<'static> {
+    let Some(ratio) = ratio else {
+        return theme.muted("-").into();
+    };
+    let mark = if ratio.partial { "*" } else { "" };
+    let figures = format!(" {}/{}{mark}", ratio.used, ratio.total);
+    let width = width.saturating_sub(cells(figures.len()).max(6));
+    let mut line = bar(theme, ratio.percent().into(), width, theme.accent);
+    line.push_span(figures);
+    line
+}
+
+/// Formats millicores as cores and bytes as GiB, without the unit: `1.5`, `104`, `12k`.
+pub fn amount(resource: Resource, value: u64) -> String {
+    let unit = if matches!(resource, Resource::Cpu) {
+        1000
+    } else {
+        1 << 30
+    };
+    if value / unit < 10_000 {
+        format::amount(value, unit)
+    } else {
+        format!("{}k", format::amount(value, unit * 1000))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn extremes_and_unknown_are_distinguishable() {
+        let text = |value| percent(&Theme::MONO, value, 9).to_string();
+        assert_eq!(text(None), "   -     ");
+        assert_eq!(text(Some(0)), "  0% ····");
+        assert_eq!(text(Some(1)), "  1% ■···");
+        assert_eq!(text(Some(99)), " 99% ■■■·");
+        assert_eq!(text(Some(140)), "140% ■■■■");
+    }
+}
