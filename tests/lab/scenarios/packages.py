@@ -42,7 +42,7 @@ class Packages(Scenario):
     def place_store(self, name: str, version: int):
         """Copies the oldest recorded store to the service's directory, with `version` as its format."""
         file = self.lab.work / name
-        file.write_bytes(gzip.decompress((LAB_SOURCE.parent / "stores/format-12.db.gz").read_bytes()))
+        file.write_bytes(gzip.decompress((LAB_SOURCE.parent / "stores/format-19.db.gz").read_bytes()))
         with contextlib.closing(sqlite3.connect(file)) as store:
             store.execute(f"PRAGMA user_version = {version}")
             store.execute("PRAGMA journal_mode = wal")
@@ -125,11 +125,9 @@ class Packages(Scenario):
         self.assertEqual(self.unit("MainPID"), before)
         self.assertIn("written by a newer pooldeck", self.host("journalctl -u pooldeck-check-store"))
 
-        # The recorded store is the demo's, which a captain upgrades and then refuses to serve.
-        self.place_store("other.db", 12)
+        # The recorded store is the demo's, which passes the check, but which a captain refuses to serve.
+        self.place_store("other.db", 19)
         self.install("exited after its restart")
-        eventually("the captain upgrades the store", lambda: "upgraded the store" in self.host("journalctl -u pooldeck"))
-        self.host("ls /var/lib/pooldeck/other.format-12-*.db")
         self.host("mv /root/settings /etc/default/pooldeck && systemctl restart pooldeck")
         self.assert_captain_works()
 

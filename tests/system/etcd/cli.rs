@@ -107,11 +107,11 @@ fn fleet_moves_to_etcd_and_back() {
 }
 
 #[test]
-fn older_format_is_upgraded_and_newer_one_is_refused() {
+fn unsupported_formats_are_refused_and_not_changed() {
     let etcd = Cluster::start(1);
     let (store, url) = (etcd.store_on("a"), etcd.url("a"));
     let incident = r#"{"kind":"outage","target":{"Pool":"web"},"pool":"web","severity":"critical",
-        "message":"down","started_at":"2026-12-01T00:00:00Z","ended_at":"2026-12-01T00:05:00Z","count":1}"#;
+        "message":"down","started_at":"2026-12-01T00:00:00Z","ended_at":"2026-12-01T00:05:00Z","cleared":true,"count":1}"#;
     let commit = pooldeck_state::store::Commit {
         writes: [("incident/1".to_owned(), Some(incident.to_owned()))].into(),
         ..Default::default()
@@ -129,14 +129,24 @@ fn older_format_is_upgraded_and_newer_one_is_refused() {
 
     set_format(99);
     assert!(error(&url, "store upgrade --plan-only").contains("a newer pooldeck"));
-    set_format(12);
-    assert!(error(&url, "timeline").contains("store upgrade`"));
-    let backup = json(&url, "store upgrade --yes").unwrap()["backup"].clone();
+
+    let all_keys = || {
+        let get = async |client: &mut etcd_client::Client| {
+            let options = etcd_client::GetOptions::new().with_prefix();
+            client.get("/test/", Some(options)).await
+        };
+        format!("{:?}", etcd.call(0, get).unwrap().kvs())
+    };
+    set_format(18);
+    let before = all_keys();
+    for line in ["timeline", "store upgrade --yes"] {
+        let message = error(&url, line);
+        assert!(message.contains("cannot be upgraded"), "{message}");
+        assert!(message.contains("choose a new prefix"), "{message}");
+    }
+    assert_eq!(all_keys(), before);
+
+    set_format(pooldeck_state::store::upgrade::FORMAT);
     let entries = json(&url, "timeline --since 2026-01-01T00:00:00Z").unwrap();
     assert_eq!(entries["timeline"][0]["description"], "web: down");
-    let backup = format!("sqlite:{}", backup.as_str().unwrap());
-    assert_eq!(
-        json(&backup, "store upgrade --plan-only").unwrap()["from_format"],
-        12
-    );
 }

@@ -1,4 +1,6 @@
-//! The stores in `tests/stores`, which earlier versions wrote, still open and continue their runs.
+//! The stores in `tests/stores`, one for each released format, still open and continue their runs.
+//!
+//! The unit tests of `store::upgrade` cover the conversion itself.
 
 use std::{
     fs::{self, File},
@@ -20,7 +22,7 @@ use super::{
     support::{CliOutput, eventually, run},
 };
 
-const OLDEST_FORMAT: u32 = 12;
+const OLDEST_FORMAT: u32 = 19;
 
 /// A copy of the recorded store of one format.
 struct Recorded(TempDir);
@@ -103,42 +105,36 @@ fn every_format_keeps_its_records_and_finishes_its_open_run() {
 }
 
 #[test]
-fn upgrade_needs_confirmation_and_a_free_lease_and_keeps_a_backup() {
+fn current_format_needs_no_upgrade() {
+    let store = Recorded::new(FORMAT);
+    for flag in ["--plan-only", "--yes"] {
+        let output = store.json(&format!("store upgrade {flag}"));
+        assert_matches_schema(&output, "StoreUpgradeJson");
+        assert!(output["backup"].is_null());
+    }
+}
+
+#[test]
+fn unreleased_format_is_refused_and_not_changed() {
     let store = Recorded::new(OLDEST_FORMAT);
-    let (old, usage) = (store.open(), "usage/fleet".to_owned());
-    old.write_cache(&[(usage.clone(), Some("{}".to_owned()))].into())
+    let file = store.0.path().join("store.db");
+    rusqlite::Connection::open(&file)
+        .unwrap()
+        .pragma_update(None, "user_version", OLDEST_FORMAT - 1)
         .unwrap();
-    let values = |store: &SqliteStore| pooldeck_state::store::migrate::records(store).unwrap();
-    let before = values(&old);
+    let before = fs::read(&file).unwrap();
 
-    store.assert_refuses("pool list", "store upgrade`");
-    store.assert_refuses("pool list --read-only", "store upgrade`");
-    store.assert_refuses("store upgrade", "--yes");
-    let epoch = old.campaign("an older captain").unwrap().unwrap();
-    assert!(store.json("store upgrade --plan-only")["backup"].is_null());
-    old.renew(epoch).unwrap();
-    store.assert_refuses("store upgrade --yes", "an older captain holds the lease");
-    assert_eq!(old.format().unwrap(), OLDEST_FORMAT);
-    old.resign(epoch).unwrap();
-    let (fleet, revision) = (old.fleet(), old.revision().unwrap());
-    let name = format!("format-{OLDEST_FORMAT}-{fleet}-{epoch}-{revision}.db");
-    let truncated = old.local_file(&name).unwrap();
-    fs::write(&truncated, "").unwrap();
-    store.assert_refuses("store upgrade --yes", "is not a valid backup");
-    fs::remove_file(truncated).unwrap();
+    for line in [
+        "pool list",
+        "pool list --read-only",
+        "store upgrade --plan-only",
+        "store upgrade --yes",
+    ] {
+        store.assert_refuses(line, "cannot be upgraded");
+        store.assert_refuses(line, "recover --from-servers");
+    }
 
-    let upgraded = store.json("store upgrade --yes");
-    assert_matches_schema(&upgraded, "StoreUpgradeJson");
-    assert_eq!(old.format().unwrap(), FORMAT);
-    assert_eq!(old.lease().unwrap().unwrap().epoch, epoch);
-    assert!(old.read_cache(&usage).unwrap().contains_key(&usage));
-    let backup = SqliteStore::open(Path::new(upgraded["backup"].as_str().unwrap())).unwrap();
-    assert_eq!(
-        (backup.format().unwrap(), backup.fleet(), values(&backup)),
-        (OLDEST_FORMAT, old.fleet(), before)
-    );
-    assert_eq!(backup.lease().unwrap().unwrap().epoch, epoch);
-    assert!(store.json("store upgrade --yes")["backup"].is_null());
+    assert!(fs::read(&file).unwrap() == before, "the store was changed");
 }
 
 #[test]

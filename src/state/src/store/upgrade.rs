@@ -9,122 +9,56 @@ use std::{
 };
 
 use pooldeck_model::Diagnostic;
-use serde_json::{Map, Value};
 
 use super::{
-    LEASE_TTL, RestoredState, Store, StoreError, disk,
-    error::RECOVER_HINT,
-    json,
-    memory::MemoryStore,
-    migrate,
-    record::cache_key,
-    snapshot::{Snapshot, decode},
-    sqlite,
+    LEASE_TTL, RestoredState, Store, StoreError, disk, error::RECOVER_HINT, memory::MemoryStore,
+    migrate, record::cache_key, snapshot::Snapshot, sqlite,
 };
 
 /// Rewrites all records, by key, from one format to the next. It works on JSON values, because the
 /// record types describe only the current format.
 type Migration = fn(&mut BTreeMap<String, String>) -> Result<(), StoreError>;
 
-/// The oldest format that can be upgraded.
-pub(super) const OLDEST_FORMAT: u32 = 12;
+/// The oldest format that can be upgraded, which is that of the first release.
+///
+/// The unit tests invent a format before it, so that they can upgrade a real SQLite store.
+pub(super) const OLDEST_FORMAT: u32 = if cfg!(test) { 18 } else { 19 };
+
 /// The version of the store's record format that this build reads and writes.
 pub const FORMAT: u32 = 19;
 
 /// One migration for each format after [`OLDEST_FORMAT`], in order.
 const MIGRATIONS: [Migration; (FORMAT - OLDEST_FORMAT) as usize] = [
-    add_incident_cleared,
-    // Format 14 only adds what format 13 cannot read: `flannel_port`, the command `check_sources`, and
-    // log requests without a pool.
-    |_| Ok(()),
-    // Format 15 only adds operations, steps, the outcome `degraded`, two events and a
-    // server's last power change.
-    |_| Ok(()),
-    // Format 16 only adds records, commands, three events, and fields of plans and servers.
-    |_| Ok(()),
-    // Format 17 only adds grants, operations and steps, the security settings of pools and the networks
-    // of tokens.
-    |_| Ok(()),
-    // Format 18 also adds shutdowns, standby, schedules and loans.
-    list_moved_servers,
-    // Format 19 only adds `only` to the requests of create and resize, and `remedies` to errors.
-    |_| Ok(()),
+    #[cfg(test)]
+    tests::rename_halt_to_stop,
 ];
 
-/// Format 13 records whether an incident was seen to clear. Format 12 assumed that of every ended one.
-fn add_incident_cleared(records: &mut BTreeMap<String, String>) -> Result<(), StoreError> {
-    for (key, text) in records {
-        if key.starts_with("incident/") {
-            let mut incident: Map<String, Value> = decode(key, text)?;
-            let has_ended = incident.get("ended_at").is_some_and(|it| !it.is_null());
-            incident.insert("cleared".to_owned(), has_ended.into());
-            *text = json(&incident)?;
-        }
-    }
-    Ok(())
-}
-
-/// Format 18 moves any number of servers with one request. Runs and commands hold such requests.
-fn list_moved_servers(records: &mut BTreeMap<String, String>) -> Result<(), StoreError> {
-    fn convert(value: &mut Value) {
-        if let Some(request) = value
-            .pointer_mut("/request/move")
-            .and_then(Value::as_object_mut)
-            && let (Some(Value::String(server)), Some(from)) =
-                (request.remove("server"), request.remove("from"))
-        {
-            request.insert(
-                "servers".to_owned(),
-                Map::from_iter([(server, from)]).into(),
-            );
-        }
-        value
-            .as_object_mut()
-            .into_iter()
-            .flat_map(Map::values_mut)
-            .for_each(convert);
-    }
-    for (key, text) in records
-        .iter_mut()
-        .filter(|(_, text)| text.contains(r#""move":"#))
-    {
-        let mut record: Value = decode(key, text)?;
-        convert(&mut record);
-        *text = json(&record)?;
-    }
-    Ok(())
-}
-
-/// Copies each server's overdue-patch clock into its record. Before format 16, only the cache had it.
-fn keep_updates_due(
-    cache: &BTreeMap<String, String>,
-    records: &mut BTreeMap<String, String>,
-) -> Result<(), StoreError> {
-    for (key, status) in cache {
-        let status: Value = serde_json::from_str(status).unwrap_or_default();
-        let since = &status["packages"]["needed_since"];
-        if let Some(text) = records.get_mut(key).filter(|_| since.is_string()) {
-            let mut record: Map<String, Value> = decode(key, text)?;
-            record.insert("updates_due".to_owned(), since.clone());
-            *text = json(&record)?;
-        }
-    }
-    Ok(())
-}
-
 /// Returns the error for a store at `location` whose `format` is not [`FORMAT`].
-pub(super) fn format_error(location: &str, format: u32) -> StoreError {
-    let (writer, hint) = match format {
-        ..OLDEST_FORMAT => ("an older", RECOVER_HINT),
-        OLDEST_FORMAT..FORMAT => (
-            "an older",
-            "stop the older captain, then run `pooldeck store upgrade`",
-        ),
-        FORMAT.. => ("a newer", "upgrade pooldeck on this host"),
+///
+/// `recover_hint` says how to replace a store that is too old to upgrade, which depends on the
+/// backend.
+pub(super) fn format_error(location: &str, format: u32, recover_hint: &str) -> StoreError {
+    let writer = if format < FORMAT {
+        "an older"
+    } else {
+        "a newer"
     };
     let message = format!(
         "{location} was written by {writer} pooldeck (store format {format}, expected {FORMAT})"
     );
+
+    if format < OLDEST_FORMAT {
+        return StoreError::location(
+            format!("{message} and cannot be upgraded"),
+            recover_hint.to_owned(),
+        );
+    }
+
+    let hint = if format < FORMAT {
+        "stop the older captain, then run `pooldeck store upgrade`"
+    } else {
+        "upgrade pooldeck on this host"
+    };
     StoreError::location(message, hint)
 }
 
@@ -132,7 +66,7 @@ pub(super) fn format_error(location: &str, format: u32) -> StoreError {
 pub(super) fn require_current(store: &dyn Store) -> Result<(), StoreError> {
     match store.format()? {
         FORMAT => Ok(()),
-        other => Err(format_error(&store.location(), other)),
+        other => Err(format_error(&store.location(), other, RECOVER_HINT)),
     }
 }
 
@@ -158,7 +92,7 @@ impl Upgrade {
         let from = store.format()?;
         let pending = from.checked_sub(OLDEST_FORMAT);
         let pending = pending.and_then(|done| MIGRATIONS.get(done as usize..));
-        let pending = pending.ok_or_else(|| format_error(&store.location(), from))?;
+        let pending = pending.ok_or_else(|| format_error(&store.location(), from, RECOVER_HINT))?;
         // The revision is read before the records, so that `apply` detects a commit in between.
         let old = RestoredState {
             fleet: store.fleet(),
@@ -169,9 +103,6 @@ impl Upgrade {
         let mut new = old.clone();
         for migration in pending {
             migration(&mut new.records)?;
-        }
-        if !pending.is_empty() {
-            keep_updates_due(&store.read_cache(cache_key::SERVERS)?, &mut new.records)?;
         }
         let trial = MemoryStore::new()?;
         trial.restore(0, &new)?;
@@ -230,22 +161,133 @@ impl Upgrade {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use std::fs;
+
+    use pooldeck_model::{Epoch, FleetId};
+    use tempfile::TempDir;
 
     use super::*;
-    use pooldeck_planner::ops::{Move, Request};
+    use crate::store::{Commit, location::StoreLocation, sqlite::SqliteStore};
+
+    const STOP: &str = r#"{"by":"ops1","at":"2026-12-01T00:00:00Z","all":true}"#;
+
+    /// Migrates from the invented oldest format, which has the emergency stop under another key.
+    pub(super) fn rename_halt_to_stop(
+        records: &mut BTreeMap<String, String>,
+    ) -> Result<(), StoreError> {
+        let Some(stop) = records.remove("halt") else {
+            return Err(StoreError::Backend("`halt` is missing".to_owned()));
+        };
+        records.insert("stop".to_owned(), stop);
+        Ok(())
+    }
+
+    fn old_store() -> (TempDir, SqliteStore) {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("store.db");
+        let state = RestoredState {
+            fleet: FleetId("0123456789abcdef".to_owned()),
+            epoch: Epoch(3),
+            revision: 0,
+            records: [("halt".to_owned(), STOP.to_owned())].into(),
+        };
+        sqlite::write_copy(&file, OLDEST_FORMAT, &state).unwrap();
+        (dir, SqliteStore::open(&file).unwrap())
+    }
+
+    fn write(store: &dyn Store, key: &str, value: Option<&str>) {
+        let commit = Commit {
+            writes: [(key.to_owned(), value.map(str::to_owned))].into(),
+            ..Commit::default()
+        };
+        store.commit(&commit).unwrap();
+    }
+
+    fn upgrade(store: &dyn Store) -> Result<PathBuf, Diagnostic> {
+        Upgrade::prepare(store)?.apply(store)
+    }
+
+    #[track_caller]
+    fn assert_refused(store: &dyn Store, reason: &str) {
+        let before = store.list("").unwrap();
+
+        let error = upgrade(store).unwrap_err().to_string();
+
+        assert!(error.contains(reason), "{error}");
+        assert_eq!(store.format().unwrap(), OLDEST_FORMAT);
+        assert_eq!(store.list("").unwrap(), before);
+    }
 
     #[test]
-    fn move_of_one_server_becomes_a_list() {
-        let request = json!({"move": {"server": "s03", "from": "web", "to": "batch"}});
-        let run = json!({"plan": {"request": request}}).to_string();
-        let mut records = BTreeMap::from([("run".to_owned(), run)]);
-        list_moved_servers(&mut records).unwrap();
-        let run: Value = serde_json::from_str(&records["run"]).unwrap();
-        let [from, to] = ["web", "batch"].map(|pool| pool.parse().unwrap());
-        assert_eq!(
-            serde_json::from_value::<Request>(run["plan"]["request"].clone()).unwrap(),
-            Move::one("s03".parse().unwrap(), from, to).into()
-        );
+    fn older_store_opens_only_after_its_upgrade() {
+        let (dir, store) = old_store();
+        let location = StoreLocation::Explicit(dir.path().join("store.db"));
+        for opened in [location.open(), location.open_read_only()] {
+            let error = opened.err().unwrap().to_string();
+            assert!(error.contains("store upgrade`"), "{error}");
+        }
+
+        upgrade(&store).unwrap();
+        location.open().unwrap();
+    }
+
+    #[test]
+    fn upgrade_converts_the_records_and_keeps_the_history_and_a_backup() {
+        let (_dir, store) = old_store();
+        let usage = BTreeMap::from([("usage/fleet".to_owned(), Some("{}".to_owned()))]);
+        store.write_cache(&usage).unwrap();
+        let before = migrate::records(&store).unwrap();
+
+        let backup = SqliteStore::open(&upgrade(&store).unwrap()).unwrap();
+
+        assert_eq!(store.format().unwrap(), FORMAT);
+        assert_eq!(Snapshot::read(&store).unwrap().stop.unwrap().by, "ops1");
+        assert_eq!(store.lease().unwrap().unwrap().epoch, Epoch(3));
+        assert!(store.read_cache("").unwrap().contains_key("usage/fleet"));
+        assert!(!Upgrade::prepare(&store).unwrap().is_needed());
+
+        assert_eq!(backup.format().unwrap(), OLDEST_FORMAT);
+        assert_eq!(backup.fleet(), store.fleet());
+        assert_eq!(migrate::records(&backup).unwrap(), before);
+        assert_eq!(backup.lease().unwrap().unwrap().epoch, Epoch(3));
+    }
+
+    #[test]
+    fn held_lease_prevents_the_upgrade_but_not_its_check() {
+        let (_dir, store) = old_store();
+        store.campaign("an older captain").unwrap().unwrap();
+
+        assert!(Upgrade::prepare(&store).unwrap().is_needed());
+        assert_refused(&store, "an older captain holds the lease");
+    }
+
+    #[test]
+    fn truncated_backup_prevents_the_upgrade() {
+        let (_dir, store) = old_store();
+        let name = format!("format-{OLDEST_FORMAT}-{}-3-1.db", store.fleet());
+        fs::write(store.local_file(&name).unwrap(), "").unwrap();
+
+        assert_refused(&store, "is not a valid backup");
+    }
+
+    #[test]
+    fn failed_migration_or_undecodable_record_prevents_the_upgrade() {
+        let (_dir, store) = old_store();
+        write(&store, "pool/web", Some("{}"));
+        assert_refused(&store, "pool/web");
+
+        write(&store, "halt", None);
+        assert_refused(&store, "`halt` is missing");
+    }
+
+    #[test]
+    fn unreadable_run_prevents_the_upgrade_only_while_it_reserves_a_server() {
+        let (_dir, store) = old_store();
+        write(&store, "run/00000001", Some("{}"));
+        write(&store, "server/s01", Some(r#"{"busy":1}"#));
+        assert_refused(&store, "run/00000001");
+
+        write(&store, "server/s01", None);
+        upgrade(&store).unwrap();
     }
 }

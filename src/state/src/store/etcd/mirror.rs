@@ -14,6 +14,9 @@ use crate::store::{
     upgrade::{FORMAT, OLDEST_FORMAT, format_error},
 };
 
+/// How to replace an etcd store that is too old to upgrade.
+const RECOVER_HINT: &str = "stop all captains, choose a new prefix in POOLDECK_STORE or `--store`, then run `pooldeck recover --from-servers` with the old recovery key as `--key`";
+
 /// The keys below [`layout::META`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Meta {
@@ -30,7 +33,7 @@ impl Meta {
         let head = find(HEAD).ok_or_else(|| damaged(format!("`{}` is missing", keys.of(HEAD))))?;
         let head = Stored::<Head>::decode(head)?;
         if !(OLDEST_FORMAT..=FORMAT).contains(&head.value.format) {
-            return Err(format_error("the store", head.value.format));
+            return Err(format_error("the store", head.value.format, RECOVER_HINT));
         }
         Ok(Self {
             head,
@@ -111,7 +114,11 @@ impl Mirror {
         let meta = Meta::decode(keys, pairs)?;
         // The format goes back if etcd is restored from a snapshot that predates an upgrade.
         if meta.head.value.format < self.meta.head.value.format {
-            return Err(format_error("the store", meta.head.value.format));
+            return Err(format_error(
+                "the store",
+                meta.head.value.format,
+                RECOVER_HINT,
+            ));
         }
         let mut entries = Vec::new();
         for pair in pairs {

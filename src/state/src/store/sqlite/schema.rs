@@ -6,6 +6,7 @@ use rusqlite::{Connection, TransactionBehavior};
 
 use crate::store::{
     StoreError,
+    error::RECOVER_HINT,
     upgrade::{FORMAT, OLDEST_FORMAT, format_error},
 };
 
@@ -64,7 +65,11 @@ impl Schema {
             ));
         }
         if !self.versions.contains(&found.version) {
-            return Err(format_error(&format!("`{path}`"), found.version));
+            return Err(format_error(
+                &format!("`{path}`"),
+                found.version,
+                RECOVER_HINT,
+            ));
         }
         Ok(())
     }
