@@ -373,7 +373,7 @@ case_rhel() {
     contains '198.51.100.0/24.*10250' firewall-cmd --permanent --list-rich-rules
 
     # The lab's kernel has br_netfilter built in, so this step pretends that it is in the package.
-    cat steps/prepare.sh - >steps/modules.sh <<'END'
+    cat steps/provision/prepare.sh - >steps/provision/modules.sh <<'END'
 uname() { if [ "$1" = -r ]; then say "$KERNEL-1.$(command uname -m)"; else command uname "$@"; fi; }
 modprobe() { rpm -q --quiet kernel-modules-extra; }
 module_loaded() { [ "$1" = overlay ] || modprobe; }
@@ -455,11 +455,11 @@ case_key_states() {
     publish_signed /srv/replaced -1 successor
     systemd-run -q python3 -m http.server -d /srv 8000
     await_port 8000
-    cat >steps/example.sh <<'END'
+    cat >steps/provision/example.sh <<'END'
 # include: packages-lib
 apply() { mkdir -p "$STATE/kept"; packages_begin; packages_add_repository packages; packages install kubectl; }
 END
-    cat steps/preflight.sh - >steps/sources.sh <<'END'
+    cat steps/provision/preflight.sh - >steps/provision/sources.sh <<'END'
 fetch() {
     directory=$(mktemp -d) severity=error
     chmod 755 "$directory" && mkdir "$directory/logs" && verify_repository packages

@@ -98,23 +98,23 @@ fn every_file_has_a_module_doc() {
 #[test]
 fn every_script_is_embedded_and_every_action_has_one() {
     let none_embedded = embedded(
-        &sample("assets/steps/new.sh", "x"),
+        &sample("assets/steps/node/new.sh", "x"),
         |_| None,
         &[Action::Join],
     );
     assert_eq!(
         none_embedded,
         [
-            "assets/steps/new.sh: is not embedded",
-            "assets/steps/join.sh: an action needs it"
+            "assets/steps/node/new.sh: is not embedded",
+            "assets/steps/*/join.sh: an action needs it"
         ]
     );
     let stale = embedded(
-        &sample("assets/steps/join.sh", "x"),
+        &sample("assets/steps/provision/join.sh", "x"),
         |_| Some("y"),
         &[Action::Join],
     );
-    assert_eq!(stale, ["assets/steps/join.sh: is not embedded"]);
+    assert_eq!(stale, ["assets/steps/provision/join.sh: is not embedded"]);
 
     assert_none(&embedded(
         &read("assets/steps", &shell::EXTENSIONS),

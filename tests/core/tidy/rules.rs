@@ -215,15 +215,13 @@ pub fn embedded(
     let missing = files
         .iter()
         .filter(|(path, text)| embedded(&name(path)) != Some(text.as_str()));
-    let needed = actions
-        .iter()
-        .map(|action| format!("assets/steps/{}.sh", action.script()));
+    let needed = actions.iter().map(|action| action.script());
     missing
         .map(|(path, _)| format!("{path}: is not embedded"))
         .chain(
             needed
-                .filter(|path| !files.contains_key(path))
-                .map(|path| format!("{path}: an action needs it")),
+                .filter(|script| !files.keys().any(|path| name(path) == *script))
+                .map(|script| format!("assets/steps/*/{script}.sh: an action needs it")),
         )
         .collect()
 }

@@ -9,7 +9,7 @@ pub(super) const PREPARE_ADDONS: StepSpec = StepSpec {
     // Installing packages may have to wait for the package lock.
     timeout_s: 1200,
     ..StepSpec::new(
-        script!("prepare-addons"),
+        script!("addon", "prepare-addons"),
         RunsOn::Target,
         // Undoing `prepare`, or cleaning the server, reverts it.
         Undo::NotNeeded,
@@ -25,7 +25,7 @@ pub(super) const INSTALL_ADDON: StepSpec = StepSpec {
     timeout_s: 900,
     variables: &["ADDON", "ADDON_RECORD"],
     ..StepSpec::new(
-        script!("install-addon"),
+        script!("addon", "install-addon"),
         RunsOn::ControlPlane,
         Undo::NotNeeded,
         Phase::Addons,
@@ -48,7 +48,7 @@ pub(super) const AWAIT_ADDON: StepSpec = StepSpec {
     waits_only: true,
     variables: &["ADDON", "DEADLINE"],
     ..StepSpec::new(
-        script!("await-addon"),
+        script!("addon", "await-addon"),
         RunsOn::ControlPlane,
         Undo::NotNeeded,
         Phase::Addons,
@@ -62,7 +62,7 @@ pub(super) const REMOVE_ADDON: StepSpec = StepSpec {
     timeout_s: 900,
     variables: &["ADDON"],
     ..StepSpec::new(
-        script!("remove-addon"),
+        script!("addon", "remove-addon"),
         RunsOn::ControlPlane,
         Undo::NotNeeded,
         Phase::Addons,

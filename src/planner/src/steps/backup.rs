@@ -10,7 +10,7 @@ pub(super) const BACKUP: StepSpec = StepSpec {
     timeout_s: 3600,
     variables: &["ARCHIVED_POOL"],
     ..StepSpec::new(
-        script!("backup"),
+        script!("backup", "backup"),
         RunsOn::Target,
         Undo::NotNeeded,
         Phase::Backup,
@@ -31,7 +31,7 @@ pub(super) const LOAD_BACKUP: StepSpec = StepSpec {
         "NODE_IP",
     ],
     ..StepSpec::new(
-        script!("load-backup"),
+        script!("backup", "load-backup"),
         RunsOn::Target,
         Undo::Reversible,
         Phase::Load,
@@ -45,7 +45,7 @@ pub(super) const CONFIRM_STOPPED: StepSpec = StepSpec {
     waits_only: true,
     variables: &["ADDRESSES"],
     ..StepSpec::new(
-        script!("confirm-stopped"),
+        script!("backup", "confirm-stopped"),
         RunsOn::Target,
         Undo::NotNeeded,
         Phase::Restore,
@@ -59,7 +59,7 @@ pub(super) const STOP_CONTROL_PLANE: StepSpec = StepSpec {
     timeout_s: 300,
     after: &[Action::LoadBackup],
     ..StepSpec::new(
-        script!("stop-control-plane"),
+        script!("backup", "stop-control-plane"),
         RunsOn::Target,
         Undo::Irreversible,
         Phase::Restore,
@@ -76,7 +76,7 @@ pub(super) const RESTORE_CONTROL_PLANE: StepSpec = StepSpec {
     after: &[Action::LoadBackup, Action::StopControlPlane],
     variables: &["API", "KUBELET_PATCH"],
     ..StepSpec::new(
-        script!("restore-control-plane"),
+        script!("backup", "restore-control-plane"),
         RunsOn::Target,
         Undo::Irreversible,
         Phase::Restore,
@@ -91,7 +91,7 @@ pub(super) const RECONCILE_CLUSTER: StepSpec = StepSpec {
     after: &[Action::RestoreControlPlane],
     variables: &["NODES", "CONTROL_PLANES", "VERSION", "IMAGES"],
     ..StepSpec::new(
-        script!("reconcile-cluster"),
+        script!("backup", "reconcile-cluster"),
         RunsOn::Target,
         Undo::NotNeeded,
         Phase::Restore,
@@ -107,7 +107,7 @@ pub(super) const RECONNECT_NODE: StepSpec = StepSpec {
     max_parallel: Some(24),
     variables: &["CLUSTER_CA", "CNI"],
     ..StepSpec::new(
-        script!("reconnect-node"),
+        script!("backup", "reconnect-node"),
         RunsOn::Target,
         Undo::NotNeeded,
         Phase::Restore,
@@ -121,7 +121,7 @@ pub(super) const FINISH_RESTORE: StepSpec = StepSpec {
     timeout_s: 300,
     after: &[Action::LoadBackup, Action::RestoreControlPlane],
     ..StepSpec::new(
-        script!("finish-restore"),
+        script!("backup", "finish-restore"),
         RunsOn::Target,
         Undo::NotNeeded,
         Phase::Clean,

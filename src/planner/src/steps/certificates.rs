@@ -10,7 +10,7 @@ pub(super) const RENEW_CERTS: StepSpec = StepSpec {
     outage: Outage::ApiServer,
     variables: &["NODE", "KUBEADM"],
     ..StepSpec::new(
-        script!("renew-certs"),
+        script!("certificates", "renew-certs"),
         RunsOn::Target,
         Undo::NotNeeded,
         Phase::Update,
@@ -28,7 +28,7 @@ pub(super) const VERIFY_CERTS: StepSpec = StepSpec {
     after: &[Action::RenewCerts],
     variables: &["NODE_IP"],
     ..StepSpec::new(
-        script!("verify-certs"),
+        script!("certificates", "verify-certs"),
         RunsOn::Target,
         Undo::NotNeeded,
         Phase::Verify,
@@ -44,7 +44,7 @@ pub(super) const RENEW_KUBELET_CERT: StepSpec = StepSpec {
     max_parallel: Some(24),
     needs_token: true,
     ..StepSpec::new(
-        script!("renew-kubelet-cert"),
+        script!("certificates", "renew-kubelet-cert"),
         RunsOn::Target,
         Undo::NotNeeded,
         Phase::Update,

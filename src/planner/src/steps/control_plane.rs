@@ -11,7 +11,7 @@ pub(super) const CHECK_ETCD: StepSpec = StepSpec {
     applies_to: AppliesTo::Joining,
     variables: &["ETCD"],
     ..StepSpec::new(
-        script!("check-etcd"),
+        script!("control-plane", "check-etcd"),
         RunsOn::ControlPlane,
         Undo::NotNeeded,
         Phase::Join,
@@ -28,7 +28,7 @@ pub(super) const REMOVE_ETCD_MEMBER: StepSpec = StepSpec {
     after: &[Action::Drain],
     variables: &["NODE", "NODE_IP", "ETCD"],
     ..StepSpec::new(
-        script!("remove-etcd-member"),
+        script!("control-plane", "remove-etcd-member"),
         RunsOn::ControlPlane,
         Undo::Irreversible,
         Phase::Leave,
@@ -44,7 +44,7 @@ pub(super) const LOAD_BALANCER: StepSpec = StepSpec {
     after: &[Action::Prepare],
     variables: &["NODE_IP", "ENDPOINT_IP"],
     ..StepSpec::new(
-        script!("load-balancer"),
+        script!("control-plane", "load-balancer"),
         RunsOn::Target,
         Undo::Reversible,
         Phase::Prepare,
@@ -58,7 +58,7 @@ pub(super) const API_CERTIFICATE: StepSpec = StepSpec {
     timeout_s: 300,
     variables: &["API", "ENDPOINT", "NODE_IP", "SANS"],
     ..StepSpec::new(
-        script!("api-certificate"),
+        script!("control-plane", "api-certificate"),
         RunsOn::Target,
         Undo::NotNeeded,
         Phase::Update,
@@ -74,7 +74,7 @@ pub(super) const CONFIGURE_ENDPOINT: StepSpec = StepSpec {
     max_parallel: Some(10),
     variables: &["API", "ENDPOINT", "ENDPOINT_IP", "NODE_IP"],
     ..StepSpec::new(
-        script!("configure-endpoint"),
+        script!("control-plane", "configure-endpoint"),
         RunsOn::Target,
         Undo::NotNeeded,
         Phase::Update,
@@ -88,7 +88,7 @@ pub(super) const PUBLISH_ENDPOINT: StepSpec = StepSpec {
     timeout_s: 3600,
     variables: &["API", "REVISION"],
     ..StepSpec::new(
-        script!("publish-endpoint"),
+        script!("control-plane", "publish-endpoint"),
         RunsOn::ControlPlane,
         Undo::NotNeeded,
         Phase::Update,

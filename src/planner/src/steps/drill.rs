@@ -17,7 +17,7 @@ pub(super) const START_DRILL: StepSpec = StepSpec {
         "CONCURRENCY",
     ],
     ..StepSpec::new(
-        script!("start-drill"),
+        script!("drill", "start-drill"),
         RunsOn::ControlPlane,
         Undo::Reversible,
         Phase::Deploy,
@@ -34,7 +34,7 @@ pub(super) const CUT_POWER: StepSpec = StepSpec {
     timeout_s: 1200,
     variables: &["NODE", "BOOT_ID"],
     ..StepSpec::new(
-        script!("cut-power"),
+        script!("drill", "cut-power"),
         RunsOn::ControlPlane,
         Undo::Irreversible,
         Phase::Reboot,
@@ -49,7 +49,7 @@ pub(super) const MEASURE_DRILL: StepSpec = StepSpec {
     after: &[Action::StartDrill],
     variables: &["RATE"],
     ..StepSpec::new(
-        script!("measure-drill"),
+        script!("drill", "measure-drill"),
         RunsOn::ControlPlane,
         Undo::NotNeeded,
         Phase::Measure,
@@ -63,7 +63,7 @@ pub(super) const REMOVE_DRILL: StepSpec = StepSpec {
     timeout_s: 600,
     after: &[Action::StartDrill, Action::MeasureDrill],
     ..StepSpec::new(
-        script!("remove-drill"),
+        script!("drill", "remove-drill"),
         RunsOn::ControlPlane,
         Undo::NotNeeded,
         Phase::Clean,

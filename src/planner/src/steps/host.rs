@@ -9,7 +9,7 @@ pub(super) const UPDATE_OS: StepSpec = StepSpec {
     timeout_s: 3600,
     after: &[Action::Drain],
     ..StepSpec::new(
-        script!("update-os"),
+        script!("host", "update-os"),
         RunsOn::Target,
         Undo::NotNeeded,
         Phase::Update,
@@ -27,7 +27,7 @@ pub(super) const REBOOT: StepSpec = StepSpec {
     after: &[Action::Drain, Action::UpdateOs],
     variables: &["NODE"],
     ..StepSpec::new(
-        script!("reboot"),
+        script!("host", "reboot"),
         RunsOn::Target,
         Undo::Irreversible,
         Phase::Reboot,

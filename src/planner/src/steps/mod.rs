@@ -1,14 +1,20 @@
 //! The registry of steps and embedded scripts.
 //!
-//! To add a step, write its script in `assets/steps/`, describe it with a [`StepSpec`], and add one
-//! line to `registry!` below.
+//! To add a step, write its script in a folder of `assets/steps/`, describe it with a [`StepSpec`]
+//! in the module of the same name, and add one line to `registry!` below.
 
-/// Embeds `assets/steps/NAME.sh`.
+/// Embeds `assets/steps/FOLDER/NAME.sh`. The folder is not part of the script's name.
 macro_rules! script {
-    ($name:literal) => {
+    ($folder:literal, $name:literal) => {
         $crate::steps::ScriptFile {
             name: $name,
-            source: include_str!(concat!("../../../../assets/steps/", $name, ".sh")),
+            source: include_str!(concat!(
+                "../../../../assets/steps/",
+                $folder,
+                "/",
+                $name,
+                ".sh"
+            )),
         }
     };
 }

@@ -17,7 +17,7 @@ pub(super) const NETWORK: StepSpec = StepSpec {
     waits_only: true,
     after: &[Action::Prepare, Action::Init],
     ..StepSpec::new(
-        script!("network"),
+        script!("node", "network"),
         RunsOn::ControlPlane,
         Undo::NotNeeded,
         Phase::Join,
@@ -34,7 +34,7 @@ pub(super) const AWAIT_READY: StepSpec = StepSpec {
     after: &[Action::Init, Action::Join],
     variables: &["NODE", "CNI", "MACHINE_ID", "NODE_IP", "VERSION"],
     ..StepSpec::new(
-        script!("await-ready"),
+        script!("node", "await-ready"),
         RunsOn::ControlPlane,
         Undo::Reversible,
         Phase::Ready,
@@ -52,7 +52,7 @@ pub(super) const SMOKE_TEST: StepSpec = StepSpec {
     after: &[Action::AwaitReady],
     variables: &["NODE", "MACHINE_ID", "SMOKE_IMAGE"],
     ..StepSpec::new(
-        script!("smoke-test"),
+        script!("node", "smoke-test"),
         RunsOn::ControlPlane,
         Undo::NotNeeded,
         Phase::Test,
@@ -70,7 +70,7 @@ pub(super) const AWAIT_GPUS: StepSpec = StepSpec {
     after: &[Action::AwaitReady],
     variables: &["NODE", "GPUS"],
     ..StepSpec::new(
-        script!("await-gpus"),
+        script!("node", "await-gpus"),
         RunsOn::ControlPlane,
         Undo::NotNeeded,
         Phase::Test,
@@ -85,7 +85,7 @@ pub(super) const LABEL_NODE: StepSpec = StepSpec {
     timeout_s: API_RESTART_SECONDS,
     variables: &["NODE", "MACHINE_ID"],
     ..StepSpec::new(
-        script!("label-node"),
+        script!("node", "label-node"),
         RunsOn::ControlPlane,
         Undo::NotNeeded,
         Phase::Ready,
@@ -101,7 +101,7 @@ pub(super) const GATE: StepSpec = StepSpec {
     variables: &["BATCH"],
     effect: NodeEffect::Holds,
     ..StepSpec::new(
-        script!("gate"),
+        script!("node", "gate"),
         RunsOn::ControlPlane,
         Undo::NotNeeded,
         Phase::Gate,
@@ -128,7 +128,7 @@ pub(super) const AWAIT_PODS: StepSpec = StepSpec {
     variables: &["NODE"],
     effect: NodeEffect::Holds,
     ..StepSpec::new(
-        script!("await-pods"),
+        script!("node", "await-pods"),
         RunsOn::ControlPlane,
         Undo::NotNeeded,
         Phase::Drain,
@@ -143,7 +143,7 @@ pub(super) const CORDON: StepSpec = StepSpec {
     variables: &["NODE", "MACHINE_ID"],
     effect: NodeEffect::Cordons,
     ..StepSpec::new(
-        script!("cordon"),
+        script!("node", "cordon"),
         RunsOn::ControlPlane,
         Undo::Reversible,
         Phase::Cordon,
@@ -160,7 +160,7 @@ pub(super) const DRAIN: StepSpec = StepSpec {
     variables: &["NODE", "MACHINE_ID", "DEADLINE"],
     effect: NodeEffect::Evicts,
     ..StepSpec::new(
-        script!("drain"),
+        script!("node", "drain"),
         RunsOn::ControlPlane,
         Undo::Irreversible,
         Phase::Drain,
@@ -176,7 +176,7 @@ pub(super) const UNCORDON: StepSpec = StepSpec {
     variables: &["NODE", "MACHINE_ID"],
     effect: NodeEffect::Uncordons,
     ..StepSpec::new(
-        script!("uncordon"),
+        script!("node", "uncordon"),
         RunsOn::ControlPlane,
         Undo::Irreversible,
         Phase::Uncordon,
@@ -191,7 +191,7 @@ pub(super) const REMOVE_NODE: StepSpec = StepSpec {
     after: &[Action::StopKubelet],
     variables: &["NODE", "MACHINE_ID"],
     ..StepSpec::new(
-        script!("remove-node"),
+        script!("node", "remove-node"),
         RunsOn::ControlPlane,
         Undo::Irreversible,
         Phase::Leave,
@@ -207,7 +207,7 @@ pub(super) const VERIFY_POOL: StepSpec = StepSpec {
     waits_only: true,
     variables: &["VERSION"],
     ..StepSpec::new(
-        script!("verify-pool"),
+        script!("node", "verify-pool"),
         RunsOn::ControlPlane,
         Undo::NotNeeded,
         Phase::Verify,

@@ -8,7 +8,7 @@ pub(super) const CORDON_POOL: StepSpec = StepSpec {
     hint: "check that the pool's Kubernetes API is reachable and accepts writes",
     timeout_s: 300,
     ..StepSpec::new(
-        script!("cordon-pool"),
+        script!("power", "cordon-pool"),
         RunsOn::ControlPlane,
         Undo::Reversible,
         Phase::Cordon,
@@ -21,7 +21,7 @@ pub(super) const STOP_PODS: StepSpec = StepSpec {
     hint: "check `systemctl status kubelet containerd` on the server",
     timeout_s: 600,
     ..StepSpec::new(
-        script!("stop-pods"),
+        script!("power", "stop-pods"),
         RunsOn::Target,
         Undo::Reversible,
         Phase::Stop,
@@ -36,7 +36,7 @@ pub(super) const POWER_OFF: StepSpec = StepSpec {
     timeout_s: 600,
     after: &[Action::StopPods],
     ..StepSpec::new(
-        script!("power-off"),
+        script!("power", "power-off"),
         RunsOn::Target,
         Undo::Irreversible,
         Phase::Off,
@@ -53,7 +53,7 @@ pub(super) const POWER_ON: StepSpec = StepSpec {
     // Limits the inrush current on a circuit that has only just been restored.
     max_parallel: Some(16),
     ..StepSpec::new(
-        script!("power-on"),
+        script!("power", "power-on"),
         RunsOn::Target,
         Undo::NotNeeded,
         Phase::Wake,
@@ -66,7 +66,7 @@ pub(super) const UNCORDON_POOL: StepSpec = StepSpec {
     hint: "check that the pool's Kubernetes API is reachable and accepts writes",
     timeout_s: 300,
     ..StepSpec::new(
-        script!("uncordon-pool"),
+        script!("power", "uncordon-pool"),
         RunsOn::ControlPlane,
         Undo::NotNeeded,
         Phase::Uncordon,

@@ -9,7 +9,7 @@ pub(super) const CLAIM: StepSpec = StepSpec {
     timeout_s: 30,
     applies_to: AppliesTo::Joining,
     ..StepSpec::new(
-        script!("claim"),
+        script!("provision", "claim"),
         RunsOn::Target,
         Undo::Reversible,
         Phase::Preflight,
@@ -24,7 +24,7 @@ pub(super) const ADOPT: StepSpec = StepSpec {
     // Scripts cannot use a control plane until it is claimed.
     effect: NodeEffect::Starts,
     ..StepSpec::new(
-        script!("adopt"),
+        script!("provision", "adopt"),
         RunsOn::Target,
         Undo::Reversible,
         Phase::Preflight,
@@ -41,7 +41,7 @@ pub(super) const PREFLIGHT: StepSpec = StepSpec {
     applies_to: AppliesTo::Joining,
     after: &[Action::Claim],
     ..StepSpec::new(
-        script!("preflight"),
+        script!("provision", "preflight"),
         RunsOn::Target,
         Undo::NotNeeded,
         Phase::Preflight,
@@ -58,7 +58,7 @@ pub(super) const PREPARE: StepSpec = StepSpec {
     after: &[Action::Preflight],
     variables: &["ENDPOINT", "ENDPOINT_IP"],
     ..StepSpec::new(
-        script!("prepare"),
+        script!("provision", "prepare"),
         RunsOn::Target,
         Undo::Reversible,
         Phase::Prepare,
@@ -68,7 +68,7 @@ pub(super) const PREPARE: StepSpec = StepSpec {
 pub(super) const PREWARM: StepSpec = StepSpec {
     description: "Install packages and pull images, then restore the configuration",
     label: "prewarming",
-    script: script!("prewarm"),
+    script: script!("provision", "prewarm"),
     variables: &["VERSION", "IMAGES"],
     ..PREPARE
 };
@@ -84,7 +84,7 @@ pub(super) const INIT: StepSpec = StepSpec {
     variables: &["KUBEADM", "KUBELET_PATCH"],
     effect: NodeEffect::Starts,
     ..StepSpec::new(
-        script!("init"),
+        script!("provision", "init"),
         RunsOn::Target,
         Undo::Reversible,
         Phase::Join,
@@ -105,7 +105,7 @@ pub(super) const JOIN: StepSpec = StepSpec {
     effect: NodeEffect::Starts,
     needs_token: true,
     ..StepSpec::new(
-        script!("join"),
+        script!("provision", "join"),
         RunsOn::Target,
         Undo::Reversible,
         Phase::Join,

@@ -9,7 +9,7 @@ pub(super) const RESTART_KUBELET: StepSpec = StepSpec {
     timeout_s: 420,
     variables: &["NODE"],
     ..StepSpec::new(
-        script!("restart-kubelet"),
+        script!("repair", "restart-kubelet"),
         RunsOn::Target,
         Undo::NotNeeded,
         Phase::Ready,
@@ -23,7 +23,7 @@ pub(super) const RESTART_NETWORK: StepSpec = StepSpec {
     timeout_s: 420,
     variables: &["NODE", "CNI", "NETWORK_PODS"],
     ..StepSpec::new(
-        script!("restart-network"),
+        script!("repair", "restart-network"),
         RunsOn::Target,
         Undo::NotNeeded,
         Phase::Ready,
@@ -36,7 +36,7 @@ pub(super) const RESTORE_CONFIGURATION: StepSpec = StepSpec {
     hint: "compare the files with their copies in /var/lib/pooldeck/installed",
     timeout_s: 300,
     ..StepSpec::new(
-        script!("restore-configuration"),
+        script!("repair", "restore-configuration"),
         RunsOn::Target,
         Undo::NotNeeded,
         Phase::Restore,
@@ -51,7 +51,7 @@ pub(super) const REBUILD_ETCD_MEMBER: StepSpec = StepSpec {
     timeout_s: 900,
     variables: &["NODE", "NODE_IP", "ETCD"],
     ..StepSpec::new(
-        script!("rebuild-etcd-member"),
+        script!("repair", "rebuild-etcd-member"),
         RunsOn::Target,
         Undo::Irreversible,
         Phase::Restore,
@@ -80,7 +80,7 @@ pub(super) const REMOVE_STALE_MEMBER: StepSpec = StepSpec {
     timeout_s: 300,
     variables: &["MEMBER", "MEMBER_HOST"],
     ..StepSpec::new(
-        script!("remove-stale-member"),
+        script!("repair", "remove-stale-member"),
         RunsOn::Target,
         Undo::NotNeeded,
         Phase::Update,
@@ -95,7 +95,7 @@ pub(super) const DEFRAGMENT_ETCD: StepSpec = StepSpec {
     // Compaction and defragmentation may each take 15 minutes.
     timeout_s: 2000,
     ..StepSpec::new(
-        script!("defragment-etcd"),
+        script!("repair", "defragment-etcd"),
         RunsOn::Target,
         Undo::NotNeeded,
         Phase::Update,
@@ -109,7 +109,7 @@ pub(super) const CLEAR_ETCD_ALARMS: StepSpec = StepSpec {
     timeout_s: 300,
     variables: &["ETCD", "QUOTA", "PERCENT"],
     ..StepSpec::new(
-        script!("clear-etcd-alarms"),
+        script!("repair", "clear-etcd-alarms"),
         RunsOn::Target,
         Undo::NotNeeded,
         Phase::Verify,

@@ -12,7 +12,7 @@ pub(super) const CHECK_CONTROL_PLANE: StepSpec = StepSpec {
     timeout_s: 300,
     variables: &["ETCD", "NODE_IP", "VERSION"],
     ..StepSpec::new(
-        script!("check-control-plane"),
+        script!("rollout", "check-control-plane"),
         RunsOn::Target,
         Undo::NotNeeded,
         Phase::Preflight,
@@ -26,7 +26,7 @@ pub(super) const PREPARE_UPGRADE: StepSpec = StepSpec {
     timeout_s: 1800,
     after: &[Action::CheckControlPlane],
     ..StepSpec::new(
-        script!("prepare-upgrade"),
+        script!("rollout", "prepare-upgrade"),
         RunsOn::Target,
         Undo::NotNeeded,
         Phase::Prepare,
@@ -41,7 +41,7 @@ pub(super) const UPGRADE_CONTAINERD: StepSpec = StepSpec {
     after: &[Action::PrepareUpgrade, Action::Drain],
     variables: &["NODE", "CONTAINERD"],
     ..StepSpec::new(
-        script!("upgrade-containerd"),
+        script!("rollout", "upgrade-containerd"),
         RunsOn::Target,
         Undo::Irreversible,
         Phase::Update,
@@ -55,7 +55,7 @@ pub(super) const UPGRADE_PACKAGES: StepSpec = StepSpec {
     timeout_s: 1800,
     variables: &["NODE", "UPGRADE"],
     ..StepSpec::new(
-        script!("upgrade-packages"),
+        script!("rollout", "upgrade-packages"),
         RunsOn::Target,
         Undo::Irreversible,
         Phase::Update,
@@ -69,7 +69,7 @@ pub(super) const UPGRADE_FLANNEL: StepSpec = StepSpec {
     timeout_s: 600,
     variables: &["NODE"],
     ..StepSpec::new(
-        script!("upgrade-flannel"),
+        script!("rollout", "upgrade-flannel"),
         RunsOn::ControlPlane,
         Undo::NotNeeded,
         Phase::Network,
@@ -85,7 +85,7 @@ pub(super) const UPGRADE_CONTROL_PLANE: StepSpec = StepSpec {
     after: &[Action::PrepareUpgrade, Action::Drain],
     variables: &["ETCD", "NODE", "NODE_IP"],
     ..StepSpec::new(
-        script!("upgrade-control-plane"),
+        script!("rollout", "upgrade-control-plane"),
         RunsOn::Target,
         Undo::Irreversible,
         Phase::Update,
@@ -106,7 +106,7 @@ pub(super) const UPGRADE_KUBELET: StepSpec = StepSpec {
     ],
     variables: &["NODE"],
     ..StepSpec::new(
-        script!("upgrade-kubelet"),
+        script!("rollout", "upgrade-kubelet"),
         RunsOn::Target,
         Undo::Irreversible,
         Phase::Update,
@@ -120,7 +120,7 @@ pub(super) const UPDATE_CONFIG_MAP: StepSpec = StepSpec {
     timeout_s: 300,
     variables: &["CONFIG_MAP", "PATCH"],
     ..StepSpec::new(
-        script!("update-config-map"),
+        script!("rollout", "update-config-map"),
         RunsOn::ControlPlane,
         Undo::NotNeeded,
         Phase::Update,
@@ -136,7 +136,7 @@ pub(super) const RECONFIGURE_CONTROL_PLANE: StepSpec = StepSpec {
     after: &[Action::CheckControlPlane],
     variables: &["ETCD", "NODE", "NODE_IP"],
     ..StepSpec::new(
-        script!("reconfigure-control-plane"),
+        script!("rollout", "reconfigure-control-plane"),
         RunsOn::Target,
         Undo::NotNeeded,
         Phase::Update,
@@ -151,7 +151,7 @@ pub(super) const RECONFIGURE_KUBELET: StepSpec = StepSpec {
     after: &[Action::Drain, Action::UpdateSources],
     variables: &["NODE", "KUBELET_PATCH"],
     ..StepSpec::new(
-        script!("reconfigure-kubelet"),
+        script!("rollout", "reconfigure-kubelet"),
         RunsOn::Target,
         Undo::NotNeeded,
         Phase::Update,
@@ -175,7 +175,7 @@ pub(super) const VERIFY_ROLLOUT: StepSpec = StepSpec {
     waits_only: true,
     variables: &["ETCD", "VERSION"],
     ..StepSpec::new(
-        script!("verify-rollout"),
+        script!("rollout", "verify-rollout"),
         RunsOn::ControlPlane,
         Undo::NotNeeded,
         Phase::Verify,

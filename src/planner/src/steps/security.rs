@@ -12,7 +12,7 @@ pub(super) const PREPARE_API_SERVER: StepSpec = StepSpec {
     timeout_s: 300,
     variables: &["API_SERVER_FILES"],
     ..StepSpec::new(
-        script!("prepare-api-server"),
+        script!("security", "prepare-api-server"),
         RunsOn::Target,
         Undo::NotNeeded,
         Phase::Update,
@@ -25,7 +25,7 @@ pub(super) const BIND_GROUPS: StepSpec = StepSpec {
     hint: "check `kubectl get clusterrolebindings,rolebindings -A -l pooldeck/oidc`",
     timeout_s: 300,
     ..StepSpec::new(
-        script!("bind-groups"),
+        script!("security", "bind-groups"),
         RunsOn::ControlPlane,
         Undo::NotNeeded,
         Phase::Update,
@@ -39,7 +39,7 @@ pub(super) const CHANGE_ENCRYPTION_KEYS: StepSpec = StepSpec {
     timeout_s: REWRITE_SECONDS,
     variables: &["KEYS"],
     ..StepSpec::new(
-        script!("change-encryption-keys"),
+        script!("security", "change-encryption-keys"),
         RunsOn::Target,
         Undo::NotNeeded,
         Phase::Update,
@@ -52,7 +52,7 @@ pub(super) const COPY_ENCRYPTION_KEYS: StepSpec = StepSpec {
     hint: "check that the first control plane is reachable",
     needs_token: true,
     ..StepSpec::new(
-        script!("copy-encryption-keys"),
+        script!("security", "copy-encryption-keys"),
         RunsOn::Target,
         Undo::NotNeeded,
         Phase::Update,
@@ -66,7 +66,7 @@ pub(super) const VERIFY_ENCRYPTION: StepSpec = StepSpec {
     timeout_s: REWRITE_SECONDS,
     waits_only: true,
     ..StepSpec::new(
-        script!("verify-encryption"),
+        script!("security", "verify-encryption"),
         RunsOn::ControlPlane,
         Undo::NotNeeded,
         Phase::Verify,

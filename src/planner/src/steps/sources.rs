@@ -9,7 +9,7 @@ pub(super) const UPDATE_SOURCES: StepSpec = StepSpec {
     timeout_s: 1800,
     variables: &["ENDPOINT", "ENDPOINT_IP"],
     ..StepSpec::new(
-        script!("update-sources"),
+        script!("sources", "update-sources"),
         RunsOn::Target,
         Undo::NotNeeded,
         Phase::Update,
@@ -25,7 +25,7 @@ pub(super) const UPDATE_IMAGES: StepSpec = StepSpec {
     after: &[Action::UpdateSources],
     variables: &["IMAGES"],
     ..StepSpec::new(
-        script!("update-images"),
+        script!("sources", "update-images"),
         RunsOn::ControlPlane,
         Undo::NotNeeded,
         Phase::Update,

@@ -14,7 +14,7 @@ pub(super) const STOP_KUBELET: StepSpec = StepSpec {
         Action::RemoveEtcdMember,
     ],
     ..StepSpec::new(
-        script!("stop-kubelet"),
+        script!("teardown", "stop-kubelet"),
         RunsOn::Target,
         Undo::Irreversible,
         Phase::Leave,
@@ -30,7 +30,7 @@ pub(super) const RESET: StepSpec = StepSpec {
     applies_to: AppliesTo::Leaving,
     after: &[Action::StopKubelet, Action::RemoveNode],
     ..StepSpec::new(
-        script!("reset"),
+        script!("teardown", "reset"),
         RunsOn::Target,
         Undo::Irreversible,
         Phase::Reset,
@@ -46,7 +46,7 @@ pub(super) const CLEAN: StepSpec = StepSpec {
     applies_to: AppliesTo::Leaving,
     after: &[Action::Reset],
     ..StepSpec::new(
-        script!("clean"),
+        script!("teardown", "clean"),
         RunsOn::Target,
         Undo::Irreversible,
         Phase::Clean,
@@ -61,7 +61,7 @@ pub(super) const VERIFY_CLEAN: StepSpec = StepSpec {
     applies_to: AppliesTo::Leaving,
     after: &[Action::Clean],
     ..StepSpec::new(
-        script!("verify-clean"),
+        script!("teardown", "verify-clean"),
         RunsOn::Target,
         Undo::NotNeeded,
         Phase::Clean,
@@ -76,7 +76,7 @@ pub(super) const RELEASE: StepSpec = StepSpec {
     applies_to: AppliesTo::Leaving,
     after: &[Action::VerifyClean],
     ..StepSpec::new(
-        script!("release"),
+        script!("teardown", "release"),
         RunsOn::Target,
         Undo::Irreversible,
         Phase::Clean,

@@ -1,6 +1,6 @@
 # Pods and PersistentVolumes that define what a drain of the node s01 would lose.
 #
-# The preview (volumes.rs, pods.rs) and the drain itself (assets/steps/drain.sh) implement the same rule. A unit test in
+# The preview (volumes.rs, pods.rs) and the drain itself (assets/steps/node/drain.sh) implement the same rule. A unit test in
 # pods.rs checks the first against this file, and tests/steps/drain-rule the second.
 #
 # The annotation `expected` is `STATE [KIND OWNER]`. drain-pods.gotmpl defines the states; `stays` is for a pod that the
