@@ -13,7 +13,7 @@ macro_rules! program {
 }
 
 /// Scripts that run outside plans.
-const OTHER_SCRIPTS: &[ScriptFile] = &[
+const STANDALONE_SCRIPTS: &[ScriptFile] = &[
     script!("standalone", "access"),
     script!("standalone", "approve-certificates"),
     script!("standalone", "check-packages"),
@@ -33,6 +33,7 @@ const OTHER_SCRIPTS: &[ScriptFile] = &[
     script!("standalone", "upload-state"),
 ];
 
+/// Shell code that scripts share.
 const LIBRARIES: &[ScriptFile] = &[
     script!("lib", "addon-lib"),
     script!("lib", "apt-lib"),
@@ -64,6 +65,7 @@ const LIBRARIES: &[ScriptFile] = &[
     script!("lib", "upgrade-lib"),
 ];
 
+/// Files whose text a script gets in a variable.
 const PROGRAMS: &[ScriptFile] = &[
     program!("access-namespaces.awk"),
     program!("addon-foreign-objects.awk"),
@@ -112,6 +114,9 @@ const PROGRAMS: &[ScriptFile] = &[
 /// `.sh` unless the file is in `programs/`.
 pub fn source(name: &str) -> Option<&'static str> {
     let steps = Action::ALL.iter().map(|action| &action.spec().script);
-    let mut files = steps.chain(OTHER_SCRIPTS).chain(LIBRARIES).chain(PROGRAMS);
+    let mut files = steps
+        .chain(STANDALONE_SCRIPTS)
+        .chain(LIBRARIES)
+        .chain(PROGRAMS);
     Some(files.find(|file| file.name == name)?.source)
 }

@@ -28,10 +28,12 @@ pub struct Part {
 pub fn parts(sources: Sources, script: &'static str) -> Option<Vec<Part>> {
     let mut seen = BTreeSet::new();
     let mut parts = Vec::new();
+
     if script != PROBE {
         append(sources, "lib", &mut seen, &mut parts)?;
     }
     append(sources, script, &mut seen, &mut parts)?;
+
     Some(parts)
 }
 
@@ -42,27 +44,38 @@ pub fn includes(text: &str) -> impl Iterator<Item = &str> {
         .flat_map(str::split_whitespace)
 }
 
+/// Appends the file `name` to `parts`, after the files that it includes, unless it is in `seen`.
+/// Returns `None` if a file does not exist.
 fn append(
     sources: Sources,
     name: &'static str,
     seen: &mut BTreeSet<&'static str>,
     parts: &mut Vec<Part>,
 ) -> Option<()> {
+    // Marking the file before its includes are visited also ends a cycle of includes.
     if !seen.insert(name) {
         return Some(());
     }
+
     let text = sources(name)?;
-    let code = if name.contains('.') {
-        let variable = name.replace(['-', '.'], "_").to_uppercase();
-        format!("{variable}='{}'\n", text.replace('\'', r"'\''"))
+    let is_program = name.contains('.');
+    let code = if is_program {
+        program_assignment(name, text)
     } else {
         for included in includes(text) {
             append(sources, included, seen, parts)?;
         }
         format!("{}\n", text.trim_end())
     };
+
     parts.push(Part { name, code });
     Some(())
+}
+
+/// Returns the shell statement that assigns a program's text to the variable named after its file.
+fn program_assignment(file_name: &str, text: &str) -> String {
+    let variable = file_name.replace(['-', '.'], "_").to_uppercase();
+    format!("{variable}='{}'\n", text.replace('\'', r"'\''"))
 }
 
 #[cfg(test)]

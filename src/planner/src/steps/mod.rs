@@ -46,6 +46,7 @@ pub use self::{
     spec::{AppliesTo, NodeEffect, Outage, Phase, RunsOn, ScriptFile, StepSpec, Undo},
 };
 
+/// Defines [`Action`], with one variant for each spec.
 macro_rules! registry {
     ($($action:ident => $spec:path,)*) => {
         /// A kind of step. The order of the variants does not affect execution.

@@ -69,7 +69,7 @@ impl StepSpec {
 /// A file of `assets/steps/`, embedded in the binary.
 #[derive(Debug, Clone, Copy)]
 pub struct ScriptFile {
-    /// The file name without `.sh`.
+    /// The file name without `.sh`. A program keeps its extension.
     pub name: &'static str,
     pub source: &'static str,
 }
