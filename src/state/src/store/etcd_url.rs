@@ -47,6 +47,7 @@ impl EtcdUrl {
                 "passwords are not supported; use a client certificate",
             ));
         }
+
         let (hosts, prefix) = address.split_once('/').unwrap_or((address, ""));
         let prefix = prefix.trim_end_matches('/');
         if prefix.is_empty() {
@@ -59,26 +60,11 @@ impl EtcdUrl {
                 "PREFIX must consist of letters, digits, `.`, `_` and `-`",
             ));
         }
+
         let endpoints: Option<Vec<_>> = hosts.split(',').map(split_endpoint).collect();
         let endpoints = endpoints.ok_or_else(|| invalid("an endpoint is not HOST or HOST:PORT"))?;
 
-        let defaults = PARAMETERS.iter();
-        let mut paths: BTreeMap<_, _> = defaults
-            .filter_map(|(name, variable)| Some((*name, env(variable)?)))
-            .collect();
-        for pair in query.split('&').filter(|pair| !pair.is_empty()) {
-            match pair.split_once('=') {
-                Some((name, path)) if PARAMETERS.iter().any(|(known, _)| *known == name) => {
-                    paths.insert(name, PathBuf::from(path));
-                }
-                _ => {
-                    return Err(invalid(
-                        "the parameters are `cacert`, `cert`, `key` and `dir`",
-                    ));
-                }
-            }
-        }
-        paths.retain(|_, path| !path.as_os_str().is_empty());
+        let mut paths = parse_parameters(query, env)?;
 
         let is_local = endpoints.iter().all(|(host, _)| is_loopback(host));
         let tls = match ["cacert", "cert", "key"].map(|name| paths.remove(name)) {
@@ -95,6 +81,7 @@ impl EtcdUrl {
             }),
             _ => return Err(invalid("`cert` and `key` must be set together")),
         };
+
         Ok(Self {
             endpoints: endpoints
                 .iter()
@@ -111,6 +98,34 @@ impl fmt::Display for EtcdUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{SCHEME}{}/{}", self.endpoints.join(","), self.prefix)
     }
+}
+
+/// Returns the path of each parameter that the query or else the environment sets.
+fn parse_parameters(
+    query: &str,
+    env: impl Fn(&str) -> Option<PathBuf>,
+) -> Result<BTreeMap<&str, PathBuf>, StoreError> {
+    let mut paths: BTreeMap<_, _> = PARAMETERS
+        .iter()
+        .filter_map(|(name, variable)| Some((*name, env(variable)?)))
+        .collect();
+
+    for pair in query.split('&').filter(|pair| !pair.is_empty()) {
+        match pair.split_once('=') {
+            Some((name, path)) if PARAMETERS.iter().any(|(known, _)| *known == name) => {
+                paths.insert(name, PathBuf::from(path));
+            }
+            _ => {
+                return Err(invalid(
+                    "the parameters are `cacert`, `cert`, `key` and `dir`",
+                ));
+            }
+        }
+    }
+
+    // An empty value counts as unset, so `cert=` cancels the environment's default.
+    paths.retain(|_, path| !path.as_os_str().is_empty());
+    Ok(paths)
 }
 
 fn invalid(reason: &str) -> StoreError {
@@ -131,16 +146,21 @@ fn split_endpoint(text: &str) -> Option<(&str, u16)> {
         Some((host, port)) if !text.ends_with(']') => (host, port.parse().ok()?),
         _ => (text, DEFAULT_PORT),
     };
-    (is_name(host) || host.starts_with('[') && address(host).is_some()).then_some((host, port))
+
+    let is_valid = is_name(host) || (host.starts_with('[') && address(host).is_some());
+    is_valid.then_some((host, port))
 }
 
+/// Parses an IP address, with or without brackets.
 fn address(host: &str) -> Option<IpAddr> {
-    let bracketed = host.strip_prefix('[').and_then(|it| it.strip_suffix(']'));
+    let bracketed = host
+        .strip_prefix('[')
+        .and_then(|rest| rest.strip_suffix(']'));
     bracketed.unwrap_or(host).parse().ok()
 }
 
 fn is_loopback(host: &str) -> bool {
-    host == "localhost" || address(host).is_some_and(|it| it.is_loopback())
+    host == "localhost" || address(host).is_some_and(|ip| ip.is_loopback())
 }
 
 #[cfg(test)]

@@ -76,19 +76,20 @@ impl Store for MemoryStore {
     fn commit(&self, commit: &Commit) -> Result<(), StoreError> {
         commit.check_size()?;
         let mut contents = self.contents();
+
         if let Some(epoch) = commit.epoch {
             contents.lease.fence(epoch)?;
         }
         for (key, expected) in &commit.reads {
-            if contents
+            let actual = contents
                 .records
                 .get(key)
-                .map_or(0, |record| record.revision)
-                != *expected
-            {
+                .map_or(0, |record| record.revision);
+            if actual != *expected {
                 return Err(StoreError::Conflict(key.clone()));
             }
         }
+
         contents.revision += 1;
         contents.version += 1;
         let revision = contents.revision;
@@ -160,23 +161,22 @@ impl Store for MemoryStore {
 
     fn restore(&self, expected: Revision, state: &RestoredState) -> Result<(), StoreError> {
         let mut contents = self.contents();
-        let lease = contents.lease.restored(state.epoch, &(self.clock)());
-        let lease = lease.ok_or(StoreError::Fenced {
-            current: contents.lease.epoch,
-            stale: state.epoch,
-        })?;
+        let Some(lease) = contents.lease.restored(state.epoch, &(self.clock)()) else {
+            return Err(StoreError::Fenced {
+                current: contents.lease.epoch,
+                stale: state.epoch,
+            });
+        };
         if contents.revision != expected {
             return Err(StoreError::Conflict("the store".to_owned()));
         }
+
         contents.lease = lease;
         contents.fleet = state.fleet.clone();
         contents.revision = contents.revision.max(state.revision) + 1;
         contents.version += 1;
-        let revision = contents.revision;
-        let records = state.records.clone().into_iter();
-        contents.records = records
-            .map(|(key, value)| (key, Versioned { revision, value }))
-            .collect();
+        contents.records = state.records_at(contents.revision);
+
         // Cached observations belong to the previous fleet ID.
         contents.cache.clear();
         Ok(())
@@ -187,6 +187,7 @@ impl Store for MemoryStore {
     }
 }
 
+/// Copies the entries whose keys start with `prefix`.
 pub(super) fn with_prefix<V: Clone>(
     map: &BTreeMap<String, V>,
     prefix: &str,

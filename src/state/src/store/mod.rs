@@ -3,6 +3,11 @@
 //! A [`Store`] has three parts: durable records with compare-and-swap commits, a cache of
 //! observations, and the captain's lease. It never holds secrets, and a commit returns only
 //! after it is on disk.
+//!
+//! The backends, [`sqlite`], `etcd` and [`memory`], know only keys and JSON text. [`record`] and
+//! [`kind`] define the keys, and [`snapshot`] decodes the values into the typed view that most code
+//! reads. [`upgrade`] converts a store to a newer format, whereas [`migrate`] moves a fleet to
+//! another store.
 
 pub mod actor;
 pub mod atomic_write;
@@ -71,11 +76,14 @@ pub struct Commit {
 impl Commit {
     /// Fails with [`StoreError::TooLarge`] if a value exceeds [`MAX_RECORD_BYTES`].
     fn check_size(&self) -> Result<(), StoreError> {
-        let mut writes = self.writes.iter();
-        match writes.find(|(_, it)| it.as_ref().is_some_and(|it| it.len() > MAX_RECORD_BYTES)) {
-            Some((key, _)) => Err(StoreError::TooLarge { key: key.clone() }),
-            None => Ok(()),
+        for (key, value) in &self.writes {
+            if let Some(text) = value
+                && text.len() > MAX_RECORD_BYTES
+            {
+                return Err(StoreError::TooLarge { key: key.clone() });
+            }
         }
+        Ok(())
     }
 }
 
@@ -88,6 +96,17 @@ pub struct RestoredState {
     /// Later commits get higher revisions than this, so that an old backup never looks newest.
     pub revision: Revision,
     pub records: BTreeMap<String, String>,
+}
+
+impl RestoredState {
+    /// Returns the records as if the commit `revision` had written all of them.
+    fn records_at(&self, revision: Revision) -> BTreeMap<String, Versioned> {
+        self.records
+            .clone()
+            .into_iter()
+            .map(|(key, value)| (key, Versioned { revision, value }))
+            .collect()
+    }
 }
 
 /// The captain's lease, as seen by a reader.
@@ -122,8 +141,10 @@ pub trait Remote {
     /// Has the captain authorize the command, then execute or queue it. Returns the message of a
     /// direct command, and otherwise its key.
     fn send(&self, submission: &command::Submission) -> Result<String, Diagnostic>;
+
     /// Removes a pending command. Returns `false` if the captain has already acted on it.
     fn withdraw(&self, key: &str) -> Result<bool, Diagnostic>;
+
     /// Has the captain plan the request. The copy may lack pools that the planner has to consider.
     fn plan(&self, request: &Request) -> Result<Plan, Diagnostic>;
 }
@@ -132,34 +153,43 @@ pub trait Remote {
 pub trait Store: Send + Sync {
     /// Returns the fleet ID, generated when the store was created.
     fn fleet(&self) -> FleetId;
+
     /// Returns the location for display, such as `/var/lib/pooldeck`.
     fn location(&self) -> String;
+
     /// Returns the path of a file that belongs with the store on this host, or `None` if the backend
     /// has no directory.
     fn local_file(&self, _name: &str) -> Option<PathBuf> {
         None
     }
+
     /// Returns the format of the stored records. See [`upgrade`].
     fn format(&self) -> Result<u32, StoreError> {
         Ok(upgrade::FORMAT)
     }
+
     /// Returns the captain behind this store, if the store is a copy read through the HTTP API.
     fn remote(&self) -> Option<&dyn Remote> {
         None
     }
+
     /// Returns the failover operations, if captains on several hosts can share this store.
     fn replicated(&self) -> Option<&dyn failover::Replicated> {
         None
     }
+
     /// Makes later reads include every write that has finished anywhere. Without it, a replicated
     /// store shows those of other processes about 100 ms late.
     fn sync(&self) -> Result<(), StoreError> {
         Ok(())
     }
+
     /// Reads one durable record.
     fn get(&self, key: &str) -> Result<Option<Versioned>, StoreError>;
+
     /// Reads the durable records whose keys start with `prefix`.
     fn list(&self, prefix: &str) -> Result<BTreeMap<String, Versioned>, StoreError>;
+
     /// Applies a commit atomically and durably.
     ///
     /// # Errors
@@ -167,23 +197,32 @@ pub trait Store: Send + Sync {
     /// stale, [`StoreError::Full`] if disk space is low, [`StoreError::TooLarge`] if a value
     /// exceeds [`MAX_RECORD_BYTES`].
     fn commit(&self, commit: &Commit) -> Result<(), StoreError>;
+
     /// Returns a number that changes whenever any process writes records, cache or lease. Cheap
     /// enough to poll ten times per second.
     fn version(&self) -> Result<u64, StoreError>;
+
     /// Returns the latest commit's number. Cache and lease writes do not change it.
     fn revision(&self) -> Result<Revision, StoreError>;
+
     /// Writes cache entries without syncing. The last writer wins; `None` deletes.
     fn write_cache(&self, values: &BTreeMap<String, Option<String>>) -> Result<(), StoreError>;
+
     /// Reads the cache entries whose keys start with `prefix`.
     fn read_cache(&self, prefix: &str) -> Result<BTreeMap<String, String>, StoreError>;
+
     /// Acquires the lease and returns a new, higher epoch, or `None` if the lease is held.
     fn campaign(&self, holder: &str) -> Result<Option<Epoch>, StoreError>;
+
     /// Extends the lease. Fails with [`StoreError::Fenced`] if `epoch` no longer holds it.
     fn renew(&self, epoch: Epoch) -> Result<(), StoreError>;
+
     /// Releases the lease so that the next captain need not wait for it to expire.
     fn resign(&self, epoch: Epoch) -> Result<(), StoreError>;
+
     /// Returns the current or most recent lease.
     fn lease(&self) -> Result<Option<Lease>, StoreError>;
+
     /// Atomically replaces the fleet ID and all records, which have the current format, and clears
     /// the cache.
     ///
@@ -191,16 +230,20 @@ pub trait Store: Send + Sync {
     /// [`StoreError::Fenced`] if the lease is held, [`StoreError::Conflict`] if the store's
     /// revision is not `expected`.
     fn restore(&self, expected: Revision, state: &RestoredState) -> Result<(), StoreError>;
+
     /// Returns the free disk space, or `None` if unknown or not applicable.
     fn free_bytes(&self) -> Option<u64>;
+
     /// Returns the metadata of the files that hold the store on this host, if there are any.
     fn files(&self) -> Vec<disk::StoreFile> {
         Vec::new()
     }
+
     /// Scans the whole store and returns any integrity errors.
     fn check_integrity(&self) -> Result<Vec<String>, StoreError> {
         Ok(Vec::new())
     }
+
     /// Returns whether the records outlive the process. Only such a store is backed up.
     fn is_durable(&self) -> bool {
         false

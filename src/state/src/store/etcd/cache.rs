@@ -21,6 +21,9 @@ const OBSERVATIONS: [&str; 4] = [
     cache_key::CAPTAIN,
 ];
 
+/// The prefix that matches every entry.
+const EVERYTHING: &str = "";
+
 /// The fleet and epoch whose observations a cache holds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Owner {
@@ -52,8 +55,10 @@ impl HostCache {
     }
 
     pub fn open_read_only(path: &Path) -> Result<Self, StoreError> {
-        let file = path.exists().then(|| CacheFile::open_read_only(path));
-        Ok(Self(file.transpose()?))
+        if !path.exists() {
+            return Ok(Self(None));
+        }
+        Ok(Self(Some(CacheFile::open_read_only(path)?)))
     }
 
     pub fn version(&self) -> Result<u64, StoreError> {
@@ -74,10 +79,11 @@ impl HostCache {
         let Some(owner) = owner else {
             return Ok(BTreeMap::new());
         };
+
         let mut entries = self.list(prefix)?;
         entries.remove(OWNER);
         if owner != *latest {
-            entries.retain(|key, _| !OBSERVATIONS.iter().any(|it| key.starts_with(it)));
+            entries.retain(|key, _| !OBSERVATIONS.iter().any(|prefix| key.starts_with(prefix)));
         }
         Ok(entries)
     }
@@ -93,14 +99,17 @@ impl HostCache {
         match self.owner()?.filter(|owner| owner.fleet == new.fleet) {
             Some(owner) if owner.epoch.0 + 1 == new.epoch.0 => self.reset(&[], new),
             Some(_) => self.reset(&OBSERVATIONS, new),
-            None => self.reset(&[""], new),
+            None => self.reset(&[EVERYTHING], new),
         }
     }
 
     /// Deletes all entries, and assigns the cache to `fleet` at epoch 0.
     pub fn clear(&self, fleet: &FleetId) -> Result<(), StoreError> {
-        let (fleet, epoch) = (fleet.clone(), Epoch(0));
-        self.reset(&[""], &Owner { fleet, epoch })
+        let owner = Owner {
+            fleet: fleet.clone(),
+            epoch: Epoch(0),
+        };
+        self.reset(&[EVERYTHING], &owner)
     }
 
     /// Atomically deletes the entries under `prefixes` and sets the owner.
@@ -114,8 +123,9 @@ impl HostCache {
     }
 
     fn list(&self, prefix: &str) -> Result<BTreeMap<String, String>, StoreError> {
-        self.0
-            .as_ref()
-            .map_or_else(|| Ok(BTreeMap::new()), |file| file.list(prefix))
+        match &self.0 {
+            Some(file) => file.list(prefix),
+            None => Ok(BTreeMap::new()),
+        }
     }
 }

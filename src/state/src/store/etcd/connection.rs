@@ -42,10 +42,19 @@ mod code {
 pub struct Connection {
     pub endpoints: Vec<String>,
     options: ConnectOptions,
-    /// The index of the endpoint in use, and its client once there is one.
-    current: Mutex<(usize, Option<Client>)>,
+    current: Mutex<CurrentMember>,
     handle: Handle,
+    /// `None` only while the connection is being dropped.
     runtime: Option<Runtime>,
+}
+
+/// The member to which requests are sent.
+#[derive(Default)]
+struct CurrentMember {
+    /// Index into [`Connection::endpoints`].
+    index: usize,
+    /// Created for the first request to this member.
+    client: Option<Client>,
 }
 
 impl Connection {
@@ -58,16 +67,18 @@ impl Connection {
         if let Some(files) = &url.tls {
             options = options.with_tls(read_tls(files)?);
         }
+
         let runtime = Builder::new_multi_thread()
             .worker_threads(1)
             .thread_name("etcd")
             .enable_all()
             .build()
             .map_err(|error| StoreError::Backend(error.to_string()))?;
+
         Ok(Self {
             endpoints: url.endpoints.clone(),
             options,
-            current: Mutex::new((0, None)),
+            current: Mutex::default(),
             handle: runtime.handle().clone(),
             runtime: Some(runtime),
         })
@@ -87,6 +98,7 @@ impl Connection {
         self.request_within(ATTEMPT_TIMEOUT, send)
     }
 
+    /// Like [`Self::request`], but gives each attempt `timeout` to finish.
     fn request_within<T, F>(
         &self,
         timeout: Duration,
@@ -105,19 +117,27 @@ impl Connection {
                 Err(error) if is_rejection(&error) => return Err(rejected(&error)),
                 Err(error) => failures.insert(index, describe(&error)),
             };
-            let mut current = lock(&self.current);
-            // Another thread may have moved on already.
-            if current.0 == index {
-                *current = ((index + 1) % self.endpoints.len(), None);
-            }
-            drop(current);
+
+            self.switch_from(index);
             thread::sleep(RETRY_INTERVAL);
         }
+
         let reasons: Vec<_> = failures
             .iter()
             .map(|(index, reason)| format!("{}: {reason}", self.endpoints[*index]))
             .collect();
         Err(StoreError::Unavailable(reasons.join("; ")))
+    }
+
+    /// Selects the member after the one at index `failed`, unless another thread already has.
+    fn switch_from(&self, failed: usize) {
+        let mut current = lock(&self.current);
+        if current.index == failed {
+            *current = CurrentMember {
+                index: (failed + 1) % self.endpoints.len(),
+                client: None,
+            };
+        }
     }
 
     /// Runs range requests atomically and linearizably, and returns all their results in order.
@@ -136,7 +156,8 @@ impl Connection {
     pub fn write_once(
         &self,
         conditions: Vec<Compare>,
-        (key, value): (&str, &[u8]),
+        key: &str,
+        value: &[u8],
         mut operations: Vec<TxnOp>,
     ) -> Result<Option<i64>, StoreError> {
         operations.push(TxnOp::put(key, value, None));
@@ -144,29 +165,30 @@ impl Connection {
             .when(conditions)
             .and_then(operations)
             .or_else([TxnOp::get(key, None)]);
+
         let mut attempts = 0;
         let response = self.request(|client| {
             attempts += 1;
             send_txn(&client, txn.clone())
         });
-        let unknown = |reason: &str| {
-            StoreError::Unavailable(format!(
-                "the change may or may not have been saved: {reason}"
-            ))
+        let response = match response {
+            Err(StoreError::Unavailable(reason)) => return Err(unknown_outcome(&reason)),
+            other => other?,
         };
-        let response = response.map_err(|error| match error {
-            StoreError::Unavailable(reason) => unknown(&reason),
-            other => other,
-        })?;
         if response.succeeded() {
             return Ok(response.header().map(etcd_client::ResponseHeader::revision));
         }
+
+        // A condition failed, because of either another writer or an earlier attempt of this call.
+        // Finding our unique value proves the latter.
         match key_values(&response).first() {
             Some(found) if found.value() == value => Ok(Some(found.mod_revision())),
             // The key has only ever had another writer's value, so no attempt was applied.
             Some(found) if found.version() == 1 => Ok(None),
+            // The only attempt was answered, and it failed.
             _ if attempts == 1 => Ok(None),
-            _ => Err(unknown("etcd's reply was lost")),
+            // An earlier attempt may have been applied, and then overwritten or deleted.
+            _ => Err(unknown_outcome("etcd's reply was lost")),
         }
     }
 
@@ -187,21 +209,22 @@ impl Connection {
             .map_err(|error| describe(&error))
     }
 
+    /// Returns the index of the current member and its client, which is created if necessary.
     fn client(&self) -> Result<(usize, Client), StoreError> {
         let mut current = lock(&self.current);
-        let client = match current.1.clone() {
-            Some(client) => client,
-            None => self
-                .connect(&self.endpoints[current.0])
-                .map_err(|error| match error {
-                    Error::TransportError(_) | Error::InvalidUri(_) => {
-                        invalid_tls(describe(&error))
-                    }
-                    _ => StoreError::Unavailable(describe(&error)),
-                })?,
-        };
-        current.1 = Some(client.clone());
-        Ok((current.0, client))
+        if let Some(client) = &current.client {
+            return Ok((current.index, client.clone()));
+        }
+
+        // Building a client does no I/O, so a transport error means that its settings are invalid.
+        let client = self
+            .connect(&self.endpoints[current.index])
+            .map_err(|error| match error {
+                Error::TransportError(_) | Error::InvalidUri(_) => invalid_tls(describe(&error)),
+                _ => StoreError::Unavailable(describe(&error)),
+            })?;
+        current.client = Some(client.clone());
+        Ok((current.index, client))
     }
 
     /// Builds a client, which does no I/O until it is used.
@@ -220,6 +243,7 @@ impl Connection {
         let task = self.handle.spawn(async move {
             drop(sender.send(request.await));
         });
+
         let reply = receiver.recv_timeout(timeout);
         task.abort();
         reply.unwrap_or_else(|_| Err(Error::IoError(std::io::ErrorKind::TimedOut.into())))
@@ -241,9 +265,11 @@ fn send_txn(client: &Client, txn: Txn) -> impl Future<Output = Result<TxnRespons
     async move { kv.txn(txn).await }
 }
 
+/// Returns the results of all range requests in a transaction, in order.
 fn key_values(response: &TxnResponse) -> Vec<KeyValue> {
-    let replies = response.op_responses().into_iter();
-    replies
+    response
+        .op_responses()
+        .into_iter()
         .flat_map(|reply| match reply {
             TxnOpResponse::Get(mut range) => range.take_kvs(),
             _ => Vec::new(),
@@ -252,14 +278,22 @@ fn key_values(response: &TxnResponse) -> Vec<KeyValue> {
 }
 
 fn read_tls(files: &TlsFiles) -> Result<TlsOptions, StoreError> {
-    let read = |path: &Path| {
-        fs::read(path).map_err(|error| invalid_tls(format!("`{}`: {error}", path.display())))
-    };
-    let tls = TlsOptions::new().ca_certificate(Certificate::from_pem(read(&files.ca)?));
+    let tls = TlsOptions::new().ca_certificate(Certificate::from_pem(read_pem(&files.ca)?));
     Ok(match &files.identity {
-        Some((cert, key)) => tls.identity(Identity::from_pem(read(cert)?, read(key)?)),
+        Some((cert, key)) => tls.identity(Identity::from_pem(read_pem(cert)?, read_pem(key)?)),
         None => tls,
     })
+}
+
+fn read_pem(path: &Path) -> Result<Vec<u8>, StoreError> {
+    fs::read(path).map_err(|error| invalid_tls(format!("`{}`: {error}", path.display())))
+}
+
+/// Returns the error for a write that etcd may have applied.
+fn unknown_outcome(reason: &str) -> StoreError {
+    StoreError::Unavailable(format!(
+        "the change may or may not have been saved: {reason}"
+    ))
 }
 
 fn invalid_tls(cause: String) -> StoreError {
@@ -298,6 +332,7 @@ fn describe(error: &Error) -> String {
         Error::IoError(error) => error,
         other => other,
     };
+
     let chain = std::iter::successors(Some(outer), |error| (*error).source());
     chain.last().unwrap_or(outer).to_string()
 }

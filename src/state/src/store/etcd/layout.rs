@@ -117,6 +117,7 @@ impl Keys {
 
     /// Returns the first key after all those that start with `directory`, which ends in `/`.
     pub fn end_of(&self, directory: &str) -> String {
+        // `0` is the character after `/`.
         self.of(&format!("{}0", directory.trim_end_matches('/')))
     }
 
@@ -141,6 +142,7 @@ impl Keys {
         Compare::mod_revision(self.of(name), CompareOp::Equal, modified)
     }
 
+    /// The condition that `name` does not exist.
     pub fn absent(&self, name: &str) -> Compare {
         self.unchanged(name, 0)
     }
@@ -153,6 +155,7 @@ pub fn encode(value: &impl Serialize) -> Result<Vec<u8>, StoreError> {
     if text.len() < COMPRESS_FROM_BYTES {
         return Ok(text);
     }
+
     let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
     encoder.write_all(&text).map_err(failed)?;
     encoder.finish().map_err(failed)
@@ -163,6 +166,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, StoreError> {
     if !bytes.starts_with(&GZIP_MAGIC) {
         return json_bytes::parse(bytes).map_err(damaged);
     }
+
     let mut text = Vec::new();
     GzDecoder::new(bytes)
         .read_to_end(&mut text)

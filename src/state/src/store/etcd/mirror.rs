@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, time::Instant};
 
 use etcd_client::KeyValue;
 use pooldeck_model::Epoch;
+use serde::de::DeserializeOwned;
 
 use super::layout::{
     self, CHECKPOINT, CHUNKS, Checkpoint, EPOCH, Entry, EpochRecord, HEAD, Head, Keys, LEADER, LOG,
@@ -28,23 +29,21 @@ pub struct Meta {
 }
 
 impl Meta {
+    /// Extracts the metadata from a reply. Fails if the store's format is not supported.
     fn decode(keys: &Keys, pairs: &[KeyValue]) -> Result<Self, StoreError> {
         let find = |name| pairs.iter().find(|pair| keys.name(pair) == name);
+
         let head = find(HEAD).ok_or_else(|| damaged(format!("`{}` is missing", keys.of(HEAD))))?;
         let head = Stored::<Head>::decode(head)?;
         if !(OLDEST_FORMAT..=FORMAT).contains(&head.value.format) {
             return Err(format_error("the store", head.value.format, RECOVER_HINT));
         }
+
+        // A new store has only its head.
         Ok(Self {
             head,
-            epoch: find(EPOCH)
-                .map(Stored::decode)
-                .transpose()?
-                .unwrap_or_default(),
-            checkpoint: find(CHECKPOINT)
-                .map(Stored::decode)
-                .transpose()?
-                .unwrap_or_default(),
+            epoch: decode_or_default(find(EPOCH))?,
+            checkpoint: decode_or_default(find(CHECKPOINT))?,
             lease: find(LEADER).map(KeyValue::lease),
         })
     }
@@ -59,6 +58,15 @@ impl Meta {
             current: latest.epoch,
             stale: epoch,
         })
+    }
+}
+
+fn decode_or_default<T: DeserializeOwned + Default>(
+    pair: Option<&KeyValue>,
+) -> Result<Stored<T>, StoreError> {
+    match pair {
+        Some(pair) => Stored::decode(pair),
+        None => Ok(Stored::default()),
     }
 }
 
@@ -89,14 +97,20 @@ impl Mirror {
             confirmed: Instant::now(),
             error: None,
         };
-        if meta.checkpoint.modified != 0 {
+
+        let has_checkpoint = meta.checkpoint.modified != 0;
+        if has_checkpoint {
+            // Chunks with another ID belong to an unfinished upload.
             let directory = format!("{CHUNKS}{id}/");
-            let chunks = pairs
+            let chunks: Vec<_> = pairs
                 .iter()
-                .filter(|it| keys.name(it).starts_with(&directory));
-            let chunks: Vec<_> = chunks.map(KeyValue::value).collect();
+                .filter(|pair| keys.name(pair).starts_with(&directory))
+                .map(KeyValue::value)
+                .collect();
             mirror.records = layout::decode(&chunks.concat())?;
         }
+
+        // The records are those of the checkpoint's revision, so the log is replayed from there.
         mirror.meta.head.value.revision = revision;
         if !mirror.advance(keys, pairs)? {
             return Err(damaged("the log is incomplete"));
@@ -120,6 +134,8 @@ impl Mirror {
                 RECOVER_HINT,
             ));
         }
+
+        // Decode every entry before applying any, so that an error leaves this copy unchanged.
         let mut entries = Vec::new();
         for pair in pairs {
             if let Some(number) = keys.name(pair).strip_prefix(LOG) {
@@ -129,20 +145,28 @@ impl Mirror {
                 }
             }
         }
+
+        // The log continues this copy only if it has an entry for each revision up to the head.
         let head = &meta.head.value;
         if head.fleet != self.meta.head.value.fleet
             || head.revision != self.revision() + entries.len() as u64
         {
             return Ok(false);
         }
+
         for (revision, entry, bytes) in entries {
             self.apply(revision, &entry, bytes);
         }
         if meta.checkpoint != self.meta.checkpoint {
             self.log_bytes = 0;
         }
-        self.version += u64::from(meta != self.meta);
-        (self.meta, self.confirmed, self.error) = (meta, Instant::now(), None);
+        if meta != self.meta {
+            self.version += 1;
+        }
+
+        self.meta = meta;
+        self.confirmed = Instant::now();
+        self.error = None;
         Ok(true)
     }
 

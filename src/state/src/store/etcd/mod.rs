@@ -67,10 +67,9 @@ impl EtcdStore {
     /// If etcd is unavailable or denies access, the prefix holds other data, or a new store would
     /// be in the etcd of a Kubernetes cluster.
     pub fn open(location: &EtcdLocation, mode: OpenMode) -> Result<Option<Self>, StoreError> {
-        let (connection, keys) = (
-            Connection::new(&location.url)?,
-            Keys::new(&location.url.prefix),
-        );
+        let connection = Connection::new(&location.url)?;
+        let keys = Keys::new(&location.url.prefix);
+
         let head = connection.read(ATTEMPT_TIMEOUT, vec![TxnOp::get(keys.of(HEAD), None)])?;
         if head.is_empty() {
             if mode != OpenMode::Create {
@@ -78,6 +77,7 @@ impl EtcdStore {
             }
             create(&connection, &keys)?;
         }
+
         let replica = Replica::load(connection, keys)?;
         let read_only = mode == OpenMode::ReadOnly;
         let cache = if read_only {
@@ -88,16 +88,20 @@ impl EtcdStore {
                 &replica.mirror().meta.head.value.fleet,
             )?
         };
+
         let shared = Arc::new(Shared {
             replica,
             presence: Mutex::default(),
             epoch: Mutex::default(),
         });
+
+        // With only a weak reference, the thread ends when the store is dropped.
         let weak = Arc::downgrade(&shared);
         thread::Builder::new()
             .name("etcd-poll".to_owned())
             .spawn(move || poll(&weak))
             .map_err(|error| StoreError::Backend(error.to_string()))?;
+
         Ok(Some(Self {
             shared,
             cache,
@@ -110,6 +114,7 @@ impl EtcdStore {
         &self.shared.replica
     }
 
+    /// Returns the replica, or fails if the store was opened read-only.
     fn writable(&self) -> Result<&Replica, StoreError> {
         if self.read_only {
             return Err(StoreError::location(
@@ -184,6 +189,8 @@ impl Store for EtcdStore {
         let Some(epoch) = self.writable()?.campaign(holder)? else {
             return Ok(None);
         };
+
+        // A Kubernetes cluster may have started to use this etcd since the store was created.
         let fleet = self.fleet();
         let prepared = require_no_kubernetes(&self.replica().connection)
             .and_then(|()| self.cache.adopt(&Owner { fleet, epoch }));
@@ -192,6 +199,7 @@ impl Store for EtcdStore {
             drop(self.resign(epoch));
             return Err(error);
         }
+
         *lock(&self.shared.epoch) = Some(epoch);
         Ok(Some(epoch))
     }
@@ -207,13 +215,19 @@ impl Store for EtcdStore {
     fn lease(&self) -> Result<Option<Lease>, StoreError> {
         let mirror = self.replica().current()?;
         let record = &mirror.meta.epoch.value;
-        Ok((record.epoch > Epoch(0)).then(|| Lease {
+        if record.epoch == Epoch(0) {
+            return Ok(None);
+        }
+
+        // etcd expires the lease itself, so it was valid when the mirror was last confirmed.
+        let age = match mirror.meta.lease {
+            Some(_) => mirror.confirmed.elapsed(),
+            None => Duration::MAX,
+        };
+        Ok(Some(Lease {
             epoch: record.epoch,
             holder: record.holder.clone(),
-            age: match mirror.meta.lease {
-                Some(_) => mirror.confirmed.elapsed(),
-                None => Duration::MAX,
-            },
+            age,
         }))
     }
 
@@ -239,6 +253,7 @@ impl Replicated for EtcdStore {
     fn announce(&self, captain: Option<CaptainProcess>) {
         let mut presence = lock(&self.shared.presence);
         presence.wanted = captain;
+
         // The process is about to exit, so the polling thread would be too late.
         if presence.wanted.is_none() && self.replica().current().is_ok() {
             drop(presence.publish(self.replica()));
@@ -261,46 +276,65 @@ impl Replicated for EtcdStore {
     }
 
     fn endpoints(&self) -> Vec<EndpointStatus> {
-        let Replica {
-            connection, keys, ..
-        } = self.replica();
-        let check = |endpoint: &String| {
-            let key = keys.of(HEAD);
-            let reply = connection.ask(endpoint, |mut client| async move {
-                client.get(key, None).await?;
-                // With authentication enabled, some versions of etcd show this only to root.
-                Ok(client.status().await.ok())
-            });
-            let status = reply.as_ref().ok().and_then(Option::as_ref);
-            let alarms = status
-                .map(|it| it.errors().join("; "))
-                .filter(|it| !it.is_empty());
-            EndpointStatus {
-                endpoint: endpoint.clone(),
-                leader: status
-                    .map(|it| it.header().map(ResponseHeader::member_id) == Some(it.leader())),
-                size_bytes: status.and_then(|it| it.db_size().try_into().ok()),
-                error: reply.err().or(alarms),
-            }
-        };
-        connection.endpoints.iter().map(check).collect()
+        let replica = self.replica();
+        replica
+            .connection
+            .endpoints
+            .iter()
+            .map(|endpoint| check_endpoint(replica, endpoint))
+            .collect()
     }
 
     fn member_addresses(&self) -> Result<BTreeSet<IpAddr>, StoreError> {
+        // Fail at once during an outage, instead of waiting for the request's retries.
         drop(self.replica().current()?);
         let connection = &self.replica().connection;
         let reply = connection.request(|mut client| async move { client.member_list().await })?;
-        let members = reply.members().iter();
-        let urls = members.flat_map(|it| it.peer_urls().iter().chain(it.client_urls()));
+
+        let urls = reply
+            .members()
+            .iter()
+            .flat_map(|member| member.peer_urls().iter().chain(member.client_urls()));
         let authorities: BTreeSet<&str> = urls
             .filter_map(|url| Some(url.split_once("://")?.1))
             .chain(connection.endpoints.iter().map(String::as_str))
             .collect();
-        let resolved = authorities
+
+        Ok(authorities
             .into_iter()
-            .filter_map(|it| it.to_socket_addrs().ok());
-        let addresses = resolved.flatten().map(|address| address.ip());
-        Ok(addresses.filter(|address| !address.is_loopback()).collect())
+            .filter_map(|authority| authority.to_socket_addrs().ok())
+            .flatten()
+            .map(|address| address.ip())
+            .filter(|address| !address.is_loopback())
+            .collect())
+    }
+}
+
+/// Checks the health of one member with a quorum read, and asks for its status.
+fn check_endpoint(replica: &Replica, endpoint: &str) -> EndpointStatus {
+    let key = replica.keys.of(HEAD);
+    let reply = replica.connection.ask(endpoint, |mut client| async move {
+        client.get(key, None).await?;
+        // With authentication enabled, some versions of etcd show this only to root.
+        Ok(client.status().await.ok())
+    });
+
+    let Ok(Some(status)) = reply else {
+        return EndpointStatus {
+            endpoint: endpoint.to_owned(),
+            leader: None,
+            size_bytes: None,
+            error: reply.err(),
+        };
+    };
+
+    let member = status.header().map(ResponseHeader::member_id);
+    let alarms = status.errors().join("; ");
+    EndpointStatus {
+        endpoint: endpoint.to_owned(),
+        leader: Some(member == Some(status.leader())),
+        size_bytes: status.db_size().try_into().ok(),
+        error: (!alarms.is_empty()).then_some(alarms),
     }
 }
 
@@ -315,11 +349,13 @@ fn poll(shared: &Weak<Shared>) {
         if shared.replica.poll().is_err() {
             continue;
         }
+
         let mut presence = lock(&shared.presence);
         if presence.is_due() {
             drop(presence.publish(&shared.replica));
         }
         drop(presence);
+
         let epoch = *lock(&shared.epoch);
         if let Some(epoch) = epoch {
             drop(shared.replica.compact(epoch));
@@ -330,8 +366,10 @@ fn poll(shared: &Weak<Shared>) {
 /// Creates an empty store, unless another process just has.
 fn create(connection: &Connection, keys: &Keys) -> Result<(), StoreError> {
     require_no_kubernetes(connection)?;
-    let found = vec![first_key(&keys.of("")), TxnOp::get(keys.of(HEAD), None)];
-    if connection.read(ATTEMPT_TIMEOUT, found)?.len() == 1 {
+
+    // An unused prefix yields no result, and a store yields both. One result means keys without a head.
+    let ranges = vec![first_key(&keys.of("")), TxnOp::get(keys.of(HEAD), None)];
+    if connection.read(ATTEMPT_TIMEOUT, ranges)?.len() == 1 {
         return Err(StoreError::location(
             format!(
                 "etcd has keys below `{}` that are not a pooldeck store",
@@ -340,6 +378,7 @@ fn create(connection: &Connection, keys: &Keys) -> Result<(), StoreError> {
             "choose another prefix",
         ));
     }
+
     let head = layout::encode(&Head::new(host::new_fleet_id()?, 0))?;
     let txn = Txn::new().when([keys.absent(HEAD)]);
     connection.write(&txn.and_then([TxnOp::put(keys.of(HEAD), head, None)]))?;
@@ -354,12 +393,13 @@ fn require_no_kubernetes(connection: &Connection) -> Result<(), StoreError> {
             "this etcd belongs to a Kubernetes cluster",
             "run a separate etcd for the store, on hosts that are in no pool",
         )),
-        // Access is limited to the store's prefix, and kubeadm does not set up etcd's roles.
+        // If access is denied, this etcd uses roles, which kubeadm does not set up.
         Ok(_) | Err(StoreError::InvalidLocation(_)) => Ok(()),
         Err(error) => Err(error),
     }
 }
 
+/// Returns the operation that reads at most one key under `prefix`, without its value.
 fn first_key(prefix: &str) -> TxnOp {
     let options = GetOptions::new()
         .with_prefix()

@@ -18,16 +18,24 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 pub struct Presence {
     /// The entry that etcd should have, or `None` to remove it.
     pub wanted: Option<CaptainProcess>,
-    /// What etcd has, its lease, and when that was last extended.
-    published: Option<(CaptainProcess, i64, Instant)>,
+    published: Option<Published>,
+}
+
+/// The entry that etcd has.
+struct Published {
+    captain: CaptainProcess,
+    /// The ID of the etcd lease that the entry expires with.
+    lease: i64,
+    extended_at: Instant,
 }
 
 impl Presence {
     /// Returns whether the entry must be written or removed, or its lease extended.
     pub fn is_due(&self) -> bool {
         match &self.published {
-            Some((captain, _, at)) => {
-                Some(captain) != self.wanted.as_ref() || at.elapsed() >= REFRESH_INTERVAL
+            Some(published) => {
+                Some(&published.captain) != self.wanted.as_ref()
+                    || published.extended_at.elapsed() >= REFRESH_INTERVAL
             }
             None => self.wanted.is_some(),
         }
@@ -37,22 +45,30 @@ impl Presence {
     pub fn publish(&mut self, replica: &Replica) -> Result<(), StoreError> {
         let key = |lease: i64| replica.keys.of(&format!("{CAPTAINS}{lease:016x}"));
         let write = |operation| replica.connection.write(&Txn::new().and_then([operation]));
+
         let Some(wanted) = &self.wanted else {
-            if let Some((_, lease, _)) = self.published.take() {
-                write(TxnOp::delete(key(lease), None))?;
+            if let Some(published) = self.published.take() {
+                write(TxnOp::delete(key(published.lease), None))?;
             }
             return Ok(());
         };
+
+        // etcd deletes the entry when its lease expires, so a new lease needs a new entry.
         let (lease, is_current) = match &self.published {
-            Some((captain, lease, _)) if replica.extend_lease(*lease)? => {
-                (*lease, captain == wanted)
+            Some(published) if replica.extend_lease(published.lease)? => {
+                (published.lease, published.captain == *wanted)
             }
             _ => (replica.grant_lease()?, false),
         };
         if !is_current {
             write(put_with_lease(key(lease), encode(wanted)?, lease))?;
         }
-        self.published = Some((wanted.clone(), lease, Instant::now()));
+
+        self.published = Some(Published {
+            captain: wanted.clone(),
+            lease,
+            extended_at: Instant::now(),
+        });
         Ok(())
     }
 }

@@ -71,8 +71,12 @@ impl Replica {
         if is_old {
             self.sync()?;
         }
+
         let mirror = self.mirror();
-        mirror.error.clone().map_or(Ok(mirror), Err)
+        if let Some(error) = &mirror.error {
+            return Err(error.clone());
+        }
+        Ok(mirror)
     }
 
     /// Fetches new commits from etcd into the in-memory copy of the store.
@@ -93,34 +97,52 @@ impl Replica {
     /// Locks `turn`, or fails if the last update of the mirror failed. During an outage only the
     /// poll waits for etcd, so that callers do not queue up behind it.
     fn take_turn(&self) -> Result<MutexGuard<'_, ()>, StoreError> {
-        let require_connection = || self.mirror().error.clone().map_or(Ok(()), Err);
-        require_connection()?;
+        self.require_connection()?;
         let turn = lock(&self.turn);
-        require_connection().map(|()| turn)
+        // The previous holder's request may have failed in the meantime.
+        self.require_connection()?;
+        Ok(turn)
+    }
+
+    fn require_connection(&self) -> Result<(), StoreError> {
+        match &self.mirror().error {
+            Some(error) => Err(error.clone()),
+            None => Ok(()),
+        }
+    }
+
+    /// Updates the mirror, and records a failure in it so that reads fail too. The caller must hold
+    /// `turn`.
+    fn pull(&self) -> Result<(), StoreError> {
+        let result = self.fetch_changes();
+        if let Err(error) = &result {
+            self.mirror().error = Some(error.clone());
+        }
+        result
     }
 
     /// Fetches the metadata and new log entries, or reloads the whole store if they do not continue
-    /// the mirror. The caller must hold `turn`.
-    fn pull(&self) -> Result<(), StoreError> {
+    /// the mirror.
+    fn fetch_changes(&self) -> Result<(), StoreError> {
         let keys = &self.keys;
         let next = keys.entry(self.mirror().revision() + 1);
         let log = TxnOp::get(next, Some(GetOptions::new().with_range(keys.end_of(LOG))));
-        let update = || {
-            let pairs = self
-                .connection
-                .read(ATTEMPT_TIMEOUT, vec![keys.list(META), log])?;
-            let advanced = self.mirror().advance(keys, &pairs)?;
-            if !advanced {
-                let loaded = load(&self.connection, keys)?;
-                let mut mirror = self.mirror();
-                *mirror = Mirror {
-                    version: mirror.version + 1,
-                    ..loaded
-                };
-            }
-            Ok(())
+        let pairs = self
+            .connection
+            .read(ATTEMPT_TIMEOUT, vec![keys.list(META), log])?;
+        let advanced = self.mirror().advance(keys, &pairs)?;
+        if advanced {
+            return Ok(());
+        }
+
+        // The version keeps counting, because readers poll it to notice changes.
+        let loaded = load(&self.connection, keys)?;
+        let mut mirror = self.mirror();
+        *mirror = Mirror {
+            version: mirror.version + 1,
+            ..loaded
         };
-        update().inspect_err(|error: &StoreError| self.mirror().error = Some(error.clone()))
+        Ok(())
     }
 
     fn meta(&self) -> Meta {
@@ -135,49 +157,76 @@ impl Replica {
             writes: Cow::Borrowed(&commit.writes),
         };
         let bytes = encode(&entry)?;
+
         let _turn = self.take_turn()?;
         let started = Instant::now();
+
         // The precondition may hold in etcd although the mirror does not know it yet.
         let is_rejected = self.mirror().check(commit).is_err();
         if is_rejected {
             self.pull()?;
         }
+
         while started.elapsed() < CONTENTION_TIMEOUT {
             self.mirror().check(commit)?;
-            let meta = self.meta();
-            let mut conditions = vec![self.keys.unchanged(HEAD, meta.head.modified)];
-            if commit.epoch.is_some() {
-                conditions.push(self.keys.unchanged(EPOCH, meta.epoch.modified));
+            if self.try_commit(commit, &entry, &bytes)? {
+                return Ok(());
             }
-            let mut head = meta.head.value.clone();
-            head.revision += 1;
-            let put_head = vec![TxnOp::put(self.keys.of(HEAD), encode(&head)?, None)];
-            if bytes.len() > MAX_VALUE_BYTES {
-                // Too large for one request, so it becomes a checkpoint instead of a log entry.
-                let mut records = self.mirror().records.clone();
-                apply_writes(&mut records, head.revision, &commit.writes);
-                if self.write_checkpoint(&meta, head.revision, &records, conditions, put_head)? {
-                    return self.pull();
-                }
-            } else {
-                let key = self.keys.entry(head.revision);
-                let written = self
-                    .connection
-                    .write_once(conditions, (&key, &bytes), put_head)?;
-                if let Some(modified) = written {
-                    let mut mirror = self.mirror();
-                    mirror.apply(head.revision, &entry, bytes.len());
-                    mirror.meta.head = Stored {
-                        value: head,
-                        modified,
-                    };
-                    mirror.version += 1;
-                    return Ok(());
-                }
-            }
+
+            // Another process wrote first. Its change decides whether the commit is still valid.
             self.pull()?;
         }
         Err(StoreError::Busy)
+    }
+
+    /// Writes a commit that has passed the mirror's check as the next revision. `bytes` is its
+    /// encoded `entry`. Returns false if the mirror was stale. The caller must hold `turn`.
+    fn try_commit(
+        &self,
+        commit: &Commit,
+        entry: &Entry<'_>,
+        bytes: &[u8],
+    ) -> Result<bool, StoreError> {
+        // Every commit replaces the head, so an unchanged head proves that no record has changed.
+        let meta = self.meta();
+        let mut conditions = vec![self.keys.unchanged(HEAD, meta.head.modified)];
+        if commit.epoch.is_some() {
+            conditions.push(self.keys.unchanged(EPOCH, meta.epoch.modified));
+        }
+
+        let mut head = meta.head.value.clone();
+        head.revision += 1;
+        let put_head = vec![TxnOp::put(self.keys.of(HEAD), encode(&head)?, None)];
+
+        if bytes.len() > MAX_VALUE_BYTES {
+            // Too large for one request, so it becomes a checkpoint instead of a log entry.
+            let mut records = self.mirror().records.clone();
+            apply_writes(&mut records, head.revision, &commit.writes);
+            let is_written =
+                self.write_checkpoint(&meta, head.revision, &records, conditions, put_head)?;
+            if is_written {
+                self.pull()?;
+            }
+            return Ok(is_written);
+        }
+
+        let key = self.keys.entry(head.revision);
+        let written = self
+            .connection
+            .write_once(conditions, &key, bytes, put_head)?;
+        let Some(modified) = written else {
+            return Ok(false);
+        };
+
+        // This process must see its own write at once, without waiting for the next poll.
+        let mut mirror = self.mirror();
+        mirror.apply(head.revision, entry, bytes.len());
+        mirror.meta.head = Stored {
+            value: head,
+            modified,
+        };
+        mirror.version += 1;
+        Ok(true)
     }
 
     /// Replaces all records with `state`. Fails if a captain holds the lease or the store's
@@ -185,7 +234,9 @@ impl Replica {
     pub fn restore(&self, expected: Revision, state: &RestoredState) -> Result<(), StoreError> {
         let _turn = self.take_turn()?;
         self.pull()?;
-        let (meta, keys) = (self.meta(), &self.keys);
+        let meta = self.meta();
+        let keys = &self.keys;
+
         if meta.lease.is_some() {
             return Err(StoreError::Fenced {
                 current: meta.epoch.value.epoch,
@@ -196,13 +247,17 @@ impl Replica {
         if meta.head.value.revision != expected {
             return Err(conflict());
         }
+
+        // Neither counter may go back: servers reject an older epoch, and the revision identifies
+        // the newest state backup.
         let revision = expected.max(state.revision) + 1;
-        let records = state.records.clone().into_iter();
-        let records = records.map(|(key, value)| (key, Versioned { revision, value }));
+        let records = state.records_at(revision);
         let epoch = EpochRecord {
             epoch: state.epoch.max(meta.epoch.value.epoch),
             ..EpochRecord::default()
         };
+
+        // The transaction fails if a commit or a new captain has appeared since the checks above.
         let conditions = vec![
             keys.unchanged(HEAD, meta.head.modified),
             keys.unchanged(EPOCH, meta.epoch.modified),
@@ -216,9 +271,10 @@ impl Replica {
             ),
             TxnOp::put(keys.of(EPOCH), encode(&epoch)?, None),
         ];
-        if !self.write_checkpoint(&meta, revision, &records.collect(), conditions, operations)? {
+        if !self.write_checkpoint(&meta, revision, &records, conditions, operations)? {
             return Err(conflict());
         }
+
         self.pull()
     }
 
@@ -231,9 +287,14 @@ impl Replica {
         if entries < CHECKPOINT_ENTRIES && mirror.log_bytes < CHECKPOINT_BYTES {
             return Ok(());
         }
+
+        // Copy the records, so that the mirror is not locked during the upload.
         mirror.meta.fence(epoch)?;
-        let (meta, records) = (mirror.meta.clone(), mirror.records.clone());
+        let meta = mirror.meta.clone();
+        let records = mirror.records.clone();
         drop(mirror);
+
+        // The head may change meanwhile, because the log entries after `revision` are kept.
         let conditions = vec![self.keys.unchanged(EPOCH, meta.epoch.modified)];
         self.write_checkpoint(&meta, revision, &records, conditions, Vec::new())?;
         self.sync()
@@ -249,32 +310,34 @@ impl Replica {
         mut conditions: Vec<Compare>,
         mut operations: Vec<TxnOp>,
     ) -> Result<bool, StoreError> {
-        let (keys, id) = (&self.keys, unique_id()?);
+        let keys = &self.keys;
+        let id = unique_id()?;
+
+        // Readers ignore these chunks until the checkpoint key names their ID.
         let directory = format!("{CHUNKS}{id}/");
         for (number, chunk) in encode(records)?.chunks(MAX_VALUE_BYTES).enumerate() {
             let put = TxnOp::put(keys.of(&format!("{directory}{number:06}")), chunk, None);
             self.connection.write(&Txn::new().and_then([put]))?;
         }
+
         // Each checkpoint deletes all other chunks, including those of a writer that crashed or is
         // still uploading. This condition makes the latter fail.
         conditions.push(keys.unchanged(CHECKPOINT, meta.checkpoint.modified));
-        let delete =
-            |from, to: String| TxnOp::delete(from, Some(DeleteOptions::new().with_range(to)));
+        let oldest_kept_entry = keys.entry(revision.saturating_sub(KEPT_ENTRIES));
         operations.extend([
-            delete(keys.of(CHUNKS), keys.of(&directory)),
-            delete(keys.end_of(&directory), keys.end_of(CHUNKS)),
-            delete(
-                keys.of(LOG),
-                keys.entry(revision.saturating_sub(KEPT_ENTRIES)),
-            ),
+            delete_range(keys.of(CHUNKS), keys.of(&directory)),
+            delete_range(keys.end_of(&directory), keys.end_of(CHUNKS)),
+            delete_range(keys.of(LOG), oldest_kept_entry),
         ]);
+
         let checkpoint = encode(&Checkpoint { id, revision })?;
         let key = keys.of(CHECKPOINT);
         let written = self
             .connection
-            .write_once(conditions, (&key, &checkpoint), operations)?;
+            .write_once(conditions, &key, &checkpoint, operations)?;
+
         if written.is_none() {
-            let unused = delete(keys.of(&directory), keys.end_of(&directory));
+            let unused = delete_range(keys.of(&directory), keys.end_of(&directory));
             self.connection.write(&Txn::new().and_then([unused]))?;
         }
         Ok(written.is_some())
@@ -284,10 +347,14 @@ impl Replica {
     pub fn campaign(&self, holder: &str) -> Result<Option<Epoch>, StoreError> {
         let _turn = self.take_turn()?;
         self.pull()?;
-        let (meta, keys) = (self.meta(), &self.keys);
+        let meta = self.meta();
+        let keys = &self.keys;
+
         if meta.lease.is_some() {
             return Ok(None);
         }
+
+        // Only one of several candidates can win, because its write changes the epoch key.
         let record = EpochRecord {
             epoch: Epoch(meta.epoch.value.epoch.0 + 1),
             holder: holder.to_owned(),
@@ -299,9 +366,11 @@ impl Replica {
                 keys.unchanged(EPOCH, meta.epoch.modified),
                 keys.absent(LEADER),
             ],
-            (&keys.of(EPOCH), &encode(&record)?),
+            &keys.of(EPOCH),
+            &encode(&record)?,
             vec![put_with_lease(keys.of(LEADER), holder, self.grant_lease()?)],
         )?;
+
         self.pull()?;
         Ok(won.map(|_| record.epoch))
     }
@@ -312,13 +381,17 @@ impl Replica {
         let _turn = self.take_turn()?;
         // A deposed etcd leader still extends leases for a moment, but cannot answer this read.
         self.pull()?;
-        let (meta, keys) = (self.meta(), &self.keys);
+        let meta = self.meta();
+        let keys = &self.keys;
+
         meta.fence(epoch)?;
         if let Some(lease) = meta.lease
             && self.extend_lease(lease)?
         {
             return Ok(());
         }
+
+        // The etcd lease has expired, but nobody has taken over, so the epoch gets a new one.
         let put = put_with_lease(
             keys.of(LEADER),
             meta.epoch.value.holder,
@@ -327,6 +400,8 @@ impl Replica {
         let unchanged = keys.unchanged(EPOCH, meta.epoch.modified);
         self.connection
             .write(&Txn::new().when([unchanged]).and_then([put]))?;
+
+        // If another captain was faster, the transaction did nothing and this check fails.
         self.pull()?;
         self.meta().fence(epoch)
     }
@@ -335,10 +410,14 @@ impl Replica {
     pub fn resign(&self, epoch: Epoch) -> Result<(), StoreError> {
         let _turn = self.take_turn()?;
         self.pull()?;
-        let (meta, keys) = (self.meta(), &self.keys);
+        let meta = self.meta();
+        let keys = &self.keys;
+
         if meta.fence(epoch).is_err() {
             return Ok(());
         }
+
+        // The condition protects the lease of a captain that has taken over in the meantime.
         let released = EpochRecord {
             held: false,
             ..meta.epoch.value
@@ -348,6 +427,7 @@ impl Replica {
             TxnOp::put(keys.of(EPOCH), encode(&released)?, None),
             TxnOp::delete(keys.of(LEADER), None),
         ]))?;
+
         self.pull()
     }
 
@@ -370,10 +450,17 @@ impl Replica {
     }
 }
 
+/// Returns the operation that writes a key which etcd deletes when `lease` expires.
 pub fn put_with_lease(key: String, value: impl Into<Vec<u8>>, lease: i64) -> TxnOp {
     TxnOp::put(key, value, Some(PutOptions::new().with_lease(lease)))
 }
 
+/// Returns the operation that deletes the keys from `start` up to, but not including, `end`.
+fn delete_range(start: String, end: String) -> TxnOp {
+    TxnOp::delete(start, Some(DeleteOptions::new().with_range(end)))
+}
+
+/// Downloads the whole store in one transaction, so that the checkpoint and the log match.
 fn load(connection: &Connection, keys: &Keys) -> Result<Mirror, StoreError> {
     let ranges = [META, CHUNKS, LOG].map(|directory| keys.list(directory));
     Mirror::load(keys, &connection.read(LOAD_TIMEOUT, ranges.into())?)
