@@ -22,20 +22,25 @@ pub struct WriteOptions {
 
 /// Writes `bytes` to `path`. Readers see the old or the new contents, never a partial file.
 pub fn write(path: &Path, bytes: &[u8], options: WriteOptions) -> io::Result<()> {
-    let dir = path
-        .parent()
-        .filter(|parent| !parent.as_os_str().is_empty());
-    let dir = dir.unwrap_or(Path::new("."));
+    // A rename works only within one file system, so the temporary file goes next to `path`.
+    let dir = match path.parent() {
+        Some(parent) if !parent.as_os_str().is_empty() => parent,
+        _ => Path::new("."),
+    };
+
     // The leading dot hides the partial file from programs that scan the directory.
     let mut file = tempfile::Builder::new()
         .prefix(".pooldeck-")
         .tempfile_in(dir)?;
     file.write_all(bytes)?;
+
     if let Some(group) = options.group {
         fchown(file.as_file(), None, Some(group))?;
     }
     let mode = Permissions::from_mode(options.mode);
     file.as_file().set_permissions(mode)?;
+
+    // The contents must be on disk before the new name is, or a crash could leave an empty file.
     if options.sync {
         file.as_file().sync_all()?;
     }
@@ -44,6 +49,8 @@ pub fn write(path: &Path, bytes: &[u8], options: WriteOptions) -> io::Result<()>
     } else {
         file.persist_noclobber(path)?;
     }
+
+    // The rename is durable only once its directory is synced.
     if options.sync {
         File::open(dir)?.sync_all()?;
     }

@@ -14,6 +14,10 @@ use super::{
     sqlite::{cache_path, wal_path},
 };
 
+/// Permission bits of users outside a file's owner and group.
+const OTHERS_READ: u32 = 0o004;
+pub(super) const OTHERS_WRITE: u32 = 0o002;
+
 /// Returns the bytes available to unprivileged users, or `None` if the file system does not report
 /// them.
 pub fn free_bytes(dir: &Path) -> Option<u64> {
@@ -35,6 +39,7 @@ pub fn require_free_space(dir: &Path, free: Option<u64>) -> Result<(), StoreErro
 /// Rejects a directory that is missing, world-writable or on a network file system.
 pub fn check_directory(dir: &Path) -> Result<(), StoreError> {
     let shown = dir.display();
+
     let stat = statfs(dir).map_err(|error| StoreError::io("access store directory", dir, error))?;
     if let Some(fs_name) = network_fs_name(i128::from(stat.f_type)) {
         return Err(StoreError::location(
@@ -44,6 +49,7 @@ pub fn check_directory(dir: &Path) -> Result<(), StoreError> {
             "choose a local directory with `--store sqlite:DIR`",
         ));
     }
+
     let meta =
         fs::metadata(dir).map_err(|error| StoreError::io("access store directory", dir, error))?;
     if !meta.is_dir() {
@@ -52,12 +58,13 @@ pub fn check_directory(dir: &Path) -> Result<(), StoreError> {
             "choose a local directory with `--store sqlite:DIR`",
         ));
     }
-    if meta.permissions().mode() & 0o002 != 0 {
+    if meta.permissions().mode() & OTHERS_WRITE != 0 {
         return Err(StoreError::location(
             format!("store directory `{shown}` is world-writable"),
             format!("use a private directory (`mkdir -m 700 DIR`), or run `chmod o-w {shown}`"),
         ));
     }
+
     Ok(())
 }
 
@@ -98,7 +105,7 @@ impl StoreFile {
 
     /// Returns whether users outside the owner and group can read or write the file.
     pub const fn is_world_accessible(&self) -> bool {
-        self.mode & 0o006 != 0
+        self.mode & (OTHERS_READ | OTHERS_WRITE) != 0
     }
 }
 
@@ -113,15 +120,16 @@ pub fn files(file: &Path) -> Vec<StoreFile> {
         wal_path(&cache, "-wal"),
         cache,
     ];
-    let stat = |path: PathBuf| {
-        let meta = fs::metadata(&path).ok()?;
-        Some(StoreFile {
-            path,
-            bytes: meta.len(),
-            mode: meta.permissions().mode() & 0o7777,
-        })
-    };
-    paths.into_iter().filter_map(stat).collect()
+    paths.into_iter().filter_map(stat_file).collect()
+}
+
+fn stat_file(path: PathBuf) -> Option<StoreFile> {
+    let meta = fs::metadata(&path).ok()?;
+    Some(StoreFile {
+        path,
+        bytes: meta.len(),
+        mode: meta.permissions().mode() & 0o7777,
+    })
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Lease state transitions, shared by all backends.
+//! Lease state transitions, shared by the SQLite and in-memory backends.
 
 use std::time::Duration;
 
@@ -19,7 +19,10 @@ pub(super) struct LeaseRecord {
 impl LeaseRecord {
     /// Returns the lease for a new holder, or `None` if it is still held.
     pub fn acquire(&self, holder: &str, now: BootTime) -> Option<Self> {
-        (self.age(&now) > LEASE_TTL).then(|| Self {
+        if self.is_held(&now) {
+            return None;
+        }
+        Some(Self {
             epoch: Epoch(self.epoch.0 + 1),
             holder: holder.to_owned(),
             renewed: Some(now),
@@ -37,7 +40,8 @@ impl LeaseRecord {
 
     /// Returns the released lease, or `None` if `epoch` does not hold it.
     pub fn resign(&self, epoch: Epoch) -> Option<Self> {
-        self.fence(epoch).ok().map(|()| Self {
+        self.fence(epoch).ok()?;
+        Some(Self {
             renewed: None,
             ..self.clone()
         })
@@ -45,7 +49,10 @@ impl LeaseRecord {
 
     /// Returns an unheld lease with at least `epoch`, or `None` if the lease is still held.
     pub fn restored(&self, epoch: Epoch, now: &BootTime) -> Option<Self> {
-        (self.age(now) > LEASE_TTL).then(|| Self {
+        if self.is_held(now) {
+            return None;
+        }
+        Some(Self {
             epoch: epoch.max(self.epoch),
             holder: String::new(),
             renewed: None,
@@ -63,6 +70,7 @@ impl LeaseRecord {
         })
     }
 
+    /// Returns the lease as a reader sees it, or `None` if it was never held.
     pub fn status(&self, now: &BootTime) -> Option<Lease> {
         (self.epoch > Epoch(0)).then(|| Lease {
             epoch: self.epoch,
@@ -71,6 +79,12 @@ impl LeaseRecord {
         })
     }
 
+    fn is_held(&self, now: &BootTime) -> bool {
+        self.age(now) <= LEASE_TTL
+    }
+
+    /// Returns the time since the last renewal, or the maximum if the lease was released or is from
+    /// an earlier boot, which its holder cannot have survived.
     fn age(&self, now: &BootTime) -> Duration {
         match &self.renewed {
             Some(renewed) if renewed.boot == now.boot => now.uptime.saturating_sub(renewed.uptime),

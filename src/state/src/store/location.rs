@@ -55,6 +55,7 @@ impl DefaultLocations {
                     "choose a local directory with `--store sqlite:DIR`",
                 )
             })?;
+
         Ok(Self {
             shared: PathBuf::from("/var/lib/pooldeck"),
             private: state.join("pooldeck"),
@@ -62,6 +63,7 @@ impl DefaultLocations {
         })
     }
 
+    /// Returns whether this user can create or write to the system directory.
     fn prefers_shared(&self) -> bool {
         self.root || access(&self.shared, Access::WRITE_OK | Access::EXEC_OK).is_ok()
     }
@@ -114,15 +116,15 @@ impl EtcdLocation {
 
     #[cfg(feature = "etcd")]
     fn open(&self, mode: OpenMode) -> Result<Option<Arc<dyn Store>>, StoreError> {
-        let created = match (mode, self.shared) {
-            (OpenMode::ReadOnly, _) => Ok(()),
-            (_, true) => create_shared_dir(&self.dir, group_id(GROUP)),
-            (_, false) => DirBuilder::new()
-                .recursive(true)
-                .mode(0o700)
-                .create(&self.dir),
-        };
-        created.map_err(|error| create_error(&self.dir, &error))?;
+        if mode != OpenMode::ReadOnly {
+            let created = if self.shared {
+                create_shared_dir(&self.dir, group_id(GROUP))
+            } else {
+                create_private_dir(&self.dir)
+            };
+            created.map_err(|error| create_error(&self.dir, &error))?;
+        }
+
         let store = super::etcd::EtcdStore::open(self, mode)?;
         Ok(store.map(|store| Arc::new(store) as Arc<dyn Store>))
     }
@@ -160,10 +162,12 @@ impl StoreLocation {
                 Self::Private(defaults.private.clone())
             });
         };
+
         if let Some(rest) = spec.strip_prefix(etcd_url::SCHEME) {
             let url = EtcdUrl::parse(rest, |name| std::env::var_os(name).map(PathBuf::from))?;
             return Ok(Self::Etcd(Box::new(EtcdLocation::new(url, defaults))));
         }
+
         match spec.split_once(':') {
             Some(("memory", "")) => Ok(Self::Memory),
             Some(("sqlite", path)) if !path.is_empty() => Ok(Self::Explicit(
@@ -229,7 +233,9 @@ impl StoreLocation {
     /// [`Self::open`], it accepts the source of a migration.
     pub fn open_as(&self, mode: OpenMode) -> Result<Option<Arc<dyn Store>>, StoreError> {
         let store = self.open_for_upgrade(mode)?;
-        store.as_deref().map(upgrade::require_current).transpose()?;
+        if let Some(store) = &store {
+            upgrade::require_current(store.as_ref())?;
+        }
         Ok(store)
     }
 
@@ -252,6 +258,7 @@ impl StoreLocation {
         )
     }
 
+    /// Opens the backend for writing, even if the store needs an upgrade or was migrated.
     fn open_writable(&self) -> Result<Arc<dyn Store>, StoreError> {
         Ok(match self {
             Self::Etcd(etcd) => etcd
@@ -267,8 +274,7 @@ impl StoreLocation {
                 )
             }
             Self::Private(dir) => {
-                let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
-                created.map_err(|error| create_error(dir, &error))?;
+                create_private_dir(dir).map_err(|error| create_error(dir, &error))?;
                 Arc::new(
                     SqliteStore::open(&dir.join(FILE_NAME))?.with_display_name(self.display_name()),
                 )
@@ -283,6 +289,7 @@ impl StoreLocation {
         Ok(store)
     }
 
+    /// Opens the backend for reading, even if the store needs an upgrade.
     fn open_reader(&self) -> Result<Arc<dyn Store>, StoreError> {
         Ok(match self {
             Self::Memory => Arc::new(MemoryStore::new()?),
@@ -324,11 +331,18 @@ fn create_error(dir: &Path, error: &std::io::Error) -> StoreError {
     StoreError::io("create store directory", dir, error)
 }
 
+/// Creates a directory, and any missing parents, that only this user can access.
+fn create_private_dir(dir: &Path) -> std::io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(dir)
+}
+
 /// Creates the system directory: setgid and group-writable if `group` is given, else root-only.
 fn create_shared_dir(dir: &Path, group: Option<u32>) -> std::io::Result<()> {
     if dir.is_dir() {
         return Ok(());
     }
+
+    // The directory stays private until it has the right group.
     DirBuilder::new().mode(0o700).create(dir)?;
     if let Some(group) = group {
         chown(dir, None, Some(group))?;
@@ -345,8 +359,12 @@ pub fn group_id(name: &str) -> Option<u32> {
 
 fn parse_group_id(groups: &str, name: &str) -> Option<u32> {
     groups.lines().find_map(|line| {
+        // NAME:PASSWORD:GID:MEMBERS
         let mut fields = line.split(':');
-        (fields.next() == Some(name)).then(|| fields.nth(1)?.parse().ok())?
+        if fields.next() != Some(name) {
+            return None;
+        }
+        fields.nth(1)?.parse().ok()
     })
 }
 

@@ -17,21 +17,15 @@ use crate::store::StoreError;
 /// Opens the cache. The first open after each boot checks its integrity and resets it if corrupt.
 pub(super) fn open(path: &Path, boot: &BootId) -> Result<Database, StoreError> {
     create(path, &CACHE, |_| Ok(()))?;
-    let file = match Database::open(path, &CACHE, SyncMode::Off) {
-        Err(StoreError::Backend(reason)) => recreate(path, reason)?,
-        Err(StoreError::InvalidLocation(_)) if is_blank(path).unwrap_or(false) => {
-            CACHE.initialize(&mut connect_writer(path, SyncMode::Off)?)?;
-            Database::open(path, &CACHE, SyncMode::Off)?
-        }
-        other => other?,
+    let file = open_or_repair(path)?;
+
+    // Unsynced writes are lost only when the host goes down, so one check per boot is enough.
+    let integrity = match query_text(&file, "SELECT id FROM boot") {
+        Ok(checked_boot) if checked_boot == boot.0 => return Ok(file),
+        Ok(_) => query_text(&file, "PRAGMA quick_check(1)"),
+        Err(error) => Err(error),
     };
-    let query = |sql| file.read(|connection| connection.query_row(sql, (), |row| row.get(0)));
-    let checked: Result<String, _> = query("SELECT id FROM boot");
-    if matches!(&checked, Ok(id) if *id == boot.0) {
-        return Ok(file);
-    }
-    let result: Result<String, _> = checked.and_then(|_| query("PRAGMA quick_check(1)"));
-    let file = match result {
+    let file = match integrity {
         Ok(message) if message == "ok" => file,
         Ok(reason) | Err(StoreError::Backend(reason)) => {
             drop(file);
@@ -39,11 +33,29 @@ pub(super) fn open(path: &Path, boot: &BootId) -> Result<Database, StoreError> {
         }
         Err(other) => return Err(other),
     };
+
     file.write(|connection| {
         connection.execute("UPDATE boot SET id = ?1 WHERE id <> ?1", [&boot.0])?;
         Ok(())
     })?;
     Ok(file)
+}
+
+/// Opens the file, after repairing it if SQLite cannot read it or it has no tables.
+fn open_or_repair(path: &Path) -> Result<Database, StoreError> {
+    match Database::open(path, &CACHE, SyncMode::Off) {
+        Err(StoreError::Backend(reason)) => recreate(path, reason),
+        Err(StoreError::InvalidLocation(_)) if is_blank(path).unwrap_or(false) => {
+            CACHE.initialize(&mut connect_writer(path, SyncMode::Off)?)?;
+            Database::open(path, &CACHE, SyncMode::Off)
+        }
+        other => other,
+    }
+}
+
+/// Runs a query whose result is one string.
+fn query_text(file: &Database, sql: &str) -> Result<String, StoreError> {
+    file.read(|connection| connection.query_row(sql, (), |row| row.get(0)))
 }
 
 /// Returns whether the file has no tables, as after an interrupted or concurrent reset.
@@ -60,6 +72,7 @@ fn is_blank(path: &Path) -> Result<bool, StoreError> {
 fn recreate(path: &Path, reason: String) -> Result<Database, StoreError> {
     let failed = |error: io::Error| StoreError::Backend(format!("{reason}: {error}"));
     let header = fs::read(path).map_err(failed)?;
+
     if !header.starts_with(b"SQLite format 3\0") {
         let renamed = format!(
             "{}.damaged-{}",
@@ -71,8 +84,10 @@ fn recreate(path: &Path, reason: String) -> Result<Database, StoreError> {
     } else if CACHE.matches_header(&header) {
         reset(path)?;
     } else {
+        // This database is not a pooldeck cache, so it must not be erased.
         return Err(StoreError::Backend(reason));
     }
+
     Database::open(path, &CACHE, SyncMode::Off)
 }
 

@@ -44,12 +44,15 @@ pub(super) fn list(
     );
     let mut statement = connection.prepare_cached(&sql)?;
     let rows = statement.query_map([prefix], |row| {
-        let (revision, value) = (row.get(1)?, row.get(2)?);
+        let revision = row.get(1)?;
+        let value = row.get(2)?;
         Ok((row.get(0)?, Versioned { revision, value }))
     })?;
     rows.collect()
 }
 
+/// Checks a commit's epoch and preconditions, and applies its writes at the next revision.
+/// `connection` must be in a write transaction.
 pub(super) fn commit(connection: &Connection, commit: &Commit) -> Result<(), StoreError> {
     if let Some(epoch) = commit.epoch {
         lease(connection)?.fence(epoch)?;
@@ -59,6 +62,7 @@ pub(super) fn commit(connection: &Connection, commit: &Commit) -> Result<(), Sto
             return Err(StoreError::Conflict(key.clone()));
         }
     }
+
     let revision: Revision = connection
         .prepare_cached("UPDATE store SET revision = revision + 1 RETURNING revision")?
         .query_row((), |row| row.get(0))?;
@@ -86,9 +90,12 @@ pub(super) fn restore(
         "UPDATE store SET fleet = ?1, revision = max(revision, ?2)",
         params![state.fleet.0, state.revision],
     )?;
+
     connection.execute("DELETE FROM records", ())?;
-    let writes = state.records.iter();
-    let writes = writes.map(|(key, value)| (key.clone(), Some(value.clone())));
+    let writes = state
+        .records
+        .iter()
+        .map(|(key, value)| (key.clone(), Some(value.clone())));
     let all = Commit {
         writes: writes.collect(),
         ..Commit::default()

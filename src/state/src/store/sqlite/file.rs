@@ -27,6 +27,22 @@ use crate::store::{StoreError, disk, location::file_mode_in};
 /// How long to wait for another process's write lock.
 pub(super) const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Identifies a file regardless of its name.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Inode {
+    device: u64,
+    number: u64,
+}
+
+impl Inode {
+    fn of(meta: &fs::Metadata) -> Self {
+        Self {
+            device: meta.dev(),
+            number: meta.ino(),
+        }
+    }
+}
+
 /// SQLite's `synchronous` setting.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum SyncMode {
@@ -43,22 +59,33 @@ pub(super) enum SyncMode {
 pub(super) struct Database {
     path: PathBuf,
     /// Device and inode at open time, to detect that the file was deleted or replaced.
-    inode: (u64, u64),
+    inode: Inode,
     /// The same for the `-wal` and `-shm` files. If either is replaced, processes no longer see
     /// each other's commits.
-    wal_inodes: OnceLock<[(u64, u64); 2]>,
+    wal_inodes: OnceLock<[Inode; 2]>,
     schema: &'static Schema,
-    write: Option<(SyncMode, Mutex<Option<Connection>>)>,
+    /// `None` if the file was opened read-only.
+    writer: Option<Writer>,
     read: Mutex<Connection>,
+}
+
+struct Writer {
+    sync: SyncMode,
+    /// `None` until the first write.
+    connection: Mutex<Option<Connection>>,
 }
 
 impl Database {
     /// Opens an existing file for reading and writing.
     pub fn open(path: &Path, schema: &'static Schema, sync: SyncMode) -> Result<Self, StoreError> {
         let file = Self {
-            write: Some((sync, Mutex::new(None))),
+            writer: Some(Writer {
+                sync,
+                connection: Mutex::new(None),
+            }),
             ..Self::open_reader(path, schema)?
         };
+
         // Validate before writing: the file may belong to another program.
         schema.check(path, file.read(FileFormat::read)?)?;
         if !wal_path(path, "-wal").exists() {
@@ -66,6 +93,8 @@ impl Database {
             drop(connect_writer(path, sync)?);
             file.read(FileFormat::read)?;
         }
+
+        // This first call only records the inodes.
         file.wal_unchanged();
         Ok(file)
     }
@@ -82,7 +111,7 @@ impl Database {
             inode: check_file(path)?,
             wal_inodes: OnceLock::new(),
             schema,
-            write: None,
+            writer: None,
             read: Mutex::new(connect(path, OpenFlags::SQLITE_OPEN_READ_ONLY)?),
         })
     }
@@ -120,28 +149,30 @@ impl Database {
         &self,
         change: impl FnOnce(&Transaction) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
-        let Some((sync, write)) = &self.write else {
+        let Some(writer) = &self.writer else {
             return Err(StoreError::location(
                 format!("`{}` is open for reading only", self.path.display()),
                 "remove `--read-only`",
             ));
         };
-        let mut write = lock(write);
+
+        let mut slot = lock(&writer.connection);
         // Check both before and after opening by path, because opening modifies the file.
         self.check_not_replaced()?;
-        let write = match &mut *write {
-            Some(write) => write,
+        let connection = match &mut *slot {
+            Some(connection) => connection,
             none => {
-                let opened = connect_writer(&self.path, *sync)?;
+                let opened = connect_writer(&self.path, writer.sync)?;
                 self.check_not_replaced()?;
                 none.insert(opened)
             }
         };
-        let changed = self.transact(write, change);
-        changed.map_err(|error| match error {
-            StoreError::Full { .. } => disk_full_error(&self.path),
-            other => other,
-        })
+
+        self.transact(connection, change)
+            .map_err(|error| match error {
+                StoreError::Full { .. } => disk_full_error(&self.path),
+                other => other,
+            })
     }
 
     /// Fails if the database or its WAL was deleted or replaced since it was opened.
@@ -176,6 +207,7 @@ impl Database {
         // A newer pooldeck may have migrated the file since this process opened it.
         self.schema
             .check(&self.path, FileFormat::read(&transaction)?)?;
+
         let result = change(&transaction)?;
         transaction.commit()?;
         Ok(result)
@@ -188,6 +220,7 @@ impl Database {
             let rows = statement.query_map((), |row| row.get(0))?;
             rows.collect()
         })?;
+
         let errors = messages.into_iter().filter(|message| message != "ok");
         let name = self.path.display();
         Ok(errors
@@ -212,7 +245,7 @@ fn lock<T>(connection: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// Rejects symlinks and world-writable files, and returns the device and inode. SQLite creates
 /// `-wal` and `-shm` with the database's mode and does not follow links.
-fn check_file(path: &Path) -> Result<(u64, u64), StoreError> {
+fn check_file(path: &Path) -> Result<Inode, StoreError> {
     let shown = path.display();
     let meta = path.symlink_metadata().map_err(|error| {
         StoreError::InvalidLocation(
@@ -223,19 +256,21 @@ fn check_file(path: &Path) -> Result<(u64, u64), StoreError> {
                 ),
         )
     })?;
+
     if !meta.is_file() {
         return Err(StoreError::location(
             format!("`{shown}` is not a regular file"),
             "symlinks are not followed; check who created it, or pass the real path to `--store`",
         ));
     }
-    if meta.permissions().mode() & 0o002 != 0 {
+    if meta.permissions().mode() & disk::OTHERS_WRITE != 0 {
         return Err(StoreError::location(
             format!("store file `{shown}` is world-writable"),
             format!("verify that it was not tampered with, then run `chmod o-w {shown}`"),
         ));
     }
-    Ok((meta.dev(), meta.ino()))
+
+    Ok(Inode::of(&meta))
 }
 
 fn disk_full_error(path: &Path) -> StoreError {
@@ -246,9 +281,8 @@ fn disk_full_error(path: &Path) -> StoreError {
     }
 }
 
-fn inode(path: &Path) -> io::Result<(u64, u64)> {
-    let meta = path.symlink_metadata()?;
-    Ok((meta.dev(), meta.ino()))
+fn inode(path: &Path) -> io::Result<Inode> {
+    Ok(Inode::of(&path.symlink_metadata()?))
 }
 
 fn connect(path: &Path, access: OpenFlags) -> Result<Connection, StoreError> {
@@ -277,11 +311,13 @@ fn configure_writer(write: &Connection, sync: SyncMode) -> Result<(), StoreError
             "choose a local directory with `--store sqlite:DIR`",
         ));
     }
+
     let sync = match sync {
         SyncMode::Full => "full",
         SyncMode::Off => "off",
     };
     write.pragma_update(None, "synchronous", sync)?;
+
     // Keep `-wal` and `-shm` after the last writer exits: read-only users cannot create them.
     write.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
     Ok(())
@@ -298,6 +334,7 @@ pub(super) fn create(
         return Ok(());
     }
     reject_orphaned_wal(path)?;
+
     let dir = path.parent().unwrap_or(Path::new("/"));
     let failed = |error: io::Error| StoreError::io("create store", path, error);
     let temp = tempfile::Builder::new()
@@ -306,14 +343,17 @@ pub(super) fn create(
         .map_err(failed)?
         // Closed before SQLite opens it: closing any descriptor of a file drops all of a process's locks on it.
         .into_temp_path();
+
     let mut connection = connect_writer(&temp, SyncMode::Full)?;
     // Remove `-wal` and `-shm` on close, because only the database is renamed.
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, false)?;
     schema.initialize(&mut connection)?;
     fill(&connection)?;
+
     // Closing also checkpoints, but ignores errors such as a full disk.
     connection.query_row("PRAGMA wal_checkpoint(TRUNCATE)", (), |_| Ok(()))?;
     connection.close().map_err(|(_, error)| error)?;
+
     let mode = file_mode_in(dir).map_err(failed)?;
     let file = fs::OpenOptions::new()
         .read(true)
@@ -321,10 +361,12 @@ pub(super) fn create(
         .open(&temp);
     file.and_then(|handle| handle.set_permissions(Permissions::from_mode(mode)))
         .map_err(failed)?;
+
     match temp.persist_noclobber(path) {
         Ok(()) => fs::File::open(dir)
             .and_then(|dir| dir.sync_all())
             .map_err(failed),
+        // Another process has created the database in the meantime.
         Err(failure) if failure.error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
         Err(failure) => Err(failed(failure.error)),
     }
@@ -332,14 +374,15 @@ pub(super) fn create(
 
 /// Rejects a leftover WAL, which SQLite would replay into the new database.
 fn reject_orphaned_wal(path: &Path) -> Result<(), StoreError> {
-    let mut wal = path.as_os_str().to_owned();
-    wal.push("-wal");
+    let wal = wal_path(path, "-wal");
     let has_wal = fs::metadata(&wal).is_ok_and(|wal| wal.len() > 0);
     // Another process may just have created both files.
     if !has_wal || path.symlink_metadata().is_ok() {
         return Ok(());
     }
-    let (file, wal) = (path.display(), Path::new(&wal).display());
+
+    let file = path.display();
+    let wal = wal.display();
     Err(StoreError::location(
         format!("`{file}` is missing, but its write-ahead log still exists"),
         format!(

@@ -16,6 +16,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use pooldeck_model::{Epoch, FleetId};
 use rusqlite::ErrorCode;
 
 use self::file::{Database, SyncMode};
@@ -28,7 +29,6 @@ use super::{
     migrate,
     upgrade::FORMAT,
 };
-use pooldeck_model::{Epoch, FleetId};
 
 /// Default file name of the durable database.
 pub const FILE_NAME: &str = "pooldeck.db";
@@ -62,6 +62,7 @@ impl SqliteStore {
             connection.execute("INSERT INTO store (one, fleet) VALUES (1, ?1)", [&fleet.0])?;
             Ok(())
         })?;
+
         let durable = Database::open(path, &schema::DURABLE, SyncMode::Full)?;
         let cache = cache::open(&cache_path(path), &clock().boot)?;
         Self::from_databases(path, clock, durable, Some(cache))
@@ -71,11 +72,14 @@ impl SqliteStore {
     pub fn open_read_only(path: &Path) -> Result<Self, StoreError> {
         let path = &resolve_path(path)?;
         let durable = Database::open_read_only(path, &schema::DURABLE)?;
+
         let cache_file = cache_path(path);
-        let cache = cache_file
-            .exists()
-            .then(|| Database::open_read_only(&cache_file, &schema::CACHE));
-        let cache = cache.transpose()?;
+        let cache = if cache_file.exists() {
+            Some(Database::open_read_only(&cache_file, &schema::CACHE)?)
+        } else {
+            None
+        };
+
         Self::from_databases(path, host::clock()?, durable, cache)
     }
 
@@ -94,6 +98,7 @@ impl SqliteStore {
         if let Some(error) = durable.check_integrity()?.first() {
             return Err(StoreError::Corrupt(error.clone()));
         }
+
         Ok(Self {
             fleet: durable.read(durable::fleet)?,
             location: path.display().to_string(),
@@ -154,13 +159,16 @@ impl Store for SqliteStore {
     fn write_cache(&self, values: &BTreeMap<String, Option<String>>) -> Result<(), StoreError> {
         match &self.cache {
             Some(file) => file.write(|connection| cache::write(connection, values)),
+            // Only a read-only store has no cache, so this returns the error that says so.
             None => self.durable.write(|_| Ok(())),
         }
     }
 
     fn read_cache(&self, prefix: &str) -> Result<BTreeMap<String, String>, StoreError> {
-        let all = |file: &Database| file.read(|connection| cache::list(connection, prefix));
-        self.cache.as_ref().map_or_else(|| Ok(BTreeMap::new()), all)
+        match &self.cache {
+            Some(file) => file.read(|connection| cache::list(connection, prefix)),
+            None => Ok(BTreeMap::new()),
+        }
     }
 
     fn campaign(&self, holder: &str) -> Result<Option<Epoch>, StoreError> {
@@ -196,25 +204,29 @@ impl Store for SqliteStore {
 
     fn restore(&self, expected: Revision, state: &RestoredState) -> Result<(), StoreError> {
         disk::require_free_space(&self.dir, self.free_bytes())?;
+
         self.durable.write(|connection| {
             let before = durable::lease(connection)?;
-            let lease = before.restored(state.epoch, &(self.clock)());
-            let lease = lease.ok_or(StoreError::Fenced {
-                current: before.epoch,
-                stale: state.epoch,
-            })?;
+            let Some(lease) = before.restored(state.epoch, &(self.clock)()) else {
+                return Err(StoreError::Fenced {
+                    current: before.epoch,
+                    stale: state.epoch,
+                });
+            };
             if durable::revision(connection)? != expected {
                 return Err(StoreError::Conflict("the store".to_owned()));
             }
+
             durable::set_lease(connection, &lease)?;
             durable::restore(connection, FORMAT, state)
         })?;
+
         // Cached observations belong to the previous fleet ID. Failing to clear them is harmless:
         // the next probes overwrite them.
-        let cache = self
-            .read_cache("")
-            .map(|all| all.into_keys().map(|key| (key, None)));
-        drop(cache.and_then(|deletes| self.write_cache(&deletes.collect())));
+        if let Ok(entries) = self.read_cache("") {
+            let deletes = entries.into_keys().map(|key| (key, None)).collect();
+            drop(self.write_cache(&deletes));
+        }
         Ok(())
     }
 
@@ -227,9 +239,11 @@ impl Store for SqliteStore {
     }
 
     fn check_integrity(&self) -> Result<Vec<String>, StoreError> {
-        let files = [Some(&self.durable), self.cache.as_ref()];
-        let errors = files.into_iter().flatten().map(Database::check_integrity);
-        Ok(errors.collect::<Result<Vec<_>, _>>()?.concat())
+        let mut errors = self.durable.check_integrity()?;
+        if let Some(cache) = &self.cache {
+            errors.extend(cache.check_integrity()?);
+        }
+        Ok(errors)
     }
 
     fn is_durable(&self) -> bool {
@@ -248,7 +262,7 @@ pub(super) fn write_copy(
     state: &RestoredState,
 ) -> Result<(), StoreError> {
     if path.exists() {
-        let existing = SqliteStore::open_read_only(path).and_then(|it| migrate::records(&it));
+        let existing = SqliteStore::open_read_only(path).and_then(|copy| migrate::records(&copy));
         if existing.is_ok_and(|records| records == state.records) {
             return Ok(());
         }
@@ -260,10 +274,13 @@ pub(super) fn write_copy(
             "move it aside and retry",
         ));
     }
+
     let dir = path.parent().unwrap_or(Path::new("/"));
     disk::require_free_space(dir, disk::free_bytes(dir))?;
+
     file::create(path, &schema::DURABLE, |connection| {
         let transaction = connection.unchecked_transaction()?;
+        // `restore` fills in the fleet ID.
         transaction.execute("INSERT INTO store (one, fleet) VALUES (1, '')", ())?;
         let lease = LeaseRecord {
             epoch: state.epoch,
@@ -298,6 +315,7 @@ fn resolve_path(path: &Path) -> Result<PathBuf, StoreError> {
         Some(parent) if parent != Path::new("") => parent,
         _ => Path::new("."),
     };
+
     disk::check_directory(parent)?;
     let dir = parent
         .canonicalize()
@@ -318,6 +336,8 @@ pub(super) fn cache_path(durable: &Path) -> PathBuf {
     sibling_path(durable, "cache.db")
 }
 
+/// Returns the path of the file `name` next to a database. It gets the database's name as a prefix,
+/// unless that is the default.
 pub(super) fn sibling_path(durable: &Path, name: &str) -> PathBuf {
     if durable.file_name() == Some(OsStr::new(FILE_NAME)) {
         durable.with_file_name(name)

@@ -1,6 +1,9 @@
 //! Table definitions and format versions.
 
-use std::{ops::RangeInclusive, path::Path};
+use std::{
+    ops::{Range, RangeInclusive},
+    path::Path,
+};
 
 use rusqlite::{Connection, TransactionBehavior};
 
@@ -9,6 +12,9 @@ use crate::store::{
     error::RECOVER_HINT,
     upgrade::{FORMAT, OLDEST_FORMAT, format_error},
 };
+
+/// The position of the application ID in a database's header.
+const APPLICATION_ID_BYTES: Range<usize> = 68..72;
 
 /// The format of one database file.
 pub(super) struct Schema {
@@ -52,7 +58,7 @@ impl Schema {
 
     /// Compares the application ID in a raw file header (<https://sqlite.org/fileformat.html>).
     pub fn matches_header(&self, header: &[u8]) -> bool {
-        header.get(68..72) == Some(&self.application_id.to_be_bytes())
+        header.get(APPLICATION_ID_BYTES) == Some(&self.application_id.to_be_bytes())
     }
 
     /// Rejects files of other programs and unknown format versions.

@@ -11,7 +11,9 @@ pub struct CacheFile(Database);
 impl CacheFile {
     /// Opens the file, creating it if necessary.
     pub fn open(path: &Path) -> Result<Self, StoreError> {
-        cache::open(&resolve_path(path)?, &host::clock()?().boot).map(Self)
+        let path = resolve_path(path)?;
+        let clock = host::clock()?;
+        cache::open(&path, &clock().boot).map(Self)
     }
 
     pub fn open_read_only(path: &Path) -> Result<Self, StoreError> {
