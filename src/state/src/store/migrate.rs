@@ -30,7 +30,7 @@ impl Marker {
     fn read(store: &dyn Store) -> Result<Option<Self>, StoreError> {
         let stored = store.get(key::MIGRATED)?;
         stored
-            .map(|it| decode(key::MIGRATED, &it.value))
+            .map(|record| decode(key::MIGRATED, &record.value))
             .transpose()
     }
 
@@ -55,6 +55,7 @@ impl Marker {
             Self::Copying { to } => (&location, to),
             Self::Copy { from, .. } => (from, &location),
         };
+
         StoreError::location(
             format!("the migration of {from} to {to} did not finish"),
             "repeat the `store migrate` command",
@@ -64,7 +65,10 @@ impl Marker {
 
 /// Fails if the store was migrated, or is either end of an unfinished migration.
 pub fn require_not_migrated(store: &dyn Store) -> Result<(), StoreError> {
-    Marker::read(store)?.map_or(Ok(()), |marker| Err(marker.error(store)))
+    match Marker::read(store)? {
+        Some(marker) => Err(marker.error(store)),
+        None => Ok(()),
+    }
 }
 
 /// Checks that a migration can start or continue. `target` is `None` if it does not exist yet.
@@ -73,26 +77,30 @@ pub fn require_not_migrated(store: &dyn Store) -> Result<(), StoreError> {
 /// If either store has a captain, the source was already migrated, or the target holds anything
 /// but the copy made by an unfinished migration of this fleet.
 pub fn check(source: &dyn Store, target: Option<&dyn Store>) -> Result<(), Diagnostic> {
+    // This comes first, because it is the only case in which a retired source is accepted.
     if let Some(target) = target
         && verified_copy(source, target)?.is_some()
     {
         return Ok(());
     }
-    if let Some(marker) = Marker::read(source)?.filter(|it| !matches!(it, Marker::Copying { .. })) {
-        return Err(marker.error(source).into());
+
+    match Marker::read(source)? {
+        None | Some(Marker::Copying { .. }) => (),
+        Some(marker) => return Err(marker.error(source).into()),
     }
-    for store in [Some(source), target].into_iter().flatten() {
-        if let Some(lease) = store.lease()?.filter(|lease| lease.age <= LEASE_TTL) {
-            return Err(in_use(store).with_cause(format!("{} holds the lease", lease.holder)));
-        }
-    }
+    require_no_captain(source)?;
+
     let Some(target) = target else {
         return Ok(());
     };
+    require_no_captain(target)?;
+
     let is_same_fleet = target.fleet() == source.fleet();
     let is_replaceable = match Marker::read(target)? {
+        // An interrupted attempt left this copy, and it was never usable.
         Some(Marker::Copy { .. }) => is_same_fleet,
         Some(_) => false,
+        // With the same fleet ID, the target could be the source under another name.
         None => !is_same_fleet && records(target)?.is_empty(),
     };
     if !is_replaceable {
@@ -109,16 +117,14 @@ pub fn check(source: &dyn Store, target: Option<&dyn Store>) -> Result<(), Diagn
 /// # Errors
 /// As [`check`], or any store error. Neither store may be usable until the call is repeated.
 pub fn migrate(source: &dyn Store, target: &dyn Store, by: &str) -> Result<Epoch, Diagnostic> {
-    let unfinished = |error: StoreError| {
-        Diagnostic::new(ErrorKind::Store, "the migration did not finish")
-            .with_cause(Diagnostic::from(error).summary())
-            .with_hint("repeat the command before you start a captain")
-    };
+    // The revision is read before the check, so that the copy fails if the target changes after it.
     let expected = target.revision()?;
     check(source, Some(target))?;
+
     let epoch = if let Some(epoch) = verified_copy(source, target)? {
         epoch
     } else {
+        // Holding the lease keeps captains away from the source during the copy.
         let epoch = source.campaign(by)?.ok_or_else(|| in_use(source))?;
         let copied = copy_and_retire(source, target, expected, epoch);
         // If this fails, the lease expires on its own.
@@ -126,12 +132,20 @@ pub fn migrate(source: &dyn Store, target: &dyn Store, by: &str) -> Result<Epoch
         copied.map_err(unfinished)?;
         epoch
     };
+
+    // The source is retired, so the target can become usable.
     let activate = Commit {
         writes: [(key::MIGRATED.to_owned(), None)].into(),
         ..Commit::default()
     };
     target.commit(&activate).map_err(unfinished)?;
     Ok(epoch)
+}
+
+fn unfinished(error: StoreError) -> Diagnostic {
+    Diagnostic::new(ErrorKind::Store, "the migration did not finish")
+        .with_cause(Diagnostic::from(error).summary())
+        .with_hint("repeat the command before you start a captain")
 }
 
 /// Replaces the contents of `target`, which must be at revision `expected`, with an unusable copy of
@@ -146,8 +160,12 @@ fn copy_and_retire(
     if let Some(marker @ Marker::Retired { .. }) = Marker::read(source)? {
         return Err(marker.error(source));
     }
-    let (from, to) = (source.location(), target.location());
+
+    let from = source.location();
+    let to = target.location();
     Marker::Copying { to: to.clone() }.write(source, epoch)?;
+
+    // The target gets its marker in the same transaction as the records.
     let mut state = RestoredState {
         fleet: source.fleet(),
         epoch,
@@ -157,11 +175,14 @@ fn copy_and_retire(
     let marker = json(&Marker::Copy { from, epoch })?;
     state.records.insert(key::MIGRATED.to_owned(), marker);
     target.restore(expected, &state)?;
+
+    // Clients need no lease, so one that opened the source before it was marked can still write.
     source.sync()?;
     if source.fleet() != target.fleet() || records(source)? != records(target)? {
         let reason = "the copy differs from the source, which a client may have changed";
         return Err(StoreError::Backend(reason.to_owned()));
     }
+
     Marker::Retired { to, epoch }.write(source, epoch)
 }
 
@@ -186,11 +207,24 @@ pub fn copy_cache(source: &dyn Store, target: &dyn Store) -> Result<(), StoreErr
 pub fn records(store: &dyn Store) -> Result<BTreeMap<String, String>, StoreError> {
     let mut all = store.list("")?;
     all.remove(key::MIGRATED);
-    Ok(all.into_iter().map(|(key, it)| (key, it.value)).collect())
+    Ok(all
+        .into_iter()
+        .map(|(key, record)| (key, record.value))
+        .collect())
+}
+
+/// Fails if a captain holds the store's lease.
+pub(super) fn require_no_captain(store: &dyn Store) -> Result<(), Diagnostic> {
+    if let Some(lease) = store.lease()?
+        && lease.age <= LEASE_TTL
+    {
+        return Err(in_use(store).with_cause(format!("{} holds the lease", lease.holder)));
+    }
+    Ok(())
 }
 
 /// Returns the error for a store whose lease a captain holds.
-pub(super) fn in_use(store: &dyn Store) -> Diagnostic {
+fn in_use(store: &dyn Store) -> Diagnostic {
     let message = format!(
         "a captain is using {}; nothing was changed",
         store.location()

@@ -11,8 +11,8 @@ use std::{
 use pooldeck_model::Diagnostic;
 
 use super::{
-    LEASE_TTL, RestoredState, Store, StoreError, disk, error::RECOVER_HINT, memory::MemoryStore,
-    migrate, record::cache_key, snapshot::Snapshot, sqlite,
+    RestoredState, Store, StoreError, disk, error::RECOVER_HINT, memory::MemoryStore, migrate,
+    record::cache_key, snapshot::Snapshot, sqlite,
 };
 
 /// Rewrites all records, by key, from one format to the next. It works on JSON values, because the
@@ -70,6 +70,23 @@ pub(super) fn require_current(store: &dyn Store) -> Result<(), StoreError> {
     }
 }
 
+/// Returns the migrations from `format` to [`FORMAT`], or `None` if it is too old or too new.
+fn migrations_from(format: u32) -> Option<&'static [Migration]> {
+    let applied = format.checked_sub(OLDEST_FORMAT)?;
+    MIGRATIONS.get(applied as usize..)
+}
+
+/// Fails if a run that still reserves a server cannot be decoded. A finished run is only history,
+/// but an open one must not be lost by a conversion.
+fn require_readable_open_runs(snapshot: &Snapshot) -> Result<(), StoreError> {
+    for run in snapshot.fleet.busy.values() {
+        if let Some(cause) = snapshot.unreadable_runs.get(run) {
+            return Err(StoreError::Backend(cause.clone()));
+        }
+    }
+    Ok(())
+}
+
 /// A store's records before and after their conversion. Nothing has been written yet.
 pub struct Upgrade {
     /// The format that the store has now.
@@ -90,13 +107,14 @@ impl Upgrade {
     pub fn prepare(store: &dyn Store) -> Result<Self, StoreError> {
         migrate::require_not_migrated(store)?;
         let from = store.format()?;
-        let pending = from.checked_sub(OLDEST_FORMAT);
-        let pending = pending.and_then(|done| MIGRATIONS.get(done as usize..));
-        let pending = pending.ok_or_else(|| format_error(&store.location(), from, RECOVER_HINT))?;
+        let Some(pending) = migrations_from(from) else {
+            return Err(format_error(&store.location(), from, RECOVER_HINT));
+        };
+
         // The revision is read before the records, so that `apply` detects a commit in between.
         let old = RestoredState {
             fleet: store.fleet(),
-            epoch: store.lease()?.map(|it| it.epoch).unwrap_or_default(),
+            epoch: store.lease()?.map(|lease| lease.epoch).unwrap_or_default(),
             revision: store.revision()?,
             records: migrate::records(store)?,
         };
@@ -104,18 +122,15 @@ impl Upgrade {
         for migration in pending {
             migration(&mut new.records)?;
         }
+
+        // The records are decoded even if nothing was converted: the package relies on this check
+        // before it restarts the captain.
         let trial = MemoryStore::new()?;
         trial.restore(0, &new)?;
-        // A finished run is only history. An open one must not be lost by a conversion.
         let snapshot = Snapshot::read(&trial)?;
-        let mut reserving = snapshot.fleet.busy.values();
-        if let Some(cause) = reserving
-            .find_map(|run| snapshot.unreadable_runs.get(run))
-            .filter(|_| !pending.is_empty())
-        {
-            return Err(StoreError::Backend(cause.clone()));
-        }
+
         if !pending.is_empty() {
+            require_readable_open_runs(&snapshot)?;
             disk::require_free_space(Path::new(&store.location()), store.free_bytes())?;
         }
         Ok(Self { from, old, new })
@@ -133,10 +148,8 @@ impl Upgrade {
     /// If a captain holds the lease, the store has changed since [`Self::prepare`], or the backup
     /// cannot be written. The store then keeps its old format.
     pub fn apply(&self, store: &dyn Store) -> Result<PathBuf, Diagnostic> {
-        if let Some(lease) = store.lease()?.filter(|it| it.age <= LEASE_TTL) {
-            let cause = format!("{} holds the lease", lease.holder);
-            return Err(migrate::in_use(store).with_cause(cause));
-        }
+        migrate::require_no_captain(store)?;
+
         // The name identifies the content, so a captain that fails here at every start makes only one copy.
         let RestoredState {
             fleet,
@@ -147,14 +160,19 @@ impl Upgrade {
         let name = format!("format-{}-{fleet}-{epoch}-{revision}.db", self.from);
         let backup = store.local_file(&name).ok_or(StoreError::ReadOnly)?;
         sqlite::write_copy(&backup, self.from, &self.old)?;
+
         // `restore` clears the cache. Observations are repeated, but usage and step output are not.
-        let history = store.read_cache("")?.into_iter();
-        let history = history.filter(|(key, _)| !cache_key::is_status(key));
-        let history = history.map(|(key, value)| (key, Some(value))).collect();
+        let history = store
+            .read_cache("")?
+            .into_iter()
+            .filter(|(key, _)| !cache_key::is_status(key))
+            .map(|(key, value)| (key, Some(value)))
+            .collect();
         store.restore(self.old.revision, &self.new)?;
         if let Err(error) = store.write_cache(&history) {
             tracing::warn!(%error, "the usage history was lost in the store's upgrade");
         }
+
         Ok(backup)
     }
 }
