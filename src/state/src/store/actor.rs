@@ -37,6 +37,7 @@ impl IdentitySources {
     fn current() -> Self {
         let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
         let variable = |name: &str| env::var(name).ok().filter(|value| !value.is_empty());
+
         Self {
             login_uid: text("/proc/self/loginuid"),
             status: text("/proc/self/status"),
@@ -48,12 +49,27 @@ impl IdentitySources {
         }
     }
 
+    /// Returns the user's name from the source that is hardest to forge.
     fn login(&self) -> String {
-        self.user_name(self.login_uid.trim())
-            .or_else(|| self.sudo_caller())
-            .or_else(|| self.user_name(self.own_uid()?))
-            .or_else(|| self.user.clone().filter(|name| is_valid_name(name)))
-            .unwrap_or_else(|| "unknown".to_owned())
+        if let Some(name) = self.user_name(self.login_uid.trim()) {
+            return name;
+        }
+
+        // Under sudo the process belongs to root, which does not identify the operator.
+        if let Some(name) = self.sudo_caller() {
+            return name;
+        }
+        if let Some(uid) = self.own_uid()
+            && let Some(name) = self.user_name(uid)
+        {
+            return name;
+        }
+
+        // A user of a directory service is not in `/etc/passwd`.
+        match &self.user {
+            Some(name) if is_valid_name(name) => name.clone(),
+            _ => "unknown".to_owned(),
+        }
     }
 
     fn actor(&self) -> String {
@@ -65,10 +81,10 @@ impl IdentitySources {
 
     /// Trusts `SUDO_USER` only when running as root, because any user can set it.
     fn sudo_caller(&self) -> Option<String> {
-        let root = self.own_uid() == Some("0");
-        self.sudo_user
-            .clone()
-            .filter(|name| root && is_valid_name(name))
+        if self.own_uid() != Some("0") {
+            return None;
+        }
+        self.sudo_user.clone().filter(|name| is_valid_name(name))
     }
 
     fn own_uid(&self) -> Option<&str> {
@@ -79,6 +95,7 @@ impl IdentitySources {
     /// Looks up a user name. Returns `None` for unknown UIDs, including "unset" (4294967295).
     fn user_name(&self, uid: &str) -> Option<String> {
         self.passwd.lines().find_map(|line| {
+            // NAME:PASSWORD:UID:...
             let mut fields = line.split(':');
             let name = fields.next()?;
             (fields.nth(1)? == uid).then(|| name.to_owned())

@@ -41,19 +41,12 @@ pub struct AuditEntry {
 impl AuditEntry {
     /// Creates an entry, keeping only the first line of `rejection`.
     pub fn new(by: &Actor, at: Timestamp, action: String, rejection: Option<&str>) -> Self {
-        let first_line = |reason: &str| reason.lines().next().unwrap_or_default().to_owned();
-        // A newline in a rejected request would look like another entry.
-        let truncate = |text: String| {
-            let printable = text
-                .chars()
-                .map(|it| if it.is_control() { ' ' } else { it });
-            printable.take(MAX_TEXT_CHARS).collect()
-        };
+        let rejection = rejection.map(|reason| reason.lines().next().unwrap_or_default());
         Self {
             by: by.clone(),
             at,
-            action: truncate(action),
-            rejection: rejection.map(first_line).map(truncate),
+            action: sanitize(action),
+            rejection: rejection.map(|line| sanitize(line.to_owned())),
             pool: None,
             server: None,
         }
@@ -74,14 +67,15 @@ impl AuditEntry {
     pub fn about_command(self, kind: &CommandKind, snapshot: &Snapshot) -> Self {
         use CommandKind as Kind;
         use MetadataUpdate as Update;
+
         let fleet = &snapshot.fleet;
-        let of_run = |id| snapshot.runs.get(id)?.plan().request.pool();
+        let pool_of_run = |id| snapshot.runs.get(id)?.plan().request.pool();
         let (pool, server) = match kind {
             Kind::Confirm(plan) => (plan.request.pool(), None),
             Kind::Pause(id) | Kind::Resume(id) | Kind::Cancel(id) | Kind::Rollback(id) => {
-                (of_run(id), None)
+                (pool_of_run(id), None)
             }
-            Kind::Decide(answer) => (of_run(&answer.run), Some(&answer.server)),
+            Kind::Decide(answer) => (pool_of_run(&answer.run), Some(&answer.server)),
             Kind::SetPool(update) => (Some(&update.pool), None),
             Kind::Access(pool, _) => (Some(pool), None),
             Kind::CollectLogs(request) => (request.pool.as_ref(), None),
@@ -98,12 +92,21 @@ impl AuditEntry {
             Kind::UpdateMetadata(
                 Update::Acknowledge { alert, .. } | Update::Unacknowledge(alert),
             ) => (
-                fleet.pools.get(alert.subject()).map(|it| &it.name),
-                fleet.servers.get(alert.subject()).map(|it| &it.name),
+                fleet.pools.get(alert.subject()).map(|pool| &pool.name),
+                fleet
+                    .servers
+                    .get(alert.subject())
+                    .map(|server| &server.name),
             ),
             _ => (None, None),
         };
-        self.about(pool.or_else(|| Some(&fleet.pool_of(server?)?.name)), server)
+
+        // A command that names only a server also belongs in the timeline of that server's pool.
+        let pool = match (pool, server) {
+            (None, Some(server)) => fleet.pool_of(server).map(|pool| &pool.name),
+            _ => pool,
+        };
+        self.about(pool, server)
     }
 
     /// Commits the entry by itself, for an action that does not change the store.
@@ -123,21 +126,37 @@ impl AuditEntry {
     }
 }
 
+/// Truncates `text` and replaces its control characters, because a newline in a rejected request
+/// would look like another entry.
+fn sanitize(mut text: String) -> String {
+    if let Some((end, _)) = text.char_indices().nth(MAX_TEXT_CHARS) {
+        text.truncate(end);
+    }
+    text.replace(char::is_control, " ")
+}
+
 /// Returns the names of entries that exceed the age or count limit.
 pub fn expired(entries: &BTreeMap<String, AuditEntry>, now: Timestamp) -> Vec<&str> {
     let mut newest: Vec<_> = entries.iter().collect();
     newest.sort_unstable_by_key(|(name, entry)| Reverse((entry.at, *name)));
+
     let mut counts: BTreeMap<_, usize> = BTreeMap::new();
-    newest.retain(|(_, entry)| {
-        let token = entry.by.token();
-        // A token's rejected requests do not displace its changes either.
-        let class = token.map(|name| (name, entry.rejection.is_some()));
-        let count = counts.entry(class).or_default();
+    let mut expired = Vec::new();
+    for (name, entry) in newest {
+        // A token's rejected requests are counted separately, so that they do not displace its
+        // changes. All other actors share one allowance.
+        let (allowance, limit) = match entry.by.token() {
+            Some(token) => (Some((token, entry.rejection.is_some())), MAX_TOKEN_ENTRIES),
+            None => (None, MAX_ENTRIES),
+        };
+        let count = counts.entry(allowance).or_default();
         *count += 1;
-        let limit = token.map_or(MAX_ENTRIES, |_| MAX_TOKEN_ENTRIES);
-        limit < *count || RETENTION < now.duration_since(entry.at)
-    });
-    newest.into_iter().map(|(name, _)| &**name).collect()
+
+        if *count > limit || now.duration_since(entry.at) > RETENTION {
+            expired.push(name.as_str());
+        }
+    }
+    expired
 }
 
 #[cfg(test)]

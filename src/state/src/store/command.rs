@@ -1,4 +1,7 @@
 //! The command queue from clients to the captain.
+//!
+//! A client stores a [`Command`] under a new key, and waits for the captain to add the result to the
+//! same record. Until the captain acts on it, the client can withdraw it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,6 +26,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{Commit, Store, StoreError, metadata::MetadataUpdate, record::key, snapshot};
 use crate::run::AnswerRequest;
+
+/// How many servers the description of a command names.
+const MAX_LISTED_SERVERS: usize = 8;
 
 /// A queued command and, once processed, its result.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -104,6 +110,7 @@ impl Command {
             writes: BTreeMap::from([(key.clone(), Some(text))]),
             epoch: None,
         };
+
         commit.check_decodable(store)?;
         store.commit(&commit)?;
         Ok(key)
@@ -114,12 +121,13 @@ impl Command {
         let Some(stored) = store.get(key)? else {
             return Ok(true);
         };
-        if snapshot::decode::<Self>(key, &stored.value)?
-            .result
-            .is_some()
-        {
+        let command: Self = snapshot::decode(key, &stored.value)?;
+        if command.result.is_some() {
             return Ok(false);
         }
+
+        // The captain may be handling the command right now. The deletion conflicts if it has
+        // stored a result or marked the command as started.
         let delete = Commit {
             reads: BTreeMap::from([(key.to_owned(), stored.revision), (key::started(key), 0)]),
             writes: BTreeMap::from([(key.to_owned(), None)]),
@@ -259,8 +267,6 @@ impl CommandKind {
 
     /// Describes the command in the imperative. Returns `None` for reads, which are not audited.
     pub fn describe(&self) -> Option<String> {
-        use MetadataUpdate as Update;
-        let until = |at: &Timestamp| at.strftime("%-d %b %H:%M UTC").to_string();
         Some(match self {
             Self::Check(_)
             | Self::CheckSources(_)
@@ -288,43 +294,25 @@ impl CommandKind {
             Self::Resume(run) => format!("resume run {run}"),
             Self::Cancel(run) => format!("cancel run {run}"),
             Self::Rollback(run) => format!("roll back run {run}"),
-            Self::Decide(it) => format!("resolve run {} for {}", it.run, it.server),
+            Self::Decide(answer) => format!("resolve run {} for {}", answer.run, answer.server),
             Self::CollectLogs(request) => match &request.pool {
                 Some(pool) => format!("collect the logs of {pool}"),
-                None => format!("collect the logs of {}", format::list(&request.servers, 8)),
+                None => format!(
+                    "collect the logs of {}",
+                    format::list(&request.servers, MAX_LISTED_SERVERS)
+                ),
             },
             Self::SetFleet(update) => format!("set {update}"),
             Self::RetrySudo(names) => {
-                format!("retry the sudo password on {}", format::list(names, 8))
+                format!(
+                    "retry the sudo password on {}",
+                    format::list(names, MAX_LISTED_SERVERS)
+                )
             }
             Self::Trust(server) => format!("trust the host key of {server}"),
             Self::Release(server) => format!("release {server}"),
             Self::Forget(server) => format!("forget the machine ID of {server}"),
-            Self::UpdateMetadata(Update::Acknowledge {
-                alert,
-                until: at,
-                reason,
-                ..
-            }) => {
-                format!("acknowledge {alert} until {}: {reason}", until(at))
-            }
-            Self::UpdateMetadata(Update::Unacknowledge(alert)) => format!("unacknowledge {alert}"),
-            Self::UpdateMetadata(Update::Maintain {
-                server,
-                until: at,
-                reason,
-            }) => {
-                format!(
-                    "put {server} into maintenance until {}: {reason}",
-                    until(at)
-                )
-            }
-            Self::UpdateMetadata(Update::EndMaintenance(it)) => {
-                format!("end the maintenance of {it}")
-            }
-            Self::UpdateMetadata(Update::EndQuarantine(it)) => {
-                format!("end the quarantine of {it}")
-            }
+            Self::UpdateMetadata(update) => describe_metadata_update(update),
             Self::SetPool(update) if !update.schedules.is_empty() => {
                 format!("change the schedules of {}", update.pool)
             }
@@ -336,20 +324,7 @@ impl CommandKind {
             Self::RemoveAddon(name) => format!("remove add-on {name}"),
             Self::CreateToken(token) => format!("create token {}", token.name),
             Self::RevokeToken(name) => format!("revoke token {name}"),
-            Self::Access(pool, AccessChange::Issue { id, request }) => {
-                let scope = request.namespace.as_ref().map(|name| format!(" in {name}"));
-                let (role, ttl) = (request.role, request.ttl);
-                format!(
-                    "grant access to {pool} as {id}: {role}{} for {ttl:#}",
-                    scope.unwrap_or_default()
-                )
-            }
-            Self::Access(pool, AccessChange::Revoke(subject)) => {
-                format!("revoke access to {pool}: {subject}")
-            }
-            Self::Access(pool, AccessChange::DownloadAdmin) => {
-                format!("download the permanent admin certificate of {pool}")
-            }
+            Self::Access(pool, change) => describe_access_change(pool, change),
         })
     }
 
@@ -365,6 +340,52 @@ impl CommandKind {
             Self::CheckSources(_) | Self::RetrySudo(_) => SignedDuration::from_mins(12),
             Self::CheckPackages(_) => SignedDuration::from_mins(20),
             _ => COMMAND_RESULT_TIMEOUT,
+        }
+    }
+}
+
+fn describe_metadata_update(update: &MetadataUpdate) -> String {
+    const TIME_FORMAT: &str = "%-d %b %H:%M UTC";
+
+    match update {
+        MetadataUpdate::Acknowledge {
+            alert,
+            until,
+            reason,
+            ..
+        } => {
+            let until = until.strftime(TIME_FORMAT);
+            format!("acknowledge {alert} until {until}: {reason}")
+        }
+        MetadataUpdate::Unacknowledge(alert) => format!("unacknowledge {alert}"),
+        MetadataUpdate::Maintain {
+            server,
+            until,
+            reason,
+        } => {
+            let until = until.strftime(TIME_FORMAT);
+            format!("put {server} into maintenance until {until}: {reason}")
+        }
+        MetadataUpdate::EndMaintenance(server) => format!("end the maintenance of {server}"),
+        MetadataUpdate::EndQuarantine(server) => format!("end the quarantine of {server}"),
+    }
+}
+
+fn describe_access_change(pool: &PoolName, change: &AccessChange) -> String {
+    match change {
+        AccessChange::Issue { id, request } => {
+            let scope = match &request.namespace {
+                Some(namespace) => format!(" in {namespace}"),
+                None => String::new(),
+            };
+            format!(
+                "grant access to {pool} as {id}: {}{scope} for {:#}",
+                request.role, request.ttl
+            )
+        }
+        AccessChange::Revoke(subject) => format!("revoke access to {pool}: {subject}"),
+        AccessChange::DownloadAdmin => {
+            format!("download the permanent admin certificate of {pool}")
         }
     }
 }

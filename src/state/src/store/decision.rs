@@ -67,7 +67,9 @@ impl AutomaticChange {
             (Self::PowerOn(name), CommandKind::Power { server, action }) => {
                 name == server && !action.cuts_power()
             }
-            (Self::CreateVm(wanted), CommandKind::Vm(VmCommand::Create(it))) => **wanted == *it,
+            (Self::CreateVm(wanted), CommandKind::Vm(VmCommand::Create(request))) => {
+                **wanted == *request
+            }
             _ => false,
         }
     }
@@ -113,6 +115,7 @@ impl Verdict {
         let request = request.into();
         let hint = hint!("review the plan with {}", &request);
         let acting = Self::acting(reason, AutomaticChange::Run(Box::new(request)));
+
         if is_auto {
             acting
         } else {

@@ -58,21 +58,62 @@ impl StoreError {
 impl From<StoreError> for Diagnostic {
     fn from(error: StoreError) -> Self {
         match error {
-            StoreError::Conflict(key) => Self::new(ErrorKind::Conflict, format!("`{key}` was changed by another process")).with_hint("retry the command"),
-            StoreError::Fenced { current, stale } => Self::new(ErrorKind::Conflict, format!("lost the lease to a newer captain (epoch {current}; this process had epoch {stale})")).with_hint("see which captain is active with `pooldeck store status`"),
-            StoreError::Full { location, free_mb } => Self::new(ErrorKind::Store, format!("only {free_mb} MB are free at `{location}`")).with_hint(format!("free some space; new work needs at least {} MB", FREE_TO_START / 1_000_000)),
-            StoreError::TooLarge { key } => Self::new(ErrorKind::InvalidInput, format!("`{key}` exceeds the limit of {} MiB for a stored record", MAX_RECORD_BYTES >> 20)).with_hint("change fewer servers at a time"),
-            StoreError::Undecodable { key, cause } => Self::new(ErrorKind::InvalidInput, format!("`{key}` was not stored, because it could not be read back")).with_cause(cause).with_hint("report this bug with the captain's log"),
+            StoreError::Conflict(key) => {
+                let message = format!("`{key}` was changed by another process");
+                Self::new(ErrorKind::Conflict, message).with_hint("retry the command")
+            }
+            StoreError::Fenced { current, stale } => {
+                let message = format!(
+                    "lost the lease to a newer captain (epoch {current}; this process had epoch {stale})"
+                );
+                Self::new(ErrorKind::Conflict, message)
+                    .with_hint("see which captain is active with `pooldeck store status`")
+            }
+            StoreError::Full { location, free_mb } => {
+                let needed_mb = FREE_TO_START / 1_000_000;
+                let message = format!("only {free_mb} MB are free at `{location}`");
+                let hint = format!("free some space; new work needs at least {needed_mb} MB");
+                Self::new(ErrorKind::Store, message).with_hint(hint)
+            }
+            StoreError::TooLarge { key } => {
+                let limit_mib = MAX_RECORD_BYTES >> 20;
+                let message =
+                    format!("`{key}` exceeds the limit of {limit_mib} MiB for a stored record");
+                Self::new(ErrorKind::InvalidInput, message)
+                    .with_hint("change fewer servers at a time")
+            }
+            StoreError::Undecodable { key, cause } => {
+                let message = format!("`{key}` was not stored, because it could not be read back");
+                Self::new(ErrorKind::InvalidInput, message)
+                    .with_cause(cause)
+                    .with_hint("report this bug with the captain's log")
+            }
             StoreError::InvalidLocation(diagnostic) | StoreError::Api(diagnostic) => diagnostic,
-            StoreError::Busy => Self::new(ErrorKind::Store, "the store is locked by another process").with_hint("retry; if pooldeck was suspended with Ctrl-Z, resume it with `fg`"),
-            StoreError::Corrupt(cause) => Self::new(ErrorKind::Store, "the store is corrupt").with_cause(cause).with_hint(RECOVER_HINT),
-            StoreError::ReadOnly => Self::new(ErrorKind::PermissionDenied, "failed to write to the store: permission denied").with_hint("use `--read-only`, or join the group that owns the store's files and check that it can write to them"),
-            StoreError::Unavailable(cause) => Self::new(ErrorKind::Unavailable, "the store is unavailable").with_cause(cause).with_hint("check the health of the store's servers and the network"),
-            StoreError::Backend(cause) => Self::new(ErrorKind::Store, "store operation failed").with_cause(cause).with_hint("check the disk and the permissions of the store's files"),
+            StoreError::Busy => {
+                Self::new(ErrorKind::Store, "the store is locked by another process")
+                    .with_hint("retry; if pooldeck was suspended with Ctrl-Z, resume it with `fg`")
+            }
+            StoreError::Corrupt(cause) => Self::new(ErrorKind::Store, "the store is corrupt")
+                .with_cause(cause)
+                .with_hint(RECOVER_HINT),
+            StoreError::ReadOnly => {
+                let message = "failed to write to the store: permission denied";
+                let hint = "use `--read-only`, or join the group that owns the store's files and check that it can write to them";
+                Self::new(ErrorKind::PermissionDenied, message).with_hint(hint)
+            }
+            StoreError::Unavailable(cause) => {
+                Self::new(ErrorKind::Unavailable, "the store is unavailable")
+                    .with_cause(cause)
+                    .with_hint("check the health of the store's servers and the network")
+            }
+            StoreError::Backend(cause) => Self::new(ErrorKind::Store, "store operation failed")
+                .with_cause(cause)
+                .with_hint("check the disk and the permissions of the store's files"),
         }
     }
 }
 
+/// How to replace a SQLite store that is corrupt or too old to upgrade.
 pub(super) const RECOVER_HINT: &str = "stop the captain, move the database and its `-wal` and `-shm` files aside, then run `pooldeck recover --from-servers`";
 
 impl fmt::Display for StoreError {

@@ -14,14 +14,19 @@ pub trait Replicated {
     /// Whether this host's cache belongs to the latest epoch. If not, [`Store::read_cache`] returns
     /// no observations and no heartbeat.
     fn has_observations(&self) -> Result<bool, StoreError>;
+
     /// Lists this process in [`Self::captains`] until it exits or passes `None`. Best effort.
     fn announce(&self, captain: Option<CaptainProcess>);
+
     /// Returns the captains that are running and connected.
     fn captains(&self) -> Result<Vec<CaptainProcess>, StoreError>;
+
     /// Returns the files of the TLS connection, if it has one.
     fn tls_files(&self) -> Option<TlsFiles>;
+
     /// Checks each configured endpoint.
     fn endpoints(&self) -> Vec<EndpointStatus>;
+
     /// Returns the addresses of the store's members, except loopback addresses and names that do
     /// not resolve.
     fn member_addresses(&self) -> Result<BTreeSet<IpAddr>, StoreError>;
@@ -99,11 +104,13 @@ impl FailoverRecord {
                 Some(stored) => (stored.revision, decode(key::FAILOVER, &stored.value)?),
                 None => (0, Self::default()),
             };
+
             let mut new = old.clone();
             change(&mut new);
             if new == old {
                 return Ok(());
             }
+
             let commit = Commit {
                 reads: [(key::FAILOVER.to_owned(), revision)].into(),
                 writes: [(key::FAILOVER.to_owned(), Some(json(&new)?))].into(),

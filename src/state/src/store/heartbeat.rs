@@ -103,10 +103,12 @@ pub struct AuditExportStatus {
 impl CaptainStatus {
     /// Returns the facts about the captain's host that the planner needs.
     pub fn site(&self) -> Site {
-        let mut site = Site::default();
-        (site.machine, site.networks) = (self.machine.clone(), self.networks.clone());
-        site.forwarded_agent = self.forwarded_agent;
-        site
+        Site {
+            machine: self.machine.clone(),
+            networks: self.networks.clone(),
+            forwarded_agent: self.forwarded_agent,
+            ..Site::default()
+        }
     }
 }
 
@@ -159,9 +161,9 @@ pub struct GatewayStatus {
 impl GatewayStatus {
     /// Returns when the gateway last responded, if it has since become unreachable.
     pub fn unreachable_since(&self) -> Option<Timestamp> {
-        let timed_out =
-            |last_seen: &Timestamp| GATEWAY_TIMEOUT < self.last_attempt.duration_since(*last_seen);
-        self.last_seen.filter(timed_out)
+        let last_seen = self.last_seen?;
+        let has_timed_out = self.last_attempt.duration_since(last_seen) > GATEWAY_TIMEOUT;
+        has_timed_out.then_some(last_seen)
     }
 }
 

@@ -97,14 +97,19 @@ pub fn expired(incidents: &BTreeMap<String, Incident>, now: Timestamp) -> Vec<&s
             None => (),
         }
     }
+
+    // Rank each pool's incidents from the newest. Sorting by rank then keeps the newest of every
+    // pool before the second newest of any.
     let mut ranked = Vec::new();
     for ended in pools.values_mut() {
-        ended.sort_unstable_by_key(|it| Reverse(*it));
+        ended.sort_unstable_by_key(|&(end, name)| Reverse((end, name)));
         ranked.extend(ended.iter().enumerate());
     }
-    ranked.sort_unstable_by_key(|(rank, it)| (*rank, Reverse(*it)));
-    let excess = ranked.into_iter().skip(MAX_INCIDENTS);
-    expired.extend(excess.map(|(_, (_, name))| name.as_str()));
+    ranked.sort_unstable_by_key(|&(rank, end_and_name)| (rank, Reverse(end_and_name)));
+
+    for (_rank, (_end, name)) in ranked.into_iter().skip(MAX_INCIDENTS) {
+        expired.push(name.as_str());
+    }
     expired
 }
 
@@ -122,7 +127,7 @@ mod tests {
             severity: Severity::Warning,
             message: String::new(),
             started_at: Timestamp::UNIX_EPOCH,
-            ended_at: minutes_ago.map(|it| now - SignedDuration::from_mins(it)),
+            ended_at: minutes_ago.map(|minutes| now - SignedDuration::from_mins(minutes)),
             cleared: minutes_ago.is_some(),
             count: 1,
         };

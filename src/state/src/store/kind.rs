@@ -1,5 +1,7 @@
 //! The kinds of stored entries. Each declares who may read it and how `recover` restores it.
 
+use strum::IntoEnumIterator;
+
 /// The kind of a record or cache entry, which is the first segment of its key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, strum::EnumString, strum::EnumIter)]
 #[strum(serialize_all = "kebab-case")]
@@ -83,8 +85,10 @@ impl RecordKind {
         Some((kind.parse().ok()?, rest))
     }
 
+    /// Returns who may read entries of this kind, and what `recover` does with them.
     pub const fn policy(self) -> (Audience, Recovery) {
         use Recovery::{Lost, Regenerated, Restored, WithKey};
+
         match self {
             Self::Inventory | Self::Failover | Self::Demo | Self::Captain => {
                 (Audience::Everyone, Regenerated)
@@ -119,12 +123,15 @@ impl RecordKind {
 
     /// Lists what `recover` does not restore, with or without the recovery key.
     pub fn lost_in_recovery(has_key: bool) -> Vec<&'static str> {
-        let lost =
-            <Self as strum::IntoEnumIterator>::iter().filter_map(|kind| match kind.policy().1 {
-                Recovery::Lost(what) => Some(what),
-                Recovery::WithKey(what) => (!has_key).then_some(what),
-                Recovery::Restored | Recovery::Regenerated => None,
-            });
-        lost.collect()
+        let mut lost = Vec::new();
+        for kind in Self::iter() {
+            let (_, recovery) = kind.policy();
+            match recovery {
+                Recovery::Lost(what) => lost.push(what),
+                Recovery::WithKey(what) if !has_key => lost.push(what),
+                Recovery::WithKey(_) | Recovery::Restored | Recovery::Regenerated => (),
+            }
+        }
+        lost
     }
 }

@@ -25,17 +25,19 @@ pub fn recipient() -> Result<Recipient, Diagnostic> {
 
 /// Encrypts a log archive with the age public key of the client that requested it. See [`recipient`].
 pub fn encrypt(recipient: &Recipient, archive: &[u8]) -> Result<Vec<u8>, Diagnostic> {
-    let failed = |cause: String| {
-        Diagnostic::new(ErrorKind::Internal, "failed to encrypt the logs").with_cause(cause)
-    };
     let key = recipient.key()?;
-    let encryptor = age::Encryptor::with_recipients([&*key].into_iter())
-        .map_err(|error| failed(error.to_string()))?;
-    let written = encryptor.wrap_output(Vec::new()).and_then(|mut writer| {
-        writer.write_all(archive)?;
-        writer.finish()
-    });
-    written.map_err(|error| failed(error.to_string()))
+    let encryptor =
+        age::Encryptor::with_recipients([&*key].into_iter()).map_err(encryption_error)?;
+
+    let mut writer = encryptor
+        .wrap_output(Vec::new())
+        .map_err(encryption_error)?;
+    writer.write_all(archive).map_err(encryption_error)?;
+    writer.finish().map_err(encryption_error)
+}
+
+fn encryption_error(cause: impl std::fmt::Display) -> Diagnostic {
+    Diagnostic::new(ErrorKind::Internal, "failed to encrypt the logs").with_cause(cause)
 }
 
 #[derive(Serialize, Deserialize)]
@@ -49,6 +51,7 @@ fn key(command_key: &str) -> String {
     format!("logs/{command_key}")
 }
 
+/// Stores an archive that [`encrypt`] has returned, for the client that submitted the command.
 pub fn write(
     store: &dyn Store,
     command_key: &str,
@@ -70,6 +73,7 @@ pub fn read(
         return Ok(None);
     };
     let Entry { manifest, archive } = decode(&key, &text)?;
+
     let failed = |cause: String| StoreError::Backend(format!("failed to decode `{key}`: {cause}"));
     let archive = STANDARD
         .decode(archive)

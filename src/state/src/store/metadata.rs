@@ -115,6 +115,9 @@ impl Severity {
 pub struct AlertId(String);
 
 impl AlertId {
+    /// The longest ID that is parsed, in bytes.
+    const MAX_LEN: usize = 300;
+
     /// Builds an ID by converting both parts to slugs.
     pub fn new(subject: &str, kind: &str) -> Self {
         Self(format!("{}/{}", slug(subject, "."), slug(kind, "")))
@@ -139,8 +142,11 @@ impl AlertId {
 /// result is never empty.
 fn slug(text: &str, extra: &str) -> String {
     let is_word = |c: char| c.is_ascii_alphanumeric() || extra.contains(c);
-    let words = text.split(|c| !is_word(c)).filter(|word| !word.is_empty());
-    let words: Vec<String> = words.map(str::to_ascii_lowercase).collect();
+    let words: Vec<String> = text
+        .split(|c| !is_word(c))
+        .filter(|word| !word.is_empty())
+        .map(str::to_ascii_lowercase)
+        .collect();
     if words.is_empty() {
         "unnamed".to_owned()
     } else {
@@ -152,13 +158,14 @@ impl FromStr for AlertId {
     type Err = Diagnostic;
 
     fn from_str(text: &str) -> Result<Self, Diagnostic> {
-        let is_id = |(subject, kind): (&str, &str)| {
-            let too_long = 300 < text.len();
-            !too_long && subject.split('.').all(is_label) && kind.split('-').all(is_label)
-        };
-        if text.split_once('/').is_some_and(is_id) {
+        if let Some((subject, kind)) = text.split_once('/')
+            && text.len() <= Self::MAX_LEN
+            && subject.split('.').all(is_label)
+            && kind.split('-').all(is_label)
+        {
             return Ok(Self(text.to_owned()));
         }
+
         let message = format!("invalid alert ID `{}`", text.escape_debug());
         Err(Diagnostic::new(ErrorKind::InvalidInput, message)
             .with_hint("`pooldeck alert list` shows IDs, such as `s17/unreachable`"))

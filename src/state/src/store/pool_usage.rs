@@ -56,6 +56,7 @@ pub fn record(
         point.record(range, &sample);
         entries.extend([point_entry(pool, range, &point)?]);
     }
+
     entries.insert(latest_key(pool), Some(json(&sample.limited())?));
     Ok(entries)
 }
@@ -74,10 +75,11 @@ pub fn read(
     })
 }
 
-/// Skips damaged entries, which show as gaps until they are overwritten.
+/// Decodes the entries under `prefix`. Damaged ones are skipped, and show as gaps until they are
+/// overwritten.
 fn values<T: DeserializeOwned>(store: &dyn Store, prefix: &str) -> Result<Vec<T>, StoreError> {
     let entries = store.read_cache(prefix)?.into_values();
     Ok(entries
-        .filter_map(|it| serde_json::from_str(&it).ok())
+        .filter_map(|text| serde_json::from_str(&text).ok())
         .collect())
 }

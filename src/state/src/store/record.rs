@@ -118,7 +118,7 @@ pub mod cache_key {
     pub fn is_status(key: &str) -> bool {
         [SERVERS, POOLS, BMCS, CAPTAIN]
             .iter()
-            .any(|it| key.starts_with(it))
+            .any(|prefix| key.starts_with(prefix))
     }
 
     pub fn server(name: &ServerName) -> String {
@@ -179,9 +179,14 @@ impl InventoryRecord {
             ".config",
             "etc",
         ];
-        let paths = Path::new(&self.path).ancestors().take(3);
-        let mut names = paths.map_while(|it| it.file_stem()?.to_str());
-        names.find(|name| !GENERIC.contains(name))
+        /// The inventory itself and two directories above it.
+        const MAX_LEVELS: usize = 3;
+
+        Path::new(&self.path)
+            .ancestors()
+            .take(MAX_LEVELS)
+            .map_while(|path| path.file_stem()?.to_str())
+            .find(|name| !GENERIC.contains(name))
     }
 
     /// Disables the servers in this newly loaded inventory that only a change of captain would
@@ -193,9 +198,14 @@ impl InventoryRecord {
         let is_takeover = previous.loaded_at.is_some()
             && self.loaded_on.is_some()
             && self.loaded_on != previous.loaded_on;
-        for (name, server) in self.servers.iter_mut().filter(|(_, it)| it.enabled) {
-            let was_disabled = previous.servers.get(name).is_none_or(|it| !it.enabled);
-            if is_takeover && was_disabled || previous.kept_disabled.contains(name) {
+
+        for (name, server) in &mut self.servers {
+            if !server.enabled {
+                continue;
+            }
+
+            let was_disabled = previous.servers.get(name).is_none_or(|old| !old.enabled);
+            if (is_takeover && was_disabled) || previous.kept_disabled.contains(name) {
                 server.enabled = false;
                 self.kept_disabled.insert(name.clone());
             }
@@ -205,14 +215,18 @@ impl InventoryRecord {
     /// Returns the error that blocks new runs while the inventory is invalid: the unreadable edit
     /// may have disabled a server.
     pub fn blocking_error(&self) -> Option<Diagnostic> {
-        (!self.errors.is_empty()).then(|| {
+        if self.errors.is_empty() {
+            return None;
+        }
+
+        Some(
             Diagnostic::new(
                 ErrorKind::InvalidInput,
                 "the inventory is invalid; nothing was changed",
             )
             .with_cause(self.errors.join("\n"))
-            .with_hint("fix it, then run `pooldeck inventory check`")
-        })
+            .with_hint("fix it, then run `pooldeck inventory check`"),
+        )
     }
 }
 

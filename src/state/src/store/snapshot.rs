@@ -1,12 +1,18 @@
 //! A typed, in-memory view of the whole store that can be refreshed incrementally.
 //!
 //! A snapshot is never written back; changes go through a [`Commit`].
+//!
+//! Most records are decoded into a field of their own. A run is rebuilt by applying its events in
+//! order, and most of [`Snapshot::fleet`] is derived from several kinds of records.
+//!
+//! A value that cannot be decoded fails the read, with three exceptions: a run is listed in
+//! [`Snapshot::unreadable_runs`], a command is omitted, and a cache entry counts as missing.
 
 use std::{collections::BTreeMap, panic::resume_unwind, thread};
 
 use jiff::Timestamp;
 use pooldeck_model::{
-    ConnectErrorKind, Diagnostic, Fleet, Observed, PoolName, RunId, ServerName,
+    ConnectErrorKind, Diagnostic, Fleet, Observed, PoolName, RunId, Server, ServerName,
     auth::{access::GrantRecord, tenancy::Scope, token::Token},
     cluster::unavailable_workload::Disruption,
     host::vm::{Vm, VmPhase},
@@ -85,9 +91,9 @@ impl Snapshot {
             .observed
             .servers
             .get(name)
-            .and_then(|it| it.error.as_ref());
-        server.is_some_and(|it| it.access.sudo_password)
-            && error.is_some_and(|it| it.kind == ConnectErrorKind::SudoRefused)
+            .and_then(|status| status.error.as_ref());
+        server.is_some_and(|server| server.access.sudo_password)
+            && error.is_some_and(|error| error.kind == ConnectErrorKind::SudoRefused)
     }
 
     /// Reads the durable records and the cache.
@@ -117,6 +123,7 @@ impl Snapshot {
             revision,
             ..Self::empty(store)
         };
+
         // Key order puts a run's record before its events.
         for (name, versioned) in durable {
             snapshot.apply_record(&name, Some(&versioned.value), versioned.revision)?;
@@ -141,38 +148,37 @@ impl Snapshot {
     /// Derives [`Snapshot::fleet`] again, as far as it depends on the `changed` keys.
     fn update_fleet<'a>(&mut self, mut changed: impl Iterator<Item = &'a String> + Clone) {
         // Most commits only add commands or run events, and a large fleet takes long to rebuild.
-        let affects_fleet = |name: &String| {
-            name == key::INVENTORY
-                || name == key::FAILOVER
-                || [key::SERVERS, key::POOLS, key::VMS, key::TOKENS]
-                    .iter()
-                    .any(|prefix| name.starts_with(prefix))
-        };
-        if changed.clone().any(affects_fleet) {
+        if changed.clone().any(|name| affects_fleet(name)) {
             self.rebuild_fleet();
         } else if changed.any(|name| name.starts_with(key::RUNS)) {
-            self.find_idle_runs();
+            self.index_runs();
         }
     }
 
-    fn find_idle_runs(&mut self) {
-        let open = self
+    /// Derives the parts of [`Snapshot::fleet`] that depend on the state of runs.
+    fn index_runs(&mut self) {
+        self.fleet.power_runs.clear();
+        for run in self.runs.values() {
+            if run.is_open()
+                && run.yielded_to.is_none()
+                && let Some(pool) = run.plan().request.pool()
+                && let Some(power) = run.plan().policy.power
+            {
+                self.fleet
+                    .power_runs
+                    .insert(pool.clone(), (run.id(), power));
+            }
+        }
+
+        self.fleet.idle_runs = self
             .runs
-            .values()
-            .filter(|run| run.is_open() && run.yielded_to.is_none());
-        self.fleet.power_runs = open
-            .filter_map(|run| {
-                let plan = run.plan();
-                Some((plan.request.pool()?.clone(), (run.id(), plan.policy.power?)))
-            })
-            .collect();
-        let runs = self.runs.iter();
-        self.fleet.idle_runs = runs
+            .iter()
             .filter_map(|(id, run)| Some((*id, run.idle()?)))
             .collect();
     }
 
-    /// Applies one durable key; `None` deletes it.
+    /// Decodes the durable record with the key `name` into its field; `None` deletes it. Unknown keys
+    /// are ignored. The derived parts of [`Snapshot::fleet`] are not updated.
     pub fn apply_record(
         &mut self,
         name: &str,
@@ -184,9 +190,12 @@ impl Snapshot {
         } else {
             self.revisions.remove(name);
         }
-        let (fleet, Some((kind, rest))) = (&mut self.fleet, RecordKind::of(name)) else {
+
+        let Some((kind, rest)) = RecordKind::of(name) else {
             return Ok(());
         };
+
+        let fleet = &mut self.fleet;
         match kind {
             RecordKind::Inventory => {
                 self.inventory = decode_optional(name, value)?.unwrap_or_default();
@@ -204,6 +213,7 @@ impl Snapshot {
             RecordKind::Vm => apply(&mut self.vms, name, rest, value)?,
             RecordKind::Pool => apply(&mut fleet.pools, name, rest, value)?,
             RecordKind::Command => {
+                // A command that cannot be decoded is omitted, but its size is still recorded.
                 let command = decode_optional(name, value).unwrap_or_default();
                 set(&mut self.commands, name.to_owned(), command);
                 set(
@@ -220,32 +230,38 @@ impl Snapshot {
             RecordKind::Token => apply(&mut self.tokens, name, rest, value)?,
             RecordKind::Kubeconfig => apply(&mut self.kubeconfigs, name, rest, value)?,
             RecordKind::Grant => apply(&mut self.grants, name, rest, value)?,
-            RecordKind::Run => self.apply_run_record(name, rest, value)?,
+            RecordKind::Run => self.apply_run_entry(name, rest, value)?,
             // The others are read where they are used, or are in the cache.
             _ => (),
         }
         Ok(())
     }
 
-    fn apply_run_record(
+    /// Applies a run's record or one of its events, and marks the run as unreadable if that fails.
+    /// `rest` is the key `name` without its kind: `RUN` or `RUN/event/NUMBER`.
+    fn apply_run_entry(
         &mut self,
         name: &str,
         rest: &str,
         value: Option<&str>,
     ) -> Result<(), StoreError> {
-        let (run, event) = rest.split_once("/event/").unzip();
-        let number = run.unwrap_or(rest);
-        let id = RunId(
-            number
-                .parse()
-                .map_err(|_| decode_error(name, "invalid run number"))?,
-        );
-        let is_record = event.is_none();
-        if is_record {
-            self.unreadable_runs.remove(&id);
-        }
-        if let Err(error) = self.apply_run_entry(id, (name, value), is_record) {
-            // The later events depend on this entry, so none of the run's state can be trusted.
+        let (number, is_event) = match rest.split_once("/event/") {
+            Some((number, _)) => (number, true),
+            None => (rest, false),
+        };
+        let Ok(id) = number.parse().map(RunId) else {
+            return Err(decode_error(name, "invalid run number"));
+        };
+
+        let applied = if is_event {
+            self.apply_run_event(id, name, value)
+        } else {
+            self.apply_run_record(id, name, value)
+        };
+
+        if let Err(error) = applied {
+            // The later events depend on this entry, so none of the run's state can be trusted. They
+            // will fail too, which is why only the first cause is kept.
             self.runs.remove(&id);
             let cause = Diagnostic::from(error).summary();
             self.unreadable_runs.entry(id).or_insert(cause);
@@ -253,23 +269,39 @@ impl Snapshot {
         Ok(())
     }
 
-    fn apply_run_entry(
+    /// Replaces a run with the state in its record, before any event. `None` deletes the run.
+    fn apply_run_record(
         &mut self,
         id: RunId,
-        (name, value): (&str, Option<&str>),
-        is_record: bool,
+        name: &str,
+        value: Option<&str>,
     ) -> Result<(), StoreError> {
-        if is_record {
-            let record: Option<RunRecord> = decode_optional(name, value)?;
-            set(&mut self.runs, id, record.map(Run::new));
-            set(&mut self.run_bytes, id, value.map(str::len));
-        } else if let Some(event) = decode_optional::<Event>(name, value)? {
-            let run = self.runs.get_mut(&id);
-            let run = run.ok_or_else(|| decode_error(name, "event without a run"))?;
-            run.apply(&event)
-                .map_err(|error| decode_error(name, &error.to_string()))?;
-            *self.run_bytes.entry(id).or_default() += value.map_or(0, str::len);
-        }
+        self.unreadable_runs.remove(&id);
+
+        let record: Option<RunRecord> = decode_optional(name, value)?;
+        set(&mut self.runs, id, record.map(Run::new));
+        set(&mut self.run_bytes, id, value.map(str::len));
+        Ok(())
+    }
+
+    /// Advances a run by one event. The deletion of an event has no effect.
+    fn apply_run_event(
+        &mut self,
+        id: RunId,
+        name: &str,
+        value: Option<&str>,
+    ) -> Result<(), StoreError> {
+        let Some(text) = value else {
+            return Ok(());
+        };
+        let event: Event = decode(name, text)?;
+        let Some(run) = self.runs.get_mut(&id) else {
+            return Err(decode_error(name, "event without a run"));
+        };
+
+        run.apply(&event)
+            .map_err(|error| decode_error(name, &error.to_string()))?;
+        *self.run_bytes.entry(id).or_default() += text.len();
         Ok(())
     }
 
@@ -283,13 +315,10 @@ impl Snapshot {
 
     /// Returns the highest run number that has been used, including those from before a recovery.
     pub fn last_run(&self) -> RunId {
-        let stored = [
-            self.runs.keys().next_back(),
-            self.unreadable_runs.keys().next_back(),
-        ];
-        let recovered = self.recovered.as_ref().map(|record| &record.run);
-        let all = stored.into_iter().chain([recovered]).flatten();
-        all.max().copied().unwrap_or(RunId(0))
+        let readable = self.runs.keys().next_back().copied();
+        let unreadable = self.unreadable_runs.keys().next_back().copied();
+        let recovered = self.recovered.as_ref().map(|record| record.run);
+        readable.max(unreadable).max(recovered).unwrap_or(RunId(0))
     }
 
     /// Applies one cache entry (server status, cluster status or heartbeat); `None` deletes it.
@@ -309,9 +338,55 @@ impl Snapshot {
     /// removed from the inventory keeps its last known entry.
     pub(super) fn rebuild_fleet(&mut self) {
         let mut servers = self.inventory.servers.clone();
-        servers.extend(self.vm_servers().map(|it| (it.name.clone(), it)));
+        servers.extend(
+            self.vm_servers()
+                .map(|server| (server.name.clone(), server)),
+        );
+        self.fleet.servers = servers;
+        self.disable_own_hosts();
+        self.keep_unlisted_servers();
+
+        self.fleet.scopes = self.tokens.values().filter_map(Scope::of).collect();
+        self.fleet.name = self.inventory.name().map(str::to_owned);
+
+        self.index_server_records();
+        self.fleet.find_duplicates();
+        self.index_runs();
+    }
+
+    /// Disables the servers that run a captain or the store's etcd, so that no pool gets them.
+    fn disable_own_hosts(&mut self) {
+        for name in self.inventory.servers.keys().chain(self.vms.keys()) {
+            if self.host_role(name).is_some()
+                && let Some(server) = self.fleet.servers.get_mut(name)
+            {
+                server.enabled = false;
+            }
+        }
+    }
+
+    /// Adds the servers that are still in use, but that the inventory no longer lists.
+    fn keep_unlisted_servers(&mut self) {
+        for (name, record) in &self.records {
+            let in_use = record.pending_cleanup.is_some()
+                || record.busy.is_some()
+                || self.fleet.pool_of(name).is_some();
+            if in_use && let Some(last) = &record.last_inventory_entry {
+                // Keep it reachable so that it can be removed, but never select it again.
+                self.fleet
+                    .servers
+                    .entry(name.clone())
+                    .or_insert_with(|| Server {
+                        enabled: false,
+                        ..last.clone()
+                    });
+            }
+        }
+    }
+
+    /// Copies the server records into the fleet, which has a separate map for each of their fields.
+    fn index_server_records(&mut self) {
         let fleet = &mut self.fleet;
-        fleet.servers = servers;
         fleet.generations.clear();
         fleet.machines.clear();
         fleet.pending_cleanups.clear();
@@ -322,72 +397,42 @@ impl Snapshot {
         fleet.previous_pools.clear();
         fleet.tenancies.clear();
         fleet.powered_off.clear();
-        fleet.scopes = self.tokens.values().filter_map(Scope::of).collect();
-        fleet.name = self.inventory.name().map(str::to_owned);
-        let listed = self.inventory.servers.keys().chain(self.vms.keys());
-        let reserved: Vec<_> = listed
-            .filter(|name| self.host_role(name).is_some())
-            .collect();
-        for name in reserved {
-            if let Some(server) = self.fleet.servers.get_mut(name) {
-                server.enabled = false;
-            }
-        }
+
         for (name, record) in &self.records {
+            fleet.generations.insert(name.clone(), record.generation);
             if let Some(machine) = &record.machine {
-                self.fleet.machines.insert(name.clone(), machine.clone());
+                fleet.machines.insert(name.clone(), machine.clone());
             }
             if let Some(cleanup) = &record.pending_cleanup {
-                self.fleet
-                    .pending_cleanups
-                    .insert(name.clone(), cleanup.clone());
-            }
-            if let Some(pool) = &record.previous_pool {
-                self.fleet.previous_pools.insert(name.clone(), pool.clone());
-            }
-            if let Some(tenancy) = &record.tenancy {
-                self.fleet.tenancies.insert(name.clone(), tenancy.clone());
-            }
-            if let Some(off) = record.powered_off {
-                self.fleet.powered_off.insert(name.clone(), off);
+                fleet.pending_cleanups.insert(name.clone(), cleanup.clone());
             }
             if let Some(run) = record.busy {
-                self.fleet.busy.insert(name.clone(), run);
+                fleet.busy.insert(name.clone(), run);
             }
             if let Some(since) = record.updates_due {
-                self.fleet.updates_due.insert(name.clone(), since);
+                fleet.updates_due.insert(name.clone(), since);
             }
             if record.update_failed {
-                self.fleet.failed_updates.insert(name.clone());
+                fleet.failed_updates.insert(name.clone());
             }
             if let Some(released_at) = record.released_at {
-                self.fleet.released_at.insert(name.clone(), released_at);
+                fleet.released_at.insert(name.clone(), released_at);
             }
-            self.fleet
-                .generations
-                .insert(name.clone(), record.generation);
-            let in_use = record.pending_cleanup.is_some()
-                || record.busy.is_some()
-                || self.fleet.pool_of(name).is_some();
-            if let (true, Some(last)) = (in_use, &record.last_inventory_entry) {
-                // Keep it reachable so that it can be removed, but never select it again.
-                let disabled_entry = || pooldeck_model::Server {
-                    enabled: false,
-                    ..last.clone()
-                };
-                self.fleet
-                    .servers
-                    .entry(name.clone())
-                    .or_insert_with(disabled_entry);
+            if let Some(pool) = &record.previous_pool {
+                fleet.previous_pools.insert(name.clone(), pool.clone());
+            }
+            if let Some(tenancy) = &record.tenancy {
+                fleet.tenancies.insert(name.clone(), tenancy.clone());
+            }
+            if let Some(off) = record.powered_off {
+                fleet.powered_off.insert(name.clone(), off);
             }
         }
-        self.fleet.find_duplicates();
-        self.find_idle_runs();
     }
 
     /// Yields the ready VMs as servers. An inventory host with the same name takes precedence,
     /// because it may be disabled.
-    fn vm_servers(&self) -> impl Iterator<Item = pooldeck_model::Server> {
+    fn vm_servers(&self) -> impl Iterator<Item = Server> {
         self.vms
             .values()
             .filter(|vm| vm.phase == VmPhase::Ready)
@@ -405,15 +450,16 @@ impl Snapshot {
                 && self
                     .records
                     .get(name)
-                    .is_some_and(|it| it.machine == host.machine)
+                    .is_some_and(|record| record.machine == host.machine)
         });
         if runs_captain || self.inventory.captain_host.as_ref() == Some(name) {
             return Some(HostRole::Captain);
         }
-        self.failover
-            .member_hosts
-            .contains(name)
-            .then_some(HostRole::Store)
+
+        if self.failover.member_hosts.contains(name) {
+            return Some(HostRole::Store);
+        }
+        None
     }
 
     /// Returns whether the run's pool is currently protected.
@@ -426,17 +472,19 @@ impl Snapshot {
     /// Returns whether the server is a ready VM or is enabled in the current inventory, and is not
     /// the captain's own host.
     pub fn is_enabled(&self, server: &ServerName) -> bool {
-        let enabled = |servers: &BTreeMap<ServerName, pooldeck_model::Server>| {
-            servers.get(server).is_some_and(|entry| entry.enabled)
-        };
-        (enabled(&self.inventory.servers) || self.vms.contains_key(server))
-            && enabled(&self.fleet.servers)
+        let listed = self.inventory.servers.get(server);
+        let is_offered = listed.is_some_and(|entry| entry.enabled) || self.vms.contains_key(server);
+
+        // The fleet omits VMs that are not ready, and disables pooldeck's own hosts.
+        let in_fleet = self.fleet.servers.get(server);
+        is_offered && in_fleet.is_some_and(|entry| entry.enabled)
     }
 
     /// Returns the pool's latest open run. Any earlier one is paused.
     pub fn open_run_of(&self, pool: &PoolName) -> Option<&Run> {
-        let mut runs = self.runs.values();
-        runs.rfind(|run| run.is_open() && run.plan().request.pool() == Some(pool))
+        self.runs
+            .values()
+            .rfind(|run| run.is_open() && run.plan().request.pool() == Some(pool))
     }
 
     /// Like [`Self::open_run_of`], but ignores a run that needs an operator, which may take weeks.
@@ -446,14 +494,19 @@ impl Snapshot {
 
     /// Returns the open run that has passed `run`. It must end before `run` can continue.
     pub fn passing_run(&self, run: &Run) -> Option<&Run> {
-        let mut later = self.runs.range(run.id()..).skip(1).map(|(_, later)| later);
-        later.find(|later| later.is_open() && later.plan().shares_pool_with(run.plan()))
+        self.runs
+            .range(run.id()..)
+            .skip(1)
+            .map(|(_, later)| later)
+            .find(|later| later.is_open() && later.plan().shares_pool_with(run.plan()))
     }
 
     /// Returns the pool's runs in which a step has reported a result, newest first.
     pub fn runs_with_results<'a>(&'a self, pool: &'a PoolName) -> impl Iterator<Item = &'a Run> {
-        let runs = self.runs.values().rev();
-        runs.filter(move |run| !run.results.is_empty() && run.plan().request.pool() == Some(pool))
+        self.runs
+            .values()
+            .rev()
+            .filter(move |run| !run.results.is_empty() && run.plan().request.pool() == Some(pool))
     }
 
     /// Returns the workloads that have not recovered from the pool's runs, newest run first.
@@ -461,10 +514,14 @@ impl Snapshot {
         let mut found: Vec<Disruption> = Vec::new();
         for run in self.runs_with_results(pool) {
             for workload in run.unavailable_workloads() {
-                let mut listed = found.iter();
-                if listed.all(|other| other.workload.workload != workload.workload) {
-                    let run = run.id();
-                    found.push(Disruption { run, workload });
+                let is_listed = found
+                    .iter()
+                    .any(|other| other.workload.workload == workload.workload);
+                if !is_listed {
+                    found.push(Disruption {
+                        run: run.id(),
+                        workload,
+                    });
                 }
             }
         }
@@ -524,6 +581,7 @@ impl Snapshot {
         // Read the revision first, so that the next refresh picks up a concurrent commit.
         let revision = store.revision()?;
         let durable = store.list("")?;
+
         if store.fleet() != self.fleet.id {
             // Recovery replaced the store's contents, so revisions are not comparable.
             let observed = std::mem::take(&mut self.observed);
@@ -531,6 +589,7 @@ impl Snapshot {
             self.observed = observed;
             return Ok(());
         }
+
         self.apply_listing(&durable, revision)
     }
 
@@ -544,8 +603,10 @@ impl Snapshot {
         durable: &BTreeMap<String, Versioned>,
         revision: Revision,
     ) -> Result<(), StoreError> {
-        let known = self.revisions.keys();
-        let deleted = known.filter(|name| !durable.contains_key(*name));
+        let deleted = self
+            .revisions
+            .keys()
+            .filter(|name| !durable.contains_key(*name));
         // Key order puts a run's record before its events.
         let written = durable
             .iter()
@@ -554,18 +615,24 @@ impl Snapshot {
             .chain(written.map(|(name, _)| name))
             .cloned()
             .collect();
-        let result = changed.iter().try_for_each(|name| {
-            let entry = durable.get(name);
-            self.apply_record(
-                name,
-                entry.map(|entry| &*entry.value),
-                entry.map_or(revision, |entry| entry.revision),
-            )
-            .inspect_err(|_| _ = self.revisions.remove(name))
-        });
+
+        let mut result = Ok(());
+        for name in &changed {
+            result = match durable.get(name) {
+                Some(entry) => self.apply_record(name, Some(&entry.value), entry.revision),
+                None => self.apply_record(name, None, revision),
+            };
+            if result.is_err() {
+                // Without a revision, the record counts as changed again in the next call.
+                self.revisions.remove(name);
+                break;
+            }
+        }
+
         // Also after an error, because the next call skips the records that were applied.
         self.update_fleet(changed.iter());
         result?;
+
         self.revision = revision;
         Ok(())
     }
@@ -577,6 +644,8 @@ impl Commit {
     pub fn check_decodable(&self, store: &dyn Store) -> Result<(), StoreError> {
         for (key, text) in &self.writes {
             let Some(text) = text else { continue };
+
+            // A snapshot tolerates undecodable runs and commands, so those are decoded directly.
             let decoded = match RecordKind::of(key) {
                 Some((RecordKind::Run, rest)) if rest.contains('/') => {
                     decode::<Event>(key, text).map(drop)
@@ -592,6 +661,15 @@ impl Commit {
         }
         Ok(())
     }
+}
+
+/// Returns whether [`Snapshot::rebuild_fleet`] must run after a change to the key `name`.
+fn affects_fleet(name: &str) -> bool {
+    name == key::INVENTORY
+        || name == key::FAILOVER
+        || [key::SERVERS, key::POOLS, key::VMS, key::TOKENS]
+            .iter()
+            .any(|prefix| name.starts_with(prefix))
 }
 
 /// Reads the raw cache entries that [`Snapshot::apply_cache_entry`] decodes.
@@ -615,6 +693,7 @@ fn decode_optional<T: DeserializeOwned>(
     text.map(|text| decode(key, text)).transpose()
 }
 
+/// Inserts `value`, or removes the key if it is `None`.
 fn set<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: Option<V>) {
     match value {
         Some(value) => drop(map.insert(key, value)),
@@ -655,11 +734,13 @@ impl SnapshotReader {
             snapshot: Snapshot::empty(store),
             cache: BTreeMap::new(),
         };
+
         let durable = thread::scope(|scope| {
             let durable = scope.spawn(|| Snapshot::read_durable(store));
             reader.refresh_cache(store)?;
             durable.join().unwrap_or_else(|panic| resume_unwind(panic))
         })?;
+
         reader.snapshot = Snapshot {
             observed: reader.snapshot.observed,
             captain: reader.snapshot.captain,
@@ -681,8 +762,10 @@ impl SnapshotReader {
         &self.snapshot
     }
 
+    /// Applies the cache entries that were deleted or changed since the previous call.
     fn refresh_cache(&mut self, store: &dyn Store) -> Result<(), StoreError> {
         let cache = status_entries(store)?;
+
         for name in self.cache.keys().filter(|name| !cache.contains_key(*name)) {
             self.snapshot.load_cache_entry(name, None);
         }
@@ -691,6 +774,7 @@ impl SnapshotReader {
                 self.snapshot.load_cache_entry(name, Some(text));
             }
         }
+
         self.cache = cache;
         Ok(())
     }
@@ -700,9 +784,10 @@ impl SnapshotReader {
 mod tests {
     use std::time::Duration;
 
+    use pooldeck_model::{BootId, FleetId};
+
     use super::*;
     use crate::store::{host::BootTime, memory::MemoryStore};
-    use pooldeck_model::{BootId, FleetId};
 
     fn store() -> MemoryStore {
         let clock = std::sync::Arc::new(|| BootTime {

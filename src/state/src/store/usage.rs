@@ -36,6 +36,7 @@ pub fn read_all(store: &dyn Store) -> Result<BTreeMap<UsageScope, UsageHistory>,
     store.read_cache(PREFIX).map(decode)
 }
 
+/// Groups cache entries into one history for each scope.
 fn decode(entries: BTreeMap<String, String>) -> BTreeMap<UsageScope, UsageHistory> {
     let mut histories = BTreeMap::<_, UsageHistory>::new();
     for (key, value) in entries {
@@ -48,6 +49,7 @@ fn decode(entries: BTreeMap<String, String>) -> BTreeMap<UsageScope, UsageHistor
     histories
 }
 
+/// Splits `usage/SCOPE/RANGE`.
 fn parse_key(key: &str) -> Option<(UsageScope, HistoryRange)> {
     let (scope, range) = key.strip_prefix(PREFIX)?.rsplit_once('/')?;
     UsageScope::parse(scope).zip(HistoryRange::from_label(range))
