@@ -1,4 +1,8 @@
 //! Builds step graphs. Steps without a dependency between them may run in parallel.
+//!
+//! Most functions take `needs`, the steps that must be verified first, and return the steps on which
+//! the caller's next ones must depend. A step's ID is its index, so the order in which steps are
+//! added is part of the plan and of its ID.
 
 use std::net::IpAddr;
 
@@ -65,6 +69,14 @@ impl StepBuilder {
         &mut self.steps[step.0 as usize].policy
     }
 
+    /// Returns the most recently added step with this action.
+    fn latest(&self, action: Action) -> Option<StepId> {
+        self.steps
+            .iter()
+            .rfind(|step| step.action == action)
+            .map(|step| step.id)
+    }
+
     /// Adds a step that starts once `needs` are verified.
     pub fn add(
         &mut self,
@@ -108,17 +120,18 @@ impl StepBuilder {
 /// Returns the steps that create a pool or change its members.
 pub(crate) fn change(change: &MembershipChange<'_>) -> Vec<Step> {
     let mut builder = StepBuilder::default();
-    let pool = change.pool;
-    let mut before_verify = Vec::new();
-    let mut removed = Vec::new();
+
+    // Every removal waits for the joins, so new capacity is available before any is taken away.
     let added = join_servers(&mut builder, change);
+    let mut removed = Vec::new();
     for name in change.lost {
-        removed.push(force_remove(&mut builder, pool, name, &added));
+        removed.push(force_remove(&mut builder, change.pool, name, &added));
     }
-    before_verify.extend(&added);
     removed.extend(remove_workers(&mut builder, change, &added));
-    before_verify.extend(&removed);
-    verify_pool(&mut builder, change, &before_verify);
+    verify_pool(&mut builder, change, &[added, removed].concat());
+
+    // A server whose removal fails stays in the pool, unless it is too late for that. A gate belongs
+    // to the whole pool, and keeps its own policy.
     for step in &mut builder.steps {
         if change.outgoing.contains(&step.target) && !step.is_gate() {
             step.policy.on_failure = OnFailure::RevertServer;
@@ -135,6 +148,7 @@ pub(crate) fn verify_pool(
 ) -> Option<StepId> {
     let mut control_planes = change.pool.with_role(Role::ControlPlane);
     let (name, _) = control_planes.find(|(name, _)| !change.outgoing.contains(name))?;
+
     let env = env::verify(change.pool, change.lost.iter().chain(change.unavailable));
     let verify = builder.add(Action::VerifyPool, name, needs, env);
     builder.policy(verify).scope = StepScope::Pool;
@@ -174,16 +188,21 @@ pub(crate) fn remove_failed_control_planes(
     change: &MembershipChange<'_>,
     needs: &[StepId],
 ) -> Vec<StepId> {
-    let (pool, voters) = (change.pool, healthy_voters(change));
+    let pool = change.pool;
+    let voters = healthy_voters(change);
+
     let mut needs = needs.to_vec();
     for (index, name) in change.lost.iter().enumerate() {
         if !pool.is_control_plane(name) {
             continue;
         }
+
+        // The lost servers after this one may still be etcd members.
         let mut env = env::leave_etcd(pool, name, &voters, &change.lost[index + 1..]);
         env.insert("POOLDECK_LOST".to_owned(), "1".to_owned());
         let left = builder.add(Action::RemoveEtcdMember, name, &needs, env);
         builder.policy(left).on_failure = OnFailure::RollBack;
+
         let deleted = force_remove(builder, pool, name, &[left]);
         builder.policy(deleted).on_failure = OnFailure::RollBack;
         needs = vec![deleted];
@@ -200,37 +219,40 @@ fn remove_workers(
     change: &MembershipChange<'_>,
     after: &[StepId],
 ) -> Vec<StepId> {
-    let (pool, losses) = (change.pool, change.accepted_losses);
+    let pool = change.pool;
+    let losses = change.accepted_losses;
     let cluster = change.context.observed.pools.get(&pool.name);
-    let is_down = |name: &ServerName| {
-        cluster.is_some_and(|it| it.nodes.get(name.as_str()).is_some_and(|it| !it.ready))
-    };
-    let outgoing = change
+    let (down, mut ready): (Vec<_>, Vec<_>) = change
         .outgoing
         .iter()
-        .filter(|it| !change.lost.contains(it));
-    let (down, mut ready): (Vec<_>, Vec<_>) = outgoing.cloned().partition(is_down);
+        .filter(|name| !change.lost.contains(name))
+        .cloned()
+        .partition(|name| {
+            let node = cluster.and_then(|cluster| cluster.nodes.get(name.as_str()));
+            node.is_some_and(|node| !node.ready)
+        });
+
     let mut released = Vec::new();
     for name in &down {
         released.extend(remove_worker(builder, pool, name, after, losses));
     }
+
     gates::idle_first(change.context, pool, &mut ready);
     let mut start = after.to_vec();
     let gate = gates::gate(builder, pool, &ready, after);
-    start.extend(gate.into_iter().filter(|it| !after.contains(it)));
-    let cordon = |name| builder.add(Action::Cordon, name, &start, env::node(pool, name));
-    let cordons: Vec<_> = ready.iter().map(cordon).collect();
+    start.extend(gate.into_iter().filter(|step| !after.contains(step)));
+    let mut cordons = Vec::new();
+    for name in &ready {
+        cordons.push(builder.add(Action::Cordon, name, &start, env::node(pool, name)));
+    }
+
     let mut previous = None;
     for (name, cordon) in ready.iter().zip(cordons) {
         let drained = evict(builder, pool, &[(name, cordon)], previous, losses);
         released.extend(retire(builder, pool, name, &drained));
-        let deletion = builder
-            .steps
-            .iter()
-            .rfind(|it| it.action == Action::RemoveNode);
-        previous = deletion
-            .filter(|_| pool.patching.has_gates())
-            .map(|it| it.id);
+        if pool.patching.has_gates() {
+            previous = builder.latest(Action::RemoveNode);
+        }
     }
     released
 }
@@ -261,6 +283,7 @@ pub(crate) fn retire(
     name: &ServerName,
     needs: &[StepId],
 ) -> Vec<StepId> {
+    // The kubelet stops first, because it would register a deleted Node again.
     let removed = builder.chain(
         name,
         needs,
@@ -292,19 +315,19 @@ pub(crate) fn destroy(pool: &Pool, drain: bool) -> Vec<Step> {
     } else {
         OnFailure::SkipServer
     });
+
     let mut removed = Vec::new();
-    let names = |role| pool.with_role(role).map(|(name, _)| name);
-    for name in names(Role::Worker) {
+    for (name, _) in pool.with_role(Role::Worker) {
         if drain {
             remove_worker(&mut builder, pool, name, &[], ANY_WORKLOAD);
-            let mut latest = builder.steps.iter().rev();
-            let remove = latest.find(|step| step.action == Action::RemoveNode);
-            removed.extend(remove.map(|step| step.id));
+            removed.extend(builder.latest(Action::RemoveNode));
         } else {
             stop_and_wipe(&mut builder, name, &[]);
         }
     }
-    for name in names(Role::ControlPlane) {
+
+    // The API must stay up until the Nodes of the drained workers are deleted.
+    for (name, _) in pool.with_role(Role::ControlPlane) {
         stop_and_wipe(&mut builder, name, &removed);
     }
     builder.steps
@@ -316,8 +339,9 @@ fn stop_and_wipe(builder: &mut StepBuilder, name: &ServerName, needs: &[StepId])
 }
 
 pub fn control_planes(pool: &Pool) -> Vec<ServerName> {
-    let all = pool.with_role(Role::ControlPlane);
-    all.map(|(name, _)| name.clone()).collect()
+    pool.with_role(Role::ControlPlane)
+        .map(|(name, _)| name.clone())
+        .collect()
 }
 
 /// Returns the steps that clean up a server, deleting its Node if `delete_node` is set. Scripts
@@ -330,20 +354,23 @@ pub(crate) fn clean(
     leave_etcd: Option<Env>,
     identity: &Env,
 ) -> Vec<Step> {
+    let mut actions = Vec::new();
+    if !claimed {
+        actions.push((Action::Claim, Env::new()));
+    }
+    // The member leaves etcd before it stops, or a cluster of two would lose quorum.
+    if let Some(variables) = leave_etcd {
+        actions.push((Action::RemoveEtcdMember, variables));
+    }
+    actions.push((Action::StopKubelet, Env::new()));
+    if delete_node {
+        actions.push((Action::RemoveNode, env::node_name(name)));
+    }
+
     let mut builder = StepBuilder::default();
-    let claim = (!claimed).then(|| (Action::Claim, Env::new()));
-    let stop = (Action::StopKubelet, Env::new());
-    let remove = delete_node.then(|| (Action::RemoveNode, env::node_name(name)));
-    let stopped = builder.chain(
-        name,
-        &[],
-        claim
-            .into_iter()
-            .chain(leave_etcd.map(|it| (Action::RemoveEtcdMember, it)))
-            .chain([stop])
-            .chain(remove),
-    );
+    let stopped = builder.chain(name, &[], actions);
     wipe(&mut builder, name, &stopped);
+
     for step in &mut builder.steps {
         step.env.extend(identity.clone());
     }
@@ -351,122 +378,173 @@ pub(crate) fn clean(
 }
 
 /// Prepares all new servers in parallel and joins them. Returns the steps that verify the nodes.
-///
-/// Control planes join one at a time, because etcd allows only one learner. Lost ones leave etcd
-/// once the first is prepared.
 pub(crate) fn join_servers(
     builder: &mut StepBuilder,
     change: &MembershipChange<'_>,
 ) -> Vec<StepId> {
-    let mut ready = Vec::new();
-    let voters = healthy_voters(change);
-    let mut etcd: Vec<IpAddr> = voters
-        .iter()
-        .map(|it| change.pool.members[it].address)
-        .collect();
-    let mut first_balancer = Vec::new();
-    let mut init = None;
-    let mut network = Vec::new();
-    // Workers wait until etcd membership is stable: a failed election would fail all their joins.
-    let mut gate = Vec::new();
-    for (name, member) in joining(change, Role::ControlPlane) {
-        let prepared = [
-            prepare(builder, change.pool, name, member),
-            first_balancer.clone(),
-        ]
-        .concat();
-        let mut needs = endpoint::load_balancer(builder, change.pool, name, &prepared);
-        if let (Some(vip), []) = (change.pool.endpoint.vip(), &etcd[..]) {
-            endpoint::require_unused(builder, needs[0], vip);
-            first_balancer.clone_from(&needs);
-        }
-        if ready.is_empty() {
-            needs = remove_failed_control_planes(builder, change, &needs);
-        }
-        if !voters.is_empty() {
-            needs.extend(ready.last());
-            let healthy = env::etcd_members(&etcd).into_iter().collect();
-            needs = vec![builder.add(Action::CheckEtcd, name, &needs, healthy)];
-        }
-        needs.extend(ready.last());
-        etcd.push(member.address);
-        let others = if etcd.len() > 1 { &etcd[..] } else { &[] };
-        let (action, env) = match others {
-            [] => (
-                Action::Init,
-                env::init(change.pool, name, member, change.repos),
-            ),
-            _ => (
-                Action::Join,
-                env::join(name, member, others, change.pool, false),
-            ),
-        };
-        let joined = builder.add(action, name, &needs, env);
-        if others.is_empty() && change.pool.cni == Cni::Flannel {
-            network.push(builder.add(Action::Network, name, &[joined], Env::new()));
-        }
-        if let ([], Some(cni)) = (others, change.cni) {
-            network.push(cni.install_cni(builder, change.pool, (name, &[joined])));
-        }
-        let node_ready = builder.add(
-            Action::AwaitReady,
-            name,
-            &[&[joined], &network[..]].concat(),
-            await_env(change, name, member, others),
-        );
-        if others.is_empty() {
-            init = Some(joined);
-            gate = vec![joined];
-        } else {
-            builder.policy(node_ready).undo = UndoRule::CleansUpAfter(joined);
-            gate = vec![node_ready];
-        }
-        ready.push(node_ready);
-    }
-    for (name, member) in joining(change, Role::Worker) {
-        let mut needs = prepare(builder, change.pool, name, member);
-        needs.extend(&gate);
-        let env = env::join(name, member, &[], change.pool, !change.awaits_cni);
-        let join = builder.add(Action::Join, name, &needs, env);
-        let node_ready = builder.add(
-            Action::AwaitReady,
-            name,
-            &[&[join], &network[..]].concat(),
-            await_env(change, name, member, &[]),
-        );
-        // Even a failed join can create the Node. It is deleted after the join is undone, because a
-        // running kubelet registers again within seconds.
-        builder.policy(node_ready).undo = UndoRule::CleansUpAfter(join);
-        ready.push(node_ready);
-    }
+    let control_planes = join_control_planes(builder, change);
+    let workers = join_workers(builder, change, &control_planes);
+    let ready = [&control_planes.ready[..], &workers].concat();
+
     let mut tests = if change.awaits_cni {
         Vec::new()
     } else {
-        let ready = ready.split_at(etcd.len() - voters.len());
-        smoke_tests(builder, change, ready, init.is_some())
+        smoke_tests(builder, change, &control_planes, &workers)
     };
-    // A new pool gets its device plugin later, with its other add-ons.
-    for test in tests.iter_mut().filter(|_| init.is_none()) {
-        let name = builder.steps[test.0 as usize].target.clone();
-        builder.policy(*test).pauses_on_timeout = true;
-        *test = gpus::await_advertised(builder, change.context, change.pool, &name, &[*test])
-            .unwrap_or(*test);
+
+    // In an existing pool, a node's last test is that it advertises its GPUs. A new pool gets its
+    // device plugin later, with its other add-ons.
+    if control_planes.init.is_none() {
+        for test in &mut tests {
+            let name = builder.steps[test.0 as usize].target.clone();
+            builder.policy(*test).pauses_on_timeout = true;
+            if let Some(advertised) =
+                gpus::await_advertised(builder, change.context, change.pool, &name, &[*test])
+            {
+                *test = advertised;
+            }
+        }
     }
-    for step in if change.awaits_cni { &ready } else { &tests } {
+
+    let last_steps = if change.awaits_cni { &ready } else { &tests };
+    for step in last_steps {
         builder
             .policy(*step)
             .on_success
             .push(StateChange::AddMember);
     }
-    if let Some(init) = init {
+
+    if let Some(init) = control_planes.init {
         // Deleting a Node needs the API server, which undoing init removes.
         builder.policy(init).undo = UndoRule::After(ready.clone());
     }
+
     let waits = [ready, tests].concat();
     for step in &waits {
         builder.policy(*step).pauses_on_timeout = true;
     }
     waits
+}
+
+/// The steps of the joining control planes on which later steps depend.
+#[derive(Default)]
+struct ControlPlaneSteps {
+    /// `kubeadm init`, if the pool is new.
+    init: Option<StepId>,
+    /// The installation of a new pool's CNI, without which no node becomes Ready.
+    network: Vec<StepId>,
+    /// The wait for each node to be Ready.
+    ready: Vec<StepId>,
+    /// The step after which etcd's membership no longer changes.
+    etcd_stable: Option<StepId>,
+}
+
+/// Adds the steps that prepare and join the new control planes. In a new pool, the first one
+/// creates the cluster.
+///
+/// Control planes join one at a time, because etcd allows only one learner. Lost ones leave etcd
+/// once the first is prepared.
+fn join_control_planes(
+    builder: &mut StepBuilder,
+    change: &MembershipChange<'_>,
+) -> ControlPlaneSteps {
+    let pool = change.pool;
+    let voters = healthy_voters(change);
+    let mut etcd: Vec<IpAddr> = voters
+        .iter()
+        .map(|name| pool.members[name].address)
+        .collect();
+    let mut first_balancer = Vec::new();
+    let mut steps = ControlPlaneSteps::default();
+
+    for (name, member) in joining(change, Role::ControlPlane) {
+        let creates_cluster = etcd.is_empty();
+
+        // The first load balancer checks that no host answers on the virtual IP, so the others must
+        // not start before it.
+        let mut prepared = prepare(builder, pool, name, member);
+        prepared.extend(&first_balancer);
+        let mut needs = endpoint::load_balancer(builder, pool, name, &prepared);
+        if creates_cluster && let Some(vip) = pool.endpoint.vip() {
+            endpoint::require_unused(builder, needs[0], vip);
+            first_balancer.clone_from(&needs);
+        }
+
+        // etcd accepts no new member beside one that is down.
+        if steps.ready.is_empty() {
+            needs = remove_failed_control_planes(builder, change, &needs);
+        }
+        if !voters.is_empty() {
+            needs.extend(steps.ready.last());
+            let healthy = env::etcd_members(&etcd).into_iter().collect();
+            needs = vec![builder.add(Action::CheckEtcd, name, &needs, healthy)];
+        }
+        needs.extend(steps.ready.last());
+        etcd.push(member.address);
+
+        if creates_cluster {
+            let variables = env::init(pool, name, member, change.repos);
+            let init = builder.add(Action::Init, name, &needs, variables);
+            steps.init = Some(init);
+            steps.etcd_stable = Some(init);
+            steps.network = install_network(builder, change, name, init);
+
+            let needs = [&[init], &steps.network[..]].concat();
+            let node_ready = await_ready(builder, change, name, &needs, &[]);
+            steps.ready.push(node_ready);
+        } else {
+            let variables = env::join(name, member, &etcd, pool, false);
+            let join = builder.add(Action::Join, name, &needs, variables);
+
+            let needs = [&[join], &steps.network[..]].concat();
+            let node_ready = await_ready(builder, change, name, &needs, &etcd);
+            builder.policy(node_ready).undo = UndoRule::CleansUpAfter(join);
+            steps.etcd_stable = Some(node_ready);
+            steps.ready.push(node_ready);
+        }
+    }
+    steps
+}
+
+/// Adds and returns the steps that install the CNI of a new pool.
+fn install_network(
+    builder: &mut StepBuilder,
+    change: &MembershipChange<'_>,
+    control_plane: &ServerName,
+    init: StepId,
+) -> Vec<StepId> {
+    let mut steps = Vec::new();
+    if change.pool.cni == Cni::Flannel {
+        steps.push(builder.add(Action::Network, control_plane, &[init], Env::new()));
+    }
+    if let Some(cni) = change.cni {
+        steps.push(cni.install_cni(builder, change.pool, control_plane, &[init]));
+    }
+    steps
+}
+
+/// Adds the steps that prepare and join the new workers. Returns the wait for each to be Ready.
+fn join_workers(
+    builder: &mut StepBuilder,
+    change: &MembershipChange<'_>,
+    control_planes: &ControlPlaneSteps,
+) -> Vec<StepId> {
+    let mut ready = Vec::new();
+    for (name, member) in joining(change, Role::Worker) {
+        let mut needs = prepare(builder, change.pool, name, member);
+        // Workers wait until etcd membership is stable: a failed election would fail all their joins.
+        needs.extend(control_planes.etcd_stable);
+        let env = env::join(name, member, &[], change.pool, !change.awaits_cni);
+        let join = builder.add(Action::Join, name, &needs, env);
+
+        let needs = [&[join], &control_planes.network[..]].concat();
+        let node_ready = await_ready(builder, change, name, &needs, &[]);
+        // Even a failed join can create the Node. It is deleted after the join is undone, because a
+        // running kubelet registers again within seconds.
+        builder.policy(node_ready).undo = UndoRule::CleansUpAfter(join);
+        ready.push(node_ready);
+    }
+    ready
 }
 
 /// Adds a smoke test after each of the steps that wait for a node to be Ready.
@@ -477,37 +555,56 @@ pub(crate) fn join_servers(
 fn smoke_tests(
     builder: &mut StepBuilder,
     change: &MembershipChange<'_>,
-    (control_planes, workers): (&[StepId], &[StepId]),
-    is_new_pool: bool,
+    control_planes: &ControlPlaneSteps,
+    workers: &[StepId],
 ) -> Vec<StepId> {
-    let mut add = |ready: StepId, peers: &[StepId]| {
-        let name = builder.steps[ready.0 as usize].target.clone();
-        let others = peers.iter().copied().filter(|peer| *peer != ready);
-        let needs: Vec<_> = [ready].into_iter().chain(others).collect();
-        let variables = env::smoke_test(change.context, change.pool, &name);
-        builder.add(Action::SmokeTest, &name, &needs, variables)
-    };
-    let mut tests: Vec<_> = workers.iter().map(|it| add(*it, &[])).collect();
-    let dns_nodes = (change.pool.with_role(Role::ControlPlane))
+    let mut tests = Vec::new();
+    for ready in workers {
+        tests.push(smoke_test(builder, change, *ready, &[]));
+    }
+
+    let dns_nodes = change
+        .pool
+        .with_role(Role::ControlPlane)
         .filter(|(name, _)| env::admits_dns(change.context, name));
     let mut peers = Vec::new();
     if dns_nodes.count() < 2 {
         peers.extend(&tests);
     }
-    if is_new_pool {
-        peers.extend(control_planes);
+    if control_planes.init.is_some() {
+        peers.extend(&control_planes.ready);
     }
-    tests.extend(control_planes.iter().map(|it| add(*it, &peers)));
+
+    for ready in &control_planes.ready {
+        tests.push(smoke_test(builder, change, *ready, &peers));
+    }
     tests
 }
 
+/// Adds the smoke test of the node that `ready` waits for, after that step and `peers`.
+fn smoke_test(
+    builder: &mut StepBuilder,
+    change: &MembershipChange<'_>,
+    ready: StepId,
+    peers: &[StepId],
+) -> StepId {
+    let name = builder.steps[ready.0 as usize].target.clone();
+    let mut needs = vec![ready];
+    needs.extend(peers.iter().filter(|peer| **peer != ready));
+    let variables = env::smoke_test(change.context, change.pool, &name);
+    builder.add(Action::SmokeTest, &name, &needs, variables)
+}
+
+/// Returns the incoming servers that have this role.
 fn joining<'a>(
     change: &MembershipChange<'a>,
     role: Role,
 ) -> impl Iterator<Item = (&'a ServerName, &'a Member)> + use<'a> {
     let members = &change.pool.members;
-    let all = change.incoming.iter();
-    all.filter_map(|name| Some((name, members.get(name)?)))
+    change
+        .incoming
+        .iter()
+        .filter_map(|name| Some((name, members.get(name)?)))
         .filter(move |(_, member)| member.role == role)
 }
 
@@ -520,24 +617,30 @@ pub(crate) fn prepare(
 ) -> Vec<StepId> {
     let claim = builder.add(Action::Claim, name, &[], Env::new());
     builder.policy(claim).on_undo.push(StateChange::Release);
-    let steps = [
+
+    let mut steps = vec![
         (Action::Preflight, Env::new()),
         (Action::Prepare, env::prepare(pool, member)),
     ];
-    let addons = (pool.node_requirements() != NodeRequirements::default())
-        .then(|| (Action::PrepareAddons, addons::steps::node_env(pool, name)));
-    builder.chain(name, &[claim], steps.into_iter().chain(addons))
+    if pool.node_requirements() != NodeRequirements::default() {
+        steps.push((Action::PrepareAddons, addons::steps::node_env(pool, name)));
+    }
+    builder.chain(name, &[claim], steps)
 }
 
-fn await_env(
+/// Adds the wait for a joining node to be Ready. `etcd` lists the etcd members after the join, and is
+/// empty for a worker and for the first control plane.
+fn await_ready(
+    builder: &mut StepBuilder,
     change: &MembershipChange<'_>,
     name: &ServerName,
-    member: &Member,
+    needs: &[StepId],
     etcd: &[IpAddr],
-) -> Env {
-    let mut env = env::await_ready(change.context, change.pool, name, member);
-    env.extend(env::etcd_members(etcd));
-    env
+) -> StepId {
+    let member = &change.pool.members[name];
+    let mut variables = env::await_ready(change.context, change.pool, name, member);
+    variables.extend(env::etcd_members(etcd));
+    builder.add(Action::AwaitReady, name, needs, variables)
 }
 
 /// Adds a cordon and a drain of a single node, behind the plan's first gate or the pool's own.
@@ -554,6 +657,7 @@ pub(crate) fn drain(
         let gate = gates::gate(builder, pool, std::slice::from_ref(name), &needs);
         needs.extend(gate);
     }
+
     let cordon = builder.add(Action::Cordon, name, &needs, env::node(pool, name));
     evict(builder, pool, &[(name, cordon)], None, accepted_losses)[0]
 }
@@ -569,22 +673,28 @@ fn evict(
     previous: Option<StepId>,
     accepted_losses: &str,
 ) -> Vec<StepId> {
-    let wait = |&(name, cordon): &_| gates::await_pods(builder, pool, name, cordon);
-    let waits: Vec<_> = batch.iter().map(wait).collect();
-    let (settings, mut gate) = (&pool.patching, Vec::new());
-    if previous.is_some() || !settings.wait_for.is_empty() && !settings.gates.is_empty() {
-        let names: Vec<_> = batch.iter().map(|it| it.0.clone()).collect();
+    let mut waits = Vec::new();
+    for &(name, cordon) in batch {
+        waits.push(gates::await_pods(builder, pool, name, cordon));
+    }
+
+    let gates_may_close = !pool.patching.wait_for.is_empty() && !pool.patching.gates.is_empty();
+    let mut gate = Vec::new();
+    if previous.is_some() || gates_may_close {
+        let names: Vec<_> = batch.iter().map(|&(name, _)| name.clone()).collect();
         let needs: Vec<_> = waits.iter().copied().chain(previous).collect();
         gate = gates::gate(builder, pool, &names, &needs);
     }
-    let drain = |(&(name, cordon), wait): (&_, StepId)| {
+
+    let mut drains = Vec::new();
+    for (&(name, cordon), wait) in batch.iter().zip(waits) {
         // The cordon is repeated after an external uncordon, and the drain must wait for that.
         let mut needs = [&[cordon, wait], &gate[..]].concat();
         needs.dedup();
         let variables = env::drain(pool, name, DRAIN_SECONDS, accepted_losses);
-        builder.add(Action::Drain, name, &needs, variables)
-    };
-    batch.iter().zip(waits).map(drain).collect()
+        drains.push(builder.add(Action::Drain, name, &needs, variables));
+    }
+    drains
 }
 
 /// Adds a rolling operation after `needs`: each server is cordoned, drained, changed by the steps that
@@ -605,12 +715,13 @@ pub(crate) fn roll(
     let mut previous_batch = needs.to_vec();
     for batch in batches.iter().filter(|batch| !batch.is_empty()) {
         let start = gates::gate(builder, pool, batch, &previous_batch);
-        let cordon = |name| {
+        let mut cordons = Vec::new();
+        for name in batch {
             let variables = env::exclusive_cordon(pool, name);
-            (name, builder.add(Action::Cordon, name, &start, variables))
-        };
-        let cordons: Vec<_> = batch.iter().map(cordon).collect();
+            cordons.push((name, builder.add(Action::Cordon, name, &start, variables)));
+        }
         let drains = evict(builder, pool, &cordons, None, accepted_losses);
+
         // Without another node for CoreDNS, the test can pass only after the uncordon.
         let tests_first = node_test::has_dns_without(context, pool, batch);
         let mut finished = Vec::new();
@@ -622,6 +733,7 @@ pub(crate) fn roll(
                 // The drain is repeated after an external uncordon, and every step must wait for that.
                 needs = vec![drained, step];
             }
+
             if tests_first {
                 let test =
                     node_test::add(builder, context, pool, (Action::RetestNode, name), &needs);
@@ -648,14 +760,18 @@ pub(crate) fn roll_in_place(
     needs: &[StepId],
     work: impl Fn(&ServerName) -> Vec<(Action, Env)>,
 ) -> Vec<StepId> {
-    batches.iter().fold(needs.to_vec(), |needs, batch| {
-        let start = gates::gate(builder, pool, batch, &needs);
-        let change = |name| {
+    let mut previous_batch = needs.to_vec();
+    for batch in batches {
+        let start = gates::gate(builder, pool, batch, &previous_batch);
+        let mut tests = Vec::new();
+        for name in batch {
             let changed = builder.chain(name, &start, work(name));
-            node_test::add(builder, context, pool, (Action::VerifyNode, name), &changed)
-        };
-        batch.iter().map(change).collect()
-    })
+            let test = node_test::add(builder, context, pool, (Action::VerifyNode, name), &changed);
+            tests.push(test);
+        }
+        previous_batch = tests;
+    }
+    previous_batch
 }
 
 /// Returns the steps that test the node, remove the cordon set by `run` and end the maintenance.
@@ -666,14 +782,20 @@ pub(crate) fn end_maintenance(
     run: RunId,
 ) -> Vec<Step> {
     let mut builder = StepBuilder::new(OnFailure::RollBack);
+
+    // The test needs a pod network and, while this node is cordoned, CoreDNS on another one.
     let can_test = !context.observed.awaits_cni(pool)
         && node_test::has_dns_without(context, pool, std::slice::from_ref(name));
-    let test = can_test
-        .then(|| node_test::add(&mut builder, context, pool, (Action::RetestNode, name), &[]));
+    let mut needs = Vec::new();
+    if can_test {
+        let test = node_test::add(&mut builder, context, pool, (Action::RetestNode, name), &[]);
+        needs.push(test);
+    }
+
     let step = builder.add(
         Action::Uncordon,
         name,
-        test.as_slice(),
+        &needs,
         env::uncordon(pool, name, run),
     );
     builder

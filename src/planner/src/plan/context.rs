@@ -6,7 +6,7 @@ use ipnet::Ipv4Net;
 use jiff::Timestamp;
 use pooldeck_model::{
     ClusterStatus, ConnectError, Endpoint, Facts, Fleet, NodeStatus, Observed, Pool, PoolName,
-    PreflightFinding, Role, Server, ServerName, ServerState, ServerStatus,
+    PreflightFinding, Role, RunId, Server, ServerName, ServerState,
     error::{Diagnostic, ErrorKind},
     fleet::idle_run::UrgentWork,
     health::PoolHealth,
@@ -15,7 +15,12 @@ use pooldeck_model::{
 
 use super::{
     PlanError, Site,
-    procedures::control_planes::{api_unreachable_hint, options_without_quorum},
+    checks::skip,
+    config::repos::parse_version,
+    procedures::{
+        control_planes::{api_unreachable_hint, options_without_quorum},
+        endpoint, power,
+    },
     sizing::candidates::{self, Survey},
 };
 
@@ -42,26 +47,42 @@ impl<'a> PlanContext<'a> {
         if !pool.repos.node_networks.is_empty() {
             return Ipv4Net::aggregate(&pool.repos.node_networks);
         }
-        let facts = |name: &ServerName| self.facts(name);
-        let enabled = self.fleet.servers.values().filter(|it| it.enabled);
-        let enabled = enabled.filter_map(|it| {
-            Some((
-                &it.name,
-                it.node_address.or_else(|| facts(&it.name)?.ssh_address)?,
-            ))
-        });
-        let members = pool.members.iter().map(|(name, it)| (name, it.address));
-        let subnets = enabled.chain(members).filter_map(|(name, address)| {
-            let IpAddr::V4(address) = address else {
-                return None;
-            };
-            let interfaces = facts(name).into_iter().flat_map(|it| &it.addresses);
-            let subnet = interfaces
-                .filter_map(|it| it.parse::<Ipv4Net>().ok())
-                .find(|it| it.addr() == address);
-            Some(subnet.map_or(Ipv4Net::from(address), |it| it.trunc()))
-        });
-        Ipv4Net::aggregate(&subnets.collect())
+
+        let enabled = self
+            .fleet
+            .servers
+            .values()
+            .filter(|server| server.enabled)
+            .filter_map(|server| {
+                let address = server
+                    .node_address
+                    .or_else(|| self.facts(&server.name)?.ssh_address)?;
+                Some((&server.name, address))
+            });
+        let members = pool
+            .members
+            .iter()
+            .map(|(name, member)| (name, member.address));
+
+        let mut subnets = Vec::new();
+        for (name, address) in enabled.chain(members) {
+            let IpAddr::V4(host) = address else { continue };
+            // If the subnet is unknown, only the address itself is admitted.
+            let subnet = self
+                .facts(name)
+                .and_then(|facts| endpoint::subnet(facts, address));
+            subnets.push(subnet.unwrap_or(Ipv4Net::from(host)));
+        }
+        Ipv4Net::aggregate(&subnets)
+    }
+
+    /// Returns a member's Node as it was last observed, even if the API is now unreachable.
+    pub(super) fn node(&self, pool: &Pool, name: &ServerName) -> Option<&'a NodeStatus> {
+        self.observed
+            .pools
+            .get(&pool.name)?
+            .nodes
+            .get(name.as_str())
     }
 
     /// Returns the result of the server's last successful probe.
@@ -86,22 +107,32 @@ impl<'a> PlanContext<'a> {
             .released_at
             .get(name)
             .copied()
-            .filter(|it| *it <= self.now);
-        let report = status.packages.as_ref().filter(|it| it.has_updates());
+            .filter(|at| *at <= self.now);
+
+        let report = status
+            .packages
+            .as_ref()
+            .filter(|report| report.has_updates());
         let is_current =
-            released <= status.facts_at && report.is_none_or(|it| released <= Some(it.at));
-        status.needs_patching().filter(|_| is_current)
+            released <= status.facts_at && report.is_none_or(|report| released <= Some(report.at));
+        if !is_current {
+            return None;
+        }
+        status.needs_patching()
     }
 
     /// Returns whether the server is enabled, reachable, not in maintenance, and not joining or leaving
     /// in an idle run.
     pub fn can_change(&self, name: &ServerName) -> bool {
-        self.fleet.servers.get(name).is_some_and(|it| it.enabled)
+        self.fleet
+            .servers
+            .get(name)
+            .is_some_and(|server| server.enabled)
             && self
                 .observed
                 .servers
                 .get(name)
-                .is_some_and(|it| it.error.is_none())
+                .is_some_and(|status| status.error.is_none())
             && !self.fleet.maintenance_windows.contains_key(name)
             && self.fleet.moved_by(name).is_none()
     }
@@ -131,64 +162,55 @@ impl<'a> PlanContext<'a> {
             PlanError::new(ErrorKind::NotFound, message, "run `pooldeck pool list`")
         })?;
         if fleet.is_shut_down(pool) {
-            return Err(super::procedures::power::shut_down_error(pool).into());
+            return Err(power::shut_down_error(pool).into());
         }
-        let conflict = |run, state: &str, action: &str| {
-            Err(PlanError::new(
-                ErrorKind::Conflict,
-                format!("run {run} is {state} on pool \"{name}\""),
-                format!(
-                    "{action} (`pooldeck run show {run}`) or cancel it (`pooldeck run cancel {run}`)"
-                ),
-            ))
-        };
+
         let mut reserved = pool
             .members
             .keys()
             .filter_map(|member| fleet.busy.get(member));
         if let Some(run) = reserved.find(|run| !fleet.idle_runs.contains_key(*run)) {
-            return conflict(*run, "in progress", "wait for it");
+            return Err(run_conflict(name, *run, "in progress", "wait for it"));
         }
+
+        // An idle run blocks all ordinary work, and urgent work beyond what it admits.
         let blocking = fleet
             .idle_runs_of(name)
             .filter(|(_, run)| work.is_none_or(|work| run.admits < work));
         match blocking.last() {
-            Some((run, _)) => conflict(run, "paused or waiting", "finish it"),
+            Some((run, _)) => Err(run_conflict(name, run, "paused or waiting", "finish it")),
             None => Ok(pool),
         }
     }
 
     /// Returns the observed cluster. Fails if its API is unreachable.
     pub fn cluster(&self, pool: &Pool) -> Result<&'a ClusterStatus, PlanError> {
-        let unreachable = |reason: &str| {
-            let name = &pool.name;
-            let message = format!("the Kubernetes API of pool \"{name}\" is unreachable");
-            let hint = api_unreachable_hint(self.observed, pool, self.now);
-            let error = Diagnostic::new(ErrorKind::Unavailable, message);
-            PlanError::from(error.with_cause(reason).with_hint(hint))
+        let cause = match self.observed.pools.get(&pool.name) {
+            Some(ClusterStatus {
+                error: Some(error), ..
+            }) => error.as_str(),
+            Some(status) if status.last_seen.is_some() => return Ok(status),
+            _ => "no response received yet",
         };
-        let Some(status) = self.observed.pools.get(&pool.name) else {
-            return Err(unreachable("no response received yet"));
-        };
-        match (&status.error, status.last_seen) {
-            (Some(error), _) => Err(unreachable(error)),
-            (None, None) => Err(unreachable("no response received yet")),
-            (None, Some(_)) => Ok(status),
-        }
+
+        let name = &pool.name;
+        let message = format!("the Kubernetes API of pool \"{name}\" is unreachable");
+        let hint = api_unreachable_hint(self.observed, pool, self.now);
+        let error = Diagnostic::new(ErrorKind::Unavailable, message);
+        Err(error.with_cause(cause).with_hint(hint).into())
     }
 
     /// Fails unless the API answers and a majority of the control planes is Ready.
     pub fn require_quorum(&self, pool: &Pool) -> Result<(), PlanError> {
         let (ready, total) = self.healthy(pool);
-        let registered = |cluster: &ClusterStatus| {
-            let names = pool.with_role(Role::ControlPlane);
-            names
-                .filter(|(name, _)| cluster.nodes.contains_key(name.as_str()))
-                .count()
-        };
+        // A control plane without a Node, as a cancelled restore leaves, is not an etcd member.
+        let registered = pool
+            .with_role(Role::ControlPlane)
+            .filter(|(name, _)| self.node(pool, name).is_some())
+            .count();
+
         let (cause, hint) = match self.cluster(pool) {
-            // A control plane without a Node, as a cancelled restore leaves, is not an etcd member.
-            Ok(cluster) if usize::from(ready) > registered(cluster) / 2 => return Ok(()),
+            Ok(_) if usize::from(ready) > registered / 2 => return Ok(()),
             Ok(_) => (
                 format!("only {ready} of {total} control planes are Ready"),
                 options_without_quorum(pool),
@@ -198,6 +220,7 @@ impl<'a> PlanContext<'a> {
                 api_unreachable_hint(self.observed, pool, self.now),
             ),
         };
+
         let message = format!(
             "cannot change the control planes of pool \"{}\" without etcd quorum",
             pool.name
@@ -214,6 +237,7 @@ impl<'a> PlanContext<'a> {
                 "pooldeck adds and removes control planes only with stacked etcd",
             ));
         }
+
         if matches!(pool.endpoint, Endpoint::Direct(_)) {
             return Err(PlanError::precondition(
                 format!("pool \"{}\" has no controlPlaneEndpoint", pool.name),
@@ -237,10 +261,11 @@ impl<'a> PlanContext<'a> {
         if pool
             .members
             .get(name)
-            .is_some_and(|it| it.role == Role::Worker)
+            .is_some_and(|member| member.role == Role::Worker)
         {
             return Ok(());
         }
+
         let pool = &pool.name;
         Err(PlanError::cannot(
             verb,
@@ -253,8 +278,11 @@ impl<'a> PlanContext<'a> {
     /// Returns whether a member's Node is missing, or NotReady for a reason other than a pool
     /// without a CNI. Fails if the API is unreachable.
     pub fn is_down(&self, pool: &Pool, name: &ServerName) -> Result<bool, PlanError> {
-        let node = self.cluster(pool)?.nodes.get(name.as_str());
-        Ok(!node.is_some_and(|it| it.ready || it.lacks_cni && self.observed.awaits_cni(pool)))
+        let Some(node) = self.cluster(pool)?.nodes.get(name.as_str()) else {
+            return Ok(true);
+        };
+        let is_up = node.ready || (node.lacks_cni && self.observed.awaits_cni(pool));
+        Ok(!is_up)
     }
 
     /// Returns the members, other than `outgoing`, that are in maintenance or lost, or that an idle run
@@ -274,20 +302,10 @@ impl<'a> PlanContext<'a> {
 
     /// Returns the number of control planes as `(Ready, total)`.
     pub fn healthy(&self, pool: &Pool) -> (u8, u8) {
-        let nodes = self
-            .observed
-            .pools
-            .get(&pool.name)
-            .map(|status| &status.nodes);
-        let ready = |name: &ServerName| {
-            nodes
-                .and_then(|nodes| nodes.get(name.as_str()))
-                .is_some_and(NodeStatus::is_kubelet_up)
-        };
         let all = pool.with_role(Role::ControlPlane).count();
         let healthy = pool
             .with_role(Role::ControlPlane)
-            .filter(|(name, _)| ready(name))
+            .filter(|(name, _)| self.node(pool, name).is_some_and(NodeStatus::is_kubelet_up))
             .count();
         let number = |n: usize| u8::try_from(n).unwrap_or(u8::MAX);
         (number(healthy), number(all))
@@ -295,29 +313,38 @@ impl<'a> PlanContext<'a> {
 
     /// Fails with the reason if a named server is not a candidate.
     pub fn require_spare(&self, survey: &Survey<'_>, name: &ServerName) -> Result<(), PlanError> {
-        if survey.candidates.iter().any(|it| it.name() == name) {
+        if survey.candidates.iter().any(|spare| spare.name() == name) {
             return Ok(());
         }
+
         let server = self.server(name)?;
         let state =
             candidates::classify(self.fleet, self.observed, server, self.now, self.site).err();
         // A spare is missing from the candidates only if this request excludes it.
-        let exclusion = survey.excluded.iter().find(|it| it.server == *name);
-        let state = state.or_else(|| exclusion.map(|it| it.state.clone()));
+        let exclusion = survey
+            .excluded
+            .iter()
+            .find(|exclusion| exclusion.server == *name);
+        let state = state.or_else(|| exclusion.map(|exclusion| exclusion.state.clone()));
+
         let is_fixable = matches!(
             state,
             Some(ServerState::Ineligible(_) | ServerState::InUse(_))
         );
-        let status = self.observed.servers.get(name).filter(|_| is_fixable);
-        let findings = status.into_iter().flat_map(ServerStatus::findings);
-        let mut remedies: Vec<_> = findings
-            .filter(PreflightFinding::is_error)
-            .map(|it| it.remedy)
-            .collect();
-        remedies.dedup();
+        let mut remedies = Vec::new();
+        if is_fixable && let Some(status) = self.observed.servers.get(name) {
+            remedies = status
+                .findings()
+                .into_iter()
+                .filter(PreflightFinding::is_error)
+                .map(|finding| finding.remedy)
+                .collect();
+            remedies.dedup();
+        }
         if remedies.is_empty() {
             remedies.push("choose another server".to_owned());
         }
+
         let reason = state.map_or_else(String::new, |state| state.to_string());
         let hint = self.hint(name, &remedies.join("; "));
         Err(PlanError::cannot("add", name, reason, hint))
@@ -329,7 +356,11 @@ impl<'a> PlanContext<'a> {
         survey: &Survey<'_>,
         name: &ServerName,
     ) -> Result<(), PlanError> {
-        if let Some(exclusion) = survey.excluded.iter().find(|it| it.server == *name) {
+        if let Some(exclusion) = survey
+            .excluded
+            .iter()
+            .find(|exclusion| exclusion.server == *name)
+        {
             let hint = self.hint(name, "choose another server");
             return Err(PlanError::cannot("add", name, &exclusion.state, hint));
         }
@@ -347,6 +378,15 @@ impl<'a> PlanContext<'a> {
     }
 }
 
+/// Returns the error for a pool that has an open run. `action` is the alternative to cancelling it.
+fn run_conflict(pool: &PoolName, run: RunId, state: &str, action: &str) -> PlanError {
+    PlanError::new(
+        ErrorKind::Conflict,
+        format!("run {run} is {state} on pool \"{pool}\""),
+        format!("{action} (`pooldeck run show {run}`) or cancel it (`pooldeck run cancel {run}`)"),
+    )
+}
+
 /// Returns the version that the nodes report, which differs from the record after a manual `kubeadm
 /// upgrade`. Ignores nodes that are leaving, lost or in maintenance, and workers that an upgrade would
 /// skip.
@@ -358,18 +398,21 @@ pub fn current_version(
     pool: &Pool,
     outgoing: &[ServerName],
 ) -> Result<String, PlanError> {
-    let observed = context.observed.pools.get(&pool.name).map(|it| &it.nodes);
     let relevant = pool.members.keys().filter(|name| {
         !outgoing.contains(name)
             && !context.fleet.maintenance_windows.contains_key(*name)
             && !context.observed.is_lost(&pool.name, name)
-            && (pool.is_control_plane(name)
-                || super::checks::skip::obstacle(context, pool, name).is_none())
+            && (pool.is_control_plane(name) || skip::obstacle(context, pool, name).is_none())
     });
-    let nodes = relevant.filter_map(|name| observed?.get(name.as_str()));
+
+    let nodes = relevant.filter_map(|name| context.node(pool, name));
     let versions: BTreeSet<&str> = nodes.map(|node| node.version.as_str()).collect();
-    let mut versions: Vec<_> = versions.into_iter().filter(|it| !it.is_empty()).collect();
-    versions.sort_by_key(|it| super::config::repos::parse_version(it).ok());
+    let mut versions: Vec<_> = versions
+        .into_iter()
+        .filter(|version| !version.is_empty())
+        .collect();
+    versions.sort_by_key(|version| parse_version(version).ok());
+
     match versions[..] {
         [] => Ok(pool.version.clone()),
         [only] => Ok(only.to_owned()),
@@ -388,12 +431,8 @@ pub fn current_version(
 /// Unlike [`current_version`], this works during an unfinished upgrade, which cannot continue until a
 /// failed node is replaced.
 pub fn join_version(context: &PlanContext<'_>, pool: &Pool) -> String {
-    let nodes = context.observed.pools.get(&pool.name).map(|it| &it.nodes);
-    let control_planes = pool.with_role(Role::ControlPlane);
-    control_planes
-        .filter_map(|(name, _)| {
-            super::config::repos::parse_version(&nodes?.get(name.as_str())?.version).ok()
-        })
+    pool.with_role(Role::ControlPlane)
+        .filter_map(|(name, _)| parse_version(&context.node(pool, name)?.version).ok())
         .max()
         .map_or_else(|| pool.version.clone(), |version| format!("v{version}"))
 }

@@ -14,16 +14,18 @@ use crate::plan::{PlanContext, PlanError, PlanSummary, WarningKind, procedures::
 /// Returns the pool that has reserved `address` for its Services.
 pub(crate) fn owner(fleet: &Fleet, address: Ipv4Addr) -> Option<&Pool> {
     let mut pools = fleet.pools.values();
-    pools.find(|pool| reserved(pool).any(|it| it.contains(address)))
+    pools.find(|pool| reserved(pool).any(|range| range.contains(address)))
 }
 
+/// Returns the ranges that other pools must avoid. See [`InstalledAddon::reserved_addresses`].
 fn reserved(pool: &Pool) -> impl Iterator<Item = &AddressRange> {
     let addons = pool.addons.values();
     addons.flat_map(InstalledAddon::reserved_addresses)
 }
 
+/// Returns the ranges that the pool's add-ons are configured with.
 fn ranges(pool: &Pool) -> impl Iterator<Item = &AddressRange> {
-    pool.addons.values().flat_map(|it| &it.addresses)
+    pool.addons.values().flat_map(|addon| &addon.addresses)
 }
 
 /// Checks the addresses of `installations`, which `pool` already includes.
@@ -32,23 +34,23 @@ pub(super) fn check(
     pool: &Pool,
     installations: &[Installation],
 ) -> Result<(), PlanError> {
-    let new = || installations.iter().map(|it| &it.rendered);
+    // Listing the taken addresses visits every server, so it is done only if there is a range.
     let mut taken = None;
-    for range in new().flat_map(|it| &it.record.addresses) {
+    for range in new_ranges(installations) {
         let taken = taken.get_or_insert_with(|| taken_addresses(context, pool));
-        let repeated = ranges(pool).filter(|it| it.overlaps(range)).nth(1);
-        let conflict = taken.iter().find(|(it, _)| it.overlaps(range));
-        let conflict = conflict.map(|(_, user)| user.clone());
-        if let Some(user) = conflict.or(repeated.map(|_| "another range of this pool".to_owned())) {
-            return Err(PlanError::invalid(
-                format!("the addresses {range} overlap with {user}"),
-                "choose unused addresses in the nodes' subnet",
-            ));
+        if let Some((_, user)) = taken.iter().find(|(other, _)| other.overlaps(range)) {
+            return Err(overlap_error(*range, user));
+        }
+        // One of the matches is the range itself.
+        if ranges(pool).filter(|other| other.overlaps(range)).count() > 1 {
+            return Err(overlap_error(*range, "another range of this pool"));
         }
     }
+
     for installation in installations {
         for address in &installation.rendered.fixed_addresses {
-            if ranges(pool).next().is_some() && !ranges(pool).any(|it| it.contains(*address)) {
+            if ranges(pool).next().is_some() && !ranges(pool).any(|range| range.contains(*address))
+            {
                 return Err(PlanError::invalid(
                     format!(
                         "{address} for {} is not one of the pool's load-balancer addresses",
@@ -62,50 +64,71 @@ pub(super) fn check(
     Ok(())
 }
 
+fn new_ranges(installations: &[Installation]) -> impl Iterator<Item = &AddressRange> {
+    installations
+        .iter()
+        .flat_map(|installation| &installation.rendered.record.addresses)
+}
+
+fn overlap_error(range: AddressRange, user: &str) -> PlanError {
+    PlanError::invalid(
+        format!("the addresses {range} overlap with {user}"),
+        "choose unused addresses in the nodes' subnet",
+    )
+}
+
+/// Returns `address` as a range of one, with its user. Returns `None` unless it is an IPv4 address.
+fn taken_by(address: Option<IpAddr>, user: &str) -> Option<(AddressRange, String)> {
+    let IpAddr::V4(address) = address? else {
+        return None;
+    };
+    Some((Ipv4Net::from(address).into(), format!("{user} ({address})")))
+}
+
+/// Parses the address of an interface, such as `10.0.0.5/24`.
+fn interface_address(text: &str) -> Option<IpAddr> {
+    Some(text.parse::<Ipv4Net>().ok()?.addr().into())
+}
+
 /// Returns every known address that the Services of `pool` must not have, with its user.
 fn taken_addresses(context: &PlanContext<'_>, pool: &Pool) -> Vec<(AddressRange, String)> {
     let mut taken = Vec::new();
-    let mut add = |address: Option<IpAddr>, user: &str| {
-        if let Some(IpAddr::V4(address)) = address {
-            taken.push((Ipv4Net::from(address).into(), format!("{user} ({address})")));
-        }
-    };
-    let interface = |text: &String| text.parse::<Ipv4Net>().ok().map(|it| it.addr().into());
-    let others = || {
-        context
-            .fleet
-            .pools
-            .values()
-            .filter(|it| it.name != pool.name)
-    };
-    for pool in others().chain([pool]) {
+    let others = context
+        .fleet
+        .pools
+        .values()
+        .filter(|other| other.name != pool.name);
+
+    for pool in others.clone().chain([pool]) {
         let user = format!("the API endpoint of pool \"{}\"", pool.name);
-        add(pool.api().host.parse().ok(), &user);
+        taken.extend(taken_by(pool.api().host.parse().ok(), &user));
         for (name, member) in &pool.members {
-            add(Some(member.address), name.as_str());
+            taken.extend(taken_by(Some(member.address), name.as_str()));
         }
     }
+
     for (name, server) in &context.fleet.servers {
-        add(server.node_address, name.as_str());
-        add(server.access.host.parse().ok(), name.as_str());
+        taken.extend(taken_by(server.node_address, name.as_str()));
+        taken.extend(taken_by(server.access.host.parse().ok(), name.as_str()));
         // With kube-proxy in IPVS mode, the pool's nodes have its Services' addresses themselves.
         let facts = context.facts(name).into_iter();
-        for address in facts.flat_map(|it| &it.addresses) {
+        for address in facts.flat_map(|facts| &facts.addresses) {
             if !(address.ends_with("/32") && pool.members.contains_key(name)) {
-                add(interface(address), name.as_str());
+                taken.extend(taken_by(interface_address(address), name.as_str()));
             }
         }
     }
+
     for network in &context.site.networks {
-        add(
-            interface(network),
-            "the captain's host or one of its networks",
-        );
+        let user = "the captain's host or one of its networks";
+        taken.extend(taken_by(interface_address(network), user));
     }
-    for other in others() {
+
+    for other in others {
         let user = |range| format!("{range} of pool \"{}\"", other.name);
-        taken.extend(reserved(other).map(|it| (*it, user(it))));
+        taken.extend(reserved(other).map(|range| (*range, user(range))));
     }
+
     for (network, kind) in [(pool.pod_cidr, "pod"), (pool.service_cidr, "service")] {
         taken.push((network.into(), format!("the {kind} CIDR {network}")));
     }
@@ -119,31 +142,35 @@ pub(super) fn describe(
     pool: &Pool,
     installations: &[Installation],
 ) {
-    let new = installations.iter();
-    let new: Vec<_> = new.flat_map(|it| &it.rendered.record.addresses).collect();
+    let new: Vec<_> = new_ranges(installations).collect();
     if new.is_empty() {
         return;
     }
-    let members = pool.members.iter();
-    let subnets: Vec<Ipv4Net> = members
-        .filter_map(|(name, it)| endpoint::subnet(context.facts(name)?, it.address))
+
+    let subnets: Vec<Ipv4Net> = pool
+        .members
+        .iter()
+        .filter_map(|(name, member)| endpoint::subnet(context.facts(name)?, member.address))
         .collect();
     for range in new {
-        let holds = |it: &Ipv4Net| it.contains(&range.first) && it.contains(&range.last);
+        let holds =
+            |subnet: &Ipv4Net| subnet.contains(&range.first) && subnet.contains(&range.last);
         if !subnets.iter().all(holds) {
             summary.unknown.push(format!(
                 "{range} is not in the subnet of every node, so clients may not reach these addresses"
             ));
         }
     }
+
     summary.cautions.push(
         "keep the load-balancer addresses out of DHCP; hosts outside the inventory are not checked"
             .to_owned(),
     );
+
     let cluster = context.observed.pools.get(&pool.name);
-    let observed = cluster.and_then(|it| it.addons.as_ref());
-    for (address, service) in observed.iter().flat_map(|it| &it.service_addresses) {
-        if !ranges(pool).any(|it| it.contains(*address)) {
+    let observed = cluster.and_then(|cluster| cluster.addons.as_ref());
+    for (address, service) in observed.iter().flat_map(|addons| &addons.service_addresses) {
+        if !ranges(pool).any(|range| range.contains(*address)) {
             let message = format!("the address {address} of the Service {service}");
             summary.warn(WarningKind::ServiceLoss, service, message);
         }

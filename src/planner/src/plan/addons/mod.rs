@@ -54,47 +54,75 @@ impl AddonSelection {
                 ),
             ));
         }
+
         let catalog = &context.fleet.addons;
         let mut names: Vec<AddonName> = pool.cni.addon().into_iter().collect();
         if !self.no_default_addons && pool.cni != Cni::None {
-            // A default yields to a chosen add-on or CNI that does the same.
-            let chosen = names.iter().chain(&self.addons);
-            let chosen: Vec<_> = chosen.filter_map(|it| catalog.get(it)).collect();
-            let is_wanted = |name: &&AddonName| {
-                catalog.get(name).is_none_or(|default| {
-                    let mut others = chosen.iter().filter(|it| it.name != default.name);
-                    others.all(|it| it.provides.is_disjoint(&default.provides))
-                })
-            };
-            names.extend(catalog.defaults.iter().filter(is_wanted).cloned());
+            names.extend(self.wanted_defaults(context, pool));
         }
-        let defaults = names.iter().filter(|it| catalog.defaults.contains(it));
+        let defaults = names.iter().filter(|name| catalog.defaults.contains(name));
         let defaults = format::list(defaults, usize::MAX);
         names.extend(self.addons.iter().cloned());
+
+        // The request's settings come last, so that they override the fleet's.
         let mut set = catalog.default_settings.clone();
-        set.retain(|it| it.addon.as_ref().is_some_and(|it| names.contains(it)));
+        set.retain(|assignment| {
+            assignment
+                .addon
+                .as_ref()
+                .is_some_and(|addon| names.contains(addon))
+        });
         set.extend(qualify(&self.set, &self.addons)?);
+
+        // The error may be about a default add-on, which the operator did not name.
         Installations::resolve(context, pool, &names, &set).map_err(|error| {
             let mut error = Diagnostic::from(error);
-            if let Some(hint) = error.hint.as_mut().filter(|_| !defaults.is_empty()) {
+            if !defaults.is_empty()
+                && let Some(hint) = &mut error.hint
+            {
                 *hint = hint!("{}; `--no-default-addons` omits {defaults}", &*hint);
             }
             error.into()
         })
     }
+
+    /// Returns the fleet's default add-ons, without those that share a capability with another add-on
+    /// that the operator chose, or with the CNI.
+    fn wanted_defaults(&self, context: &PlanContext<'_>, pool: &Pool) -> Vec<AddonName> {
+        let catalog = &context.fleet.addons;
+        let cni = pool.cni.addon();
+        let chosen: Vec<_> = cni
+            .iter()
+            .chain(&self.addons)
+            .filter_map(|name| catalog.get(name))
+            .collect();
+
+        let mut wanted = Vec::new();
+        for name in &catalog.defaults {
+            let is_superseded = catalog.get(name).is_some_and(|default| {
+                chosen.iter().any(|other| {
+                    other.name != default.name && !other.provides.is_disjoint(&default.provides)
+                })
+            });
+            if !is_superseded {
+                wanted.push(name.clone());
+            }
+        }
+        wanted
+    }
 }
 
 /// Gives each setting the name of its add-on, which may be omitted if `names` has only one.
 pub fn qualify(set: &[Assignment], names: &[AddonName]) -> Result<Vec<Assignment>, PlanError> {
-    let qualified = set.iter().map(|it| match (&it.addon, names) {
-        (Some(_), _) => Ok(it.clone()),
+    let qualified = set.iter().map(|setting| match (&setting.addon, names) {
+        (Some(_), _) => Ok(setting.clone()),
         (None, [only]) => Ok(Assignment {
             addon: Some(only.clone()),
-            ..it.clone()
+            ..setting.clone()
         }),
         (None, _) => Err(PlanError::invalid(
-            format!("the setting `{}` names no add-on", it.key),
-            format!("write it as ADDON.{it}"),
+            format!("the setting `{}` names no add-on", setting.key),
+            format!("write it as ADDON.{setting}"),
         )),
     });
     qualified.collect()
@@ -102,16 +130,12 @@ pub fn qualify(set: &[Assignment], names: &[AddonName]) -> Result<Vec<Assignment
 
 /// Appends `--set` for each setting.
 pub(crate) fn add_settings(command: CommandLine, set: &[Assignment]) -> CommandLine {
-    let is_plain = |it: char| it.is_ascii_alphanumeric() || "=.,:/_-".contains(it);
-    let words = set.iter().map(ToString::to_string);
-    command.option(
-        "set",
-        words.map(|it| {
-            if it.chars().all(is_plain) {
-                it
-            } else {
-                quoted(&it)
-            }
-        }),
-    )
+    let words = set.iter().map(|setting| {
+        let word = setting.to_string();
+        let is_plain = word
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "=.,:/_-".contains(c));
+        if is_plain { word } else { quoted(&word) }
+    });
+    command.option("set", words)
 }

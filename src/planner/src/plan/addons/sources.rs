@@ -56,59 +56,62 @@ impl Source {
 /// # Errors
 /// If `version` is not the default patch release of a supported minor version, such as `1.37`.
 pub fn of_pool(version: &str) -> Result<Vec<Source>, PlanError> {
-    let (repos, version) = (Repos::default(), parse_version(version)?);
-    let release = repos
-        .releases
-        .of(&version)
-        .filter(|it| it.version == version);
-    release.ok_or_else(|| {
-        PlanError::invalid(
+    let repos = Repos::default();
+    let version = parse_version(version)?;
+    let release = repos.releases.of(&version);
+    if release.is_none_or(|release| release.version != version) {
+        return Err(PlanError::invalid(
             format!("the images of Kubernetes v{version} are not known"),
             "pass a minor version such as 1.37, and compare with `kubeadm config images list`",
-        )
-    })?;
+        ));
+    }
+
     let resolved = ResolvedRepos::of(&repos, &version)?;
-    let own = flannel::images(&repos, FlannelRelease::LATEST)
-        .into_iter()
-        .chain([env::smoke_image(&repos), env::drill_image(&repos)]);
-    let images = (resolved.kubeadm_images().into_iter())
-        .chain(own.map(str::to_owned))
-        .map(|it| (SourceKind::Image, it));
-    let repositories = resolved.repositories().into_iter();
-    let all = repositories
-        .map(|it| (SourceKind::Repository, it))
-        .chain(images);
-    Ok(all
-        .map(|(kind, source)| Source::new("pool", kind, &source))
-        .collect())
+    let mut images = resolved.kubeadm_images();
+    images.extend(flannel::images(&repos, FlannelRelease::LATEST).map(str::to_owned));
+    images.push(env::smoke_image(&repos).to_owned());
+    images.push(env::drill_image(&repos).to_owned());
+
+    let mut sources = Vec::new();
+    for url in resolved.repositories() {
+        sources.push(Source::new("pool", SourceKind::Repository, &url));
+    }
+    for image in images {
+        sources.push(Source::new("pool", SourceKind::Image, &image));
+    }
+    Ok(sources)
 }
 
 /// Returns the files, images and distribution packages of an add-on. A local chart is omitted.
 pub fn of_addon(definition: &AddonDefinition) -> Vec<Source> {
-    let new = |kind, source: &str| Source::new(definition.name.as_str(), kind, source);
-    let manifests = definition.manifests.iter().map(|it| Source {
-        mirror_path: Some(it.mirror_path().to_owned()),
-        sha256: Some(it.sha256.clone()),
-        ..new(SourceKind::Manifest, &it.url)
-    });
-    let charts = definition.helm.iter().map(|it| &it.chart);
-    let charts = charts.filter(|it| !it.is_local()).map(|it| Source {
-        mirror_path: Some(it.mirror_path()),
-        sha256: it.sha256.clone(),
-        ..new(SourceKind::Chart, &it.describe())
-    });
-    let mut sources: Vec<_> = manifests.chain(charts).collect();
-    sources.extend(
-        definition
-            .images
-            .iter()
-            .map(|it| new(SourceKind::Image, it)),
-    );
-    for (kind, packages) in [
-        (SourceKind::DebPackage, &definition.nodes.deb_packages),
-        (SourceKind::RpmPackage, &definition.nodes.rpm_packages),
-    ] {
-        sources.extend(packages.iter().map(|it| new(kind, it)));
+    let name = definition.name.as_str();
+    let mut sources = Vec::new();
+
+    for manifest in &definition.manifests {
+        sources.push(Source {
+            mirror_path: Some(manifest.mirror_path().to_owned()),
+            sha256: Some(manifest.sha256.clone()),
+            ..Source::new(name, SourceKind::Manifest, &manifest.url)
+        });
+    }
+    if let Some(helm) = &definition.helm
+        && !helm.chart.is_local()
+    {
+        sources.push(Source {
+            mirror_path: Some(helm.chart.mirror_path()),
+            sha256: helm.chart.sha256.clone(),
+            ..Source::new(name, SourceKind::Chart, &helm.chart.describe())
+        });
+    }
+
+    for image in &definition.images {
+        sources.push(Source::new(name, SourceKind::Image, image));
+    }
+    for package in &definition.nodes.deb_packages {
+        sources.push(Source::new(name, SourceKind::DebPackage, package));
+    }
+    for package in &definition.nodes.rpm_packages {
+        sources.push(Source::new(name, SourceKind::RpmPackage, package));
     }
     sources
 }

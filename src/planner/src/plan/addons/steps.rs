@@ -31,7 +31,7 @@ pub(crate) fn node_env(pool: &Pool, name: &ServerName) -> Env {
 }
 
 /// Adds a step of the whole pool. Its failure ends the run and undoes nothing, so that it never
-/// costs a new pool.
+/// rolls back a new pool.
 pub(crate) fn pool_step(
     builder: &mut StepBuilder,
     action: Action,
@@ -41,19 +41,21 @@ pub(crate) fn pool_step(
 ) -> StepId {
     let step = builder.add(action, coordinator, needs, env);
     let policy = builder.policy(step);
-    (policy.scope, policy.on_failure) = (StepScope::Pool, OnFailure::Stop);
+    policy.scope = StepScope::Pool;
+    policy.on_failure = OnFailure::Stop;
     step
 }
 
 /// Returns the transfer that gives a step the listed files, if there are any.
 pub(crate) fn downloads(pool: &Pool, files: Vec<Download>) -> Option<Box<Transfer>> {
-    (!files.is_empty()).then(|| {
-        Box::new(Transfer::Download(Downloads {
-            files,
-            mirror: pool.repos.addon_mirror.clone(),
-            ca_certificates: pool.repos.ca_certificates.clone(),
-        }))
-    })
+    if files.is_empty() {
+        return None;
+    }
+    Some(Box::new(Transfer::Download(Downloads {
+        files,
+        mirror: pool.repos.addon_mirror.clone(),
+        ca_certificates: pool.repos.ca_certificates.clone(),
+    })))
 }
 
 impl Installation {
@@ -62,27 +64,36 @@ impl Installation {
         &self,
         builder: &mut StepBuilder,
         pool: &Pool,
-        (control_plane, needs): (&ServerName, &[StepId]),
+        control_plane: &ServerName,
+        needs: &[StepId],
     ) -> StepId {
         let step = builder.add(Action::InstallCni, control_plane, needs, self.install_env());
         builder.policy(step).transfer = downloads(pool, self.files());
         step
     }
 
+    /// Returns the files that the captain uploads for the installation.
     fn files(&self) -> Vec<Download> {
         let manifests = self.definition.manifests.iter().cloned();
-        let helm = self.definition.helm.iter();
-        let helm = helm.flat_map(|it| [Download::Helm, Download::Chart(it.chart.clone())]);
-        manifests.map(Download::Manifest).chain(helm).collect()
+        let mut files: Vec<_> = manifests.map(Download::Manifest).collect();
+        if let Some(helm) = &self.definition.helm {
+            files.extend([Download::Helm, Download::Chart(helm.chart.clone())]);
+        }
+        files
     }
 
     fn install_env(&self) -> Env {
-        let (definition, rendered) = (&self.definition, &self.rendered);
-        let manifests = definition.manifests.iter();
-        let manifests: Vec<_> = manifests
-            .map(|it| format!("{} {}", it.sha256, it.url))
+        let Self {
+            definition,
+            rendered,
+        } = self;
+        let manifests: Vec<_> = definition
+            .manifests
+            .iter()
+            .map(|manifest| format!("{} {}", manifest.sha256, manifest.url))
             .collect();
         let helm = definition.helm.as_ref();
+
         let mut variables = env::env([
             ("ADDON", self.name().to_string()),
             ("ADDON_RECORD", json!(rendered.record).to_string()),
@@ -92,7 +103,7 @@ impl Installation {
             ("CONFIGURE", rendered.configure.clone()),
             (
                 "HELM_NAMESPACE",
-                helm.map(|it| it.namespace.clone()).unwrap_or_default(),
+                helm.map(|helm| helm.namespace.clone()).unwrap_or_default(),
             ),
             ("HELM_VALUES", rendered.values.clone()),
         ]);
@@ -100,15 +111,16 @@ impl Installation {
         variables
     }
 
+    /// Adds the step that waits for the add-on's conditions, and then records it as complete.
     fn await_ready(
         &self,
         builder: &mut StepBuilder,
         coordinator: &ServerName,
         needs: &[StepId],
     ) -> StepId {
-        let conditions = self.rendered.wait.iter().map(|it| {
-            let namespace = it.namespace.as_deref().unwrap_or("default");
-            format!("{namespace} {} {}", it.resource, it.condition)
+        let conditions = self.rendered.wait.iter().map(|wait| {
+            let namespace = wait.namespace.as_deref().unwrap_or("default");
+            format!("{namespace} {} {}", wait.resource, wait.condition)
         });
         let env = env::env([
             ("ADDON", self.name().to_string()),
@@ -116,8 +128,10 @@ impl Installation {
             ("DEADLINE", self.definition.timeout_seconds.to_string()),
             ("CONDITIONS", conditions.collect::<Vec<_>>().join("\n")),
         ]);
+
         let step = pool_step(builder, Action::AwaitAddon, coordinator, needs, env);
         builder.steps[step.0 as usize].timeout_s += u32::from(self.definition.timeout_seconds);
+
         let complete = InstalledAddon {
             complete: true,
             ..self.rendered.record.clone()
@@ -130,13 +144,14 @@ impl Installation {
 
 impl Installations {
     pub fn cni(&self) -> Option<&Installation> {
-        self.0.iter().find(|it| it.is_cni())
+        self.0.iter().find(|addon| addon.is_cni())
     }
 
     /// Returns whether existing nodes must be changed or checked first.
     pub fn affects_nodes(&self) -> bool {
-        self.0.iter().any(|it| {
-            it.definition.nodes != NodeRequirements::default() || it.rendered.nfs_export.is_some()
+        self.0.iter().any(|addon| {
+            addon.definition.nodes != NodeRequirements::default()
+                || addon.rendered.nfs_export.is_some()
         })
     }
 
@@ -144,14 +159,14 @@ impl Installations {
     ///
     /// Nodes that join later do not get it: an outage of the NFS server must not stop auto-heal.
     pub fn export_checks(&self) -> Env {
-        let exports = self.0.iter().flat_map(|it| &it.rendered.nfs_export);
+        let exports = self.0.iter().flat_map(|addon| &addon.rendered.nfs_export);
         env::env([("NFS_EXPORTS", space_separated(exports))])
     }
 
     /// Makes the servers of a new pool test the NFS exports before they join.
     pub fn check_exports(&self, builder: &mut StepBuilder) {
         let steps = builder.steps.iter_mut();
-        for step in steps.filter(|it| it.action == Action::PrepareAddons) {
+        for step in steps.filter(|step| step.action == Action::PrepareAddons) {
             step.env.extend(self.export_checks());
         }
     }
@@ -168,12 +183,16 @@ impl Installations {
         installed: Option<&AddonName>,
     ) {
         let mut needs = needs.to_vec();
-        let (mut starting, mut pending): (Vec<_>, Vec<_>) =
-            self.0.iter().partition(|it| Some(it.name()) == installed);
+        // `starting` are applied but not yet awaited, and `pending` are not yet applied.
+        let (mut starting, mut pending): (Vec<_>, Vec<_>) = self
+            .0
+            .iter()
+            .partition(|addon| Some(addon.name()) == installed);
+
         while !pending.is_empty() || !starting.is_empty() {
-            let next = pending.iter().position(|it| {
+            let next = pending.iter().position(|addon| {
                 let mut unready = starting.iter().chain(&pending);
-                !unready.any(|other| it.requires(other))
+                !unready.any(|other| addon.requires(other))
             });
             let step = if let Some(index) = next {
                 let addon = pending.remove(index);
@@ -183,9 +202,11 @@ impl Installations {
                 builder.policy(step).transfer = downloads(pool, addon.files());
                 step
             } else {
-                let is_required =
-                    |it: &&Installation| pending.iter().any(|other| other.requires(it));
-                let index = starting.iter().position(is_required).unwrap_or(0);
+                // Nothing can be applied, so wait, preferably for an add-on that another requires.
+                let index = starting
+                    .iter()
+                    .position(|addon| pending.iter().any(|other| other.requires(addon)))
+                    .unwrap_or(0);
                 starting
                     .remove(index)
                     .await_ready(builder, coordinator, &needs)

@@ -3,6 +3,8 @@
 //! An unreachable server only causes a warning, because the run can wait for it. An untrusted host
 //! key is an error, because waiting cannot fix it.
 
+use std::collections::BTreeSet;
+
 use pooldeck_model::{ConnectErrorKind, Role, ServerName, ServerStatus};
 
 use crate::plan::{
@@ -15,17 +17,22 @@ pub(crate) fn check_idle_runs<R>(
     context: &PlanContext<'_>,
 ) -> Result<(), PlanError> {
     // A shutdown stops every server.
-    let steps = draft.steps.iter().filter(|_| draft.policy.power.is_none());
-    let mut targets = steps.map(|step| &step.target);
-    match targets.find_map(|name| Some((name, context.fleet.moved_by(name)?))) {
-        Some((name, run)) => Err(PlanError::cannot(
-            "change",
-            name,
-            format!("run {run} is adding or removing it"),
-            format!("resume or cancel that run; see `pooldeck run show {run}`"),
-        )),
-        None => Ok(()),
+    if draft.policy.power.is_some() {
+        return Ok(());
     }
+
+    for step in &draft.steps {
+        let name = &step.target;
+        if let Some(run) = context.fleet.moved_by(name) {
+            return Err(PlanError::cannot(
+                "change",
+                name,
+                format!("run {run} is adding or removing it"),
+                format!("resume or cancel that run; see `pooldeck run show {run}`"),
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Fails if a step must connect to a server whose host key is unknown or has changed.
@@ -34,27 +41,30 @@ pub(crate) fn check_host_keys<R>(
     context: &PlanContext<'_>,
 ) -> Result<(), PlanError> {
     // One server must not keep the others from being shut down or started.
-    let needs_ssh =
-        |step: &&Step| step.action.runs_on() == RunsOn::Target && draft.policy.power.is_none();
-    let untrusted = draft.steps.iter().filter(needs_ssh).find_map(|step| {
-        let status = context.observed.servers.get(&step.target)?;
-        let error = status.error.as_ref()?;
-        let keys = [
-            ConnectErrorKind::HostKeyChanged,
-            ConnectErrorKind::HostKeyUnknown,
-        ];
-        keys.contains(&error.kind).then_some((&step.target, error))
-    });
-    let Some((server, error)) = untrusted else {
+    if draft.policy.power.is_some() {
         return Ok(());
-    };
-    let hint = context.hint(server, "trust its host key first");
-    Err(PlanError::cannot(
-        "change",
-        server,
-        error.kind.label(),
-        hint,
-    ))
+    }
+
+    for step in &draft.steps {
+        let server = &step.target;
+        if step.action.runs_on() == RunsOn::Target
+            && let Some(status) = context.observed.servers.get(server)
+            && let Some(error) = &status.error
+            && matches!(
+                error.kind,
+                ConnectErrorKind::HostKeyChanged | ConnectErrorKind::HostKeyUnknown
+            )
+        {
+            let hint = context.hint(server, "trust its host key first");
+            return Err(PlanError::cannot(
+                "change",
+                server,
+                error.kind.label(),
+                hint,
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Warns about unreachable targets and control planes that are not Ready.
@@ -62,21 +72,25 @@ pub(crate) fn warn_unavailable<R>(draft: &mut Draft<R>, context: &PlanContext<'_
     if draft.policy.power.is_some() {
         return;
     }
-    let needs_ssh = |step: &&Step| {
-        step.action.runs_on() == RunsOn::Target && !context.fleet.is_in_standby(&step.target)
-    };
-    let needs_ssh = draft.steps.iter().filter(needs_ssh);
-    let mut targets: Vec<&ServerName> = needs_ssh.map(|step| &step.target).collect();
-    targets.sort_unstable();
-    targets.dedup();
-    let waits = targets.into_iter().filter_map(|name| {
-        let reason = unreachable_reason(context.observed.servers.get(name))?;
-        Some(format!(
-            "no SSH connection to {name} ({reason}); its steps wait until it is back"
-        ))
-    });
-    draft.summary.unknown.extend(waits);
+
+    // A spare in standby is off on purpose, and the run powers it on.
+    let targets: BTreeSet<&ServerName> = draft
+        .steps
+        .iter()
+        .filter(|step| step.action.runs_on() == RunsOn::Target)
+        .map(|step| &step.target)
+        .filter(|name| !context.fleet.is_in_standby(name))
+        .collect();
+    for name in targets {
+        if let Some(reason) = unreachable_reason(context.observed.servers.get(name)) {
+            draft.summary.unknown.push(format!(
+                "no SSH connection to {name} ({reason}); its steps wait until it is back"
+            ));
+        }
+    }
+
     note_verification(draft, context);
+
     let (healthy, all) = draft.summary.quorum.before;
     let needs_api = |step: &Step| step.action.runs_on() == RunsOn::ControlPlane;
     if healthy < all && draft.steps.iter().any(needs_api) {
@@ -97,11 +111,13 @@ fn note_verification<R>(draft: &mut Draft<R>, context: &PlanContext<'_>) {
         return;
     };
     let Some(pool) = &draft.pool else { return };
+
     let summary = &mut draft.summary;
     for (name, member) in &pool.members {
-        if summary.outgoing.iter().any(|it| it.server == *name) {
+        if summary.outgoing.iter().any(|change| change.server == *name) {
             continue;
         }
+
         let skipped = |state| format!("{name} is {state} and is skipped");
         if context.fleet.maintenance(name, context.now).is_some() {
             summary.notes.push(skipped("in maintenance"));

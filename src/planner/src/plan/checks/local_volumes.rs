@@ -9,12 +9,21 @@ use crate::plan::{Action, Confirmation, Plan, PlanContext, WarningKind, draft::D
 /// How many volumes a `clean` step may delete.
 const CONFIRMED: &str = "POOLDECK_VOLUMES";
 
+/// How many PersistentVolumeClaims the warning names.
+const LISTED_CLAIMS: usize = 3;
+
 /// Warns of the volumes on the servers that the plan cleans, and requires typed confirmation.
 pub(crate) fn confirm_deletion<R>(draft: &mut Draft<R>, context: &PlanContext<'_>) {
-    let (mut total, mut servers, mut claims) = (0, Vec::new(), Vec::new());
-    for step in (draft.steps.iter_mut()).filter(|it| it.action == Action::Clean) {
+    let mut total = 0;
+    let mut servers = Vec::new();
+    let mut claims = Vec::new();
+    for step in draft
+        .steps
+        .iter_mut()
+        .filter(|step| step.action == Action::Clean)
+    {
         let facts = context.facts(&step.target);
-        let Some(volumes) = facts.and_then(|it| it.devices.local_volumes.as_ref()) else {
+        let Some(volumes) = facts.and_then(|facts| facts.devices.local_volumes.as_ref()) else {
             continue;
         };
         step.env
@@ -24,7 +33,8 @@ pub(crate) fn confirm_deletion<R>(draft: &mut Draft<R>, context: &PlanContext<'_
         claims.extend(&volumes.claims);
     }
     let Some(first) = servers.first() else { return };
-    claims.truncate(3);
+
+    claims.truncate(LISTED_CLAIMS);
     let message = format!(
         "the data in {} on {}{} {}",
         format::count(total, "local-path volume"),
@@ -38,6 +48,8 @@ pub(crate) fn confirm_deletion<R>(draft: &mut Draft<R>, context: &PlanContext<'_
     );
     let subject = format!("{total} volumes");
     draft.summary.warn(WarningKind::DataLoss, &subject, message);
+
+    // The operator types only one name, so keep any that the plan already asks for.
     let name = match (&draft.summary.confirm, &draft.pool) {
         (Confirmation::TypeName { name, .. }, _) => name.clone(),
         (_, Some(pool)) => pool.name.to_string(),
@@ -49,6 +61,8 @@ pub(crate) fn confirm_deletion<R>(draft: &mut Draft<R>, context: &PlanContext<'_
 impl<R> Plan<R> {
     /// Returns whether the run may delete `local-path` volumes.
     pub fn deletes_local_volumes(&self) -> bool {
-        self.steps.iter().any(|it| it.env.contains_key(CONFIRMED))
+        self.steps
+            .iter()
+            .any(|step| step.env.contains_key(CONFIRMED))
     }
 }

@@ -10,8 +10,8 @@ use pooldeck_model::{
 
 use crate::{
     plan::{
-        PlanContext, RunsOn, Step, draft::Draft, format, procedures::warm::NodeSoftware,
-        script::RunEnv,
+        PlanContext, PlanSummary, RunsOn, Step, draft::Draft, format,
+        procedures::warm::NodeSoftware, script::RunEnv,
     },
     steps::Action,
 };
@@ -47,55 +47,65 @@ pub fn source_check(run: &RunEnv, server: &ServerName, repos: &Repos) -> Option<
 /// Adds expiring signing keys, the warnings of joining servers, and the servers that only the script's findings exclude.
 pub(crate) fn add_cautions<R>(draft: &mut Draft<R>, context: &PlanContext<'_>) {
     let summary = &mut draft.summary;
-    let installs = |it: &Step| matches!(it.action, Action::Prepare | Action::PrepareUpgrade);
+    let installs = |step: &Step| matches!(step.action, Action::Prepare | Action::PrepareUpgrade);
     if draft.steps.iter().any(installs) {
         let mut keys = expiring_keys(context.fleet, context.observed);
-        keys.extend(
-            draft
-                .pool
-                .iter()
-                .flat_map(|pool| pool_keys(pool, context.observed)),
-        );
-        let describe = |key: &PreflightFinding| format!("{}; {}", key.message, key.remedy);
-        summary.cautions.extend(keys.into_iter().map(describe));
-    }
-    if draft.policy.joining.is_empty() {
-        return;
-    }
-    let statuses = &context.observed.servers;
-    let mut warnings: BTreeMap<PreflightFinding, Vec<&ServerName>> = BTreeMap::new();
-    for (name, status) in summary
-        .incoming
-        .iter()
-        .filter_map(|it| statuses.get_key_value(&it.server))
-    {
-        let findings = status.findings().into_iter();
-        for finding in findings.filter(|it| it.id != SIGNING_KEY) {
-            warnings.entry(finding).or_default().push(name);
+        if let Some(pool) = &draft.pool {
+            keys.extend(pool_keys(pool, context.observed));
+        }
+        for key in keys {
+            summary
+                .cautions
+                .push(format!("{}; {}", key.message, key.remedy));
         }
     }
-    for (
-        PreflightFinding {
-            message, remedy, ..
-        },
-        names,
-    ) in warnings
-    {
+
+    if !draft.policy.joining.is_empty() {
+        describe_joining(summary, context);
+        describe_excluded(summary, context);
+    }
+}
+
+/// Adds one caution per finding of the joining servers. Signing keys are reported separately.
+fn describe_joining(summary: &mut PlanSummary, context: &PlanContext<'_>) {
+    let mut warnings: BTreeMap<PreflightFinding, Vec<&ServerName>> = BTreeMap::new();
+    for change in &summary.incoming {
+        let Some(status) = context.observed.servers.get(&change.server) else {
+            continue;
+        };
+        for finding in status.findings() {
+            if finding.id != SIGNING_KEY {
+                warnings.entry(finding).or_default().push(&change.server);
+            }
+        }
+    }
+
+    for (finding, names) in warnings {
+        let names = format::list(&names, 3);
         summary
             .cautions
-            .push(format!("{}: {message}; {remedy}", format::list(&names, 3)));
+            .push(format!("{names}: {}; {}", finding.message, finding.remedy));
     }
-    let failed = summary.excluded.iter().filter_map(|it| {
-        let status = statuses.get(&it.server)?;
-        let error = status.preflight.as_ref()?.first_error()?;
-        let state = server_state(context.fleet, Some(status), &it.server, context.now);
-        let facts_pass = !check_facts(status.facts.as_ref()?)
-            .iter()
-            .any(PreflightFinding::is_error);
-        (facts_pass && matches!(state, ServerState::Ineligible(_)))
-            .then(|| format!("{} ({})", it.server, error.message))
-    });
-    let failed: Vec<String> = failed.collect();
+}
+
+/// Names the servers whose facts pass, but which an error of the preflight script excludes.
+fn describe_excluded(summary: &mut PlanSummary, context: &PlanContext<'_>) {
+    let mut failed = Vec::new();
+    for excluded in &summary.excluded {
+        let name = &excluded.server;
+        if let Some(status) = context.observed.servers.get(name)
+            && let Some(report) = &status.preflight
+            && let Some(error) = report.first_error()
+            && let Some(facts) = &status.facts
+        {
+            let state = server_state(context.fleet, Some(status), name, context.now);
+            let facts_pass = !check_facts(facts).iter().any(PreflightFinding::is_error);
+            if facts_pass && matches!(state, ServerState::Ineligible(_)) {
+                failed.push(format!("{name} ({})", error.message));
+            }
+        }
+    }
+
     if !failed.is_empty() {
         summary.cautions.push(format!(
             "preflight excludes {}; see `pooldeck server check`",

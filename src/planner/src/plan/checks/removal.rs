@@ -25,12 +25,13 @@ pub(crate) fn summarize<R>(
     lost: &[ServerName],
 ) {
     let outgoing = draft.summary.outgoing.iter();
-    let removed: Vec<ServerName> = outgoing.map(|it| it.server.clone()).collect();
+    let removed: Vec<ServerName> = outgoing.map(|change| change.server.clone()).collect();
     draft.note_rollback(match (lost.len(), draft.summary.incoming.len()) {
         (0, 0) => "a removal can be cancelled until its drain ends",
         (0, _) => "once a drain starts, new servers stay even if the run is cancelled",
         _ => "force removal and evictions cannot be undone",
     });
+
     let summary = &mut draft.summary;
     summary
         .cautions
@@ -42,6 +43,7 @@ pub(crate) fn summarize<R>(
     if lost.len() < removed.len() {
         note_if_blocked(summary, if_blocked);
     }
+
     if let Some(message) = no_healthy_worker_left(draft, context, pool, lost) {
         draft
             .summary
@@ -49,7 +51,14 @@ pub(crate) fn summarize<R>(
         draft.require_name(&pool.name, "no healthy worker would remain".to_owned());
     }
     warn_force_removal(draft, pool, lost);
-    let capacity = draft.summary.outgoing.iter().map(|it| it.capacity).sum();
+
+    // This comes last, because the size of the removal is given only if there is no other reason.
+    let capacity = draft
+        .summary
+        .outgoing
+        .iter()
+        .map(|change| change.capacity)
+        .sum();
     require_name_if_risky(
         draft,
         pool,
@@ -74,24 +83,31 @@ fn no_healthy_worker_left<R>(
     lost: &[ServerName],
 ) -> Option<String> {
     let outgoing = &draft.summary.outgoing;
-    let is_leaving = |name: &ServerName| outgoing.iter().any(|it| it.server == *name);
+    if outgoing.iter().all(|change| lost.contains(&change.server)) {
+        return None;
+    }
+
+    let is_leaving = |name: &ServerName| outgoing.iter().any(|change| change.server == *name);
     let members = draft.pool.iter().flat_map(Pool::workload_nodes);
     let remaining: Vec<&ServerName> = members
         .map(|(name, _)| name)
         .filter(|name| !is_leaving(name))
         .collect();
-    let nodes = context.observed.pools.get(&pool.name).map(|it| &it.nodes);
-    let is_down = |name: &&ServerName| {
+    let all_down = remaining.iter().all(|name| {
         let status = context.observed.servers.get(*name);
-        let node = nodes.and_then(|nodes| nodes.get(name.as_str()));
         status.is_some_and(|status| status.error.is_some())
-            || node.is_some_and(|node| !node.is_kubelet_up())
-    };
-    let removes_healthy = outgoing.iter().any(|it| !lost.contains(&it.server));
-    (removes_healthy && !remaining.is_empty() && remaining.iter().all(is_down)).then(|| {
-        let remaining = format::list(remaining.iter().copied(), 3);
-        format!("the last healthy worker; the rest ({remaining}) are unreachable or NotReady")
-    })
+            || context
+                .node(pool, name)
+                .is_some_and(|node| !node.is_kubelet_up())
+    });
+    if remaining.is_empty() || !all_down {
+        return None;
+    }
+
+    let remaining = format::list(remaining, 3);
+    Some(format!(
+        "the last healthy worker; the rest ({remaining}) are unreachable or NotReady"
+    ))
 }
 
 /// Returns a note for each of `names` that is in maintenance.
@@ -130,12 +146,14 @@ fn warn_force_removal<R>(draft: &mut Draft<R>, pool: &Pool, lost: &[ServerName])
     if lost.is_empty() {
         return;
     }
+
     for name in lost {
         let message = format!(
             "pods and local data on {name}: it is unreachable and NotReady, so it is force-removed without a drain"
         );
         draft.summary.warn(WarningKind::DataLoss, name, message);
     }
+
     let names = format::list(lost, lost.len());
     draft.summary.cautions.push(format!(
         "power off {names} first, or pods may keep running alongside their replacements"
@@ -162,23 +180,25 @@ pub(crate) fn require_name_if_risky<R>(
     pool: &Pool,
     fallback: Option<String>,
 ) {
-    let fallback = fallback.filter(|_| draft.summary.confirm == Confirmation::Yes);
-    let reason = draft.summary.pods.confirmation_reason();
-    if let Some(reason) = reason.or(fallback) {
+    if let Some(reason) = draft.summary.pods.confirmation_reason() {
+        draft.require_name(&pool.name, reason);
+    } else if draft.summary.confirm == Confirmation::Yes
+        && let Some(reason) = fallback
+    {
         draft.require_name(&pool.name, reason);
     }
 }
 
 /// Returns why removing `count` workers with this total capacity needs typed confirmation.
 pub(crate) fn confirmation_reason(pool: &Pool, count: usize, capacity: Capacity) -> Option<String> {
-    let protected = || {
-        pool.protected
-            .then(|| format!("{} is protected", pool.name))
-    };
-    large_share(pool, count, capacity).or_else(protected)
+    if let Some(reason) = large_share(pool, count, capacity) {
+        return Some(reason);
+    }
+    pool.protected
+        .then(|| format!("{} is protected", pool.name))
 }
 
-/// Returns a reason if a large share of the workers, cores or memory is removed.
+/// Returns a reason if a large share of the workers, GPUs, cores or memory is removed.
 fn large_share(pool: &Pool, outgoing: usize, removed: Capacity) -> Option<String> {
     let all = pool.capacity();
     let workers = pool.workload_nodes().count();

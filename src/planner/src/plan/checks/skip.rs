@@ -33,14 +33,15 @@ impl Obstacle {
 
 /// Returns what keeps the member itself from being changed, if anything does.
 pub fn obstacle(context: &PlanContext<'_>, pool: &Pool, name: &ServerName) -> Option<Obstacle> {
-    let (fleet, observed) = (context.fleet, context.observed);
-    let cluster = observed.pools.get(&pool.name);
-    let node = cluster.and_then(|cluster| cluster.nodes.get(name.as_str()));
-    let error = observed
+    let fleet = context.fleet;
+    let node = context.node(pool, name);
+    let error = context
+        .observed
         .servers
         .get(name)
         .and_then(|status| status.error.as_ref());
-    Some(if let Some(run) = fleet.moved_by(name) {
+
+    let obstacle = if let Some(run) = fleet.moved_by(name) {
         Obstacle::new(
             format!("run {run} is adding or removing it"),
             "resume or cancel that run",
@@ -59,7 +60,8 @@ pub fn obstacle(context: &PlanContext<'_>, pool: &Pool, name: &ServerName) -> Op
         Obstacle::new("the node is NotReady", "repair or replace it first")
     } else {
         return None;
-    })
+    };
+    Some(obstacle)
 }
 
 /// Like [`obstacle`], but also protects the captain's own host.
@@ -69,12 +71,13 @@ pub fn reboot_obstacle(
     name: &ServerName,
 ) -> Option<Obstacle> {
     let machine = &pool.members.get(name)?.machine;
+    if let Some(obstacle) = obstacle(context, pool, name) {
+        return Some(obstacle);
+    }
+
     let hosts_captain = context.site.machine.as_ref() == Some(machine);
-    let captain = || {
-        hosts_captain
-            .then(|| Obstacle::new("the captain runs on it", "run the captain on another host"))
-    };
-    obstacle(context, pool, name).or_else(captain)
+    hosts_captain
+        .then(|| Obstacle::new("the captain runs on it", "run the captain on another host"))
 }
 
 /// Returns the members to skip: those for which `obstacle` returns one, and every control plane while etcd or
@@ -85,16 +88,22 @@ pub fn members(
     obstacle: fn(&PlanContext<'_>, &Pool, &ServerName) -> Option<Obstacle>,
 ) -> Skipped {
     let shared = control_plane_obstacle(context, pool);
-    let of_member = |name: &ServerName| {
-        let shared = || shared.clone().filter(|_| pool.is_control_plane(name));
-        Some((name.clone(), obstacle(context, pool, name).or_else(shared)?))
-    };
-    pool.members.keys().filter_map(of_member).collect()
+
+    let mut skipped = Skipped::new();
+    for name in pool.members.keys() {
+        if let Some(own) = obstacle(context, pool, name) {
+            skipped.insert(name.clone(), own);
+        } else if pool.is_control_plane(name)
+            && let Some(shared) = &shared
+        {
+            skipped.insert(name.clone(), shared.clone());
+        }
+    }
+    skipped
 }
 
 /// Returns why no control plane may restart, if one is down or may go down at any time.
 fn control_plane_obstacle(context: &PlanContext<'_>, pool: &Pool) -> Option<Obstacle> {
-    let (health, (ready, total)) = (context.health(pool), context.healthy(pool));
     let mut names = pool.with_role(Role::ControlPlane).map(|(name, _)| name);
     if let Some(name) = names.find(|name| context.fleet.maintenance_windows.contains_key(*name)) {
         let hint = hint!("run {}", suggest!("server return", "{name}"));
@@ -103,6 +112,8 @@ fn control_plane_obstacle(context: &PlanContext<'_>, pool: &Pool) -> Option<Obst
             hint,
         ));
     }
+
+    let (ready, total) = context.healthy(pool);
     let show = format!(
         "repair the control planes first; see `pooldeck pool show {}`",
         pool.name
@@ -113,7 +124,11 @@ fn control_plane_obstacle(context: &PlanContext<'_>, pool: &Pool) -> Option<Obst
             show,
         ));
     }
-    let etcd = health.etcd().ok()??;
+
+    // If etcd's state is unknown, `health::check_quorum` rejects the steps that stop a member.
+    let Ok(Some(etcd)) = context.health(pool).etcd() else {
+        return None;
+    };
     let is_healthy = etcd.members.iter().all(|member| member.status.is_ok());
     (!is_healthy).then(|| Obstacle::new("an etcd member is down", show))
 }

@@ -61,14 +61,23 @@ pub(crate) fn init(
     join_documents(&init_documents(pool, name, member, repos))
 }
 
-/// Returns the `InitConfiguration` of a restored control plane, a merge patch for the backup's
-/// `ClusterConfiguration`, and the `ClusterConfiguration` to use if the backup has none.
+/// The kubeadm documents of a restored control plane, as JSON.
+pub(crate) struct RestoreConfiguration {
+    /// The `InitConfiguration`.
+    pub init: String,
+    /// A merge patch for the backup's `ClusterConfiguration`.
+    pub cluster_patch: String,
+    /// The `ClusterConfiguration` to use if the backup has none.
+    pub cluster_fallback: String,
+}
+
+/// Returns the documents that adapt a backup's configuration to the control plane `name`.
 pub(crate) fn restore(
     pool: &Pool,
     name: &ServerName,
     member: &Member,
     repos: &ResolvedRepos,
-) -> [String; 3] {
+) -> RestoreConfiguration {
     let [init, fallback, ..] = init_documents(pool, name, member, repos);
     let is_direct = matches!(pool.endpoint, Endpoint::Direct(_));
     let patch = json!({
@@ -76,9 +85,16 @@ pub(crate) fn restore(
         "controlPlaneEndpoint": (!is_direct).then(|| pool.api()),
         "imageRepository": repos.images,
     });
-    [init, patch, fallback].map(|it| it.to_string())
+
+    RestoreConfiguration {
+        init: init.to_string(),
+        cluster_patch: patch.to_string(),
+        cluster_fallback: fallback.to_string(),
+    }
 }
 
+/// Returns the `InitConfiguration`, `ClusterConfiguration`, `KubeletConfiguration` and
+/// `KubeProxyConfiguration`, in that order.
 fn init_documents(
     pool: &Pool,
     name: &ServerName,
@@ -102,6 +118,7 @@ fn init_documents(
             "etcdAPICall": "2m0s",
         },
     });
+
     let kubelet = json!({
         "apiVersion": KUBELET_API,
         "kind": "KubeletConfiguration",
@@ -109,10 +126,12 @@ fn init_documents(
         "serializeImagePulls": false,
         "failCgroupV1": !pool.repos.allow_cgroup_v1,
     });
+
     let kube_proxy = pool.repos.kube_proxy_configuration.apply(json!({
         "apiVersion": "kubeproxy.config.k8s.io/v1alpha1",
         "kind": "KubeProxyConfiguration",
     }));
+
     let cluster = cluster_configuration(pool, member, repos);
     let cluster = security::cluster_overrides(pool).apply(cluster);
     [init, cluster, kubelet, kube_proxy]
@@ -148,6 +167,7 @@ pub(crate) fn cluster_configuration(pool: &Pool, member: &Member, repos: &Resolv
         ]},
         "etcd": {"local": {"dataDir": "/var/lib/etcd"}},
     });
+
     if pool.repos.images.is_some() {
         // With a custom repository kubeadm pulls `coredns` instead of `coredns/coredns`.
         cluster["imageRepository"] = json!(repos.images);
@@ -195,12 +215,14 @@ pub(crate) fn join(name: &ServerName, member: &Member, tainted: bool) -> String 
             "kubernetesAPICall": "1m0s",
         },
     });
+
     if member.role == Role::ControlPlane {
         join["controlPlane"] = json!({
             "localAPIEndpoint": {"advertiseAddress": member.address, "bindPort": API_PORT},
             "certificateKey": "POOLDECK_KEY",
         });
     }
+
     if tainted {
         join["nodeRegistration"]["taints"] =
             json!([{"key": STARTUP_TAINT, "effect": "NoSchedule"}]);

@@ -22,8 +22,9 @@ pub(crate) fn step(
     needs: &[StepId],
 ) -> StepId {
     let step = builder.add(Action::Backup, control_plane, needs, variables(pool));
-    let target = pool.backups.as_ref().map(|it| it.target.clone());
-    builder.policy(step).transfer = target.map(|it| Box::new(Transfer::Store(it)));
+    if let Some(settings) = &pool.backups {
+        builder.policy(step).transfer = Some(Box::new(Transfer::Store(settings.target.clone())));
+    }
     step
 }
 

@@ -16,7 +16,7 @@ use crate::plan::{
     Action, IfBlocked, OnFailure, PlanContext, PlanError, ServerGroup, StateChange, Step, StepId,
     WarningKind,
     builder::{self, MembershipChange, StepBuilder},
-    checks::removal,
+    checks::{health, removal},
     config::{
         cidr,
         repos::{ResolvedRepos, parse_version},
@@ -25,11 +25,15 @@ use crate::plan::{
     draft::Draft,
     format,
     pods::{self, PodImpact},
+    script::env,
     sizing::{candidates::Candidate, placement, select::CapacityWeights},
 };
 
 /// Supported control-plane counts. An even count adds no etcd fault tolerance.
 pub const CONTROL_PLANES: [u8; 3] = [1, 3, 5];
+
+/// The share of a control plane's memory that is enough for its replacement.
+const REPLACEMENT_MEMORY_PERCENT: u64 = 95;
 
 /// Returns how many etcd members can fail without losing quorum.
 ///
@@ -67,41 +71,39 @@ pub fn options_without_quorum(pool: &Pool) -> Hint {
 /// Returns the first thing to try when the pool's API is unreachable.
 pub fn api_unreachable_hint(observed: &Observed, pool: &Pool, now: Timestamp) -> Hint {
     let names = builder::control_planes(pool);
-    let is_down = |name: &&ServerName| {
-        observed
-            .servers
-            .get(*name)
-            .is_some_and(|it| it.error.is_some())
-    };
+    let ssh_error = |name: &ServerName| observed.servers.get(name)?.error.as_ref();
+
     // A host that refuses the connection or the login is running.
-    let may_be_lost = |name: &&ServerName| {
-        let error = observed.servers.get(*name).and_then(|it| it.error.as_ref());
-        error.is_some_and(|it| it.kind.is_gone() && it.kind != ConnectErrorKind::Refused)
-    };
-    if names.iter().filter(may_be_lost).count() > fault_tolerance(names.len()) {
+    let possibly_lost = names
+        .iter()
+        .filter_map(ssh_error)
+        .filter(|error| error.kind.is_gone() && error.kind != ConnectErrorKind::Refused)
+        .count();
+    if possibly_lost > fault_tolerance(names.len()) {
         let options = options_without_quorum(pool);
         return hint!(
             "run `kubectl get nodes`; if it works, restore SSH access, otherwise {}",
             options
         );
     }
-    match names.first() {
-        None => "check the control plane".into(),
-        Some(name) if is_down(&name) => {
-            format!("restore SSH access to {name} first; the cluster may still be working").into()
-        }
-        Some(name)
-            if observed
-                .renewal_deadline(pool, name)
-                .is_some_and(|at| at <= now) =>
-        {
-            hint!(
-                "its certificates have expired; run {}",
-                suggest!("pool renew-certs", "{}", pool.name)
-            )
-        }
-        Some(name) => format!("check `journalctl -u kubelet` and /var/log/pods on {name}").into(),
+
+    let Some(name) = names.first() else {
+        return "check the control plane".into();
+    };
+    if ssh_error(name).is_some() {
+        return format!("restore SSH access to {name} first; the cluster may still be working")
+            .into();
     }
+    if observed
+        .renewal_deadline(pool, name)
+        .is_some_and(|at| at <= now)
+    {
+        return hint!(
+            "its certificates have expired; run {}",
+            suggest!("pool renew-certs", "{}", pool.name)
+        );
+    }
+    format!("check `journalctl -u kubelet` and /var/log/pods on {name}").into()
 }
 
 /// Extends `named` to `count` spares that can be control planes of `pool`: the smallest, spread
@@ -119,45 +121,59 @@ pub fn select<'s, 'a>(
 ) -> Result<Vec<&'s Candidate<'a>>, PlanError> {
     let vip = pool.endpoint.vip();
     let chosen = placement::named_control_planes(named, spares, vip)?;
-    let weights = CapacityWeights::of(Capacity::default());
-    let size = |it: &Candidate<'_>| weights.score(it.capacity);
-    let mismatch =
-        |it: &Candidate<'_>| placement::selector_mismatch(&pool.scheduling, Role::ControlPlane, it);
-    if let Some((name, reason)) = chosen
-        .iter()
-        .find_map(|it| Some((it.name(), mismatch(it)?)))
-    {
-        return Err(PlanError::cannot(
-            "add",
-            name,
-            format!("it {reason}"),
-            spare_hint(pool),
-        ));
+    for spare in &chosen {
+        if let Some(reason) =
+            placement::selector_mismatch(&pool.scheduling, Role::ControlPlane, spare)
+        {
+            return Err(PlanError::cannot(
+                "add",
+                spare.name(),
+                format!("it {reason}"),
+                spare_hint(pool),
+            ));
+        }
     }
+
     // A control plane that runs workloads must have room for the pods of the one that it replaces.
-    let replaced = pool
+    let replaced: Vec<_> = pool
         .workload_nodes()
         .map(|(name, _)| name)
-        .filter(|name| pool.is_control_plane(name) && !staying.contains(name));
-    let replaced: Vec<_> = replaced.collect();
-    let needed = replaced.iter().fold(Capacity::default(), |all, name| {
-        all.max(pool.members[*name].capacity)
-    });
-    let needed = Capacity {
-        memory: Bytes(needed.memory.0 / 100 * 95),
-        ..needed
-    };
+        .filter(|name| pool.is_control_plane(name) && !staying.contains(name))
+        .collect();
+    let needed = capacity_to_replace(pool, &replaced);
+
+    // A GPU server is eligible only in place of a control plane that offers GPUs.
     let mut eligible: Vec<_> = spares
         .iter()
-        .filter(|it| !named.contains(it.name()) && placement::can_be_control_plane(it, vip))
-        .filter(|it| mismatch(it).is_none() && (it.capacity.gpus == 0 || needed.gpus > 0))
-        .filter(|it| (replaced.iter()).all(|old| placement::has_gpu_model_of(context, old, it)))
+        .filter(|spare| {
+            !named.contains(spare.name())
+                && placement::can_be_control_plane(spare, vip)
+                && placement::selector_mismatch(&pool.scheduling, Role::ControlPlane, spare)
+                    .is_none()
+                && (spare.capacity.gpus == 0 || needed.gpus > 0)
+                && replaced
+                    .iter()
+                    .all(|old| placement::has_gpu_model_of(context, old, spare))
+        })
         .collect();
+
+    let weights = CapacityWeights::of(Capacity::default());
+    let size = |spare: &Candidate<'_>| weights.score(spare.capacity);
+
     // Quorum matters more than capacity, so the closest spares stand in if too few are large enough.
-    eligible.sort_by_key(|it| Reverse((it.capacity.covers(needed), it.capacity.gpus, size(it))));
-    let sufficient = eligible.iter().filter(|it| it.capacity.covers(needed));
+    eligible.sort_by_key(|spare| {
+        Reverse((
+            spare.capacity.covers(needed),
+            spare.capacity.gpus,
+            size(spare),
+        ))
+    });
+    let sufficient = eligible
+        .iter()
+        .filter(|spare| spare.capacity.covers(needed));
     eligible.truncate(sufficient.count().max(count.saturating_sub(chosen.len())));
-    eligible.sort_by_key(|it| (size(it), it.name()));
+
+    eligible.sort_by_key(|spare| (size(spare), spare.name()));
     let zones: Vec<_> = staying
         .iter()
         .filter_map(|name| context.zone(name))
@@ -173,6 +189,17 @@ pub fn select<'s, 'a>(
     })
 }
 
+/// Returns the capacity that a spare needs to stand in for any one of the `replaced` members.
+fn capacity_to_replace(pool: &Pool, replaced: &[&ServerName]) -> Capacity {
+    let largest = replaced.iter().fold(Capacity::default(), |largest, name| {
+        largest.max(pool.members[*name].capacity)
+    });
+    Capacity {
+        memory: Bytes(largest.memory.0 / 100 * REPLACEMENT_MEMORY_PERCENT),
+        ..largest
+    }
+}
+
 /// Selects the spares that bring the pool back to its intended number of control planes after `failed`
 /// are removed. Returns `None` if too few are eligible.
 pub fn replacements(
@@ -185,15 +212,13 @@ pub fn replacements(
     staying.retain(|name| !failed.contains(&name));
     let count = usize::from(pool.intended_control_planes()).saturating_sub(staying.len());
     let selected = select(context, pool, &staying, spares, &BTreeSet::new(), count).ok()?;
-    Some(selected.iter().map(|it| it.name().clone()).collect())
+    Some(selected.iter().map(|spare| spare.name().clone()).collect())
 }
 
 /// Says which servers could become control planes of `pool`.
 pub fn spare_hint(pool: &Pool) -> Hint {
-    let (hint, selector) = (
-        placement::control_plane_hint(pool.endpoint.vip()),
-        &pool.scheduling.control_plane_selector,
-    );
+    let hint = placement::control_plane_hint(pool.endpoint.vip());
+    let selector = &pool.scheduling.control_plane_selector;
     if selector.is_empty() {
         hint.into()
     } else {
@@ -208,8 +233,11 @@ pub(crate) fn note_fault_tolerance<R>(
     context: &PlanContext<'_>,
     pool: &Pool,
 ) {
-    let (summary, names) = (&mut draft.summary, builder::control_planes(pool));
-    let (count, tolerance) = (names.len(), fault_tolerance(names.len()));
+    let summary = &mut draft.summary;
+    let names = builder::control_planes(pool);
+    let count = names.len();
+    let tolerance = fault_tolerance(count);
+
     if tolerance == 0 {
         summary
             .notes
@@ -219,8 +247,9 @@ pub(crate) fn note_fault_tolerance<R>(
     summary
         .survives
         .push(format::count(tolerance, "control-plane failure"));
+
     let zones: Vec<_> = names.iter().filter_map(|name| context.zone(name)).collect();
-    let members = |zone: &str| zones.iter().filter(|it| **it == zone).count();
+    let members = |zone: &str| zones.iter().filter(|other| **other == zone).count();
     match zones.iter().find(|zone| members(zone) > tolerance) {
         Some(zone) => {
             let message = format!(
@@ -232,8 +261,10 @@ pub(crate) fn note_fault_tolerance<R>(
         None if zones.len() == count => {
             summary.survives.push("the loss of any one zone".to_owned());
         }
+        // Nothing can be promised while some control plane has no zone.
         None => (),
     }
+
     if pool.endpoint == Endpoint::Hosts {
         summary.cautions.push(
             "nodes fail over, but a kubeconfig names one control plane; for a stable address, set a virtual IP (`--vip`) or a load balancer (`--endpoint`)".to_owned(),
@@ -261,11 +292,13 @@ struct Partition {
 }
 
 impl ControlPlaneChange<'_> {
+    /// Selects the control planes that leave and the spares that join, and drafts that change.
     pub fn plan<R>(&self, context: &PlanContext<'_>, request: R) -> Result<Draft<R>, PlanError> {
         let pool = self.pool;
         context.require_managed_control_plane(pool)?;
         let present = self.partition(context)?;
-        let abandoned = crate::plan::checks::health::abandoned_members(context, pool)?.join(" ");
+        let abandoned = health::abandoned_members(context, pool)?.join(" ");
+
         let mut survey = context.survey();
         placement::retain_compatible(context, pool, &mut survey);
         for name in self.add {
@@ -280,9 +313,10 @@ impl ControlPlaneChange<'_> {
             self.add,
             needed,
         )?;
-        let incoming: Vec<_> = spares.iter().map(|it| it.name().clone()).collect();
+        let incoming: Vec<_> = spares.iter().map(|spare| spare.name().clone()).collect();
         let outgoing = [&present.failed[..], &present.leaving].concat();
 
+        // During the run, the pool's record has both the joining and the leaving servers.
         let mut during = Pool {
             version: join_version(context, pool),
             ..pool.clone()
@@ -290,17 +324,20 @@ impl ControlPlaneChange<'_> {
         during.members.extend(
             spares
                 .iter()
-                .map(|it| (it.name().clone(), it.to_member(Role::ControlPlane))),
+                .map(|spare| (spare.name().clone(), spare.to_member(Role::ControlPlane))),
         );
         cidr::check_capacity(&during)?;
         let repos = ResolvedRepos::of(&pool.repos, &parse_version(&during.version)?)?;
-        let joining = spares
-            .iter()
-            .filter(|_| pool.runs_workloads(Role::ControlPlane));
-        let joining: Vec<_> = joining
-            .map(|it| (it.name(), Role::ControlPlane.usable(it.capacity)))
-            .collect();
+
+        // Evicted pods can move to the new control planes only if those run workloads.
+        let mut joining = Vec::new();
+        if pool.runs_workloads(Role::ControlPlane) {
+            for spare in &spares {
+                joining.push((spare.name(), Role::ControlPlane.usable(spare.capacity)));
+            }
+        }
         let impact = PodImpact::of(context, pool, &outgoing, &present.failed, &joining);
+
         let change = MembershipChange {
             pool: &during,
             context,
@@ -313,52 +350,52 @@ impl ControlPlaneChange<'_> {
             awaits_cni: context.observed.awaits_cni(pool),
             cni: None,
         };
-        let mut steps = self.steps(context, &change, &present);
-        for step in steps.iter_mut().filter(|_| !abandoned.is_empty()) {
-            if matches!(step.action, Action::CheckEtcd | Action::RemoveEtcdMember) {
-                step.env
-                    .insert("POOLDECK_ETCD_ABANDONED".to_owned(), abandoned.clone());
-            }
-        }
+        let steps = self.steps(context, &change, &present);
 
         let mut draft = Draft::for_pool(request, during.clone(), steps);
         draft
             .control_planes
-            .retain(|it| !present.failed.contains(it));
+            .retain(|name| !present.failed.contains(name));
         draft.policy.awaits_cni = change.awaits_cni;
         draft.policy.if_blocked = IfBlocked::Wait;
         draft.policy.groups = vec![ServerGroup::all(incoming.iter().chain(&present.leaving))];
-        let reason = |name: &ServerName, named: &BTreeSet<_>, otherwise: &str| {
-            if named.contains(name) {
-                "requested by name"
-            } else {
-                otherwise
-            }
-            .to_owned()
-        };
-        draft.incoming(&incoming, |name, _| {
-            reason(name, self.add, "smallest eligible server across zones")
-        });
-        draft.outgoing(&outgoing, |name, _| match name {
-            _ if present.failed.contains(name) => "NotReady".to_owned(),
-            _ => reason(
-                name,
-                self.remove,
-                "the remaining ones are best spread across zones",
-            ),
-        });
+        self.record_member_changes(&mut draft, &incoming, &outgoing, &present.failed);
+
+        let after = without(&during, &outgoing);
         draft.baseline(context, pool);
-        draft.summary.after = without(&during, &outgoing).capacity();
+        draft.summary.after = after.capacity();
         draft.summary.pods = impact;
-        if !abandoned.is_empty() {
-            let caution = format!(
-                "removes the etcd members at {abandoned}, which are left from an earlier run"
-            );
-            draft.summary.cautions.push(caution);
-        }
-        self.describe(&mut draft, context, &present, &without(&during, &outgoing));
+        remove_abandoned_members(&mut draft, &abandoned);
+        self.describe(&mut draft, context, &present, &after);
         draft.describe_joining(context, &survey, &repos);
         Ok(draft)
+    }
+
+    /// Records the joining and leaving servers, and why each was selected.
+    fn record_member_changes<R>(
+        &self,
+        draft: &mut Draft<R>,
+        incoming: &[ServerName],
+        outgoing: &[ServerName],
+        failed: &[ServerName],
+    ) {
+        draft.incoming(incoming, |name, _| {
+            if self.add.contains(name) {
+                "requested by name".to_owned()
+            } else {
+                "smallest eligible server across zones".to_owned()
+            }
+        });
+
+        draft.outgoing(outgoing, |name, _| {
+            if failed.contains(name) {
+                "NotReady".to_owned()
+            } else if self.remove.contains(name) {
+                "requested by name".to_owned()
+            } else {
+                "the remaining ones are best spread across zones".to_owned()
+            }
+        });
     }
 
     /// Decides which control planes stay. Fails if etcd has no quorum.
@@ -374,6 +411,8 @@ impl ControlPlaneChange<'_> {
                 "change workers without `--control-planes`",
             ));
         }
+
+        // The named spares take their places first. The rest are for the current control planes.
         let room = self.count.checked_sub(self.add.len()).ok_or_else(|| {
             PlanError::invalid(
                 format!(
@@ -384,7 +423,42 @@ impl ControlPlaneChange<'_> {
                 "name fewer servers",
             )
         })?;
-        let (mut failed, mut leaving, mut staying) = (Vec::new(), Vec::new(), Vec::new());
+
+        let mut present = self.classify(context)?;
+        while present.staying.len() > room
+            && let Some(index) = self.next_to_leave(context, &present.staying)
+        {
+            present.leaving.push(present.staying.remove(index));
+        }
+
+        for name in present.failed.iter().chain(&present.leaving) {
+            if self.is_endpoint(context, name) {
+                return Err(PlanError::cannot(
+                    "remove",
+                    name,
+                    format!("the pool's endpoint {} is its address", pool.api()),
+                    hint!(
+                        "first run {}",
+                        suggest!("pool set-endpoint", "{} --vip ADDRESS", pool.name)
+                    ),
+                ));
+            }
+        }
+        Ok(present)
+    }
+
+    /// Groups the control planes by their health and by whether the request names them, whatever the
+    /// wanted count.
+    ///
+    /// # Errors
+    /// If one is Ready but cannot be changed, or is in maintenance without being both down and named
+    /// for removal.
+    fn classify(&self, context: &PlanContext<'_>) -> Result<Partition, PlanError> {
+        let pool = self.pool;
+        let mut failed = Vec::new();
+        let mut leaving = Vec::new();
+        let mut staying = Vec::new();
+
         for name in builder::control_planes(pool) {
             let is_down = context.is_down(pool, &name)?;
             if context.fleet.maintenance_windows.contains_key(&name)
@@ -398,7 +472,9 @@ impl ControlPlaneChange<'_> {
                         suggest!("server replace", "{name}")
                     ),
                 ));
-            } else if is_down {
+            }
+
+            if is_down {
                 failed.push(name);
             } else if !context.can_change(&name) {
                 let hint = context.hint(&name, "enable it and restore SSH access");
@@ -414,41 +490,7 @@ impl ControlPlaneChange<'_> {
                 staying.push(name);
             }
         }
-        while staying.len() > room {
-            let crowding = |name: &ServerName| {
-                staying
-                    .iter()
-                    .filter(|it| context.zone(it) == context.zone(name))
-                    .count()
-            };
-            let rank = |index: &usize| {
-                let name = &staying[*index];
-                (
-                    !self.is_endpoint(context, name),
-                    crowding(name),
-                    Reverse(pool.members[name].capacity.memory),
-                )
-            };
-            let Some(index) = (0..staying.len()).max_by_key(rank) else {
-                break;
-            };
-            leaving.push(staying.remove(index));
-        }
-        if let Some(name) = failed
-            .iter()
-            .chain(&leaving)
-            .find(|name| self.is_endpoint(context, name))
-        {
-            return Err(PlanError::cannot(
-                "remove",
-                name,
-                format!("the pool's endpoint {} is its address", pool.api()),
-                hint!(
-                    "first run {}",
-                    suggest!("pool set-endpoint", "{} --vip ADDRESS", pool.name)
-                ),
-            ));
-        }
+
         Ok(Partition {
             failed,
             leaving,
@@ -456,18 +498,40 @@ impl ControlPlaneChange<'_> {
         })
     }
 
-    /// An adopted cluster may use one of its control planes as its endpoint.
-    fn is_endpoint(&self, context: &PlanContext<'_>, name: &ServerName) -> bool {
-        let host = self.pool.api().host;
-        let short = host.split('.').next().unwrap_or_default();
-        let hostname = context.facts(name).map(|it| it.hostname.as_str());
-        matches!(self.pool.endpoint, Endpoint::External(_))
-            && (host == self.pool.members[name].address.to_string()
-                || [host.as_str(), short]
-                    .iter()
-                    .any(|it| *it == name.as_str() || Some(*it) == hostname))
+    /// Returns the index of the control plane to remove when there are too many: one that is not the
+    /// endpoint, then one in the zone that has the most, then the one with the least memory.
+    fn next_to_leave(&self, context: &PlanContext<'_>, staying: &[ServerName]) -> Option<usize> {
+        (0..staying.len()).max_by_key(|&index| {
+            let name = &staying[index];
+            let in_same_zone = staying
+                .iter()
+                .filter(|other| context.zone(other) == context.zone(name))
+                .count();
+            (
+                !self.is_endpoint(context, name),
+                in_same_zone,
+                Reverse(self.pool.members[name].capacity.memory),
+            )
+        })
     }
 
+    /// Returns whether the pool's endpoint is this control plane's own address or name, as it may be in
+    /// an adopted cluster.
+    fn is_endpoint(&self, context: &PlanContext<'_>, name: &ServerName) -> bool {
+        if !matches!(self.pool.endpoint, Endpoint::External(_)) {
+            return false;
+        }
+
+        let host = self.pool.api().host;
+        let short = host.split('.').next().unwrap_or_default();
+        let hostname = context.facts(name).map(|facts| facts.hostname.as_str());
+        host == self.pool.members[name].address.to_string()
+            || [host.as_str(), short]
+                .into_iter()
+                .any(|alias| alias == name.as_str() || Some(alias) == hostname)
+    }
+
+    /// Returns the steps: failed control planes leave, new ones join, and then healthy ones leave.
     fn steps(
         &self,
         context: &PlanContext<'_>,
@@ -476,21 +540,28 @@ impl ControlPlaneChange<'_> {
     ) -> Vec<Step> {
         let mut builder = StepBuilder::default();
         let mut pool = without(change.pool, &present.failed);
+
+        // `join_servers` removes the failed ones itself, once the first spare is prepared.
         let mut needs = if change.incoming.is_empty() {
             builder::remove_failed_control_planes(&mut builder, change, &[])
         } else {
             builder::join_servers(&mut builder, change)
         };
+        // The endpoint must lead to the new control planes before a healthy one leaves.
         if !needs.is_empty() {
             needs = endpoint::sync(&mut builder, context, &pool, &needs);
         }
+
         for name in &present.leaving {
             pool.members.remove(name);
             needs = remove(&mut builder, change, &pool, name, &needs);
         }
+
         if !present.leaving.is_empty() {
             needs = endpoint::sync(&mut builder, context, &pool, &needs);
         }
+
+        // The verification records the wanted count, so it also runs if nothing else changes.
         let count = u8::try_from(self.count).unwrap_or(u8::MAX);
         if (!needs.is_empty() || count != pool.control_planes)
             && let Some(verify) = builder::verify_pool(&mut builder, change, &needs)
@@ -503,6 +574,7 @@ impl ControlPlaneChange<'_> {
         builder.steps
     }
 
+    /// Adds the title, the quorum and the risks of the change to the preview.
     fn describe<R>(
         &self,
         draft: &mut Draft<R>,
@@ -510,32 +582,37 @@ impl ControlPlaneChange<'_> {
         present: &Partition,
         after: &Pool,
     ) {
-        let (pool, count) = (self.pool, self.count);
+        let pool = self.pool;
+        let count = self.count;
         let (_, before) = draft.summary.quorum.before;
         let total = u8::try_from(count).unwrap_or(u8::MAX);
         let summary = &mut draft.summary;
         summary.quorum.after = (total, total);
         summary.quorum.lowest = summary.quorum.before.min(summary.quorum.after);
+
         let outgoing = [&present.failed[..], &present.leaving].concat();
-        summary.title = match &draft.policy.joining {
-            _ if usize::from(before) != count => {
-                format!(
-                    "resize {} from {before} to {}",
-                    pool.name,
-                    format::count(count, "control plane")
-                )
-            }
-            incoming if incoming.is_empty() => format!("keep the control planes of {}", pool.name),
-            incoming => format!(
+        let incoming = &draft.policy.joining;
+        summary.title = if usize::from(before) != count {
+            format!(
+                "resize {} from {before} to {}",
+                pool.name,
+                format::count(count, "control plane")
+            )
+        } else if incoming.is_empty() {
+            format!("keep the control planes of {}", pool.name)
+        } else {
+            format!(
                 "replace control plane {} in {} with {}",
                 format::list(&outgoing, 3),
                 pool.name,
                 format::list(incoming, 3)
-            ),
+            )
         };
+
         if draft.steps.is_empty() {
             return;
         }
+
         if count == 1 && before > 1 {
             summary.warn(
                 WarningKind::Disruption,
@@ -545,6 +622,7 @@ impl ControlPlaneChange<'_> {
         } else if before == 1 {
             summary.cautions.push("while etcd has two members, the failure of either stops the API; take a backup first".to_owned());
         }
+
         for name in &present.failed {
             let message = format!(
                 "pods and local data on {name}: it is NotReady, so it leaves etcd and its Node is deleted without a drain"
@@ -552,6 +630,7 @@ impl ControlPlaneChange<'_> {
             summary.warn(WarningKind::DataLoss, name, message);
             summary.notes.push(removal::CLEANED_LATER.to_owned());
         }
+
         if !outgoing.is_empty() && pool.endpoint == Endpoint::Hosts {
             let message = format!(
                 "kubeconfigs that name {} stop working; afterwards, run `pooldeck pool kubeconfig {}` again",
@@ -560,6 +639,7 @@ impl ControlPlaneChange<'_> {
             );
             summary.warn(WarningKind::Disruption, &pool.name, message);
         }
+
         if !outgoing.is_empty() {
             summary
                 .unknown
@@ -572,11 +652,32 @@ impl ControlPlaneChange<'_> {
                 Some("a control plane is removed".to_owned()),
             );
         }
+
         endpoint::describe(draft, context, after);
         note_fault_tolerance(draft, context, after);
     }
 }
 
+/// Lets the etcd steps remove the members that an earlier run left behind, and says so in the preview.
+/// `abandoned` lists their hosts, separated by spaces.
+fn remove_abandoned_members<R>(draft: &mut Draft<R>, abandoned: &str) {
+    if abandoned.is_empty() {
+        return;
+    }
+
+    for step in &mut draft.steps {
+        if matches!(step.action, Action::CheckEtcd | Action::RemoveEtcdMember) {
+            step.env
+                .insert("POOLDECK_ETCD_ABANDONED".to_owned(), abandoned.to_owned());
+        }
+    }
+
+    let caution =
+        format!("removes the etcd members at {abandoned}, which are left from an earlier run");
+    draft.summary.cautions.push(caution);
+}
+
+/// Returns a copy of `pool` without these members.
 fn without(pool: &Pool, names: &[ServerName]) -> Pool {
     let mut pool = pool.clone();
     pool.members.retain(|name, _| !names.contains(name));
@@ -594,10 +695,14 @@ fn remove(
     let first = builder.steps.len();
     let drained = builder::drain(builder, change.pool, name, needs, change.accepted_losses);
     let voters = builder::control_planes(remaining);
-    let variables = crate::plan::script::env::leave_etcd(change.pool, name, &voters, &[]);
+    let variables = env::leave_etcd(change.pool, name, &voters, &[]);
     let left = builder.add(Action::RemoveEtcdMember, name, &[drained], variables);
     let released = builder::retire(builder, change.pool, name, &[left]);
-    for step in builder.steps[first..].iter_mut().filter(|it| !it.is_gate()) {
+
+    for step in builder.steps[first..]
+        .iter_mut()
+        .filter(|step| !step.is_gate())
+    {
         step.policy.on_failure = OnFailure::RevertServer;
     }
     builder.policy(left).on_failure = OnFailure::Pause;

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::plan::{
     Action, OnFailure, PlanContext, PlanError, StepId, StepScope, UndoRule, WarningKind,
     addons::addresses,
-    builder::{self, StepBuilder},
+    builder::StepBuilder,
     command::CommandLine,
     draft::Draft,
     format,
@@ -37,18 +37,25 @@ impl EndpointRequest {
     /// Parses a form field: an IPv4 address is a virtual IP, `HOST:PORT` is a load balancer, and an
     /// empty field is the default.
     pub fn from_field(text: &str) -> Result<Self, Diagnostic> {
-        let vip = text.parse().ok();
-        let invalid = |_| {
+        if text.is_empty() {
+            return Ok(Self::default());
+        }
+        if let Ok(vip) = text.parse() {
+            return Ok(Self {
+                vip: Some(vip),
+                ..Self::default()
+            });
+        }
+
+        let endpoint = text.parse().map_err(|_| {
             Diagnostic::invalid_input(
                 format!("invalid endpoint `{text}`"),
                 "type an unused IPv4 address for a virtual IP, or HOST:PORT of your load balancer",
             )
-        };
-        let endpoint = (vip.is_none() && !text.is_empty()).then(|| text.parse().map_err(invalid));
+        })?;
         Ok(Self {
-            vip,
-            vrrp_id: None,
-            endpoint: endpoint.transpose()?,
+            endpoint: Some(endpoint),
+            ..Self::default()
         })
     }
 
@@ -70,104 +77,157 @@ impl EndpointRequest {
         name: &PoolName,
         current: &Endpoint,
     ) -> Result<Endpoint, PlanError> {
-        let others = || context.fleet.pools.values().filter(|it| it.name != *name);
+        let others: Vec<&Pool> = context
+            .fleet
+            .pools
+            .values()
+            .filter(|pool| pool.name != *name)
+            .collect();
+
         if let Some(endpoint) = &self.endpoint {
-            if let Some(other) =
-                others().find(|it| it.api() == *endpoint || is_api_server(it, endpoint))
-            {
-                return Err(PlanError::invalid(
-                    format!("{endpoint} serves the API of pool \"{}\"", other.name),
-                    "use another host or port",
-                ));
-            }
-            if endpoint
-                .host
-                .parse()
-                .is_ok_and(|it: IpAddr| it.is_unspecified() || it.is_multicast())
-            {
-                return Err(PlanError::invalid(
-                    format!("{} is not the address of a host", endpoint.host),
-                    "use the name or address of your load balancer",
-                ));
-            }
-            if current
-                .vip()
-                .is_some_and(|it| it.to_string() == endpoint.host)
-            {
-                return Err(PlanError::invalid(
-                    format!(
-                        "{} is the pool's virtual IP, which would be removed",
-                        endpoint.host
-                    ),
-                    "use an address that your load balancer already serves",
-                ));
-            }
+            check_external(endpoint, &others, current)?;
             return Ok(Endpoint::External(endpoint.clone()));
         }
         let Some(address) = self.vip else {
             return Ok(current.clone());
         };
-        let user = others()
-            .find(|it| it.api().host == address.to_string())
-            .or_else(|| addresses::owner(context.fleet, address))
-            .map(|it| format!("pool \"{}\"", it.name))
-            .or_else(|| host_with(context, address).filter(|_| current.vip() != Some(address)));
-        if let Some(user) = user {
+
+        if let Some(user) = address_user(context, address, &others, current) {
             return Err(PlanError::invalid(
                 format!("{address} is in use by {user}"),
                 "choose an unused address for `--vip`",
             ));
         }
 
-        let taken_by = |id: u8| {
-            others().find(|pool| {
-                let mut subnets = control_plane_subnets(context, pool);
-                matches!(pool.endpoint, Endpoint::Vip { router_id, .. } if router_id == id)
-                    && subnets.any(|(_, subnet)| subnet.is_none_or(|it| it.contains(&address)))
-            })
-        };
         // The last octet also keeps the pools of different fleets apart, in a /24.
         let preferred = match current {
             Endpoint::Vip { router_id, .. } => *router_id,
             _ => address.octets()[3].max(1),
         };
-        let mut candidates = (preferred..=u8::MAX).chain(1..preferred);
-        let router_id = self
-            .vrrp_id
-            .or_else(|| candidates.find(|id| taken_by(*id).is_none()))
-            .unwrap_or(preferred);
-        match taken_by(router_id) {
-            None => Ok(Endpoint::Vip { address, router_id }),
-            Some(other) => Err(PlanError::invalid(
+        let router_id = self.vrrp_id.unwrap_or_else(|| {
+            (preferred..=u8::MAX)
+                .chain(1..preferred)
+                .find(|id| router_id_user(context, *id, address, &others).is_none())
+                .unwrap_or(preferred)
+        });
+
+        if let Some(other) = router_id_user(context, router_id, address, &others) {
+            return Err(PlanError::invalid(
                 format!(
                     "VRRP router ID {router_id} is in use by pool \"{}\"",
                     other.name
                 ),
                 "choose another `--vrrp-id`, or omit it",
-            )),
+            ));
         }
+        Ok(Endpoint::Vip { address, router_id })
     }
+}
+
+/// Fails if `endpoint` cannot be the load balancer of a pool that now has `current`.
+fn check_external(
+    endpoint: &HostPort,
+    others: &[&Pool],
+    current: &Endpoint,
+) -> Result<(), PlanError> {
+    if let Some(other) = others
+        .iter()
+        .find(|pool| pool.api() == *endpoint || is_api_server(pool, endpoint))
+    {
+        return Err(PlanError::invalid(
+            format!("{endpoint} serves the API of pool \"{}\"", other.name),
+            "use another host or port",
+        ));
+    }
+
+    if endpoint
+        .host
+        .parse()
+        .is_ok_and(|address: IpAddr| address.is_unspecified() || address.is_multicast())
+    {
+        return Err(PlanError::invalid(
+            format!("{} is not the address of a host", endpoint.host),
+            "use the name or address of your load balancer",
+        ));
+    }
+
+    if current
+        .vip()
+        .is_some_and(|vip| vip.to_string() == endpoint.host)
+    {
+        return Err(PlanError::invalid(
+            format!(
+                "{} is the pool's virtual IP, which would be removed",
+                endpoint.host
+            ),
+            "use an address that your load balancer already serves",
+        ));
+    }
+    Ok(())
+}
+
+/// Names the pool or host whose use of `address` keeps it from being a virtual IP.
+fn address_user(
+    context: &PlanContext<'_>,
+    address: Ipv4Addr,
+    others: &[&Pool],
+    current: &Endpoint,
+) -> Option<String> {
+    let owner = others
+        .iter()
+        .copied()
+        .find(|pool| pool.api().host == address.to_string())
+        .or_else(|| addresses::owner(context.fleet, address));
+    if let Some(pool) = owner {
+        return Some(format!("pool \"{}\"", pool.name));
+    }
+
+    // One of the pool's own control planes holds its current virtual IP, which is no conflict.
+    if current.vip() == Some(address) {
+        return None;
+    }
+    host_with(context, address)
+}
+
+/// Returns the pool that uses this VRRP router ID in the subnet of `vip`. An unknown subnet counts as
+/// the same one.
+fn router_id_user<'a>(
+    context: &PlanContext<'_>,
+    id: u8,
+    vip: Ipv4Addr,
+    others: &[&'a Pool],
+) -> Option<&'a Pool> {
+    others.iter().copied().find(|pool| {
+        matches!(pool.endpoint, Endpoint::Vip { router_id, .. } if router_id == id)
+            && control_plane_subnets(context, pool)
+                .any(|(_, subnet)| subnet.is_none_or(|subnet| subnet.contains(&vip)))
+    })
 }
 
 /// Returns whether `endpoint` is the kube-apiserver of one of the pool's control planes.
 fn is_api_server(pool: &Pool, endpoint: &HostPort) -> bool {
     let mut control_planes = pool.with_role(Role::ControlPlane);
     endpoint.port == API_PORT
-        && control_planes.any(|(_, it)| it.address.to_string() == endpoint.host)
+        && control_planes.any(|(_, member)| member.address.to_string() == endpoint.host)
 }
 
 /// Says why an endpoint is unlikely to be a redundant load balancer.
-fn doubt_about(pool: &Pool, endpoint: &HostPort) -> Option<String> {
+fn redundancy_warning(pool: &Pool, endpoint: &HostPort) -> Option<String> {
     let host = &endpoint.host;
-    if host == "localhost" || host.parse().is_ok_and(|it: IpAddr| it.is_loopback()) {
+    if host == "localhost"
+        || host
+            .parse()
+            .is_ok_and(|address: IpAddr| address.is_loopback())
+    {
         return Some(format!(
             "{endpoint} works only with a proxy on every node and every client"
         ));
     }
+
     let (member, _) = pool
         .members
         .iter()
-        .find(|(_, it)| it.address.to_string() == *host)?;
+        .find(|(_, member)| member.address.to_string() == *host)?;
     Some(format!(
         "{host} is the address of {member}, so the API fails with that server"
     ))
@@ -175,33 +235,37 @@ fn doubt_about(pool: &Pool, endpoint: &HostPort) -> Option<String> {
 
 /// Names the server, or the captain's host, that has `address`.
 fn host_with(context: &PlanContext<'_>, address: Ipv4Addr) -> Option<String> {
-    let has = |networks: &[String]| {
-        let mut networks = networks.iter().filter_map(|it| it.parse::<Ipv4Net>().ok());
-        networks.any(|it| it.addr() == address)
-    };
-    let server = context.fleet.servers.values().find(|server| {
-        server.node_address == Some(address.into())
-            || context
-                .facts(&server.name)
-                .is_some_and(|it| has(&it.addresses))
-    });
-    server
-        .map(|it| it.name.to_string())
-        .or_else(|| has(&context.site.networks).then(|| "the captain's host".to_owned()))
+    for server in context.fleet.servers.values() {
+        let facts = context.facts(&server.name);
+        if server.node_address == Some(address.into())
+            || facts.is_some_and(|facts| find_interface(&facts.addresses, address.into()).is_some())
+        {
+            return Some(server.name.to_string());
+        }
+    }
+
+    if find_interface(&context.site.networks, address.into()).is_some() {
+        return Some("the captain's host".to_owned());
+    }
+    None
+}
+
+/// Returns the entry of `interfaces`, such as `10.0.0.5/24`, that has exactly this address.
+fn find_interface(interfaces: &[String], address: IpAddr) -> Option<Ipv4Net> {
+    interfaces
+        .iter()
+        .filter_map(|text| text.parse::<Ipv4Net>().ok())
+        .find(|interface| IpAddr::from(interface.addr()) == address)
 }
 
 /// Returns the subnet of the interface that has `address`.
 pub fn subnet(facts: &Facts, address: IpAddr) -> Option<Ipv4Net> {
-    let networks = facts.addresses.iter();
-    networks
-        .filter_map(|it| it.parse::<Ipv4Net>().ok())
-        .find(|it| IpAddr::from(it.addr()) == address)
-        .map(|it| it.trunc())
+    find_interface(&facts.addresses, address).map(|interface| interface.trunc())
 }
 
 /// Returns whether a host in `subnet` can hold `vip`.
 pub(crate) fn can_hold(subnet: Option<Ipv4Net>, vip: Ipv4Addr) -> bool {
-    subnet.is_some_and(|it| it.network() < vip && vip < it.broadcast())
+    subnet.is_some_and(|subnet| subnet.network() < vip && vip < subnet.broadcast())
 }
 
 /// Returns each control plane with its subnet, if that is known.
@@ -212,12 +276,8 @@ pub(crate) fn control_plane_subnets<'a>(
     let context = *context;
     pool.with_role(Role::ControlPlane)
         .map(move |(name, member)| {
-            (
-                name,
-                context
-                    .facts(name)
-                    .and_then(|it| subnet(it, member.address)),
-            )
+            let facts = context.facts(name);
+            (name, facts.and_then(|facts| subnet(facts, member.address)))
         })
 }
 
@@ -227,7 +287,7 @@ pub(crate) fn outside_subnet(
     name: &ServerName,
     subnet: Option<Ipv4Net>,
 ) -> PlanError {
-    let subnet = subnet.map_or_else(|| "unknown".to_owned(), |it| it.to_string());
+    let subnet = subnet.map_or_else(|| "unknown".to_owned(), |subnet| subnet.to_string());
     PlanError::invalid(
         format!("{vip} is not a host address in the subnet of {name} ({subnet})"),
         "a virtual IP must be in the subnet of every control plane; across subnets, use `--endpoint`",
@@ -264,11 +324,11 @@ pub(crate) fn load_balancer(
     name: &ServerName,
     needs: &[StepId],
 ) -> Vec<StepId> {
-    let step = pool
-        .endpoint
-        .vip()
-        .map(|_| (Action::LoadBalancer, load_balancer_env(pool, name)));
-    builder.chain(name, needs, step)
+    if pool.endpoint.vip().is_none() {
+        return needs.to_vec();
+    }
+    let variables = load_balancer_env(pool, name);
+    vec![builder.add(Action::LoadBalancer, name, needs, variables)]
 }
 
 /// Makes a load-balancer step fail if a host already answers on `vip`.
@@ -314,18 +374,20 @@ pub(crate) fn update_clients(
     pool: &Pool,
     needs: &[StepId],
 ) -> Vec<StepId> {
-    let mut configure = |name, needs: &[StepId]| {
-        builder.add(Action::ConfigureEndpoint, name, needs, node_env(pool, name))
-    };
-    let control_planes = builder::control_planes(pool);
     let mut needs = needs.to_vec();
-    for name in &control_planes {
-        needs = vec![configure(name, &needs)];
+    for (name, _) in pool.with_role(Role::ControlPlane) {
+        let variables = node_env(pool, name);
+        needs = vec![builder.add(Action::ConfigureEndpoint, name, &needs, variables)];
     }
-    let workers = pool
-        .with_role(Role::Worker)
-        .filter(|(name, _)| context.can_change(name));
-    let workers: Vec<_> = workers.map(|(name, _)| configure(name, &needs)).collect();
+
+    let mut workers = Vec::new();
+    for (name, _) in pool.with_role(Role::Worker) {
+        if context.can_change(name) {
+            let variables = node_env(pool, name);
+            workers.push(builder.add(Action::ConfigureEndpoint, name, &needs, variables));
+        }
+    }
+
     needs.extend(workers);
     publish(builder, pool, &needs)
 }
@@ -335,12 +397,13 @@ pub(crate) fn publish(builder: &mut StepBuilder, pool: &Pool, needs: &[StepId]) 
     let Some((first, _)) = pool.with_role(Role::ControlPlane).next() else {
         return needs.to_vec();
     };
+
     let revision = match pool.endpoint {
-        Endpoint::Hosts => {
-            env::space_separated(pool.with_role(Role::ControlPlane).map(|(_, it)| it.address))
-        }
+        // The endpoint's name stays the same when the addresses behind it change.
+        Endpoint::Hosts => env::control_plane_addresses(pool),
         _ => pool.api().to_string(),
     };
+
     let variables = env::env([("API", pool.api().to_string()), ("REVISION", revision)]);
     let publish = builder.add(Action::PublishEndpoint, first, needs, variables);
     builder.policy(publish).scope = StepScope::Pool;
@@ -363,6 +426,7 @@ pub(crate) fn sync(
         Endpoint::Vip { .. } => update_load_balancers(builder, pool, needs),
         Endpoint::External(_) | Endpoint::Direct(_) => needs.to_vec(),
     };
+
     for step in &mut builder.steps[first..] {
         step.policy.on_failure = OnFailure::Stop;
         // Keeps the step from running during a rollback, when its addresses would be wrong.
@@ -381,29 +445,36 @@ pub(crate) fn describe<R>(draft: &mut Draft<R>, context: &PlanContext<'_>, pool:
         )),
         Endpoint::External(_) => {
             let backends = pool.with_role(Role::ControlPlane);
-            let backends = format::list(backends.map(|(_, it)| it.address), usize::MAX);
+            let backends = format::list(backends.map(|(_, member)| member.address), usize::MAX);
             draft.summary.cautions.push(format!("your load balancer at {api} must forward TCP to port 6443 of {backends}"));
-            if let Some(doubt) = doubt_about(pool, &api) {
-                draft.summary.warn(WarningKind::Disruption, &api, doubt);
+            if let Some(message) = redundancy_warning(pool, &api) {
+                draft.summary.warn(WarningKind::Disruption, &api, message);
             }
         }
         Endpoint::Hosts | Endpoint::Direct(_) => (),
     }
-    let changed = draft
-        .steps
-        .iter()
-        .filter(|it| matches!(it.action, Action::LoadBalancer | Action::ConfigureEndpoint));
-    let members = changed
-        .map(|it| &it.target)
-        .filter(|it| !draft.policy.joining.contains(*it));
-    draft.policy.must_be_enabled.extend(members.cloned());
-    if !draft
-        .steps
-        .iter()
-        .any(|it| it.action == Action::PublishEndpoint)
-    {
-        return;
+
+    for step in &draft.steps {
+        if matches!(
+            step.action,
+            Action::LoadBalancer | Action::ConfigureEndpoint
+        ) && !draft.policy.joining.contains(&step.target)
+        {
+            draft.policy.must_be_enabled.insert(step.target.clone());
+        }
     }
+
+    if draft
+        .steps
+        .iter()
+        .any(|step| step.action == Action::PublishEndpoint)
+    {
+        describe_client_update(draft, context, pool);
+    }
+}
+
+/// Adds to the preview what [`update_clients`] restarts, and the workers that it leaves out.
+fn describe_client_update<R>(draft: &mut Draft<R>, context: &PlanContext<'_>, pool: &Pool) {
     let flannel = if pool.cni == Cni::Flannel {
         " and Flannel"
     } else {
@@ -412,6 +483,7 @@ pub(crate) fn describe<R>(draft: &mut Draft<R>, context: &PlanContext<'_>, pool:
     draft.summary.cautions.push(format!(
         "restarts kube-proxy{flannel} on every node; other pods keep running"
     ));
+
     let skipped = skipped_workers(context, pool);
     if !skipped.is_empty() {
         let names = format::list(skipped, usize::MAX);

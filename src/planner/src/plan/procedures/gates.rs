@@ -12,6 +12,7 @@ use pooldeck_model::{
 use crate::plan::{
     Action, OnFailure, Plan, PlanContext, PlanError, Step, StepId, StepScope,
     builder::StepBuilder,
+    checks::health,
     draft::Draft,
     format,
     script::env::{self, Env},
@@ -22,6 +23,7 @@ pub const BATCH: &str = "POOLDECK_BATCH";
 
 /// The step that ends every run that evicts pods.
 pub const FINAL_CHECK: Action = Action::VerifyWorkloads;
+
 /// The steps that report workloads. The result of the first supersedes that of the second.
 pub const WORKLOAD_REPORTERS: [Action; 2] = [FINAL_CHECK, Action::Gate];
 
@@ -31,6 +33,7 @@ pub const HOLD_MARGIN_SECONDS: u32 = 30;
 
 const LISTED_PODS: usize = 6;
 
+/// Returns the timeout, in seconds, of a step that waits for up to `wait`.
 fn timeout(wait: SignedDuration) -> u32 {
     u32::try_from(wait.as_secs()).unwrap_or_default() + HOLD_MARGIN_SECONDS
 }
@@ -44,14 +47,22 @@ pub(crate) fn gate(
     batch: &[ServerName],
     needs: &[StepId],
 ) -> Vec<StepId> {
-    let previous = builder.steps.iter().rfind(|it| it.is_gate());
-    let is_needed = pool.patching.has_gates() || previous.is_none();
-    let Some(first) = batch.first().filter(|_| is_needed) else {
+    let Some(first) = batch.first() else {
         return needs.to_vec();
     };
+    let previous = builder.steps.iter().rfind(|step| step.is_gate());
+    if previous.is_some() && !pool.patching.has_gates() {
+        return needs.to_vec();
+    }
+
     // The steps of a skipped server count as done, so only this keeps later batches in order.
     let mut needs = needs.to_vec();
-    needs.extend(previous.map(|it| it.id).filter(|it| !needs.contains(it)));
+    if let Some(previous) = previous
+        && !needs.contains(&previous.id)
+    {
+        needs.push(previous.id);
+    }
+
     let variables = [(BATCH.to_owned(), env::space_separated(batch))].into();
     let id = builder.add(Action::Gate, first, &needs, variables);
     let step = &mut builder.steps[id.0 as usize];
@@ -72,9 +83,12 @@ pub(crate) fn add_final_check<R>(draft: &mut Draft<R>) {
     if !draft.steps.iter().any(Step::evicts) || !draft.steps.iter().any(Step::is_gate) {
         return;
     }
+
+    // Following the steps that have no dependents puts the check after every step.
     let awaited: BTreeSet<_> = draft.steps.iter().flat_map(|step| &step.needs).collect();
     let ids = draft.steps.iter().map(|step| step.id);
     let needs: Vec<_> = ids.filter(|id| !awaited.contains(id)).collect();
+
     let target = last.target.clone();
     let mut builder = StepBuilder::after(std::mem::take(&mut draft.steps));
     final_check(&mut builder, pool, &target, &needs);
@@ -101,18 +115,19 @@ pub(crate) fn final_check(
 
 /// Gives a run that passes others its own record of the workloads, so that it does not overwrite theirs.
 pub(crate) fn separate_state<R>(draft: &mut Draft<R>, fleet: &Fleet) {
-    let passed = draft
-        .pool
-        .as_ref()
-        .map_or(0, |pool| fleet.idle_runs_of(&pool.name).count());
-    let reporters = draft.steps.iter_mut().filter(|step| {
-        WORKLOAD_REPORTERS.contains(&step.action) || step.action == Action::UncordonPool
-    });
-    for step in reporters.filter(|_| passed > 0) {
-        step.env.extend(env::env([(
-            "GATE_STATE",
-            format!("pooldeck-gate-{passed}"),
-        )]));
+    let Some(pool) = &draft.pool else { return };
+    let passed = fleet.idle_runs_of(&pool.name).count();
+    if passed == 0 {
+        return;
+    }
+
+    for step in &mut draft.steps {
+        if WORKLOAD_REPORTERS.contains(&step.action) || step.action == Action::UncordonPool {
+            step.env.extend(env::env([(
+                "GATE_STATE",
+                format!("pooldeck-gate-{passed}"),
+            )]));
+        }
     }
 }
 
@@ -134,13 +149,15 @@ pub(crate) fn await_pods(
 
 /// Sorts the servers without `--wait-for` pods first, keeping the order otherwise.
 pub(crate) fn idle_first(context: &PlanContext<'_>, pool: &Pool, servers: &mut [ServerName]) {
-    servers.sort_by_cached_key(|it| !awaited_pods(context, pool, it).is_empty());
+    servers.sort_by_cached_key(|name| !awaited_pods(context, pool, name).is_empty());
 }
 
+/// Returns the node's pods that match `--wait-for`.
 fn awaited_pods<'a>(context: &PlanContext<'a>, pool: &Pool, name: &ServerName) -> &'a [String] {
-    let cluster = context.observed.pools.get(&pool.name);
-    let pods = cluster.and_then(|it| it.nodes.get(name.as_str())?.evictable.as_ref());
-    pods.map_or(&[], |it| &it.awaited)
+    context
+        .node(pool, name)
+        .and_then(|node| node.evictable.as_ref())
+        .map_or(&[], |pods| &pods.awaited)
 }
 
 /// Returns the pool's variables for `gate.sh` and `await-pods.sh`.
@@ -170,21 +187,33 @@ fn predicted_losses<R>(plan: &Plan<R>) -> String {
     {
         return String::new();
     }
+
     let pods = &plan.summary.pods;
     let mut lost = BTreeMap::new();
-    for affected in pods.affected.iter().filter(|it| it.pod.local_volume) {
+    for affected in pods
+        .affected
+        .iter()
+        .filter(|affected| affected.pod.local_volume)
+    {
         *lost.entry(affected.pod.workload()).or_insert(0) += 1;
     }
-    if pods.rescheduling.as_ref().is_some_and(|it| it.pending > 0) {
+    if pods
+        .rescheduling
+        .as_ref()
+        .is_some_and(|prediction| prediction.pending > 0)
+    {
         for impact in pods.workloads() {
             let count = lost.entry(impact.workload.clone()).or_insert(0);
             *count = (impact.unschedulable + impact.uncertain).max(*count);
         }
     }
+
     let words = lost.iter().filter(|(_, count)| **count > 0);
     env::space_separated(words.map(|(workload, count)| {
-        let (namespace, kind, name) = (&workload.namespace, &workload.kind, &workload.name);
-        format!("{namespace}/{kind}/{name}={count}")
+        format!(
+            "{}/{}/{}={count}",
+            workload.namespace, workload.kind, workload.name
+        )
     }))
 }
 
@@ -196,18 +225,21 @@ pub(crate) fn evaluate<R>(
     draft: &mut Draft<R>,
     context: &PlanContext<'_>,
 ) -> Result<(), PlanError> {
-    let has_gate = draft.steps.iter().any(Step::is_gate);
-    let stored = (draft.pool.as_ref()).and_then(|pool| context.fleet.pools.get(&pool.name));
-    let Some(pool) = stored.filter(|_| has_gate) else {
+    if !draft.steps.iter().any(Step::is_gate) {
+        return Ok(());
+    }
+    let Some(pool) = health::existing_pool(draft, context) else {
         return Ok(());
     };
+
     let status = context.health(pool).control_plane();
     for gate in &pool.patching.gates {
-        let state = status.and_then(|status| {
-            let state = status.gates.get(&gate.to_string());
-            state.ok_or("the captain has not inspected it yet")
-        });
-        let state = state.map_or_else(|error| GateState::Unknown(error.to_owned()), Clone::clone);
+        let state = match status.map(|status| status.gates.get(&gate.to_string())) {
+            Ok(Some(state)) => state.clone(),
+            Ok(None) => GateState::Unknown("the captain has not inspected it yet".to_owned()),
+            Err(error) => GateState::Unknown(error.to_owned()),
+        };
+
         let line = format!("gate `{gate}` {state}");
         match state {
             GateState::Invalid(_) => {
@@ -227,25 +259,33 @@ pub(crate) fn evaluate<R>(
 pub(crate) fn describe<R>(draft: &mut Draft<R>, context: &PlanContext<'_>) {
     let Some(pool) = &draft.pool else { return };
     let settings = &pool.patching;
-    let steps = |action| draft.steps.iter().filter(move |it| it.action == action);
+    let steps = |action| draft.steps.iter().filter(move |step| step.action == action);
     let summary = &mut draft.summary;
-    if steps(Action::Gate).count() > usize::from(settings.gates.is_empty()) {
+
+    // Unless the pool has gates of its own, the first gate only records the available pods.
+    let gate_count = steps(Action::Gate).count();
+    if gate_count > 1 || (gate_count == 1 && !settings.gates.is_empty()) {
         let note = format!("gates for each batch: {}", settings.describe_gates());
         summary.notes.push(note);
+    }
+
+    if steps(Action::AwaitPods).next().is_none() {
+        return;
     }
     let pods = steps(Action::AwaitPods).flat_map(|step| {
         let pods = awaited_pods(context, pool, &step.target).iter();
         pods.map(move |pod| format!("{pod} on {}", step.target))
     });
-    match format::list(pods, LISTED_PODS) {
-        _ if steps(Action::AwaitPods).next().is_none() => (),
-        pods if pods.is_empty() => summary.notes.push(format!(
+    let pods = format::list(pods, LISTED_PODS);
+    if pods.is_empty() {
+        summary.notes.push(format!(
             "no pod that a drain would wait for runs now: {}",
             settings.describe_wait()
-        )),
-        pods => summary.cautions.push(format!(
+        ));
+    } else {
+        summary.cautions.push(format!(
             "each drain waits up to {:#} for these pods to finish, and then evicts them: {pods}",
             settings.wait_limit
-        )),
+        ));
     }
 }

@@ -14,8 +14,8 @@ fn offered(pool: &Pool, name: &ServerName) -> u32 {
     let member = pool
         .members
         .get(name)
-        .filter(|it| pool.runs_workloads(it.role));
-    member.map_or(0, |it| it.capacity.gpus)
+        .filter(|member| pool.runs_workloads(member.role));
+    member.map_or(0, |member| member.capacity.gpus)
 }
 
 /// Adds a step that waits until the node advertises its GPUs, if it has any and the pool has a
@@ -28,13 +28,15 @@ pub(crate) fn await_advertised(
     needs: &[StepId],
 ) -> Option<StepId> {
     let gpus = offered(pool, name);
-    (gpus > 0 && context.observed.has_device_plugin(pool)).then(|| {
-        let mut variables = env::node_name(name);
-        variables.extend(env::env([("GPUS", gpus.to_string())]));
-        let step = builder.add(Action::AwaitGpus, name, needs, variables);
-        builder.policy(step).pauses_on_timeout = true;
-        step
-    })
+    if gpus == 0 || !context.observed.has_device_plugin(pool) {
+        return None;
+    }
+
+    let mut variables = env::node_name(name);
+    variables.extend(env::env([("GPUS", gpus.to_string())]));
+    let step = builder.add(Action::AwaitGpus, name, needs, variables);
+    builder.policy(step).pauses_on_timeout = true;
+    Some(step)
 }
 
 /// Fails if a GPU server would join a pool in which no pod could request its GPUs.
@@ -42,30 +44,38 @@ pub(crate) fn require_device_plugin<R>(
     draft: &Draft<R>,
     context: &PlanContext<'_>,
 ) -> Result<(), PlanError> {
-    let is_exempt = draft.policy.adopts || draft.policy.works_without_api;
-    let Some(pool) = draft.pool.as_ref().filter(|_| !is_exempt) else {
+    if draft.policy.adopts || draft.policy.works_without_api {
+        return Ok(());
+    }
+    let Some(pool) = &draft.pool else {
         return Ok(());
     };
-    match draft.policy.joining.iter().find(|it| offered(pool, it) > 0) {
-        Some(name) if !context.observed.has_device_plugin(pool) => {
-            let remedy = if context.fleet.pools.contains_key(&pool.name) {
-                format!(
-                    "run `pooldeck addon enable {} {NVIDIA_ADDON}`, or install your own plugin",
-                    pool.name
-                )
-            } else {
-                "pass `--addon` with an add-on that provides `gpu`, or add the server once the pool has a plugin".to_owned()
-            };
-            let hint = format!(
-                "{remedy}; to use the server without its GPUs, set `pooldeck_use_gpus: false`"
-            );
-            Err(PlanError::cannot(
-                "add",
-                name,
-                "it has GPUs, but the pool has no device plugin",
-                hint,
-            ))
-        }
-        _ => Ok(()),
+    let Some(name) = draft
+        .policy
+        .joining
+        .iter()
+        .find(|name| offered(pool, name) > 0)
+    else {
+        return Ok(());
+    };
+    if context.observed.has_device_plugin(pool) {
+        return Ok(());
     }
+
+    let remedy = if context.fleet.pools.contains_key(&pool.name) {
+        format!(
+            "run `pooldeck addon enable {} {NVIDIA_ADDON}`, or install your own plugin",
+            pool.name
+        )
+    } else {
+        "pass `--addon` with an add-on that provides `gpu`, or add the server once the pool has a plugin".to_owned()
+    };
+    let hint =
+        format!("{remedy}; to use the server without its GPUs, set `pooldeck_use_gpus: false`");
+    Err(PlanError::cannot(
+        "add",
+        name,
+        "it has GPUs, but the pool has no device plugin",
+        hint,
+    ))
 }

@@ -29,9 +29,9 @@ fn variables(context: &PlanContext<'_>, pool: &Pool, name: &ServerName) -> Env {
         ("SYSTEM_PODS", "1".to_owned()),
         ("LOCAL_PEER", "1".to_owned()),
     ]));
+
     // GPUs that were missing before the run have a fault of their own, and must not block it.
-    let cluster = context.observed.pools.get(&pool.name);
-    let node = cluster.and_then(|cluster| cluster.nodes.get(name.as_str()));
+    let node = context.node(pool, name);
     let installed = pool
         .members
         .get(name)
@@ -50,11 +50,11 @@ pub(crate) fn has_dns_without(
     pool: &Pool,
     batch: &[ServerName],
 ) -> bool {
-    let cluster = context.observed.pools.get(&pool.name);
     let mut others = pool.members.keys().filter(|name| !batch.contains(name));
     others.any(|name| {
         // A borrowed spare has no Node yet.
-        let node = cluster.and_then(|cluster| cluster.nodes.get(name.as_str()));
-        node.is_none_or(|node| node.is_schedulable() && !node.tainted)
+        context
+            .node(pool, name)
+            .is_none_or(|node| node.is_schedulable() && !node.tainted)
     })
 }

@@ -14,6 +14,7 @@ use crate::plan::{
 
 /// Set on a step that fails if the BMC cannot power its server on, instead of waiting for someone to do that.
 pub const NEEDS_BMC: &str = "POOLDECK_NEEDS_BMC";
+
 /// How many servers a preview names in one sentence.
 pub const LISTED_SERVERS: usize = 12;
 
@@ -52,9 +53,10 @@ pub(crate) fn without_bmc<'a>(
     context: &PlanContext<'_>,
     servers: impl IntoIterator<Item = &'a ServerName>,
 ) -> Option<String> {
-    let is_manual =
-        |name: &&ServerName| require_verified_bmc(context.fleet, context.observed, name).is_err();
-    let names = format::list(servers.into_iter().filter(is_manual), LISTED_SERVERS);
+    let manual = servers
+        .into_iter()
+        .filter(|name| require_verified_bmc(context.fleet, context.observed, name).is_err());
+    let names = format::list(manual, LISTED_SERVERS);
     (!names.is_empty()).then_some(names)
 }
 
@@ -65,41 +67,35 @@ pub(crate) fn note_passed_runs<R>(draft: &mut Draft<R>, context: &PlanContext<'_
         .keys()
         .filter_map(|name| context.fleet.busy.get(name))
         .collect();
-    let active = runs
-        .into_iter()
-        .filter(|run| !context.fleet.idle_runs.contains_key(*run));
-    draft
-        .summary
-        .cautions
-        .extend(active.map(|run| format!("run {run} is paused until the pool has started")));
+
+    for run in runs {
+        if !context.fleet.idle_runs.contains_key(run) {
+            let caution = format!("run {run} is paused until the pool has started");
+            draft.summary.cautions.push(caution);
+        }
+    }
 }
 
 /// Puts a step that powers the server on before the claim of each spare that is in standby.
 pub(crate) fn wake_spares<R>(draft: &mut Draft<R>, context: &PlanContext<'_>) {
-    let needs_waking =
-        |step: &Step| step.action == Action::Claim && context.fleet.is_in_standby(&step.target);
     let claims: Vec<_> = draft
         .steps
         .iter()
-        .filter(|step| needs_waking(step))
+        .filter(|step| step.action == Action::Claim && context.fleet.is_in_standby(&step.target))
         .cloned()
         .collect();
     if claims.is_empty() {
         return;
     }
+
+    // A step's ID is its index, and it may depend only on earlier steps. The new steps therefore go
+    // first, and all others are renumbered.
     let count = u32::try_from(claims.len()).unwrap_or(u32::MAX);
-    for step in &mut draft.steps {
-        let undo = match &mut step.policy.undo {
-            UndoRule::After(steps) => &mut steps[..],
-            UndoRule::CleansUpAfter(step) => std::slice::from_mut(step),
-            UndoRule::InReverse | UndoRule::Never => &mut [],
-        };
-        for id in step.needs.iter_mut().chain(undo).chain([&mut step.id]) {
-            id.0 += count;
-        }
-    }
+    shift_ids(&mut draft.steps, count);
+
     let mut steps = Vec::new();
     for (id, claim) in (0..).map(StepId).zip(&claims) {
+        // The copy has the claim's old ID, which is still its index until the splice below.
         draft.steps[claim.id.0 as usize].needs.push(id);
         steps.push(Step {
             id,
@@ -115,9 +111,26 @@ pub(crate) fn wake_spares<R>(draft: &mut Draft<R>, context: &PlanContext<'_>) {
         });
     }
     draft.steps.splice(0..0, steps);
+
     let names = format::list(claims.iter().map(|claim| &claim.target), LISTED_SERVERS);
     draft
         .summary
         .effects
         .push(format!("wakes {names} from standby"));
+}
+
+/// Adds `offset` to the ID of each step, and to every reference to one.
+fn shift_ids(steps: &mut [Step], offset: u32) {
+    for step in steps {
+        step.id.0 += offset;
+
+        let undo = match &mut step.policy.undo {
+            UndoRule::After(steps) => &mut steps[..],
+            UndoRule::CleansUpAfter(step) => std::slice::from_mut(step),
+            UndoRule::InReverse | UndoRule::Never => &mut [],
+        };
+        for id in step.needs.iter_mut().chain(undo) {
+            id.0 += offset;
+        }
+    }
 }

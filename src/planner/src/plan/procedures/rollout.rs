@@ -6,8 +6,8 @@ use pooldeck_model::{Pool, Role, ServerName};
 
 use super::{backup, gates};
 use crate::plan::{
-    Action, IfBlocked, PlanContext, PlanError, StepId, StepScope,
-    builder::StepBuilder,
+    Action, IfBlocked, PlanContext, PlanError, Step, StepId, StepScope,
+    builder::{self, StepBuilder},
     checks::{
         removal,
         skip::{self, Skipped},
@@ -61,6 +61,7 @@ impl<'a> Rollout<'a> {
             let message = format!("pool \"{}\" has no control plane", pool.name);
             return Err(PlanError::precondition(message, "restore it from a backup"));
         };
+
         let empty = Self {
             pool,
             context,
@@ -70,27 +71,34 @@ impl<'a> Rollout<'a> {
             skipped: Skipped::new(),
         };
         let rollout = empty.select(max_unavailable, is_target);
-        match rollout.skipped.first_key_value() {
-            Some((name, obstacle)) if rollout.batches().is_empty() => {
-                Err(obstacle.reject(verb, name))
-            }
-            _ => Ok(rollout),
+
+        if rollout.batches().is_empty()
+            && let Some((name, obstacle)) = rollout.skipped.first_key_value()
+        {
+            return Err(obstacle.reject(verb, name));
         }
+        Ok(rollout)
     }
 
     /// Fails if a control plane is out of service. Use it for a change that all of them must get.
     pub fn require_control_planes(&self, verb: &str) -> Result<(), PlanError> {
-        let names = || {
-            self.pool
-                .with_role(Role::ControlPlane)
-                .map(|(name, _)| name)
-        };
-        let own =
-            names().find_map(|name| Some((name, skip::obstacle(self.context, self.pool, name)?)));
-        let mut skipped = skip::members(self.context, self.pool, skip::obstacle);
-        let shared = || names().find_map(|name| Some((name, skipped.remove(name)?)));
-        own.or_else(shared)
-            .map_or(Ok(()), |(name, obstacle)| Err(obstacle.reject(verb, name)))
+        let names = builder::control_planes(self.pool);
+
+        // One failed control plane makes all of them skipped. Look for that one first, so that the
+        // error names the server to repair.
+        for name in &names {
+            if let Some(obstacle) = skip::obstacle(self.context, self.pool, name) {
+                return Err(obstacle.reject(verb, name));
+            }
+        }
+
+        let skipped = skip::members(self.context, self.pool, skip::obstacle);
+        for name in &names {
+            if let Some(obstacle) = skipped.get(name) {
+                return Err(obstacle.reject(verb, name));
+            }
+        }
+        Ok(())
     }
 
     /// Returns a rollout of the selected members. Those with `--wait-for` pods come last.
@@ -103,14 +111,11 @@ impl<'a> Rollout<'a> {
         let stored = self.context.fleet.pools.get(&self.pool.name);
         let mut skipped = skip::members(self.context, stored.unwrap_or(self.pool), skip::obstacle);
         skipped.retain(|name, _| is_target(name));
-        let targets = |role| {
-            let names = self.pool.with_role(role).map(|(name, _)| name);
-            let names = names.filter(|name| !skipped.contains_key(*name));
-            let mut names: Vec<_> = names.filter(|name| is_target(name)).cloned().collect();
-            gates::idle_first(self.context, self.pool, &mut names);
-            names
-        };
-        let (control_planes, workers) = (targets(Role::ControlPlane), targets(Role::Worker));
+
+        let is_included = |name: &ServerName| !skipped.contains_key(name) && is_target(name);
+        let control_planes = self.ordered_members(Role::ControlPlane, is_included);
+        let workers = self.ordered_members(Role::Worker, is_included);
+
         let (canary, rest) = workers.split_at(workers.len().min(1));
         let workers = canary.chunks(1).chain(rest.chunks(max_unavailable.get()));
         Self {
@@ -120,6 +125,23 @@ impl<'a> Rollout<'a> {
             skipped,
             ..*self
         }
+    }
+
+    /// Returns the included members with this role, in the order in which they are changed.
+    fn ordered_members(
+        &self,
+        role: Role,
+        is_included: impl Fn(&ServerName) -> bool,
+    ) -> Vec<ServerName> {
+        let mut names: Vec<_> = self
+            .pool
+            .with_role(role)
+            .map(|(name, _)| name)
+            .filter(|name| is_included(name))
+            .cloned()
+            .collect();
+        gates::idle_first(self.context, self.pool, &mut names);
+        names
     }
 
     /// Returns the batches of both roles.
@@ -143,7 +165,11 @@ impl<'a> Rollout<'a> {
 
     fn etcd_env(&self) -> Option<(String, String)> {
         let members = self.pool.with_role(Role::ControlPlane);
-        env::etcd_members(&members.map(|(_, it)| it.address).collect::<Vec<_>>())
+        env::etcd_members(
+            &members
+                .map(|(_, member)| member.address)
+                .collect::<Vec<_>>(),
+        )
     }
 
     /// Adds a check of every control plane, followed by a backup. Returns the dependencies for
@@ -155,6 +181,7 @@ impl<'a> Rollout<'a> {
             variables.extend(checks.clone());
             checked.push(builder.add(Action::CheckControlPlane, name, &[], variables));
         }
+
         vec![backup::step(
             builder,
             self.pool,
@@ -191,17 +218,19 @@ impl<'a> Rollout<'a> {
         pods: Option<PodImpact>,
     ) {
         let pool = self.pool;
-        draft.policy.must_be_enabled = draft.steps.iter().map(|it| it.target.clone()).collect();
+        draft.policy.must_be_enabled = draft.steps.iter().map(|step| step.target.clone()).collect();
         draft.policy.if_blocked = IfBlocked::Wait;
         draft.baseline(context, pool);
         skip::describe(draft, &self.skipped);
         draft.note_rollback("the run pauses at the first failure");
+
         let summary = &mut draft.summary;
-        if draft.steps.iter().any(|it| it.action == Action::Backup) {
+        if draft.steps.iter().any(|step| step.action == Action::Backup) {
             summary
                 .cautions
                 .push(backup::describe(pool, &self.coordinator));
         }
+
         if !self.control_planes.is_empty() {
             let names = format::list(self.control_planes.concat(), LISTED_SERVERS);
             summary
@@ -213,17 +242,21 @@ impl<'a> Rollout<'a> {
                 "first worker, on its own: {}",
                 format::list(canary, 1)
             ));
-            summary.notes.extend(rest.first().map(|batch| {
+            if let Some(batch) = rest.first() {
                 let names = format::list(rest.concat(), LISTED_SERVERS);
-                format!("other workers, {} at a time: {names}", batch.len())
-            }));
+                summary
+                    .notes
+                    .push(format!("other workers, {} at a time: {names}", batch.len()));
+            }
         }
+
         if let Some(pods) = pods {
             summary.pods = pods;
             summary.unknown = pods::unknown(context, pool, &self.batches().concat());
             removal::note_if_blocked(summary, IfBlocked::Wait);
         }
-        if draft.steps.iter().any(crate::plan::Step::evicts) {
+
+        if draft.steps.iter().any(Step::evicts) {
             let protected = pool
                 .protected
                 .then(|| format!("{} is protected", pool.name));

@@ -55,23 +55,30 @@ impl<'a> NodeSoftware<'a> {
 
     /// Returns whether the probe found all of it on the server.
     pub fn is_installed(&self, facts: &Facts) -> bool {
-        let (registry, version) = (&self.repos.images, format!("v{}", self.repos.version));
-        let has = |image: &str| facts.images.iter().any(|it| it == image);
+        let registry = &self.repos.images;
+        let version = format!("v{}", self.repos.version);
+        let has = |image: &str| facts.images.iter().any(|present| present == image);
+
         // Only kubeadm knows the tags of these.
-        let has_any_tag = |name| {
+        let has_pause_and_dns = ["pause", "coredns"].into_iter().all(|name| {
             let repository = format!("{registry}/{name}");
-            facts.images.iter().any(|it| it.starts_with(&repository))
-        };
+            facts
+                .images
+                .iter()
+                .any(|image| image.starts_with(&repository))
+        });
+
         facts.kubelet.as_ref() == Some(&version)
             && self.repos.outdated_containerd(facts).is_none()
             && has(&format!("{registry}/kube-proxy:{version}"))
-            && ["pause", "coredns"].into_iter().all(has_any_tag)
+            && has_pause_and_dns
             && self.extra_images.iter().copied().all(has)
     }
 }
 
 pub(crate) fn is_warm_for(pool: &Pool, facts: &Facts) -> bool {
-    !facts.images.is_empty() && NodeSoftware::of_pool(pool).is_ok_and(|it| it.is_installed(facts))
+    !facts.images.is_empty()
+        && NodeSoftware::of_pool(pool).is_ok_and(|software| software.is_installed(facts))
 }
 
 /// Returns the pools that a spare is warm for, or `None` if it is cold. The list is empty if the
@@ -80,10 +87,16 @@ pub fn pools(fleet: &Fleet, server: &ServerName, facts: &Facts) -> Option<Vec<Po
     if facts.images.is_empty() {
         return None;
     }
-    let pools = fleet.pools.values().filter(|pool| is_warm_for(pool, facts));
-    let pools: Vec<_> = pools.map(|pool| pool.name.clone()).collect();
+
+    let pools: Vec<_> = fleet
+        .pools
+        .values()
+        .filter(|pool| is_warm_for(pool, facts))
+        .map(|pool| pool.name.clone())
+        .collect();
     let inventory = NodeSoftware::of_inventory(&fleet.servers.get(server)?.repos);
-    (!pools.is_empty() || inventory.is_ok_and(|it| it.is_installed(facts))).then_some(pools)
+    let is_warm = !pools.is_empty() || inventory.is_ok_and(|software| software.is_installed(facts));
+    is_warm.then_some(pools)
 }
 
 /// Replaces each selected spare, unless it is `named`, with a comparable one that joins sooner: a running one for
@@ -101,6 +114,15 @@ pub(crate) fn prefer<'a>(
     substitute(&mut selection.workers, warm, named, desired);
 }
 
+/// Returns whether a server with the capacity `other` can stand in for one with `size`.
+const fn is_comparable(size: Capacity, other: Capacity) -> bool {
+    other.cores == size.cores
+        && other.gpus == size.gpus
+        && other.memory.0.abs_diff(size.memory.0) <= size.memory.0 / 100 * COMPARABLE_MEMORY_PERCENT
+}
+
+/// Replaces each selected spare that is neither `named` nor `preferred` with a comparable preferred
+/// one, from the same zone if possible.
 fn substitute<'a: 'c, 'c>(
     workers: &mut [select::WorkerOption<'a>],
     preferred: impl Iterator<Item = &'c Candidate<'a>>,
@@ -109,23 +131,29 @@ fn substitute<'a: 'c, 'c>(
 ) {
     let (selected, mut unused): (Vec<_>, Vec<_>) = preferred
         .map(worker_option)
-        .partition(|warm| workers.iter().any(|it| it.name == warm.name));
+        .partition(|spare| workers.iter().any(|worker| worker.name == spare.name));
     let mut total = select::total(&*workers);
-    for cold in workers.iter_mut().filter(|it| {
-        !it.member && !named.contains(it.name) && selected.iter().all(|warm| warm.name != it.name)
-    }) {
-        let (size, shortfall) = (cold.capacity, desired.saturating_sub(total));
-        let others = total.saturating_sub(size);
-        let comparable = unused.iter().enumerate().filter(|(_, it)| {
-            (it.capacity.cores, it.capacity.gpus) == (size.cores, size.gpus)
-                && it.capacity.memory.0.abs_diff(size.memory.0)
-                    <= size.memory.0 / 100 * COMPARABLE_MEMORY_PERCENT
-                && (others + it.capacity + shortfall).covers(desired)
+
+    for worker in workers.iter_mut() {
+        if worker.member
+            || named.contains(worker.name)
+            || selected.iter().any(|spare| spare.name == worker.name)
+        {
+            continue;
+        }
+
+        // An existing shortfall may remain, but must not grow.
+        let shortfall = desired.saturating_sub(total);
+        let others = total.saturating_sub(worker.capacity);
+        let comparable = unused.iter().enumerate().filter(|(_, spare)| {
+            is_comparable(worker.capacity, spare.capacity)
+                && (others + spare.capacity + shortfall).covers(desired)
         });
-        if let Some((index, _)) = comparable.min_by_key(|(_, it)| it.zone != cold.zone) {
-            *cold = unused.remove(index);
-            total = others + cold.capacity;
+        if let Some((index, _)) = comparable.min_by_key(|(_, spare)| spare.zone != worker.zone) {
+            *worker = unused.remove(index);
+            total = others + worker.capacity;
         }
     }
-    workers.sort_by_key(|it| it.name);
+
+    workers.sort_by_key(|worker| worker.name);
 }

@@ -47,6 +47,7 @@ pub fn env<const N: usize>(pairs: [(&str, String); N]) -> Env {
 pub fn sources(pool: &Pool, name: &ServerName) -> Option<Env> {
     let member = pool.members.get(name)?;
     let repos = ResolvedRepos::of(&pool.repos, &parse_version(&pool.version).ok()?).ok()?;
+
     let mut direct = vec![
         pool.api().host,
         pool.pod_cidr.to_string(),
@@ -56,8 +57,9 @@ pub fn sources(pool: &Pool, name: &ServerName) -> Option<Env> {
     let nodes = pool
         .members
         .values()
-        .filter(|it| it.role == Role::ControlPlane || *it == member);
-    direct.extend(nodes.map(|it| it.address.to_string()));
+        .filter(|node| node.role == Role::ControlPlane || *node == member);
+    direct.extend(nodes.map(|node| node.address.to_string()));
+
     let mut variables = repos.env();
     variables.extend(env([
         ("POD_CIDR", pool.pod_cidr.to_string()),
@@ -77,10 +79,12 @@ pub(crate) fn preflight(pool: &Pool, creates_pool: bool) -> Env {
     variables
 }
 
+/// Returns the proxy settings, which are empty without a proxy.
 pub(crate) fn proxy(repos: &Repos) -> Env {
     let Some(proxy) = &repos.proxy else {
         return Env::new();
     };
+
     let mut variables = env([
         ("PROXY", proxy.url.clone()),
         ("NO_PROXY", proxy.no_proxy.join(",")),
@@ -91,6 +95,7 @@ pub(crate) fn proxy(repos: &Repos) -> Env {
     variables
 }
 
+/// Returns the API's host name, and the addresses at which `member` reaches it.
 pub(crate) fn prepare(pool: &Pool, member: &Member) -> Env {
     env([
         ("ENDPOINT", pool.api().host),
@@ -106,18 +111,20 @@ pub(crate) fn init(pool: &Pool, name: &ServerName, member: &Member, repos: &Reso
 
 /// Returns what `load-backup.sh` needs to adapt a backup's kubeadm configuration to a control plane.
 pub(crate) fn restore_configuration(pool: &Pool, name: &ServerName, repos: &ResolvedRepos) -> Env {
-    let [init, patch, fallback] = kubeadm::restore(pool, name, &pool.members[name], repos);
+    let configuration = kubeadm::restore(pool, name, &pool.members[name], repos);
     let mut variables = env([
-        ("INIT", init),
-        ("CLUSTER_PATCH", patch),
-        ("CLUSTER_FALLBACK", fallback),
+        ("INIT", configuration.init),
+        ("CLUSTER_PATCH", configuration.cluster_patch),
+        ("CLUSTER_FALLBACK", configuration.cluster_fallback),
         ("ADOPTED", if pool.adopted { "1" } else { "" }.to_owned()),
     ]);
+
     let generated = kubeadm::cluster_configuration(pool, &pool.members[name], repos);
     variables.extend(security::restore_env(pool, &generated));
     variables
 }
 
+/// Returns the variables that `kubeadm init` and `kubeadm join` share.
 fn bootstrap(configuration: String, member: &Member, pool: &Pool) -> Env {
     let mut variables = env([
         ("KUBEADM", configuration),
@@ -133,6 +140,8 @@ fn bootstrap(configuration: String, member: &Member, pool: &Pool) -> Env {
     variables
 }
 
+/// Returns the variables of `kubeadm join`.
+///
 /// `etcd` lists the etcd members after the join, and is empty for a worker. A `tainted` node
 /// registers with the startup taint.
 pub(crate) fn join(
@@ -147,6 +156,15 @@ pub(crate) fn join(
     env
 }
 
+/// Returns the addresses of the pool's control planes, separated by spaces.
+pub(crate) fn control_plane_addresses(pool: &Pool) -> String {
+    space_separated(
+        pool.with_role(Role::ControlPlane)
+            .map(|(_, member)| member.address),
+    )
+}
+
+/// Returns the entry for [`ETCD`], unless there are no members.
 pub(crate) fn etcd_members(etcd: &[IpAddr]) -> Option<(String, String)> {
     (!etcd.is_empty()).then(|| (ETCD.to_owned(), space_separated(etcd)))
 }
@@ -192,7 +210,8 @@ pub(crate) fn labels(context: &PlanContext<'_>, pool: &Pool, name: &ServerName) 
     let server = context.fleet.servers.get(name);
     let labels = server
         .into_iter()
-        .flat_map(|it| it.node_labels(context.facts(name)));
+        .flat_map(|server| server.node_labels(context.facts(name)));
+
     let mut variables = node(pool, name);
     variables.extend(env([
         (
@@ -201,9 +220,10 @@ pub(crate) fn labels(context: &PlanContext<'_>, pool: &Pool, name: &ServerName) 
         ),
         (
             "TAINTS",
-            space_separated(server.into_iter().flat_map(|it| &it.taints)),
+            space_separated(server.into_iter().flat_map(|server| &server.taints)),
         ),
     ]));
+
     if pool.is_control_plane(name) && pool.scheduling.schedule_on_control_planes {
         variables.insert(SCHEDULABLE.to_owned(), "1".to_owned());
     }
@@ -223,15 +243,23 @@ pub(crate) fn smoke_test(context: &PlanContext<'_>, pool: &Pool, name: &ServerNa
         smoke_image(&pool.repos).to_owned(),
     );
     env.extend(flannel::port_env(&pool.repos));
+
     // If no other node can run CoreDNS, the test uses the replicas on its own node.
-    let mut others = pool.members.keys().filter(|it| *it != name);
+    let mut others = pool.members.keys().filter(|member| *member != name);
     let has_peer = others.any(|other| admits_dns(context, other));
-    if !has_peer || pool.members.keys().all(|it| pool.is_control_plane(it)) {
+    if !has_peer
+        || pool
+            .members
+            .keys()
+            .all(|member| pool.is_control_plane(member))
+    {
         env.insert("POOLDECK_LOCAL_PEER".to_owned(), "1".to_owned());
     }
     env
 }
 
+/// Returns the image of the smoke test's pod.
+///
 /// The default is the image that Kubernetes' own tests use, which avoids Docker Hub's rate limit.
 pub(crate) fn smoke_image(repos: &Repos) -> &str {
     let image = repos.smoke_image.as_deref();
@@ -251,7 +279,9 @@ pub(crate) fn extra_images(pool: &Pool, awaits_cni: bool) -> Vec<&str> {
     if pool.cni == Cni::Flannel {
         images.extend(flannel::images(&pool.repos, pool.flannel));
     }
-    images.extend((!awaits_cni).then(|| smoke_image(&pool.repos)));
+    if !awaits_cni {
+        images.push(smoke_image(&pool.repos));
+    }
     images
 }
 
@@ -268,7 +298,7 @@ pub(crate) fn node_name(name: &ServerName) -> Env {
     env([("NODE", name.to_string())])
 }
 
-/// `run` is the run that cordoned the node. Other cordons are left in place.
+/// Returns the variables that remove the cordon set by `run`. Other cordons are left in place.
 pub(crate) fn uncordon(pool: &Pool, name: &ServerName, run: RunId) -> Env {
     let mut env = node(pool, name);
     env.insert("POOLDECK_CORDONED".to_owned(), run.to_string());
@@ -282,6 +312,8 @@ pub(crate) fn exclusive_cordon(pool: &Pool, name: &ServerName) -> Env {
     env
 }
 
+/// Returns the variables of a drain that may take `seconds`.
+///
 /// `accepted_losses` lists the workloads whose data loss the operator confirmed.
 pub(crate) fn drain(pool: &Pool, name: &ServerName, seconds: u32, accepted_losses: &str) -> Env {
     let mut env = node(pool, name);
@@ -292,6 +324,7 @@ pub(crate) fn drain(pool: &Pool, name: &ServerName, seconds: u32, accepted_losse
     env
 }
 
+/// Returns the variables of a pool verification that ignores the `exempt` nodes.
 pub(crate) fn verify<'a>(pool: &Pool, exempt: impl Iterator<Item = &'a ServerName>) -> Env {
     env([
         ("NODES_LOST", space_separated(exempt)),
@@ -302,10 +335,10 @@ pub(crate) fn verify<'a>(pool: &Pool, exempt: impl Iterator<Item = &'a ServerNam
 /// Returns whether the pool verification step `verify` ignores the node `name`.
 pub(crate) fn is_exempt(verify: &Step, name: &ServerName) -> bool {
     let exempt = verify.env.get("POOLDECK_NODES_LOST");
-    exempt.is_some_and(|names| names.split(' ').any(|it| it == name.as_str()))
+    exempt.is_some_and(|names| names.split(' ').any(|listed| listed == name.as_str()))
 }
 
 pub fn space_separated(all: impl IntoIterator<Item = impl ToString>) -> String {
-    let all: Vec<String> = all.into_iter().map(|it| it.to_string()).collect();
+    let all: Vec<String> = all.into_iter().map(|item| item.to_string()).collect();
     all.join(" ")
 }

@@ -1,4 +1,8 @@
 //! Builds the script invocation for a step from the plan and the current state of its run.
+//!
+//! A script's variables come from three places: [`RunEnv`] has those of the whole run, the step has
+//! those that were fixed at planning time, and those that describe the pool are derived from the plan
+//! when the script is sent.
 
 pub mod env;
 pub mod step_results;
@@ -13,7 +17,8 @@ use super::{
     config::flannel,
     procedures::gates,
     script::env::{
-        ALL_NODES, ETCD, env as variables, extra_images, is_exempt, sources, space_separated,
+        ALL_NODES, ETCD, Env, control_plane_addresses, env as variables, extra_images, is_exempt,
+        preflight, sources, space_separated,
     },
 };
 
@@ -68,6 +73,7 @@ impl RunEnv {
             RunsOn::Target => "target",
             RunsOn::ControlPlane => "control-plane",
         };
+
         Script::new(name, verb)
             .with("POOLDECK_FLEET", &self.fleet)
             .with("POOLDECK_EPOCH", &self.epoch)
@@ -91,6 +97,7 @@ pub fn script<R: PlanRequest>(
     let pool = plan.pool.as_ref();
     let member = pool.and_then(|pool| pool.members.get(&step.target));
     let role = member.map_or(Role::Worker, |member| member.role);
+
     let mut script = env
         .script(
             step.action.script(),
@@ -103,30 +110,38 @@ pub fn script<R: PlanRequest>(
         .with("POOLDECK_LIMIT", &step.timeout_s);
     script.env.extend(step.env.clone());
     add_pool_env(&mut script.env, step, plan, env);
+
+    // Steps that check the whole pool are told which members the run has left out.
     if matches!(
         step.action,
         Action::Gate | Action::VerifyWorkloads | Action::VerifyRollout
     ) {
         let skipped = space_separated(plan.policy.omitted.keys().chain(&env.reverted));
-        script
-            .env
-            .extend((!skipped.is_empty()).then(|| ("POOLDECK_SKIPPED".to_owned(), skipped)));
+        if !skipped.is_empty() {
+            script.env.insert("POOLDECK_SKIPPED".to_owned(), skipped);
+        }
     }
-    if let Some(pool) = pool.filter(|_| step.policy.requires_quorum) {
+
+    if step.policy.requires_quorum
+        && let Some(pool) = pool
+    {
         let others = pool
             .with_role(Role::ControlPlane)
             .filter(|(name, _)| **name != step.target);
         let addresses = space_separated(others.map(|(_, member)| member.address));
         script = script.with("POOLDECK_QUORUM_PEERS", &addresses);
     }
-    let overridden = env.overridden.get(&step.target);
-    if let (Action::Drain, Some(keys)) = (step.action, overridden) {
-        let names: Vec<&str> = keys.iter().map(String::as_str).collect();
-        let names = names.join(" ");
-        script.env.insert("POOLDECK_OVERRIDE".to_owned(), names);
-    }
-    if overridden.is_some_and(|keys| keys.contains(&step.override_key())) {
-        script = script.with("POOLDECK_FORCED", &1);
+
+    // The operator can force the causes that block a drain, or a whole gate or wait for pods.
+    if let Some(keys) = env.overridden.get(&step.target) {
+        if step.action == Action::Drain {
+            script
+                .env
+                .insert("POOLDECK_OVERRIDE".to_owned(), space_separated(keys));
+        }
+        if keys.contains(&step.override_key()) {
+            script = script.with("POOLDECK_FORCED", &1);
+        }
     }
     script
 }
@@ -135,21 +150,27 @@ pub fn script<R: PlanRequest>(
 pub fn secret(step: &Step, env: &RunEnv) -> Option<Script> {
     // Longer than the join timeout, but short enough to limit the damage of a leak.
     const TOKEN_SECONDS: u32 = 900;
-    step.action.spec().needs_token.then(|| {
-        if step.policy.secret_source.is_some() {
-            return env.script(
-                step.action.script(),
-                ScriptVerb::Fetch,
-                &step.target,
-                RunsOn::ControlPlane,
-            );
-        }
-        let role = if step.env.contains_key(ETCD) {
-            Role::ControlPlane
-        } else {
-            Role::Worker
-        };
-        env.script(
+
+    if !step.action.spec().needs_token {
+        return None;
+    }
+    if step.policy.secret_source.is_some() {
+        return Some(env.script(
+            step.action.script(),
+            ScriptVerb::Fetch,
+            &step.target,
+            RunsOn::ControlPlane,
+        ));
+    }
+
+    // Only the join of a control plane lists etcd members.
+    let role = if step.env.contains_key(ETCD) {
+        Role::ControlPlane
+    } else {
+        Role::Worker
+    };
+    let script = env
+        .script(
             "token",
             ScriptVerb::Fetch,
             &step.target,
@@ -158,20 +179,17 @@ pub fn secret(step: &Step, env: &RunEnv) -> Option<Script> {
         .with("POOLDECK_ROLE", &role.as_str())
         .with("POOLDECK_STEP", &step.id.0)
         .with("POOLDECK_NODE", &step.target)
-        .with("POOLDECK_TTL", &TOKEN_SECONDS)
-    })
+        .with("POOLDECK_TTL", &TOKEN_SECONDS);
+    Some(script)
 }
 
 /// Adds the variables that describe the whole pool.
 ///
 /// They are computed on demand because storing them per step would make a plan quadratic in the
 /// pool size.
-fn add_pool_env<R: PlanRequest>(
-    script: &mut BTreeMap<String, String>,
-    step: &Step,
-    plan: &Plan<R>,
-    env: &RunEnv,
-) {
+fn add_pool_env<R: PlanRequest>(script: &mut Env, step: &Step, plan: &Plan<R>, env: &RunEnv) {
+    // The pool's record gets a new version or new sources only when a step succeeds. The steps that
+    // install them therefore need the record as it will be after the run.
     let target = match step.action {
         Action::UpdateSources
         | Action::PrepareUpgrade
@@ -185,6 +203,7 @@ fn add_pool_env<R: PlanRequest>(
     let Some(pool) = target.as_ref().or(plan.pool.as_ref()) else {
         return;
     };
+
     if plan.policy.awaits_cni {
         script.insert("POOLDECK_AWAITS_CNI".to_owned(), "1".to_owned());
     }
@@ -192,18 +211,26 @@ fn add_pool_env<R: PlanRequest>(
     {
         script.insert("POOLDECK_SINGLE_NODE".to_owned(), "1".to_owned());
     }
-    let creates_pool = plan.policy.joining.len() == pool.members.len();
     if step.action == Action::Preflight {
-        script.extend(super::script::env::preflight(pool, creates_pool));
+        script.extend(preflight(pool, creates_pool(plan, pool)));
     }
-    let pool_env = match step.action {
+    script.extend(action_env(pool, step, plan, env));
+}
+
+fn creates_pool<R>(plan: &Plan<R>, pool: &Pool) -> bool {
+    plan.policy.joining.len() == pool.members.len()
+}
+
+/// Returns the pool-wide variables that the script of this step's action reads.
+fn action_env<R: PlanRequest>(pool: &Pool, step: &Step, plan: &Plan<R>, env: &RunEnv) -> Env {
+    match step.action {
         Action::Preflight
         | Action::Prepare
         | Action::PrepareAddons
         | Action::UpdateSources
         | Action::LoadBalancer => {
-            script.extend(sources(pool, &step.target).unwrap_or_default());
-            variables([
+            let mut host_setup = sources(pool, &step.target).unwrap_or_default();
+            host_setup.extend(variables([
                 ("CNI", pool.cni.to_string()),
                 (
                     "ADDON_PORTS",
@@ -214,7 +241,8 @@ fn add_pool_env<R: PlanRequest>(
                     "EXTRA_IMAGES",
                     extra_images(pool, plan.policy.awaits_cni).join(" "),
                 ),
-            ])
+            ]));
+            host_setup
         }
         Action::ConfigureEndpoint
         | Action::PrepareUpgrade
@@ -241,18 +269,13 @@ fn add_pool_env<R: PlanRequest>(
             variables([("NODES", nodes.join(" ")), ("ADDED", added.join(" "))])
         }
         Action::Cordon | Action::Drain | Action::RemoveNode | Action::AwaitReady
-            if plan.destroys_pool() || creates_pool =>
+            if plan.destroys_pool() || creates_pool(plan, pool) =>
         {
             // Rolling back a create also destroys the pool.
-            let control_planes = pool.with_role(Role::ControlPlane);
-            let control_planes: Vec<String> = control_planes
-                .map(|(_, it)| it.address.to_string())
-                .collect();
-            variables([("ENDS", control_planes.join(" "))])
+            variables([("ENDS", control_plane_addresses(pool))])
         }
-        _ => return,
-    };
-    script.extend(pool_env);
+        _ => Env::new(),
+    }
 }
 
 /// Returns whether a server is expected to be a member at the end of the run.
