@@ -3,7 +3,7 @@
 //! A pool's CIDRs must not overlap any network used by a spare, another pool or the captain's host.
 //! Root on another pool's server can report any route, so those are only avoided where possible.
 
-use std::net::Ipv4Addr;
+use std::{net::Ipv4Addr, ops::RangeInclusive};
 
 use ipnet::Ipv4Net;
 use pooldeck_model::{Facts, Fleet, Observed, Pool, ServerName};
@@ -12,9 +12,16 @@ use crate::plan::{PlanError, Site, format};
 
 /// Prefix length of a node's pod CIDR: the controller manager's default.
 pub(crate) const NODE_PREFIX: u8 = 24;
+
 /// kube-apiserver rejects a larger service CIDR.
 const LARGEST_SERVICES: u8 = 12;
 const SMALLEST_SERVICES: u8 = 24;
+
+/// The second octets of the default pod CIDRs, `10.N.0.0/16`, in order of preference.
+const POD_OCTETS: [RangeInclusive<u8>; 2] = [244..=255, 128..=243];
+
+/// Like [`POD_OCTETS`], for service CIDRs.
+const SERVICE_OCTETS: [RangeInclusive<u8>; 2] = [96..=127, 64..=95];
 
 /// Special-purpose address blocks (RFC 6890).
 const SPECIAL: [(Ipv4Net, &str); 5] = [
@@ -64,6 +71,7 @@ pub(crate) fn choose(
     services: Option<Ipv4Net>,
 ) -> Result<(Ipv4Net, Ipv4Net), PlanError> {
     let mut used = used_networks(fleet, observed, site, members);
+
     // Validate explicit CIDRs before picking defaults around them.
     if let Some(net) = services {
         if !(LARGEST_SERVICES..=SMALLEST_SERVICES).contains(&net.prefix_len()) {
@@ -75,6 +83,7 @@ pub(crate) fn choose(
         }
         check("service", net, &used)?;
     }
+
     let pods = if let Some(net) = pods {
         if net.prefix_len() >= NODE_PREFIX {
             return Err(invalid_cidr(
@@ -85,20 +94,28 @@ pub(crate) fn choose(
         }
         check("pod", net, &used)?
     } else {
-        // Keep clear of an explicit service CIDR.
-        let owner = "this pool's service CIDR".to_owned();
-        used.extend(services.map(|net| UsedNetwork::trusted(net, owner)));
-        let free = first_free("pod", &[244..=255, 128..=243], &used)?;
-        used.truncate(used.len() - usize::from(services.is_some()));
+        // Keep clear of an explicit service CIDR. It is dropped from the list afterwards, or it would
+        // overlap itself in the check below.
+        let others = used.len();
+        if let Some(net) = services {
+            used.push(UsedNetwork::trusted(
+                net,
+                "this pool's service CIDR".to_owned(),
+            ));
+        }
+        let free = first_free("pod", &POD_OCTETS, &used)?;
+        used.truncate(others);
         free
     };
+
+    // The service CIDR must also avoid the pod CIDR, so an explicit one is checked again.
     used.push(UsedNetwork::trusted(
         pods,
         "this pool's pod CIDR".to_owned(),
     ));
     let services = match services {
         Some(net) => check("service", net, &used)?,
-        None => first_free("service", &[96..=127, 64..=95], &used)?,
+        None => first_free("service", &SERVICE_OCTETS, &used)?,
     };
     Ok((pods, services))
 }
@@ -116,6 +133,7 @@ pub(crate) fn cautions(
         site,
         &pool.members.keys().collect::<Vec<_>>(),
     );
+
     let cidrs = [("pod", pool.pod_cidr), ("service", pool.service_cidr)].into_iter();
     cidrs
         .filter_map(|(what, net)| {
@@ -130,79 +148,86 @@ pub(crate) fn cautions(
 /// Returns a network of the server that overlaps the pool's CIDRs and would become unreachable
 /// after joining.
 pub(crate) fn conflicting_network<'a>(pool: &Pool, facts: &'a Facts) -> Option<&'a str> {
-    let own = facts.routes.iter().chain(&facts.addresses);
-    let mut conflicts = own.filter(|text| {
-        let net = parse_network(text);
-        let pool_cidrs = [pool.pod_cidr, pool.service_cidr];
-        net.is_some_and(|net| {
-            pool_cidrs
-                .iter()
-                .any(|it| it.contains(&net) || net.contains(it))
+    facts
+        .routes
+        .iter()
+        .chain(&facts.addresses)
+        .map(String::as_str)
+        .find(|text| {
+            parse_network(text)
+                .is_some_and(|net| overlaps(net, pool.pod_cidr) || overlaps(net, pool.service_cidr))
         })
-    });
-    conflicts.next().map(String::as_str)
+}
+
+/// Returns whether two CIDRs share an address, in which case one contains the other.
+fn overlaps(a: Ipv4Net, b: Ipv4Net) -> bool {
+    a.contains(&b) || b.contains(&a)
 }
 
 /// Parses a CIDR or a single address. Returns `None` for the default route, and for the two halves
 /// with which a VPN client overrides it.
 fn parse_network(text: &str) -> Option<Ipv4Net> {
-    let host = || Some(Ipv4Net::from(text.parse::<Ipv4Addr>().ok()?));
-    let net = text.parse::<Ipv4Net>().ok().or_else(host)?;
+    let net = match text.parse::<Ipv4Net>() {
+        Ok(net) => net,
+        Err(_) => Ipv4Net::from(text.parse::<Ipv4Addr>().ok()?),
+    };
     (net.prefix_len() > 1).then(|| net.trunc())
 }
 
+/// Lists the networks of the captain's host, the pools and the probed servers. `members` are the
+/// servers of the new pool, whose routes are always trusted.
 fn used_networks(
     fleet: &Fleet,
     observed: &Observed,
     site: &Site,
     members: &[&ServerName],
 ) -> Vec<UsedNetwork> {
-    let of = |text: &String, owner: &dyn Fn() -> String| {
-        Some(UsedNetwork::trusted(parse_network(text)?, owner()))
-    };
-    let captain = site
-        .networks
-        .iter()
-        .filter_map(|text| of(text, &|| format!("{text} on the captain's host")));
-    let pools = fleet.pools.values().flat_map(|pool| {
-        let used =
-            |net, what| UsedNetwork::trusted(net, format!("{what} CIDR of pool \"{}\"", pool.name));
-        let nodes = pool.members.iter();
-        let nodes = nodes.filter_map(move |(name, member)| {
-            of(&member.address.to_string(), &|| {
-                format!("the address of {name}")
-            })
-        });
-        [
-            used(pool.pod_cidr, "pod"),
-            used(pool.service_cidr, "service"),
-        ]
-        .into_iter()
-        .chain(nodes)
-    });
-    let servers = observed.servers.iter().flat_map(|(name, status)| {
+    let mut used = Vec::new();
+    for text in &site.networks {
+        if let Some(net) = parse_network(text) {
+            used.push(UsedNetwork::trusted(
+                net,
+                format!("{text} on the captain's host"),
+            ));
+        }
+    }
+
+    for pool in fleet.pools.values() {
+        for (net, what) in [(pool.pod_cidr, "pod"), (pool.service_cidr, "service")] {
+            let owner = format!("{what} CIDR of pool \"{}\"", pool.name);
+            used.push(UsedNetwork::trusted(net, owner));
+        }
+        for (name, member) in &pool.members {
+            if let Some(net) = parse_network(&member.address.to_string()) {
+                used.push(UsedNetwork::trusted(net, format!("the address of {name}")));
+            }
+        }
+    }
+
+    for (name, status) in &observed.servers {
+        let Some(facts) = &status.facts else { continue };
         let is_untrusted = !members.contains(&name) && !fleet.owners(name).is_empty();
-        let routes = status
-            .facts
-            .iter()
-            .flat_map(|facts| facts.routes.iter().chain(&facts.addresses));
-        let routes = routes.filter_map(move |text| of(text, &|| format!("{text} on {name}")));
-        routes.map(move |route| UsedNetwork {
-            is_untrusted,
-            ..route
-        })
-    });
-    captain.chain(pools).chain(servers).collect()
+        for text in facts.routes.iter().chain(&facts.addresses) {
+            if let Some(net) = parse_network(text) {
+                used.push(UsedNetwork {
+                    net,
+                    owner: format!("{text} on {name}"),
+                    is_untrusted,
+                });
+            }
+        }
+    }
+    used
 }
 
 /// Returns a network that overlaps `net`, preferably a trusted one.
 fn overlap(net: Ipv4Net, used: &[UsedNetwork]) -> Option<&UsedNetwork> {
-    let overlapping = used
-        .iter()
-        .filter(|other| other.net.contains(&net) || net.contains(&other.net));
-    overlapping.min_by_key(|other| other.is_untrusted)
+    used.iter()
+        .filter(|other| overlaps(other.net, net))
+        .min_by_key(|other| other.is_untrusted)
 }
 
+/// Returns `net` unless it has host bits, or overlaps a special-purpose block or a trusted network.
 fn check(what: &str, net: Ipv4Net, used: &[UsedNetwork]) -> Result<Ipv4Net, PlanError> {
     if net.trunc() != net {
         return Err(invalid_cidr(
@@ -211,12 +236,11 @@ fn check(what: &str, net: Ipv4Net, used: &[UsedNetwork]) -> Result<Ipv4Net, Plan
             &format!("host bits are set (network: {})", net.trunc()),
         ));
     }
-    if let Some((_, reason)) = SPECIAL
-        .iter()
-        .find(|(special, _)| special.contains(&net) || net.contains(special))
-    {
+
+    if let Some((_, reason)) = SPECIAL.iter().find(|(special, _)| overlaps(*special, net)) {
         return Err(invalid_cidr(what, net, reason));
     }
+
     match overlap(net, used).filter(|other| !other.is_untrusted) {
         Some(other) => Err(invalid_cidr(
             what,
@@ -227,9 +251,11 @@ fn check(what: &str, net: Ipv4Net, used: &[UsedNetwork]) -> Result<Ipv4Net, Plan
     }
 }
 
+/// Returns the first default /16 that overlaps nothing, or else the first that overlaps only untrusted
+/// networks.
 fn first_free(
     what: &str,
-    second_octets: &[std::ops::RangeInclusive<u8>],
+    second_octets: &[RangeInclusive<u8>],
     used: &[UsedNetwork],
 ) -> Result<Ipv4Net, PlanError> {
     let tens = second_octets
@@ -242,12 +268,12 @@ fn first_free(
     let mut candidates = tens
         .chain(others)
         .filter_map(|first| Ipv4Net::new(first, 16).ok());
+
+    if let Some(free) = candidates.clone().find(|net| overlap(*net, used).is_none()) {
+        return Ok(free);
+    }
     candidates
-        .clone()
-        .find(|net| overlap(*net, used).is_none())
-        .or_else(|| {
-            candidates.find(|net| overlap(*net, used).is_some_and(|other| other.is_untrusted))
-        })
+        .find(|net| overlap(*net, used).is_some_and(|other| other.is_untrusted))
         .ok_or_else(|| {
             PlanError::precondition(
                 format!("no free {what} CIDR: every default /16 overlaps a network in use"),
@@ -269,6 +295,7 @@ pub(crate) fn check_capacity(pool: &Pool) -> Result<(), PlanError> {
     if pool.members.len() <= limit {
         return Ok(());
     }
+
     Err(PlanError::precondition(
         format!(
             "pod CIDR {} of pool \"{}\" is exhausted at {}",

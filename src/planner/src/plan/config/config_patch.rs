@@ -18,55 +18,85 @@ use crate::plan::script::env::{Env, env};
 /// items to append as comma-separated JSON, and one substring of the JSON of each item to remove first.
 pub(crate) fn between(generated: &Value, old: &Overrides, new: &Overrides) -> Env {
     let mut lists = Vec::new();
-    let patch = diff(&[], [generated, &old.0, &new.0], &mut lists);
+    let patch = diff(&[], generated, &old.0, &new.0, &mut lists);
     env([
         ("PATCH", Value::Object(patch).to_string()),
         ("LIST_EDITS", lists.join("\n")),
     ])
 }
 
-fn diff(path: &[&str], objects: [&Value; 3], lists: &mut Vec<String>) -> Map<String, Value> {
-    let overrides = objects[1..].iter().filter_map(|it| it.as_object());
+/// Returns the merge patch for the object at `path`, and appends the edits of its lists to `lists`.
+fn diff(
+    path: &[&str],
+    generated: &Value,
+    old: &Value,
+    new: &Value,
+    lists: &mut Vec<String>,
+) -> Map<String, Value> {
+    let overrides = [old, new].into_iter().filter_map(Value::as_object);
     let keys: BTreeSet<&String> = overrides.flat_map(Map::keys).collect();
+
     let mut patch = Map::new();
     for key in keys {
         let path = [path, &[key]].concat();
-        let values @ [generated, old, new] = objects.map(|it| &it[key]);
-        match if new.is_null() { old } else { new } {
+        let generated = &generated[key];
+        let old = &old[key];
+        let new = &new[key];
+
+        let overridden = if new.is_null() { old } else { new };
+        match overridden {
             Value::Object(_) => {
-                let fields = diff(&path, values, lists);
+                let fields = diff(&path, generated, old, new, lists);
                 if !fields.is_empty() {
                     patch.insert(key.clone(), fields.into());
                 }
             }
-            Value::Array(_) => lists.extend(list_edit(&path, values)),
-            _ if new.is_null() => drop(patch.insert(key.clone(), generated.clone())),
-            _ => drop(patch.insert(key.clone(), new.clone())),
+            Value::Array(_) => {
+                lists.extend(list_edit(&path, items(generated), items(old), items(new)));
+            }
+            _ => {
+                // A field that is not generated is null here, which a merge patch removes.
+                let value = if new.is_null() { generated } else { new };
+                patch.insert(key.clone(), value.clone());
+            }
         }
     }
     patch
 }
 
-fn list_edit(path: &[&str], lists: [&Value; 3]) -> Option<String> {
-    let [generated, old, new] = lists.map(|it| it.as_array().map_or(&[][..], Vec::as_slice));
-    let names = |list: &[Value], item| list.iter().any(|it| identity(it) == identity(item));
+/// Returns the line of `POOLDECK_LIST_EDITS` for the list at `path`, unless no override has an item.
+fn list_edit(path: &[&str], generated: &[Value], old: &[Value], new: &[Value]) -> Option<String> {
+    // The new items are removed too, so that appending them creates no duplicates.
+    let removed: BTreeSet<_> = old.iter().chain(new).map(removal_pattern).collect();
+    if removed.is_empty() {
+        return None;
+    }
+
     let restored = generated
         .iter()
-        .filter(|it| names(old, it) && !names(new, it));
+        .filter(|item| has_item(old, item) && !has_item(new, item));
     let appended: Vec<_> = restored.chain(new).map(Value::to_string).collect();
-    let pattern = |item: &Value| match item.get("name") {
+
+    let mut fields = vec![path.join("."), appended.join(",")];
+    fields.extend(removed);
+    Some(fields.join("\t"))
+}
+
+/// Returns the items of a list, and none for any other value.
+fn items(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+fn has_item(list: &[Value], item: &Value) -> bool {
+    list.iter().any(|other| identity(other) == identity(item))
+}
+
+/// Returns the substring by which the script finds an item: its name, or else all of its JSON.
+fn removal_pattern(item: &Value) -> String {
+    match item.get("name") {
         Some(name) => format!("\"name\":{name}"),
         None => item.to_string(),
-    };
-    let removed: BTreeSet<_> = old.iter().chain(new).map(pattern).collect();
-    let fields = [path.join("."), appended.join(",")];
-    (!removed.is_empty()).then(|| {
-        fields
-            .into_iter()
-            .chain(removed)
-            .collect::<Vec<_>>()
-            .join("\t")
-    })
+    }
 }
 
 #[cfg(test)]

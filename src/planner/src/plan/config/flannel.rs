@@ -50,9 +50,14 @@ pub(crate) fn pool_env(pool: &Pool, strategy: Option<&str>) -> Env {
 
 /// Names the backend's settings that differ from the defaults, such as `direct port-4789`.
 pub(crate) fn routing(repos: &Repos) -> String {
-    let direct = repos.flannel_direct_routing.then(|| "direct".to_owned());
-    let port = repos.flannel_port.map(|port| format!("port-{port}"));
-    space_separated(direct.into_iter().chain(port))
+    let mut settings = Vec::new();
+    if repos.flannel_direct_routing {
+        settings.push("direct".to_owned());
+    }
+    if let Some(port) = repos.flannel_port {
+        settings.push(format!("port-{port}"));
+    }
+    space_separated(settings)
 }
 
 /// Returns the variable that tells the scripts about a port other than the default.
@@ -68,6 +73,7 @@ fn manifest(pool: &Pool, strategy: &str) -> String {
         namespace["metadata"]["labels"][format!("pod-security.kubernetes.io/{mode}")] =
             json!("privileged");
     }
+
     let account = namespaced("v1", "ServiceAccount", "flannel");
     let mut role = object(RBAC, "ClusterRole", "flannel");
     role["rules"] = json!([
@@ -79,6 +85,7 @@ fn manifest(pool: &Pool, strategy: &str) -> String {
         json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "flannel"});
     binding["subjects"] =
         json!([{"kind": "ServiceAccount", "namespace": NAMESPACE, "name": "flannel"}]);
+
     let objects = [
         namespace,
         account,
@@ -104,6 +111,7 @@ fn namespaced(api: &str, kind: &str, name: &str) -> Value {
     object
 }
 
+/// Returns the `ConfigMap` with the configuration of flanneld and of the CNI plugins.
 fn config(pool: &Pool) -> Value {
     // Without a port, flanneld would keep a device that has another one.
     let backend = json!({"Type": "vxlan", "Port": pool.repos.vxlan_port()});
@@ -111,6 +119,7 @@ fn config(pool: &Pool) -> Value {
     if pool.repos.flannel_direct_routing {
         network["Backend"]["DirectRouting"] = json!(true);
     }
+
     let cni = json!({
         "cniVersion": "0.3.1",
         "name": "cbr0",
@@ -119,24 +128,28 @@ fn config(pool: &Pool) -> Value {
             {"type": "portmap", "capabilities": {"portMappings": true}},
         ],
     });
+
     let mut config = namespaced("v1", "ConfigMap", "kube-flannel-cfg");
     config["data"] =
         json!({"net-conf.json": network.to_string(), "cni-conf.json": cni.to_string()});
     config
 }
 
+/// Returns the `DaemonSet` that installs the CNI plugin and runs flanneld on every node.
 fn daemon_set(pool: &Pool, strategy: &str) -> Value {
     let images @ [image, plugin_image] = images(&pool.repos, pool.flannel);
     let mount = |name, path| json!({"name": name, "mountPath": path});
     let host_path =
         |name, path, kind| json!({"name": name, "hostPath": {"path": path, "type": kind}});
     let field = |name, path| json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}});
+
     let install_plugin = json!({
         "name": "install-cni-plugin",
         "image": plugin_image,
         "command": ["cp", "-f", "/flannel", "/opt/cni/bin/flannel"],
         "volumeMounts": [mount("cni-bin", "/opt/cni/bin")],
     });
+
     let daemon = json!({
         "name": "kube-flannel",
         "image": image,
@@ -160,6 +173,7 @@ fn daemon_set(pool: &Pool, strategy: &str) -> Value {
             mount("xtables-lock", "/run/xtables.lock"),
         ],
     });
+
     let pod = json!({
         "hostNetwork": true,
         "priorityClassName": "system-node-critical",
@@ -175,6 +189,7 @@ fn daemon_set(pool: &Pool, strategy: &str) -> Value {
             host_path("xtables-lock", "/run/xtables.lock", "FileOrCreate"),
         ],
     });
+
     let mut set = namespaced("apps/v1", "DaemonSet", "kube-flannel-ds");
     set["metadata"]["annotations"] = json!({"pooldeck/images": images.join(" ")});
     set["spec"] = json!({
@@ -182,6 +197,7 @@ fn daemon_set(pool: &Pool, strategy: &str) -> Value {
         "updateStrategy": {"type": strategy},
         "template": {"metadata": {"labels": {"app": "flannel"}}, "spec": pod},
     });
+
     // flanneld reads its configuration only at startup, and this annotation restarts it.
     let routing = routing(&pool.repos);
     if !routing.is_empty() {

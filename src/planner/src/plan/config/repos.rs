@@ -53,6 +53,13 @@ const DOCKER: Upstream = Upstream {
     ],
 };
 
+/// A package repository with defaults filled in. Each field has the value for deb, then for rpm.
+struct ResolvedRepo {
+    url: [String; 2],
+    key: [String; 2],
+    fingerprint: [String; 2],
+}
+
 /// A pool's sources for one Kubernetes version, with defaults filled in.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ResolvedRepos {
@@ -85,6 +92,8 @@ pub(crate) fn incompatibility(version: &Version, repos: &Repos, facts: &Facts) -
 }
 
 impl ResolvedRepos {
+    /// Resolves `repos` for this Kubernetes version.
+    ///
     /// # Errors
     /// If a repository is insecure and `repos` does not allow that.
     pub fn of(repos: &Repos, version: &Version) -> Result<Self, PlanError> {
@@ -111,19 +120,23 @@ impl ResolvedRepos {
 
     /// Returns the server's containerd version if it has to be replaced.
     pub fn outdated_containerd<'f>(&self, facts: &'f Facts) -> Option<&'f str> {
-        facts.containerd.as_deref().filter(|installed| {
-            !Version::parse(installed.trim_start_matches('v'))
-                .is_ok_and(|it| it >= *self.min_containerd())
-        })
+        let installed = facts.containerd.as_deref()?;
+        // A version that cannot be parsed counts as outdated.
+        match Version::parse(installed.trim_start_matches('v')) {
+            Ok(version) if version >= *self.min_containerd() => None,
+            _ => Some(installed),
+        }
     }
 
     /// Returns the variables of the steps that download packages and images.
     pub fn env(&self) -> Env {
         let repos = &self.repos;
-        let mirrors = repos.registry_mirrors.iter();
-        let mirrors: Vec<_> = mirrors
+        let mirrors: Vec<_> = repos
+            .registry_mirrors
+            .iter()
             .map(|(host, urls)| format!("{host} {}", urls.join(" ")))
             .collect();
+
         let flag = |on: bool| u8::from(on).to_string();
         let mut variables = env([
             ("VERSION", format!("v{}", self.version)),
@@ -144,19 +157,11 @@ impl ResolvedRepos {
             ("ALLOW_CGROUP_V1", flag(repos.allow_cgroup_v1)),
             ("INSECURE_REGISTRY", flag(repos.insecure_registry)),
         ]);
+
         for (repo, upstream) in repos.package_repos().into_iter().zip([KUBERNETES, DOCKER]) {
-            let values = self.resolve(repo, &upstream);
-            let values = ["", "_KEY", "_KEY_FINGERPRINT"].into_iter().zip(values);
-            let copies = self.key_copies(repo, &upstream);
-            let copies = copies.map(|urls| ("_KEY_COPIES", urls));
-            let original = self.original_key(repo, &upstream);
-            let original = original.map(|urls| ("_KEY_ORIGINAL", urls));
-            for (suffix, [deb, rpm]) in values.chain(copies).chain(original) {
-                let name = format!("POOLDECK_{}{suffix}", repo.setting.to_ascii_uppercase());
-                variables.extend((rpm != deb).then(|| (format!("{name}_RPM"), rpm)));
-                variables.insert(name, deb);
-            }
+            variables.extend(self.repo_env(repo, &upstream));
         }
+
         if !repos.registry_credentials.is_empty() {
             let credentials = json!(repos.registry_credentials).to_string();
             variables.insert(REGISTRY_CREDENTIALS.to_owned(), credentials);
@@ -169,14 +174,47 @@ impl ResolvedRepos {
         variables
     }
 
+    /// Returns the variables of one package repository. Each has the value for deb, and a variant that
+    /// ends in `_RPM` if the value for rpm differs.
+    fn repo_env(&self, repo: PackageRepo<'_>, upstream: &Upstream) -> Env {
+        let resolved = self.resolve(repo, upstream);
+        let mut values = vec![
+            ("", resolved.url),
+            ("_KEY", resolved.key),
+            ("_KEY_FINGERPRINT", resolved.fingerprint),
+        ];
+        if let Some(urls) = self.key_copies(repo, upstream) {
+            values.push(("_KEY_COPIES", urls));
+        }
+        if let Some(urls) = self.original_key(repo, upstream) {
+            values.push(("_KEY_ORIGINAL", urls));
+        }
+
+        let mut variables = Env::new();
+        for (suffix, [deb, rpm]) in values {
+            let name = format!("POOLDECK_{}{suffix}", repo.setting.to_ascii_uppercase());
+            if rpm != deb {
+                variables.insert(format!("{name}_RPM"), rpm);
+            }
+            variables.insert(name, deb);
+        }
+        variables
+    }
+
     /// Returns the variables with which preflight looks up kubeadm's images before kubeadm is installed.
     pub fn image_env(&self) -> Env {
+        // The release table has the tags of one patch release. For any other, they are a guess.
         let release = self.repos.releases.of(&self.version);
         let is_presumed = release.is_some_and(|release| release.version != self.version);
-        let presumed = self.tagged_images().filter(|_| is_presumed);
+        let presumed = if is_presumed {
+            env::space_separated(self.tagged_images())
+        } else {
+            String::new()
+        };
+
         env([
             ("KUBEADM_IMAGES", self.kubeadm_images().join(" ")),
-            ("PRESUMED_IMAGES", env::space_separated(presumed)),
+            ("PRESUMED_IMAGES", presumed),
         ])
     }
 
@@ -189,14 +227,17 @@ impl ResolvedRepos {
         images.chain(self.tagged_images()).collect()
     }
 
+    /// Returns kubeadm's images whose tag is not the Kubernetes version, from the release table.
     fn tagged_images(&self) -> impl Iterator<Item = String> {
         let release = self.repos.releases.of(&self.version);
         let paths = release.into_iter().flat_map(|release| &release.images);
         paths.map(|path| {
             // kubeadm uses the directory `coredns/` only in its default registry.
-            let short = path.strip_prefix("coredns/");
-            let short = short.filter(|_| self.images != DEFAULT_REGISTRY);
-            format!("{}/{}", self.images, short.unwrap_or(path))
+            let path = match path.strip_prefix("coredns/") {
+                Some(short) if self.images != DEFAULT_REGISTRY => short,
+                _ => path,
+            };
+            format!("{}/{path}", self.images)
         })
     }
 
@@ -207,45 +248,52 @@ impl ResolvedRepos {
             (None, None) => upstream.key,
             (_, key) => [key?; 2],
         };
+        if !templates[0].contains("{minor}") {
+            return None;
+        }
+
         // Newer versions get more releases, and may be unknown to this build.
         let Version { major, minor, .. } = self.version;
-        let others = (minor.saturating_sub(2)..=minor + 3).filter(|it| *it != minor);
-        templates[0].contains("{minor}").then(|| {
-            templates.map(|template| {
-                let url = |other| template.replace("{minor}", &format!("{major}.{other}"));
-                env::space_separated(others.clone().map(url))
-            })
-        })
+        let others = (minor.saturating_sub(2)..=minor + 3).filter(|other| *other != minor);
+        Some(templates.map(|template| {
+            let url = |other| template.replace("{minor}", &format!("{major}.{other}"));
+            env::space_separated(others.clone().map(url))
+        }))
     }
 
     /// Returns the URL of upstream's own copy of its key, for deb and for rpm, if the inventory names
     /// another copy. sqv needs the copy that was current when the repository was signed.
     fn original_key(&self, repo: PackageRepo<'_>, upstream: &Upstream) -> Option<[String; 2]> {
+        if repo.url.is_some() || repo.key.is_none() {
+            return None;
+        }
         let minor = release::minor(&self.version);
-        (repo.url.is_none() && repo.key.is_some())
-            .then(|| upstream.key.map(|url| url.replace("{minor}", &minor)))
+        Some(upstream.key.map(|url| url.replace("{minor}", &minor)))
     }
 
     /// Returns the URL, key and fingerprint, each for deb and for rpm. Upstream's key and fingerprint
     /// apply only to upstream's repository.
-    fn resolve(&self, repo: PackageRepo<'_>, upstream: &Upstream) -> [[String; 2]; 3] {
+    fn resolve(&self, repo: PackageRepo<'_>, upstream: &Upstream) -> ResolvedRepo {
         let (key, fingerprint) = match repo.url {
             None => (upstream.key, upstream.fingerprint),
             Some(_) => Default::default(),
         };
-        let minor = release::minor(&self.version);
-        [
-            (repo.url, upstream.url),
-            (repo.key, key),
-            (repo.fingerprint, fingerprint),
-        ]
-        .map(|(custom, defaults)| {
-            defaults.map(|it| custom.unwrap_or(it).replace("{minor}", &minor))
-        })
+        ResolvedRepo {
+            url: self.expand(repo.url, upstream.url),
+            key: self.expand(repo.key, key),
+            fingerprint: self.expand(repo.fingerprint, fingerprint),
+        }
     }
 
+    /// Returns `custom`, or else the default, with `{minor}` replaced, for deb and for rpm.
+    fn expand(&self, custom: Option<&str>, defaults: [&str; 2]) -> [String; 2] {
+        let minor = release::minor(&self.version);
+        defaults.map(|default| custom.unwrap_or(default).replace("{minor}", &minor))
+    }
+
+    /// Returns the URL of the deb repository, without its suite and components.
     fn base_url(&self, repo: PackageRepo<'_>, upstream: &Upstream) -> String {
-        let [[url, _], ..] = self.resolve(repo, upstream);
+        let [url, _] = self.resolve(repo, upstream).url;
         url.split(' ').next().unwrap_or_default().to_owned()
     }
 
@@ -256,11 +304,13 @@ impl ResolvedRepos {
             .package_repos()
             .into_iter()
             .zip([KUBERNETES, DOCKER]);
-        let resolved = repos.flat_map(|(repo, upstream)| {
-            let [urls, keys, _] = self.resolve(repo, &upstream);
-            urls.into_iter().chain(keys)
-        });
-        let mut all: Vec<String> = resolved.collect();
+
+        let mut all = Vec::new();
+        for (repo, upstream) in repos {
+            let resolved = self.resolve(repo, &upstream);
+            all.extend(resolved.url);
+            all.extend(resolved.key);
+        }
         all.dedup();
         all
     }
@@ -274,28 +324,33 @@ impl ResolvedRepos {
             .get(host)
             .and_then(|urls| urls.first())
         {
+            // Keep only `SCHEME://HOST`.
             Some(mirror) => mirror.split('/').take(3).collect::<Vec<_>>().join("/"),
             None if repos.insecure_registry && host != DEFAULT_REGISTRY => format!("http://{host}"),
             None => format!("https://{host}"),
         };
+
         let [kubernetes, _] = repos.package_repos();
         format!("{} {registry}/v2/", self.base_url(kubernetes, &KUBERNETES))
     }
 
+    /// Names an upstream repository by its host, and any other by its URL.
+    fn describe_repo(&self, repo: PackageRepo<'_>, upstream: &Upstream) -> String {
+        let url = self.base_url(repo, upstream);
+        match repo.url {
+            None => url.split('/').nth(2).unwrap_or_default().to_owned(),
+            Some(_) if repo.is_unsigned() => format!("{url} (unsigned)"),
+            Some(_) => url,
+        }
+    }
+
+    /// Says where packages and images come from, for a preview.
     pub fn describe(&self) -> String {
-        let describe = |repo: PackageRepo<'_>, upstream| {
-            let url = self.base_url(repo, upstream);
-            match repo.url {
-                None => url.split('/').nth(2).unwrap_or_default().to_owned(),
-                Some(_) if repo.is_unsigned() => format!("{url} (unsigned)"),
-                Some(_) => url,
-            }
-        };
         let [kubernetes, containerd] = self.repos.package_repos();
         format!(
             "packages from {}; containerd from {}; images from {}",
-            describe(kubernetes, &KUBERNETES),
-            describe(containerd, &DOCKER),
+            self.describe_repo(kubernetes, &KUBERNETES),
+            self.describe_repo(containerd, &DOCKER),
             self.images
         )
     }

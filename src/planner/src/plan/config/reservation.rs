@@ -8,6 +8,9 @@ use serde_json::{Value, json};
 
 const MIB: u64 = 1 << 20;
 
+/// kubelet's default hard eviction threshold for `memory.available`.
+const EVICTION_THRESHOLD_MIB: u64 = 100;
+
 /// The resources of a node that pods cannot use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Reservation {
@@ -39,6 +42,7 @@ impl Reservation {
             .take(cores.min(4) as usize)
             .sum::<u64>()
             + further * 5 / 2;
+
         let twentieth = capacity.memory.0 / MIB / 20;
         Self {
             system: ReservedShare {
@@ -63,14 +67,13 @@ impl Reservation {
 
     /// Returns `capacity` minus the reservation and kubelet's 100 MiB eviction threshold.
     pub fn allocatable(self, capacity: Capacity) -> Resources {
-        let reserved = |of: fn(&ReservedShare) -> u64| of(&self.system) + of(&self.kube);
         let all = Resources {
             millicores: u64::from(capacity.cores) * 1000,
             memory: capacity.memory,
         };
         all.saturating_sub(Resources {
-            millicores: reserved(|share| share.millicores),
-            memory: Bytes((reserved(|share| share.mib) + 100) * MIB),
+            millicores: self.system.millicores + self.kube.millicores,
+            memory: Bytes((self.system.mib + self.kube.mib + EVICTION_THRESHOLD_MIB) * MIB),
         })
     }
 
@@ -83,26 +86,24 @@ impl Reservation {
     }
 
     pub fn describe(self) -> String {
-        let describe =
-            |share: ReservedShare| format!("{}m CPU and {} MiB", share.millicores, share.mib);
         format!(
             "{} for the system, {} for kubelet",
-            describe(self.system),
-            describe(self.kube)
+            self.system.describe(),
+            self.kube.describe()
         )
     }
 }
 
 impl ReservedShare {
     fn with_overrides(self, overrides: &Value) -> Self {
-        let amount = |resource: &str, unit: u64| {
-            let milli = parse_milli(overrides[resource].as_str()?)?;
-            u32::try_from(milli.div_ceil(unit.into())).ok()
-        };
         Self {
-            millicores: amount("cpu", 1).map_or(self.millicores, u64::from),
-            mib: amount("memory", 1000 * MIB).map_or(self.mib, u64::from),
+            millicores: parse_amount(&overrides["cpu"], 1).unwrap_or(self.millicores),
+            mib: parse_amount(&overrides["memory"], 1000 * MIB).unwrap_or(self.mib),
         }
+    }
+
+    fn describe(self) -> String {
+        format!("{}m CPU and {} MiB", self.millicores, self.mib)
     }
 
     fn json(self) -> Value {
@@ -111,6 +112,14 @@ impl ReservedShare {
             "memory": format!("{}Mi", self.mib),
         })
     }
+}
+
+/// Parses a Kubernetes quantity, rounded up to whole units of `milli_per_unit` thousandths. Returns
+/// `None` if it is invalid or the result does not fit in 32 bits.
+fn parse_amount(quantity: &Value, milli_per_unit: u64) -> Option<u64> {
+    let milli = parse_milli(quantity.as_str()?)?;
+    let units = u32::try_from(milli.div_ceil(milli_per_unit.into())).ok()?;
+    Some(units.into())
 }
 
 #[cfg(test)]

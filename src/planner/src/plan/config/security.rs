@@ -34,12 +34,18 @@ use crate::plan::{
 
 /// The add-on that enforces NetworkPolicy in a Flannel pool.
 pub(crate) const POLICY_ADDON: &str = "network-policy";
+
 /// The prefix of OIDC user and group names. It keeps a provider from asserting `system:masters`.
 const OIDC_PREFIX: &str = "oidc:";
+
 const AUTHENTICATION_FLAG: &str = "authentication-config";
 const ADMISSION_FLAG: &str = "admission-control-config-file";
+
 /// Makes an API server notice a new encryption key within a minute, without a restart.
 pub(crate) const RELOAD_FLAG: &str = "encryption-provider-config-automatic-reload";
+
+/// How many hex digits of its content's checksum are in the name of a file or a role binding.
+const CHECKSUM_DIGITS: usize = 12;
 
 /// Each component, flag and value. The first four are checks 1.2.15, 1.3.2, 1.4.1 and 1.2.30 of the CIS
 /// Kubernetes Benchmark 1.12.
@@ -71,10 +77,12 @@ pub(crate) fn resolve(
             "label its namespaces with `pod-security.kubernetes.io/enforce=baseline` instead",
         ));
     }
+
     let groups = request
         .groups()?
         .unwrap_or_else(|| pool.security.groups().cloned().collect());
     let oidc = match repos.oidc.clone() {
+        // Without groups, single sign-on is off even if the inventory has a provider.
         _ if groups.is_empty() => None,
         Some(mut provider) => {
             provider.client_id = provider
@@ -92,11 +100,13 @@ pub(crate) fn resolve(
             ));
         }
     };
-    let conflicts = |name: &&str| {
-        hardened && *name == ADMISSION_FLAG
-            || oidc.is_some() && (*name == AUTHENTICATION_FLAG || name.starts_with("oidc-"))
-    };
-    if let Some(name) = overridden(repos, "apiServer").find(conflicts) {
+
+    // The operator's flags take precedence, so they would silently replace these settings.
+    let conflict = overridden(repos, "apiServer").find(|&name| {
+        let is_authentication = name == AUTHENTICATION_FLAG || name.starts_with("oidc-");
+        (hardened && name == ADMISSION_FLAG) || (oidc.is_some() && is_authentication)
+    });
+    if let Some(name) = conflict {
         return Err(PlanError::precondition(
             format!(
                 "the API server's flag `{name}` conflicts with the security settings of pool \"{}\"",
@@ -105,6 +115,7 @@ pub(crate) fn resolve(
             "remove it from `cluster_configuration`",
         ));
     }
+
     Ok(PoolSecurity {
         has_default_flags: !pool.adopted,
         hardened,
@@ -141,31 +152,41 @@ pub(crate) fn require_network_policy(pool: &Pool, hint: Hint) -> Result<(), Plan
     Ok(())
 }
 
-/// Returns each file that the settings give the API server, as its flag, its name and its JSON.
-fn files(security: &PoolSecurity) -> Vec<(&'static str, String, String)> {
-    let admission = security
-        .hardened
-        .then(|| (ADMISSION_FLAG, "admission", admission_configuration()));
-    let authentication = (security.oidc.as_ref()).map(|oidc| {
-        (
+/// A configuration file of the API server.
+struct ApiServerFile {
+    /// The flag that points to the file.
+    flag: &'static str,
+    name: String,
+    json: String,
+}
+
+impl ApiServerFile {
+    fn new(flag: &'static str, kind: &str, document: &Value) -> Self {
+        let json = document.to_string();
+        let name = format!(
+            "{kind}-{}.json",
+            &checksum::sha256(&json)[..CHECKSUM_DIGITS]
+        );
+        Self { flag, name, json }
+    }
+}
+
+/// Returns the files that the settings give the API server.
+fn files(security: &PoolSecurity) -> Vec<ApiServerFile> {
+    let mut files = Vec::new();
+    if security.hardened {
+        let document = admission_configuration();
+        files.push(ApiServerFile::new(ADMISSION_FLAG, "admission", &document));
+    }
+    if let Some(oidc) = &security.oidc {
+        let document = authentication_configuration(&oidc.provider);
+        files.push(ApiServerFile::new(
             AUTHENTICATION_FLAG,
             "authentication",
-            authentication_configuration(&oidc.provider),
-        )
-    });
-    let name = |(flag, kind, document): (_, _, Value)| {
-        let text = document.to_string();
-        (
-            flag,
-            format!("{kind}-{}.json", &checksum::sha256(&text)[..12]),
-            text,
-        )
-    };
-    admission
-        .into_iter()
-        .chain(authentication)
-        .map(name)
-        .collect()
+            &document,
+        ));
+    }
+    files
 }
 
 fn admission_configuration() -> Value {
@@ -181,6 +202,8 @@ fn admission_configuration() -> Value {
     })
 }
 
+/// Returns the `AuthenticationConfiguration` that trusts `provider`.
+///
 /// An API server contacts the issuer in the background, so it starts, and accepts certificates and
 /// ServiceAccount tokens, while the provider is down. See "Authentication configuration from a file" in
 /// the Kubernetes documentation.
@@ -189,6 +212,7 @@ fn authentication_configuration(provider: &OidcProvider) -> Value {
     if let Some(authority) = provider.authority() {
         issuer["certificateAuthority"] = authority.into();
     }
+
     json!({
         "apiVersion": "apiserver.config.k8s.io/v1",
         "kind": "AuthenticationConfiguration",
@@ -199,28 +223,29 @@ fn authentication_configuration(provider: &OidcProvider) -> Value {
     })
 }
 
-/// Returns the flags as overrides of `ClusterConfiguration`, without those that the operator sets.
-fn flags_of<'a>(pool: &Pool, flags: impl Iterator<Item = (&'a str, &'a str, String)>) -> Value {
-    let mut document = Value::Null;
-    for (component, name, value) in flags {
-        if overridden(&pool.repos, component).all(|other| other != name) {
-            document =
-                Overrides(json!({component: {"extraArgs": [{"name": name, "value": value}]}}))
-                    .apply(document);
-        }
+/// Adds a flag to `document`, which overrides `ClusterConfiguration`, unless the operator sets it.
+fn add_flag(document: &mut Value, pool: &Pool, component: &str, name: &str, value: &str) {
+    if overridden(&pool.repos, component).any(|other| other == name) {
+        return;
     }
-    document
+    let flag = json!({component: {"extraArgs": [{"name": name, "value": value}]}});
+    *document = Overrides(flag).apply(document.take());
 }
 
+/// Returns what the security settings alone change in the `ClusterConfiguration`.
 fn own_overrides(pool: &Pool) -> Value {
-    let defaults = DEFAULT_FLAGS
-        .into_iter()
-        .filter(|_| pool.security.has_default_flags);
-    let defaults = defaults.map(|(component, name, value)| (component, name, value.to_owned()));
-    let files = files(&pool.security).into_iter();
-    let files =
-        files.map(|(flag, name, _)| ("apiServer", flag, format!("{API_SERVER_FILES}/{name}")));
-    let mut document = flags_of(pool, defaults.chain(files));
+    let mut document = Value::Null;
+    if pool.security.has_default_flags {
+        for (component, name, value) in DEFAULT_FLAGS {
+            add_flag(&mut document, pool, component, name, value);
+        }
+    }
+    for file in files(&pool.security) {
+        let path = format!("{API_SERVER_FILES}/{}", file.name);
+        add_flag(&mut document, pool, "apiServer", file.flag, &path);
+    }
+
+    // Only a configuration that pooldeck generated already mounts the directory of these files.
     if pool.adopted && pool.security.oidc.is_some() {
         document["apiServer"]["extraVolumes"] = json!([kubeadm::api_server_files_volume()]);
     }
@@ -246,7 +271,7 @@ pub(crate) fn kubelet_overrides(pool: &Pool) -> Overrides {
 pub(crate) fn files_env(pool: &Pool) -> Env {
     let lines: Vec<_> = files(&pool.security)
         .into_iter()
-        .map(|(_, name, text)| format!("{name} {text}"))
+        .map(|file| format!("{} {}", file.name, file.json))
         .collect();
     if lines.is_empty() {
         Env::new()
@@ -258,13 +283,20 @@ pub(crate) fn files_env(pool: &Pool) -> Env {
 /// Returns the edit of a `ClusterConfiguration` from the overrides `old` to `new`. It also removes
 /// the security files that an incomplete change or a backup has left in the flags.
 pub(crate) fn edit(pool: &Pool, generated: &Value, old: &Overrides, new: &Overrides) -> Env {
-    let admission = (!pool.adopted).then(|| ("apiServer", ADMISSION_FLAG, String::new()));
-    let old = Overrides(old.apply(flags_of(pool, admission.into_iter())));
-    // The edit sets the admission flag even if it was removed by hand, so its file must be mounted.
-    let volume = (!pool.adopted)
-        .then(|| json!({"apiServer": {"extraVolumes": [kubeadm::api_server_files_volume()]}}));
-    let new = Overrides(new.apply(volume.unwrap_or_default()));
+    let mut reverted = Value::Null;
+    let mut required = Value::Null;
+    if !pool.adopted {
+        // As an old override, the flag returns to its generated value unless `new` sets it.
+        add_flag(&mut reverted, pool, "apiServer", ADMISSION_FLAG, "");
+
+        // The edit sets the admission flag even if it was removed by hand, so its file must be mounted.
+        required = json!({"apiServer": {"extraVolumes": [kubeadm::api_server_files_volume()]}});
+    }
+
+    let old = Overrides(old.apply(reverted));
+    let new = Overrides(new.apply(required));
     let mut variables = config_patch::between(generated, &old, &new);
+
     // An adopted cluster can have this flag with a file of its own, so the value decides.
     if overridden(&pool.repos, "apiServer").all(|flag| flag != AUTHENTICATION_FLAG) {
         let others = &variables["POOLDECK_LIST_EDITS"];
@@ -281,6 +313,7 @@ pub(crate) fn restore_env(pool: &Pool, generated: &Value) -> Env {
     if pool.security == PoolSecurity::UNKNOWN {
         return Env::new();
     }
+
     let mut variables = edit(
         pool,
         generated,
@@ -305,13 +338,17 @@ pub(crate) fn writable_env(old: &PoolSecurity, new: &PoolSecurity) -> Env {
 
 /// Returns the variables with which a step verifies that the pool's provider responds, if it has one.
 pub(crate) fn provider_env(pool: &Pool) -> Env {
-    let provider = pool.security.oidc.as_ref().map(|oidc| &oidc.provider);
-    provider.map_or_else(Env::new, |provider| {
-        env([
-            ("OIDC_ISSUER", provider.issuer.clone()),
-            ("OIDC_CA", provider.authority().unwrap_or_default()),
-        ])
-    })
+    let Some(provider) = provider(&pool.security) else {
+        return Env::new();
+    };
+    env([
+        ("OIDC_ISSUER", provider.issuer.clone()),
+        ("OIDC_CA", provider.authority().unwrap_or_default()),
+    ])
+}
+
+fn provider(security: &PoolSecurity) -> Option<&OidcProvider> {
+    security.oidc.as_ref().map(|oidc| &oidc.provider)
 }
 
 /// Adds the step that gives the pool's groups their roles, and removes those of other groups.
@@ -332,8 +369,9 @@ pub(crate) fn bind_groups(
 fn binding(binding: &GroupBinding) -> String {
     let name = format!(
         "pooldeck-oidc-{}",
-        &checksum::sha256(binding.to_string())[..12]
+        &checksum::sha256(binding.to_string())[..CHECKSUM_DIGITS]
     );
+
     let namespace = binding.namespace.as_deref().unwrap_or_default();
     let group = "rbac.authorization.k8s.io";
     let object = json!({
@@ -347,20 +385,17 @@ fn binding(binding: &GroupBinding) -> String {
 }
 
 /// Appends the flags that make `request`.
-pub(crate) fn add_options(mut command: CommandLine, request: &SecurityRequest) -> CommandLine {
-    if let Some(hardened) = request.hardened {
-        command = command.flag(
-            if hardened {
-                "hardened"
-            } else {
-                "hardened=false"
-            },
-            true,
-        );
+pub(crate) fn add_options(command: CommandLine, request: &SecurityRequest) -> CommandLine {
+    let command = command
+        .flag("hardened", request.hardened == Some(true))
+        .flag("hardened=false", request.hardened == Some(false));
+
+    match request.oidc_groups.as_deref() {
+        None => command,
+        // An empty value removes all groups, whereas omitting the flag keeps them.
+        Some([]) => command.option("oidc-group", [quoted("")]),
+        Some(groups) => command.option("oidc-group", groups.iter().map(|group| quoted(group))),
     }
-    let mut groups = request.oidc_groups.clone().unwrap_or_default();
-    groups.extend((request.oidc_groups.is_some() && groups.is_empty()).then(String::new));
-    command.option("oidc-group", groups.iter().map(|group| quoted(group)))
 }
 
 /// Adds to the preview how the settings of `pool` differ from `old`.
@@ -370,7 +405,9 @@ pub(crate) fn describe(
     old: &PoolSecurity,
     pool: &Pool,
 ) {
-    let (new, lines) = (&pool.security, &mut summary.cautions);
+    let new = &pool.security;
+    let lines = &mut summary.cautions;
+
     if old.is_unverified {
         lines.push(format!(
             "the cluster's security settings are unknown, and are replaced; hardened: {}, single sign-on: {}",
@@ -378,6 +415,7 @@ pub(crate) fn describe(
             new.describe_oidc()
         ));
     }
+
     match (old.hardened, new.hardened) {
         (false, true) => lines.push(
             "hardened: rejects pods that violate Pod Security `baseline`, except in kube-system and in namespaces with their own level, and gives new containers the default seccomp profile".to_owned(),
@@ -391,55 +429,73 @@ pub(crate) fn describe(
     if new.hardened && !old.hardened && pool.cni == Cni::None {
         lines.push("NetworkPolicy is enforced only if your CNI does so".to_owned());
     }
-    let [before, after] =
-        [old, new].map(|security| security.oidc.as_ref().map(|oidc| &oidc.provider));
-    match (before, after) {
-        _ if before == after => (),
-        (
-            _,
-            Some(OidcProvider {
-                issuer,
-                client_id,
-                username_claim,
-                groups_claim,
-                ..
-            }),
-        ) => {
-            lines.push(format!(
-                "trusts {issuer} for the client {client_id}; users are named by `{username_claim}` and grouped by `{groups_claim}`"
-            ));
-            let shares_client = |other: &&Pool| {
-                let provider = other.security.oidc.as_ref().map(|oidc| &oidc.provider);
-                other.name != pool.name
-                    && provider.is_some_and(|other| {
-                        other.issuer == *issuer && other.client_id == *client_id
-                    })
-            };
-            if context
-                .fleet
-                .pools
-                .values()
-                .any(|other| shares_client(&other))
-            {
-                lines.push(format!(
-                    "another pool accepts the same tokens, so root on a control plane of one can reuse them in the other; put `{POOL_PLACEHOLDER}` into `client_id`"
-                ));
-            }
+
+    if provider(old) != provider(new) {
+        if let Some(provider) = provider(new) {
+            describe_new_provider(lines, context, pool, provider);
+        } else if let Some(provider) = provider(old) {
+            lines.push(format!("no longer trusts {}", provider.issuer));
         }
-        (Some(provider), None) => lines.push(format!("no longer trusts {}", provider.issuer)),
-        (None, None) => (),
     }
-    for (verb, from, without) in [("grants", new, old), ("revokes", old, new)] {
-        let groups = from
-            .groups()
-            .filter(|group| without.groups().all(|other| other != *group));
-        let groups = format::list(groups, usize::MAX);
-        lines.extend((!groups.is_empty()).then(|| format!("{verb} {groups}")));
+    describe_groups(lines, old, new);
+}
+
+/// Describes the provider that `pool` starts to trust, and whether another pool accepts its tokens.
+fn describe_new_provider(
+    lines: &mut Vec<String>,
+    context: &PlanContext<'_>,
+    pool: &Pool,
+    new: &OidcProvider,
+) {
+    let OidcProvider {
+        issuer,
+        client_id,
+        username_claim,
+        groups_claim,
+        ..
+    } = new;
+    lines.push(format!(
+        "trusts {issuer} for the client {client_id}; users are named by `{username_claim}` and grouped by `{groups_claim}`"
+    ));
+
+    let shares_client = context
+        .fleet
+        .pools
+        .values()
+        .filter(|other| other.name != pool.name)
+        .filter_map(|other| provider(&other.security))
+        .any(|other| other.issuer == *issuer && other.client_id == *client_id);
+    if shares_client {
+        lines.push(format!(
+            "another pool accepts the same tokens, so root on a control plane of one can reuse them in the other; put `{POOL_PLACEHOLDER}` into `client_id`"
+        ));
     }
-    let added = new
+}
+
+/// Returns the group bindings of `security` that `other` lacks.
+fn groups_not_in<'a>(security: &'a PoolSecurity, other: &PoolSecurity) -> Vec<&'a GroupBinding> {
+    security
         .groups()
-        .filter(|group| old.groups().all(|other| other != *group));
-    let namespaces: BTreeSet<_> = added.filter_map(|group| group.namespace.as_ref()).collect();
+        .filter(|group| other.groups().all(|binding| binding != *group))
+        .collect()
+}
+
+/// Describes the roles that are granted and revoked, and the namespaces that the new ones need.
+fn describe_groups(lines: &mut Vec<String>, old: &PoolSecurity, new: &PoolSecurity) {
+    let granted = groups_not_in(new, old);
+    if !granted.is_empty() {
+        lines.push(format!("grants {}", format::list(&granted, usize::MAX)));
+    }
+
+    let revoked = groups_not_in(old, new);
+    if !revoked.is_empty() {
+        lines.push(format!("revokes {}", format::list(&revoked, usize::MAX)));
+    }
+
+    let namespaces: BTreeSet<_> = granted
+        .iter()
+        .filter_map(|group| group.namespace.as_ref())
+        .collect();
     if !namespaces.is_empty() {
         let namespaces = format::list(namespaces, usize::MAX);
         lines.push(format!(
