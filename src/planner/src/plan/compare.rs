@@ -5,9 +5,9 @@
 
 use std::collections::BTreeSet;
 
-use pooldeck_model::{Pool, ServerName};
+use pooldeck_model::{Pool, Role, ServerName};
 
-use super::{Confirmation, MemberChange, Plan, PlanRequest, Warning, WarningKind};
+use super::{Confirmation, MemberChange, Plan, PlanRequest, PlanSummary, Warning, WarningKind};
 
 type Setting = fn(&Pool) -> String;
 
@@ -24,44 +24,66 @@ pub fn regressions<R: PlanRequest>(old: &Plan<R>, new: &Plan<R>) -> Vec<String> 
     if old.request != new.request {
         found.push("the request has changed".to_owned());
     }
+
     member_changes(
         "join",
-        [old, new].map(|it| &it.summary.incoming),
-        new,
+        &old.summary.incoming,
+        &new.summary.incoming,
+        &new.summary,
         &mut found,
     );
     member_changes(
         "leave",
-        [old, new].map(|it| &it.summary.outgoing),
-        new,
+        &old.summary.outgoing,
+        &new.summary.outgoing,
+        &new.summary,
         &mut found,
     );
     if let (Some(old), Some(new)) = (&old.next, &new.next) {
         found.extend(regressions(old, new));
     }
+
     generations(old, new, &mut found);
     identity(old, new, &mut found);
     capacity(old, new, &mut found);
-    let (before, after) = (old.summary.quorum.lowest, new.summary.quorum.lowest);
-    if after.0 < before.0 {
-        found.push(format!(
-            "{} of {} control planes would be healthy, not {} of {}",
-            after.0, after.1, before.0, before.1
-        ));
-    }
+    quorum(old, new, &mut found);
     warnings(old, new, &mut found);
     // Destroying a pool accepts the loss of all pods, including those created after the preview.
     if !new.destroys_pool() {
         new.summary.pods.regressions(&old.summary.pods, &mut found);
     }
-    for (what, of) in SETTINGS {
-        let values = [old, new].map(|plan| plan.pool.as_ref().map(of));
-        if let [Some(before), Some(after)] = values
+    settings(old, new, &mut found);
+
+    if old.summary.confirm == Confirmation::Yes
+        && let Confirmation::TypeName { reason, .. } = &new.summary.confirm
+    {
+        found.push(format!("typed confirmation is now required: {reason}"));
+    }
+    found
+}
+
+/// Reports that fewer control planes would be healthy at the worst point of the run.
+fn quorum<R>(old: &Plan<R>, new: &Plan<R>, found: &mut Vec<String>) {
+    let (old_healthy, old_total) = old.summary.quorum.lowest;
+    let (healthy, total) = new.summary.quorum.lowest;
+    if healthy < old_healthy {
+        found.push(format!(
+            "{healthy} of {total} control planes would be healthy, not {old_healthy} of {old_total}"
+        ));
+    }
+}
+
+/// Reports pool settings that differ from the previewed ones.
+fn settings<R: PlanRequest>(old: &Plan<R>, new: &Plan<R>, found: &mut Vec<String>) {
+    for (what, read) in SETTINGS {
+        if let Some(before) = old.pool.as_ref().map(read)
+            && let Some(after) = new.pool.as_ref().map(read)
             && before != after
         {
             found.push(format!("{what} would be {after}, not {before}"));
         }
     }
+
     if let (Some(old), Some(new)) = (old.target_pool(), new.target_pool()) {
         found.extend(old.repos.changes(&new.repos));
         if old.security != new.security {
@@ -71,32 +93,33 @@ pub fn regressions<R: PlanRequest>(old: &Plan<R>, new: &Plan<R>) -> Vec<String> 
             found.push("an add-on or its definition has changed".to_owned());
         }
     }
-    if let (Confirmation::Yes, Confirmation::TypeName { reason, .. }) =
-        (&old.summary.confirm, &new.summary.confirm)
-    {
-        found.push(format!("typed confirmation is now required: {reason}"));
-    }
-    found
 }
 
-/// Reports differences between two lists of joining or leaving servers.
-fn member_changes<R: PlanRequest>(
+fn servers_with_roles(changes: &[MemberChange]) -> BTreeSet<(ServerName, Role)> {
+    changes
+        .iter()
+        .map(|change| (change.server.clone(), change.role))
+        .collect()
+}
+
+/// Reports differences between two lists of joining or leaving servers. `summary` is that of the new
+/// plan, and may say why a server is no longer selected.
+fn member_changes(
     direction: &str,
-    [old, new]: [&Vec<MemberChange>; 2],
-    plan: &Plan<R>,
+    old: &[MemberChange],
+    new: &[MemberChange],
+    summary: &PlanSummary,
     found: &mut Vec<String>,
 ) {
-    let names = |moves: &[MemberChange]| -> BTreeSet<(ServerName, _)> {
-        moves
-            .iter()
-            .map(|it| (it.server.clone(), it.role))
-            .collect()
-    };
-    let (old, new) = (names(old), names(new));
+    let old = servers_with_roles(old);
+    let new = servers_with_roles(new);
+
     for (server, role) in old.difference(&new) {
-        let mut excluded = plan.summary.excluded.iter();
-        let reason = excluded.find(|it| it.server == *server);
-        let reason = reason.map_or_else(String::new, |it| format!(" ({})", it.reason));
+        let reason = summary
+            .excluded
+            .iter()
+            .find(|excluded| excluded.server == *server)
+            .map_or_else(String::new, |excluded| format!(" ({})", excluded.reason));
         found.push(format!(
             "{server} would no longer {direction} as {role}{reason}"
         ));
@@ -111,6 +134,7 @@ fn generations<R: PlanRequest>(old: &Plan<R>, new: &Plan<R>, found: &mut Vec<Str
     if old.generations.pool != new.generations.pool {
         found.push("another run has changed the pool".to_owned());
     }
+
     for (server, before) in &old.generations.servers {
         if new
             .generations
@@ -128,6 +152,7 @@ fn identity<R: PlanRequest>(old: &Plan<R>, new: &Plan<R>, found: &mut Vec<String
     let (Some(old), Some(new)) = (&old.pool, &new.pool) else {
         return;
     };
+
     for (server, before) in &old.members {
         if new
             .members
@@ -139,8 +164,11 @@ fn identity<R: PlanRequest>(old: &Plan<R>, new: &Plan<R>, found: &mut Vec<String
     }
 }
 
+/// Reports each resource of which the pool would have less than previewed.
 fn capacity<R: PlanRequest>(old: &Plan<R>, new: &Plan<R>, found: &mut Vec<String>) {
-    let (before, after) = (old.summary.after, new.summary.after);
+    let before = old.summary.after;
+    let after = new.summary.after;
+
     if after.cores < before.cores {
         found.push(format!(
             "the pool would have {}, not {}",
