@@ -68,14 +68,17 @@ impl CommandLine {
 
     /// Appends a label selector, unless it is empty.
     pub fn selector(self, name: &str, selector: &LabelSelector) -> Self {
-        self.option(
-            name,
-            (!selector.is_empty()).then(|| quoted(&selector.to_string())),
-        )
+        if selector.is_empty() {
+            return self;
+        }
+        self.option(name, [quoted(&selector.to_string())])
     }
 
+    /// Appends `--name` if `set` is true.
     pub fn flag(mut self, name: &str, set: bool) -> Self {
-        self.0.extend(set.then(|| format!("--{name}")));
+        if set {
+            self.0.push(format!("--{name}"));
+        }
         self
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use pooldeck_model::{Cni, Fleet, PlanId, Pool, ReadyTimeout, Role, ServerName, addon::Capability};
-use serde_json::json;
+use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use super::{
@@ -48,8 +48,10 @@ impl<R> Draft<R> {
     /// figures that it changes.
     pub fn baseline(&mut self, context: &PlanContext<'_>, pool: &Pool) {
         let summary = &mut self.summary;
-        (summary.before, summary.after) = (pool.capacity(), pool.capacity());
+        summary.before = pool.capacity();
+        summary.after = pool.capacity();
         summary.desired = pool.desired;
+
         let healthy = context.healthy(pool);
         summary.quorum = Quorum {
             before: healthy,
@@ -63,11 +65,14 @@ impl<R> Draft<R> {
         names: &[ServerName],
         reason: impl Fn(&ServerName, Role) -> String,
     ) -> Vec<MemberChange> {
-        let members = self.pool.as_ref().map(|pool| &pool.members);
+        let Some(pool) = &self.pool else {
+            return Vec::new();
+        };
+
         names
             .iter()
             .filter_map(|name| {
-                let member = members?.get(name)?;
+                let member = pool.members.get(name)?;
                 Some(MemberChange {
                     server: name.clone(),
                     role: member.role,
@@ -113,6 +118,7 @@ impl<R> Draft<R> {
     /// Adds notes on the version, repositories, CIDRs and reservations.
     pub fn note_pool(&mut self, context: &PlanContext<'_>, repos: &ResolvedRepos) {
         self.note_repos(context, repos);
+
         let Some(pool) = &self.pool else { return };
         self.summary.notes.push(format!(
             "pod CIDR {}, service CIDR {}, API endpoint {}",
@@ -120,19 +126,21 @@ impl<R> Draft<R> {
             pool.service_cidr,
             pool.api()
         ));
+
         if pool.cni == Cni::Flannel {
-            let mut capabilities = pool.addons.values().flat_map(|it| &it.provides);
+            let mut capabilities = pool.addons.values().flat_map(|addon| &addon.provides);
             let mut note = format!("CNI: Flannel (VXLAN, UDP port {})", pool.repos.vxlan_port());
             if pool.repos.flannel_direct_routing {
                 note.push_str(
                     " with direct routing within each subnet, which firewalld must trust",
                 );
             }
-            if !capabilities.any(|it| *it == Capability::NetworkPolicy) {
+            if !capabilities.any(|capability| *capability == Capability::NetworkPolicy) {
                 note.push_str("; NetworkPolicies need the add-on network-policy");
             }
             self.summary.notes.push(note);
         }
+
         self.allow_node_networks(context);
         self.note_smoke_test();
         self.note_reservations();
@@ -170,7 +178,9 @@ impl<R> Draft<R> {
     /// Describes what joining servers install. The version and repositories are the first note.
     pub fn note_repos(&mut self, context: &PlanContext<'_>, repos: &ResolvedRepos) {
         const END_OF_LIFE_NOTICE_DAYS: i32 = 90;
-        let (summary, version) = (&mut self.summary, &repos.version);
+
+        let summary = &mut self.summary;
+        let version = &repos.version;
         summary
             .notes
             .insert(0, format!("Kubernetes v{version}; {}", repos.describe()));
@@ -178,6 +188,7 @@ impl<R> Draft<R> {
         summary
             .notes
             .extend(settings.map(|(name, value)| format!("`{name}`: {value}")));
+
         summary.unknown.extend(untested(version));
         summary.cautions.extend(repos.releases().end_of_life(
             version,
@@ -190,20 +201,17 @@ impl<R> Draft<R> {
     /// Warns about each containerd that is too old, and lets `prepare` replace only those.
     fn replace_outdated_containerd(&mut self, context: &PlanContext<'_>, repos: &ResolvedRepos) {
         let mut outdated: BTreeMap<&str, Vec<&ServerName>> = BTreeMap::new();
-        for step in self
-            .steps
-            .iter_mut()
-            .filter(|it| matches!(it.action, Action::Prepare | Action::Prewarm))
-        {
-            let status = context.observed.servers.get(&step.target);
-            if let Some(installed) =
-                status.and_then(|it| repos.outdated_containerd(it.facts.as_ref()?))
+        for step in &mut self.steps {
+            if matches!(step.action, Action::Prepare | Action::Prewarm)
+                && let Some(facts) = context.facts(&step.target)
+                && let Some(installed) = repos.outdated_containerd(facts)
             {
                 step.env
                     .insert("POOLDECK_REPLACE_CONTAINERD".to_owned(), "1".to_owned());
                 outdated.entry(installed).or_default().push(&step.target);
             }
         }
+
         for (installed, servers) in outdated {
             let subject = format!(
                 "containerd {installed} on {}",
@@ -231,30 +239,28 @@ impl<R> Draft<R> {
     /// Notes the kubelet reservations of joining servers, grouped by size. With many sizes, only
     /// the smallest and largest are listed.
     pub fn note_reservations(&mut self) {
-        const LINES: usize = 4;
+        const MAX_LINES: usize = 4;
         let Some(pool) = &self.pool else { return };
+
         let mut kinds: BTreeMap<Reservation, Vec<&ServerName>> = BTreeMap::new();
-        for it in &self.summary.incoming {
-            let reservation = Reservation::of(it.capacity).with_overrides(&pool.repos);
+        for change in &self.summary.incoming {
+            let reservation = Reservation::of(change.capacity).with_overrides(&pool.repos);
             let names = kinds.entry(reservation).or_default();
-            names.push(&it.server);
+            names.push(&change.server);
         }
-        let line = |(reservation, names): (&Reservation, &Vec<&ServerName>)| {
+
+        let mut lines = Vec::new();
+        for (reservation, names) in &kinds {
             let names = format::list(names, 3);
-            format!("reserved on {names}: {}", reservation.describe())
-        };
-        let lines: Vec<String> = if kinds.len() <= LINES {
-            kinds.iter().map(line).collect()
-        } else {
-            let ends = [kinds.first_key_value(), kinds.last_key_value()];
-            let count = kinds.len() - 2;
-            let between = format!("{count} other server sizes reserve proportional amounts");
-            ends.into_iter()
-                .flatten()
-                .map(line)
-                .chain([between])
-                .collect()
-        };
+            lines.push(format!("reserved on {names}: {}", reservation.describe()));
+        }
+        if lines.len() > MAX_LINES {
+            let count = lines.len() - 2;
+            lines.drain(1..=count);
+            lines.push(format!(
+                "{count} other server sizes reserve proportional amounts"
+            ));
+        }
         self.summary.notes.extend(lines);
     }
 
@@ -268,6 +274,7 @@ impl<R> Draft<R> {
         self.summary
             .excluded
             .sort_by(|a, b| a.server.cmp(&b.server));
+
         let count = survey.disabled;
         if count > 0 {
             let servers = format::count(count, "server");
@@ -280,8 +287,8 @@ impl<R> Draft<R> {
 
     /// Notes the test of changed members, if the plan has one.
     pub(super) fn note_node_test(&mut self) {
-        let test = self.steps.iter().find(|step| step.is_node_test());
-        if let (Some(pool), Some(_)) = (&self.pool, test) {
+        let Some(pool) = &self.pool else { return };
+        if self.steps.iter().any(Step::is_node_test) {
             self.summary.notes.push(format!(
                 "each node must pass a test of its system pods, GPUs and network, which uses {}",
                 env::smoke_image(&pool.repos)
@@ -296,8 +303,12 @@ impl<R> Draft<R> {
                 step.timeout_s = timeout.seconds();
             }
         }
-        let mut steps = self.steps.iter();
-        if steps.any(|it| it.policy.pauses_on_timeout && !it.is_gate()) {
+
+        if self
+            .steps
+            .iter()
+            .any(|step| step.policy.pauses_on_timeout && !step.is_gate())
+        {
             self.note_rollback(format!(
                 "the run pauses if a new node stalls, or is not Ready after {timeout}"
             ));
@@ -314,7 +325,8 @@ impl<R> Draft<R> {
                 continue;
             };
             change.previous_pool = Some(previous.clone());
-            if let Some(scope) = scopes.iter().find(|it| !it.covers(previous)) {
+
+            if let Some(scope) = scopes.iter().find(|scope| !scope.covers(previous)) {
                 self.summary.cautions.push(format!(
                     "a token for {scope} can read any data that pool {previous} left on the disks of {}",
                     change.server
@@ -325,12 +337,11 @@ impl<R> Draft<R> {
 
     fn note_idle_runs(&mut self, fleet: &Fleet) {
         let Some(pool) = &self.pool else { return };
-        let note = |(run, _)| {
-            format!("run {run} is paused or waiting, and cannot continue until this run has ended")
-        };
-        self.summary
-            .cautions
-            .extend(fleet.idle_runs_of(&pool.name).map(note));
+        for (run, _) in fleet.idle_runs_of(&pool.name) {
+            self.summary.cautions.push(format!(
+                "run {run} is paused or waiting, and cannot continue until this run has ended"
+            ));
+        }
     }
 
     /// Applies the fleet's settings, records the current generations and computes the plan ID.
@@ -338,12 +349,15 @@ impl<R> Draft<R> {
     where
         R: PlanRequest,
     {
+        // The final check is added first, because it is one of the steps that `separate_state` changes.
         gates::add_final_check(&mut self);
         gates::separate_state(&mut self, fleet);
+
         self.note_idle_runs(fleet);
         self.apply_ready_timeout(fleet.settings.ready_timeout);
         self.note_previous_pools(fleet);
         self.summary.fleet = fleet.label();
+
         let pool = self.pool.as_ref();
         let generations = Generations {
             pool: pool.map_or(0, |pool| pool.generation),
@@ -353,6 +367,7 @@ impl<R> Draft<R> {
                 .map(|step| (step.target.clone(), fleet.generation(&step.target)))
                 .collect(),
         };
+
         let stored = pool.and_then(|pool| fleet.pools.get(&pool.name));
         let mut plan = Plan {
             id: PlanId(String::new()),
@@ -382,20 +397,16 @@ const ID_DIGITS: usize = 16;
 /// their own, such as ages, are not hashed, and neither is any message.
 fn fingerprint(plan: &Plan<impl PlanRequest>) -> PlanId {
     let summary = &plan.summary;
-    let moves = |moves: &[MemberChange]| {
-        let each = moves
-            .iter()
-            .map(|it| json!([it.server, it.role, it.capacity]));
-        each.collect::<Vec<_>>()
-    };
+    // Probing an unrelated server can add a network, which must not change the ID.
     let policy = RunPolicy {
         node_networks: Vec::new(),
         ..plan.policy.clone()
     };
+
     let mut content = json!({
         "request": plan.request,
-        "incoming": moves(&summary.incoming),
-        "outgoing": moves(&summary.outgoing),
+        "incoming": hashed_fields(&summary.incoming),
+        "outgoing": hashed_fields(&summary.outgoing),
         "before": summary.before,
         "after": summary.after,
         "quorum": summary.quorum,
@@ -410,6 +421,7 @@ fn fingerprint(plan: &Plan<impl PlanRequest>) -> PlanId {
     if let Some(next) = &plan.next {
         content["next"] = json!(next.id);
     }
+
     // serde_json sorts object keys, so the text is canonical.
     let hash = Sha256::digest(content.to_string());
     let digits = hash
@@ -417,4 +429,12 @@ fn fingerprint(plan: &Plan<impl PlanRequest>) -> PlanId {
         .take(ID_DIGITS / 2)
         .map(|byte| format!("{byte:02x}"));
     PlanId(digits.collect())
+}
+
+/// Returns the fields of each member change that are part of the plan ID.
+fn hashed_fields(changes: &[MemberChange]) -> Vec<Value> {
+    changes
+        .iter()
+        .map(|change| json!([change.server, change.role, change.capacity]))
+        .collect()
 }

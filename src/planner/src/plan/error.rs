@@ -103,9 +103,24 @@ impl Shortage {
                 "plus the current workers"
             }
         );
-        let is_unknown = |it: &&Exclusion| matches!(it.state, ServerState::Unknown(_));
-        let unknown = self.excluded.iter().filter(is_unknown).count();
-        let hint = if let Some(near_match) = &self.near_match {
+
+        let diagnostic =
+            Diagnostic::new(ErrorKind::FailedPrecondition, message).with_hint(self.hint());
+        if self.excluded.is_empty() {
+            return diagnostic;
+        }
+        diagnostic.with_cause(self.describe_excluded())
+    }
+
+    /// Returns the first remedy that applies, from the most specific to the most general.
+    fn hint(&self) -> Hint {
+        let unknown = self
+            .excluded
+            .iter()
+            .filter(|exclusion| matches!(exclusion.state, ServerState::Unknown(_)))
+            .count();
+
+        if let Some(near_match) = &self.near_match {
             format!("{near_match}; pass `--accept-less` to accept that").into()
         } else if unknown > self.servers {
             let servers = format::count(unknown, "server");
@@ -130,31 +145,36 @@ impl Shortage {
                 memory.exact()
             )
             .into()
-        };
-        let diagnostic = Diagnostic::new(ErrorKind::FailedPrecondition, message).with_hint(hint);
-        if self.excluded.is_empty() {
-            return diagnostic;
         }
-        diagnostic.with_cause(self.describe_excluded())
     }
 
     /// Formats the excluded servers with one line per reason, the most common first.
     fn describe_excluded(&self) -> String {
         const MAX_REASONS: usize = 4;
+
         let mut reasons = BTreeMap::<String, Vec<&ServerName>>::new();
-        for it in &self.excluded {
+        for exclusion in &self.excluded {
             reasons
-                .entry(it.state.to_string())
+                .entry(exclusion.state.to_string())
                 .or_default()
-                .push(&it.server);
+                .push(&exclusion.server);
         }
         let mut reasons: Vec<_> = reasons.into_iter().collect();
         reasons.sort_by_key(|(_, names)| (Reverse(names.len()), names.first().copied()));
-        let mut lines: Vec<_> = (reasons.iter().take(MAX_REASONS))
+
+        let mut lines: Vec<_> = reasons
+            .iter()
+            .take(MAX_REASONS)
             .map(|(reason, names)| format!("excluded {}: {reason}", format::list(names, 3)))
             .collect();
-        let others: usize = reasons.iter().skip(MAX_REASONS).map(|it| it.1.len()).sum();
-        lines.extend((others > 0).then(|| format!("excluded {others} more for other reasons")));
+        let others: usize = reasons
+            .iter()
+            .skip(MAX_REASONS)
+            .map(|(_, names)| names.len())
+            .sum();
+        if others > 0 {
+            lines.push(format!("excluded {others} more for other reasons"));
+        }
         lines.join("\n")
     }
 }

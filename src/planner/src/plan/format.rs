@@ -12,7 +12,8 @@ pub(crate) fn cpus(n: u32) -> String {
 
 /// Formats a capacity: `8 cores and 31 GiB`, or `8 cores, 31 GiB and 2 GPUs`.
 pub fn size(capacity: Capacity) -> String {
-    let (cpus, memory) = (cpus(capacity.cores), capacity.memory);
+    let cpus = cpus(capacity.cores);
+    let memory = capacity.memory;
     match capacity.format_gpus() {
         Some(gpus) => format!("{cpus}, {memory} and {gpus}"),
         None => format!("{cpus} and {memory}"),
@@ -28,7 +29,7 @@ pub fn amount(capacity: Capacity) -> String {
 
 /// Lists at most `limit` items: `s01, s02 and 3 more`.
 pub fn list<T: Display>(all: impl IntoIterator<Item = T>, limit: usize) -> String {
-    let all: Vec<String> = all.into_iter().map(|it| it.to_string()).collect();
+    let all: Vec<String> = all.into_iter().map(|item| item.to_string()).collect();
     if all.len() <= limit {
         all.join(", ")
     } else {

@@ -2,6 +2,22 @@
 //!
 //! Planning is pure: the same fleet, observations and request give the same plan. It reads no
 //! clock, file or network.
+//!
+//! An operation in [`crate::ops`] reads a [`PlanContext`], builds its steps with [`builder`], and
+//! collects them in a [`Draft`] with a [`policy`] for the engine and a [`summary`] for the operator.
+//! The checks that all operations share then turn the draft into an immutable [`Plan`]. Before the
+//! captain starts a run, it plans again and passes the result through [`compare`] and [`lint`].
+//!
+//! | Folder | Contents |
+//! |---|---|
+//! | [`addons`] | Selecting, validating and installing add-ons |
+//! | [`checks`] | Checks that reject a request or add warnings to its preview |
+//! | [`config`] | Generated configuration: kubeadm, Flannel, CIDRs, repositories and security |
+//! | [`pods`] | The impact of a drain on pods: data loss, blocked evictions and rescheduling |
+//! | [`procedures`] | Sequences of steps that several operations share |
+//! | [`scheduler`] | Predictions of what kube-scheduler does with evicted and Pending pods |
+//! | [`script`] | The variables that a step's script receives, and the results that it reports |
+//! | [`sizing`] | Selecting the servers that give a pool its requested capacity |
 
 pub mod addons;
 pub mod builder;
@@ -29,7 +45,7 @@ use std::{
     fmt,
 };
 
-use pooldeck_model::{Member, PlanId, Pool, Role, ServerName};
+use pooldeck_model::{Member, PlanId, Pool, ServerName};
 use serde::{Deserialize, Serialize};
 
 pub use self::context::PlanContext;
@@ -68,9 +84,11 @@ pub(crate) fn complete<R: PlanRequest>(
     context: &PlanContext<'_>,
 ) -> Result<Plan<R>, PlanError> {
     power::wake_spares(&mut draft, context);
+
     availability::check_idle_runs(&draft, context)?;
     availability::check_host_keys(&draft, context)?;
     gpus::require_device_plugin(&draft, context)?;
+
     health::check_quorum(&mut draft, context)?;
     local_volumes::confirm_deletion(&mut draft, context);
     health::account_for_faults(&mut draft, context)?;
@@ -79,10 +97,12 @@ pub(crate) fn complete<R: PlanRequest>(
     draft.note_node_test();
     gates::evaluate(&mut draft, context)?;
     gates::describe(&mut draft, context);
+
     if context.site.forwarded_agent {
         let note = "the captain uses a forwarded SSH agent; if you log out, the run waits until an agent is available";
         draft.summary.cautions.push(note.to_owned());
     }
+
     Ok(draft.finish(context.fleet))
 }
 
@@ -134,19 +154,17 @@ impl<R: PlanRequest> Plan<R> {
             .pods
             .rescheduling
             .as_ref()
-            .filter(|it| !it.workloads.is_empty())
+            .filter(|rescheduling| !rescheduling.workloads.is_empty())
     }
 
     /// Returns the add-on files that the steps need.
     pub fn downloads(&self) -> impl Iterator<Item = &policy::Downloads> {
-        let transfers = self
-            .steps
+        self.steps
             .iter()
-            .filter_map(|it| it.policy.transfer.as_deref());
-        transfers.filter_map(|transfer| match transfer {
-            policy::Transfer::Download(downloads) => Some(downloads),
-            _ => None,
-        })
+            .filter_map(|step| match step.policy.transfer.as_deref()? {
+                policy::Transfer::Download(downloads) => Some(downloads),
+                _ => None,
+            })
     }
 
     pub fn step(&self, id: StepId) -> Option<&Step> {
@@ -184,13 +202,11 @@ impl<R: PlanRequest> Plan<R> {
         joined: &BTreeMap<ServerName, Member>,
     ) {
         let Some(pool) = &mut self.pool else { return };
-        let etcd = |pool: &Pool| {
-            let members = pool.with_role(Role::ControlPlane);
-            env::space_separated(members.map(|(_, member)| member.address))
-        };
-        let before = etcd(pool);
+
+        let etcd_before = env::control_plane_addresses(pool);
         pool.members.retain(|name, _| !left.contains(name));
         pool.members.extend(joined.clone());
+
         self.policy
             .must_be_enabled
             .retain(|name| !left.contains(name));
@@ -201,12 +217,14 @@ impl<R: PlanRequest> Plan<R> {
                 .filter(|name| pool.is_control_plane(name))
                 .cloned(),
         );
-        let lists = self
-            .steps
-            .iter_mut()
-            .filter_map(|step| step.env.get_mut(env::ETCD));
-        for list in lists.filter(|list| **list == before) {
-            *list = etcd(pool);
+
+        // Only a list of all former etcd members is updated. Any other list is specific to its step.
+        for step in &mut self.steps {
+            if let Some(etcd) = step.env.get_mut(env::ETCD)
+                && *etcd == etcd_before
+            {
+                *etcd = env::control_plane_addresses(pool);
+            }
         }
     }
 
@@ -227,20 +245,13 @@ impl<R: PlanRequest> Plan<R> {
     /// Returns the plan with only its request, title, and added and removed servers.
     #[must_use]
     pub fn pruned(&self) -> Self {
-        let names = |moves: &[MemberChange]| {
-            let name = |it: &MemberChange| MemberChange {
-                reason: String::new(),
-                ..it.clone()
-            };
-            moves.iter().map(name).collect()
-        };
         Self {
             id: self.id.clone(),
             request: self.request.clone(),
             summary: PlanSummary {
                 title: self.summary.title.clone(),
-                incoming: names(&self.summary.incoming),
-                outgoing: names(&self.summary.outgoing),
+                incoming: without_reasons(&self.summary.incoming),
+                outgoing: without_reasons(&self.summary.outgoing),
                 ..PlanSummary::default()
             },
             steps: Vec::new(),
@@ -275,4 +286,14 @@ impl<R: PlanRequest> Plan<R> {
         }
         (!pool.members.is_empty()).then_some(pool)
     }
+}
+
+fn without_reasons(changes: &[MemberChange]) -> Vec<MemberChange> {
+    changes
+        .iter()
+        .map(|change| MemberChange {
+            reason: String::new(),
+            ..change.clone()
+        })
+        .collect()
 }

@@ -300,13 +300,17 @@ impl StateChange {
             Self::SetAddon(name, Some(addon)) => {
                 pool.addons.insert(name.clone(), (**addon).clone());
             }
-            Self::SetAddon(name, None) => drop(pool.addons.remove(name)),
+            Self::SetAddon(name, None) => {
+                pool.addons.remove(name);
+            }
             Self::KeepSize(name, schedule) => {
                 pool.remove_contradicted(schedule);
                 let schedule = schedule.relaxed_to(pool.capacity());
                 pool.schedules.insert(name.clone(), schedule);
             }
-            Self::SetLoan(server, loan) => drop(pool.loans.insert(server.clone(), loan.clone())),
+            Self::SetLoan(server, loan) => {
+                pool.loans.insert(server.clone(), loan.clone());
+            }
             _ => (),
         }
     }

@@ -66,11 +66,14 @@ impl PlanSummary {
     }
 
     pub fn warnings_of(&self, kind: WarningKind) -> impl Iterator<Item = &Warning> {
-        self.warnings.iter().filter(move |it| it.kind == kind)
+        self.warnings
+            .iter()
+            .filter(move |warning| warning.kind == kind)
     }
 
     fn messages(&self, kind: WarningKind) -> impl Iterator<Item = String> {
-        self.warnings_of(kind).map(|it| it.message.clone())
+        self.warnings_of(kind)
+            .map(|warning| warning.message.clone())
     }
 
     /// Describes temporary outages.
