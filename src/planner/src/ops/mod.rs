@@ -1,5 +1,11 @@
 //! Operations: each module turns one kind of request into a plan.
 //!
+//! An operation validates its request, builds the steps, sets the failure policy and writes the
+//! preview. [`plan()`] then applies the checks that all operations share.
+//!
+//! Steps form a graph. A function that adds steps usually takes `needs`, the steps that must be
+//! verified first, and returns the dependencies for whatever follows.
+//!
 //! To add an operation, write a module whose argument struct implements `Operation`, list it in
 //! `operations!` below, and add it to `commands/registry.rs`.
 
@@ -69,7 +75,7 @@ pub fn plan(
     plan_in(&context, request)
 }
 
-/// Like [`plan`], with the inputs in `context`.
+/// Like [`plan()`], with the inputs in `context`.
 pub fn plan_in(context: &PlanContext<'_>, request: &Request) -> Result<Plan, PlanError> {
     plan::complete(request.operation().plan(context)?, context)
 }
@@ -233,8 +239,10 @@ impl Request {
 
     /// Returns the member that enters or leaves maintenance.
     pub fn maintenance_target(&self) -> Option<&ServerName> {
-        self.server()
-            .filter(|_| matches!(self, Self::Maintain(_) | Self::Return(_)))
+        match self {
+            Self::Maintain(_) | Self::Return(_) => self.server(),
+            _ => None,
+        }
     }
 }
 
