@@ -1,0 +1,240 @@
+//! `pool resize`: adds and removes workers, by capacity or by name.
+//!
+//! Workers are removed only if the request names them or lowers a total. Control planes have their own
+//! operation.
+//!
+//! A pool has two sizes. Its *capacity* is the total of its workers, and its *desired* capacity is
+//! what the operator asked for. They usually differ, because only whole servers can be added.
+//!
+//! A resize is planned in stages, each with its own module:
+//!
+//! 1. `totals` turns relative and omitted sizes into absolute ones.
+//! 2. `selection` selects the workers that the pool will have.
+//! 3. `resolution` derives the joining and leaving servers, the pool's record and the steps.
+//! 4. `keep_until` adds the schedule that keeps automation from reversing the change.
+//! 5. `preview` explains the result.
+//!
+//! After a run that could not drain a worker, `alternative` looks for another one to remove.
+
+mod alternative;
+mod keep_until;
+mod preview;
+mod resolution;
+mod selection;
+mod totals;
+
+use std::collections::BTreeSet;
+
+use jiff::Timestamp;
+use pooldeck_model::{
+    Bytes, PoolName, ServerName, SizeChange,
+    error::Diagnostic,
+    pool::{fit::Fit, labels::LabelSelector},
+};
+use serde::{Deserialize, Serialize};
+
+pub(super) use self::preview::autoscale_caution;
+use self::selection::{Selection, Selector};
+use super::{Draft, Operation, Plan, Request};
+use crate::plan::{
+    IfBlocked, PlanContext, PlanError,
+    checks::removal,
+    command::CommandLine,
+    config::repos::{self, ResolvedRepos},
+    pods::{PodCapacity, risk},
+    sizing::lending,
+};
+
+/// Resizes a pool by absolute or relative capacity, by named servers, or both.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Resize {
+    pub pool: PoolName,
+    /// Logical CPUs.
+    pub cores: Option<SizeChange<u32>>,
+    pub memory: Option<SizeChange<Bytes>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gpus: Option<SizeChange<u32>>,
+    /// The pods that must fit, instead of the totals.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fit: Option<Fit>,
+    pub add: BTreeSet<ServerName>,
+    pub remove: BTreeSet<ServerName>,
+    /// Limits the servers that are selected automatically. Unlike the pool's selector, it is not kept.
+    #[serde(default, skip_serializing_if = "LabelSelector::is_empty")]
+    pub only: LabelSelector,
+    /// Allow an absolute size that removes workers.
+    pub shrink: bool,
+    /// Accept up to 5% less capacity than requested.
+    pub accept_less: bool,
+    pub if_blocked: IfBlocked,
+    /// Keeps automation from reversing the change before this time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keep_until: Option<Timestamp>,
+    /// Set if a schedule makes the change. The desired size is then kept, so that the pool can return to it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub scheduled: bool,
+}
+
+impl Resize {
+    /// Returns a request that changes nothing.
+    pub fn unchanged(pool: PoolName) -> Self {
+        Self {
+            pool,
+            cores: None,
+            memory: None,
+            gpus: None,
+            add: BTreeSet::new(),
+            remove: BTreeSet::new(),
+            shrink: false,
+            only: LabelSelector::default(),
+            accept_less: false,
+            if_blocked: IfBlocked::Revert,
+            fit: None,
+            keep_until: None,
+            scheduled: false,
+        }
+    }
+
+    const fn is_relative_growth(&self) -> bool {
+        matches!(self.cores, Some(SizeChange::More(_)))
+            || matches!(self.memory, Some(SizeChange::More(_)))
+    }
+}
+
+impl Operation for Resize {
+    fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
+        let mut draft = resize(context, self)?;
+        lending::warn_of_lost_loans(&mut draft, context, |_| true);
+        Ok(draft)
+    }
+
+    fn command(&self) -> CommandLine {
+        let cores = self
+            .cores
+            .map(|change| format_change(change, |n| n.to_string()));
+        let if_blocked = match self.if_blocked {
+            IfBlocked::Wait => Some("wait"),
+            IfBlocked::Revert => None,
+            IfBlocked::Suggest => Some("suggest"),
+        };
+
+        CommandLine::new("pool resize", &self.pool)
+            .option("cores", cores)
+            .option(
+                "memory",
+                self.memory
+                    .map(|change| format_change(change, Bytes::exact)),
+            )
+            .option(
+                "gpus",
+                self.gpus
+                    .map(|change| format_change(change, |n| n.to_string())),
+            )
+            .fit(self.fit)
+            .option("add", &self.add)
+            .option("remove", &self.remove)
+            .selector("only", &self.only)
+            .flag("shrink", self.shrink)
+            .flag("accept-less", self.accept_less)
+            .option("if-blocked", if_blocked)
+            .option("keep-until", self.keep_until)
+    }
+
+    fn pool(&self) -> Option<&PoolName> {
+        Some(&self.pool)
+    }
+
+    fn suggest_alternative(
+        &self,
+        context: &PlanContext<'_>,
+        original: &Plan,
+        retained: &BTreeSet<ServerName>,
+    ) -> Option<Diagnostic> {
+        Some(alternative::suggest(context, self, original, retained))
+    }
+}
+
+/// Formats a size as the command line takes it: `8`, `+8` or `-8`.
+fn format_change<T>(change: SizeChange<T>, text: fn(T) -> String) -> String {
+    match change {
+        SizeChange::To(n) => text(n),
+        SizeChange::More(n) => format!("+{}", text(n)),
+        SizeChange::Less(n) => format!("-{}", text(n)),
+    }
+}
+
+/// Plans the resize, without a warning for borrowed workers.
+pub(super) fn resize(context: &PlanContext<'_>, request: &Resize) -> Result<Draft, PlanError> {
+    let pool = context.pool(&request.pool)?;
+    let pod_capacity = PodCapacity::of(context, pool, context.cluster(pool)?);
+    let survey = selection::survey(context, pool, request);
+    selection::check_names(context, pool, request, &survey)?;
+
+    let selector = Selector {
+        context,
+        pool,
+        request,
+        survey: &survey,
+        pod_capacity: &pod_capacity,
+    };
+    let Selection {
+        resolution,
+        near_match,
+        mut pods,
+    } = selector.select()?;
+
+    let next = resolution.pool_during_run(context, &survey)?;
+    let repos = ResolvedRepos::of(&pool.repos, &repos::parse_version(&next.version)?)?;
+    let lost = resolution.lost(context);
+
+    // If removing one worker puts pods at risk, the preview offers a safer one.
+    if let Some(server) = resolution.single_removal()
+        && context.simulates_drains
+        && pods.confirmation_reason().is_some()
+    {
+        pods.safer_removal = risk::safer_removal(context, pool, server);
+    }
+
+    let mut steps = resolution.steps(context, &next, &repos, &lost, &pods);
+    let schedule_effect = keep_until::add_schedule(context, &resolution, &mut steps)?;
+
+    let stored_desired = next.desired;
+    let mut draft = Draft::for_pool(Request::Resize(request.clone()), next, steps);
+    draft.policy.if_blocked = request.if_blocked;
+    draft.policy.has_alternatives = true;
+    draft.policy.awaits_cni = context.observed.awaits_cni(pool);
+
+    let target = resolution.target_capacity(stored_desired);
+    preview::record_member_changes(&mut draft, &resolution, target);
+    draft.baseline(context, pool);
+
+    let summary = &mut draft.summary;
+    summary.title = preview::title(pool, &resolution.incoming, &resolution.outgoing);
+    summary.after = resolution.capacity_after();
+    summary.desired = target;
+    summary.near_match = near_match;
+    summary.pods = pods;
+    summary.effects.extend(schedule_effect);
+    preview::note_allocatable(summary, &resolution, &pod_capacity);
+    preview::note_automation(summary, context, &resolution);
+    let selector_caution = request
+        .only
+        .caution(context.fleet, context.observed, &request.add);
+    summary.cautions.extend(selector_caution);
+    draft.note_survey(&survey);
+    preview::note_desired_change(&mut draft.summary, &resolution, stored_desired);
+
+    if !resolution.incoming.is_empty() {
+        draft.note_repos(context, &repos);
+        draft.allow_node_networks(context);
+        draft.note_smoke_test();
+        draft.note_reservations();
+    }
+
+    if resolution.outgoing.is_empty() {
+        draft.summary.cannot_shrink = preview::explain_no_shrink(&resolution);
+    } else {
+        removal::summarize(&mut draft, context, pool, request.if_blocked, &lost);
+    }
+    Ok(draft)
+}

@@ -1,0 +1,243 @@
+//! Explains a resize: why each server moves, what may reverse the change, or why nothing changes.
+
+use pooldeck_model::{
+    AutomationMode, Capacity, Diagnostic, ErrorKind, Pool, ServerName, hint,
+    pool::schedule::Schedule, suggest,
+};
+
+use super::{
+    Resize,
+    resolution::{Resolution, last_worker_hint},
+};
+use crate::{
+    ops::Draft,
+    plan::{
+        PlanContext, PlanSummary, format,
+        pods::PodCapacity,
+        sizing::{
+            select::{CapacityWeights, WorkerOption},
+            workers,
+        },
+    },
+};
+
+pub(super) fn title(pool: &Pool, joining: &[ServerName], leaving: &[ServerName]) -> String {
+    let name = &pool.name;
+    // Name a single server, so that the run history identifies it.
+    let by = |all: &[ServerName]| match all {
+        [only] => format!("1 server ({only})"),
+        all => format::count(all.len(), "server"),
+    };
+
+    match (joining, leaving) {
+        ([], []) => format!("no changes to {name}"),
+        (all, []) => format!("grow {name} by {}", by(all)),
+        ([], all) => format!("shrink {name} by {}", by(all)),
+        ([added], [removed]) => format!("resize {name}: add {added}, remove {removed}"),
+        (all, out) => {
+            let joining = format::count(all.len(), "server");
+            format!("resize {name}: add {joining}, remove {}", out.len())
+        }
+    }
+}
+
+/// Records the joining and leaving servers in the draft's policy, and the reason for each in its
+/// summary.
+pub(super) fn record_member_changes(
+    draft: &mut Draft,
+    resolution: &Resolution<'_>,
+    desired: Capacity,
+) {
+    let request = resolution.request;
+    draft.incoming(&resolution.incoming, |name, _| {
+        if request.add.contains(name) {
+            "requested by name".to_owned()
+        } else if request.fit.is_some() {
+            "needed for the pods".to_owned()
+        } else {
+            workers::reason_to_add(&resolution.workers, name, desired)
+        }
+    });
+
+    draft.outgoing(&resolution.outgoing, |name, _| {
+        if request.remove.contains(name) {
+            "requested by name".to_owned()
+        } else {
+            workers::reason_to_remove(&resolution.workers, resolution.outgoing.len())
+        }
+    });
+}
+
+/// Describes what pods can use after the resize.
+pub(super) fn note_allocatable(
+    summary: &mut PlanSummary,
+    resolution: &Resolution<'_>,
+    pod_capacity: &PodCapacity<'_>,
+) {
+    let request = resolution.request;
+    let after: Vec<_> = resolution
+        .workers
+        .iter()
+        .map(|worker| (worker.name, worker.capacity))
+        .collect();
+
+    summary.allocatable = Some(pod_capacity.allocatable(&after, request.fit));
+    if let Some(fit) = request.fit {
+        summary.cautions.extend(pod_capacity.crowding(fit, &after));
+    }
+}
+
+/// Notes that the desired capacity becomes `stored`, if the operator gave no size and so may not
+/// expect it.
+pub(super) fn note_desired_change(
+    summary: &mut PlanSummary,
+    resolution: &Resolution<'_>,
+    stored: Capacity,
+) {
+    let Resolution { pool, request, .. } = *resolution;
+    if resolution.totals.is_none()
+        && !request.scheduled
+        && stored != pool.desired
+        && !resolution.keeps_membership()
+    {
+        let before = pool.desired.format_desired();
+        let now = stored.format_desired();
+        let note = format!(
+            "the desired capacity of {} changes from {before} to {now}",
+            pool.name
+        );
+        summary.notes.push(note);
+    }
+}
+
+/// Adds cautions about automation that may reverse the change, and about a request for more that
+/// adds nothing. `summary.after` and `summary.desired` must be set.
+pub(super) fn note_automation(
+    summary: &mut PlanSummary,
+    context: &PlanContext<'_>,
+    resolution: &Resolution<'_>,
+) {
+    let Resolution { pool, request, .. } = *resolution;
+    if request.keep_until.is_none() && !resolution.keeps_membership() && !request.scheduled {
+        summary.cautions.extend(autoscale_caution(pool));
+    }
+
+    if resolution.totals.is_some()
+        && resolution.keeps_membership()
+        && !summary.after.covers(summary.desired)
+    {
+        summary.cautions.push(format!(
+            "no server is added, because {} is within 5% of that size; omit `--accept-less` to get all of it",
+            pool.name
+        ));
+    }
+
+    let limits = pool.limits_at(context.now);
+    let mut opposing_schedules = Vec::new();
+    if !resolution.incoming.is_empty() && !limits.max.covers(summary.after) {
+        opposing_schedules.extend(limits.lowered_by);
+    }
+    if !resolution.outgoing.is_empty() && !summary.after.covers(limits.min) {
+        opposing_schedules.extend(limits.raised_by);
+    }
+
+    for name in opposing_schedules {
+        // A new `--keep-until` replaces the earlier ones that contradict it.
+        if request.keep_until.is_some() && Schedule::is_kept_resize(name.as_str()) {
+            continue;
+        }
+        summary.cautions.push(format!(
+            "schedule {name} will reverse this; remove it with `pooldeck pool schedule {} {name} --remove`",
+            pool.name
+        ));
+    }
+}
+
+/// Warns that autoscaling may reverse a manual change of the pool's size, if it is on.
+pub(in crate::ops) fn autoscale_caution(pool: &Pool) -> Option<String> {
+    (pool.automation.autoscale == AutomationMode::Auto).then(|| {
+        format!(
+            "autoscaling of {} may reverse this within minutes; prevent that with `--keep-until`",
+            pool.name
+        )
+    })
+}
+
+/// Explains why a resize without leaving workers removes nothing. Returns `None` if it was not
+/// meant to shrink the pool.
+pub(super) fn explain_no_shrink(resolution: &Resolution<'_>) -> Option<Diagnostic> {
+    let Resolution { pool, request, .. } = *resolution;
+    let totals = resolution.totals.as_ref()?;
+    if !totals.shrinks {
+        return None;
+    }
+
+    if let [only] = &resolution.workers[..] {
+        let message = format!("no server can be removed: {} is the only worker", only.name);
+        let error = Diagnostic::new(ErrorKind::FailedPrecondition, message);
+        return Some(error.with_hint(last_worker_hint(pool)));
+    }
+
+    if !request.only.is_empty() {
+        let message = format!(
+            "no worker that matches `{}` can be removed at that size",
+            request.only
+        );
+        return Some(
+            Diagnostic::new(ErrorKind::FailedPrecondition, message)
+                .with_hint("lower the size further, or match more workers"),
+        );
+    }
+
+    suggest_closest_removal(resolution, totals.desired)
+}
+
+/// Suggests the worker whose removal would fall least short of `desired`.
+fn suggest_closest_removal(resolution: &Resolution<'_>, desired: Capacity) -> Option<Diagnostic> {
+    let Resolution { pool, request, .. } = *resolution;
+    let total = resolution.capacity_after();
+    let weights = CapacityWeights::of(desired);
+    let shortfall_without =
+        |worker: &WorkerOption<'_>| desired.saturating_sub(total.saturating_sub(worker.capacity));
+    let closest = resolution
+        .workers
+        .iter()
+        .filter(|worker| worker.member && !pool.is_control_plane(worker.name))
+        .filter(|worker| shortfall_without(worker) != Capacity::default())
+        .min_by_key(|worker| (weights.score(shortfall_without(worker)), worker.name))?;
+
+    let left = total.saturating_sub(closest.capacity);
+    let mut unmet = Vec::new();
+    if left.cores < desired.cores {
+        unmet.push(format::cpus(desired.cores));
+    }
+    if left.memory < desired.memory {
+        unmet.push(desired.memory.to_string());
+    }
+    if left.gpus < desired.gpus {
+        unmet.extend(desired.format_gpus());
+    }
+    let unmet = unmet.join(" and ");
+
+    let name = &pool.name;
+    let hint = hint!(
+        "to remove it anyway, run {}",
+        suggest!("pool resize", "{name} --remove {}", closest.name)
+    );
+    let omitted = omitted_dimension(request, left, desired);
+    let message = format!(
+        "no server can be removed: without {} the pool has {}, below the desired {unmet}{omitted}",
+        closest.name,
+        format::size(left)
+    );
+    Some(Diagnostic::new(ErrorKind::FailedPrecondition, message).with_hint(hint))
+}
+
+/// Points out when the limiting dimension is one that the request did not mention.
+fn omitted_dimension(request: &Resize, left: Capacity, desired: Capacity) -> &'static str {
+    match (request.cores, request.memory) {
+        (_, None) if left.memory < desired.memory => " (lower the memory too)",
+        (None, _) if left.cores < desired.cores => " (lower the cores too)",
+        _ => "",
+    }
+}

@@ -1,0 +1,271 @@
+//! Derives the membership change, the pool's record and the steps from the selected workers.
+
+use pooldeck_model::{Capacity, Hint, Pool, Role, ServerName, SizeChange, hint, suggest};
+
+use super::{Resize, totals::ResizeTotals};
+use crate::plan::{
+    PlanError, Step, builder,
+    config::{cidr, repos::ResolvedRepos},
+    context::{self, PlanContext},
+    format,
+    pods::PodImpact,
+    sizing::{
+        candidates::Survey,
+        select::{self, WorkerOption},
+    },
+};
+
+/// The membership change that a resize resolves to.
+pub(super) struct Resolution<'a> {
+    /// The pool before the change.
+    pub pool: &'a Pool,
+    pub request: &'a Resize,
+    /// `None` if the request gives no size.
+    pub totals: Option<ResizeTotals>,
+    /// All workers after the change.
+    pub workers: Vec<WorkerOption<'a>>,
+    pub incoming: Vec<ServerName>,
+    pub outgoing: Vec<ServerName>,
+}
+
+impl<'a> Resolution<'a> {
+    /// Derives the joining and leaving servers from `workers`, which the pool will have.
+    ///
+    /// # Errors
+    /// If the request takes away more than the pool can lose, or an absolute size removes workers
+    /// without `--shrink`.
+    pub fn new(
+        pool: &'a Pool,
+        request: &'a Resize,
+        workers: Vec<WorkerOption<'a>>,
+    ) -> Result<Self, PlanError> {
+        if workers.is_empty() || removes_everything(pool, request) {
+            return Err(PlanError::invalid(
+                "a pool needs at least one worker",
+                last_worker_hint(pool),
+            ));
+        }
+
+        let gpus = pool.capacity().gpus;
+        if matches!(request.gpus, Some(SizeChange::Less(count)) if count > gpus) {
+            return Err(PlanError::invalid(
+                format!(
+                    "pool \"{}\" has only {}",
+                    pool.name,
+                    format::count(gpus as usize, "GPU")
+                ),
+                "to remove all of them, use `--gpus 0 --shrink`",
+            ));
+        }
+
+        let outgoing: Vec<ServerName> = pool
+            .with_role(Role::Worker)
+            .map(|(name, _)| name)
+            .filter(|name| !workers.iter().any(|worker| worker.name == *name))
+            .cloned()
+            .collect();
+        let incoming = workers
+            .iter()
+            .filter(|worker| !worker.member)
+            .map(|worker| worker.name.clone())
+            .collect();
+
+        // `--cores 8` may be a typo for `--cores +8`, so it needs `--shrink` to remove anything.
+        let totals = ResizeTotals::of(pool, request);
+        let removes_unnamed = outgoing.iter().any(|name| !request.remove.contains(name));
+        if let Some(totals) = &totals
+            && removes_unnamed
+            && !request.shrink
+            && !totals.implicit_shrinks.is_empty()
+        {
+            return Err(PlanError::precondition(
+                format!(
+                    "this would remove workers ({})",
+                    totals.implicit_shrinks.join("; ")
+                ),
+                "pass `--shrink` to allow it, or use `+N` or `-N` for a relative change",
+            ));
+        }
+
+        Ok(Self {
+            pool,
+            request,
+            totals,
+            workers,
+            incoming,
+            outgoing,
+        })
+    }
+
+    /// Returns the pool record during the run, with both joining and leaving members.
+    pub fn pool_during_run(
+        &self,
+        context: &PlanContext<'_>,
+        survey: &Survey<'_>,
+    ) -> Result<Pool, PlanError> {
+        let mut next = self.pool.clone();
+        if !self.keeps_membership() {
+            // `current_version` fails during an unfinished upgrade. A removal must stay possible
+            // then, because a failed node blocks the rest of the upgrade.
+            next.version = if self.incoming.is_empty() {
+                context::join_version(context, self.pool)
+            } else {
+                context::current_version(context, self.pool, &self.outgoing)?
+            };
+        }
+
+        next.desired = self.desired_to_store();
+        next.resized_by_schedule |= self.request.scheduled;
+
+        for name in &self.incoming {
+            if let Some(spare) = survey.candidates.iter().find(|spare| spare.name() == name) {
+                next.members
+                    .insert(name.clone(), spare.to_member(Role::Worker));
+            }
+        }
+        cidr::check_capacity(&next)?;
+        Ok(next)
+    }
+
+    /// Returns the desired capacity for the pool's record.
+    fn desired_to_store(&self) -> Capacity {
+        let pool = self.pool;
+        if let Some(totals) = &self.totals {
+            return totals.stored;
+        }
+        if self.keeps_membership() {
+            return pool.desired;
+        }
+
+        // A schedule stores the size to which the pool returns afterwards. That is its size before
+        // the first scheduled change, even if more or less was desired then.
+        if self.request.scheduled {
+            if pool.resized_by_schedule {
+                return pool.desired;
+            }
+            if pool.has_surplus_worker() {
+                return pool.capacity();
+            }
+            return pool.desired.min(pool.capacity());
+        }
+
+        let after = self.capacity_after();
+        if self.request.fit.is_some() {
+            return after;
+        }
+
+        // Servers added by name raise the desired capacity; removals cap it at what remains.
+        // What a scheduled maximum has taken still counts as remaining.
+        let withheld = if pool.resized_by_schedule {
+            pool.desired.saturating_sub(pool.capacity())
+        } else {
+            Capacity::default()
+        };
+        (pool.desired + self.added()).min(after + withheld)
+    }
+
+    /// Returns the capacity that this resize aims for, given the desired capacity in the new
+    /// record.
+    pub fn target_capacity(&self, stored: Capacity) -> Capacity {
+        let desired = self.totals.as_ref().map_or(stored, |totals| totals.desired);
+
+        // A schedule leaves the desired size in the record, but does not aim for it.
+        if self.request.scheduled || (self.pool.resized_by_schedule && self.totals.is_none()) {
+            desired.min(self.capacity_after())
+        } else {
+            desired
+        }
+    }
+
+    pub fn capacity_after(&self) -> Capacity {
+        select::total(&self.workers)
+    }
+
+    /// Returns the leaving worker if it is the only change, and the request gives no size.
+    pub fn single_removal(&self) -> Option<&ServerName> {
+        match &self.outgoing[..] {
+            [server] if self.incoming.is_empty() && self.totals.is_none() => Some(server),
+            _ => None,
+        }
+    }
+
+    /// Returns the outgoing workers that cannot be drained.
+    pub fn lost(&self, context: &PlanContext<'_>) -> Vec<ServerName> {
+        self.outgoing
+            .iter()
+            .filter(|name| context.observed.is_lost(&self.pool.name, name))
+            .cloned()
+            .collect()
+    }
+
+    pub fn joining(&self) -> Vec<(&ServerName, Capacity)> {
+        self.workers
+            .iter()
+            .filter(|worker| !worker.member)
+            .map(|worker| (worker.name, worker.capacity))
+            .collect()
+    }
+
+    fn added(&self) -> Capacity {
+        let joining = self.workers.iter().filter(|worker| !worker.member);
+        select::total(joining)
+    }
+
+    /// Builds the steps. `next` is the pool's record during the run.
+    pub fn steps(
+        &self,
+        context: &PlanContext<'_>,
+        next: &Pool,
+        repos: &ResolvedRepos,
+        lost: &[ServerName],
+        pods: &PodImpact,
+    ) -> Vec<Step> {
+        if self.keeps_membership() {
+            return Vec::new();
+        }
+
+        builder::change(&builder::MembershipChange {
+            pool: next,
+            context,
+            repos,
+            incoming: &self.incoming,
+            outgoing: &self.outgoing,
+            lost,
+            unavailable: &context.unavailable(self.pool, &self.outgoing),
+            accepted_losses: &pods.accepted_losses(),
+            awaits_cni: context.observed.awaits_cni(self.pool),
+            cni: None,
+        })
+    }
+
+    pub fn keeps_membership(&self) -> bool {
+        self.incoming.is_empty() && self.outgoing.is_empty()
+    }
+}
+
+/// Returns whether a relative decrease is at least the pool's whole capacity.
+fn removes_everything(pool: &Pool, request: &Resize) -> bool {
+    let current = pool.capacity();
+    matches!(request.cores, Some(SizeChange::Less(cores)) if cores >= current.cores)
+        || matches!(request.memory, Some(SizeChange::Less(memory)) if memory >= current.memory)
+}
+
+/// Says what the operator can do instead of removing the last worker.
+pub(super) fn last_worker_hint(pool: &Pool) -> Hint {
+    let name = &pool.name;
+    let workers: Vec<_> = pool.with_role(Role::Worker).collect();
+    let alternative = match workers[..] {
+        [(only, _)] => {
+            hint!(
+                "replace it with {}",
+                suggest!("pool resize", "{name} --add SERVER --remove {only}")
+            )
+        }
+        _ => "remove fewer workers".into(),
+    };
+
+    hint!(
+        "{}, or delete the pool with `pooldeck pool destroy {name}`",
+        alternative
+    )
+}
