@@ -50,6 +50,7 @@ impl Operation for Adopt {
             let hint = "choose another name";
             return Err(PlanError::new(ErrorKind::Conflict, message, hint));
         }
+
         let cluster = self.discovered(context)?;
         let pool = self.new_pool(context, cluster)?;
         let version = parse_version(&pool.version)?;
@@ -61,6 +62,7 @@ impl Operation for Adopt {
         draft.baseline(context, &pool);
         draft.note_rollback("nothing is installed or restarted");
         draft.note_rollback("a failure or cancellation only removes pooldeck's claims");
+
         let summary = &mut draft.summary;
         // Nothing is known about their health until the pool is watched.
         summary.quorum = Quorum::default();
@@ -70,6 +72,7 @@ impl Operation for Adopt {
             format::count(pool.with_role(Role::ControlPlane).count(), "control plane"),
             format::count(pool.with_role(Role::Worker).count(), "worker")
         );
+
         let members = pool.members.iter().map(|(name, member)| MemberChange {
             server: name.clone(),
             role: member.role,
@@ -78,6 +81,7 @@ impl Operation for Adopt {
             previous_pool: None,
         });
         summary.incoming = members.collect();
+
         summary.cautions = limitations(context, &pool, cluster, &repos);
         summary.unknown.extend(untested(&version));
         summary.notes = vec![
@@ -117,6 +121,7 @@ impl Operation for Adopt {
 }
 
 impl Adopt {
+    /// Returns the cluster as the captain recently found it through the `--from` server.
     fn discovered<'a>(
         &self,
         context: &PlanContext<'a>,
@@ -127,10 +132,11 @@ impl Adopt {
             let hint = "pass a server that has /etc/kubernetes/admin.conf to `--from`";
             return Err(PlanError::cannot("adopt", from, reason, hint));
         }
+
         let status = context.observed.servers.get(from);
         let discovery = status
-            .and_then(|it| it.discovery.as_deref())
-            .filter(|it| context.now.duration_since(it.at) < MAX_DISCOVERY_AGE)
+            .and_then(|status| status.discovery.as_deref())
+            .filter(|discovery| context.now.duration_since(discovery.at) < MAX_DISCOVERY_AGE)
             .ok_or_else(|| {
                 let message = format!("the cluster of {from} has not been inspected yet");
                 let hint = hint!(
@@ -139,11 +145,10 @@ impl Adopt {
                 );
                 PlanError::new(ErrorKind::Unavailable, message, hint)
             })?;
+
         discovery.result.as_ref().map_err(|cause| {
             let message = format!("failed to inspect the cluster of {from}");
-            let hint = format!(
-                "check that `kubectl --kubeconfig /etc/kubernetes/admin.conf get nodes` works on {from}"
-            );
+            let hint = format!("check that `kubectl --kubeconfig /etc/kubernetes/admin.conf get nodes` works on {from}");
             let error = Diagnostic::new(ErrorKind::Unavailable, message);
             error.with_cause(cause).with_hint(hint).into()
         })
@@ -160,14 +165,18 @@ impl Adopt {
         let status = context.observed.servers.get(name);
         let state = server_state(fleet, status, name, context.now);
         let reject = |hint: &str| Err(PlanError::cannot("adopt", name, &state, hint));
+
         if !server.enabled {
             return reject("enable every node with `pooldeck_use: true` in the inventory");
         }
-        let Some(facts) = status.and_then(|it| it.facts.as_ref()) else {
+        let Some(facts) = status.and_then(|status| status.facts.as_ref()) else {
             return reject(&context.hint(name, "restore SSH access"));
         };
+
         let tenancy = fleet.tenancies.get(name);
-        if let Some(tenancy) = tenancy.filter(|it| !it.allows(&self.pool)) {
+        if let Some(tenancy) = tenancy
+            && !tenancy.allows(&self.pool)
+        {
             let hint = "choose a pool name within that scope, or release the server";
             return Err(PlanError::cannot(
                 "adopt",
@@ -176,6 +185,7 @@ impl Adopt {
                 hint,
             ));
         }
+
         // An adoption that could not be rolled back completely may be repeated.
         let is_repeated = facts.claim.as_ref().is_some_and(|claim| {
             claim.belongs_to(&fleet.id) && claim.is_adopted() && claim.pool == self.pool.as_str()
@@ -197,6 +207,8 @@ impl Adopt {
         }
     }
 
+    /// Builds the pool's record from the discovered cluster. Fails if pooldeck cannot manage that
+    /// cluster.
     fn new_pool(
         &self,
         context: &PlanContext<'_>,
@@ -204,23 +216,26 @@ impl Adopt {
     ) -> Result<Pool, PlanError> {
         let settings = &cluster.settings;
         check_settings(cluster, &context.server(&self.from)?.repos.releases)?;
+
         let mut members = BTreeMap::new();
         for node in &cluster.nodes {
             let name = self.server_of(context, node)?;
             let member = member(cluster, node, name, self.adoptable(context, name)?)?;
             members.insert(name.clone(), member);
         }
+
         let Some(source) = members
             .get(&self.from)
-            .filter(|it| it.role == Role::ControlPlane)
+            .filter(|member| member.role == Role::ControlPlane)
         else {
             let reason = "it is not a control plane of the cluster in its admin.conf";
             let hint = "pass a control plane to `--from`";
             return Err(PlanError::cannot("adopt", &self.from, reason, hint));
         };
+
         let count = members
             .values()
-            .filter(|it| it.role == Role::ControlPlane)
+            .filter(|member| member.role == Role::ControlPlane)
             .count();
         let control_planes = Create::control_planes_for(count);
         if count > control_planes.into() {
@@ -229,6 +244,7 @@ impl Adopt {
                 &format!("remove some with kubeadm; pooldeck supports up to {control_planes}"),
             ));
         }
+
         let mut pool = Pool {
             name: self.pool.clone(),
             desired: Capacity::default(),
@@ -263,6 +279,8 @@ impl Adopt {
             generation: 0,
             members,
         };
+
+        // This decides whether control planes count as capacity, so it precedes the desired size.
         let is_untainted =
             |name: &ServerName| cluster.untainted.iter().any(|node| node == name.as_str());
         let runs_workloads = pool
@@ -270,7 +288,9 @@ impl Adopt {
             .all(|(name, _)| is_untainted(name));
         pool.scheduling.schedule_on_control_planes = runs_workloads;
         pool.desired = pool.capacity();
-        let (pods, services) = (pool.pod_cidr, pool.service_cidr);
+
+        let pods = pool.pod_cidr;
+        let services = pool.service_cidr;
         if pods.contains(&services) || services.contains(&pods) {
             return Err(unsupported(
                 &format!("its pod CIDR {pods} overlaps its service CIDR {services}"),
@@ -288,13 +308,16 @@ impl Adopt {
     ) -> Result<&'a ServerName, PlanError> {
         let has_machine = |name: &&ServerName| {
             let status = context.observed.servers.get(*name);
-            status.and_then(|it| it.facts.as_ref()?.machine.as_ref()) == Some(&node.machine)
+            status.and_then(|status| status.facts.as_ref()?.machine.as_ref()) == Some(&node.machine)
         };
-        let (servers, node_name) = (&context.fleet.servers, node.name.as_str());
+        let servers = &context.fleet.servers;
+        let node_name = node.name.as_str();
         let namesake = servers.get_key_value(node_name).map(|(name, _)| name);
         if let Some(name) = namesake.filter(has_machine) {
             return Ok(name);
         }
+
+        // No server has both the node's name and its machine ID. The rest only selects the error.
         if let Some(name) = servers.keys().find(has_machine) {
             return Err(unsupported(
                 &format!("node {node_name} is named {name} in the inventory"),
@@ -309,6 +332,8 @@ impl Adopt {
                 "add it with `pooldeck_use: true`, or delete the Node if its server is gone",
             ));
         };
+
+        // If the server is disabled or was never probed, report that instead of a mismatch.
         self.adoptable(context, name)?;
         let reason = format!("its Node has another machine ID ({})", node.machine);
         let hint = "check its address in the inventory, or delete the Node if it is obsolete";
@@ -335,6 +360,7 @@ fn check_settings(
                 &format!("upgrade it with kubeadm first; {hint}"),
             )
         })?;
+
     for (field, value, required) in [
         (
             "certificatesDir",
@@ -356,6 +382,7 @@ fn check_settings(
             ));
         }
     }
+
     if !cluster.has_coredns {
         return Err(unsupported(
             "it has no Deployment `kube-system/coredns` with the label `k8s-app=kube-dns`",
@@ -381,6 +408,7 @@ fn member(
         let reason = format!("its container runtime is {}", node.runtime);
         return reject(reason, "migrate the node to containerd");
     }
+
     let version = &cluster.settings.version;
     if node.version != *version {
         let reason = format!(
@@ -389,45 +417,35 @@ fn member(
         );
         return reject(reason, "finish the upgrade first");
     }
-    let assigned = facts.addresses.iter().filter_map(|it| it.parse().ok());
-    let assigned: Vec<_> = assigned.map(|it: IpNet| it.addr()).collect();
+
+    let assigned: Vec<_> = facts
+        .addresses
+        .iter()
+        .filter_map(|text| text.parse::<IpNet>().ok())
+        .map(|network| network.addr())
+        .collect();
     let Some(address) = node
         .address
-        .filter(|it| it.is_ipv4() && assigned.contains(it))
+        .filter(|address| address.is_ipv4() && assigned.contains(address))
     else {
         let reason = "the first InternalIP of its Node is not one of its IPv4 addresses".to_owned();
         return reject(reason, "set the kubelet's `--node-ip`");
     };
+
     if node.role == Role::ControlPlane {
-        let api = (
+        let api = format!("{address}:{API_PORT}");
+        require_advertised(
+            name,
             "kube-apiserver",
-            &cluster.api_servers,
-            format!("{address}:{API_PORT}"),
-        );
-        let etcd = (
-            "etcd",
-            &cluster.etcd_members,
-            format!("https://{address}:2379"),
-        );
-        let etcd = (!cluster.settings.external_etcd).then_some(etcd);
-        for (component, advertised, required) in [api].into_iter().chain(etcd) {
-            match advertised.get(&node.name) {
-                Some(found) if *found == required => (),
-                Some(found) => {
-                    return reject(
-                        format!("its {component} is at {found}, not {required}"),
-                        "pooldeck requires the default ports, on the Node's InternalIP",
-                    );
-                }
-                None => {
-                    return reject(
-                        format!("it has no {component} pod that kubeadm created"),
-                        "check `kubectl -n kube-system get pods -l tier=control-plane`",
-                    );
-                }
-            }
+            cluster.api_servers.get(&node.name),
+            &api,
+        )?;
+        if !cluster.settings.external_etcd {
+            let etcd = format!("https://{address}:2379");
+            require_advertised(name, "etcd", cluster.etcd_members.get(&node.name), &etcd)?;
         }
     }
+
     Ok(Member {
         role: node.role,
         machine: node.machine.clone(),
@@ -436,11 +454,34 @@ fn member(
     })
 }
 
+/// Fails unless a component of the control plane `name` advertises the `required` address.
+fn require_advertised(
+    name: &ServerName,
+    component: &str,
+    advertised: Option<&String>,
+    required: &str,
+) -> Result<(), PlanError> {
+    let reject = |reason: String, hint: &str| Err(PlanError::cannot("adopt", name, reason, hint));
+    match advertised {
+        Some(found) if found == required => Ok(()),
+        Some(found) => reject(
+            format!("its {component} is at {found}, not {required}"),
+            "pooldeck requires the default ports, on the Node's InternalIP",
+        ),
+        None => reject(
+            format!("it has no {component} pod that kubeadm created"),
+            "check `kubectl -n kube-system get pods -l tier=control-plane`",
+        ),
+    }
+}
+
+/// Returns the cluster's `controlPlaneEndpoint`, or else the address of the control plane `source`.
 fn endpoint(settings: &ClusterSettings, source: &Member) -> Result<Endpoint, PlanError> {
     let text = &settings.endpoint;
     if text.is_empty() {
         return Ok(Endpoint::Direct(source.address));
     }
+
     let endpoint = HostPort::from_kubeadm(text).map_err(|_| {
         unsupported(
             &format!("its `controlPlaneEndpoint` is {text}"),
@@ -450,6 +491,7 @@ fn endpoint(settings: &ClusterSettings, source: &Member) -> Result<Endpoint, Pla
     Ok(Endpoint::External(endpoint))
 }
 
+/// Parses a field of kubeadm's `networking` section.
 fn cidr(field: &str, text: &str) -> Result<Ipv4Net, PlanError> {
     if text.is_empty() {
         return Err(unsupported(
@@ -457,6 +499,7 @@ fn cidr(field: &str, text: &str) -> Result<Ipv4Net, PlanError> {
             &format!("add the range that the cluster uses with {EDIT_CONFIGURATION}"),
         ));
     }
+
     text.parse().map_err(|_| {
         unsupported(
             &format!("its `networking.{field}` is {text}"),
@@ -465,13 +508,15 @@ fn cidr(field: &str, text: &str) -> Result<Ipv4Net, PlanError> {
     })
 }
 
-/// Control planes are claimed last, so that recovery can tell an interrupted adoption from a pool.
+/// Returns the steps that claim the nodes and verify the pool. Control planes are claimed last, so
+/// that recovery can tell an interrupted adoption from a pool.
 fn steps(pool: &Pool, cluster: &DiscoveredCluster) -> Vec<Step> {
     let mut builder = StepBuilder::new(OnFailure::RollBack);
     let mut variables = env([("CA", cluster.ca.clone()), ("API", pool.api().to_string())]);
     if pool.external_etcd {
         variables.extend(env([("EXTERNAL_ETCD", "1".to_owned())]));
     }
+
     let mut claimed = Vec::new();
     for role in [Role::Worker, Role::ControlPlane] {
         let needs = std::mem::take(&mut claimed);
@@ -479,6 +524,7 @@ fn steps(pool: &Pool, cluster: &DiscoveredCluster) -> Vec<Step> {
             claimed.push(builder.add(Action::Adopt, name, &needs, variables.clone()));
         }
     }
+
     if let Some((name, _)) = pool.with_role(Role::ControlPlane).next() {
         let env = env::verify(pool, std::iter::empty());
         let verify = builder.add(Action::VerifyPool, name, &claimed, env);
@@ -500,64 +546,65 @@ fn limitations(
         "kube-controller-manager.yaml",
         "kube-scheduler.yaml",
     ];
-    let (settings, api) = (&cluster.settings, pool.api());
+    const LISTED_NAMES: usize = 4;
+
+    let settings = &cluster.settings;
+    let api = pool.api();
     let mut daemon_sets = cluster.daemon_sets.clone();
-    daemon_sets.retain(|it| it != "kube-system/kube-proxy");
+    daemon_sets.retain(|name| name != "kube-system/kube-proxy");
     let mut manifests = cluster.manifests.clone();
-    manifests.retain(|it| !KUBEADM_MANIFESTS.contains(&it.as_str()));
+    manifests.retain(|file| !KUBEADM_MANIFESTS.contains(&file.as_str()));
 
     let mut found = vec![match &daemon_sets[..] {
         [] => "not managed: the CNI and add-ons".to_owned(),
         names => format!(
             "not managed: the CNI and add-ons ({})",
-            format::list(names, 4)
+            format::list(names, LISTED_NAMES)
         ),
     }];
+
     found.push(match (&pool.endpoint, pool.endpoint_owner()) {
         (Endpoint::Direct(_), _) => {
             "the cluster has no `controlPlaneEndpoint`, so its control plane cannot be changed".to_owned()
         }
-        (_, Some(name)) => format!(
-            "the API endpoint {api} is the address of {name}, so it does not survive the loss of that server"
-        ),
+        (_, Some(name)) => format!("the API endpoint {api} is the address of {name}, so it does not survive the loss of that server"),
         _ => format!("not managed: the load balancer at {api}, which new servers must resolve and reach"),
     });
+
     let count = pool.with_role(Role::ControlPlane).count();
-    found.extend(
-        (count < pool.control_planes.into() && !pool.external_etcd).then(|| {
-            format!(
-                "{count} etcd members tolerate no more failures than {}",
-                count - 1
-            )
-        }),
-    );
-    found.extend(pool.external_etcd.then(|| {
-        "not managed: external etcd, with its backups, upgrades and certificates; control planes cannot be changed".to_owned()
-    }));
-    found.extend(context.observed.external_ca(pool).map(|name| {
-        format!(
+    if count < pool.control_planes.into() && !pool.external_etcd {
+        found.push(format!(
+            "{count} etcd members tolerate no more failures than {}",
+            count - 1
+        ));
+    }
+    if pool.external_etcd {
+        found.push("not managed: external etcd, with its backups, upgrades and certificates; control planes cannot be changed".to_owned());
+    }
+    if let Some(name) = context.observed.external_ca(pool) {
+        found.push(format!(
             "{name} lacks the key of a CA, so certificates cannot be renewed and joins may fail"
-        )
-    }));
+        ));
+    }
+
     for (what, files) in [
         ("static pods", &manifests),
         ("files that control-plane pods mount", &settings.host_paths),
     ] {
-        found.extend((!files.is_empty()).then(|| {
-            format!(
+        if !files.is_empty() {
+            found.push(format!(
                 "not copied to new control planes: {what} ({})",
-                format::list(files, 4)
-            )
-        }));
+                format::list(files, LISTED_NAMES)
+            ));
+        }
     }
-    found.extend((settings.image_repository != repos.images).then(|| {
-        format!(
+
+    if settings.image_repository != repos.images {
+        found.push(format!(
             "the cluster's images come from {}, but `images` in `pooldeck_kubernetes` is {}",
             settings.image_repository, repos.images
-        )
-    }));
-    found.push(
-        "removing a node later resets it and deletes its container images; its packages and system settings stay".to_owned(),
-    );
+        ));
+    }
+    found.push("removing a node later resets it and deletes its container images; its packages and system settings stay".to_owned());
     found
 }

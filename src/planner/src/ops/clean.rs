@@ -67,10 +67,14 @@ pub fn cleanup_steps(
     member: Option<&Member>,
     pool: Option<&Pool>,
 ) -> Vec<Step> {
-    let role = member.map_or(Role::Worker, |it| it.role);
-    let etcd = (pool.zip(member))
-        .filter(|_| role == Role::ControlPlane)
-        .map(|(pool, member)| leave_etcd(pool, name, member.address));
+    let role = member.map_or(Role::Worker, |member| member.role);
+    let etcd = match (pool, member) {
+        (Some(pool), Some(member)) if role == Role::ControlPlane => {
+            Some(leave_etcd(pool, name, member.address))
+        }
+        _ => None,
+    };
+
     let identity = env([
         ("POOL", pending.pool.to_string()),
         ("ROLE", role.as_str().to_owned()),
@@ -85,7 +89,80 @@ const FOREIGN_HINT: &str =
 fn clean(context: &PlanContext<'_>, request: &Clean) -> Result<Draft, PlanError> {
     let name = &request.server;
     let server = context.server(name)?;
+    let Some(facts) = check_cleanable(context, name, server)? else {
+        return Ok(empty_plan(request));
+    };
+
+    let pending = context.fleet.pending_cleanups.get(name);
+    if pending.is_none() && facts.claim.as_ref().is_some_and(Claim::is_adopted) {
+        return Ok(release_adopted(request));
+    }
+
+    let former_pool = pending.map(|pending| pending.pool.clone()).or_else(|| {
+        let claim = facts.claim.as_ref()?;
+        claim.pool.parse::<PoolName>().ok()
+    });
+
+    // Without a control plane there is no Node object left to delete.
+    let has_control_plane = |pool: &&Pool| pool.with_role(Role::ControlPlane).next().is_some();
+    let live_pool = former_pool
+        .as_ref()
+        .and_then(|pool| context.fleet.pools.get(pool))
+        .filter(has_control_plane);
+    if let Some(pool) = live_pool {
+        // Deleting the Node needs the pool's API.
+        context.cluster(pool)?;
+    }
+
+    let etcd = live_pool
+        .zip(etcd_address(server, facts))
+        .map(|(pool, address)| leave_etcd(pool, name, address));
+    let mut draft = Draft {
+        request: Request::Clean(request.clone()),
+        next: None,
+        pool: None,
+        policy: RunPolicy {
+            must_be_enabled: [name.clone()].into(),
+            ..RunPolicy::default()
+        },
+        steps: builder::clean(
+            name,
+            live_pool.is_some(),
+            facts.claim.is_some(),
+            etcd,
+            &identity_env(facts, former_pool.as_ref()),
+        ),
+        summary: summary(name, former_pool.as_ref()),
+        control_planes: live_pool.map(builder::control_planes).unwrap_or_default(),
+    };
+
+    if request.keep_volumes {
+        let after_reset = [Action::Clean, Action::VerifyClean, Action::Release];
+        draft
+            .steps
+            .retain(|step| !after_reset.contains(&step.action));
+        draft.summary.title = format!("reset {name} and keep its volumes");
+        draft.summary.notes = vec!["the server stays pending cleanup".to_owned()];
+    }
+
+    if pending.is_none_or(|pending| pending.may_be_obsolete(facts)) {
+        warn_unexplained_claim(&mut draft, name, facts);
+    }
+    warn_foreign_workloads(&mut draft, name, facts);
+    Ok(draft)
+}
+
+/// Returns the facts of a server that pooldeck may clean now, or `None` if it needs no cleanup.
+///
+/// # Errors
+/// If it is disabled, unreachable or a member, or if its installation is not this fleet's.
+fn check_cleanable<'a>(
+    context: &PlanContext<'a>,
+    name: &ServerName,
+    server: &Server,
+) -> Result<Option<&'a Facts>, PlanError> {
     let reject = |reason: String, hint: Hint| PlanError::cannot("clean", name, reason, hint);
+
     // A disabled server is never changed, even if its cleanup is pending.
     if !server.enabled {
         return Err(reject(
@@ -93,11 +170,12 @@ fn clean(context: &PlanContext<'_>, request: &Clean) -> Result<Draft, PlanError>
             "enable it with `pooldeck_use: true` in the inventory".into(),
         ));
     }
+
     let status = context.observed.servers.get(name);
     match server_state(context.fleet, status, name, context.now) {
         ServerState::NeedsCleanup(_) => {}
         ServerState::Spare | ServerState::Ineligible(_) | ServerState::Quarantined(_) => {
-            return Ok(empty_plan(request));
+            return Ok(None);
         }
         ServerState::Member(pool) => {
             return Err(reject(
@@ -116,6 +194,7 @@ fn clean(context: &PlanContext<'_>, request: &Clean) -> Result<Draft, PlanError>
             return Err(reject(other.to_string(), hint.into()));
         }
     }
+
     let facts = status
         .filter(|status| status.error.is_none())
         .and_then(|status| status.facts.as_ref());
@@ -128,6 +207,9 @@ fn clean(context: &PlanContext<'_>, request: &Clean) -> Result<Draft, PlanError>
                 .into(),
         ));
     };
+
+    // A pending cleanup applies only to the machine that left the pool, and not after another fleet
+    // has claimed it.
     let pending = context.fleet.pending_cleanups.get(name);
     if let Some(pending) = pending
         && facts.machine.as_ref() != Some(&pending.machine)
@@ -140,73 +222,33 @@ fn clean(context: &PlanContext<'_>, request: &Clean) -> Result<Draft, PlanError>
             ),
         ));
     }
-    if let Some(claim) = facts
-        .claim
-        .as_ref()
-        .filter(|claim| !claim.belongs_to(&context.fleet.id))
+    if let Some(claim) = &facts.claim
+        && !claim.belongs_to(&context.fleet.id)
     {
         return Err(reject(claim.describe(), FOREIGN_HINT.into()));
     }
-    if pending.is_none() && facts.claim.as_ref().is_some_and(Claim::is_adopted) {
-        return Ok(release_adopted(request));
-    }
-    let former_pool = pending.map(|pending| pending.pool.clone()).or_else(|| {
-        let claim = facts.claim.as_ref()?;
-        claim.pool.parse::<PoolName>().ok()
-    });
-    // Without a control plane there is no Node object left to delete.
-    let has_control_plane = |pool: &&Pool| pool.with_role(Role::ControlPlane).next().is_some();
-    let live_pool = former_pool
-        .as_ref()
-        .and_then(|pool| context.fleet.pools.get(pool));
-    let live_pool = live_pool.filter(has_control_plane);
-    if let Some(pool) = live_pool {
-        context.cluster(pool)?;
-    }
-    let mut draft = Draft {
-        request: Request::Clean(request.clone()),
-        next: None,
-        pool: None,
-        policy: RunPolicy {
-            must_be_enabled: [name.clone()].into(),
-            ..RunPolicy::default()
-        },
-        steps: builder::clean(
-            name,
-            live_pool.is_some(),
-            facts.claim.is_some(),
-            (live_pool.zip(etcd_address(server, facts)))
-                .map(|(pool, it)| leave_etcd(pool, name, it)),
-            &identity_env(facts, former_pool.as_ref()),
-        ),
-        summary: summary(name, former_pool.as_ref()),
-        control_planes: live_pool.map(builder::control_planes).unwrap_or_default(),
-    };
-    if request.keep_volumes {
-        let rest = [Action::Clean, Action::VerifyClean, Action::Release];
-        draft.steps.retain(|it| !rest.contains(&it.action));
-        draft.summary.title = format!("reset {name} and keep its volumes");
-        draft.summary.notes = vec!["the server stays pending cleanup".to_owned()];
-    }
-    if pending.is_none_or(|pending| pending.may_be_obsolete(facts)) {
-        warn_unexplained_claim(&mut draft, name, facts);
-    }
-    warn_foreign_workloads(&mut draft, name, facts);
-    Ok(draft)
+    Ok(Some(facts))
+}
+
+fn has_etcd_data(facts: &Facts) -> bool {
+    facts.kubernetes.iter().any(|mark| mark == "etcd-data")
 }
 
 /// Returns the server's address if it has etcd data.
 fn etcd_address(server: &Server, facts: &Facts) -> Option<IpAddr> {
-    let has_data = facts.kubernetes.iter().any(|mark| mark == "etcd-data");
-    let address = server.node_address.or(facts.ssh_address);
-    address.filter(|_| has_data)
+    if !has_etcd_data(facts) {
+        return None;
+    }
+    server.node_address.or(facts.ssh_address)
 }
 
 /// Returns the script variables that remove a former control plane's etcd member.
 ///
 /// A failed rollback can leave the server a voting member, so wiping it first could lose quorum.
 fn leave_etcd(pool: &Pool, name: &ServerName, address: IpAddr) -> Env {
-    let voters = pool.with_role(Role::ControlPlane).map(|(_, it)| it.address);
+    let voters = pool
+        .with_role(Role::ControlPlane)
+        .map(|(_, member)| member.address);
     env([
         ("NODE", name.to_string()),
         ("NODE_IP", address.to_string()),
@@ -225,6 +267,7 @@ fn warn_unexplained_claim(draft: &mut Draft, name: &ServerName, facts: &Facts) {
             .summary
             .warn(WarningKind::ServiceLoss, cluster, membership);
     }
+
     let by = facts.claim.as_ref().map_or_else(String::new, |claim| {
         format!(" (written by {}, store {})", claim.holder, claim.store)
     });
@@ -234,7 +277,7 @@ fn warn_unexplained_claim(draft: &mut Draft, name: &ServerName, facts: &Facts) {
     draft.require_name(name, "this store has no record of its claim".to_owned());
 }
 
-/// Script variables that identify the former pool, the role and the machine.
+/// Returns the script variables that identify the former pool, the role and the machine.
 fn identity_env(facts: &Facts, former_pool: Option<&PoolName>) -> Env {
     let machine = facts.machine.as_ref();
     env([
@@ -262,6 +305,7 @@ fn warn_foreign_workloads(draft: &mut Draft, name: &ServerName, facts: &Facts) {
             step.policy.accepted_workloads = Some(workloads.clone());
         }
     }
+
     for workload in &workloads {
         let message = format!("foreign workload {workload} on {name} may stop or break");
         draft
@@ -276,10 +320,9 @@ fn warn_foreign_workloads(draft: &mut Draft, name: &ServerName, facts: &Facts) {
 /// Infers the former role from the claim, or else from the presence of etcd data.
 fn former_role(facts: &Facts) -> Role {
     let claim = facts.claim.as_ref().map(|claim| claim.role.as_str());
-    let etcd = facts.kubernetes.iter().any(|mark| mark == "etcd-data");
     match claim {
         Some("control-plane") => Role::ControlPlane,
-        None | Some("") if etcd => Role::ControlPlane,
+        None | Some("") if has_etcd_data(facts) => Role::ControlPlane,
         _ => Role::Worker,
     }
 }
@@ -291,6 +334,7 @@ fn summary(name: &ServerName, pool: Option<&PoolName>) -> PlanSummary {
         notes: vec!["packages stay installed; the original configuration is restored".to_owned()],
         ..PlanSummary::default()
     };
+
     let message = format!("Kubernetes state and local pod data on {name}");
     summary.warn(WarningKind::DataLoss, name, message);
     summary
@@ -306,6 +350,7 @@ fn release_adopted(request: &Clean) -> Draft {
         .policy(release)
         .on_success
         .push(StateChange::Release);
+
     let mut draft = empty_plan(request);
     draft.steps = builder.steps;
     draft.policy.must_be_enabled.insert(name.clone());

@@ -48,6 +48,7 @@ fn destroy(context: &PlanContext<'_>, request: &Destroy) -> Result<Draft, PlanEr
             ))
         })?;
     }
+
     let steps = builder::destroy(pool, !request.without_drain);
     let names: Vec<ServerName> = pool.members.keys().cloned().collect();
     let mut draft = Draft::for_pool(Request::Destroy(request.clone()), pool.clone(), steps);
@@ -59,12 +60,14 @@ fn destroy(context: &PlanContext<'_>, request: &Destroy) -> Result<Draft, PlanEr
     } else {
         draft.note_rollback("can be cancelled without loss until the first drain starts");
     }
+
     let summary = &mut draft.summary;
     let servers = format::count(names.len(), "server");
     summary.title = format!("destroy {}: {servers}", pool.name);
     summary.before = pool.capacity();
     summary.quorum.before = context.healthy(pool);
     summary.pods = PodImpact::losses(context, pool, &names, &names);
+
     let message = "all workloads, etcd data, local PersistentVolumes and other pod data";
     summary.warn(WarningKind::DataLoss, &pool.name, message);
     summary.cautions.push(describe_contents(context, pool));
@@ -74,6 +77,7 @@ fn destroy(context: &PlanContext<'_>, request: &Destroy) -> Result<Draft, PlanEr
     summary
         .cautions
         .extend(removal::maintenance_notes(context, &names));
+
     if request.without_drain {
         let message = "running pods, which are stopped without graceful termination";
         summary.warn(WarningKind::ServiceLoss, &pool.name, message);
@@ -86,6 +90,7 @@ fn destroy(context: &PlanContext<'_>, request: &Destroy) -> Result<Draft, PlanEr
             .notes
             .push(format!("the control plane ({names}) is removed last"));
     }
+
     draft.require_name(
         &pool.name,
         format!("destroying {} cannot be undone", pool.name),
@@ -95,9 +100,14 @@ fn destroy(context: &PlanContext<'_>, request: &Destroy) -> Result<Draft, PlanEr
 
 /// Describes the number of running pods and the latest backup.
 fn describe_contents(context: &PlanContext<'_>, pool: &Pool) -> String {
-    let cluster = context.observed.pools.get(&pool.name);
-    let cluster = cluster.filter(|it| it.error.is_none());
-    let nodes = cluster.into_iter().flat_map(|it| it.nodes.values());
+    let cluster = context
+        .observed
+        .pools
+        .get(&pool.name)
+        .filter(|cluster| cluster.error.is_none());
+    let nodes = cluster
+        .into_iter()
+        .flat_map(|cluster| cluster.nodes.values());
     let pods = match nodes.map(|node| node.pods as usize).sum() {
         0 => "pod count unknown".to_owned(),
         pods => format!(
@@ -105,11 +115,13 @@ fn describe_contents(context: &PlanContext<'_>, pool: &Pool) -> String {
             format::count(pods, "pod")
         ),
     };
+
     let backup = match context.observed.last_backup(pool) {
         BackupStatus::Unknown => "backup status unknown".to_owned(),
         BackupStatus::Never { .. } => "no backup".to_owned(),
         BackupStatus::Taken { at, .. } => {
-            let (at, name) = (at.strftime("%-d %b %H:%M UTC"), &pool.name);
+            let at = at.strftime("%-d %b %H:%M UTC");
+            let name = &pool.name;
             format!(
                 "last backup {at} (`pooldeck pool list-backups {name}` shows whether it still exists)"
             )
@@ -118,12 +130,14 @@ fn describe_contents(context: &PlanContext<'_>, pool: &Pool) -> String {
     format!("{pods}; {backup}")
 }
 
+/// Warns about the workers whose drain cannot finish, because they are NotReady.
 fn warn_undrainable_workers(summary: &mut PlanSummary, context: &PlanContext<'_>, pool: &Pool) {
     let workers: Vec<_> = pool.with_role(Role::Worker).map(|(name, _)| name).collect();
     for name in &workers {
         if !context.observed.is_lost(&pool.name, name) {
             continue;
         }
+
         // A resize cannot remove the last worker.
         let alternative = match workers.len() {
             1 => String::new(),
@@ -137,6 +151,7 @@ fn warn_undrainable_workers(summary: &mut PlanSummary, context: &PlanContext<'_>
         );
         summary.warn(WarningKind::Blocked, name, message);
     }
+
     removal::warn_stalled_drains(summary, context, pool, workers);
 }
 
@@ -145,6 +160,7 @@ fn warn_budgets(summary: &mut PlanSummary, context: &PlanContext<'_>, pool: &Poo
     let Some(cluster) = context.observed.pools.get(&pool.name) else {
         return;
     };
+
     let outcome = removal::blocked_drain_outcome(IfBlocked::Revert);
     let outcome = format!("{outcome}, and the pool is not destroyed");
     let Some(budgets) = &cluster.budgets else {
@@ -152,6 +168,7 @@ fn warn_budgets(summary: &mut PlanSummary, context: &PlanContext<'_>, pool: &Poo
         summary.warn(WarningKind::Blocked, &pool.name, message);
         return;
     };
+
     // kubeadm's CoreDNS tolerates the control-plane taint, so its budget can still be met.
     let needs_worker = |name: &&String| !(name.starts_with("kube-system/") && name.contains("dns"));
     let names: Vec<String> = budgets.keys().filter(needs_worker).cloned().collect();
@@ -165,6 +182,7 @@ fn warn_budgets(summary: &mut PlanSummary, context: &PlanContext<'_>, pool: &Poo
     }
 }
 
+/// Returns the policy that says from which point the pool can no longer be kept.
 fn policy(pool: &Pool, request: &Destroy) -> RunPolicy {
     if request.without_drain {
         // No Node is deleted, so a pool that survived would keep dead nodes.

@@ -28,6 +28,7 @@ pub struct Move {
 impl Operation for Move {
     fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
         self.check(context)?;
+
         let mut sources: BTreeMap<&PoolName, BTreeSet<ServerName>> = BTreeMap::new();
         for (server, from) in &self.servers {
             sources.entry(from).or_default().insert(server.clone());
@@ -35,7 +36,9 @@ impl Operation for Move {
         // The first run belongs to the pool that the request names.
         let mut sources: Vec<_> = sources.into_iter().collect();
         sources.sort_by_key(|(from, _)| Some(*from) != self.pool());
-        let (title, runs) = (self.title(), sources.len() + 1);
+
+        let title = self.title();
+        let runs = sources.len() + 1;
         let mut removals = Vec::new();
         for (index, (from, remove)) in sources.into_iter().enumerate() {
             let removal = Resize {
@@ -43,6 +46,7 @@ impl Operation for Move {
                 ..Resize::unchanged(from.clone())
             };
             let mut draft = super::resize::resize(context, &removal)?;
+            // A loan survives if the worker is lent on, and is settled if it returns to its lender.
             plan::sizing::lending::warn_of_lost_loans(&mut draft, context, |loan| {
                 self.until.is_none() && loan.lender != self.to
             });
@@ -51,6 +55,9 @@ impl Operation for Move {
             draft.policy.has_alternatives = false;
             removals.push(draft);
         }
+
+        // Link the plans from last to first, because a plan's ID covers that of its successor. The
+        // caller completes the first one.
         let mut next = self.plan_addition(
             context,
             format!("{title} ({runs} of {runs}): join {}", self.to),
@@ -66,6 +73,7 @@ impl Operation for Move {
                 first.require_name(first_pool, format!("in {name}, {reason}"));
             }
         }
+
         first.request = self.clone().into();
         first.next = Some(Box::new(next));
         Ok(first)
@@ -94,12 +102,16 @@ impl Move {
 
     /// Describes the whole move. The review opens on the first removal, so this names the destination and the end.
     fn title(&self) -> String {
-        let (to, count) = (&self.to, self.servers.len());
-        let servers = if count > 2 {
+        const LISTED_SERVERS: usize = 2;
+
+        let to = &self.to;
+        let count = self.servers.len();
+        let servers = if count > LISTED_SERVERS {
             format!("{count} workers")
         } else {
-            format::list(self.servers.keys(), 2)
+            format::list(self.servers.keys(), LISTED_SERVERS)
         };
+
         match self.until {
             Some(until) => format!(
                 "lend {servers} to {to} until {}",
@@ -125,17 +137,19 @@ impl Move {
             return;
         };
         cautions.retain(|caution| *caution != of_resize);
-        cautions.extend(match self.until {
-            _ if *name != self.to => Some(format!(
+
+        if *name != self.to {
+            cautions.push(format!(
                 "autoscaling of {name} may add spares in their place"
-            )),
-            None => Some(format!(
+            ));
+        } else if self.until.is_none() {
+            cautions.push(format!(
                 "autoscaling of {name} may release them within minutes; prevent that with `--until`"
-            )),
-            Some(_) => None,
-        });
+            ));
+        }
     }
 
+    /// Rejects a request that moves nothing, and a loan that could not be returned.
     fn check(&self, context: &PlanContext<'_>) -> Result<(), PlanError> {
         if self.servers.is_empty() {
             return Err(PlanError::invalid(
@@ -149,6 +163,7 @@ impl Move {
                 "give a later time",
             ));
         }
+
         for (server, from) in &self.servers {
             if *from == self.to {
                 let reason = format!("it is already in pool \"{from}\"");
@@ -159,7 +174,9 @@ impl Move {
                     "choose another pool with `--to`",
                 ));
             }
-            if let (Some(_), Some(reason)) = (self.until, self.return_obstacle(context, server)) {
+            if self.until.is_some()
+                && let Some(reason) = self.return_obstacle(context, server)
+            {
                 return Err(PlanError::cannot(
                     "lend",
                     server,
@@ -199,7 +216,8 @@ impl Move {
         context: &PlanContext<'_>,
         title: String,
     ) -> Result<plan::Plan<Request>, PlanError> {
-        let (mut fleet, mut observed) = (context.fleet.clone(), context.observed.clone());
+        let mut fleet = context.fleet.clone();
+        let mut observed = context.observed.clone();
         for (server, from) in &self.servers {
             fleet.released_at.remove(server);
             fleet.previous_pools.insert(server.clone(), from.clone());
@@ -220,45 +238,50 @@ impl Move {
             observed: &observed,
             ..*context
         };
+
         let add = self.servers.keys().cloned().collect();
         let mut draft = Resize {
             add,
             ..Resize::unchanged(self.to.clone())
         }
         .plan(&after)?;
+
+        // Record each loan together with the membership. A worker that returns to its owner is not
+        // borrowed.
         let joined = draft
             .steps
             .iter_mut()
             .filter(|step| step.policy.on_success.contains(&StateChange::AddMember));
         for step in joined {
             let lender = self.owner(context, &step.target).clone();
-            let loan = self
-                .until
-                .filter(|_| lender != self.to)
-                .map(|until| Loan { lender, until });
-            step.policy
-                .on_success
-                .extend(loan.map(|loan| StateChange::SetLoan(step.target.clone(), loan)));
+            if let Some(until) = self.until
+                && lender != self.to
+            {
+                let loan = StateChange::SetLoan(step.target.clone(), Loan { lender, until });
+                step.policy.on_success.push(loan);
+            }
         }
+
         let summary = &mut draft.summary;
         self.adjust_autoscale_caution(context, &self.to, &mut summary.cautions);
         summary.title = title;
         summary.rollback =
             vec!["a server whose join fails or is cancelled becomes a spare".to_owned()];
-        summary.effects.extend(self.until.map(|until| {
-            format!(
+        if let Some(until) = self.until {
+            summary.effects.push(format!(
                 "moves them back from {}, as soon as a drain loses no data",
                 until.strftime("%F %R UTC")
-            )
-        }));
-        summary
-            .cautions
-            .extend(self.servers.keys().find_map(|server| {
-                Some(format!(
-                    "{server} is moved permanently: {}",
-                    self.return_obstacle(context, server)?
-                ))
-            }));
+            ));
+        }
+        for server in self.servers.keys() {
+            if let Some(obstacle) = self.return_obstacle(context, server) {
+                summary
+                    .cautions
+                    .push(format!("{server} is moved permanently: {obstacle}"));
+                break;
+            }
+        }
+
         plan::complete(draft, &after)
     }
 }

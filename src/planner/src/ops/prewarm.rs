@@ -29,6 +29,7 @@ pub struct Prewarm {
 impl Operation for Prewarm {
     fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
         let software = self.software(context)?;
+
         let mut builder = StepBuilder::default();
         let mut cold = BTreeSet::new();
         for name in &self.servers {
@@ -43,15 +44,21 @@ impl Operation for Prewarm {
             .map_err(|state| {
                 PlanError::cannot("prewarm", name, state, context.hint(name, "choose a spare"))
             })?;
+
+            // Skip a server that is already warm, or that is named twice.
             if software.is_installed(spare.facts) || !cold.insert(name.clone()) {
                 continue;
             }
+
+            // Scripts change only a claimed server, so the spare is claimed for the duration of the
+            // run.
             let identity = env([("POOL", CLAIMED_FOR.to_owned())]);
             let mut sources = software.env();
             sources.extend(identity.clone());
             let claim = builder.add(Action::Claim, name, &[], identity.clone());
             builder.policy(claim).on_undo.push(StateChange::Release);
-            let steps = [Action::Preflight, Action::Prewarm].map(|it| (it, sources.clone()));
+            let steps =
+                [Action::Preflight, Action::Prewarm].map(|action| (action, sources.clone()));
             let warm = builder.chain(name, &[claim], steps);
             let release = builder.add(Action::Release, name, &warm, identity);
             builder
@@ -100,6 +107,8 @@ impl Operation for Prewarm {
 }
 
 impl Prewarm {
+    /// Returns what to install: the pool's software, or else that of the inventory, which must be
+    /// the same for all servers.
     fn software<'a>(&self, context: &PlanContext<'a>) -> Result<NodeSoftware<'a>, PlanError> {
         if let Some(name) = &self.pool {
             // The pool is only read, so it may have an open run.
@@ -108,12 +117,14 @@ impl Prewarm {
                 PlanError::new(ErrorKind::NotFound, message, "run `pooldeck pool list`")
             })?);
         }
+
         let [first, others @ ..] = &self.servers[..] else {
             return Err(PlanError::invalid(
                 "no server given",
                 "name at least one spare",
             ));
         };
+
         let repos = &context.server(first)?.repos;
         for name in others {
             if context.server(name)?.repos != *repos {

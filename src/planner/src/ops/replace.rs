@@ -1,6 +1,6 @@
 //! `server replace`: restores a worker's cores and memory from spares, then removes and quarantines
 //! it. A Ready worker is drained; the Node of a NotReady one is deleted. Control planes are
-//! replaced by `plan::control_planes`.
+//! replaced by `plan::procedures::control_planes`.
 
 use std::collections::BTreeSet;
 
@@ -50,24 +50,25 @@ pub struct Replace {
 
 impl Operation for Replace {
     fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
-        let (pool, name) = (
-            context.pool_for(&self.pool, Some(UrgentWork::Repair))?,
-            &self.server,
-        );
+        let pool = context.pool_for(&self.pool, Some(UrgentWork::Repair))?;
+        let name = &self.server;
         if pool.is_control_plane(name) {
             return self.plan_control_plane(context, pool);
         }
         context.require_worker("replace", pool, name)?;
         let is_down = context.is_down(pool, name)?;
+
         let mut survey = context.survey();
         placement::retain_compatible(context, pool, &mut survey);
-        survey.exclude(|it| placement::selector_mismatch(&pool.scheduling, Role::Worker, it));
+        survey.exclude(|spare| placement::selector_mismatch(&pool.scheduling, Role::Worker, spare));
         let spares = self.spares(context, pool, &survey)?;
 
         let worker = std::slice::from_ref(name);
-        let incoming: Vec<_> = spares.iter().map(|it| it.name().clone()).collect();
+        let incoming: Vec<_> = spares.iter().map(|spare| spare.name().clone()).collect();
         let outgoing = if self.keep_node { &[] } else { worker };
+        // A NotReady worker cannot be drained, so its Node is deleted.
         let lost = if is_down { outgoing } else { &[] };
+
         let mut next = Pool {
             version: join_version(context, pool),
             ..pool.clone()
@@ -75,14 +76,17 @@ impl Operation for Replace {
         next.members.extend(
             spares
                 .iter()
-                .map(|it| (it.name().clone(), it.to_member(Role::Worker))),
+                .map(|spare| (spare.name().clone(), spare.to_member(Role::Worker))),
         );
         cidr::check_capacity(&next)?;
         let remaining = next.capacity().saturating_sub(pool.members[name].capacity);
         next.desired = pool.desired.min(remaining);
 
         let repos = ResolvedRepos::of(&pool.repos, &parse_version(&next.version)?)?;
-        let joining: Vec<_> = spares.iter().map(|it| (it.name(), it.capacity)).collect();
+        let joining: Vec<_> = spares
+            .iter()
+            .map(|spare| (spare.name(), spare.capacity))
+            .collect();
         let impact = PodImpact::of(context, pool, outgoing, lost, &joining);
         let awaits_cni = context.observed.awaits_cni(pool);
         let steps = if incoming.is_empty() && outgoing.is_empty() {
@@ -108,6 +112,7 @@ impl Operation for Replace {
         draft.incoming(&incoming, |_, _| format!("replaces {name}"));
         draft.outgoing(outgoing, |_, _| "replaced".to_owned());
         draft.baseline(context, pool);
+
         draft.summary.after = if self.keep_node {
             next.capacity()
         } else {
@@ -115,6 +120,7 @@ impl Operation for Replace {
         };
         draft.summary.desired = next.desired;
         draft.summary.pods = impact;
+
         self.describe(&mut draft, pool, &incoming);
         if !incoming.is_empty() {
             draft.describe_joining(context, &survey, &repos);
@@ -165,6 +171,7 @@ impl Replace {
                 "omit it: a failed member must leave etcd before another can join",
             ));
         }
+
         let change = ControlPlaneChange {
             pool,
             count: pool.intended_control_planes().into(),
@@ -179,6 +186,8 @@ impl Replace {
         Ok(draft)
     }
 
+    /// Returns the spares that join: the named ones, or else enough for the capacity that is still
+    /// missing.
     fn spares<'s, 'a>(
         &self,
         context: &PlanContext<'_>,
@@ -189,6 +198,7 @@ impl Replace {
         for spare in &self.with {
             context.require_compatible_spare(survey, spare)?;
         }
+
         let missing = missing_capacity(context, pool, name);
         let names = if !self.with.is_empty() || missing == Capacity::default() {
             self.with.clone()
@@ -202,15 +212,17 @@ impl Replace {
                 PlanError::cannot("replace", name, reason, hint)
             })?
         };
+
         Ok(survey
             .candidates
             .iter()
-            .filter(|it| names.contains(it.name()))
+            .filter(|spare| names.contains(spare.name()))
             .collect())
     }
 
     fn describe(&self, draft: &mut Draft, pool: &Pool, incoming: &[ServerName]) {
-        let (name, summary) = (&self.server, &mut draft.summary);
+        let name = &self.server;
+        let summary = &mut draft.summary;
         summary.title = match incoming {
             [] if self.keep_node => format!("{name} is already replaced"),
             [] => format!("remove replaced {name} from {}", pool.name),
@@ -220,6 +232,7 @@ impl Replace {
                 format::list(incoming, 3)
             ),
         };
+
         if self.keep_node {
             summary.cautions.push(format!(
                 "{name} keeps its Node and its pods until `pooldeck server replace {name}`"
@@ -237,24 +250,38 @@ impl Replace {
         }
     }
 
+    /// Warns that the Node is deleted without a drain, and requires typed confirmation.
     fn warn_node_deletion(&self, draft: &mut Draft, context: &PlanContext<'_>, pool: &Pool) {
-        let (name, summary) = (&self.server, &mut draft.summary);
-        summary.warn(WarningKind::DataLoss, name, format!("pods and local data on {name}: it is NotReady, so its Node is deleted without a drain"));
+        let name = &self.server;
+        let summary = &mut draft.summary;
+        summary.warn(
+            WarningKind::DataLoss,
+            name,
+            format!("pods and local data on {name}: it is NotReady, so its Node is deleted without a drain"),
+        );
         summary
             .unknown
             .extend(pods::unknown(context, pool, std::slice::from_ref(name)));
         summary.notes.push(removal::CLEANED_LATER.to_owned());
+
         let doubt = match fencing(context.fleet, context.observed, name, context.now) {
             Fencing::Off => None,
             Fencing::On => Some(format!("{name} is still powered on")),
             Fencing::Unavailable(reason) => Some(format!("{name} may still be running ({reason})")),
         };
         if let Some(doubt) = &doubt {
-            summary.warn(WarningKind::Disruption, name, format!("{doubt}, so its pods could run twice and corrupt shared storage; power it off first, or pass `--keep-node`"));
+            summary.warn(
+                WarningKind::Disruption,
+                name,
+                format!("{doubt}, so its pods could run twice and corrupt shared storage; power it off first, or pass `--keep-node`"),
+            );
         }
-        for step in draft.steps.iter_mut().filter(|it| it.target == *name) {
+
+        // If the preview relies on the server being off, each of its steps checks that again.
+        for step in draft.steps.iter_mut().filter(|step| step.target == *name) {
             step.policy.requires_power_off = doubt.is_none();
         }
+
         draft.note_rollback("the Node is deleted last, which cannot be undone");
         draft.require_name(
             &pool.name,
@@ -268,30 +295,31 @@ impl Replace {
 /// If the worker recovered and failed again much later, its replacement may have left the pool.
 pub fn missing_capacity(context: &PlanContext<'_>, pool: &Pool, worker: &ServerName) -> Capacity {
     let cluster = context.observed.pools.get(&pool.name);
-    let failed_at = cluster.and_then(|it| it.nodes.get(worker.as_str())?.not_ready_since);
+    let failed_at = cluster.and_then(|cluster| cluster.nodes.get(worker.as_str())?.not_ready_since);
     let has_others = pool.workload_nodes().nth(1).is_some();
+    if let Some(quarantine) = context.fleet.quarantined.get(worker)
+        && has_others
+        && failed_at.is_none_or(|at| at.duration_since(quarantine.since) < SAME_FAILURE)
+    {
+        return quarantine.missing;
+    }
+
+    // A worker that has lost hardware is replaced at its original size.
     let previous = context
         .facts(worker)
-        .and_then(|it| it.devices.previous_capacity);
-    context
-        .fleet
-        .quarantined
-        .get(worker)
-        .filter(|it| {
-            has_others && failed_at.is_none_or(|at| at.duration_since(it.since) < SAME_FAILURE)
-        })
-        .map_or(
-            pool.members[worker]
-                .capacity
-                .max(previous.unwrap_or_default()),
-            |it| it.missing,
-        )
+        .and_then(|facts| facts.devices.previous_capacity);
+    pool.members[worker]
+        .capacity
+        .max(previous.unwrap_or_default())
 }
 
 /// Returns the least capacity that counts as a replacement for `desired`. Servers with the same DIMMs
 /// report slightly different totals.
 pub fn sufficient(desired: Capacity) -> Capacity {
-    Capacity::new(desired.cores.max(1), Bytes(desired.memory.0 / 100 * 95)).with_gpus(desired.gpus)
+    const MIN_MEMORY_PERCENT: u64 = 95;
+
+    let memory = Bytes(desired.memory.0 / 100 * MIN_MEMORY_PERCENT);
+    Capacity::new(desired.cores.max(1), memory).with_gpus(desired.gpus)
 }
 
 /// Selects spares with the worker's capacity, preferring those with its labels. Failing that, it
@@ -307,64 +335,78 @@ pub fn select(
         return None;
     }
     let server = context.fleet.servers.get(worker)?;
-    let is_allowed = |it: &Candidate<'_>| {
-        placement::selector_mismatch(&pool.scheduling, Role::Worker, it).is_none()
-            && placement::has_gpu_model_of(context, worker, it)
-    };
-    let choose = |desired: Capacity, is_suitable: &dyn Fn(&Candidate<'_>) -> bool| {
-        let desired = sufficient(desired);
-        let suitable: Vec<_> = spares
-            .iter()
-            .filter(|it| is_allowed(it) && is_suitable(it))
-            .cloned()
-            .collect();
-        let movable: Vec<_> = suitable.iter().map(placement::worker_option).collect();
-        let mut selection = workers::choose(&WorkerQuery {
-            desired,
-            shrinks: false,
-            fixed: &[],
-            movable: &movable,
-            accept_less: false,
-            base: Capacity::default(),
-        })
-        .ok()?;
-        warm::prefer(&mut selection, pool, &suitable, &BTreeSet::new(), desired);
-        Some(
-            selection
-                .workers
-                .iter()
-                .map(|it| it.name.clone())
-                .collect::<BTreeSet<_>>(),
-        )
-    };
-    let has_labels = |it: &Candidate<'_>| {
+    let missing = missing_capacity(context, pool, worker);
+
+    let allowed = spares.iter().filter(|spare| {
+        placement::selector_mismatch(&pool.scheduling, Role::Worker, spare).is_none()
+            && placement::has_gpu_model_of(context, worker, spare)
+    });
+    let same_labels = allowed.clone().filter(|spare| {
         server
             .labels
             .iter()
-            .all(|(key, value)| it.server.labels.get(key) == Some(value))
-            && it.server.taints == server.taints
-    };
-    let in_zone = |it: &Candidate<'_>| has_labels(it) && it.server.zone == server.zone;
-    let missing = missing_capacity(context, pool, worker);
-    let choose_for_pool = || {
-        let working = pool
-            .workload_nodes()
-            .filter(|(name, _)| *name != worker && !context.fleet.quarantined.contains_key(*name));
-        let shortfall = pool
-            .desired
-            .saturating_sub(working.map(|(_, capacity)| capacity).sum())
-            .with_gpus(missing.gpus);
-        choose(shortfall, &|_| shortfall != Capacity::default())
-    };
+            .all(|(key, value)| spare.server.labels.get(key) == Some(value))
+            && spare.server.taints == server.taints
+    });
+    let same_zone = same_labels
+        .clone()
+        .filter(|spare| spare.server.zone == server.zone);
+
     // Pods that spread over zones need the same zone, but that is not worth an extra server.
-    let local = choose(missing, &in_zone);
-    if local.as_ref().is_some_and(|it| it.len() == 1) {
+    let local = choose(pool, missing, same_zone);
+    if local.as_ref().is_some_and(|names| names.len() == 1) {
         return local;
     }
-    [local, choose(missing, &has_labels)]
-        .into_iter()
-        .flatten()
-        .min_by_key(BTreeSet::len)
-        .or_else(|| choose(missing, &|_| true))
-        .or_else(choose_for_pool)
+    match (local, choose(pool, missing, same_labels)) {
+        (Some(local), Some(anywhere)) if anywhere.len() < local.len() => return Some(anywhere),
+        (Some(names), _) | (None, Some(names)) => return Some(names),
+        (None, None) => (),
+    }
+
+    if let Some(names) = choose(pool, missing, allowed.clone()) {
+        return Some(names);
+    }
+
+    // The spares cannot match the worker. Settle for what the pool lacks of its desired capacity.
+    let working = pool
+        .workload_nodes()
+        .filter(|(name, _)| *name != worker && !context.fleet.quarantined.contains_key(*name));
+    let shortfall = pool
+        .desired
+        .saturating_sub(working.map(|(_, capacity)| capacity).sum())
+        .with_gpus(missing.gpus);
+    if shortfall == Capacity::default() {
+        return None;
+    }
+    choose(pool, shortfall, allowed)
+}
+
+/// Selects those of `spares` that together are a [`sufficient`] replacement for `desired`.
+fn choose<'s, 'a: 's>(
+    pool: &Pool,
+    desired: Capacity,
+    spares: impl Iterator<Item = &'s Candidate<'a>>,
+) -> Option<BTreeSet<ServerName>> {
+    let desired = sufficient(desired);
+    let suitable: Vec<_> = spares.cloned().collect();
+    let movable: Vec<_> = suitable.iter().map(placement::worker_option).collect();
+
+    let mut selection = workers::choose(&WorkerQuery {
+        desired,
+        shrinks: false,
+        fixed: &[],
+        movable: &movable,
+        accept_less: false,
+        base: Capacity::default(),
+    })
+    .ok()?;
+    warm::prefer(&mut selection, pool, &suitable, &BTreeSet::new(), desired);
+
+    Some(
+        selection
+            .workers
+            .iter()
+            .map(|worker| worker.name.clone())
+            .collect::<BTreeSet<_>>(),
+    )
 }

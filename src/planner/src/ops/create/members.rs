@@ -26,7 +26,7 @@ use crate::plan::{
 /// What all members of a pool share: architecture and repositories.
 pub(super) type PlacementGroup<'a> = (&'a str, &'a Repos);
 
-/// Repositories in the request override those of the inventory.
+/// Returns the candidate's group. Repositories in the request override those of the inventory.
 pub(super) fn group_of<'a>(candidate: &Candidate<'a>, request: &'a Create) -> PlacementGroup<'a> {
     let sources = request
         .sources
@@ -47,13 +47,14 @@ pub(super) fn group_candidates<'a>(
             .or_default()
             .push(candidate.clone());
     }
-    let mut picked = survey
+
+    let mut named = survey
         .candidates
         .iter()
         .filter(|candidate| request.names(candidate.name()));
-    if let Some(first) = picked.next() {
+    if let Some(first) = named.next() {
         let group = group_of(first, request);
-        if let Some(outlier) = picked.find(|candidate| group_of(candidate, request) != group) {
+        if let Some(outlier) = named.find(|candidate| group_of(candidate, request) != group) {
             return Err(PlanError::cannot(
                 "add",
                 outlier.name(),
@@ -68,7 +69,8 @@ pub(super) fn group_candidates<'a>(
 
 /// Explains why two servers cannot share a pool.
 pub(super) fn describe_mismatch(first: &Candidate<'_>, other: &Candidate<'_>) -> String {
-    let (actual, expected) = (&other.facts.arch, &first.facts.arch);
+    let actual = &other.facts.arch;
+    let expected = &first.facts.arch;
     if actual == expected {
         format!("`pooldeck_kubernetes` differs from {}", first.name())
     } else {
@@ -94,10 +96,11 @@ pub(super) fn retain_selected(
             .scheduling
             .selector_for(role)
             .require_match(context.fleet, context.observed)?;
+
         for candidate in survey
             .candidates
             .iter()
-            .filter(|it| named.contains(it.name()))
+            .filter(|spare| named.contains(spare.name()))
         {
             if let Some(reason) = selector_mismatch(&request.scheduling, role, candidate) {
                 let hint = "choose another server, or change the selector";
@@ -110,19 +113,27 @@ pub(super) fn retain_selected(
             }
         }
     }
+
+    // Neither exclusion applies to named servers.
     survey.exclude(|spare| {
+        if request.names(spare.name()) {
+            return None;
+        }
         request
             .only
             .mismatch_reason(spare.server, Some(spare.facts))
-            .filter(|_| !request.names(spare.name()))
     });
-    survey.exclude(|it| {
-        worker_objection(request, it)
-            .filter(|_| !request.names(it.name()) && !suits_control_plane(request, it))
+    survey.exclude(|spare| {
+        let objection = worker_objection(request, spare)?;
+        if request.names(spare.name()) || suits_control_plane(request, spare) {
+            return None;
+        }
+        Some(objection)
     });
     Ok(())
 }
 
+/// Returns why the candidate cannot be a worker of the new pool.
 fn worker_objection(request: &Create, candidate: &Candidate<'_>) -> Option<String> {
     let may_have_gpus = request.needs_gpus() || request.names(candidate.name());
     placement::worker_objection(&request.scheduling, candidate, may_have_gpus)
@@ -163,17 +174,21 @@ impl Placement<'_> {
     /// CoreDNS cannot start on a new worker, which keeps its startup taint until it passes a smoke
     /// test that itself needs DNS.
     pub fn require_dns_node(&self) -> Result<(), PlanError> {
-        let describe = |candidate: &Candidate<'_>| {
-            let taint = candidate.server.taint_against_dns()?;
-            Some(format!("{} has the taint `{taint}`", candidate.name()))
-        };
-        let reasons: Option<Vec<_>> = self.control_planes.iter().map(describe).collect();
-        reasons.map_or(Ok(()), |reasons| {
-            Err(PlanError::precondition(
-                format!("CoreDNS cannot start on any control plane: {}", reasons.join(", ")),
-                "remove `pooldeck_taints` from one control plane in the inventory, or choose an untainted server",
-            ))
-        })
+        let mut reasons = Vec::new();
+        for candidate in &self.control_planes {
+            let Some(taint) = candidate.server.taint_against_dns() else {
+                return Ok(());
+            };
+            reasons.push(format!("{} has the taint `{taint}`", candidate.name()));
+        }
+
+        Err(PlanError::precondition(
+            format!(
+                "CoreDNS cannot start on any control plane: {}",
+                reasons.join(", ")
+            ),
+            "remove `pooldeck_taints` from one control plane in the inventory, or choose an untainted server",
+        ))
     }
 }
 
@@ -181,8 +196,8 @@ impl Placement<'_> {
 fn version_for(
     context: &PlanContext<'_>,
     request: &Create,
-    sources: &pooldeck_model::Repos,
-) -> Result<semver::Version, PlanError> {
+    sources: &Repos,
+) -> Result<Version, PlanError> {
     let named = request.version.as_ref().or(sources.version.as_ref());
     let version = sources
         .releases
@@ -203,54 +218,59 @@ pub(super) fn place<'a>(
     let version = version_for(context, request, sources)?;
     let repos = ResolvedRepos::of(sources, &version)?;
     let compatible = filter_by_version(request, &version, sources, candidates, excluded)?;
-    let picked = |candidate: &Candidate<'_>| request.names(candidate.name());
+
     let vip = request.endpoint.vip;
     let named = named_control_planes(&request.control_plane_servers, &compatible, vip)?;
     let mut eligible: Vec<&Candidate<'a>> = compatible
         .iter()
-        .filter(|it| {
-            !picked(it) && can_be_control_plane(it, vip) && suits_control_plane(request, it)
+        .filter(|spare| {
+            !request.names(spare.name())
+                && can_be_control_plane(spare, vip)
+                && suits_control_plane(request, spare)
         })
         .collect();
     let weights = CapacityWeights::of(Capacity::default());
     let size = |candidate: &Candidate<'_>| weights.score(candidate.capacity);
     eligible.sort_by_key(|spare| (specialization(spare), size(spare), spare.name()));
-    let count = usize::from(request.control_planes);
+
+    // If no server qualifies, the cause may be a virtual IP in the wrong subnet.
     if let Some(vip) = vip
         && named.is_empty()
         && eligible.is_empty()
         && let Some(first) = compatible
             .iter()
-            .find(|it| !picked(it) && can_be_control_plane(it, None))
+            .find(|spare| !request.names(spare.name()) && can_be_control_plane(spare, None))
     {
         let subnet = endpoint::subnet(first.facts, first.address.into());
         return Err(endpoint::outside_subnet(vip, first.name(), subnet));
     }
+
+    let count = usize::from(request.control_planes);
     let Some(smallest) = spread_over_zones(&named, &eligible, count, &[], size) else {
         let available = named.len() + eligible.len();
         return Err(too_few_control_planes(request, available, compatible.len()));
     };
+
     let runs_workloads = request.scheduling.schedule_on_control_planes;
-    let (mut short, mut most_pods, mut best) = (None, 0, None::<Placement<'a>>);
     let pod_capacity = request.pod_capacity(context, sources);
+    let mut best: Option<Placement<'a>> = None;
+    let mut closest = WorkerShortfall::default();
     let mut tried: Vec<Capacity> = Vec::new();
-    let choices = if named.len() == count {
+
+    // Each attempt passes over one more of the smallest servers, which can then be a worker.
+    let attempts = if named.len() == count {
         1
     } else {
         eligible.len()
     };
-    let workers_besides = |chosen: &[&Candidate<'a>]| -> Vec<&Candidate<'a>> {
-        let rest = compatible.iter().filter(|it| !contains(chosen, it));
-        rest.filter(|it| worker_objection(request, it).is_none())
-            .collect()
-    };
-    for from in 0..choices {
-        let Some(chosen) = spread_over_zones(&named, &eligible[from..], count, &[], size) else {
+    for skipped in 0..attempts {
+        let Some(chosen) = spread_over_zones(&named, &eligible[skipped..], count, &[], size) else {
             break;
         };
-        // Without workloads, control planes at least as large as those of a failed attempt leave too
-        // little as well.
-        let reserved: Capacity = chosen.iter().map(|it| it.capacity).sum();
+
+        // Control planes that run workloads can improve on an earlier attempt only by being larger.
+        // Others can only by being smaller, which leaves more for the workers.
+        let reserved: Capacity = chosen.iter().map(|spare| spare.capacity).sum();
         let is_no_better = |earlier: &Capacity| {
             if runs_workloads {
                 earlier.covers(reserved)
@@ -262,99 +282,146 @@ pub(super) fn place<'a>(
             continue;
         }
         tried.push(reserved);
-        let rest = workers_besides(&chosen);
-        let control_planes = chosen.iter().filter(|_| runs_workloads);
-        match select_workers(request, &pod_capacity, control_planes.copied(), &rest) {
-            Ok(selection)
-                if best
-                    .as_ref()
-                    .is_none_or(|it| selection.rank.moved < it.rank.moved) =>
-            {
-                let is_worker = |it: &&Candidate<'a>| {
-                    selection
-                        .workers
-                        .iter()
-                        .any(|worker| worker.name == it.name())
-                };
-                best = Some(Placement {
-                    smallest: from == 0,
-                    workers: rest.into_iter().filter(is_worker).cloned().collect(),
-                    control_planes: chosen.into_iter().cloned().collect(),
-                    rank: selection.rank,
-                    near_match: selection.near_match,
-                    version: version.clone(),
-                    repos: repos.clone(),
-                    sources: sources.clone(),
-                });
+
+        let rest = worker_candidates(request, &compatible, &chosen);
+        let selection = match select_workers(request, &pod_capacity, &chosen, &rest) {
+            Ok(selection) => selection,
+            Err(shortfall) => {
+                closest.near_match = closest.near_match.or(shortfall.near_match);
+                closest.most_pods = closest.most_pods.max(shortfall.most_pods);
+                continue;
             }
-            Ok(_) => (),
-            Err((near_match, pods)) => {
-                (short, most_pods) = (short.or(near_match), most_pods.max(pods));
-            }
-        }
+        };
+
+        let added_workers = selection.rank.moved;
         if best
             .as_ref()
-            .is_some_and(|it| !runs_workloads || it.rank.moved == 0)
+            .is_none_or(|best| added_workers < best.rank.moved)
         {
+            let is_worker = |spare: &&Candidate<'a>| {
+                selection
+                    .workers
+                    .iter()
+                    .any(|worker| worker.name == spare.name())
+            };
+            best = Some(Placement {
+                smallest: skipped == 0,
+                workers: rest.into_iter().filter(is_worker).cloned().collect(),
+                control_planes: chosen.into_iter().cloned().collect(),
+                rank: selection.rank,
+                near_match: selection.near_match,
+                version: version.clone(),
+                repos: repos.clone(),
+                sources: sources.clone(),
+            });
+        }
+
+        // Keep searching only while larger control planes could make a worker unnecessary.
+        if !runs_workloads || added_workers == 0 {
             break;
         }
     }
-    best.ok_or_else(|| {
-        let mut rest = workers_besides(&smallest);
-        rest.retain(|it| request.servers.is_empty() || picked(it));
-        let objections = compatible.iter().filter_map(|it| {
-            Some(Exclusion::ineligible(
-                it.name(),
-                worker_objection(request, it)?,
-            ))
-        });
-        let excluded: Vec<_> = excluded.iter().cloned().chain(objections).collect();
-        let mut error = shortage(request.desired, rest, &excluded, short);
-        if let PlanError::Shortage(shortage) = &mut error {
-            shortage.fit = request.fit.map(|fit| (fit, most_pods));
-            let usable = smallest
-                .iter()
-                .filter(|_| runs_workloads)
-                .map(|it| Role::ControlPlane.usable(it.capacity));
-            shortage.available = shortage.available + usable.sum();
-        }
-        error
-    })
+
+    best.ok_or_else(|| too_few_workers(request, &compatible, &smallest, excluded, closest))
 }
 
-/// Uses the named workers, or selects them from `rest`. `control_planes` are those that run workloads.
-///
-/// The error has the near match, or the most pods that could fit.
-fn select_workers<'s, 'a: 's>(
+/// How close a failed selection of workers came to the request.
+#[derive(Default)]
+struct WorkerShortfall {
+    near_match: Option<NearMatch>,
+    /// With `--fit`, the most pods that could fit.
+    most_pods: u32,
+}
+
+/// Returns the candidates that can be workers beside these control planes.
+fn worker_candidates<'s, 'a>(
+    request: &Create,
+    compatible: &'s [Candidate<'a>],
+    control_planes: &[&Candidate<'a>],
+) -> Vec<&'s Candidate<'a>> {
+    compatible
+        .iter()
+        .filter(|spare| !contains(control_planes, spare))
+        .filter(|spare| worker_objection(request, spare).is_none())
+        .collect()
+}
+
+/// Returns the error that says how much capacity is available with these control planes.
+fn too_few_workers<'a>(
+    request: &Create,
+    compatible: &[Candidate<'a>],
+    control_planes: &[&Candidate<'a>],
+    excluded: &[Exclusion],
+    closest: WorkerShortfall,
+) -> PlanError {
+    let mut rest = worker_candidates(request, compatible, control_planes);
+    rest.retain(|spare| request.servers.is_empty() || request.names(spare.name()));
+
+    let objections = compatible.iter().filter_map(|spare| {
+        Some(Exclusion::ineligible(
+            spare.name(),
+            worker_objection(request, spare)?,
+        ))
+    });
+    let excluded: Vec<_> = excluded.iter().cloned().chain(objections).collect();
+
+    let mut error = shortage(request.desired, rest, &excluded, closest.near_match);
+    if let PlanError::Shortage(shortage) = &mut error {
+        shortage.fit = request.fit.map(|fit| (fit, closest.most_pods));
+        if request.scheduling.schedule_on_control_planes {
+            let usable = control_planes
+                .iter()
+                .map(|spare| Role::ControlPlane.usable(spare.capacity));
+            shortage.available = shortage.available + usable.sum();
+        }
+    }
+    error
+}
+
+/// Uses the named workers, or selects them from `rest`. The control planes count towards the
+/// capacity if they run workloads.
+fn select_workers<'a>(
     request: &Create,
     pod_capacity: &PodCapacity<'_>,
-    control_planes: impl Iterator<Item = &'s Candidate<'a>>,
+    control_planes: &[&Candidate<'a>],
     rest: &[&Candidate<'a>],
-) -> Result<workers::WorkerSelection<'a>, (Option<NearMatch>, u32)> {
+) -> Result<workers::WorkerSelection<'a>, WorkerShortfall> {
     let (mut fixed, mut free): (Vec<_>, Vec<_>) = rest
         .iter()
-        .map(|it| worker_option(it))
-        .partition(|it| request.servers.contains(it.name));
+        .map(|spare| worker_option(spare))
+        .partition(|worker| request.servers.contains(worker.name));
     if !request.servers.is_empty() {
         free.clear();
     }
-    fixed.extend(control_planes.map(|it| WorkerOption {
-        capacity: Role::ControlPlane.usable(it.capacity),
-        ..worker_option(it)
-    }));
-    if let Some(fit) = request.fit {
-        return workers::choose_to_fit(pod_capacity, fit, &fixed, &free)
-            .map_err(|pods| (None, pods));
+
+    if request.scheduling.schedule_on_control_planes {
+        fixed.extend(control_planes.iter().map(|spare| WorkerOption {
+            capacity: Role::ControlPlane.usable(spare.capacity),
+            ..worker_option(spare)
+        }));
     }
+
+    if let Some(fit) = request.fit {
+        return workers::choose_to_fit(pod_capacity, fit, &fixed, &free).map_err(|most_pods| {
+            WorkerShortfall {
+                near_match: None,
+                most_pods,
+            }
+        });
+    }
+
     workers::choose(&WorkerQuery {
         desired: request.desired,
         shrinks: false,
         fixed: &fixed,
         movable: &free,
         accept_less: request.accept_less,
-        base: pooldeck_model::Capacity::default(),
+        base: Capacity::default(),
     })
-    .map_err(|near_match| (near_match, 0))
+    .map_err(|near_match| WorkerShortfall {
+        near_match,
+        most_pods: 0,
+    })
 }
 
 /// Keeps the candidates that can run `version`. Fails if a named server cannot.
@@ -365,10 +432,10 @@ fn filter_by_version<'a>(
     candidates: Vec<Candidate<'a>>,
     excluded: &mut Vec<Exclusion>,
 ) -> Result<Vec<Candidate<'a>>, PlanError> {
-    let mut filter_by_version = Vec::new();
+    let mut compatible = Vec::new();
     for candidate in candidates {
         match repos::incompatibility(version, sources, candidate.facts) {
-            None => filter_by_version.push(candidate),
+            None => compatible.push(candidate),
             Some(reason) if request.names(candidate.name()) => {
                 return Err(PlanError::cannot(
                     "add",
@@ -380,7 +447,7 @@ fn filter_by_version<'a>(
             Some(reason) => excluded.push(Exclusion::ineligible(candidate.name(), reason)),
         }
     }
-    Ok(filter_by_version)
+    Ok(compatible)
 }
 
 fn too_few_control_planes(request: &Create, eligible: usize, compatible: usize) -> PlanError {
@@ -394,6 +461,7 @@ fn too_few_control_planes(request: &Create, eligible: usize, compatible: usize) 
         " besides the named workers"
     };
     let needed = request.control_planes;
+
     let alternative = if eligible > 0 {
         ", or use `--control-planes 1`"
     } else {
@@ -405,6 +473,7 @@ fn too_few_control_planes(request: &Create, eligible: usize, compatible: usize) 
     } else {
         format!(" that match `{selector}` (GPU servers must be named)")
     };
+
     PlanError::precondition(
         format!(
             "not enough servers for the control plane: {needed} needed, {eligible} eligible of {rest}{besides}"

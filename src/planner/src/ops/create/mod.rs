@@ -24,7 +24,7 @@ use self::members::Placement;
 use super::{Draft, Operation, Request};
 use crate::plan::{
     OnFailure, PlanError, ServerGroup, StepScope,
-    addons::{AddonSelection, Installation, qualify},
+    addons::{AddonSelection, Installation, Installations, qualify},
     builder::{self, StepBuilder},
     command::CommandLine,
     config::{cidr, security},
@@ -37,7 +37,7 @@ use crate::plan::{
         gpus,
     },
     sizing::{
-        candidates::{Exclusion, Survey},
+        candidates::{Candidate, Exclusion, Survey},
         placement::{self, worker_option},
         workers,
     },
@@ -104,17 +104,13 @@ impl Create {
         } else {
             context.fleet.addons.defaults.len()
         };
-        let required = [
-            self.cni != Cni::Flannel,
-            self.security.hardened == Some(true),
-            self.needs_gpus(),
-        ];
-        let addons = self.addons.addons.len()
-            + defaults
-            + required
-                .into_iter()
-                .filter(|is_required| *is_required)
-                .count();
+
+        // Count the add-ons that the request may imply: a CNI, policy enforcement and a device
+        // plugin.
+        let implied = usize::from(self.cni != Cni::Flannel)
+            + usize::from(self.security.hardened == Some(true))
+            + usize::from(self.needs_gpus());
+        let addons = self.addons.addons.len() + defaults + implied;
         PodCapacity::of_new_pool(context, repos, u32::try_from(addons).unwrap_or_default())
     }
 
@@ -131,6 +127,8 @@ impl Create {
 impl Operation for Create {
     fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
         let mut result = create(context, self);
+
+        // Let the error say whether running workloads on the control planes would be enough.
         if let Err(PlanError::Shortage(shortage)) = &mut result
             && !self.scheduling.schedule_on_control_planes
         {
@@ -142,14 +140,12 @@ impl Operation for Create {
     }
 
     fn command(&self) -> CommandLine {
-        let (
-            Capacity {
-                cores,
-                memory,
-                gpus,
-            },
-            control_planes,
-        ) = (self.desired, self.control_planes);
+        let Capacity {
+            cores,
+            memory,
+            gpus,
+        } = self.desired;
+        let control_planes = self.control_planes;
 
         let command = CommandLine::new("pool create", &self.pool)
             .option("cores", (cores > 0).then_some(cores))
@@ -177,6 +173,7 @@ impl Operation for Create {
             .option("service-cidr", self.service_cidr)
             .option("cni", (self.cni != Cni::default()).then_some(self.cni))
             .flag("accept-less", self.accept_less);
+
         let command = security::add_options(command, &self.security);
         self.addons.add_options(self.endpoint.add_options(command))
     }
@@ -190,7 +187,8 @@ impl Operation for Create {
     }
 }
 
-fn create(context: &PlanContext<'_>, request: &Create) -> Result<Draft, PlanError> {
+/// Checks what does not depend on the spares: the name, the control-plane count and the size.
+fn validate(context: &PlanContext<'_>, request: &Create) -> Result<(), PlanError> {
     if context.fleet.pools.contains_key(&request.pool) {
         return Err(PlanError::new(
             ErrorKind::Conflict,
@@ -198,6 +196,7 @@ fn create(context: &PlanContext<'_>, request: &Create) -> Result<Draft, PlanErro
             "choose another name, or resize the pool",
         ));
     }
+
     control_planes::require_valid_count(request.control_planes)?;
     let named = &request.control_plane_servers;
     if named.len() > request.control_planes.into() {
@@ -216,6 +215,7 @@ fn create(context: &PlanContext<'_>, request: &Create) -> Result<Draft, PlanErro
             "pass it to either `--control-plane-server` or `--server`",
         ));
     }
+
     if request.desired == Capacity::default()
         && request.fit.is_none()
         && request.servers.is_empty()
@@ -226,24 +226,34 @@ fn create(context: &PlanContext<'_>, request: &Create) -> Result<Draft, PlanErro
             "pass `--cores`, `--memory`, `--fit` or `--server`, or `--schedule-on-control-planes`",
         ));
     }
+    Ok(())
+}
+
+fn create(context: &PlanContext<'_>, request: &Create) -> Result<Draft, PlanError> {
+    validate(context, request)?;
+
     let mut survey = context.survey();
     placement::retain_trusted(context, &request.pool, &mut survey);
-    for name in named.union(&request.servers) {
+    for name in request.control_plane_servers.union(&request.servers) {
         context.require_spare(&survey, name)?;
     }
     members::retain_selected(context, request, &mut survey)?;
     let placement = best_placement(context, request, &mut survey)?;
-    // All members share the placement group of the first control plane.
-    let first = placement.control_planes.first();
-    for (candidate, first) in survey.candidates.iter().zip(first.into_iter().cycle()) {
-        if members::group_of(candidate, request) != members::group_of(first, request) {
-            let reason = members::describe_mismatch(first, candidate);
-            survey
-                .excluded
-                .push(Exclusion::ineligible(candidate.name(), reason));
+
+    // All members share the group of the first control plane. Tell the operator why the servers of
+    // other groups were not used.
+    if let Some(first) = placement.control_planes.first() {
+        for candidate in &survey.candidates {
+            if members::group_of(candidate, request) != members::group_of(first, request) {
+                let reason = members::describe_mismatch(first, candidate);
+                survey
+                    .excluded
+                    .push(Exclusion::ineligible(candidate.name(), reason));
+            }
         }
     }
-    finish(context, request, placement, &survey)
+
+    build_draft(context, request, placement, &survey)
 }
 
 /// Returns the best placement of any group: fewest servers, then closest to the desired capacity.
@@ -264,6 +274,7 @@ fn best_placement<'a>(
             Err(error) => failure = Some(more_useful(failure, error)),
         }
     }
+
     best.ok_or_else(|| {
         failure.unwrap_or_else(|| placement::shortage(request.desired, [], &survey.excluded, None))
     })
@@ -281,7 +292,8 @@ fn more_useful(current: Option<PlanError>, other: PlanError) -> PlanError {
     }
 }
 
-fn finish(
+/// Builds the record, the steps and the preview for the selected servers.
+fn build_draft(
     context: &PlanContext<'_>,
     request: &Create,
     placement: Placement<'_>,
@@ -290,11 +302,12 @@ fn finish(
     let (mut pool, incoming) = new_pool(context, request, &placement)?;
     pool.security = security::resolve(&pool, &request.security, &pool.repos)?;
     let addons = with_required_addons(context, request, &pool)?.resolve(context, &mut pool)?;
-    let desired = pool.desired;
+
     let awaits_cni = pool.cni == Cni::None;
     if !awaits_cni {
         placement.require_dns_node()?;
     }
+
     let steps = builder::change(&builder::MembershipChange {
         pool: &pool,
         context,
@@ -308,73 +321,29 @@ fn finish(
         cni: addons.cni(),
     });
     let mut builder = StepBuilder::after(steps);
-    if let Some(verify) = builder.steps.last().cloned() {
-        if pool.security.oidc.is_some() {
-            let step = security::bind_groups(
-                &mut builder,
-                &pool,
-                (&verify.target, &[verify.id]),
-                security::provider_env(&pool)
-                    .into_iter()
-                    .chain(security::writable_env(
-                        &pooldeck_model::pool::security::PoolSecurity::UNKNOWN,
-                        &pool.security,
-                    ))
-                    .collect(),
-            );
-            // An unreachable provider is no reason to remove a working cluster.
-            builder.policy(step).on_failure = OnFailure::Pause;
-        }
-        addons.check_exports(&mut builder);
-        let installed = addons.cni().map(Installation::name);
-        addons.add_steps(
-            &mut builder,
-            &pool,
-            (&verify.target, &[verify.id]),
-            installed,
-        );
-    }
-    let everything: Vec<_> = builder
-        .steps
-        .iter()
-        .filter(|it| it.policy.scope == StepScope::Pool)
-        .map(|it| it.id)
-        .collect();
-    for name in &incoming {
-        if let Some(step) = gpus::await_advertised(&mut builder, context, &pool, name, &everything)
-        {
-            builder.policy(step).on_failure = OnFailure::Pause;
-        }
-    }
-    let steps = builder.steps;
-    let workers: Vec<_> = placement.workers.iter().map(worker_option).collect();
-    let all = request.control_planes;
-    let reason = |name: &ServerName, role: Role| match role {
-        _ if request.names(name) => "requested by name".to_owned(),
-        Role::ControlPlane if !placement.smallest && pool.runs_workloads(role) => {
-            "large enough for the workloads".to_owned()
-        }
-        Role::ControlPlane => {
-            let which = if all == 1 {
-                "smallest eligible server"
-            } else {
-                "smallest eligible servers across zones"
-            };
-            let enough = " not needed for workers";
-            format!("{which}{}", if placement.smallest { "" } else { enough })
-        }
-        Role::Worker if request.fit.is_some() => "needed for the pods".to_owned(),
-        Role::Worker => workers::reason_to_add(&workers, name, desired),
-    };
-    let mut draft = Draft::for_pool(Request::Create(request.clone()), pool.clone(), steps);
+    add_cluster_setup(&mut builder, &pool, &addons);
+    await_gpus(&mut builder, context, &pool, &incoming);
+
+    let mut draft = Draft::for_pool(
+        Request::Create(request.clone()),
+        pool.clone(),
+        builder.steps,
+    );
     draft.policy.groups = required_groups(&pool);
     draft.policy.awaits_cni = awaits_cni;
-    draft.incoming(&incoming, reason);
+    let workers: Vec<_> = placement.workers.iter().map(worker_option).collect();
+    draft.incoming(&incoming, |name, role| match role {
+        _ if request.names(name) => "requested by name".to_owned(),
+        Role::ControlPlane => control_plane_reason(&pool, &placement),
+        Role::Worker if request.fit.is_some() => "needed for the pods".to_owned(),
+        Role::Worker => workers::reason_to_add(&workers, name, pool.desired),
+    });
+
     let summary = &mut draft.summary;
     let count = format::count(placement.workers.len(), "worker");
-    let planes = format::count(all.into(), "control plane");
+    let planes = format::count(pool.control_planes.into(), "control plane");
     summary.title = format!("create {}: {planes} and {count}", request.pool);
-    summary.desired = desired;
+    summary.desired = pool.desired;
     summary.after = pool.capacity();
     let pod_capacity = request.pod_capacity(context, &pool.repos);
     summary.allocatable =
@@ -385,13 +354,20 @@ fn finish(
             "control planes run workloads; {reserve} of each do not count as capacity"
         ));
     }
-    (summary.quorum.lowest, summary.quorum.after) = ((0, all), (all, all));
+    summary.quorum.lowest = (0, pool.control_planes);
+    summary.quorum.after = (pool.control_planes, pool.control_planes);
     summary.near_match = placement.near_match;
-    let (fleet, observed) = (context.fleet, context.observed);
-    let of_selector = request.only.caution(fleet, observed, &request.servers);
-    summary.cautions.extend(of_selector);
-    let of_cidrs = cidr::cautions(fleet, observed, context.site, &pool);
-    summary.cautions.extend(of_cidrs);
+
+    let PlanContext {
+        fleet, observed, ..
+    } = *context;
+    summary
+        .cautions
+        .extend(request.only.caution(fleet, observed, &request.servers));
+    summary
+        .cautions
+        .extend(cidr::cautions(fleet, observed, context.site, &pool));
+
     draft.note_pool(context, &placement.repos);
     endpoint::describe(&mut draft, context, &pool);
     control_planes::note_fault_tolerance(&mut draft, context, &pool);
@@ -406,6 +382,70 @@ fn finish(
     }
     draft.note_survey(survey);
     Ok(draft)
+}
+
+/// Adds the OIDC role bindings and the add-ons after the builder's last step, which verifies the
+/// pool.
+fn add_cluster_setup(builder: &mut StepBuilder, pool: &Pool, addons: &Installations) {
+    let Some(verify) = builder.steps.last().cloned() else {
+        return;
+    };
+
+    if pool.security.oidc.is_some() {
+        let mut variables = security::provider_env(pool);
+        variables.extend(security::writable_env(
+            &PoolSecurity::UNKNOWN,
+            &pool.security,
+        ));
+        let step = security::bind_groups(builder, pool, (&verify.target, &[verify.id]), variables);
+        // An unreachable provider is no reason to remove a working cluster.
+        builder.policy(step).on_failure = OnFailure::Pause;
+    }
+
+    addons.check_exports(builder);
+    // The earlier steps have already installed the CNI.
+    let installed = addons.cni().map(Installation::name);
+    addons.add_steps(builder, pool, (&verify.target, &[verify.id]), installed);
+}
+
+/// Adds a wait for each new node to advertise its GPUs. These follow the pool-wide steps, which
+/// install the device plugin.
+fn await_gpus(
+    builder: &mut StepBuilder,
+    context: &PlanContext<'_>,
+    pool: &Pool,
+    incoming: &[ServerName],
+) {
+    let pool_steps: Vec<_> = builder
+        .steps
+        .iter()
+        .filter(|step| step.policy.scope == StepScope::Pool)
+        .map(|step| step.id)
+        .collect();
+
+    for name in incoming {
+        if let Some(step) = gpus::await_advertised(builder, context, pool, name, &pool_steps) {
+            builder.policy(step).on_failure = OnFailure::Pause;
+        }
+    }
+}
+
+/// Explains why the control planes that the request does not name were selected.
+fn control_plane_reason(pool: &Pool, placement: &Placement<'_>) -> String {
+    if !placement.smallest && pool.runs_workloads(Role::ControlPlane) {
+        return "large enough for the workloads".to_owned();
+    }
+
+    let which = if pool.control_planes == 1 {
+        "smallest eligible server"
+    } else {
+        "smallest eligible servers across zones"
+    };
+    if placement.smallest {
+        which.to_owned()
+    } else {
+        format!("{which} not needed for workers")
+    }
 }
 
 /// Returns the servers without which the pool is not created: every control plane, and one node for workloads.
@@ -432,26 +472,24 @@ fn with_required_addons(
         .workload_nodes()
         .filter_map(|(name, _)| context.facts(name));
     let has_nvidia = facts
-        .flat_map(|it| &it.devices.gpus)
-        .any(|it| it.vendor == GpuVendor::Nvidia);
-    let needs_policy = pool.security.hardened && pool.cni == Cni::Flannel;
-    for (is_needed, capability, name) in [
-        (
-            has_nvidia && pool.cni != Cni::None,
-            Capability::Gpu,
-            gpus::NVIDIA_ADDON,
-        ),
-        (
-            needs_policy,
-            Capability::NetworkPolicy,
-            security::POLICY_ADDON,
-        ),
-    ] {
+        .flat_map(|facts| &facts.devices.gpus)
+        .any(|gpu| gpu.vendor == GpuVendor::Nvidia);
+
+    let mut required = Vec::new();
+    if has_nvidia && pool.cni != Cni::None {
+        required.push((Capability::Gpu, gpus::NVIDIA_ADDON));
+    }
+    if pool.security.hardened && pool.cni == Cni::Flannel {
+        required.push((Capability::NetworkPolicy, security::POLICY_ADDON));
+    }
+
+    for (capability, name) in required {
         let mut chosen = selection
             .addons
             .iter()
             .filter_map(|name| context.fleet.addons.get(name));
-        if is_needed && !chosen.any(|addon| addon.provides.contains(&capability)) {
+        if !chosen.any(|addon| addon.provides.contains(&capability)) {
+            // A setting without an add-on's name would be ambiguous once another is added.
             selection.set = qualify(&selection.set, &selection.addons)?;
             selection.addons.push(name.parse()?);
         }
@@ -465,18 +503,21 @@ fn new_pool(
     request: &Create,
     placement: &Placement<'_>,
 ) -> Result<(Pool, Vec<ServerName>), PlanError> {
-    let (pods, services) = (request.pod_cidr, request.service_cidr);
-    let selected = placement.control_planes.iter().chain(&placement.workers);
+    let selected: Vec<_> = placement
+        .control_planes
+        .iter()
+        .chain(&placement.workers)
+        .map(Candidate::name)
+        .collect();
     let (pod_cidr, service_cidr) = cidr::choose(
         context.fleet,
         context.observed,
         context.site,
-        &selected
-            .map(crate::plan::sizing::candidates::Candidate::name)
-            .collect::<Vec<_>>(),
-        pods,
-        services,
+        &selected,
+        request.pod_cidr,
+        request.service_cidr,
     )?;
+
     let mut pool = Pool {
         name: request.pool.clone(),
         desired: request.desired,
@@ -507,14 +548,19 @@ fn new_pool(
         generation: 0,
         members: BTreeMap::new(),
     };
-    let control_planes = placement.control_planes.iter();
-    let control_planes = control_planes.map(|it| (it, Role::ControlPlane));
-    let all = control_planes.chain(placement.workers.iter().map(|it| (it, Role::Worker)));
+
     let mut names = Vec::new();
-    for (it, role) in all {
-        pool.members.insert(it.name().clone(), it.to_member(role));
-        names.push(it.name().clone());
+    for (role, spares) in [
+        (Role::ControlPlane, &placement.control_planes),
+        (Role::Worker, &placement.workers),
+    ] {
+        for spare in spares {
+            pool.members
+                .insert(spare.name().clone(), spare.to_member(role));
+            names.push(spare.name().clone());
+        }
     }
+
     // If only servers or pods were given, the total of the workers becomes the desired capacity.
     if (!request.servers.is_empty() || request.fit.is_some()) && pool.desired == Capacity::default()
     {
