@@ -31,8 +31,11 @@ pub struct Backup {
 impl Backup {
     /// Returns the request's target, completed from the pool's settings.
     fn target(&self, pool: &Pool) -> Result<Option<BackupTarget>, PlanError> {
-        let configured = pool.backups.as_ref().map(|it| &it.target);
-        let destination = self.to.as_ref().or(configured.map(|it| &it.destination));
+        let configured = pool.backups.as_ref().map(|backups| &backups.target);
+        let destination = self
+            .to
+            .as_ref()
+            .or(configured.map(|target| &target.destination));
         let Some(destination) = destination else {
             if self.recipients.is_empty() {
                 return Ok(None);
@@ -40,10 +43,11 @@ impl Backup {
             let message = format!("pool \"{}\" has no backup destination", pool.name);
             return Err(PlanError::invalid(message, "pass `--to`"));
         };
+
         let target = BackupTarget {
             destination: destination.clone(),
             recipients: match configured {
-                Some(it) if self.recipients.is_empty() => it.recipients.clone(),
+                Some(target) if self.recipients.is_empty() => target.recipients.clone(),
                 _ => self.recipients.clone(),
             },
         };
@@ -57,12 +61,15 @@ impl Operation for Backup {
         let pool = context.pool_for(&self.pool, Some(UrgentWork::Backup))?;
         pool.require_stacked_etcd()?;
         let source = source(context, pool)?;
+
+        // The request's target applies only to this step. The draft gets the unchanged record.
         let with_target = Pool {
             backups: self.target(pool)?.map(BackupSettings::new),
             ..pool.clone()
         };
         let mut builder = StepBuilder::new(OnFailure::RollBack);
         backup::step(&mut builder, &with_target, source, &[]);
+
         let mut draft = Draft::for_pool(self.clone().into(), pool.clone(), builder.steps);
         // A dead control plane must not delay the run while a new captain tries to fence it.
         draft.control_planes = vec![source.clone()];
@@ -70,6 +77,7 @@ impl Operation for Backup {
         draft.policy.works_without_api = true;
         draft.baseline(context, pool);
         draft.note_rollback("the cluster is not changed");
+
         let summary = &mut draft.summary;
         summary.title = format!("back up {} on {source}", pool.name);
         summary
@@ -83,7 +91,10 @@ impl Operation for Backup {
 
     fn command(&self) -> CommandLine {
         CommandLine::new("pool backup", &self.pool)
-            .option("to", self.to.iter().map(|it| quoted(&it.to_string())))
+            .option(
+                "to",
+                self.to.iter().map(|location| quoted(&location.to_string())),
+            )
             .option("recipient", &self.recipients)
     }
 
@@ -103,11 +114,12 @@ pub(super) fn source<'a>(
 ) -> Result<&'a ServerName, PlanError> {
     let is_usable = |name: &&ServerName| {
         let status = context.observed.servers.get(*name);
-        context.server(name).is_ok_and(|it| it.enabled)
-            && status.is_some_and(|it| it.error.is_none())
+        context.server(name).is_ok_and(|server| server.enabled)
+            && status.is_some_and(|status| status.error.is_none())
     };
-    let control_planes = pool.with_role(Role::ControlPlane).map(|(name, _)| name);
-    control_planes
+
+    pool.with_role(Role::ControlPlane)
+        .map(|(name, _)| name)
         .filter(is_usable)
         .min_by_key(|name| context.observed.is_kubelet_down(&pool.name, name))
         .ok_or_else(|| {

@@ -43,9 +43,14 @@ impl<'a> Rejoin<'a> {
         context: &PlanContext<'_>,
         stored: &'a Pool,
     ) -> Result<Self, PlanError> {
-        let (name, recorded) = (&repair.server, &stored.members[&repair.server]);
+        let name = &repair.server;
+        let recorded = &stored.members[name];
         let show = format!("see `pooldeck server show {name}`");
-        let facts = (context.facts(name)).ok_or_else(|| repair.reject("not probed yet", &show))?;
+        let facts = context
+            .facts(name)
+            .ok_or_else(|| repair.reject("not probed yet", &show))?;
+
+        // A new machine ID is acceptable, unless it is pinned to another server.
         let mut pins = context.fleet.machines.iter();
         if let Some((other, _)) =
             pins.find(|(other, machine)| *other != name && Some(*machine) == facts.machine.as_ref())
@@ -53,6 +58,7 @@ impl<'a> Rejoin<'a> {
             let reason = format!("its address leads to the machine of {other}");
             return Err(repair.reject(&reason, "check the inventory and the network cabling"));
         }
+
         let is_claimed = facts.claim.as_ref().is_some_and(|claim| {
             claim.belongs_to(&context.fleet.id)
                 && claim.pool == stored.name.as_str()
@@ -62,6 +68,7 @@ impl<'a> Rejoin<'a> {
             let hint = hint!("fix that, or run {}", suggest!("server replace", "{name}"));
             repair.reject(&reason, &hint)
         })?;
+
         let is_intact = is_claimed
             && member.machine != recorded.machine
             && member.address == recorded.address
@@ -70,6 +77,7 @@ impl<'a> Rejoin<'a> {
             let hint = hint!("run {}", suggest!("server replace", "{name}"));
             return Err(repair.reject("pooldeck did not install it", &hint));
         }
+
         let mut pool = Pool {
             version: join_version(context, stored),
             ..stored.clone()
@@ -93,13 +101,16 @@ impl<'a> Rejoin<'a> {
         builder: &mut StepBuilder,
         context: &PlanContext<'_>,
     ) -> Result<Vec<StepId>, PlanError> {
-        let (pool, name) = (&self.pool, &self.repair.server);
+        let pool = &self.pool;
+        let name = &self.repair.server;
         if self.is_intact {
             let mut variables = env::node_name(name);
             variables.extend(env::env([("ALWAYS", "1".to_owned())]));
             return Ok(builder.chain(name, &[], [(Action::RestartKubelet, variables)]));
         }
-        let (member, is_control_plane) = (&pool.members[name], pool.is_control_plane(name));
+
+        let member = &pool.members[name];
+        let is_control_plane = pool.is_control_plane(name);
         let voters = self.other_voters(context)?;
         // Another machine may still run as this node. A control plane must not leave etcd while it works.
         if (is_control_plane || !self.is_claimed) && !context.is_down(self.stored, name)? {
@@ -113,7 +124,12 @@ impl<'a> Rejoin<'a> {
         } else {
             builder::prepare(builder, pool, name, member)
         };
-        let mut etcd: Vec<_> = voters.iter().map(|it| pool.members[it].address).collect();
+
+        // A control plane's old etcd member is removed first, so that it can join as a new one.
+        let mut etcd: Vec<_> = voters
+            .iter()
+            .map(|voter| pool.members[voter].address)
+            .collect();
         if is_control_plane {
             needs = endpoint::load_balancer(builder, pool, name, &needs);
             let mut variables = env::leave_etcd(self.stored, name, &voters, &[]);
@@ -121,6 +137,7 @@ impl<'a> Rejoin<'a> {
             needs = builder.chain(name, &needs, [(Action::RemoveEtcdMember, variables)]);
             etcd.push(member.address);
         }
+
         let is_tainted = !is_control_plane && !context.observed.awaits_cni(pool);
         let mut join = env::join(name, member, &etcd, pool, is_tainted);
         join.extend(env::env([("REJOIN", "1".to_owned())]));
@@ -136,13 +153,16 @@ impl<'a> Rejoin<'a> {
             (Action::AwaitReady, ready),
         ];
         needs = builder.chain(name, &needs, steps);
+
         for step in &mut builder.steps {
             // This keeps the endpoint from being pointed at a server that has not joined.
             step.policy.on_failure = OnFailure::Abort;
             step.policy.undo = UndoRule::Never;
             step.policy.on_undo.clear();
         }
-        // Not only for a new address: an earlier attempt may have recorded it.
+
+        // Sync the endpoint even if the address seems unchanged: an earlier attempt may have
+        // recorded the new one without getting this far.
         if is_control_plane {
             needs = endpoint::sync(builder, context, pool, &needs);
         }
@@ -152,10 +172,12 @@ impl<'a> Rejoin<'a> {
     /// Returns the other control planes if the server is one. etcd takes a new member only if all of
     /// them are healthy.
     fn other_voters(&self, context: &PlanContext<'_>) -> Result<Vec<ServerName>, PlanError> {
-        let (pool, name) = (self.stored, &self.repair.server);
+        let pool = self.stored;
+        let name = &self.repair.server;
         if !pool.is_control_plane(name) {
             return Ok(Vec::new());
         }
+
         let mut others = builder::control_planes(pool);
         others.retain(|other| other != name);
         if others.is_empty() {
@@ -165,10 +187,13 @@ impl<'a> Rejoin<'a> {
             );
             return Err(self.repair.reject("it is the only control plane", &hint));
         }
+
         context.require_managed_control_plane(pool)?;
         if context.health(pool).etcd_majority_without(name).is_none() {
             let hint = format!("see `pooldeck pool show {}`", pool.name);
-            return Err((self.repair).reject("not all other etcd members are healthy", &hint));
+            return Err(self
+                .repair
+                .reject("not all other etcd members are healthy", &hint));
         }
         Ok(others)
     }
@@ -178,9 +203,12 @@ impl<'a> Rejoin<'a> {
     /// # Errors
     /// If the pool's sources are invalid.
     pub fn describe(&self, draft: &mut Draft, context: &PlanContext<'_>) -> Result<(), PlanError> {
-        let (pool, name) = (&self.pool, &self.repair.server);
-        let (before, after) = (&self.stored.members[name], &pool.members[name]);
+        let pool = &self.pool;
+        let name = &self.repair.server;
+        let before = &self.stored.members[name];
+        let after = &pool.members[name];
         draft.policy.rejoins = Some(name.clone());
+
         let mut reason = format!("{name} is reset");
         if before.machine != after.machine {
             let message = format!(
@@ -190,11 +218,13 @@ impl<'a> Rejoin<'a> {
             draft.summary.warn(WarningKind::Disruption, name, message);
             reason = format!("another machine is accepted as {name}");
         }
+
         if self.is_intact {
             draft.summary.title = format!("repair {name} in {}: accept its machine ID", pool.name);
             draft.require_name(&pool.name, reason);
             return Ok(());
         }
+
         if before.address != after.address {
             let change = format!(
                 "{name} gets the address {} instead of {}",
@@ -217,12 +247,14 @@ impl<'a> Rejoin<'a> {
             let repos = ResolvedRepos::of(&pool.repos, &parse_version(&pool.version)?)?;
             draft.note_repos(context, &repos);
         }
+
         if pool.is_control_plane(name) {
             draft.control_planes.retain(|other| other != name);
             let caution = format!("removes the etcd member of {name}, and adds it again");
             draft.summary.cautions.push(caution);
             endpoint::describe(draft, context, pool);
         }
+
         draft.allow_node_networks(context);
         draft.require_name(&pool.name, reason);
         Ok(())
@@ -238,13 +270,10 @@ fn current_member(
 ) -> Result<Member, String> {
     let role = pool.members[name].role;
     let server = context.fleet.servers.get(name).ok_or("it is not listed")?;
-    let status = context.observed.servers.get(name);
-    let candidate = status
-        .ok_or_else(|| "not probed yet".to_owned())
-        .and_then(|status| {
-            candidates::rejoining(context.fleet, server, status, is_claimed, context.site)
-        })?;
+    let status = context.observed.servers.get(name).ok_or("not probed yet")?;
+    let candidate = candidates::rejoining(context.fleet, server, status, is_claimed, context.site)?;
     let member = candidate.to_member(role);
+
     if is_claimed && member.address == pool.members[name].address {
         return Ok(member);
     }
@@ -253,7 +282,9 @@ fn current_member(
     {
         return Err("it no longer meets the requirements of a control plane".to_owned());
     }
-    // The networks of its old installation would count as a conflict.
+
+    // A claimed server is not checked, because the networks of its old installation would count as
+    // a conflict.
     if !is_claimed {
         let mut survey = Survey {
             candidates: vec![candidate],

@@ -18,6 +18,9 @@ use crate::plan::{
     script::env::{Env, env, node_name},
 };
 
+/// How many servers a message names before it abbreviates.
+const LISTED_SERVERS: usize = 5;
+
 /// Renews every control-plane certificate that kubeadm issued, except the CAs.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, clap::Args)]
 pub struct RenewCerts {
@@ -42,6 +45,7 @@ impl Operation for RenewCerts {
     fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
         let pool = context.pool_for(&self.pool, Some(UrgentWork::Repair))?;
         require_usable_cas(context, pool)?;
+
         let targets = Targets::of(context, pool);
         let control_planes = targets.control_planes();
         let total = pool.with_role(Role::ControlPlane).count();
@@ -49,7 +53,7 @@ impl Operation for RenewCerts {
             return Err(PlanError::precondition(
                 format!(
                     "cannot renew a majority of the control planes; disabled or unreachable: {}",
-                    format::list(&targets.skipped, 5)
+                    format::list(&targets.skipped, LISTED_SERVERS)
                 ),
                 format!(
                     "restore SSH access first; see `pooldeck pool show {}`",
@@ -59,10 +63,14 @@ impl Operation for RenewCerts {
         }
 
         let mut draft = Draft::for_pool(self.clone().into(), pool.clone(), targets.steps(pool));
-        draft.control_planes = control_planes.iter().map(|(it, _)| (*it).clone()).collect();
-        draft.policy.must_be_enabled = draft.steps.iter().map(|it| it.target.clone()).collect();
+        draft.control_planes = control_planes
+            .iter()
+            .map(|(name, _)| (*name).clone())
+            .collect();
+        draft.policy.must_be_enabled = draft.steps.iter().map(|step| step.target.clone()).collect();
         draft.policy.works_without_api = true;
         draft.baseline(context, pool);
+
         draft.note_rollback("the run pauses at the first failure, or ends if it is automatic");
         draft.note_rollback("cancelling keeps the certificates that are already renewed");
         draft.summary.title = format!(
@@ -87,6 +95,7 @@ impl Operation for RenewCerts {
     }
 }
 
+/// Fails if a CA cannot sign new certificates, because its key is missing or it has expired.
 fn require_usable_cas(context: &PlanContext<'_>, pool: &Pool) -> Result<(), PlanError> {
     const VERB: &str = "renew the certificates of";
     if let Some(name) = context.observed.external_ca(pool) {
@@ -94,9 +103,12 @@ fn require_usable_cas(context: &PlanContext<'_>, pool: &Pool) -> Result<(), Plan
         let hint = "create requests with `kubeadm certs generate-csr`, and have your CA sign them";
         return Err(PlanError::cannot(VERB, name, reason, hint));
     }
+
     for (name, _) in pool.with_role(Role::ControlPlane) {
         let mut certificates = context.observed.certificates(name).iter();
-        if let Some(ca) = certificates.find(|it| it.is_ca() && it.expires <= context.now) {
+        if let Some(ca) = certificates
+            .find(|certificate| certificate.is_ca() && certificate.expires <= context.now)
+        {
             let reason = format!("the CA certificate {} has expired", ca.file);
             let hint = "see \"Manual Rotation of CA Certificates\" in the Kubernetes documentation";
             return Err(PlanError::cannot(VERB, name, reason, hint));
@@ -112,16 +124,21 @@ fn has_expired(context: &PlanContext<'_>, pool: &Pool, name: &ServerName) -> boo
 
 impl<'a> Targets<'a> {
     fn of(context: &PlanContext<'_>, pool: &'a Pool) -> Self {
-        let has_expiry = pool.members.keys().any(|it| has_expired(context, pool, it));
+        let has_expiry = pool
+            .members
+            .keys()
+            .any(|name| has_expired(context, pool, name));
         let cluster = context.cluster(pool).ok();
+
         let mut targets = Self::default();
         for (name, member) in &pool.members {
-            let node = cluster.and_then(|it| it.nodes.get(name.as_str()));
+            let node = cluster.and_then(|cluster| cluster.nodes.get(name.as_str()));
             let is_up = node.is_some_and(NodeStatus::is_kubelet_up);
             // Node conditions are not updated once the controller manager's certificate has expired.
             if member.role == Role::Worker && is_up && !has_expiry {
                 continue;
             }
+
             if !context.can_change(name) {
                 targets.skipped.push(name);
             } else if member.role == Role::Worker {
@@ -135,6 +152,7 @@ impl<'a> Targets<'a> {
         targets
     }
 
+    /// Returns the control planes in the order of their renewal.
     fn control_planes(&self) -> Vec<(&'a ServerName, &'a Member)> {
         [&self.down[..], &self.healthy[..]].concat()
     }
@@ -147,6 +165,9 @@ impl<'a> Targets<'a> {
                 env([("NODE_IP", member.address.to_string())]),
             )
         };
+
+        // A control plane that is down may need a renewed majority, so verify none until all are
+        // renewed.
         let mut previous = Vec::new();
         for (name, _) in &self.down {
             previous = builder.chain(name, &previous, [renew(pool, name, &[])]);
@@ -154,20 +175,27 @@ impl<'a> Targets<'a> {
         for (name, member) in &self.down {
             previous = builder.chain(name, &previous, [verify(member)]);
         }
+
+        // A healthy one restarts only while its peers are ready, and is verified before the next.
         for (name, member) in &self.healthy {
             let mut peers = self.control_planes();
             peers.retain(|(other, _)| other != name);
             previous = builder.chain(name, &previous, [renew(pool, name, &peers), verify(member)]);
         }
+
         for name in &self.workers {
             builder.add(Action::RenewKubeletCert, name, &previous, Env::new());
         }
         builder.steps
     }
 
+    /// Adds the expected quorum, the restarts and any API downtime to the preview.
     fn describe(&self, context: &PlanContext<'_>, pool: &Pool, draft: &mut Draft) {
-        let names = |all: &[(&ServerName, &Member)]| format::list(all.iter().map(|it| it.0), 5);
+        let names = |all: &[(&ServerName, &Member)]| {
+            format::list(all.iter().map(|(name, _)| name), LISTED_SERVERS)
+        };
         let control_planes = self.control_planes();
+
         let summary = &mut draft.summary;
         let (_, total) = summary.quorum.before;
         let serving = u8::try_from(self.healthy.len()).unwrap_or(total);
@@ -191,18 +219,9 @@ impl<'a> Targets<'a> {
                 summary.warn(WarningKind::Disruption, &servers, message);
             }
         }
-        let downtime = if self.healthy.is_empty() {
-            Some("API downtime until a majority of the control planes is renewed".to_owned())
-        } else {
-            (total == 1).then(|| {
-                format!(
-                    "API downtime of about a minute while {} restarts its API server",
-                    names(&control_planes)
-                )
-            })
-        };
+
         if !self.skipped.is_empty() {
-            let skipped = format::list(&self.skipped, 5);
+            let skipped = format::list(&self.skipped, LISTED_SERVERS);
             let message = format!(
                 "skips {skipped} (disabled, unreachable or in maintenance); repeat this command later"
             );
@@ -211,26 +230,38 @@ impl<'a> Targets<'a> {
         if !self.workers.is_empty() {
             summary.cautions.push(format!(
                 "restarts the kubelet on {} if its client certificate has expired",
-                format::list(&self.workers, 5)
+                format::list(&self.workers, LISTED_SERVERS)
             ));
         }
         summary.cautions.push(format!(
             "copies of admin.conf keep their old expiry; fetch a new one with `pooldeck pool kubeconfig {} --admin`",
             pool.name
         ));
-        summary.cautions.extend(pool.external_etcd.then(|| {
-            "not renewed: the certificates of external etcd, including the API server's client certificate".to_owned()
-        }));
+        if pool.external_etcd {
+            summary
+                .cautions
+                .push("not renewed: the certificates of external etcd, including the API server's client certificate".to_owned());
+        }
+
         summary.notes = vec![
             format!("control planes, 1 at a time: {}", names(&control_planes)),
             "restarts the API server, controller manager and scheduler; etcd reloads its certificates".to_owned(),
             "not renewed: the CAs, the service account key and the kubelets' serving certificates".to_owned(),
         ];
-        if let Some(downtime) = downtime {
-            let message = format!("{downtime}; pods on workers keep running");
-            summary.warn(WarningKind::Disruption, &pool.name, message);
-            draft.require_name(&pool.name, "the Kubernetes API will be down".to_owned());
-        }
+
+        let downtime = if self.healthy.is_empty() {
+            "API downtime until a majority of the control planes is renewed".to_owned()
+        } else if total == 1 {
+            format!(
+                "API downtime of about a minute while {} restarts its API server",
+                names(&control_planes)
+            )
+        } else {
+            return;
+        };
+        let message = format!("{downtime}; pods on workers keep running");
+        summary.warn(WarningKind::Disruption, &pool.name, message);
+        draft.require_name(&pool.name, "the Kubernetes API will be down".to_owned());
     }
 }
 
@@ -248,7 +279,11 @@ fn renew(pool: &Pool, name: &ServerName, peers: &[(&ServerName, &Member)]) -> (A
             fallback[key] = value.clone();
         }
     }
-    let peers: Vec<_> = peers.iter().map(|(_, it)| it.address.to_string()).collect();
+
+    let peers: Vec<_> = peers
+        .iter()
+        .map(|(_, peer)| peer.address.to_string())
+        .collect();
     let mut variables = node_name(name);
     variables.extend(env([
         ("KUBEADM", fallback.to_string()),

@@ -30,69 +30,22 @@ pub struct Repair {
 
 impl Operation for Repair {
     fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
-        let (pool, name) = (
-            context.pool_for(&self.pool, Some(UrgentWork::Repair))?,
-            &self.server,
-        );
+        let pool = context.pool_for(&self.pool, Some(UrgentWork::Repair))?;
+        let name = &self.server;
         self.require_access(context, pool)?;
         if has_new_machine(context, name) {
             return self.rejoin(context, pool);
         }
+
         let (fault, remedy) = self.diagnose(context, pool)?;
         let mut draft = if remedy == NodeRemedy::Rejoin {
             self.rejoin(context, pool)?
         } else {
             let mut builder = StepBuilder::default();
             let repaired = builder.chain(name, &[], self.steps(context, pool, &fault, remedy));
-            self.tested(context, pool, (builder, &repaired), remedy)
+            self.draft_with_test(context, pool, builder, &repaired, remedy)
         };
-        let summary = &mut draft.summary;
-        summary.cautions.insert(0, fault.to_string());
-        if fault.explanation == Explanation::Unknown {
-            summary
-                .cautions
-                .push("this may not help, because the cause is unknown".to_owned());
-        }
-        match remedy {
-            NodeRemedy::RestoreConfiguration => {
-                summary.effects.extend(fault.evidence);
-                summary.cautions.push(if fault.changed_files.is_empty() {
-                    "turns swap off if the kubelet needs that, and loads the kernel modules".to_owned()
-                } else {
-                    "reverts those changes, and keeps the replaced files in /var/lib/pooldeck/replaced".to_owned()
-                });
-                // An edit may have moved etcd's data or encrypted the Secrets.
-                let mut files = fault.changed_files.iter();
-                if let Some(file) = files.find(|file| file.ends_with("/etcd.yaml") || file.ends_with("/kube-apiserver.yaml")) {
-                    let message = format!("if an edit of {file} moved or encrypted data, the control plane loses access to it");
-                    summary.warn(WarningKind::Disruption, name, message);
-                    draft.require_name(&pool.name, format!("the edits of {file} are reverted"));
-                }
-            }
-            NodeRemedy::RebuildEtcd => {
-                let message = format!(
-                    "removes the etcd member of {name} and adds it again; the other members supply its data, and the old data stays in etcd's directory"
-                );
-                summary.warn(WarningKind::Disruption, name, message);
-                draft.require_name(&pool.name, format!("the etcd data of {name} is replaced"));
-            }
-            NodeRemedy::Restart | NodeRemedy::RenewCertificate => {
-                summary.effects.push("restarts containerd and the kubelet; containers keep running".to_owned());
-            }
-            NodeRemedy::RestartNetwork | NodeRemedy::Register => summary.cautions.push(
-                "recreates its CNI and kube-proxy pods; other pods restart only if its pod CIDR has changed".to_owned(),
-            ),
-            NodeRemedy::Reboot => {
-                let message = format!("pods on {name} stop without a drain, because the node is NotReady");
-                summary.warn(WarningKind::Disruption, name, message);
-            }
-            NodeRemedy::Rejoin => (),
-        }
-        if remedy == NodeRemedy::Register {
-            let caution =
-                "restores the inventory's labels, but not labels or taints that were set by hand";
-            draft.summary.cautions.push(caution.to_owned());
-        }
+        self.describe(&mut draft, pool, fault, remedy);
         Ok(draft)
     }
 
@@ -114,15 +67,76 @@ impl Operation for Repair {
 }
 
 impl Repair {
+    /// Adds the fault, and the effects and risks of its remedy, to the preview.
+    fn describe(&self, draft: &mut Draft, pool: &Pool, fault: Fault, remedy: NodeRemedy) {
+        let name = &self.server;
+        let summary = &mut draft.summary;
+        summary.cautions.insert(0, fault.to_string());
+        if fault.explanation == Explanation::Unknown {
+            summary
+                .cautions
+                .push("this may not help, because the cause is unknown".to_owned());
+        }
+
+        match remedy {
+            NodeRemedy::RestoreConfiguration => {
+                summary.effects.extend(fault.evidence);
+                summary.cautions.push(if fault.changed_files.is_empty() {
+                    "turns swap off if the kubelet needs that, and loads the kernel modules".to_owned()
+                } else {
+                    "reverts those changes, and keeps the replaced files in /var/lib/pooldeck/replaced".to_owned()
+                });
+
+                // An edit may have moved etcd's data or encrypted the Secrets.
+                let mut files = fault.changed_files.iter();
+                if let Some(file) = files.find(|file| {
+                    file.ends_with("/etcd.yaml") || file.ends_with("/kube-apiserver.yaml")
+                }) {
+                    let message =
+                        format!("if an edit of {file} moved or encrypted data, the control plane loses access to it");
+                    summary.warn(WarningKind::Disruption, name, message);
+                    draft.require_name(&pool.name, format!("the edits of {file} are reverted"));
+                }
+            }
+            NodeRemedy::RebuildEtcd => {
+                let message = format!("removes the etcd member of {name} and adds it again; the other members supply its data, and the old data stays in etcd's directory");
+                summary.warn(WarningKind::Disruption, name, message);
+                draft.require_name(&pool.name, format!("the etcd data of {name} is replaced"));
+            }
+            NodeRemedy::Restart | NodeRemedy::RenewCertificate => {
+                summary
+                    .effects
+                    .push("restarts containerd and the kubelet; containers keep running".to_owned());
+            }
+            NodeRemedy::RestartNetwork | NodeRemedy::Register => summary
+                .cautions
+                .push("recreates its CNI and kube-proxy pods; other pods restart only if its pod CIDR has changed".to_owned()),
+            NodeRemedy::Reboot => {
+                let message = format!("pods on {name} stop without a drain, because the node is NotReady");
+                summary.warn(WarningKind::Disruption, name, message);
+            }
+            // `Rejoin` describes its own effects.
+            NodeRemedy::Rejoin => (),
+        }
+
+        if remedy == NodeRemedy::Register {
+            let caution =
+                "restores the inventory's labels, but not labels or taints that were set by hand";
+            draft.summary.cautions.push(caution.to_owned());
+        }
+    }
+
     /// Returns the draft that runs the steps of `builder`, and then tests the node.
-    fn tested(
+    fn draft_with_test(
         &self,
         context: &PlanContext<'_>,
         pool: &Pool,
-        (mut builder, needs): (StepBuilder, &[StepId]),
+        mut builder: StepBuilder,
+        needs: &[StepId],
         remedy: NodeRemedy,
     ) -> Draft {
-        let (name, awaits_cni) = (&self.server, context.observed.awaits_cni(pool));
+        let name = &self.server;
+        let awaits_cni = context.observed.awaits_cni(pool);
         if !awaits_cni {
             node_test::add(
                 &mut builder,
@@ -132,9 +146,11 @@ impl Repair {
                 needs,
             );
         }
+
         for step in &mut builder.steps {
             step.policy.undo = UndoRule::Never;
         }
+
         let mut draft = Draft::for_pool(self.clone().into(), pool.clone(), builder.steps);
         draft.policy.must_be_enabled.insert(name.clone());
         draft.policy.awaits_cni = awaits_cni;
@@ -142,6 +158,7 @@ impl Repair {
         draft.policy.works_without_api =
             pool.is_control_plane(name) && context.cluster(pool).is_err();
         draft.baseline(context, pool);
+
         draft.note_rollback(if awaits_cni {
             "the node is not tested, because the pool has no CNI yet"
         } else {
@@ -151,22 +168,22 @@ impl Repair {
         draft
     }
 
+    /// Plans the repair of a member that has to join its cluster again.
     fn rejoin(&self, context: &PlanContext<'_>, pool: &Pool) -> Result<Draft, PlanError> {
         if self.reboot {
             return Err(self.reject("its machine ID has changed", "omit `--reboot`"));
         }
-        let (rejoin, mut builder) = (Rejoin::new(self, context, pool)?, StepBuilder::default());
+
+        let rejoin = Rejoin::new(self, context, pool)?;
+        let mut builder = StepBuilder::default();
         let joined = rejoin.add_steps(&mut builder, context)?;
-        let mut draft = self.tested(
-            context,
-            &rejoin.pool,
-            (builder, &joined),
-            NodeRemedy::Rejoin,
-        );
+        let mut draft =
+            self.draft_with_test(context, &rejoin.pool, builder, &joined, NodeRemedy::Rejoin);
         rejoin.describe(&mut draft, context)?;
         Ok(draft)
     }
 
+    /// Returns the step that recreates the node's CNI and kube-proxy pods.
     pub(super) fn restart_network(&self, context: &PlanContext<'_>, pool: &Pool) -> (Action, Env) {
         let cluster = context.cluster(pool).ok();
         let node = cluster.and_then(|cluster| cluster.nodes.get(self.server.as_str()));
@@ -195,34 +212,36 @@ impl Repair {
         PlanError::cannot("repair", &self.server, reason, hint)
     }
 
+    /// Fails unless the server is an enabled member that answers over SSH.
     fn require_access(&self, context: &PlanContext<'_>, pool: &Pool) -> Result<(), PlanError> {
         let name = &self.server;
         let is_enabled = context.server(name)?.enabled;
-        let error = context
-            .observed
-            .servers
-            .get(name)
-            .and_then(|it| it.error.as_ref());
         if !pool.members.contains_key(name) {
             let reason = format!("it is not a member of pool \"{}\"", pool.name);
-            Err(self.reject(&reason, format!("see `pooldeck pool show {}`", pool.name)))
-        } else if !is_enabled {
-            Err(self.reject(
+            return Err(self.reject(&reason, format!("see `pooldeck pool show {}`", pool.name)));
+        }
+        if !is_enabled {
+            return Err(self.reject(
                 "it is not enabled in the inventory",
                 "set `pooldeck_use: true` for it",
-            ))
-        } else if let Some(error) = error.filter(|_| !has_new_machine(context, name)) {
-            Err(self.reject(
+            ));
+        }
+
+        // A changed machine ID is reported as a connection error, but a rejoin repairs it.
+        let status = context.observed.servers.get(name);
+        if let Some(error) = status.and_then(|status| status.error.as_ref())
+            && !has_new_machine(context, name)
+        {
+            return Err(self.reject(
                 &format!("no SSH connection ({})", error.kind.label()),
                 hint!(
                     "run {} or {}",
                     suggest!("server power", "{name} cycle"),
                     suggest!("server replace", "{name}")
                 ),
-            ))
-        } else {
-            Ok(())
+            ));
         }
+        Ok(())
     }
 
     /// Returns the node's fault and the remedy to apply.
@@ -236,26 +255,74 @@ impl Repair {
             "to drain and reboot it, run {}",
             suggest!("pool reboot", "{} --server {name}", pool.name)
         );
+
         let Some(fault) = context.health(pool).node_fault(name) else {
+            // If the API is unreachable, report that instead of calling the node healthy.
             context.cluster(pool)?;
             return Err(self.reject("no fault is observed on it", &drain_first));
         };
-        match fault.remedy.on_node() {
-            _ if self.reboot && fault.kind == FaultKind::NotReady => {
-                Ok((fault, NodeRemedy::Reboot))
+
+        // This reboot skips the drain, which is acceptable only for a node that is already
+        // NotReady.
+        if self.reboot {
+            if fault.kind != FaultKind::NotReady {
+                return Err(self.reject(
+                    &format!(
+                        "a reboot without a drain is not the remedy: {}",
+                        fault.cause
+                    ),
+                    fault.hint(),
+                ));
             }
-            _ if self.reboot => Err(self.reject(
-                &format!(
-                    "a reboot without a drain is not the remedy: {}",
-                    fault.cause
-                ),
-                fault.hint(),
-            )),
+            return Ok((fault, NodeRemedy::Reboot));
+        }
+
+        match fault.remedy.on_node() {
             Some(remedy) => Ok((fault, remedy)),
             None => Err(self.reject(&fault.cause, fault.hint())),
         }
     }
 
+    /// Returns the node's name and `extra` as script variables.
+    fn node_env(&self, extra: Env) -> Env {
+        let mut variables = env::node_name(&self.server);
+        variables.extend(extra);
+        variables
+    }
+
+    /// Returns the step that restarts containerd and the kubelet.
+    fn restart_kubelet(&self, pool: &Pool) -> (Action, Env) {
+        let name = &self.server;
+        let mut variables = env::node_name(name);
+        if pool.is_control_plane(name) {
+            variables.extend(env::etcd_members(&[pool.members[name].address]));
+        }
+        (Action::RestartKubelet, variables)
+    }
+
+    /// Returns the steps that make the kubelet register its Node again, and restore its network and
+    /// labels.
+    fn register(&self, context: &PlanContext<'_>, pool: &Pool) -> Vec<(Action, Env)> {
+        let name = &self.server;
+        let mut variables = self.node_env(flag("AWAITS_NETWORK", true));
+        // An adopted control plane may run workloads, so it gets no taint.
+        variables.extend(flag(
+            "MARK_ROLE",
+            pool.is_control_plane(name) && !pool.adopted,
+        ));
+        let mut steps = vec![(Action::RestartKubelet, variables)];
+
+        if !context.observed.awaits_cni(pool) {
+            steps.push(self.restart_network(context, pool));
+        }
+
+        let mut labels = env::await_ready(context, pool, name, &pool.members[name]);
+        labels.extend(self.installed_version(context));
+        steps.push((Action::AwaitReady, labels));
+        steps
+    }
+
+    /// Returns the steps that apply `remedy`, in order.
     fn steps(
         &self,
         context: &PlanContext<'_>,
@@ -263,67 +330,56 @@ impl Repair {
         fault: &Fault,
         remedy: NodeRemedy,
     ) -> Vec<(Action, Env)> {
-        let (name, member) = (&self.server, &pool.members[&self.server]);
-        let is_control_plane = pool.is_control_plane(name);
-        let node = |extra: Env| {
-            env::node_name(name)
-                .into_iter()
-                .chain(extra)
-                .collect::<Env>()
-        };
-        let flag = |key, is_set: bool| env::env([(key, if is_set { "1" } else { "" }.to_owned())]);
-
-        let own_member = env::etcd_members(&[member.address]).filter(|_| is_control_plane);
-        let restart = (
-            Action::RestartKubelet,
-            node(own_member.into_iter().collect()),
-        );
-        let mut registered = node(flag("AWAITS_NETWORK", true));
-        // An adopted control plane may run workloads, so it gets no taint.
-        registered.extend(flag("MARK_ROLE", is_control_plane && !pool.adopted));
-        let register = (Action::RestartKubelet, registered);
-        let observed = context
-            .cluster(pool)
-            .ok()
-            .and_then(|it| it.nodes.get(name.as_str()));
+        let name = &self.server;
+        let member = &pool.members[name];
+        let restart = self.restart_kubelet(pool);
         let network = self.restart_network(context, pool);
-        let mut labels = env::await_ready(context, pool, name, member);
-        labels.extend(self.installed_version(context));
-        let label = (Action::AwaitReady, labels);
 
         match remedy {
             NodeRemedy::Restart => vec![restart],
             NodeRemedy::RestoreConfiguration => {
                 let evidence = context.health(pool).evidence(name);
-                let has_swap = evidence.is_some_and(|it| it.host.contains(&HostChange::Swap));
+                let has_swap =
+                    evidence.is_some_and(|evidence| evidence.host.contains(&HostChange::Swap));
                 let mut variables = flag("SWAP", has_swap && fault.changed_files.is_empty());
                 variables.extend(env::env([("FILES", fault.changed_files.join(" "))]));
-                let needs_network =
-                    fault.kind == FaultKind::PodNetwork || observed.is_some_and(|it| it.lacks_cni);
+
+                let observed = context
+                    .cluster(pool)
+                    .ok()
+                    .and_then(|cluster| cluster.nodes.get(name.as_str()));
+                let needs_network = fault.kind == FaultKind::PodNetwork
+                    || observed.is_some_and(|node| node.lacks_cni);
                 let restore = (Action::RestoreConfiguration, variables);
                 vec![restore, if needs_network { network } else { restart }]
             }
             NodeRemedy::RebuildEtcd => {
                 let others = context.health(pool).etcd_majority_without(name);
-                let mut variables = node(env::env([("NODE_IP", member.address.to_string())]));
+                let mut variables =
+                    self.node_env(env::env([("NODE_IP", member.address.to_string())]));
                 variables.extend(env::etcd_members(&others.unwrap_or_default()));
                 vec![(Action::RebuildEtcdMember, variables), restart]
             }
             NodeRemedy::RenewCertificate => vec![(Action::RenewKubeletCert, Env::new()), restart],
             NodeRemedy::RestartNetwork => vec![network],
-            NodeRemedy::Register if context.observed.awaits_cni(pool) => vec![register, label],
-            NodeRemedy::Register => vec![register, network, label],
+            NodeRemedy::Register => self.register(context, pool),
             // Planned by `Rejoin`.
             NodeRemedy::Rejoin => Vec::new(),
             NodeRemedy::Reboot => {
-                let reboot = (Action::Reboot, node(flag("UNLESS_READY", true)));
-                [reboot]
-                    .into_iter()
-                    .chain(is_control_plane.then_some(restart))
-                    .collect()
+                let reboot = (Action::Reboot, self.node_env(flag("UNLESS_READY", true)));
+                if pool.is_control_plane(name) {
+                    vec![reboot, restart]
+                } else {
+                    vec![reboot]
+                }
             }
         }
     }
+}
+
+/// Returns a boolean script variable, which is `1` or empty.
+fn flag(key: &str, is_set: bool) -> Env {
+    env::env([(key, if is_set { "1" } else { "" }.to_owned())])
 }
 
 /// Returns whether another machine than the pinned one answers at the server's address.
@@ -344,6 +400,7 @@ pub fn applies(plan: &super::Plan, server: &ServerName, remedy: NodeRemedy) -> b
         NodeRemedy::RestoreConfiguration => Action::RestoreConfiguration,
         NodeRemedy::RebuildEtcd => Action::RebuildEtcdMember,
     };
+
     matches!(&plan.request, super::Request::Repair(repair) if repair.server == *server)
         && plan.steps.first().is_some_and(|step| step.action == action)
 }

@@ -4,7 +4,7 @@ use pooldeck_model::{
     Hint, Pool, PoolName, Role, ServerName,
     cluster::etcd::{EtcdMember, EtcdStatus},
     fleet::idle_run::UrgentWork,
-    health::{ETCD_SIZE_WARNING_PERCENT, Fault, FaultKind, Remedy},
+    health::{ETCD_SIZE_WARNING_PERCENT, FaultKind, Remedy},
 };
 use serde::{Deserialize, Serialize};
 
@@ -33,22 +33,34 @@ impl Operation for RepairPool {
     fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
         let pool = context.pool_for(&self.pool, Some(UrgentWork::Repair))?;
         let mut faults = context.health(pool).pool_faults();
-        faults.retain(|it| matches!(it.remedy, Remedy::Pool(_)));
-        let has = |kind| faults.iter().any(|it| it.kind == kind);
-        let vip = has(FaultKind::ApiEndpoint) || has(FaultKind::VipFailover);
-        let cni = has(FaultKind::CniMissing);
-        // An outage is repaired first, so that nothing else can block its repair.
-        let repairs_etcd = !vip && !cni || has(FaultKind::EtcdAlarm);
-        // Defragmentation needs every other member, which the removal of a stale one must not.
-        let only_members =
-            !self.keep_members && faults.len() == 1 && has(FaultKind::EtcdExtraMember);
-        let etcd = repairs_etcd
-            .then(|| EtcdRepair::new(context, pool, self.keep_members, !only_members))
-            .transpose()?;
+        faults.retain(|fault| matches!(fault.remedy, Remedy::Pool(_)));
+        let has = |kind| faults.iter().any(|fault| fault.kind == kind);
+        let repairs_vip = has(FaultKind::ApiEndpoint) || has(FaultKind::VipFailover);
+        let repairs_cni = has(FaultKind::CniMissing);
+
+        // While the virtual IP or the CNI is broken, etcd is left alone unless it has an alarm, so
+        // that its maintenance cannot block their repair.
+        let repairs_etcd = !(repairs_vip || repairs_cni) || has(FaultKind::EtcdAlarm);
+        let etcd = if repairs_etcd {
+            // Defragmentation needs every other member to be up. Skip it if the only job is to
+            // remove a stale member.
+            let only_members =
+                !self.keep_members && faults.len() == 1 && has(FaultKind::EtcdExtraMember);
+            let defragments = !only_members;
+            Some(EtcdRepair::new(
+                context,
+                pool,
+                self.keep_members,
+                defragments,
+            )?)
+        } else {
+            None
+        };
 
         let mut builder = StepBuilder::new(OnFailure::RollBack);
-        let (mut needs, mut parts) = (Vec::new(), Vec::new());
-        if vip {
+        let mut needs = Vec::new();
+        let mut parts = Vec::new();
+        if repairs_vip {
             let control_planes = pool.with_role(Role::ControlPlane).map(|(name, _)| name);
             for name in control_planes.filter(|name| context.can_change(name)) {
                 let variables = endpoint::load_balancer_env(pool, name);
@@ -60,12 +72,13 @@ impl Operation for RepairPool {
             needs = etcd.add_steps(&mut builder, &needs);
             parts.push("etcd");
         }
+
         let coordinator = super::backup::source(context, pool)?;
-        if cni {
+        if repairs_cni {
             needs = vec![builder.add(Action::Network, coordinator, &needs, Env::new())];
             parts.push("Flannel");
         }
-        if vip || cni {
+        if repairs_vip || repairs_cni {
             // Proves that the endpoint works and that the nodes have recovered.
             let unavailable = context.unavailable(pool, &[]);
             builder.add(
@@ -80,16 +93,17 @@ impl Operation for RepairPool {
         }
 
         let mut draft = Draft::for_pool(self.clone().into(), pool.clone(), builder.steps);
-        draft.policy.must_be_enabled = draft.steps.iter().map(|it| it.target.clone()).collect();
+        draft.policy.must_be_enabled = draft.steps.iter().map(|step| step.target.clone()).collect();
         draft.policy.works_without_api = true;
         draft.baseline(context, pool);
         draft.note_rollback("the run ends at the first failure, and undoes nothing");
+
         draft.summary.title = format!("repair {}: {}", pool.name, parts.join(", "));
         draft
             .summary
             .cautions
-            .extend(faults.into_iter().map(|it| it.cause));
-        if vip {
+            .extend(faults.into_iter().map(|fault| fault.cause));
+        if repairs_vip {
             draft.allow_node_networks(context);
         }
         if let Some(etcd) = &etcd {
@@ -111,16 +125,19 @@ impl Operation for RepairPool {
     }
 }
 
+/// The part of a repair that concerns etcd.
 struct EtcdRepair<'a> {
     pool: &'a Pool,
     status: &'a EtcdStatus,
     /// Control planes with a healthy member. The leader is last, which avoids a second election.
     servers: Vec<&'a ServerName>,
+    /// Members to remove: they are down, and belong to no control plane.
     stale: Vec<&'a EtcdMember>,
     defragments: bool,
 }
 
 impl<'a> EtcdRepair<'a> {
+    /// Selects the members to work on. Fails if etcd's state is unknown or needs a manual repair.
     fn new(
         context: &PlanContext<'a>,
         pool: &'a Pool,
@@ -136,26 +153,25 @@ impl<'a> EtcdRepair<'a> {
                 hint,
             )
         };
-        let status = health.etcd().and_then(|it| it.ok_or("it is external"));
-        let status = status.map_err(|cause| {
-            reject(
-                &format!("the state of etcd is unknown: {cause}"),
-                show.clone().into(),
-            )
-        })?;
-        let mut faults = health.pool_faults().into_iter();
-        let is_manual = |it: &Fault| {
-            matches!(
-                (it.kind, &it.remedy),
-                (
-                    FaultKind::EtcdQuorum | FaultKind::EtcdAlarm,
-                    Remedy::Manual(_)
+
+        let status = health
+            .etcd()
+            .and_then(|etcd| etcd.ok_or("it is external"))
+            .map_err(|cause| {
+                reject(
+                    &format!("the state of etcd is unknown: {cause}"),
+                    show.clone().into(),
                 )
-            )
-        };
-        if let Some(fault) = faults.find(is_manual) {
+            })?;
+
+        let manual_fault = health.pool_faults().into_iter().find(|fault| {
+            matches!(fault.kind, FaultKind::EtcdQuorum | FaultKind::EtcdAlarm)
+                && matches!(fault.remedy, Remedy::Manual(_))
+        });
+        if let Some(fault) = manual_fault {
             return Err(reject(&fault.cause, fault.hint()));
         }
+
         let control_planes = pool.with_role(Role::ControlPlane).map(|(name, _)| name);
         let member = |name| status.member_on(pool, name);
         let mut servers: Vec<_> = control_planes
@@ -170,10 +186,15 @@ impl<'a> EtcdRepair<'a> {
                 show.into(),
             ));
         }
-        let extra = status.extra_members(pool);
-        let stale = extra
-            .filter(|it| it.status.is_err() && !keep_members)
-            .collect();
+
+        let stale = if keep_members {
+            Vec::new()
+        } else {
+            status
+                .extra_members(pool)
+                .filter(|member| member.status.is_err())
+                .collect()
+        };
         Ok(Self {
             pool,
             status,
@@ -183,10 +204,12 @@ impl<'a> EtcdRepair<'a> {
         })
     }
 
+    /// Adds a backup, the removal of stale members, the defragmentation and the clearing of alarms.
     /// Returns the dependencies for whatever follows.
     fn add_steps(&self, builder: &mut StepBuilder, needs: &[StepId]) -> Vec<StepId> {
         let first = self.servers[0];
         let mut needs = vec![backup::step(builder, self.pool, first, needs)];
+
         let removals = self.stale.iter().map(|member| {
             let variables = [
                 ("MEMBER", member.id.to_string()),
@@ -195,12 +218,14 @@ impl<'a> EtcdRepair<'a> {
             (Action::RemoveStaleMember, env::env(variables))
         });
         needs = builder.chain(first, &needs, removals);
+
         if !self.defragments {
             return needs;
         }
         for name in &self.servers {
             needs = builder.chain(name, &needs, [(Action::DefragmentEtcd, Env::new())]);
         }
+
         let addresses = self
             .servers
             .iter()
@@ -209,12 +234,16 @@ impl<'a> EtcdRepair<'a> {
             .status
             .members
             .iter()
-            .filter_map(|it| it.status.as_ref().ok());
+            .filter_map(|member| member.status.as_ref().ok());
         let variables = env::env([
             ("ETCD", env::space_separated(addresses)),
             (
                 "QUOTA",
-                quotas.map(|it| it.quota.0).min().unwrap_or(1).to_string(),
+                quotas
+                    .map(|status| status.quota.0)
+                    .min()
+                    .unwrap_or(1)
+                    .to_string(),
             ),
             ("PERCENT", ETCD_SIZE_WARNING_PERCENT.to_string()),
         ]);
@@ -229,6 +258,7 @@ impl<'a> EtcdRepair<'a> {
                 format!("removes the etcd member {member}, which is down; it can never rejoin");
             summary.warn(WarningKind::Disruption, member, message);
         }
+
         summary
             .cautions
             .push(backup::describe(pool, self.servers[0]));
@@ -237,13 +267,15 @@ impl<'a> EtcdRepair<'a> {
                 "discards etcd's history, then defragments one member at a time: {}",
                 format::list(&self.servers, usize::MAX)
             ));
-            let control_planes = pool.with_role(Role::ControlPlane).map(|(name, _)| name);
-            let skipped = control_planes.filter(|name| !self.servers.contains(name));
-            let skipped = skipped.map(|name| {
-                format!("{name} is unhealthy, disabled or unreachable, and is skipped")
-            });
-            summary.cautions.extend(skipped);
+            for (name, _) in pool.with_role(Role::ControlPlane) {
+                if !self.servers.contains(&name) {
+                    summary.cautions.push(format!(
+                        "{name} is unhealthy, disabled or unreachable, and is skipped"
+                    ));
+                }
+            }
         }
+
         if !self.stale.is_empty() {
             draft.require_name(&pool.name, "an etcd member is removed".to_owned());
         }

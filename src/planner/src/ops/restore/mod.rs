@@ -32,6 +32,9 @@ use crate::plan::{
     sizing::{candidates, placement},
 };
 
+/// How many servers a message names before it abbreviates.
+const LISTED_SERVERS: usize = 5;
+
 /// Restores a pool from a backup, or only verifies the backup.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, clap::Args)]
 pub struct Restore {
@@ -42,7 +45,7 @@ pub struct Restore {
     #[arg(long, value_name = "BACKUP", value_parser = BackupLocation::from_argument)]
     pub from: BackupLocation,
     /// File with the age private key, readable by the captain
-    #[arg(long, value_name = "FILE", value_parser = |it: &str| std::path::absolute(it))]
+    #[arg(long, value_name = "FILE", value_parser = |path: &str| std::path::absolute(path))]
     pub identity: Option<PathBuf>,
     /// Only test the backup in a temporary, isolated etcd on a control plane
     #[arg(long, conflicts_with_all = ["control_planes", "control_plane_servers"])]
@@ -73,20 +76,26 @@ impl Operation for Restore {
                 "choose a backup of this pool",
             ));
         }
+
+        // A restore can rebuild a pool that the store lacks, but a verification needs an existing
+        // one.
         if self.verify_only {
             context.pool(&self.pool)?;
         }
         if let Some(pool) = context.fleet.pools.get(&self.pool) {
             pool.require_stacked_etcd()?;
         }
+
         let old = OldCluster::find(context, archive)?;
         let mut draft = if self.verify_only {
-            self.verification(context, archive, &old)?
+            self.plan_verification(context, archive, &old)?
         } else {
-            self.restoration(context, archive, &old)?
+            self.plan_restoration(context, archive, &old)?
         };
         draft.policy.works_without_api = true;
-        let (taken_at, version) = (time(archive), &archive.pool.version);
+
+        let taken_at = format_taken_at(archive);
+        let version = &archive.pool.version;
         let note = format!(
             "the backup {} was taken at {taken_at} from Kubernetes {version}",
             self.from
@@ -100,7 +109,10 @@ impl Operation for Restore {
         let identity = self.identity.iter();
         CommandLine::new("pool restore", &self.pool)
             .option("from", [quoted(&self.from.to_string())])
-            .option("identity", identity.map(|it| quoted(&it.to_string_lossy())))
+            .option(
+                "identity",
+                identity.map(|path| quoted(&path.to_string_lossy())),
+            )
             .flag("verify-only", self.verify_only)
             .option("control-planes", self.control_planes)
             .option("control-plane-server", &self.control_plane_servers)
@@ -128,7 +140,8 @@ impl Restore {
         }
     }
 
-    fn verification(
+    /// Plans a test of the backup on one control plane, which leaves the cluster unchanged.
+    fn plan_verification(
         &self,
         context: &PlanContext<'_>,
         archive: &ArchiveSummary,
@@ -137,6 +150,7 @@ impl Restore {
         let pool = context.pool(&self.pool)?;
         let server = backup::source(context, pool)?;
         let repos = ResolvedRepos::of(&pool.repos, &parse_version(&old.pool.version)?)?;
+
         let restoration = Restoration {
             context,
             pool: &old.pool,
@@ -145,19 +159,27 @@ impl Restore {
             source: self.source(archive),
         };
         let steps = restoration.verify(server);
+
         let mut draft = Draft::for_pool(self.clone().into(), pool.clone(), steps);
         draft.control_planes = vec![server.clone()];
         draft.policy.must_be_enabled.insert(server.clone());
         draft.baseline(context, pool);
         draft.note_rollback("the cluster is not changed");
-        draft.summary.title = format!("verify the backup of {} from {}", pool.name, time(archive));
+
+        draft.summary.title = format!(
+            "verify the backup of {} from {}",
+            pool.name,
+            format_taken_at(archive)
+        );
         draft.summary.cautions.push(format!(
             "a second etcd, without network access, briefly uses memory and disk space on {server}"
         ));
         Ok(draft)
     }
 
-    fn restoration(
+    /// Plans the restore. The new control planes are the named spares, then the old ones that can
+    /// be reused, then further spares.
+    fn plan_restoration(
         &self,
         context: &PlanContext<'_>,
         archive: &ArchiveSummary,
@@ -184,6 +206,7 @@ impl Restore {
         for name in &named {
             context.require_compatible_spare(&survey, name)?;
         }
+
         let needed = usize::from(count) - reused.len();
         let spares = control_planes::select(
             context,
@@ -195,13 +218,17 @@ impl Restore {
         )
         .map_err(|error| suggest_fewer(error, count))?;
 
-        let incoming: Vec<ServerName> = spares.iter().map(|it| it.name().clone()).collect();
+        // During the run, the record has both the old and the new control planes.
+        let incoming: Vec<ServerName> = spares.iter().map(|spare| spare.name().clone()).collect();
         let mut during = old.pool.clone();
-        let new_members = spares.iter().map(|it| it.to_member(Role::ControlPlane));
+        let new_members = spares
+            .iter()
+            .map(|spare| spare.to_member(Role::ControlPlane));
         during
             .members
             .extend(incoming.iter().cloned().zip(new_members));
         cidr::check_capacity(&during)?;
+
         let previous = old.pool.with_role(Role::ControlPlane).map(|(name, _)| name);
         let outgoing: Vec<ServerName> = previous
             .filter(|name| !reused.contains(name) && !incoming.contains(name))
@@ -223,14 +250,21 @@ impl Restore {
             source: self.source(archive),
         };
         let steps = restoration.restore(old, &incoming, &outgoing);
+
         let mut draft = Draft::for_pool(self.clone().into(), during, steps);
-        draft.control_planes.retain(|it| !outgoing.contains(it));
+        draft.control_planes.retain(|name| !outgoing.contains(name));
+        // Once the restore is under way, any server may hold the only copy of the data, so a
+        // cancellation must wipe none.
         draft.policy.on_cancel = OnCancel::Halt;
         draft.policy.awaits_cni = context.observed.awaits_cni(&old.pool);
-        draft.policy.must_be_enabled = (draft.steps.iter().map(|it| &it.target))
+        draft.policy.must_be_enabled = draft
+            .steps
+            .iter()
+            .map(|step| &step.target)
             .filter(|name| !incoming.contains(name) && context.can_change(name))
             .cloned()
             .collect();
+
         draft.incoming(&incoming, |name, _| {
             if named.contains(name) {
                 "requested by name".to_owned()
@@ -240,11 +274,16 @@ impl Restore {
         });
         draft.outgoing(&outgoing, |name, _| old.describe(name).to_owned());
         draft.baseline(context, &old.pool);
+
         // Control planes count if they run workloads. A reinstalled one joins again.
-        let remaining = old.pool.workload_nodes();
-        let remaining = remaining.filter(|(name, _)| !incoming.contains(name));
-        draft.summary.before = remaining.map(|(_, capacity)| capacity).sum();
+        draft.summary.before = old
+            .pool
+            .workload_nodes()
+            .filter(|(name, _)| !incoming.contains(name))
+            .map(|(_, capacity)| capacity)
+            .sum();
         draft.summary.after = after.capacity();
+
         describe(&mut draft, &restoration, old);
         draft.describe_joining(context, &survey, &repos);
         confirm(&mut draft, old);
@@ -252,10 +291,11 @@ impl Restore {
     }
 }
 
-fn time(archive: &ArchiveSummary) -> String {
+fn format_taken_at(archive: &ArchiveSummary) -> String {
     archive.taken_at.strftime("%Y-%m-%d %H:%M UTC").to_string()
 }
 
+/// Extends the hint of a failed selection with the option to restore a single control plane.
 fn suggest_fewer(error: PlanError, count: u8) -> PlanError {
     match error {
         PlanError::Rejected(error) if count > 1 && error.kind == ErrorKind::FailedPrecondition => {
@@ -270,15 +310,19 @@ fn suggest_fewer(error: PlanError, count: u8) -> PlanError {
     }
 }
 
-/// Without a `controlPlaneEndpoint`, the workers only know the address of the one control plane.
+/// Fails if the workers could not find the restored control plane. Without a
+/// `controlPlaneEndpoint`, the workers only know the address of the one control plane.
 fn require_direct_endpoint(pool: &Pool) -> Result<(), PlanError> {
     let Endpoint::Direct(address) = pool.endpoint else {
         return Ok(());
     };
-    let addresses = pool.with_role(Role::ControlPlane).map(|(_, it)| it.address);
+    let addresses = pool
+        .with_role(Role::ControlPlane)
+        .map(|(_, member)| member.address);
     if addresses.eq([address]) {
         return Ok(());
     }
+
     Err(PlanError::precondition(
         format!(
             "pool \"{}\" has no controlPlaneEndpoint, so its only control plane must have the address {address}",
@@ -288,6 +332,7 @@ fn require_direct_endpoint(pool: &Pool) -> Result<(), PlanError> {
     ))
 }
 
+/// Writes the preview: what is lost, and how the restored pool differs from the backup.
 fn describe(draft: &mut Draft, restoration: &Restoration<'_>, old: &OldCluster) {
     let Restoration {
         context,
@@ -295,29 +340,38 @@ fn describe(draft: &mut Draft, restoration: &Restoration<'_>, old: &OldCluster) 
         archive,
         ..
     } = *restoration;
-    let (name, count) = (&pool.name, pool.control_planes);
+    let name = &pool.name;
+    let count = pool.control_planes;
+
     draft.note_rollback("nothing is changed until the backup is verified on every control plane");
     draft.note_rollback(
         "after that, a failure pauses the run, and cancelling leaves all servers as they are",
     );
     draft.note_rollback("the old etcd data is kept until the restored pool is verified");
+
     let summary = &mut draft.summary;
-    let onto = format::list(&draft.control_planes, 5);
-    summary.title = format!("restore {name} to {} on {onto}", time(archive));
+    let onto = format::list(&draft.control_planes, LISTED_SERVERS);
+    summary.title = format!("restore {name} to {} on {onto}", format_taken_at(archive));
     summary.quorum.lowest = (0, count);
     summary.quorum.after = (count, count);
+
     // The last status of a cluster briefly outlasts its destroyed pool.
     if context.fleet.pools.contains_key(name) && context.cluster(&old.pool).is_ok() {
-        summary.cautions.push("the pool's API is responding; a failed control plane needs only `pooldeck server replace`".to_owned());
+        summary
+            .cautions
+            .push("the pool's API is responding; a failed control plane needs only `pooldeck server replace`".to_owned());
     } else {
         summary.quorum.before.0 = 0;
-        summary.cautions.extend(old.reusable().next().map(|server| {
-            format!("etcd on {server} may have newer data; if it still runs, first try `pooldeck pool backup {name}`")
-        }));
+        if let Some(server) = old.reusable().next() {
+            summary.cautions.push(format!(
+                "etcd on {server} may have newer data; if it still runs, first try `pooldeck pool backup {name}`"
+            ));
+        }
     }
+
     let lost = format!(
         "all changes to the objects in {name} since {}; newer pods are stopped",
-        time(archive)
+        format_taken_at(archive)
     );
     summary.warn(WarningKind::DataLoss, name, lost);
     summary.warn(
@@ -336,19 +390,25 @@ fn describe(draft: &mut Draft, restoration: &Restoration<'_>, old: &OldCluster) 
         .map(|(name, _)| name)
         .collect();
     if !changed.is_empty() {
-        let names = format::list(changed, 5);
+        let names = format::list(changed, LISTED_SERVERS);
         summary.notes.push(format!(
             "joined after the backup, and register again: {names}"
         ));
     }
-    let left = archive.pool.members.keys();
-    let left: Vec<_> = left.filter(|it| !pool.members.contains_key(*it)).collect();
+
+    let left: Vec<_> = archive
+        .pool
+        .members
+        .keys()
+        .filter(|name| !pool.members.contains_key(*name))
+        .collect();
     if !left.is_empty() {
-        let names = format::list(left, 5);
+        let names = format::list(left, LISTED_SERVERS);
         summary.notes.push(format!(
             "no longer members, so their Nodes are deleted: {names}"
         ));
     }
+
     if archive.pool.version != pool.version {
         summary.cautions.push(format!(
             "the control planes run {}, like the pool's nodes",
@@ -356,13 +416,16 @@ fn describe(draft: &mut Draft, restoration: &Restoration<'_>, old: &OldCluster) 
         ));
     }
     if !context.fleet.pools.contains_key(name) {
-        summary.cautions.push("this store has no record of the pool, so it is rebuilt from the backup and the servers' claims; schedule its backups again afterwards".to_owned());
+        summary
+            .cautions
+            .push("this store has no record of the pool, so it is rebuilt from the backup and the servers' claims; schedule its backups again afterwards".to_owned());
     }
     if pool.workload_nodes().next().is_none() {
         summary.cautions.push(format!(
             "no worker was found; add some with `pooldeck pool resize {name}`"
         ));
     }
+
     endpoint::describe(draft, context, pool);
     control_planes::note_fault_tolerance(draft, context, pool);
 }
@@ -372,6 +435,7 @@ fn describe(draft: &mut Draft, restoration: &Restoration<'_>, old: &OldCluster) 
 fn confirm(draft: &mut Draft, old: &OldCluster) {
     let name = &old.pool.name;
     draft.require_name(name, format!("the data of pool \"{name}\" is replaced"));
+
     let unverified: Vec<&str> = old
         .with(Shutdown::Unverified)
         .map(ServerName::as_str)

@@ -31,16 +31,26 @@ pub(super) enum Shutdown {
     Unverified,
 }
 
+/// A control plane of the cluster that is replaced.
+pub(super) struct OldControlPlane {
+    pub member: Member,
+    pub shutdown: Shutdown,
+}
+
+/// The cluster as it is before the restore.
 pub(super) struct OldCluster {
     /// The pool's record, rebuilt if the store has none, with the version that is restored.
     pub pool: Pool,
     /// Includes the backup's control planes if the pool has none.
-    pub control_planes: BTreeMap<ServerName, (Member, Shutdown)>,
+    pub control_planes: BTreeMap<ServerName, OldControlPlane>,
     /// Set if no server can confirm that the backup is of this cluster.
     pub doubt: Option<String>,
 }
 
 impl OldCluster {
+    /// Finds the pool of the backup, and decides how each of its control planes is kept from
+    /// running.
+    ///
     /// # Errors
     /// If the backup is of another cluster or an incompatible version.
     pub fn find(context: &PlanContext<'_>, archive: &ArchiveSummary) -> Result<Self, PlanError> {
@@ -53,45 +63,51 @@ impl OldCluster {
         let is_confirmed = confirm_identity(context, &pool, archive)?;
         pool.version = version(context, &pool, archive)?;
 
-        let archived = archive.pool.members.iter();
         let mut known: BTreeMap<_, _> = pool.with_role(Role::ControlPlane).collect();
         if !is_stored || known.is_empty() {
-            for (name, member) in archived.filter(|(_, it)| it.role == Role::ControlPlane) {
-                known.entry(name).or_insert(member);
+            for (name, member) in &archive.pool.members {
+                if member.role == Role::ControlPlane {
+                    known.entry(name).or_insert(member);
+                }
             }
         }
-        let classify = |(name, member): (&ServerName, &Member)| {
+
+        let mut control_planes = BTreeMap::new();
+        for (name, member) in known {
+            // A rebuilt record takes the roles from the servers' own claims, so the backup must
+            // confirm them.
             let is_trusted = is_stored
-                || archive.pool.members.get(name).is_some_and(|it| {
-                    (it.role, &it.machine) == (Role::ControlPlane, &member.machine)
+                || archive.pool.members.get(name).is_some_and(|archived| {
+                    archived.role == Role::ControlPlane && archived.machine == member.machine
                 });
             let shutdown = match shutdown(context, &pool, name, member) {
                 Shutdown::Stop if !is_trusted => Shutdown::StopUntrusted,
                 shutdown => shutdown,
             };
-            (name.clone(), (member.clone(), shutdown))
-        };
+            let member = member.clone();
+            control_planes.insert(name.clone(), OldControlPlane { member, shutdown });
+        }
+
         Ok(Self {
-            control_planes: known.into_iter().map(classify).collect(),
-            doubt: (!is_confirmed).then(|| {
-                "no member has the cluster's CA, so the backup is matched only by its pool name and CIDRs".to_owned()
-            }),
+            control_planes,
+            doubt: (!is_confirmed)
+                .then(|| "no member has the cluster's CA, so the backup is matched only by its pool name and CIDRs".to_owned()),
             pool,
         })
     }
 
+    /// Returns the control planes that are kept from running in this way.
     pub fn with(&self, shutdown: Shutdown) -> impl Iterator<Item = &ServerName> {
-        let matching = self
-            .control_planes
+        self.control_planes
             .iter()
-            .filter(move |(_, it)| it.1 == shutdown);
-        matching.map(|(name, _)| name)
+            .filter(move |(_, old)| old.shutdown == shutdown)
+            .map(|(name, _)| name)
     }
 
     pub fn is(&self, name: &ServerName, shutdown: Shutdown) -> bool {
         self.control_planes
             .get(name)
-            .is_some_and(|it| it.1 == shutdown)
+            .is_some_and(|old| old.shutdown == shutdown)
     }
 
     /// Returns the control planes that can be restored in place.
@@ -106,7 +122,7 @@ impl OldCluster {
 
     /// Says why an old control plane leaves the pool.
     pub fn describe(&self, name: &ServerName) -> &'static str {
-        match self.control_planes.get(name).map(|it| it.1) {
+        match self.control_planes.get(name).map(|old| old.shutdown) {
             Some(Shutdown::Stop) => "not needed; it is stopped, and cleaned at the end",
             Some(Shutdown::StopUntrusted) => {
                 "not a control plane in the backup; it is stopped, and cleaned at the end"
@@ -122,16 +138,20 @@ impl OldCluster {
 /// `/etc/machine-id`, as after a reinstall, does not count as a failure.
 fn current_facts<'a>(context: &PlanContext<'a>, name: &ServerName) -> Option<&'a Facts> {
     let status = context.observed.servers.get(name)?;
-    let error = status.error.as_ref();
-    let answered = error.is_none_or(|it| it.kind == ConnectErrorKind::MachineIdMismatch);
-    status.facts.as_ref().filter(|_| answered)
+    if let Some(error) = &status.error
+        && error.kind != ConnectErrorKind::MachineIdMismatch
+    {
+        return None;
+    }
+    status.facts.as_ref()
 }
 
 fn is_claimed_for(context: &PlanContext<'_>, facts: &Facts, pool: &str) -> bool {
     let claim = facts.claim.as_ref();
-    claim.is_some_and(|it| it.belongs_to(&context.fleet.id) && it.pool == pool)
+    claim.is_some_and(|claim| claim.belongs_to(&context.fleet.id) && claim.pool == pool)
 }
 
+/// Decides how an old control plane is kept from running, from its last probe or else its BMC.
 fn shutdown(
     context: &PlanContext<'_>,
     pool: &Pool,
@@ -144,23 +164,29 @@ fn shutdown(
             Fencing::On | Fencing::Unavailable(_) => Shutdown::Unverified,
         };
     };
+
     let is_same_machine = facts.machine.as_ref() == Some(&member.machine);
     let is_claimed = is_claimed_for(context, facts, pool.name.as_str());
-    let mut marks = facts.kubernetes.iter();
-    let has_control_plane = marks.any(|it| it == "manifests" || it == "etcd-data");
     if is_same_machine && is_claimed && pool.is_control_plane(name) {
         // A disabled server is never changed, so the operator has to stop it.
-        if context.can_change(name) {
+        return if context.can_change(name) {
             Shutdown::Stop
         } else {
             Shutdown::Unverified
-        }
-    } else if has_control_plane
-        && context
-            .fleet
-            .pool_of(name)
-            .is_none_or(|it| it.name == pool.name)
-    {
+        };
+    }
+
+    // The run cannot stop this server. Any control-plane files on it may be the old cluster's,
+    // unless it has joined another pool.
+    let has_control_plane = facts
+        .kubernetes
+        .iter()
+        .any(|mark| mark == "manifests" || mark == "etcd-data");
+    let is_in_other_pool = context
+        .fleet
+        .pool_of(name)
+        .is_some_and(|other| other.name != pool.name);
+    if has_control_plane && !is_in_other_pool {
         Shutdown::Unverified
     } else {
         Shutdown::Erased
@@ -178,10 +204,13 @@ fn confirm_identity(
         .iter()
         .filter_map(|(name, member)| {
             let facts = context.facts(name)?;
-            let is_member = facts.machine.as_ref() == Some(&member.machine);
-            Some((name, facts.cluster_ca.as_ref().filter(|_| is_member)?))
+            if facts.machine.as_ref() != Some(&member.machine) {
+                return None;
+            }
+            Some((name, facts.cluster_ca.as_ref()?))
         })
         .collect();
+
     let is_confirmed = authorities.iter().any(|(_, ca)| **ca == archive.cluster_ca);
     // A single worker with another CA fails its own step, and does not reject the backup.
     let contradicts = |(name, ca): &&(&ServerName, &String)| {
@@ -196,6 +225,7 @@ fn confirm_identity(
     } else {
         return Ok(is_confirmed);
     };
+
     Err(PlanError::invalid(
         format!(
             "the backup is of another cluster named \"{}\": {difference}",
@@ -218,10 +248,13 @@ fn version(
 ) -> Result<String, PlanError> {
     let archived = parse_version(&archive.pool.version)?;
     let kubelets = pool.members.keys().filter_map(|name| {
-        let facts = context.facts(name).filter(|it| it.cluster_ca.is_some())?;
+        let facts = context
+            .facts(name)
+            .filter(|facts| facts.cluster_ca.is_some())?;
         parse_version(facts.kubelet.as_ref()?).ok()
     });
     let version = kubelets.fold(parse_version(&pool.version)?, Ord::max);
+
     if (archived.minor..=archived.minor + 1).contains(&version.minor) {
         return Ok(format!("v{version}"));
     }
@@ -233,24 +266,30 @@ fn version(
 
 /// Builds the record of a pool that is not in the store, from the backup and the servers' claims.
 fn rebuild(context: &PlanContext<'_>, archive: &ArchiveSummary) -> Result<Pool, PlanError> {
-    let (fleet, archived) = (context.fleet, &archive.pool);
+    let fleet = context.fleet;
+    let archived = &archive.pool;
+
     let mut members = BTreeMap::new();
     for name in fleet.servers.keys() {
         let is_taken = fleet.pool_of(name).is_some()
             || fleet.busy.contains_key(name)
             || fleet.pending_cleanups.contains_key(name)
             || fleet.duplicates.contains_key(name);
-        if let Some(member) = find_member(context, archive, name)?.filter(|_| !is_taken) {
+        if let Some(member) = find_member(context, archive, name)?
+            && !is_taken
+        {
             members.insert(name.clone(), member);
         }
     }
+
     // As in a recovery, the sources are those of the inventory.
     let mut by_role: Vec<_> = archived.members.iter().chain(&members).collect();
-    by_role.sort_by_key(|(_, it)| it.role);
+    by_role.sort_by_key(|(_, member)| member.role);
     let listed = by_role
         .iter()
         .find_map(|(name, _)| fleet.servers.get(*name));
-    let server = listed.or_else(|| fleet.servers.values().find(|it| it.enabled));
+    let server = listed.or_else(|| fleet.servers.values().find(|server| server.enabled));
+
     let pool = Pool {
         name: archived.name.clone(),
         desired: archived.desired,
@@ -264,7 +303,9 @@ fn rebuild(context: &PlanContext<'_>, archive: &ArchiveSummary) -> Result<Pool, 
         cni: archived.cni,
         flannel: archived.flannel,
         addons: addon::from_untrusted(&archived.addons, &AddonCatalog::default()),
-        repos: server.map(|it| it.repos.clone()).unwrap_or_default(),
+        repos: server
+            .map(|server| server.repos.clone())
+            .unwrap_or_default(),
         env: None,
         protected: true,
         automation: AutomationSettings::initial(archived.adopted),
@@ -279,7 +320,8 @@ fn rebuild(context: &PlanContext<'_>, archive: &ArchiveSummary) -> Result<Pool, 
         generation: 0,
         members,
     };
-    if let Some(other) = fleet.pools.values().find(|it| it.api() == pool.api()) {
+
+    if let Some(other) = fleet.pools.values().find(|other| other.api() == pool.api()) {
         return Err(PlanError::precondition(
             format!(
                 "the backup's endpoint {} now belongs to pool \"{}\"",
@@ -292,16 +334,20 @@ fn rebuild(context: &PlanContext<'_>, archive: &ArchiveSummary) -> Result<Pool, 
             ),
         ));
     }
+
     let expected = format!("https://{}", pool.api());
     for (name, _) in pool.with_role(Role::Worker) {
-        let used = current_facts(context, name).and_then(|it| it.cluster.as_ref());
-        if let Some(used) = used.filter(|it| **it != expected) {
+        let used = current_facts(context, name).and_then(|facts| facts.cluster.as_ref());
+        if let Some(used) = used
+            && *used != expected
+        {
             return Err(PlanError::precondition(
                 format!("{name} uses the endpoint {used}, but the backup has {expected}"),
                 "choose a backup that was taken after the endpoint changed",
             ));
         }
     }
+
     cidr::check_capacity(&pool)?;
     Ok(pool)
 }
@@ -313,13 +359,17 @@ fn find_member(
     archive: &ArchiveSummary,
     name: &ServerName,
 ) -> Result<Option<Member>, PlanError> {
-    let (pool, archived) = (&archive.pool.name, archive.pool.members.get(name));
+    let pool = &archive.pool.name;
+    let archived = archive.pool.members.get(name);
     let Some(facts) = current_facts(context, name) else {
-        return Ok(archived.filter(|it| it.role == Role::Worker).cloned());
+        return Ok(archived
+            .filter(|member| member.role == Role::Worker)
+            .cloned());
     };
     let Some(claim) = &facts.claim else {
         return Ok(None);
     };
+
     let is_same_cluster = facts.cluster_ca.as_ref() == Some(&archive.cluster_ca);
     if is_same_cluster && !claim.belongs_to(&context.fleet.id) {
         return Err(PlanError::precondition(
@@ -333,23 +383,24 @@ fn find_member(
     if !is_claimed_for(context, facts, pool.as_str()) || facts.cluster_ca.is_none() {
         return Ok(None);
     }
-    let same = archived.filter(|it| facts.machine.as_ref() == Some(&it.machine));
+
+    let same = archived.filter(|member| facts.machine.as_ref() == Some(&member.machine));
     let address = same
-        .map(|it| it.address)
+        .map(|member| member.address)
         .or(context.server(name)?.node_address)
         .or(facts.ssh_address);
-    Ok(facts
-        .machine
-        .clone()
-        .zip(address)
-        .map(|(machine, address)| Member {
-            role: if claim.role == Role::ControlPlane.as_str() {
-                Role::ControlPlane
-            } else {
-                Role::Worker
-            },
-            machine,
-            address,
-            capacity: facts.capacity,
-        }))
+    let (Some(machine), Some(address)) = (facts.machine.clone(), address) else {
+        return Ok(None);
+    };
+
+    Ok(Some(Member {
+        role: if claim.role == Role::ControlPlane.as_str() {
+            Role::ControlPlane
+        } else {
+            Role::Worker
+        },
+        machine,
+        address,
+        capacity: facts.capacity,
+    }))
 }

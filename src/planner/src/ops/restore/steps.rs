@@ -3,18 +3,21 @@
 //! Nothing is stopped before every control plane has verified the backup, and nothing old is deleted
 //! before the restored pool is verified.
 
-use pooldeck_model::{ArchiveSummary, Cni, Endpoint, Member, Pool, Role, ServerName};
+use pooldeck_model::{
+    ArchiveSummary, Cni, Endpoint, Member, Pool, Role, ServerName, pool::security::PoolSecurity,
+};
 
 use super::old_cluster::{OldCluster, Shutdown};
 use crate::plan::{
     Action, OnFailure, PlanContext, StateChange, Step, StepId, StepScope, UndoRule,
     builder::{self, StepBuilder},
-    config::repos::ResolvedRepos,
+    config::{repos::ResolvedRepos, security},
     policy::{ArchiveSource, Transfer},
     procedures::endpoint,
     script::env::{self, Env, env, space_separated},
 };
 
+/// The inputs from which the steps are built.
 pub(super) struct Restoration<'a> {
     pub context: &'a PlanContext<'a>,
     /// The pool as it is after the run.
@@ -33,6 +36,8 @@ impl Restoration<'_> {
         builder.steps
     }
 
+    /// Returns the steps of a complete restore. `incoming` and `outgoing` are the control planes
+    /// that join and leave.
     pub fn restore(
         &self,
         old: &OldCluster,
@@ -43,6 +48,8 @@ impl Restoration<'_> {
         let Some(first) = control_planes.first() else {
             return Vec::new();
         };
+
+        // Loading the backup leaves the old cluster as it is, so a failure can still roll back.
         let mut builder = StepBuilder::new(OnFailure::Pause);
         let loaded: Vec<StepId> = control_planes
             .iter()
@@ -51,29 +58,26 @@ impl Restoration<'_> {
         for step in &mut builder.steps {
             step.policy.on_failure = OnFailure::RollBack;
         }
+
         let stopped = stop(&mut builder, old, outgoing, first, &loaded);
         let restored: Vec<StepId> = control_planes
             .iter()
             .map(|name| self.start(&mut builder, name, incoming.contains(name), &stopped))
             .collect();
-        let reconciled = builder.add(
+
+        let mut reconciled = builder.add(
             Action::ReconcileCluster,
             first,
             &restored,
             self.reconcile_env(incoming),
         );
-        // The backup has the groups of its time, which are kept only if the current ones are unknown.
-        let reconciled =
-            if self.pool.security == pooldeck_model::pool::security::PoolSecurity::UNKNOWN {
-                reconciled
-            } else {
-                crate::plan::config::security::bind_groups(
-                    &mut builder,
-                    self.pool,
-                    (first, &[reconciled]),
-                    Env::new(),
-                )
-            };
+        // The backup has the OIDC groups of its time, which are kept only if the current ones are
+        // unknown.
+        if self.pool.security != PoolSecurity::UNKNOWN {
+            reconciled =
+                security::bind_groups(&mut builder, self.pool, (first, &[reconciled]), Env::new());
+        }
+
         let connected = self.reconnect(&mut builder, first, reconciled);
         let tested = self.test(&mut builder, incoming, &connected);
         let verified = builder.add(Action::VerifyPool, first, &tested, self.verify_env());
@@ -83,13 +87,15 @@ impl Restoration<'_> {
             .on_success
             .push(StateChange::SetControlPlanes(self.pool.control_planes));
 
+        // The pool works again, so the old data and control planes can go. A failure from here on
+        // affects only its own server.
         let first_cleanup = builder.steps.len();
         for name in &control_planes {
             let variables = env([("RESTORED", "1".to_owned())]);
             builder.add(Action::FinishRestore, name, &[verified], variables);
         }
         for name in outgoing {
-            if old.running().any(|it| it == name) {
+            if old.running().any(|running| running == name) {
                 builder::retire(&mut builder, &old.pool, name, &[verified]);
                 continue;
             }
@@ -112,6 +118,7 @@ impl Restoration<'_> {
             != self.pool.members.get(name).map(identity)
     }
 
+    /// Returns the workers that the run can change.
     fn workers(&self) -> impl Iterator<Item = &ServerName> {
         let workers = self.pool.with_role(Role::Worker).map(|(name, _)| name);
         workers.filter(|name| self.context.can_change(name))
@@ -123,9 +130,11 @@ impl Restoration<'_> {
         if is_new {
             needs = builder::prepare(builder, self.pool, name, &self.pool.members[name]);
         }
-        let members = self.pool.with_role(Role::ControlPlane);
-        let members: Vec<String> = members
-            .map(|(name, it)| format!("{name}=https://{}:2380", it.address))
+
+        let members: Vec<String> = self
+            .pool
+            .with_role(Role::ControlPlane)
+            .map(|(name, member)| format!("{name}=https://{}:2380", member.address))
             .collect();
         self.load(
             builder,
@@ -135,6 +144,7 @@ impl Restoration<'_> {
         )
     }
 
+    /// Adds the step that uploads the backup to a server and verifies it there.
     fn load(
         &self,
         builder: &mut StepBuilder,
@@ -153,6 +163,8 @@ impl Restoration<'_> {
         step
     }
 
+    /// Adds the steps that start a control plane from the loaded backup, once the old ones are
+    /// `stopped`.
     fn start(
         &self,
         builder: &mut StepBuilder,
@@ -161,15 +173,18 @@ impl Restoration<'_> {
         stopped: &[StepId],
     ) -> StepId {
         let needs = endpoint::load_balancer(builder, self.pool, name, stopped);
-        if needs != stopped && !is_new {
+        let has_load_balancer = needs != stopped;
+        if has_load_balancer && !is_new {
+            // A reused control plane had its load balancer before this run.
             builder.policy(needs[0]).undo = UndoRule::Never;
         }
+
         let mut variables = env::init(self.pool, name, &self.pool.members[name], self.repos);
         variables.remove("POOLDECK_KUBEADM");
         let addresses: Vec<_> = self
             .pool
             .with_role(Role::ControlPlane)
-            .map(|(_, it)| it.address)
+            .map(|(_, member)| member.address)
             .collect();
         variables.extend(env::etcd_members(&addresses));
         if self.pool.scheduling.schedule_on_control_planes {
@@ -178,8 +193,11 @@ impl Restoration<'_> {
         builder.add(Action::RestoreControlPlane, name, &needs, variables)
     }
 
+    /// Returns the variables that bring the restored objects in line with the pool's current
+    /// members and version.
     fn reconcile_env(&self, incoming: &[ServerName]) -> Env {
-        let (pool, fleet) = (self.pool, self.context.fleet);
+        let pool = self.pool;
+        let fleet = self.context.fleet;
         let cordons = pool.members.keys().filter_map(|name| {
             Some(format!(
                 "{name}={}",
@@ -187,6 +205,7 @@ impl Restoration<'_> {
             ))
         });
         let is_upgraded = self.archive.pool.version != pool.version;
+
         env([
             ("NODES", space_separated(pool.members.keys())),
             ("NODES_LOST", space_separated(self.awaiting_cleanup())),
@@ -204,13 +223,16 @@ impl Restoration<'_> {
 
     /// Returns the former members whose kubelets may register again.
     fn awaiting_cleanup(&self) -> impl Iterator<Item = &ServerName> {
-        let cleanups = self.context.fleet.pending_cleanups.iter();
-        cleanups
-            .filter(|(_, it)| it.pool == self.pool.name)
+        self.context
+            .fleet
+            .pending_cleanups
+            .iter()
+            .filter(|(_, cleanup)| cleanup.pool == self.pool.name)
             .map(|(name, _)| name)
     }
 
-    /// Workers that have no Node yet are verified by their own steps, which may skip them.
+    /// Returns the variables of the pool's verification. Workers that have no Node yet are verified
+    /// by their own steps, which may skip them.
     fn verify_env(&self) -> Env {
         let workers = self.pool.with_role(Role::Worker).map(|(name, _)| name);
         let exempt =
@@ -228,22 +250,31 @@ impl Restoration<'_> {
         let pool = self.pool;
         let uses_hosts = pool.endpoint == Endpoint::Hosts;
         let mut connected = vec![reconciled];
-        for (name, _) in pool.with_role(Role::ControlPlane).filter(|_| uses_hosts) {
-            let variables = endpoint::node_env(pool, name);
-            connected.push(builder.add(Action::ConfigureEndpoint, name, &[reconciled], variables));
+        if uses_hosts {
+            for (name, _) in pool.with_role(Role::ControlPlane) {
+                let variables = endpoint::node_env(pool, name);
+                connected.push(builder.add(
+                    Action::ConfigureEndpoint,
+                    name,
+                    &[reconciled],
+                    variables,
+                ));
+            }
         }
+
         for name in self.workers() {
-            let configure =
-                uses_hosts.then(|| (Action::ConfigureEndpoint, endpoint::node_env(pool, name)));
+            let mut steps = Vec::new();
+            if uses_hosts {
+                steps.push((Action::ConfigureEndpoint, endpoint::node_env(pool, name)));
+            }
             let variables = env([
                 ("CLUSTER_CA", self.archive.cluster_ca.clone()),
                 ("CNI", pool.cni.to_string()),
             ]);
-            let steps = configure
-                .into_iter()
-                .chain([(Action::ReconnectNode, variables)]);
+            steps.push((Action::ReconnectNode, variables));
             connected.extend(builder.chain(name, &[reconciled], steps));
         }
+
         if uses_hosts || pool.endpoint != self.archive.pool.endpoint {
             connected = endpoint::publish(builder, pool, &connected);
         }
@@ -261,28 +292,32 @@ impl Restoration<'_> {
         incoming: &[ServerName],
         needs: &[StepId],
     ) -> Vec<StepId> {
-        let (pool, context) = (self.pool, self.context);
+        let Self { pool, context, .. } = *self;
         let control_planes = builder::control_planes(pool);
         // The test needs a CoreDNS replica on another node.
         let is_testable =
             !context.observed.awaits_cni(pool) && control_planes.len() + self.workers().count() > 1;
+
         let mut tested: Vec<StepId> = Vec::new();
         let mut workers = Vec::new();
         for name in self.workers().chain(&control_planes) {
             let member = &pool.members[name];
             let mut variables = env::await_ready(context, pool, name, member);
-            let kubelet = context.facts(name).and_then(|it| it.kubelet.clone());
-            if let Some(version) = kubelet.filter(|_| !incoming.contains(name)) {
+            let kubelet = context.facts(name).and_then(|facts| facts.kubelet.clone());
+            if let Some(version) = kubelet
+                && !incoming.contains(name)
+            {
                 // An upgrade may have reached only some of the nodes.
                 variables.extend(env([("VERSION", version)]));
             }
             if member.role == Role::ControlPlane {
                 let addresses: Vec<_> = control_planes
                     .iter()
-                    .map(|it| pool.members[it].address)
+                    .map(|name| pool.members[name].address)
                     .collect();
                 variables.extend(env::etcd_members(&addresses));
             }
+
             // Depending on all other workers would make the plan quadratic.
             let mut needs = needs.to_vec();
             needs.retain(|id| {
@@ -291,6 +326,7 @@ impl Restoration<'_> {
             });
             let mut last = builder.add(Action::AwaitReady, name, &needs, variables);
             builder.policy(last).undo = UndoRule::Never;
+
             if is_testable {
                 // CoreDNS may need a worker that has lost its startup taint.
                 let peers = if member.role == Role::Worker {
@@ -305,6 +341,7 @@ impl Restoration<'_> {
                     env::smoke_test(self.context, pool, name),
                 );
             }
+
             if member.role == Role::Worker {
                 workers.push(last);
             } else if incoming.contains(name) {
@@ -312,11 +349,12 @@ impl Restoration<'_> {
             }
             tested.push(last);
         }
-        let on_worker = |step: &&mut Step| {
-            !pool.is_control_plane(&step.target) && pool.members.contains_key(&step.target)
-        };
-        for step in builder.steps.iter_mut().filter(on_worker) {
-            step.policy.on_failure = OnFailure::SkipServer;
+
+        // This covers the workers' earlier steps too.
+        for step in &mut builder.steps {
+            if !pool.is_control_plane(&step.target) && pool.members.contains_key(&step.target) {
+                step.policy.on_failure = OnFailure::SkipServer;
+            }
         }
         tested
     }
@@ -330,22 +368,22 @@ fn stop(
     first: &ServerName,
     loaded: &[StepId],
 ) -> Vec<StepId> {
+    // Check the control planes that the run cannot stop before it stops the others.
     let lost = old
         .with(Shutdown::PoweredOff)
         .chain(old.with(Shutdown::Unverified));
-    let addresses = space_separated(lost.map(|name| old.control_planes[name].0.address));
-    let confirm =
-        (!addresses.is_empty()).then(|| (Action::ConfirmStopped, env([("ADDRESSES", addresses)])));
-    let ready = builder.chain(first, loaded, confirm);
-    let stopped = old.running().map(|name| {
+    let addresses = space_separated(lost.map(|name| old.control_planes[name].member.address));
+    let mut ready = loaded.to_vec();
+    if !addresses.is_empty() {
+        let variables = env([("ADDRESSES", addresses)]);
+        ready = vec![builder.add(Action::ConfirmStopped, first, loaded, variables)];
+    }
+
+    let mut stopped = Vec::new();
+    for name in old.running() {
         let leaving = if outgoing.contains(name) { "1" } else { "" };
-        builder.add(
-            Action::StopControlPlane,
-            name,
-            &ready,
-            env([("LEAVING", leaving.to_owned())]),
-        )
-    });
-    let stopped: Vec<StepId> = stopped.collect();
+        let variables = env([("LEAVING", leaving.to_owned())]);
+        stopped.push(builder.add(Action::StopControlPlane, name, &ready, variables));
+    }
     [ready, stopped].concat()
 }
