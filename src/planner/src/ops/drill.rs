@@ -72,6 +72,15 @@ pub struct Drill {
     pub power_off: Option<SignedDuration>,
 }
 
+/// The two servers that take part in a drill.
+#[derive(Clone, Copy)]
+struct DrillServers<'a> {
+    /// The server that is rebooted or loses power.
+    target: &'a ServerName,
+    /// The worker that runs the load generator.
+    generator: &'a ServerName,
+}
+
 const fn default_rate() -> u32 {
     DEFAULT_RATE
 }
@@ -86,24 +95,27 @@ impl Operation for Drill {
         context.cluster(pool)?;
         self.validate()?;
         let url = self.url.as_deref().map(checked_url).transpose()?;
-        let (target, generator) = self.select(context, pool)?;
+
+        let servers = self.select(context, pool)?;
+        let DrillServers { target, generator } = servers;
         let targets = vec![target.clone()];
         let pods = PodImpact::temporary(context, pool, std::slice::from_ref(&targets));
-        let steps = self.steps(pool, (target, generator), url, |builder, start| {
+
+        let steps = self.steps(pool, servers, url, |builder, start| {
             if let Some(duration) = self.power_off {
                 let boot = require_bmc(context, target)?;
                 return Ok(vec![cut_power(
-                    builder,
-                    pool,
-                    (target, boot),
-                    start,
-                    duration,
+                    builder, pool, target, boot, start, duration,
                 )]);
             }
-            let (batches, losses) = (std::slice::from_ref(&targets), pods.accepted_losses());
+
+            let batches = std::slice::from_ref(&targets);
+            let losses = pods.accepted_losses();
             let reboot = |name: &_| reboot_of(pool, name).steps_for(pool, name);
             let done = builder::roll(builder, context, pool, batches, &[start], &losses, reboot);
-            for gate in builder.steps.iter_mut().filter(|it| it.is_gate()) {
+
+            // A closed gate ends the drill and deletes its pods, instead of pausing under load.
+            for gate in builder.steps.iter_mut().filter(|step| step.is_gate()) {
                 gate.policy.on_failure = OnFailure::RollBack;
                 gate.policy.pauses_on_timeout = false;
             }
@@ -124,6 +136,7 @@ impl Operation for Drill {
             Some(duration) => describe_power_cut(&mut draft, pool, target, duration),
             None => describe_reboot(&mut draft, pool, target, pods),
         }
+
         if pool.is_control_plane(target) {
             reboot::require_ready_control_planes(context, pool, target)?;
         }
@@ -135,16 +148,18 @@ impl Operation for Drill {
     }
 
     fn command(&self) -> CommandLine {
-        let seconds = |it: SignedDuration| format!("{}s", it.as_secs());
-        let duration = Some(self.max_duration).filter(|it| *it != Self::DEFAULT_DURATION);
+        let seconds = |duration: SignedDuration| format!("{}s", duration.as_secs());
+        let duration =
+            Some(self.max_duration).filter(|duration| *duration != Self::DEFAULT_DURATION);
+
         CommandLine::new("pool drill", &self.pool)
             .option("server", &self.server)
             .option("max-duration", duration.map(seconds))
             .option("url", self.url.as_deref().map(quoted))
-            .option("rate", Some(self.rate).filter(|it| *it != DEFAULT_RATE))
+            .option("rate", Some(self.rate).filter(|rate| *rate != DEFAULT_RATE))
             .option(
                 "concurrency",
-                Some(self.concurrency).filter(|it| *it != DEFAULT_CONCURRENCY),
+                Some(self.concurrency).filter(|count| *count != DEFAULT_CONCURRENCY),
             )
             .option("power-off", self.power_off.map(seconds))
     }
@@ -183,6 +198,7 @@ impl Drill {
                 hint,
             ))
         };
+
         if !(MIN_DURATION..=MAX_DURATION).contains(&self.max_duration) {
             return reject(format!("duration {:#}", self.max_duration), "use 1m to 1h");
         }
@@ -193,23 +209,24 @@ impl Drill {
             let hint = "use 1 to 100, and no more than --rate";
             return reject(format!("concurrency {}", self.concurrency), hint);
         }
-        match self.power_off {
-            Some(it)
-                if !(MIN_POWER_OFF..=MAX_POWER_OFF).contains(&it) || self.max_duration <= it =>
-            {
-                let hint = "use 10s to 30m, and less than --max-duration";
-                reject(format!("power-off time {it:#}"), hint)
-            }
-            _ => Ok(()),
+        if let Some(duration) = self.power_off
+            && (!(MIN_POWER_OFF..=MAX_POWER_OFF).contains(&duration)
+                || self.max_duration <= duration)
+        {
+            let hint = "use 10s to 30m, and less than --max-duration";
+            return reject(format!("power-off time {duration:#}"), hint);
         }
+        Ok(())
     }
 
+    /// Describes the service and the load for the preview.
     fn notes(&self, pool: &Pool, target: &ServerName, generator: &ServerName) -> Vec<String> {
         let image = env::drill_image(&pool.repos);
         let load = format!(
             "load: ApacheBench on {generator}, {} requests a second, {} at a time, for at most {:#}",
             self.rate, self.concurrency, self.max_duration
         );
+
         match &self.url {
             None => vec![
                 format!("sample service: one replica each on {target} and {generator}"),
@@ -233,30 +250,42 @@ impl Drill {
         &'a self,
         context: &PlanContext<'_>,
         pool: &'a Pool,
-    ) -> Result<(&'a ServerName, &'a ServerName), PlanError> {
-        let pair = |target| Ok((target, self.generator_for(context, pool, target)?));
+    ) -> Result<DrillServers<'a>, PlanError> {
         if let Some(target) = &self.server {
-            return pair(target);
+            let generator = self.generator_for(context, pool, target)?;
+            return Ok(DrillServers { target, generator });
         }
-        let attempts = || pool.with_role(Role::Worker).map(|(name, _)| pair(name));
-        let risks = |(target, _): &(&ServerName, _)| {
-            let impact = PodImpact::temporary(context, pool, &[vec![(*target).clone()]]);
+
+        let mut suitable = Vec::new();
+        let mut first_error = None;
+        for (target, _) in pool.with_role(Role::Worker) {
+            match self.generator_for(context, pool, target) {
+                Ok(generator) => suitable.push(DrillServers { target, generator }),
+                Err(error) => first_error = first_error.or(Some(error)),
+            }
+        }
+
+        let safest = suitable.into_iter().min_by_key(|servers| {
+            let impact = PodImpact::temporary(context, pool, &[vec![servers.target.clone()]]);
             let stops_pods = impact.unschedulable().is_some();
             (
                 impact.losing().count(),
                 stops_pods,
                 impact.protected().count(),
             )
-        };
-        let safest = attempts().flatten().min_by_key(risks);
-        let selected = safest.map(Ok).or_else(|| attempts().next());
-        selected.unwrap_or_else(|| {
-            let message = format!("pool \"{}\" has no workers", pool.name);
-            Err(PlanError::precondition(
-                message,
-                hint!("add some with {}", suggest!("pool resize")),
-            ))
-        })
+        });
+        if let Some(servers) = safest {
+            return Ok(servers);
+        }
+        if let Some(error) = first_error {
+            return Err(error);
+        }
+
+        let message = format!("pool \"{}\" has no workers", pool.name);
+        Err(PlanError::precondition(
+            message,
+            hint!("add some with {}", suggest!("pool resize")),
+        ))
     }
 
     /// Returns the worker that carries the service and the load while `target` is down. Fails if there
@@ -269,6 +298,8 @@ impl Drill {
     ) -> Result<&'a ServerName, PlanError> {
         let reject =
             |reason: &str, hint: Hint| PlanError::cannot("run a drill on", target, reason, hint);
+
+        // Whatever forbids a reboot of the target also forbids a drill.
         reboot_of(pool, target).select(context, pool)?;
         if pool.is_control_plane(target)
             && pool.with_role(Role::ControlPlane).count() < REDUNDANT_CONTROL_PLANES
@@ -281,9 +312,13 @@ impl Drill {
                 ),
             ));
         }
+
         let nodes = &context.cluster(pool)?.nodes;
-        let fits =
-            |name: &ServerName, pods| nodes.get(name.as_str()).is_some_and(|it| accepts(it, pods));
+        let fits = |name: &ServerName, pods| {
+            nodes
+                .get(name.as_str())
+                .is_some_and(|node| accepts(node, pods))
+        };
         if self.power_off.is_some() {
             require_bmc(context, target)?;
         }
@@ -293,20 +328,22 @@ impl Drill {
                 "select another server with --server".into(),
             ));
         }
+
+        // With a URL there is no sample service, so only the load generator needs room.
         let pods = if self.url.is_some() {
             1
         } else {
             PODS_DURING_REBOOT
         };
-        let mut workers = pool.with_role(Role::Worker).map(|(name, _)| name);
-        workers
-        .find(|name| *name != target && context.can_change(name) && fits(name, pods))
-        .ok_or_else(|| {
-            reject(
-                "no other worker can run the drill's pods",
-                "a drill needs another Ready, uncordoned and untainted worker with room for up to three small pods".into(),
-            )
-        })
+        pool.with_role(Role::Worker)
+            .map(|(name, _)| name)
+            .find(|name| *name != target && context.can_change(name) && fits(name, pods))
+            .ok_or_else(|| {
+                reject(
+                    "no other worker can run the drill's pods",
+                    "a drill needs another Ready, uncordoned and untainted worker with room for up to three small pods".into(),
+                )
+            })
     }
 
     /// Builds the drill's steps. `interrupt` adds the reboot or power cut after a given step, and returns
@@ -314,7 +351,7 @@ impl Drill {
     fn steps(
         &self,
         pool: &Pool,
-        (target, generator): (&ServerName, &ServerName),
+        DrillServers { target, generator }: DrillServers<'_>,
         url: Option<String>,
         interrupt: impl FnOnce(&mut StepBuilder, StepId) -> Result<Vec<StepId>, PlanError>,
     ) -> Result<Vec<Step>, PlanError> {
@@ -328,11 +365,13 @@ impl Drill {
             ("CONCURRENCY", self.concurrency.to_string()),
         ]);
         variables.extend(url.map(|url| ("POOLDECK_URL".to_owned(), url)));
+
         let start = builder.add(Action::StartDrill, generator, &[], variables);
         let back = interrupt(&mut builder, start)?;
         let rate = env::env([("RATE", self.rate.to_string())]);
         let measure = builder.add(Action::MeasureDrill, generator, &back, rate);
         let remove = builder.add(Action::RemoveDrill, generator, &[measure], Env::new());
+
         builder.policy(start).on_failure = OnFailure::RollBack;
         builder.policy(measure).on_failure = OnFailure::RollBack;
         // A rollback would only attempt the same deletion again.
@@ -352,7 +391,8 @@ fn reboot_of(pool: &Pool, server: &ServerName) -> Reboot {
 fn cut_power(
     builder: &mut StepBuilder,
     pool: &Pool,
-    (target, boot): (&ServerName, &BootId),
+    target: &ServerName,
+    boot: &BootId,
     start: StepId,
     duration: SignedDuration,
 ) -> StepId {
@@ -362,6 +402,7 @@ fn cut_power(
         let addresses: Vec<_> = members.map(|(_, member)| member.address).collect();
         variables.extend(env::etcd_members(&addresses));
     }
+
     let step = builder.add(Action::CutPower, target, &[start], variables);
     let seconds = u32::try_from(duration.as_secs()).unwrap_or_default();
     builder.policy(step).power_off_s = Some(seconds);
@@ -379,12 +420,14 @@ fn require_bmc<'a>(context: &PlanContext<'a>, name: &ServerName) -> Result<&'a B
             "set `pooldeck_bmc` in the inventory".into(),
         ));
     }
+
     let status = BmcStatus::of(context.fleet, context.observed, name).ok_or_else(|| {
         let hint = hint!("run {}", suggest!("server power", "{name} status"));
         reject("its BMC has not been read yet", hint)
     })?;
     status.permit(name, PowerAction::Off)?;
-    let boot = context.facts(name).and_then(|it| it.boot.as_ref());
+
+    let boot = context.facts(name).and_then(|facts| facts.boot.as_ref());
     boot.ok_or_else(|| {
         let hint = hint!("run {}", suggest!("server check", "{name}"));
         reject("its boot ID is unknown", hint)
@@ -401,29 +444,36 @@ fn checked_url(url: &str) -> Result<String, PlanError> {
         .filter(|(scheme, _)| matches!(*scheme, "http" | "https"))
         .ok_or_else(|| reject("does not start with http:// or https://", example))?;
     let (host, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
-    let is_safe = |it: char| it.is_ascii_alphanumeric() || URL_PUNCTUATION.contains(it);
+
     if host.contains('@') {
-        Err(reject(
+        return Err(reject(
             "contains credentials",
             "use a URL that needs no login",
-        ))
-    } else if host.is_empty() || host.starts_with(':') {
-        Err(reject("has no host", example))
-    } else if url.len() > MAX_URL_BYTES {
-        Err(reject("is too long", "use at most 1024 characters"))
-    } else if url.chars().all(is_safe) {
-        let path = path.strip_prefix('/').unwrap_or(path);
-        Ok(format!("{scheme}://{host}/{path}"))
-    } else {
-        let hint = format!("percent-encode everything but letters, digits and {URL_PUNCTUATION}");
-        Err(reject("contains an unsupported character", &hint))
+        ));
     }
+    if host.is_empty() || host.starts_with(':') {
+        return Err(reject("has no host", example));
+    }
+    if url.len() > MAX_URL_BYTES {
+        return Err(reject("is too long", "use at most 1024 characters"));
+    }
+
+    let is_safe =
+        |character: char| character.is_ascii_alphanumeric() || URL_PUNCTUATION.contains(character);
+    if !url.chars().all(is_safe) {
+        let hint = format!("percent-encode everything but letters, digits and {URL_PUNCTUATION}");
+        return Err(reject("contains an unsupported character", &hint));
+    }
+
+    let path = path.strip_prefix('/').unwrap_or(path);
+    Ok(format!("{scheme}://{host}/{path}"))
 }
 
 fn describe_reboot(draft: &mut Draft, pool: &Pool, target: &ServerName, pods: PodImpact) {
     draft.policy.must_be_enabled = [target.clone()].into();
     draft.note_rollback("failing or cancelling deletes the drill's pods and uncordons the node");
     draft.note_rollback("a reboot in progress is finished");
+
     let summary = &mut draft.summary;
     summary.title = format!("drill {}: reboot {target} under load", pool.name);
     summary.pods = pods;
@@ -444,11 +494,13 @@ fn describe_power_cut(
 ) {
     draft.note_rollback("failing or cancelling powers the server on and deletes the drill's pods");
     draft.require_name(&pool.name, format!("{target} loses power without a drain"));
+
     let summary = &mut draft.summary;
     summary.title = format!(
         "drill {}: power off {target} for {duration:#} under load",
         pool.name
     );
+
     let message =
         format!("all pods on {target} stop without a drain; PodDisruptionBudgets are not honoured");
     summary.warn(WarningKind::Disruption, target, message);

@@ -29,6 +29,46 @@ const MAX_DEADLINE: SignedDuration = SignedDuration::from_hours(24);
 /// The preview names certificates that expire within this time.
 const EXPIRY_NOTICE: SignedDuration = SignedDuration::from_hours(60 * 24);
 
+// The shares of a deadline, in percent. With those of `STAGES`, they add up to 100.
+const BACKUP_PERCENT: u32 = 20;
+const CORDON_PERCENT: u32 = 10;
+
+/// The longest grace period of a power-off step, in seconds.
+const MAX_POWER_OFF_GRACE_S: u32 = 60;
+
+/// One action, applied to all servers of one role in parallel.
+struct Stage {
+    action: Action,
+    role: Role,
+    /// The stage's share of a deadline.
+    percent: u32,
+}
+
+/// The stages in order. The control planes stop their pods after the workers, so that the number of
+/// dependencies grows only linearly with the pool.
+const STAGES: [Stage; 4] = [
+    Stage {
+        action: Action::StopPods,
+        role: Role::Worker,
+        percent: 25,
+    },
+    Stage {
+        action: Action::StopPods,
+        role: Role::ControlPlane,
+        percent: 10,
+    },
+    Stage {
+        action: Action::PowerOff,
+        role: Role::Worker,
+        percent: 15,
+    },
+    Stage {
+        action: Action::PowerOff,
+        role: Role::ControlPlane,
+        percent: 20,
+    },
+];
+
 /// Shuts a pool down.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, clap::Args)]
 pub struct Shutdown {
@@ -88,6 +128,7 @@ impl Operation for Shutdown {
             context.server(name).is_ok_and(|server| server.enabled)
                 && error.is_none_or(|error| !error.kind.is_offline())
         });
+
         let mut draft = Draft::for_pool(self.clone().into(), pool.clone(), Vec::new());
         draft.baseline(context, pool);
         if targets.is_empty() {
@@ -104,18 +145,22 @@ impl Operation for Shutdown {
             draft.summary.title = format!("{} is already shut down", pool.name);
             return Ok(draft);
         }
+
         draft.control_planes.retain(|name| targets.contains(&name));
         let mut builder = StepBuilder::new(OnFailure::RollBack);
         let prepared = self.prepare(&mut builder, &mut draft, context, pool);
         self.stop_servers(&mut builder, pool, &targets, prepared);
         draft.steps = builder.steps;
+
         draft.policy.power = Some(PowerGoal::Off(OffReason::Shutdown));
         draft.policy.works_without_api = true;
+        // Once one server has powered off, a cancellation no longer stops the others.
         draft.policy.decisive = targets.iter().map(|name| (*name).clone()).collect();
         draft
             .policy
             .must_be_enabled
             .clone_from(&draft.policy.decisive);
+
         let running = omitted
             .into_iter()
             .filter(|name| !is_known_off(context, name));
@@ -123,6 +168,7 @@ impl Operation for Shutdown {
         draft.policy.omitted = running
             .map(|name| (name.clone(), reason.to_owned()))
             .collect();
+
         self.describe(&mut draft, context, pool, &targets);
         Ok(draft)
     }
@@ -149,10 +195,13 @@ impl Operation for Shutdown {
 impl Shutdown {
     /// Returns the pool, unless an open run keeps it from being shut down.
     fn find_pool<'a>(&self, context: &PlanContext<'a>) -> Result<&'a Pool, PlanError> {
-        let (fleet, pool) = (context.fleet, power::find_pool(context, &self.pool)?);
+        let fleet = context.fleet;
+        let pool = power::find_pool(context, &self.pool)?;
         if let Some((run, PowerGoal::Off(_))) = fleet.power_runs.get(&pool.name) {
             return Err(power::conflict(pool, run, "shutting down"));
         }
+
+        // With a deadline, active runs are paused instead of blocking the shutdown.
         let mut runs = pool.members.keys().filter_map(|name| fleet.busy.get(name));
         match runs.find(|run| !fleet.idle_runs.contains_key(*run)) {
             Some(run) if self.options.deadline.is_none() => {
@@ -170,8 +219,8 @@ impl Shutdown {
         context: &PlanContext<'_>,
         pool: &Pool,
     ) -> Option<StepId> {
-        let source = super::backup::source(context, pool).ok();
-        let Some(source) = source.filter(|_| context.cluster(pool).is_ok()) else {
+        let (Ok(source), Ok(_)) = (super::backup::source(context, pool), context.cluster(pool))
+        else {
             let message =
                 "the Kubernetes API is unreachable, so the pool is neither backed up nor cordoned";
             draft.summary.warn(
@@ -181,6 +230,7 @@ impl Shutdown {
             );
             return None;
         };
+
         let mut backed_up = None;
         if pool.external_etcd {
             draft
@@ -189,18 +239,19 @@ impl Shutdown {
                 .push("etcd is external: back it up, and stop it after this run".to_owned());
         } else if !self.options.no_backup {
             let step = backup::step(builder, pool, source, &[]);
-            self.options.apply_deadline(builder, step, 20);
+            self.options.apply_deadline(builder, step, BACKUP_PERCENT);
             backed_up = Some(step);
             draft
                 .summary
                 .effects
                 .push(format!("backs up etcd; {}", backup::describe(pool, source)));
         }
+
         let cordon = builder.add(Action::CordonPool, source, backed_up.as_slice(), Env::new());
         builder.policy(cordon).scope = StepScope::Pool;
         // etcd may reject writes, which is no reason to keep the servers running.
         builder.policy(cordon).on_failure = OnFailure::Proceed;
-        self.options.apply_deadline(builder, cordon, 10);
+        self.options.apply_deadline(builder, cordon, CORDON_PERCENT);
         Some(cordon)
     }
 
@@ -212,42 +263,45 @@ impl Shutdown {
         targets: &[&ServerName],
         prepared: Option<StepId>,
     ) {
-        // The control planes stop their pods after the workers, so that the number of dependencies grows
-        // only linearly with the pool.
-        let stages = [
-            (Action::StopPods, Role::Worker, 25),
-            (Action::StopPods, Role::ControlPlane, 10),
-            (Action::PowerOff, Role::Worker, 15),
-            (Action::PowerOff, Role::ControlPlane, 20),
-        ];
-        let (mut previous, mut unused_percent) = (Vec::from_iter(prepared), 0);
-        for (action, role, percent) in stages {
+        let mut previous = Vec::from_iter(prepared);
+        let mut unused_percent = 0;
+        for Stage {
+            action,
+            role,
+            percent,
+        } in STAGES
+        {
             let servers = targets
                 .iter()
                 .filter(|name| pool.members[**name].role == role);
-            let add = |name: &&ServerName| {
+            let mut stage = Vec::new();
+            for name in servers {
                 let id = builder.add(action, name, &previous, Env::new());
                 builder.policy(id).on_failure = OnFailure::Proceed;
                 self.options
                     .apply_deadline(builder, id, percent + unused_percent);
+
                 let step = &mut builder.steps[id.0 as usize];
                 // The rest of the time is for flushing the disks, or for the operating system.
                 let grace = match action {
                     Action::StopPods => step.timeout_s * 2 / 3,
-                    _ => (step.timeout_s / 4).min(60),
+                    _ => (step.timeout_s / 4).min(MAX_POWER_OFF_GRACE_S),
                 };
                 step.env = env::env([("GRACE", grace.to_string())]);
-                id
-            };
-            let stage: Vec<_> = servers.map(add).collect();
+                stage.push(id);
+            }
+
+            // A stage without servers leaves its share of the deadline to the next one.
             if stage.is_empty() {
                 unused_percent = percent;
             } else {
-                (previous, unused_percent) = (stage, 0);
+                previous = stage;
+                unused_percent = 0;
             }
         }
     }
 
+    /// Writes the preview, including what could keep the pool from starting again.
     fn describe(
         &self,
         draft: &mut Draft,
@@ -266,6 +320,7 @@ impl Shutdown {
             None => "a failed backup ends the run before anything stops".to_owned(),
         });
         draft.note_rollback("cancelling restarts the pods until the first server powers off, and then has no effect");
+
         let summary = &mut draft.summary;
         summary.title = format!(
             "shut down {name}: {}",
@@ -276,18 +331,23 @@ impl Shutdown {
             "all workloads and the Kubernetes API are down until `pooldeck pool start {name}`"
         );
         summary.warn(WarningKind::Disruption, name, message);
-        summary.effects.push("stops the pods without evicting them, then powers off the workers and the control planes".to_owned());
+        summary
+            .effects
+            .push("stops the pods without evicting them, then powers off the workers and the control planes".to_owned());
         summary.notes.push(
             "preStop hooks do not run, and a pod with `restartPolicy: Never` does not start again"
                 .to_owned(),
         );
+
         for server in draft.policy.omitted.keys() {
             let message = format!("{server} is disabled or unreachable, so it may keep running");
             summary.warn(WarningKind::Disruption, server, message);
         }
-        summary.cautions.extend(power::without_bmc(context, targets.iter().copied()).map(|names| {
-            format!("someone must switch these servers on again, because they have no verified BMC: {names}")
-        }));
+        if let Some(names) = power::without_bmc(context, targets.iter().copied()) {
+            summary.cautions.push(format!(
+                "someone must switch these servers on again, because they have no verified BMC: {names}"
+            ));
+        }
         summary
             .cautions
             .extend(expiring_certificates(context, pool));
@@ -296,7 +356,9 @@ impl Shutdown {
 
 /// Returns whether a run has powered the server off, or its verified BMC last reported that it is off.
 fn is_known_off(context: &PlanContext<'_>, name: &ServerName) -> bool {
-    let (fleet, observed) = (context.fleet, context.observed);
+    let PlanContext {
+        fleet, observed, ..
+    } = *context;
     let reading = BmcStatus::of(fleet, observed, name)
         .and_then(|bmc| bmc.permit(name, PowerAction::Off).ok());
     fleet.powered_off.contains_key(name)
@@ -306,34 +368,47 @@ fn is_known_off(context: &PlanContext<'_>, name: &ServerName) -> bool {
 /// Describes the certificates that could expire while the pool is off, which would keep it from starting.
 fn expiring_certificates(context: &PlanContext<'_>, pool: &Pool) -> Vec<String> {
     let mut cautions = Vec::new();
-    let mut check =
-        |what: &str, remedy: &str, expiry: &dyn Fn(&ServerName) -> Option<jiff::Timestamp>| {
-            let expiries = pool
-                .members
-                .keys()
-                .filter_map(|name| Some((expiry(name)?, name)));
-            let soon: Vec<_> = expiries
-                .filter(|(at, _)| at.duration_since(context.now) < EXPIRY_NOTICE)
-                .collect();
-            cautions.extend(soon.iter().min().map(|(first, _)| {
-                let names = format::list(soon.iter().map(|(_, name)| name), LISTED_SERVERS);
-                format!(
-                    "the {what} of {names} expire from {}; {remedy}",
-                    first.strftime("%-d %b %Y")
-                )
-            }));
-        };
     let renew = format!("run `pooldeck pool renew-certs {}` first", pool.name);
-    check("control-plane certificates", &renew, &|name| {
-        context.observed.renewal_deadline(pool, name)
-    });
-    check(
+    cautions.extend(expiry_caution(
+        context,
+        pool,
+        "control-plane certificates",
+        &renew,
+        |name| context.observed.renewal_deadline(pool, name),
+    ));
+
+    cautions.extend(expiry_caution(
+        context,
+        pool,
         "kubelet certificates",
         "a node that is off until then needs `pooldeck server repair` after the start",
-        &|name| match context.facts(name)?.kubelet_certificate.as_ref()? {
+        |name| match context.facts(name)?.kubelet_certificate.as_ref()? {
             KubeletCertificate::Expires(at) => Some(*at),
             _ => None,
         },
-    );
+    ));
     cautions
+}
+
+/// Names the members whose certificates of one kind, `what`, expire within [`EXPIRY_NOTICE`].
+fn expiry_caution(
+    context: &PlanContext<'_>,
+    pool: &Pool,
+    what: &str,
+    remedy: &str,
+    expiry: impl Fn(&ServerName) -> Option<jiff::Timestamp>,
+) -> Option<String> {
+    let soon: Vec<_> = pool
+        .members
+        .keys()
+        .filter_map(|name| Some((expiry(name)?, name)))
+        .filter(|(at, _)| at.duration_since(context.now) < EXPIRY_NOTICE)
+        .collect();
+    let (first, _) = soon.iter().min()?;
+
+    let names = format::list(soon.iter().map(|(_, name)| name), LISTED_SERVERS);
+    Some(format!(
+        "the {what} of {names} expire from {}; {remedy}",
+        first.strftime("%-d %b %Y")
+    ))
 }

@@ -55,6 +55,7 @@ impl Operation for ShutdownSpares {
             no_backup: true,
         };
         options.validate()?;
+
         let mut builder = StepBuilder::new(OnFailure::Proceed);
         for name in BTreeSet::from_iter(&self.servers) {
             let refuse = |reason: &dyn std::fmt::Display, hint| {
@@ -62,6 +63,7 @@ impl Operation for ShutdownSpares {
             };
             match state(context, name)? {
                 ServerState::Spare => (),
+                // It is already off, but must be recorded as shut down so that no run wakes it.
                 ServerState::Standby if !self.standby => (),
                 ServerState::Standby | ServerState::ShutDown => continue,
                 state @ ServerState::Member(_) => {
@@ -72,6 +74,7 @@ impl Operation for ShutdownSpares {
                 }
                 state => return Err(refuse(&state, context.hint(name, "choose a spare").into())),
             }
+
             if context.site.is_on(context.fleet, name) {
                 return Err(refuse(
                     &"the captain runs on it",
@@ -86,20 +89,26 @@ impl Operation for ShutdownSpares {
                     "standby needs a working `pooldeck_bmc` in the inventory".into(),
                 ));
             }
+
             let step = builder.add(Action::PowerOff, name, &[], Env::new());
-            // A spare in standby cannot be probed. Its step only confirms that it is off.
-            builder.policy(step).accepted_workloads =
-                (!context.fleet.is_in_standby(name)).then(BTreeSet::new);
+            // Any foreign workload fails the step. A spare in standby cannot be probed for one, so
+            // its step only confirms that it is off.
+            if !context.fleet.is_in_standby(name) {
+                builder.policy(step).accepted_workloads = Some(BTreeSet::new());
+            }
             options.apply_deadline(&mut builder, step, 100);
         }
+
         let names = format::list(builder.steps.iter().map(|step| &step.target), 3);
-        let (reason, title) = match (self.standby, names.is_empty()) {
-            (_, true) => (
+        let (reason, title) = if names.is_empty() {
+            (
                 OffReason::Shutdown,
                 "the servers are already off".to_owned(),
-            ),
-            (true, false) => (OffReason::Standby, format!("put {names} into standby")),
-            (false, false) => (OffReason::Shutdown, format!("shut down {names}")),
+            )
+        } else if self.standby {
+            (OffReason::Standby, format!("put {names} into standby"))
+        } else {
+            (OffReason::Shutdown, format!("shut down {names}"))
         };
         let mut draft = draft(
             self.clone().into(),
@@ -107,10 +116,12 @@ impl Operation for ShutdownSpares {
             PowerGoal::Off(reason),
             title,
         );
-        let manual = power::without_bmc(context, &draft.policy.must_be_enabled);
-        draft.summary.cautions.extend(manual.map(|names| {
-            format!("someone must switch these servers on again, because they have no verified BMC: {names}")
-        }));
+
+        if let Some(names) = power::without_bmc(context, &draft.policy.must_be_enabled) {
+            draft.summary.cautions.push(format!(
+                "someone must switch these servers on again, because they have no verified BMC: {names}"
+            ));
+        }
         Ok(draft)
     }
 
@@ -132,47 +143,29 @@ impl Operation for ShutdownSpares {
 impl Operation for StartSpares {
     fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
         self.options.validate()?;
+
         let mut off = Vec::new();
         for name in BTreeSet::from_iter(&self.servers) {
-            match state(context, name)? {
-                _ if Self::is_startable(context, name) => off.push(name),
-                state @ ServerState::Member(_) => {
-                    return Err(PlanError::cannot(
-                        "start",
-                        name,
-                        state,
-                        hint!("start its pool with {}", suggest!("pool start")),
-                    ));
-                }
-                state => {
-                    let hint = hint!(
-                        "to power it on anyway, run {}",
-                        suggest!("server power", "{name} on")
-                    );
-                    let reason = match (&state, last_use(context, name)) {
-                        (ServerState::Unknown(_), Some(last)) => {
-                            format!("at its last probe, it was {last}")
-                        }
-                        _ => state.to_string(),
-                    };
-                    return Err(PlanError::cannot("start", name, reason, hint));
-                }
+            let state = state(context, name)?;
+            if !Self::is_startable(context, name) {
+                return Err(cannot_start(context, name, &state));
             }
+            off.push(name);
         }
+
         let mut builder = StepBuilder::new(OnFailure::SkipServer);
         self.options
             .power_on(&mut builder, context, &off, &[], |_| Env::new());
         let title = format!("start {}", format::list(&off, 3));
-        off.retain(|name| context.observed.current_facts(name).is_none());
         let mut draft = draft(self.clone().into(), builder.steps, PowerGoal::On, title);
-        draft
-            .summary
-            .cautions
-            .extend(power::without_bmc(context, off).map(|names| {
-                format!(
-                    "switch these servers on by hand, because they have no verified BMC: {names}"
-                )
-            }));
+
+        // A server that answers needs nobody to switch it on.
+        off.retain(|name| context.observed.current_facts(name).is_none());
+        if let Some(names) = power::without_bmc(context, off) {
+            draft.summary.cautions.push(format!(
+                "switch these servers on by hand, because they have no verified BMC: {names}"
+            ));
+        }
         Ok(draft)
     }
 
@@ -186,6 +179,26 @@ impl Operation for StartSpares {
     fn pool(&self) -> Option<&PoolName> {
         None
     }
+}
+
+/// Explains why `server start` does not apply to a server in this state.
+fn cannot_start(context: &PlanContext<'_>, name: &ServerName, state: &ServerState) -> PlanError {
+    if matches!(state, ServerState::Member(_)) {
+        let hint = hint!("start its pool with {}", suggest!("pool start"));
+        return PlanError::cannot("start", name, state, hint);
+    }
+
+    let hint = hint!(
+        "to power it on anyway, run {}",
+        suggest!("server power", "{name} on")
+    );
+    let reason = match (state, last_use(context, name)) {
+        (ServerState::Unknown(_), Some(last)) => {
+            format!("at its last probe, it was {last}")
+        }
+        _ => state.to_string(),
+    };
+    PlanError::cannot("start", name, reason, hint)
 }
 
 /// Returns `InUse` or `Foreign` if the last successful probe found an unmanaged service or cluster
@@ -207,6 +220,7 @@ impl StartSpares {
         let status = context.observed.servers.get(name);
         let error = status.and_then(|status| status.error.as_ref());
         let may_be_off = error.is_none_or(|error| error.kind.is_offline());
+
         match state(context, name) {
             Ok(ServerState::Spare | ServerState::Standby | ServerState::ShutDown) => true,
             Ok(ServerState::Unknown(_)) => {
@@ -220,6 +234,7 @@ impl StartSpares {
     }
 }
 
+/// Returns the server's state. Fails if it is not in the inventory.
 fn state(context: &PlanContext<'_>, name: &ServerName) -> Result<ServerState, PlanError> {
     context.server(name)?;
     Ok(server_state(
@@ -230,6 +245,7 @@ fn state(context: &PlanContext<'_>, name: &ServerName) -> Result<ServerState, Pl
     ))
 }
 
+/// Returns the draft of a run that switches power and belongs to no pool.
 fn draft(request: Request, steps: Vec<Step>, goal: PowerGoal, title: String) -> Draft {
     Draft {
         request,

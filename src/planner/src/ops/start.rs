@@ -72,7 +72,9 @@ impl StartOptions {
         };
         let mut servers = servers.to_vec();
         servers.sort_by_key(|name| is_manual(name));
-        let add = |name: &ServerName| {
+
+        let mut steps = Vec::new();
+        for name in servers {
             let id = builder.add(Action::PowerOn, name, needs, variables(name));
             let step = &mut builder.steps[id.0 as usize];
             step.timeout_s = match self.boot_timeout {
@@ -80,9 +82,9 @@ impl StartOptions {
                 None if is_manual(name) => MANUAL_TIMEOUT_S,
                 None => step.timeout_s,
             };
-            id
-        };
-        servers.into_iter().map(add).collect()
+            steps.push(id);
+        }
+        steps
     }
 
     pub(super) fn add_option(self, command: CommandLine) -> CommandLine {
@@ -97,7 +99,8 @@ impl StartOptions {
 impl Operation for Start {
     fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
         self.options.validate()?;
-        let (fleet, pool) = (context.fleet, power::find_pool(context, &self.pool)?);
+        let fleet = context.fleet;
+        let pool = power::find_pool(context, &self.pool)?;
         match fleet.power_runs.get(&pool.name) {
             Some((run, PowerGoal::On)) => return Err(power::conflict(pool, run, "starting")),
             Some((run, PowerGoal::Off(_))) => {
@@ -105,6 +108,7 @@ impl Operation for Start {
             }
             None => (),
         }
+
         let (targets, omitted): (Vec<_>, Vec<_>) = pool
             .members
             .keys()
@@ -123,6 +127,7 @@ impl Operation for Start {
                 format!("see `pooldeck pool show {}`", pool.name),
             ));
         };
+
         // A server that another run is adding or removing may not be a node.
         let variables = |name: &ServerName| {
             if is_moving(context, pool, name) {
@@ -139,7 +144,8 @@ impl Operation for Start {
             self.options
                 .power_on(&mut builder, context, &workers, &started, variables),
         );
-        // Otherwise every Pending pod would go to the first worker.
+
+        // Uncordon only after all workers have started, or every Pending pod would go to the first.
         let uncordon = builder.add(Action::UncordonPool, first, &started, Env::new());
         let moving = targets
             .iter()
@@ -155,6 +161,8 @@ impl Operation for Start {
 
         let mut draft = Draft::for_pool(self.clone().into(), pool.clone(), builder.steps);
         draft.baseline(context, pool);
+
+        // The run needs a majority of all control planes, but cannot require more than it starts.
         let quorum = (draft.control_planes.len() / 2 + 1).min(control_planes.len());
         draft
             .control_planes
@@ -172,6 +180,7 @@ impl Operation for Start {
             .iter()
             .map(|name| ((*name).clone(), "it was not started".to_owned()))
             .collect();
+
         describe(&mut draft, context, pool, &targets, &omitted);
         Ok(draft)
     }
@@ -204,7 +213,7 @@ pub(crate) fn may_start(context: &PlanContext<'_>, name: &ServerName) -> bool {
 fn is_moving(context: &PlanContext<'_>, pool: &Pool, name: &ServerName) -> bool {
     let cluster = context.observed.pools.get(&pool.name);
     let lacks_node = cluster.is_none_or(|cluster| !cluster.nodes.contains_key(name.as_str()));
-    context.fleet.moved_by(name).is_some() || context.fleet.busy.contains_key(name) && lacks_node
+    context.fleet.moved_by(name).is_some() || (context.fleet.busy.contains_key(name) && lacks_node)
 }
 
 fn describe(
@@ -218,6 +227,7 @@ fn describe(
     draft.note_rollback(
         "the run continues without a server that does not start; cancelling powers nothing off",
     );
+
     let summary = &mut draft.summary;
     summary.title = format!(
         "start {}: {}",
@@ -230,15 +240,16 @@ fn describe(
         "powers on the control planes and then the workers, and verifies the nodes and workloads"
             .to_owned(),
     );
+
     let off = targets
         .iter()
         .copied()
         .filter(|name| context.observed.current_facts(name).is_none());
-    summary
-        .cautions
-        .extend(power::without_bmc(context, off).map(|names| {
-            format!("switch these servers on by hand, because they have no verified BMC: {names}")
-        }));
+    if let Some(names) = power::without_bmc(context, off) {
+        summary.cautions.push(format!(
+            "switch these servers on by hand, because they have no verified BMC: {names}"
+        ));
+    }
     if !omitted.is_empty() {
         let names = format::list(omitted, LISTED_SERVERS);
         summary.cautions.push(format!(
