@@ -19,6 +19,9 @@ use crate::plan::{
     pods::{self, PodImpact},
 };
 
+/// The smallest etcd cluster that keeps quorum without one member.
+const REDUNDANT_CONTROL_PLANES: usize = 3;
+
 /// Drains a member for maintenance.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Maintain {
@@ -75,8 +78,10 @@ impl Operation for Return {
 }
 
 fn maintain(context: &PlanContext<'_>, request: &Maintain) -> Result<Draft, PlanError> {
-    let (pool, name) = (context.pool(&request.pool)?, &request.server);
+    let pool = context.pool(&request.pool)?;
+    let name = &request.server;
     let capacity = check_drainable(context, pool, name)?;
+
     let drained = [name.clone()];
     let pods = PodImpact::temporary(context, pool, &[drained.to_vec()]);
     let mut draft = Draft::for_pool(
@@ -86,6 +91,7 @@ fn maintain(context: &PlanContext<'_>, request: &Maintain) -> Result<Draft, Plan
     );
     draft.baseline(context, pool);
     draft.note_rollback("cancelling uncordons the node; evicted pods do not move back");
+
     let summary = &mut draft.summary;
     summary.title = format!("start maintenance of {name} in {}", pool.name);
     summary.after = pool.capacity().saturating_sub(capacity);
@@ -96,14 +102,17 @@ fn maintain(context: &PlanContext<'_>, request: &Maintain) -> Result<Draft, Plan
     summary.effects = vec![format!(
         "{name} stays cordoned until you run `pooldeck server return {name}`"
     )];
+
     removal::warn_stalled_drains(summary, context, pool, &drained);
     removal::note_if_blocked(summary, IfBlocked::Revert);
     let reason = removal::confirmation_reason(pool, 1, capacity);
     removal::require_name_if_risky(&mut draft, pool, reason);
+
     if pool.is_control_plane(name) {
         let summary = &mut draft.summary;
         let (ready, total) = summary.quorum.before;
-        (summary.keeps_quorum, summary.quorum.lowest) = (true, (ready.saturating_sub(1), total));
+        summary.keeps_quorum = true;
+        summary.quorum.lowest = (ready.saturating_sub(1), total);
         let message = format!(
             "while {name} is off, etcd tolerates one failure less, and auto-heal does not replace it"
         );
@@ -117,10 +126,12 @@ fn maintain(context: &PlanContext<'_>, request: &Maintain) -> Result<Draft, Plan
 }
 
 fn end_maintenance(context: &PlanContext<'_>, request: &Return) -> Result<Draft, PlanError> {
-    let (pool, name) = (context.pool(&request.pool)?, &request.server);
+    let pool = context.pool(&request.pool)?;
+    let name = &request.server;
     let capacity = workload_capacity(pool, name, "return")?;
     let cluster = context.cluster(pool)?;
     let reject = |reason: String, hint: Hint| PlanError::cannot("return", name, reason, hint);
+
     let record = context.fleet.maintenance_windows.get(name);
     let Some(Maintenance {
         note,
@@ -132,6 +143,7 @@ fn end_maintenance(context: &PlanContext<'_>, request: &Return) -> Result<Draft,
             format!("if it was cordoned manually, run `kubectl uncordon {name}`").into(),
         ));
     };
+
     if !cluster
         .nodes
         .get(name.as_str())
@@ -145,12 +157,14 @@ fn end_maintenance(context: &PlanContext<'_>, request: &Return) -> Result<Draft,
             ),
         ));
     }
+
     let mut draft = Draft::for_pool(
         Request::Return(request.clone()),
         pool.clone(),
         builder::end_maintenance(context, pool, name, *run),
     );
     draft.baseline(context, pool);
+
     let summary = &mut draft.summary;
     summary.title = format!("end maintenance of {name} in {}", pool.name);
     summary.before = pool.capacity().saturating_sub(capacity);
@@ -170,11 +184,12 @@ fn check_drainable(
     let capacity = workload_capacity(pool, name, "drain")?;
     context.cluster(pool)?;
     let reject = |reason: &str, hint: Hint| PlanError::cannot("drain", name, reason, hint);
+
     let fleet = context.fleet;
     if fleet
         .maintenance_windows
         .get(name)
-        .is_some_and(|it| it.run.is_some())
+        .is_some_and(|maintenance| maintenance.run.is_some())
     {
         return Err(reject(
             "it is already in maintenance",
@@ -185,16 +200,24 @@ fn check_drainable(
             ),
         ));
     }
+
     if pool.is_control_plane(name) {
         require_quorum_without(context, pool, name)?;
+        // The remaining checks are about workloads, which this control plane does not run.
         if capacity == Capacity::default() {
             return Ok(capacity);
         }
     }
-    let others = pool.workload_nodes().map(|(other, _)| other);
-    let others: Vec<&ServerName> = others.filter(|other| *other != name).collect();
-    let in_maintenance = |other: &&&ServerName| fleet.maintenance_windows.contains_key(**other);
-    if let Some(other) = others.iter().find(in_maintenance) {
+
+    let others: Vec<&ServerName> = pool
+        .workload_nodes()
+        .map(|(other, _)| other)
+        .filter(|other| *other != name)
+        .collect();
+    if let Some(other) = others
+        .iter()
+        .find(|other| fleet.maintenance_windows.contains_key(**other))
+    {
         return Err(reject(
             &format!("{other} is in maintenance, and a pool allows one at a time"),
             hint!("run {} first", suggest!("server return", "{other}")),
@@ -209,6 +232,7 @@ fn check_drainable(
             ),
         ));
     }
+
     let nodes = context
         .observed
         .pools
@@ -217,15 +241,16 @@ fn check_drainable(
     let node = |name: &ServerName| nodes.and_then(|nodes| nodes.get(name.as_str()));
     // Pods on a tainted node may tolerate another tainted node.
     let tainted = node(name).is_some_and(|node| node.tainted);
-    let is_schedulable = |other: &&&ServerName| {
+    let has_destination = others.iter().any(|other| {
         node(other).is_some_and(|node| node.is_schedulable() && (tainted || !node.tainted))
-    };
-    if !others.iter().any(|other| is_schedulable(&other)) {
+    });
+    if !has_destination {
         return Err(reject(
             "no other worker is schedulable",
             format!("check `pooldeck pool show {}`, or add a worker", pool.name).into(),
         ));
     }
+
     if context.observed.is_lost(&pool.name, name) {
         return Err(reject(
             "it is unreachable and NotReady, so its pods cannot terminate",
@@ -250,6 +275,7 @@ fn workload_capacity(pool: &Pool, name: &ServerName, verb: &str) -> Result<Capac
             format!("see `pooldeck pool show {pool}`"),
         ));
     }
+
     let own = pool.workload_nodes().filter(|(node, _)| *node == name);
     Ok(own.map(|(_, capacity)| capacity).sum())
 }
@@ -262,7 +288,7 @@ fn require_quorum_without(
 ) -> Result<(), PlanError> {
     let reject = |reason: String, hint: Hint| Err(PlanError::cannot("drain", name, reason, hint));
     let pool_name = &pool.name;
-    if pool.with_role(Role::ControlPlane).count() < 3 {
+    if pool.with_role(Role::ControlPlane).count() < REDUNDANT_CONTROL_PLANES {
         return reject(
             format!("pool \"{pool_name}\" has no API server without this control plane"),
             hint!(
@@ -271,18 +297,26 @@ fn require_quorum_without(
             ),
         );
     }
+
     let etcd = context
         .health(pool)
         .etcd()
         .and_then(|etcd| etcd.ok_or("it is external"));
-    match etcd.map(|etcd| (etcd, health::voters_without(context, pool, etcd, name))) {
-        Ok((_, voters)) if voters.has_quorum() => Ok(()),
-        Ok((etcd, voters)) => Err(health::quorum_error(pool, etcd, name, voters).into()),
-        Err(cause) => reject(
-            format!("the state of etcd is unknown: {cause}"),
-            format!("see `pooldeck pool show {pool_name}`").into(),
-        ),
+    let etcd = match etcd {
+        Ok(etcd) => etcd,
+        Err(cause) => {
+            return reject(
+                format!("the state of etcd is unknown: {cause}"),
+                format!("see `pooldeck pool show {pool_name}`").into(),
+            );
+        }
+    };
+
+    let voters = health::voters_without(context, pool, etcd, name);
+    if !voters.has_quorum() {
+        return Err(health::quorum_error(pool, etcd, name, voters).into());
     }
+    Ok(())
 }
 
 /// Returns the steps that drain a member and put it into maintenance.

@@ -52,9 +52,10 @@ pub struct Reboot {
 
 impl Operation for Reboot {
     fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
-        // Otherwise a forgotten run would keep the pool from being patched.
+        // Patching in a window may pass idle runs, so that a forgotten one cannot prevent it.
         let pool = context.pool_for(&self.pool, self.in_window.then_some(UrgentWork::Repair))?;
         let until = self.window_end(context, pool)?;
+
         let (mut targets, skipped) = self.select(context, pool)?;
         if targets.is_empty() {
             let mut draft = Draft::for_pool(self.clone().into(), pool.clone(), Vec::new());
@@ -63,29 +64,22 @@ impl Operation for Reboot {
             draft.summary.unknown.extend(self.unchecked(context, pool));
             return Ok(draft);
         }
-        if self.if_needed {
-            // Otherwise a short window would never reach the last servers.
-            let due = |name: &ServerName| context.fleet.updates_due.get(name).copied();
-            targets.sort_by_key(|name| due(name).unwrap_or(Timestamp::MAX));
-        }
-        gates::idle_first(context, pool, &mut targets);
-        let has_failed =
-            |name: &ServerName| self.update_os && context.fleet.failed_updates.contains(name);
-        targets.sort_by_key(has_failed);
+
+        self.sort_by_priority(context, pool, &mut targets);
         let (control_planes, workers): (Vec<_>, Vec<_>) = targets
             .iter()
             .cloned()
-            .partition(|name| is_control_plane(pool, name));
+            .partition(|name| pool.is_control_plane(name));
         let batches: Vec<Vec<ServerName>> = control_planes
             .chunks(1)
             .chain(workers.chunks(self.max_unavailable.get()))
             .map(<[_]>::to_vec)
             .collect();
+
         let pods = PodImpact::temporary(context, pool, &batches);
         let mut builder = builder::StepBuilder::new(OnFailure::Pause);
-        let (losses, work) = (pods.accepted_losses(), |name: &_| {
-            self.steps_for(pool, name)
-        });
+        let losses = pods.accepted_losses();
+        let work = |name: &_| self.steps_for(pool, name);
         let done = builder::roll(&mut builder, context, pool, &batches, &[], &losses, work);
         if until.is_some() && !pool.patching.gates.is_empty() {
             // Nobody is watching, so the run must not succeed before the pool's own gates are open again.
@@ -97,17 +91,19 @@ impl Operation for Reboot {
         draft.policy.must_be_enabled = targets.iter().cloned().collect();
         draft.policy.failed_before = targets
             .iter()
-            .filter(|name| has_failed(name))
+            .filter(|name| self.retries_update(context, name))
             .cloned()
             .collect();
         draft.policy.if_blocked = IfBlocked::Wait;
         draft.baseline(context, pool);
+
         skip::describe(&mut draft, &skipped);
         match until {
             Some(until) => confine_to_window(&mut draft, until),
             None => draft.note_rollback("the run pauses at the first failure"),
         }
         draft.note_rollback("cancelling finishes reboots in progress and uncordons the nodes");
+
         let summary = &mut draft.summary;
         summary.title = format!(
             "reboot {}: {}",
@@ -130,6 +126,7 @@ impl Operation for Reboot {
                 .extend(package_source_caution(context, &targets));
         }
         removal::note_if_blocked(summary, draft.policy.if_blocked);
+
         if let Some(first) = control_planes.first() {
             require_ready_control_planes(context, pool, first)?;
         }
@@ -176,6 +173,45 @@ impl Reboot {
         }
     }
 
+    /// Orders the servers for the run. The sorts are stable, so each takes precedence over the
+    /// previous one.
+    fn sort_by_priority(&self, context: &PlanContext<'_>, pool: &Pool, targets: &mut [ServerName]) {
+        if self.if_needed {
+            // The longest overdue go first, or a short window would never reach the last servers.
+            let due = |name: &ServerName| context.fleet.updates_due.get(name).copied();
+            targets.sort_by_key(|name| due(name).unwrap_or(Timestamp::MAX));
+        }
+        gates::idle_first(context, pool, targets);
+
+        // A server whose update has failed before goes last, so that it does not hold up the
+        // others.
+        targets.sort_by_key(|name| self.retries_update(context, name));
+    }
+
+    /// Returns whether the run repeats an OS update that has failed on this server.
+    fn retries_update(&self, context: &PlanContext<'_>, name: &ServerName) -> bool {
+        self.update_os && context.fleet.failed_updates.contains(name)
+    }
+
+    /// Returns whether `--server` and `--if-needed` include the member.
+    fn is_selected(&self, context: &PlanContext<'_>, name: &ServerName) -> bool {
+        if !self.servers.is_empty() && !self.servers.contains(name) {
+            return false;
+        }
+        if !self.if_needed {
+            return true;
+        }
+
+        if self.update_os {
+            context.needs_patching(name) == Some(true)
+        } else {
+            context
+                .observed
+                .facts(name)
+                .is_some_and(|facts| facts.reboot_required)
+        }
+    }
+
     /// Returns when the open window closes, if the request is limited to it.
     fn window_end(
         &self,
@@ -185,6 +221,7 @@ impl Reboot {
         if !self.in_window {
             return Ok(None);
         }
+
         let name = &pool.name;
         let Some(window) = &pool.patching.window else {
             return Err(PlanError::precondition(
@@ -195,6 +232,7 @@ impl Reboot {
                 ),
             ));
         };
+
         let next = window.next(context.now)?;
         if context.now < next.start {
             return Err(PlanError::precondition(
@@ -224,31 +262,26 @@ impl Reboot {
             return Err(PlanError::cannot("reboot", name, reason, show_pool));
         }
         context.cluster(pool)?;
-        let is_selected = |name: &ServerName| {
-            let is_needed = || match context.observed.facts(name) {
-                _ if self.update_os => context.needs_patching(name) == Some(true),
-                facts => facts.is_some_and(|facts| facts.reboot_required),
-            };
-            (self.servers.is_empty() || self.servers.contains(name))
-                && (!self.if_needed || is_needed())
-        };
+
         let mut targets: Vec<_> = pool
             .members
             .keys()
-            .filter(|name| is_selected(name))
+            .filter(|name| self.is_selected(context, name))
             .cloned()
             .collect();
+
+        // A server that the operator named is never skipped: its obstacle is an error.
         if !self.servers.is_empty() {
-            let mut obstacles = targets
-                .iter()
-                .filter_map(|name| Some((name, skip::reboot_obstacle(context, pool, name)?)));
-            return match obstacles.next() {
-                Some((name, obstacle)) => Err(obstacle.reject("reboot", name)),
-                None => Ok((targets, Skipped::new())),
-            };
+            for name in &targets {
+                if let Some(obstacle) = skip::reboot_obstacle(context, pool, name) {
+                    return Err(obstacle.reject("reboot", name));
+                }
+            }
+            return Ok((targets, Skipped::new()));
         }
+
         let mut skipped = skip::members(context, pool, skip::reboot_obstacle);
-        skipped.retain(|name, _| is_selected(name));
+        skipped.retain(|name, _| self.is_selected(context, name));
         targets.retain(|name| !skipped.contains_key(name));
         match skipped.first_key_value() {
             Some((name, obstacle)) if targets.is_empty() => Err(obstacle.reject("reboot", name)),
@@ -258,32 +291,41 @@ impl Reboot {
 
     /// Names the members that `--if-needed` skips because their updates are unknown.
     fn unchecked(&self, context: &PlanContext<'_>, pool: &Pool) -> Option<String> {
+        if !self.if_needed || !self.update_os {
+            return None;
+        }
+
         let unknown = pool.members.keys().filter(|name| {
             (self.servers.is_empty() || self.servers.contains(name))
                 && context.needs_patching(name).is_none()
         });
         let names = format::list(unknown, LISTED_SERVERS);
-        (self.if_needed && self.update_os && !names.is_empty()).then(|| {
-            format!(
-                "the OS updates of {names} are unknown, so those servers are skipped; see `pooldeck server show NAME`"
-            )
-        })
+        if names.is_empty() {
+            return None;
+        }
+        Some(format!(
+            "the OS updates of {names} are unknown, so those servers are skipped; see `pooldeck server show NAME`"
+        ))
     }
 
     /// Returns the steps between a server's drain and its uncordon.
     pub(super) fn steps_for(&self, pool: &Pool, name: &ServerName) -> Vec<(Action, Env)> {
         let mut env = env::node_name(name);
-        if is_control_plane(pool, name) {
+        if pool.is_control_plane(name) {
             let members = pool.with_role(Role::ControlPlane);
             let addresses: Vec<_> = members.map(|(_, member)| member.address).collect();
             env.extend(env::etcd_members(&addresses));
         }
-        let update = self
-            .update_os
-            .then(|| (Action::UpdateOs, env::proxy(&pool.repos)));
-        update.into_iter().chain([(Action::Reboot, env)]).collect()
+
+        let mut steps = Vec::new();
+        if self.update_os {
+            steps.push((Action::UpdateOs, env::proxy(&pool.repos)));
+        }
+        steps.push((Action::Reboot, env));
+        steps
     }
 
+    /// Describes the order and the batch sizes for the preview.
     fn notes(&self, control_planes: &[ServerName], workers: &[ServerName]) -> Vec<String> {
         let mut notes = Vec::new();
         for (role, names, limit) in [
@@ -318,7 +360,8 @@ fn package_source_caution(context: &PlanContext<'_>, targets: &[ServerName]) -> 
 /// Limits the run to the window that ends at `until`. The run is unattended, so a failure uncordons
 /// the node instead of pausing.
 fn confine_to_window(draft: &mut Draft, until: Timestamp) {
-    (draft.policy.until, draft.policy.if_blocked) = (Some(until), IfBlocked::Revert);
+    draft.policy.until = Some(until);
+    draft.policy.if_blocked = IfBlocked::Revert;
     for step in &mut draft.steps {
         step.policy.pauses_on_timeout = false;
         step.policy.on_failure = match step.action {
@@ -329,6 +372,7 @@ fn confine_to_window(draft: &mut Draft, until: Timestamp) {
             _ => OnFailure::Abort,
         };
     }
+
     if draft.steps.iter().any(crate::plan::Step::updates_os) {
         draft.note_rollback(
             "a server whose update fails is uncordoned and skipped, and a second one ends the run",
@@ -348,11 +392,6 @@ pub(super) fn parse_batch_size(text: &str) -> Result<NonZeroUsize, &'static str>
         .map_err(|_| "expected a whole number of at least 1")
 }
 
-fn is_control_plane(pool: &Pool, name: &ServerName) -> bool {
-    pool.with_role(Role::ControlPlane)
-        .any(|(member, _)| member == name)
-}
-
 /// Fails if another control plane is down already. `reboot.sh` waits for all of them.
 pub(super) fn require_ready_control_planes(
     context: &PlanContext<'_>,
@@ -363,20 +402,15 @@ pub(super) fn require_ready_control_planes(
     if ready == total {
         return Ok(());
     }
+
     let reason = format!("only {ready} of {total} control planes are Ready");
     let health = context.health(pool);
     let mut control_planes = pool.with_role(Role::ControlPlane);
-    Err(
-        match control_planes.find_map(|(name, _)| health.node_fault(name)) {
-            Some(fault) => {
-                PlanError::cannot("reboot", first, format!("{reason}; {fault}"), fault.hint())
-            }
-            None => PlanError::cannot(
-                "reboot",
-                first,
-                reason,
-                "repair the other control planes first",
-            ),
-        },
-    )
+    if let Some(fault) = control_planes.find_map(|(name, _)| health.node_fault(name)) {
+        let reason = format!("{reason}; {fault}");
+        return Err(PlanError::cannot("reboot", first, reason, fault.hint()));
+    }
+
+    let hint = "repair the other control planes first";
+    Err(PlanError::cannot("reboot", first, reason, hint))
 }

@@ -90,7 +90,10 @@ impl Operation for Reconfigure {
             true
         })?;
         rollout.require_control_planes("reconfigure")?;
-        let (old, wanted) = (&pool.repos, &context.server(&rollout.coordinator)?.repos);
+
+        // Take only the overrides and containerd's settings. `pool set-sources` applies the rest.
+        let old = &pool.repos;
+        let wanted = &context.server(&rollout.coordinator)?.repos;
         let new = Repos {
             cluster_configuration: wanted.cluster_configuration.clone(),
             kube_proxy_configuration: wanted.kube_proxy_configuration.clone(),
@@ -103,22 +106,25 @@ impl Operation for Reconfigure {
             repos: new.clone(),
             ..pool.clone()
         };
+
         let hint = hint!(
             "run {} first",
             suggest!("addon enable", "{} {}", pool.name, security::POLICY_ADDON)
         );
         security::require_network_policy(&target, hint)?;
+
         // Restarting containerd keeps pods running, but a restarted kubelet may reject them.
-        let pods = (security::kubelet_overrides(&pool) != security::kubelet_overrides(&target)
-            || pool.security.is_unverified && target.security.hardened)
-            .then(|| PodImpact::temporary(context, &pool, &rollout.batches()));
+        let needs_drains = security::kubelet_overrides(&pool)
+            != security::kubelet_overrides(&target)
+            || (pool.security.is_unverified && target.security.hardened);
+        let pods = needs_drains.then(|| PodImpact::temporary(context, &pool, &rollout.batches()));
 
         let mut builder = StepBuilder::new(OnFailure::Pause);
         let needs = reconfigure_control_planes(&mut builder, &rollout, &target, &repos);
         let needs = reconfigure_kube_proxy(&mut builder, &rollout, &needs, &new);
         let needs = reconfigure_nodes(&mut builder, &rollout, &needs, &target, pods.as_ref());
         let verified = rollout.verify(&mut builder, &needs, &pool.version, true);
-        record(&mut builder, verified, new.clone());
+        record_repos(&mut builder, verified, new.clone());
         record_security(&mut builder, verified, target.security.clone());
 
         let mut draft = Draft::for_pool(self.clone().into(), pool.clone(), builder.steps);
@@ -129,6 +135,7 @@ impl Operation for Reconfigure {
         draft.note_rollback(
             "cancelling reverts nothing else; restore the inventory and repeat this command",
         );
+
         let summary = &mut draft.summary;
         let servers = format::count(rollout.batches().concat().len(), "server");
         summary.title = format!("reconfigure {}: {servers}", pool.name);
@@ -169,16 +176,19 @@ fn with_containerd_settings(repos: &Repos, source: &Repos) -> Repos {
     }
 }
 
-fn record(builder: &mut StepBuilder, step: StepId, repos: Repos) {
+/// Makes `step` store `repos` in the pool's record when it succeeds.
+fn record_repos(builder: &mut StepBuilder, step: StepId, repos: Repos) {
     let change = StateChange::SetRepos(Box::new(repos));
     builder.policy(step).on_success.push(change);
 }
 
+/// Makes `step` store `security` in the pool's record when it succeeds.
 fn record_security(builder: &mut StepBuilder, step: StepId, security: PoolSecurity) {
     let change = StateChange::SetSecurity(Box::new(security));
     builder.policy(step).on_success.push(change);
 }
 
+/// Adds the step that applies `edit` to the `ConfigMap` called `name`.
 fn update_config_map(
     builder: &mut StepBuilder,
     rollout: &Rollout<'_>,
@@ -190,63 +200,85 @@ fn update_config_map(
     builder.add(Action::UpdateConfigMap, &rollout.coordinator, needs, edit)
 }
 
+/// Adds the steps that back up the pool and give `kubeadm-config` the overrides of `target`.
+/// Returns the last one, or `None` if the overrides are known to be in place.
+fn update_cluster_configuration(
+    builder: &mut StepBuilder,
+    rollout: &Rollout<'_>,
+    target: &Pool,
+    repos: &ResolvedRepos,
+) -> Option<StepId> {
+    let pool = rollout.pool;
+    let before = &security::cluster_overrides(pool);
+    let after = &security::cluster_overrides(target);
+    if before == after && !pool.security.is_unverified {
+        return None;
+    }
+
+    // The manifests must be regenerated, and so must each certificate whose extra names change.
+    let certificates = CERTIFICATES
+        .into_iter()
+        .filter(|(_, names)| before.0.pointer(names) != after.0.pointer(names));
+    let pending = certificates
+        .map(|(name, _)| name)
+        .chain(["manifests"])
+        .collect::<Vec<_>>();
+    let checks = env::env([
+        ("VERSION", pool.version.clone()),
+        ("PENDING", pending.join(" ")),
+        ("MANAGED", managed_settings(&after.0).join(" ")),
+    ]);
+    let backup = rollout.check_and_back_up(builder, &checks);
+    let prepared = prepare_api_servers(builder, rollout, &backup, target);
+
+    let generated = if pool.adopted {
+        Value::Null
+    } else {
+        kubeadm::cluster_configuration(pool, &pool.members[&rollout.coordinator], repos)
+    };
+    let edit = security::edit(target, &generated, before, after);
+    let updated = update_config_map(builder, rollout, &prepared, "kubeadm-config", edit);
+
+    let recorded = Repos {
+        cluster_configuration: target.repos.cluster_configuration.clone(),
+        ..pool.repos.clone()
+    };
+    record_repos(builder, updated, recorded);
+    if pool.security != target.security {
+        // A control plane that joins from now on needs the new files, but nothing is in effect yet.
+        let pending = PoolSecurity {
+            is_unverified: true,
+            ..target.security.clone()
+        };
+        record_security(builder, updated, pending);
+    }
+    Some(updated)
+}
+
+/// Adds the steps that update the cluster's configuration and OIDC role bindings, and then each
+/// control plane in turn.
 fn reconfigure_control_planes(
     builder: &mut StepBuilder,
     rollout: &Rollout<'_>,
     target: &Pool,
     repos: &ResolvedRepos,
 ) -> Vec<StepId> {
-    let pool = rollout.pool;
-    let [before, after] = &[pool, target].map(security::cluster_overrides);
-    let mut needs = Vec::new();
-    if before != after || pool.security.is_unverified {
-        let certificates = CERTIFICATES
-            .into_iter()
-            .filter(|(_, names)| before.0.pointer(names) != after.0.pointer(names));
-        let pending = certificates
-            .map(|(name, _)| name)
-            .chain(["manifests"])
-            .collect::<Vec<_>>();
-        let checks = env::env([
-            ("VERSION", pool.version.clone()),
-            ("PENDING", pending.join(" ")),
-            ("MANAGED", managed_settings(&after.0).join(" ")),
-        ]);
-        let backup = rollout.check_and_back_up(builder, &checks);
-        let prepared = prepare_api_servers(builder, rollout, &backup, target);
-        let generated = if pool.adopted {
-            Value::Null
-        } else {
-            kubeadm::cluster_configuration(pool, &pool.members[&rollout.coordinator], repos)
-        };
-        let edit = security::edit(target, &generated, before, after);
-        let updated = update_config_map(builder, rollout, &prepared, "kubeadm-config", edit);
-        let recorded = Repos {
-            cluster_configuration: target.repos.cluster_configuration.clone(),
-            ..pool.repos.clone()
-        };
-        record(builder, updated, recorded);
-        if pool.security != target.security {
-            // A control plane that joins from now on needs the new files, but nothing is in effect yet.
-            let pending = PoolSecurity {
-                is_unverified: true,
-                ..target.security.clone()
-            };
-            record_security(builder, updated, pending);
-        }
-        needs = vec![updated];
-    }
-    let (old, new) = (&pool.security, &target.security);
+    let updated = update_cluster_configuration(builder, rollout, target, repos);
+    let mut needs = Vec::from_iter(updated);
+
+    let old = &rollout.pool.security;
+    let new = &target.security;
     if old.oidc.is_some() || new.oidc.is_some() || old.is_unverified {
-        let changes_only_groups = needs.is_empty();
         let variables = security::writable_env(old, new);
         let bound =
             security::bind_groups(builder, target, (&rollout.coordinator, &needs), variables);
-        if changes_only_groups {
+        // If only the groups change, this step alone puts the new settings into effect.
+        if updated.is_none() {
             record_security(builder, bound, new.clone());
         }
         needs = vec![bound];
     }
+
     for name in rollout.control_planes.iter().flatten() {
         let step = (Action::ReconfigureControlPlane, rollout.node_env(name));
         needs = builder.chain(name, &needs, [step]);
@@ -261,10 +293,12 @@ fn prepare_api_servers(
     needs: &[StepId],
     target: &Pool,
 ) -> Vec<StepId> {
-    let (old, mut variables) = (rollout.pool, security::files_env(target));
+    let old = rollout.pool;
+    let mut variables = security::files_env(target);
     if variables.is_empty() {
         return needs.to_vec();
     }
+
     // An outage of the provider must not block other changes.
     if security::provider_env(old) != security::provider_env(target) {
         variables.extend(security::provider_env(target));
@@ -272,8 +306,9 @@ fn prepare_api_servers(
     if target.security.hardened && !old.security.is_enforced() {
         variables.extend(env::env([("ENFORCES", "baseline".to_owned())]));
     }
-    let names = target.with_role(pooldeck_model::Role::ControlPlane);
-    names
+
+    target
+        .with_role(pooldeck_model::Role::ControlPlane)
         .map(|(name, _)| builder.add(Action::PrepareApiServer, name, needs, variables.clone()))
         .collect()
 }
@@ -290,13 +325,14 @@ fn managed_settings(configuration: &Value) -> Vec<String> {
             let values = items
                 .into_iter()
                 .flatten()
-                .filter_map(|it| it[key].as_str());
+                .filter_map(|item| item[key].as_str());
             settings.extend(values.map(|value| format!("{prefix}{value}")));
         }
     }
     settings
 }
 
+/// Adds the steps that apply kube-proxy's overrides, if they have changed.
 fn reconfigure_kube_proxy(
     builder: &mut StepBuilder,
     rollout: &Rollout<'_>,
@@ -304,22 +340,28 @@ fn reconfigure_kube_proxy(
     new: &Repos,
 ) -> Vec<StepId> {
     let pool = rollout.pool;
-    let [before, after] = [&pool.repos, new].map(|it| &it.kube_proxy_configuration);
+    let before = &pool.repos.kube_proxy_configuration;
+    let after = &new.kube_proxy_configuration;
     if before == after {
         return needs.to_vec();
     }
+
     let edit = config_patch::between(&Value::Null, before, after);
     let updated = update_config_map(builder, rollout, needs, "kube-proxy", edit);
+
+    // This replaces all recorded settings, so it must include the cluster overrides of the earlier
+    // steps.
     let recorded = Repos {
         cluster_configuration: new.cluster_configuration.clone(),
         kube_proxy_configuration: after.clone(),
         ..pool.repos.clone()
     };
-    record(builder, updated, recorded);
+    record_repos(builder, updated, recorded);
     vec![rollout.verify(builder, &[updated], &pool.version, false)]
 }
 
-/// Workers go first, so that a bad setting affects only the canary. Nodes are drained if `pods` is set.
+/// Adds the steps that reconfigure containerd and the kubelet. Workers go first, so that a bad
+/// setting affects only the canary. Nodes are drained if `pods` is set.
 fn reconfigure_nodes(
     builder: &mut StepBuilder,
     rollout: &Rollout<'_>,
@@ -327,7 +369,9 @@ fn reconfigure_nodes(
     target: &Pool,
     pods: Option<&PodImpact>,
 ) -> Vec<StepId> {
-    let (pool, new) = (rollout.pool, &target.repos);
+    let pool = rollout.pool;
+    let new = &target.repos;
+
     // pooldeck takes over the containerd configuration of an adopted node only on request.
     let updates_containerd =
         !pool.adopted || with_containerd_settings(&pool.repos, new) != pool.repos;
@@ -338,13 +382,15 @@ fn reconfigure_nodes(
             ("KUBELET_PATCH", kubeadm::kubelet_drop_in(member, target)),
             ("KUBELET_OVERRIDES", kubeadm::kubelet_overrides(target)),
         ]));
-        let containerd =
-            updates_containerd.then(|| (Action::UpdateSources, env::prepare(pool, member)));
-        let steps = containerd
-            .into_iter()
-            .chain([(Action::ReconfigureKubelet, kubelet)]);
-        steps.collect::<Vec<_>>()
+
+        let mut steps = Vec::new();
+        if updates_containerd {
+            steps.push((Action::UpdateSources, env::prepare(pool, member)));
+        }
+        steps.push((Action::ReconfigureKubelet, kubelet));
+        steps
     };
+
     let batches = [&rollout.workers[..], &rollout.control_planes[..]].concat();
     if let Some(pods) = pods {
         return builder::roll(
@@ -360,56 +406,59 @@ fn reconfigure_nodes(
     builder::roll_in_place(builder, rollout.context, pool, &batches, needs, work)
 }
 
+/// Returns the API server's `encryption-provider-config` argument in a `ClusterConfiguration`.
 fn encryption_file(configuration: &Value) -> Option<&Value> {
     let mut arguments = configuration["apiServer"]["extraArgs"].as_array()?.iter();
-    arguments.find(|it| it["name"] == "encryption-provider-config")
+    arguments.find(|argument| argument["name"] == "encryption-provider-config")
 }
 
-/// `wanted` is what the inventory has, and `target` has the part of it that takes effect.
+/// Lists the changed settings and their effects. `wanted` is what the inventory has, and `target`
+/// has the part of it that takes effect.
 fn effects(pool: &Pool, target: &Pool, wanted: &Repos) -> Vec<String> {
-    let (old, new) = (&pool.repos, &target.repos);
+    let old = &pool.repos;
+    let new = &target.repos;
     let mut lines = old.changes(new);
-    let [before, after] = &[pool, target].map(|pool| security::cluster_overrides(pool).0);
-    let effects = [
-        (
-            lines.is_empty() && pool.security == target.security,
+    let before = &security::cluster_overrides(pool).0;
+    let after = &security::cluster_overrides(target).0;
+
+    let mut effects = Vec::new();
+    if lines.is_empty() && pool.security == target.security {
+        effects.push(
             "no setting changes; only nodes that differ from the current settings are updated",
-        ),
-        (
-            target.security.has_default_flags && !pool.security.has_default_flags,
-            "applies the current secure defaults: profiling is off, and a pod's ServiceAccount token expires after an hour, so clients must read it again",
-        ),
-        (
-            before != after,
+        );
+    }
+    if target.security.has_default_flags && !pool.security.has_default_flags {
+        effects.push("applies the current secure defaults: profiling is off, and a pod's ServiceAccount token expires after an hour, so clients must read it again");
+    }
+
+    if before != after {
+        effects.push(
             "backs up the pool, then restarts the control-plane components whose settings change",
-        ),
-        (
-            encryption_file(before) != encryption_file(after),
-            "`encryption-provider-config` changes: Secrets become unreadable unless the new file has every key that is in use",
-        ),
-        (
-            before != after && pool.adopted,
-            "a removed override returns to kubeadm's default, not to its value before the adoption",
-        ),
-        (
-            old.kube_proxy_configuration != new.kube_proxy_configuration,
-            "restarts kube-proxy, one node at a time",
-        ),
-        (
-            security::kubelet_overrides(pool) != security::kubelet_overrides(target),
-            "drains each node and restarts its kubelet",
-        ),
-        (
-            with_containerd_settings(old, new) != *old,
-            "restarts containerd where its settings change; pods keep running",
-        ),
-    ];
-    let effects = effects.into_iter().filter(|(applies, _)| *applies);
-    lines.extend(effects.map(|(_, text)| text.to_owned()));
-    let deferred = DEFERRED
-        .into_iter()
-        .filter(|(field, _)| before[field] != after[field]);
-    lines.extend(deferred.map(|(field, when)| format!("`{field}` applies {when}")));
+        );
+        if encryption_file(before) != encryption_file(after) {
+            effects.push("`encryption-provider-config` changes: Secrets become unreadable unless the new file has every key that is in use");
+        }
+        if pool.adopted {
+            effects.push("a removed override returns to kubeadm's default, not to its value before the adoption");
+        }
+    }
+
+    if old.kube_proxy_configuration != new.kube_proxy_configuration {
+        effects.push("restarts kube-proxy, one node at a time");
+    }
+    if security::kubelet_overrides(pool) != security::kubelet_overrides(target) {
+        effects.push("drains each node and restarts its kubelet");
+    }
+    if with_containerd_settings(old, new) != *old {
+        effects.push("restarts containerd where its settings change; pods keep running");
+    }
+    lines.extend(effects.into_iter().map(str::to_owned));
+
+    for (field, when) in DEFERRED {
+        if before[field] != after[field] {
+            lines.push(format!("`{field}` applies {when}"));
+        }
+    }
     if !new.changes(wanted).is_empty() {
         lines.push(format!(
             "other settings differ too; apply them with `pooldeck pool set-sources {}`",

@@ -35,6 +35,7 @@ impl Operation for Restart {
     fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
         let pool = context.pool(&self.pool)?;
         let rollout = Rollout::new(context, pool, "restart", self.max_unavailable, |_| true)?;
+
         let mut builder = StepBuilder::new(OnFailure::Pause);
         roll_in_place(
             &mut builder,
@@ -51,6 +52,7 @@ impl Operation for Restart {
         for step in &mut builder.steps {
             step.policy.undo = UndoRule::Never;
         }
+
         let mut draft = Draft::for_pool(self.clone().into(), pool.clone(), builder.steps);
         rollout.describe(&mut draft, context, None);
         let servers = format::count(rollout.batches().concat().len(), "server");

@@ -32,6 +32,7 @@ pub struct RotateEncryptionKey {
 impl Operation for RotateEncryptionKey {
     fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
         const VERB: &str = "rotate the key of";
+
         let pool = context.pool(&self.pool)?;
         require_own_encryption(pool)?;
         let is_target = |name: &ServerName| pool.is_control_plane(name);
@@ -57,6 +58,7 @@ impl Operation for RotateEncryptionKey {
         draft.baseline(context, pool);
         draft.note_rollback("the run pauses at the first failure");
         draft.note_rollback("after a cancellation every Secret stays readable; repeat this command to remove the old key");
+
         let summary = &mut draft.summary;
         let servers = format::count(control_planes.len(), "control plane");
         summary.title = format!("rotate the encryption key of {}: {servers}", pool.name);
@@ -94,6 +96,7 @@ fn require_own_encryption(pool: &Pool) -> Result<(), PlanError> {
         );
         Err(PlanError::precondition(message, hint))
     };
+
     let mut flags = security::overridden(&pool.repos, "apiServer");
     if pool.adopted
         || flags.any(|flag| flag == "encryption-provider-config" || flag == security::RELOAD_FLAG)
@@ -101,6 +104,7 @@ fn require_own_encryption(pool: &Pool) -> Result<(), PlanError> {
         let hint = "follow \"Rotate a decryption key\" in the Kubernetes documentation";
         return refuse("pooldeck does not manage its encryption", hint.into());
     }
+
     if !pool.security.has_default_flags || pool.security.is_unverified {
         let hint = hint!(
             "run {} first",

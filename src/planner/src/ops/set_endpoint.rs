@@ -42,6 +42,7 @@ impl Operation for SetEndpoint {
                 "pass `--vip` or `--endpoint`",
             ));
         }
+
         for (name, subnet) in endpoint::control_plane_subnets(context, old) {
             if !context.can_change(name) || context.is_down(old, name)? {
                 return Err(PlanError::cannot(
@@ -51,10 +52,8 @@ impl Operation for SetEndpoint {
                     hint!("repair it, or run {}", suggest!("server replace", "{name}")),
                 ));
             }
-            if let Some(vip) = new
-                .endpoint
-                .vip()
-                .filter(|vip| !endpoint::can_hold(subnet, *vip))
+            if let Some(vip) = new.endpoint.vip()
+                && !endpoint::can_hold(subnet, vip)
             {
                 return Err(endpoint::outside_subnet(vip, name, subnet));
             }
@@ -70,18 +69,23 @@ impl Operation for SetEndpoint {
         if new.endpoint.vip().is_some() {
             draft.allow_node_networks(context);
         }
-        let (summary, name) = (&mut draft.summary, &old.name);
+
+        let summary = &mut draft.summary;
+        let name = &old.name;
         if old.api() == new.api() {
             summary.title = format!("apply the endpoint of {name}: {}", new.api());
             return Ok(draft);
         }
+
         summary.title = format!("move the endpoint of {name} to {}", new.api());
         summary.cautions.push(format!(
             "reissues the API server certificates and restarts the workers' kubelets; afterwards, run `pooldeck pool kubeconfig {name}` again"
         ));
+
         if let Some(vip) = old.endpoint.vip() {
             let message = format!("{vip} is released, so existing kubeconfigs stop working");
             summary.warn(WarningKind::Disruption, &vip, message);
+
             let skipped = endpoint::skipped_workers(context, old);
             if let Some(worker) = skipped.first() {
                 return Err(PlanError::cannot(
@@ -107,6 +111,8 @@ impl Operation for SetEndpoint {
     }
 }
 
+/// Returns the steps that bring up the new endpoint, switch the nodes to it and release the old
+/// one.
 fn steps(context: &PlanContext<'_>, old: &Pool, new: &Pool) -> Vec<Step> {
     let mut builder = StepBuilder::new(OnFailure::Pause);
     let mut needs = Vec::new();
@@ -119,15 +125,20 @@ fn steps(context: &PlanContext<'_>, old: &Pool, new: &Pool) -> Vec<Step> {
             builder.policy(first).on_failure = OnFailure::RollBack;
         }
     }
+
+    // The certificates keep the old name, so that both endpoints work during the switch.
     for (name, _) in new.with_role(Role::ControlPlane) {
         let mut variables = endpoint::node_env(new, name);
         variables.extend(env::env([("SANS", old.api().host)]));
         needs = builder.chain(name, &needs, [(Action::ApiCertificate, variables)]);
     }
+
+    // The record changes as soon as the first node has reached the new endpoint.
     let first_client = builder.steps.len();
     needs = endpoint::update_clients(&mut builder, context, new, &needs);
     let on_success = &mut builder.steps[first_client].policy.on_success;
     on_success.push(StateChange::SetEndpoint(new.endpoint.clone()));
+
     // Also releases the addresses that a cancelled run has left, once no worker can need them.
     if endpoint::skipped_workers(context, new).is_empty() {
         let first = builder.steps.len();

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use pooldeck_model::{Pool, PoolName, Role, ServerName, hint, suggest};
+use pooldeck_model::{ClusterStatus, Pool, PoolName, Role, ServerName, hint, suggest};
 use serde::{Deserialize, Serialize};
 
 use super::{Draft, Operation};
@@ -11,6 +11,9 @@ use crate::plan::{
     Action, OnFailure, PlanContext, PlanError, StateChange, WarningKind, builder::StepBuilder,
     command::CommandLine, format, pods, script::env,
 };
+
+/// How many skipped servers the preview names before it abbreviates.
+const LISTED_SERVERS: usize = 8;
 
 /// How many distinct changes the preview lists.
 const LISTED_CHANGES: usize = 12;
@@ -32,14 +35,18 @@ impl Operation for SetScheduling {
         let cluster = context.cluster(pool)?;
         let target = self.target(pool)?;
         let is_switched = target.scheduling != pool.scheduling;
+
         let mut builder = StepBuilder::new(OnFailure::Pause);
-        let (mut changes, mut skipped) = (Vec::new(), Vec::new());
+        let mut changes = Vec::new();
+        let mut skipped = Vec::new();
         for name in pool.members.keys() {
-            let is_known =
-                context.server(name).is_ok_and(|it| it.enabled) && context.facts(name).is_some();
+            let is_known = context.server(name).is_ok_and(|server| server.enabled)
+                && context.facts(name).is_some();
             let must_switch = is_switched && pool.is_control_plane(name);
-            let Some(node) = cluster.nodes.get(name.as_str()).filter(|_| is_known) else {
-                if must_switch {
+            let node = match cluster.nodes.get(name.as_str()) {
+                Some(node) if is_known => node,
+                // The setting is recorded for the whole pool, so no control plane can be skipped.
+                _ if must_switch => {
                     let reason = "it is disabled, has no Node or has never been probed";
                     return Err(PlanError::cannot(
                         "change",
@@ -48,62 +55,44 @@ impl Operation for SetScheduling {
                         format!("see `pooldeck server show {name}`"),
                     ));
                 }
-                skipped.push(name);
-                continue;
+                _ => {
+                    skipped.push(name);
+                    continue;
+                }
             };
+
             let mut variables = env::labels(context, &target, name);
-            let wanted =
-                ["POOLDECK_LABELS", "POOLDECK_TAINTS"].map(|key| variables[key].split_whitespace());
-            let wanted: BTreeSet<_> = wanted.into_iter().flatten().collect();
-            let current: BTreeSet<_> = node.managed.split_whitespace().collect();
-            let before = changes.len();
-            changes.extend(
-                current
-                    .difference(&wanted)
-                    .map(|it| (Change::Remove, (*it).to_owned(), name)),
-            );
-            changes.extend(
-                wanted
-                    .difference(&current)
-                    .map(|it| (Change::Add, (*it).to_owned(), name)),
-            );
+            let node_changes = mark_changes(name, &node.managed, &variables);
+            if node_changes.is_empty() && !must_switch {
+                continue;
+            }
+            changes.extend(node_changes);
+
             if must_switch {
                 let on = target.scheduling.schedule_on_control_planes;
                 variables.insert(env::SCHEDULABLE.to_owned(), u8::from(on).to_string());
             }
-            if must_switch || changes.len() > before {
-                let previous = Vec::from_iter(builder.steps.last().map(|it| it.id));
-                builder.add(Action::LabelNode, name, &previous, variables);
-            }
+            let previous = Vec::from_iter(builder.steps.last().map(|step| step.id));
+            builder.add(Action::LabelNode, name, &previous, variables);
         }
-        if let Some(last) = builder.steps.last_mut().filter(|_| is_switched) {
+
+        if is_switched && let Some(last) = builder.steps.last_mut() {
             let on = target.scheduling.schedule_on_control_planes;
             last.policy
                 .on_success
                 .push(StateChange::ScheduleOnControlPlanes(on));
         }
+
         let mut draft = Draft::for_pool(self.clone().into(), pool.clone(), builder.steps);
-        draft.policy.must_be_enabled = draft.steps.iter().map(|it| it.target.clone()).collect();
+        draft.policy.must_be_enabled = draft.steps.iter().map(|step| step.target.clone()).collect();
         draft.baseline(context, pool);
         describe(&mut draft, pool, &target, changes);
-        let stranded = pool.with_role(Role::ControlPlane).map(|(name, _)| name);
-        let stranded = stranded.filter(|name| {
-            is_switched
-                && !target.scheduling.schedule_on_control_planes
-                && pods::has_local_volumes(context, cluster, name) == Some(true)
-        });
-        let stranded = format::list(stranded.collect::<Vec<_>>(), 5);
-        if !stranded.is_empty() {
-            let message = format!(
-                "access to the local volumes on {stranded}; their pods stay Pending once they are recreated"
-            );
-            draft
-                .summary
-                .warn(WarningKind::ServiceLoss, &stranded, message);
-            draft.require_name(&pool.name, "pods lose their volumes".to_owned());
+        if is_switched && !target.scheduling.schedule_on_control_planes {
+            warn_stranded_volumes(&mut draft, context, pool, cluster);
         }
+
         if !skipped.is_empty() {
-            let names = format::list(skipped, 8);
+            let names = format::list(skipped, LISTED_SERVERS);
             draft.summary.cautions.push(format!(
                 "skips {names} (disabled, never probed or without a Node)"
             ));
@@ -129,7 +118,9 @@ impl SetScheduling {
     fn target(&self, pool: &Pool) -> Result<Pool, PlanError> {
         let mut target = pool.clone();
         let current = pool.scheduling.schedule_on_control_planes;
-        if let Some(on) = self.schedule_on_control_planes.filter(|on| *on != current) {
+        if let Some(on) = self.schedule_on_control_planes
+            && on != current
+        {
             StateChange::ScheduleOnControlPlanes(on).apply_to(&mut target);
             if !on && pool.with_role(Role::Worker).next().is_none() {
                 return Err(PlanError::precondition(
@@ -152,18 +143,80 @@ enum Change {
     Add,
 }
 
-/// `changes` has an entry for each label or taint of each node.
-fn describe(
+/// A label or taint that one node gains or loses.
+struct MarkChange<'a> {
+    change: Change,
+    /// The label or taint.
+    mark: String,
+    server: &'a ServerName,
+}
+
+/// Compares the labels and taints that pooldeck has set on a node, `managed`, with those in the
+/// step's `variables`.
+fn mark_changes<'a>(
+    server: &'a ServerName,
+    managed: &str,
+    variables: &env::Env,
+) -> Vec<MarkChange<'a>> {
+    let labels = variables["POOLDECK_LABELS"].split_whitespace();
+    let taints = variables["POOLDECK_TAINTS"].split_whitespace();
+    let wanted: BTreeSet<_> = labels.chain(taints).collect();
+    let current: BTreeSet<_> = managed.split_whitespace().collect();
+
+    let removed = current
+        .difference(&wanted)
+        .map(|mark| (Change::Remove, *mark));
+    let added = wanted.difference(&current).map(|mark| (Change::Add, *mark));
+    removed
+        .chain(added)
+        .map(|(change, mark)| MarkChange {
+            change,
+            mark: mark.to_owned(),
+            server,
+        })
+        .collect()
+}
+
+/// Tells a taint from a label by the colon before its effect.
+fn is_taint(mark: &str) -> bool {
+    mark.contains(':')
+}
+
+/// Warns about local volumes on control planes that will no longer accept workloads.
+fn warn_stranded_volumes(
     draft: &mut Draft,
+    context: &PlanContext<'_>,
     pool: &Pool,
-    target: &Pool,
-    mut changes: Vec<(Change, String, &ServerName)>,
+    cluster: &ClusterStatus,
 ) {
+    let servers: Vec<_> = pool
+        .with_role(Role::ControlPlane)
+        .map(|(name, _)| name)
+        .filter(|name| pods::has_local_volumes(context, cluster, name) == Some(true))
+        .collect();
+    if servers.is_empty() {
+        return;
+    }
+
+    let stranded = format::list(servers, 5);
+    let message = format!(
+        "access to the local volumes on {stranded}; their pods stay Pending once they are recreated"
+    );
+    draft
+        .summary
+        .warn(WarningKind::ServiceLoss, &stranded, message);
+    draft.require_name(&pool.name, "pods lose their volumes".to_owned());
+}
+
+/// Writes the preview, with one line for all nodes that get the same change.
+fn describe(draft: &mut Draft, pool: &Pool, target: &Pool, mut changes: Vec<MarkChange<'_>>) {
     let nodes = format::count(draft.steps.len(), "node");
     draft.note_rollback("cancelling reverts nothing; restore the settings and repeat this command");
+
     let summary = &mut draft.summary;
     summary.title = format!("set labels and taints of {}: {nodes}", pool.name);
-    (summary.after, summary.desired) = (target.capacity(), target.desired);
+    summary.after = target.capacity();
+    summary.desired = target.desired;
     if target.scheduling != pool.scheduling {
         summary.cautions.push(
             if target.scheduling.schedule_on_control_planes {
@@ -174,13 +227,16 @@ fn describe(
             .to_owned(),
         );
     }
-    // Only a label has no colon, and taints matter more.
-    changes.sort_by_key(|(change, mark, _)| (!mark.contains(':'), *change, mark.clone()));
+
+    // Taints come first, because they matter more and the list may be cut short.
+    changes.sort_by_key(|entry| (!is_taint(&entry.mark), entry.change, entry.mark.clone()));
     let groups: Vec<_> = changes
-        .chunk_by(|a, b| (a.0, &a.1) == (b.0, &b.1))
+        .chunk_by(|a, b| a.change == b.change && a.mark == b.mark)
         .collect();
+
     for (index, group) in groups.iter().enumerate() {
-        let ((change, mark, _), names) = (&group[0], format::list(group.iter().map(|it| it.2), 4));
+        let MarkChange { change, mark, .. } = &group[0];
+        let names = format::list(group.iter().map(|entry| entry.server), 4);
         if *change == Change::Add && mark.ends_with(":NoExecute") {
             let message = format!(
                 "the pods on {names} that do not tolerate the taint {mark}, with their local data and regardless of PodDisruptionBudgets"
@@ -188,14 +244,16 @@ fn describe(
             draft.summary.warn(WarningKind::DataLoss, mark, message);
             draft.require_name(&pool.name, format!("the taint {mark} deletes pods"));
         } else if index < LISTED_CHANGES {
-            let kind = if mark.contains(':') { "taint" } else { "label" };
+            let kind = if is_taint(mark) { "taint" } else { "label" };
             draft
                 .summary
                 .cautions
                 .push(format!("{change} {kind} {mark}: {names}"));
         }
     }
-    if let Some(more @ 1..) = groups.len().checked_sub(LISTED_CHANGES) {
+
+    if groups.len() > LISTED_CHANGES {
+        let more = groups.len() - LISTED_CHANGES;
         draft
             .summary
             .cautions

@@ -35,8 +35,10 @@ impl Operation for SetSources {
     fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
         let old = context.pool(&self.pool)?;
         context.cluster(old)?;
+
         let control_planes = builder::control_planes(old);
-        let is_enabled = |name: &&ServerName| context.server(name).is_ok_and(|it| it.enabled);
+        let is_enabled =
+            |name: &&ServerName| context.server(name).is_ok_and(|server| server.enabled);
         let Some(first) = control_planes.iter().find(is_enabled) else {
             return Err(PlanError::precondition(
                 format!(
@@ -46,6 +48,9 @@ impl Operation for SetSources {
                 "list it with `pooldeck_use: true` and the new `pooldeck_kubernetes`",
             ));
         };
+
+        // The version and the overrides stay, because `pool upgrade` and `pool reconfigure` apply
+        // them.
         let wanted = &context.server(first)?.repos;
         let pool = Pool {
             version: current_version(context, old, &[])?,
@@ -72,6 +77,7 @@ impl Operation for SetSources {
             let env = env::prepare(&pool, member);
             previous = builder.chain(name, &previous, [(Action::UpdateSources, env)]);
         }
+
         if pool.cni == Cni::Flannel {
             previous = builder.chain(first, &previous, [(Action::Network, env::Env::new())]);
         }
@@ -86,6 +92,7 @@ impl Operation for SetSources {
         draft.note_rollback(
             "cancelling reverts nothing; restore the inventory and repeat this command",
         );
+
         let summary = &mut draft.summary;
         let servers = format::count(targets.len(), "server");
         summary.title = format!("set sources of {}: {servers}", pool.name);
@@ -93,6 +100,7 @@ impl Operation for SetSources {
             .notes
             .push(format!("settings are those of {first} in the inventory"));
         describe_effects(summary, &old.repos, &pool.repos, wanted);
+
         if pool.cni == Cni::Flannel && flannel::routing(&old.repos) != flannel::routing(&pool.repos)
         {
             // Until both ends have restarted, their ports differ, or their routes are asymmetric, which
@@ -119,35 +127,30 @@ impl Operation for SetSources {
     }
 }
 
-/// `wanted` is what the inventory has, and `new` is the part of it that takes effect.
+/// Lists the changed settings and their effects. `wanted` is what the inventory has, and `new` is
+/// the part of it that takes effect.
 fn describe_effects(summary: &mut PlanSummary, old: &Repos, new: &Repos, wanted: &Repos) {
     let changes = old.changes(new);
-    let effects = [
-        (
-            changes.is_empty(),
-            "no setting changes; the current settings and passwords are applied again",
-        ),
-        (
-            true,
-            "restarts containerd where its settings change; pods keep running",
-        ),
-        (
-            old.images != new.images,
-            "restarts kube-proxy and CoreDNS from the new registry; control-plane pods keep their images until the next upgrade",
-        ),
-        (
-            old.flannel_image != new.flannel_image
-                || old.flannel_cni_plugin_image != new.flannel_cni_plugin_image,
-            "restarts Flannel, if pooldeck installed it, with the new images",
-        ),
-        (
-            !new.changes(wanted).is_empty(),
-            "changes to the kubeadm, kubelet and kube-proxy overrides are not applied; use `pool reconfigure` for them",
-        ),
-    ];
+
+    let mut effects = Vec::new();
+    if changes.is_empty() {
+        effects.push("no setting changes; the current settings and passwords are applied again");
+    }
+    effects.push("restarts containerd where its settings change; pods keep running");
+    if old.images != new.images {
+        effects.push("restarts kube-proxy and CoreDNS from the new registry; control-plane pods keep their images until the next upgrade");
+    }
+    if old.flannel_image != new.flannel_image
+        || old.flannel_cni_plugin_image != new.flannel_cni_plugin_image
+    {
+        effects.push("restarts Flannel, if pooldeck installed it, with the new images");
+    }
+    if !new.changes(wanted).is_empty() {
+        effects.push("changes to the kubeadm, kubelet and kube-proxy overrides are not applied; use `pool reconfigure` for them");
+    }
+
     summary.cautions = changes;
-    let effects = effects.into_iter().filter(|(applies, _)| *applies);
     summary
         .cautions
-        .extend(effects.map(|(_, text)| text.to_owned()));
+        .extend(effects.into_iter().map(str::to_owned));
 }

@@ -7,7 +7,7 @@ use pooldeck_model::{Bytes, Capacity, Pool, Role, ServerName};
 
 use super::{Draft, Request, Resize};
 use crate::plan::{
-    Confirmation, IfBlocked, PlanContext, PlanError,
+    Confirmation, IfBlocked, PlanContext, PlanError, Step,
     builder::{self, MembershipChange},
     config::{
         cidr,
@@ -20,6 +20,10 @@ use crate::plan::{
         workers::{self, WorkerQuery},
     },
 };
+
+/// The share of a batch's memory that the spares must have. Servers with the same DIMMs report
+/// slightly different totals.
+const MIN_MEMORY_PERCENT: u64 = 95;
 
 /// The spares that a pool borrows.
 pub(crate) struct Surge {
@@ -44,20 +48,25 @@ impl Surge {
             sizes.sum::<Capacity>()
         });
         let largest = sizes.fold(Capacity::default(), Capacity::max);
+
         let mut survey = context.survey();
         placement::retain_compatible(context, pool, &mut survey);
-        survey.exclude(|it| placement::selector_mismatch(&pool.scheduling, Role::Worker, it));
-        let candidates = survey.candidates.iter();
+        survey.exclude(|spare| placement::selector_mismatch(&pool.scheduling, Role::Worker, spare));
+        let movable: Vec<_> = survey
+            .candidates
+            .iter()
+            .map(placement::worker_option)
+            .collect();
+
         let selection = workers::choose(&WorkerQuery {
-            // Servers with the same DIMMs report slightly different totals.
-            desired: Capacity::new(largest.cores, Bytes(largest.memory.0 / 100 * 95))
-                .with_gpus(largest.gpus),
+            desired: Capacity::new(
+                largest.cores,
+                Bytes(largest.memory.0 / 100 * MIN_MEMORY_PERCENT),
+            )
+            .with_gpus(largest.gpus),
             shrinks: false,
             fixed: &[],
-            movable: &candidates
-                .clone()
-                .map(placement::worker_option)
-                .collect::<Vec<_>>(),
+            movable: &movable,
             accept_less: false,
             base: Capacity::default(),
         })
@@ -70,28 +79,53 @@ impl Surge {
                 "enable another server, lower `--max-unavailable`, or omit `--surge`",
             )
         })?;
+
         let spares = selection
             .workers
             .iter()
-            .map(|it| it.name.clone())
+            .map(|worker| worker.name.clone())
             .collect::<Vec<_>>();
         let mut pool = Pool {
             version,
             ..pool.clone()
         };
-        let selected = candidates.filter(|it| spares.contains(it.name()));
+        let selected = survey
+            .candidates
+            .iter()
+            .filter(|spare| spares.contains(spare.name()));
         pool.members
-            .extend(selected.map(|it| (it.name().clone(), it.to_member(Role::Worker))));
+            .extend(selected.map(|spare| (spare.name().clone(), spare.to_member(Role::Worker))));
         cidr::check_capacity(&pool)?;
         Ok(Self { pool, spares })
     }
 
     /// Returns the spares with their capacities.
     pub fn nodes(&self) -> Vec<(&ServerName, Capacity)> {
-        let spares = self.spares.iter();
-        spares
+        self.spares
+            .iter()
             .map(|name| (name, self.pool.members[name].capacity))
             .collect()
+    }
+
+    /// Returns the pool's capacity without the spares.
+    fn own_capacity(&self) -> Capacity {
+        let borrowed = self.nodes().into_iter().map(|(_, size)| size).sum();
+        self.pool.capacity().saturating_sub(borrowed)
+    }
+
+    /// Returns the draft of the run that adds or removes the spares.
+    fn draft(
+        &self,
+        context: &PlanContext<'_>,
+        request: Request,
+        pool: Pool,
+        steps: Vec<Step>,
+    ) -> Draft {
+        let mut draft = Draft::for_pool(request, pool, steps);
+        draft.baseline(context, &self.pool);
+        // If the pool is already below its desired size, the preview must not report that as new.
+        draft.summary.desired = draft.summary.desired.min(self.own_capacity());
+        draft
     }
 
     /// Returns the plan that adds the spares, followed by `change` and by their removal. `change`
@@ -103,7 +137,8 @@ impl Surge {
         mut change: Draft,
         version_after: &str,
     ) -> Result<Draft, PlanError> {
-        let (pool, spares) = (&self.pool, format::list(&self.spares, 3));
+        let pool = &self.pool;
+        let spares = format::list(&self.spares, 3);
         let repos = ResolvedRepos::of(&pool.repos, &parse_version(&pool.version)?)?;
         let unavailable = context.unavailable(pool, &self.spares);
         let membership = MembershipChange {
@@ -118,29 +153,25 @@ impl Surge {
             awaits_cni: false,
             cni: None,
         };
-        let borrowed = self.nodes().into_iter().map(|(_, size)| size).sum();
-        let own_capacity = pool.capacity().saturating_sub(borrowed);
-        let draft = |request, pool: Pool, steps| {
-            let mut draft = Draft::for_pool(request, pool, steps);
-            draft.baseline(context, &self.pool);
-            // If the pool is already below its desired size, the preview must not report that as new.
-            draft.summary.desired = draft.summary.desired.min(own_capacity);
-            draft
-        };
+        let own_capacity = self.own_capacity();
 
-        // The pods on the spares are those that the change evicts.
+        // The last run removes the spares. By then, they hold the pods that the change evicts.
         let pods = PodImpact {
             rescheduling: None,
             ..change.summary.pods.clone()
         };
-        // The preview says that volumes return with their server, which a spare's would not.
+        // The loss of local volumes is not accepted: the preview says that they return with their
+        // server, which those on a spare would not.
         let mut without_volumes = pods.clone();
-        without_volumes.affected.retain(|it| !it.pod.local_volume);
+        without_volumes
+            .affected
+            .retain(|affected| !affected.pod.local_volume);
         let steps = builder::change(&MembershipChange {
             outgoing: &self.spares,
             accepted_losses: &without_volumes.accepted_losses(),
             ..membership
         });
+
         let resize = Resize {
             remove: self.spares.iter().cloned().collect(),
             ..Resize::unchanged(pool.name.clone())
@@ -149,7 +180,7 @@ impl Surge {
             version: version_after.to_owned(),
             ..pool.clone()
         };
-        let mut removal = draft(resize.into(), upgraded, steps);
+        let mut removal = self.draft(context, resize.into(), upgraded, steps);
         removal.outgoing(&self.spares, |_, _| "borrowed".to_owned());
         removal.policy.if_blocked = IfBlocked::Wait;
         removal.summary.title = format!("surge (3 of 3): return {spares} to the spares");
@@ -159,11 +190,12 @@ impl Surge {
         let reason = format!("{spares} will be drained and wiped");
         removal.require_name(&pool.name, reason.clone());
 
+        // The first run adds the spares. Its confirmation covers all three runs.
         let steps = builder::change(&MembershipChange {
             incoming: &self.spares,
             ..membership
         });
-        let mut addition = draft(request, pool.clone(), steps);
+        let mut addition = self.draft(context, request, pool.clone(), steps);
         addition.incoming(&self.spares, |_, _| "covers the largest batch".to_owned());
         addition.summary.title = format!("surge (1 of 3): borrow {spares} for {}", pool.name);
         addition.summary.before = own_capacity;

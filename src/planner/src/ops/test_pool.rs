@@ -9,6 +9,9 @@ use crate::plan::{
     procedures::node_test,
 };
 
+/// How many skipped servers the preview names before it abbreviates.
+const LISTED_SERVERS: usize = 8;
+
 /// Tests the system pods, GPUs and network of a pool's nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, clap::Args)]
 pub struct TestPool {
@@ -24,14 +27,17 @@ impl Operation for TestPool {
     fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
         let pool = context.pool(&self.pool)?;
         let (targets, skipped) = self.select(context, pool)?;
+
         let mut builder = StepBuilder::new(OnFailure::RollBack);
         for name in &targets {
             node_test::add(&mut builder, context, pool, (Action::VerifyNode, name), &[]);
         }
+
         let mut draft = Draft::for_pool(self.clone().into(), pool.clone(), builder.steps);
         draft.policy.must_be_enabled = targets.iter().map(|name| (*name).clone()).collect();
         draft.baseline(context, pool);
         draft.note_rollback("the run ends at the first failure; it changes no node");
+
         let nodes = match &targets[..] {
             [only] => only.to_string(),
             all => format::count(all.len(), "node"),
@@ -40,7 +46,7 @@ impl Operation for TestPool {
         if !skipped.is_empty() {
             draft.summary.cautions.push(format!(
                 "not tested (NotReady, disabled or in maintenance): {}",
-                format::list(skipped, 8)
+                format::list(skipped, LISTED_SERVERS)
             ));
         }
         Ok(draft)
@@ -73,6 +79,7 @@ impl TestPool {
                 && context.server(name).is_ok_and(|server| server.enabled)
                 && nodes.get(name.as_str()).is_some_and(|node| node.ready)
         };
+
         if let Some(name) = self.servers.iter().find(|name| !is_testable(name)) {
             let reason = format!(
                 "it is not an enabled, Ready member of pool \"{}\"",
@@ -80,8 +87,11 @@ impl TestPool {
             );
             return Err(PlanError::cannot("test", name, reason, show));
         }
-        let members = pool.members.keys();
-        let (targets, skipped): (Vec<_>, Vec<_>) = members
+
+        // A member in maintenance is tested only if it is named.
+        let (targets, skipped): (Vec<_>, Vec<_>) = pool
+            .members
+            .keys()
             .filter(|name| self.servers.is_empty() || self.servers.contains(name))
             .partition(|name| {
                 let in_maintenance = context.fleet.maintenance_windows.contains_key(*name);

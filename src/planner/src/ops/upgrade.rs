@@ -39,6 +39,9 @@ const MAX_KUBELET_SKEW: u64 = 3;
 /// Maximum age of a package report that lets the upgrade skip a node. An older one may miss a new package.
 const MAX_REPORT_AGE: SignedDuration = SignedDuration::from_mins(15);
 
+/// How many servers a caution names before it abbreviates.
+const LISTED_SERVERS: usize = 8;
+
 /// Upgrades Kubernetes to a newer patch release or the next minor version, and the other components.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, clap::Args)]
 #[expect(clippy::struct_excessive_bools, reason = "command-line flags")]
@@ -92,18 +95,24 @@ struct Targets<'a> {
 }
 
 impl Targets<'_> {
+    /// Returns the nodes whose work matches `is_selected`.
     fn names(&self, is_selected: impl Fn(&NodeWork) -> bool) -> Vec<&ServerName> {
-        let selected = self.nodes.iter().filter(|it| is_selected(it.1));
-        selected.map(|it| *it.0).collect()
+        self.nodes
+            .iter()
+            .filter(|(_, work)| is_selected(work))
+            .map(|(name, _)| *name)
+            .collect()
     }
 }
 
 impl Operation for Upgrade {
     fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
+        // Use the inventory's current list of releases, which may have more than the pool's record.
         let stored = context.pool(&self.pool)?;
         let mut pool = stored.clone();
         pool.repos.releases = context.fleet.inventory_repos(stored).releases.clone();
         let pool = &pool;
+
         let versions = kubelet_versions(context, pool)?;
         let mut targets = self.targets(context, pool, &versions)?;
         let is_drained = |name: &ServerName| targets.nodes.contains_key(name);
@@ -114,6 +123,7 @@ impl Operation for Upgrade {
         targets
             .nodes
             .retain(|name, _| !rollout.skipped.contains_key(*name));
+
         if !self.surge || rollout.workers.is_empty() {
             let mut draft = self.draft(&rollout, &targets, None);
             if self.surge && !draft.steps.is_empty() {
@@ -125,13 +135,18 @@ impl Operation for Upgrade {
 
         // The spares join first, and must not be newer than any API server.
         let target = &targets.repos.version;
-        let control_planes = versions.iter().filter(|it| pool.is_control_plane(it.0));
-        let oldest = control_planes.map(|it| it.1).min().unwrap_or(target);
+        let oldest = versions
+            .iter()
+            .filter(|(name, _)| pool.is_control_plane(name))
+            .map(|(_, version)| version)
+            .min()
+            .unwrap_or(target);
         let surge = Surge::select(context, pool, &rollout.workers, format!("v{oldest}"))?;
         let rollout = Rollout {
             pool: &surge.pool,
             ..rollout
         };
+
         let without_surge = Self {
             surge: false,
             ..self.clone()
@@ -206,13 +221,16 @@ impl Upgrade {
             let installed = node.and_then(|node| parse_version(&node.version).ok());
             installed < pool.repos.releases.parse(wanted).ok()
         });
+
         let status = observed.servers.get(name);
         let runc = status.and_then(|status| status.packages.as_ref()?.installed.get("runc"));
         lacks_kubernetes
             || observed.containerd(pool, name) < self.containerd
-            || self.runc && runc.is_some_and(|runc| runc.candidate != runc.version)
+            || (self.runc && runc.is_some_and(|runc| runc.candidate != runc.version))
     }
 
+    /// Validates the requested versions, and finds the work for each node. `versions` are those of
+    /// the kubelets.
     fn targets<'a>(
         &self,
         context: &PlanContext<'_>,
@@ -220,49 +238,58 @@ impl Upgrade {
         versions: &BTreeMap<&ServerName, Version>,
     ) -> Result<Targets<'a>, PlanError> {
         self.check_components(context, pool)?;
-        let target = self
-            .version
-            .as_ref()
-            .map(|it| kubernetes_target(pool, versions, it));
-        let target = target.transpose()?;
-        let version = target
-            .clone()
-            .map_or_else(|| parse_version(&pool.version), Ok)?;
+        let version = match &self.version {
+            Some(text) => kubernetes_target(pool, versions, text)?,
+            None => parse_version(&pool.version)?,
+        };
         let repos = ResolvedRepos::of(&pool.repos, &version)?;
+
         let minimum = repos.min_containerd();
-        if let Some(wanted) = self.containerd.as_ref().filter(|it| it.release < *minimum) {
+        if let Some(wanted) = &self.containerd
+            && wanted.release < *minimum
+        {
             let message = format!("Kubernetes v{version} needs containerd {minimum}, not {wanted}");
             return Err(PlanError::invalid(message, "choose a newer containerd"));
         }
+
         let mut nodes = BTreeMap::new();
         for name in pool.members.keys() {
-            let kubernetes = target.is_some() && versions.get(name).is_some_and(|it| *it < version);
+            let kubernetes = self.version.is_some()
+                && versions.get(name).is_some_and(|kubelet| *kubelet < version);
             if kubernetes {
                 check_host(context, pool, name, &repos)?;
             }
+
             let installed = context.observed.containerd(pool, name);
             let containerd = match (&self.containerd, installed) {
-                (Some(wanted), Some(it)) if it.release > wanted.release => {
+                (Some(wanted), Some(installed)) if installed.release > wanted.release => {
                     let reason =
-                        format!("it runs containerd {it}, and downgrades are not supported");
-                    let hint = format!("use {} or newer", it.release);
+                        format!("it runs containerd {installed}, and downgrades are not supported");
+                    let hint = format!("use {} or newer", installed.release);
                     return Err(PlanError::cannot("upgrade", name, reason, hint));
                 }
-                (Some(wanted), installed) => installed.is_none_or(|it| it < *wanted),
+                (Some(wanted), installed) => installed.is_none_or(|installed| installed < *wanted),
+                // Without `--containerd`, it is upgraded only where the new kubelet needs that.
                 (None, installed) => {
-                    kubernetes && installed.is_some_and(|it| it.release < *minimum)
+                    kubernetes && installed.is_some_and(|installed| installed.release < *minimum)
                 }
             };
+
             let work = NodeWork {
                 containerd,
+                // The containerd.io package brings its own runc.
                 runc: self.runc && !containerd && may_have_outdated_runc(context, name),
                 kubernetes,
             };
-            nodes.extend((work != NodeWork::default()).then_some((name, work)));
+            if work != NodeWork::default() {
+                nodes.insert(name, work);
+            }
         }
+
+        let oldest = versions.values().min().unwrap_or(&version);
         let inventory = context.fleet.inventory_repos(pool);
         Ok(Targets {
-            from: target.map(|it| versions.values().min().cloned().unwrap_or(it)),
+            from: self.version.is_some().then(|| oldest.clone()),
             repos,
             nodes,
             flannel: self.flannel.then(|| Repos {
@@ -284,6 +311,7 @@ impl Upgrade {
             );
             return Err(PlanError::invalid("nothing to upgrade", hint));
         }
+
         let bundles_runc = |name| bundles_runc(context, name);
         let reason = if self.flannel && pool.cni != Cni::Flannel {
             "pooldeck did not install Flannel in it"
@@ -294,6 +322,7 @@ impl Upgrade {
         } else {
             return Ok(());
         };
+
         let message = format!("cannot upgrade pool \"{name}\": {reason}");
         Err(PlanError::precondition(message, list))
     }
@@ -304,37 +333,60 @@ impl Upgrade {
         let wanted = self.containerd.as_ref()?;
         let report = |name| context.observed.servers.get(name)?.packages.as_ref();
         let reports = pool.members.keys().filter_map(report);
-        let offered: Vec<_> = reports.flat_map(|it| &it.containerd).collect();
-        let is_wanted = |it: &&ContainerdVersion| it.release == wanted.release && *it >= wanted;
-        (!offered.is_empty() && !offered.iter().any(is_wanted)).then(|| {
-            format!("the repository had no containerd {wanted} at the last check; see `pooldeck pool upgrade {} --list`", pool.name)
-        })
+        let offered: Vec<_> = reports.flat_map(|report| &report.containerd).collect();
+        let is_offered = offered
+            .iter()
+            .any(|version| version.release == wanted.release && *version >= wanted);
+        if offered.is_empty() || is_offered {
+            return None;
+        }
+
+        Some(format!(
+            "the repository had no containerd {wanted} at the last check; see `pooldeck pool upgrade {} --list`",
+            pool.name
+        ))
     }
 
+    /// Returns the empty draft for a pool that already has every requested component.
+    fn up_to_date(&self, context: &PlanContext<'_>, pool: &Pool, target: &Version) -> Draft {
+        let mut components = Vec::new();
+        if self.version.is_some() {
+            components.push(format!("v{target}"));
+        }
+        if let Some(version) = &self.containerd {
+            components.push(format!("containerd {version}"));
+        }
+        if self.runc {
+            components.push("the newest runc".to_owned());
+        }
+        let components = format::list(components, usize::MAX);
+
+        let mut draft = Draft::for_pool(self.clone().into(), pool.clone(), Vec::new());
+        draft.baseline(context, pool);
+        draft.summary.title = format!("{} already runs {components}", pool.name);
+        draft
+    }
+
+    /// Builds the upgrade's steps and preview: first the work that needs a drain, then the load
+    /// balancers, then Flannel.
     fn draft(&self, rollout: &Rollout<'_>, targets: &Targets<'_>, surge: Option<&Surge>) -> Draft {
-        let (context, pool, batches) = (rollout.context, rollout.pool, rollout.batches());
-        let own_pool = context.fleet.pools.get(&pool.name).unwrap_or(pool);
+        let Rollout { context, pool, .. } = *rollout;
+        let batches = rollout.batches();
         let target = &targets.repos.version;
         if batches.is_empty()
             && pool.version == format!("v{target}")
             && !self.flannel
             && !self.load_balancer
         {
-            let mut draft = Draft::for_pool(self.clone().into(), pool.clone(), Vec::new());
-            draft.baseline(context, pool);
-            let components = [
-                self.version.as_ref().map(|_| format!("v{target}")),
-                self.containerd
-                    .as_ref()
-                    .map(|it| format!("containerd {it}")),
-                self.runc.then(|| "the newest runc".to_owned()),
-            ];
-            let components = format::list(components.into_iter().flatten(), 3);
-            draft.summary.title = format!("{} already runs {components}", pool.name);
-            return draft;
+            return self.up_to_date(context, pool, target);
         }
+
+        // With a surge, `pool` includes spares that are not nodes yet. The prediction takes them
+        // separately.
+        let own_pool = context.fleet.pools.get(&pool.name).unwrap_or(pool);
         let spares = surge.map(Surge::nodes).unwrap_or_default();
         let pods = PodImpact::temporary_with(context, own_pool, &batches, &spares);
+
         let mut builder = StepBuilder::new(OnFailure::Pause);
         let mut done = self.prepare(&mut builder, rollout, targets);
         done = self.upgrade_nodes(
@@ -344,22 +396,23 @@ impl Upgrade {
             &done,
             &pods.accepted_losses(),
         );
-        let is_target = |it: &ServerName| self.flannel || pool.is_control_plane(it);
-        let everyone = rollout.select(self.max_unavailable, is_target);
+
+        let is_target = |name: &ServerName| self.flannel || pool.is_control_plane(name);
+        let in_place = rollout.select(self.max_unavailable, is_target);
         let drained_steps = builder.steps.len();
         if self.load_balancer {
-            let work = |name: &_| vec![upgrade_packages(&everyone, name, "haproxy keepalived")];
+            let work = |name: &_| vec![upgrade_packages(&in_place, name, "haproxy keepalived")];
             done = builder::roll_in_place(
                 &mut builder,
                 context,
                 pool,
-                &everyone.control_planes,
+                &in_place.control_planes,
                 &done,
                 work,
             );
         }
         if let Some(repos) = &targets.flannel {
-            upgrade_flannel(&mut builder, &everyone, repos, &done);
+            upgrade_flannel(&mut builder, &in_place, repos, &done);
         }
 
         // A cancelled run finishes the servers that it has drained, but must not start these passes on them.
@@ -369,7 +422,7 @@ impl Upgrade {
 
         let mut draft = Draft::for_pool(self.clone().into(), pool.clone(), builder.steps);
         if batches.is_empty() && (self.flannel || self.load_balancer) {
-            everyone.describe(&mut draft, context, None);
+            in_place.describe(&mut draft, context, None);
         } else {
             rollout.describe(&mut draft, context, Some(pods));
         }
@@ -377,15 +430,21 @@ impl Upgrade {
         draft
     }
 
+    /// Describes the upgrade of each component, and names all of them in the title.
     fn describe(&self, draft: &mut Draft, rollout: &Rollout<'_>, targets: &Targets<'_>) {
-        let (pool, repos) = (rollout.pool, &targets.repos);
+        let pool = rollout.pool;
+        let repos = &targets.repos;
+
         if !targets.nodes.is_empty() {
             draft.note_rollback("an upgraded node cannot be downgraded");
         }
         draft.note_rollback(
             "cancelling finishes the nodes in progress; repeat the command to upgrade the rest",
         );
-        let (summary, target, mut changes) = (&mut draft.summary, &repos.version, Vec::new());
+
+        let summary = &mut draft.summary;
+        let target = &repos.version;
+        let mut changes = Vec::new();
         summary.notes.insert(0, repos.describe());
         if let Some(oldest) = &targets.from {
             changes.push(format!("from v{oldest} to v{target}"));
@@ -396,6 +455,7 @@ impl Upgrade {
                 .end_of_life(target, rollout.context.now, 0);
             summary.cautions.extend(end_of_life);
         }
+
         if upgrades_control_plane(pool, targets) {
             let check = if self.allow_removed_apis {
                 summary
@@ -410,13 +470,13 @@ impl Upgrade {
                 "kubeadm also upgrades etcd, CoreDNS and kube-proxy, and renews the certificates; add-ons are not upgraded".to_owned(),
             ]);
         }
-        let names = format::list(targets.names(|it| it.containerd), 8);
+
+        let names = format::list(targets.names(|work| work.containerd), LISTED_SERVERS);
         if !names.is_empty() {
-            let version = self.containerd.as_ref();
-            let version = version.map_or_else(
-                || format!("{} or newer", repos.min_containerd()),
-                ToString::to_string,
-            );
+            let version = match &self.containerd {
+                Some(version) => version.to_string(),
+                None => format!("{} or newer", repos.min_containerd()),
+            };
             summary.cautions.push(format!(
                 "containerd.io {version} replaces containerd and runc on {names}; their configuration is kept"
             ));
@@ -425,20 +485,20 @@ impl Upgrade {
                 .cautions
                 .extend(self.unoffered_containerd(rollout.context, pool));
         }
-        changes.extend(
-            (!targets.names(|it| it.runc).is_empty()).then(|| "to the newest runc".to_owned()),
-        );
+        if !targets.names(|work| work.runc).is_empty() {
+            changes.push("to the newest runc".to_owned());
+        }
+
         if self.load_balancer {
             changes.push("to the newest HAProxy and keepalived".to_owned());
             let caution =
                 "the virtual IP moves when keepalived restarts, which ends open API connections";
             summary.cautions.push(caution.to_owned());
         }
-        if let Some(new) = &targets.flannel {
-            let [old, new] = [
-                flannel::images(&pool.repos, pool.flannel),
-                flannel::images(new, FlannelRelease::LATEST),
-            ];
+
+        if let Some(sources) = &targets.flannel {
+            let old = flannel::images(&pool.repos, pool.flannel);
+            let new = flannel::images(sources, FlannelRelease::LATEST);
             changes.push(format!("to Flannel {}", flannel::tag(new[0])));
             summary.cautions.push(format!(
                 "Flannel's pods are replaced without a drain, workers first: {} replace {}",
@@ -446,15 +506,18 @@ impl Upgrade {
                 old.join(" and ")
             ));
         }
+
         let servers = if self.flannel {
             pool.members.len()
         } else {
-            let is_changed = |it: &&ServerName| {
-                targets.nodes.contains_key(*it) || self.load_balancer && pool.is_control_plane(it)
+            let is_changed = |name: &&ServerName| {
+                targets.nodes.contains_key(*name)
+                    || (self.load_balancer && pool.is_control_plane(name))
             };
             pool.members.keys().filter(is_changed).count()
         };
-        let (changes, servers) = (changes.join(", "), format::count(servers, "server"));
+        let changes = changes.join(", ");
+        let servers = format::count(servers, "server");
         summary.title = format!("upgrade {} {changes}: {servers}", pool.name);
     }
 
@@ -465,7 +528,8 @@ impl Upgrade {
         rollout: &Rollout<'_>,
         targets: &Targets<'_>,
     ) -> Vec<StepId> {
-        let (pool, target) = (rollout.pool, &targets.repos.version);
+        let pool = rollout.pool;
+        let target = &targets.repos.version;
         let mut checks = env::env([("VERSION", format!("v{target}"))]);
         if !self.allow_removed_apis {
             checks.extend(env::env([("REMOVED_IN", release::minor(target))]));
@@ -475,29 +539,32 @@ impl Upgrade {
         } else {
             Vec::new()
         };
+
         let mut names = rollout.batches().concat();
-        let others = pool
-            .members
-            .keys()
-            .filter(|it| self.flannel && !targets.nodes.contains_key(*it));
-        let skipped = rollout.select(self.max_unavailable, |_| true).skipped;
-        let others = others.filter(|name| !skipped.contains_key(*name));
-        names.extend(others.cloned());
+        if self.flannel {
+            // The nodes that are not drained need Flannel's new images too.
+            let skipped = rollout.select(self.max_unavailable, |_| true).skipped;
+            let others = pool
+                .members
+                .keys()
+                .filter(|name| !targets.nodes.contains_key(*name) && !skipped.contains_key(*name));
+            names.extend(others.cloned());
+        }
+
         let images = targets
             .flannel
             .as_ref()
-            .map(|it| flannel::images(it, FlannelRelease::LATEST).join(" "));
-        let prepare = |name: &ServerName| {
+            .map(|repos| flannel::images(repos, FlannelRelease::LATEST).join(" "));
+        let mut prepared = Vec::new();
+        for name in &names {
             let work = targets.nodes.get(name).copied().unwrap_or_default();
             let mut variables = self.node_env(rollout, name, work);
-            variables.extend(
-                images
-                    .clone()
-                    .map(|it| ("POOLDECK_FLANNEL_IMAGES".to_owned(), it)),
-            );
-            builder.add(Action::PrepareUpgrade, name, &backup, variables)
-        };
-        names.iter().map(prepare).collect()
+            if let Some(images) = &images {
+                variables.insert("POOLDECK_FLANNEL_IMAGES".to_owned(), images.clone());
+            }
+            prepared.push(builder.add(Action::PrepareUpgrade, name, &backup, variables));
+        }
+        prepared
     }
 
     /// Returns the variables that tell a script what is upgraded on the node.
@@ -516,6 +583,32 @@ impl Upgrade {
         variables
     }
 
+    /// Returns the steps that upgrade one drained node.
+    fn node_steps(
+        &self,
+        rollout: &Rollout<'_>,
+        name: &ServerName,
+        work: NodeWork,
+    ) -> Vec<(Action, Env)> {
+        let step = |action| (action, self.node_env(rollout, name, work));
+        let mut steps = Vec::new();
+        if work.containerd {
+            steps.push(step(Action::UpgradeContainerd));
+        }
+        if work.runc {
+            steps.push(upgrade_packages(rollout, name, "runc"));
+        }
+
+        if work.kubernetes {
+            if rollout.pool.is_control_plane(name) {
+                steps.push(step(Action::UpgradeControlPlane));
+            }
+            // The kubelet goes last, so that a node that reports the new version is done.
+            steps.push(step(Action::UpgradeKubelet));
+        }
+        steps
+    }
+
     /// Adds the steps that drain and upgrade the nodes. Returns the dependencies for whatever follows.
     fn upgrade_nodes(
         &self,
@@ -525,23 +618,9 @@ impl Upgrade {
         needs: &[StepId],
         accepted_losses: &str,
     ) -> Vec<StepId> {
-        let (pool, version) = (rollout.pool, format!("v{}", targets.repos.version));
-        let work = |name: &ServerName| {
-            let work = targets.nodes[name];
-            let step = |is_needed: bool, action| {
-                is_needed.then(|| (action, self.node_env(rollout, name, work)))
-            };
-            let steps = [
-                step(work.containerd, Action::UpgradeContainerd),
-                work.runc.then(|| upgrade_packages(rollout, name, "runc")),
-                step(
-                    work.kubernetes && pool.is_control_plane(name),
-                    Action::UpgradeControlPlane,
-                ),
-                step(work.kubernetes, Action::UpgradeKubelet),
-            ];
-            steps.into_iter().flatten().collect()
-        };
+        let pool = rollout.pool;
+        let version = format!("v{}", targets.repos.version);
+        let work = |name: &ServerName| self.node_steps(rollout, name, targets.nodes[name]);
         let roll = |builder: &mut StepBuilder, batches, needs: &[_]| {
             builder::roll(
                 builder,
@@ -553,14 +632,17 @@ impl Upgrade {
                 work,
             )
         };
+
         let upgraded = roll(builder, &rollout.control_planes, needs);
         if targets.from.is_none() {
             return roll(builder, &rollout.workers, &upgraded);
         }
+
         // No kubelet may be newer than an API server, even if a control plane was skipped.
         let mut verified = rollout.verify(builder, &upgraded, &version, false);
         let changes = &mut builder.policy(verified).on_success;
         changes.push(StateChange::SetVersion(version.clone()));
+
         if !rollout.workers.is_empty() {
             let upgraded = roll(builder, &rollout.workers, &[verified]);
             verified = rollout.verify(builder, &upgraded, &version, true);
@@ -570,8 +652,8 @@ impl Upgrade {
 }
 
 fn upgrades_control_plane(pool: &Pool, targets: &Targets<'_>) -> bool {
-    let names = targets.names(|it| it.kubernetes);
-    names.into_iter().any(|it| pool.is_control_plane(it))
+    let names = targets.names(|work| work.kubernetes);
+    names.into_iter().any(|name| pool.is_control_plane(name))
 }
 
 fn upgrade_packages(rollout: &Rollout<'_>, name: &ServerName, packages: &str) -> (Action, Env) {
@@ -593,6 +675,7 @@ fn upgrade_flannel(
         builder.add(Action::Network, &rollout.coordinator, needs, variables)
     };
     let staged = apply(builder, needs, "OnDelete");
+
     let work = |name: &ServerName| vec![(Action::UpgradeFlannel, env::node_name(name))];
     let batches = [&rollout.workers[..], &rollout.control_planes[..]].concat();
     let replaced = builder::roll_in_place(
@@ -603,6 +686,7 @@ fn upgrade_flannel(
         &[staged],
         work,
     );
+
     let finished = apply(builder, &replaced, "RollingUpdate");
     builder.policy(finished).on_success = vec![
         StateChange::SetRepos(Box::new(repos.clone())),
@@ -610,25 +694,30 @@ fn upgrade_flannel(
     ];
 }
 
+/// Returns whether the server's runc is part of its containerd.io package.
 fn bundles_runc(context: &PlanContext<'_>, name: &ServerName) -> bool {
     let facts = context.observed.facts(name);
-    facts.is_some_and(|it| it.containerd_revision.is_some())
+    facts.is_some_and(|facts| facts.containerd_revision.is_some())
 }
 
+/// Returns whether runc is a separate package for which an update cannot be ruled out.
 fn may_have_outdated_runc(context: &PlanContext<'_>, name: &ServerName) -> bool {
-    let report = context
-        .observed
-        .servers
-        .get(name)
-        .and_then(|it| it.packages.as_ref());
-    let report = report
-        .filter(|it| it.updates.is_ok() && context.now.duration_since(it.at) < MAX_REPORT_AGE);
-    !bundles_runc(context, name)
-        && report.is_none_or(|it| {
-            it.installed
-                .get("runc")
-                .is_some_and(|it| it.candidate != it.version)
-        })
+    if bundles_runc(context, name) {
+        return false;
+    }
+
+    let status = context.observed.servers.get(name);
+    let Some(report) = status.and_then(|status| status.packages.as_ref()) else {
+        return true;
+    };
+    if report.updates.is_err() || context.now.duration_since(report.at) >= MAX_REPORT_AGE {
+        return true;
+    }
+
+    report
+        .installed
+        .get("runc")
+        .is_some_and(|runc| runc.candidate != runc.version)
 }
 
 /// Parses the requested Kubernetes version, and checks that every node can be upgraded to it.
@@ -643,7 +732,9 @@ fn kubernetes_target(
         let message = format!("v{target} is not a stable release");
         return Err(PlanError::invalid(message, "use a version such as 1.37.3"));
     }
-    check_skew(pool, versions, &target).map(|()| target)
+
+    check_skew(pool, versions, &target)?;
+    Ok(target)
 }
 
 /// Returns the versions of the members that have a Node.
@@ -661,6 +752,7 @@ fn kubelet_versions<'a>(
     Ok(versions)
 }
 
+/// Fails if `target` would downgrade a node, or break Kubernetes' version skew policy.
 fn check_skew(
     pool: &Pool,
     versions: &BTreeMap<&ServerName, Version>,
@@ -682,6 +774,7 @@ fn check_skew(
         } else {
             continue;
         };
+
         let reason = format!("it runs v{version}, and {reason}");
         return Err(PlanError::cannot("upgrade", name, reason, hint));
     }
@@ -696,11 +789,13 @@ fn check_host(
     repos: &ResolvedRepos,
 ) -> Result<(), PlanError> {
     let status = context.observed.servers.get(name);
-    let Some(facts) = status.and_then(|it| it.facts.as_ref()) else {
+    let Some(facts) = status.and_then(|status| status.facts.as_ref()) else {
         return Ok(());
     };
-    repos::incompatibility(&repos.version, &pool.repos, facts).map_or(Ok(()), |reason| {
+
+    if let Some(reason) = repos::incompatibility(&repos.version, &pool.repos, facts) {
         let hint = hint!("then run {}", suggest!("pool set-sources", "{}", pool.name));
-        Err(PlanError::cannot("upgrade", name, reason, hint))
-    })
+        return Err(PlanError::cannot("upgrade", name, reason, hint));
+    }
+    Ok(())
 }

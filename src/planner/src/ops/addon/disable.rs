@@ -35,6 +35,7 @@ impl Operation for DisableAddons {
         let mut change = AddonChange::new(context, &self.pool)?;
         let stored = change.stored;
         require_enabled(stored, &self.addons)?;
+
         let mut after = stored.clone();
         after.addons.retain(|name, _| !self.addons.contains(name));
         let removed = self.removal_order(stored);
@@ -51,26 +52,36 @@ impl Operation for DisableAddons {
         let mut needs = Vec::new();
         for (name, addon) in &removed {
             let env = env::env([("ADDON", name.to_string())]);
-            let (builder, coordinator) = (&mut change.builder, change.coordinator);
+            let builder = &mut change.builder;
+            let coordinator = change.coordinator;
             let step = steps::pool_step(builder, Action::RemoveAddon, coordinator, &needs, env);
-            let files = Vec::from_iter(addon.uses_helm.then_some(Download::Helm));
+            let files = if addon.uses_helm {
+                vec![Download::Helm]
+            } else {
+                Vec::new()
+            };
             builder.policy(step).transfer = steps::downloads(stored, files);
             needs = vec![step];
         }
+
+        // Revert what the add-ons needed on the nodes: serving certificates and policy rules.
         let restarts = change.changes_certificates(&after);
-        let enforces =
-            |(_, it): &(_, &InstalledAddon)| it.provides.contains(&Capability::NetworkPolicy);
+        let enforced_policies = removed
+            .iter()
+            .any(|(_, addon)| addon.provides.contains(&Capability::NetworkPolicy));
         let mut node_env = Env::new();
-        if removed.iter().any(enforces) {
+        if enforced_policies {
             node_env = env::env([("REMOVE_POLICY_RULES", "1".to_owned())]);
         }
         if restarts || !node_env.is_empty() {
             // The coordinator goes last. The record stays until then, so a failed run can be repeated.
             let last = change.coordinator;
-            let others = stored.members.keys().filter(|it| *it != last);
+            let others = stored.members.keys().filter(|name| *name != last);
             needs.extend(change.prepare_nodes(&after, others, &needs, &node_env));
             needs = change.prepare_nodes(&after, [last], &needs, &node_env);
         }
+
+        // The add-ons count as incomplete during the run, and the last step deletes their records.
         let mut during = stored.clone();
         for (name, _) in &removed {
             let forget = StateChange::SetAddon((*name).clone(), None);
@@ -81,19 +92,22 @@ impl Operation for DisableAddons {
         let remedy = "they keep their kubelet settings, and any policy rules until they reboot";
         let mut draft = change.finish(self.clone().into(), during, restarts, remedy);
         draft.note_rollback("a failure or cancellation reverts nothing; repeat the command, or enable the add-on again");
+
         let summary = &mut draft.summary;
         let names = format::list(removed.iter().map(|(name, _)| name), usize::MAX);
         summary.title = format!("disable {names} in {}", self.pool);
+
         let disruptions = summary.disruptions().len();
         for (name, addon) in &removed {
-            warn_about_consumers(summary, context, stored, (name, addon));
+            warn_about_consumers(summary, context, stored, name, addon);
             if addon.local_data {
                 warn_about_local_data(summary, name);
             }
         }
         let effect = "deletes the add-on's pods, but no PersistentVolume";
         summary.effects.push(effect.to_owned());
-        // The only further disruption is that an add-on's users could not be listed.
+
+        // A new disruption warning means that the add-on's users are unknown.
         if summary.disruptions().len() > disruptions {
             draft.require_name(&self.pool, "workloads may depend on the add-on".to_owned());
         }
@@ -119,11 +133,12 @@ impl DisableAddons {
     fn removal_order<'a>(&self, pool: &'a Pool) -> Vec<(&'a AddonName, &'a InstalledAddon)> {
         let mut pending: Vec<_> = pool.addons.iter().collect();
         pending.retain(|(name, _)| self.addons.contains(name));
+
         let mut ordered = Vec::new();
         while !pending.is_empty() {
             let is_unused = |(name, addon): &(&AddonName, &InstalledAddon)| {
-                let mut requirements = pending.iter().flat_map(|(_, it)| &it.requires);
-                !requirements.any(|it| addon.meets(name, it))
+                let mut requirements = pending.iter().flat_map(|(_, other)| &other.requires);
+                !requirements.any(|requirement| addon.meets(name, requirement))
             };
             let index = pending.iter().position(is_unused).unwrap_or(0);
             ordered.push(pending.remove(index));
@@ -132,7 +147,8 @@ impl DisableAddons {
     }
 }
 
-/// `after` is the pool without the removed add-ons.
+/// Fails if the add-on is the CNI, or if another still requires it. `after` is the pool without the
+/// removed add-ons.
 fn require_removable(
     after: &Pool,
     name: &AddonName,
@@ -144,13 +160,14 @@ fn require_removable(
             "a pool's CNI cannot be removed or changed",
         ));
     }
+
     for (other, remaining) in &after.addons {
         let is_met = |requirement: &str| {
             let mut addons = after.addons.iter();
-            addons.any(|(name, it)| it.meets(name, requirement))
+            addons.any(|(name, provider)| provider.meets(name, requirement))
         };
         let mut requirements = remaining.requires.iter();
-        if requirements.any(|it| addon.meets(name, it) && !is_met(it)) {
+        if requirements.any(|requirement| addon.meets(name, requirement) && !is_met(requirement)) {
             return Err(PlanError::precondition(
                 format!("add-on {other} requires {name}"),
                 hint!(
@@ -163,14 +180,17 @@ fn require_removable(
     Ok(())
 }
 
+/// Warns about the objects in the cluster that use each capability of a removed add-on.
 fn warn_about_consumers(
     summary: &mut PlanSummary,
     context: &PlanContext<'_>,
     pool: &Pool,
-    (name, addon): (&AddonName, &InstalledAddon),
+    name: &AddonName,
+    addon: &InstalledAddon,
 ) {
     let cluster = context.observed.pools.get(&pool.name);
-    let observed = cluster.and_then(|it| it.addons.as_ref());
+    let observed = cluster.and_then(|cluster| cluster.addons.as_ref());
+
     for &capability in &addon.provides {
         let loss = match capability {
             Capability::LoadBalancer => "the addresses of the Services",
@@ -185,8 +205,9 @@ fn warn_about_consumers(
             }
             Capability::Cni => continue,
         };
+
         let subject = format!("{name}/{capability}");
-        match observed.and_then(|it| it.consumers_of(capability, addon.class.as_deref())) {
+        match observed.and_then(|addons| addons.consumers_of(capability, addon.class.as_deref())) {
             Some(consumers) if consumers.count == 0 => {
                 let note = format!("nothing in the cluster uses {name} for {capability}");
                 summary.notes.push(note);

@@ -36,16 +36,25 @@ pub struct EnableAddons {
 impl Operation for EnableAddons {
     fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
         let change = AddonChange::new(context, &self.pool)?;
-        let (stored, catalog) = (change.stored, &context.fleet.addons);
+        let stored = change.stored;
+        let catalog = &context.fleet.addons;
         let set = addons::qualify(&self.set, &self.addons)?;
+
+        // An add-on that was installed from another definition is left to `addon upgrade`.
         let mut outdated = Vec::new();
         for name in &self.addons {
-            let (current, old) = (catalog.find(name)?.digest(), stored.addons.get(name));
-            if old.is_none_or(|it| !it.complete || it.definition == current) {
+            let current = catalog.find(name)?.digest();
+            let old = stored.addons.get(name);
+            if old.is_none_or(|old| !old.complete || old.definition == current) {
                 continue;
             }
+
             // Only the current definition is known, so any change would also be an upgrade.
-            if self.reinstall || set.iter().any(|it| it.addon.as_ref() == Some(name)) {
+            if self.reinstall
+                || set
+                    .iter()
+                    .any(|setting| setting.addon.as_ref() == Some(name))
+            {
                 return Err(PlanError::precondition(
                     format!("the definition of {name} has changed since it was installed"),
                     hint!("use {}", suggest!("addon upgrade", "{} {name}", self.pool)),
@@ -53,21 +62,26 @@ impl Operation for EnableAddons {
             }
             outdated.push(name);
         }
+
         let mut names = self.addons.clone();
-        names.retain(|it| !outdated.contains(&it));
+        names.retain(|name| !outdated.contains(&name));
         let mut pool = stored.clone();
         let mut installations = Installations::resolve(context, &mut pool, &names, &set)?;
-        installations.0.retain(|it| {
+
+        // An unchanged add-on gets no steps, and its record stays complete.
+        installations.0.retain(|installation| {
             let installed = InstalledAddon {
                 complete: true,
-                ..it.rendered.record.clone()
+                ..installation.rendered.record.clone()
             };
-            let is_unchanged = !self.reinstall && stored.addons.get(it.name()) == Some(&installed);
+            let is_unchanged =
+                !self.reinstall && stored.addons.get(installation.name()) == Some(&installed);
             if is_unchanged {
-                pool.addons.insert(it.name().clone(), installed);
+                pool.addons.insert(installation.name().clone(), installed);
             }
             !is_unchanged
         });
+
         let mut draft = change.install(self.clone().into(), pool, &installations)?;
         draft.summary.title = if installations.0.is_empty() {
             format!("add-ons of {}: already enabled", self.pool)

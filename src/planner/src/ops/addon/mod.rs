@@ -34,14 +34,18 @@ impl<'a> AddonChange<'a> {
     fn new(context: &'a PlanContext<'a>, name: &PoolName) -> Result<Self, PlanError> {
         let stored = context.pool(name)?;
         context.cluster(stored)?;
-        let mut control_planes = stored.with_role(Role::ControlPlane).map(|(name, _)| name);
-        let coordinator = control_planes.find(|it| is_available(context, stored, it));
-        let coordinator = coordinator.ok_or_else(|| {
-            PlanError::precondition(
-                format!("no control plane of pool \"{name}\" is enabled and Ready"),
-                format!("see `pooldeck pool show {name}`"),
-            )
-        })?;
+
+        let coordinator = stored
+            .with_role(Role::ControlPlane)
+            .map(|(name, _)| name)
+            .find(|name| is_available(context, stored, name))
+            .ok_or_else(|| {
+                PlanError::precondition(
+                    format!("no control plane of pool \"{name}\" is enabled and Ready"),
+                    format!("see `pooldeck pool show {name}`"),
+                )
+            })?;
+
         Ok(Self {
             context,
             stored,
@@ -65,6 +69,7 @@ impl<'a> AddonChange<'a> {
                 self.skipped.push(name);
                 continue;
             }
+
             let mut env = steps::node_env(pool, name);
             env.extend(extra.clone());
             prepared.push(self.builder.add(Action::PrepareAddons, name, needs, env));
@@ -79,63 +84,75 @@ impl<'a> AddonChange<'a> {
         pool: Pool,
         installations: &Installations,
     ) -> Result<Draft, PlanError> {
-        let (context, name) = (self.context, pool.name.clone());
+        let context = self.context;
+        let name = pool.name.clone();
         if !installations.0.is_empty() && context.observed.awaits_cni(&pool) {
             return Err(PlanError::precondition(
                 format!("pool \"{}\" has no CNI, so add-ons cannot start", pool.name),
                 "install a CNI first",
             ));
         }
+
         let mut needs = Vec::new();
-        if installations.affects_nodes() || self.changes_certificates(&pool) {
+        let restarts_kubelets = self.changes_certificates(&pool);
+        if installations.affects_nodes() || restarts_kubelets {
             let mut names: Vec<_> = self.stored.members.keys().collect();
             let checks = installations.export_checks();
-            let is_canary = |it: &&ServerName| {
-                !pool.is_control_plane(it) && is_available(context, self.stored, it)
-            };
+
             // One kubelet restarts first, so that a failure does not affect every node.
-            let canary = names.iter().position(is_canary);
-            if let Some(index) = canary.filter(|_| self.changes_certificates(&pool)) {
+            let canary = names.iter().position(|name| {
+                !pool.is_control_plane(name) && is_available(context, self.stored, name)
+            });
+            if restarts_kubelets && let Some(index) = canary {
                 needs = self.prepare_nodes(&pool, [names.remove(index)], &[], &checks);
             }
             needs = self.prepare_nodes(&pool, names, &needs, &checks);
         }
         installations.add_steps(&mut self.builder, &pool, (self.coordinator, &needs), None);
+
         let retry = suggest!(
             "addon enable",
             "{} {} --reinstall",
             pool.name,
             env::space_separated(installations.0.iter().map(Installation::name))
         );
-        let restarts = self.changes_certificates(&pool);
-        let mut draft = self.finish(request, pool, restarts, &format!("run {retry} later"));
+        let mut draft = self.finish(
+            request,
+            pool,
+            restarts_kubelets,
+            &format!("run {retry} later"),
+        );
+
         installations.describe(&mut draft, context);
         require_name_for_losses(&mut draft, &name);
         if !draft.steps.is_empty() {
-            draft.note_rollback(
-                "a failure or cancellation reverts nothing; repeat the command, or disable the add-on",
-            );
+            draft.note_rollback("a failure or cancellation reverts nothing; repeat the command, or disable the add-on");
         }
         Ok(draft)
     }
 
+    /// Returns whether the add-ons of `new` need other kubelet serving certificates than the
+    /// current ones.
     fn changes_certificates(&self, new: &Pool) -> bool {
-        let [old, new] = [self.stored, new].map(Pool::node_requirements);
+        let old = self.stored.node_requirements();
+        let new = new.node_requirements();
         old.serving_certificates != new.serving_certificates
     }
 
-    /// `pool` is the record during the run, and `remedy` says what to do about skipped nodes.
+    /// Returns the draft. `pool` is the record during the run, and `remedy` says what to do about
+    /// skipped nodes.
     fn finish(self, request: Request, pool: Pool, restarts_kubelets: bool, remedy: &str) -> Draft {
         let mut draft = Draft::for_pool(request, pool, self.builder.steps);
         draft.baseline(self.context, self.stored);
-        draft.policy.must_be_enabled = draft.steps.iter().map(|it| it.target.clone()).collect();
+        draft.policy.must_be_enabled = draft.steps.iter().map(|step| step.target.clone()).collect();
         if draft
             .steps
             .iter()
-            .any(|it| it.action == Action::PrepareAddons)
+            .any(|step| step.action == Action::PrepareAddons)
         {
             draft.allow_node_networks(self.context);
         }
+
         let summary = &mut draft.summary;
         if restarts_kubelets {
             let caution =
@@ -151,6 +168,7 @@ impl<'a> AddonChange<'a> {
     }
 }
 
+/// Requires typed confirmation if the preview warns of lost service or data.
 fn require_name_for_losses(draft: &mut Draft, pool: &PoolName) {
     for (kind, reason) in [
         (WarningKind::ServiceLoss, "workloads depend on the add-on"),
@@ -163,11 +181,11 @@ fn require_name_for_losses(draft: &mut Draft, pool: &PoolName) {
 }
 
 fn is_available(context: &PlanContext<'_>, pool: &Pool, name: &ServerName) -> bool {
-    context.can_change(name) && context.is_down(pool, name).is_ok_and(|it| !it)
+    context.can_change(name) && context.is_down(pool, name).is_ok_and(|is_down| !is_down)
 }
 
 fn require_enabled(pool: &Pool, names: &[AddonName]) -> Result<(), PlanError> {
-    match names.iter().find(|it| !pool.addons.contains_key(*it)) {
+    match names.iter().find(|name| !pool.addons.contains_key(*name)) {
         None => Ok(()),
         Some(name) => Err(PlanError::precondition(
             format!("add-on {name} is not enabled in pool \"{}\"", pool.name),
@@ -177,7 +195,6 @@ fn require_enabled(pool: &Pool, names: &[AddonName]) -> Result<(), PlanError> {
 }
 
 fn command(subcommand: &str, pool: &PoolName, addons: &[AddonName]) -> CommandLine {
-    let words = [pool.as_str()].into_iter();
-    let words = words.chain(addons.iter().map(AddonName::as_str));
+    let words = std::iter::once(pool.as_str()).chain(addons.iter().map(AddonName::as_str));
     CommandLine::new(subcommand, &env::space_separated(words))
 }

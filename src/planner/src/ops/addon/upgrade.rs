@@ -35,6 +35,8 @@ impl Operation for UpgradeAddons {
         let stored = change.stored;
         require_enabled(stored, &self.addons)?;
         let set = addons::qualify(&self.set, &self.addons)?;
+
+        // Apply only the add-ons that are outdated, incomplete or given a new setting.
         let mut names = Vec::new();
         for (name, installed) in &stored.addons {
             if !self.addons.is_empty() && !self.addons.contains(name) {
@@ -42,11 +44,14 @@ impl Operation for UpgradeAddons {
             }
             if context.fleet.addons.find(name)?.digest() != installed.definition
                 || !installed.complete
-                || set.iter().any(|it| it.addon.as_ref() == Some(name))
+                || set
+                    .iter()
+                    .any(|setting| setting.addon.as_ref() == Some(name))
             {
                 names.push(name.clone());
             }
         }
+
         let mut pool = stored.clone();
         let installations = Installations::resolve(context, &mut pool, &names, &set)?;
         let mut draft = change.install(self.clone().into(), pool, &installations)?;
