@@ -8,7 +8,7 @@ use std::{
 
 use pooldeck_model::{
     ClusterStatus, NodeStatus, STARTUP_TAINT,
-    cluster::scheduling::{PodTemplate, Taint, TemplateId},
+    cluster::scheduling::{PodTemplate, SpreadConstraint, Taint, TemplateId},
 };
 
 use super::{Forecast, NodeFate, Obstacle, drain::Drain, lower_bound::Guarantee};
@@ -28,6 +28,7 @@ const PER_NODE: &str = "";
 /// Caps amounts at 256 TiB, so that sums over pods and nodes rarely saturate.
 const UNLIMITED: i64 = 1 << 48;
 
+/// The resources that every list of amounts starts with. Extended resources, such as GPUs, follow.
 pub(super) const STANDARD_RESOURCES: [&str; 3] = ["CPU", "memory", "pods"];
 
 /// A cluster on which drains and placements can be simulated.
@@ -53,13 +54,16 @@ pub(super) struct Node<'a> {
     pub contested: Vec<TemplateId>,
     /// The other `DaemonSet` pods of a new node, with their count.
     daemons: Vec<(TemplateId, u32)>,
+    /// By resource: the allocatable amount less the requests of its pods. May be negative.
     pub free: Vec<i64>,
     /// `free`, plus what terminating and contested pods hold and what a new node may turn out to have.
     pub max_free: Vec<i64>,
 }
 
+/// A group of pods that the scheduler cannot tell apart.
 pub(super) struct Template<'a> {
     pub spec: &'a PodTemplate,
+    /// By resource: the requests of one pod.
     pub demand: Vec<i64>,
     /// Where its pods are, with a count for each node.
     pub locations: Vec<(NodeId, u32)>,
@@ -91,32 +95,17 @@ impl<'a> Cluster<'a> {
         let specs = &status.templates;
         let extended: BTreeSet<&str> = specs
             .iter()
-            .flat_map(|it| it.extended.keys())
+            .flat_map(|spec| spec.extended.keys())
             .map(String::as_str)
             .collect();
-        let amounts = |standard: [u64; 3], others: &BTreeMap<String, u64>| -> Vec<i64> {
-            let others = extended
-                .iter()
-                .map(|name| others.get(*name).copied().unwrap_or(0));
-            standard
-                .into_iter()
-                .chain(others)
-                .map(|it| i64::try_from(it).unwrap_or(UNLIMITED).min(UNLIMITED))
-                .collect()
-        };
-        let template = |spec: &'a PodTemplate| Template {
-            spec,
-            demand: amounts(
-                [spec.requests.millicores, spec.requests.memory.0, 1],
-                &spec.extended,
-            ),
-            locations: Vec::new(),
-            relations: OnceCell::new(),
-        };
+
         let mut cluster = Self {
             status,
             nodes: Vec::new(),
-            templates: specs.iter().map(template).collect(),
+            templates: specs
+                .iter()
+                .map(|spec| Template::new(spec, &extended))
+                .collect(),
             resources: STANDARD_RESOURCES
                 .into_iter()
                 .chain(extended.iter().copied())
@@ -127,64 +116,54 @@ impl<'a> Cluster<'a> {
                 .filter(|id| is_exclusive(&specs[*id]))
                 .collect(),
         };
-        let all = status
-            .nodes
-            .iter()
-            .chain(joining.iter().map(|(name, node)| (name, node)));
-        for (id, (name, node)) in all.enumerate() {
-            let slots = if node.max_pods == 0 {
-                u32::MAX
-            } else {
-                node.max_pods
-            };
-            let free = amounts(
-                [
-                    node.allocatable_millicores,
-                    node.allocatable_memory.0,
-                    slots.into(),
-                ],
-                &node.extended,
-            );
-            let is_new = id >= status.nodes.len();
-            let mut max_free = free.clone();
-            if is_new {
-                max_free[STANDARD_RESOURCES.len()..].fill(UNLIMITED);
-            }
-            cluster.nodes.push(Node {
-                name,
-                status: node,
-                is_new,
-                contested: Vec::new(),
-                daemons: Vec::new(),
-                free,
-                max_free,
-            });
-            for (template, count) in &node.placed {
-                cluster.bind(*template, id, *count);
-            }
-            if is_new {
-                cluster.add_daemon_sets(id);
-            }
+
+        for (name, node) in &status.nodes {
+            cluster.add_node(Node::existing(name, node, &extended));
         }
-        let keys: BTreeSet<&str> = specs.iter().flat_map(PodTemplate::topology_keys).collect();
-        for key in keys {
-            let mut first = BTreeMap::new();
-            let nodes = cluster.nodes.iter().enumerate();
-            let domains = nodes
-                .map(|(id, node)| Some(*first.entry(node.status.labels.get(key)?).or_insert(id)));
-            cluster.topologies.insert(key, domains.collect());
+        for (name, node) in joining {
+            let id = cluster.add_node(Node::joining(name, node, &extended));
+            cluster.add_daemon_sets(id);
         }
-        cluster
-            .topologies
-            .insert(PER_NODE, (0..cluster.nodes.len()).map(Some).collect());
+
+        cluster.index_topologies();
         cluster
     }
 
+    /// Adds a node and binds the pods that it already has.
+    fn add_node(&mut self, node: Node<'a>) -> NodeId {
+        let id = self.nodes.len();
+        let status = node.status;
+        self.nodes.push(node);
+        for (template, count) in &status.placed {
+            self.bind(*template, id, *count);
+        }
+        id
+    }
+
+    /// Groups the nodes into domains for each topology key that a template uses.
+    fn index_topologies(&mut self) {
+        let specs = &self.status.templates;
+        let keys: BTreeSet<&str> = specs.iter().flat_map(PodTemplate::topology_keys).collect();
+        for key in keys {
+            let mut first_with_value = BTreeMap::new();
+            let domains = self.nodes.iter().enumerate().map(|(id, node)| {
+                let value = node.status.labels.get(key)?;
+                Some(*first_with_value.entry(value).or_insert(id))
+            });
+            self.topologies.insert(key, domains.collect());
+        }
+
+        self.topologies
+            .insert(PER_NODE, (0..self.nodes.len()).map(Some).collect());
+    }
+
+    /// Binds one pod of each `DaemonSet` that a new node admits.
     fn add_daemon_sets(&mut self, node: NodeId) {
         let status = self.status;
         let admits = |id: &TemplateId| self.nodes[node].rejects(&status.templates[*id]).is_none();
         let has_rivals = status.pending_pods.keys().any(admits);
         let daemons: Vec<_> = status.daemon_sets.iter().copied().filter(admits).collect();
+
         for id in daemons {
             self.bind(id, node, 1);
             // Unless it starts while the node is tainted, it races with the Pending pods.
@@ -209,39 +188,59 @@ impl<'a> Cluster<'a> {
 
     /// Binds one pod to the first node that passes all filters. Returns false if none does.
     pub fn schedule(&mut self, template: TemplateId) -> bool {
-        let node = self.first_fit(template);
-        node.inspect(|node| self.bind(template, *node, 1)).is_some()
+        let Some(node) = self.first_fit(template) else {
+            return false;
+        };
+        self.bind(template, node, 1);
+        true
     }
 
     /// Returns the filter that keeps a pod off the named node now, if one is certain to.
     pub fn obstacle(&self, template: TemplateId, node: &str) -> Option<Obstacle<'a>> {
-        let node = self.nodes.iter().rposition(|it| it.name == node)?;
+        let node = self
+            .nodes
+            .iter()
+            .rposition(|candidate| candidate.name == node)?;
         Drain::idle(self, template).obstacle(template, node)
     }
 
     /// Returns whether a pod could run on the named node if its evictable pods were gone.
     pub fn could_use(&self, template: TemplateId, node: &str) -> bool {
         let template = &self.templates[template];
-        self.nodes.iter().filter(|it| it.name == node).any(|node| {
-            node.rejects(template.spec).is_none()
-                && template
-                    .lacks(&self.free_without(node, PodTemplate::is_evictable))
-                    .is_none()
-        })
+        self.nodes
+            .iter()
+            .filter(|candidate| candidate.name == node)
+            .any(|node| {
+                node.rejects(template.spec).is_none()
+                    && template
+                        .lacks(&self.free_without(node, PodTemplate::is_evictable))
+                        .is_none()
+            })
     }
 
     /// Counts, by node, the pods for which no other node has the labels, taints and free
     /// resources. Much cheaper than draining each node, but ignores constraints between pods.
     pub fn stranded_pods(&self) -> BTreeMap<&'a str, u32> {
         let mut stranded = BTreeMap::new();
-        for template in self.templates.iter().filter(|it| it.is_recreated()) {
-            let fitting = self.nodes.iter().filter(|it| {
-                template.lacks(&it.max_free).is_none() && it.rejects(template.spec).is_none()
-            });
-            let fitting: Vec<_> = fitting.take(2).collect();
+        for template in &self.templates {
+            if !template.is_recreated() {
+                continue;
+            }
+
+            // Two nodes are enough: wherever a pod is, one of them is a different node.
+            let fitting: Vec<_> = self
+                .nodes
+                .iter()
+                .filter(|node| {
+                    template.lacks(&node.max_free).is_none()
+                        && node.rejects(template.spec).is_none()
+                })
+                .take(2)
+                .collect();
+
             for (node, count) in &template.locations {
                 let name = self.nodes[*node].name;
-                if fitting.iter().all(|it| it.name == name) {
+                if fitting.iter().all(|other| other.name == name) {
                     *stranded.entry(name).or_default() += count;
                 }
             }
@@ -253,9 +252,11 @@ impl<'a> Cluster<'a> {
         Guarantee::new(&Drain::idle(self, template), template).first_fit()
     }
 
+    /// Records `count` pods on a node and subtracts their requests. Applies no filter.
     fn bind(&mut self, template: TemplateId, node: NodeId, count: u32) {
         let template = &mut self.templates[template];
         template.locations.push((node, count));
+
         let node = &mut self.nodes[node];
         template.add_to(&mut node.free, -i64::from(count));
         if !template.spec.terminating {
@@ -272,6 +273,7 @@ impl<'a> Cluster<'a> {
         let mut free = node.max_free.clone();
         for (id, count) in node.status.placed.iter().chain(&node.daemons) {
             let template = &self.templates[*id];
+            // `max_free` already includes what terminating pods hold.
             if !template.spec.terminating && is_gone(template.spec) {
                 template.add_to(&mut free, (*count).into());
             }
@@ -283,63 +285,75 @@ impl<'a> Cluster<'a> {
         &self.topologies[key]
     }
 
+    /// Returns the relations of a template, which are computed on first use.
     pub(super) fn relations(&self, id: TemplateId) -> &Relations<'a> {
-        let Template {
-            spec, relations, ..
-        } = &self.templates[id];
-        let matching = |test: &dyn Fn(&PodTemplate) -> bool| -> Vec<TemplateId> {
-            (0..self.templates.len())
-                .filter(|it| test(self.templates[*it].spec))
-                .collect()
-        };
-        relations.get_or_init(|| Relations {
+        let template = &self.templates[id];
+        let spec = template.spec;
+        template.relations.get_or_init(|| Relations {
             admitted: self.admitted(spec),
+            // Without anti-affinity of its own, a conflict needs the other pod's anti-affinity or
+            // host port.
             conflicts: if spec.anti_affinity.is_empty() {
                 self.conflicts(spec, self.exclusive.iter().copied())
             } else {
                 self.conflicts(spec, 0..self.templates.len())
             },
-            anchors: if spec.affinity.is_empty() {
-                Vec::new()
-            } else {
-                matching(&|other| {
-                    spec.affinity
-                        .iter()
-                        .all(|it| it.matches(other) != Some(false))
-                })
-            },
+            anchors: self.anchors(spec),
             counted: spec
                 .spread
                 .iter()
-                .map(|constraint| {
-                    matching(&|other| {
-                        !other.terminating
-                            && other.workload.namespace == spec.workload.namespace
-                            && constraint
-                                .selector
-                                .as_ref()
-                                .is_some_and(|it| it.matches(&other.labels))
-                    })
-                })
+                .map(|constraint| self.counted_by(spec, constraint))
                 .collect(),
         })
+    }
+
+    /// Returns the templates that may match all pod affinity terms of `spec`, if it has any.
+    fn anchors(&self, spec: &PodTemplate) -> Vec<TemplateId> {
+        if spec.affinity.is_empty() {
+            return Vec::new();
+        }
+        self.matching_templates(|other| {
+            spec.affinity
+                .iter()
+                .all(|term| term.matches(other) != Some(false))
+        })
+    }
+
+    /// Returns the templates whose pods count towards a spread constraint of `spec`.
+    fn counted_by(&self, spec: &PodTemplate, constraint: &SpreadConstraint) -> Vec<TemplateId> {
+        let Some(selector) = &constraint.selector else {
+            return Vec::new();
+        };
+        self.matching_templates(|other| {
+            !other.terminating
+                && other.workload.namespace == spec.workload.namespace
+                && selector.matches(&other.labels)
+        })
+    }
+
+    fn matching_templates(&self, matches: impl Fn(&PodTemplate) -> bool) -> Vec<TemplateId> {
+        (0..self.templates.len())
+            .filter(|id| matches(self.templates[*id].spec))
+            .collect()
     }
 
     /// Returns, by node, whether [`Node::rejects`] accepts a pod of `spec`.
     fn admitted(&self, spec: &'a PodTemplate) -> Admitted {
         // Bounds the search, because each pod with a local volume has its own constraints.
         const MAX_CACHED: usize = 32;
+
         let mut cache = self.admissions.borrow_mut();
         if let Some((_, admitted)) = cache
             .iter()
-            .find(|it| has_same_node_constraints(it.0, spec))
+            .find(|(cached, _)| has_same_node_constraints(cached, spec))
         {
             return Rc::clone(admitted);
         }
+
         let admitted: Admitted = self
             .nodes
             .iter()
-            .map(|it| it.rejects(spec).is_none())
+            .map(|node| node.rejects(spec).is_none())
             .collect();
         if cache.len() < MAX_CACHED {
             cache.push((spec, Rc::clone(&admitted)));
@@ -347,6 +361,7 @@ impl<'a> Cluster<'a> {
         admitted
     }
 
+    /// Returns the host port and anti-affinity conflicts between `spec` and each of `others`.
     fn conflicts(
         &self,
         spec: &'a PodTemplate,
@@ -355,10 +370,14 @@ impl<'a> Cluster<'a> {
         let mut found = Vec::new();
         for with in others {
             let other = self.templates[with].spec;
-            let mut ports = spec.host_ports.iter();
-            if let Some(port) =
-                ports.find(|port| other.host_ports.iter().any(|it| it.conflicts_with(port)))
-            {
+
+            let shared_port = spec.host_ports.iter().find(|port| {
+                other
+                    .host_ports
+                    .iter()
+                    .any(|used| used.conflicts_with(port))
+            });
+            if let Some(port) = shared_port {
                 found.push(Conflict {
                     with,
                     topology_key: PER_NODE,
@@ -366,6 +385,7 @@ impl<'a> Cluster<'a> {
                     is_certain: true,
                 });
             }
+
             // Anti-affinity applies in both directions.
             for (owner, target) in [(spec, other), (other, spec)] {
                 for term in &owner.anti_affinity {
@@ -385,6 +405,22 @@ impl<'a> Cluster<'a> {
     }
 }
 
+/// Builds a list of amounts in the order of [`Cluster::resources`].
+fn amounts(
+    standard: [u64; 3],
+    extended: &BTreeMap<String, u64>,
+    extended_names: &BTreeSet<&str>,
+) -> Vec<i64> {
+    let extended = extended_names
+        .iter()
+        .map(|name| extended.get(*name).copied().unwrap_or(0));
+    standard
+        .into_iter()
+        .chain(extended)
+        .map(|amount| i64::try_from(amount).unwrap_or(UNLIMITED).min(UNLIMITED))
+        .collect()
+}
+
 const fn is_exclusive(spec: &PodTemplate) -> bool {
     !spec.anti_affinity.is_empty() || !spec.host_ports.is_empty()
 }
@@ -399,34 +435,85 @@ fn has_same_node_constraints(a: &PodTemplate, b: &PodTemplate) -> bool {
 }
 
 impl<'a> Node<'a> {
-    /// Applies the filters that do not depend on other pods.
+    /// Creates a node with all of its allocatable resources free.
+    fn existing(name: &'a str, status: &'a NodeStatus, extended_names: &BTreeSet<&str>) -> Self {
+        let max_pods = if status.max_pods == 0 {
+            u32::MAX
+        } else {
+            status.max_pods
+        };
+        let standard = [
+            status.allocatable_millicores,
+            status.allocatable_memory.0,
+            max_pods.into(),
+        ];
+        let free = amounts(standard, &status.extended, extended_names);
+
+        Self {
+            name,
+            status,
+            is_new: false,
+            contested: Vec::new(),
+            daemons: Vec::new(),
+            max_free: free.clone(),
+            free,
+        }
+    }
+
+    /// Creates a node that has yet to join, and may then advertise any extended resource.
+    fn joining(name: &'a str, status: &'a NodeStatus, extended_names: &BTreeSet<&str>) -> Self {
+        let mut node = Self::existing(name, status, extended_names);
+        node.is_new = true;
+        node.max_free[STANDARD_RESOURCES.len()..].fill(UNLIMITED);
+        node
+    }
+
+    /// Returns the first filter that rejects `pod`, among those that do not depend on other pods.
     pub fn rejects(&self, pod: &PodTemplate) -> Option<Obstacle<'a>> {
-        let labels = &self.status.labels;
-        Some(if pod.pinned {
-            Obstacle::NodeName
-        } else if !(self.status.is_schedulable() || self.status.ready && pod.tolerates_cordon()) {
-            Obstacle::Unavailable
-        } else if !pod
+        let Self { name, status, .. } = *self;
+        if pod.pinned {
+            return Some(Obstacle::NodeName);
+        }
+        let is_available = status.is_schedulable() || (status.ready && pod.tolerates_cordon());
+        if !is_available {
+            return Some(Obstacle::Unavailable);
+        }
+
+        let labels = &status.labels;
+        if !pod
             .volume_affinity
             .iter()
-            .all(|it| it.matches(self.name, labels))
+            .all(|affinity| affinity.matches(name, labels))
         {
-            Obstacle::VolumeAffinity
-        } else if !pod.node_selector.matches(labels) {
-            Obstacle::NodeSelector
-        } else if !pod
+            return Some(Obstacle::VolumeAffinity);
+        }
+        if !pod.node_selector.matches(labels) {
+            return Some(Obstacle::NodeSelector);
+        }
+        if !pod
             .node_affinity
             .iter()
-            .all(|it| it.matches(self.name, labels))
+            .all(|affinity| affinity.matches(name, labels))
         {
-            Obstacle::NodeAffinity
-        } else {
-            Obstacle::Taint(&self.status.taints.iter().find(|it| !pod.tolerates(it))?.key)
-        })
+            return Some(Obstacle::NodeAffinity);
+        }
+
+        let untolerated = status.taints.iter().find(|taint| !pod.tolerates(taint));
+        untolerated.map(|taint| Obstacle::Taint(&taint.key))
     }
 }
 
-impl Template<'_> {
+impl<'a> Template<'a> {
+    fn new(spec: &'a PodTemplate, extended_names: &BTreeSet<&str>) -> Self {
+        let standard = [spec.requests.millicores, spec.requests.memory.0, 1];
+        Self {
+            spec,
+            demand: amounts(standard, &spec.extended, extended_names),
+            locations: Vec::new(),
+            relations: OnceCell::new(),
+        }
+    }
+
     /// Returns whether a drain evicts its pods and a controller replaces them.
     pub fn is_recreated(&self) -> bool {
         self.spec.is_evictable() && !self.spec.workload.is_bare_pod()

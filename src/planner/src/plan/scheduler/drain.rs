@@ -1,4 +1,10 @@
 //! One drain: which pods need a node, which stay in place, and the resulting predictions.
+//!
+//! A forecast has three passes over the queue of pods that need a node:
+//!
+//! 1. [`Limit`] finds the nodes that each template might use, and how many pods it places at most.
+//! 2. [`Guarantee`] assumes that all those pods compete, and proves how many are placed at least.
+//! 3. The two bounds become a [`Prediction`], widened if a pod may preempt others.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,6 +50,7 @@ pub struct Prediction {
     pub reason: Option<Reason>,
 }
 
+/// The working state of one forecast. The cluster itself is never changed.
 pub(super) struct Drain<'c, 'a> {
     pub cluster: &'c Cluster<'a>,
     /// By node.
@@ -76,7 +83,7 @@ pub(super) struct Arrivals {
     pub largest: Vec<i64>,
 }
 
-/// Whether an existing pod is still on its node after the drain.
+/// Whether an existing pod is still on its node after the drain, from least to most certain.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Presence {
     Leaves,
@@ -85,12 +92,13 @@ pub(super) enum Presence {
 }
 
 impl<'c, 'a> Drain<'c, 'a> {
+    /// Queues the pods that need a node once `nodes` are drained.
     pub fn new(cluster: &'c Cluster<'a>, nodes: &[&str], fate: NodeFate) -> Self {
         let nodes: BTreeSet<&str> = nodes.iter().copied().collect();
         let drained = cluster
             .nodes
             .iter()
-            .map(|it| !it.is_new && nodes.contains(it.name))
+            .map(|node| !node.is_new && nodes.contains(node.name))
             .collect();
         let mut drain = Self {
             cluster,
@@ -100,14 +108,17 @@ impl<'c, 'a> Drain<'c, 'a> {
             arrivals: Vec::new(),
             placeable: 0,
         };
+
         let nodes = nodes
             .iter()
             .filter_map(|name| cluster.status.nodes.get(*name));
-        for (id, count) in nodes.flat_map(|it| &it.placed) {
+        for (id, count) in nodes.flat_map(|node| &node.placed) {
             if cluster.templates[*id].is_recreated() {
                 drain.enqueue(*id, *count).evicted += count;
             }
         }
+
+        // Pending pods matter only as competitors of the evicted ones.
         if !drain.queue.is_empty() {
             for (id, pending) in &cluster.status.pending_pods {
                 drain.enqueue(*id, pending.count);
@@ -123,6 +134,7 @@ impl<'c, 'a> Drain<'c, 'a> {
         drain
     }
 
+    /// Queues `count` pods with the loosest bounds: all of them might be placed, on any node.
     fn enqueue(&mut self, id: TemplateId, count: u32) -> &mut Queued {
         let queued = self.queue.entry(id).or_default();
         queued.count += count;
@@ -139,6 +151,8 @@ impl<'c, 'a> Drain<'c, 'a> {
         self.drained[node] && self.fate == NodeFate::Deleted
     }
 
+    /// Returns whether the existing pods of a template remain on `node`.
+    ///
     /// `preemptor` is the priority of a pod that may preempt others.
     pub fn presence(&self, id: TemplateId, node: NodeId, preemptor: Option<i32>) -> Presence {
         let spec = self.cluster.templates[id].spec;
@@ -146,11 +160,14 @@ impl<'c, 'a> Drain<'c, 'a> {
         // A scale-up counts on the DaemonSet pods; a drain must not.
         let is_contested =
             self.cluster.nodes[node].contested.contains(&id) && self.drained.contains(&true);
+        // The replacement of a pinned pod, or of one that tolerates the cordon, may return to the
+        // node. On a failed node, the pod itself stays Terminating.
         let is_removed = !spec.pinned && !spec.tolerates_cordon() && self.fate != NodeFate::Failed;
-        if self.is_deleted(node) || is_evicted && is_removed {
+        let may_be_preempted = preemptor.is_some_and(|priority| spec.priority < priority);
+
+        if self.is_deleted(node) || (is_evicted && is_removed) {
             Presence::Leaves
-        } else if is_evicted || spec.terminating || is_contested || Some(spec.priority) < preemptor
-        {
+        } else if is_evicted || spec.terminating || is_contested || may_be_preempted {
             Presence::MayStay
         } else {
             Presence::Stays
@@ -164,58 +181,74 @@ impl<'c, 'a> Drain<'c, 'a> {
         min: Presence,
         preemptor: Option<i32>,
     ) -> impl Iterator<Item = NodeId> {
-        let nodes = self.cluster.templates[id]
+        self.cluster.templates[id]
             .locations
             .iter()
-            .map(|(node, _)| *node);
-        nodes.filter(move |node| self.presence(id, *node, preemptor) >= min)
+            .map(|(node, _)| *node)
+            .filter(move |node| self.presence(id, *node, preemptor) >= min)
     }
 
     /// Returns the nodes on which queued pods of a template might be placed.
     pub fn destinations(&self, id: TemplateId) -> impl Iterator<Item = NodeId> {
-        let nodes = self
-            .queue
+        self.queue
             .get(&id)
             .into_iter()
-            .flat_map(|it| it.possible.iter().enumerate());
-        nodes.filter_map(|(node, possible)| possible.then_some(node))
+            .flat_map(|queued| queued.possible.iter().enumerate())
+            .filter_map(|(node, possible)| possible.then_some(node))
     }
 
     pub fn obstacle(&self, id: TemplateId, node: NodeId) -> Option<Obstacle<'a>> {
         Limit::new(self, id, None).obstacle(node)
     }
 
+    /// Returns the queued templates that have evicted pods.
+    fn evicted_templates(&self) -> impl Iterator<Item = TemplateId> {
+        self.queue
+            .iter()
+            .filter(|(_, queued)| queued.evicted > 0)
+            .map(|(id, _)| *id)
+    }
+
+    /// Predicts the result for each evicted template, and the number of Pending pods in total.
     pub fn forecast(mut self) -> Forecast {
         self.compute_bounds();
-        let evicted = || {
-            self.queue
-                .iter()
-                .filter(|(_, it)| it.evicted > 0)
-                .map(|(id, _)| *id)
-        };
-        let preemptors = evicted().filter(|id| self.may_preempt(*id));
-        let preemptor = preemptors
+
+        let preemptor = self
+            .evicted_templates()
+            .filter(|id| self.may_preempt(*id))
             .map(|id| self.cluster.templates[id].spec.priority)
             .max();
-        let predictions: BTreeMap<_, _> = evicted()
+        let predictions: BTreeMap<_, _> = self
+            .evicted_templates()
             .map(|id| (id, self.predict(id, preemptor)))
             .collect();
-        let definite: u32 = predictions.values().map(|it| it.unschedulable).sum();
+
+        let definite: u32 = predictions
+            .values()
+            .map(|prediction| prediction.unschedulable)
+            .sum();
         let possible: u32 = predictions
             .values()
-            .map(|it| it.pods - it.rescheduled)
+            .map(|prediction| prediction.pods - prediction.rescheduled)
             .sum();
+
+        // Templates that fit one by one may not fit together. The overflow of the pods that were
+        // already Pending is not caused by the drain, so it is subtracted.
         let mut min_pending = definite;
         if possible > definite && preemptor.is_none() {
-            let before = self.overflow(|it| it.at_most.min(it.count - it.evicted));
-            min_pending += self.overflow(|it| it.at_most).saturating_sub(before);
+            let before = self.overflow(|queued| queued.at_most.min(queued.count - queued.evicted));
+            min_pending += self
+                .overflow(|queued| queued.at_most)
+                .saturating_sub(before);
         }
+
         Forecast {
             predictions,
             min_pending: min_pending.min(possible),
         }
     }
 
+    /// Computes both bounds for the queue. The lower bounds need all the upper bounds.
     fn compute_bounds(&mut self) {
         let cluster = self.cluster;
         // A bound uses those computed before it, so dependent templates come last.
@@ -224,6 +257,14 @@ impl<'c, 'a> Drain<'c, 'a> {
             let spec = cluster.templates[*id].spec;
             (spec.affinity.len(), spec.spread.len())
         });
+
+        self.compute_upper_bounds(&order);
+        self.compute_lower_bounds(&order);
+    }
+
+    /// Sets `at_most` and `possible` of each template, and sums up what may arrive on each node.
+    fn compute_upper_bounds(&mut self, order: &[TemplateId]) {
+        let cluster = self.cluster;
         let zero = vec![0; cluster.resources.len()];
         self.arrivals = vec![
             Arrivals {
@@ -232,53 +273,78 @@ impl<'c, 'a> Drain<'c, 'a> {
             };
             cluster.nodes.len()
         ];
-        for id in &order {
+
+        for id in order {
             let limit = Limit::new(self, *id, None);
-            let (at_most, possible) = (limit.at_most().0, limit.possible);
+            let (at_most, _) = limit.at_most();
+            let possible = limit.possible;
             self.placeable += i64::from(at_most);
+
             let template = &cluster.templates[*id];
-            for (arrivals, _) in self
-                .arrivals
-                .iter_mut()
-                .zip(&possible)
-                .filter(|(_, possible)| **possible)
-            {
+            for (arrivals, is_possible) in self.arrivals.iter_mut().zip(&possible) {
+                if !is_possible {
+                    continue;
+                }
                 template.add_to(&mut arrivals.total, at_most.into());
                 for (largest, amount) in arrivals.largest.iter_mut().zip(&template.demand) {
                     *largest = (*largest).max(*amount);
                 }
             }
-            self.queue
-                .entry(*id)
-                .and_modify(|it| (it.at_most, it.possible) = (at_most, possible));
+
+            if let Some(queued) = self.queue.get_mut(id) {
+                queued.at_most = at_most;
+                queued.possible = possible;
+            }
         }
-        for id in order {
-            let spec = cluster.templates[id].spec;
-            if self.queue[&id].evicted > 0 && spec.unmodelled.is_none() && !spec.tolerates_cordon()
+    }
+
+    /// Sets `at_least` of each evicted template.
+    fn compute_lower_bounds(&mut self, order: &[TemplateId]) {
+        for &id in order {
+            // Nothing is certain for a pod that uses an unmodelled feature or may return to the
+            // drained node, so its bound stays zero.
+            let spec = self.cluster.templates[id].spec;
+            if self.queue[&id].evicted == 0 || spec.unmodelled.is_some() || spec.tolerates_cordon()
             {
-                let at_least = Guarantee::new(self, id).at_least();
-                self.queue.entry(id).and_modify(|it| it.at_least = at_least);
+                continue;
+            }
+
+            let at_least = Guarantee::new(self, id).at_least();
+            if let Some(queued) = self.queue.get_mut(&id) {
+                queued.at_least = at_least;
             }
         }
     }
 
     /// Returns whether a pod may find no node unless it preempts another.
     fn may_preempt(&self, id: TemplateId) -> bool {
-        let (spec, queued) = (self.cluster.templates[id].spec, &self.queue[&id]);
-        queued.at_least < queued.evicted
-            && !spec.never_preempts
-            && self
-                .cluster
-                .templates
-                .iter()
-                .any(|it| it.spec.priority < spec.priority)
-            && Guarantee::new(self, id).at_least()
-                < Limit::new(self, id, Some(spec.priority)).at_most().0
+        let templates = &self.cluster.templates;
+        let spec = templates[id].spec;
+        let queued = &self.queue[&id];
+        if queued.at_least >= queued.evicted || spec.never_preempts {
+            return false;
+        }
+
+        let has_victims = templates
+            .iter()
+            .any(|other| other.spec.priority < spec.priority);
+        if !has_victims {
+            return false;
+        }
+
+        let without_preemption = Guarantee::new(self, id).at_least();
+        let (with_preemption, _) = Limit::new(self, id, Some(spec.priority)).at_most();
+        without_preemption < with_preemption
     }
 
+    /// Turns the bounds of a template into the prediction for its evicted pods.
+    ///
+    /// `preemptor` is the highest priority of an evicted pod that may preempt others.
     fn predict(&self, id: TemplateId, preemptor: Option<i32>) -> Prediction {
-        let (spec, queued) = (self.cluster.templates[id].spec, &self.queue[&id]);
+        let spec = self.cluster.templates[id].spec;
+        let queued = &self.queue[&id];
         let pods = queued.evicted;
+
         if self.fate == NodeFate::Failed && spec.tolerates_unreachable() {
             let reason = "tolerates the unreachable taint, so it stays on the failed node";
             return Prediction {
@@ -288,8 +354,10 @@ impl<'c, 'a> Drain<'c, 'a> {
                 reason: Some(Reason::Unschedulable(reason.to_owned())),
             };
         }
-        // Victims free resources and then compete for others, which voids both bounds.
-        let preemptor = preemptor.filter(|it| spec.priority <= *it);
+
+        // Victims free resources and then compete for others, which voids both bounds. Only pods
+        // of a higher priority than the preemptor keep theirs.
+        let preemptor = preemptor.filter(|priority| spec.priority <= *priority);
         let rescheduled = if preemptor.is_some() {
             0
         } else {
@@ -303,25 +371,20 @@ impl<'c, 'a> Drain<'c, 'a> {
                 reason: None,
             };
         }
+
+        // A custom scheduler need not apply the filters, so they prove nothing about its pods.
         let (at_most, obstacle) = Limit::new(self, id, preemptor).at_most();
-        let is_custom = spec.unmodelled == Some(Unmodelled::Scheduler) && !spec.pinned;
-        let unschedulable = if is_custom {
+        let has_custom_scheduler = spec.unmodelled == Some(Unmodelled::Scheduler) && !spec.pinned;
+        let unschedulable = if has_custom_scheduler {
             0
         } else {
             pods.saturating_sub(at_most.max(rescheduled))
         };
-        let needs_devices = |node: NodeId| {
-            let node = &self.cluster.nodes[node];
-            node.is_new
-                && self.cluster.templates[id].lacks(&node.free) >= Some(STANDARD_RESOURCES.len())
-        };
-        let reason = match spec.unmodelled {
-            _ if unschedulable > 0 => Reason::Unschedulable(obstacle.describe(spec)),
-            Some(feature) => Reason::Unmodelled(feature),
-            None if spec.tolerates_cordon() => Reason::ToleratesCordon,
-            None if preemptor.is_some() => Reason::Preemption,
-            None if self.destinations(id).any(needs_devices) => Reason::UnknownDevices,
-            None => Reason::PlacementOrder,
+
+        let reason = if unschedulable > 0 {
+            Reason::Unschedulable(obstacle.describe(spec))
+        } else {
+            self.uncertainty(id, preemptor)
         };
         Prediction {
             pods,
@@ -331,34 +394,69 @@ impl<'c, 'a> Drain<'c, 'a> {
         }
     }
 
+    /// Returns why the bounds of a template differ.
+    fn uncertainty(&self, id: TemplateId, preemptor: Option<i32>) -> Reason {
+        let spec = self.cluster.templates[id].spec;
+        if let Some(feature) = spec.unmodelled {
+            Reason::Unmodelled(feature)
+        } else if spec.tolerates_cordon() {
+            Reason::ToleratesCordon
+        } else if preemptor.is_some() {
+            Reason::Preemption
+        } else if self.needs_unknown_devices(id) {
+            Reason::UnknownDevices
+        } else {
+            Reason::PlacementOrder
+        }
+    }
+
+    /// Returns whether a pod fits a new node only if it has more extended resources than predicted.
+    fn needs_unknown_devices(&self, id: TemplateId) -> bool {
+        let template = &self.cluster.templates[id];
+        self.destinations(id).any(|node| {
+            let node = &self.cluster.nodes[node];
+            node.is_new
+                && template
+                    .lacks(&node.free)
+                    .is_some_and(|resource| resource >= STANDARD_RESOURCES.len())
+        })
+    }
+
     /// Returns how many of the pods exceed the total free resources of the nodes that they could
     /// use, even if the smallest are placed first.
     fn overflow(&self, count: impl Fn(&Queued) -> u32) -> u32 {
-        let excess = |resource: usize| {
-            let usable = self.cluster.nodes.iter().zip(&self.arrivals);
-            let usable = usable
-                .map(|(node, arrivals)| node.max_free[resource].clamp(0, arrivals.total[resource]));
-            let mut free = usable.fold(0, i64::saturating_add);
-            let sizes = self.queue.iter().map(|(id, it)| {
-                (
-                    self.cluster.templates[*id].demand[resource],
-                    i64::from(count(it)),
-                )
-            });
-            let mut sizes: Vec<_> = sizes.filter(|(size, _)| *size > 0).collect();
-            sizes.sort_unstable();
-            let mut excess = 0;
-            for (size, count) in sizes {
-                let fitting = count.min(free / size);
-                free -= fitting * size;
-                excess += count - fitting;
-            }
-            pod_count(excess)
-        };
         (0..self.cluster.resources.len())
-            .map(excess)
+            .map(|resource| self.overflow_of(resource, &count))
             .max()
             .unwrap_or(0)
+    }
+
+    /// Computes [`Self::overflow`] for one resource, as if the nodes were a single large one.
+    fn overflow_of(&self, resource: usize, count: impl Fn(&Queued) -> u32) -> u32 {
+        let cluster = self.cluster;
+        let mut free = cluster
+            .nodes
+            .iter()
+            .zip(&self.arrivals)
+            .map(|(node, arrivals)| node.max_free[resource].clamp(0, arrivals.total[resource]))
+            .fold(0, i64::saturating_add);
+
+        let mut sizes = Vec::new();
+        for (id, queued) in &self.queue {
+            let size = cluster.templates[*id].demand[resource];
+            if size > 0 {
+                sizes.push((size, i64::from(count(queued))));
+            }
+        }
+        sizes.sort_unstable();
+
+        let mut excess = 0;
+        for (size, pods) in sizes {
+            let fitting = pods.min(free / size);
+            free -= fitting * size;
+            excess += pods - fitting;
+        }
+        pod_count(excess)
     }
 }
 
@@ -370,7 +468,7 @@ pub(super) fn neighbours(topology: &Topology, nodes: impl Iterator<Item = NodeId
     }
     topology
         .iter()
-        .map(|domain| domain.is_some_and(|it| occupied[it]))
+        .map(|domain| domain.is_some_and(|domain| occupied[domain]))
         .collect()
 }
 

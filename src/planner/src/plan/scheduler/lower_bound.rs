@@ -3,6 +3,10 @@
 //! The scheduler retries a Pending pod, so it stays Pending only if every node rejects it once all
 //! else has settled. It is therefore certain to be placed if its rivals are too few or too small to
 //! block all the nodes that would accept it without them.
+//!
+//! Rivals block a node by using up one of its resources ([`Exhaustion`]), or a whole topology domain
+//! through a constraint between pods ([`Threat`]). Each test here overestimates what they can
+//! block, so `true` is a proof and `false` means only that no proof was found.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,6 +18,7 @@ use super::{
     spread::Spread,
 };
 
+/// Computes the lower bound on how many queued pods of one template are placed.
 pub(super) struct Guarantee<'d, 'a> {
     drain: &'d Drain<'d, 'a>,
     id: TemplateId,
@@ -23,6 +28,7 @@ pub(super) struct Guarantee<'d, 'a> {
     spreads: Vec<Spread<'d, 'a>>,
     /// The topology of each pod affinity term.
     affinity: Vec<&'d Topology>,
+    /// The templates whose pods satisfy the pod affinity.
     anchors: &'d [TemplateId],
     /// How many pods of the same template are rivals.
     siblings: u32,
@@ -33,22 +39,36 @@ pub(super) struct Guarantee<'d, 'a> {
 /// Rivals that block whole domains, through anti-affinity, a host port or skew.
 struct Threat<'d> {
     topology: &'d Topology,
+    /// The number of these rivals.
     pods: i64,
     /// By domain: how many of them it takes to block it, or `None` if they cannot.
     cost: Vec<Option<i64>>,
 }
 
+/// The least that rivals must place on a node to leave too little of one resource for the pod.
+struct Exhaustion {
+    amount: i64,
+    pods: i64,
+}
+
 impl<'d, 'a> Guarantee<'d, 'a> {
+    /// Finds the candidate nodes of a queued template.
     pub fn new(drain: &'d Drain<'d, 'a>, id: TemplateId) -> Self {
         let cluster = drain.cluster;
-        let (template, relations) = (&cluster.templates[id], cluster.relations(id));
+        let template = &cluster.templates[id];
+        let relations = cluster.relations(id);
         let possible = &drain.queue[&id].possible;
-        let fits = |node: &NodeId| {
-            possible[*node]
-                && relations.admitted[*node]
-                && template.lacks(&cluster.nodes[*node].free).is_none()
-        };
-        let mut candidates: Vec<NodeId> = drain.nodes().filter(fits).collect();
+
+        let mut candidates: Vec<NodeId> = drain
+            .nodes()
+            .filter(|&node| {
+                possible[node]
+                    && relations.admitted[node]
+                    && template.lacks(&cluster.nodes[node].free).is_none()
+            })
+            .collect();
+
+        // In the worst case, every uncertain conflict is real and every pod that may stay does.
         for conflict in &relations.conflicts {
             let taken = neighbours(
                 cluster.topology(conflict.topology_key),
@@ -56,16 +76,23 @@ impl<'d, 'a> Guarantee<'d, 'a> {
             );
             candidates.retain(|node| !taken[*node]);
         }
+
+        // Spread constraints and pod affinity reject a node that lacks their topology label.
         let spreads = Spread::all(drain, id, None);
         let affinity: Vec<_> = template
             .spec
             .affinity
             .iter()
-            .map(|it| cluster.topology(&it.topology_key))
+            .map(|term| cluster.topology(&term.topology_key))
             .collect();
-        for topology in spreads.iter().map(|it| &it.topology).chain(&affinity) {
+        for topology in spreads
+            .iter()
+            .map(|spread| &spread.topology)
+            .chain(&affinity)
+        {
             candidates.retain(|node| topology[*node].is_some());
         }
+
         Self {
             drain,
             id,
@@ -86,22 +113,28 @@ impl<'d, 'a> Guarantee<'d, 'a> {
         } else {
             self.anchored()
         };
+
         for spread in &self.spreads {
             let floor = spread.floor(&spread.domains);
-            nodes
-                .retain(|node| spread.topology[*node].is_some_and(|it| spread.room(it, floor) > 0));
+            nodes.retain(|node| {
+                spread.topology[*node].is_some_and(|domain| spread.room(domain, floor) > 0)
+            });
         }
         nodes.first().copied()
     }
 
     /// Returns how many queued pods are placed in every order.
+    ///
+    /// N pods are placed if one of them finds a node with the other N - 1 among its rivals.
     pub fn at_least(mut self) -> u32 {
-        let (mut proven, mut limit) = (0, self.at_most);
+        let mut proven = 0;
+        let mut limit = self.at_most;
+
         // A binary search that starts with the usual answer: all of them.
         let mut attempt = limit;
         while proven < limit {
             self.siblings = attempt - 1;
-            if self.holds() {
+            if self.always_finds_node() {
                 proven = attempt;
             } else {
                 limit = attempt - 1;
@@ -111,10 +144,11 @@ impl<'d, 'a> Guarantee<'d, 'a> {
         proven
     }
 
+    /// Returns the nodes with existing anchor pods whose presence is at least `min`.
     fn anchor_hosts(&self, min: Presence) -> impl Iterator<Item = NodeId> {
         self.anchors
             .iter()
-            .flat_map(move |it| self.drain.hosts(*it, min, None))
+            .flat_map(move |anchor| self.drain.hosts(*anchor, min, None))
     }
 
     /// Returns the candidates on which pods that stay in place satisfy any pod affinity.
@@ -127,88 +161,126 @@ impl<'d, 'a> Guarantee<'d, 'a> {
         nodes
     }
 
-    /// A pod that matches its own affinity may go anywhere while no other pod matches.
+    /// Returns whether the pod matches its own affinity and no existing pod does, in which case the
+    /// scheduler lets it go anywhere.
     fn is_first_of_group(&self) -> bool {
         self.anchors.contains(&self.id) && self.anchor_hosts(Presence::MayStay).next().is_none()
     }
 
     /// Returns whether some node accepts the pod wherever its rivals are placed.
-    fn holds(&self) -> bool {
-        // One entry for each spread constraint, then the conflicts.
+    fn always_finds_node(&self) -> bool {
         let threats = self.threats();
         if self.survives_skew(&self.anchored(), &threats) {
             return true;
         }
+
         // The pods that it must be near are moving too, so it needs room wherever they go.
-        let domains =
-            |node: NodeId| -> Vec<_> { self.affinity.iter().map(|it| it[node]).collect() };
-        let can_follow = |anchor: &TemplateId| {
-            let mut groups: BTreeMap<_, Vec<NodeId>> = self
-                .drain
-                .destinations(*anchor)
-                .map(|it| (domains(it), Vec::new()))
-                .collect();
-            for node in &self.candidates {
-                groups.entry(domains(*node)).and_modify(|it| it.push(*node));
-            }
-            groups
-                .values()
-                .all(|nodes| self.survives_skew(nodes, &threats))
-        };
-        let mut moving = self.anchors.iter().filter(|it| self.rivals(**it) > 0);
+        let mut moving = self
+            .anchors
+            .iter()
+            .copied()
+            .filter(|anchor| self.rivals(*anchor) > 0);
         if self.is_first_of_group() {
-            self.survives_skew(&self.candidates, &threats) && moving.all(can_follow)
-        } else {
-            moving.any(|it| *it != self.id && self.drain.queue[it].at_least > 0 && can_follow(it))
+            // Either this pod is placed first, or any of the anchors is.
+            return self.survives_skew(&self.candidates, &threats)
+                && moving.all(|anchor| self.can_follow(anchor, &threats));
         }
+
+        // One other anchor is enough, provided that it is certain to be placed.
+        moving.any(|anchor| {
+            anchor != self.id
+                && self.drain.queue[&anchor].at_least > 0
+                && self.can_follow(anchor, &threats)
+        })
     }
 
+    /// Returns whether the pod finds a node near a pod of `anchor`, wherever that is placed.
+    fn can_follow(&self, anchor: TemplateId, threats: &[Threat<'_>]) -> bool {
+        let mut candidates_near: BTreeMap<_, Vec<NodeId>> = self
+            .drain
+            .destinations(anchor)
+            .map(|node| (self.affinity_domains(node), Vec::new()))
+            .collect();
+        for &node in &self.candidates {
+            if let Some(nodes) = candidates_near.get_mut(&self.affinity_domains(node)) {
+                nodes.push(node);
+            }
+        }
+
+        candidates_near
+            .values()
+            .all(|nodes| self.survives_skew(nodes, threats))
+    }
+
+    /// Returns the domain of `node` for each pod affinity term.
+    fn affinity_domains(&self, node: NodeId) -> Vec<Option<NodeId>> {
+        self.affinity
+            .iter()
+            .map(|topology| topology[node])
+            .collect()
+    }
+
+    /// Returns how many pods of a template compete with the pod at most.
     fn rivals(&self, id: TemplateId) -> i64 {
         if id == self.id {
             self.siblings.into()
         } else {
-            self.drain.queue.get(&id).map_or(0, |it| it.at_most.into())
+            self.drain
+                .queue
+                .get(&id)
+                .map_or(0, |queued| queued.at_most.into())
         }
     }
 
+    /// Returns one threat for each spread constraint, then one for each topology with conflicts.
+    ///
+    /// [`Self::survives_skew`] relies on this order.
     fn threats(&self) -> Vec<Threat<'d>> {
         let cluster = self.drain.cluster;
-        let threat = |topology: &'d Topology, ids: &[TemplateId], room: &dyn Fn(NodeId) -> u32| {
-            let ids = || ids.iter().copied().filter(|it| self.rivals(*it) > 0);
-            let pods = ids().map(|it| self.rivals(it)).sum();
-            let reached = neighbours(topology, ids().flat_map(|it| self.drain.destinations(it)));
-            let cost = |domain: NodeId| {
-                Some(i64::from(room(domain)))
-                    .filter(|it| *it == 0 || reached[domain] && *it <= pods)
-            };
-            Threat {
-                topology,
-                pods,
-                cost: self.drain.nodes().map(cost).collect(),
+        let mut conflicting: BTreeMap<&str, BTreeSet<TemplateId>> = BTreeMap::new();
+        for conflict in &cluster.relations(self.id).conflicts {
+            if self.rivals(conflict.with) > 0 {
+                conflicting
+                    .entry(conflict.topology_key)
+                    .or_default()
+                    .insert(conflict.with);
             }
-        };
-        let mut conflicts: BTreeMap<&str, BTreeSet<TemplateId>> = BTreeMap::new();
-        for conflict in cluster
-            .relations(self.id)
-            .conflicts
-            .iter()
-            .filter(|it| self.rivals(it.with) > 0)
-        {
-            conflicts
-                .entry(conflict.topology_key)
-                .or_default()
-                .insert(conflict.with);
         }
+
         let skews = self.spreads.iter().map(|spread| {
             let floor = spread.floor(&spread.domains);
-            threat(spread.topology, spread.counted, &|it| {
-                spread.room(it, floor)
+            self.threat(spread.topology, spread.counted, |domain| {
+                spread.room(domain, floor)
             })
         });
-        let conflicts = conflicts
+        // A single conflicting pod blocks its domain.
+        let conflicts = conflicting
             .into_iter()
-            .map(|(key, ids)| threat(cluster.topology(key), &Vec::from_iter(ids), &|_| 1));
+            .map(|(key, ids)| self.threat(cluster.topology(key), &Vec::from_iter(ids), |_| 1));
         skews.chain(conflicts).collect()
+    }
+
+    /// Builds the threat from the queued pods of `templates`, of which `room` fill a domain.
+    fn threat(
+        &self,
+        topology: &'d Topology,
+        templates: &[TemplateId],
+        room: impl Fn(NodeId) -> u32,
+    ) -> Threat<'d> {
+        let rivals = templates.iter().copied().filter(|id| self.rivals(*id) > 0);
+        let pods = rivals.clone().map(|id| self.rivals(id)).sum();
+        let reached = neighbours(topology, rivals.flat_map(|id| self.drain.destinations(id)));
+
+        let cost = self.drain.nodes().map(|domain| {
+            let needed = i64::from(room(domain));
+            let can_be_blocked = needed == 0 || (reached[domain] && needed <= pods);
+            can_be_blocked.then_some(needed)
+        });
+        Threat {
+            topology,
+            pods,
+            cost: cost.collect(),
+        }
     }
 
     /// Like [`Self::survives`], but knows that filling domains also raises the smallest count.
@@ -217,65 +289,97 @@ impl<'d, 'a> Guarantee<'d, 'a> {
     /// unless it is too far ahead of a domain that is not open.
     fn survives_skew(&self, nodes: &[NodeId], threats: &[Threat<'_>]) -> bool {
         let all: Vec<_> = threats.iter().collect();
-        self.survives(nodes, &all)
-            || self.spreads.iter().enumerate().any(|(index, spread)| {
-                let mut others = all.clone();
-                let skew = others.remove(index);
-                let mut members = vec![Vec::new(); spread.topology.len()];
-                for node in nodes {
-                    if let Some(domain) = spread.topology[*node] {
-                        members[domain].push(*node);
-                    }
+        if self.survives(nodes, &all) {
+            return true;
+        }
+
+        for (index, spread) in self.spreads.iter().enumerate() {
+            let mut others = all.clone();
+            let skew = others.remove(index);
+
+            let mut members = vec![Vec::new(); spread.topology.len()];
+            for node in nodes {
+                if let Some(domain) = spread.topology[*node] {
+                    members[domain].push(*node);
                 }
-                let (open, closed): (Vec<NodeId>, Vec<NodeId>) = spread
-                    .domains
-                    .iter()
-                    .partition(|it| self.survives(&members[**it], &others));
-                let floor = spread.floor(&closed);
-                open.iter()
-                    .map(|it| i64::from(spread.room(*it, floor)))
-                    .sum::<i64>()
-                    > skew.pods
-            })
+            }
+            let (open, closed): (Vec<NodeId>, Vec<NodeId>) = spread
+                .domains
+                .iter()
+                .partition(|domain| self.survives(&members[**domain], &others));
+
+            let floor = spread.floor(&closed);
+            let room: i64 = open
+                .iter()
+                .map(|domain| i64::from(spread.room(*domain, floor)))
+                .sum();
+            if room > skew.pods {
+                return true;
+            }
+        }
+        false
     }
 
-    /// Returns how much of a resource rivals must take to block a node, and how many pods that
-    /// needs at least. Returns `None` if they cannot take that much.
-    fn exhaustion(&self, node: NodeId, (resource, amount): (usize, i64)) -> Option<(i64, i64)> {
+    /// Returns what it takes to leave less than `amount` of a resource on a node, or `None` if the
+    /// rivals cannot take that much.
+    fn exhaustion(&self, node: NodeId, resource: usize, amount: i64) -> Option<Exhaustion> {
         let arrivals = &self.drain.arrivals[node];
-        let unplaced = i64::from(self.at_most - self.siblings);
         let slack = self.drain.cluster.nodes[node].free[resource] - amount;
-        (arrivals.total[resource] - amount.saturating_mul(unplaced) > slack)
-            .then(|| (slack + 1, slack / arrivals.largest[resource] + 1))
+
+        // The arrivals include all pods of this template, but only its siblings are rivals.
+        let unplaced = i64::from(self.at_most - self.siblings);
+        let rival_requests = arrivals.total[resource] - amount.saturating_mul(unplaced);
+        if rival_requests <= slack {
+            return None;
+        }
+
+        Some(Exhaustion {
+            amount: slack + 1,
+            pods: slack / arrivals.largest[resource] + 1,
+        })
     }
 
-    /// Returns whether the rivals cannot block all of `nodes`.
+    /// Returns the fewest rivals that block `node` by any cause, or `None` if they cannot.
+    fn pods_to_block(&self, node: NodeId, threats: &[&Threat<'_>]) -> Option<i64> {
+        let by_resources = self
+            .template
+            .requests()
+            .filter_map(|(resource, amount)| self.exhaustion(node, resource, amount))
+            .map(|exhaustion| exhaustion.pods);
+        let by_threats = threats
+            .iter()
+            .filter_map(|threat| threat.cost[threat.topology[node]?]);
+        by_resources.chain(by_threats).min()
+    }
+
+    /// Returns whether the rivals cannot block all of `nodes`. Tries the cheapest proofs first.
     fn survives(&self, nodes: &[NodeId], threats: &[&Threat<'_>]) -> bool {
-        let (mut contested, mut pods_needed) = (Vec::new(), 0_i64);
+        let mut contested = Vec::new();
+        let mut pods_needed = 0_i64;
         for node in nodes {
-            let by_resources = self
-                .template
-                .requests()
-                .filter_map(|it| Some(self.exhaustion(*node, it)?.1));
-            match by_resources
-                .chain(threats.iter().filter_map(|it| it.cost[it.topology[*node]?]))
-                .min()
-            {
+            match self.pods_to_block(*node, threats) {
                 None => return true,
+                // The node is blocked even without rivals.
                 Some(0) => {}
                 Some(pods) => {
                     contested.push(*node);
                     pods_needed = pods_needed.saturating_add(pods);
                 }
             }
-            // Without threats, each rival affects only its own node.
+
+            // Without threats, each rival affects only its own node. `placeable` counts the pod
+            // itself too, so there are fewer rivals than that.
             if threats.is_empty() && pods_needed >= self.drain.placeable {
                 return true;
             }
         }
+
+        // The rivals can block any one of the contested nodes, but perhaps not several at once.
         if contested.len() < 2 {
             return false;
         }
+
+        // Only the rivals that might be placed on a contested node can use up its resources.
         let mut pods = 0;
         let mut requested = vec![0; self.template.demand.len()];
         for (id, queued) in &self.drain.queue {
@@ -289,44 +393,55 @@ impl<'d, 'a> Guarantee<'d, 'a> {
                 self.drain.cluster.templates[*id].add_to(&mut requested, count);
             }
         }
-        if pods_needed > pods && threats.iter().all(|it| it.is_per_node(&contested)) {
+
+        // If no rival blocks two nodes, the numbers of pods needed add up.
+        if pods_needed > pods && threats.iter().all(|threat| threat.is_per_node(&contested)) {
             return true;
         }
+
         // Otherwise add up the most nodes that each cause could block on its own.
-        let by_resources = self.template.requests().map(|request| {
+        let mut blocked = 0;
+        for (resource, amount) in self.template.requests() {
             let (amounts, counts) = contested
                 .iter()
-                .filter_map(|node| self.exhaustion(*node, request))
+                .filter_map(|node| self.exhaustion(*node, resource, amount))
+                .map(|exhaustion| (exhaustion.amount, exhaustion.pods))
                 .unzip();
-            affordable(amounts, requested[request.0]).min(affordable(counts, pods))
-        });
-        by_resources
-            .chain(threats.iter().map(|it| it.max_blocked(&contested)))
-            .sum::<usize>()
-            < contested.len()
+            blocked += affordable(amounts, requested[resource]).min(affordable(counts, pods));
+        }
+        for threat in threats {
+            blocked += threat.max_blocked(&contested);
+        }
+        blocked < contested.len()
     }
 }
 
 impl Threat<'_> {
     /// Returns whether each of `nodes` can be blocked only by pods on that node.
     fn is_per_node(&self, nodes: &[NodeId]) -> bool {
-        let mut domains = self.topology.iter().enumerate();
-        domains.all(|(node, domain)| domain.is_none_or(|it| it == node))
-            || self.max_blocked(nodes) == 0
+        let has_single_node_domains = self
+            .topology
+            .iter()
+            .enumerate()
+            .all(|(node, domain)| domain.is_none_or(|domain| domain == node));
+        has_single_node_domains || self.max_blocked(nodes) == 0
     }
 
+    /// Returns an upper bound on how many of `nodes` these rivals block at once.
     fn max_blocked(&self, nodes: &[NodeId]) -> usize {
         let mut sizes = vec![0; self.topology.len()];
-        for domain in nodes.iter().filter_map(|it| self.topology[*it]) {
+        for domain in nodes.iter().filter_map(|node| self.topology[*node]) {
             sizes[domain] += 1;
         }
-        let exposed = sizes
+
+        let (mut sizes, costs): (Vec<usize>, _) = sizes
             .into_iter()
             .zip(&self.cost)
-            .filter(|(size, _)| *size > 0);
-        let (mut sizes, costs): (Vec<usize>, _) = exposed
+            .filter(|(size, _)| *size > 0)
             .filter_map(|(size, cost)| Some((size, (*cost)?)))
             .unzip();
+
+        // Assume that the cheapest domains to block are also the largest.
         sizes.sort_unstable();
         sizes.iter().rev().take(affordable(costs, self.pods)).sum()
     }
@@ -335,11 +450,11 @@ impl Threat<'_> {
 /// Returns how many of `costs` fit in `budget` at most.
 fn affordable(mut costs: Vec<i64>, mut budget: i64) -> usize {
     costs.sort_unstable();
-    costs
-        .into_iter()
-        .take_while(|cost| {
-            budget -= cost;
-            budget >= 0
-        })
-        .count()
+    for (paid, cost) in costs.iter().enumerate() {
+        budget -= cost;
+        if budget < 0 {
+            return paid;
+        }
+    }
+    costs.len()
 }

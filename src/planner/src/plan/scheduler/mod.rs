@@ -5,6 +5,10 @@
 //! every order: how many of its pods can be placed at most (`upper_bound`), and how many are placed
 //! at least (`lower_bound`). The pods between the bounds are uncertain.
 //!
+//! A *template* stands for pods that the scheduler treats alike. A *domain* is the set of nodes
+//! with the same value of a topology label, such as a zone. An *anchor* is a pod that satisfies
+//! another's pod affinity.
+//!
 //! The filters follow kubernetes/pkg/scheduler/framework/plugins at v1.37. `tests/long scheduler`
 //! compares the predictions with the real scheduler.
 

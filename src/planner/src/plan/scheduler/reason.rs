@@ -32,9 +32,11 @@ impl Obstacle<'_> {
             Self::NodeName => "pinned by nodeName, so it cannot move".to_owned(),
             Self::VolumeAffinity => "no other node can reach its volume".to_owned(),
             Self::NodeSelector => {
-                let labels = pod.node_selector.0.iter();
-                let labels: Vec<_> = labels
-                    .map(|it| format!("{}={}", it.key, it.values.concat()))
+                let labels: Vec<_> = pod
+                    .node_selector
+                    .0
+                    .iter()
+                    .map(|label| format!("{}={}", label.key, label.values.concat()))
                     .collect();
                 format!("no other node has {}", labels.join(","))
             }

@@ -1,17 +1,22 @@
 //! Counts the existing pods in the domains of a topology spread constraint.
 
-use pooldeck_model::cluster::scheduling::{SpreadConstraint, TemplateId};
+use pooldeck_model::cluster::scheduling::{PodTemplate, SpreadConstraint, TemplateId};
 
 use super::{
+    Cluster,
     cluster::{NodeId, Topology},
     drain::{Drain, NodeFate, Presence},
 };
 
+/// A topology spread constraint of one template, evaluated for a drain.
+///
 /// A domain accepts a pod while its count is less than the smallest count plus `allowance`.
 pub(super) struct Spread<'c, 'a> {
     pub constraint: &'a SpreadConstraint,
     pub topology: &'c Topology,
+    /// The templates that match the constraint's selector.
     pub counted: &'c [TemplateId],
+    /// `maxSkew`, plus one if the pod does not match the selector and so does not raise the count.
     pub allowance: u32,
     /// The domains that are eligible after the drain.
     pub domains: Vec<NodeId>,
@@ -21,6 +26,7 @@ pub(super) struct Spread<'c, 'a> {
     pub counts: Vec<DomainCount>,
 }
 
+/// The matching pods that one domain has before any queued pod is placed.
 #[derive(Clone, Copy, Default)]
 pub(super) struct DomainCount {
     /// Bounds on the existing pods that remain.
@@ -39,67 +45,82 @@ impl<'c, 'a> Spread<'c, 'a> {
         let topologies: Vec<_> = spec
             .spread
             .iter()
-            .map(|it| cluster.topology(&it.topology_key))
+            .map(|constraint| cluster.topology(&constraint.topology_key))
             .collect();
-        let evaluate = |(index, constraint): (usize, &'a SpreadConstraint)| {
-            let (topology, counted) = (topologies[index], &cluster.relations(id).counted[index]);
-            let eligible_domain = |id: NodeId| {
-                let node = &cluster.nodes[id];
-                let is_eligible = topologies.iter().all(|it| it[id].is_some())
-                    && (!constraint.honors_affinity
-                        || spec.selects_node(node.name, &node.status.labels))
-                    && (!constraint.honors_taints
-                        || node.status.taints.iter().all(|it| spec.tolerates(it)));
-                topology[id].filter(|_| is_eligible)
-            };
-            let cordon_excludes = constraint.honors_taints && !spec.tolerates_cordon();
-            let drops_out =
-                |node: NodeId| drain.is_deleted(node) || drain.drained[node] && cordon_excludes;
-            let (mut before, mut after) =
-                (vec![false; topology.len()], vec![false; topology.len()]);
-            for node in drain.nodes() {
-                if let Some(domain) = eligible_domain(node) {
-                    before[domain] = true;
-                    after[domain] |= !drops_out(node);
-                }
+
+        (0..spec.spread.len())
+            .map(|index| Self::evaluate(drain, id, index, &topologies, preemptor))
+            .collect()
+    }
+
+    /// Evaluates the constraint at `index`. `topologies` has an entry for each constraint.
+    fn evaluate(
+        drain: &Drain<'c, 'a>,
+        id: TemplateId,
+        index: usize,
+        topologies: &[&'c Topology],
+        preemptor: Option<i32>,
+    ) -> Self {
+        let cluster = drain.cluster;
+        let spec = cluster.templates[id].spec;
+        let constraint = &spec.spread[index];
+        let topology = topologies[index];
+        let counted = &cluster.relations(id).counted[index];
+        let eligible_domain = |node| eligible_domain(cluster, spec, index, topologies, node);
+
+        // A cordon is a taint, so it makes a node ineligible only if the constraint honors taints.
+        let cordon_excludes = constraint.honors_taints && !spec.tolerates_cordon();
+        let drops_out = |node| drain.is_deleted(node) || (drain.drained[node] && cordon_excludes);
+
+        // By domain: whether it has an eligible node before and after the drain.
+        let mut before = vec![false; topology.len()];
+        let mut after = vec![false; topology.len()];
+        for node in drain.nodes() {
+            if let Some(domain) = eligible_domain(node) {
+                before[domain] = true;
+                after[domain] |= !drops_out(node);
             }
-            let mut counts = vec![DomainCount::default(); topology.len()];
-            for other in counted {
-                for (node, pods) in &cluster.templates[*other].locations {
-                    let Some(domain) = eligible_domain(*node) else {
-                        continue;
-                    };
-                    let count = &mut counts[domain];
-                    // Unlike affinity, a spread constraint ignores Terminating pods.
-                    let is_terminating = drain.fate == NodeFate::Failed
-                        && drain.drained[*node]
-                        && cluster.templates[*other].spec.is_evictable();
-                    let presence = if drops_out(*node) || is_terminating {
-                        Presence::Leaves
-                    } else {
-                        drain.presence(*other, *node, preemptor)
-                    };
-                    match presence {
-                        Presence::Stays => {
-                            (count.min, count.max) = (count.min + pods, count.max + pods);
-                        }
-                        Presence::MayStay => count.max += pods,
-                        Presence::Leaves if *other == id => count.own_leaving += pods,
-                        Presence::Leaves => count.others_leaving += pods,
+        }
+
+        let mut counts = vec![DomainCount::default(); topology.len()];
+        for other in counted {
+            for (node, pods) in &cluster.templates[*other].locations {
+                let Some(domain) = eligible_domain(*node) else {
+                    continue;
+                };
+
+                // Unlike affinity, a spread constraint ignores Terminating pods.
+                let is_terminating = drain.fate == NodeFate::Failed
+                    && drain.drained[*node]
+                    && cluster.templates[*other].spec.is_evictable();
+                let presence = if drops_out(*node) || is_terminating {
+                    Presence::Leaves
+                } else {
+                    drain.presence(*other, *node, preemptor)
+                };
+
+                let count = &mut counts[domain];
+                match presence {
+                    Presence::Stays => {
+                        count.min += pods;
+                        count.max += pods;
                     }
+                    Presence::MayStay => count.max += pods,
+                    Presence::Leaves if *other == id => count.own_leaving += pods,
+                    Presence::Leaves => count.others_leaving += pods,
                 }
             }
-            Self {
-                constraint,
-                topology,
-                counted,
-                allowance: constraint.max_skew + u32::from(!counted.contains(&id)),
-                domains: drain.nodes().filter(|it| after[*it]).collect(),
-                domains_before: before.iter().filter(|it| **it).count(),
-                counts,
-            }
-        };
-        spec.spread.iter().enumerate().map(evaluate).collect()
+        }
+
+        Self {
+            constraint,
+            topology,
+            counted,
+            allowance: constraint.max_skew + u32::from(!counted.contains(&id)),
+            domains: drain.nodes().filter(|domain| after[*domain]).collect(),
+            domains_before: before.iter().filter(|eligible| **eligible).count(),
+            counts,
+        }
     }
 
     /// Returns a lower bound on the smallest count among `domains` after the drain. With fewer than
@@ -110,7 +131,7 @@ impl<'c, 'a> Spread<'c, 'a> {
         }
         domains
             .iter()
-            .map(|it| self.counts[*it].min)
+            .map(|domain| self.counts[*domain].min)
             .min()
             .unwrap_or(u32::MAX)
     }
@@ -121,4 +142,29 @@ impl<'c, 'a> Spread<'c, 'a> {
             .saturating_add(self.allowance)
             .saturating_sub(self.counts[domain].max)
     }
+}
+
+/// Returns the domain of a node for the constraint of `spec` at `index`, or `None` if the constraint
+/// ignores the node.
+fn eligible_domain(
+    cluster: &Cluster<'_>,
+    spec: &PodTemplate,
+    index: usize,
+    topologies: &[&Topology],
+    id: NodeId,
+) -> Option<NodeId> {
+    // The node needs the topology labels of all the pod's constraints, not only of this one.
+    if topologies.iter().any(|topology| topology[id].is_none()) {
+        return None;
+    }
+
+    let constraint = &spec.spread[index];
+    let node = &cluster.nodes[id];
+    if constraint.honors_affinity && !spec.selects_node(node.name, &node.status.labels) {
+        return None;
+    }
+    if constraint.honors_taints && !node.status.taints.iter().all(|taint| spec.tolerates(taint)) {
+        return None;
+    }
+    topologies[index][id]
 }
