@@ -4,7 +4,8 @@
 use std::{cell::RefCell, collections::BTreeMap};
 
 use pooldeck_model::{
-    Bytes, Capacity, ClusterStatus, NodeStatus, Pool, Repos, ServerName, cluster::pods::Resources,
+    Bytes, Capacity, ClusterStatus, NodeStatus, Pool, Repos, ServerName,
+    cluster::{pods::Resources, scheduling::PodTemplate},
     pool::fit::Fit,
 };
 use serde::{Deserialize, Serialize};
@@ -12,21 +13,27 @@ use serde::{Deserialize, Serialize};
 use super::new_node::{DEFAULT_MAX_PODS, allocatable, max_pods, new_node};
 use crate::plan::{PlanContext, format, sizing::workers::Worker};
 
+/// kube-proxy and Flannel, which run on every node.
+const NETWORK_PODS: u32 = 2;
+
 /// kube-proxy requests nothing, and Flannel this much.
 const NETWORK_REQUESTS: Resources = Resources {
     millicores: 100,
     memory: Bytes(50 << 20),
 };
+
 /// What each add-on of a new pool is assumed to request on every node. Its manifests are not rendered yet.
 const ADDON_REQUESTS: Resources = Resources {
     millicores: 250,
     memory: Bytes(256 << 20),
 };
+
 /// The requests of each of kubeadm's two CoreDNS pods.
 const DNS_REQUESTS: Resources = Resources {
     millicores: 100,
     memory: Bytes(70 << 20),
 };
+
 /// The most static pods of a control plane, and the two CoreDNS pods.
 const CONTROL_PLANE_PODS: u32 = 8;
 
@@ -53,28 +60,28 @@ pub struct FitCount {
 impl Allocatable {
     /// Returns one sentence on the resources, and one on the pods that must fit.
     pub fn describe(&self) -> Vec<String> {
-        let (total, left) = (super::size(self.total), super::size(self.after_failure));
-        let pods = self.fit.map(
-            |FitCount {
-                 fit,
-                 pods,
-                 after_failure,
-             }| {
-                let failures = match fit.survive {
-                    0 | 1 => "the worst failure".to_owned(),
-                    count => format!("{count} failures"),
-                };
-                format!(
-                    "fits {}: room for {pods}, and for {after_failure} after {failures}",
-                    fit.describe_pods()
-                )
-            },
-        );
-        std::iter::once(format!(
+        let total = super::size(self.total);
+        let left = super::size(self.after_failure);
+        let mut lines = vec![format!(
             "allocatable: {total}; the worst failure leaves {left}"
-        ))
-        .chain(pods)
-        .collect()
+        )];
+
+        if let Some(FitCount {
+            fit,
+            pods,
+            after_failure,
+        }) = self.fit
+        {
+            let failures = match fit.survive {
+                0 | 1 => "the worst failure".to_owned(),
+                count => format!("{count} failures"),
+            };
+            lines.push(format!(
+                "fits {}: room for {pods}, and for {after_failure} after {failures}",
+                fit.describe_pods()
+            ));
+        }
+        lines
     }
 }
 
@@ -89,26 +96,43 @@ struct FreeResources {
 }
 
 impl FreeResources {
+    /// Returns how many pods of `fit` the node holds.
+    fn holds(self, fit: Fit) -> u32 {
+        self.holds_beside(fit, Resources::default(), 0)
+    }
+
     /// Returns how many pods of `fit` the node holds beside `pods` others with these total `requests`.
-    fn holds(self, fit: Fit, (requests, pods): (Resources, u32)) -> u32 {
+    fn holds_beside(self, fit: Fit, requests: Resources, pods: u32) -> u32 {
         // The ExtendedResourceToleration convention: a pod with GPUs tolerates the taint of a GPU server.
         if self.is_tainted && fit.gpus == 0 {
             return 0;
         }
+
         let free = self.free.saturating_sub(requests);
-        let limits = [
-            free.millicores.checked_div(fit.requests.millicores),
-            free.memory.0.checked_div(fit.requests.memory.0),
-            self.gpus.checked_div(fit.gpus.into()),
-        ];
-        let limits = limits
-            .into_iter()
-            .flatten()
-            .map(|limit| u32::try_from(limit).unwrap_or(u32::MAX));
-        limits.fold(self.pods.saturating_sub(pods), u32::min)
+        let mut count = self.pods.saturating_sub(pods);
+        for (available, requested) in [
+            (free.millicores, fit.requests.millicores),
+            (free.memory.0, fit.requests.memory.0),
+            (self.gpus, fit.gpus.into()),
+        ] {
+            // A resource that the pods do not request sets no limit.
+            if let Some(limit) = available.checked_div(requested) {
+                count = count.min(u32::try_from(limit).unwrap_or(u32::MAX));
+            }
+        }
+        count
     }
 }
 
+/// How many pods of one size a node holds.
+struct NodeCount {
+    /// With none of the movable pods.
+    empty: u32,
+    /// With all of the movable pods.
+    crowded: u32,
+}
+
+/// The pool whose nodes are measured.
 enum Subject<'a> {
     Existing(&'a Pool, &'a ClusterStatus),
     New { repos: &'a Repos, addons: u32 },
@@ -124,19 +148,13 @@ pub struct PodCapacity<'a> {
 }
 
 impl<'a> PodCapacity<'a> {
+    /// Measures an existing pool, with the system pods that it runs now.
     pub fn of(context: &PlanContext<'a>, pool: &'a Pool, cluster: &'a ClusterStatus) -> Self {
-        let pods = cluster
-            .nodes
-            .values()
-            .flat_map(|node| cluster.pods_on(node));
-        let system =
-            pods.filter(|(pod, _)| pod.is_evictable() && pod.workload.namespace == "kube-system");
-        let movable =
-            system.flat_map(|(pod, count)| std::iter::repeat_n(pod.requests, count as usize));
+        let movable = evictable_requests(cluster, |pod| pod.workload.namespace == "kube-system");
         Self {
             context: *context,
             subject: Subject::Existing(pool, cluster),
-            movable: movable.collect(),
+            movable,
             cache: RefCell::default(),
         }
     }
@@ -153,7 +171,7 @@ impl<'a> PodCapacity<'a> {
 
     /// Returns how many pods of `fit` one worker holds, without the movable system pods.
     pub fn on(&self, fit: Fit, worker: Worker<'_>) -> u32 {
-        self.room(worker).holds(fit, Default::default())
+        self.room(worker).holds(fit)
     }
 
     /// Returns how many pods of `fit` are certain to fit on `workers` after the [`Fit::survive`] largest have
@@ -164,44 +182,34 @@ impl<'a> PodCapacity<'a> {
             .iter()
             .copied()
             .fold(Resources::default(), Resources::saturating_add);
-        let movable = (
-            requests,
-            u32::try_from(self.movable.len()).unwrap_or(u32::MAX),
-        );
-        let pod_capacity = workers.into_iter().map(|worker| self.room(worker));
-        let counts: Vec<_> = pod_capacity
-            .map(|room| {
-                (
-                    room.holds(fit, Default::default()),
-                    room.holds(fit, movable),
-                )
+        let movable_pods = u32::try_from(self.movable.len()).unwrap_or(u32::MAX);
+        let counts: Vec<_> = workers
+            .into_iter()
+            .map(|worker| self.room(worker))
+            .map(|room| NodeCount {
+                empty: room.holds(fit),
+                crowded: room.holds_beside(fit, requests, movable_pods),
             })
             .collect();
-        let descending = |of: fn(&(u32, u32)) -> u32| {
-            let mut values: Vec<_> = counts.iter().map(of).collect();
-            values.sort_unstable();
-            values.into_iter().rev()
-        };
+
         // N system pods occupy at most N nodes, and each displaces at most its own size. Both bound the loss.
-        let by_node: u32 = descending(|(empty, crowded)| empty - crowded)
+        let loss_by_node: u32 = descending(&counts, |node| node.empty - node.crowded)
             .take(self.movable.len())
             .sum();
-        let by_pod = self.movable.iter().map(|pod| {
-            let ratio = |own: u64, other: u64| {
-                if other == 0 {
-                    1
-                } else {
-                    own.div_ceil(other).max(1)
-                }
-            };
-            ratio(pod.millicores, fit.requests.millicores)
-                .max(ratio(pod.memory.0, fit.requests.memory.0))
-        });
-        let by_pod = u32::try_from(by_pod.fold(0, u64::saturating_add)).unwrap_or(u32::MAX);
-        let surviving = |of| descending(of).skip(fit.survive.into()).sum::<u32>();
-        surviving(|counts| counts.0)
-            .saturating_sub(by_node.min(by_pod))
-            .max(surviving(|counts| counts.1))
+        let loss_by_pod = self
+            .movable
+            .iter()
+            .map(|pod| displaced_by(*pod, fit))
+            .fold(0, u64::saturating_add);
+        let loss = loss_by_node.min(u32::try_from(loss_by_pod).unwrap_or(u32::MAX));
+
+        // Assuming all system pods on every node gives a second lower bound. Use the higher one.
+        let failures = usize::from(fit.survive);
+        let if_empty: u32 = descending(&counts, |node| node.empty).skip(failures).sum();
+        let if_crowded: u32 = descending(&counts, |node| node.crowded)
+            .skip(failures)
+            .sum();
+        if_empty.saturating_sub(loss).max(if_crowded)
     }
 
     /// Returns whether all pods of `fit` fit on `workers`.
@@ -211,7 +219,8 @@ impl<'a> PodCapacity<'a> {
 
     /// Sums up `workers` for a preview.
     pub fn allocatable(&self, workers: &[Worker<'_>], fit: Option<Fit>) -> Allocatable {
-        let (mut total, mut largest) = (Resources::default(), Resources::default());
+        let mut total = Resources::default();
+        let mut largest = Resources::default();
         for FreeResources { allocatable, .. } in workers.iter().map(|worker| self.room(*worker)) {
             total = total.saturating_add(allocatable);
             largest = Resources {
@@ -219,12 +228,11 @@ impl<'a> PodCapacity<'a> {
                 memory: largest.memory.max(allocatable.memory),
             };
         }
-        let count =
-            |fit: Fit, failures| self.count(fit.surviving(failures), workers.iter().copied());
+
         let fit = fit.map(|fit| FitCount {
             fit,
-            pods: count(fit, 0),
-            after_failure: count(fit, fit.survive.max(1)),
+            pods: self.count(fit.surviving(0), workers.iter().copied()),
+            after_failure: self.count(fit.surviving(fit.survive.max(1)), workers.iter().copied()),
         });
         Allocatable {
             total,
@@ -239,49 +247,51 @@ impl<'a> PodCapacity<'a> {
         let Subject::Existing(pool, cluster) = self.subject else {
             return None;
         };
-        let pods = cluster
-            .nodes
-            .values()
-            .flat_map(|node| cluster.pods_on(node));
-        let others = pods.filter(|(pod, _)| pod.is_evictable() && pod.requests != fit.requests);
+
         let crowded = Self {
-            movable: others
-                .flat_map(|(pod, count)| std::iter::repeat_n(pod.requests, count as usize))
-                .collect(),
+            movable: evictable_requests(cluster, |pod| pod.requests != fit.requests),
             subject: Subject::Existing(pool, cluster),
             context: self.context,
             cache: self.cache.clone(),
         };
+
         let count = crowded.count(fit, workers.iter().copied());
-        (count < fit.pods).then(|| {
-            format!("only {} are certain to fit beside the pool's other workloads; ask for more if those stay", format::count(count as usize, "pod"))
-        })
+        if count >= fit.pods {
+            return None;
+        }
+        Some(format!(
+            "only {} are certain to fit beside the pool's other workloads; ask for more if those stay",
+            format::count(count as usize, "pod")
+        ))
     }
 
+    /// Returns what a worker has left for workloads. An unschedulable member has nothing.
     fn room(&self, (name, capacity): Worker<'_>) -> FreeResources {
         if let Some(room) = self.cache.borrow().get(name) {
             return *room;
         }
+
         let room = match self.subject {
             Subject::Existing(pool, cluster) if pool.members.contains_key(name) => {
-                let node = cluster
-                    .nodes
-                    .get(name.as_str())
-                    .filter(|node| node.is_schedulable());
-                node.map(|node| observed_room(cluster, (name, capacity), node))
-                    .unwrap_or_default()
+                match cluster.nodes.get(name.as_str()) {
+                    Some(node) if node.is_schedulable() => {
+                        observed_room(cluster, (name, capacity), node)
+                    }
+                    _ => FreeResources::default(),
+                }
             }
-            Subject::Existing(pool, cluster) => observed_room(
-                cluster,
-                (name, capacity),
-                &new_node(&self.context, pool, (name, capacity)).1,
-            ),
+            Subject::Existing(pool, cluster) => {
+                let (_, node) = new_node(&self.context, pool, (name, capacity));
+                observed_room(cluster, (name, capacity), &node)
+            }
             Subject::New { repos, addons } => self.estimated_room(repos, addons, (name, capacity)),
         };
+
         self.cache.borrow_mut().insert(name.clone(), room);
         room
     }
 
+    /// Estimates the room on a node of a new pool, where each add-on is assumed to run one pod.
     fn estimated_room(
         &self,
         repos: &Repos,
@@ -293,45 +303,83 @@ impl<'a> PodCapacity<'a> {
             .context
             .facts(name)
             .is_some_and(|facts| facts.capacity != capacity);
+        let mut system_pods = NETWORK_PODS + addons;
+        if is_control_plane {
+            system_pods += CONTROL_PLANE_PODS;
+        }
+
+        let server = self.context.fleet.servers.get(name);
+        let is_tainted = server.is_some_and(|server| {
+            server
+                .taints
+                .iter()
+                .any(|taint| taint.effect != "PreferNoSchedule")
+        });
+
         let allocatable = allocatable(repos, capacity);
-        let mut taints = self
-            .context
-            .fleet
-            .servers
-            .get(name)
-            .into_iter()
-            .flat_map(|server| &server.taints);
         FreeResources {
             allocatable,
             free: allocatable
                 .saturating_sub(NETWORK_REQUESTS.saturating_add(ADDON_REQUESTS.times(addons))),
             gpus: capacity.gpus.into(),
-            pods: max_pods(repos).saturating_sub(
-                2 + addons
-                    + if is_control_plane {
-                        CONTROL_PLANE_PODS
-                    } else {
-                        0
-                    },
-            ),
-            is_tainted: taints.any(|taint| taint.effect != "PreferNoSchedule"),
+            pods: max_pods(repos).saturating_sub(system_pods),
+            is_tainted,
         }
     }
 }
 
+/// Returns the requests of each selected pod that a drain would evict.
+fn evictable_requests(
+    cluster: &ClusterStatus,
+    is_selected: impl Fn(&PodTemplate) -> bool,
+) -> Vec<Resources> {
+    cluster
+        .nodes
+        .values()
+        .flat_map(|node| cluster.pods_on(node))
+        .filter(|(pod, _)| pod.is_evictable() && is_selected(pod))
+        .flat_map(|(pod, count)| std::iter::repeat_n(pod.requests, count as usize))
+        .collect()
+}
+
+/// Returns `value` of each node, largest first.
+fn descending(nodes: &[NodeCount], value: fn(&NodeCount) -> u32) -> impl Iterator<Item = u32> {
+    let mut values: Vec<_> = nodes.iter().map(value).collect();
+    values.sort_unstable();
+    values.into_iter().rev()
+}
+
+/// Returns how many pods of `fit` one pod with `requests` displaces at most.
+fn displaced_by(requests: Resources, fit: Fit) -> u64 {
+    // Even a pod without requests counts towards the node's pod limit.
+    let mut displaced = 1;
+    if fit.requests.millicores > 0 {
+        displaced = displaced.max(requests.millicores.div_ceil(fit.requests.millicores));
+    }
+    if fit.requests.memory.0 > 0 {
+        displaced = displaced.max(requests.memory.0.div_ceil(fit.requests.memory.0));
+    }
+    displaced
+}
+
+/// Returns what `node` has left after its `DaemonSet` pods and static pods.
 fn observed_room(
     cluster: &ClusterStatus,
     (name, capacity): (&ServerName, Capacity),
     node: &NodeStatus,
 ) -> FreeResources {
-    let daemons = cluster.daemon_sets.iter().map(|id| &cluster.templates[*id]);
-    let daemons = daemons.filter(|pod| {
-        pod.selects_node(name.as_str(), &node.labels)
-            && node.taints.iter().all(|taint| pod.tolerates(taint))
-    });
+    let daemons = cluster
+        .daemon_sets
+        .iter()
+        .map(|id| &cluster.templates[*id])
+        .filter(|pod| {
+            pod.selects_node(name.as_str(), &node.labels)
+                && node.taints.iter().all(|taint| pod.tolerates(taint))
+        });
     let static_pods = cluster
         .pods_on(node)
         .filter(|(pod, _)| pod.workload.kind == "Node");
+
     let mut room = FreeResources {
         allocatable: node.allocatable(),
         free: node.allocatable(),

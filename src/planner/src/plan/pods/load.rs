@@ -18,14 +18,18 @@ impl PoolLoad {
         status: &'a ClusterStatus,
         pool: &'a Pool,
     ) -> Option<Vec<(&'a ServerName, &'a NodeStatus)>> {
-        let nodes = pool
-            .workload_nodes()
-            .filter_map(|(name, _)| Some((name, status.nodes.get(name.as_str())?)));
-        let nodes: Vec<_> = nodes.filter(|(_, node)| node.is_schedulable()).collect();
-        nodes
-            .iter()
-            .all(|(_, node)| node.allocatable() != Resources::default())
-            .then_some(nodes)
+        let mut workers = Vec::new();
+        for (name, _) in pool.workload_nodes() {
+            if let Some(node) = status.nodes.get(name.as_str())
+                && node.is_schedulable()
+            {
+                if node.allocatable() == Resources::default() {
+                    return None;
+                }
+                workers.push((name, node));
+            }
+        }
+        Some(workers)
     }
 
     /// Sums the workers' requests and allocatable resources after `drained` leave and `joining`
@@ -43,16 +47,19 @@ impl PoolLoad {
         for (_, node) in workers.iter().filter(|(name, _)| !drained.contains(name)) {
             load.add(node.requested(), node.allocatable());
         }
+
         for (name, node) in joining {
             let daemons = status.daemon_sets.iter().map(|id| &status.templates[*id]);
             let overhead = daemons
-                .filter(|it| it.selects_node(name, &node.labels))
-                .map(|it| it.requests);
+                .filter(|pod| pod.selects_node(name, &node.labels))
+                .map(|pod| pod.requests);
             load.add(
                 overhead.fold(Resources::default(), Resources::saturating_add),
                 node.allocatable(),
             );
         }
+
+        // Of the pods on drained nodes, only those that a controller recreates need room elsewhere.
         let drained = drained
             .iter()
             .filter_map(|name| status.nodes.get(name.as_str()));
@@ -66,13 +73,9 @@ impl PoolLoad {
 
     /// Returns `(CPU, memory)` requests as a percentage of allocatable, rounded up.
     pub fn percent(&self) -> (u64, u64) {
-        let of = |part: u64, total: u64| {
-            let hundredths = u128::from(part) * 100;
-            u64::try_from(hundredths.div_ceil(u128::from(total.max(1)))).unwrap_or(u64::MAX)
-        };
         (
-            of(self.requested.millicores, self.allocatable.millicores),
-            of(self.requested.memory.0, self.allocatable.memory.0),
+            percent_rounded_up(self.requested.millicores, self.allocatable.millicores),
+            percent_rounded_up(self.requested.memory.0, self.allocatable.memory.0),
         )
     }
 
@@ -88,12 +91,16 @@ impl PoolLoad {
     }
 
     fn add(&mut self, requested: Resources, allocatable: Resources) {
-        (self.requested, self.allocatable) = (
-            self.requested.saturating_add(requested),
-            self.allocatable.saturating_add(allocatable),
-        );
+        self.requested = self.requested.saturating_add(requested);
+        self.allocatable = self.allocatable.saturating_add(allocatable);
+
         // Per dimension: the worker with the most memory may have few CPUs.
         self.largest.millicores = self.largest.millicores.max(allocatable.millicores);
         self.largest.memory = self.largest.memory.max(allocatable.memory);
     }
+}
+
+fn percent_rounded_up(part: u64, total: u64) -> u64 {
+    let hundredths = u128::from(part) * 100;
+    u64::try_from(hundredths.div_ceil(u128::from(total.max(1)))).unwrap_or(u64::MAX)
 }

@@ -20,17 +20,14 @@ use pooldeck_model::{
 use serde::{Deserialize, Serialize};
 
 pub use self::{
-    capacity::PodCapacity,
+    capacity::{Allocatable, FitCount, PodCapacity},
+    load::PoolLoad,
     new_node::allocatable,
+    pending::PendingCauses,
+    rescheduling::Rescheduling,
     scaling::{
         Eviction, awaits_gpus, has_local_volumes, node_utilization, scale_down_blocker, scale_up,
     },
-};
-pub use self::{
-    capacity::{Allocatable, FitCount},
-    load::PoolLoad,
-    pending::PendingCauses,
-    rescheduling::Rescheduling,
     workload::{ActualPods, WorkloadImpact, WorkloadResult},
 };
 use super::{
@@ -65,6 +62,29 @@ pub struct PodImpact {
 pub struct AffectedPod {
     pub server: ServerName,
     pub pod: NamedPod,
+}
+
+impl AffectedPod {
+    /// Identifies the pod's loss across previews, between which its name may change.
+    fn loss_key(&self) -> (String, bool) {
+        (self.pod.workload_key(), self.pod.local_data)
+    }
+
+    /// Identifies the pod's blocked eviction across previews.
+    fn budget_key(&self) -> (String, &[String]) {
+        (self.pod.workload_key(), &self.pod.blocked_by)
+    }
+}
+
+/// Affected pods, grouped by what they lose.
+#[derive(Default)]
+struct Losses<'a> {
+    /// Pods that lose a local PersistentVolume, at least until their node returns.
+    volumes: Vec<&'a AffectedPod>,
+    /// Pods that are recreated without their other local data.
+    data: Vec<&'a AffectedPod>,
+    /// Pods without a controller, which are not recreated.
+    unmanaged: Vec<&'a AffectedPod>,
 }
 
 impl PodImpact {
@@ -111,6 +131,7 @@ impl PodImpact {
         impact.with_rescheduling(context, pool, batches, NodeFate::Cordoned, joining)
     }
 
+    /// Adds the scheduling simulation, if the context asks for one and the cluster was observed.
     fn with_rescheduling(
         mut self,
         context: &PlanContext<'_>,
@@ -121,15 +142,15 @@ impl PodImpact {
     ) -> Self {
         let joining: Vec<_> = joining
             .iter()
-            .map(|it| new_node::new_node(context, pool, *it))
+            .map(|worker| new_node::new_node(context, pool, *worker))
             .collect();
-        self.rescheduling = context
-            .observed
-            .pools
-            .get(&pool.name)
-            .filter(|_| context.simulates_drains)
-            .and_then(|status| Rescheduling::simulate(status, pool, batches, fate, &joining))
-            .map(|it| it.with_affected(&self.affected, fate));
+
+        if context.simulates_drains
+            && let Some(status) = context.observed.pools.get(&pool.name)
+        {
+            self.rescheduling = Rescheduling::simulate(status, pool, batches, fate, &joining)
+                .map(|rescheduling| rescheduling.with_affected(&self.affected, fate));
+        }
         self
     }
 
@@ -140,110 +161,122 @@ impl PodImpact {
         drained: &[ServerName],
         lost: &[ServerName],
     ) -> Self {
-        let nodes = context
-            .observed
-            .pools
-            .get(&pool.name)
-            .map(|cluster| &cluster.nodes);
-        let on = |server: &ServerName| {
-            let node = nodes.and_then(|nodes| nodes.get(server.as_str()));
-            let leaving = node.and_then(|node| node.evictable.as_ref());
-            let affected = leaving.map_or(&[][..], |leaving| &leaving.named[..]);
-            // Force removal does not use the eviction API, so budgets do not apply.
-            let evicted = !lost.contains(server);
-            let pods = affected.iter().cloned().map(move |mut pod| {
-                pod.blocked_by.retain(|_| evicted);
-                pod
-            });
-            let on_server = |pod| AffectedPod {
-                server: server.clone(),
-                pod,
-            };
-            let pods = pods.filter(|pod| pod.loses_data() || !pod.blocked_by.is_empty());
-            pods.map(on_server).collect::<Vec<_>>()
+        let mut impact = Self::default();
+        let Some(cluster) = context.observed.pools.get(&pool.name) else {
+            return impact;
         };
-        Self {
-            affected: drained.iter().flat_map(on).collect(),
-            ..Self::default()
+
+        for server in drained {
+            let node = cluster.nodes.get(server.as_str());
+            let Some(evictable) = node.and_then(|node| node.evictable.as_ref()) else {
+                continue;
+            };
+
+            let is_force_removed = lost.contains(server);
+            for mut pod in evictable.named.iter().cloned() {
+                // Force removal does not use the eviction API, so budgets do not apply.
+                if is_force_removed {
+                    pod.blocked_by.clear();
+                }
+                if pod.loses_data() || !pod.blocked_by.is_empty() {
+                    impact.affected.push(AffectedPod {
+                        server: server.clone(),
+                        pod,
+                    });
+                }
+            }
         }
+        impact
     }
 
     /// Returns the workloads with evicted pods, worst first. Empty if they are unknown.
     pub fn workloads(&self) -> &[WorkloadImpact] {
-        self.rescheduling.as_ref().map_or(&[], |it| &it.workloads)
+        self.rescheduling
+            .as_ref()
+            .map_or(&[], |rescheduling| &rescheduling.workloads)
+    }
+
+    /// Returns how many evicted pods are known to stay Pending.
+    fn pending_pods(&self) -> u32 {
+        self.rescheduling
+            .as_ref()
+            .map_or(0, |rescheduling| rescheduling.pending)
     }
 
     fn unschedulable_workloads(&self) -> BTreeSet<String> {
-        let workloads = self.workloads().iter().filter(|it| it.unschedulable > 0);
-        workloads.map(|it| it.workload.to_string()).collect()
+        self.workloads()
+            .iter()
+            .filter(|impact| impact.unschedulable > 0)
+            .map(|impact| impact.workload.to_string())
+            .collect()
     }
 
     /// Returns the pods that lose data or will not be recreated.
     pub fn losing(&self) -> impl Iterator<Item = &AffectedPod> {
-        self.affected.iter().filter(|it| it.pod.loses_data())
+        self.affected
+            .iter()
+            .filter(|affected| affected.pod.loses_data())
     }
 
     /// Returns the pods whose eviction a budget currently forbids.
     pub fn protected(&self) -> impl Iterator<Item = &AffectedPod> {
         self.affected
             .iter()
-            .filter(|it| !it.pod.blocked_by.is_empty())
+            .filter(|affected| !affected.pod.blocked_by.is_empty())
     }
 
     /// Lists, separated by spaces, the workloads whose loss the preview shows. The drain script
     /// refuses to lose any other.
     pub fn accepted_losses(&self) -> String {
-        let workloads: BTreeSet<String> = self.losing().map(|it| it.pod.workload_key()).collect();
+        let workloads: BTreeSet<String> = self
+            .losing()
+            .map(|affected| affected.pod.workload_key())
+            .collect();
         workloads.into_iter().collect::<Vec<_>>().join(" ")
     }
 
-    /// Input for the plan ID. Uses workloads instead of pod names, which change over time.
+    /// Returns the input for the plan ID. Uses workloads instead of pod names, which change over time.
     pub(crate) fn fingerprint(&self) -> serde_json::Value {
-        let protected: BTreeSet<_> = self
-            .protected()
-            .map(|it| (it.pod.workload_key(), &it.pod.blocked_by))
-            .collect();
+        let protected: BTreeSet<_> = self.protected().map(AffectedPod::budget_key).collect();
         let pending = self
             .rescheduling
             .as_ref()
-            .map(|it| (it.pending > 0, self.unschedulable_workloads()));
-        let loss_kinds = self.by_loss().map(|pods| !pods.is_empty());
+            .map(|rescheduling| (rescheduling.pending > 0, self.unschedulable_workloads()));
+        let losses = self.by_loss();
+        let loss_kinds =
+            [losses.volumes, losses.data, losses.unmanaged].map(|pods| !pods.is_empty());
+
         serde_json::json!([self.accepted_losses(), loss_kinds, protected, pending])
     }
 
     /// Appends a description of every way in which this is worse than `old`.
     pub fn regressions(&self, old: &Self, found: &mut Vec<String>) {
-        let loss_key = |it: &AffectedPod| (it.pod.workload_key(), it.pod.local_data);
-        let confirmed: BTreeSet<_> = old.losing().map(loss_key).collect();
-        let new = self.only(
-            self.losing()
-                .filter(|it| !confirmed.contains(&loss_key(it))),
-        );
-        let lost = new.lost(usize::MAX).into_iter();
-        found.extend(lost.map(|text| format!("would be lost: {text}")));
-        let budget_key = |it: &AffectedPod| (it.pod.workload_key(), it.pod.blocked_by.clone());
-        let confirmed: BTreeSet<_> = old.protected().map(budget_key).collect();
-        let new = self.only(
-            self.protected()
-                .filter(|it| !confirmed.contains(&budget_key(it))),
-        );
-        let blocked = new.blocked(usize::MAX).into_iter();
-        found.extend(blocked.map(|text| format!("would block the run: {text}")));
-        let pending = |it: &Self| {
-            it.rescheduling
-                .as_ref()
-                .map_or(0, |rescheduling| rescheduling.pending)
-        };
+        let confirmed: BTreeSet<_> = old.losing().map(AffectedPod::loss_key).collect();
+        let unconfirmed = self
+            .losing()
+            .filter(|pod| !confirmed.contains(&pod.loss_key()));
+        for text in self.restricted_to(unconfirmed).lost(usize::MAX) {
+            found.push(format!("would be lost: {text}"));
+        }
+
+        let confirmed: BTreeSet<_> = old.protected().map(AffectedPod::budget_key).collect();
+        let unconfirmed = self
+            .protected()
+            .filter(|pod| !confirmed.contains(&pod.budget_key()));
+        for text in self.restricted_to(unconfirmed).blocked(usize::MAX) {
+            found.push(format!("would block the run: {text}"));
+        }
+
         let new = &self.unschedulable_workloads() - &old.unschedulable_workloads();
         if !new.is_empty() {
             found.push(format!("would be unschedulable: {}", list(&new, 3)));
-        } else if pending(self) > pending(old) {
-            let moves = self.unschedulable().unwrap_or_default();
-            found.push(format!("would not fit: {moves}"));
+        } else if self.pending_pods() > old.pending_pods() {
+            let text = self.unschedulable().unwrap_or_default();
+            found.push(format!("would not fit: {text}"));
         }
     }
 
-    fn only<'a>(&self, affected: impl Iterator<Item = &'a AffectedPod>) -> Self {
+    fn restricted_to<'a>(&self, affected: impl Iterator<Item = &'a AffectedPod>) -> Self {
         Self {
             affected: affected.cloned().collect(),
             temporary: self.temporary,
@@ -253,14 +286,16 @@ impl PodImpact {
 
     /// Describes permanent losses, naming at most `limit` pods of each kind.
     pub fn lost(&self, limit: usize) -> Vec<String> {
-        let [volumes_lost, data_lost, unmanaged] = self.by_loss();
-        let (idle, volumes_lost): (Vec<_>, Vec<_>) = volumes_lost
+        let losses = self.by_loss();
+        let (idle, in_use): (Vec<_>, Vec<_>) = losses
+            .volumes
             .into_iter()
-            .partition(|it| it.pod.is_unused_volume());
-        let pods = |all: &[&AffectedPod]| count(all.len(), "pod");
+            .partition(|affected| affected.pod.is_unused_volume());
+
         let mut lines = Vec::new();
-        if !volumes_lost.is_empty() {
-            let (pods, names) = (pods(&volumes_lost), names(&volumes_lost, limit));
+        if !in_use.is_empty() {
+            let pods = count(in_use.len(), "pod");
+            let names = names(&in_use, limit);
             lines.push(if self.temporary {
                 format!(
                     "availability of {pods} with local PersistentVolumes, until the server returns: {names}"
@@ -274,51 +309,59 @@ impl PodImpact {
             let names = names(&idle, limit);
             lines.push(format!("{volumes}: {names}"));
         }
-        if !data_lost.is_empty() {
-            let names = names(&data_lost, limit);
-            lines.push(format!("local data of {}: {names}", pods(&data_lost)));
+
+        if !losses.data.is_empty() {
+            let pods = count(losses.data.len(), "pod");
+            let names = names(&losses.data, limit);
+            lines.push(format!("local data of {pods}: {names}"));
         }
-        if !unmanaged.is_empty() {
-            let names = names(&unmanaged, limit);
-            lines.push(format!(
-                "{} without a controller: {names}",
-                pods(&unmanaged)
-            ));
+
+        if !losses.unmanaged.is_empty() {
+            let pods = count(losses.unmanaged.len(), "pod");
+            let names = names(&losses.unmanaged, limit);
+            lines.push(format!("{pods} without a controller: {names}"));
         }
         lines
     }
 
-    /// Groups pods into those that lose a local PersistentVolume, lose other local data, or have no
-    /// controller.
-    ///
-    /// A pod whose volume is lost permanently appears only in the first group.
-    fn by_loss(&self) -> [Vec<&AffectedPod>; 3] {
-        let owned = |it: &&AffectedPod| it.pod.owner.is_some();
-        let volumes_lost = |it: &&AffectedPod| {
-            let waits = self.temporary && it.pod.is_unused_volume();
-            it.pod.local_volume && (owned(it) || !self.temporary) && !waits
-        };
-        let other = |it: &&AffectedPod| !it.pod.local_volume || self.temporary;
-        let others = || self.losing().filter(other);
-        [
-            self.losing().filter(volumes_lost).collect(),
-            others()
-                .filter(|it| owned(it) && it.pod.local_data)
-                .collect(),
-            others().filter(|it| !owned(it)).collect(),
-        ]
+    /// Groups the pods by what they lose.
+    fn by_loss(&self) -> Losses<'_> {
+        let mut losses = Losses::default();
+        for affected in self.losing() {
+            let pod = &affected.pod;
+            if pod.local_volume && !self.temporary {
+                // A pod whose volume is lost permanently appears in no other group.
+                losses.volumes.push(affected);
+            } else if pod.owner.is_none() {
+                losses.unmanaged.push(affected);
+            } else {
+                // Any volume returns with its node, so it matters only if a pod waits for it.
+                if pod.local_volume && !pod.is_unused_volume() {
+                    losses.volumes.push(affected);
+                }
+                if pod.local_data {
+                    losses.data.push(affected);
+                }
+            }
+        }
+        losses
     }
 
     /// Describes blocked evictions, naming at most `limit` pods per budget.
     pub fn blocked(&self, limit: usize) -> Vec<String> {
         let mut by_budget: BTreeMap<&[String], Vec<&AffectedPod>> = BTreeMap::new();
-        for it in self.protected() {
-            by_budget.entry(&it.pod.blocked_by).or_default().push(it);
+        for affected in self.protected() {
+            by_budget
+                .entry(&affected.pod.blocked_by)
+                .or_default()
+                .push(affected);
         }
-        let line = |(budgets, pods): (&[String], Vec<&AffectedPod>)| {
+
+        let mut lines = Vec::new();
+        for (budgets, pods) in by_budget {
             let names = names(&pods, limit);
-            match budgets {
-                [budget] if pods.iter().all(|it| it.pod.unhealthy) => format!(
+            let line = match budgets {
+                [budget] if pods.iter().all(|affected| affected.pod.unhealthy) => format!(
                     "{names}: PodDisruptionBudget {budget} allows no disruptions; the pods are unhealthy, so waiting will not help"
                 ),
                 [budget] => format!("{names}: PodDisruptionBudget {budget} allows no disruptions"),
@@ -326,9 +369,10 @@ impl PodImpact {
                     "{names}: cannot be evicted with multiple PodDisruptionBudgets ({})",
                     more.join(", ")
                 ),
-            }
-        };
-        let mut lines: Vec<String> = by_budget.into_iter().map(line).collect();
+            };
+            lines.push(line);
+        }
+
         if !lines.is_empty() && !self.if_blocked.is_empty() {
             lines.push(self.if_blocked.clone());
         }
@@ -337,18 +381,25 @@ impl PodImpact {
 
     /// Describes the evicted pods that fit on no node, if there are any.
     pub fn unschedulable(&self) -> Option<String> {
-        let found = self.rescheduling.as_ref().filter(|it| it.pending > 0)?;
-        let is_exact = found.workloads.iter().all(|it| it.uncertain == 0);
+        let rescheduling = self.rescheduling.as_ref()?;
+        if rescheduling.pending == 0 {
+            return None;
+        }
+
+        let is_exact = rescheduling
+            .workloads
+            .iter()
+            .all(|impact| impact.uncertain == 0);
         let prefix = if is_exact { "" } else { "at least " };
-        let verb = if found.pending == 1 {
+        let verb = if rescheduling.pending == 1 {
             "becomes"
         } else {
             "become"
         };
         Some(format!(
             "{prefix}{} {verb} unschedulable{}",
-            count(found.pending as usize, "pod"),
-            found.capacity_bound()
+            count(rescheduling.pending as usize, "pod"),
+            rescheduling.capacity_bound()
         ))
     }
 
@@ -363,6 +414,7 @@ impl PodImpact {
         if pending > 0 || !before.survives_largest() || after.survives_largest() {
             return None;
         }
+
         let shortfall = if after.largest == after.allocatable {
             "no other worker is schedulable".to_owned()
         } else {
@@ -373,19 +425,27 @@ impl PodImpact {
 
     /// Returns the most serious reason for typed confirmation. The preview lists every loss.
     pub(crate) fn confirmation_reason(&self) -> Option<String> {
-        let [volumes, data, unmanaged] = self.by_loss().map(|pods| !pods.is_empty());
+        let losses = self.by_loss();
+        let loses_volumes = !losses.volumes.is_empty();
+        let is_permanent = (loses_volumes && !self.temporary)
+            || !losses.data.is_empty()
+            || !losses.unmanaged.is_empty();
+        if is_permanent {
+            return Some("the loss of pods or data is permanent".to_owned());
+        }
+
         let unschedulable = self.unschedulable_workloads();
-        if volumes && !self.temporary || data || unmanaged {
-            Some("the loss of pods or data is permanent".to_owned())
-        } else if unschedulable.is_empty() {
-            (volumes || self.unschedulable().is_some())
-                .then(|| "some pods will be unavailable".to_owned())
-        } else {
-            Some(format!(
+        if !unschedulable.is_empty() {
+            return Some(format!(
                 "pods of {} will be unavailable",
                 list(&unschedulable, 2)
-            ))
+            ));
         }
+
+        if loses_volumes || self.pending_pods() > 0 {
+            return Some("some pods will be unavailable".to_owned());
+        }
+        None
     }
 }
 
@@ -398,50 +458,55 @@ pub(crate) fn unknown(
     let Some(cluster) = context.observed.pools.get(&pool.name) else {
         return Vec::new();
     };
-    let node = |name: &&ServerName| cluster.nodes.get(name.as_str());
-    let uninspected = |name: &&ServerName| node(name).is_some_and(|node| node.evictable.is_none());
-    let uninspected: Vec<&ServerName> = drained.iter().filter(uninspected).collect();
-    let pods: u32 = uninspected
-        .iter()
-        .filter_map(node)
-        .map(|node| node.pods)
-        .sum();
-    let pods = (!uninspected.is_empty()).then(|| {
-        format!(
+
+    let mut uninspected = Vec::new();
+    let mut uninspected_pods = 0;
+    let mut jobs = BTreeSet::new();
+    for name in drained {
+        let Some(node) = cluster.nodes.get(name.as_str()) else {
+            continue;
+        };
+        if let Some(evictable) = &node.evictable {
+            jobs.extend(evictable.jobs.iter().map(String::as_str));
+        } else {
+            uninspected.push(name);
+            uninspected_pods += node.pods;
+        }
+    }
+
+    let mut lines = Vec::new();
+    if !uninspected.is_empty() {
+        lines.push(format!(
             "impact on {} on {}: not inspected yet; pods with local data or no controller will not be evicted",
-            super::format::count(pods as usize, "pod"),
-            super::format::list(uninspected, 3)
-        )
-    });
-    let budgets = cluster
-        .budgets
-        .is_none()
-        .then(|| "cannot list PodDisruptionBudgets; one may block the drain".to_owned());
-    let volumes = (!cluster.volumes_known).then(|| {
-        "cannot list PersistentVolumes; pods with a local volume will not be evicted".to_owned()
-    });
-    let leaving = drained.iter().filter_map(|name| node(&name));
-    let leaving = leaving.filter_map(|node| node.evictable.as_deref());
-    let jobs: BTreeSet<&String> = leaving.flat_map(|it| &it.jobs).collect();
-    let jobs = (!jobs.is_empty()).then(|| {
-        format!(
+            count(uninspected_pods as usize, "pod"),
+            list(uninspected, 3)
+        ));
+    }
+    if cluster.budgets.is_none() {
+        lines.push("cannot list PodDisruptionBudgets; one may block the drain".to_owned());
+    }
+    if !cluster.volumes_known {
+        lines.push(
+            "cannot list PersistentVolumes; pods with a local volume will not be evicted"
+                .to_owned(),
+        );
+    }
+    if !jobs.is_empty() {
+        let shown: Vec<_> = jobs.into_iter().take(EvictablePods::MAX_JOBS).collect();
+        lines.push(format!(
             "evictions count towards the backoff limit of Jobs, including {}",
-            jobs.into_iter()
-                .take(EvictablePods::MAX_JOBS)
-                .map(String::as_str)
-                .collect::<Vec<_>>()
-                .join(", ")
-        )
-    });
-    let known = [pods, budgets, volumes, jobs];
-    known.into_iter().flatten().collect()
+            shown.join(", ")
+        ));
+    }
+    lines
 }
 
-/// `cache/redis-0 (s08), build/runner-2 (s11) +4 more`.
+/// Lists up to `limit` pods, as in `cache/redis-0 (s08), build/runner-2 (s11) +4 more`.
 fn names(pods: &[&AffectedPod], limit: usize) -> String {
-    let named = pods.iter().take(limit);
-    let named: Vec<String> = named
-        .map(|it| format!("{} ({})", it.pod.name, it.server))
+    let named: Vec<String> = pods
+        .iter()
+        .take(limit)
+        .map(|affected| format!("{} ({})", affected.pod.name, affected.server))
         .collect();
     let more = match pods.len().saturating_sub(limit) {
         0 => String::new(),
@@ -452,7 +517,8 @@ fn names(pods: &[&AffectedPod], limit: usize) -> String {
 
 /// Formats as `6.5 cores, 22 GiB`, omitting a zero part. Cores above one are rounded down to tenths.
 fn size(requests: Resources) -> String {
-    let (whole, part) = (requests.millicores / 1000, requests.millicores % 1000);
+    let whole = requests.millicores / 1000;
+    let part = requests.millicores % 1000;
     let cpus = match (whole, part / 100) {
         (0, _) => format!("0.{part:03}").trim_end_matches('0').to_owned(),
         (_, 0) => whole.to_string(),
@@ -462,12 +528,14 @@ fn size(requests: Resources) -> String {
         "{cpus} core{}",
         if requests.millicores == 1000 { "" } else { "s" }
     );
+
     let mib = requests.memory.0.div_ceil(1 << 20);
     let memory = if mib < 1024 {
         format!("{mib} MiB")
     } else {
         requests.memory.to_string()
     };
+
     match (requests.millicores, mib) {
         (0, 0) => "nothing".to_owned(),
         (0, _) => memory,

@@ -1,5 +1,7 @@
 //! Predicts the Node that a spare server becomes when it joins a pool.
 
+use std::collections::BTreeMap;
+
 use pooldeck_model::{
     Capacity, NodeStatus, Pool, Repos, ServerName, cluster::pods::Resources,
     pool::labels::kubelet_labels,
@@ -36,30 +38,43 @@ pub(super) fn new_node(
         .observed
         .servers
         .get(name)
-        .and_then(|it| it.facts.as_ref());
+        .and_then(|status| status.facts.as_ref());
+
     // A VM that does not exist yet can only join with the pool's architecture.
-    let of_pool = || pool.members.keys().find_map(|it| context.facts(it));
-    let mut labels = server.map(|it| it.node_labels(facts)).unwrap_or_default();
-    labels.extend(kubelet_labels(name.as_str(), facts.or_else(of_pool)));
-    let taints = server.into_iter().flat_map(|it| &it.taints);
-    let taints: Vec<_> = taints
-        .filter(|it| it.effect != "PreferNoSchedule")
+    let platform_facts =
+        facts.or_else(|| pool.members.keys().find_map(|member| context.facts(member)));
+    let mut labels = server
+        .map(|server| server.node_labels(facts))
+        .unwrap_or_default();
+    labels.extend(kubelet_labels(name.as_str(), platform_facts));
+
+    let taints: Vec<_> = server
+        .into_iter()
+        .flat_map(|server| &server.taints)
+        .filter(|taint| taint.effect != "PreferNoSchedule")
         .cloned()
         .collect();
-    let gpu = facts
-        .and_then(|it| it.devices.gpus.first())
-        .filter(|_| context.observed.has_device_plugin(pool));
-    let gpus = gpu.map(|it| (it.vendor.resource().to_owned(), capacity.gpus.into()));
 
-    // kubelet's default eviction threshold keeps a tenth of the file system free.
-    let storage = facts.map(|it| ("ephemeral-storage".to_owned(), it.disk_total.0 / 10 * 9));
+    let mut extended = BTreeMap::new();
+    if let Some(facts) = facts {
+        // kubelet's default eviction threshold keeps a tenth of the file system free.
+        extended.insert("ephemeral-storage".to_owned(), facts.disk_total.0 / 10 * 9);
+
+        // A node advertises its GPUs only through a device plugin.
+        if let Some(gpu) = facts.devices.gpus.first()
+            && context.observed.has_device_plugin(pool)
+        {
+            extended.insert(gpu.vendor.resource().to_owned(), capacity.gpus.into());
+        }
+    }
+
     let Resources { millicores, memory } = allocatable(&pool.repos, capacity);
     let node = NodeStatus {
         ready: true,
         allocatable_millicores: millicores,
         allocatable_memory: memory,
         max_pods: max_pods(&pool.repos),
-        extended: storage.into_iter().chain(gpus).collect(),
+        extended,
         tainted: !taints.is_empty(),
         taints,
         labels,

@@ -24,14 +24,26 @@ pub struct PendingCauses {
     pub other: u32,
 }
 
+/// One reason why pods are Pending.
+struct Cause {
+    pods: u32,
+    name: &'static str,
+    remedy: &'static str,
+}
+
 impl PendingCauses {
+    /// Classifies the Pending pods of a cluster.
     pub fn of(status: &ClusterStatus) -> Self {
         let mut causes = Self::default();
         if status.pending == 0 {
             return causes;
         }
+
+        // A pod waits for capacity if it fits no node now, but would fit an empty copy of a worker.
+        // Without a worker to copy, any server is assumed to help.
         let copies: Vec<_> = status.nodes.iter().filter_map(empty_copy).collect();
-        let (current, grown) = (Cluster::new(status, &[]), Cluster::new(status, &copies));
+        let current = Cluster::new(status, &[]);
+        let grown = Cluster::new(status, &copies);
         for (id, pods) in &status.pending_pods {
             let template = &status.templates[*id];
             causes.volume += pods.awaiting_volume;
@@ -44,6 +56,7 @@ impl PendingCauses {
                 causes.capacity += pods.unschedulable;
             }
         }
+
         let explained = causes.capacity + causes.volume + causes.scheduling_gate;
         causes.other = status.pending.saturating_sub(explained);
         causes
@@ -51,36 +64,44 @@ impl PendingCauses {
 
     /// Returns the operator's next action for each cause.
     pub fn hint(self) -> String {
-        let remedies: Vec<_> = self.present().map(|(_, _, remedy)| remedy).collect();
+        let remedies: Vec<_> = self.present().map(|cause| cause.remedy).collect();
         remedies.join("; ")
     }
 
-    /// Returns the count, the name and the remedy of each cause that some pod has.
-    fn present(self) -> impl Iterator<Item = (u32, &'static str, &'static str)> {
+    /// Returns each cause that some pod has.
+    fn present(self) -> impl Iterator<Item = Cause> {
         [
-            (self.capacity, "capacity", "add a server"),
-            (
-                self.volume,
-                "a volume",
-                "check the claims with `kubectl describe pvc -A`",
-            ),
-            (
-                self.scheduling_gate,
-                "a scheduling gate",
-                "check the controller that removes the gates",
-            ),
-            (self.other, "something else", "see `kubectl get events -A`"),
+            Cause {
+                pods: self.capacity,
+                name: "capacity",
+                remedy: "add a server",
+            },
+            Cause {
+                pods: self.volume,
+                name: "a volume",
+                remedy: "check the claims with `kubectl describe pvc -A`",
+            },
+            Cause {
+                pods: self.scheduling_gate,
+                name: "a scheduling gate",
+                remedy: "check the controller that removes the gates",
+            },
+            Cause {
+                pods: self.other,
+                name: "something else",
+                remedy: "see `kubectl get events -A`",
+            },
         ]
         .into_iter()
-        .filter(|(count, ..)| *count > 0)
+        .filter(|cause| cause.pods > 0)
     }
 }
 
 impl fmt::Display for PendingCauses {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let parts = self.present().map(|(count, cause, _)| {
-            let verb = if count == 1 { "waits" } else { "wait" };
-            format!("{count} {verb} for {cause}")
+        let parts = self.present().map(|Cause { pods, name, .. }| {
+            let verb = if pods == 1 { "waits" } else { "wait" };
+            format!("{pods} {verb} for {name}")
         });
         f.write_str(&parts.collect::<Vec<_>>().join(", "))
     }
@@ -88,13 +109,19 @@ impl fmt::Display for PendingCauses {
 
 /// Returns a new node with the size and labels of a worker, or `None` for a control plane.
 fn empty_copy((name, node): (&String, &NodeStatus)) -> Option<(String, NodeStatus)> {
-    if node.taints.iter().any(|it| it.key == Taint::CONTROL_PLANE) {
+    if node
+        .taints
+        .iter()
+        .any(|taint| taint.key == Taint::CONTROL_PLANE)
+    {
         return None;
     }
+
     // No real node can have this name.
     let name = format!("{name}+");
     let mut labels = node.labels.clone();
     labels.insert(HOSTNAME_LABEL.to_owned(), name.clone());
+
     let copy = NodeStatus {
         ready: true,
         allocatable_millicores: node.allocatable_millicores,

@@ -55,55 +55,52 @@ impl Rescheduling {
             before: PoolLoad::of(status, &workers, &[], &[]),
             ..Self::default()
         };
-        let loads = batches
+
+        // The worst batch is one without headroom for a worker failure, and then the fullest.
+        result.after = batches
             .iter()
-            .map(|batch| PoolLoad::of(status, &workers, batch, joining));
-        result.after = loads.max_by_key(|it| (!it.survives_largest(), it.percent()))?;
-        let mut workloads: BTreeMap<&Workload, WorkloadImpact> = BTreeMap::new();
-        for node in result
-            .drained
-            .iter()
-            .filter_map(|it| status.nodes.get(it.as_str()))
-        {
-            node.evictable.as_ref()?;
-            for (template, count) in status.pods_on(node).filter(|(it, _)| it.is_evictable()) {
-                workloads.entry(&template.workload).or_default().pods += count;
-            }
-        }
+            .map(|batch| PoolLoad::of(status, &workers, batch, joining))
+            .max_by_key(|load| (!load.survives_largest(), load.percent()))?;
+
+        let mut workloads = evicted_workloads(status, &result.drained)?;
         let replicas = scheduled(status, |_, _| true);
         for batch in batches {
             let names: Vec<&str> = batch.iter().map(ServerName::as_str).collect();
             let forecast = cluster.drain(&names, fate);
             result.pending += forecast.min_pending;
+
             for (id, prediction) in &forecast.predictions {
                 let template = &status.templates[*id];
                 let impact = workloads.entry(&template.workload).or_default();
                 impact.add(prediction);
                 result.pods += prediction.pods;
-                impact.stops_all_replicas |= fate != NodeFate::Failed
-                    && prediction.pods > 1
+
+                // A failure is not an eviction, so no budget could pace it.
+                if fate == NodeFate::Failed {
+                    continue;
+                }
+                impact.stops_all_replicas |= prediction.pods > 1
                     && replicas.get(&template.workload) == Some(&prediction.pods);
-                let budget = template
-                    .budget
-                    .as_ref()
-                    .filter(|_| fate != NodeFate::Failed);
-                if budget.is_some_and(|it| is_paced(status, it, &names, prediction.pods)) {
+                if let Some(budget) = &template.budget
+                    && is_paced(status, budget, &names, prediction.pods)
+                {
                     impact.paced_by.clone_from(&template.budget);
                 }
             }
         }
+
         let unaffected = scheduled(status, |name, node| {
             // A what-if must not count on replicas whose node is down already.
             !result.drained.contains(name) && (node.ready || fate != NodeFate::Failed)
         });
-        let workloads = workloads
+        result.workloads = workloads
             .into_iter()
             .map(|(workload, impact)| WorkloadImpact {
                 workload: workload.clone(),
                 unaffected: unaffected.get(workload).copied().unwrap_or(0),
                 ..impact
-            });
-        result.workloads = workloads.collect();
+            })
+            .collect();
         Some(result)
     }
 
@@ -111,16 +108,18 @@ impl Rescheduling {
     pub(super) fn with_affected(mut self, affected: &[AffectedPod], fate: NodeFate) -> Self {
         for AffectedPod { pod, .. } in affected {
             let workload = pod.workload();
+            // `simulate` leaves the list sorted by workload.
             if let Ok(index) = self
                 .workloads
-                .binary_search_by(|it| it.workload.cmp(&workload))
+                .binary_search_by(|impact| impact.workload.cmp(&workload))
             {
                 let impact = &mut self.workloads[index];
                 impact.loses_data |=
-                    pod.local_data || pod.local_volume && fate != NodeFate::Cordoned;
+                    pod.local_data || (pod.local_volume && fate != NodeFate::Cordoned);
                 impact.blocked_by.extend(pod.blocked_by.iter().cloned());
             }
         }
+
         self.workloads.sort_by_key(WorkloadImpact::result);
         self
     }
@@ -139,36 +138,56 @@ impl Rescheduling {
         for (id, count) in &status.unready_pods {
             *unready.entry(&status.templates[*id].workload).or_default() += count;
         }
-        let actual = |it: &WorkloadImpact| {
-            let [scheduled, unready, pending] = [&scheduled, &unready, &pending]
-                .map(|all| all.get(&it.workload).copied().unwrap_or(0));
-            let scheduled = scheduled.saturating_sub(it.unaffected).min(it.pods);
-            ActualPods {
-                scheduled,
-                unready: unready.min(scheduled),
-                pending: pending.min(it.pods - scheduled),
-            }
-        };
-        self.workloads.iter().map(actual).collect()
+
+        let mut actual = Vec::with_capacity(self.workloads.len());
+        for impact in &self.workloads {
+            let scheduled = scheduled.get(&impact.workload).copied().unwrap_or(0);
+            let unready = unready.get(&impact.workload).copied().unwrap_or(0);
+            let pending = pending.get(&impact.workload).copied().unwrap_or(0);
+
+            // Only counts are known, so any pod beyond the unaffected ones is taken as a replacement.
+            let replaced = scheduled.saturating_sub(impact.unaffected).min(impact.pods);
+            actual.push(ActualPods {
+                scheduled: replaced,
+                unready: unready.min(replaced),
+                pending: pending.min(impact.pods - replaced),
+            });
+        }
+        actual
     }
+}
+
+/// Returns an impact with only `pods` set for each workload on the `drained` nodes, or `None` if the
+/// pods of one node have not been inspected.
+fn evicted_workloads<'a>(
+    status: &'a ClusterStatus,
+    drained: &BTreeSet<ServerName>,
+) -> Option<BTreeMap<&'a Workload, WorkloadImpact>> {
+    let mut workloads: BTreeMap<&Workload, WorkloadImpact> = BTreeMap::new();
+    for name in drained {
+        let Some(node) = status.nodes.get(name.as_str()) else {
+            continue;
+        };
+        node.evictable.as_ref()?;
+
+        for (template, count) in status.pods_on(node).filter(|(pod, _)| pod.is_evictable()) {
+            workloads.entry(&template.workload).or_default().pods += count;
+        }
+    }
+    Some(workloads)
 }
 
 /// Returns whether evicting `pods` from `nodes` takes more disruptions than `budget` allows at once.
 fn is_paced(status: &ClusterStatus, budget: &str, nodes: &[&str], pods: u32) -> bool {
     let exempt: u32 = nodes
         .iter()
-        .filter_map(|it| {
-            status
-                .nodes
-                .get(*it)?
-                .evictable
-                .as_ref()?
-                .exempt
-                .get(budget)
-        })
+        .filter_map(|name| status.nodes.get(*name)?.evictable.as_ref())
+        .filter_map(|evictable| evictable.exempt.get(budget))
         .sum();
-    let counts = status.budgets.as_ref().and_then(|it| it.get(budget));
-    counts.is_some_and(|it| it.ready.saturating_sub(it.required) < pods.saturating_sub(exempt))
+    let disruptions = pods.saturating_sub(exempt);
+
+    let counts = status.budgets.as_ref().and_then(|all| all.get(budget));
+    counts.is_some_and(|counts| counts.ready.saturating_sub(counts.required) < disruptions)
 }
 
 /// Counts the evictable pods of each workload on the selected nodes.
@@ -184,14 +203,12 @@ fn scheduled(
     for (id, count) in nodes.flat_map(|(_, node)| &node.placed) {
         counts[*id] += count;
     }
+
     let mut found = BTreeMap::new();
-    for (template, count) in status
-        .templates
-        .iter()
-        .zip(counts)
-        .filter(|(it, _)| it.is_evictable())
-    {
-        *found.entry(&template.workload).or_default() += count;
+    for (template, count) in status.templates.iter().zip(counts) {
+        if template.is_evictable() {
+            *found.entry(&template.workload).or_default() += count;
+        }
     }
     found
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use pooldeck_model::{NodeStatus, Pool, Role, ServerName};
+use pooldeck_model::{ClusterStatus, NodeStatus, Pool, Role, ServerName};
 
 use crate::plan::{
     PlanContext,
@@ -19,49 +19,62 @@ const MAX_SIMULATED_NODES: usize = 100;
 pub fn removal_risks<'a>(cluster: &Cluster<'a>) -> BTreeMap<&'a str, usize> {
     let status = cluster.status;
     let estimate = (status.nodes.len() > MAX_SIMULATED_NODES).then(|| cluster.stranded_pods());
+
     let risks = status.nodes.iter().map(|(name, node)| {
         let scheduling = match &estimate {
             Some(stranded) => stranded
                 .get(name.as_str())
-                .map_or(0, |it| *it as usize * OUTAGE_WEIGHT),
+                .map_or(0, |pods| *pods as usize * OUTAGE_WEIGHT),
             None => scheduling_risk(cluster, name),
         };
-        let named = node.evictable.as_ref().map_or(OUTAGE_WEIGHT, |pods| {
-            pods.named
-                .iter()
-                .map(|it| if it.local_volume { OUTAGE_WEIGHT } else { 1 })
-                .sum::<usize>()
-                + pods.awaited.len()
-        });
-        (name.as_str(), scheduling + named)
+        (name.as_str(), scheduling + eviction_risk(node))
     });
     risks.collect()
 }
 
+/// Weighs the pods that lose data or delay a drain. An uninspected node counts as one outage.
+fn eviction_risk(node: &NodeStatus) -> usize {
+    let Some(pods) = &node.evictable else {
+        return OUTAGE_WEIGHT;
+    };
+    let named: usize = pods
+        .named
+        .iter()
+        .map(|pod| if pod.local_volume { OUTAGE_WEIGHT } else { 1 })
+        .sum();
+    named + pods.awaited.len()
+}
+
+/// Weighs the pods that stay Pending without `node`. Zero only if all are certain to reschedule.
 fn scheduling_risk(cluster: &Cluster<'_>, node: &str) -> usize {
     let forecast = cluster.drain(&[node], NodeFate::Deleted);
-    forecast.min_pending as usize * OUTAGE_WEIGHT
-        + usize::from(forecast.predictions.values().any(|it| it.reason.is_some()))
+    let is_at_risk = forecast
+        .predictions
+        .values()
+        .any(|prediction| prediction.reason.is_some());
+    forecast.min_pending as usize * OUTAGE_WEIGHT + usize::from(is_at_risk)
 }
 
 /// Returns how many pods stay Pending if `nodes` are removed together, and the nodes that have
 /// unschedulable ones.
 pub(crate) fn stranded_by<'a>(cluster: &Cluster<'_>, nodes: &[&'a str]) -> (u32, Vec<&'a str>) {
     let forecast = cluster.drain(nodes, NodeFate::Deleted);
-    let is_stranded = |(id, _): &(usize, u32)| {
-        forecast
-            .predictions
-            .get(id)
-            .is_some_and(|it| it.unschedulable > 0)
-    };
-    let hosts = nodes.iter().filter(|name| {
-        cluster
-            .status
-            .nodes
-            .get(**name)
-            .is_some_and(|it| it.placed.iter().any(is_stranded))
-    });
-    (forecast.min_pending, hosts.copied().collect())
+
+    let mut hosts = Vec::new();
+    for &name in nodes {
+        let Some(node) = cluster.status.nodes.get(name) else {
+            continue;
+        };
+        let has_stranded_pods = node
+            .placed
+            .iter()
+            .filter_map(|(id, _)| forecast.predictions.get(id))
+            .any(|prediction| prediction.unschedulable > 0);
+        if has_stranded_pods {
+            hosts.push(name);
+        }
+    }
+    (forecast.min_pending, hosts)
 }
 
 /// Returns the worker that is closest in size to the healthy worker `server` and whose
@@ -72,25 +85,33 @@ pub(crate) fn safer_removal(
     server: &ServerName,
 ) -> Option<ServerName> {
     let status = context.observed.pools.get(&pool.name)?;
-    let is_healthy = |name: &ServerName| {
-        status
-            .nodes
-            .get(name.as_str())
-            .is_some_and(NodeStatus::is_schedulable)
-    };
-    if !is_healthy(server) || status.budgets.is_none() || !status.volumes_known {
+    if !is_healthy(status, server) || status.budgets.is_none() || !status.volumes_known {
         return None;
     }
+
     let cluster = Cluster::new(status, &[]);
-    let (risks, size) = (removal_risks(&cluster), pool.members.get(server)?.capacity);
+    let risks = removal_risks(&cluster);
+    let size = pool.members.get(server)?.capacity;
     let safe = pool.with_role(Role::Worker).filter(|(name, _)| {
-        *name != server && is_healthy(name) && risks.get(name.as_str()) == Some(&0)
+        *name != server && is_healthy(status, name) && risks.get(name.as_str()) == Some(&0)
     });
-    let (name, _) = safe.min_by_key(|(_, it)| {
+    let (name, _) = safe.min_by_key(|(_, member)| {
         (
-            it.capacity.cores.abs_diff(size.cores),
-            it.capacity.memory.0.abs_diff(size.memory.0),
+            member.capacity.cores.abs_diff(size.cores),
+            member.capacity.memory.0.abs_diff(size.memory.0),
         )
     })?;
-    (scheduling_risk(&cluster, name.as_str()) == 0).then(|| name.clone())
+
+    // In a large cluster the risks are estimates, so confirm the choice with a full simulation.
+    if scheduling_risk(&cluster, name.as_str()) > 0 {
+        return None;
+    }
+    Some(name.clone())
+}
+
+fn is_healthy(status: &ClusterStatus, server: &ServerName) -> bool {
+    status
+        .nodes
+        .get(server.as_str())
+        .is_some_and(NodeStatus::is_schedulable)
 }

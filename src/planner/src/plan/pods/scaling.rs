@@ -6,7 +6,10 @@ use std::{cmp::Reverse, collections::BTreeSet};
 
 use pooldeck_model::{
     Capacity, ClusterStatus, NodeStatus, Pool, ServerName,
-    cluster::scheduling::{HOSTNAME_LABEL, PodTemplate, TemplateId, Unmodelled},
+    cluster::{
+        pods::EvictablePods,
+        scheduling::{HOSTNAME_LABEL, PodTemplate, TemplateId, Unmodelled},
+    },
     host::devices::count_gpus,
 };
 
@@ -32,12 +35,22 @@ pub struct ScaleUp {
     pub reason: Option<String>,
 }
 
+/// A spare server, with the Node that it would become.
 struct Spare<'a> {
     name: &'a ServerName,
     capacity: Capacity,
     node: (String, NodeStatus),
 }
 
+/// The simulated result of adding one more spare.
+struct Trial {
+    /// An index into the unused spares.
+    index: usize,
+    unplaced: Vec<(TemplateId, u32)>,
+}
+
+/// Selects up to `max_servers` spares, within `max_added` in total, for the unschedulable pods.
+///
 /// Repeatedly picks the spare that helps most pods; then the smallest, then the first.
 ///
 /// Pods that fit an existing node in the simulation are ignored. Whatever holds them is not
@@ -50,83 +63,116 @@ pub fn scale_up(
     max_added: Capacity,
 ) -> ScaleUp {
     let mut result = ScaleUp::default();
-    let Some(status) = context
-        .observed
-        .pools
-        .get(&pool.name)
-        .filter(|it| !it.pending_pods.is_empty())
-    else {
+    let Some(status) = context.observed.pools.get(&pool.name) else {
         return result;
     };
+    if status.pending_pods.is_empty() {
+        return result;
+    }
     let waiting = unschedulable_pods(status);
     if waiting.is_empty() {
         return result;
     }
-    let total = |pods: &[(TemplateId, u32)]| pods.iter().map(|(_, count)| count).sum::<u32>();
-    let spare = |&(name, capacity)| Spare {
-        name,
-        capacity,
-        node: new_node(context, pool, (name, capacity)),
-    };
-    let mut spares: Vec<Spare<'_>> = spares.iter().map(spare).collect();
+
+    let mut spares: Vec<Spare<'_>> = spares
+        .iter()
+        .map(|&(name, capacity)| Spare {
+            name,
+            capacity,
+            node: new_node(context, pool, (name, capacity)),
+        })
+        .collect();
     let offered: Vec<_> = distinct(status, &waiting, &spares)
         .into_iter()
-        .map(|it| spares[it].node.clone())
+        .map(|index| spares[index].node.clone())
         .collect();
-    let weights = CapacityWeights::of(Capacity::default());
-    let (mut nodes, mut left, mut budget) = (Vec::new(), waiting.clone(), max_added);
-    while !left.is_empty() && nodes.len() < max_servers {
-        let affordable = distinct(status, &waiting, &spares)
-            .into_iter()
-            .filter(|it| budget.covers(spares[*it].capacity));
-        let trials = affordable.map(|index| {
-            let nodes = with_node(&nodes, &spares[index]);
-            (
-                index,
-                place(status, &mut Cluster::new(status, &nodes), &waiting),
-            )
-        });
-        // A GPU server joins only for pods that request GPUs.
-        let is_justified = |(index, rest): &(usize, Vec<_>)| {
-            spares[*index].capacity.gpus == 0 || gpu_pods(status, rest) < gpu_pods(status, &left)
-        };
-        let best = trials.filter(is_justified).min_by_key(|(index, rest)| {
-            let capacity = spares[*index].capacity;
-            (total(rest), capacity.gpus, weights.score(capacity))
-        });
-        let Some((index, rest)) = best.filter(|(_, rest)| total(rest) < total(&left)) else {
+
+    let mut joining = Vec::new();
+    let mut unplaced = waiting.clone();
+    let mut budget = max_added;
+    while !unplaced.is_empty() && joining.len() < max_servers {
+        let Some(best) = best_trial(status, &waiting, &unplaced, &joining, &spares, budget) else {
             break;
         };
-        let spare = spares.remove(index);
-        (left, budget) = (rest, budget.saturating_sub(spare.capacity));
+        if total_pods(&best.unplaced) >= total_pods(&unplaced) {
+            break;
+        }
+
+        let spare = spares.remove(best.index);
+        unplaced = best.unplaced;
+        budget = budget.saturating_sub(spare.capacity);
         result.servers.push(spare.name.clone());
-        nodes.push(spare.node);
+        joining.push(spare.node);
     }
+
+    // A remaining pod is helpable if some kind of spare is known to hold it, whatever the limits.
     let with_offered = Cluster::new(status, &offered);
-    let misfits = left
-        .iter()
-        .filter(|(id, _)| !(is_modelled(&status.templates[*id]) && with_offered.fits(*id)));
-    result.misfits = misfits.map(|(_, count)| count).sum();
-    result.helpable = total(&waiting) - result.misfits;
-    result.reason = left.first().map(|(id, _)| {
-        let candidates = distinct(status, &waiting, &spares)
+    for (id, count) in &unplaced {
+        if !is_modelled(&status.templates[*id]) || !with_offered.fits(*id) {
+            result.misfits += count;
+        }
+    }
+    result.helpable = total_pods(&waiting) - result.misfits;
+
+    if let Some(&(id, _)) = unplaced.first() {
+        let unused = distinct(status, &waiting, &spares)
             .into_iter()
-            .map(|it| &spares[it]);
-        format!(
-            "{}: {}",
-            status.templates[*id].workload,
-            explain(status, *id, candidates)
-        )
-    });
+            .map(|index| &spares[index]);
+        let workload = &status.templates[id].workload;
+        result.reason = Some(format!("{workload}: {}", explain(status, id, unused)));
+    }
     result
+}
+
+/// Tries each kind of spare within `budget` beside the `joining` nodes, and returns the best result.
+///
+/// Each trial places all `waiting` pods anew. `unplaced` is what remains with `joining` alone.
+fn best_trial(
+    status: &ClusterStatus,
+    waiting: &[(TemplateId, u32)],
+    unplaced: &[(TemplateId, u32)],
+    joining: &[(String, NodeStatus)],
+    spares: &[Spare<'_>],
+    budget: Capacity,
+) -> Option<Trial> {
+    let trials = distinct(status, waiting, spares)
+        .into_iter()
+        .filter(|index| budget.covers(spares[*index].capacity))
+        .map(|index| {
+            let nodes = with_node(joining, &spares[index]);
+            Trial {
+                index,
+                unplaced: place(status, &mut Cluster::new(status, &nodes), waiting),
+            }
+        });
+
+    // A GPU server joins only for pods that request GPUs.
+    let justified = trials.filter(|trial| {
+        spares[trial.index].capacity.gpus == 0
+            || gpu_pods(status, &trial.unplaced) < gpu_pods(status, unplaced)
+    });
+
+    let weights = CapacityWeights::of(Capacity::default());
+    justified.min_by_key(|trial| {
+        let capacity = spares[trial.index].capacity;
+        (
+            total_pods(&trial.unplaced),
+            capacity.gpus,
+            weights.score(capacity),
+        )
+    })
+}
+
+fn total_pods(pods: &[(TemplateId, u32)]) -> u32 {
+    pods.iter().map(|(_, count)| count).sum()
 }
 
 /// Counts the pods that request GPUs.
 fn gpu_pods(status: &ClusterStatus, pods: &[(TemplateId, u32)]) -> u32 {
-    let pods = pods
-        .iter()
-        .filter(|(id, _)| count_gpus(&status.templates[*id].extended) > 0);
-    pods.map(|(_, count)| count).sum()
+    pods.iter()
+        .filter(|(id, _)| count_gpus(&status.templates[*id].extended) > 0)
+        .map(|(_, count)| count)
+        .sum()
 }
 
 /// Returns whether a pod that justifies a scale-up requests GPUs.
@@ -141,15 +187,15 @@ fn with_node(nodes: &[(String, NodeStatus)], spare: &Spare<'_>) -> Vec<(String, 
 /// Returns the pods that justify a scale-up, highest priority and largest first.
 fn unschedulable_pods(status: &ClusterStatus) -> Vec<(TemplateId, u32)> {
     let cluster = Cluster::new(status, &[]);
-    let pending = status
+    let mut pods: Vec<_> = status
         .pending_pods
         .iter()
-        .map(|(id, pods)| (*id, pods.unschedulable));
-    let mut pods: Vec<_> = pending
+        .map(|(id, pods)| (*id, pods.unschedulable))
         .filter(|(id, count)| {
             *count > 0 && deserves_capacity(&status.templates[*id]) && !cluster.fits(*id)
         })
         .collect();
+
     pods.sort_by_key(|(id, _)| {
         Reverse((
             status.templates[*id].priority,
@@ -175,44 +221,45 @@ fn distinct(
     pods: &[(TemplateId, u32)],
     spares: &[Spare<'_>],
 ) -> Vec<usize> {
+    // Every spare has its own hostname, so that label would make all of them distinct.
     let keys: BTreeSet<&str> = status
         .templates
         .iter()
         .flat_map(PodTemplate::topology_keys)
-        .filter(|it| *it != HOSTNAME_LABEL)
+        .filter(|key| *key != HOSTNAME_LABEL)
         .collect();
     let ids = pods.iter().map(|(id, _)| id).chain(&status.daemon_sets);
     let templates: Vec<_> = ids.map(|id| &status.templates[*id]).collect();
-    let needs_extended = templates.iter().any(|it| !it.extended.is_empty());
+    let needs_extended = templates.iter().any(|pod| !pod.extended.is_empty());
+
     let mut seen = BTreeSet::new();
-    let is_first = |index: &usize| {
-        let Spare {
-            capacity,
-            node: (name, node),
-            ..
-        } = &spares[*index];
-        let selects = |pod: &&PodTemplate| {
-            pod.selects_node(name, &node.labels)
-                && node.taints.iter().all(|it| pod.tolerates(it))
-                && pod
-                    .volume_affinity
-                    .iter()
-                    .all(|it| it.matches(name, &node.labels))
-        };
-        seen.insert((
-            (
-                capacity.cores,
-                capacity.memory,
-                capacity.gpus,
-                needs_extended.then_some(&node.extended),
-            ),
-            templates.iter().map(selects).collect::<Vec<_>>(),
-            keys.iter()
-                .map(|key| node.labels.get(*key))
-                .collect::<Vec<_>>(),
-        ))
-    };
-    (0..spares.len()).filter(is_first).collect()
+    let mut firsts = Vec::new();
+    for (index, spare) in spares.iter().enumerate() {
+        let (name, node) = &spare.node;
+        let capacity = spare.capacity;
+        let extended = needs_extended.then_some(&node.extended);
+        let size = (capacity.cores, capacity.memory, capacity.gpus, extended);
+        let admitted: Vec<_> = templates
+            .iter()
+            .map(|pod| admits(name, node, pod))
+            .collect();
+        let domains: Vec<_> = keys.iter().map(|key| node.labels.get(*key)).collect();
+
+        if seen.insert((size, admitted, domains)) {
+            firsts.push(index);
+        }
+    }
+    firsts
+}
+
+/// Returns whether the name, labels and taints of a node suit `pod` and its volumes.
+fn admits(name: &str, node: &NodeStatus, pod: &PodTemplate) -> bool {
+    pod.selects_node(name, &node.labels)
+        && node.taints.iter().all(|taint| pod.tolerates(taint))
+        && pod
+            .volume_affinity
+            .iter()
+            .all(|affinity| affinity.matches(name, &node.labels))
 }
 
 /// Schedules as many of `pods` as it can and returns the rest.
@@ -222,9 +269,11 @@ fn place(
     pods: &[(TemplateId, u32)],
 ) -> Vec<(TemplateId, u32)> {
     let mut left = pods.to_vec();
+
     // A placement can satisfy the affinity or spread constraint of an earlier pod.
     let mut progressed = true;
-    while std::mem::take(&mut progressed) {
+    while progressed {
+        progressed = false;
         left.retain_mut(|(id, count)| {
             let may_fit = is_modelled(&status.templates[*id]);
             while *count > 0 && may_fit && cluster.schedule(*id) {
@@ -247,6 +296,7 @@ fn explain<'a>(
     if let Some(feature) = pod.unmodelled {
         return Reason::Unmodelled(feature).to_string();
     }
+
     let mut obstacles = Vec::new();
     for spare in spares {
         let cluster = Cluster::new(status, std::slice::from_ref(&spare.node));
@@ -255,6 +305,8 @@ fn explain<'a>(
         }
         obstacles.push(cluster.obstacle(id, spare.name.as_str()));
     }
+
+    // The greatest obstacle is that of the spare that passed the most filters.
     match obstacles.into_iter().max() {
         None => "no spare is available".to_owned(),
         Some(None) => "no spare is known to have the resources that it requests".to_owned(),
@@ -279,20 +331,13 @@ pub fn scale_down_blocker(
     eviction: Eviction,
 ) -> Option<String> {
     let name = server.as_str();
-    let known = context
-        .cluster(pool)
-        .ok()
-        .filter(|it| it.volumes_known && it.budgets.is_some());
-    let known = known.and_then(|it| {
-        let node = it.nodes.get(name)?;
-        Some((it, node, node.evictable.as_ref()?))
-    });
-    let Some((status, node, evictable)) = known else {
+    let Some((status, node, evictable)) = inspected_node(context, pool, name) else {
         return Some("its pods, volumes or PodDisruptionBudgets are unknown".to_owned());
     };
     if node.scale_down_disabled {
         return Some("it has the scale-down-disabled annotation".to_owned());
     }
+
     for pod in &evictable.named {
         if pod.local_volume {
             return Some(format!("{} has a local PersistentVolume", pod.name));
@@ -304,54 +349,87 @@ pub fn scale_down_blocker(
     if has_local_volumes(context, status, server) == Some(true) {
         return Some("it has local-path volumes".to_owned());
     }
-    for (pod, _) in status.pods_on(node).filter(|(it, _)| it.is_evictable()) {
+    for (pod, _) in status.pods_on(node).filter(|(pod, _)| pod.is_evictable()) {
         if let Some(objection) = eviction_objection(pod) {
             return Some(format!("{} {objection}", pod.workload));
         }
     }
+
+    // The simulations are the expensive part, so they come last.
     let cluster = Cluster::new(status, &[]);
+    if eviction == Eviction::MustReschedule
+        && let Some(pod) = pending_pod_that_needs(&cluster, name)
+    {
+        return Some(format!("{} is Pending and could use it", pod.workload));
+    }
+    rescheduling_blocker(&cluster, name, eviction)
+}
+
+/// Returns a node with its cluster and pods, or `None` if pods, volumes or budgets are unknown.
+fn inspected_node<'a>(
+    context: &PlanContext<'a>,
+    pool: &Pool,
+    name: &str,
+) -> Option<(&'a ClusterStatus, &'a NodeStatus, &'a EvictablePods)> {
+    let status = context.cluster(pool).ok()?;
+    if !status.volumes_known || status.budgets.is_none() {
+        return None;
+    }
+    let node = status.nodes.get(name)?;
+    Some((status, node, node.evictable.as_deref()?))
+}
+
+/// Returns a Pending pod that waits for capacity and could run on `node`.
+fn pending_pod_that_needs<'a>(cluster: &Cluster<'a>, node: &str) -> Option<&'a PodTemplate> {
+    let status = cluster.status;
     for (id, pending) in &status.pending_pods {
-        if pending.awaiting_volume == pending.count || eviction == Eviction::MayStayPending {
+        if pending.awaiting_volume == pending.count {
             continue;
         }
         let pod = &status.templates[*id];
+        if !deserves_capacity(pod) || !cluster.could_use(*id, node) {
+            continue;
+        }
+
         // A pod that also fits elsewhere is waiting for something other than capacity.
-        let fits_elsewhere = || {
-            cluster.fits(*id)
-                && status
-                    .nodes
-                    .keys()
-                    .any(|other| other != name && cluster.obstacle(*id, other).is_none())
-        };
-        if deserves_capacity(pod) && cluster.could_use(*id, name) && !fits_elsewhere() {
-            return Some(format!("{} is Pending and could use it", pod.workload));
+        let fits_elsewhere = cluster.fits(*id)
+            && status
+                .nodes
+                .keys()
+                .any(|other| other != node && cluster.obstacle(*id, other).is_none());
+        if !fits_elsewhere {
+            return Some(pod);
         }
     }
+    None
+}
+
+/// Describes the first workload on `node` that must reschedule but is not certain to.
+fn rescheduling_blocker(cluster: &Cluster<'_>, node: &str, eviction: Eviction) -> Option<String> {
     // A pod that must wait for the Node's deletion would be down, or stall the drain on its budget.
-    [NodeFate::Deleted, NodeFate::Cordoned]
-        .into_iter()
-        .find_map(|fate| {
-            let predictions = cluster.drain(&[name], fate).predictions.into_iter();
-            let mut predictions = predictions.filter(|(id, _)| {
-                let pod = &status.templates[*id];
-                eviction == Eviction::MustReschedule
-                    || pod.budget.is_some()
-                    || pod.workload.namespace == "kube-system"
-            });
-            predictions.find_map(|(id, it)| {
-                let verb = if it.unschedulable > 0 {
+    // So it must also reschedule while the node is only cordoned.
+    for fate in [NodeFate::Deleted, NodeFate::Cordoned] {
+        for (id, prediction) in cluster.drain(&[node], fate).predictions {
+            let pod = &cluster.status.templates[id];
+            let must_reschedule = eviction == Eviction::MustReschedule
+                || pod.budget.is_some()
+                || pod.workload.namespace == "kube-system";
+
+            if must_reschedule && let Some(reason) = prediction.reason {
+                let verb = if prediction.unschedulable > 0 {
                     "would"
                 } else {
                     "might"
                 };
-                Some(format!(
-                    "{} {verb} not reschedule: {}",
-                    status.templates[id].workload, it.reason?
-                ))
-            })
-        })
+                return Some(format!("{} {verb} not reschedule: {reason}", pod.workload));
+            }
+        }
+    }
+    None
 }
 
+/// Returns why a pod must not be evicted automatically. Its `safe-to-evict` annotation overrides
+/// the other rules.
 fn eviction_objection(pod: &PodTemplate) -> Option<&'static str> {
     let workload = &pod.workload;
     let is_system = workload.namespace == "kube-system" && workload.name != "coredns";
@@ -372,10 +450,8 @@ pub fn node_utilization(cluster: &ClusterStatus, node: &str) -> Option<u64> {
     let percent = |part: u64, total| part.saturating_mul(100).checked_div(total);
     let cpu = percent(node.requested_millicores, node.allocatable_millicores)?;
     let gpus = percent(cluster.requested_gpus(node), node.allocatable_gpus()).unwrap_or(0);
-    Some(
-        cpu.max(gpus)
-            .max(percent(node.requested_memory.0, node.allocatable_memory.0)?),
-    )
+    let memory = percent(node.requested_memory.0, node.allocatable_memory.0)?;
+    Some(cpu.max(gpus).max(memory))
 }
 
 /// Returns whether `node` has `local-path` volumes or a bound PersistentVolume that exists only
@@ -385,11 +461,15 @@ pub fn has_local_volumes(
     cluster: &ClusterStatus,
     node: &ServerName,
 ) -> Option<bool> {
-    if (context.facts(node)).is_some_and(|it| it.devices.local_volumes.is_some()) {
+    if let Some(facts) = context.facts(node)
+        && facts.devices.local_volumes.is_some()
+    {
         return Some(true);
     }
+
     let pods = cluster.nodes.get(node.as_str())?.evictable.as_ref()?;
-    cluster
-        .volumes_known
-        .then(|| pods.named.iter().any(|it| it.local_volume))
+    if !cluster.volumes_known {
+        return None;
+    }
+    Some(pods.named.iter().any(|pod| pod.local_volume))
 }

@@ -78,10 +78,13 @@ impl ActualPods {
 }
 
 impl WorkloadImpact {
+    /// Adds the prediction for one of the workload's templates in one batch.
     pub(super) fn add(&mut self, prediction: &Prediction) {
-        if self.reason.is_none() || self.unschedulable == 0 && prediction.unschedulable > 0 {
+        // Keep the first reason, unless it explains only uncertainty and this one is definite.
+        if self.reason.is_none() || (self.unschedulable == 0 && prediction.unschedulable > 0) {
             self.reason = prediction.reason.as_ref().map(ToString::to_string);
         }
+
         self.depends_on_order |= prediction.reason == Some(Reason::PlacementOrder);
         self.unschedulable += prediction.unschedulable;
         self.uncertain += prediction.pods - prediction.rescheduled - prediction.unschedulable;
@@ -104,6 +107,7 @@ impl WorkloadImpact {
         self.workload.kind == "StatefulSet" && self.unschedulable < self.pods
     }
 
+    /// Returns the most serious effect on the workload.
     pub fn result(&self) -> WorkloadResult {
         if self.unschedulable > 0 {
             WorkloadResult::Unschedulable
@@ -122,36 +126,54 @@ impl WorkloadImpact {
 
     /// Describes every effect, such as `reschedules; loses local data`.
     pub fn describe(&self) -> String {
-        let reason = self.reason.as_deref().unwrap_or_default();
-        let some = |count: u32, state: &str| {
-            if count == self.pods {
-                format!("{state}: {reason}")
-            } else {
-                format!("{count} {state}: {reason}")
-            }
-        };
+        let mut effects = Vec::new();
+        effects.extend(self.describe_placement());
+        if !self.blocked_by.is_empty() {
+            effects.push(format!("blocked by PDB {}", list(&self.blocked_by, 2)));
+        }
+        if self.loses_data {
+            effects.push("loses local data".to_owned());
+        }
+        effects.join("; ")
+    }
+
+    /// Describes the worst outcome for the evicted pods. Returns `None` if they would reschedule,
+    /// but a budget forbids their eviction.
+    fn describe_placement(&self) -> Option<String> {
+        if self.workload.is_bare_pod() {
+            return Some("deleted: it has no controller".to_owned());
+        }
+
         let is_blocked = !self.blocked_by.is_empty();
-        let placement = match &self.paced_by {
-            _ if self.workload.is_bare_pod() => Some("deleted: it has no controller".to_owned()),
-            Some(budget) if self.unschedulable > 0 && !is_blocked => Some(format!(
-                "{}; PDB {budget} may then block the drain",
-                some(self.unschedulable, "unschedulable")
-            )),
-            _ if self.unschedulable > 0 => Some(some(self.unschedulable, "unschedulable")),
-            _ if self.uncertain > 0 => Some(some(self.uncertain, "uncertain")),
-            _ if is_blocked => None,
-            Some(budget) => Some(format!("reschedules gradually (PDB {budget})")),
-            None if self.stops_all_replicas => {
-                Some("reschedules; all replicas stop at once".to_owned())
+        if self.unschedulable > 0 {
+            let text = self.describe_pods(self.unschedulable, "unschedulable");
+            // A paced drain waits for replacements, which these pods do not get.
+            if !is_blocked && let Some(budget) = &self.paced_by {
+                return Some(format!("{text}; PDB {budget} may then block the drain"));
             }
-            None => Some("reschedules".to_owned()),
-        };
-        let blocked = is_blocked.then(|| format!("blocked by PDB {}", list(&self.blocked_by, 2)));
-        let data = self.loses_data.then(|| "loses local data".to_owned());
-        [placement, blocked, data]
-            .into_iter()
-            .flatten()
-            .collect::<Vec<_>>()
-            .join("; ")
+            return Some(text);
+        }
+        if self.uncertain > 0 {
+            return Some(self.describe_pods(self.uncertain, "uncertain"));
+        }
+        if is_blocked {
+            return None;
+        }
+
+        Some(match &self.paced_by {
+            Some(budget) => format!("reschedules gradually (PDB {budget})"),
+            None if self.stops_all_replicas => "reschedules; all replicas stop at once".to_owned(),
+            None => "reschedules".to_owned(),
+        })
+    }
+
+    /// Describes `count` pods in `state`, omitting the number if that is all of them.
+    fn describe_pods(&self, count: u32, state: &str) -> String {
+        let reason = self.reason.as_deref().unwrap_or_default();
+        if count == self.pods {
+            format!("{state}: {reason}")
+        } else {
+            format!("{count} {state}: {reason}")
+        }
     }
 }
