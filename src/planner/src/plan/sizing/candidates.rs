@@ -128,6 +128,7 @@ pub(crate) fn classify<'a>(
         ServerState::Spare | ServerState::Standby => {}
         other => return Err(other),
     }
+
     let facts = status
         .and_then(|status| status.facts.as_ref())
         .ok_or_else(|| ServerState::Unknown("not probed yet".to_owned()))?;
@@ -144,15 +145,18 @@ pub(crate) fn rejoining<'a>(
     site: &Site,
 ) -> Result<Candidate<'a>, String> {
     let facts = status.facts.as_ref().ok_or("not probed yet")?;
+
     // Its last preflight report is that of the old installation. The run has a preflight step.
     let without_report = ServerStatus {
         preflight: None,
         ..status.clone()
     };
-    match state_from_facts(fleet, None, facts, &without_report) {
-        state if !is_claimed && state != ServerState::Spare => Err(state.to_string()),
-        _ => check_eligible(fleet, server, facts, site),
+    let state = state_from_facts(fleet, None, facts, &without_report);
+    if !is_claimed && state != ServerState::Spare {
+        return Err(state.to_string());
     }
+
+    check_eligible(fleet, server, facts, site)
 }
 
 /// Checks the node requirements that apply to every pool.
@@ -166,6 +170,7 @@ fn check_eligible<'a>(
     if site.machine.as_ref() == Some(machine) {
         return Err("the captain runs on it".to_owned());
     }
+
     let address = match server.node_address.or(facts.ssh_address) {
         Some(IpAddr::V4(address)) => address,
         Some(IpAddr::V6(address)) => {
@@ -175,15 +180,17 @@ fn check_eligible<'a>(
         }
         None => return Err("node address unknown".to_owned()),
     };
-    let mut assigned = facts
+    let is_assigned = facts
         .addresses
         .iter()
-        .filter_map(|text| text.parse::<Ipv4Net>().ok());
-    if !assigned.any(|net| net.addr() == address) {
+        .filter_map(|text| text.parse::<Ipv4Net>().ok())
+        .any(|net| net.addr() == address);
+    if !is_assigned {
         return Err(format!(
             "{address} is not assigned to any interface; set `pooldeck_address`"
         ));
     }
+
     Ok(Candidate {
         is_restricted: fleet.tenancies.contains_key(&server.name),
         is_in_standby: fleet.is_in_standby(&server.name),

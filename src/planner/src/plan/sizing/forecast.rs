@@ -45,18 +45,20 @@ impl PoolPrediction<'_> {
     }
 }
 
-/// The current state from which outlooks are derived.
+/// The current state from which predictions are derived.
 pub struct Forecast<'a> {
     pub context: PlanContext<'a>,
     spares: Vec<Worker<'a>>,
     /// The tokens with a quota.
     quotas: Vec<&'a Token>,
+    /// Covers only the pools with a schedule that requires pods to fit.
     pod_capacity: BTreeMap<&'a PoolName, PodCapacity<'a>>,
 }
 
 impl<'a> Forecast<'a> {
     pub fn new(context: &PlanContext<'a>, tokens: impl Iterator<Item = &'a Token>) -> Self {
         let candidates = context.survey().candidates;
+
         let sized_by_pods = context.fleet.pools.values().filter(|pool| {
             pool.schedules
                 .values()
@@ -73,6 +75,7 @@ impl<'a> Forecast<'a> {
             };
             (&pool.name, pod_capacity)
         });
+
         Self {
             context: *context,
             spares: candidates
@@ -84,39 +87,47 @@ impl<'a> Forecast<'a> {
         }
     }
 
-    /// Divides `range` at each time at which a limit changes or a loan ends.
-    pub fn periods(&self, range: Range<Timestamp>) -> Vec<(Range<Timestamp>, Prediction<'a>)> {
+    /// Returns the start of `range`, and the times at which a limit changes or a loan ends. Some of
+    /// them may be outside `range`.
+    fn period_starts(&self, range: &Range<Timestamp>) -> BTreeSet<Timestamp> {
         let mut starts = BTreeSet::from([range.start]);
         for pool in self.context.fleet.pools.values() {
             starts.extend(pool.loans.values().map(|loan| loan.until));
             for schedule in pool.schedules.values() {
                 for period in schedule.periods(range.start..range.end + schedule.lead) {
                     starts.extend([period.start, period.end]);
-                    starts.extend(
-                        period
-                            .start
-                            .checked_sub(schedule.lead)
-                            .ok()
-                            .filter(|_| schedule.has_minimum()),
-                    );
+
+                    // A minimum takes effect earlier, by the schedule's lead time.
+                    if schedule.has_minimum()
+                        && let Ok(early) = period.start.checked_sub(schedule.lead)
+                    {
+                        starts.insert(early);
+                    }
                 }
             }
         }
+        starts
+    }
+
+    /// Divides `range` at each time at which a limit or the end of a loan changes the prediction.
+    pub fn periods(&self, range: Range<Timestamp>) -> Vec<(Range<Timestamp>, Prediction<'a>)> {
         let mut periods: Vec<(Range<Timestamp>, Prediction<'a>)> = Vec::new();
-        for &start in starts.range(range.clone()) {
+        for &start in self.period_starts(&range).range(range.clone()) {
             let prediction = self.at(start);
-            if periods.last().is_none_or(|(_, last)| *last != prediction) {
-                if let Some((last, _)) = periods.last_mut() {
-                    last.end = start;
+            if let Some((last_period, last_prediction)) = periods.last_mut() {
+                if *last_prediction == prediction {
+                    continue;
                 }
-                periods.push((start..range.end, prediction));
+                last_period.end = start;
             }
+            periods.push((start..range.end, prediction));
         }
         periods
     }
 
-    /// Returns the loans that have ended, shrinks the pools, and then grows them in the autoscaler's order.
+    /// Predicts the fleet at `time`: ends the expired loans, shrinks the pools, and then grows them.
     pub fn at(&self, time: Timestamp) -> Prediction<'a> {
+        // The autoscaler's order: by priority, and then the pools with a scheduled minimum first.
         let mut pools: Vec<_> = self
             .context
             .fleet
@@ -130,34 +141,45 @@ impl<'a> Forecast<'a> {
                 limits.raised_by.is_empty(),
             )
         });
+
         let mut members: BTreeMap<_, Vec<_>> = BTreeMap::new();
         let mut spares = self.spares.clone();
         for (pool, _) in &pools {
-            for worker in pool.workload_nodes() {
-                let ended = pool
-                    .loans
-                    .get(worker.0)
-                    .filter(|loan| loan.until <= time && !self.context.fleet.is_shut_down(pool));
-                match ended.map_or(Some(*pool), |loan| {
-                    self.context.fleet.pools.get(&loan.lender)
-                }) {
-                    Some(owner) => members.entry(&owner.name).or_default().push(worker),
-                    None => spares.push(worker),
-                }
+            for (name, capacity) in pool.workload_nodes() {
+                let servers = match self.owner_at(pool, name, time) {
+                    Some(owner) => members.entry(&owner.name).or_default(),
+                    None => &mut spares,
+                };
+                servers.push((name, capacity));
             }
         }
+
+        // All pools shrink before any grows, so that one can use the servers that another releases.
         for (pool, limits) in &pools {
             spares.extend(self.shrink(pool, limits, members.entry(&pool.name).or_default()));
         }
-        let mut outlooks = BTreeMap::new();
+        let mut predictions = BTreeMap::new();
         for (pool, limits) in &pools {
             let mut workers = members.remove(&pool.name).unwrap_or_default();
             let shortfall = self.grow(pool, limits, &mut workers, &mut spares);
-            outlooks.insert(&pool.name, PoolPrediction { workers, shortfall });
+            predictions.insert(&pool.name, PoolPrediction { workers, shortfall });
         }
+
         Prediction {
-            pools: outlooks,
+            pools: predictions,
             spares,
+        }
+    }
+
+    /// Returns the pool that a worker of `pool` is in at `time`, or `None` if its loan has ended and
+    /// the lender no longer exists.
+    fn owner_at(&self, pool: &'a Pool, worker: &ServerName, time: Timestamp) -> Option<&'a Pool> {
+        let fleet = self.context.fleet;
+        match pool.loans.get(worker) {
+            Some(loan) if loan.until <= time && !fleet.is_shut_down(pool) => {
+                fleet.pools.get(&loan.lender)
+            }
+            _ => Some(pool),
         }
     }
 
@@ -166,7 +188,8 @@ impl<'a> Forecast<'a> {
         if pool.automation.autoscale != AutomationMode::Auto {
             return pool.resized_by_schedule.then(|| pool.return_size());
         }
-        (!pool.limits_at(self.context.now).raised_by.is_empty()).then_some(pool.automation.min)
+        let is_raised = !pool.limits_at(self.context.now).raised_by.is_empty();
+        is_raised.then_some(pool.automation.min)
     }
 
     /// Removes and returns the workers that are above the maximum, or no longer needed.
@@ -176,24 +199,29 @@ impl<'a> Forecast<'a> {
         limits: &Limits<'_>,
         workers: &mut Vec<Worker<'a>>,
     ) -> Vec<Worker<'a>> {
-        let (base, mut removed) = (self.base(pool), Vec::new());
+        let base = self.base(pool);
+        let mut removed = Vec::new();
         if self.context.fleet.is_shut_down(pool) {
             return removed;
         }
-        for worker in workers
-            .clone()
-            .into_iter()
-            .rev()
-            .filter(|(name, _)| !pool.is_control_plane(name))
-        {
+
+        for worker in workers.clone().into_iter().rev() {
+            let (name, capacity) = worker;
+            if pool.is_control_plane(name) {
+                continue;
+            }
+
             let others: Vec<_> = workers
                 .iter()
                 .copied()
                 .filter(|other| *other != worker)
                 .collect();
             let excess = total(workers).saturating_sub(limits.max);
-            let is_unwanted = excess.min(worker.1) != Capacity::default()
-                || base.is_some_and(|base| total(&others).covers(base));
+            let reduces_excess = excess.min(capacity) != Capacity::default();
+            let is_unwanted =
+                reduces_excess || base.is_some_and(|base| total(&others).covers(base));
+
+            // Even above its maximum, a pool keeps one worker and its scheduled minimums.
             if is_unwanted
                 && !others.is_empty()
                 && shortfall(self.pod_capacity.get(&pool.name), limits, &others).is_none()
@@ -213,28 +241,21 @@ impl<'a> Forecast<'a> {
         workers: &mut Vec<Worker<'a>>,
         spares: &mut Vec<Worker<'a>>,
     ) -> Option<String> {
-        let (pod_capacity, reserve) = (
-            self.pod_capacity.get(&pool.name),
-            self.context.fleet.settings.reserve_spares as usize,
-        );
+        if self.context.fleet.is_shut_down(pool) {
+            let has_scheduled_minimum = !limits.raised_by.is_empty();
+            return has_scheduled_minimum.then(|| "is shut down".to_owned());
+        }
+
+        let pod_capacity = self.pod_capacity.get(&pool.name);
+        let reserve = self.context.fleet.settings.reserve_spares as usize;
+        let max = self.growth_limit(pool, limits);
+
+        // Meet the scheduled minimums first, and then return to the size without a schedule.
         let returning = Limits {
             min: self.base(pool).unwrap_or_default(),
             fits: Vec::new(),
             ..limits.clone()
         };
-        if self.context.fleet.is_shut_down(pool) {
-            return limits.raised_by.first().map(|_| "is shut down".to_owned());
-        }
-        let quotas = self
-            .quotas
-            .iter()
-            .filter(|token| token.covers(pool.name.as_str()));
-        let max = quotas.fold(limits.max.min(pool.autoscaling_limit()), |max, token| {
-            let room = token.room(self.context.fleet);
-            // An unlimited component of the room is close to its type's maximum.
-            pool.capacity() + room.min(max.saturating_sub(pool.capacity()))
-        });
-        let max = max.min(limits.max);
         for wanted in [limits, &returning] {
             while shortfall(pod_capacity, wanted, workers).is_some() {
                 let suitable: Vec<_> = spares
@@ -242,22 +263,38 @@ impl<'a> Forecast<'a> {
                     .copied()
                     .filter(|(name, _)| lending::can_join(&self.context, name, pool))
                     .collect();
+                let max_servers = suitable.len().saturating_sub(reserve);
                 let room = max.saturating_sub(total(workers));
                 let added = select(
                     pod_capacity,
                     wanted,
                     workers,
                     &suitable,
-                    (suitable.len().saturating_sub(reserve), room),
+                    (max_servers, room),
                 );
                 if added.is_empty() {
                     break;
                 }
+
                 spares.retain(|spare| !added.contains(spare));
                 workers.extend(added);
             }
         }
+
         shortfall(pod_capacity, limits, workers)
+    }
+
+    /// Returns the largest size that `limits`, the autoscaling limit and the token quotas allow.
+    fn growth_limit(&self, pool: &Pool, limits: &Limits<'_>) -> Capacity {
+        let mut max = limits.max.min(pool.autoscaling_limit());
+        for token in &self.quotas {
+            if token.covers(pool.name.as_str()) {
+                let room = token.room(self.context.fleet);
+                // An unlimited component of the room is close to its type's maximum, so cap it first.
+                max = pool.capacity() + room.min(max.saturating_sub(pool.capacity()));
+            }
+        }
+        max.min(limits.max)
     }
 }
 
@@ -272,19 +309,22 @@ pub fn shortfall(
     limits: &Limits<'_>,
     workers: &[Worker<'_>],
 ) -> Option<String> {
-    let missing = limits.min.saturating_sub(total(workers)).format_nonzero();
-    missing
-        .map(|missing| format!("is {missing} short"))
-        .or_else(|| {
-            limits.fits.iter().find_map(|fit| {
-                let count = pod_capacity?.count(*fit, workers.iter().copied());
-                (count < fit.pods).then(|| format!("has room for {count} of {}", fit.describe()))
-            })
-        })
+    if let Some(missing) = limits.min.saturating_sub(total(workers)).format_nonzero() {
+        return Some(format!("is {missing} short"));
+    }
+
+    let pod_capacity = pod_capacity?;
+    for fit in &limits.fits {
+        let count = pod_capacity.count(*fit, workers.iter().copied());
+        if count < fit.pods {
+            return Some(format!("has room for {count} of {}", fit.describe()));
+        }
+    }
+    None
 }
 
 /// Selects spares for the first minimum of `limits` that `workers` do not meet and that a spare helps with.
-/// `budget` is the most servers, and their most capacity.
+/// `budget` limits the number of servers and their total capacity.
 pub fn select<'a>(
     pod_capacity: Option<&PodCapacity<'_>>,
     limits: &Limits<'_>,
@@ -292,21 +332,16 @@ pub fn select<'a>(
     spares: &[Worker<'a>],
     budget: (usize, Capacity),
 ) -> Vec<Worker<'a>> {
-    let for_pods = limits.fits.iter().filter_map(|fit| {
-        Some(workers::select_to_fit(
-            pod_capacity?,
-            *fit,
-            workers,
-            spares,
-            budget,
-        ))
-    });
-    let for_minimum =
-        std::iter::once_with(|| select_for_minimum(limits.min, total(workers), spares, budget));
-    for_pods
-        .chain(for_minimum)
-        .find(|added| !added.is_empty())
-        .unwrap_or_default()
+    if let Some(pod_capacity) = pod_capacity {
+        for fit in &limits.fits {
+            let added = workers::select_to_fit(pod_capacity, *fit, workers, spares, budget);
+            if !added.is_empty() {
+                return added;
+            }
+        }
+    }
+
+    select_for_minimum(limits.min, total(workers), spares, budget)
 }
 
 /// Selects spares that raise `capacity` to `min`. GPU servers come first, because they also provide cores and
@@ -323,6 +358,7 @@ pub fn select_for_minimum<'a>(
     } else {
         min
     };
+
     let spares: Vec<_> = spares
         .iter()
         .copied()

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use pooldeck_model::{
-    AutomationMode, Capacity, NodeStatus, Pool, PoolName, Role, ServerName, pool::schedule::Loan,
+    AutomationMode, Capacity, NodeStatus, Pool, PoolName, Role, ServerName,
+    pool::{labels::LabelSelector, schedule::Loan},
 };
 
 use crate::plan::{
@@ -47,23 +48,35 @@ impl Offer {
 /// Returns whether `server`, which is in no pool or another, could be a worker of `pool`. This checks less than a
 /// plan does, because a member's probe says little about it as a spare.
 pub fn can_join(context: &PlanContext<'_>, server: &ServerName, pool: &Pool) -> bool {
+    if !tenancy_allows(context, server, &pool.name) {
+        return false;
+    }
+
     let facts = context.facts(server);
-    let arch = pool
-        .members
-        .keys()
-        .find_map(|name| context.facts(name))
-        .map(|facts| &facts.arch);
-    context
-        .fleet
-        .tenancies
-        .get(server)
-        .is_none_or(|tenancy| tenancy.allows(&pool.name))
-        && context
-            .server(server)
-            .is_ok_and(|listed| listed.enabled && pool.scheduling.selector.matches(listed, facts))
-        && arch
-            .zip(facts)
-            .is_none_or(|(arch, facts)| *arch == facts.arch)
+    let is_selected = context
+        .server(server)
+        .is_ok_and(|listed| listed.enabled && pool.scheduling.selector.matches(listed, facts));
+    if !is_selected {
+        return false;
+    }
+
+    let member_facts = pool.members.keys().find_map(|name| context.facts(name));
+    match (facts, member_facts) {
+        (Some(own), Some(member)) => own.arch == member.arch,
+        _ => true,
+    }
+}
+
+fn tenancy_allows(context: &PlanContext<'_>, server: &ServerName, pool: &PoolName) -> bool {
+    let tenancy = context.fleet.tenancies.get(server);
+    tenancy.is_none_or(|tenancy| tenancy.allows(pool))
+}
+
+/// A worker that suits the borrowing pool. Its own pool may still need it.
+struct SuitableWorker<'a> {
+    server: &'a ServerName,
+    pool: &'a Pool,
+    utilization: Option<u64>,
 }
 
 /// Selects the emptiest workers of the visible pools until they provide `missing` for the pool `to`, which need
@@ -72,67 +85,30 @@ pub fn offers(
     context: &PlanContext<'_>,
     to: &PoolName,
     missing: Capacity,
-    only: &pooldeck_model::pool::labels::LabelSelector,
+    only: &LabelSelector,
     is_visible: &dyn Fn(&PoolName) -> bool,
 ) -> Vec<Offer> {
-    let fleet = context.fleet;
-    let mut candidates = Vec::new();
-    for name in fleet
-        .pools
-        .keys()
-        .filter(|name| *name != to && is_visible(name))
-    {
-        let Ok((pool, cluster)) = context
-            .pool(name)
-            .and_then(|pool| Ok((pool, context.cluster(pool)?)))
-        else {
-            continue;
-        };
-        for (server, member) in pool.with_role(Role::Worker) {
-            let is_allowed = fleet.pools.get(to).map_or_else(
-                || {
-                    fleet
-                        .tenancies
-                        .get(server)
-                        .is_none_or(|tenancy| tenancy.allows(to))
-                },
-                |destination| can_join(context, server, destination),
-            );
-            let is_working = cluster
-                .nodes
-                .get(server.as_str())
-                .is_some_and(NodeStatus::is_schedulable);
-            let is_selected = context.server(server).is_ok_and(|listed| {
-                only.mismatch_reason(listed, context.facts(server))
-                    .is_none()
-            });
-            if is_allowed
-                && is_selected
-                && is_working
-                && (member.capacity.gpus > 0) == (missing.gpus > 0)
-                && !pool.loans.contains_key(server)
-            {
-                candidates.push((
-                    pods::node_utilization(cluster, server.as_str()),
-                    pool.automation.priority,
-                    server,
-                    pool,
-                ));
-            }
-        }
-    }
-    candidates.sort_by_key(|&(utilization, priority, server, _)| (utilization, priority, server));
-    let (mut offers, mut simulations) = (BTreeMap::<&PoolName, Offer>::new(), 0);
-    for (_, _, server, pool) in candidates {
-        if simulations == MAX_SIMULATIONS
-            || offers
-                .values()
-                .map(|offer| offer.capacity)
-                .sum::<Capacity>()
-                .covers(missing)
-        {
+    let mut candidates = suitable_workers(context, to, missing, only, is_visible);
+    candidates.sort_by_key(|worker| {
+        (
+            worker.utilization,
+            worker.pool.automation.priority,
+            worker.server,
+        )
+    });
+
+    let mut offers: BTreeMap<&PoolName, Offer> = BTreeMap::new();
+    let mut simulations = 0;
+    for SuitableWorker { server, pool, .. } in candidates {
+        if simulations == MAX_SIMULATIONS {
             break;
         }
+        let offered: Capacity = offers.values().map(|offer| offer.capacity).sum();
+        if offered.covers(missing) {
+            break;
+        }
+
+        // The pool must be able to lose this worker together with those that it already offers.
         let mut servers = offers
             .get(&pool.name)
             .map(|offer| offer.servers.clone())
@@ -143,30 +119,87 @@ pub fn offers(
         if remaining.cores == 0 || !keeps_minimum(context, pool, remaining) {
             continue;
         }
+
         simulations += 1;
         let impact = PodImpact::of(context, pool, &servers, &[], &[]);
-        let mut workloads = impact.workloads().iter();
-        if impact.unschedulable().is_none()
-            && workloads.all(|workload| workload.uncertain == 0)
-            && pods::scale_down_blocker(context, pool, server, Eviction::MustReschedule).is_none()
-        {
-            let requested = impact
-                .rescheduling
-                .map(|rescheduling| rescheduling.after.percent());
-            servers.sort();
-            offers.insert(
-                &pool.name,
-                Offer {
-                    pool: pool.name.clone(),
-                    servers,
-                    capacity,
-                    remaining,
-                    requested,
-                },
-            );
+        let is_harmless = impact.unschedulable().is_none()
+            && impact
+                .workloads()
+                .iter()
+                .all(|workload| workload.uncertain == 0)
+            && pods::scale_down_blocker(context, pool, server, Eviction::MustReschedule).is_none();
+        if !is_harmless {
+            continue;
         }
+
+        let requested = impact
+            .rescheduling
+            .map(|rescheduling| rescheduling.after.percent());
+        servers.sort();
+        offers.insert(
+            &pool.name,
+            Offer {
+                pool: pool.name.clone(),
+                servers,
+                capacity,
+                remaining,
+                requested,
+            },
+        );
     }
     offers.into_values().collect()
+}
+
+/// Returns the schedulable workers of the other visible pools that match `only` and could join `to`.
+/// They have GPUs exactly if GPUs are `missing`, and are not borrowed themselves.
+fn suitable_workers<'a>(
+    context: &PlanContext<'a>,
+    to: &PoolName,
+    missing: Capacity,
+    only: &LabelSelector,
+    is_visible: &dyn Fn(&PoolName) -> bool,
+) -> Vec<SuitableWorker<'a>> {
+    let mut workers = Vec::new();
+    for name in context.fleet.pools.keys() {
+        if name == to || !is_visible(name) {
+            continue;
+        }
+        let Ok(pool) = context.pool(name) else {
+            continue;
+        };
+        let Ok(cluster) = context.cluster(pool) else {
+            continue;
+        };
+
+        for (server, member) in pool.with_role(Role::Worker) {
+            let is_allowed = match context.fleet.pools.get(to) {
+                Some(destination) => can_join(context, server, destination),
+                None => tenancy_allows(context, server, to),
+            };
+            let is_working = cluster
+                .nodes
+                .get(server.as_str())
+                .is_some_and(NodeStatus::is_schedulable);
+            let is_selected = context.server(server).is_ok_and(|listed| {
+                only.mismatch_reason(listed, context.facts(server))
+                    .is_none()
+            });
+
+            if is_allowed
+                && is_selected
+                && is_working
+                && (member.capacity.gpus > 0) == (missing.gpus > 0)
+                && !pool.loans.contains_key(server)
+            {
+                workers.push(SuitableWorker {
+                    server,
+                    pool,
+                    utilization: pods::node_utilization(cluster, server.as_str()),
+                });
+            }
+        }
+    }
+    workers
 }
 
 /// Returns whether automation would leave the pool at `capacity`.
@@ -189,9 +222,12 @@ pub(crate) fn warn_of_lost_loans<R>(
             .fleet
             .pool_of(name)
             .and_then(|pool| pool.loans.get(name));
-        if let Some(Loan { lender, .. }) =
-            loan.filter(|loan| is_lost(loan) && context.fleet.pools.contains_key(&loan.lender))
-        {
+        let Some(loan) = loan else {
+            continue;
+        };
+
+        let lender = &loan.lender;
+        if is_lost(loan) && context.fleet.pools.contains_key(lender) {
             draft.summary.cautions.push(format!(
                 "{name} is borrowed, and does not return to {lender}; to return it, run `pooldeck server move {name} --to {lender}`"
             ));

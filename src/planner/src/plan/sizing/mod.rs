@@ -1,4 +1,8 @@
 //! Decides which servers give a pool its requested cores and memory.
+//!
+//! [`candidates`] finds the spares, and [`placement`] keeps those that suit the pool. [`workers`]
+//! chooses among them with the search in [`select`]. If they are too few, [`lending`] looks for workers
+//! of other pools. [`forecast`] predicts the pools' servers at a later time.
 
 pub mod candidates;
 pub mod forecast;

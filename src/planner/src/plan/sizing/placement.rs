@@ -22,9 +22,9 @@ use crate::plan::{
 
 /// Excludes candidates that `pool` may not use because a scoped token had root on them.
 pub(crate) fn retain_trusted(context: &PlanContext<'_>, pool: &PoolName, survey: &mut Survey<'_>) {
-    survey.exclude(|it| {
-        let tenancy = context.fleet.tenancies.get(it.name())?;
-        tenancy.objection(it.name(), it.capacity, pool)
+    survey.exclude(|candidate| {
+        let tenancy = context.fleet.tenancies.get(candidate.name())?;
+        tenancy.objection(candidate.name(), candidate.capacity, pool)
     });
 }
 
@@ -32,6 +32,7 @@ pub(crate) fn retain_trusted(context: &PlanContext<'_>, pool: &PoolName, survey:
 /// is incompatible with it.
 pub fn retain_compatible(context: &PlanContext<'_>, pool: &Pool, survey: &mut Survey<'_>) {
     retain_trusted(context, &pool.name, survey);
+
     // A pool that is being restored may have only workers.
     let control_plane = pool.with_role(Role::ControlPlane).next();
     let Some((name, _)) = control_plane.or(pool.members.first_key_value()) else {
@@ -45,11 +46,15 @@ pub fn retain_compatible(context: &PlanContext<'_>, pool: &Pool, survey: &mut Su
     let arch = facts
         .map(|facts| facts.arch.as_str())
         .filter(|arch| !arch.is_empty());
+
     let version =
         context::current_version(context, pool, &[]).unwrap_or_else(|_| pool.version.clone());
     let version = repos::parse_version(&version).ok();
-    let incompatibility = |candidate: &Candidate<'_>| {
-        if let Some(arch) = arch.filter(|arch| *arch != candidate.facts.arch) {
+
+    survey.exclude(|candidate| {
+        if let Some(arch) = arch
+            && arch != candidate.facts.arch
+        {
             return Some(format!(
                 "architecture {} differs from {} ({arch})",
                 candidate.facts.arch, pool.name
@@ -58,12 +63,12 @@ pub fn retain_compatible(context: &PlanContext<'_>, pool: &Pool, survey: &mut Su
         if let Some(net) = cidr::conflicting_network(pool, candidate.facts) {
             return Some(format!("network {net} overlaps the CIDRs of {}", pool.name));
         }
-        version
-            .as_ref()
-            .and_then(|version| repos::incompatibility(version, &pool.repos, candidate.facts))
-            .map(|reason| format!("{reason} and run `pooldeck pool set-sources {}`", pool.name))
-    };
-    survey.exclude(incompatibility);
+        let reason = repos::incompatibility(version.as_ref()?, &pool.repos, candidate.facts)?;
+        Some(format!(
+            "{reason} and run `pooldeck pool set-sources {}`",
+            pool.name
+        ))
+    });
 }
 
 /// Returns why the candidate does not match the selector for `role`.
@@ -73,8 +78,10 @@ pub(crate) fn selector_mismatch(
     candidate: &Candidate<'_>,
 ) -> Option<String> {
     let selector = scheduling.selector_for(role);
-    (!selector.matches(candidate.server, Some(candidate.facts)))
-        .then(|| format!("does not match the selector `{selector}`"))
+    if selector.matches(candidate.server, Some(candidate.facts)) {
+        return None;
+    }
+    Some(format!("does not match the selector `{selector}`"))
 }
 
 /// Returns why the candidate cannot be a worker. `may_have_gpus` is set if the request needs GPUs or
@@ -84,13 +91,13 @@ pub fn worker_objection(
     candidate: &Candidate<'_>,
     may_have_gpus: bool,
 ) -> Option<String> {
-    selector_mismatch(scheduling, Role::Worker, candidate).or_else(|| {
-        let gpus = candidate
-            .capacity
-            .format_gpus()
-            .filter(|_| !may_have_gpus)?;
-        Some(format!("has {gpus}, which the request does not need"))
-    })
+    if let Some(mismatch) = selector_mismatch(scheduling, Role::Worker, candidate) {
+        return Some(mismatch);
+    }
+    if !may_have_gpus && let Some(gpus) = candidate.capacity.format_gpus() {
+        return Some(format!("has {gpus}, which the request does not need"));
+    }
+    None
 }
 
 /// The smallest control plane that kubeadm accepts. A 2 GiB server reports about 1700 MB.
@@ -109,36 +116,50 @@ pub(crate) fn named_control_planes<'b, 'a>(
 ) -> Result<Vec<&'b Candidate<'a>>, PlanError> {
     let named: Vec<_> = candidates
         .iter()
-        .filter(|it| names.contains(it.name()))
+        .filter(|candidate| names.contains(candidate.name()))
         .collect();
-    let Some(small) = named.iter().find(|it| !can_be_control_plane(it, vip)) else {
+    let Some(unfit) = named
+        .iter()
+        .find(|candidate| !can_be_control_plane(candidate, vip))
+    else {
         return Ok(named);
     };
-    if let Some(vip) = vip.filter(|_| can_be_control_plane(small, None)) {
-        let subnet = endpoint::subnet(small.facts, small.address.into());
-        return Err(endpoint::outside_subnet(vip, small.name(), subnet));
+
+    // If it qualifies without the virtual IP, its subnet is the problem and not its size.
+    if let Some(vip) = vip
+        && can_be_control_plane(unfit, None)
+    {
+        let subnet = endpoint::subnet(unfit.facts, unfit.address.into());
+        return Err(endpoint::outside_subnet(vip, unfit.name(), subnet));
     }
-    let actual = if small.capacity.covers(MIN_CONTROL_PLANE) {
-        format!("{} of free disk", small.facts.disk_free)
+
+    let actual = if unfit.capacity.covers(MIN_CONTROL_PLANE) {
+        format!("{} of free disk", unfit.facts.disk_free)
     } else {
-        format::size(small.capacity)
+        format::size(unfit.capacity)
     };
     Err(PlanError::precondition(
         format!(
             "{} is too small for a control plane: it has {actual}",
-            small.name()
+            unfit.name()
         ),
         format!("choose a server with {CONTROL_PLANE_NEEDS}"),
     ))
 }
 
+/// Returns whether the candidate is large enough for a control plane and can hold the virtual IP.
 /// An unknown disk size does not disqualify the server.
 pub(crate) fn can_be_control_plane(candidate: &Candidate<'_>, vip: Option<Ipv4Addr>) -> bool {
-    let disk =
+    let has_disk =
         candidate.facts.disk_total.0 == 0 || candidate.facts.disk_free.0 >= CONTROL_PLANE_DISK;
-    let subnet = || endpoint::subnet(candidate.facts, candidate.address.into());
-    disk && candidate.capacity.covers(MIN_CONTROL_PLANE)
-        && vip.is_none_or(|vip| endpoint::can_hold(subnet(), vip))
+    if !has_disk || !candidate.capacity.covers(MIN_CONTROL_PLANE) {
+        return false;
+    }
+
+    vip.is_none_or(|vip| {
+        let subnet = endpoint::subnet(candidate.facts, candidate.address.into());
+        endpoint::can_hold(subnet, vip)
+    })
 }
 
 pub(crate) fn control_plane_hint(vip: Option<Ipv4Addr>) -> String {
@@ -167,27 +188,38 @@ pub(crate) fn spread_over_zones<'b, 'a>(
 ) -> Option<Vec<&'b Candidate<'a>>> {
     let mut chosen = named.to_vec();
     while chosen.len() < count {
+        // The servers that would be chosen regardless of zones set the size limit.
         let preferred = eligible.get(..count - named.len())?.iter();
         let largest = MAX_OVERSIZE_FOR_ZONE * preferred.map(|candidate| size(candidate)).max()?;
-        let zone_count = |candidate: &&&Candidate<'_>| {
-            let zone = &candidate.server.zone;
-            let same = chosen.iter().filter(|other| other.server.zone == *zone);
-            zone.as_deref().map_or(0, |zone| {
-                same.count() + occupied.iter().filter(|it| **it == zone).count()
-            })
-        };
+
         let free = eligible
             .iter()
             .filter(|candidate| !contains(&chosen, candidate));
         let small = free.take_while(|candidate| size(candidate) <= largest);
+
+        // An unused zone cannot be beaten, so the search stops at the first one.
         let next = small
             .clone()
-            .find(|it| zone_count(it) == 0)
-            .or_else(|| small.min_by_key(zone_count))?;
+            .find(|candidate| zone_count(candidate, &chosen, occupied) == 0)
+            .or_else(|| small.min_by_key(|candidate| zone_count(candidate, &chosen, occupied)))?;
         chosen.push(next);
     }
+
     chosen.sort_by_key(|candidate| candidate.name());
     Some(chosen)
+}
+
+/// Counts the chosen and existing control planes in the candidate's zone. Zero if it has no zone.
+fn zone_count(candidate: &Candidate<'_>, chosen: &[&Candidate<'_>], occupied: &[&str]) -> usize {
+    let Some(zone) = candidate.server.zone.as_deref() else {
+        return 0;
+    };
+    chosen
+        .iter()
+        .filter_map(|other| other.server.zone.as_deref())
+        .chain(occupied.iter().copied())
+        .filter(|other| *other == zone)
+        .count()
 }
 
 pub(crate) fn worker_option<'a>(candidate: &Candidate<'a>) -> WorkerOption<'a> {
@@ -202,6 +234,7 @@ pub(crate) fn worker_option<'a>(candidate: &Candidate<'a>) -> WorkerOption<'a> {
     }
 }
 
+/// Builds the error for a new pool whose remaining candidates (`rest`) cannot provide `desired`.
 pub(crate) fn shortage<'a>(
     desired: Capacity,
     rest: impl IntoIterator<Item = &'a Candidate<'a>>,
@@ -232,6 +265,9 @@ pub(crate) fn has_gpu_model_of(
 ) -> bool {
     let wanted = context
         .facts(replaced)
-        .and_then(|it| it.devices.gpu_model());
-    (candidate.facts.devices.gpu_model().zip(wanted)).is_none_or(|(own, wanted)| own == wanted)
+        .and_then(|facts| facts.devices.gpu_model());
+    match (candidate.facts.devices.gpu_model(), wanted) {
+        (Some(own), Some(wanted)) => own == wanted,
+        _ => true,
+    }
 }

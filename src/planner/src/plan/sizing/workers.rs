@@ -47,18 +47,15 @@ pub(crate) struct WorkerSelection<'a> {
 pub(crate) fn choose<'a>(
     query: &WorkerQuery<'_, 'a>,
 ) -> Result<WorkerSelection<'a>, Option<NearMatch>> {
-    let is_gpu_spare = |it: &WorkerOption<'_>| !it.member && it.capacity.gpus > 0;
+    let is_gpu_spare = |server: &WorkerOption<'_>| !server.member && server.capacity.gpus > 0;
     if !query.movable.iter().any(is_gpu_spare) {
         return choose_among(query);
     }
+
     let (gpu_spares, others): (Vec<_>, Vec<_>) =
         query.movable.iter().copied().partition(is_gpu_spare);
-    let present = select::total(
-        query
-            .fixed
-            .iter()
-            .chain(others.iter().filter(|it| it.member)),
-    );
+    let members = others.iter().filter(|server| server.member);
+    let present = select::total(query.fixed.iter().chain(members));
     let missing = query.desired.saturating_sub(present).gpus;
     if missing == 0 {
         return choose_among(&WorkerQuery {
@@ -66,28 +63,18 @@ pub(crate) fn choose<'a>(
             ..*query
         });
     }
-    // Counting GPUs as cores makes the search minimize the servers, and then the surplus GPUs.
-    let as_cores = |it: &WorkerOption<'a>| WorkerOption {
-        capacity: Capacity::new(it.capacity.gpus, it.capacity.memory),
-        ..*it
+
+    // Choose the GPU servers first, and then the others around them. A near match never lacks GPUs.
+    let Some(for_gpus) = choose_for_gpus(&gpu_spares, missing) else {
+        return Err(None);
     };
-    let for_gpus = choose_among(&WorkerQuery {
-        desired: Capacity::new(missing, Bytes(0)),
-        shrinks: false,
-        fixed: &[],
-        movable: &gpu_spares.iter().map(as_cores).collect::<Vec<_>>(),
-        accept_less: false,
-        base: Capacity::default(),
-    })
-    .map_err(|_| None)?;
-    let is_chosen =
-        |it: &&WorkerOption<'_>| for_gpus.workers.iter().any(|other| other.name == it.name);
-    let fixed: Vec<_> = query
-        .fixed
-        .iter()
-        .chain(gpu_spares.iter().filter(is_chosen))
-        .copied()
-        .collect();
+    let mut fixed = query.fixed.to_vec();
+    for spare in gpu_spares {
+        if for_gpus.workers.iter().any(|gpu| gpu.name == spare.name) {
+            fixed.push(spare);
+        }
+    }
+
     let Ok(mut selection) = choose_among(&WorkerQuery {
         fixed: &fixed,
         movable: &others,
@@ -98,6 +85,28 @@ pub(crate) fn choose<'a>(
     };
     selection.rank.moved += for_gpus.rank.moved;
     Ok(selection)
+}
+
+/// Selects spares that provide `gpus`. The capacities in the result are not the real ones.
+fn choose_for_gpus<'a>(spares: &[WorkerOption<'a>], gpus: u32) -> Option<WorkerSelection<'a>> {
+    // Counting GPUs as cores makes the search minimize the servers, and then the surplus GPUs.
+    let gpus_as_cores: Vec<_> = spares
+        .iter()
+        .map(|spare| WorkerOption {
+            capacity: Capacity::new(spare.capacity.gpus, spare.capacity.memory),
+            ..*spare
+        })
+        .collect();
+
+    let query = WorkerQuery {
+        desired: Capacity::new(gpus, Bytes(0)),
+        shrinks: false,
+        fixed: &[],
+        movable: &gpus_as_cores,
+        accept_less: false,
+        base: Capacity::default(),
+    };
+    choose_among(&query).ok()
 }
 
 /// Selects up to `limit` of `spares` within `room`, for a requirement that is not a sum of capacities.
@@ -114,26 +123,31 @@ pub fn select_until<'a, Size: Ord>(
     for &spare in spares {
         by_size.entry(size(spare)).or_default().push(spare);
     }
-    let (mut groups, mut added): (Vec<_>, _) = (by_size.into_values().collect(), Vec::new());
+    let mut groups: Vec<_> = by_size.into_values().collect();
+
+    let mut added = Vec::new();
     while added.len() < limit && !is_enough(&added) {
         groups.retain_mut(|group| {
             group.retain(|(_, capacity)| room.covers(*capacity));
             !group.is_empty()
         });
+
         let enough = groups
             .iter()
             .position(|group| is_enough(&[&added, &group[..1]].concat()));
-        let Some(index) = enough.or(groups.len().checked_sub(1)) else {
+        let largest = groups.len().checked_sub(1);
+        let Some(index) = enough.or(largest) else {
             break;
         };
-        let spare = groups[index].remove(0);
-        room = room.saturating_sub(spare.1);
-        added.push(spare);
+
+        let (name, capacity) = groups[index].remove(0);
+        room = room.saturating_sub(capacity);
+        added.push((name, capacity));
     }
     added
 }
 
-/// Orders workers by their hardware. Servers of one model are equal.
+/// Orders workers by their hardware. Memory counts in whole GiB, so that servers of one model are equal.
 pub const fn hardware_size((_, capacity): Worker<'_>) -> (u32, u32, u64) {
     (capacity.gpus, capacity.cores, capacity.memory.0 >> 30)
 }
@@ -146,10 +160,13 @@ pub(crate) fn select_to_fit<'a>(
     spares: &[Worker<'a>],
     limits: (usize, Capacity),
 ) -> Vec<Worker<'a>> {
-    let helps = |spare: &Worker<'_>| {
-        pod_capacity.on(fit, *spare) > 0 && (spare.1.gpus > 0) == (fit.gpus > 0)
-    };
-    let spares: Vec<_> = spares.iter().copied().filter(helps).collect();
+    let spares: Vec<_> = spares
+        .iter()
+        .copied()
+        .filter(|spare| pod_capacity.on(fit, *spare) > 0)
+        .filter(|(_, capacity)| (capacity.gpus > 0) == (fit.gpus > 0))
+        .collect();
+
     let size = |spare| (pod_capacity.on(fit, spare), hardware_size(spare));
     select_until(&spares, limits, size, &|added| {
         pod_capacity.fits(fit, workers.iter().chain(added).copied())
@@ -171,6 +188,7 @@ pub(crate) fn choose_to_fit<'a>(
         .chain(members.iter().copied())
         .map(worker)
         .collect();
+
     let spares: Vec<_> = spares.into_iter().map(worker).collect();
     let added = select_to_fit(
         pod_capacity,
@@ -181,6 +199,8 @@ pub(crate) fn choose_to_fit<'a>(
     );
     workers.extend(&added);
     let count = pod_capacity.count(fit, workers.iter().copied());
+
+    // Remove the members that the pods do not need: the least disruptive first, then the smallest.
     members.sort_by_key(|member| (member.disrupted_pods, pod_capacity.on(fit, worker(member))));
     for member in members {
         let others = workers
@@ -191,6 +211,11 @@ pub(crate) fn choose_to_fit<'a>(
             workers.retain(|(name, _)| *name != member.name);
         }
     }
+    if count < fit.pods {
+        return Err(count);
+    }
+
+    // With every worker fixed, this query only sorts and ranks them.
     let chosen = fixed
         .iter()
         .chain(movable)
@@ -203,39 +228,35 @@ pub(crate) fn choose_to_fit<'a>(
         accept_less: false,
         base: Capacity::default(),
     };
-    let mut selection = choose_among(&query)
-        .ok()
-        .filter(|_| count >= fit.pods)
-        .ok_or(count)?;
+    let mut selection = choose_among(&query).map_err(|_| count)?;
     selection.rank.moved += added.len();
     Ok(selection)
 }
 
+/// Like [`choose`], but treats GPU servers like any others.
 fn choose_among<'a>(query: &WorkerQuery<'_, 'a>) -> Result<WorkerSelection<'a>, Option<NearMatch>> {
     // Every other spare that a tenant uses becomes restricted too, so try without them first.
     let reusable = query
         .movable
         .iter()
-        .filter(|it| it.member || it.is_restricted);
+        .filter(|server| server.member || server.is_restricted);
     let movable = &reusable.copied().collect::<Vec<_>>();
-    if movable.iter().any(|it| it.is_restricted)
+    if movable.iter().any(|server| server.is_restricted)
         && let Some(selection) = attempt(&WorkerQuery { movable, ..*query }, query.desired)
     {
         return Ok(selection);
     }
+
     let exact = attempt(query, query.desired);
-    let short = attempt(
-        query,
-        query.base.min(query.desired) + near_match_floor(query.desired.saturating_sub(query.base)),
-    );
-    let near_match = |set: &WorkerSelection<'_>| NearMatch {
-        servers: set.workers.iter().map(|it| it.name.clone()).collect(),
-        capacity: select::total(&set.workers),
-        text: describe_shortfall(query.desired, set),
-    };
+    let near_floor =
+        query.base.min(query.desired) + near_match_floor(query.desired.saturating_sub(query.base));
+    let short = attempt(query, near_floor);
+
+    // A near match is reported if it moves fewer servers or is the only solution. It is selected
+    // only with `accept_less`.
     match (exact, short) {
         (Some(exact), Some(short)) if short.rank.moved < exact.rank.moved => {
-            let near_match = Some(near_match(&short));
+            let near_match = Some(near_match(query.desired, &short));
             let taken = if query.accept_less { short } else { exact };
             Ok(WorkerSelection {
                 near_match,
@@ -244,13 +265,24 @@ fn choose_among<'a>(query: &WorkerQuery<'_, 'a>) -> Result<WorkerSelection<'a>, 
         }
         (Some(exact), _) => Ok(exact),
         (None, Some(short)) if query.accept_less => Ok(WorkerSelection {
-            near_match: Some(near_match(&short)),
+            near_match: Some(near_match(query.desired, &short)),
             ..short
         }),
-        (None, short) => Err(short.map(|short| near_match(&short))),
+        (None, short) => Err(short.map(|short| near_match(query.desired, &short))),
     }
 }
 
+fn near_match(desired: Capacity, selection: &WorkerSelection<'_>) -> NearMatch {
+    let workers = &selection.workers;
+    NearMatch {
+        servers: workers.iter().map(|worker| worker.name.clone()).collect(),
+        capacity: select::total(workers),
+        text: describe_shortfall(desired, selection),
+    }
+}
+
+/// Returns `best`, or another selection that leaves fewer pods Pending.
+///
 /// Workers that are safe to remove one by one may not be together, such as the only two with a
 /// label. Selects again a few times, each time avoiding one more of them.
 pub(crate) fn avoid_stranding<'a>(
@@ -260,43 +292,54 @@ pub(crate) fn avoid_stranding<'a>(
     mut best: WorkerSelection<'a>,
 ) -> WorkerSelection<'a> {
     const RETRIES: usize = 2;
-    let assess = |selection: &WorkerSelection<'_>| {
-        let members = pool.with_role(Role::Worker).map(|(name, _)| name);
-        let leaving = members.filter(|name| {
-            selection
-                .workers
-                .binary_search_by_key(name, |it| it.name)
-                .is_err()
-        });
-        risk::stranded_by(
-            cluster,
-            &leaving.map(ServerName::as_str).collect::<Vec<_>>(),
-        )
-    };
-    let (mut fewest, mut hosts) = assess(&best);
+
+    let (mut fewest, mut hosts) = stranded_pods(cluster, pool, &best);
     let mut movable = query.movable.to_vec();
     for _ in 0..RETRIES {
-        let Some(host) = movable.iter_mut().find(|it| {
-            it.disrupted_pods < risk::OUTAGE_WEIGHT && hosts.contains(&it.name.as_str())
+        // Penalize one worker with stranded pods whose removal does not count as an outage yet.
+        let Some(host) = movable.iter_mut().find(|server| {
+            server.disrupted_pods < risk::OUTAGE_WEIGHT && hosts.contains(&server.name.as_str())
         }) else {
             break;
         };
         host.disrupted_pods += risk::OUTAGE_WEIGHT;
+
         let Ok(other) = choose(&WorkerQuery {
             movable: &movable,
             ..*query
         }) else {
             break;
         };
-        let pending;
-        (pending, hosts) = assess(&other);
+        let (pending, other_hosts) = stranded_pods(cluster, pool, &other);
+        hosts = other_hosts;
         if pending < fewest {
-            (fewest, best) = (pending, other);
+            fewest = pending;
+            best = other;
         }
     }
     best
 }
 
+/// Returns how many pods stay Pending with `selection`, and the leaving workers with unschedulable pods.
+fn stranded_pods<'p>(
+    cluster: &Cluster<'_>,
+    pool: &'p Pool,
+    selection: &WorkerSelection<'_>,
+) -> (u32, Vec<&'p str>) {
+    let staying = &selection.workers;
+    let leaving: Vec<_> = pool
+        .with_role(Role::Worker)
+        .filter(|(name, _)| {
+            staying
+                .binary_search_by_key(name, |worker| worker.name)
+                .is_err()
+        })
+        .map(|(name, _)| name.as_str())
+        .collect();
+    risk::stranded_by(cluster, &leaving)
+}
+
+/// Selects workers that provide at least `floor`, or returns `None` if that is unreachable.
 fn attempt<'a>(query: &WorkerQuery<'_, 'a>, floor: Capacity) -> Option<WorkerSelection<'a>> {
     let goal = SelectionGoal {
         desired: query.desired,
@@ -305,8 +348,9 @@ fn attempt<'a>(query: &WorkerQuery<'_, 'a>, floor: Capacity) -> Option<WorkerSel
         fixed: query.fixed,
     };
     let moves: BTreeSet<usize> = select::select(&goal, query.movable)?;
+
     let mut workers = select::after(&goal, query.movable, &moves);
-    workers.sort_by_key(|it| it.name);
+    workers.sort_by_key(|worker| worker.name);
     let rank = select::rank(
         &goal,
         query.movable,
@@ -320,16 +364,17 @@ fn attempt<'a>(query: &WorkerQuery<'_, 'a>, floor: Capacity) -> Option<WorkerSel
     })
 }
 
+/// Returns the least capacity that is a near match for `desired`. GPUs have no tolerance.
 pub fn near_match_floor(desired: Capacity) -> Capacity {
-    let less = |n: u64| {
-        let part = (u128::from(n) * u128::from(100 - SHORT_PERCENT)).div_ceil(100);
-        u64::try_from(part).unwrap_or(u64::MAX)
-    };
-    Capacity::new(
-        u32::try_from(less(desired.cores.into())).unwrap_or(u32::MAX),
-        Bytes(less(desired.memory.0)),
-    )
-    .with_gpus(desired.gpus)
+    let cores = u32::try_from(less_tolerance(desired.cores.into())).unwrap_or(u32::MAX);
+    let memory = Bytes(less_tolerance(desired.memory.0));
+    Capacity::new(cores, memory).with_gpus(desired.gpus)
+}
+
+/// Reduces `amount` by [`SHORT_PERCENT`], rounding up.
+fn less_tolerance(amount: u64) -> u64 {
+    let part = (u128::from(amount) * u128::from(100 - SHORT_PERCENT)).div_ceil(100);
+    u64::try_from(part).unwrap_or(u64::MAX)
 }
 
 /// Describes the dimensions that fall short: `3 servers give 188.1 of 192 GiB`.
@@ -353,6 +398,7 @@ fn describe_shortfall(desired: Capacity, set: &WorkerSelection<'_>) -> String {
     if parts.is_empty() {
         parts.push(format::size(total));
     }
+
     let count = format::count(set.workers.len(), "server");
     let verb = if set.workers.len() == 1 {
         "gives"
@@ -368,12 +414,13 @@ pub(crate) fn reason_to_add(
     name: &ServerName,
     desired: Capacity,
 ) -> String {
-    let Some(it) = workers.iter().find(|it| it.name == name) else {
+    let Some(worker) = workers.iter().find(|worker| worker.name == name) else {
         return "requested by name".to_owned();
     };
-    if let Some(gpus) = it.capacity.format_gpus() {
+    if let Some(gpus) = worker.capacity.format_gpus() {
         return format!("provides {gpus}");
     }
+
     let added = workers.iter().filter(|other| !other.member).count();
     let total = select::total(workers);
     // An unconstrained dimension has no surplus.
@@ -387,21 +434,20 @@ pub(crate) fn reason_to_add(
     } else {
         format!("surplus {}", format::amount(surplus))
     };
+
     let fit = if added == 1 {
         format!("closest fit, {surplus}")
     } else {
         format!("closest fit with {added} servers, {surplus}")
     };
-    let alone = |zone: &str| {
-        let of = |it: &&WorkerOption<'_>| it.zone == Some(zone);
-        workers.iter().filter(of).count() == 1
-    };
-    match it.zone {
-        Some(zone) if workers.len() > 1 && alone(zone) => {
-            format!("{fit}; only worker in zone {zone}")
+
+    if let Some(zone) = worker.zone {
+        let in_zone = workers.iter().filter(|other| other.zone == Some(zone));
+        if workers.len() > 1 && in_zone.count() == 1 {
+            return format!("{fit}; only worker in zone {zone}");
         }
-        _ => fit,
     }
+    fit
 }
 
 /// Explains why a server can be removed. `workers` lists those that remain.

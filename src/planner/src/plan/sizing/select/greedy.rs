@@ -11,8 +11,10 @@ use super::{CapacityWeights, SelectionGoal, WorkerOption, after, allowed, rank, 
 
 /// Maximum number of improvement passes.
 const MAX_PASSES: usize = 4;
+
 /// Improvement is skipped if a pass would try more pairs than this.
 const MAX_PAIRS: usize = 50_000;
+
 /// Swaps of equal servers stop once their number times the number of servers exceeds this.
 const TIE_BUDGET: usize = 100_000;
 
@@ -35,15 +37,22 @@ pub(super) fn move_count(
     weights: CapacityWeights,
 ) -> usize {
     let mut totals: BTreeMap<_, Capacity> = BTreeMap::new();
-    let sample = movable.iter().copied().filter(|it| {
-        it.member || {
-            let sum = totals
-                .entry((it.capacity.cores, it.capacity.memory, it.capacity.gpus))
-                .or_default();
-            !std::mem::replace(sum, *sum + it.capacity).covers(goal.floor)
+    let mut sample = Vec::new();
+    for server in movable {
+        if server.member {
+            sample.push(*server);
+            continue;
         }
-    });
-    moves(goal, &sample.collect::<Vec<_>>(), weights).len()
+
+        // Once the spares of one size cover the floor on their own, no more of them are needed.
+        let sum = totals.entry(server.size_key()).or_default();
+        if !sum.covers(goal.floor) {
+            sample.push(*server);
+        }
+        *sum = *sum + server.capacity;
+    }
+
+    moves(goal, &sample, weights).len()
 }
 
 /// Repeatedly adds the server that covers most of the shortfall. Ties go to the smaller server,
@@ -57,37 +66,38 @@ fn add_until_covered(
     let workers = after(goal, movable, moves);
     let mut sum = total(&workers);
     let mut zones: BTreeMap<&str, usize> = BTreeMap::new();
-    for zone in workers.iter().filter_map(|it| it.zone) {
+    for zone in workers.iter().filter_map(|worker| worker.zone) {
         *zones.entry(zone).or_default() += 1;
     }
+
     loop {
         let missing = goal.floor.saturating_sub(sum);
         if missing == Capacity::default() {
             return;
         }
-        let useful = |it: &WorkerOption<'_>| {
-            let part = it.capacity.min(missing);
-            (part.gpus, weights.score(part))
-        };
-        let zone_count = |it: &WorkerOption<'_>| it.zone.and_then(|zone| zones.get(zone)).copied();
-        let Some((next, it)) = movable
+
+        let best = movable
             .iter()
             .enumerate()
-            .filter(|(index, it)| !it.member && !moves.contains(index))
-            .max_by_key(|(_, it)| {
+            .filter(|(index, server)| !server.member && !moves.contains(index))
+            .max_by_key(|(_, server)| {
+                let useful = server.capacity.min(missing);
+                let zone_count = server.zone.and_then(|zone| zones.get(zone)).copied();
                 (
-                    useful(it),
-                    Reverse(weights.score(it.capacity)),
-                    Reverse(zone_count(it)),
-                    Reverse(it.name),
+                    useful.gpus,
+                    weights.score(useful),
+                    Reverse(weights.score(server.capacity)),
+                    Reverse(zone_count),
+                    Reverse(server.name),
                 )
-            })
-        else {
+            });
+        let Some((next, server)) = best else {
             return;
         };
+
         moves.insert(next);
-        sum = sum + it.capacity;
-        if let Some(zone) = it.zone {
+        sum = sum + server.capacity;
+        if let Some(zone) = server.zone {
             *zones.entry(zone).or_default() += 1;
         }
     }
@@ -103,33 +113,36 @@ fn drop_surplus(
     let mut sum = total(&after(goal, movable, moves));
     loop {
         let surplus = sum.saturating_sub(goal.floor);
-        let Some((index, it)) = movable
+        let unnecessary = movable
             .iter()
             .enumerate()
-            .filter(|(index, it)| {
-                it.member != moves.contains(index)
-                    && (goal.shrinks || !it.member)
-                    && surplus.covers(it.capacity)
+            .filter(|(index, server)| {
+                let is_worker = server.member != moves.contains(index);
+                is_worker && goal.may_move(server) && surplus.covers(server.capacity)
             })
-            .max_by_key(|(_, it)| {
+            .max_by_key(|(_, server)| {
                 (
-                    !it.member,
-                    weights.score(it.capacity),
-                    Reverse(it.disrupted_pods),
-                    it.name,
+                    !server.member,
+                    weights.score(server.capacity),
+                    Reverse(server.disrupted_pods),
+                    server.name,
                 )
-            })
-        else {
+            });
+        let Some((index, server)) = unnecessary else {
             return;
         };
+
+        // Dropping a new server undoes a move; dropping a member is one.
         if !moves.remove(&index) {
             moves.insert(index);
         }
-        sum = sum.saturating_sub(it.capacity);
+        sum = sum.saturating_sub(server.capacity);
     }
 }
 
 /// Swaps moved and unmoved servers while that improves the rank.
+///
+/// A member is swapped only for a member and a spare for a spare, so the number of moves stays the same.
 pub(super) fn swap(
     goal: &SelectionGoal<'_, '_>,
     movable: &[WorkerOption<'_>],
@@ -139,45 +152,50 @@ pub(super) fn swap(
     if moves.len() * movable.len() > MAX_PAIRS {
         return;
     }
+
     let mut best = rank(goal, movable, moves, weights);
     let mut sum = total(&after(goal, movable, moves));
     let mut ties = 0;
     for _ in 0..MAX_PASSES {
         let before = moves.clone();
-        for out in before.iter().copied() {
-            for into in 0..movable.len() {
-                if moves.contains(&into) || movable[into].member != movable[out].member {
+        for old_index in before.iter().copied() {
+            let old = &movable[old_index];
+            for (new_index, new) in movable.iter().enumerate() {
+                if moves.contains(&new_index) || new.member != old.member {
                     continue;
                 }
-                let (less, more) = if movable[out].member {
-                    (movable[into], movable[out])
+
+                // Compare the leading criteria of the rank first, which takes constant time.
+                let next = if old.member {
+                    (sum + old.capacity).saturating_sub(new.capacity)
                 } else {
-                    (movable[out], movable[into])
+                    (sum + new.capacity).saturating_sub(old.capacity)
                 };
-                let next = (sum + more.capacity).saturating_sub(less.capacity);
-                let (old, new) = (&movable[out], &movable[into]);
                 let is_worse = (new.disrupted_pods, weights.distance(next, goal.desired))
                     > (old.disrupted_pods, best.distance);
+
                 // Ranking is linear in the number of servers, and large fleets have many equal ones.
                 let is_tie =
                     (new.capacity, new.disrupted_pods) == (old.capacity, old.disrupted_pods);
                 ties += usize::from(is_tie);
-                if is_worse
-                    || !next.covers(goal.floor)
-                    || is_tie && ties * movable.len() > TIE_BUDGET
-                {
+                let is_over_budget = is_tie && ties * movable.len() > TIE_BUDGET;
+                if is_worse || !next.covers(goal.floor) || is_over_budget {
                     continue;
                 }
+
                 let mut other = moves.clone();
-                other.remove(&out);
-                other.insert(into);
+                other.remove(&old_index);
+                other.insert(new_index);
                 let new_rank = rank(goal, movable, &other, weights);
                 if new_rank < best && allowed(goal, movable, &other) {
-                    (best, sum, *moves) = (new_rank, next, other);
+                    best = new_rank;
+                    sum = next;
+                    *moves = other;
                     break;
                 }
             }
         }
+
         if *moves == before {
             return;
         }

@@ -2,6 +2,14 @@
 //!
 //! [`SelectionRank`] defines the order of preference. A request that lowers nothing removes no
 //! worker; one that shrinks keeps no unnecessary worker.
+//!
+//! A solution is a set of *moves*: the indices of the members that leave and of the spares that join.
+//! Finding the best one is a knapsack problem, so it is approached in stages:
+//!
+//! 1. A greedy estimate bounds the number of moves, which rules out most spares of a large fleet.
+//! 2. A greedy selection among the rest, improved by swaps, gives a valid solution.
+//! 3. A branch-and-bound search with a fixed budget looks for a better one.
+//! 4. Unschedulable members leave in place of schedulable ones, even if that ranks worse.
 
 mod greedy;
 mod search;
@@ -28,6 +36,17 @@ pub(crate) struct WorkerOption<'a> {
     pub disrupted_pods: usize,
 }
 
+impl WorkerOption<'_> {
+    /// Returns a key that groups servers of equal capacity.
+    const fn size_key(&self) -> (u32, Bytes, u32) {
+        (
+            self.capacity.cores,
+            self.capacity.memory,
+            self.capacity.gpus,
+        )
+    }
+}
+
 /// The constraints of one search.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SelectionGoal<'s, 'a> {
@@ -39,6 +58,13 @@ pub(crate) struct SelectionGoal<'s, 'a> {
     pub shrinks: bool,
     /// Workers that are part of every solution.
     pub fixed: &'s [WorkerOption<'a>],
+}
+
+impl SelectionGoal<'_, '_> {
+    /// Returns whether the selection decides on `server`. Members stay unless the pool shrinks.
+    const fn may_move(&self, server: &WorkerOption<'_>) -> bool {
+        self.shrinks || !server.member
+    }
 }
 
 /// The quality of a solution. Lower is better, compared in field order.
@@ -70,13 +96,16 @@ pub(crate) fn select(
     if !total(goal.fixed.iter().chain(movable)).covers(goal.floor) {
         return None;
     }
+
     let weights = CapacityWeights::of(goal.desired);
     let narrowed = narrow(goal, movable, greedy::move_count(goal, movable, weights));
     let shortlist: Vec<WorkerOption<'_>> = narrowed.iter().map(|index| movable[*index]).collect();
+
     let mut first = greedy::moves(goal, &shortlist, weights);
     greedy::swap(goal, &shortlist, weights, &mut first);
     let mut best = search::improve(goal, &shortlist, weights, first);
     prefer_removing_unschedulable(goal, &shortlist, weights, &mut best);
+
     Some(best.into_iter().map(|index| narrowed[index]).collect())
 }
 
@@ -91,6 +120,7 @@ fn prefer_removing_unschedulable(
         if !movable[working].member || movable[working].unschedulable {
             continue;
         }
+
         let unschedulable = (0..movable.len())
             .filter(|index| movable[*index].unschedulable && !moves.contains(index));
         let instead = unschedulable.map(|index| {
@@ -99,6 +129,7 @@ fn prefer_removing_unschedulable(
             other.insert(index);
             other
         });
+
         let allowed = instead.filter(|other| allowed(goal, movable, other));
         if let Some(best) = allowed.min_by_key(|other| rank(goal, movable, other, weights)) {
             *moves = best;
@@ -107,7 +138,15 @@ fn prefer_removing_unschedulable(
 }
 
 pub(crate) fn total<'a>(all: impl IntoIterator<Item = &'a WorkerOption<'a>>) -> Capacity {
-    all.into_iter().map(|it| it.capacity).sum()
+    all.into_iter().map(|worker| worker.capacity).sum()
+}
+
+/// What [`narrow`] has seen of the spares of one size.
+#[derive(Default)]
+struct SizeGroup<'a> {
+    /// The number of zones that have such a spare but no worker.
+    empty_zones: usize,
+    spares_by_zone: BTreeMap<Option<&'a str>, usize>,
 }
 
 /// Drops the spares that the best solution with at most `limit` of them cannot contain.
@@ -118,42 +157,51 @@ fn narrow(goal: &SelectionGoal<'_, '_>, movable: &[WorkerOption<'_>], limit: usi
     let workers = goal
         .fixed
         .iter()
-        .chain(movable.iter().filter(|it| it.member));
-    let occupied: BTreeSet<_> = workers.map(|it| it.zone).chain([None]).collect();
+        .chain(movable.iter().filter(|worker| worker.member));
+    let occupied: BTreeSet<_> = workers.map(|worker| worker.zone).chain([None]).collect();
+
+    // Names break ties in the rank, so the first names are the ones to keep.
     let mut order: Vec<usize> = (0..movable.len()).collect();
     order.sort_by_key(|index| movable[*index].name);
-    let mut sizes = BTreeMap::new();
+
+    let mut groups: BTreeMap<_, SizeGroup<'_>> = BTreeMap::new();
     order.retain(|index| {
-        let it = &movable[*index];
-        if it.member {
+        let server = &movable[*index];
+        if server.member {
             return true;
         }
-        let (empty_zones, taken) = sizes
-            .entry((it.capacity.cores, it.capacity.memory, it.capacity.gpus))
-            .or_insert((0, BTreeMap::new()));
-        if *empty_zones >= limit && it.zone.is_some() {
+
+        let group = groups.entry(server.size_key()).or_default();
+        if group.empty_zones >= limit && server.zone.is_some() {
             return false;
         }
-        let alike = taken.entry(it.zone).or_insert(0);
-        *empty_zones += usize::from(*alike == 0 && !occupied.contains(&it.zone));
+
+        let alike = group.spares_by_zone.entry(server.zone).or_insert(0);
+        if *alike == 0 && !occupied.contains(&server.zone) {
+            group.empty_zones += 1;
+        }
         *alike += 1;
         *alike <= limit
     });
     order
 }
 
-/// The workers after the moves.
+/// Returns the workers after the moves: the fixed ones, the unmoved members and the moved spares.
 pub(crate) fn after<'a>(
     goal: &SelectionGoal<'_, 'a>,
     movable: &[WorkerOption<'a>],
     moves: &BTreeSet<usize>,
 ) -> Vec<WorkerOption<'a>> {
+    // Both are in index order, so one pass replaces a lookup for each server.
     let mut moves = moves.iter().peekable();
     let stay = movable
         .iter()
         .enumerate()
-        .filter(|(index, it)| it.member != moves.next_if(|moved| **moved == *index).is_some())
-        .map(|(_, it)| *it);
+        .filter(|(index, server)| {
+            let is_moved = moves.next_if_eq(&index).is_some();
+            server.member != is_moved
+        })
+        .map(|(_, server)| *server);
     goal.fixed.iter().copied().chain(stay).collect()
 }
 
@@ -169,14 +217,16 @@ pub(crate) fn allowed(
     {
         return false;
     }
+
     let surplus = sum.saturating_sub(goal.floor);
     // An unnecessary new server is never acceptable, even when growing.
-    !movable.iter().enumerate().any(|(index, it)| {
-        let stays = it.member != moves.contains(&index);
-        stays && (goal.shrinks || !it.member) && surplus.covers(it.capacity)
+    !movable.iter().enumerate().any(|(index, server)| {
+        let stays = server.member != moves.contains(&index);
+        stays && goal.may_move(server) && surplus.covers(server.capacity)
     })
 }
 
+/// Ranks a solution, without checking that it is [`allowed`].
 pub(crate) fn rank<'a>(
     goal: &SelectionGoal<'_, 'a>,
     movable: &[WorkerOption<'a>],
@@ -185,8 +235,9 @@ pub(crate) fn rank<'a>(
 ) -> SelectionRank<'a> {
     let workers = after(goal, movable, moves);
     let sum = total(&workers);
-    let mut names: Vec<&ServerName> = workers.iter().map(|it| it.name).collect();
+    let mut names: Vec<&ServerName> = workers.iter().map(|worker| worker.name).collect();
     names.sort_unstable();
+
     SelectionRank {
         moved: moves.len(),
         distance: weights.distance(sum, goal.desired),
@@ -201,8 +252,8 @@ pub(crate) fn rank<'a>(
 }
 
 fn size_spread(workers: &[WorkerOption<'_>], weights: CapacityWeights) -> u128 {
-    let cores = || workers.iter().map(|it| it.capacity.cores);
-    let memory = || workers.iter().map(|it| it.capacity.memory);
+    let cores = || workers.iter().map(|worker| worker.capacity.cores);
+    let memory = || workers.iter().map(|worker| worker.capacity.memory);
     let largest = Capacity::new(
         cores().max().unwrap_or_default(),
         memory().max().unwrap_or_default(),
@@ -215,7 +266,7 @@ fn size_spread(workers: &[WorkerOption<'_>], weights: CapacityWeights) -> u128 {
 }
 
 fn largest_zone(workers: &[WorkerOption<'_>]) -> usize {
-    let mut zones: Vec<&str> = workers.iter().filter_map(|it| it.zone).collect();
+    let mut zones: Vec<&str> = workers.iter().filter_map(|worker| worker.zone).collect();
     zones.sort_unstable();
     zones
         .chunk_by(|a, b| a == b)
@@ -240,8 +291,11 @@ pub struct CapacityWeights {
 
 impl CapacityWeights {
     pub fn of(desired: Capacity) -> Self {
-        let (cores, memory) = (u128::from(desired.cores), u128::from(desired.memory.0));
+        let cores = u128::from(desired.cores);
+        let memory = u128::from(desired.memory.0);
         let usual = u128::from(MEMORY_PER_CPU.0);
+
+        // `cores / desired cores + memory / desired memory`, cross-multiplied to stay in integers.
         let (per_cpu, per_byte) = match (cores, memory) {
             (0, 0) => (usual, 1),
             (0, memory) => (memory, (memory / usual).max(1) * UNREQUESTED_DIVISOR),
@@ -251,6 +305,7 @@ impl CapacityWeights {
         Self { per_cpu, per_byte }
     }
 
+    /// Returns the size of `capacity` on this scale.
     pub fn score(self, capacity: Capacity) -> u128 {
         u128::from(capacity.cores) * self.per_cpu + u128::from(capacity.memory.0) * self.per_byte
     }

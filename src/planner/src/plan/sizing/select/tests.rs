@@ -174,7 +174,7 @@ proptest! {
     ) {
         let names = names(generated.len());
         let all = choices(&generated, &names);
-        let (fixed, movable): (Vec<_>, Vec<_>) = all.iter().partition(|it| it.member && !shrinks);
+        let (fixed, movable): (Vec<_>, Vec<_>) = all.iter().partition(|server| server.member && !shrinks);
         let desired = Capacity::new(floor(&all, cores).cores, floor(&all, memory).memory);
         let goal = SelectionGoal { desired, floor: desired, shrinks, fixed: &fixed };
         let weights = CapacityWeights::of(desired);
@@ -190,7 +190,7 @@ proptest! {
     ) {
         let names = names(generated.len());
         let all = choices(&generated, &names);
-        let (fixed, movable): (Vec<_>, Vec<_>) = all.iter().partition(|it| it.member && !shrinks);
+        let (fixed, movable): (Vec<_>, Vec<_>) = all.iter().partition(|server| server.member && !shrinks);
         let desired = floor(&all, share);
         let goal = SelectionGoal { desired, floor: desired, shrinks, fixed: &fixed };
         let weights = CapacityWeights::of(desired);
