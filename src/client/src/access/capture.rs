@@ -44,38 +44,60 @@ fn capture(
     input: &str,
     timeout: Duration,
 ) -> Result<Output, Diagnostic> {
-    let run = async {
-        let mut child = tokio::process::Command::from(command)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .kill_on_drop(true)
-            .spawn()
-            .map_err(io_error)?;
-        let (mut stdin, mut stdout) = (child.stdin.take(), child.stdout.take().map(BufReader::new));
-        if let (Some(server), Some(stdin), Some(stdout)) = (sudo, &mut stdin, &mut stdout) {
-            ssh::sudo::authenticate(server, stdin, stdout).await?;
+    let runtime = Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(io_error)?;
+
+    runtime.block_on(async {
+        match tokio::time::timeout(timeout, communicate(command, sudo, input)).await {
+            Ok(result) => result,
+            Err(elapsed) => Err(io_error(elapsed.into())),
         }
-        let write = async {
-            if let Some(mut stdin) = stdin {
-                // If ssh exits early, its own error is the useful one.
-                drop(stdin.write_all(input.as_bytes()).await);
-            }
-            Ok(())
-        };
-        let (stdout, stderr) = (read(stdout), read(child.stderr.take()));
-        let ((), stdout, stderr, status) =
-            tokio::try_join!(write, stdout, stderr, child.wait()).map_err(io_error)?;
-        Ok(Output {
-            status,
-            stdout,
-            stderr,
-        })
+    })
+}
+
+/// Runs `command` to its end. An error, or dropping the future, kills the process.
+async fn communicate(
+    command: Command,
+    sudo: Option<&Server>,
+    input: &str,
+) -> Result<Output, Diagnostic> {
+    let mut child = tokio::process::Command::from(command)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()
+        .map_err(io_error)?;
+    let mut stdin = child.stdin.take();
+    let mut stdout = child.stdout.take().map(BufReader::new);
+
+    if let Some(server) = sudo
+        && let Some(stdin) = &mut stdin
+        && let Some(stdout) = &mut stdout
+    {
+        ssh::sudo::authenticate(server, stdin, stdout).await?;
+    }
+
+    // Write and read concurrently, so that a full pipe cannot block the process.
+    let write = async {
+        if let Some(mut stdin) = stdin {
+            // If ssh exits early, its own error is the useful one.
+            drop(stdin.write_all(input.as_bytes()).await);
+        }
+        Ok(())
     };
-    let runtime = Builder::new_current_thread().enable_all().build();
-    let limited = async { tokio::time::timeout(timeout, run).await };
-    let result = runtime.map_err(io_error)?.block_on(limited);
-    result.map_err(|elapsed| io_error(elapsed.into()))?
+    let stdout = read(stdout);
+    let stderr = read(child.stderr.take());
+    let ((), stdout, stderr, status) =
+        tokio::try_join!(write, stdout, stderr, child.wait()).map_err(io_error)?;
+
+    Ok(Output {
+        status,
+        stdout,
+        stderr,
+    })
 }
 
 fn io_error(error: io::Error) -> Diagnostic {

@@ -14,17 +14,26 @@ use secrecy::ExposeSecret;
 
 use super::capture::run_as_root;
 
+/// The user entry of a kubeconfig.
+#[derive(Clone, Copy)]
+struct User<'a> {
+    name: &'a str,
+    /// The fields of the entry, as YAML.
+    credentials: &'a str,
+}
+
 /// Downloads the admin kubeconfig.
 pub fn admin(fleet: &Fleet, pool: &Pool) -> Result<String, Diagnostic> {
-    let fetch = |server: &Server, member: &Member| {
-        rebuild(
-            &read_admin_conf(server)?,
-            &pool.name,
-            &pool.api(),
-            direct_address(pool, member),
-        )
-    };
-    from_control_plane(fleet, pool, "download the kubeconfig of", fetch)
+    from_control_plane(
+        fleet,
+        pool,
+        "download the kubeconfig of",
+        |server, member| {
+            let admin_conf = read_admin_conf(server)?;
+            let address = direct_address(pool, member);
+            rebuild(&admin_conf, &pool.name, &pool.api(), address)
+        },
+    )
 }
 
 /// Returns when the client certificate of a kubeconfig expires, if it has one.
@@ -43,22 +52,20 @@ pub fn with_token(
     pool: &Pool,
     control_plane: &Member,
     authority: &str,
-    (user, token): (&str, &str),
+    user: &str,
+    token: &str,
     namespace: Option<&str>,
 ) -> Option<String> {
-    let is_jwt_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-    let is_valid = is_base64(authority) && !token.is_empty() && token.bytes().all(is_jwt_byte);
+    if !is_base64(authority) || !is_jwt(token) {
+        return None;
+    }
+
     let server = server_fields(&pool.api(), direct_address(pool, control_plane));
-    let credentials = format!("token: {token}");
-    is_valid.then(|| {
-        render(
-            &pool.name,
-            &server,
-            authority,
-            (user, &credentials),
-            namespace,
-        )
-    })
+    let user = User {
+        name: user,
+        credentials: &format!("token: {token}"),
+    };
+    Some(render(&pool.name, &server, authority, user, namespace))
 }
 
 /// Builds a kubeconfig whose user runs kubelogin, the `oidc-login` plugin of kubectl. Returns `None` if the
@@ -69,23 +76,25 @@ pub fn with_kubelogin(
     authority: &str,
     provider: &OidcProvider,
 ) -> Option<String> {
+    if !is_base64(authority) {
+        return None;
+    }
+
     let mut arguments = vec![
         "oidc-login".to_owned(),
         "get-token".to_owned(),
         format!("--oidc-issuer-url={}", provider.issuer),
         format!("--oidc-client-id={}", provider.client_id),
     ];
-    arguments.extend(
-        provider
-            .scopes
-            .iter()
-            .map(|scope| format!("--oidc-extra-scope={scope}")),
-    );
-    arguments.extend(
-        provider
-            .authority()
-            .map(|pem| format!("--certificate-authority-data={}", STANDARD.encode(pem))),
-    );
+    for scope in &provider.scopes {
+        arguments.push(format!("--oidc-extra-scope={scope}"));
+    }
+    if let Some(pem) = provider.authority() {
+        let encoded = STANDARD.encode(pem);
+        arguments.push(format!("--certificate-authority-data={encoded}"));
+    }
+
+    // JSON is valid YAML, and takes care of quoting the arguments.
     let exec = serde_json::json!({
         "apiVersion": "client.authentication.k8s.io/v1",
         "command": "kubectl",
@@ -93,8 +102,11 @@ pub fn with_kubelogin(
         "interactiveMode": "IfAvailable",
     });
     let server = server_fields(&pool.api(), direct_address(pool, control_plane));
-    let user = (&*format!("oidc@{}", pool.name), &*format!("exec: {exec}"));
-    is_base64(authority).then(|| render(&pool.name, &server, authority, user, None))
+    let user = User {
+        name: &format!("oidc@{}", pool.name),
+        credentials: &format!("exec: {exec}"),
+    };
+    Some(render(&pool.name, &server, authority, user, None))
 }
 
 /// Returns the address to connect to if only pool members can resolve the endpoint.
@@ -111,12 +123,15 @@ pub fn from_control_plane<T>(
     mut fetch: impl FnMut(&Server, &Member) -> Result<T, Diagnostic>,
 ) -> Result<T, Diagnostic> {
     let config = ssh::openssh::SshOptions::from_env().config;
-    let (mut causes, mut hint) = (Vec::new(), None);
+    let mut causes = Vec::new();
+    let mut hint = None;
     for (name, member) in pool.with_role(Role::ControlPlane) {
         let Some(server) = fleet.servers.get(name) else {
             causes.push(format!("{name}: not in the inventory"));
             continue;
         };
+
+        // Refuse SSH options that could run a command that is not from the inventory.
         let options = server.access.option_arguments(config.as_deref());
         match options.and_then(|_| fetch(server, member)) {
             Ok(value) => return Ok(value),
@@ -126,9 +141,13 @@ pub fn from_control_plane<T>(
             }
         }
     }
-    let run = pool.members.keys().find_map(|name| fleet.busy.get(name));
-    let hint = hint.or(run
-        .map(|run| format!("run {run} is changing this pool; retry when it has finished").into()));
+
+    // The first hint from a control plane takes precedence over the general ones.
+    if hint.is_none()
+        && let Some(run) = pool.members.keys().find_map(|name| fleet.busy.get(name))
+    {
+        hint = Some(format!("run {run} is changing this pool; retry when it has finished").into());
+    }
     let message = format!("failed to {action} pool \"{}\"", pool.name);
     Err(Diagnostic::new(ErrorKind::Unavailable, message)
         .with_cause(causes.join("; "))
@@ -149,6 +168,7 @@ fn read_admin_conf(server: &Server) -> Result<String, Diagnostic> {
             &String::from_utf8_lossy(&output.stderr),
         ));
     }
+
     let text = String::from_utf8_lossy(&output.stdout);
     Ok(text.split(MARKER).nth(1).unwrap_or_default().to_owned())
 }
@@ -167,61 +187,90 @@ fn rebuild(
     endpoint: &HostPort,
     address: Option<IpAddr>,
 ) -> Result<String, Diagnostic> {
-    let mismatch = || {
-        Diagnostic::new(
-            ErrorKind::Conflict,
-            format!("admin.conf is not a kubeconfig for {endpoint}"),
-        )
-        .with_hint("check whether the address now belongs to another machine")
-    };
-    let admin_conf = Kubeconfig::from_yaml(admin_conf).map_err(|_| mismatch())?;
-    let server = format!("https://{endpoint}");
-    let mut clusters = admin_conf.clusters.into_iter().filter_map(|it| it.cluster);
-    let cluster = clusters.find(|it| it.server.as_ref() == Some(&server));
-    let mut users = admin_conf
-        .auth_infos
-        .into_iter()
-        .filter_map(|it| it.auth_info);
-    let user = users.next();
-    let authority = cluster.and_then(|it| it.certificate_authority_data);
-    let (certificate, key) = user
-        .map(|it| (it.client_certificate_data, it.client_key_data))
-        .unwrap_or_default();
-    let key = key.map(|it| it.expose_secret().to_owned());
-    let [Some(authority), Some(certificate), Some(key)] =
-        [authority, certificate, key].map(|it| it.filter(|it| is_base64(it)))
+    let Some(AdminCredentials {
+        authority,
+        certificate,
+        key,
+    }) = AdminCredentials::parse(admin_conf, endpoint)
     else {
-        return Err(mismatch());
+        let message = format!("admin.conf is not a kubeconfig for {endpoint}");
+        return Err(Diagnostic::new(ErrorKind::Conflict, message)
+            .with_hint("check whether the address now belongs to another machine"));
     };
-    let credentials = format!("client-certificate-data: {certificate}\n    client-key-data: {key}");
-    let user = (&*format!("{name}-admin"), &*credentials);
-    Ok(render(
-        name,
-        &server_fields(endpoint, address),
-        &authority,
-        user,
-        None,
-    ))
+
+    let server = server_fields(endpoint, address);
+    let user = User {
+        name: &format!("{name}-admin"),
+        credentials: &format!("client-certificate-data: {certificate}\n    client-key-data: {key}"),
+    };
+    Ok(render(name, &server, &authority, user, None))
 }
 
+/// The parts of `admin.conf` that are reused. Each is base64, and so cannot inject YAML.
+struct AdminCredentials {
+    authority: String,
+    certificate: String,
+    key: String,
+}
+
+impl AdminCredentials {
+    /// Extracts the CA of the cluster at `endpoint`, and the first user's certificate and key.
+    fn parse(admin_conf: &str, endpoint: &HostPort) -> Option<Self> {
+        let config = Kubeconfig::from_yaml(admin_conf).ok()?;
+        let server = format!("https://{endpoint}");
+        let cluster = config
+            .clusters
+            .into_iter()
+            .filter_map(|entry| entry.cluster)
+            .find(|cluster| cluster.server.as_ref() == Some(&server))?;
+        let user = config
+            .auth_infos
+            .into_iter()
+            .find_map(|entry| entry.auth_info)?;
+
+        let authority = cluster.certificate_authority_data?;
+        let certificate = user.client_certificate_data?;
+        let key = user.client_key_data?.expose_secret().to_owned();
+        if !is_base64(&authority) || !is_base64(&certificate) || !is_base64(&key) {
+            return None;
+        }
+        Some(Self {
+            authority,
+            certificate,
+            key,
+        })
+    }
+}
+
+/// Returns the value of `server:`, followed by `tls-server-name` if `address` replaces the host.
 fn server_fields(endpoint: &HostPort, address: Option<IpAddr>) -> String {
-    address.map_or(format!("https://{endpoint}"), |address| {
-        format!(
-            "https://{}\n    tls-server-name: {}",
-            SocketAddr::new(address, endpoint.port),
-            endpoint.host
-        )
-    })
+    let Some(address) = address else {
+        return format!("https://{endpoint}");
+    };
+    format!(
+        "https://{}\n    tls-server-name: {}",
+        SocketAddr::new(address, endpoint.port),
+        endpoint.host
+    )
 }
 
+/// Writes a kubeconfig with one context. Escapes nothing, so the caller must validate the values.
 fn render(
     name: &PoolName,
     server: &str,
     authority: &str,
-    (user, credentials): (&str, &str),
+    user: User<'_>,
     namespace: Option<&str>,
 ) -> String {
-    let namespace = namespace.map_or_else(String::new, |it| format!(", namespace: \"{it}\""));
+    let User {
+        name: user,
+        credentials,
+    } = user;
+    let namespace = match namespace {
+        Some(namespace) => format!(", namespace: \"{namespace}\""),
+        None => String::new(),
+    };
+
     format!(
         "apiVersion: v1
 kind: Config
@@ -240,6 +289,12 @@ contexts:
 current-context: \"{name}\"
 "
     )
+}
+
+/// Returns whether `text` has only the characters of a JSON Web Token.
+fn is_jwt(text: &str) -> bool {
+    let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    !text.is_empty() && text.bytes().all(is_valid)
 }
 
 fn is_base64(text: &str) -> bool {

@@ -43,11 +43,12 @@ impl UserKubeconfig {
     /// If there is no home directory, or an existing file is unreadable or not a kubeconfig.
     pub fn from_env() -> Result<Self, Diagnostic> {
         let list = env::var_os("KUBECONFIG").unwrap_or_default();
-        let mut paths = env::split_paths(&list).filter(|it| !it.as_os_str().is_empty());
+        let mut paths = env::split_paths(&list).filter(|path| !path.as_os_str().is_empty());
         let default = || Some(env::home_dir()?.join(".kube/config"));
         let path = paths.next().or_else(default).ok_or_else(|| {
             Diagnostic::invalid_input("the home directory is unknown", "set KUBECONFIG")
         })?;
+
         // The write replaces the file, which must not happen to a device such as /dev/null.
         if path.exists() && !path.is_file() {
             let message = format!("{} is not a regular file", path.display());
@@ -56,8 +57,9 @@ impl UserKubeconfig {
                 "set KUBECONFIG to another file",
             ));
         }
-        let others: Vec<_> = paths.collect();
+
         // Fail before the caller issues credentials.
+        let others: Vec<_> = paths.collect();
         for path in others.iter().chain([&path]) {
             read(path)?;
         }
@@ -83,7 +85,7 @@ impl UserKubeconfig {
         cluster: &str,
         user: Option<&str>,
     ) -> Result<MergedContext, Diagnostic> {
-        let limited = user.map(|it| format!("{it}@{cluster}"));
+        let limited = user.map(|user| format!("{user}@{cluster}"));
         let names = EntryNames {
             cluster: cluster.to_owned(),
             user: limited.clone().unwrap_or(format!("{cluster}-personal")),
@@ -91,8 +93,12 @@ impl UserKubeconfig {
         };
         let issued: Value = serde_yaml::from_str(issued)
             .map_err(|_| Diagnostic::new(ErrorKind::Internal, "the new kubeconfig is invalid"))?;
+
         let _lock = Lock::acquire(&self.path)?;
         let mut config = read(&self.path)?;
+
+        // kubectl merges all the files, so a name in any of them can conflict. The first one with
+        // a current context decides it.
         reject_conflicts(&self.path, &config, &issued, &names)?;
         let mut current = current_context(&config);
         for path in &self.others {
@@ -100,13 +106,15 @@ impl UserKubeconfig {
             reject_conflicts(path, &other, &issued, &names)?;
             current = current.or(current_context(&other));
         }
+
         insert(&mut config, &issued, &names);
         if current.is_none() {
             config["current-context"] = names.context.as_str().into();
         }
         write(&self.path, config).map_err(|error| io_error("write", &self.path, &error))?;
+
         Ok(MergedContext {
-            is_current: current.is_none_or(|it| it == names.context),
+            is_current: current.is_none_or(|current| current == names.context),
             name: names.context,
         })
     }
@@ -119,11 +127,12 @@ impl Lock {
     fn acquire(config: &Path) -> Result<Self, Diagnostic> {
         let path = config.with_added_extension("lock");
         let directory = path.parent().unwrap_or(Path::new(""));
-        let created = DirBuilder::new()
+        DirBuilder::new()
             .recursive(true)
             .mode(0o700)
-            .create(directory);
-        created.map_err(|error| io_error("create", directory, &error))?;
+            .create(directory)
+            .map_err(|error| io_error("create", directory, &error))?;
+
         match File::create_new(&path) {
             Ok(_) => Ok(Self(path)),
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
@@ -163,42 +172,56 @@ fn read(path: &Path) -> Result<Value, Diagnostic> {
         "current-context",
         "preferences",
     ];
+
     let text = match fs::read_to_string(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
         result => result.map_err(|error| io_error("read", path, &error))?,
     };
-    let invalid = || {
-        let message = format!("{} is not a valid kubeconfig", path.display());
-        Diagnostic::invalid_input(message, "fix it, or set KUBECONFIG to another file")
-    };
+
     let mut config = match serde_yaml::from_str(&text) {
         Ok(Value::Null) => Mapping::new(),
-        Ok(Value::Mapping(it))
-            if it.is_empty() || FIELDS.iter().any(|key| it.contains_key(*key)) =>
+        Ok(Value::Mapping(fields))
+            if fields.is_empty() || FIELDS.iter().any(|key| fields.contains_key(*key)) =>
         {
-            it
+            fields
         }
-        Ok(_) => return Err(invalid()),
-        Err(error) => return Err(invalid().with_cause(error)),
+        Ok(_) => return Err(invalid_kubeconfig(path)),
+        Err(error) => return Err(invalid_kubeconfig(path).with_cause(error)),
     };
+
     for (key, value) in [("apiVersion", "v1"), ("kind", "Config")] {
         config.entry(key.into()).or_insert(value.into());
     }
     let config = Value::Mapping(config);
-    let has_list = |kind: &str| match &config[format!("{kind}s")] {
-        Value::Sequence(all) => all.iter().all(|it| {
-            matches!(it, Value::Mapping(_)) && matches!(it[kind], Value::Mapping(_) | Value::Null)
+
+    let has_valid_lists = ["cluster", "user", "context"]
+        .into_iter()
+        .all(|kind| has_valid_list(&config, kind));
+    if config["kind"] != "Config" || !has_valid_lists {
+        return Err(invalid_kubeconfig(path));
+    }
+    Ok(config)
+}
+
+/// Returns whether the list of `kind` is absent, or has the shape that [`insert`] relies on.
+fn has_valid_list(config: &Value, kind: &str) -> bool {
+    match &config[format!("{kind}s")] {
+        Value::Sequence(entries) => entries.iter().all(|entry| {
+            matches!(entry, Value::Mapping(_))
+                && matches!(entry[kind], Value::Mapping(_) | Value::Null)
         }),
         other => other.is_null(),
-    };
-    let is_valid =
-        config["kind"] == "Config" && ["cluster", "user", "context"].into_iter().all(has_list);
-    is_valid.then_some(config).ok_or_else(invalid)
+    }
+}
+
+fn invalid_kubeconfig(path: &Path) -> Diagnostic {
+    let message = format!("{} is not a valid kubeconfig", path.display());
+    Diagnostic::invalid_input(message, "fix it, or set KUBECONFIG to another file")
 }
 
 fn current_context(config: &Value) -> Option<String> {
     let name = config["current-context"].as_str();
-    name.filter(|it| !it.is_empty()).map(str::to_owned)
+    name.filter(|name| !name.is_empty()).map(str::to_owned)
 }
 
 /// Returns the entries of `kind`, which is `cluster`, `user` or `context`.
@@ -207,6 +230,14 @@ fn entries<'c>(config: &'c Value, kind: &str) -> impl Iterator<Item = &'c Value>
         .as_sequence()
         .into_iter()
         .flatten()
+}
+
+fn find_entry<'c>(config: &'c Value, kind: &str, name: &str) -> Option<&'c Value> {
+    entries(config, kind).find(|entry| entry["name"] == name)
+}
+
+fn authority(cluster: &Value) -> &Value {
+    &cluster["cluster"]["certificate-authority-data"]
 }
 
 /// Fails if `config` uses one of `names` for a cluster other than the one of `issued`.
@@ -218,31 +249,37 @@ fn reject_conflicts(
     issued: &Value,
     names: &EntryNames,
 ) -> Result<(), Diagnostic> {
-    let authority = |entry: &Value| entry["cluster"]["certificate-authority-data"].clone();
-    let find = |kind, name: &str| entries(config, kind).find(|it| it["name"] == name);
-    let is_same = find("cluster", &names.cluster)
-        .is_some_and(|it| authority(it) == authority(&issued["clusters"][0]));
-    let is_foreign = |context: &Value| !is_same || context["context"]["cluster"] != names.cluster;
-    let has_foreign_user = !is_same && find("user", &names.user).is_some()
-        || entries(config, "context")
-            .any(|it| it["context"]["user"] == names.user && is_foreign(it));
-    let has_foreign_cluster = !is_same
-        && (find("cluster", &names.cluster).is_some()
-            || entries(config, "context").any(|it| it["context"]["cluster"] == names.cluster));
-    let (kind, name) = if has_foreign_cluster {
-        ("cluster", &names.cluster)
-    } else if find("context", &names.context).is_some_and(is_foreign) {
-        ("context", &names.context)
-    } else if has_foreign_user {
-        ("user", &names.user)
-    } else {
-        return Ok(());
-    };
+    let cluster = find_entry(config, "cluster", &names.cluster);
+    let is_same_cluster =
+        cluster.is_some_and(|cluster| authority(cluster) == authority(&issued["clusters"][0]));
+    let uses_cluster = |context: &Value| context["context"]["cluster"] == names.cluster;
+    let is_foreign = |context: &Value| !is_same_cluster || !uses_cluster(context);
+
+    // A mere reference to the name counts too: that context would start to use the new cluster.
+    if !is_same_cluster && (cluster.is_some() || entries(config, "context").any(uses_cluster)) {
+        return Err(name_conflict(path, "cluster", &names.cluster));
+    }
+
+    if find_entry(config, "context", &names.context).is_some_and(is_foreign) {
+        return Err(name_conflict(path, "context", &names.context));
+    }
+
+    // A context of another cluster with this user would send the new credentials there.
+    let is_user_shared = entries(config, "context")
+        .any(|context| context["context"]["user"] == names.user && is_foreign(context));
+    let is_user_taken = !is_same_cluster && find_entry(config, "user", &names.user).is_some();
+    if is_user_shared || is_user_taken {
+        return Err(name_conflict(path, "user", &names.user));
+    }
+    Ok(())
+}
+
+fn name_conflict(path: &Path, kind: &str, name: &str) -> Diagnostic {
     let path = path.display();
     let message = format!("the {kind} name \"{name}\" in {path} belongs to another cluster");
-    Err(Diagnostic::new(ErrorKind::Conflict, message).with_hint(
+    Diagnostic::new(ErrorKind::Conflict, message).with_hint(
         "choose another name with `--context NAME`, or remove the old entries with `kubectl config delete-context`, `delete-cluster` and `delete-user`",
-    ))
+    )
 }
 
 /// Adds the entries of `issued` under `names`. Existing ones keep the user's own settings, such as
@@ -251,6 +288,7 @@ fn insert(config: &mut Value, issued: &Value, names: &EntryNames) {
     let mut context = issued["contexts"][0]["context"].clone();
     context["cluster"] = names.cluster.as_str().into();
     context["user"] = names.user.as_str().into();
+
     for (kind, name, new) in [
         ("cluster", &names.cluster, &issued["clusters"][0]["cluster"]),
         ("user", &names.user, &issued["users"][0]["user"]),
@@ -259,16 +297,20 @@ fn insert(config: &mut Value, issued: &Value, names: &EntryNames) {
         let mut all: Vec<Value> = entries(config, kind).cloned().collect();
         let index = all
             .iter()
-            .position(|it| it["name"] == *name)
+            .position(|entry| entry["name"] == *name)
             .unwrap_or_else(|| {
                 all.push(Mapping::from_iter([("name".into(), name.as_str().into())]).into());
                 all.len() - 1
             });
-        let old = all[index][kind].as_mapping().filter(|_| kind != "user");
-        let mut fields = old.cloned().unwrap_or_default();
+
+        let mut fields = match all[index][kind].as_mapping() {
+            Some(old) if kind != "user" => old.clone(),
+            _ => Mapping::new(),
+        };
         // The new address may not need one.
         fields.shift_remove("tls-server-name");
         fields.extend(new.as_mapping().cloned().unwrap_or_default());
+
         all[index][kind] = fields.into();
         config[format!("{kind}s")] = all.into();
     }
@@ -281,6 +323,7 @@ fn write(path: &Path, mut config: Value) -> io::Result<()> {
     mark_ambiguous(&mut config);
     let text = serde_yaml::to_string(&config).map_err(io::Error::other)?;
     let text = text.replace(r#""\x01\x01"#, "\"");
+
     let options = WriteOptions {
         mode: 0o600,
         group: None,
@@ -290,6 +333,7 @@ fn write(path: &Path, mut config: Value) -> io::Result<()> {
     let target = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
     let old = fs::metadata(&target);
     atomic_write::write(&target, text.as_bytes(), options)?;
+
     match old {
         // Under sudo, the new file belongs to root.
         Ok(old) if rustix::process::geteuid().is_root() => {
@@ -303,10 +347,10 @@ fn write(path: &Path, mut config: Value) -> io::Result<()> {
 /// number, such as `yes`, `1_000` or `0X1F`.
 fn is_ambiguous(text: &str) -> bool {
     let text = text.to_lowercase();
-    let is_numeric = text.starts_with(|it: char| it.is_ascii_digit() || "+-.".contains(it))
+    let is_numeric = text.starts_with(|c: char| c.is_ascii_digit() || "+-.".contains(c))
         && text
             .chars()
-            .all(|it| it.is_ascii_hexdigit() || "_xo+-.".contains(it));
+            .all(|c| c.is_ascii_hexdigit() || "_xo+-.".contains(c));
     is_numeric || ["y", "n", "yes", "no", "on", "off"].contains(&text.as_str())
 }
 
@@ -315,20 +359,26 @@ fn is_ambiguous(text: &str) -> bool {
 /// The serializer has no option for that, but it quotes strings that contain control characters.
 /// This adds two as a prefix, and [`write`] removes them from the output.
 fn mark_ambiguous(value: &mut Value) {
+    // These fields are booleans, so a `yes` in them must stay unquoted.
     const BOOLEANS: [&str; 3] = [
         "insecure-skip-tls-verify",
         "disable-compression",
         "provideClusterInfo",
     ];
+
     match value {
         Value::String(text) if is_ambiguous(text) => {
             text.insert_str(0, "\x01\x01");
         }
         Value::Sequence(all) => all.iter_mut().for_each(mark_ambiguous),
-        Value::Mapping(all) => all
-            .iter_mut()
-            .filter(|(key, _)| key.as_str().is_none_or(|it| !BOOLEANS.contains(&it)))
-            .for_each(|(_, it)| mark_ambiguous(it)),
+        Value::Mapping(fields) => {
+            for (key, value) in fields {
+                let is_boolean = key.as_str().is_some_and(|key| BOOLEANS.contains(&key));
+                if !is_boolean {
+                    mark_ambiguous(value);
+                }
+            }
+        }
         _ => (),
     }
 }

@@ -59,6 +59,36 @@ pub struct GrantListJson {
     pub pending_revocations: BTreeSet<String>,
 }
 
+/// What the access script returns for a new grant.
+struct IssuedGrant {
+    grant: Grant,
+    kubeconfig: String,
+    /// The namespaces in which the user can run a privileged pod, if there are any.
+    unconfined: Option<String>,
+}
+
+impl IssuedGrant {
+    /// Parses the script's output from `control_plane`. Returns `None` if it is malformed, or is
+    /// not about the grant `id`.
+    fn parse(
+        output: &str,
+        pool: &Pool,
+        control_plane: &Member,
+        id: &str,
+        namespace: Option<&str>,
+    ) -> Option<Self> {
+        let grant = grants(output).pop().filter(|grant| grant.id == id)?;
+        let (authority, token) = results(output, "credentials").next()?.split_once(' ')?;
+        let kubeconfig =
+            kubeconfig::with_token(pool, control_plane, authority, &grant.id, token, namespace)?;
+        Some(Self {
+            grant,
+            kubeconfig,
+            unconfined: results(output, "unconfined").next().map(str::to_owned),
+        })
+    }
+}
+
 /// Manages the access to one pool.
 pub struct PoolAccess<'a> {
     pub store: &'a dyn Store,
@@ -73,6 +103,8 @@ impl PoolAccess<'_> {
     pub fn admin(&self, typed: Option<String>) -> Result<KubeconfigJson, Diagnostic> {
         self.admit(AccessChange::DownloadAdmin, typed)?;
         let kubeconfig = kubeconfig::admin(&self.snapshot.fleet, self.pool)?;
+
+        // The kubeconfig works without the record, so a failure is only a warning.
         let recorded = self.record_expiry(&kubeconfig);
         Ok(KubeconfigJson {
             kubeconfig,
@@ -106,23 +138,14 @@ impl PoolAccess<'_> {
                 suggest!("pool reconfigure", "{name} --oidc-group GROUP=ROLE")
             ))
         })?;
-        let parse = |output: &str, pool: &Pool, member: &Member| {
-            kubeconfig::with_kubelogin(
-                pool,
-                member,
-                results(output, "authority").next()?,
-                &sign_on.provider,
-            )
-        };
+
         let variables = [("POOLDECK_ACCESS", "authority")];
+        let kubeconfig = self.run_script("read the CA of", &variables, |output, member| {
+            let authority = results(output, "authority").next()?;
+            kubeconfig::with_kubelogin(self.pool, member, authority, &sign_on.provider)
+        })?;
         Ok(KubeconfigJson {
-            kubeconfig: run(
-                self.snapshot,
-                self.pool,
-                "read the CA of",
-                &variables,
-                parse,
-            )?,
+            kubeconfig,
             grant: None,
             warnings: Vec::new(),
         })
@@ -142,31 +165,45 @@ impl PoolAccess<'_> {
             },
             None,
         )?;
+
         let issued = self.create_grant(&id, request).and_then(|issued| {
             // The captain may have processed a revocation before the grant existed.
-            self.store.sync()?;
-            let record = self.store.get(&key::grant(&id))?;
-            match record
-                .map(|record| decode::<GrantRecord>(&id, &record.value))
-                .transpose()?
-            {
-                Some(GrantRecord { revoked: None, .. }) => Ok(issued),
-                _ => Err(Diagnostic::new(
-                    ErrorKind::PermissionDenied,
-                    "the grant was revoked while it was issued",
-                )),
-            }
+            self.require_unrevoked(&id)?;
+            Ok(issued)
         });
-        // Nobody has seen the token. This keeps the audit log true, and has the captain clean up.
-        issued.inspect_err(|_| drop(self.admit(AccessChange::Revoke(id.clone()), None)))
+        if issued.is_err() {
+            // Nobody has seen the token. This keeps the audit log true, and has the captain clean up.
+            drop(self.admit(AccessChange::Revoke(id), None));
+        }
+        issued
     }
 
+    /// Fails unless the latest state of the store has the grant `id`, without a revocation.
+    fn require_unrevoked(&self, id: &str) -> Result<(), Diagnostic> {
+        self.store.sync()?;
+        if let Some(stored) = self.store.get(&key::grant(id))?
+            && decode::<GrantRecord>(id, &stored.value)?.revoked.is_none()
+        {
+            return Ok(());
+        }
+        Err(Diagnostic::new(
+            ErrorKind::PermissionDenied,
+            "the grant was revoked while it was issued",
+        ))
+    }
+
+    /// Creates an admitted grant in the cluster, and returns its kubeconfig.
     fn create_grant(
         &self,
         id: &str,
         request: &AccessRequest,
     ) -> Result<KubeconfigJson, Diagnostic> {
         let namespace = request.namespace.as_deref();
+        let pod_security = if self.pool.security.is_enforced() {
+            "baseline"
+        } else {
+            "privileged"
+        };
         let variables = [
             ("POOLDECK_ACCESS", "issue"),
             ("POOLDECK_GRANT", id),
@@ -174,39 +211,28 @@ impl PoolAccess<'_> {
             ("POOLDECK_CLUSTER_ROLE", &request.role.to_string()),
             ("POOLDECK_NAMESPACE", namespace.unwrap_or_default()),
             ("POOLDECK_TTL", &request.ttl.as_secs().to_string()),
-            (
-                "POOLDECK_POD_SECURITY",
-                if self.pool.security.is_enforced() {
-                    "baseline"
-                } else {
-                    "privileged"
-                },
-            ),
+            ("POOLDECK_POD_SECURITY", pod_security),
         ];
-        let parse = |output: &str, pool: &Pool, member: &Member| {
-            let grant = grants(output).pop().filter(|grant| grant.id == id)?;
-            let (authority, token) = results(output, "credentials").next()?.split_once(' ')?;
-            let text =
-                kubeconfig::with_token(pool, member, authority, (&grant.id, token), namespace)?;
-            let unconfined = results(output, "unconfined").next().map(str::to_owned);
-            Some((grant, text, unconfined))
-        };
-        let action = "issue a kubeconfig for";
-        let (grant, kubeconfig, unconfined) =
-            run(self.snapshot, self.pool, action, &variables, parse)?;
-        let warning = unconfined.map(|namespaces| {
+        let issued = self.run_script("issue a kubeconfig for", &variables, |output, member| {
+            IssuedGrant::parse(output, self.pool, member, id, namespace)
+        })?;
+
+        let mut warnings = Vec::new();
+        if let Some(namespaces) = issued.unconfined {
             let message = format!(
                 "{} can become root on a node with a privileged pod, because Pod Security is not enforced in {namespaces}",
-                grant.user
+                issued.grant.user
             );
-            Diagnostic::new(ErrorKind::FailedPrecondition, message).with_hint(
+            let warning = Diagnostic::new(ErrorKind::FailedPrecondition, message).with_hint(
                 "run `kubectl label namespace NAME pod-security.kubernetes.io/enforce=baseline`",
-            )
-        });
+            );
+            warnings.push(warning);
+        }
+
         Ok(KubeconfigJson {
-            kubeconfig,
-            grant: Some(grant),
-            warnings: warning.into_iter().collect(),
+            kubeconfig: issued.kubeconfig,
+            grant: Some(issued.grant),
+            warnings,
         })
     }
 
@@ -219,48 +245,62 @@ impl PoolAccess<'_> {
     /// unreachable, this fails, and the captain deletes them later.
     pub fn revoke(&self, subject: &str) -> Result<GrantListJson, Diagnostic> {
         let name = &self.pool.name;
-        let mut recorded = self.snapshot.grants.iter();
-        let is_recorded = recorded
+        let is_recorded = self
+            .snapshot
+            .grants
+            .iter()
             .any(|(id, grant)| grant.pool == *name && (id == subject || grant.user == subject));
+
         // Listing first keeps the result complete, although the captain starts to delete them too.
         let listed = self.select("list", "list the grants of", subject);
+
+        // Without a record in the store, only the cluster can tell whether the grant exists.
         if !is_recorded && listed.as_ref().map_err(Clone::clone)?.is_empty() {
             let message = format!("pool \"{name}\" has no grant for `{subject}`");
             return Err(Diagnostic::new(ErrorKind::NotFound, message)
                 .with_hint(format!("see `pooldeck pool list-grants {name}`")));
         }
+
+        // Record the revocation even if the listing failed, so that the captain completes it.
         self.admit(AccessChange::Revoke(subject.to_owned()), None)?;
         let revoked = listed.and_then(|grants| {
-            self.select("revoke", "revoke access to", subject)
-                .map(|_| grants)
+            self.select("revoke", "revoke access to", subject)?;
+            Ok(grants)
         });
-        let describe = |grants| GrantListJson {
-            pending_revocations: BTreeSet::new(),
-            ..self.with_records(grants)
-        };
-        revoked.map(describe).map_err(|error| {
-            if !is_recorded {
-                return error;
+
+        match revoked {
+            Ok(grants) => Ok(GrantListJson {
+                pending_revocations: BTreeSet::new(),
+                ..self.with_records(grants)
+            }),
+            Err(error) if is_recorded => {
+                let hint = "the revocation is recorded; a running captain completes it once the cluster responds";
+                Err(error.with_hint(hint))
             }
-            error.with_hint("the revocation is recorded; a running captain completes it once the cluster responds")
-        })
+            Err(error) => Err(error),
+        }
     }
 
     /// Adds what the store has recorded about `grants`.
     fn with_records(&self, grants: Vec<Grant>) -> GrantListJson {
-        let records = grants.iter().filter_map(|grant| {
-            let record = self.snapshot.grants.get(&grant.id)?;
-            (record.pool == self.pool.name).then_some((&grant.id, record))
-        });
-        let revoked = records
-            .clone()
-            .filter(|(_, record)| record.revoked.is_some());
+        let mut issuers = BTreeMap::new();
+        let mut pending_revocations = BTreeSet::new();
+        for grant in &grants {
+            // The IDs come from the cluster, and must not reveal the records of another pool.
+            if let Some(record) = self.snapshot.grants.get(&grant.id)
+                && record.pool == self.pool.name
+            {
+                issuers.insert(grant.id.clone(), record.by.to_string());
+                if record.revoked.is_some() {
+                    pending_revocations.insert(grant.id.clone());
+                }
+            }
+        }
+
         GrantListJson {
-            pending_revocations: revoked.map(|(id, _)| id.clone()).collect(),
-            issuers: records
-                .map(|(id, record)| (id.clone(), record.by.to_string()))
-                .collect(),
             grants,
+            issuers,
+            pending_revocations,
         }
     }
 
@@ -268,8 +308,7 @@ impl PoolAccess<'_> {
     /// `action` describes the operation in errors.
     fn select(&self, mode: &str, action: &str, subject: &str) -> Result<Vec<Grant>, Diagnostic> {
         let variables = [("POOLDECK_ACCESS", mode), ("POOLDECK_SUBJECT", subject)];
-        let parse = |output: &str, _: &Pool, _: &Member| Some(grants(output));
-        run(self.snapshot, self.pool, action, &variables, parse)
+        self.run_script(action, &variables, |output, _| Some(grants(output)))
     }
 
     /// Fails while the run that creates the pool has not started its first control plane.
@@ -284,27 +323,24 @@ impl PoolAccess<'_> {
                     .iter()
                     .any(|server| run.serves_api(server))
         });
-        creation.map_or(Ok(()), |run| {
-            let id = run.id();
-            let message = format!("run {id} is still creating pool \"{name}\"");
-            Err(
-                Diagnostic::new(ErrorKind::InProgress, message).with_hint(format!(
-                    "try again when it has ended; see `pooldeck run show {id}`"
-                )),
-            )
-        })
+        let Some(run) = creation else {
+            return Ok(());
+        };
+
+        let id = run.id();
+        let message = format!("run {id} is still creating pool \"{name}\"");
+        let hint = format!("try again when it has ended; see `pooldeck run show {id}`");
+        Err(Diagnostic::new(ErrorKind::InProgress, message).with_hint(hint))
     }
 
     /// Has the change authorized, recorded and audited, before any of it is made.
     fn admit(&self, change: AccessChange, typed: Option<String>) -> Result<(), Diagnostic> {
-        let (kind, now) = (
-            CommandKind::Access(self.pool.name.clone(), change),
-            Timestamp::now(),
-        );
-        if let Some(token) = self
-            .by
-            .token()
-            .and_then(|name| self.snapshot.tokens.get(name))
+        let kind = CommandKind::Access(self.pool.name.clone(), change);
+        let now = Timestamp::now();
+
+        // Authorize first, so that a token without access learns nothing from the next error.
+        if let Some(name) = self.by.token()
+            && let Some(token) = self.snapshot.tokens.get(name)
         {
             Authorizer {
                 token,
@@ -312,58 +348,61 @@ impl PoolAccess<'_> {
             }
             .submission(&kind, now)?;
         }
+
         self.require_cluster()?;
-        commands::execute(
-            self.store,
-            &Command::new(self.by.clone(), now, kind.typed(typed)),
-        )
-        .map(drop)
+        let command = Command::new(self.by.clone(), now, kind.typed(typed));
+        commands::execute(self.store, &command)?;
+        Ok(())
+    }
+
+    /// Runs the access script on the first control plane where it succeeds, and parses its output.
+    /// `action` describes the operation in errors.
+    fn run_script<T>(
+        &self,
+        action: &str,
+        variables: &[(&str, &str)],
+        parse: impl Fn(&str, &Member) -> Option<T>,
+    ) -> Result<T, Diagnostic> {
+        let Self { snapshot, pool, .. } = *self;
+        let env = RunEnv {
+            epoch: snapshot
+                .lease
+                .as_ref()
+                .map(|lease| lease.epoch)
+                .unwrap_or_default(),
+            ..RunEnv::new(snapshot.fleet.id.clone(), RunId(0), Some(pool.name.clone()))
+        };
+
+        kubeconfig::from_control_plane(&snapshot.fleet, pool, action, |server, member| {
+            let mut script = env
+                .script(
+                    "access",
+                    ScriptVerb::Fetch,
+                    &server.name,
+                    RunsOn::ControlPlane,
+                )
+                .with("POOLDECK_HOST_MACHINE", &member.machine);
+            for (key, value) in variables {
+                script = script.with(key, value);
+            }
+
+            parse(&fetch(server, &script)?, member).ok_or_else(|| {
+                Diagnostic::new(ErrorKind::Unavailable, "the server's response is malformed")
+                    .with_hint("check that kubectl on the server matches the cluster's version")
+            })
+        })
     }
 }
 
 /// Returns the rest of each output line that starts with the word `kind`.
 fn results<'a>(output: &'a str, kind: &'a str) -> impl Iterator<Item = &'a str> {
-    let lines = output.lines();
-    lines.filter_map(move |line| line.strip_prefix(kind)?.strip_prefix(' '))
+    output
+        .lines()
+        .filter_map(move |line| line.strip_prefix(kind)?.strip_prefix(' '))
 }
 
 fn grants(output: &str) -> Vec<Grant> {
     results(output, "grant").filter_map(Grant::parse).collect()
-}
-
-/// Runs the script on the first control plane where it succeeds, and parses its output.
-fn run<T>(
-    snapshot: &Snapshot,
-    pool: &Pool,
-    action: &str,
-    variables: &[(&str, &str)],
-    parse: impl Fn(&str, &Pool, &Member) -> Option<T>,
-) -> Result<T, Diagnostic> {
-    let env = RunEnv {
-        epoch: snapshot
-            .lease
-            .as_ref()
-            .map(|it| it.epoch)
-            .unwrap_or_default(),
-        ..RunEnv::new(snapshot.fleet.id.clone(), RunId(0), Some(pool.name.clone()))
-    };
-    kubeconfig::from_control_plane(&snapshot.fleet, pool, action, |server, member| {
-        let script = env
-            .script(
-                "access",
-                ScriptVerb::Fetch,
-                &server.name,
-                RunsOn::ControlPlane,
-            )
-            .with("POOLDECK_HOST_MACHINE", &member.machine);
-        let script = variables
-            .iter()
-            .fold(script, |it, (key, value)| it.with(key, value));
-        parse(&fetch(server, &script)?, pool, member).ok_or_else(|| {
-            Diagnostic::new(ErrorKind::Unavailable, "the server's response is malformed")
-                .with_hint("check that kubectl on the server matches the cluster's version")
-        })
-    })
 }
 
 /// Runs `script` over SSH and returns its stdout. Errors quote only stderr, because stdout may hold
@@ -373,6 +412,7 @@ fn fetch(server: &Server, script: &Script) -> Result<String, Diagnostic> {
     let text = ssh::scripts::render(ssh::scripts::file, script)
         .ok_or_else(|| Diagnostic::new(ErrorKind::Internal, "the script is not embedded"))?;
     let text = format!("set -- {}\n{text}", script.verb.as_str());
+
     let output = run_as_root(server, &text, MARKER)?;
     let stdout = String::from_utf8_lossy(&output.stdout);
     match stdout.split_once(MARKER) {
