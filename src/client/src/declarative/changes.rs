@@ -1,7 +1,12 @@
 //! Compares one pool with its description, and lists the changes in the order of execution.
+//!
+//! Each method of [`Comparison`] covers one part of the description, and adds nothing if the file
+//! omits that part or the pool already matches it. [`PoolSpec::compare`] decides their order.
 
-use std::collections::BTreeMap;
-use std::{collections::BTreeSet, fmt::Display};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Display,
+};
 
 use pooldeck_model::{
     AutomationMode, AutomationSettings, Capacity, Diagnostic, Endpoint, ErrorKind, Fleet, Observed,
@@ -15,6 +20,7 @@ use pooldeck_model::{
         pool_update::{AutomationUpdate, BackupUpdate},
         release,
         schedule::Schedule,
+        security::SecurityRequest,
     },
     suggest,
 };
@@ -24,7 +30,7 @@ use pooldeck_planner::{
         SetEndpoint, SetScheduling, Upgrade,
     },
     plan::{
-        addons::AddonSelection, procedures::endpoint::EndpointRequest,
+        addons::AddonSelection, format::list, procedures::endpoint::EndpointRequest,
         sizing::workers::near_match_floor,
     },
 };
@@ -99,18 +105,11 @@ impl Difference {
     /// Returns the settings of `pool set` whose values differ between `current` and `desired`.
     pub fn of_settings(current: &Pool, desired: &Pool) -> Vec<Self> {
         let both = [current, desired];
-        let general = both.map(|it| {
-            serde_json::json!({
-                "env": it.env,
-                "protected": it.protected,
-                "usage_label": it.usage_label().to_string(),
-                "selector": Some(&it.scheduling.selector).filter(|it| !it.is_empty()),
-                "control_plane_selector": Some(&it.scheduling.control_plane_selector).filter(|it| !it.is_empty()),
-            })
-        });
-        let automation = both.map(|it| AutomationUpdate::between(None, it.automation));
-        let patching = both.map(|it| PatchingUpdate::to(&it.patching));
-        let backups = both.map(|it| BackupSpec::from(it.backups.as_ref()));
+        let general = both.map(general_settings);
+        let automation = both.map(|pool| AutomationUpdate::between(None, pool.automation));
+        let patching = both.map(|pool| PatchingUpdate::to(&pool.patching));
+        let backups = both.map(|pool| BackupSpec::from(pool.backups.as_ref()));
+
         [
             differing_fields("pool", &general),
             differing_fields("automation", &automation),
@@ -126,15 +125,15 @@ impl Difference {
         desired: &BTreeMap<ScheduleName, Schedule>,
     ) -> Vec<Self> {
         let names: BTreeSet<_> = current.keys().chain(desired.keys()).collect();
-        let changed = names
+        names
             .into_iter()
-            .filter(|name| current.get(*name) != desired.get(*name));
-        let difference = |name| Self {
-            field: format!("schedules.{name}"),
-            current: current.get(name).map(Schedule::describe),
-            desired: desired.get(name).map(Schedule::describe),
-        };
-        changed.map(difference).collect()
+            .filter(|name| current.get(*name) != desired.get(*name))
+            .map(|name| Self {
+                field: format!("schedules.{name}"),
+                current: current.get(name).map(Schedule::describe),
+                desired: desired.get(name).map(Schedule::describe),
+            })
+            .collect()
     }
 
     fn changed(field: impl Into<String>, current: impl Display, desired: impl Display) -> Self {
@@ -175,6 +174,7 @@ impl PoolSpec {
             observed,
             diff: PoolDiff::new(name.clone()),
         };
+
         let pool = fleet.pools.get(name);
         match pool {
             None => {
@@ -183,26 +183,45 @@ impl PoolSpec {
             }
             Some(pool) => {
                 comparison.immutable(pool);
+                // Selectors decide which servers the runs may add.
                 comparison.selectors(pool);
                 // Gates must be in effect for the runs that follow.
                 comparison.patching(Some(pool));
-                comparison.schedule_on_control_planes(pool, true);
+
+                // Control planes start to run workloads before workers leave, and stop after they join.
+                if self.schedule_on_control_planes == Some(true) {
+                    comparison.schedule_on_control_planes(pool);
+                }
                 comparison.endpoint(pool);
                 comparison.control_planes(pool);
                 comparison.version(pool);
                 comparison.size(pool);
-                comparison.schedule_on_control_planes(pool, false);
-                // A hardened pool needs its add-on for NetworkPolicy, so that comes first and goes last.
-                comparison.security(pool, false);
-                comparison.addons(pool);
-                comparison.security(pool, true);
+                if self.schedule_on_control_planes == Some(false) {
+                    comparison.schedule_on_control_planes(pool);
+                }
+
+                // A hardened pool needs its add-on for NetworkPolicy, so that is enabled before the
+                // pool is hardened, and disabled only after it no longer is.
+                if self.leaves_hardened(pool) {
+                    comparison.addons(pool);
+                    comparison.security(pool);
+                } else {
+                    comparison.security(pool);
+                    comparison.addons(pool);
+                }
             }
         }
+
         comparison.protection(pool);
         comparison.backups(pool);
         comparison.automation(pool);
         comparison.schedules(pool);
         comparison.diff
+    }
+
+    /// Returns whether `pool` is hardened once this description is applied.
+    fn leaves_hardened(&self, pool: &Pool) -> bool {
+        self.hardened.unwrap_or(pool.security.hardened)
     }
 
     fn endpoint_request(&self) -> EndpointRequest {
@@ -213,8 +232,8 @@ impl PoolSpec {
         }
     }
 
-    fn security_request(&self) -> pooldeck_model::pool::security::SecurityRequest {
-        pooldeck_model::pool::security::SecurityRequest {
+    fn security_request(&self) -> SecurityRequest {
+        SecurityRequest {
             hardened: self.hardened,
             oidc_groups: self
                 .oidc_groups
@@ -225,27 +244,51 @@ impl PoolSpec {
 
     /// Returns the size, with an omitted dimension taken from `other`.
     fn size_or(&self, other: Capacity) -> Capacity {
-        let memory = self.memory.map_or(other.memory, |it| it.0);
+        let memory = self.memory.map_or(other.memory, |memory| memory.0);
         Capacity::new(self.cores.unwrap_or(other.cores), memory)
             .with_gpus(self.gpus.unwrap_or(other.gpus))
     }
 
+    /// Returns a difference for each given dimension of the size that is not exactly `actual`.
+    fn size_differences(&self, actual: Capacity) -> Vec<Difference> {
+        let mut differences = Vec::new();
+        if let Some(cores) = self.cores
+            && cores != actual.cores
+        {
+            differences.push(Difference::minimum("cores", actual.cores, cores));
+        }
+        if let Some(memory) = self.memory
+            && memory.0 != actual.memory
+        {
+            differences.push(Difference::minimum("memory", actual.memory, memory.0));
+        }
+        if let Some(gpus) = self.gpus
+            && gpus != actual.gpus
+        {
+            differences.push(Difference::minimum("gpus", actual.gpus, gpus));
+        }
+        differences
+    }
+
+    /// Returns `old` with the given automation fields applied.
     fn automation_over(&self, old: AutomationSettings) -> AutomationSettings {
-        self.automation.map_or(old, |it| it.apply(old))
+        self.automation.map_or(old, |update| update.apply(old))
     }
 
     /// Returns the settings that the file gives for the add-ons in `names`.
     fn assignments(&self, names: &[AddonName]) -> Vec<Assignment> {
-        let addons = self.addons.iter().flatten();
-        let addons = addons.filter(|(name, _)| names.contains(name));
-        let assignments = addons.flat_map(|(name, settings)| {
-            settings.iter().map(|(key, value)| Assignment {
-                addon: Some(name.clone()),
-                key: key.clone(),
-                value: value.clone(),
+        self.addons
+            .iter()
+            .flatten()
+            .filter(|(name, _)| names.contains(name))
+            .flat_map(|(name, settings)| {
+                settings.iter().map(|(key, value)| Assignment {
+                    addon: Some(name.clone()),
+                    key: key.clone(),
+                    value: value.clone(),
+                })
             })
-        });
-        assignments.collect()
+            .collect()
     }
 }
 
@@ -258,8 +301,14 @@ struct Comparison<'a> {
 }
 
 impl Comparison<'_> {
+    /// Adds a run, unless `differences` is empty.
     fn run(&mut self, kind: ChangeKind, differences: Vec<Difference>, request: impl Into<Request>) {
         self.push(kind, differences, Effect::Run(Box::new(request.into())));
+    }
+
+    /// Adds a settings command, unless `differences` is empty.
+    fn update(&mut self, kind: ChangeKind, differences: Vec<Difference>, update: PoolUpdate) {
+        self.push(kind, differences, Effect::Update(Box::new(update)));
     }
 
     /// Adds a change, unless `differences` is empty.
@@ -278,6 +327,7 @@ impl Comparison<'_> {
         self.diff.errors.push(self.spec.locate(path, error));
     }
 
+    /// Adds the run that creates the pool. With autoscaling, the size defaults to the minimum.
     fn create(&mut self) {
         let spec = self.spec;
         let limits = spec.automation_over(AutomationSettings::default());
@@ -286,20 +336,23 @@ impl Comparison<'_> {
         } else {
             spec.size_or(limits.min)
         };
+
         let scheduling = PoolScheduling {
             selector: spec.selector.clone().unwrap_or_default(),
             control_plane_selector: spec.control_plane_selector.clone().unwrap_or_default(),
             schedule_on_control_planes: spec.schedule_on_control_planes == Some(true),
         };
+        // Only a pool whose control planes run workloads can do without workers.
         if desired == Capacity::default() && !scheduling.schedule_on_control_planes {
             let message = format!("pool \"{}\" does not exist and has no size", self.diff.pool);
             let error = Diagnostic::invalid_input(message, "set `cores` or `memory` to create it");
             return self.reject("", error);
         }
+
         let addons: Vec<_> = spec
             .addons
             .iter()
-            .flat_map(|it| it.keys().cloned())
+            .flat_map(|addons| addons.keys().cloned())
             .collect();
         let create = Create {
             pool: self.diff.pool.clone(),
@@ -311,7 +364,7 @@ impl Comparison<'_> {
             version: spec.version.clone(),
             servers: BTreeSet::new(),
             pod_cidr: spec.pod_cidr,
-            only: pooldeck_model::pool::labels::LabelSelector::default(),
+            only: LabelSelector::default(),
             service_cidr: spec.service_cidr,
             cni: spec.cni.unwrap_or_default(),
             endpoint: spec.endpoint_request(),
@@ -324,6 +377,7 @@ impl Comparison<'_> {
             security: spec.security_request(),
             accept_less: spec.accept_less == Some(true),
         };
+
         let differences = vec![Difference::added("pool", desired.format_desired())];
         self.run(ChangeKind::Create, differences, create);
     }
@@ -331,9 +385,10 @@ impl Comparison<'_> {
     /// Adds an error for each differing field that is fixed at creation.
     fn immutable(&mut self, pool: &Pool) {
         fn differs<T: PartialEq + Display>(desired: Option<T>, current: &T) -> Option<String> {
-            let desired = desired.filter(|it| it != current)?;
+            let desired = desired.filter(|desired| desired != current)?;
             Some(format!("from {current} to {desired}"))
         }
+
         let spec = self.spec;
         for (key, change) in [
             ("cni", differs(spec.cni, &pool.cni)),
@@ -353,18 +408,21 @@ impl Comparison<'_> {
         }
     }
 
+    /// Adds the run that moves the API to another virtual IP or load balancer.
     fn endpoint(&mut self, pool: &Pool) {
         let to = self.spec.endpoint_request();
         let difference = match (&pool.endpoint, to.vip, &to.endpoint) {
+            // The virtual IP is the same, so only its router ID can differ.
             (Endpoint::Vip { address, router_id }, Some(vip), _) if *address == vip => {
-                let other = to.vrrp_id.filter(|it| it != router_id);
-                other.map(|it| Difference::changed("vrrp_id", router_id, it))
+                let other = to.vrrp_id.filter(|id| id != router_id);
+                other.map(|id| Difference::changed("vrrp_id", router_id, id))
             }
             (Endpoint::External(current), _, Some(desired)) if current == desired => None,
             (_, Some(vip), _) => Some(Difference::changed("vip", pool.api().host, vip)),
             (_, _, Some(desired)) => Some(Difference::changed("endpoint", pool.api(), desired)),
             (_, None, None) => None,
         };
+
         let request = SetEndpoint {
             pool: pool.name.clone(),
             to,
@@ -374,10 +432,13 @@ impl Comparison<'_> {
 
     fn control_planes(&mut self, pool: &Pool) {
         let current = pool.with_role(Role::ControlPlane).count();
-        let desired = self.spec.control_planes;
-        let Some(desired) = desired.filter(|it| usize::from(*it) != current) else {
+        let Some(desired) = self.spec.control_planes else {
             return;
         };
+        if usize::from(desired) == current {
+            return;
+        }
+
         let kind = if current < desired.into() {
             ChangeKind::AddControlPlanes
         } else {
@@ -388,6 +449,7 @@ impl Comparison<'_> {
         self.run(kind, differences, request);
     }
 
+    /// Adds an upgrade unless every node runs the given version. Rejects a downgrade.
     fn version(&mut self, pool: &Pool) {
         let Some(text) = &self.spec.version else {
             return;
@@ -396,30 +458,54 @@ impl Comparison<'_> {
             Ok(version) => version,
             Err(error) => return self.reject("version", error),
         };
+
         if self.observed.reachable_cluster(&pool.name).is_none() {
             let message = "cannot verify the version: the Kubernetes API is unreachable";
             let error = Diagnostic::new(ErrorKind::Unavailable, message)
                 .with_hint(format!("see `pooldeck pool show {}`", pool.name));
             self.diff.problems.push(error);
         }
+
         let running = running_versions(pool, self.observed);
-        if text.split('.').count() == 2 {
+        let is_minor_only = text.split('.').count() == 2;
+        if is_minor_only {
             // The patch release is not managed, but all nodes must run the same one.
             let minor = release::minor(&target);
-            let newest = running.iter().rfind(|it| release::minor(it) == minor);
+            let newest = running
+                .iter()
+                .rfind(|version| release::minor(version) == minor);
             target = newest.cloned().unwrap_or(target);
         }
-        if let Some(newest) = running.last().filter(|it| **it > target) {
+
+        if let Some(newest) = running.last()
+            && *newest > target
+        {
             let message = format!("cannot downgrade pool \"{}\" to {text}", pool.name);
             let error = Diagnostic::new(ErrorKind::FailedPrecondition, message);
             return self.reject("version", error.with_hint(format!("use {newest} or newer")));
         }
-        if running.iter().any(|it| *it != target) {
+
+        if running.iter().any(|version| *version != target) {
             let current: Vec<_> = running.iter().map(Version::to_string).collect();
             let differences = vec![Difference::changed("version", current.join(", "), &target)];
             let request = Upgrade::new(pool.name.clone(), &target.to_string());
             self.run(ChangeKind::Upgrade, differences, request);
         }
+    }
+
+    /// Returns a note if something other than the file decides the pool's size at present.
+    fn unmanaged_size_note(&self, pool: &Pool) -> Option<&'static str> {
+        // This includes `propose` mode, or the next apply would revert each accepted proposal.
+        if self.spec.automation_over(pool.automation).autoscale != AutomationMode::Off {
+            return Some("autoscaling manages the size, so `cores` and `memory` are not compared");
+        }
+
+        if pool.resized_by_schedule || !pool.loans.is_empty() || is_lender(self.fleet, pool) {
+            return Some(
+                "a schedule or a loan has changed the size, so `cores` and `memory` are not compared",
+            );
+        }
+        None
     }
 
     /// Adds a resize if the workers are below the requested size, or if the size was lowered enough
@@ -429,52 +515,40 @@ impl Comparison<'_> {
         if spec.cores.is_none() && spec.memory.is_none() && spec.gpus.is_none() {
             return;
         }
-        // This includes `propose` mode, or the next apply would revert each accepted proposal.
-        if spec.automation_over(pool.automation).autoscale != AutomationMode::Off {
-            let note = "autoscaling manages the size, so `cores` and `memory` are not compared";
-            return self.diff.notes.push(note.to_owned());
+
+        if let Some(note) = self.unmanaged_size_note(pool) {
+            self.diff.notes.push(note.to_owned());
+            return;
         }
-        let mut loans = self
-            .fleet
-            .pools
-            .values()
-            .flat_map(|other| other.loans.values());
-        if pool.resized_by_schedule
-            || !pool.loans.is_empty()
-            || loans.any(|loan| loan.lender == pool.name)
-        {
-            let note = "a schedule or a loan has changed the size, so `cores` and `memory` are not compared";
-            return self.diff.notes.push(note.to_owned());
-        }
+
+        // Scheduling on control planes is turned on before the resize, and off after it.
         let mut scheduled = pool.clone();
-        // This is turned on before the resize, and off after it.
         scheduled.scheduling.schedule_on_control_planes |=
             spec.schedule_on_control_planes == Some(true);
-        let (actual, stored) = (scheduled.capacity(), pool.desired);
+        let actual = scheduled.capacity();
+
         let requested = spec.size_or(Capacity::default());
         let accept_less = spec.accept_less == Some(true);
-        let is_short = !actual.covers(if accept_less {
+        let floor = if accept_less {
             near_match_floor(requested)
         } else {
             requested
-        });
+        };
+
         // Whole servers overshoot, so a surplus counts only below the size that was last requested.
         // `Resize` has the same rule, and keeps the stored value of an omitted dimension.
+        let stored = pool.desired;
         let reached = stored.min(actual);
         let target = spec.size_or(reached);
         let is_lowered = !target.covers(reached);
-        let can_remove = |size: Capacity| {
-            pool.with_role(Role::Worker).any(|(_, it)| {
-                let rest = actual.saturating_sub(it.capacity);
-                rest.cores > 0 && rest.covers(size)
-            })
-        };
-        let kind = if is_short {
+
+        let kind = if !actual.covers(floor) {
             ChangeKind::Grow
-        } else if is_lowered && can_remove(target) {
+        } else if is_lowered && can_remove_worker(pool, actual, target) {
             ChangeKind::Shrink
         } else {
-            if is_lowered && can_remove(requested) {
+            // Tell the operator if only an omitted dimension keeps the pool from shrinking.
+            if is_lowered && can_remove_worker(pool, actual, requested) {
                 let (size, key) = match spec.cores {
                     Some(_) => (stored.memory.to_string(), "memory"),
                     None => (stored.cpus(), "cores"),
@@ -484,39 +558,33 @@ impl Comparison<'_> {
             }
             return;
         };
-        let cores = spec.cores.filter(|it| *it != actual.cores);
-        let cores = cores.map(|it| Difference::minimum("cores", actual.cores, it));
-        let memory = spec.memory.filter(|it| it.0 != actual.memory);
-        let memory = memory.map(|it| Difference::minimum("memory", actual.memory, it.0));
-        let gpus = spec.gpus.filter(|it| *it != actual.gpus);
-        let gpus = gpus.map(|it| Difference::minimum("gpus", actual.gpus, it));
+
         let request = Resize {
             gpus: spec.gpus.map(SizeChange::To),
             cores: spec.cores.map(SizeChange::To),
-            memory: spec.memory.map(|it| SizeChange::To(it.0)),
+            memory: spec.memory.map(|memory| SizeChange::To(memory.0)),
             shrink: is_lowered,
             accept_less,
             ..Resize::unchanged(pool.name.clone())
         };
-        self.run(
-            kind,
-            cores.into_iter().chain(memory).chain(gpus).collect(),
-            request,
-        );
+        self.run(kind, spec.size_differences(actual), request);
     }
 
     /// Adds the runs that enable the listed add-ons and disable the others, except for the CNI and what
     /// hardening needs.
     fn addons(&mut self, pool: &Pool) {
         let listed = self.spec.addons.as_ref();
-        let (mut unwanted, mut removals) = (Vec::new(), Vec::new());
+
+        let mut unwanted = Vec::new();
+        let mut removals = Vec::new();
         for (name, addon) in &pool.addons {
-            if listed.is_some_and(|it| it.contains_key(name)) {
+            if listed.is_some_and(|listed| listed.contains_key(name)) {
                 continue;
             }
+
             let is_required = addon.provides.contains(&Capability::Cni)
-                || addon.provides.contains(&Capability::NetworkPolicy)
-                    && self.spec.hardened.unwrap_or(pool.security.hardened);
+                || (addon.provides.contains(&Capability::NetworkPolicy)
+                    && self.spec.leaves_hardened(pool));
             if listed.is_some() && !is_required {
                 unwanted.push(name.clone());
                 removals.push(Difference {
@@ -525,14 +593,17 @@ impl Comparison<'_> {
                     desired: None,
                 });
             } else if !addon.complete {
+                // The add-on stays but is not listed, so no run here would complete it.
                 let message = format!("the last change of add-on {name} did not finish");
                 let hint = hint!("run {}", suggest!("addon enable", "{} {name}", pool.name));
                 let error = Diagnostic::new(ErrorKind::FailedPrecondition, message);
                 self.diff.problems.push(error.with_hint(hint));
             }
         }
-        let (mut wanted, mut differences) = (Vec::new(), Vec::new());
-        for name in listed.into_iter().flat_map(|it| it.keys()) {
+
+        let mut wanted = Vec::new();
+        let mut differences = Vec::new();
+        for name in listed.into_iter().flat_map(BTreeMap::keys) {
             let found = self.addon(name, pool.addons.get(name));
             if !found.is_empty() {
                 wanted.push(name.clone());
@@ -540,12 +611,7 @@ impl Comparison<'_> {
             }
         }
 
-        // Enabling comes first, as it may end a dependency, unless it would conflict.
-        let definitions = wanted.iter().filter_map(|it| self.fleet.addons.get(it));
-        let conflicts = definitions.flat_map(|it| &it.provides).any(|capability| {
-            let provides = |name: &AddonName| pool.addons[name].provides.contains(capability);
-            capability.is_exclusive() && unwanted.iter().any(provides)
-        });
+        let conflicts = self.addons_conflict(pool, &wanted, &unwanted);
         let enable = EnableAddons {
             pool: pool.name.clone(),
             set: self.spec.assignments(&wanted),
@@ -556,38 +622,59 @@ impl Comparison<'_> {
             pool: pool.name.clone(),
             addons: unwanted,
         };
-        let mut runs = [
-            (ChangeKind::EnableAddons, differences, Request::from(enable)),
-            (ChangeKind::DisableAddons, removals, Request::from(disable)),
-        ];
+
+        // Enabling comes first, as it may end a dependency, unless it would conflict.
         if conflicts {
-            runs.reverse();
+            self.run(ChangeKind::DisableAddons, removals, disable);
+            self.run(ChangeKind::EnableAddons, differences, enable);
+        } else {
+            self.run(ChangeKind::EnableAddons, differences, enable);
+            self.run(ChangeKind::DisableAddons, removals, disable);
         }
-        for (kind, differences, request) in runs {
-            self.run(kind, differences, request);
-        }
+    }
+
+    /// Returns whether a `wanted` add-on provides an exclusive capability of an `unwanted` one.
+    fn addons_conflict(&self, pool: &Pool, wanted: &[AddonName], unwanted: &[AddonName]) -> bool {
+        wanted
+            .iter()
+            .filter_map(|name| self.fleet.addons.get(name))
+            .flat_map(|definition| &definition.provides)
+            .filter(|capability| capability.is_exclusive())
+            .any(|capability| {
+                unwanted
+                    .iter()
+                    .any(|name| pool.addons[name].provides.contains(capability))
+            })
     }
 
     /// Returns how a listed add-on differs from the file: missing, incomplete or in its settings.
     fn addon(&self, name: &AddonName, installed: Option<&InstalledAddon>) -> Vec<Difference> {
-        let (field, definition) = (format!("addons.{name}"), self.fleet.addons.get(name));
+        let field = format!("addons.{name}");
+        let definition = self.fleet.addons.get(name);
         let Some(installed) = installed else {
-            let version = definition.map_or("unknown", |it| it.version.as_str());
+            let version = definition.map_or("unknown", |addon| addon.version.as_str());
             return vec![Difference::added(field, version)];
         };
+
         let mut differences = Vec::new();
         if !installed.complete {
             differences.push(Difference::changed(&field, "incomplete", "installed"));
         }
+
         for Assignment { key, value, .. } in self.spec.assignments(std::slice::from_ref(name)) {
-            let default = definition.and_then(|it| it.settings.get(&key)?.default.as_ref());
+            let default = definition.and_then(|addon| addon.settings.get(&key)?.default.as_ref());
             let current = installed.settings.get(&key).or(default);
-            let desired = Some(&value).filter(|it| !it.is_empty()).or(default);
+            // An empty value restores the default.
+            let desired = if value.is_empty() {
+                default
+            } else {
+                Some(&value)
+            };
             if current != desired {
                 differences.push(Difference {
                     field: format!("{field}.{key}"),
-                    current: current.filter(|it| !it.is_empty()).cloned(),
-                    desired: desired.filter(|it| !it.is_empty()).cloned(),
+                    current: current.filter(|value| !value.is_empty()).cloned(),
+                    desired: desired.filter(|value| !value.is_empty()).cloned(),
                 });
             }
         }
@@ -595,36 +682,35 @@ impl Comparison<'_> {
     }
 
     fn selectors(&mut self, pool: &Pool) {
-        let (spec, current) = (self.spec, &pool.scheduling);
         let mut differences = Vec::new();
-        let mut changed = |key, desired: &Option<LabelSelector>, current: &LabelSelector| {
-            let desired = desired.clone().filter(|it| it != current)?;
+        let mut update = PoolUpdate::new(pool.name.clone());
+
+        let current = &pool.scheduling.selector;
+        if let Some(desired) = &self.spec.selector
+            && desired != current
+        {
+            differences.push(Difference::changed("selector", current, desired));
+            update.selector = Some(desired.clone());
+        }
+
+        let current = &pool.scheduling.control_plane_selector;
+        if let Some(desired) = &self.spec.control_plane_selector
+            && desired != current
+        {
             differences.push(Difference::changed(
-                key,
-                current.to_string(),
-                desired.to_string(),
-            ));
-            Some(desired)
-        };
-        let update = PoolUpdate {
-            selector: changed("selector", &spec.selector, &current.selector),
-            control_plane_selector: changed(
                 "control_plane_selector",
-                &spec.control_plane_selector,
-                &current.control_plane_selector,
-            ),
-            ..PoolUpdate::new(pool.name.clone())
-        };
-        self.push(
-            ChangeKind::Selectors,
-            differences,
-            Effect::Update(Box::new(update)),
-        );
+                current,
+                desired,
+            ));
+            update.control_plane_selector = Some(desired.clone());
+        }
+
+        self.update(ChangeKind::Selectors, differences, update);
     }
 
-    /// Adds the run that changes the setting, if the file changes it to `on`.
-    fn schedule_on_control_planes(&mut self, pool: &Pool, on: bool) {
-        if self.spec.schedule_on_control_planes == Some(on)
+    /// Adds the run that starts or stops scheduling workloads on the control planes.
+    fn schedule_on_control_planes(&mut self, pool: &Pool) {
+        if let Some(on) = self.spec.schedule_on_control_planes
             && pool.scheduling.schedule_on_control_planes != on
         {
             let differences = vec![Difference::changed("schedule_on_control_planes", !on, on)];
@@ -636,34 +722,33 @@ impl Comparison<'_> {
         }
     }
 
-    /// Adds the run that changes the security settings, if the pool then is as `hardened` says.
-    fn security(&mut self, pool: &Pool, hardened: bool) {
-        let (spec, current) = (self.spec, &pool.security);
-        if spec.hardened.unwrap_or(current.hardened) != hardened {
-            return;
+    /// Adds the run that changes hardening or the OIDC groups.
+    fn security(&mut self, pool: &Pool) {
+        let spec = self.spec;
+        let current = &pool.security;
+        let hardened = spec.leaves_hardened(pool);
+
+        let mut differences = Vec::new();
+        if current.hardened != hardened {
+            differences.push(Difference::changed("hardened", !hardened, hardened));
         }
-        let mut differences = Vec::from_iter(
-            (current.hardened != hardened)
-                .then(|| Difference::changed("hardened", !hardened, hardened)),
-        );
         if let Some(desired) = &spec.oidc_groups {
+            // Sets ignore the order of the groups in the file.
             let groups: [BTreeSet<_>; 2] = [current.groups().collect(), desired.iter().collect()];
-            let [current, desired] = groups.map(|groups| {
-                format!(
-                    "[{}]",
-                    pooldeck_planner::plan::format::list(groups, usize::MAX)
-                )
-            });
-            differences.extend(
-                (current != desired).then(|| Difference::changed("oidc_groups", current, desired)),
-            );
+            let [current, desired] = groups.map(|groups| format!("[{}]", list(groups, usize::MAX)));
+            if current != desired {
+                differences.push(Difference::changed("oidc_groups", current, desired));
+            }
         }
+
+        // Matching an unverified record proves nothing, so apply the file's settings if it has any.
         if current.is_unverified
             && differences.is_empty()
-            && spec.security_request() != pooldeck_model::pool::security::SecurityRequest::default()
+            && spec.security_request() != SecurityRequest::default()
         {
             differences.push(Difference::changed("hardened", "unknown", hardened));
         }
+
         let request = Reconfigure {
             security: spec.security_request(),
             ..Reconfigure::new(pool.name.clone())
@@ -672,15 +757,14 @@ impl Comparison<'_> {
     }
 
     fn protection(&mut self, pool: Option<&Pool>) {
-        let current = pool.is_none_or(|it| it.protected);
-        if let Some(on) = self.spec.protected.filter(|it| *it != current) {
+        // A new pool starts out protected.
+        let current = pool.is_none_or(|pool| pool.protected);
+        if let Some(on) = self.spec.protected
+            && on != current
+        {
             let differences = vec![Difference::changed("protected", current, on)];
             let update = PoolUpdate::protect(self.diff.pool.clone(), on);
-            self.push(
-                ChangeKind::Protection,
-                differences,
-                Effect::Update(Box::new(update)),
-            );
+            self.update(ChangeKind::Protection, differences, update);
         }
     }
 
@@ -688,57 +772,55 @@ impl Comparison<'_> {
         let Some(spec) = &self.spec.backups else {
             return;
         };
-        let old = pool.and_then(|it| it.backups.as_ref());
-        let settings = spec.apply(old).and_then(|new| {
-            let pool = pool.filter(|_| new.is_some());
-            pool.map_or(Ok(()), Pool::require_stacked_etcd)
-                .map(|()| new)
-        });
-        match settings {
-            Err(error) => self.reject("backups", error),
-            Ok(settings) => {
-                let specs = [old, settings.as_ref()].map(BackupSpec::from);
-                let update = PoolUpdate {
-                    backups: BackupUpdate::to(settings),
-                    ..PoolUpdate::new(self.diff.pool.clone())
-                };
-                let differences = differing_fields("backups", &specs);
-                self.push(
-                    ChangeKind::Backups,
-                    differences,
-                    Effect::Update(Box::new(update)),
-                );
-            }
+
+        let old = pool.and_then(|pool| pool.backups.as_ref());
+        let new = match spec.apply(old) {
+            Ok(new) => new,
+            Err(error) => return self.reject("backups", error),
+        };
+        if new.is_some()
+            && let Some(pool) = pool
+            && let Err(error) = pool.require_stacked_etcd()
+        {
+            return self.reject("backups", error);
         }
+
+        let differences = differing_fields("backups", &[old, new.as_ref()].map(BackupSpec::from));
+        let update = PoolUpdate {
+            backups: BackupUpdate::to(new),
+            ..PoolUpdate::new(self.diff.pool.clone())
+        };
+        self.update(ChangeKind::Backups, differences, update);
     }
 
     fn patching(&mut self, pool: Option<&Pool>) {
         let Some(patching) = self.spec.patching.clone() else {
             return;
         };
-        let old = pool.map(|it| it.patching.clone()).unwrap_or_default();
+        let old = pool.map(|pool| pool.patching.clone()).unwrap_or_default();
         let new = match patching.apply(&old) {
             Ok(new) => new,
             Err(error) => return self.reject("patching", error),
         };
+
         let differences = differing_fields("patching", &[&old, &new].map(PatchingUpdate::to));
         let update = PoolUpdate {
             patching,
             ..PoolUpdate::new(self.diff.pool.clone())
         };
-        self.push(
-            ChangeKind::Patching,
-            differences,
-            Effect::Update(Box::new(update)),
-        );
+        self.update(ChangeKind::Patching, differences, update);
     }
 
+    /// Adds the command that sets the listed schedules and removes the others.
     fn schedules(&mut self, pool: Option<&Pool>) {
         let Some(specs) = &self.spec.schedules else {
             return;
         };
+
+        // The schedule of `pool resize --keep-until` is not managed by the file.
         let mut current = pool.map(|pool| pool.schedules.clone()).unwrap_or_default();
         current.retain(|name, _| !Schedule::is_kept_resize(name.as_str()));
+
         let desired = specs
             .iter()
             .map(|(name, spec)| Ok((name.clone(), Schedule::try_from(spec)?)));
@@ -746,43 +828,39 @@ impl Comparison<'_> {
             Ok(desired) => desired,
             Err(error) => return self.reject("schedules", error),
         };
-        let changed = current
+
+        let schedules = current
             .keys()
             .chain(desired.keys())
-            .filter(|name| current.get(*name) != desired.get(*name));
-        let schedules = changed
+            .filter(|name| current.get(*name) != desired.get(*name))
             .map(|name| (name.clone(), desired.get(name).cloned()))
             .collect();
         let update = PoolUpdate {
             schedules,
             ..PoolUpdate::new(self.diff.pool.clone())
         };
-        self.push(
-            ChangeKind::Schedules,
-            Difference::of_schedules(&current, &desired),
-            Effect::Update(Box::new(update)),
-        );
+        let differences = Difference::of_schedules(&current, &desired);
+        self.update(ChangeKind::Schedules, differences, update);
     }
 
+    /// Adds the command that changes automation. It moves to the front if it turns autoscaling off.
     fn automation(&mut self, pool: Option<&Pool>) {
-        let old = pool.map(|it| it.automation).unwrap_or_default();
+        let old = pool.map(|pool| pool.automation).unwrap_or_default();
         let settings = self.spec.automation_over(old);
         if let Err(error) = settings.validate() {
             return self.reject("automation", error);
         }
+
         let differences = differing_fields(
             "automation",
-            &[old, settings].map(|it| AutomationUpdate::between(None, it)),
+            &[old, settings].map(|settings| AutomationUpdate::between(None, settings)),
         );
         let update = PoolUpdate {
             automation: AutomationUpdate::between(Some(old), settings),
             ..PoolUpdate::new(self.diff.pool.clone())
         };
-        self.push(
-            ChangeKind::Automation,
-            differences,
-            Effect::Update(Box::new(update)),
-        );
+        self.update(ChangeKind::Automation, differences, update);
+
         // The autoscaler starts after the runs and stops before them, so that it never competes.
         if old.autoscale != AutomationMode::Off && settings.autoscale == AutomationMode::Off {
             self.diff.changes.rotate_right(1);
@@ -790,21 +868,55 @@ impl Comparison<'_> {
     }
 }
 
-/// Compares the current and the desired value of a section, field by field.
-fn differing_fields(section: &str, both: &[impl Serialize; 2]) -> Vec<Difference> {
-    let [current, desired] = both.each_ref().map(|it| serde_json::json!(it));
-    let text = |value: &Value| match value {
+/// Returns whether another pool has borrowed a worker from `pool`.
+fn is_lender(fleet: &Fleet, pool: &Pool) -> bool {
+    fleet
+        .pools
+        .values()
+        .flat_map(|other| other.loans.values())
+        .any(|loan| loan.lender == pool.name)
+}
+
+/// Returns whether a pool of the `actual` size can lose some worker and still provide `size`.
+fn can_remove_worker(pool: &Pool, actual: Capacity, size: Capacity) -> bool {
+    pool.with_role(Role::Worker).any(|(_, worker)| {
+        let rest = actual.saturating_sub(worker.capacity);
+        rest.cores > 0 && rest.covers(size)
+    })
+}
+
+/// Returns the settings of `pool set` that belong to no section. An empty selector is null.
+fn general_settings(pool: &Pool) -> Value {
+    let workers = &pool.scheduling.selector;
+    let control_planes = &pool.scheduling.control_plane_selector;
+    serde_json::json!({
+        "env": pool.env,
+        "protected": pool.protected,
+        "usage_label": pool.usage_label().to_string(),
+        "selector": (!workers.is_empty()).then_some(workers),
+        "control_plane_selector": (!control_planes.is_empty()).then_some(control_planes),
+    })
+}
+
+/// Formats a field for a [`Difference`], without quotes around a string.
+fn field_text(value: &Value) -> Option<String> {
+    match value {
         Value::Null => None,
         Value::String(text) => Some(text.clone()),
         other => Some(other.to_string()),
-    };
+    }
+}
+
+/// Compares the current and the desired value of a section, field by field.
+fn differing_fields(section: &str, both: &[impl Serialize; 2]) -> Vec<Difference> {
+    let [current, desired] = both.each_ref().map(|value| serde_json::json!(value));
     let fields = desired.as_object().into_iter().flatten();
     fields
         .filter(|(key, value)| current[key.as_str()] != **value)
         .map(|(key, value)| Difference {
             field: format!("{section}.{key}"),
-            current: text(&current[key.as_str()]),
-            desired: text(value),
+            current: field_text(&current[key.as_str()]),
+            desired: field_text(value),
         })
         .collect()
 }
@@ -813,10 +925,11 @@ fn differing_fields(section: &str, both: &[impl Serialize; 2]) -> Vec<Difference
 /// The kubelets come first because the record misses manual and unfinished upgrades.
 pub(super) fn running_versions(pool: &Pool, observed: &Observed) -> BTreeSet<Version> {
     let cluster = observed.pools.get(&pool.name);
-    let members = pool.members.keys();
-    let nodes = members.filter_map(|name| cluster?.nodes.get(name.as_str()));
-    let mut versions: BTreeSet<_> = nodes
-        .filter_map(|it| release::parse_version(&it.version).ok())
+    let mut versions: BTreeSet<_> = pool
+        .members
+        .keys()
+        .filter_map(|name| cluster?.nodes.get(name.as_str()))
+        .filter_map(|node| release::parse_version(&node.version).ok())
         .collect();
     if versions.is_empty() {
         versions.extend(release::parse_version(&pool.version).ok());

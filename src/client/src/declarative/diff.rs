@@ -53,43 +53,61 @@ pub fn diff(file: &PoolFile, status: &FleetStatus) -> Vec<PoolDiff> {
         }
         diffs.push(diff);
     }
-    diffs.sort_by_key(|diff| !diff.changes.iter().any(|it| it.kind.releases_servers()));
+
+    diffs.sort_by_key(|diff| {
+        !diff
+            .changes
+            .iter()
+            .any(|change| change.kind.releases_servers())
+    });
     diffs
 }
 
 /// Reports the pool's open run, and each failed one that has an unacknowledged alert and has not
 /// been repeated successfully. The pool's record alone can look complete in both cases.
 fn unfinished_runs(pool: &PoolName, status: &FleetStatus) -> Vec<Diagnostic> {
-    let changes_pool = |run: &&Run| {
-        let request = &run.plan().request;
-        request.pool() == Some(pool) && !matches!(request, Request::Backup(_) | Request::Drill(_))
-    };
-    let runs: Vec<&Run> = status.snapshot.runs.values().filter(changes_pool).collect();
+    let runs: Vec<&Run> = status
+        .snapshot
+        .runs
+        .values()
+        .filter(|run| changes_pool(run, pool))
+        .collect();
+
     let mut problems = Vec::new();
     for (index, run) in runs.iter().enumerate() {
-        let (id, plan) = (run.id(), run.plan());
+        let id = run.id();
+        let plan = run.plan();
         if run.is_open() {
             let message = format!("run {id} is in progress: {}", plan.summary.title);
             let hint = format!("follow it with `pooldeck run show {id} --wait`");
             problems.push(Diagnostic::new(ErrorKind::Conflict, message).with_hint(hint));
             continue;
         }
-        let is_superseded = || {
-            runs[index + 1..].iter().any(|later| {
-                let request = &later.plan().request;
-                later.is_complete()
-                    && (discriminant(request) == discriminant(&plan.request)
-                        || matches!(request, Request::Create(_) | Request::Adopt(_)))
-            })
-        };
-        let mut alerts = status.alerts.iter();
-        let alert =
-            alerts.find(|it| it.target == AlertTarget::Run(id) && it.acknowledged.is_none());
-        if let Some(alert) = alert.filter(|_| !is_superseded()) {
+
+        let alert = status
+            .alerts
+            .iter()
+            .find(|alert| alert.target == AlertTarget::Run(id) && alert.acknowledged.is_none());
+        if let Some(alert) = alert
+            && !runs[index + 1..].iter().any(|later| supersedes(later, run))
+        {
             let message = format!("run {id} {}", alert.message);
             let error = Diagnostic::new(ErrorKind::FailedPrecondition, message);
             problems.push(error.with_hint(&alert.hint));
         }
     }
     problems
+}
+
+fn changes_pool(run: &Run, pool: &PoolName) -> bool {
+    let request = &run.plan().request;
+    request.pool() == Some(pool) && !matches!(request, Request::Backup(_) | Request::Drill(_))
+}
+
+/// Returns whether `later` completed the same operation as `failed`, or set up the pool anew.
+fn supersedes(later: &Run, failed: &Run) -> bool {
+    let request = &later.plan().request;
+    let is_same_operation = discriminant(request) == discriminant(&failed.plan().request);
+    let is_new_pool = matches!(request, Request::Create(_) | Request::Adopt(_));
+    later.is_complete() && (is_same_operation || is_new_pool)
 }

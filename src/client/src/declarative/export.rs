@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use pooldeck_model::{
-    Bytes, Capacity, Diagnostic, Endpoint, ErrorKind, Fleet, Observed, Pool, Role,
+    Capacity, Diagnostic, Endpoint, ErrorKind, Fleet, Observed, Pool, Role,
     pool::{patching::PatchingUpdate, pool_update::AutomationUpdate, schedule::Schedule},
     units::Memory,
 };
@@ -12,18 +12,19 @@ use serde_yaml::Value;
 
 use super::{
     changes::running_versions,
-    spec::{PoolFile, PoolSpec},
+    spec::{AddonSpecs, PoolFile, PoolSpec},
 };
 
 impl PoolFile {
     /// Describes every pool of `fleet`. Each pool matches the result, unless its upgrade is
     /// unfinished.
     pub fn export(fleet: &Fleet, observed: &Observed) -> Self {
-        let pools = fleet.pools.iter();
-        let pools = pools.map(|(name, pool)| (name.clone(), describe(pool, fleet, observed)));
-        Self {
-            pools: pools.collect(),
-        }
+        let pools = fleet
+            .pools
+            .iter()
+            .map(|(name, pool)| (name.clone(), describe(pool, fleet, observed)))
+            .collect();
+        Self { pools }
     }
 
     /// Returns the document without the omitted fields, for writing as YAML or JSON.
@@ -47,68 +48,82 @@ fn write_error(error: serde_yaml::Error) -> Diagnostic {
 
 fn remove_nulls(value: &mut Value) {
     if let Value::Mapping(mapping) = value {
-        mapping.retain(|_, it| !it.is_null());
+        mapping.retain(|_, field| !field.is_null());
         mapping.values_mut().for_each(remove_nulls);
     }
 }
 
-fn describe(pool: &Pool, fleet: &Fleet, observed: &Observed) -> PoolSpec {
+/// Returns the desired size, lowered to the actual one so that applying it does not grow the pool.
+fn exported_size(pool: &Pool) -> Capacity {
     let desired = pool.desired;
-    let actual = if pool.resized_by_schedule {
-        desired
-    } else {
-        pool.capacity()
-    };
+    if pool.resized_by_schedule {
+        return desired;
+    }
+
     // A pool can be below its desired size, for example after `--accept-less`.
-    let size = Capacity::new(
-        desired.cores.min(actual.cores),
-        if actual.memory < desired.memory {
-            actual.memory.floor_mib()
-        } else {
-            desired.memory
-        },
-    );
-    let control_planes = u8::try_from(pool.with_role(Role::ControlPlane).count()).ok();
-    let addons = pool.addons.iter().map(|(name, addon)| {
+    let actual = pool.capacity();
+    let memory = if actual.memory < desired.memory {
+        actual.memory.floor_mib()
+    } else {
+        desired.memory
+    };
+    Capacity::new(desired.cores.min(actual.cores), memory).with_gpus(desired.gpus.min(actual.gpus))
+}
+
+fn exported_addons(pool: &Pool, fleet: &Fleet) -> AddonSpecs {
+    let mut addons = AddonSpecs::new();
+    for (name, addon) in &pool.addons {
         let mut settings = addon.settings.clone();
         if let Some(definition) = fleet.addons.get(name) {
             // A newer definition may have dropped a setting.
             settings.retain(|key, _| definition.settings.contains_key(key));
         }
-        (name.clone(), settings)
-    });
-    let schedules = pool
+        addons.insert(name.clone(), settings);
+    }
+    addons
+}
+
+/// Returns `None` for a zero or `false`, so that the file omits the field.
+fn unless_default<T: Default + PartialEq>(value: T) -> Option<T> {
+    (value != T::default()).then_some(value)
+}
+
+/// Describes one pool, omitting unset values and a number of control planes that a file cannot have.
+fn describe(pool: &Pool, fleet: &Fleet, observed: &Observed) -> PoolSpec {
+    let size = exported_size(pool);
+    let control_planes = u8::try_from(pool.with_role(Role::ControlPlane).count()).ok();
+    let schedules: BTreeMap<_, _> = pool
         .schedules
         .iter()
-        .filter(|(name, _)| !Schedule::is_kept_resize(name.as_str()));
-    let schedules: BTreeMap<_, _> = schedules
+        .filter(|(name, _)| !Schedule::is_kept_resize(name.as_str()))
         .map(|(name, schedule)| (name.clone(), schedule.into()))
         .collect();
     let newest = running_versions(pool, observed).pop_last();
+
     let mut spec = PoolSpec {
-        cores: Some(size.cores).filter(|it| *it > 0),
-        memory: Some(size.memory).filter(|it| *it > Bytes(0)).map(Memory),
-        gpus: Some(desired.gpus.min(actual.gpus)).filter(|it| *it > 0),
-        selector: Some(pool.scheduling.selector.clone()).filter(|it| !it.is_empty()),
+        cores: unless_default(size.cores),
+        memory: unless_default(size.memory).map(Memory),
+        gpus: unless_default(size.gpus),
+        selector: Some(pool.scheduling.selector.clone()).filter(|selector| !selector.is_empty()),
         control_plane_selector: Some(pool.scheduling.control_plane_selector.clone())
-            .filter(|it| !it.is_empty()),
-        schedule_on_control_planes: pool.scheduling.schedule_on_control_planes.then_some(true),
-        version: newest.map(|it| it.to_string()),
-        control_planes: control_planes.filter(|it| CONTROL_PLANES.contains(it)),
+            .filter(|selector| !selector.is_empty()),
+        schedule_on_control_planes: unless_default(pool.scheduling.schedule_on_control_planes),
+        version: newest.map(|version| version.to_string()),
+        control_planes: control_planes.filter(|count| CONTROL_PLANES.contains(count)),
         cni: Some(pool.cni),
         pod_cidr: Some(pool.pod_cidr.trunc()),
         service_cidr: Some(pool.service_cidr.trunc()),
         protected: Some(pool.protected),
-        hardened: pool.security.hardened.then_some(true),
+        hardened: unless_default(pool.security.hardened),
         oidc_groups: pool
             .security
             .oidc
             .as_ref()
             .map(|oidc| oidc.groups.iter().cloned().collect()),
-        addons: Some(addons.collect()),
+        addons: Some(exported_addons(pool, fleet)),
         automation: Some(AutomationUpdate {
-            min_gpus: Some(pool.automation.min.gpus).filter(|it| *it > 0),
-            max_gpus: Some(pool.automation.max.gpus).filter(|it| *it > 0),
+            min_gpus: unless_default(pool.automation.min.gpus),
+            max_gpus: unless_default(pool.automation.max.gpus),
             ..AutomationUpdate::between(None, pool.automation)
         }),
         schedules: Some(schedules).filter(|schedules| !schedules.is_empty()),
@@ -116,9 +131,11 @@ fn describe(pool: &Pool, fleet: &Fleet, observed: &Observed) -> PoolSpec {
         backups: Some(pool.backups.as_ref().into()),
         ..PoolSpec::default()
     };
+
     match &pool.endpoint {
         Endpoint::Vip { address, router_id } => {
-            (spec.vip, spec.vrrp_id) = (Some(*address), Some(*router_id));
+            spec.vip = Some(*address);
+            spec.vrrp_id = Some(*router_id);
         }
         Endpoint::External(endpoint) => spec.endpoint = Some(endpoint.clone()),
         Endpoint::Hosts | Endpoint::Direct(_) => (),

@@ -1,9 +1,13 @@
 //! Reads the pools file, and reports every error with its line.
+//!
+//! [`Reader`] walks the YAML tree and continues after an error. Each section takes the keys that it
+//! knows from its [`Fields`], and then reports the remaining ones as unknown.
 
-use std::{collections::BTreeMap, path::Path, str::FromStr, sync::Arc};
+use std::{collections::BTreeMap, net::Ipv4Addr, path::Path, str::FromStr, sync::Arc};
 
 use clap::ValueEnum;
 use ipnet::Ipv4Net;
+use jiff::Timestamp;
 use pooldeck_model::{
     AutomationSettings, Cni, Diagnostic, FileLocation, Hint,
     addon::AddonCatalog,
@@ -33,7 +37,9 @@ impl PoolFile {
     /// # Errors
     /// Every error found, in file order, each prefixed with `FILE:LINE:COLUMN`.
     pub fn parse(path: &Path, text: &str) -> Result<Self, Vec<Diagnostic>> {
-        let root = yaml::parse(&Arc::from(path), text).map_err(|it| vec![Diagnostic::from(it)])?;
+        let root =
+            yaml::parse(&Arc::from(path), text).map_err(|error| vec![Diagnostic::from(error)])?;
+
         let mut reader = Reader::default();
         let pools = root.as_ref().and_then(|root| {
             let mut fields = reader.fields(root, "");
@@ -46,15 +52,18 @@ impl PoolFile {
             let error = Diagnostic::invalid_input("the file has no `pools`", hint);
             return Err(vec![error.context(path.display())]);
         }
+
         let mut file = Self::default();
-        for (key, node) in pools.map(|it| reader.entries(it)).unwrap_or_default() {
+        for (key, node) in pools.map(|node| reader.entries(node)).unwrap_or_default() {
             let spec = reader.pool(key, node);
-            let name = reader.check(key.at.location(), key.text.parse());
-            file.pools.extend(name.map(|name| (name, spec)));
+            if let Some(name) = reader.check(key.at.location(), key.text.parse()) {
+                file.pools.insert(name, spec);
+            }
         }
         if reader.errors.is_empty() {
             return Ok(file);
         }
+
         reader.errors.sort_by(|a, b| a.0.cmp(&b.0));
         // Each pool that merges an anchor repeats its errors.
         reader.errors.dedup();
@@ -74,8 +83,10 @@ impl PoolFile {
                         continue;
                     }
                 };
+
                 for (key, value) in settings {
                     let error = match definition.settings.get(key) {
+                        // An empty value restores the default.
                         Some(_) if value.is_empty() => None,
                         Some(setting) => setting.parse(value).err(),
                         None => Some(Diagnostic::invalid_input(
@@ -83,7 +94,9 @@ impl PoolFile {
                             format!("list its settings with `pooldeck addon show {name}`"),
                         )),
                     };
-                    errors.extend(error.map(|it| spec.locate(&format!("addons.{name}.{key}"), it)));
+                    if let Some(error) = error {
+                        errors.push(spec.locate(&format!("addons.{name}.{key}"), error));
+                    }
                 }
             }
         }
@@ -96,6 +109,7 @@ struct Fields<'a> {
     /// Prefix of the keys' paths within the pool, such as `automation.`.
     prefix: &'static str,
     entries: Vec<(&'a YamlKey, &'a YamlNode)>,
+    /// The keys that have been asked for, in the order in which a hint lists them.
     known: Vec<&'static str>,
 }
 
@@ -108,6 +122,7 @@ struct Reader {
 }
 
 impl Reader {
+    /// Reads the pool at `key`, and records where its fields are for later errors.
     fn pool(&mut self, key: &YamlKey, node: &YamlNode) -> PoolSpec {
         self.locations = [(String::new(), key.at.location())].into();
         let fields = &mut self.fields(node, "");
@@ -122,54 +137,48 @@ impl Reader {
             version: self.field(fields, "version", |text| {
                 release::parse_version(text).map(|_| text.to_owned())
             }),
-            control_planes: self.field(fields, "control_planes", |text| {
-                let count = text.parse().ok().filter(|it| CONTROL_PLANES.contains(it));
-                count.ok_or_else(|| invalid(text, "use 1, 3 or 5 (etcd quorum)"))
-            }),
-            vip: self.field(fields, "vip", |text| {
-                text.parse()
-                    .map_err(|_| invalid(text, "use an IPv4 address"))
-            }),
-            vrrp_id: self.field(fields, "vrrp_id", |text| {
-                let id = text.parse::<u8>().ok().filter(|it| *it > 0);
-                id.ok_or_else(|| invalid(text, "use a number from 1 to 255"))
-            }),
+            control_planes: self.field(fields, "control_planes", control_plane_count),
+            vip: self.field(fields, "vip", ipv4_address),
+            vrrp_id: self.field(fields, "vrrp_id", vrrp_id),
             endpoint: self.field(fields, "endpoint", str::parse),
-            cni: self.field(fields, "cni", |text| {
-                Cni::from_str(text, false)
-                    .map_err(|_| invalid(text, "use flannel, calico, cilium or none"))
-            }),
+            cni: self.field(fields, "cni", cni),
             pod_cidr: self.field(fields, "pod_cidr", cidr),
             service_cidr: self.field(fields, "service_cidr", cidr),
             protected: self.field(fields, "protected", boolean),
             hardened: self.field(fields, "hardened", boolean),
             oidc_groups: self.take(fields, "oidc_groups").map(|node| self.list(node)),
-            addons: self.take(fields, "addons").map(|it| self.addons(it)),
+            addons: self.take(fields, "addons").map(|node| self.addons(node)),
             automation: self
                 .take(fields, "automation")
-                .map(|it| self.automation(it)),
+                .map(|node| self.automation(node)),
             schedules: self
                 .take(fields, "schedules")
                 .map(|node| self.schedules(node)),
-            patching: self.take(fields, "patching").map(|it| self.patching(it)),
-            backups: self.take(fields, "backups").map(|it| self.backups(it)),
+            patching: self
+                .take(fields, "patching")
+                .map(|node| self.patching(node)),
+            backups: self.take(fields, "backups").map(|node| self.backups(node)),
+            // This comes last, because reading the fields above fills it.
             locations: std::mem::take(&mut self.locations),
         };
         self.finish(fields);
-        let (has_vip, at) = (spec.locations.contains_key("vip"), &spec.locations);
-        if let Some(at) = at.get("endpoint").filter(|_| has_vip) {
+
+        // Check the keys and not the values, so that an invalid `vip` still counts as present.
+        let has_vip = spec.locations.contains_key("vip");
+        if has_vip && let Some(at) = spec.locations.get("endpoint") {
             self.error(
                 at.clone(),
                 "`endpoint` excludes `vip`",
                 "remove one of them",
             );
         }
-        if let Some(at) = at.get("vrrp_id").filter(|_| !has_vip) {
+        if !has_vip && let Some(at) = spec.locations.get("vrrp_id") {
             self.error(at.clone(), "`vrrp_id` needs `vip`", "set `vip` too");
         }
         spec
     }
 
+    /// Reads the add-ons with their settings as text. [`PoolFile::check_addons`] validates those.
     fn addons(&mut self, node: &YamlNode) -> AddonSpecs {
         let mut addons = AddonSpecs::new();
         for (name, node) in self.entries(node) {
@@ -178,17 +187,15 @@ impl Reader {
             for (key, node) in self.entries(node) {
                 self.locations
                     .insert(format!("{path}.{}", key.text), key.at.location());
-                let value = self.scalar(node, |text| {
-                    if text.contains(char::is_control) {
-                        return Err(invalid(text, "write the value on one line"));
-                    }
-                    Ok(text.to_owned())
-                });
-                settings.extend(value.map(|it| (key.text.clone(), it)));
+                if let Some(value) = self.scalar(node, single_line) {
+                    settings.insert(key.text.clone(), value);
+                }
             }
+
             self.locations.insert(path, name.at.location());
-            let name = self.check(name.at.location(), name.text.parse());
-            addons.extend(name.map(|it| (it, settings)));
+            if let Some(name) = self.check(name.at.location(), name.text.parse()) {
+                addons.insert(name, settings);
+            }
         }
         addons
     }
@@ -217,6 +224,7 @@ impl Reader {
             priority: self.field(fields, "priority", number),
         };
         self.finish(fields);
+
         // The defaults have no limits, so this finds only contradictions within the file.
         let validated = spec.apply(AutomationSettings::default()).validate();
         self.check(node.at.location(), validated);
@@ -224,17 +232,10 @@ impl Reader {
     }
 
     fn schedules(&mut self, node: &YamlNode) -> BTreeMap<ScheduleName, ScheduleSpec> {
-        let time = |text: &str| {
-            text.parse().map_err(|_| {
-                invalid(
-                    text,
-                    "use a time with an offset, such as 2027-01-11T08:00:00+01:00",
-                )
-            })
-        };
         let mut schedules = BTreeMap::new();
         for (name, node) in self.entries(node) {
-            let (fields, errors) = (&mut self.fields(node, "schedules."), self.errors.len());
+            let fields = &mut self.fields(node, "schedules.");
+            let errors_before = self.errors.len();
             let spec = ScheduleSpec {
                 during: self.field(fields, "during", str::parse),
                 from: self.field(fields, "from", time),
@@ -252,13 +253,14 @@ impl Reader {
                 max_gpus: self.field(fields, "max_gpus", number),
             };
             self.finish(fields);
-            if self.errors.len() == errors {
+
+            // An invalid field looks like a missing one, which would cause a second error here.
+            if self.errors.len() == errors_before {
                 self.check(name.at.location(), Schedule::try_from(&spec));
             }
-            schedules.extend(
-                self.check(name.at.location(), name.text.parse())
-                    .map(|name| (name, spec)),
-            );
+            if let Some(name) = self.check(name.at.location(), name.text.parse()) {
+                schedules.insert(name, spec);
+            }
         }
         schedules
     }
@@ -267,16 +269,17 @@ impl Reader {
         fn texts(all: &[impl ToString]) -> Vec<String> {
             all.iter().map(ToString::to_string).collect()
         }
+
         let fields = &mut self.fields(node, "patching.");
         let spec = PatchingUpdate {
             workload_gate: self.field(fields, "workload_gate", boolean),
             gates: self
                 .take(fields, "gates")
-                .map(|it| texts(&self.list::<Gate>(it))),
+                .map(|node| texts(&self.list::<Gate>(node))),
             gate_timeout: self.field(fields, "gate_timeout", str::parse),
             wait_for: self
                 .take(fields, "wait_for")
-                .map(|it| texts(&self.list::<LabelSelector>(it))),
+                .map(|node| texts(&self.list::<LabelSelector>(node))),
             wait_limit: self.field(fields, "wait_limit", str::parse),
             window: self.field(fields, "window", |text| match text {
                 "" => Ok(String::new()),
@@ -294,7 +297,7 @@ impl Reader {
         let spec = BackupSpec {
             enabled: self.field(fields, "enabled", boolean),
             to: self.field(fields, "to", str::parse),
-            recipients: self.take(fields, "recipients").map(|it| self.list(it)),
+            recipients: self.take(fields, "recipients").map(|node| self.list(node)),
             every: self.field(fields, "every", str::parse),
             keep: self.field(fields, "keep", number),
         };
@@ -302,13 +305,16 @@ impl Reader {
         spec
     }
 
+    /// Parses a list of scalars, leaving out the invalid ones.
     fn list<T: FromStr<Err = Diagnostic>>(&mut self, node: &YamlNode) -> Vec<T> {
         let YamlValue::List(items) = &node.value else {
             self.error(node.at.location(), "expected a list", "write `[VALUE]`");
             return Vec::new();
         };
-        let items = items.iter();
-        items.filter_map(|it| self.scalar(it, str::parse)).collect()
+        items
+            .iter()
+            .filter_map(|item| self.scalar(item, str::parse))
+            .collect()
     }
 
     /// Returns the entries of a mapping, or none for null. Reports duplicate keys and other types
@@ -347,8 +353,12 @@ impl Reader {
     /// Returns the value of the key `name`, unless it is missing or null.
     fn take<'a>(&mut self, fields: &mut Fields<'a>, name: &'static str) -> Option<&'a YamlNode> {
         fields.known.push(name);
-        let mut entries = fields.entries.iter().copied();
-        let (key, node) = entries.find(|(key, node)| key.text == name && !node.is_null())?;
+        let (key, node) = fields
+            .entries
+            .iter()
+            .copied()
+            .find(|(key, node)| key.text == name && !node.is_null())?;
+
         let path = format!("{}{name}", fields.prefix);
         self.locations.insert(path, key.at.location());
         Some(node)
@@ -362,7 +372,9 @@ impl Reader {
         parse: impl FnOnce(&str) -> Result<T, Diagnostic>,
     ) -> Option<T> {
         let node = self.take(fields, name)?;
-        self.scalar(node, |text| parse(text).map_err(|it| it.context(name)))
+        self.scalar(node, |text| {
+            parse(text).map_err(|error| error.context(name))
+        })
     }
 
     /// Reports the keys that were not taken.
@@ -371,6 +383,7 @@ impl Reader {
             if fields.known.contains(&key.text.as_str()) {
                 continue;
             }
+
             let hint = match nearest(&key.text, fields.known.iter().copied()) {
                 Some(name) => format!("did you mean `{name}`?"),
                 None => format!("use {}", fields.known.join(", ")),
@@ -392,8 +405,15 @@ impl Reader {
         self.check(node.at.location(), parse(node.as_str()?))
     }
 
+    /// Returns the value of `result`, or records its error at `at`.
     fn check<T>(&mut self, at: FileLocation, result: Result<T, Diagnostic>) -> Option<T> {
-        result.map_err(|error| self.errors.push((at, error))).ok()
+        match result {
+            Ok(value) => Some(value),
+            Err(error) => {
+                self.errors.push((at, error));
+                None
+            }
+        }
     }
 
     fn error(&mut self, at: FileLocation, message: impl Into<String>, hint: impl Into<Hint>) {
@@ -408,8 +428,10 @@ fn invalid(text: &str, hint: &str) -> Diagnostic {
 
 /// Parses an integer. Rejects `+8`, which the command line would read as a relative change.
 fn number<T: FromStr>(text: &str) -> Result<T, Diagnostic> {
-    let number = text.parse().ok().filter(|_| !text.starts_with('+'));
-    number.ok_or_else(|| invalid(text, "use a whole number, such as 16"))
+    match text.parse() {
+        Ok(number) if !text.starts_with('+') => Ok(number),
+        _ => Err(invalid(text, "use a whole number, such as 16")),
+    }
 }
 
 fn percent(text: &str) -> Result<u8, Diagnostic> {
@@ -421,7 +443,45 @@ fn boolean(text: &str) -> Result<bool, Diagnostic> {
     text.parse().map_err(|_| invalid(text, "use true or false"))
 }
 
+fn control_plane_count(text: &str) -> Result<u8, Diagnostic> {
+    match text.parse() {
+        Ok(count) if CONTROL_PLANES.contains(&count) => Ok(count),
+        _ => Err(invalid(text, "use 1, 3 or 5 (etcd quorum)")),
+    }
+}
+
+fn ipv4_address(text: &str) -> Result<Ipv4Addr, Diagnostic> {
+    text.parse()
+        .map_err(|_| invalid(text, "use an IPv4 address"))
+}
+
+fn vrrp_id(text: &str) -> Result<u8, Diagnostic> {
+    match text.parse() {
+        Ok(id) if id > 0 => Ok(id),
+        _ => Err(invalid(text, "use a number from 1 to 255")),
+    }
+}
+
+fn cni(text: &str) -> Result<Cni, Diagnostic> {
+    Cni::from_str(text, false).map_err(|_| invalid(text, "use flannel, calico, cilium or none"))
+}
+
+fn single_line(text: &str) -> Result<String, Diagnostic> {
+    if text.contains(char::is_control) {
+        return Err(invalid(text, "write the value on one line"));
+    }
+    Ok(text.to_owned())
+}
+
+fn time(text: &str) -> Result<Timestamp, Diagnostic> {
+    let hint = "use a time with an offset, such as 2027-01-11T08:00:00+01:00";
+    text.parse().map_err(|_| invalid(text, hint))
+}
+
+/// Parses an IPv4 network. Rejects one with host bits set.
 fn cidr(text: &str) -> Result<Ipv4Net, Diagnostic> {
-    let range = text.parse().ok().filter(|it: &Ipv4Net| *it == it.trunc());
-    range.ok_or_else(|| invalid(text, "use an IPv4 network, such as 10.244.0.0/16"))
+    match text.parse::<Ipv4Net>() {
+        Ok(network) if network == network.trunc() => Ok(network),
+        _ => Err(invalid(text, "use an IPv4 network, such as 10.244.0.0/16")),
+    }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use pooldeck_model::{
-    Fleet, NodeStatus, Observed,
+    Fleet, Member, NodeStatus, Observed, Pool,
     cluster::{control_plane::Inspection, scheduling::Taint},
 };
 use pooldeck_planner::{
@@ -33,11 +33,17 @@ impl Projection {
 
     /// Updates the projected pool and its nodes as if `plan` had succeeded.
     pub fn assume_success(&mut self, plan: &Plan, now: Timestamp) {
-        let Some(mut pool) = plan.target_pool().filter(|_| !plan.is_empty()) else {
+        if plan.is_empty() {
+            return;
+        }
+        let Some(mut pool) = plan.target_pool() else {
             return;
         };
+
         let cluster = self.observed.pools.entry(pool.name.clone()).or_default();
         cluster.last_seen.get_or_insert(now);
+
+        // Leaving servers become spares at once, without the probe that follows a real release.
         for name in &plan.policy.leaving {
             pool.members.remove(name);
             cluster.nodes.remove(name.as_str());
@@ -50,37 +56,51 @@ impl Projection {
                 status.preflight = None;
             }
         }
-        let members = pool.members.iter();
-        for (name, member) in members.filter(|it| plan.policy.joining.contains(it.0)) {
-            let taint = (!pool.runs_workloads(member.role))
-                .then(|| Taint::no_schedule(Taint::CONTROL_PLANE));
-            let node = NodeStatus {
-                ready: true,
-                version: pool.version.clone(),
-                machine: member.machine.0.clone(),
-                allocatable_millicores: u64::from(member.capacity.cores) * 1000,
-                allocatable_memory: member.capacity.memory,
-                evictable: Some(Arc::default()),
-                taints: Vec::from_iter(taint),
-                ..NodeStatus::default()
-            };
-            cluster.nodes.insert(name.to_string(), node);
+
+        for (name, member) in &pool.members {
+            if plan.policy.joining.contains(name) {
+                cluster
+                    .nodes
+                    .insert(name.to_string(), joined_node(&pool, member));
+            }
         }
         if matches!(plan.request, Request::Upgrade(_)) {
             for node in cluster.nodes.values_mut() {
                 node.version.clone_from(&pool.version);
             }
         }
+
+        // A new cluster or control plane cannot be inspected yet, so assume that it is healthy.
         if !self.fleet.pools.contains_key(&pool.name) {
             cluster.broken_webhooks = Some(Vec::new());
         }
         let inspected = cluster
             .inspection
             .as_ref()
-            .and_then(|it| it.result.as_ref().ok());
-        if inspected.is_none_or(|it| !it.covers(&pool)) {
+            .and_then(|inspection| inspection.result.as_ref().ok());
+        if inspected.is_none_or(|status| !status.covers(&pool)) {
             cluster.inspection = Some(Inspection::healthy(&pool, now));
         }
+
         self.fleet.pools.insert(pool.name.clone(), pool);
+    }
+}
+
+/// Returns the Ready, empty Node of a member that has just joined.
+fn joined_node(pool: &Pool, member: &Member) -> NodeStatus {
+    let mut taints = Vec::new();
+    if !pool.runs_workloads(member.role) {
+        taints.push(Taint::no_schedule(Taint::CONTROL_PLANE));
+    }
+
+    NodeStatus {
+        ready: true,
+        version: pool.version.clone(),
+        machine: member.machine.0.clone(),
+        allocatable_millicores: u64::from(member.capacity.cores) * 1000,
+        allocatable_memory: member.capacity.memory,
+        evictable: Some(Arc::default()),
+        taints,
+        ..NodeStatus::default()
     }
 }

@@ -150,17 +150,22 @@ impl BackupSpec {
         if self.enabled == Some(false) {
             return Ok(None);
         }
-        let target = old.map(|it| &it.target);
-        let destination = self.to.as_ref().or(target.map(|it| &it.destination));
+
+        let target = old.map(|old| &old.target);
+        let destination = self.to.as_ref().or(target.map(|old| &old.destination));
         let destination = destination.ok_or_else(|| {
             Diagnostic::invalid_input(
                 "the pool has no backup destination",
                 "set `to`, or `enabled: false`",
             )
         })?;
-        let recipients = self.recipients.as_ref().or(target.map(|it| &it.recipients));
-        let every = self.every.map(|it| it.0).or(old.map(|it| it.every));
-        let keep = self.keep.or(old.map(|it| it.keep));
+        let recipients = self
+            .recipients
+            .as_ref()
+            .or(target.map(|old| &old.recipients));
+        let every = self.every.map(|every| every.0).or(old.map(|old| old.every));
+        let keep = self.keep.or(old.map(|old| old.keep));
+
         let settings = BackupSettings {
             target: BackupTarget {
                 destination: destination.clone(),
@@ -178,10 +183,10 @@ impl From<Option<&BackupSettings>> for BackupSpec {
     fn from(settings: Option<&BackupSettings>) -> Self {
         Self {
             enabled: Some(settings.is_some()),
-            to: settings.map(|it| it.target.destination.clone()),
-            recipients: settings.map(|it| it.target.recipients.clone()),
-            every: settings.map(|it| Interval(it.every)),
-            keep: settings.map(|it| it.keep),
+            to: settings.map(|settings| settings.target.destination.clone()),
+            recipients: settings.map(|settings| settings.target.recipients.clone()),
+            every: settings.map(|settings| Interval(settings.every)),
+            keep: settings.map(|settings| settings.keep),
         }
     }
 }
