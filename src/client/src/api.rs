@@ -3,7 +3,7 @@
 use std::{
     env,
     net::IpAddr,
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::atomic::{AtomicUsize, Ordering},
     time::Duration,
 };
@@ -26,16 +26,50 @@ pub const VERSION_HEADER: &str = "pooldeck-version";
 pub const STANDBY_HEADER: &str = "pooldeck-standby";
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// Time limit for [`ApiClient::query`] at each captain. It is short, so that the client soon moves
 /// on from a captain that lost power.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// Time limit for [`ApiClient::call`] at each captain. It allows for SSH to several control planes,
 /// and for planning on a busy captain.
 const WRITE_TIMEOUT: Duration = Duration::from_mins(3);
 
+/// Whether a request can be sent again when its outcome is unknown.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RequestKind {
+    Query,
+    Change,
+}
+
+/// The API endpoint of one captain.
+struct Captain {
+    url: Url,
+    client: Client,
+}
+
+impl Captain {
+    fn new(url: &str, ca_file: Option<&Path>) -> Result<Self, Diagnostic> {
+        let url = parse_url(url)?;
+        let mut builder = http::client(&url, ca_file)
+            .map_err(|error| error.with_hint("set POOLDECK_API_CA to a PEM file"))?;
+
+        // A loopback URL may be plain HTTP, so a proxy could read the token.
+        if is_loopback(&url) {
+            builder = builder.no_proxy();
+        }
+
+        let client = builder
+            .connect_timeout(CONNECT_TIMEOUT)
+            .build()
+            .map_err(http::error)?;
+        Ok(Self { url, client })
+    }
+}
+
 /// Sends each request to whichever of a fleet's captains is active.
 pub struct ApiClient {
-    captains: Vec<(Url, Client)>,
+    captains: Vec<Captain>,
     /// Index of the captain that answered last.
     current: AtomicUsize,
     token: SecretString,
@@ -52,21 +86,11 @@ impl ApiClient {
     /// If a URL would expose the token, or the token or CA file is missing.
     pub fn from_env(urls: &str) -> Result<Self, Diagnostic> {
         let ca_file = variable("POOLDECK_API_CA");
-        let connect = |text: &str| {
-            let url = parse_url(text)?;
-            let mut builder = http::client(&url, ca_file.as_deref())
-                .map_err(|error| error.with_hint("set POOLDECK_API_CA to a PEM file"))?;
-            if is_loopback(&url) {
-                builder = builder.no_proxy();
-            }
-            let client = builder.connect_timeout(CONNECT_TIMEOUT).build();
-            Ok((url, client.map_err(http::error)?))
-        };
         let runtime = Builder::new_current_thread().enable_all().build();
         Ok(Self {
             captains: urls
                 .split(',')
-                .map(connect)
+                .map(|url| Captain::new(url, ca_file.as_deref()))
                 .collect::<Result<_, Diagnostic>>()?,
             current: AtomicUsize::new(0),
             token: read_token()?,
@@ -78,7 +102,7 @@ impl ApiClient {
 
     /// Returns the URL of the captain that answered last.
     pub fn url(&self) -> &Url {
-        &self.captains[self.current.load(Ordering::Relaxed)].0
+        &self.captains[self.current.load(Ordering::Relaxed)].url
     }
 
     /// Sends a request that may change something. `path` has no leading slash.
@@ -91,7 +115,8 @@ impl ApiClient {
         path: &str,
         body: Option<&impl Serialize>,
     ) -> Result<T, Diagnostic> {
-        self.runtime.block_on(self.send(method, path, body, false))
+        self.runtime
+            .block_on(self.send(method, path, body, RequestKind::Change))
     }
 
     /// Posts a request that changes nothing, and can therefore be repeated at another captain.
@@ -101,34 +126,36 @@ impl ApiClient {
         body: &impl Serialize,
     ) -> Result<T, Diagnostic> {
         self.runtime
-            .block_on(self.send(&Method::POST, path, Some(body), true))
+            .block_on(self.send(&Method::POST, path, Some(body), RequestKind::Query))
     }
 
-    /// Tries each captain in turn, starting with the one that answered last. Unless `is_query`, it
+    /// Tries each captain in turn, starting with the one that answered last. For a change, it
     /// moves on only after a connection error or a standby's response, so no change is sent twice.
     async fn send<T: DeserializeOwned>(
         &self,
         method: &Method,
         path: &str,
         body: Option<&impl Serialize>,
-        is_query: bool,
+        kind: RequestKind,
     ) -> Result<T, Diagnostic> {
+        let timeout = match kind {
+            RequestKind::Query => READ_TIMEOUT,
+            RequestKind::Change => WRITE_TIMEOUT,
+        };
         let first = self.current.load(Ordering::Relaxed);
         let mut causes = Vec::new();
+
         for index in (first..self.captains.len()).chain(0..first) {
-            let (url, client) = &self.captains[index];
+            let Captain { url, client } = &self.captains[index];
             let mut request = client
                 .request(method.clone(), format!("{url}{path}"))
                 .bearer_auth(self.token.expose_secret())
                 .header(VERSION_HEADER, env!("CARGO_PKG_VERSION"))
-                .timeout(if is_query {
-                    READ_TIMEOUT
-                } else {
-                    WRITE_TIMEOUT
-                });
+                .timeout(timeout);
             if let Some(body) = body {
                 request = request.json(body);
             }
+
             let error = match request.send().await {
                 Ok(response) if response.headers().contains_key(STANDBY_HEADER) => {
                     rejection(response).await
@@ -140,7 +167,10 @@ impl ApiClient {
                     }
                     return response.json().await.map_err(http::error);
                 }
-                Err(error) if is_query || error.is_connect() => http::error(error),
+                Err(error) if kind == RequestKind::Query || error.is_connect() => {
+                    http::error(error)
+                }
+                // The captain may have received the change and acted on it.
                 Err(error) => {
                     return Err(http::error(error)
                         .context(url)
@@ -149,6 +179,7 @@ impl ApiClient {
             };
             causes.push(format!("{url}: {}", error.cause.unwrap_or(error.message)));
         }
+
         Err(
             Diagnostic::new(ErrorKind::Unavailable, "cannot reach an active captain")
                 .with_cause(causes.join("; "))
@@ -163,6 +194,7 @@ async fn rejection(response: Response) -> Diagnostic {
     struct Body {
         errors: [Diagnostic; 1],
     }
+
     let status = response.status();
     match response.json().await {
         Ok(Body { errors: [error] }) => error,
@@ -174,38 +206,48 @@ async fn rejection(response: Response) -> Diagnostic {
 /// Parses a captain's base URL, which must be HTTPS, or HTTP on a loopback address. The result ends
 /// in `/`. Errors do not quote `text`, which may contain a password.
 fn parse_url(text: &str) -> Result<Url, Diagnostic> {
-    let invalid = |cause: &str| {
-        Diagnostic::invalid_input("invalid API URL", "use https://HOST:PORT").with_cause(cause)
-    };
     let url = Url::parse(&format!("{}/", text.trim().trim_end_matches('/')))
-        .map_err(|error| invalid(&error.to_string()))?;
+        .map_err(|error| invalid_url(&error.to_string()))?;
+
     let has_login = !url.username().is_empty() || url.password().is_some();
+    if has_login || url.query().is_some() || url.fragment().is_some() {
+        return Err(invalid_url(
+            "it must not have a user, a password or a query",
+        ));
+    }
+
     match url.scheme() {
-        _ if has_login || url.query().is_some() || url.fragment().is_some() => {
-            Err(invalid("it must not have a user, a password or a query"))
-        }
         "https" => Ok(url),
         "http" if is_loopback(&url) => Ok(url),
-        "http" => Err(invalid("plain HTTP would expose the token on the network")),
-        _ => Err(invalid("the scheme is not https")),
+        "http" => Err(invalid_url(
+            "plain HTTP would expose the token on the network",
+        )),
+        _ => Err(invalid_url("the scheme is not https")),
     }
+}
+
+fn invalid_url(cause: &str) -> Diagnostic {
+    Diagnostic::invalid_input("invalid API URL", "use https://HOST:PORT").with_cause(cause)
 }
 
 fn is_loopback(url: &Url) -> bool {
     let host = url.host_str().unwrap_or_default();
     let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
-    host == "localhost" || address.is_ok_and(|it| it.is_loopback())
+    host == "localhost" || address.is_ok_and(|address| address.is_loopback())
 }
 
+/// Reads the API token. `POOLDECK_TOKEN` takes precedence over `POOLDECK_TOKEN_FILE`.
 fn read_token() -> Result<SecretString, Diagnostic> {
     const HINT: &str =
         "set POOLDECK_TOKEN, or POOLDECK_TOKEN_FILE, to the output of `pooldeck token create`";
+
     let source = match variable("POOLDECK_TOKEN_FILE") {
         Some(file) if variable("POOLDECK_TOKEN").is_none() => PasswordSource::File(file),
         _ => PasswordSource::Env("POOLDECK_TOKEN".to_owned()),
     };
     let text = secret::read(&source, "the API token").map_err(|error| error.with_hint(HINT))?;
-    if Token::name_in(&text).is_none() || !text.bytes().all(|it| it.is_ascii_graphic()) {
+
+    if Token::name_in(&text).is_none() || !text.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Err(Diagnostic::invalid_input(
             "the API token is malformed",
             HINT,
@@ -214,9 +256,10 @@ fn read_token() -> Result<SecretString, Diagnostic> {
     Ok(text.into())
 }
 
+/// Returns an environment variable, unless it is unset or empty.
 fn variable(name: &str) -> Option<PathBuf> {
     env::var_os(name)
-        .filter(|it| !it.is_empty())
+        .filter(|value| !value.is_empty())
         .map(Into::into)
 }
 

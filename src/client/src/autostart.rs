@@ -18,7 +18,7 @@ use std::{
 use jiff::Timestamp;
 use pooldeck_model::{Diagnostic, ErrorKind};
 use pooldeck_state::store::{
-    LEASE_TTL, Store, StoreError,
+    LEASE_TTL, Lease, Store, StoreError,
     location::{StoreLocation, file_mode_in},
     record::{self, cache_key},
 };
@@ -29,9 +29,19 @@ use crate::{OpenStore, POLL_INTERVAL};
 /// Time for a new captain to acquire the lease. Allows for 10,000 servers and a slow disk.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(15);
 
+/// How often the lease is read while a new captain starts.
+const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// How many lines of its log an error quotes when the captain does not start.
+const LOG_TAIL_LINES: usize = 3;
+
+fn unexpired_lease(store: &dyn Store) -> Result<Option<Lease>, StoreError> {
+    Ok(store.lease()?.filter(|lease| lease.age <= LEASE_TTL))
+}
+
 /// Returns whether a captain holds an unexpired lease.
 pub fn has_captain(store: &dyn Store) -> Result<bool, StoreError> {
-    Ok(store.lease()?.is_some_and(|lease| lease.age <= LEASE_TTL))
+    Ok(unexpired_lease(store)?.is_some())
 }
 
 /// Returns an error if the active captain is on another host, which has all the observations.
@@ -39,21 +49,20 @@ pub fn require_observations(store: &dyn Store) -> Result<(), StoreError> {
     let Some(replicated) = store.replicated() else {
         return Ok(());
     };
-    match store.lease()?.filter(|lease| lease.age <= LEASE_TTL) {
-        Some(lease) if !replicated.has_observations()? => Err(StoreError::InvalidLocation(
-            Diagnostic::new(
-                ErrorKind::Unavailable,
-                format!(
-                    "the state of servers and pools is unknown here; the active captain is {}",
-                    lease.holder
-                ),
-            )
-            .with_hint(
-                "pass that captain's address with `--api URL`, or run the command on its host",
-            ),
-        )),
-        _ => Ok(()),
+    let Some(lease) = unexpired_lease(store)? else {
+        return Ok(());
+    };
+    if replicated.has_observations()? {
+        return Ok(());
     }
+
+    let message = format!(
+        "the state of servers and pools is unknown here; the active captain is {}",
+        lease.holder
+    );
+    let error = Diagnostic::new(ErrorKind::Unavailable, message)
+        .with_hint("pass that captain's address with `--api URL`, or run the command on its host");
+    Err(StoreError::InvalidLocation(error))
 }
 
 /// Records that `reader` was active `at` a time, or removes its record if that is `None`.
@@ -93,6 +102,7 @@ impl CaptainLauncher {
             .with_hint("use `--store sqlite:FILE`"));
         };
         let file = std::path::absolute(file).map_err(spawn_error)?;
+
         let mut args: Vec<OsString> = ["captain", "--until-idle", "--detached", "--inventory"]
             .map(Into::into)
             .into();
@@ -103,6 +113,7 @@ impl CaptainLauncher {
                 format!("sqlite:{}", file.display()).into(),
             ]);
         }
+
         Ok(Self {
             store: Arc::clone(&opened.store),
             program: env::current_exe().map_err(spawn_error)?,
@@ -126,8 +137,9 @@ impl CaptainLauncher {
 
     /// Distinguishes a live captain from the unexpired lease of a killed one.
     fn lease_is_renewed(&self) -> Result<bool, StoreError> {
-        let (mut previous_age, mut renewed) = (None, false);
-        while let Some(lease) = self.store.lease()?.filter(|lease| lease.age <= LEASE_TTL) {
+        let mut previous_age = None;
+        let mut renewed = false;
+        while let Some(lease) = unexpired_lease(self.store.as_ref())? {
             // Checked one poll later, because an idle captain renews just before it exits.
             if renewed {
                 return Ok(true);
@@ -141,15 +153,14 @@ impl CaptainLauncher {
 
     /// Starts the process. Follow with [`Self::await_lease`].
     pub fn spawn(&self) -> Result<Child, Diagnostic> {
-        let child = self.open_log().and_then(|log| {
-            Command::new(&self.program)
-                .args(&self.args)
-                .stdin(Stdio::null())
-                .stdout(log.try_clone()?)
-                .stderr(log)
-                .spawn()
-        });
-        child.map_err(spawn_error)
+        let log = self.open_log().map_err(spawn_error)?;
+        Command::new(&self.program)
+            .args(&self.args)
+            .stdin(Stdio::null())
+            .stdout(log.try_clone().map_err(spawn_error)?)
+            .stderr(log)
+            .spawn()
+            .map_err(spawn_error)
     }
 
     /// Opens the log with the store's permissions, since other operators may share it.
@@ -165,6 +176,7 @@ impl CaptainLauncher {
         if !log.metadata()?.is_file() {
             return Err(io::Error::other("captain.log is not a regular file"));
         }
+
         // Override the umask. This fails unless we own the file, and then its owner has done it.
         _ = log.set_permissions(Permissions::from_mode(mode));
         Ok(log)
@@ -183,7 +195,7 @@ impl CaptainLauncher {
                 .with_cause(log_tail(&self.log))
                 .with_hint(format!("see {}", self.log.display())));
             }
-            thread::sleep(Duration::from_millis(20));
+            thread::sleep(STARTUP_POLL_INTERVAL);
         }
         Ok(())
     }
@@ -197,7 +209,7 @@ fn spawn_error(error: io::Error) -> Diagnostic {
 
 fn log_tail(log: &Path) -> String {
     let text = fs::read_to_string(log).unwrap_or_default();
-    let mut lines: Vec<&str> = text.lines().rev().take(3).collect();
+    let mut lines: Vec<&str> = text.lines().rev().take(LOG_TAIL_LINES).collect();
     if lines.is_empty() {
         return "no log output".to_owned();
     }

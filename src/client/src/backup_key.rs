@@ -19,6 +19,7 @@ pub fn create_backup_key(path: &Path) -> Result<Recipient, Diagnostic> {
         "# public key: {recipient}\n{}\n",
         secret.expose_secret()
     ));
+
     let options = WriteOptions {
         mode: 0o600,
         group: None,

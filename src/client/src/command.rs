@@ -1,10 +1,13 @@
 //! Previews operations and submits commands to the captain.
 
-use std::{thread, time::Instant};
+use std::{collections::BTreeSet, thread, time::Instant};
 
 use jiff::Timestamp;
-use pooldeck_model::{Actor, Diagnostic, ErrorKind, PoolName};
-use pooldeck_planner::ops::{Plan, Request};
+use pooldeck_model::{Actor, Diagnostic, ErrorKind, PoolName, ServerName};
+use pooldeck_planner::{
+    ops::{self, Plan, Request},
+    plan::{PlanContext, Site},
+};
 use pooldeck_state::{
     commands,
     store::{
@@ -29,7 +32,7 @@ pub fn preview_within(
     now: Timestamp,
     is_visible: &dyn Fn(&PoolName) -> bool,
 ) -> Result<Plan, Diagnostic> {
-    let planned = pooldeck_planner::ops::plan(
+    let planned = ops::plan(
         &snapshot.fleet,
         &snapshot.observed,
         request,
@@ -44,15 +47,16 @@ pub fn stale_before_preview(
     snapshot: &Snapshot,
     request: &Request,
     now: Timestamp,
-) -> std::collections::BTreeSet<pooldeck_model::ServerName> {
-    let context = pooldeck_planner::plan::context::PlanContext {
+) -> BTreeSet<ServerName> {
+    let context = PlanContext {
         fleet: &snapshot.fleet,
         observed: &snapshot.observed,
         now,
         site: &site(snapshot),
         simulates_drains: false,
     };
-    let outline = pooldeck_planner::ops::plan_in(&context, request);
+    let outline = ops::plan_in(&context, request);
+
     crate::stale_for_preview(
         snapshot,
         Some(request),
@@ -62,7 +66,7 @@ pub fn stale_before_preview(
     )
 }
 
-fn site(snapshot: &Snapshot) -> pooldeck_planner::plan::Site {
+fn site(snapshot: &Snapshot) -> Site {
     snapshot
         .captain
         .as_ref()
@@ -95,6 +99,7 @@ pub fn send(
     if let CommandKind::CollectLogs(request) = &mut submission.kind {
         request.recipient = Some(pooldeck_state::store::log_archive::recipient()?);
     }
+
     match store.remote() {
         Some(remote) => remote.send(&submission),
         None => commands::execute(store, &Command::new(by.clone(), at, submission)),
@@ -126,31 +131,37 @@ where
     E: From<Diagnostic> + From<StoreError>,
 {
     let submission = submission.into();
-    let (timeout, is_direct) = (
-        submission.kind.timeout().unsigned_abs(),
-        submission.kind.is_direct(),
-    );
+    let timeout = submission.kind.timeout().unsigned_abs();
+    let is_direct = submission.kind.is_direct();
+
+    // `send` commits a direct command itself, so there is no result to wait for.
     let key = send(store, by, submission, Timestamp::now())?;
     if is_direct {
         return Ok(CommandResult::Done(key));
     }
+
     let started = Instant::now();
     let mut last_version = None;
     while started.elapsed() < timeout {
+        // If the command can no longer be withdrawn, a captain has acted on it; keep waiting.
         if let Err(error) = ensure_captain()
             && withdraw(store, &key)?
         {
             return Err(error);
         }
+
         let version = store.version()?;
-        if last_version.replace(version) != Some(version)
-            && let Some(result) = read_result(store, &key)?
-        {
-            return Ok(result);
+        if last_version != Some(version) {
+            last_version = Some(version);
+            if let Some(result) = read_result(store, &key)? {
+                return Ok(result);
+            }
         }
+
         // Most commands complete within two ticks of the captain, and this poll is cheap.
         thread::sleep(POLL_INTERVAL / 5);
     }
+
     // The result may have arrived since the last poll.
     let message = if withdraw(store, &key)? {
         "timed out waiting for the captain; nothing was changed"

@@ -16,7 +16,10 @@ use pooldeck_state::{
 /// Returns a run and its events, oldest first.
 pub fn read_run(store: &dyn Store, id: RunId) -> Result<(Run, Vec<Event>), Diagnostic> {
     let record_key = key::run(id);
-    let (mut record, mut events) = (None, Vec::new());
+    let mut record = None;
+    let mut events = Vec::new();
+
+    // The keys of the events start with the key of the run's record.
     for (key, stored) in store.list(&record_key)? {
         if key == record_key {
             record = Some(decode::<RunRecord>(&key, &stored.value)?);
@@ -24,6 +27,7 @@ pub fn read_run(store: &dyn Store, id: RunId) -> Result<(Run, Vec<Event>), Diagn
             events.push(decode::<Event>(&key, &stored.value)?);
         }
     }
+
     let record = record.ok_or_else(|| Diagnostic::not_found("run", id))?;
     let run = Run::replay(record, events.iter().cloned()).map_err(|error| {
         Diagnostic::new(
@@ -42,8 +46,10 @@ pub fn step_output(
     step: StepId,
 ) -> Result<Vec<OutputLine>, StoreError> {
     let key = cache_key::lines(run, step);
-    let text = store.read_cache(&key)?.remove(&key);
-    text.map_or(Ok(Vec::new()), |text| decode(&key, &text))
+    match store.read_cache(&key)?.get(&key) {
+        Some(text) => decode(&key, text),
+        None => Ok(Vec::new()),
+    }
 }
 
 /// The current state of a run, and what happened since the previous update.
@@ -81,15 +87,18 @@ impl RunFollower {
     /// Returns `None` if the store has not changed since the previous call.
     pub fn poll(&mut self, store: &dyn Store) -> Result<Option<RunUpdate>, Diagnostic> {
         let version = store.version()?;
-        if self.store_version.replace(version) == Some(version) {
+        if self.store_version == Some(version) {
             return Ok(None);
         }
+        self.store_version = Some(version);
+
         let (run, events) = read_run(store, self.id)?;
         let known = std::mem::replace(&mut self.event_count, events.len());
         let stop_all = match store.get(key::STOP)? {
             Some(stop) => decode::<EmergencyStop>(key::STOP, &stop.value)?.all,
             None => false,
         };
+
         Ok(Some(RunUpdate {
             new_events: events.into_iter().skip(known).collect(),
             new_output: self.new_output(store, &run)?,
@@ -98,6 +107,7 @@ impl RunFollower {
         }))
     }
 
+    /// Returns the lines that each step has printed since the previous call, in plan order.
     fn new_output(
         &mut self,
         store: &dyn Store,
@@ -111,6 +121,7 @@ impl RunFollower {
                 continue;
             };
             let lines: Vec<OutputLine> = decode(&key, text)?;
+
             // Old lines are dropped from the store, so search for the last one instead of counting.
             let known = self
                 .last_lines

@@ -6,9 +6,7 @@ use std::{
 };
 
 use jiff::{SignedDuration, Timestamp};
-use pooldeck_model::{
-    ServerName, ServerStatus, cluster::control_plane::ControlPlaneStatus, health::PoolHealth,
-};
+use pooldeck_model::{Pool, ServerName, ServerStatus, health::PoolHealth};
 use pooldeck_planner::plan::format::list;
 use pooldeck_state::{
     status::FleetStatus,
@@ -26,6 +24,9 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Allows for an SSH login and the first Kubernetes list request on a busy machine.
 const API_TIMEOUT: Duration = Duration::from_mins(1);
 
+/// Time for the captain to store the results of probes that it has acknowledged.
+const PROBE_STORAGE_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Waits until the captain has loaded the inventory, probed every server and contacted every pool's
 /// API.
 ///
@@ -38,23 +39,27 @@ pub fn await_observations(
     mut on_wait: impl FnMut(&str),
 ) -> Result<SnapshotReader, StoreError> {
     crate::require_observations(store)?;
+
     let requested_at = Timestamp::now();
     let since = Instant::now();
     let mut version = store.version()?;
     let mut reader = SnapshotReader::new(store)?;
+
     while since.elapsed() < API_TIMEOUT {
-        let freshness = Freshness::of(reader.snapshot(), started, requested_at);
-        let servers = freshness
-            .servers
-            .as_ref()
-            .filter(|_| since.elapsed() <= PROBE_TIMEOUT);
-        let Some(missing) = servers.or(freshness.pools.as_ref()) else {
+        let mut freshness = Freshness::of(reader.snapshot(), started, requested_at);
+        // Servers have a shorter time limit than pools.
+        if since.elapsed() > PROBE_TIMEOUT {
+            freshness.servers = None;
+        }
+        let Some(missing) = freshness.servers.or(freshness.pools) else {
             break;
         };
-        on_wait(missing);
+        on_wait(&missing);
         thread::sleep(POLL_INTERVAL);
+
         let current = store.version()?;
-        if std::mem::replace(&mut version, current) != current {
+        if version != current {
+            version = current;
             reader.refresh(store)?;
         }
     }
@@ -70,7 +75,7 @@ pub fn await_probes(
     is_selected: impl Fn(&ServerName) -> bool,
     since: Timestamp,
 ) -> Result<FleetStatus, StoreError> {
-    let deadline = Instant::now() + Duration::from_secs(2);
+    let deadline = Instant::now() + PROBE_STORAGE_TIMEOUT;
     loop {
         let status = opened.status()?;
         let complete = status
@@ -79,7 +84,7 @@ pub fn await_probes(
             .filter(|row| is_selected(&row.name))
             .all(|row| {
                 let observed = status.snapshot.observed.servers.get(&row.name);
-                observed.is_some_and(|it| it.probed_at() >= Some(since))
+                observed.is_some_and(|server| server.probed_at() >= Some(since))
             });
         if complete || Instant::now() > deadline {
             return Ok(status);
@@ -98,61 +103,94 @@ struct Freshness {
 impl Freshness {
     fn of(snapshot: &Snapshot, started: Option<Timestamp>, requested_at: Timestamp) -> Self {
         let fleet = &snapshot.fleet;
-        let probed = |name| {
-            let released = fleet.released_at.get(name).copied();
-            let fresh = fleet.stale_after();
-            let status = snapshot.observed.servers.get(name);
-            status.is_some_and(|status| is_current(status, fresh, released, started, requested_at))
-        };
-        let inventory_loaded =
-            snapshot.inventory.loaded_at.is_some() || !snapshot.inventory.errors.is_empty();
-        // A recorded API error may come from the previous captain, so wait for a new attempt.
-        let contacted = |pool| {
-            let Some(status) = snapshot.observed.pools.get(pool) else {
-                // Not contacted yet. A pool that is still being created has no API.
-                let mut runs = snapshot.runs.values();
-                return runs.any(|run| run.is_open() && run.plan().request.pool() == Some(pool));
-            };
-            // A node may have failed since the previous captain exited.
-            let fresh =
-                |at| started < Some(at) && requested_at.duration_since(at) < fleet.stale_after();
-            let health =
-                PoolHealth::new(fleet, &snapshot.observed, &fleet.pools[pool], requested_at);
-            let inspected_at = status.inspection.as_ref().map(|it| it.at);
-            // The operator may just have corrected a gate, or created its object.
-            let has_valid_gates = |status: &ControlPlaneStatus| {
-                status.covers_gates(&fleet.pools[pool])
-                    && status.invalid_gate(&fleet.pools[pool]).is_none()
-            };
-            let is_inspected = health.control_plane().is_ok_and(has_valid_gates)
-                || Some(requested_at) < inspected_at;
-            is_inspected
-                && (Some(requested_at) < status.last_attempt
-                    || status.error.is_none() && status.last_attempt.is_some_and(fresh))
-        };
-        let servers: Vec<_> = snapshot
-            .inventory
+        let inventory = &snapshot.inventory;
+        let mut freshness = Self::default();
+
+        let unprobed: Vec<_> = inventory
             .servers
             .keys()
-            .filter(|it| !probed(*it))
+            .filter(|name| !is_probed(snapshot, name, started, requested_at))
             .collect();
-        let pools: Vec<_> = fleet
+        if inventory.loaded_at.is_none() && inventory.errors.is_empty() {
+            freshness.servers = Some("the captain to load the inventory".to_owned());
+        } else if !unprobed.is_empty() {
+            freshness.servers = Some(format!("SSH probes of {}", list(&unprobed, 3)));
+        }
+
+        let awaited: Vec<_> = fleet
             .pools
             .values()
             .filter(|pool| !fleet.is_shut_down(pool))
+            .filter(|pool| !is_pool_current(snapshot, pool, started, requested_at))
             .map(|pool| &pool.name)
-            .filter(|name| !contacted(*name))
             .collect();
-        Self {
-            servers: if inventory_loaded {
-                (!servers.is_empty()).then(|| format!("SSH probes of {}", list(&servers, 3)))
-            } else {
-                Some("the captain to load the inventory".to_owned())
-            },
-            pools: (!pools.is_empty())
-                .then(|| format!("the Kubernetes API of {}", list(&pools, 3))),
+        if !awaited.is_empty() {
+            freshness.pools = Some(format!("the Kubernetes API of {}", list(&awaited, 3)));
         }
+        freshness
     }
+}
+
+/// Returns whether a server has a probe that satisfies [`is_current`].
+fn is_probed(
+    snapshot: &Snapshot,
+    server: &ServerName,
+    started: Option<Timestamp>,
+    now: Timestamp,
+) -> bool {
+    let Some(status) = snapshot.observed.servers.get(server) else {
+        return false;
+    };
+    let released = snapshot.fleet.released_at.get(server).copied();
+    is_current(status, snapshot.fleet.stale_after(), released, started, now)
+}
+
+/// Returns whether there is no need to wait for a newer observation of `pool`.
+///
+/// A good result only has to be recent. A bad one counts only if it is from after `requested_at`.
+fn is_pool_current(
+    snapshot: &Snapshot,
+    pool: &Pool,
+    started: Option<Timestamp>,
+    requested_at: Timestamp,
+) -> bool {
+    let fleet = &snapshot.fleet;
+    let Some(status) = snapshot.observed.pools.get(&pool.name) else {
+        // Not contacted yet. A pool that is still being created has no API.
+        return snapshot
+            .runs
+            .values()
+            .any(|run| run.is_open() && run.plan().request.pool() == Some(&pool.name));
+    };
+
+    // The operator may just have corrected a gate, or created its object.
+    let health = PoolHealth::new(fleet, &snapshot.observed, pool, requested_at);
+    let has_valid_gates = health
+        .control_plane()
+        .is_ok_and(|status| status.covers_gates(pool) && status.invalid_gate(pool).is_none());
+    let is_newly_inspected = status
+        .inspection
+        .as_ref()
+        .is_some_and(|inspection| requested_at < inspection.at);
+    if !has_valid_gates && !is_newly_inspected {
+        return false;
+    }
+
+    let Some(attempted_at) = status.last_attempt else {
+        return false;
+    };
+    if requested_at < attempted_at {
+        return true;
+    }
+
+    // A recorded API error may come from the previous captain, so wait for a new attempt.
+    if status.error.is_some() {
+        return false;
+    }
+
+    // A node may have failed since the previous captain exited.
+    let is_from_this_captain = started.is_none_or(|started| started < attempted_at);
+    is_from_this_captain && requested_at.duration_since(attempted_at) < fleet.stale_after()
 }
 
 /// Returns whether the last probe of a server can be used for planning.
@@ -160,25 +198,25 @@ impl Freshness {
 /// Probes from before a run `released` the server or before the captain `started` are stale.
 fn is_current(
     status: &ServerStatus,
-    fresh: SignedDuration,
+    max_age: SignedDuration,
     released: Option<Timestamp>,
     started: Option<Timestamp>,
     now: Timestamp,
 ) -> bool {
-    let is_recent = |at| now.duration_since(at) < fresh;
+    let is_recent = |at| now.duration_since(at) < max_age;
     released.max(started) < status.probed_at() && status.last_attempt.is_some_and(is_recent)
 }
 
 #[cfg(test)]
 mod tests {
     use jiff::ToSpan;
-
-    use super::*;
     use pooldeck_model::{
         ClusterStatus, ConnectError, ConnectErrorKind, cluster::control_plane::Inspection,
     };
     use pooldeck_sim::{Clock, fleet, populate::populate};
     use pooldeck_state::store::memory::MemoryStore;
+
+    use super::*;
 
     #[test]
     fn pool_status_from_previous_captain_is_stale() {

@@ -3,6 +3,37 @@
 //!
 //! Clients talk to the captain only through the store, or a copy of it that the HTTP API serves.
 //! Nothing here prints or prompts.
+//!
+//! The functions block, and wait by polling the store. Call them from an ordinary thread, not from
+//! async code.
+//!
+//! # Main types
+//!
+//! - [`OpenStore`] is the entry point. It opens the store directly or, with [`OpenStore::remote`],
+//!   through an [`ApiClient`]. A remote store is a read-only copy of what the token may see, behind the
+//!   same `Store` trait, so most callers need not know which kind they have.
+//! - [`StatusReader`] reads the fleet's status repeatedly, decoding only what has changed.
+//! - [`CaptainLauncher`] starts a background captain if none holds the lease. That captain exits
+//!   when it is idle; [`write_reader_heartbeat`] keeps it running.
+//! - [`RunFollower`] returns each event and output line of a run once.
+//! - [`declarative::PoolFile`] is the input of `pooldeck apply`. [`declarative::diff()`] turns it into
+//!   ordinary requests and settings commands.
+//! - [`access::PoolAccess`] issues and revokes kubeconfigs. It uses SSH itself, so that no
+//!   credential passes through the store.
+//!
+//! # Example: resizing a pool
+//!
+//! 1. [`OpenStore::writable`] opens the store, and [`CaptainLauncher`] starts a captain if needed.
+//! 2. [`await_observations`] waits until the captain has probed the servers and contacted the
+//!    clusters. [`stale_before_preview`] names the servers to probe again for this request.
+//! 3. [`plan()`] makes the plan: in this process, or on the captain if the store is remote. If there
+//!    are too few spares, the error lists the workers that other pools could lend.
+//! 4. The caller shows the plan, and the operator confirms it.
+//! 5. [`submit`] writes the command and waits for the result. The captain plans again, and rejects
+//!    a plan that is worse than the preview. After a timeout the command is withdrawn, so that it
+//!    cannot start later.
+//! 6. [`RunFollower::poll`] reports the progress. The captain executes the run, so it continues if
+//!    the client exits.
 
 pub mod access;
 mod api;

@@ -1,9 +1,9 @@
 //! Offers the workers of other pools when a request finds too few spares.
 
 use jiff::Timestamp;
-use pooldeck_model::{Diagnostic, PoolName, hint};
+use pooldeck_model::{Diagnostic, PoolName, hint, pool::labels::LabelSelector};
 use pooldeck_planner::{
-    ops::{Move, Request, Resize},
+    ops::{Create, Move, Request, Resize},
     plan::{
         PlanContext, PlanError, Site,
         sizing::lending::{self, Offer},
@@ -19,9 +19,13 @@ fn offers(
     now: Timestamp,
     is_visible: &dyn Fn(&PoolName) -> bool,
 ) -> Vec<Offer> {
-    let (PlanError::Shortage(shortage), Some(pool)) = (error, request.pool()) else {
+    let PlanError::Shortage(shortage) = error else {
         return Vec::new();
     };
+    let Some(pool) = request.pool() else {
+        return Vec::new();
+    };
+
     let context = PlanContext {
         fleet: &snapshot.fleet,
         observed: &snapshot.observed,
@@ -30,9 +34,8 @@ fn offers(
         simulates_drains: true,
     };
     let only = match request {
-        Request::Resize(Resize { only, .. })
-        | Request::Create(pooldeck_planner::ops::Create { only, .. }) => only.clone(),
-        _ => pooldeck_model::pool::labels::LabelSelector::default(),
+        Request::Resize(Resize { only, .. }) | Request::Create(Create { only, .. }) => only.clone(),
+        _ => LabelSelector::default(),
     };
     lending::offers(&context, pool, shortage.missing(), &only, is_visible)
 }
@@ -45,13 +48,17 @@ fn move_for(request: &Request, offers: &[Offer]) -> Option<Move> {
     else {
         return None;
     };
+    if offers.is_empty() {
+        return None;
+    }
+
     let servers = offers.iter().flat_map(|offer| {
         offer
             .servers
             .iter()
             .map(|server| (server.clone(), offer.pool.clone()))
     });
-    (!offers.is_empty()).then(|| Move {
+    Some(Move {
         servers: servers.collect(),
         to: pool.clone(),
         until: *keep_until,
@@ -74,36 +81,36 @@ pub(crate) fn explain(
         }
         PlanError::Rejected(_) => None,
     };
+
     let mut error = Diagnostic::from(error);
     let Some(first) = offers.first() else {
         return error;
     };
-    // The picker has room for only the first lines.
-    let causes: Vec<_> = offers
-        .iter()
-        .map(Offer::describe)
-        .chain(rest.map(|rest| format!("even with those, the request is {rest} short")))
-        .chain(error.cause.take())
-        .collect();
-    let release = || {
-        Request::from(Resize {
+
+    // The offers precede the original cause, because the picker has room for only the first lines.
+    let mut causes: Vec<_> = offers.iter().map(Offer::describe).collect();
+    if let Some(rest) = rest {
+        causes.push(format!("even with those, the request is {rest} short"));
+    }
+    causes.extend(error.cause.take());
+
+    let advice = if let Some(loan) = move_for(request, &offers) {
+        let placeholder = loan.until.is_none().then_some("TIME");
+        hint!(
+            "or first borrow workers with {}",
+            Request::from(loan)
+                .operation()
+                .command()
+                .option("until", placeholder)
+        )
+    } else {
+        let release = Request::from(Resize {
             remove: first.servers.iter().cloned().collect(),
             ..Resize::unchanged(first.pool.clone())
-        })
+        });
+        hint!("or first free workers, as with {}", &release)
     };
-    let advice = match move_for(request, &offers) {
-        Some(request) => {
-            let placeholder = request.until.is_none().then_some("TIME");
-            hint!(
-                "or first borrow workers with {}",
-                Request::from(request)
-                    .operation()
-                    .command()
-                    .option("until", placeholder)
-            )
-        }
-        None => hint!("or first free workers, as with {}", &release()),
-    };
+
     error
         .with_cause(causes.join("\n"))
         .with_further_hint(advice)

@@ -50,10 +50,10 @@ pub fn save_logs(
     file: Option<&Path>,
 ) -> Result<(PathBuf, LogManifest), Diagnostic> {
     let (manifest, archive) = take_logs(store, command_key)?;
-    let file = file.map_or_else(
-        || format!("{}.tar.gz", manifest.name()).into(),
-        Path::to_owned,
-    );
+    let file = match file {
+        Some(file) => file.to_owned(),
+        None => format!("{}.tar.gz", manifest.name()).into(),
+    };
     Ok((write_private(&file, &archive)?, manifest))
 }
 
@@ -85,8 +85,8 @@ pub fn write_private(file: &Path, contents: &[u8]) -> Result<PathBuf, Diagnostic
         overwrite: false,
         sync: true,
     };
-    let written = atomic_write::write(file, contents, options);
-    written
+
+    atomic_write::write(file, contents, options)
         .and_then(|()| path::absolute(file))
         .map_err(|error| {
             Diagnostic::new(ErrorKind::Io, format!("failed to write {}", file.display()))

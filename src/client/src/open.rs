@@ -58,7 +58,7 @@ impl OpenStore {
     /// store. Only an admin sees tokens other than its own.
     pub fn rights<'a>(&self, snapshot: &'a Snapshot) -> Option<&'a Token> {
         self.store.remote()?;
-        snapshot.tokens.values().max_by_key(|it| it.role)
+        snapshot.tokens.values().max_by_key(|token| token.role)
     }
 
     /// Returns whether the store belongs to a simulated fleet.

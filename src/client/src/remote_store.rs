@@ -1,6 +1,10 @@
 //! A read-only copy of the store, kept current through the HTTP API.
 //!
 //! It has only what the token may see. Changes and plans go to the captain as a [`Remote`].
+//!
+//! The entries are grouped into buckets. A read of an outdated copy sends the digest of each bucket,
+//! and the captain returns those that differ. An entry with a revision is a record; one without
+//! belongs to the cache.
 
 use std::{
     collections::BTreeMap,
@@ -27,6 +31,8 @@ const MAX_AGE: Duration = Duration::from_millis(250);
 /// How long a client that was connected waits for a restart or for a standby to take over.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(30);
 
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
 /// A [`Store`] that reads from a local copy of the captain's records. Commits and lease operations
 /// fail; changes go through [`Remote`].
 pub struct RemoteStore {
@@ -48,24 +54,44 @@ struct Replica {
 
 impl Replica {
     fn entries(&self) -> impl Iterator<Item = &Entry> {
-        self.state.buckets.values().flat_map(|it| &it.entries)
+        self.state
+            .buckets
+            .values()
+            .flat_map(|bucket| &bucket.entries)
     }
 
+    fn digests(&self) -> Digests {
+        self.state
+            .buckets
+            .iter()
+            .map(|(id, bucket)| (*id, bucket.digest))
+            .collect()
+    }
+
+    /// Replaces the buckets that `update` contains, and advances the counters that readers poll.
     fn apply(&mut self, mut update: Update) {
         fn records(entries: &[Entry]) -> impl Iterator<Item = (&String, Revision)> {
             entries
                 .iter()
-                .filter_map(|it| Some((&it.key, it.revision?)))
+                .filter_map(|entry| Some((&entry.key, entry.revision?)))
         }
+
         let changes_records = update.buckets.iter().any(|(id, new)| {
-            let old = self.state.buckets.get(id).map_or(&[][..], |it| &it.entries);
+            let old = self
+                .state
+                .buckets
+                .get(id)
+                .map_or(&[][..], |bucket| &bucket.entries);
             !records(old).eq(records(&new.entries))
         });
         self.revision += u64::from(changes_records);
         self.version += u64::from(!update.buckets.is_empty());
+
         self.state.buckets.append(&mut update.buckets);
-        (self.state.fleet, self.state.lease) = (update.fleet, update.lease);
-        (self.updated, self.is_outdated) = (Instant::now(), false);
+        self.state.fleet = update.fleet;
+        self.state.lease = update.lease;
+        self.updated = Instant::now();
+        self.is_outdated = false;
     }
 }
 
@@ -92,9 +118,7 @@ impl RemoteStore {
     fn current(&self) -> Result<MutexGuard<'_, Replica>, StoreError> {
         let mut copy = self.lock();
         while copy.is_outdated || copy.updated.elapsed() > MAX_AGE {
-            let buckets = copy.state.buckets.iter();
-            let digests = buckets.map(|(id, it)| (*id, it.digest)).collect();
-            match fetch(&self.api, &digests) {
+            match fetch(&self.api, &copy.digests()) {
                 Ok(update) => {
                     copy.apply(update);
                     break;
@@ -103,7 +127,7 @@ impl RemoteStore {
                     if error.kind == ErrorKind::Unavailable
                         && copy.updated.elapsed() < FAILOVER_TIMEOUT =>
                 {
-                    thread::sleep(Duration::from_secs(1));
+                    thread::sleep(RETRY_INTERVAL);
                 }
                 Err(error) => return Err(StoreError::Api(error)),
             }
@@ -116,6 +140,7 @@ fn fetch(api: &ApiClient, digests: &Digests) -> Result<Update, Diagnostic> {
     api.query("internal/replica", digests)
 }
 
+/// Returns the entry as a record, or `None` if it belongs to the cache.
 fn versioned(entry: &Entry) -> Option<Versioned> {
     Some(Versioned {
         revision: entry.revision?,
@@ -132,6 +157,7 @@ fn unsupported<T>() -> Result<T, StoreError> {
 
 impl Remote for RemoteStore {
     fn send(&self, submission: &Submission) -> Result<String, Diagnostic> {
+        // The API makes every plan itself, so a confirmation names the plan only by its digest.
         let result = if let CommandKind::Confirm(plan) = &submission.kind {
             let confirmation = PlanConfirmation {
                 digest: PlanConfirmation::digest_of(plan)?.0,
@@ -143,6 +169,8 @@ impl Remote for RemoteStore {
             self.api
                 .call(&Method::POST, "internal/changes", Some(submission))
         };
+
+        // Even a request that failed may have been executed.
         self.lock().is_outdated = true;
         result
     }
@@ -175,15 +203,18 @@ impl Store for RemoteStore {
 
     fn get(&self, key: &str) -> Result<Option<Versioned>, StoreError> {
         let copy = self.current()?;
-        let mut found = copy.entries().filter(|it| it.key == key);
-        Ok(found.find_map(versioned))
+        Ok(copy
+            .entries()
+            .filter(|entry| entry.key == key)
+            .find_map(versioned))
     }
 
     fn list(&self, prefix: &str) -> Result<BTreeMap<String, Versioned>, StoreError> {
         let copy = self.current()?;
-        let found = copy.entries().filter(|it| it.key.starts_with(prefix));
-        Ok(found
-            .filter_map(|it| Some((it.key.clone(), versioned(it)?)))
+        Ok(copy
+            .entries()
+            .filter(|entry| entry.key.starts_with(prefix))
+            .filter_map(|entry| Some((entry.key.clone(), versioned(entry)?)))
             .collect())
     }
 
@@ -204,12 +235,16 @@ impl Store for RemoteStore {
         if !cache_key::is_status(prefix) {
             // Step output and usage history are large, and only some screens need them.
             drop(copy);
-            return (self.api.query("internal/cache", &prefix)).map_err(StoreError::Api);
+            return self
+                .api
+                .query("internal/cache", &prefix)
+                .map_err(StoreError::Api);
         }
-        let found = copy.entries().filter(|it| it.revision.is_none());
-        Ok(found
-            .filter(|it| it.key.starts_with(prefix))
-            .map(|it| (it.key.clone(), it.value.to_string()))
+
+        Ok(copy
+            .entries()
+            .filter(|entry| entry.revision.is_none() && entry.key.starts_with(prefix))
+            .map(|entry| (entry.key.clone(), entry.value.to_string()))
             .collect())
     }
 

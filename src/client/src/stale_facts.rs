@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use jiff::{SignedDuration, Timestamp};
-use pooldeck_model::{Facts, Role, ServerName, ServerState, server_state};
+use pooldeck_model::{Role, ServerName, ServerState, server_state};
 use pooldeck_planner::{
     ops::{Plan, Request},
     plan::PlanRequest,
@@ -13,7 +13,8 @@ use pooldeck_state::store::snapshot::Snapshot;
 /// Maximum age of the facts that a command uses, since the operator may have just changed a server.
 pub const MAX_FACTS_AGE: SignedDuration = SignedDuration::from_secs(3);
 
-/// Maximum servers to probe. It equals the captain's probe concurrency, so that a preview waits for one round of probes in any fleet.
+/// Maximum servers to probe. It equals the captain's probe concurrency, so that a preview waits for
+/// one round of probes in any fleet.
 const MAX_SERVERS: usize = 64;
 
 /// Returns the servers whose facts matter to a preview and are older than `max_age`.
@@ -27,34 +28,45 @@ pub fn stale_for_preview(
     max_age: SignedDuration,
     now: Timestamp,
 ) -> BTreeSet<ServerName> {
-    let (fleet, observed) = (&snapshot.fleet, &snapshot.observed);
-    let pool = request.and_then(|it| fleet.pools.get(it.pool()?));
+    let fleet = &snapshot.fleet;
+    let pool = request.and_then(|request| fleet.pools.get(request.pool()?));
     let control_planes = pool
         .into_iter()
-        .flat_map(|it| it.with_role(Role::ControlPlane));
+        .flat_map(|pool| pool.with_role(Role::ControlPlane));
     let affected = match plan {
         Some(plan) => plan.targets(),
-        None => pool.into_iter().flat_map(|it| it.members.keys()).collect(),
+        None => pool
+            .into_iter()
+            .flat_map(|pool| pool.members.keys())
+            .collect(),
     };
-    let selects_servers = plan.is_none_or(|it| !it.policy.joining.is_empty());
-    let rejected = observed.servers.iter().filter(|(name, status)| {
+
+    // A server that is in use or ineligible matters only if the request may add servers.
+    let selects_servers = plan.is_none_or(|plan| !plan.policy.joining.is_empty());
+    let rejected = snapshot.observed.servers.iter().filter(|(name, status)| {
         selects_servers
             && matches!(
                 server_state(fleet, Some(status), name, now),
                 ServerState::InUse(_) | ServerState::Ineligible(_)
             )
     });
-    let relevant = (request.and_then(Request::server).into_iter())
+
+    // The most relevant servers come first, because the list is cut off.
+    let relevant = request
+        .and_then(Request::server)
+        .into_iter()
         .chain(control_planes.map(|(name, _)| name))
         .chain(affected)
         .chain(rejected.map(|(name, _)| name));
     let mut stale = stale_among(snapshot, relevant, max_age, now);
-    let joining = plan.into_iter().flat_map(|it| &it.policy.joining);
-    stale.extend(
-        joining
-            .filter(|it| is_stale(snapshot, it, max_age, now))
-            .cloned(),
-    );
+
+    if let Some(plan) = plan {
+        for name in &plan.policy.joining {
+            if is_stale(snapshot, name, max_age, now) {
+                stale.insert(name.clone());
+            }
+        }
+    }
     stale
 }
 
@@ -67,45 +79,66 @@ pub fn stale_among<'a>(
 ) -> BTreeSet<ServerName> {
     let mut selected = BTreeSet::new();
     for name in servers {
-        let status = snapshot.observed.servers.get(name);
-        // The captain already retries a server that fails, and waiting for it would take a timeout.
-        let facts = status.and_then(|it| it.facts.as_ref().filter(|_| it.error.is_none()));
-        // A probe by name would use the admin credentials of a cluster that is not ours.
-        let is_foreign =
-            |it: &Facts| it.has_admin_kubeconfig() && snapshot.fleet.pool_of(name).is_none();
-        if facts.is_some_and(|it| !is_foreign(it)) {
+        if can_probe(snapshot, name) {
             selected.insert(name);
         }
         if selected.len() == MAX_SERVERS {
             break;
         }
     }
+
     selected.retain(|name| is_stale(snapshot, name, max_age, now));
     selected.into_iter().cloned().collect()
 }
 
+/// Returns whether a probe of `server` by name is likely to respond, and is safe.
+fn can_probe(snapshot: &Snapshot, server: &ServerName) -> bool {
+    let Some(status) = snapshot.observed.servers.get(server) else {
+        return false;
+    };
+    let Some(facts) = &status.facts else {
+        return false;
+    };
+
+    // The captain already retries a server that fails, and waiting for it would take a timeout.
+    if status.error.is_some() {
+        return false;
+    }
+
+    // A probe by name would use the admin credentials of a cluster that is not ours.
+    let is_foreign = facts.has_admin_kubeconfig() && snapshot.fleet.pool_of(server).is_none();
+    !is_foreign
+}
+
+/// Returns whether anything that a probe of `server` would refresh is older than `max_age`.
 fn is_stale(
     snapshot: &Snapshot,
     server: &ServerName,
     max_age: SignedDuration,
     now: Timestamp,
 ) -> bool {
+    let pool = snapshot.fleet.pool_of(server);
     let is_old = |at| max_age < now.duration_since(at);
+
     // A probe of a control plane by name also inspects etcd.
-    let pool = snapshot
-        .fleet
-        .pool_of(server)
-        .filter(|it| it.is_control_plane(server));
-    let cluster = pool.and_then(|it| snapshot.observed.pools.get(&it.name));
-    if cluster.is_some_and(|it| it.inspection.as_ref().is_none_or(|it| is_old(it.at))) {
+    if let Some(pool) = pool
+        && pool.is_control_plane(server)
+        && let Some(cluster) = snapshot.observed.pools.get(&pool.name)
+    {
+        let inspected_at = cluster.inspection.as_ref().map(|inspection| inspection.at);
+        if inspected_at.is_none_or(is_old) {
+            return true;
+        }
+    }
+
+    let Some(status) = snapshot.observed.servers.get(server) else {
+        return true;
+    };
+    if status.facts_at.is_none_or(is_old) {
         return true;
     }
-    snapshot.observed.servers.get(server).is_none_or(|status| {
-        // A member keeps the preflight report from before it joined.
-        let preflight = status
-            .preflight
-            .as_ref()
-            .filter(|_| snapshot.fleet.pool_of(server).is_none());
-        status.facts_at.is_none_or(is_old) || preflight.is_some_and(|it| is_old(it.at))
-    })
+
+    // A member keeps the preflight report from before it joined.
+    let preflight_at = status.preflight.as_ref().map(|report| report.at);
+    pool.is_none() && preflight_at.is_some_and(is_old)
 }

@@ -18,16 +18,12 @@ pub fn usage_totals<'a>(
     now: Timestamp,
 ) -> Result<UsageTotals, StoreError> {
     let range = UsageTotals::range_for(time.start, now);
-    let read = |pool: &'a Pool| {
-        Ok((
-            pool_usage::read(store, &pool.name, range)?,
-            pool.usage_label(),
-        ))
-    };
-    let histories: Vec<_> = pools
-        .into_iter()
-        .map(read)
-        .collect::<Result<_, StoreError>>()?;
+    let mut histories = Vec::new();
+    for pool in pools {
+        let usage = pool_usage::read(store, &pool.name, range)?;
+        histories.push((usage, pool.usage_label()));
+    }
+
     Ok(UsageTotals::new(
         histories.iter().map(|(usage, label)| (usage, *label)),
         grouping,
