@@ -26,6 +26,7 @@ use super::{TransportError, error, pinned_keys, sampler::Sampler, spawn};
 
 /// Covers authentication too. `ConnectTimeout` only covers the TCP connection and banner.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// Options that override the user's configuration. `UpdateHostKeys` would let 64 processes rewrite
 /// `known_hosts` at once.
 const OPTIONS: [&str; 11] = [
@@ -41,14 +42,21 @@ const OPTIONS: [&str; 11] = [
     "RemoteCommand=none",
     "VisualHostKey=no",
 ];
+
 /// Additional options of a control master. `DEBUG1` makes ssh log the host key.
 const MASTER_OPTIONS: [&str; 2] = ["BatchMode=yes", "LogLevel=DEBUG1"];
+
 /// Keeps ssh a child process regardless of the user's configuration.
 const NO_FORK: &str = "ForkAfterAuthentication=no";
+
 /// The option was added in OpenSSH 8.7 (release notes). Older clients exit on unknown options.
 const NO_FORK_MIN_VERSION: (u32, u32) = (8, 7);
+
 /// sshd starts dropping connections at ten concurrent logins (`MaxStartups 10:30:100`).
 pub(super) const MAX_PROXIED_LOGINS: usize = 8;
+
+/// Timeout for an ssh command that only prints its version or configuration.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An authenticated connection. Dropping it kills the ssh process.
 #[derive(Debug)]
@@ -76,25 +84,25 @@ impl SshConnection {
         authenticated_before: bool,
     ) -> Result<Self, TransportError> {
         check_options(server, config)?;
+
         let extra_option = no_fork_option().await;
         let command = master_command(&server.access, config, &socket, extra_option);
-        let spawn_error = |error: std::io::Error| {
-            error::transport_error(
-                server,
-                ConnectErrorKind::Unreachable,
-                &format!("ssh: {error}"),
-            )
-        };
-        let mut process = spawn::spawn(command).await.map_err(spawn_error)?;
+        let mut process = spawn::spawn(command).await.map_err(|error| {
+            let cause = format!("ssh: {error}");
+            error::transport_error(server, ConnectErrorKind::Unreachable, &cause)
+        })?;
+
         let log = Arc::new(StderrLog::default());
         let reader = process
             .stderr
             .take()
             .map(|stderr| tokio::spawn(capture_stderr(stderr, Arc::clone(&log))));
+
         match timeout(LOGIN_TIMEOUT, wait_for_login(&mut process, &socket)).await {
-            Ok(true) => {}
-            Ok(false) => {
-                // A `ProxyJump` child may keep stderr open, so bound the wait.
+            Ok(Login::Authenticated) => {}
+            Ok(Login::Exited) => {
+                // The reason is in stderr, so let the reader finish. A `ProxyJump` child may keep
+                // stderr open, so bound the wait.
                 if let Some(reader) = reader {
                     drop(timeout(Duration::from_secs(1), reader).await);
                 }
@@ -113,6 +121,7 @@ impl SshConnection {
                 ));
             }
         }
+
         Ok(Self {
             session: Arc::new(Session::resume_mux(socket.clone().into_boxed_path(), None)),
             host_key: log.host_key(),
@@ -140,6 +149,7 @@ impl SshConnection {
         self.is_alive() && check.await.is_ok_and(|result| result.is_ok())
     }
 
+    /// Returns the last line that ssh has logged, apart from its debug output.
     pub(super) fn last_error(&self) -> String {
         let stderr = self.log.text();
         stderr
@@ -178,15 +188,17 @@ pub fn operator_command(access: &SshAccess, remote: &str) -> std::process::Comma
     command
 }
 
-/// Returns an `ssh` command for the operator's own session. Apart from the host key check and the timeouts, the
-/// operator's configuration applies, but nothing is forwarded: a pool's users are root on its servers, and could
-/// use the agent.
+/// Returns an `ssh` command for the operator's own session.
+///
+/// Apart from the host key check and the timeouts, the operator's configuration applies. Nothing is
+/// forwarded, because a pool's users are root on its servers and could use the agent.
 ///
 /// # Errors
 /// If the server's options, such as its bastion, are not available.
 pub fn interactive_command(access: &SshAccess) -> Result<std::process::Command, Diagnostic> {
     let config = super::openssh::SshOptions::from_env().config;
     option_arguments(access, config.as_deref())?;
+
     let mut command = std::process::Command::new("ssh");
     command.args(["-a", "-x"]);
     for option in [
@@ -198,10 +210,12 @@ pub fn interactive_command(access: &SshAccess) -> Result<std::process::Command, 
     ] {
         command.args(["-o", option]);
     }
+
     destination(&mut command, access, config.as_deref());
     Ok(command)
 }
 
+/// Returns the command for a control master that listens on `socket` and runs nothing remotely.
 fn master_command(
     access: &SshAccess,
     config: Option<&Path>,
@@ -215,6 +229,7 @@ fn master_command(
         .stderr(Stdio::piped())
         .args(["-M", "-N", "-S"])
         .arg(socket);
+
     for option in MASTER_OPTIONS.into_iter().chain(extra_option) {
         command.args(["-o", option]);
     }
@@ -231,15 +246,19 @@ pub(super) fn check_options(server: &Server, config: Option<&Path>) -> Result<()
 
 /// Returns the options that pin the host key, followed by those from the inventory.
 fn option_arguments(access: &SshAccess, config: Option<&Path>) -> Result<Vec<String>, Diagnostic> {
-    let pinned = access.host_key.as_deref().map(pinned_keys::options);
-    let pinned = pinned.transpose().map_err(|error| {
-        Diagnostic::new(ErrorKind::Io, "cannot pass the host key to ssh").with_cause(error)
-    })?;
-    let pinned = pinned.into_iter().flatten();
-    Ok(pinned
-        .flat_map(|option| ["-o".to_owned(), option])
-        .chain(access.option_arguments(config)?)
-        .collect())
+    let mut arguments = Vec::new();
+    if let Some(key) = &access.host_key {
+        let options = pinned_keys::options(key).map_err(|error| {
+            Diagnostic::new(ErrorKind::Io, "cannot pass the host key to ssh").with_cause(error)
+        })?;
+        for option in options {
+            arguments.extend(["-o".to_owned(), option]);
+        }
+    }
+
+    // ssh uses the first value of an option, so the inventory cannot override the pinned key.
+    arguments.extend(access.option_arguments(config)?);
+    Ok(arguments)
 }
 
 /// Appends the options, configuration file, port, user, key and host to an ssh command line.
@@ -251,18 +270,18 @@ pub(super) fn destination<'a>(
     // ssh uses the first value of an option, so these cannot override the caller's.
     match option_arguments(access, config) {
         Ok(arguments) => command.args(arguments),
-        // Without its bastion, the address may belong to another machine.
+        // Make ssh fail. Without its bastion, the address may belong to another machine.
         Err(_) => command.args(["-o", "ProxyCommand=false"]),
     };
-    if let Some(dir) = access
-        .options
-        .iter()
-        .find_map(SshOption::working_dir)
-        .filter(|dir| dir.is_dir())
+
+    if let Some(dir) = access.options.iter().find_map(SshOption::working_dir)
+        && dir.is_dir()
     {
         command.current_dir(dir);
     }
+
     if let Some(config) = config {
+        // A relative path would be resolved against the working directory set above.
         command
             .arg("-F")
             .arg(config.canonicalize().as_deref().unwrap_or(config));
@@ -276,19 +295,25 @@ pub(super) fn destination<'a>(
     if let Some(key) = &access.key_file {
         command.arg("-i").arg(key);
     }
+
     // `--` keeps the host from being parsed as an option.
     command.arg("--").arg(&access.host)
 }
 
-/// Waits for the control socket, which ssh creates after authenticating. Returns false if ssh exits
-/// first.
-async fn wait_for_login(process: &mut Child, socket: &Path) -> bool {
+/// How a login attempt has ended.
+enum Login {
+    Authenticated,
+    Exited,
+}
+
+/// Waits until ssh exits or creates the control socket, which it does after authenticating.
+async fn wait_for_login(process: &mut Child, socket: &Path) -> Login {
     loop {
         if UnixStream::connect(socket).await.is_ok() {
-            return true;
+            return Login::Authenticated;
         }
         tokio::select! {
-            _ = process.wait() => return false,
+            _ = process.wait() => return Login::Exited,
             () = sleep(Duration::from_millis(5)) => {}
         }
     }
@@ -297,37 +322,48 @@ async fn wait_for_login(process: &mut Child, socket: &Path) -> bool {
 /// Captured stderr of a control master.
 #[derive(Debug, Default)]
 struct StderrLog {
-    /// The most recent non-debug lines, and the host key fingerprint.
-    state: Mutex<(Vec<String>, Option<String>)>,
+    state: Mutex<LogState>,
     closed: AtomicBool,
+}
+
+#[derive(Debug, Default)]
+struct LogState {
+    /// The most recent lines, without debug output.
+    lines: Vec<String>,
+    /// The fingerprint of the last host key that ssh has logged.
+    host_key: Option<String>,
 }
 
 impl StderrLog {
     /// Fits the 13-line host key warning plus output from two jump hosts.
     const MAX_LINES: usize = 40;
+    const MAX_LINE_CHARS: usize = 400;
 
     fn push(&self, line: &str) {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(debug) = line.strip_prefix("debug1: ") {
             if let Some(key) = debug.strip_prefix("Server host key: ") {
-                state.1 = key.split_whitespace().nth(1).map(str::to_owned);
+                state.host_key = key.split_whitespace().nth(1).map(str::to_owned);
             }
             return;
         }
-        if state.0.len() == Self::MAX_LINES {
-            state.0.remove(0);
+
+        if state.lines.len() == Self::MAX_LINES {
+            state.lines.remove(0);
         }
-        state.0.push(line.chars().take(400).collect());
+        state
+            .lines
+            .push(line.chars().take(Self::MAX_LINE_CHARS).collect());
     }
 
     fn text(&self) -> String {
         let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        state.0.join("\n")
+        state.lines.join("\n")
     }
 
     fn host_key(&self) -> Option<String> {
         let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        state.1.clone()
+        state.host_key.clone()
     }
 }
 
@@ -340,28 +376,33 @@ async fn capture_stderr(stderr: impl AsyncRead + Unpin, log: Arc<StderrLog>) {
         log.push(String::from_utf8_lossy(&line).trim_end());
         line.clear();
     }
+
     log.closed.store(true, Ordering::Release);
 }
 
 /// Returns [`NO_FORK`] if the installed client supports it. The result is cached.
 pub(super) async fn no_fork_option() -> Option<&'static str> {
     static SUPPORTED: OnceCell<bool> = OnceCell::const_new();
-    let detect = async || {
-        let mut command = Command::new("ssh");
-        command.arg("-V");
-        let output = query_client(command).await;
-        let output = output.map(|it| String::from_utf8_lossy(&it.stderr).into_owned());
-        output.is_some_and(|it| {
-            parse_version(&it).is_some_and(|version| version >= NO_FORK_MIN_VERSION)
-        })
+
+    let is_supported = SUPPORTED.get_or_init(supports_no_fork).await;
+    is_supported.then_some(NO_FORK)
+}
+
+async fn supports_no_fork() -> bool {
+    let mut command = Command::new("ssh");
+    command.arg("-V");
+    let Some(output) = query_client(command).await else {
+        return false;
     };
-    SUPPORTED.get_or_init(detect).await.then_some(NO_FORK)
+
+    parse_version(&String::from_utf8_lossy(&output.stderr))
+        .is_some_and(|version| version >= NO_FORK_MIN_VERSION)
 }
 
 /// Extracts `(9, 2)` from `OpenSSH_9.2p1 Debian-2+deb12u3, OpenSSL …`.
 fn parse_version(output: &str) -> Option<(u32, u32)> {
     let (major, rest) = output.strip_prefix("OpenSSH_")?.split_once('.')?;
-    let minor = rest.split(|it: char| !it.is_ascii_digit()).next()?;
+    let minor = rest.split(|c: char| !c.is_ascii_digit()).next()?;
     Some((major.parse().ok()?, minor.parse().ok()?))
 }
 
@@ -378,10 +419,7 @@ pub(super) async fn uses_proxy(access: &SshAccess, config: Option<&Path>) -> boo
 /// Runs a local ssh query. It needs a timeout because `Match exec` and DNS lookups can hang.
 async fn query_client(mut command: Command) -> Option<Output> {
     command.stdin(Stdio::null()).kill_on_drop(true);
-    timeout(Duration::from_secs(5), command.output())
-        .await
-        .ok()?
-        .ok()
+    timeout(QUERY_TIMEOUT, command.output()).await.ok()?.ok()
 }
 
 fn has_proxy_option(output: &str) -> bool {
@@ -456,13 +494,15 @@ mod tests {
     fn no_fork_option_requires_openssh_8_7() {
         assert!(
             parse_version("OpenSSH_8.0p1, OpenSSL 1.1.1k")
-                .is_some_and(|it| it < NO_FORK_MIN_VERSION)
+                .is_some_and(|version| version < NO_FORK_MIN_VERSION)
         );
         assert!(
             parse_version("OpenSSH_9.2p1 Debian-2+deb12u3")
-                .is_some_and(|it| it >= NO_FORK_MIN_VERSION)
+                .is_some_and(|version| version >= NO_FORK_MIN_VERSION)
         );
-        assert!(parse_version("OpenSSH_10.0p2").is_some_and(|it| it >= NO_FORK_MIN_VERSION));
+        assert!(
+            parse_version("OpenSSH_10.0p2").is_some_and(|version| version >= NO_FORK_MIN_VERSION)
+        );
     }
 
     #[test]

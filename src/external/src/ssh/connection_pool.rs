@@ -1,6 +1,7 @@
 //! Keeps SSH connections open, and limits concurrent logins and sessions.
 //!
-//! A server's connections are numbered. Only connection 0 is used unless sshd is restricted.
+//! A server's connections are numbered. Only connection 0 is used, unless sshd refuses another
+//! session on it (`MaxSessions`) or forbids port forwarding, so that a relay is needed.
 
 use std::{
     collections::HashMap,
@@ -31,34 +32,47 @@ use super::{
 
 /// Per server. With `MaxSessions 1`, each step, probe and API watch needs its own connection.
 pub(super) const MAX_CONNECTIONS: usize = 16;
+
 /// Per connection, in addition to the sampler. sshd's `MaxSessions` defaults to 10.
 const MAX_SESSIONS: usize = 8;
+
 /// Maximum concurrent SSH logins. Each takes 50 to 400 ms of CPU time on the client.
 const MAX_LOGINS: usize = 64;
+
 /// Time allowed for the login to a jump host. Short enough for 60 queued probes to start within
 /// their 15 s timeout.
 const PROXY_LOGIN_TIME: Duration = Duration::from_millis(1500);
+
 /// Each idle connection uses 1.3 MiB. Logging in for each of 50 probes per second would use more
 /// than two CPUs.
 const MAX_IDLE_CONNECTIONS: usize = 512;
+
 /// A socket path must be under 108 bytes, and ssh adds a 17-byte suffix while creating it.
 const MAX_DIR_PATH_BYTES: usize = 61;
+
+/// Room in that path for the directory's own name, `pooldeck-UID-PID-RANDOM`.
+const DIR_NAME_BYTES: usize = 32;
+
+/// 2⁶⁴ divided by the golden ratio (Knuth, The Art of Computer Programming 3, 6.4).
+const FIBONACCI_HASH_FACTOR: u64 = 0x9E37_79B9_7F4A_7C15;
 
 /// All SSH connections of this process.
 #[derive(Debug)]
 pub(super) struct ConnectionPool {
     config: Option<PathBuf>,
     control: ControlDir,
+    /// Keyed by server and connection number.
     by_server: Mutex<HashMap<(ServerName, usize), Arc<HostConnection>>>,
     /// The latest connection settings, which override those passed by callers.
     current_access: Mutex<HashMap<ServerName, SshAccess>>,
     logins: Semaphore,
     /// Limits logins through jump hosts.
     proxied_logins: Semaphore,
-    clock: AtomicU64,
+    /// Counts the requests for a connection.
+    use_counter: AtomicU64,
 }
 
-/// Connection state for one server.
+/// The state of one numbered connection to a server, which outlasts reconnects.
 #[derive(Debug)]
 struct HostConnection {
     access: SshAccess,
@@ -67,6 +81,7 @@ struct HostConnection {
     last_failure: Mutex<Option<(Instant, TransportError)>>,
     authenticated_before: AtomicBool,
     is_proxied: OnceCell<bool>,
+    /// The pool's `use_counter` at the last request. Its hash decides the order of eviction.
     last_used: AtomicU64,
 }
 
@@ -92,7 +107,7 @@ impl ConnectionPool {
             current_access: Mutex::default(),
             logins: Semaphore::new(MAX_LOGINS),
             proxied_logins: Semaphore::new(MAX_PROXIED_LOGINS),
-            clock: AtomicU64::new(0),
+            use_counter: AtomicU64::new(0),
         })
     }
 
@@ -127,13 +142,13 @@ impl ConnectionPool {
     ) -> Result<SessionPermit, TransportError> {
         let server = &Arc::new(self.with_current_access(server));
         let host = self.host(server, index);
-        let closed =
-            |_| error::transport_error(server, ConnectErrorKind::Disconnected, "shutting down");
+
         let permit = Arc::clone(&host.sessions)
             .acquire_owned()
             .await
-            .map_err(closed)?;
+            .map_err(|_| shutting_down(server))?;
         let connection = self.get_or_connect(&host, server).await?;
+
         Ok(SessionPermit {
             connection,
             server: Arc::clone(server),
@@ -159,7 +174,8 @@ impl ConnectionPool {
         let access = self.with_current_access(server).access;
         for index in 0..MAX_CONNECTIONS {
             let host = self.locked().get(&(server.name.clone(), index)).cloned();
-            if let Some(host) = host.filter(|host| host.access == access)
+            if let Some(host) = host
+                && host.access == access
                 && let Some(connection) = host.connection.lock().await.clone()
                 && let Some(sampler) = connection.replace_sampler(None)
             {
@@ -186,6 +202,7 @@ impl ConnectionPool {
         }
     }
 
+    /// Returns the host's connection, logging in first if it has none that is alive.
     async fn get_or_connect(
         &self,
         host: &HostConnection,
@@ -193,25 +210,40 @@ impl ConnectionPool {
     ) -> Result<Arc<SshConnection>, TransportError> {
         let requested_at = Instant::now();
         host.last_used.store(
-            self.clock.fetch_add(1, Ordering::Relaxed),
+            self.use_counter.fetch_add(1, Ordering::Relaxed),
             Ordering::Relaxed,
         );
+
+        // The lock is held during the login, so concurrent callers share one attempt and its
+        // result.
         let mut slot = host.connection.lock().await;
-        if let Some(connection) = slot.as_ref().filter(|connection| connection.is_alive()) {
+        if let Some(connection) = slot.as_ref()
+            && connection.is_alive()
+        {
             return Ok(Arc::clone(connection));
         }
+
         *slot = None;
         host.check_last_failure(requested_at)?;
-        let closed =
-            |_| error::transport_error(server, ConnectErrorKind::Disconnected, "shutting down");
+
+        // Queue for the jump host first, so that waiting for it does not use up a login permit.
         let config = self.config.as_deref();
-        let is_proxied = || uses_proxy(&server.access, config);
-        let proxy_permit = if *host.is_proxied.get_or_init(is_proxied).await {
-            Some(self.proxied_logins.acquire().await.map_err(closed)?)
+        let is_proxied = *host
+            .is_proxied
+            .get_or_init(|| uses_proxy(&server.access, config))
+            .await;
+        let proxy_permit = if is_proxied {
+            let permit = self.proxied_logins.acquire().await;
+            Some(permit.map_err(|_| shutting_down(server))?)
         } else {
             None
         };
-        let _permit = self.logins.acquire().await.map_err(closed)?;
+        let _login_permit = self
+            .logins
+            .acquire()
+            .await
+            .map_err(|_| shutting_down(server))?;
+
         let authenticated_before = host.authenticated_before.load(Ordering::Relaxed);
         let socket = self.control.socket();
         let mut login = pin!(SshConnection::connect(
@@ -228,6 +260,7 @@ impl ConnectionPool {
             drop(proxy_permit);
             login.await
         };
+
         match result {
             Ok(connection) => {
                 host.authenticated_before.store(true, Ordering::Relaxed);
@@ -243,13 +276,17 @@ impl ConnectionPool {
         }
     }
 
+    /// Returns the state of connection `index`. It starts afresh if the server's settings have
+    /// changed.
     fn host(&self, server: &Server, index: usize) -> Arc<HostConnection> {
         let mut hosts = self.locked();
         let key = (server.name.clone(), index);
-        let known = hosts.get(&key);
-        if let Some(host) = known.filter(|host| host.access == server.access) {
+        if let Some(host) = hosts.get(&key)
+            && host.access == server.access
+        {
             return Arc::clone(host);
         }
+
         let host = Arc::new(HostConnection {
             access: server.access.clone(),
             sessions: Arc::new(Semaphore::new(MAX_SESSIONS)),
@@ -267,24 +304,26 @@ impl ConnectionPool {
     /// LRU would always evict the one needed next.
     fn evict_idle(&self) {
         let hosts = self.locked();
-        let mut open: Vec<_> = hosts
-            .values()
-            .filter_map(|host| {
-                Some((
-                    host.last_used.load(Ordering::Relaxed),
-                    host.connection.try_lock().ok()?,
-                ))
-            })
-            .filter(|(_, slot)| slot.is_some())
-            .collect();
+        let mut open = Vec::new();
+        for host in hosts.values() {
+            let last_used = host.last_used.load(Ordering::Relaxed);
+            // A locked slot is in use. That includes the caller's own.
+            if let Ok(slot) = host.connection.try_lock()
+                && slot.is_some()
+            {
+                open.push((last_used, slot));
+            }
+        }
+
         let surplus = open.len().saturating_sub(MAX_IDLE_CONNECTIONS);
-        // Fibonacci hashing (Knuth, The Art of Computer Programming 3, 6.4).
-        open.sort_by_key(|(last_used, _)| last_used.wrapping_mul(0x9E37_79B9_7F4A_7C15));
-        let idle = |slot: &Option<Arc<SshConnection>>| {
+        open.sort_by_key(|(last_used, _)| last_used.wrapping_mul(FIBONACCI_HASH_FACTOR));
+
+        // Commands and port forwards hold a reference to their connection.
+        let idle = open.iter_mut().filter(|(_, slot)| {
             slot.as_ref()
                 .is_some_and(|connection| Arc::strong_count(connection) == 1)
-        };
-        for (_, slot) in open.iter_mut().filter(|(_, slot)| idle(slot)).take(surplus) {
+        });
+        for (_, slot) in idle.take(surplus) {
             **slot = None;
         }
     }
@@ -318,6 +357,10 @@ impl HostConnection {
     }
 }
 
+fn shutting_down(server: &Server) -> TransportError {
+    error::transport_error(server, ConnectErrorKind::Disconnected, "shutting down")
+}
+
 /// Private directory for control sockets, removed on drop.
 #[derive(Debug)]
 pub(super) struct ControlDir {
@@ -331,8 +374,11 @@ impl ControlDir {
     pub(super) fn new() -> io::Result<Self> {
         let runtime = env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from);
         let base = runtime
-            .filter(|path| path.is_dir() && path.as_os_str().len() + 32 < MAX_DIR_PATH_BYTES)
+            .filter(|path| {
+                path.is_dir() && path.as_os_str().len() + DIR_NAME_BYTES < MAX_DIR_PATH_BYTES
+            })
             .unwrap_or_else(|| PathBuf::from("/tmp"));
+
         remove_stale_dirs(&base);
         let dir = tempfile::Builder::new()
             .prefix(&format!("{}{}-", dir_prefix(), std::process::id()))
@@ -372,6 +418,7 @@ fn remove_stale_dirs(base: &Path) {
         let owned = entry
             .metadata()
             .is_ok_and(|metadata| metadata.is_dir() && metadata.uid() == own_uid());
+
         if dead && owned {
             drop(fs::remove_dir_all(entry.path()));
         }

@@ -86,6 +86,14 @@ const PATTERNS: [(&str, Kind); 20] = [
     ("error in libcrypto", Kind::InvalidResponse),
 ];
 
+/// Parts of the messages with which sudo refuses to run a command.
+const SUDO_PATTERNS: [&str; 4] = [
+    "sudo:",
+    "sudo-rs:",
+    "not in the sudoers file",
+    "is not allowed to execute",
+];
+
 /// Classifies a failed connection attempt.
 pub(super) fn classify_connect(
     server: &Server,
@@ -95,13 +103,11 @@ pub(super) fn classify_connect(
     let found = PATTERNS
         .iter()
         .find_map(|(pattern, kind)| Some((line_with(stderr, pattern)?, *kind)));
-    let (line, kind) = found.unwrap_or_else(|| {
-        let last = stderr.lines().rev().find(|line| !line.trim().is_empty());
-        (
-            last.unwrap_or("ssh exited without output"),
-            Kind::Unreachable,
-        )
-    });
+    let Some((line, kind)) = found else {
+        let last = last_line(stderr).unwrap_or("ssh exited without output");
+        return transport_error(server, Kind::Unreachable, last);
+    };
+
     let kind = match kind {
         Kind::Authentication if authenticated_before => Kind::CredentialsLost,
         kind => kind,
@@ -115,21 +121,12 @@ pub(super) fn classify_command(server: &Server, stderr: &str) -> TransportError 
     let sudo = stderr
         .lines()
         .filter(|line| !line.contains("unable to resolve host"))
-        .find(|line| {
-            [
-                "sudo:",
-                "sudo-rs:",
-                "not in the sudoers file",
-                "is not allowed to execute",
-            ]
-            .iter()
-            .any(|it| line.contains(it))
-        });
+        .find(|line| SUDO_PATTERNS.iter().any(|pattern| line.contains(pattern)));
     if let Some(line) = sudo {
         return sudo_refused(server, line);
     }
-    let last = stderr.lines().rev().find(|line| !line.trim().is_empty());
-    let last = last.unwrap_or("the command exited without a result");
+
+    let last = last_line(stderr).unwrap_or("the command exited without a result");
     transport_error(server, Kind::InvalidResponse, last)
 }
 
@@ -149,6 +146,7 @@ pub(super) fn sudo_refused(server: &Server, line: &str) -> TransportError {
 pub fn transport_error(server: &Server, kind: Kind, cause: &str) -> TransportError {
     let name = &server.name;
     let host = &server.access.host;
+
     let (message, hint) = match kind {
         Kind::Unreachable => (
             format!("{name} is unreachable over SSH"),
@@ -201,6 +199,7 @@ pub fn transport_error(server: &Server, kind: Kind, cause: &str) -> TransportErr
             format!("if the server was replaced, run `pooldeck server forget {name}`"),
         ),
     };
+
     let cause = cause.trim().trim_end_matches('.');
     TransportError::new(
         kind,
@@ -210,6 +209,12 @@ pub fn transport_error(server: &Server, kind: Kind, cause: &str) -> TransportErr
     )
 }
 
+/// Returns the last line that is not blank.
+fn last_line(stderr: &str) -> Option<&str> {
+    stderr.lines().rev().find(|line| !line.trim().is_empty())
+}
+
+/// Returns the first line with `pattern`, without the frame of `@` that ssh draws around warnings.
 fn line_with<'a>(stderr: &'a str, pattern: &str) -> Option<&'a str> {
     stderr
         .lines()

@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    env, io,
+    env, fmt, io,
     path::{Path, PathBuf},
     process::{Command, Stdio},
     sync::{Mutex, PoisonError},
@@ -38,14 +38,15 @@ impl HostKey {
     /// If `ssh-keygen` cannot run or the file cannot be written.
     pub fn trust(&self) -> io::Result<known_hosts::KeyImport> {
         // Hashed names are salted, so use ssh-keygen to find existing entries.
-        let existing = known_hosts::names(&self.line).map(|name| {
+        let mut existing = String::new();
+        for name in known_hosts::names(&self.line) {
             let mut keygen = Command::new("ssh-keygen");
-            output(keygen.args(["-F", name, "-f"]).arg(&self.file))
-        });
-        let existing: Vec<(String, String)> = existing.collect::<io::Result<_>>()?;
-        let existing: String = existing.into_iter().map(|(found, _)| found).collect();
+            keygen.args(["-F", name, "-f"]).arg(&self.file);
+            existing.push_str(&output(&mut keygen)?.stdout);
+        }
+
         match known_hosts::check_existing(&self.line, &existing) {
-            Some(added) => Ok(added),
+            Some(outcome) => Ok(outcome),
             None => known_hosts::add(&self.entry()?, &self.file),
         }
     }
@@ -55,6 +56,8 @@ impl HostKey {
         if !self.hash_names {
             return Ok(self.line.clone());
         }
+
+        // ssh-keygen hashes a whole file in place, so give it one with only this entry.
         let dir = tempfile::tempdir()?;
         let file = dir.path().join("hashed");
         std::fs::write(&file, &self.line)?;
@@ -74,10 +77,40 @@ impl HostKey {
 /// If the server cannot be reached.
 pub fn scan(server: &Server, config: Option<&Path>) -> Result<HostKey, TransportError> {
     connection::check_options(server, config)?;
-    let failed =
-        |line: String| error::transport_error(server, ConnectErrorKind::Unreachable, &line);
-    let dir = tempfile::tempdir().map_err(|error| failed(error.to_string()))?;
+
+    let dir = tempfile::tempdir().map_err(|error| scan_error(server, error))?;
     let scratch_file = dir.path().join("seen");
+    let line = record_key(server, config, &scratch_file)?;
+
+    let mut keygen = Command::new("ssh-keygen");
+    let listing = output(keygen.args(["-l", "-f"]).arg(&scratch_file))
+        .map_err(|error| scan_error(server, format!("ssh-keygen: {error}")))?
+        .stdout;
+
+    // `256 SHA256:… s01 (ED25519)`
+    let first_line = listing.lines().next().unwrap_or_default();
+    let fields: Vec<&str> = first_line.split_whitespace().collect();
+    let [_, fingerprint, .., kind] = fields[..] else {
+        let cause = format!("unexpected ssh-keygen output `{}`", listing.trim());
+        return Err(scan_error(server, cause));
+    };
+
+    let settings = effective_config(server, config).map_err(|error| scan_error(server, error))?;
+    Ok(HostKey {
+        fingerprint: fingerprint.to_owned(),
+        kind: kind.trim_matches(['(', ')']).to_owned(),
+        line,
+        hash_names: settings.lines().any(|line| line == "hashknownhosts yes"),
+        file: configured_file(&settings).map_err(|error| scan_error(server, error))?,
+    })
+}
+
+/// Connects with `scratch_file` as `known_hosts`, and returns the entry that ssh writes to it.
+fn record_key(
+    server: &Server,
+    config: Option<&Path>,
+    scratch_file: &Path,
+) -> Result<String, TransportError> {
     let mut ssh = Command::new("ssh");
     // ssh records the key before authenticating. With no authentication method enabled, it never
     // logs in.
@@ -96,50 +129,33 @@ pub fn scan(server: &Server, config: Option<&Path>) -> Result<HostKey, Transport
     }
     ssh.arg("-o")
         .arg(format!("UserKnownHostsFile={}", scratch_file.display()));
-    let result = output(connection::destination(&mut ssh, &server.access, config).arg("true"));
-    let result = result.map_err(|error| failed(format!("ssh: {error}")))?;
-    let line = std::fs::read_to_string(&scratch_file).unwrap_or_default();
-    if line.trim().is_empty() {
-        let mut error = error::classify_connect(server, &result.1, false);
-        // The scan accepts any key from the server itself, so a jump host was rejected.
-        if matches!(
-            error.kind,
-            ConnectErrorKind::HostKeyUnknown | ConnectErrorKind::HostKeyChanged
-        ) {
-            error.message = format!(
-                "the host key of the bastion of {} is not trusted",
-                server.name
-            );
-            error.hint = Some("connect to the bastion with `ssh` and verify its key".into());
-        }
-        return Err(error);
+    connection::destination(&mut ssh, &server.access, config).arg("true");
+
+    // ssh is expected to fail, so only the file shows whether the scan has worked.
+    let result = output(&mut ssh).map_err(|error| scan_error(server, format!("ssh: {error}")))?;
+    let line = std::fs::read_to_string(scratch_file).unwrap_or_default();
+    if !line.trim().is_empty() {
+        return Ok(line);
     }
-    let mut keygen = Command::new("ssh-keygen");
-    let listing = output(keygen.args(["-l", "-f"]).arg(&scratch_file));
-    let listing = listing
-        .map_err(|error| failed(format!("ssh-keygen: {error}")))?
-        .0;
-    // `256 SHA256:… s01 (ED25519)`
-    let fields: Vec<&str> = listing
-        .lines()
-        .next()
-        .unwrap_or_default()
-        .split_whitespace()
-        .collect();
-    let [_, fingerprint, .., kind] = fields[..] else {
-        return Err(failed(format!(
-            "unexpected ssh-keygen output `{}`",
-            listing.trim()
-        )));
-    };
-    let settings = effective_config(server, config).map_err(|error| failed(error.to_string()))?;
-    Ok(HostKey {
-        fingerprint: fingerprint.to_owned(),
-        kind: kind.trim_matches(['(', ')']).to_owned(),
-        line,
-        hash_names: settings.lines().any(|line| line == "hashknownhosts yes"),
-        file: configured_file(&settings).map_err(|error| failed(error.to_string()))?,
-    })
+
+    let authenticated_before = false;
+    let mut error = error::classify_connect(server, &result.stderr, authenticated_before);
+    // The scan accepts any key from the server itself, so a jump host was rejected.
+    if matches!(
+        error.kind,
+        ConnectErrorKind::HostKeyUnknown | ConnectErrorKind::HostKeyChanged
+    ) {
+        error.message = format!(
+            "the host key of the bastion of {} is not trusted",
+            server.name
+        );
+        error.hint = Some("connect to the bastion with `ssh` and verify its key".into());
+    }
+    Err(error)
+}
+
+fn scan_error(server: &Server, cause: impl fmt::Display) -> TransportError {
+    error::transport_error(server, ConnectErrorKind::Unreachable, &cause.to_string())
 }
 
 /// Returns the `known_hosts` file that ssh uses for this server.
@@ -160,23 +176,37 @@ fn configured_file(settings: &str) -> io::Result<PathBuf> {
 fn effective_config(server: &Server, config: Option<&Path>) -> io::Result<String> {
     let mut ssh = Command::new("ssh");
     ssh.arg("-G");
-    let (settings, stderr) = output(connection::destination(&mut ssh, &server.access, config))?;
-    if settings.is_empty() {
-        return Err(io::Error::other(stderr.trim().to_owned()));
+    let result = output(connection::destination(&mut ssh, &server.access, config))?;
+    if result.stdout.is_empty() {
+        return Err(io::Error::other(result.stderr.trim().to_owned()));
     }
-    Ok(settings)
+    Ok(result.stdout)
 }
 
-/// Runs a short command and returns its stdout and stderr.
-fn output(command: &mut Command) -> io::Result<(String, String)> {
+struct TextOutput {
+    stdout: String,
+    stderr: String,
+}
+
+/// Runs a short command and returns its output, whatever its exit code.
+fn output(command: &mut Command) -> io::Result<TextOutput> {
     let result = command.stdin(Stdio::null()).output()?;
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    Ok((text(&result.stdout), text(&result.stderr)))
+    Ok(TextOutput {
+        stdout: String::from_utf8_lossy(&result.stdout).into_owned(),
+        stderr: String::from_utf8_lossy(&result.stderr).into_owned(),
+    })
 }
 
 /// Cache of the keys presented by untrusted servers. For display only.
 #[derive(Debug, Default)]
-pub(super) struct UntrustedHostKeys(Mutex<BTreeMap<ServerName, (Instant, Option<String>)>>);
+pub(super) struct UntrustedHostKeys(Mutex<BTreeMap<ServerName, CachedScan>>);
+
+#[derive(Debug, Clone)]
+struct CachedScan {
+    at: Instant,
+    /// `None` if the scan failed.
+    key: Option<String>,
+}
 
 impl UntrustedHostKeys {
     /// Adds the server's key (`ED25519 SHA256:…`) to a `HostKeyUnknown` error.
@@ -186,25 +216,31 @@ impl UntrustedHostKeys {
         config: Option<PathBuf>,
         mut error: TransportError,
     ) -> TransportError {
-        let cached = |it: &Self| {
-            let cache = it.0.lock().unwrap_or_else(PoisonError::into_inner);
-            let last = cache
-                .get(&server.name)
-                .filter(|(at, _)| at.elapsed() < SCAN_CACHE_TTL);
-            last.map(|(_, key)| key.clone())
+        if let Some(cached) = self.recent_scan(&server.name) {
+            error.presented_key = cached.key;
+            return error;
+        }
+
+        let target = server.clone();
+        let task = tokio::task::spawn_blocking(move || scan(&target, config.as_deref()));
+        let key = match task.await {
+            Ok(Ok(key)) => Some(format!("{} {}", key.kind, key.fingerprint)),
+            _ => None,
         };
-        error.presented_key = if let Some(key) = cached(self) {
-            key
-        } else {
-            let target = server.clone();
-            let task = tokio::task::spawn_blocking(move || scan(&target, config.as_deref()));
-            let key = task.await.ok().and_then(Result::ok);
-            let key = key.map(|it| format!("{} {}", it.kind, it.fingerprint));
-            let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            cache.insert(server.name.clone(), (Instant::now(), key.clone()));
-            key
-        };
+        error.presented_key.clone_from(&key);
+
+        let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let at = Instant::now();
+        cache.insert(server.name.clone(), CachedScan { at, key });
         error
+    }
+
+    fn recent_scan(&self, server: &ServerName) -> Option<CachedScan> {
+        let cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        cache
+            .get(server)
+            .filter(|scan| scan.at.elapsed() < SCAN_CACHE_TTL)
+            .cloned()
     }
 
     pub(super) fn invalidate(&self, server: &ServerName) {

@@ -42,6 +42,7 @@ impl<'a> KnownHost<'a> {
             kind: fields.next()?,
             key: fields.next()?,
         };
+
         let valid_marker = ["", "@cert-authority", "@revoked"].contains(&marker);
         let valid_kind = ["ssh-", "ecdsa-", "sk-"]
             .iter()
@@ -52,23 +53,22 @@ impl<'a> KnownHost<'a> {
                 .key
                 .bytes()
                 .all(|c| c.is_ascii_alphanumeric() || b"+/=".contains(&c));
+
         (valid_marker && valid_kind && valid_key).then_some(entry)
     }
 
     /// Returns whether the entries share an unhashed host name and key type but have different
     /// keys.
     fn conflicts_with(&self, other: &Self) -> bool {
-        let shares = |name: &str| other.names.split(',').any(|candidate| candidate == name);
         self.marker.is_empty()
             && other.marker.is_empty()
             && self.kind == other.kind
             && self.key != other.key
-            && self.names.split(',').any(shares)
+            && self.names.split(',').any(|name| other.has_name(name))
     }
 
-    fn is_same(&self, other: &Self) -> bool {
-        (self.marker, self.names, self.kind, self.key)
-            == (other.marker, other.names, other.kind, other.key)
+    fn has_name(&self, name: &str) -> bool {
+        self.names.split(',').any(|candidate| candidate == name)
     }
 }
 
@@ -78,40 +78,43 @@ impl<'a> KnownHost<'a> {
 /// # Errors
 /// If the file cannot be read or written.
 pub fn add(text: &str, path: &Path) -> io::Result<KeyImport> {
-    let with_path =
-        |error: io::Error| io::Error::new(error.kind(), format!("`{}`: {error}", path.display()));
-    if let Some(dir) = path.parent().filter(|dir| !dir.exists()) {
-        let mut builder = fs::DirBuilder::new();
-        builder
+    append_new_entries(text, path)
+        .map_err(|error| io::Error::new(error.kind(), format!("`{}`: {error}", path.display())))
+}
+
+fn append_new_entries(text: &str, path: &Path) -> io::Result<KeyImport> {
+    if let Some(dir) = path.parent()
+        && !dir.exists()
+    {
+        fs::DirBuilder::new()
             .recursive(true)
             .mode(0o700)
-            .create(dir)
-            .map_err(with_path)?;
+            .create(dir)?;
     }
-    let mut options = fs::OpenOptions::new();
-    let mut file = options
+    let mut file = fs::OpenOptions::new()
         .read(true)
         .append(true)
         .create(true)
         .mode(0o600)
-        .open(path)
-        .map_err(with_path)?;
-    file.lock().map_err(with_path)?;
+        .open(path)?;
+
+    // Lock before reading, so that a concurrent import cannot add a conflicting key in between.
+    file.lock()?;
     let mut old = String::new();
-    file.seek(SeekFrom::Start(0)).map_err(with_path)?;
-    file.read_to_string(&mut old).map_err(with_path)?;
-    let (new, added) = new_entries(&old, text);
+    file.seek(SeekFrom::Start(0))?;
+    file.read_to_string(&mut old)?;
+
+    let (new, summary) = new_entries(&old, text);
     if !new.is_empty() {
         let separator = if old.is_empty() || old.ends_with('\n') {
             ""
         } else {
             "\n"
         };
-        file.write_all(format!("{separator}{new}").as_bytes())
-            .map_err(with_path)?;
-        file.sync_all().map_err(with_path)?;
+        file.write_all(format!("{separator}{new}").as_bytes())?;
+        file.sync_all()?;
     }
-    Ok(added)
+    Ok(summary)
 }
 
 /// Returns the host names of an entry.
@@ -125,13 +128,16 @@ pub fn names(line: &str) -> impl Iterator<Item = &str> {
 /// Returns `None` if there is no key of the same type, so the line can be added.
 pub fn check_existing(line: &str, existing: &str) -> Option<KeyImport> {
     let new = KnownHost::parse(line)?;
-    let mut same_kind = existing
+    let same_kind: Vec<_> = existing
         .lines()
         .filter_map(KnownHost::parse)
         .filter(|old| old.marker.is_empty() && old.kind == new.kind)
-        .peekable();
-    same_kind.peek()?;
-    Some(if same_kind.all(|old| old.key == new.key) {
+        .collect();
+    if same_kind.is_empty() {
+        return None;
+    }
+
+    Some(if same_kind.iter().all(|old| old.key == new.key) {
         KeyImport {
             known: 1,
             ..KeyImport::default()
@@ -147,12 +153,16 @@ pub fn check_existing(line: &str, existing: &str) -> Option<KeyImport> {
 /// Returns the lines of `text` that can be appended to `old`.
 fn new_entries(old: &str, text: &str) -> (String, KeyImport) {
     let mut existing: Vec<KnownHost> = old.lines().filter_map(KnownHost::parse).collect();
+
+    // A revocation also applies to the entries that precede it in `text`.
     let both = old.lines().chain(text.lines()).filter_map(KnownHost::parse);
     let revoked: Vec<&str> = both
         .filter(|entry| entry.marker == "@revoked")
         .map(|entry| entry.key)
         .collect();
-    let (mut new, mut summary) = (String::new(), KeyImport::default());
+
+    let mut new = String::new();
+    let mut summary = KeyImport::default();
     for (number, line) in text.lines().enumerate() {
         let line = line.trim();
         if line.is_empty() || line.starts_with('#') {
@@ -162,14 +172,15 @@ fn new_entries(old: &str, text: &str) -> (String, KeyImport) {
             summary.invalid_lines.push(number + 1);
             continue;
         };
-        if existing.iter().any(|candidate| candidate.is_same(&entry)) {
+        if existing.contains(&entry) {
             summary.known += 1;
-        } else if entry.marker.is_empty()
-            && (revoked.contains(&entry.key) || entry.names.contains(['*', '?']))
-            || existing
-                .iter()
-                .any(|candidate| candidate.conflicts_with(&entry))
-        {
+            continue;
+        }
+
+        // A plain key with a wildcard name would be trusted for other hosts too.
+        let is_unsafe = entry.marker.is_empty()
+            && (revoked.contains(&entry.key) || entry.names.contains(['*', '?']));
+        if is_unsafe || existing.iter().any(|known| known.conflicts_with(&entry)) {
             summary.conflicts.push(entry.names.to_owned());
         } else {
             new.extend([line, "\n"]);
@@ -189,6 +200,7 @@ pub(super) fn first_file(settings: &str, home: &Path) -> Option<PathBuf> {
         .split_whitespace()
         .next()
         .filter(|file| *file != "none")?;
+
     Some(match file.strip_prefix("~/") {
         Some(relative) => home.join(relative),
         None => PathBuf::from(file),

@@ -1,6 +1,16 @@
 //! SSH transport: connection pooling, remote execution and host probes.
 //!
 //! Only scripts from `assets/` are run, and unknown host keys are never accepted.
+//!
+//! [`Transport`] is the interface, and [`openssh::OpenSsh`] implements it in layers:
+//!
+//! - `connection` runs an OpenSSH control master, and `connection_pool` shares those between callers.
+//! - `remote_command` opens a session on a connection, and [`sudo`] answers its password prompt.
+//! - `shell` builds what the session reads on stdin: variables, the script, and the fragments from
+//!   `assets/transport/` that run it.
+//!
+//! A read-only script runs in its session. One that changes the server runs as a transient systemd
+//! unit, which the session only follows, so that a lost connection does not interrupt it.
 
 mod connection;
 mod connection_pool;

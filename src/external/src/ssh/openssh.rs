@@ -16,20 +16,36 @@ use super::{
     connection_pool::{ConnectionPool, MAX_CONNECTIONS},
     error,
     host_keys::UntrustedHostKeys,
-    remote_command::{RemoteCommand, SessionError, new_marker},
-    scripts, shell, spawn, sudo,
+    remote_command::{CommandOutput, RemoteCommand, SessionError, new_marker},
+    scripts,
+    shell::{self, Privilege},
+    spawn, sudo,
 };
 
 /// Server-side timeout for a check, fetch or probe.
 const SCRIPT_TIMEOUT_SECS: u64 = 30;
+
 /// Server-side timeout for the transfer of a backup.
 const TRANSFER_TIMEOUT_SECS: u64 = 3600;
+
 /// Extra time allowed for login and a slow network.
 const NETWORK_GRACE_SECS: u64 = 45;
+
 /// Longer output is truncated from the start.
 const MAX_OUTPUT_BYTES: usize = 64 * 1024;
+
 /// Size limit for probe output and fetched secrets.
 const MAX_FETCH_BYTES: usize = 1024 * 1024;
+
+/// Delays before each reconnect when a session cannot be opened.
+const RECONNECT_DELAYS_MS: [u64; 4] = [50, 100, 200, 400];
+
+/// Where a script's stderr goes.
+#[derive(Clone, Copy)]
+enum Stderr {
+    MergedIntoStdout,
+    Separate,
+}
 
 /// Runs scripts over pooled OpenSSH connections.
 #[derive(Debug)]
@@ -66,7 +82,7 @@ impl OpenSsh {
         variables: &[(&str, &str)],
         fragments: &[&str],
     ) -> Result<RemoteCommand<'a>, TransportError> {
-        self.start_shell(server, index, true, variables, fragments)
+        self.start_shell(server, index, Privilege::Root, variables, fragments)
             .await
     }
 
@@ -77,59 +93,59 @@ impl OpenSsh {
         &self,
         server: &'a Server,
         mut index: usize,
-        privileged: bool,
+        privilege: Privilege,
         variables: &[(&str, &str)],
         fragments: &[&str],
     ) -> Result<RemoteCommand<'a>, TransportError> {
         let marker = new_marker();
-        let root = [("ROOT", self.unit_dir.as_str()), ("MARK", &marker)];
-        let message = shell::message(&marker, &[&root, variables].concat(), fragments);
-        let mut last = String::new();
-        // Retry: an idle connection may have died unnoticed.
-        let mut delays = [50, 100, 200, 400].map(Duration::from_millis).into_iter();
+        let common = [("ROOT", self.unit_dir.as_str()), ("MARK", &marker)];
+        let message = shell::message(&marker, &[&common, variables].concat(), fragments);
+
+        // An idle connection may have died unnoticed. Retrying is safe, because `message` is only
+        // sent once a session is open.
+        let mut delays = RECONNECT_DELAYS_MS.map(Duration::from_millis).into_iter();
+        let mut last_error = String::new();
         while index < MAX_CONNECTIONS {
             let permit = self.connections.acquire(server, index).await?;
-            match RemoteCommand::start(server, permit, privileged, marker.clone(), &message).await {
+            match RemoteCommand::start(server, permit, privilege, marker.clone(), &message).await {
                 Ok(command) => return Ok(command),
                 Err(SessionError::Sudo(error)) => return Err(error),
                 Err(SessionError::SessionLimit) => {
-                    "sshd session limit reached (`MaxSessions`)".clone_into(&mut last);
+                    "sshd session limit reached (`MaxSessions`)".clone_into(&mut last_error);
                     index += 1;
                 }
                 Err(SessionError::Disconnected(connection)) => {
-                    last = connection.last_error();
+                    last_error = connection.last_error();
                     self.connections.close(server, index, &connection).await;
                     let Some(delay) = delays.next() else { break };
                     sleep(delay).await;
                 }
             }
         }
+
         Err(error::transport_error(
             server,
             ConnectErrorKind::Disconnected,
-            &last,
+            &last_error,
         ))
     }
 
-    /// Runs `fragments` with a timeout. Returns the exit code, stdout, stderr and host key
-    /// fingerprint.
+    /// Runs `fragments` with a timeout, and keeps the last `max_bytes` of their stdout.
     async fn execute(
         &self,
         server: &Server,
         variables: &[(&str, &str)],
         fragments: &[&str],
         max_bytes: usize,
-    ) -> Result<(i32, Vec<u8>, String, Option<String>), TransportError> {
+    ) -> Result<CommandOutput, TransportError> {
         let run = async {
             let command = self.start_command(server, 0, variables, fragments).await?;
-            let host_key = command.host_key();
-            let (code, output, stderr) = command.wait(max_bytes).await?;
-            Ok((code, output, stderr, host_key))
+            command.wait(max_bytes).await
         };
         Self::with_timeout(server, run).await
     }
 
-    /// Limits a login and a short command.
+    /// Awaits `run` for as long as a login and a short command may take.
     pub(super) async fn with_timeout<T>(
         server: &Server,
         run: impl Future<Output = Result<T, TransportError>>,
@@ -145,13 +161,14 @@ impl OpenSsh {
         })
     }
 
+    /// Runs a read-only script and waits for it to exit.
     async fn execute_script(
         &self,
         server: &Server,
         script: &Script,
-        merge_stderr: bool,
+        stderr: Stderr,
         max_bytes: usize,
-    ) -> Result<(i32, Vec<u8>, String, Option<String>), TransportError> {
+    ) -> Result<CommandOutput, TransportError> {
         let text = self.render(server, script)?;
         let limit = SCRIPT_TIMEOUT_SECS.to_string();
         let variables = [
@@ -160,14 +177,14 @@ impl OpenSsh {
             ("SCRIPT", &text),
             ("SECRET", secret(script)),
         ];
-        let merge = if merge_stderr { "exec 2>&1" } else { "" };
-        self.execute(
-            server,
-            &variables,
-            &[merge, shell::PROXIES, shell::EXEC],
-            max_bytes,
-        )
-        .await
+
+        let redirect = match stderr {
+            Stderr::MergedIntoStdout => "exec 2>&1",
+            Stderr::Separate => "",
+        };
+        let fragments = [redirect, shell::PROXIES, shell::EXEC];
+        self.execute(server, &variables, &fragments, max_bytes)
+            .await
     }
 
     /// Requests a sample from the server's sampler, starting one if necessary.
@@ -176,14 +193,17 @@ impl OpenSsh {
         server: &Server,
         refresh: bool,
     ) -> Result<String, TransportError> {
+        // The sampler is put back only after it has responded. If this call is cancelled it is
+        // dropped, so that the next call cannot read a late response.
         if let Some((connection, mut sampler)) = self.connections.take_sampler(server).await
             && let Some(sample) = sampler.sample(refresh).await
         {
             connection.replace_sampler(Some(sampler));
             return Ok(sample);
         }
+
         let mut command = self
-            .start_shell(server, 0, false, &[], &[shell::SAMPLE])
+            .start_shell(server, 0, Privilege::LoginUser, &[], &[shell::SAMPLE])
             .await?;
         command.skip_banner().await?;
         if let Some((connection, mut sampler)) = command.into_sampler()
@@ -192,6 +212,7 @@ impl OpenSsh {
             connection.replace_sampler(Some(sampler));
             return Ok(sample);
         }
+
         let cause = "the session ended before the first usage sample";
         Err(error::transport_error(
             server,
@@ -221,14 +242,15 @@ impl OpenSsh {
         server: &Server,
         script: &Script,
     ) -> Result<String, TransportError> {
-        scripts::render(self.scripts, script).ok_or_else(|| {
-            let cause = format!("unknown script `{}`", script.name);
-            error::transport_error(server, ConnectErrorKind::InvalidResponse, &cause)
-        })
+        scripts::render(self.scripts, script)
+            .ok_or_else(|| invalid_response(server, &format!("unknown script `{}`", script.name)))
     }
 
     /// Starts the unit if `script` is set, then follows it if `from` is set, in a single SSH
     /// session.
+    ///
+    /// `from` is the first line of output to pass to `on_line`. Without it, this returns `None` as
+    /// soon as the unit has started.
     pub(super) async fn start_or_follow(
         &self,
         server: &Server,
@@ -241,6 +263,7 @@ impl OpenSsh {
             .map(|script| self.render(server, script))
             .transpose()?;
         let from_text = from.unwrap_or_default().to_string();
+
         let mut variables = vec![("UNIT", unit.0.as_str()), ("FROM", &from_text)];
         let mut fragments = Vec::new();
         if let (Some(script), Some(text)) = (script, &text) {
@@ -250,30 +273,29 @@ impl OpenSsh {
                 ("SCRIPT", text),
                 ("SECRET", secret(script)),
             ]);
+            // The last fragment prints the line that is parsed as `UnitLine::Started`.
             fragments.extend([shell::PROXIES, shell::START, "printf 's\\n'"]);
         }
         if from.is_some() {
             fragments.push(shell::FOLLOW);
         }
+
         let mut command = self
             .start_command(server, 0, &variables, &fragments)
             .await?;
         command.skip_banner().await?;
+
         while let Some(raw) = command.line().await {
             match parse_unit_line(&raw) {
                 UnitLine::Started if from.is_none() => return Ok(None),
                 UnitLine::Output(output) => on_line(output.to_owned()),
                 UnitLine::State(state) => return Ok(Some(state)),
-                UnitLine::Error(reason) => {
-                    return Err(error::transport_error(
-                        server,
-                        ConnectErrorKind::InvalidResponse,
-                        reason,
-                    ));
-                }
+                UnitLine::Error(reason) => return Err(invalid_response(server, reason)),
                 UnitLine::Started | UnitLine::Unrecognized => {}
             }
         }
+
+        // The session has ended without a result. The unit itself may still be running.
         Err(command.diagnose().await)
     }
 }
@@ -285,11 +307,13 @@ impl Transport for OpenSsh {
         server: &Server,
         script: &Script,
     ) -> Result<ScriptOutput, TransportError> {
-        let (code, output, ..) = self
-            .execute_script(server, script, true, MAX_OUTPUT_BYTES)
+        let result = self
+            .execute_script(server, script, Stderr::MergedIntoStdout, MAX_OUTPUT_BYTES)
             .await?;
-        let output = String::from_utf8_lossy(&output).into_owned();
-        Ok(ScriptOutput { code, output })
+        Ok(ScriptOutput {
+            code: result.code,
+            output: String::from_utf8_lossy(&result.stdout).into_owned(),
+        })
     }
 
     async fn fetch(
@@ -297,22 +321,30 @@ impl Transport for OpenSsh {
         server: &Server,
         script: &Script,
     ) -> Result<SecretString, TransportError> {
-        let (code, output, stderr, _) = self
-            .execute_script(server, script, false, MAX_FETCH_BYTES)
+        let CommandOutput {
+            code,
+            stdout,
+            stderr,
+            ..
+        } = self
+            .execute_script(server, script, Stderr::Separate, MAX_FETCH_BYTES)
             .await?;
-        let invalid =
-            |cause: &str| error::transport_error(server, ConnectErrorKind::InvalidResponse, cause);
+
+        // stdout holds the secret, so no error may quote it.
         if code != exit::OK {
             let cause = format!(
                 "{} exited with code {code}: {}",
                 script.name,
                 script_output::diagnose(&stderr).message
             );
-            return Err(invalid(&cause));
+            return Err(invalid_response(server, &cause));
         }
-        String::from_utf8(output)
+
+        String::from_utf8(stdout)
             .map(SecretString::from)
-            .map_err(|_| invalid(&format!("{} printed invalid UTF-8", script.name)))
+            .map_err(|_| {
+                invalid_response(server, &format!("{} printed invalid UTF-8", script.name))
+            })
     }
 
     async fn transfer(
@@ -321,29 +353,22 @@ impl Transport for OpenSsh {
         script: &Script,
         stream: Stream<'_>,
     ) -> Result<ScriptOutput, TransportError> {
-        let (text, limit) = (
-            self.render(server, script)?,
-            TRANSFER_TIMEOUT_SECS.to_string(),
-        );
+        let text = self.render(server, script)?;
+        let limit = TRANSFER_TIMEOUT_SECS.to_string();
+        let is_upload = matches!(stream, Stream::Upload(_));
         let variables = [
             ("VERB", script.verb.as_str()),
             ("LIMIT", &limit),
             ("SCRIPT", &text),
-            (
-                "STREAM",
-                if matches!(stream, Stream::Upload(_)) {
-                    "1"
-                } else {
-                    ""
-                },
-            ),
+            ("STREAM", if is_upload { "1" } else { "" }),
             ("SECRET", secret(script)),
         ];
+
+        // The short timeout covers only the start. The server enforces `LIMIT` on the rest.
         let fragments = [shell::PROXIES, shell::EXEC];
         let started = self.start_command(server, 0, &variables, &fragments);
         let command = Self::with_timeout(server, started).await?;
-        let (code, output) = command.transfer(stream).await?;
-        Ok(ScriptOutput { code, output })
+        command.transfer(stream).await
     }
 
     async fn start(
@@ -391,6 +416,7 @@ impl Transport for OpenSsh {
         if units.is_empty() {
             return Ok(());
         }
+
         let names: Vec<&str> = units.iter().map(|unit| unit.0.as_str()).collect();
         let variables = [("UNITS", &*names.join(" "))];
         self.execute(server, &variables, &[shell::REMOVE], MAX_OUTPUT_BYTES)
@@ -406,11 +432,14 @@ impl Transport for OpenSsh {
     async fn probe(&self, server: &Server) -> Result<ProbeOutput, TransportError> {
         let script = Script::new("probe", ScriptVerb::Check);
         let result = self
-            .execute_script(server, &script, false, MAX_FETCH_BYTES)
+            .execute_script(server, &script, Stderr::Separate, MAX_FETCH_BYTES)
             .await;
-        let (_, output, _, host_key) = self.with_presented_key(server, result).await?;
-        let text = String::from_utf8_lossy(&output).into_owned();
-        Ok(ProbeOutput { text, host_key })
+        let output = self.with_presented_key(server, result).await?;
+
+        Ok(ProbeOutput {
+            text: String::from_utf8_lossy(&output.stdout).into_owned(),
+            host_key: output.host_key,
+        })
     }
 
     fn update_access(&self, server: &Server) {
@@ -440,6 +469,10 @@ impl Transport for OpenSsh {
         self.connections.reset(server);
         self.untrusted_keys.invalidate(server);
     }
+}
+
+fn invalid_response(server: &Server, cause: &str) -> TransportError {
+    error::transport_error(server, ConnectErrorKind::InvalidResponse, cause)
 }
 
 /// Returns the script's stdin, which is empty if it has no secret.
@@ -482,19 +515,21 @@ enum UnitLine<'a> {
     Unrecognized,
 }
 
+/// Parses `EXIT_CODE BOOT_ID`.
+fn parse_finished(text: &str) -> Option<UnitState> {
+    let (code, boot) = text.split_once(' ')?;
+    Some(UnitState::Finished {
+        code: code.parse().ok()?,
+        boot: BootId(boot.to_owned()),
+    })
+}
+
 fn parse_unit_line(line: &str) -> UnitLine<'_> {
-    let finished = |rest: &str| {
-        let (code, boot) = rest.split_once(' ')?;
-        Some(UnitState::Finished {
-            code: code.parse().ok()?,
-            boot: BootId(boot.to_owned()),
-        })
-    };
     match line.split_at_checked(1) {
         Some(("s", "")) => UnitLine::Started,
         Some(("o", output)) => UnitLine::Output(output),
         Some(("a", "")) => UnitLine::State(UnitState::Absent),
-        Some(("f", rest)) => finished(rest).map_or(UnitLine::Unrecognized, UnitLine::State),
+        Some(("f", rest)) => parse_finished(rest).map_or(UnitLine::Unrecognized, UnitLine::State),
         Some(("e", reason)) => UnitLine::Error(reason),
         _ => UnitLine::Unrecognized,
     }

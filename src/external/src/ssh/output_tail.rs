@@ -6,6 +6,7 @@ use pooldeck_model::{Diagnostic, ErrorKind, error::truncate};
 
 /// An attempt that prints more than this is stopped. Package managers print well under 1 MiB.
 const MAX_TOTAL_BYTES: usize = 8 << 20;
+
 /// Limits on the lines that are kept. They must fit a drain's report of every blocked pod (110 per
 /// node by default), which the operator reviews before forcing eviction.
 const MAX_LINES: usize = 2000;
@@ -22,13 +23,15 @@ pub struct OutputTail {
 }
 
 impl OutputTail {
+    /// Appends a line, and drops the oldest lines that no longer fit.
     pub fn push(&mut self, mut line: String) {
         self.total_bytes += line.len() + 1;
         truncate(&mut line, MAX_LINE_BYTES);
         self.bytes += line.len();
         self.lines.push_back(line);
+
         while self.lines.len() > MAX_LINES || self.bytes > MAX_BYTES {
-            self.bytes -= self.lines.pop_front().map_or(0, |it| it.len());
+            self.bytes -= self.lines.pop_front().map_or(0, |oldest| oldest.len());
         }
     }
 
@@ -42,12 +45,16 @@ impl OutputTail {
 
     /// Returns an error once the script has printed too much.
     pub fn overflow(&self) -> Option<Diagnostic> {
-        (self.total_bytes > MAX_TOTAL_BYTES).then(|| {
-            let limit = MAX_TOTAL_BYTES >> 20;
-            let message = format!("the step's output exceeds the limit of {limit} MiB");
+        if self.total_bytes <= MAX_TOTAL_BYTES {
+            return None;
+        }
+
+        let limit = MAX_TOTAL_BYTES >> 20;
+        let message = format!("the step's output exceeds the limit of {limit} MiB");
+        Some(
             Diagnostic::new(ErrorKind::StepFailed, message)
-                .with_hint("see what it printed with `pooldeck run logs`")
-        })
+                .with_hint("see what it printed with `pooldeck run logs`"),
+        )
     }
 }
 

@@ -22,19 +22,28 @@ static PINNED: Mutex<Option<(File, Vec<String>)>> = Mutex::new(None);
 /// If the key is malformed or the file cannot be written.
 pub(super) fn options(key: &str) -> io::Result<[String; 4]> {
     let key = parse_public_key(key).ok_or_else(|| io::Error::other("invalid host key"))?;
+
     let mut pinned = PINNED.lock().unwrap_or_else(PoisonError::into_inner);
     let (file, keys) = match &mut *pinned {
         Some(open) => open,
         None => pinned.insert((tempfile::tempfile()?, Vec::new())),
     };
-    let index = keys.iter().position(|it| *it == key).unwrap_or(keys.len());
+
+    // Each key has its own alias, so ssh accepts none of the other keys in the file.
+    let index = keys
+        .iter()
+        .position(|known| *known == key)
+        .unwrap_or(keys.len());
     let alias = format!("pooldeck-pinned-{index}");
     if index == keys.len() {
         // The first newline ends a line that a full disk may have cut short.
         file.write_all(format!("\n{alias} {key}\n").as_bytes())?;
         keys.push(key);
     }
-    let (process, descriptor) = (fs::read_link("/proc/self")?, file.as_raw_fd());
+
+    // In ssh, `/proc/self` would refer to the ssh process.
+    let process = fs::read_link("/proc/self")?;
+    let descriptor = file.as_raw_fd();
     Ok([
         format!("HostKeyAlias={alias}"),
         format!(

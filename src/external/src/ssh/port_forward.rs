@@ -8,12 +8,19 @@ use tokio::time::timeout;
 
 use super::{TransportError, connection::SshConnection, error, openssh::OpenSsh};
 
+/// How many local ports are tried. Another process may take one before ssh binds it.
+const MAX_ATTEMPTS: usize = 3;
+
+const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// An open port forward, closed on drop.
 #[derive(Debug)]
 pub struct PortForward {
     /// The port on 127.0.0.1.
     pub port: u16,
-    target: (String, u16),
+    target_host: String,
+    target_port: u16,
     connection: Arc<SshConnection>,
 }
 
@@ -29,20 +36,21 @@ impl OpenSsh {
         port: u16,
     ) -> Result<PortForward, TransportError> {
         let connection = self.connections.connection(server).await?;
+
         let mut last_error = String::new();
-        // Another process may take the port before ssh binds it.
-        for _ in 0..3 {
+        for _ in 0..MAX_ATTEMPTS {
             let local_port = free_port(server)?;
             let request = connection.session.request_port_forward(
                 ForwardType::Local,
                 Socket::from((Ipv4Addr::LOCALHOST, local_port)),
                 Socket::new(host, port),
             );
-            match timeout(Duration::from_secs(5), request).await {
+            match timeout(OPEN_TIMEOUT, request).await {
                 Ok(Ok(())) => {
                     return Ok(PortForward {
                         port: local_port,
-                        target: (host.to_owned(), port),
+                        target_host: host.to_owned(),
+                        target_port: port,
                         connection,
                     });
                 }
@@ -50,6 +58,8 @@ impl OpenSsh {
                 Err(_) => "request timed out".clone_into(&mut last_error),
             }
         }
+
+        // Drop a dead connection, so that the next call logs in again.
         if !connection.is_responsive().await {
             self.connections.close(server, 0, &connection).await;
         }
@@ -74,15 +84,18 @@ impl Drop for PortForward {
         let Ok(runtime) = tokio::runtime::Handle::try_current() else {
             return;
         };
-        let (connection, (host, port), local_port) =
-            (Arc::clone(&self.connection), self.target.clone(), self.port);
+
+        let connection = Arc::clone(&self.connection);
+        let host = self.target_host.clone();
+        let port = self.target_port;
+        let local_port = self.port;
         runtime.spawn(async move {
             let request = connection.session.close_port_forward(
                 ForwardType::Local,
                 Socket::from((Ipv4Addr::LOCALHOST, local_port)),
                 Socket::new(&*host, port),
             );
-            drop(timeout(Duration::from_secs(2), request).await);
+            drop(timeout(CLOSE_TIMEOUT, request).await);
         });
     }
 }

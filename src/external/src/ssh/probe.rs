@@ -15,8 +15,11 @@ use pooldeck_model::{
 
 const BEGIN: &str = "pooldeck-probe-1";
 const END: &str = "pooldeck-probe-end";
+
 const MAX_VALUE_CHARS: usize = 512;
 const MAX_VALUES_PER_KEY: usize = 256;
+const MAX_VALUES: usize = 16 * MAX_VALUES_PER_KEY;
+
 /// Limit on all values together, which are stored for every server.
 const MAX_TOTAL_BYTES: usize = 160 * 1024;
 
@@ -55,6 +58,7 @@ pub fn parse(text: &str, now: Timestamp) -> Result<(Facts, Usage), ProbeError> {
     let memory = Bytes(values.number("memory"));
     let devices = super::devices::parse(&values);
     let gpus = u32::try_from(devices.gpus.len()).unwrap_or(0);
+
     let facts = Facts {
         hostname: values.text("hostname"),
         machine: values
@@ -105,13 +109,13 @@ pub fn parse(text: &str, now: Timestamp) -> Result<(Facts, Usage), ProbeError> {
             .collect(),
         external_ca: values.first("external_ca") == "1",
         backup: BackupStatus::parse(values.first("backup")),
-        kubelet_certificate_issued: (values.first("kubelet_certificate_issued").parse().ok())
-            .and_then(|second| Timestamp::from_second(second).ok()),
+        kubelet_certificate_issued: values.timestamp("kubelet_certificate_issued"),
         kubelet_certificate: KubeletCertificate::parse(values.first("kubelet_certificate")),
         restart_failed: values.first("restart_failed").parse().ok(),
         forwarding_disabled: values.first("ip_forward") == "0",
         stopped_services: values.list("stopped_service"),
     };
+
     Ok((facts, values.usage()))
 }
 
@@ -128,9 +132,13 @@ pub struct Sample {
 /// Parses `key=value` pairs separated by semicolons. Missing or malformed values become empty, zero
 /// or `None`.
 pub fn parse_sample(text: &str) -> Sample {
-    let pairs = text.split(';').filter_map(|pair| pair.split_once('='));
-    let pairs = pairs.take(MAX_VALUES_PER_KEY);
-    let values = ProbeValues(pairs.map(|(key, value)| (key, sanitize(value))).collect());
+    let pairs = text
+        .split(';')
+        .filter_map(|pair| pair.split_once('='))
+        .take(MAX_VALUES_PER_KEY)
+        .map(|(key, value)| (key, sanitize(value)));
+    let values = ProbeValues(pairs.collect());
+
     Sample {
         usage: values.usage(),
         boot: values.optional("boot_id").map(BootId),
@@ -141,31 +149,38 @@ pub fn parse_sample(text: &str) -> Sample {
 /// Key-value pairs in output order. There are few enough for linear search.
 pub(super) struct ProbeValues<'a>(Vec<(&'a str, Cow<'a, str>)>);
 
+/// Collects the `key=value` lines between the two markers.
 fn parse_values(text: &str) -> Result<ProbeValues<'_>, ProbeError> {
     let mut lines = text.lines().map(|line| line.trim_end_matches('\r'));
-    let begin = lines.by_ref().find(|line| *line == BEGIN);
-    begin.ok_or(ProbeError::NoOutput)?;
+    if !lines.any(|line| line == BEGIN) {
+        return Err(ProbeError::NoOutput);
+    }
+
     let mut values = ProbeValues(Vec::with_capacity(64));
-    // Cap consecutive values of one key, so that they cannot crowd out later keys.
     let mut repeats = 0;
     for line in lines {
         if line == END {
             let bytes: usize = values.0.iter().map(|(_, value)| value.len()).sum();
-            return (bytes <= MAX_TOTAL_BYTES)
-                .then_some(values)
-                .ok_or(ProbeError::TooLarge);
-        }
-        if let Some((key, value)) = line.split_once('=') {
-            let last = values.0.last().map(|(last, _)| *last);
-            repeats = if last == Some(key) { repeats + 1 } else { 0 };
-            if repeats < MAX_VALUES_PER_KEY
-                && values.0.len() < 16 * MAX_VALUES_PER_KEY
-                && key.len() < MAX_VALUE_CHARS
-            {
-                values.0.push((key, sanitize(value)));
+            if bytes > MAX_TOTAL_BYTES {
+                return Err(ProbeError::TooLarge);
             }
+            return Ok(values);
+        }
+        let Some((key, value)) = line.split_once('=') else {
+            continue;
+        };
+
+        // Cap consecutive values of one key, so that they cannot crowd out later keys.
+        let last = values.0.last().map(|(last, _)| *last);
+        repeats = if last == Some(key) { repeats + 1 } else { 0 };
+        if repeats < MAX_VALUES_PER_KEY
+            && values.0.len() < MAX_VALUES
+            && key.len() < MAX_VALUE_CHARS
+        {
+            values.0.push((key, sanitize(value)));
         }
     }
+
     Err(ProbeError::Truncated)
 }
 
@@ -174,6 +189,7 @@ fn sanitize(value: &str) -> Cow<'_, str> {
     if value.len() <= MAX_VALUE_CHARS && value.bytes().all(|c| matches!(c, b' '..=b'~')) {
         return Cow::Borrowed(value);
     }
+
     let printable = value.chars().filter(|c| !c.is_control());
     Cow::Owned(printable.take(MAX_VALUE_CHARS).collect())
 }
@@ -184,6 +200,7 @@ impl ProbeValues<'_> {
         all.map(|(_, value)| &**value).take(MAX_VALUES_PER_KEY)
     }
 
+    /// Returns the first value of `key`, or an empty string if there is none.
     pub(super) fn first(&self, key: &str) -> &str {
         self.all(key).next().unwrap_or_default()
     }
@@ -200,6 +217,11 @@ impl ProbeValues<'_> {
         self.first(key).parse().unwrap_or_default()
     }
 
+    /// Parses a Unix time in seconds.
+    fn timestamp(&self, key: &str) -> Option<Timestamp> {
+        Timestamp::from_second(self.first(key).parse().ok()?).ok()
+    }
+
     /// Returns zero unless the value is a finite number.
     fn float(&self, key: &str) -> f64 {
         let number: f64 = self.number(key);
@@ -210,7 +232,7 @@ impl ProbeValues<'_> {
     fn list(&self, key: &str) -> Vec<String> {
         let mut all: Vec<String> = Vec::new();
         for value in self.all(key) {
-            if !value.is_empty() && !all.iter().any(|it| it == value) {
+            if !value.is_empty() && !all.iter().any(|seen| seen == value) {
                 all.push(value.to_owned());
             }
         }
@@ -218,8 +240,9 @@ impl ProbeValues<'_> {
     }
 
     fn usage(&self) -> Usage {
-        let (total, available): (u64, u64) =
-            (self.number("memory"), self.number("memory_available"));
+        let total: u64 = self.number("memory");
+        let available: u64 = self.number("memory_available");
+
         Usage {
             cpu: None,
             cpu_times: CpuTimes::parse(self.first("cpu_times")),
@@ -229,6 +252,7 @@ impl ProbeValues<'_> {
         }
     }
 
+    /// Returns `None` if the probe has printed no `claim` line.
     fn claim(&self) -> Option<Claim> {
         self.all("claim").next()?;
         Some(Claim::parse(self.all("claim")))

@@ -29,28 +29,17 @@ impl Relay {
         server: Server,
         port: u16,
     ) -> Result<Self, TransportError> {
+        // Later connections cannot report why they fail, so test one now.
         drop(connect(&ssh, &server, port).await?);
-        let local_error = |error: io::Error| {
-            let cause = format!("no free local port: {error}");
-            error::transport_error(&server, ConnectErrorKind::Disconnected, &cause)
-        };
+
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
             .await
-            .map_err(local_error)?;
-        let local = listener.local_addr().map_err(local_error)?;
-        let task = tokio::spawn(async move {
-            let mut connections = JoinSet::new();
-            while let Ok((stream, _)) = listener.accept().await {
-                while connections.try_join_next().is_some() {}
-                let (ssh, server) = (Arc::clone(&ssh), server.clone());
-                connections.spawn(async move {
-                    // On failure, the client sees its connection close.
-                    if let Ok(command) = connect(&ssh, &server, port).await {
-                        command.pipe(stream).await;
-                    }
-                });
-            }
-        });
+            .map_err(|error| no_local_port(&server, &error))?;
+        let local = listener
+            .local_addr()
+            .map_err(|error| no_local_port(&server, &error))?;
+
+        let task = tokio::spawn(serve(listener, ssh, server, port));
         Ok(Self {
             port: local.port(),
             _task: AbortOnDropHandle::new(task),
@@ -58,6 +47,30 @@ impl Relay {
     }
 }
 
+fn no_local_port(server: &Server, error: &io::Error) -> TransportError {
+    let cause = format!("no free local port: {error}");
+    error::transport_error(server, ConnectErrorKind::Disconnected, &cause)
+}
+
+/// Relays each accepted connection in a task of its own. Dropping the future aborts those tasks.
+async fn serve(listener: TcpListener, ssh: Arc<OpenSsh>, server: Server, port: u16) {
+    let mut connections = JoinSet::new();
+    while let Ok((stream, _)) = listener.accept().await {
+        // The set keeps finished tasks until they are joined.
+        while connections.try_join_next().is_some() {}
+
+        let ssh = Arc::clone(&ssh);
+        let server = server.clone();
+        connections.spawn(async move {
+            // On failure, the client sees its connection close.
+            if let Ok(command) = connect(&ssh, &server, port).await {
+                command.pipe(stream).await;
+            }
+        });
+    }
+}
+
+/// Starts a remote command whose stdin and stdout are connected to `port` on the server.
 async fn connect<'a>(
     ssh: &OpenSsh,
     server: &'a Server,
@@ -74,6 +87,7 @@ async fn connect<'a>(
             )
             .await?;
         command.skip_banner().await?;
+
         // The second marker confirms the TCP connection.
         command.skip_banner().await?;
         Ok(command)

@@ -1,4 +1,14 @@
 //! Runs one command on a connection and reads its output with bounded memory.
+//!
+//! The login shell can print anything before and after the command, so a random marker frames the
+//! command's output:
+//!
+//! ```text
+//! (login banner)
+//! MARKER
+//! (output)
+//! MARKER EXIT_CODE
+//! ```
 
 use std::{
     hash::{BuildHasher, Hasher, RandomState},
@@ -18,8 +28,13 @@ use tokio::{
 };
 
 use super::{
-    Stream, TransportError, connection::SshConnection, connection_pool::SessionPermit, error,
-    sampler::Sampler, shell, sudo,
+    ScriptOutput, Stream, TransportError,
+    connection::SshConnection,
+    connection_pool::SessionPermit,
+    error,
+    sampler::Sampler,
+    shell::{self, Privilege},
+    sudo,
 };
 
 const MAX_LINE_BYTES: usize = 16 * 1024;
@@ -43,6 +58,15 @@ pub(super) struct RemoteCommand<'a> {
     output: BufReader<ChildStdout>,
     stderr: JoinHandle<String>,
     open: SessionGuard,
+}
+
+/// The result of a command that has run to its end.
+pub(super) struct CommandOutput {
+    pub code: i32,
+    pub stdout: Vec<u8>,
+    pub stderr: String,
+    /// Fingerprint of the connection's host key.
+    pub host_key: Option<String>,
 }
 
 /// Closes the session when it is dropped.
@@ -73,22 +97,24 @@ pub(super) fn new_marker() -> String {
 }
 
 impl<'a> RemoteCommand<'a> {
-    /// Opens a session and writes `message` to its stdin. A `privileged` one uses sudo if the
-    /// server's settings ask for it.
+    /// Opens a session and writes `message` to its stdin. For [`Privilege::Root`], it uses sudo if
+    /// the server's settings ask for it.
     pub(super) async fn start(
         server: &'a Server,
         permit: SessionPermit,
-        privileged: bool,
+        privilege: Privilege,
         marker: String,
         message: &str,
     ) -> Result<Self, SessionError> {
         let session = Arc::clone(&permit.connection.session);
+        // The permit has the latest connection settings, whereas `server` may be an older copy.
         let current = Arc::clone(&permit.server);
-        let mut command = session.arc_raw_command(shell::command(&current.access, privileged));
+        let mut command = session.arc_raw_command(shell::command(&current.access, privilege));
         command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
+
         let Ok(mut child) = command.spawn().await else {
             return Err(session_error(&permit).await);
         };
@@ -99,6 +125,7 @@ impl<'a> RemoteCommand<'a> {
         ) else {
             return Err(SessionError::Disconnected(Arc::clone(&permit.connection)));
         };
+
         let connection = Arc::clone(&permit.connection);
         let stderr = tokio::spawn(read_stderr_tail(stderr));
         let mut output = BufReader::new(output);
@@ -107,16 +134,21 @@ impl<'a> RemoteCommand<'a> {
             stdin,
             child,
         }));
-        if privileged && current.access.sudo_password {
+
+        // The root shell must be running before `message` is sent, or sudo would read that as the
+        // password. Without a password, the command line has already called sudo.
+        if privilege == Privilege::Root && current.access.sudo_password {
             (open, output) = elevate(current, open, output)
                 .await
                 .map_err(SessionError::Sudo)?;
         }
+
         if let Some(OpenSession { stdin, .. }) = &mut open.0 {
             // The write fails if the shell exits early, as when sudo is denied. Its stderr gives a
             // better error.
             drop(stdin.write_all(message.as_bytes()).await);
         }
+
         Ok(Self {
             server,
             connection,
@@ -125,10 +157,6 @@ impl<'a> RemoteCommand<'a> {
             stderr,
             open,
         })
-    }
-
-    pub(super) fn host_key(&self) -> Option<String> {
-        self.connection.host_key.clone()
     }
 
     /// Skips whatever the login shell prints before the marker.
@@ -152,14 +180,11 @@ impl<'a> RemoteCommand<'a> {
             .then(|| String::from_utf8_lossy(&line).into_owned())
     }
 
-    /// Returns the exit code, the last `max_bytes` of stdout, and stderr.
+    /// Waits for the command to exit, and keeps the last `max_bytes` of its stdout.
     ///
     /// # Errors
     /// If the end marker is missing, because the connection was lost or sudo was denied.
-    pub(super) async fn wait(
-        mut self,
-        max_bytes: usize,
-    ) -> Result<(i32, Vec<u8>, String), TransportError> {
+    pub(super) async fn wait(mut self, max_bytes: usize) -> Result<CommandOutput, TransportError> {
         self.skip_banner().await?;
         self.finish(Vec::new(), max_bytes).await
     }
@@ -171,37 +196,40 @@ impl<'a> RemoteCommand<'a> {
     pub(super) async fn transfer(
         mut self,
         stream: Stream<'_>,
-    ) -> Result<(i32, String), TransportError> {
+    ) -> Result<ScriptOutput, TransportError> {
         self.skip_banner().await?;
+
         let mut output = Vec::new();
         let copied = match stream {
             Stream::Upload(source) => self.send(source).await,
             Stream::Download { sink, max_bytes } => {
                 let header = self.line().await.unwrap_or_default();
-                // A script that fails prints no size, and the exit code follows this newline.
-                let size = header.parse().inspect_err(|_| output.push(b'\n'));
+                let size = header.parse().ok();
+                if size.is_none() {
+                    // A script that fails prints no size. Restore the newline that was just read,
+                    // because the final marker is only recognized after one.
+                    output.push(b'\n');
+                }
                 self.receive(size.unwrap_or(0), max_bytes, sink).await
             }
         };
-        copied.map_err(|cause| {
-            let hint = match cause.kind() {
-                io::ErrorKind::TimedOut => "check the server's load and its network connection",
-                _ => "check the free space in /var/tmp on the captain's host",
-            };
-            let error = Diagnostic::new(ErrorKind::Io, "failed to copy the data")
-                .with_cause(cause)
-                .with_hint(hint);
-            TransportError::new(ConnectErrorKind::InvalidResponse, error)
-        })?;
-        let (code, _, stderr) = self.finish(output, MAX_STDERR_BYTES).await?;
-        Ok((code, stderr))
+        copied.map_err(copy_error)?;
+
+        let result = self.finish(output, MAX_STDERR_BYTES).await?;
+        Ok(ScriptOutput {
+            code: result.code,
+            output: result.stderr,
+        })
     }
 
+    /// Copies `source` to the command's stdin.
+    ///
     /// Returns only errors of `source`. The exit code tells why the remote end stopped reading.
     async fn send(&mut self, source: &mut (dyn io::Read + Send)) -> io::Result<()> {
         let Some(open) = &mut self.open.0 else {
             return Ok(());
         };
+
         let mut chunk = vec![0; CHUNK_BYTES];
         loop {
             let count = source.read(&mut chunk)?;
@@ -216,8 +244,10 @@ impl<'a> RemoteCommand<'a> {
         }
     }
 
-    /// Fails if `size` is too large, the data stalls or `sink` fails. If the data ends early, so does
-    /// the rest of the output.
+    /// Copies `size` bytes of stdout to `sink`.
+    ///
+    /// Fails if `size` is too large, the data stalls or `sink` fails. If the data ends early, the
+    /// exit code is missing too, which [`Self::finish`] reports.
     async fn receive(
         &mut self,
         size: u64,
@@ -228,19 +258,19 @@ impl<'a> RemoteCommand<'a> {
             let message = format!("its size of {size} bytes exceeds the limit of {max_bytes}");
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
         }
-        let stalled = |_| {
-            let message = format!("no data for {}s", STALL_TIMEOUT.as_secs());
-            io::Error::new(io::ErrorKind::TimedOut, message)
-        };
+
         let mut data = (&mut self.output).take(size);
         let mut chunk = vec![0; CHUNK_BYTES];
-        while let Ok(count @ 1..) = timeout(STALL_TIMEOUT, data.read(&mut chunk))
-            .await
-            .map_err(stalled)?
-        {
-            sink.write_all(&chunk[..count])?;
+        loop {
+            match timeout(STALL_TIMEOUT, data.read(&mut chunk)).await {
+                Ok(Ok(0) | Err(_)) => return Ok(()),
+                Ok(Ok(count)) => sink.write_all(&chunk[..count])?,
+                Err(_) => {
+                    let message = format!("no data for {}s", STALL_TIMEOUT.as_secs());
+                    return Err(io::Error::new(io::ErrorKind::TimedOut, message));
+                }
+            }
         }
-        Ok(())
     }
 
     /// Reads the rest of stdout after `output`, up to the exit code.
@@ -248,27 +278,38 @@ impl<'a> RemoteCommand<'a> {
         mut self,
         mut output: Vec<u8>,
         max_bytes: usize,
-    ) -> Result<(i32, Vec<u8>, String), TransportError> {
+    ) -> Result<CommandOutput, TransportError> {
         let mut chunk = vec![0; CHUNK_BYTES];
         loop {
             match self.output.read(&mut chunk).await {
                 Ok(n) if n > 0 => output.extend_from_slice(&chunk[..n]),
                 _ => break,
             }
+
             // Do not wait for EOF: a background process may keep stdout open.
             if parse_exit_code(&output, &self.marker).is_some() {
                 break;
             }
+
+            // Trim only at twice the limit, so that the buffer is not moved for every chunk. The
+            // extra bytes leave room for an incomplete final marker.
             if output.len() > 2 * max_bytes + MAX_STDERR_BYTES {
                 output.drain(..output.len() - max_bytes - MAX_STDERR_BYTES);
             }
         }
+
         let Some((code, length)) = parse_exit_code(&output, &self.marker) else {
             return Err(self.diagnose().await);
         };
         output.truncate(length);
         output.drain(..output.len().saturating_sub(max_bytes));
-        Ok((code, output, self.stderr().await))
+
+        Ok(CommandOutput {
+            code,
+            stdout: output,
+            stderr: self.stderr().await,
+            host_key: self.connection.host_key.clone(),
+        })
     }
 
     /// Copies between `stream` and the command's stdin and stdout until either side closes.
@@ -307,8 +348,10 @@ impl<'a> RemoteCommand<'a> {
 
     /// Returns stderr, or an empty string if it stays open.
     async fn stderr(&mut self) -> String {
-        let stderr = timeout(Duration::from_secs(1), &mut self.stderr).await;
-        stderr.map_or_else(|_| String::new(), Result::unwrap_or_default)
+        match timeout(Duration::from_secs(1), &mut self.stderr).await {
+            Ok(Ok(stderr)) => stderr,
+            _ => String::new(),
+        }
     }
 }
 
@@ -318,6 +361,7 @@ impl Drop for SessionGuard {
         let (Some(open), Ok(runtime)) = (self.0.take(), Handle::try_current()) else {
             return;
         };
+
         runtime.spawn(async move {
             let OpenSession {
                 permit,
@@ -340,15 +384,32 @@ async fn elevate(
 ) -> Result<(SessionGuard, BufReader<ChildStdout>), TransportError> {
     let cause = "the root shell did not start in time";
     let stalled = error::transport_error(&server, ConnectErrorKind::Disconnected, cause);
+
     let task = tokio::spawn(timeout(ELEVATE_TIMEOUT, async move {
         if let Some(OpenSession { stdin, .. }) = &mut open.0 {
             sudo::authenticate(&server, stdin, &mut output).await?;
         }
         Ok((open, output))
     }));
-    task.await.ok().and_then(Result::ok).ok_or(stalled)?
+    match task.await {
+        Ok(Ok(result)) => result,
+        _ => Err(stalled),
+    }
 }
 
+/// Converts a failure to copy the data of a transfer.
+fn copy_error(cause: io::Error) -> TransportError {
+    let hint = match cause.kind() {
+        io::ErrorKind::TimedOut => "check the server's load and its network connection",
+        _ => "check the free space in /var/tmp on the captain's host",
+    };
+    let error = Diagnostic::new(ErrorKind::Io, "failed to copy the data")
+        .with_cause(cause)
+        .with_hint(hint);
+    TransportError::new(ConnectErrorKind::InvalidResponse, error)
+}
+
+/// Determines why a session could not be opened. If the connection is alive, sshd has refused it.
 async fn session_error(permit: &SessionPermit) -> SessionError {
     if permit.connection.is_responsive().await {
         return SessionError::SessionLimit;
@@ -359,13 +420,14 @@ async fn session_error(permit: &SessionPermit) -> SessionError {
 /// Returns the exit code after the final marker, and the length of the output before it.
 fn parse_exit_code(output: &[u8], marker: &str) -> Option<(i32, usize)> {
     let marker = format!("\n{marker} ");
+
     // The line ends in the last chunk, but the login shell may print more when it exits.
     let from = output.len().saturating_sub(CHUNK_BYTES + 2 * marker.len());
-    let tail = &output[from..];
-    let at = from
-        + tail
-            .windows(marker.len())
-            .rposition(|chunk| chunk == marker.as_bytes())?;
+    let offset = output[from..]
+        .windows(marker.len())
+        .rposition(|window| window == marker.as_bytes())?;
+    let at = from + offset;
+
     let rest = String::from_utf8_lossy(&output[at + marker.len()..]);
     let (code, _) = rest.split_once('\n')?;
     Some((code.parse().ok()?, at))
@@ -383,10 +445,13 @@ pub(super) async fn bounded_line(
             _ => return read_any,
         };
         read_any = true;
+
         let end = chunk.iter().position(|c| *c == b'\n');
         let taken = end.unwrap_or(chunk.len());
         let remaining = MAX_LINE_BYTES.saturating_sub(line.len());
         line.extend_from_slice(&chunk[..taken.min(remaining)]);
+
+        // Also consume what did not fit, so that it is not read as another line.
         reader.consume(end.map_or(taken, |end| end + 1));
         if end.is_some() {
             return true;
@@ -394,6 +459,7 @@ pub(super) async fn bounded_line(
     }
 }
 
+/// Reads stderr to its end and returns the last 4 KiB.
 async fn read_stderr_tail(mut reader: ChildStderr) -> String {
     let mut stderr = Vec::new();
     let mut chunk = [0; 1024];

@@ -25,6 +25,7 @@ impl Sampler {
     pub(super) async fn sample(&mut self, refresh: bool) -> Option<String> {
         let request = if refresh { "refresh\n" } else { "\n" };
         self.stdin.write_all(request.as_bytes()).await.ok()?;
+
         let mut line = Vec::new();
         while bounded_line(&mut self.output, &mut line).await {
             // A background process of the login shell may write to the same stream.

@@ -24,14 +24,15 @@ pub fn render(sources: Sources, script: &Script) -> Option<String> {
 /// The output starts after a line equal to `marker`.
 pub fn for_ssh(text: &str, access: &SshAccess, marker: &str) -> (String, String) {
     let message = shell::message(marker, &[], &[text]);
-    (shell::command(access, true), message)
+    (shell::command(access, shell::Privilege::Root), message)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use pooldeck_model::ScriptVerb;
     use pooldeck_planner::plan::Action;
+
+    use super::*;
 
     #[test]
     fn every_action_has_its_script() {

@@ -26,6 +26,7 @@ pub fn attach(script: &mut Script) -> Result<(), Diagnostic> {
             percent_encode(&proxy.username)
         ));
     }
+
     let registries = variable::<BTreeMap<String, Credentials>>(script, REGISTRY_CREDENTIALS)?;
     for (host, credentials) in registries.into_iter().flatten() {
         // A check does not need the password, but reading it reveals a missing one early.
@@ -35,6 +36,7 @@ pub fn attach(script: &mut Script) -> Result<(), Diagnostic> {
             words.push(format!("registry={host}={auth}"));
         }
     }
+
     if !words.is_empty() {
         script.secret = Some(words.join(" ").into());
     }
@@ -43,19 +45,27 @@ pub fn attach(script: &mut Script) -> Result<(), Diagnostic> {
 
 /// Removes the attached passwords from the script's output. Tools quote proxy URLs and
 /// configuration lines in their errors.
-pub fn redact(script: &Script, output: String) -> String {
-    let words = script
-        .secret
-        .iter()
-        .flat_map(|it| it.expose_secret().split(' '));
-    let values = words.filter_map(|word| match word.split_once('=')? {
-        ("proxy", login) => Some(login),
-        ("registry", rest) => Some(rest.split_once('=')?.1),
-        _ => None,
-    });
-    values.fold(output, |output, value| output.replace(value, "(redacted)"))
+pub fn redact(script: &Script, mut output: String) -> String {
+    let Some(secret) = &script.secret else {
+        return output;
+    };
+
+    for login in secret.expose_secret().split(' ').filter_map(login_in) {
+        output = output.replace(login, "(redacted)");
+    }
+    output
 }
 
+/// Returns the encoded user and password in one of the words that [`attach`] writes.
+fn login_in(word: &str) -> Option<&str> {
+    match word.split_once('=')? {
+        ("proxy", login) => Some(login),
+        ("registry", rest) => rest.split_once('=').map(|(_host, login)| login),
+        _ => None,
+    }
+}
+
+/// Parses the script's variable `name` as JSON, if it is set.
 fn variable<T: DeserializeOwned>(script: &Script, name: &str) -> Result<Option<T>, Diagnostic> {
     let parsed = script.env.get(name).map(|text| serde_json::from_str(text));
     parsed.transpose().map_err(|error| {
@@ -73,12 +83,13 @@ fn read(source: &PasswordSource, service: &str) -> Result<String, Diagnostic> {
 
 /// Encodes everything but letters and digits (RFC 3986, section 2.1).
 pub fn percent_encode(text: &str) -> String {
-    let encode = |byte: u8| {
-        if byte.is_ascii_alphanumeric() {
-            char::from(byte).to_string()
-        } else {
-            format!("%{byte:02X}")
-        }
-    };
-    text.bytes().map(encode).collect()
+    text.bytes()
+        .map(|byte| {
+            if byte.is_ascii_alphanumeric() {
+                char::from(byte).to_string()
+            } else {
+                format!("%{byte:02X}")
+            }
+        })
+        .collect()
 }

@@ -6,20 +6,28 @@ use pooldeck_model::SshAccess;
 
 /// Loads the HTTP proxy variables. Sent before [`EXEC`] and [`START`].
 pub(super) const PROXIES: &str = include_str!("../../../../assets/transport/proxies.sh");
+
 /// Runs a read-only script.
 pub(super) const EXEC: &str = include_str!("../../../../assets/transport/exec.sh");
+
 /// Starts a unit unless it exists.
 pub(super) const START: &str = include_str!("../../../../assets/transport/start.sh");
+
 /// Streams a unit's output and result.
 pub(super) const FOLLOW: &str = include_str!("../../../../assets/transport/follow.sh");
+
 /// Connects the session to a TCP port.
 pub(super) const RELAY: &str = include_str!("../../../../assets/transport/relay.sh");
+
 /// Prints a usage sample for each line on stdin.
 pub(super) const SAMPLE: &str = include_str!("../../../../assets/transport/sample.sh");
+
 /// Stops and removes units.
 pub(super) const REMOVE: &str = include_str!("../../../../assets/transport/remove.sh");
+
 /// Starts a root shell with a sudo password.
 const SUDO: &str = include_str!("../../../../assets/transport/sudo.sh");
+
 /// The wrapper that runs inside a unit.
 pub(super) const UNIT: &str = include_str!("../../../../assets/transport/unit.sh");
 
@@ -27,10 +35,18 @@ pub(super) const UNIT: &str = include_str!("../../../../assets/transport/unit.sh
 /// first, so it avoids anything that bash, dash, zsh, fish and csh treat differently.
 const LOADER: &str = r#"read -r n && s=$(head -c "$n") && eval "$s""#;
 
+/// The user that a remote shell runs as.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Privilege {
+    LoginUser,
+    /// Through sudo, if the server's settings ask for it.
+    Root,
+}
+
 /// Returns the remote command line. With a sudo password the shell starts unprivileged, and needs
 /// [`super::sudo::authenticate`].
-pub(super) fn command(access: &SshAccess, privileged: bool) -> String {
-    if privileged && access.needs_sudo() && !access.sudo_password {
+pub(super) fn command(access: &SshAccess, privilege: Privilege) -> String {
+    if privilege == Privilege::Root && access.needs_sudo() && !access.sudo_password {
         format!("sudo -n sh -c '{LOADER}'")
     } else {
         format!("sh -c '{LOADER}'")
@@ -49,6 +65,8 @@ pub(super) fn message(marker: &str, variables: &[(&str, &str)], fragments: &[&st
         body.push_str(text);
         body.push('\n');
     }
+
+    // `LOADER` reads the length first, so that it does not consume any input after the script.
     format!("{}\n{body}", body.len())
 }
 
@@ -61,10 +79,6 @@ pub(super) fn sudo_message(marker: &str) -> String {
 /// but `POOLDECK_[A-Z0-9_]*` is dropped to prevent injection.
 pub(super) fn exports<'a>(env: impl IntoIterator<Item = (&'a String, &'a String)>) -> String {
     let mut text = String::new();
-    let is_valid_key = |key: &str| {
-        let allowed = |c: u8| c.is_ascii_uppercase() || c.is_ascii_digit() || c == b'_';
-        key.starts_with("POOLDECK_") && key.bytes().all(allowed)
-    };
     for (key, value) in env.into_iter().filter(|(key, _)| is_valid_key(key)) {
         text.push_str("export ");
         assign(&mut text, key, value);
@@ -72,14 +86,16 @@ pub(super) fn exports<'a>(env: impl IntoIterator<Item = (&'a String, &'a String)
     text
 }
 
+fn is_valid_key(key: &str) -> bool {
+    key.starts_with("POOLDECK_")
+        && key
+            .bytes()
+            .all(|c| c.is_ascii_uppercase() || c.is_ascii_digit() || c == b'_')
+}
+
+/// Appends the line `KEY='value'`.
 fn assign(text: &mut String, key: &str, value: &str) {
-    text.extend([
-        key,
-        "=",
-        &quoted(value),
-        "
-",
-    ]);
+    text.extend([key, "=", &quoted(value), "\n"]);
 }
 
 /// Quotes `value` for a POSIX shell.
@@ -98,7 +114,7 @@ mod tests {
 
     fn run(input: &str) -> String {
         let mut shell = Command::new("sh")
-            .args(["-c", &command(&SshAccess::default(), false)])
+            .args(["-c", &command(&SshAccess::default(), Privilege::LoginUser)])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
@@ -132,7 +148,7 @@ mod tests {
                 sudo,
                 ..SshAccess::default()
             };
-            let line = command(&access, true);
+            let line = command(&access, Privilege::Root);
             assert_eq!(line.matches('\'').count(), 2, "{line}");
             assert!(!line.contains(['!', '\n', '\\']), "{line}");
         }

@@ -26,6 +26,7 @@ struct SpawnRequest {
 /// Spawns `command`. The child is killed when it is dropped or this process dies.
 pub(super) async fn spawn(mut command: Command) -> io::Result<Child> {
     static SPAWNER: OnceLock<mpsc::Sender<SpawnRequest>> = OnceLock::new();
+
     command.kill_on_drop(true);
     kill_on_parent_exit(&mut command);
     let (reply, response) = oneshot::channel();
@@ -34,6 +35,7 @@ pub(super) async fn spawn(mut command: Command) -> io::Result<Child> {
         runtime: Handle::current(),
         reply,
     };
+
     let gone = || io::Error::other("the ssh spawner thread has exited");
     let spawner = SPAWNER.get_or_init(start_thread);
     spawner.send(request).map_err(|_| gone())?;
@@ -43,21 +45,24 @@ pub(super) async fn spawn(mut command: Command) -> io::Result<Child> {
 fn start_thread() -> mpsc::Sender<SpawnRequest> {
     let (requests, queue) = mpsc::channel::<SpawnRequest>();
     let thread = thread::Builder::new().name("ssh-masters".to_owned());
-    let run = move || {
-        for mut request in queue {
-            let _guard = request.runtime.enter();
-            // tokio panics if the runtime is shutting down. Losing this thread would kill every
-            // connection.
-            let child = catch_unwind(AssertUnwindSafe(|| request.command.spawn()));
-            let child = child.unwrap_or_else(|_| Err(io::Error::other("shutting down")));
-            // If the caller has gone, the child is dropped and therefore killed.
-            drop(request.reply.send(child));
-        }
-    };
-    if let Err(error) = thread.spawn(run) {
+    if let Err(error) = thread.spawn(move || serve(queue)) {
         tracing::error!(%error, "failed to start the ssh spawner thread");
     }
     requests
+}
+
+/// Spawns the requested processes for as long as this process runs.
+fn serve(queue: mpsc::Receiver<SpawnRequest>) {
+    for mut request in queue {
+        let _guard = request.runtime.enter();
+        // tokio panics if the runtime is shutting down. Losing this thread would kill every
+        // connection.
+        let child = catch_unwind(AssertUnwindSafe(|| request.command.spawn()))
+            .unwrap_or_else(|_| Err(io::Error::other("shutting down")));
+
+        // If the caller has gone, the child is dropped and therefore killed.
+        drop(request.reply.send(child));
+    }
 }
 
 #[expect(

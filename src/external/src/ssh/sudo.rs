@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use pooldeck_model::{
-    ConnectErrorKind, Diagnostic, ErrorKind, Server, SudoBlock, SudoPassword,
+    ConnectErrorKind, Diagnostic, ErrorKind, Server, ServerName, SudoBlock, SudoPassword,
     auth::credentials::PasswordSource, hint, suggest,
 };
 use secrecy::{ExposeSecret, SecretString};
@@ -38,6 +38,7 @@ pub async fn authenticate(
 ) -> Result<(), TransportError> {
     let marker = new_marker();
     send(stdin, &shell::sudo_message(&marker)).await;
+
     // Wait for the login shell first, so that a slow server does not delay the others.
     loop {
         match read_line(stdout).await {
@@ -46,27 +47,34 @@ pub async fn authenticate(
             None => return Ok(()),
         }
     }
+
     let password = read_password(server)
         .map_err(|error| TransportError::new(ConnectErrorKind::SudoRefused, error))?;
     let attempts = Attempts::of(server.access.user.as_deref(), &password);
     attempts.describe(&server.name, server.enabled);
-    let attempt = attempts.begin(&server.name).await;
-    let mut attempt = attempt.map_err(|blocked| blocked_error(server, &blocked))?;
+    let mut attempt = attempts
+        .begin(&server.name)
+        .await
+        .map_err(|blocked| blocked_error(server, &blocked))?;
+
     let run = run_sudo(server, &marker, &password, &mut attempt, stdin, stdout);
-    timeout(SUDO_TIMEOUT, run).await.unwrap_or_else(|_| {
-        let cause = format!("sudo did not respond within {}s", SUDO_TIMEOUT.as_secs());
-        // A network or LDAP outage must not block a password that is known to work.
-        if attempt.has_worked_before() {
-            let name = &server.name;
-            let error = Diagnostic::new(ErrorKind::Timeout, format!("sudo timed out on {name}"))
-                .with_cause(cause)
-                .with_hint(format!("check the network, DNS and LDAP on {name}"));
-            return Err(TransportError::new(ConnectErrorKind::Disconnected, error));
-        }
-        // If sudo prompts later, it reads end of file, which PAM counts as a failure.
-        attempt.reject(&cause);
-        Err(blocked_error(server, &Blocked::Rejected(cause)))
-    })
+    if let Ok(result) = timeout(SUDO_TIMEOUT, run).await {
+        return result;
+    }
+
+    let cause = format!("sudo did not respond within {}s", SUDO_TIMEOUT.as_secs());
+    // A network or LDAP outage must not block a password that is known to work.
+    if attempt.has_worked_before() {
+        let name = &server.name;
+        let error = Diagnostic::new(ErrorKind::Timeout, format!("sudo timed out on {name}"))
+            .with_cause(cause)
+            .with_hint(format!("check the network, DNS and LDAP on {name}"));
+        return Err(TransportError::new(ConnectErrorKind::Disconnected, error));
+    }
+
+    // If sudo prompts later, it reads end of file, which PAM counts as a failure.
+    attempt.reject(&cause);
+    Err(blocked_error(server, &Blocked::Rejected(cause)))
 }
 
 /// Allows one more attempt with the server's password after a rejection.
@@ -84,6 +92,7 @@ pub(super) fn restore_block(server: &Server, block: SudoBlock) {
     }
 }
 
+/// Lets `sudo.sh` call sudo, answers at most one prompt, and records the outcome in `attempt`.
 async fn run_sudo(
     server: &Server,
     marker: &str,
@@ -92,11 +101,16 @@ async fn run_sudo(
     stdin: &mut (impl AsyncWrite + Unpin),
     stdout: &mut (impl AsyncBufRead + Unpin),
 ) -> Result<(), TransportError> {
-    let [prompt, root, exit] = ["prompt", "root", "exit"].map(|it| format!("{marker} {it}"));
+    let prompt = format!("{marker} prompt");
+    let root = format!("{marker} root");
+    let exit = format!("{marker} exit");
     // sudo's last message, which is only displayed.
     let mut message = String::new();
+
+    // `sudo.sh` waits for an empty line, so that sudo starts only once the attempt is permitted.
     send(stdin, "\n").await;
     while let Some(line) = read_line(stdout).await {
+        // sudo-rs prints text of its own before the prompt.
         let is_prompt = line.ends_with(&prompt);
         if line == root {
             attempt.succeed();
@@ -107,9 +121,11 @@ async fn run_sudo(
             send(stdin, password.expose_secret()).await;
             send(stdin, "\n").await;
         } else if (is_prompt || line == exit) && attempt.has_sent_password() {
+            // After a wrong password, sudo prompts again or exits.
             attempt.reject(&message);
             return Err(blocked_error(server, &Blocked::Rejected(message)));
         } else if line == exit {
+            // sudo has failed without a prompt, so this does not count against the password.
             return Err(error::sudo_refused(server, &message));
         } else if !line.trim().is_empty() {
             // sudo-rs continues its prompt after the newline in ours.
@@ -129,10 +145,10 @@ fn read_password(server: &Server) -> Result<SecretString, Diagnostic> {
     Ok(password)
 }
 
+/// Builds the error for a password that must not be tried, with a hint on how to unblock it.
 fn blocked_error(server: &Server, blocked: &Blocked) -> TransportError {
     let name = &server.name;
-    let error = |message| Diagnostic::new(ErrorKind::PermissionDenied, message);
-    let correct = match SudoPassword::of(&server.access) {
+    let remedy = match SudoPassword::of(&server.access) {
         Ok(SudoPassword::Source(PasswordSource::Env(variable))) => {
             format!(
                 "correct ${variable} and restart the captain (`pooldeck store status` shows its process ID)"
@@ -140,10 +156,12 @@ fn blocked_error(server: &Server, blocked: &Blocked) -> TransportError {
         }
         _ => "correct the password".to_owned(),
     };
+
     let error = match blocked {
         Blocked::Rejected(cause) => {
-            let error = error(format!("sudo rejected the password on {name}")).with_hint(hint!(
-                "{correct} or fix the account, then run {} to try once more",
+            let message = format!("sudo rejected the password on {name}");
+            let error = Diagnostic::new(ErrorKind::PermissionDenied, message).with_hint(hint!(
+                "{remedy} or fix the account, then run {} to try once more",
                 suggest!("server check", "{name}")
             ));
             match cause.trim().trim_end_matches('.') {
@@ -151,16 +169,20 @@ fn blocked_error(server: &Server, blocked: &Blocked) -> TransportError {
                 cause => error.with_cause(cause),
             }
         }
-        Blocked::RejectedBy(other) => error(format!("the sudo password was not tried on {name}"))
-            .with_cause(format!(
-                "{} rejected it, and more failures could lock the account",
-                other.as_ref().map_or("another server", |it| it.as_str())
-            ))
-            .with_hint(hint!(
-                "if it is wrong, {correct}; then run {} to try it once",
-                suggest!("server check", "{name}")
-            )),
+        Blocked::RejectedBy(other) => {
+            let message = format!("the sudo password was not tried on {name}");
+            let other = other.as_ref().map_or("another server", ServerName::as_str);
+            Diagnostic::new(ErrorKind::PermissionDenied, message)
+                .with_cause(format!(
+                    "{other} rejected it, and more failures could lock the account"
+                ))
+                .with_hint(hint!(
+                    "if it is wrong, {remedy}; then run {} to try it once",
+                    suggest!("server check", "{name}")
+                ))
+        }
     };
+
     TransportError {
         sudo_block: Some(match blocked {
             Blocked::Rejected(_) => SudoBlock::Rejected,
@@ -170,7 +192,7 @@ fn blocked_error(server: &Server, blocked: &Blocked) -> TransportError {
     }
 }
 
-/// Ignores errors, because the next read shows that the session has ended.
+/// Writes `text` and ignores errors, because the next read shows that the session has ended.
 async fn send(stdin: &mut (impl AsyncWrite + Unpin), text: &str) {
     drop(stdin.write_all(text.as_bytes()).await);
 }

@@ -2,6 +2,9 @@
 //!
 //! Servers with the same user and password may share an LDAP account, so they share one history.
 //! It covers the whole process. The rules are in `docs/protocol.md`.
+//!
+//! Each server makes one attempt at a time. Unless the password was accepted in the last few
+//! seconds, the servers also take turns, so that a rejection is known before the next one tries.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,15 +23,20 @@ use tokio_util::task::AbortOnDropHandle;
 
 /// For this long after a server accepts the password, servers use it concurrently.
 const VERIFIED_FOR: Duration = Duration::from_secs(10);
+
 /// Maximum time that one sudo call can delay the calls on other servers with the same user and
 /// password. Longer than PAM's delay after a failure (2 to 6 s), and shorter than a probe's timeout.
 const MAX_TURN: Duration = Duration::from_secs(8);
+
 /// If this many servers in a row reject a password that they used to accept, it has been changed.
 /// `pam_faillock` locks an account at three failures by default.
 const MAX_REVOCATIONS: u32 = 2;
 
-/// A login user and the SHA-256 digest of a password.
-type Login = (Option<String>, Vec<u8>);
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Login {
+    user: Option<String>,
+    password_sha256: Vec<u8>,
+}
 
 /// The pools and token scopes whose administrators are root on a server.
 pub type Owners = BTreeSet<String>;
@@ -76,7 +84,8 @@ struct History {
     revocations: u32,
     /// Who has root on each server, as of its latest attempt.
     owners: BTreeMap<ServerName, Owners>,
-    /// The owners that all servers have in common that rejected the password since it was last accepted.
+    /// The owners shared by every server that has rejected the password since it was last accepted.
+    /// Any of them could have faked all those rejections.
     suspects: Owners,
 }
 
@@ -102,9 +111,12 @@ pub(super) struct Attempt<'a> {
 }
 
 impl Attempts {
+    /// Returns the process-wide history of this user and password.
     pub(super) fn of(user: Option<&str>, password: &SecretString) -> Arc<Self> {
-        let digest = Sha256::digest(password.expose_secret()).to_vec();
-        let login = (user.map(str::to_owned), digest);
+        let login = Login {
+            user: user.map(str::to_owned),
+            password_sha256: Sha256::digest(password.expose_secret()).to_vec(),
+        };
         Arc::clone(locked(&BY_LOGIN).entry(login).or_default())
     }
 
@@ -113,6 +125,7 @@ impl Attempts {
         let mut history = locked(&self.history);
         let owners = locked(&OWNERS).get(server).cloned().unwrap_or_default();
         history.owners.insert(server.clone(), owners);
+
         let disabled = &mut history.disabled;
         if is_enabled {
             disabled.remove(server);
@@ -135,17 +148,21 @@ impl Attempts {
                 .or_default(),
         );
         let server_lock = lock.lock_owned().await;
-        let needs_turn = || locked(&self.history).needs_turn(server);
+
         let mut turn = None;
-        if needs_turn()? {
+        if self.needs_turn(server)? {
             let guard = Arc::clone(&self.turn).lock_owned().await;
-            turn = needs_turn()?.then(|| {
-                AbortOnDropHandle::new(tokio::spawn(async move {
+
+            // Another server may have accepted or rejected the password during the wait.
+            if self.needs_turn(server)? {
+                // The turn ends with the attempt, which aborts this task, or after `MAX_TURN`.
+                turn = Some(AbortOnDropHandle::new(tokio::spawn(async move {
                     sleep(MAX_TURN).await;
                     drop(guard);
-                }))
-            });
+                })));
+            }
         }
+
         Ok(Attempt {
             attempts: self,
             server,
@@ -154,6 +171,10 @@ impl Attempts {
             _server_lock: server_lock,
             _turn: turn,
         })
+    }
+
+    fn needs_turn(&self, server: &ServerName) -> Result<bool, Blocked> {
+        locked(&self.history).needs_turn(server)
     }
 
     /// Unblocks `server`, and the servers that have not tried the password, until the next rejection.
@@ -182,25 +203,39 @@ impl Attempts {
 impl History {
     /// Returns whether an attempt on `server` needs the fleet-wide lock, or why it is blocked.
     fn needs_turn(&self, server: &ServerName) -> Result<bool, Blocked> {
-        match (self.results.get(server), &self.rejected_by) {
-            (Some(Outcome::Rejected(cause)), _) => Err(Blocked::Rejected(cause.clone())),
-            // A disabled server may have another password, and must not block the enabled ones.
-            (None, Some(other))
-                if (!self.disabled.contains(other) || self.disabled.contains(server))
-                    && self.is_affected(server) =>
-            {
-                Err(Blocked::RejectedBy(Some(other.clone())))
+        match self.results.get(server) {
+            Some(Outcome::Rejected(cause)) => return Err(Blocked::Rejected(cause.clone())),
+            Some(Outcome::NotTried) => return Err(Blocked::RejectedBy(self.rejected_by.clone())),
+            Some(Outcome::NotNeeded) => return Ok(false),
+            // The password has worked here, which outweighs a rejection elsewhere.
+            Some(Outcome::Accepted) => {}
+            None => {
+                if let Some(other) = &self.rejected_by
+                    && self.is_blocked_by(server, other)
+                {
+                    return Err(Blocked::RejectedBy(Some(other.clone())));
+                }
             }
-            (Some(Outcome::NotTried), other) => Err(Blocked::RejectedBy(other.clone())),
-            (Some(Outcome::NotNeeded), _) => Ok(false),
-            _ => Ok(self
-                .accepted_at
-                .is_none_or(|at| at.elapsed() > VERIFIED_FOR)),
         }
+
+        Ok(self
+            .accepted_at
+            .is_none_or(|at| at.elapsed() > VERIFIED_FOR))
     }
 
-    /// Returns whether the latest rejections say something about `server`. Root on a server can fake a
-    /// rejection, so those that share an owner concern only the servers of that owner.
+    /// Returns whether the rejection by `other` rules out a first attempt on `server`.
+    fn is_blocked_by(&self, server: &ServerName, other: &ServerName) -> bool {
+        // A disabled server may have another password, and must not block the enabled ones.
+        if self.disabled.contains(other) && !self.disabled.contains(server) {
+            return false;
+        }
+        self.is_affected(server)
+    }
+
+    /// Returns whether the latest rejections apply to `server`.
+    ///
+    /// Root on a server can fake a rejection. If all the rejecting servers share an owner, the
+    /// rejections therefore apply only to that owner's servers.
     fn is_affected(&self, server: &ServerName) -> bool {
         let owners = self.owners.get(server);
         self.suspects.is_empty() || owners.is_some_and(|owners| !owners.is_disjoint(&self.suspects))
@@ -217,28 +252,45 @@ impl History {
     fn record(&mut self, server: &ServerName, outcome: Outcome) {
         match outcome {
             Outcome::Accepted => {
-                (self.accepted_at, self.rejected_by) = (Some(Instant::now()), None);
+                self.accepted_at = Some(Instant::now());
+                self.rejected_by = None;
                 self.revocations = 0;
-                self.results.retain(|_, it| *it != Outcome::NotTried);
+                self.results
+                    .retain(|_, result| *result != Outcome::NotTried);
             }
-            Outcome::Rejected(_) => {
-                let mut owners = self.owners.get(server).cloned().unwrap_or_default();
-                owners.retain(|owner| self.rejected_by.is_none() || self.suspects.contains(owner));
-                self.suspects = owners;
-                (self.accepted_at, self.rejected_by) = (None, Some(server.clone()));
-                self.revocations += u32::from(self.has_worked(server));
-                if self.revocations >= MAX_REVOCATIONS {
-                    let mut results = std::mem::take(&mut self.results);
-                    results.retain(|name, outcome| {
-                        !matches!(outcome, Outcome::Accepted | Outcome::NotNeeded)
-                            || !self.is_affected(name)
-                    });
-                    self.results = results;
-                }
-            }
+            Outcome::Rejected(_) => self.record_rejection(server),
             Outcome::NotNeeded | Outcome::NotTried => {}
         }
+
+        // This comes last, because `record_rejection` needs the server's previous result.
         self.results.insert(server.clone(), outcome);
+    }
+
+    /// Updates the state that decides which other servers a rejection by `server` blocks.
+    fn record_rejection(&mut self, server: &ServerName) {
+        // The first rejection makes the server's owners suspects, and later ones narrow them down.
+        let mut owners = self.owners.get(server).cloned().unwrap_or_default();
+        if self.rejected_by.is_some() {
+            owners.retain(|owner| self.suspects.contains(owner));
+        }
+        self.suspects = owners;
+
+        self.accepted_at = None;
+        self.rejected_by = Some(server.clone());
+        if self.has_worked(server) {
+            self.revocations += 1;
+        }
+
+        // The password has been changed. Forget where it used to work, so that those servers are
+        // blocked like the ones that have never tried it.
+        if self.revocations >= MAX_REVOCATIONS {
+            let mut results = std::mem::take(&mut self.results);
+            results.retain(|name, outcome| {
+                let has_worked = matches!(outcome, Outcome::Accepted | Outcome::NotNeeded);
+                !has_worked || !self.is_affected(name)
+            });
+            self.results = results;
+        }
     }
 }
 
@@ -274,10 +326,11 @@ impl Drop for Attempt<'_> {
     /// Counts a password without a response as rejected, unless the server has accepted it before.
     fn drop(&mut self) {
         let mut history = locked(&self.attempts.history);
-        let may_have_failed = self.has_sent_password && !history.has_accepted(self.server);
-        let unknown = || Outcome::Rejected("the session ended before sudo responded".to_owned());
-        if let Some(outcome) = self.outcome.take().or(may_have_failed.then(unknown)) {
+        if let Some(outcome) = self.outcome.take() {
             history.record(self.server, outcome);
+        } else if self.has_sent_password && !history.has_accepted(self.server) {
+            let cause = "the session ended before sudo responded".to_owned();
+            history.record(self.server, Outcome::Rejected(cause));
         }
     }
 }
@@ -311,8 +364,13 @@ mod tests {
     /// Starts two sessions on each of five servers. Returns how many sent the password.
     async fn send_to_all(attempts: &Attempts, is_correct: bool) -> usize {
         let servers = ["s01", "s02", "s03", "s04", "s05"].repeat(2);
-        let sent = join_all(servers.iter().map(|it| send(attempts, it, is_correct))).await;
-        sent.into_iter().filter(|it| *it).count()
+        let sent = join_all(
+            servers
+                .iter()
+                .map(|server| send(attempts, server, is_correct)),
+        )
+        .await;
+        sent.into_iter().filter(|was_sent| *was_sent).count()
     }
 
     #[tokio::test(start_paused = true)]
@@ -380,7 +438,7 @@ mod tests {
     async fn misconfigured_servers_do_not_block_working_ones() {
         let attempts = Attempts::default();
         assert!(send(&attempts, "s01", true).await);
-        join_all(["s02", "s03"].map(|it| send(&attempts, it, false))).await;
+        join_all(["s02", "s03"].map(|server| send(&attempts, server, false))).await;
         assert!(!send(&attempts, "s04", true).await);
         assert!(send(&attempts, "s01", true).await);
         assert!(send(&attempts, "s04", true).await);

@@ -23,7 +23,9 @@ pub async fn run_upload(
     line: &mut (dyn FnMut(String) + Send),
 ) -> Result<UnitState, TransportError> {
     let result = timeout(UPLOAD_TIMEOUT, transport.run(server, unit, script, line)).await;
+    // After a timeout, this also stops the unit.
     drop(transport.remove_units(server, slice::from_ref(unit)).await);
+
     result.unwrap_or_else(|_| {
         let minutes = UPLOAD_TIMEOUT.as_secs() / 60;
         let message = format!("{} timed out after {minutes} min", script.name);
