@@ -7,15 +7,17 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use futures::{StreamExt, stream, stream::BoxStream};
-use k8s_openapi::api::{
-    admissionregistration::v1::{
-        MutatingWebhookConfiguration, RuleWithOperations, ValidatingWebhookConfiguration,
-        WebhookClientConfig,
+use k8s_openapi::{
+    api::{
+        admissionregistration::v1::{
+            MutatingWebhookConfiguration, RuleWithOperations, ValidatingWebhookConfiguration,
+            WebhookClientConfig,
+        },
+        core::v1::{Namespace, Pod, Service},
+        discovery::v1::EndpointSlice,
     },
-    core::v1::{Namespace, Pod, Service},
-    discovery::v1::EndpointSlice,
+    apimachinery::pkg::apis::meta::v1::LabelSelector,
 };
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kube::{
     Api, Client, ResourceExt,
     api::{ListParams, PostParams},
@@ -29,9 +31,13 @@ use super::addons::list;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(15);
 const POLL_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// Exceeds the default `timeoutSeconds` of a webhook, so that the API server usually names it.
 const DRY_RUN_TIMEOUT: Duration = Duration::from_secs(15);
+
 const MAX_REPORTED: usize = 10;
+const MAX_TEXT_CHARS: usize = 320;
+
 /// Each dry run adds a line to the audit log.
 const MAX_DRY_RUNS: usize = 3;
 
@@ -49,7 +55,6 @@ struct Webhook {
 
 impl Webhook {
     fn broken(&self, problem: &str) -> BrokenWebhook {
-        let printable = |text: &str| text.chars().filter(|c| !c.is_control()).take(320).collect();
         BrokenWebhook {
             configuration: printable(&self.configuration),
             name: printable(&self.name),
@@ -57,6 +62,14 @@ impl Webhook {
             rejects_pods: self.matches_pods,
         }
     }
+}
+
+/// Truncates text from the cluster and removes its control characters.
+fn printable(text: &str) -> String {
+    text.chars()
+        .filter(|c| !c.is_control())
+        .take(MAX_TEXT_CHARS)
+        .collect()
 }
 
 /// The result of one poll.
@@ -85,11 +98,16 @@ pub(super) fn poll(client: Client) -> BoxStream<'static, Option<Backends>> {
     let polls = stream::unfold(client, |client| async move {
         sleep(POLL_INTERVAL).await;
         let mut backends = observe(&client).await;
+
+        // Skip the dry runs if a webhook is already known to reject pods.
         if let Some(backends) = backends.as_mut()
-            && backends.broken_webhooks.iter().all(|it| !it.rejects_pods)
+            && !backends
+                .broken_webhooks
+                .iter()
+                .any(|webhook| webhook.rejects_pods)
+            && let Some(unresponsive) = find_unresponsive(&client, &backends.pod_webhooks).await
         {
-            let unresponsive = find_unresponsive(&client, &backends.pod_webhooks).await;
-            backends.broken_webhooks.splice(..0, unresponsive);
+            backends.broken_webhooks.insert(0, unresponsive);
         }
         Some((backends, client))
     });
@@ -99,70 +117,75 @@ pub(super) fn poll(client: Client) -> BoxStream<'static, Option<Backends>> {
 /// Checks whether kube-dns and the Services of fail-closed admission webhooks have ready endpoints.
 /// Returns `None` if an API request fails or the check times out.
 pub(super) async fn observe(client: &Client) -> Option<Backends> {
-    let poll = async {
-        let (mut broken_webhooks, mut pod_webhooks) = (Vec::new(), Vec::new());
-        let mut backends = BTreeMap::new();
-        for webhook in list_webhooks(client).await? {
-            if let Some(service) = &webhook.service {
-                if !backends.contains_key(service) {
-                    backends.insert(service.clone(), has_backend(client, service).await?);
-                }
-                if !backends[service] {
-                    let problem = format!("its Service {service} has no ready endpoint");
-                    broken_webhooks.push(webhook.broken(&problem));
-                    continue;
-                }
+    timeout(POLL_TIMEOUT, check_endpoints(client)).await.ok()?
+}
+
+async fn check_endpoints(client: &Client) -> Option<Backends> {
+    let mut broken_webhooks = Vec::new();
+    let mut pod_webhooks = Vec::new();
+
+    // Webhooks can share a Service, which is then looked up only once.
+    let mut backends = BTreeMap::new();
+    for webhook in list_webhooks(client).await? {
+        if let Some(service) = &webhook.service {
+            if !backends.contains_key(service) {
+                backends.insert(service.clone(), has_backend(client, service).await?);
             }
-            pod_webhooks.extend(webhook.matches_pods.then_some(webhook));
+            if !backends[service] {
+                let problem = format!("its Service {service} has no ready endpoint");
+                broken_webhooks.push(webhook.broken(&problem));
+                continue;
+            }
         }
-        broken_webhooks.sort_by_key(|it| !it.rejects_pods);
-        broken_webhooks.truncate(MAX_REPORTED);
-        Some(Backends {
-            pod_webhooks,
-            broken_webhooks,
-            has_dns: has_backend(client, "kube-system/kube-dns").await?,
-        })
-    };
-    timeout(POLL_TIMEOUT, poll).await.ok()?
+        if webhook.matches_pods {
+            pod_webhooks.push(webhook);
+        }
+    }
+
+    // Those that reject pods come first, so that the limit does not hide them.
+    broken_webhooks.sort_by_key(|webhook| !webhook.rejects_pods);
+    broken_webhooks.truncate(MAX_REPORTED);
+
+    Some(Backends {
+        pod_webhooks,
+        broken_webhooks,
+        has_dns: has_backend(client, "kube-system/kube-dns").await?,
+    })
 }
 
 /// Lists the webhooks that fail closed.
 async fn list_webhooks(client: &Client) -> Option<Vec<Webhook>> {
+    let mut webhooks = Vec::new();
+
     // The two kinds of webhook have the same fields, but no common type.
-    macro_rules! webhooks_of {
+    macro_rules! add_webhooks {
         ($kind:ty, $resource:literal) => {
-            (list::<$kind>(client, ListParams::default())
-                .await?
-                .into_iter())
-            .flat_map(|object| {
+            for object in list::<$kind>(client, ListParams::default()).await? {
                 let configuration = format!("{} {}", $resource, object.name_any());
-                object
-                    .webhooks
-                    .into_iter()
-                    .flatten()
-                    .filter_map(move |webhook| {
-                        let policy = webhook.failure_policy.as_deref();
-                        Some(Webhook {
-                            configuration: configuration.clone(),
-                            name: webhook.name,
-                            namespace_selector: webhook.namespace_selector.unwrap_or_default(),
-                            object_selector: webhook.object_selector.unwrap_or_default(),
-                            ..fails_closed(
-                                policy,
-                                &webhook.client_config,
-                                webhook.rules.as_deref()?,
-                            )?
-                        })
-                    })
-            })
+                for webhook in object.webhooks.unwrap_or_default() {
+                    let policy = webhook.failure_policy.as_deref();
+                    let rules = webhook.rules.as_deref().unwrap_or_default();
+                    let Some(scope) = fails_closed(policy, &webhook.client_config, rules) else {
+                        continue;
+                    };
+
+                    webhooks.push(Webhook {
+                        configuration: configuration.clone(),
+                        name: webhook.name,
+                        namespace_selector: webhook.namespace_selector.unwrap_or_default(),
+                        object_selector: webhook.object_selector.unwrap_or_default(),
+                        ..scope
+                    });
+                }
+            }
         };
     }
-    let mutating = webhooks_of!(MutatingWebhookConfiguration, "mutatingwebhookconfiguration");
-    let mut webhooks: Vec<_> = mutating.collect();
-    webhooks.extend(webhooks_of!(
+
+    add_webhooks!(MutatingWebhookConfiguration, "mutatingwebhookconfiguration");
+    add_webhooks!(
         ValidatingWebhookConfiguration,
         "validatingwebhookconfiguration"
-    ));
+    );
     Some(webhooks)
 }
 
@@ -172,19 +195,31 @@ fn fails_closed(
     client: &WebhookClientConfig,
     rules: &[RuleWithOperations],
 ) -> Option<Webhook> {
-    let has = |values: &Option<Vec<String>>, wanted: &str| {
-        values
-            .iter()
-            .flatten()
-            .any(|it| [wanted, "*", "*/*"].contains(&it.as_str()))
-    };
-    (failure_policy != Some("Ignore") && !rules.is_empty()).then(|| Webhook {
-        service: (client.service.as_ref()).map(|it| format!("{}/{}", it.namespace, it.name)),
-        matches_pods: (rules.iter()).any(|it| {
-            has(&it.api_groups, "") && has(&it.resources, "pods") && has(&it.operations, "CREATE")
-        }),
+    // The default policy is `Fail`. A webhook without rules matches no request.
+    if failure_policy == Some("Ignore") || rules.is_empty() {
+        return None;
+    }
+
+    let service = client.service.as_ref();
+    Some(Webhook {
+        service: service.map(|service| format!("{}/{}", service.namespace, service.name)),
+        matches_pods: rules.iter().any(matches_pod_creation),
         ..Webhook::default()
     })
+}
+
+fn matches_pod_creation(rule: &RuleWithOperations) -> bool {
+    covers(rule.api_groups.as_deref(), "")
+        && covers(rule.resources.as_deref(), "pods")
+        && covers(rule.operations.as_deref(), "CREATE")
+}
+
+/// Returns whether a list in a webhook's rule contains `wanted` or a wildcard.
+fn covers(values: Option<&[String]>, wanted: &str) -> bool {
+    values
+        .unwrap_or_default()
+        .iter()
+        .any(|value| [wanted, "*", "*/*"].contains(&value.as_str()))
 }
 
 /// Returns a webhook that makes the creation of a pod fail. Webhooks with the same selectors share a
@@ -197,28 +232,33 @@ async fn find_unresponsive(client: &Client, webhooks: &[Webhook]) -> Option<Brok
             continue;
         }
         tried.push(selectors);
+
         let Ok(Some(namespace)) = timeout(POLL_TIMEOUT, matching_namespace(client, webhook)).await
         else {
             continue;
         };
+
         let request = timeout(DRY_RUN_TIMEOUT, create_pod(client, webhook, &namespace));
         let (culprit, error) = match request.await {
-            // A webhook that denies the pod has answered. One that cannot be called is an internal
-            // error that names it, unlike an error of etcd.
+            // A webhook that cannot be called causes an internal error that quotes its name, unlike
+            // an error of etcd. It need not be the webhook that this pod was meant for.
             Ok(Err(kube::Error::Api(status))) if status.code == 500 => {
-                let is_named =
-                    |webhook: &&Webhook| status.message.contains(&format!("\"{}\"", webhook.name));
-                (webhooks.iter().find(is_named), status.message)
+                let named = webhooks
+                    .iter()
+                    .find(|candidate| status.message.contains(&format!("\"{}\"", candidate.name)));
+                let Some(named) = named else {
+                    continue;
+                };
+                (named, status.message)
             }
+            // Even a webhook that denies the pod has responded.
             Ok(_) => continue,
             Err(_) => (
-                Some(webhook),
+                webhook,
                 format!("no response within {}s", DRY_RUN_TIMEOUT.as_secs()),
             ),
         };
-        let Some(culprit) = culprit else {
-            continue;
-        };
+
         let error = error.trim_start_matches("Internal error occurred: ");
         let problem = format!("a dry run in the namespace {namespace} failed: {error}");
         return Some(culprit.broken(&problem));
@@ -232,8 +272,10 @@ async fn matching_namespace(client: &Client, webhook: &Webhook) -> Option<String
     let parameters = ListParams::default()
         .fields("status.phase=Active")
         .labels_from(&selector);
-    let namespaces = Api::<Namespace>::all(client.clone());
-    let namespaces = namespaces.list_metadata(&parameters.limit(1)).await.ok()?;
+    let namespaces = Api::<Namespace>::all(client.clone())
+        .list_metadata(&parameters.limit(1))
+        .await
+        .ok()?;
     namespaces.items.first().map(ResourceExt::name_any)
 }
 
@@ -256,6 +298,7 @@ async fn create_pod(
         },
     });
     let pod: Pod = serde_json::from_value(pod).map_err(kube::Error::SerdeError)?;
+
     let parameters = PostParams {
         dry_run: true,
         ..PostParams::default()
@@ -269,16 +312,26 @@ async fn create_pod(
 async fn has_backend(client: &Client, service: &str) -> Option<bool> {
     let (namespace, name) = service.split_once('/')?;
     let selector = ListParams::default().labels(&format!("kubernetes.io/service-name={name}"));
-    let slices = Api::<EndpointSlice>::namespaced(client.clone(), namespace);
-    let slices = slices.list(&selector.match_any()).await.ok()?;
-    let mut endpoints = slices.iter().flat_map(|it| &it.endpoints);
-    // The API reference tells consumers to treat an unknown state as ready.
-    if endpoints.any(|it| it.conditions.as_ref().and_then(|it| it.ready) != Some(false)) {
-        return Some(true);
+    let slices = Api::<EndpointSlice>::namespaced(client.clone(), namespace)
+        .list(&selector.match_any())
+        .await
+        .ok()?;
+
+    for endpoint in slices.iter().flat_map(|slice| &slice.endpoints) {
+        // The API reference tells consumers to treat an unknown state as ready.
+        let conditions = endpoint.conditions.as_ref();
+        if conditions.and_then(|conditions| conditions.ready) != Some(false) {
+            return Some(true);
+        }
     }
+
     let services = Api::<Service>::namespaced(client.clone(), namespace);
     let service = services.get_opt(name).await.ok()?;
-    Some(service.and_then(|it| it.spec?.external_name).is_some())
+    Some(
+        service
+            .and_then(|service| service.spec?.external_name)
+            .is_some(),
+    )
 }
 
 #[cfg(test)]
@@ -306,7 +359,7 @@ mod tests {
             );
             let found = fails_closed(policy, &client, &[rule]);
             assert_eq!(
-                found.map(|it| it.matches_pods),
+                found.map(|webhook| webhook.matches_pods),
                 expected,
                 "{policy:?} {resource}"
             );

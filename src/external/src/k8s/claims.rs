@@ -18,18 +18,25 @@ pub(super) enum CachedClaim {
 }
 
 pub(super) fn summarize_claim(claim: &PersistentVolumeClaim) -> CachedClaim {
-    let phase = claim.status.as_ref().and_then(|it| it.phase.as_deref());
-    let class = claim
-        .spec
-        .as_ref()
-        .filter(|it| it.volume_name.as_ref().is_none_or(String::is_empty))
-        .and_then(|it| it.storage_class_name.clone());
-    match (phase, class) {
-        _ if claim.metadata.deletion_timestamp.is_some() => CachedClaim::Unavailable,
-        (Some("Bound"), _) => CachedClaim::Bound,
-        (_, Some(class)) => CachedClaim::Unbound(class),
-        (_, None) => CachedClaim::Unavailable,
+    if claim.metadata.deletion_timestamp.is_some() {
+        return CachedClaim::Unavailable;
     }
+
+    if let Some(status) = &claim.status
+        && status.phase.as_deref() == Some("Bound")
+    {
+        return CachedClaim::Bound;
+    }
+
+    // A claim that names its volume does not get a new one from its class.
+    if let Some(spec) = &claim.spec
+        && spec.volume_name.as_ref().is_none_or(String::is_empty)
+        && let Some(class) = &spec.storage_class_name
+    {
+        return CachedClaim::Unbound(class.clone());
+    }
+
+    CachedClaim::Unavailable
 }
 
 /// Returns whether the class creates a volume once its pod fits a node.

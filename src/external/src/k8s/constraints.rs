@@ -21,44 +21,35 @@ pub(super) fn autoscaler_annotation<'a>(meta: &'a ObjectMeta, name: &str) -> Opt
 }
 
 /// Converts a pod. Its labels, volumes and budget depend on other objects and are added later.
+///
+/// Preferred affinities and `ScheduleAnyway` constraints are left out, because they never keep a pod
+/// off a node.
 pub(super) fn template(workload: Workload, meta: &ObjectMeta, spec: &PodSpec) -> PodTemplate {
-    let rules = spec.affinity.as_ref();
-    let terms = |terms: Option<&Vec<PodAffinityTerm>>| -> Vec<_> {
-        terms
-            .into_iter()
-            .flatten()
-            .map(|it| affinity_term(it, &workload.namespace))
-            .collect()
-    };
-    let affinity = terms(rules.and_then(|it| {
-        it.pod_affinity
-            .as_ref()?
-            .required_during_scheduling_ignored_during_execution
-            .as_ref()
-    }));
-    let anti_affinity = terms(rules.and_then(|it| {
-        it.pod_anti_affinity
-            .as_ref()?
-            .required_during_scheduling_ignored_during_execution
-            .as_ref()
-    }));
-    let nodes = rules.and_then(|it| {
-        it.node_affinity
-            .as_ref()?
-            .required_during_scheduling_ignored_during_execution
-            .as_ref()
-    });
+    let affinity = affinity_terms(required_pod_affinity(spec), &workload.namespace);
+    let anti_affinity = affinity_terms(required_pod_anti_affinity(spec), &workload.namespace);
+
     // Each DaemonSet pod names its own node, which would make every template unique.
-    let is_fixed = workload.is_node_bound() && spec.node_name.is_some();
-    let spread = spec.topology_spread_constraints.iter().flatten();
-    let disposable = autoscaler_annotation(meta, "safe-to-evict-local-volumes").unwrap_or_default();
+    let node_affinity = if workload.is_node_bound() && spec.node_name.is_some() {
+        None
+    } else {
+        required_node_affinity(spec).map(node_affinity)
+    };
+
+    let spread = spec
+        .topology_spread_constraints
+        .iter()
+        .flatten()
+        .filter(|constraint| constraint.when_unsatisfiable == "DoNotSchedule")
+        .map(|constraint| spread_constraint(constraint, meta))
+        .collect();
     let (requests, extended) = requests::for_pod(spec);
+
     PodTemplate {
         requests,
         extended,
         pinned: was_created_with_node_name(meta),
         node_selector: Selector::equal(spec.node_selector.iter().flatten()),
-        node_affinity: nodes.filter(|_| !is_fixed).map(node_affinity),
+        node_affinity,
         tolerations: spec
             .tolerations
             .iter()
@@ -68,141 +59,196 @@ pub(super) fn template(workload: Workload, meta: &ObjectMeta, spec: &PodSpec) ->
         unmodelled: unmodelled(spec, &affinity),
         affinity,
         anti_affinity,
-        spread: spread
-            .filter(|it| it.when_unsatisfiable == "DoNotSchedule")
-            .map(|it| spread_constraint(it, meta))
-            .collect(),
+        spread,
         host_ports: host_ports(spec),
         priority: spec.priority.unwrap_or(0),
         never_preempts: spec.preemption_policy.as_deref() == Some("Never"),
-        safe_to_evict: autoscaler_annotation(meta, "safe-to-evict").and_then(|it| it.parse().ok()),
-        needs_local_data: volumes::local_data(spec)
-            .any(|name| !disposable.split(',').any(|it| it.trim() == name)),
+        safe_to_evict: autoscaler_annotation(meta, "safe-to-evict")
+            .and_then(|value| value.parse().ok()),
+        needs_local_data: needs_local_data(meta, spec),
         workload,
         ..PodTemplate::default()
     }
 }
 
-/// Every scheduled pod has a `nodeName`, but a binding does not record a manager for the field.
-fn was_created_with_node_name(meta: &ObjectMeta) -> bool {
-    let entries = meta
-        .managed_fields
-        .iter()
-        .flatten()
-        .filter(|it| it.subresource.is_none());
-    entries
-        .filter_map(|it| it.fields_v1.as_ref())
-        .any(|it| it.0["f:spec"].get("f:nodeName").is_some())
+fn required_pod_affinity(spec: &PodSpec) -> Option<&[PodAffinityTerm]> {
+    let rules = spec.affinity.as_ref()?.pod_affinity.as_ref()?;
+    rules
+        .required_during_scheduling_ignored_during_execution
+        .as_deref()
 }
 
+fn required_pod_anti_affinity(spec: &PodSpec) -> Option<&[PodAffinityTerm]> {
+    let rules = spec.affinity.as_ref()?.pod_anti_affinity.as_ref()?;
+    rules
+        .required_during_scheduling_ignored_during_execution
+        .as_deref()
+}
+
+fn required_node_affinity(spec: &PodSpec) -> Option<&NodeSelector> {
+    let rules = spec.affinity.as_ref()?.node_affinity.as_ref()?;
+    rules
+        .required_during_scheduling_ignored_during_execution
+        .as_ref()
+}
+
+/// Returns whether the pod has local data that its annotations do not declare disposable.
+fn needs_local_data(meta: &ObjectMeta, spec: &PodSpec) -> bool {
+    let disposable = autoscaler_annotation(meta, "safe-to-evict-local-volumes").unwrap_or_default();
+    volumes::local_data(spec)
+        .any(|volume| !disposable.split(',').any(|listed| listed.trim() == volume))
+}
+
+/// Returns whether the pod's creator chose its node, instead of the scheduler.
+///
+/// Every scheduled pod has a `nodeName`, but a binding does not record a manager for the field.
+fn was_created_with_node_name(meta: &ObjectMeta) -> bool {
+    meta.managed_fields
+        .iter()
+        .flatten()
+        .filter(|entry| entry.subresource.is_none())
+        .filter_map(|entry| entry.fields_v1.as_ref())
+        .any(|fields| fields.0["f:spec"].get("f:nodeName").is_some())
+}
+
+/// Returns the first feature of the pod whose effect on scheduling pooldeck cannot predict.
 fn unmodelled(spec: &PodSpec, affinity: &[AffinityTerm]) -> Option<Unmodelled> {
-    [
-        (
-            Unmodelled::Scheduler,
-            spec.scheduler_name
-                .iter()
-                .any(|it| it != "default-scheduler"),
-        ),
-        (
-            Unmodelled::ResourceClaim,
-            spec.resource_claims.iter().any(|it| !it.is_empty()),
-        ),
-        (
-            Unmodelled::SchedulingGate,
-            spec.scheduling_gates.iter().any(|it| !it.is_empty()),
-        ),
-        (
-            Unmodelled::UnboundVolume,
-            spec.volumes
-                .iter()
-                .flatten()
-                .any(|it| it.ephemeral.is_some()),
-        ),
-        (
-            Unmodelled::NamespaceSelector,
-            affinity.iter().any(|it| it.other_namespaces.is_none()),
-        ),
-        (
-            Unmodelled::NumericToleration,
-            spec.tolerations
-                .iter()
-                .flatten()
-                .any(|it| matches!(it.operator.as_deref(), Some("Gt" | "Lt"))),
-        ),
-    ]
-    .into_iter()
-    .find_map(|(feature, is_used)| is_used.then_some(feature))
+    if let Some(scheduler) = &spec.scheduler_name
+        && scheduler != "default-scheduler"
+    {
+        return Some(Unmodelled::Scheduler);
+    }
+
+    if let Some(claims) = &spec.resource_claims
+        && !claims.is_empty()
+    {
+        return Some(Unmodelled::ResourceClaim);
+    }
+
+    if let Some(gates) = &spec.scheduling_gates
+        && !gates.is_empty()
+    {
+        return Some(Unmodelled::SchedulingGate);
+    }
+
+    let mut volumes = spec.volumes.iter().flatten();
+    if volumes.any(|volume| volume.ephemeral.is_some()) {
+        return Some(Unmodelled::UnboundVolume);
+    }
+
+    if affinity.iter().any(|term| term.other_namespaces.is_none()) {
+        return Some(Unmodelled::NamespaceSelector);
+    }
+
+    let mut tolerations = spec.tolerations.iter().flatten();
+    if tolerations.any(|toleration| matches!(toleration.operator.as_deref(), Some("Gt" | "Lt"))) {
+        return Some(Unmodelled::NumericToleration);
+    }
+
+    None
 }
 
 /// Returns `None` for the two tolerations that admission adds to every pod. They only delay its
 /// eviction from a failed node.
 fn toleration(toleration: &api::Toleration) -> Option<Toleration> {
-    let non_empty = |text: &Option<String>| text.clone().filter(|it| !it.is_empty());
     let is_default = toleration.toleration_seconds.is_some()
         && matches!(
             toleration.key.as_deref(),
             Some("node.kubernetes.io/not-ready" | "node.kubernetes.io/unreachable")
         );
-    let compares = matches!(toleration.operator.as_deref(), None | Some("" | "Equal"));
-    (!is_default).then(|| Toleration {
-        key: non_empty(&toleration.key),
-        value: compares.then(|| toleration.value.clone().unwrap_or_default()),
-        effect: non_empty(&toleration.effect),
+    if is_default {
+        return None;
+    }
+
+    let compares_value = matches!(toleration.operator.as_deref(), None | Some("" | "Equal"));
+    Some(Toleration {
+        key: toleration.key.clone().filter(|key| !key.is_empty()),
+        value: compares_value.then(|| toleration.value.clone().unwrap_or_default()),
+        effect: toleration
+            .effect
+            .clone()
+            .filter(|effect| !effect.is_empty()),
     })
 }
 
+/// Returns the ports on the node that the pod's containers and sidecars occupy.
 fn host_ports(spec: &PodSpec) -> Vec<HostPort> {
     let sidecars = spec
         .init_containers
         .iter()
         .flatten()
-        .filter(|it| requests::is_sidecar(it));
+        .filter(|container| requests::is_sidecar(container));
     let ports = sidecars
         .chain(&spec.containers)
-        .flat_map(|it| it.ports.iter().flatten());
-    ports
-        .filter_map(|it| {
-            // The API server applies this default to pods, but not to a DaemonSet's template.
-            let implied = (spec.host_network == Some(true)).then_some(it.container_port);
-            Some(HostPort {
-                port: it.host_port.filter(|port| *port > 0).or(implied)?,
-                protocol: it.protocol.clone().unwrap_or_else(|| "TCP".to_owned()),
-                address: it
-                    .host_ip
-                    .clone()
-                    .filter(|ip| !ip.is_empty() && ip != "0.0.0.0"),
-            })
-        })
+        .flat_map(|container| container.ports.iter().flatten());
+
+    ports.filter_map(|port| host_port(port, spec)).collect()
+}
+
+fn host_port(port: &api::ContainerPort, spec: &PodSpec) -> Option<HostPort> {
+    let number = match port.host_port {
+        Some(number) if number > 0 => number,
+        // The API server applies this default to pods, but not to a DaemonSet's template.
+        _ if spec.host_network == Some(true) => port.container_port,
+        _ => return None,
+    };
+
+    Some(HostPort {
+        port: number,
+        protocol: port.protocol.clone().unwrap_or_else(|| "TCP".to_owned()),
+        address: port
+            .host_ip
+            .clone()
+            .filter(|ip| !ip.is_empty() && ip != "0.0.0.0"),
+    })
+}
+
+fn affinity_terms(terms: Option<&[PodAffinityTerm]>, namespace: &str) -> Vec<AffinityTerm> {
+    terms
+        .unwrap_or_default()
+        .iter()
+        .map(|term| affinity_term(term, namespace))
         .collect()
 }
 
+/// Converts an affinity term of a pod in `namespace`.
+///
 /// The API server has already merged `matchLabelKeys` and `mismatchLabelKeys` into the selector.
 fn affinity_term(term: &PodAffinityTerm, namespace: &str) -> AffinityTerm {
     let mut namespaces = term.namespaces.clone().unwrap_or_default();
     if namespaces.is_empty() && term.namespace_selector.is_none() {
         namespaces.push(namespace.to_owned());
     }
+
+    let other_namespaces = match &term.namespace_selector {
+        None => Some(false),
+        // An empty selector matches every namespace.
+        Some(labels) if selector(labels).0.is_empty() => Some(true),
+        // The answer depends on the labels of the namespaces, which are not watched.
+        Some(_) => None,
+    };
+
     AffinityTerm {
         selector: term.label_selector.as_ref().map(selector),
         namespaces,
-        other_namespaces: term
-            .namespace_selector
-            .as_ref()
-            .map_or(Some(false), |it| selector(it).0.is_empty().then_some(true)),
+        other_namespaces,
         topology_key: term.topology_key.clone(),
     }
 }
 
 fn spread_constraint(constraint: &TopologySpreadConstraint, meta: &ObjectMeta) -> SpreadConstraint {
+    // `matchLabelKeys` narrows the selector to the pods that share this pod's values for those
+    // keys.
     let keys = constraint.match_label_keys.iter().flatten();
     let own = Selector::equal(keys.filter_map(|key| meta.labels.as_ref()?.get_key_value(key)));
     let merged = constraint
         .label_selector
         .as_ref()
-        .map(|it| Selector([selector(it).0, own.0].concat()));
+        .map(|labels| Selector([selector(labels).0, own.0].concat()));
+
     SpreadConstraint {
         // Unlike elsewhere, an empty selector counts no pod.
-        selector: merged.filter(|it| !it.0.is_empty()),
+        selector: merged.filter(|merged| !merged.0.is_empty()),
         topology_key: constraint.topology_key.clone(),
         max_skew: constraint.max_skew.unsigned_abs(),
         min_domains: constraint.min_domains.map_or(1, i32::unsigned_abs),
@@ -214,31 +260,35 @@ fn spread_constraint(constraint: &TopologySpreadConstraint, meta: &ObjectMeta) -
 pub(super) fn selector(selector: &LabelSelector) -> Selector {
     let mut all = Selector::equal(selector.match_labels.iter().flatten());
     let expressions = selector.match_expressions.iter().flatten();
-    all.0.extend(
-        expressions.filter_map(|it| requirement(&it.key, &it.operator, it.values.as_deref())),
-    );
+    all.0.extend(expressions.filter_map(|expression| {
+        requirement(
+            &expression.key,
+            &expression.operator,
+            expression.values.as_deref(),
+        )
+    }));
     all
 }
 
 pub(super) fn node_affinity(selector: &NodeSelector) -> NodeAffinity {
-    let convert = |all: &Option<Vec<NodeSelectorRequirement>>| {
-        Selector(
-            all.iter()
-                .flatten()
-                .filter_map(|it| requirement(&it.key, &it.operator, it.values.as_deref()))
-                .collect(),
-        )
-    };
-    let terms = selector.node_selector_terms.iter().map(|it| NodeTerm {
-        labels: convert(&it.match_expressions),
-        name: convert(&it.match_fields),
-    });
-    // An empty term matches no node.
-    NodeAffinity(
-        terms
-            .filter(|it| !it.labels.0.is_empty() || !it.name.0.is_empty())
-            .collect(),
-    )
+    let terms = selector
+        .node_selector_terms
+        .iter()
+        .map(|term| NodeTerm {
+            labels: node_requirements(term.match_expressions.as_deref()),
+            name: node_requirements(term.match_fields.as_deref()),
+        })
+        // An empty term matches no node.
+        .filter(|term| !term.labels.0.is_empty() || !term.name.0.is_empty());
+    NodeAffinity(terms.collect())
+}
+
+fn node_requirements(rules: Option<&[NodeSelectorRequirement]>) -> Selector {
+    let requirements = rules
+        .unwrap_or_default()
+        .iter()
+        .filter_map(|rule| requirement(&rule.key, &rule.operator, rule.values.as_deref()));
+    Selector(requirements.collect())
 }
 
 /// Returns `None` for an unknown operator, which the API server rejects.

@@ -15,9 +15,11 @@ use super::usage::POD_METRICS;
 
 /// Size limit for one watch event. etcd stores up to 1.5 MiB of protobuf, and JSON is larger.
 const MAX_EVENT_BYTES: usize = 4 << 20;
+
 /// Limit on the incomplete responses of a pool's watches, and separately on those of its polls.
 /// The metrics of 30,000 pods take about 20 MiB.
 const MAX_BUFFERED_BYTES: usize = 32 << 20;
+
 /// Limit on the estimated size of one decoded response. A typical pod takes 125 KiB.
 const MAX_DECODED_BYTES: usize = 128 << 20;
 
@@ -36,41 +38,59 @@ pub(super) type Violation = Arc<OnceLock<String>>;
 /// stale, so its failure is also recorded in the [`Violation`].
 pub(super) fn bounded(client: Client) -> (Client, Violation) {
     let violation = Violation::default();
-    let [watches, polls] = [(); 2].map(|()| Arc::new(Semaphore::new(MAX_BUFFERED_BYTES)));
-    let shared = Arc::clone(&violation);
+    let watch_violation = Arc::clone(&violation);
+
+    // The budgets are separate, so that a large poll cannot make a watch fail.
+    let watch_budget = Arc::new(Semaphore::new(MAX_BUFFERED_BYTES));
+    let poll_budget = Arc::new(Semaphore::new(MAX_BUFFERED_BYTES));
+
     let service = tower::service_fn(move |request: Request<kube::client::Body>| {
-        let (path, query) = (request.uri().path(), request.uri().query());
-        let has = |prefix| query.is_some_and(|it| it.split('&').any(|it| it.starts_with(prefix)));
-        let is_stream = has("watch=true");
-        // Only the watches paginate their lists.
-        let violation = (is_stream || has("limit=")).then(|| Arc::clone(&shared));
-        let budget = if violation.is_some() {
-            &watches
+        let query = request.uri().query().unwrap_or_default();
+        let is_stream = has_parameter(query, "watch=true");
+        // A watch starts with a paginated list.
+        let is_watch = is_stream || has_parameter(query, "limit=");
+
+        let budget = if is_watch {
+            &watch_budget
         } else {
-            &polls
+            &poll_budget
         };
-        let mut meter = Meter::new(path, Arc::clone(budget));
+        let mut meter = Meter::new(request.uri().path(), Arc::clone(budget));
+        let violation = is_watch.then(|| Arc::clone(&watch_violation));
         let client = client.clone();
+
         async move {
             let response = client.send(request).await?;
             // The client reads an error response as a whole.
             meter.is_stream = is_stream && response.status().is_success();
-            Ok::<_, kube::Error>(response.map(|body| {
-                let chunks = Body::new(body).into_data_stream().map(move |chunk| {
-                    let chunk = chunk.map_err(axum::Error::into_inner)?;
-                    meter.add(&chunk).inspect_err(|reason| {
-                        if let Some(violation) = &violation {
-                            violation.get_or_init(|| reason.clone());
-                        }
-                    })?;
-                    // A copy, because a small slice would keep its whole read buffer allocated.
-                    Ok::<_, BoxError>(chunk.to_vec())
-                });
-                Body::from_stream(chunks)
-            }))
+            Ok::<_, kube::Error>(response.map(|body| metered(body, meter, violation)))
         }
     });
+
     (Client::new(service, "default"), violation)
+}
+
+fn has_parameter(query: &str, prefix: &str) -> bool {
+    query
+        .split('&')
+        .any(|parameter| parameter.starts_with(prefix))
+}
+
+/// Wraps `body` so that it fails, and sets `violation`, at the first chunk that `meter` rejects.
+fn metered(body: kube::client::Body, mut meter: Meter, violation: Option<Violation>) -> Body {
+    let chunks = Body::new(body).into_data_stream().map(move |chunk| {
+        let chunk = chunk.map_err(axum::Error::into_inner)?;
+        if let Err(reason) = meter.add(&chunk) {
+            if let Some(violation) = &violation {
+                violation.get_or_init(|| reason.clone());
+            }
+            return Err(BoxError::from(reason));
+        }
+
+        // A copy, because a small slice would keep its whole read buffer allocated.
+        Ok(chunk.to_vec())
+    });
+    Body::from_stream(chunks)
 }
 
 /// Measures one response, or each line of a watch.
@@ -111,41 +131,50 @@ impl Meter {
         if !self.is_stream {
             return self.extend(chunk);
         }
+
         for part in chunk.split_inclusive(|byte| *byte == b'\n') {
             self.extend(part)?;
             if part.ends_with(b"\n") {
+                // The event is complete. Dropping its document returns its bytes to the budget.
                 self.current = Document::default();
             }
         }
         Ok(())
     }
 
+    /// Accounts for more bytes of the current document.
     fn extend(&mut self, bytes: &[u8]) -> Result<(), String> {
-        let exceeds = |subject, limit: usize| {
-            let (path, limit) = (&self.path, limit >> 20);
-            format!("{subject} from {path} exceeds the limit of {limit} MiB")
-        };
         // Each chunk has some overhead, however small it is.
         let count = u32::try_from(bytes.len() + VALUE_COST).unwrap_or(u32::MAX);
         let Ok(mut buffered) = Arc::clone(&self.budget).try_acquire_many_owned(count) else {
-            return Err(exceeds("buffered data", MAX_BUFFERED_BYTES));
+            return Err(self.exceeds("buffered data", MAX_BUFFERED_BYTES));
         };
         if let Some(earlier) = self.current.buffered.take() {
             buffered.merge(earlier);
         }
+
         if self.is_stream && buffered.num_permits() > MAX_EVENT_BYTES {
-            return Err(exceeds("a watch event", MAX_EVENT_BYTES));
+            return Err(self.exceeds("a watch event", MAX_EVENT_BYTES));
         }
         self.current.buffered = Some(buffered);
+
         self.current.scan(bytes, self.is_metrics);
         if self.current.decoded_bytes > MAX_DECODED_BYTES {
-            return Err(exceeds("a decoded response", MAX_DECODED_BYTES));
+            return Err(self.exceeds("a decoded response", MAX_DECODED_BYTES));
         }
         Ok(())
+    }
+
+    fn exceeds(&self, subject: &str, limit_bytes: usize) -> String {
+        let path = &self.path;
+        let limit = limit_bytes >> 20;
+        format!("{subject} from {path} exceeds the limit of {limit} MiB")
     }
 }
 
 impl Document {
+    /// Adds the estimated decoded size of `bytes`: their length, and a cost for each object and
+    /// value that starts in them. Punctuation inside strings is not counted as structure.
     fn scan(&mut self, bytes: &[u8], is_metrics: bool) {
         self.decoded_bytes += bytes.len();
         for &byte in bytes {
@@ -159,7 +188,8 @@ impl Document {
                     (_, b',' | b'[' | b'{') => VALUE_COST,
                     _ => 0,
                 };
-                (self.previous, self.in_string) = (byte, byte == b'"');
+                self.previous = byte;
+                self.in_string = byte == b'"';
             }
         }
     }

@@ -12,9 +12,12 @@ use tokio::time::timeout;
 
 /// On the pods of a collector. The value is the name of its add-on.
 const LABEL: &str = "pooldeck/log-exporter";
+
 const METRICS_PORT: u16 = 8888;
+
 /// A failure of the endpoint affects every pod, so a few are enough.
 const MAX_PODS: u32 = 3;
+
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The exporter metrics of one collector.
@@ -29,18 +32,21 @@ struct Counters {
 impl Counters {
     /// Parses the Prometheus text format. Returns `None` if it has no exporter queue.
     fn parse(text: &str) -> Option<Self> {
-        let sum = |metric: &str| {
-            let samples = text.lines().filter(|line| line.starts_with(metric));
-            let values = samples.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
-            values.reduce(|total, value| total + value)
-        };
         Some(Self {
             // A counter appears with its first increment.
-            sent: sum("otelcol_exporter_sent_log_records").unwrap_or(0.0),
-            failed: sum("otelcol_exporter_send_failed_log_records").unwrap_or(0.0),
-            queued: sum("otelcol_exporter_queue_size")?,
+            sent: sum(text, "otelcol_exporter_sent_log_records").unwrap_or(0.0),
+            failed: sum(text, "otelcol_exporter_send_failed_log_records").unwrap_or(0.0),
+            queued: sum(text, "otelcol_exporter_queue_size")?,
         })
     }
+}
+
+/// Adds up all series of `metric`. Returns `None` if there are none.
+fn sum(text: &str, metric: &str) -> Option<f64> {
+    text.lines()
+        .filter(|line| line.starts_with(metric))
+        .filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok())
+        .reduce(|total, value| total + value)
 }
 
 /// The last counters of a collector, and what they have shown.
@@ -59,7 +65,9 @@ impl Exporter {
     fn update(self, counters: Option<Counters>) -> Self {
         let problem = match (self.counters, counters) {
             (_, None) => Some(Self::UNKNOWN),
+            // The counters are totals, so a single scrape shows nothing about the present.
             (None, Some(_)) => None,
+            // Dropped records are lost even if others were sent, so this comes first.
             (Some(old), Some(new)) if new.failed > old.failed => Some(Self::DROPS),
             (Some(old), Some(new)) if new.sent > old.sent => None,
             (Some(old), Some(new)) if old.queued > 0.0 && new.queued > 0.0 => {
@@ -71,9 +79,16 @@ impl Exporter {
     }
 }
 
-/// The sampled collectors, by add-on and `NAMESPACE/POD`.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Collector {
+    addon: String,
+    /// `NAMESPACE/NAME`.
+    pod: String,
+}
+
+/// The state of the sampled collectors.
 #[derive(Debug, Default)]
-pub(super) struct LogDelivery(BTreeMap<(String, String), Exporter>);
+pub(super) struct LogDelivery(BTreeMap<Collector, Exporter>);
 
 impl LogDelivery {
     /// Scrapes some of the running collectors. If they cannot be listed, it keeps the last results.
@@ -85,12 +100,19 @@ impl LogDelivery {
         let Ok(pods) = pods.list_metadata(&running.limit(MAX_PODS)).await else {
             return;
         };
+
         let scrapes = pods.items.iter().take(MAX_PODS as usize).map(async |pod| {
-            let (namespace, name) = (pod.namespace().unwrap_or_default(), pod.name_any());
+            let namespace = pod.namespace().unwrap_or_default();
+            let name = pod.name_any();
             let counters = scrape(client, &namespace, &name).await;
-            let addon = pod.labels().get(LABEL).cloned().unwrap_or_default();
-            ((addon, format!("{namespace}/{name}")), counters)
+            let collector = Collector {
+                addon: pod.labels().get(LABEL).cloned().unwrap_or_default(),
+                pod: format!("{namespace}/{name}"),
+            };
+            (collector, counters)
         });
+
+        // Replace the whole map, so that collectors that are no longer listed are forgotten.
         let updated = join_all(scrapes).await.into_iter().map(|(key, counters)| {
             let previous = self.0.get(&key).copied().unwrap_or_default();
             (key, previous.update(counters))
@@ -100,11 +122,16 @@ impl LogDelivery {
 
     /// Describes the first collector of `addon` that does not deliver.
     pub(super) fn problem(&self, addon: &str) -> Option<String> {
-        let mut exporters = self.0.iter().filter(|((name, _), _)| name == addon);
-        exporters.find_map(|((_, pod), exporter)| Some(format!("pod {pod} {}", exporter.problem?)))
+        self.0
+            .iter()
+            .filter(|(collector, _)| collector.addon == addon)
+            .find_map(|(collector, exporter)| {
+                Some(format!("pod {} {}", collector.pod, exporter.problem?))
+            })
     }
 }
 
+/// Reads a collector's metrics through the API server's pod proxy.
 async fn scrape(client: &Client, namespace: &str, pod: &str) -> Option<Counters> {
     let pods = Request::new(format!("/api/v1/namespaces/{namespace}/pods"));
     let request = pods.get_subresource("proxy/metrics", &format!("{pod}:{METRICS_PORT}"));

@@ -1,4 +1,11 @@
 //! Read-only view of Kubernetes clusters. All writes go through step scripts.
+//!
+//! [`watch`] follows nodes, pods and the other kinds that planning needs, and caches a small summary
+//! of each object. Add-ons, webhooks and usage are polled. [`snapshot`] combines the summaries into
+//! a [`ClusterStatus`].
+//!
+//! A pool's administrators control its API server, so responses, caches and snapshots all have size
+//! limits.
 
 mod addons;
 mod backends;

@@ -8,7 +8,7 @@ use pooldeck_model::cluster::{pods, scheduling::Selector};
 
 use super::{
     constraints,
-    pods::{CachedPod, label_pairs},
+    pods::{CachedPod, label_value},
 };
 
 /// How many of a pod's overlapping PDBs are named.
@@ -25,33 +25,35 @@ pub(super) struct CachedPdb {
 }
 
 pub(super) fn summarize_pdb(pdb: &PodDisruptionBudget) -> CachedPdb {
-    let (spec, status) = (pdb.spec.as_ref(), pdb.status.as_ref());
-    let count = |field: fn(&k8s_openapi::api::policy::v1::PodDisruptionBudgetStatus) -> i32| {
-        status.map_or(0, |status| u32::try_from(field(status)).unwrap_or(0))
-    };
+    let spec = pdb.spec.as_ref();
+    let status = pdb.status.as_ref();
     let policy = spec.and_then(|spec| spec.unhealthy_pod_eviction_policy.as_deref());
+
     CachedPdb {
         selector: spec
             .and_then(|spec| spec.selector.as_ref())
             .map(constraints::selector),
-        allows_disruption: count(|status| status.disruptions_allowed) > 0,
+        allows_disruption: status.is_some_and(|status| status.disruptions_allowed > 0),
         always_evict_unhealthy: policy == Some("AlwaysAllow"),
         counts: pods::BudgetStatus {
-            ready: count(|status| status.current_healthy),
-            required: count(|status| status.desired_healthy),
-            total: count(|status| status.expected_pods),
+            ready: status.map_or(0, |status| non_negative(status.current_healthy)),
+            required: status.map_or(0, |status| non_negative(status.desired_healthy)),
+            total: status.map_or(0, |status| non_negative(status.expected_pods)),
         },
     }
 }
 
-/// PDBs that match at least one pod and require at least one to be healthy.
+fn non_negative(count: i32) -> u32 {
+    u32::try_from(count).unwrap_or(0)
+}
+
+/// Returns the PDBs that match at least one pod and require at least one to be healthy.
 pub(super) fn active(
     budgets: &BTreeMap<String, CachedPdb>,
 ) -> BTreeMap<String, pods::BudgetStatus> {
-    let is_active =
-        |(_, pdb): &(&String, &CachedPdb)| pdb.counts.required > 0 && pdb.counts.total > 0;
-    let selected = budgets.iter().filter(is_active);
-    selected
+    budgets
+        .iter()
+        .filter(|(_, pdb)| pdb.counts.required > 0 && pdb.counts.total > 0)
         .map(|(name, pdb)| (name.clone(), pdb.counts))
         .collect()
 }
@@ -78,22 +80,26 @@ pub(super) fn predict<'a>(
     let (Some((namespace, _)), Some(info)) = (name.split_once('/'), &pod.eviction) else {
         return Eviction::Allowed;
     };
+
     let all: Vec<_> = covering(namespace, &pod.labels, budgets)
         .take(MAX_NAMED_PER_POD)
         .collect();
     match all[..] {
         [] => Eviction::Allowed,
+        // The API ignores PDBs for these pods, however many match.
         [(name, _), ..] if info.pending || pod.terminating => Eviction::Exempt(name),
+        // This precedes the next arm, because such a pod uses no disruption even if one is allowed.
         [(name, only)] if !info.is_healthy(now) && only.exempts_unhealthy_pods() => {
             Eviction::Exempt(name)
         }
         [(_, only)] if only.allows_disruption => Eviction::Allowed,
-        // The API never evicts a running pod that matches more than one PDB.
+        // Either the only PDB allows no disruption, or several match. The API never evicts a running
+        // pod that matches more than one.
         _ => Eviction::Blocked(all.into_iter().map(|(name, _)| name.clone()).collect()),
     }
 }
 
-/// The PDBs that select a pod.
+/// Returns the PDBs that select a pod.
 pub(super) fn covering<'a>(
     namespace: &str,
     labels: &str,
@@ -105,20 +111,22 @@ pub(super) fn covering<'a>(
 }
 
 impl CachedPdb {
+    /// Returns whether unhealthy pods can be evicted without using a disruption.
+    ///
     /// The default policy, `IfHealthyBudget`, exempts them only while enough other pods are healthy.
     const fn exempts_unhealthy_pods(&self) -> bool {
         let pods::BudgetStatus {
             ready, required, ..
         } = self.counts;
-        self.always_evict_unhealthy || ready >= required && required > 0
+        self.always_evict_unhealthy || (ready >= required && required > 0)
     }
 
     /// Matches labels formatted as `app=pg,tier=db,`. An empty selector matches all pods and a
     /// missing one matches none.
     fn selects(&self, labels: &str) -> bool {
-        self.selector.as_ref().is_some_and(|it| {
-            it.matches_with(|key| Some(label_pairs(labels).find(|(name, _)| *name == key)?.1))
-        })
+        self.selector
+            .as_ref()
+            .is_some_and(|selector| selector.matches_with(|key| label_value(labels, key)))
     }
 }
 
@@ -196,8 +204,9 @@ mod tests {
         let lenient = make_pdb(&all, 0, "AlwaysAllow");
         let mut healthy = make_pdb(&all, 0, "IfHealthyBudget");
         healthy.counts.ready = 2;
-        let blocked =
-            |names: &[&str]| Eviction::Blocked(names.iter().map(|it| (*it).to_owned()).collect());
+        let blocked = |names: &[&str]| {
+            Eviction::Blocked(names.iter().map(|name| (*name).to_owned()).collect())
+        };
         for (pod, budgets, expected) in [
             (&ready, vec![], Eviction::Allowed),
             (&ready, vec![&open], Eviction::Allowed),

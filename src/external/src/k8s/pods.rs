@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fmt::Write};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::{
     apps::v1::DaemonSet,
-    core::v1::{ContainerStatus, Pod, PodSpec},
+    core::v1::{ContainerStatus, Pod, PodSpec, PodStatus},
 };
 use pooldeck_model::{
     NodeStatus,
@@ -71,11 +71,17 @@ impl EvictionInfo {
     }
 }
 
+/// Returns when a running container started, if its previous run was shorter than [`STABLE_AFTER`].
 fn restart_after_crash(container: &ContainerStatus) -> Option<Timestamp> {
     let last = container.last_state.as_ref()?.terminated.as_ref()?;
-    let (started, finished) = (last.started_at.as_ref()?.0, last.finished_at.as_ref()?.0);
+    let started = last.started_at.as_ref()?.0;
+    let finished = last.finished_at.as_ref()?.0;
+    if finished.duration_since(started) >= STABLE_AFTER {
+        return None;
+    }
+
     let running = container.state.as_ref()?.running.as_ref()?;
-    (finished.duration_since(started) < STABLE_AFTER).then_some(running.started_at.as_ref()?.0)
+    Some(running.started_at.as_ref()?.0)
 }
 
 pub(super) fn summarize_pod(pod: &Pod) -> CachedPod {
@@ -85,34 +91,46 @@ pub(super) fn summarize_pod(pod: &Pod) -> CachedPod {
         .and_then(|status| status.phase.as_deref());
     let spec = pod.spec.as_ref();
     let finished = matches!(phase, Some("Succeeded" | "Failed"));
-    let unschedulable = pod.status.as_ref().is_some_and(|status| {
-        let mut conditions = status.conditions.iter().flatten();
-        status
-            .nominated_node_name
-            .as_ref()
-            .is_none_or(String::is_empty)
-            && conditions.any(|it| {
-                it.type_ == "PodScheduled" && it.reason.as_deref() == Some("Unschedulable")
-            })
-    });
-    let labels = pod.metadata.labels.iter().flatten();
+    let pending = phase == Some("Pending");
+    let eviction = if finished {
+        None
+    } else {
+        eviction_info(pod, pending)
+    };
+
+    let mut labels = String::new();
+    for (key, value) in pod.metadata.labels.iter().flatten() {
+        labels.extend([key, "=", value, ","]);
+    }
+
     CachedPod {
         node: spec.and_then(|spec| spec.node_name.clone()),
         finished,
         terminating: pod.metadata.deletion_timestamp.is_some(),
-        unschedulable,
-        labels: labels.fold(String::new(), |all, (key, value)| {
-            all + key + "=" + value + ","
-        }),
+        unschedulable: pod.status.as_ref().is_some_and(is_unschedulable),
+        labels,
         template: Box::new(constraints::template(
             workload(pod),
             &pod.metadata,
             spec.unwrap_or(&PodSpec::default()),
         )),
-        eviction: eviction_info(pod, phase == Some("Pending")).filter(|_| !finished),
+        eviction,
         details: PodDetails::of(pod),
         readiness: PodReadiness::of(pod),
     }
+}
+
+/// Returns the value of [`CachedPod::unschedulable`].
+fn is_unschedulable(status: &PodStatus) -> bool {
+    if let Some(node) = &status.nominated_node_name
+        && !node.is_empty()
+    {
+        return false;
+    }
+
+    status.conditions.iter().flatten().any(|condition| {
+        condition.type_ == "PodScheduled" && condition.reason.as_deref() == Some("Unschedulable")
+    })
 }
 
 /// Summarizes the pod that a `DaemonSet` would create.
@@ -120,11 +138,12 @@ pub(super) fn summarize_daemon_set(set: &DaemonSet) -> CachedPod {
     let template = set
         .spec
         .as_ref()
-        .map(|it| it.template.clone())
+        .map(|spec| spec.template.clone())
         .unwrap_or_default();
     let mut metadata = template.metadata.unwrap_or_default();
     metadata.namespace.clone_from(&set.metadata.namespace);
     metadata.name.clone_from(&set.metadata.name);
+
     let mut pod = summarize_pod(&Pod {
         metadata,
         spec: template.spec,
@@ -139,14 +158,21 @@ pub(super) fn label_pairs(labels: &str) -> impl Iterator<Item = (&str, &str)> {
     labels.split(',').filter_map(|label| label.split_once('='))
 }
 
+/// Looks up a key in [`CachedPod::labels`].
+pub(super) fn label_value<'a>(labels: &'a str, key: &str) -> Option<&'a str> {
+    label_pairs(labels)
+        .find(|(name, _)| *name == key)
+        .map(|(_, value)| value)
+}
+
 fn workload(pod: &Pod) -> Workload {
-    let meta = &pod.metadata;
-    let [namespace, name] =
-        [&meta.namespace, &meta.name].map(|it| it.as_deref().unwrap_or_default());
+    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+    let name = pod.metadata.name.as_deref().unwrap_or_default();
     let name = format!("{namespace}/{name}");
     if is_static(pod) {
         return Workload::new("Node", &name);
     }
+
     NamedPod {
         name,
         owner: owner_name(pod),
@@ -155,6 +181,7 @@ fn workload(pod: &Pod) -> Workload {
     .workload()
 }
 
+/// Returns whether the pod is the API's mirror of a static pod.
 pub(super) fn is_static(pod: &Pod) -> bool {
     pod.metadata
         .annotations
@@ -162,13 +189,15 @@ pub(super) fn is_static(pod: &Pod) -> bool {
         .any(|all| all.contains_key("kubernetes.io/config.mirror"))
 }
 
+/// Returns `KIND NAME` of the workload that controls the pod.
 fn owner_name(pod: &Pod) -> Option<String> {
     let meta = &pod.metadata;
     let owner = meta
         .owner_references
         .iter()
         .flatten()
-        .find(|it| it.controller == Some(true))?;
+        .find(|owner| owner.controller == Some(true))?;
+
     let hash = meta
         .labels
         .as_ref()
@@ -176,22 +205,31 @@ fn owner_name(pod: &Pod) -> Option<String> {
     Some(workload_name(&owner.kind, &owner.name, hash))
 }
 
+/// Returns what a drain needs to know about an unfinished pod, or `None` if a drain ignores it.
 fn eviction_info(pod: &Pod, pending: bool) -> Option<Box<EvictionInfo>> {
     let meta = &pod.metadata;
     let mut owners = meta.owner_references.iter().flatten();
     let owner = owners.find(|owner| owner.controller == Some(true));
-    let node_bound = is_static(pod) || owner.is_some_and(|owner| owner.kind == "DaemonSet");
-    // A StatefulSet reuses the pod's name, so the replacement cannot start until this one is gone.
-    let is_stateful = owner.is_some_and(|owner| owner.kind == "StatefulSet");
-    if node_bound || meta.deletion_timestamp.is_some() && !is_stateful {
+    if is_static(pod) || owner.is_some_and(|owner| owner.kind == "DaemonSet") {
         return None;
     }
-    let conditions = pod
+
+    // A StatefulSet reuses the pod's name, so the replacement cannot start until this one is gone.
+    let is_stateful = owner.is_some_and(|owner| owner.kind == "StatefulSet");
+    if meta.deletion_timestamp.is_some() && !is_stateful {
+        return None;
+    }
+
+    let mut conditions = pod
         .status
-        .as_ref()
-        .and_then(|status| status.conditions.as_ref());
-    let mut conditions = conditions.into_iter().flatten();
-    let containers = pod.status.iter().flat_map(|it| &it.container_statuses);
+        .iter()
+        .flat_map(|status| &status.conditions)
+        .flatten();
+    let containers = pod
+        .status
+        .iter()
+        .flat_map(|status| &status.container_statuses);
+
     Some(Box::new(EvictionInfo {
         restarted_at: containers.flatten().filter_map(restart_after_crash).max(),
         owner: owner_name(pod),
@@ -202,7 +240,11 @@ fn eviction_info(pod: &Pod, pending: bool) -> Option<Box<EvictionInfo>> {
     }))
 }
 
-/// The effect of draining each node. Pods that would lose data or are blocked are listed by name.
+/// Returns the effect of draining each node.
+///
+/// Pods that would lose data or that a PDB blocks are listed by name, and so are running Jobs. Pods
+/// that are exempt from their PDB are counted. `budgets` and `volumes` are `None` if they could not
+/// be listed.
 pub(super) fn drain_impact<'a>(
     pods: &'a BTreeMap<String, CachedPod>,
     budgets: Option<&BTreeMap<String, CachedPdb>>,
@@ -212,6 +254,7 @@ pub(super) fn drain_impact<'a>(
 ) -> BTreeMap<&'a str, EvictablePods> {
     let volumes = volumes.map(volumes::by_claim).unwrap_or_default();
     let mut impact: BTreeMap<&str, EvictablePods> = BTreeMap::new();
+
     for (name, pod) in pods {
         let (Some(node), Some(eviction)) = (&pod.node, &pod.eviction) else {
             continue;
@@ -220,6 +263,7 @@ pub(super) fn drain_impact<'a>(
         if pod.terminating && nodes.get(node).is_some_and(|node| node.ready) {
             continue;
         }
+
         let blocked_by = match budgets.map(|all| pdb::predict(name, pod, all, now)) {
             Some(Eviction::Blocked(names)) => names,
             Some(Eviction::Exempt(budget)) => {
@@ -229,6 +273,7 @@ pub(super) fn drain_impact<'a>(
             }
             Some(Eviction::Allowed) | None => Vec::new(),
         };
+
         let mut claimed = eviction.claims.iter();
         let named = NamedPod {
             name: name.clone(),
@@ -241,6 +286,8 @@ pub(super) fn drain_impact<'a>(
             unhealthy: !blocked_by.is_empty() && !eviction.is_healthy(now),
             blocked_by,
         };
+
+        // The owner is `KIND NAME`, so this matches both `Job` and `CronJob`.
         let owner = eviction.owner.as_deref().unwrap_or_default();
         if !eviction.pending
             && let Some((_, job)) = owner.split_once("Job ")
@@ -251,10 +298,13 @@ pub(super) fn drain_impact<'a>(
                 jobs.insert(format!("{namespace}/{job}"));
             }
         }
+
         if named.loses_data() || !named.blocked_by.is_empty() {
             impact.entry(node).or_default().named.push(named);
         }
     }
+
+    // A local volume is lost with its node even if no pod mounts it.
     for (node, volume) in volumes::unused(pods, &volumes, nodes) {
         impact.entry(node).or_default().named.push(volume);
     }
@@ -264,13 +314,15 @@ pub(super) fn drain_impact<'a>(
 /// Returns `KIND NAME` of a pod's workload. Generated `ReplicaSet` and Job names change, so they
 /// resolve to their Deployment or `CronJob`.
 pub(super) fn workload_name(kind: &str, name: &str, hash: Option<&String>) -> String {
-    let (kind, name) = (url_escape(kind), url_escape(name));
+    let kind = url_escape(kind);
+    let name = url_escape(name);
     let (prefix, suffix) = name.rsplit_once('-').unwrap_or(("", &name));
     // A CronJob's Jobs end in the Unix time in minutes, which has eight digits until 2160.
-    let minute = suffix.len() == 8 && suffix.bytes().all(|byte| byte.is_ascii_digit());
+    let is_schedule_time = suffix.len() == 8 && suffix.bytes().all(|byte| byte.is_ascii_digit());
+
     match kind.as_str() {
         "ReplicaSet" if hash.is_some_and(|hash| hash == suffix) => format!("Deployment {prefix}"),
-        "Job" if minute => format!("CronJob {prefix}"),
+        "Job" if is_schedule_time => format!("CronJob {prefix}"),
         _ => format!("{kind} {name}"),
     }
 }
@@ -307,9 +359,9 @@ mod tests {
         list: &Value,
         volumes: Option<&BTreeMap<String, CachedVolume>>,
     ) -> EvictablePods {
-        let read = |it: &Value| {
-            let name = format!("a/{}", it["metadata"]["name"].as_str().unwrap());
-            let mut object = it.clone();
+        let read = |item: &Value| {
+            let name = format!("a/{}", item["metadata"]["name"].as_str().unwrap());
+            let mut object = item.clone();
             object["spec"]["nodeName"] = json!("s01");
             object["spec"]["containers"] =
                 json!([{"name": "c", "resources": {"requests": {"cpu": "250m", "memory": "1Mi"}}}]);

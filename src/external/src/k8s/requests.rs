@@ -16,22 +16,24 @@ type Amounts = (Resources, BTreeMap<String, u64>);
 struct MilliAmounts<'a>(BTreeMap<&'a str, u128>);
 
 impl<'a> MilliAmounts<'a> {
-    /// A later entry replaces an earlier one.
+    /// Parses the valid quantities. A later entry replaces an earlier one with the same name.
     fn parse(quantities: impl Iterator<Item = (&'a String, &'a Quantity)>) -> Self {
         Self(
             quantities
-                .filter_map(|(name, it)| Some((name.as_str(), parse_milli(&it.0)?)))
+                .filter_map(|(name, quantity)| Some((name.as_str(), parse_milli(&quantity.0)?)))
                 .collect(),
         )
     }
 
+    /// Returns the requests of a container.
+    ///
     /// Requests default to limits. The API server applies that to pods, but not to their templates.
     fn of(container: &'a Container) -> Self {
         Self::parse(
             container
                 .resources
                 .iter()
-                .flat_map(|it| it.limits.iter().chain(&it.requests))
+                .flat_map(|resources| resources.limits.iter().chain(&resources.requests))
                 .flatten(),
         )
     }
@@ -48,24 +50,27 @@ impl<'a> MilliAmounts<'a> {
         self.merge(other, u128::saturating_add)
     }
 
+    /// Rounds CPU up to millicores, and everything else to whole units.
     fn round_up(mut self) -> Amounts {
-        let round = |amount: u128, unit| u64::try_from(amount.div_ceil(unit)).unwrap_or(u64::MAX);
-        let mut take = |name: &str, unit| round(self.0.remove(name).unwrap_or(0), unit);
+        let cpu = self.0.remove("cpu").unwrap_or(0);
+        let memory = self.0.remove("memory").unwrap_or(0);
         let standard = Resources {
-            millicores: take("cpu", 1),
-            memory: Bytes(take("memory", 1000)),
+            millicores: u64::try_from(cpu).unwrap_or(u64::MAX),
+            memory: Bytes(whole_units(memory)),
         };
-        let others = self
+
+        let extended = self
             .0
             .into_iter()
-            .filter(|(name, amount)| *amount > 0 && *name != "pods");
-        (
-            standard,
-            others
-                .map(|(name, amount)| (name.to_owned(), round(amount, 1000)))
-                .collect(),
-        )
+            .filter(|(name, amount)| *amount > 0 && *name != "pods")
+            .map(|(name, amount)| (name.to_owned(), whole_units(amount)))
+            .collect();
+        (standard, extended)
     }
+}
+
+fn whole_units(thousandths: u128) -> u64 {
+    u64::try_from(thousandths.div_ceil(1000)).unwrap_or(u64::MAX)
 }
 
 /// Converts a node's allocatable resources, except for its pod count.
@@ -73,12 +78,15 @@ pub(super) fn from_quantities(quantities: &BTreeMap<String, Quantity>) -> Amount
     MilliAmounts::parse(quantities.iter()).round_up()
 }
 
-/// The larger of the steady state (containers and sidecars) and the peak during initialization,
-/// plus overhead. Pod-level requests override the containers'.
+/// Returns a pod's requests: the larger of the steady state (containers and sidecars) and the peak
+/// during initialization, plus overhead. Pod-level requests override the containers'.
 ///
 /// Source: `PodRequests` in k8s.io/component-helpers/resource.
 pub(super) fn for_pod(spec: &PodSpec) -> Amounts {
-    let (mut running, mut starting) = (MilliAmounts::default(), MilliAmounts::default());
+    let mut running = MilliAmounts::default();
+    let mut starting = MilliAmounts::default();
+
+    // Init containers run one at a time, alongside the sidecars that precede them.
     for container in spec.init_containers.iter().flatten() {
         let current = MilliAmounts::of(container).plus(&running);
         starting = starting.merge(&current, u128::max);
@@ -86,10 +94,16 @@ pub(super) fn for_pod(spec: &PodSpec) -> Amounts {
             running = current;
         }
     }
+
     for container in &spec.containers {
         running = running.plus(&MilliAmounts::of(container));
     }
-    let pod_level = spec.resources.iter().flat_map(|it| &it.requests).flatten();
+
+    let pod_level = spec
+        .resources
+        .iter()
+        .flat_map(|resources| &resources.requests)
+        .flatten();
     running
         .merge(&starting, u128::max)
         .merge(&MilliAmounts::parse(pod_level), |_, pod| pod)

@@ -12,18 +12,27 @@ use x509_parser::{
     extensions::{GeneralName, ParsedExtension},
     pem::parse_x509_pem,
     prelude::FromDer,
+    x509::{AttributeTypeAndValue, X509Name},
 };
 
 pub(super) const SIGNER: &str = "kubernetes.io/kubelet-serving";
 const NODES: &str = "system:nodes";
 const USAGES: [&str; 3] = ["digital signature", "key encipherment", "server auth"];
+const PEM_HEADER: &[u8] = b"-----BEGIN CERTIFICATE REQUEST-----\n";
+const MALFORMED: &str = "it is not a valid PKCS #10 request";
 
 /// Returns `None` if the request is for another signer, or has been approved or denied.
 pub(super) fn pending(object: &CertificateSigningRequest) -> Option<ServingRequest> {
-    let conditions = object.status.as_ref().and_then(|it| it.conditions.as_ref());
-    if object.spec.signer_name != SIGNER || conditions.is_some_and(|it| !it.is_empty()) {
+    let conditions = object
+        .status
+        .as_ref()
+        .and_then(|status| status.conditions.as_ref());
+    if object.spec.signer_name != SIGNER
+        || conditions.is_some_and(|conditions| !conditions.is_empty())
+    {
         return None;
     }
+
     let mut request = ServingRequest {
         name: object.metadata.name.clone()?,
         uid: object.metadata.uid.clone()?,
@@ -35,59 +44,33 @@ pub(super) fn pending(object: &CertificateSigningRequest) -> Option<ServingReque
     Some(request)
 }
 
-/// Copies the subject alternative names into `request`. Returns the first defect.
+/// Checks that this is a request that a kubelet would make for itself, and copies its subject
+/// alternative names into `request`. Returns the first defect.
 fn read_names(
     object: &CertificateSigningRequest,
     request: &mut ServingRequest,
 ) -> Result<(), &'static str> {
-    let require = |is_valid: bool, defect| is_valid.then_some(()).ok_or(defect);
-    let spec = &object.spec;
-    // The name is passed to a script, and the API server accepts almost any.
-    let is_plain = |it: char| it.is_ascii_alphanumeric() || it == '-';
-    require(
-        request.name.starts_with("csr-") && request.name.chars().all(is_plain),
-        "its name is not one that a kubelet generates",
-    )?;
-    require(
-        spec.groups.iter().flatten().any(|it| it == NODES),
-        "the requester is not in the group system:nodes",
-    )?;
-    let mut usages = spec.usages.iter().flatten();
-    require(
-        usages.all(|it| USAGES.contains(&it.as_str())),
-        "it asks for usages other than those of a server",
-    )?;
+    check_object(object, &request.name)?;
 
-    let malformed = "it is not a valid PKCS #10 request";
-    let (rest, pem) = parse_x509_pem(&spec.request.0).map_err(|_| malformed)?;
+    let text = &object.spec.request.0;
+    let (rest, pem) = parse_x509_pem(text).map_err(|_| MALFORMED)?;
     // Another parser must not be able to find a different request in the same text.
-    require(
-        spec.request
-            .0
-            .starts_with(b"-----BEGIN CERTIFICATE REQUEST-----\n")
-            && rest.trim_ascii().is_empty(),
-        malformed,
-    )?;
-    let (_, parsed) = X509CertificationRequest::from_der(&pem.contents).map_err(|_| malformed)?;
+    if !text.starts_with(PEM_HEADER) || !rest.trim_ascii().is_empty() {
+        return Err(MALFORMED);
+    }
+
+    let (_, parsed) = X509CertificationRequest::from_der(&pem.contents).map_err(|_| MALFORMED)?;
     let info = &parsed.certification_request_info;
-    let subject = &info.subject;
-    let has_only =
-        |mut values: Vec<&str>, expected| values.pop() == Some(expected) && values.is_empty();
-    let [common_names, organizations] = [
-        subject.iter_common_name().collect::<Vec<_>>(),
-        subject.iter_organization().collect(),
-    ]
-    .map(|all| {
-        all.iter()
-            .map(|it| it.as_str().unwrap_or_default())
-            .collect()
-    });
-    require(
-        has_only(common_names, &request.requester) && has_only(organizations, NODES),
-        "its subject is not the requester",
-    )?;
+    if !is_subject_of_node(&info.subject, &request.requester) {
+        return Err("its subject is not the requester");
+    }
+
     // Go merges the extensions of all attributes, whereas `requested_extensions` reads the first.
-    require(info.attributes().len() <= 1, malformed)?;
+    // The signer could therefore see names that were not read here.
+    if info.attributes().len() > 1 {
+        return Err(MALFORMED);
+    }
+
     for extension in parsed.requested_extensions().into_iter().flatten() {
         let ParsedExtension::SubjectAlternativeName(names) = extension else {
             return Err("it asks for an extension other than alternative names");
@@ -96,15 +79,52 @@ fn read_names(
             match name {
                 GeneralName::DNSName(name) => request.dns_names.push((*name).to_owned()),
                 GeneralName::IPAddress(bytes) => {
-                    let v4 = <[u8; 4]>::try_from(*bytes).map(IpAddr::from);
-                    let address = v4.or_else(|_| <[u8; 16]>::try_from(*bytes).map(IpAddr::from));
-                    request.addresses.push(address.map_err(|_| malformed)?);
+                    request.addresses.push(ip_address(bytes).ok_or(MALFORMED)?);
                 }
                 _ => return Err("it has a name that is neither a DNS name nor an IP address"),
             }
         }
     }
     Ok(())
+}
+
+/// Checks the fields of the API object, apart from the PKCS #10 request in it.
+fn check_object(object: &CertificateSigningRequest, name: &str) -> Result<(), &'static str> {
+    // The name is passed to a script, and the API server accepts almost any.
+    let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
+    if !name.starts_with("csr-") || !is_plain {
+        return Err("its name is not one that a kubelet generates");
+    }
+
+    let mut groups = object.spec.groups.iter().flatten();
+    if !groups.any(|group| group == NODES) {
+        return Err("the requester is not in the group system:nodes");
+    }
+
+    let mut usages = object.spec.usages.iter().flatten();
+    if !usages.all(|usage| USAGES.contains(&usage.as_str())) {
+        return Err("it asks for usages other than those of a server");
+    }
+
+    Ok(())
+}
+
+/// Returns whether the only common name is `requester` and the only organization is `system:nodes`.
+fn is_subject_of_node(subject: &X509Name<'_>, requester: &str) -> bool {
+    let common_names = subject.iter_common_name().map(attribute_text);
+    let organizations = subject.iter_organization().map(attribute_text);
+    common_names.eq([requester]) && organizations.eq([NODES])
+}
+
+fn attribute_text<'a>(attribute: &'a AttributeTypeAndValue<'_>) -> &'a str {
+    attribute.as_str().unwrap_or_default()
+}
+
+fn ip_address(bytes: &[u8]) -> Option<IpAddr> {
+    if let Ok(v4) = <[u8; 4]>::try_from(bytes) {
+        return Some(IpAddr::from(v4));
+    }
+    <[u8; 16]>::try_from(bytes).ok().map(IpAddr::from)
 }
 
 #[cfg(test)]
@@ -138,7 +158,10 @@ mod tests {
         assert_eq!(request.dns_names, ["s01"]);
         assert_eq!(request.addresses, [IpAddr::from([10, 0, 0, 1])]);
         let denied = json!({"conditions": [{"type": "Denied", "status": "True"}]});
-        assert_eq!(read(KUBELET, |it| it["status"] = denied.clone()), None);
+        assert_eq!(
+            read(KUBELET, |object| object["status"] = denied.clone()),
+            None
+        );
     }
 
     #[test]
@@ -157,8 +180,8 @@ mod tests {
             ("/spec/usages", json!(["client auth"])),
             ("/metadata/name", json!("csr-a b")),
         ] {
-            let request = read(KUBELET, |it| {
-                *it.pointer_mut(pointer).unwrap() = value.clone();
+            let request = read(KUBELET, |object| {
+                *object.pointer_mut(pointer).unwrap() = value.clone();
             });
             assert!(request.unwrap().defect.is_some(), "{pointer}");
         }

@@ -7,6 +7,7 @@ use std::{
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Taint};
+use kube::ResourceExt;
 use pooldeck_model::{
     ClusterStatus, NodeStatus, STARTUP_TAINT,
     cluster::{
@@ -23,48 +24,57 @@ use super::{
     claims::{Claims, provisions_on_demand, summarize_claim},
     constraints,
     pdb::{self, CachedPdb},
-    pods::{CachedPod, drain_impact, label_pairs, summarize_daemon_set, summarize_pod},
+    pods::{CachedPod, drain_impact, label_value, summarize_daemon_set, summarize_pod},
     requests, system_pods,
     templates::TemplateTable,
     volumes::{CachedVolume, summarize_volume},
     warnings::WarningCache,
 };
 
+const MAX_IDENTIFIER_CHARS: usize = 64;
+
 /// Converts a Node. The pod totals are filled in by `build_status`.
 pub(super) fn summarize_node(node: &Node) -> NodeStatus {
     let spec = node.spec.as_ref();
     let status = node.status.as_ref();
     let info = status.and_then(|status| status.node_info.as_ref());
-    let conditions = status.and_then(|status| status.conditions.as_ref());
+    let taints = spec
+        .and_then(|spec| spec.taints.as_deref())
+        .unwrap_or_default();
+
+    let conditions = status
+        .and_then(|status| status.conditions.as_deref())
+        .unwrap_or_default();
     let ready = conditions
-        .into_iter()
-        .flatten()
+        .iter()
         .find(|condition| condition.type_ == "Ready");
+
     let allocatable = status.and_then(|status| status.allocatable.as_ref());
     let (max, extended) = allocatable
         .map(requests::from_quantities)
         .unwrap_or_default();
-    let taints = || {
-        spec.and_then(|spec| spec.taints.as_ref())
-            .into_iter()
-            .flatten()
-    };
+
     NodeStatus {
         ready: ready.is_some_and(|ready| ready.status == "True"),
         cordoned: spec.and_then(|spec| spec.unschedulable).unwrap_or(false),
         version: info
-            .map(|it| short(&it.kubelet_version))
+            .map(|info| short(&info.kubelet_version))
             .unwrap_or_default(),
-        containerd: info.and_then(|it| {
-            leading_version(it.container_runtime_version.strip_prefix("containerd://")?)
+        containerd: info.and_then(|info| {
+            leading_version(
+                info.container_runtime_version
+                    .strip_prefix("containerd://")?,
+            )
         }),
-        machine: info.map(|it| short(&it.machine_id)).unwrap_or_default(),
+        machine: info.map(|info| short(&info.machine_id)).unwrap_or_default(),
         allocatable_millicores: max.millicores,
         allocatable_memory: max.memory,
         extended,
         labels: node.metadata.labels.clone().unwrap_or_default(),
-        taints: taints()
-            .filter(|it| it.effect != "PreferNoSchedule")
+        // `PreferNoSchedule` never keeps a pod off a node.
+        taints: taints
+            .iter()
+            .filter(|taint| taint.effect != "PreferNoSchedule")
             .map(convert_taint)
             .collect(),
         managed: managed(node),
@@ -79,22 +89,14 @@ pub(super) fn summarize_node(node: &Node) -> NodeStatus {
             .filter(|ready| ready.status != "True")
             .and_then(|ready| ready.last_transition_time.as_ref())
             .map(|time| time.0),
-        pressures: conditions
-            .into_iter()
-            .flatten()
-            .filter_map(pressure)
-            .collect(),
-        tainted: taints().any(is_blocking_user_taint),
-        startup_taint: taints().any(|taint| taint.key == STARTUP_TAINT),
-        // The runtime's reason code appears only inside the message.
-        lacks_cni: ready
-            .filter(|ready| ready.status == "False")
-            .and_then(|ready| ready.message.as_ref())
-            .is_some_and(|message| message.contains("NetworkPluginNotReady")),
+        pressures: conditions.iter().filter_map(pressure).collect(),
+        tainted: taints.iter().any(is_blocking_user_taint),
+        startup_taint: taints.iter().any(|taint| taint.key == STARTUP_TAINT),
+        lacks_cni: ready.is_some_and(reports_missing_cni),
         internal_ip: status.and_then(|status| {
             let mut addresses = status.addresses.iter().flatten();
             addresses
-                .find(|it| it.type_ == "InternalIP")?
+                .find(|address| address.type_ == "InternalIP")?
                 .address
                 .parse()
                 .ok()
@@ -104,25 +106,36 @@ pub(super) fn summarize_node(node: &Node) -> NodeStatus {
     }
 }
 
-/// Returns the value of [`NodeStatus::managed`].
+/// Returns whether a node's Ready condition is false because its network plugin is not ready.
+fn reports_missing_cni(ready: &NodeCondition) -> bool {
+    // The runtime's reason code appears only inside the message.
+    let message = ready.message.as_deref().unwrap_or_default();
+    ready.status == "False" && message.contains("NetworkPluginNotReady")
+}
+
+/// Returns the current values of the labels and taints that pooldeck has set, as in
+/// [`NodeStatus::managed`].
 fn managed(node: &Node) -> String {
-    let annotations = node.metadata.annotations.as_ref();
-    let owned = annotations.and_then(|it| it.get(MANAGED_ANNOTATION));
-    let current = |id: &str| match id.split_once(':') {
-        None => Some(format!("{id}={}", node.metadata.labels.as_ref()?.get(id)?)),
-        Some((key, effect)) => {
-            let mut taints = node.spec.as_ref()?.taints.iter().flatten();
-            taints
-                .find(|it| it.key == key && it.effect == effect)
-                .map(|it| convert_taint(it).to_string())
-        }
+    let Some(annotation) = node.annotations().get(MANAGED_ANNOTATION) else {
+        return String::new();
     };
-    let owned: BTreeSet<_> = owned.into_iter().flat_map(|it| it.split(' ')).collect();
-    owned
-        .into_iter()
-        .filter_map(current)
+
+    let ids: BTreeSet<_> = annotation.split(' ').collect();
+    ids.into_iter()
+        .filter_map(|id| label_or_taint(node, id))
         .collect::<Vec<_>>()
         .join(" ")
+}
+
+/// Formats the node's label with the ID `KEY`, or its taint with the ID `KEY:EFFECT`.
+fn label_or_taint(node: &Node, id: &str) -> Option<String> {
+    let Some((key, effect)) = id.split_once(':') else {
+        return Some(format!("{id}={}", node.labels().get(id)?));
+    };
+
+    let mut taints = node.spec.as_ref()?.taints.iter().flatten();
+    let taint = taints.find(|taint| taint.key == key && taint.effect == effect)?;
+    Some(convert_taint(taint).to_string())
 }
 
 fn convert_taint(taint: &Taint) -> scheduling::Taint {
@@ -135,7 +148,7 @@ fn convert_taint(taint: &Taint) -> scheduling::Taint {
 
 /// Copies an identifier that a kubelet chooses freely, up to a length that fits into a message.
 fn short(text: &str) -> String {
-    text.chars().take(64).collect()
+    text.chars().take(MAX_IDENTIFIER_CHARS).collect()
 }
 
 /// Whether a user-defined taint prevents scheduling. Built-in taints mirror node conditions and the
@@ -180,15 +193,6 @@ pub fn from_objects(
     objects: &[Value],
     observed_at: Timestamp,
 ) -> serde_json::Result<ClusterStatus> {
-    fn cache<K: k8s_openapi::Resource + kube::Resource + DeserializeOwned, T>(
-        objects: &[Value],
-        summarize: fn(&K) -> T,
-    ) -> serde_json::Result<BTreeMap<String, T>> {
-        let objects = objects.iter().filter(|it| it["kind"] == K::KIND);
-        objects
-            .map(|it| K::deserialize(it).map(|it| (super::watch_cache::name(&it), summarize(&it))))
-            .collect()
-    }
     Ok(build_status(
         CachedObjects {
             nodes: &cache(objects, summarize_node)?,
@@ -207,7 +211,23 @@ pub fn from_objects(
     ))
 }
 
-/// `None` for `warnings` means that they are not watched.
+/// Deserializes and summarizes the objects of kind `K`, keyed as in a watch cache.
+fn cache<K: k8s_openapi::Resource + kube::Resource + DeserializeOwned, T>(
+    objects: &[Value],
+    summarize: fn(&K) -> T,
+) -> serde_json::Result<BTreeMap<String, T>> {
+    let mut summaries = BTreeMap::new();
+    for json in objects {
+        if json["kind"] == K::KIND {
+            let object = K::deserialize(json)?;
+            summaries.insert(super::watch_cache::name(&object), summarize(&object));
+        }
+    }
+    Ok(summaries)
+}
+
+/// Builds a cluster's status from the summaries of its objects. `warnings` is `None` if events are
+/// not watched.
 pub(super) fn build_status(
     objects: CachedObjects<'_>,
     warnings: Option<&WarningCache>,
@@ -224,84 +244,136 @@ pub(super) fn build_status(
     let mut status = ClusterStatus {
         last_seen: Some(observed_at),
         nodes: nodes.clone(),
-        warnings: warnings.and_then(|it| it.recent(observed_at)),
+        warnings: warnings.and_then(|cache| cache.recent(observed_at)),
         budgets: budgets.map(pdb::active),
         volumes_known: volumes.is_some(),
         ..ClusterStatus::default()
     };
+
+    // This needs all the labels of the nodes, so it must precede `drop_unused_labels`.
     system_pods::find_problems(&mut status, objects, warnings, observed_at);
+
+    // The pods come first, because they stand in for DaemonSets that could not be listed.
     let mut table = TemplateTable::new(objects);
-    // In a pool that has shrunk to one node, anti-affinity keeps the second CoreDNS replica Pending.
-    let has_one_node = status.nodes.len() == 1;
-    for (name, pod) in pods.iter().filter(|(_, pod)| !pod.finished) {
-        // The API lists a pod as running for up to a minute after its node is deleted.
-        match pod
-            .node
-            .as_ref()
-            .and_then(|node| status.nodes.get_mut(node))
-        {
-            // On a NotReady node a terminating pod stays listed alongside its replacement. Only a
-            // StatefulSet's pod has yet to be replaced.
-            Some(node) if pod.terminating && !node.ready => {
-                node.place(table.intern(pod, pod.eviction.is_none()));
-            }
-            Some(node) => {
-                node.add_requests(pod.template.requests);
-                let template = table.intern(pod, pod.terminating);
-                node.place(template);
-                if node.ready && !pod.terminating && !pod.readiness.is_ready {
-                    *status.unready_pods.entry(template).or_default() += 1;
-                }
-            }
-            None if pod.terminating || pod.node.is_some() && pod.eviction.is_none() => (),
-            None if has_one_node && system_pods::is_coredns(name, pod) => (),
-            None => {
-                status.pending += 1;
-                status.pending_requests = status
-                    .pending_requests
-                    .saturating_add(pod.template.requests);
-                let pending = status
-                    .pending_pods
-                    .entry(table.intern(pod, false))
-                    .or_default();
-                pending.count += 1;
-                let mut claims = pod.eviction.iter().flat_map(|it| &it.claims);
-                if (objects.claims).is_some_and(|all| claims.any(|it| all.blocks_scheduling(it))) {
-                    pending.awaiting_volume += 1;
-                } else if pod.unschedulable {
-                    pending.unschedulable += 1;
-                }
-            }
-        }
-    }
+    count_pods(&mut status, objects, &mut table);
     status.daemon_sets = table.daemon_sets();
     status.templates = Arc::new(table.templates);
-    let label_keys: BTreeSet<&str> = status
-        .templates
-        .iter()
-        .flat_map(PodTemplate::node_label_keys)
-        .collect();
+    drop_unused_labels(&mut status);
+
+    // Record what a drain of each node would affect, and the pods that match a `wait_for` selector.
     let mut impact = drain_impact(pods, budgets, volumes, nodes, observed_at);
-    for (name, pod) in pods.iter().filter(|it| it.1.eviction.is_some()) {
-        let label = |key: &str| Some(label_pairs(&pod.labels).find(|it| it.0 == key)?.1);
-        if let Some(node) = pod.node.as_deref().filter(|_| settings.awaits_pod(label)) {
+    for (name, pod) in pods {
+        if pod.eviction.is_some()
+            && let Some(node) = &pod.node
+            && settings.awaits_pod(|key| label_value(&pod.labels, key))
+        {
             impact.entry(node).or_default().awaited.push(name.clone());
         }
     }
     for (name, node) in &mut status.nodes {
-        node.labels
-            .retain(|key, _| label_keys.contains(key.as_str()));
         node.evictable = Some(Arc::new(impact.remove(name.as_str()).unwrap_or_default()));
     }
+
     status
+}
+
+/// Adds each unfinished pod to its node, or to the pending pods if it needs one.
+fn count_pods<'a>(
+    status: &mut ClusterStatus,
+    objects: CachedObjects<'a>,
+    table: &mut TemplateTable<'a>,
+) {
+    for (name, pod) in objects.pods.iter().filter(|(_, pod)| !pod.finished) {
+        let node = pod
+            .node
+            .as_ref()
+            .and_then(|node| status.nodes.get_mut(node));
+        let Some(node) = node else {
+            if needs_node(name, pod, status.nodes.len()) {
+                count_pending(status, pod, objects.claims, table);
+            }
+            continue;
+        };
+
+        // On a NotReady node a terminating pod stays listed alongside its replacement. Only a
+        // StatefulSet's pod, which keeps its `eviction`, has yet to be replaced.
+        if pod.terminating && !node.ready {
+            let is_replaced = pod.eviction.is_none();
+            node.place(table.intern(pod, is_replaced));
+            continue;
+        }
+
+        node.add_requests(pod.template.requests);
+        let template = table.intern(pod, pod.terminating);
+        node.place(template);
+        if node.ready && !pod.terminating && !pod.readiness.is_ready {
+            *status.unready_pods.entry(template).or_default() += 1;
+        }
+    }
+}
+
+/// Returns whether a pod that is on none of the cluster's nodes counts as pending.
+fn needs_node(name: &str, pod: &CachedPod, node_count: usize) -> bool {
+    if pod.terminating {
+        return false;
+    }
+
+    // The API lists a pod as running for up to a minute after its node is deleted. It then needs
+    // another node, unless it is a static or DaemonSet pod.
+    if pod.node.is_some() && pod.eviction.is_none() {
+        return false;
+    }
+
+    // In a pool that has shrunk to one node, anti-affinity keeps the second CoreDNS replica Pending.
+    !(node_count == 1 && system_pods::is_coredns(name, pod))
+}
+
+/// Adds a pod to the pending totals, along with what it is waiting for.
+fn count_pending<'a>(
+    status: &mut ClusterStatus,
+    pod: &'a CachedPod,
+    claims: Option<Claims<'_>>,
+    table: &mut TemplateTable<'a>,
+) {
+    status.pending += 1;
+    status.pending_requests = status
+        .pending_requests
+        .saturating_add(pod.template.requests);
+
+    let template = table.intern(pod, pod.terminating);
+    let pending = status.pending_pods.entry(template).or_default();
+    pending.count += 1;
+
+    // A pod without its volume is marked Unschedulable too, but another node would not help it.
+    let mut claim_names = pod.eviction.iter().flat_map(|eviction| &eviction.claims);
+    if let Some(claims) = claims
+        && claim_names.any(|name| claims.blocks_scheduling(name))
+    {
+        pending.awaiting_volume += 1;
+    } else if pod.unschedulable {
+        pending.unschedulable += 1;
+    }
+}
+
+/// Removes the node labels that no pod template refers to, which keeps the stored status small.
+fn drop_unused_labels(status: &mut ClusterStatus) {
+    let used: BTreeSet<&str> = status
+        .templates
+        .iter()
+        .flat_map(PodTemplate::node_label_keys)
+        .collect();
+
+    for node in status.nodes.values_mut() {
+        node.labels.retain(|key, _| used.contains(key.as_str()));
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use pooldeck_model::Bytes;
     use serde_json::json;
 
     use super::*;
-    use pooldeck_model::Bytes;
 
     fn read_pod(spec: &serde_json::Value, phase: &str) -> CachedPod {
         let all = json!({"metadata": {"name": "p"}, "spec": spec, "status": {"phase": phase}});

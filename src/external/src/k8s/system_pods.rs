@@ -4,8 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::Pod;
-use pooldeck_model::{ClusterStatus, cluster::scheduling::Taint};
+use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodCondition};
+use pooldeck_model::{
+    ClusterStatus, NodeStatus,
+    cluster::scheduling::{PodTemplate, Taint},
+};
 
 use super::{
     pods::{CachedPod, label_pairs},
@@ -15,8 +18,11 @@ use super::{
 
 /// Time for which a restarted container counts as failing, since a crash loop is briefly Ready.
 const STABLE_AFTER: SignedDuration = SignedDuration::from_secs(10);
+
 /// Sandbox failures of one pod that count as a fault. A single one is routine while a CNI starts.
 const MIN_SANDBOX_FAILURES: u64 = 2;
+
+const MAX_REASON_CHARS: usize = 64;
 
 /// A part of Kubernetes that runs as pods.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, strum::Display)]
@@ -44,6 +50,7 @@ impl Component {
         if !["kube-system", "kube-flannel", "calico-system"].contains(&namespace) {
             return None;
         }
+
         label_pairs(&pod.labels).find_map(|label| match label {
             ("app", "flannel") | ("k8s-app", "calico-node" | "canal" | "cilium") => Some(Self::Cni),
             ("k8s-app", "kube-proxy") => Some(Self::KubeProxy),
@@ -75,64 +82,90 @@ enum Sandbox {
     Created(Timestamp),
 }
 
+impl Sandbox {
+    fn of(pod: &Pod) -> Self {
+        let uses_cni = pod
+            .spec
+            .as_ref()
+            .is_some_and(|spec| spec.host_network != Some(true));
+        if !uses_cni {
+            return Self::Irrelevant;
+        }
+        let Some(condition) = condition(pod, "PodReadyToStartContainers") else {
+            return Self::Irrelevant;
+        };
+
+        match &condition.last_transition_time {
+            Some(time) if condition.status == "True" => Self::Created(time.0),
+            Some(time) => Self::MissingSince(time.0),
+            None => Self::Irrelevant,
+        }
+    }
+}
+
+fn condition<'a>(pod: &'a Pod, name: &str) -> Option<&'a PodCondition> {
+    let conditions = pod.status.as_ref()?.conditions.as_ref()?;
+    conditions.iter().find(|condition| condition.type_ == name)
+}
+
+/// Returns why a container is waiting or has terminated, reduced to a short alphanumeric word.
+fn not_running_reason(container: &ContainerStatus) -> Option<Box<str>> {
+    let state = container.state.as_ref()?;
+    let waiting = state
+        .waiting
+        .as_ref()
+        .and_then(|waiting| waiting.reason.as_deref());
+    let reason = waiting.or_else(|| state.terminated.as_ref()?.reason.as_deref())?;
+
+    let characters = reason.chars().filter(char::is_ascii_alphanumeric);
+    Some(characters.take(MAX_REASON_CHARS).collect())
+}
+
+fn running_since(container: &ContainerStatus) -> Option<Timestamp> {
+    let running = container.state.as_ref()?.running.as_ref()?;
+    Some(running.started_at.as_ref()?.0)
+}
+
 impl PodReadiness {
     pub(super) fn of(pod: &Pod) -> Self {
         let Some(status) = &pod.status else {
             return Self::default();
         };
-        let condition = |name| {
-            status
-                .conditions
-                .iter()
-                .flatten()
-                .find(|it| it.type_ == name)
-        };
-        let containers = || {
-            let init_containers = status.init_container_statuses.iter().flatten();
-            init_containers.chain(status.container_statuses.iter().flatten())
-        };
-        let reason = containers().filter(|it| !it.ready).find_map(|it| {
-            let state = it.state.as_ref()?;
-            let waiting = state.waiting.as_ref().and_then(|it| it.reason.as_deref());
-            waiting.or_else(|| state.terminated.as_ref()?.reason.as_deref())
-        });
-        let restarts = containers().filter(|it| it.restart_count > 0);
-        let restarts =
-            restarts.filter_map(|it| it.state.as_ref()?.running.as_ref()?.started_at.as_ref());
-        let uses_cni = pod
-            .spec
-            .as_ref()
-            .is_some_and(|it| it.host_network != Some(true));
-        let sandbox = condition("PodReadyToStartContainers")
-            .filter(|_| uses_cni)
-            .and_then(|it| {
-                let at = it.last_transition_time.as_ref()?.0;
-                Some(if it.status == "True" {
-                    Sandbox::Created(at)
-                } else {
-                    Sandbox::MissingSince(at)
-                })
-            });
+
+        let init_containers = status.init_container_statuses.iter().flatten();
+        let containers = init_containers.chain(status.container_statuses.iter().flatten());
+
         Self {
-            is_ready: condition("Ready").is_some_and(|it| it.status == "True"),
-            reason: reason.map(|it| {
-                it.chars()
-                    .filter(char::is_ascii_alphanumeric)
-                    .take(64)
-                    .collect()
-            }),
-            restarted: restarts.map(|it| it.0).max(),
-            sandbox: sandbox.unwrap_or_default(),
+            is_ready: condition(pod, "Ready").is_some_and(|ready| ready.status == "True"),
+            reason: containers
+                .clone()
+                .filter(|container| !container.ready)
+                .find_map(not_running_reason),
+            restarted: containers
+                .filter(|container| container.restart_count > 0)
+                .filter_map(running_since)
+                .max(),
+            sandbox: Sandbox::of(pod),
         }
+    }
+
+    fn is_crashing(&self) -> bool {
+        matches!(
+            self.reason.as_deref(),
+            Some("CrashLoopBackOff" | "Error" | "OOMKilled")
+        )
     }
 
     /// Describes why the pod does not work, to follow its name in a sentence.
     fn problem(&self, now: Timestamp) -> Option<String> {
-        let has_restarted = self
-            .restarted
-            .is_some_and(|at| now.duration_since(at).abs() < STABLE_AFTER);
+        if self.is_ready {
+            let has_restarted = self
+                .restarted
+                .is_some_and(|at| now.duration_since(at).abs() < STABLE_AFTER);
+            return has_restarted.then(|| "has just restarted".to_owned());
+        }
+
         match &self.reason {
-            _ if self.is_ready => has_restarted.then(|| "has just restarted".to_owned()),
             Some(reason) => Some(format!("is not Ready ({reason})")),
             None => Some("is not Ready".to_owned()),
         }
@@ -146,87 +179,131 @@ pub(super) fn find_problems(
     warnings: Option<&WarningCache>,
     now: Timestamp,
 ) {
-    let daemon_sets = objects.daemon_sets.into_iter().flatten();
-    let daemon_sets: Vec<_> = daemon_sets
-        .filter_map(|(name, it)| Some((Component::of(name, it)?, &*it.template)))
+    let daemon_sets: Vec<_> = objects
+        .daemon_sets
+        .into_iter()
+        .flatten()
+        .filter_map(|(name, pod)| Some((Component::of(name, pod)?, &*pod.template)))
         .filter(|(component, _)| matches!(component, Component::Cni | Component::KubeProxy))
         .collect();
-    let lacks = |component| {
-        objects.daemon_sets.is_some() && daemon_sets.iter().all(|(it, _)| *it != component)
-    };
-    status.lacks_cni_daemon_set = lacks(Component::Cni);
-    status.lacks_kube_proxy = lacks(Component::KubeProxy);
 
-    let mut by_node: BTreeMap<(&str, Component), (&str, &CachedPod)> = BTreeMap::new();
-    let mut dns = Vec::new();
-    for (name, pod) in objects
-        .pods
+    // If the DaemonSets could not be listed, none is reported as missing.
+    let is_listed = objects.daemon_sets.is_some();
+    let installed: Vec<_> = daemon_sets
         .iter()
-        .filter(|(_, it)| !it.finished && !it.terminating)
-    {
-        match (Component::of(name, pod), &pod.node) {
-            (Some(Component::CoreDns), _) => dns.push((name.as_str(), pod)),
-            (Some(component), Some(node)) => drop(by_node.insert((node, component), (name, pod))),
-            _ => (),
-        }
-    }
-    if let Some((problem, node)) = dns_problem(&dns, now) {
-        (status.dns_problem, status.dns_problem_node) = (Some(problem), node);
+        .map(|(component, _)| *component)
+        .collect();
+    status.lacks_cni_daemon_set = is_listed && !installed.contains(&Component::Cni);
+    status.lacks_kube_proxy = is_listed && !installed.contains(&Component::KubeProxy);
+
+    let pods = SystemPods::find(objects.pods);
+    if let Some(problem) = pods.dns_problem(now) {
+        status.dns_problem = Some(problem.description);
+        status.dns_problem_node = problem.node;
     }
 
     let mut sandboxes = warnings
-        .map(|it| sandbox_failures(objects.pods, it))
+        .map(|warnings| sandbox_failures(objects.pods, warnings))
         .unwrap_or_default();
     for (name, node) in &mut status.nodes {
-        let problem = |component: Component| match by_node.get(&(name.as_str(), component)) {
-            None => Some(format!("it has no {component} pod")),
-            Some((name, pod)) => Some(format!("pod {name} {}", pod.readiness.problem(now)?)),
-        };
-        // The controller adds tolerations for the taints that mirror node conditions.
-        let taints = || {
-            node.taints
-                .iter()
-                .filter(|it| !it.key.starts_with("node.kubernetes.io/"))
-        };
-        let fitting = daemon_sets.iter().filter(|(_, template)| {
-            template.selects_node(name, &node.labels) && taints().all(|it| template.tolerates(it))
-        });
-        let expected: BTreeSet<_> = fitting.map(|(component, _)| *component).collect();
+        let expected: BTreeSet<_> = daemon_sets
+            .iter()
+            .filter(|(_, template)| should_run_on(template, name, node))
+            .map(|(component, _)| *component)
+            .collect();
         node.network_pods = expected.len();
-        node.network_problem =
-            (expected.into_iter().find_map(problem)).or_else(|| sandboxes.remove(name.as_str()));
+
+        // A broken CNI pod also makes sandboxes fail, so report the pod if there is one.
+        node.network_problem = expected
+            .into_iter()
+            .find_map(|component| pods.problem_on(name, component, now))
+            .or_else(|| sandboxes.remove(name.as_str()));
+
         if node.labels.contains_key(Taint::CONTROL_PLANE) {
-            let controllers = [Component::ControllerManager, Component::Scheduler];
-            node.control_plane_problem = controllers.into_iter().find_map(problem);
+            node.control_plane_problem = [Component::ControllerManager, Component::Scheduler]
+                .into_iter()
+                .find_map(|component| pods.problem_on(name, component, now));
         }
     }
 }
 
-/// Describes why CoreDNS does not work, and returns the node of the pod that it names.
-///
-/// A replica that is merely unscheduled or starting is no problem while another one is Ready.
-fn dns_problem(pods: &[(&str, &CachedPod)], now: Timestamp) -> Option<(String, Option<String>)> {
-    let problems = pods
+/// Returns whether a `DaemonSet` with this template should have a pod on the node.
+fn should_run_on(template: &PodTemplate, name: &str, node: &NodeStatus) -> bool {
+    // The DaemonSet controller adds tolerations for the taints that mirror node conditions.
+    let mut taints = node
+        .taints
         .iter()
-        .filter_map(|(name, pod)| Some((name, pod, pod.readiness.problem(now)?)));
-    let problems: Vec<_> = problems.collect();
-    let is_crashing = |pod: &CachedPod| {
-        matches!(
-            pod.readiness.reason.as_deref(),
-            Some("CrashLoopBackOff" | "Error" | "OOMKilled")
-        )
-    };
-    let ready = pods.len() - problems.len();
-    match problems
-        .iter()
-        .find(|(_, pod, _)| ready == 0 || is_crashing(pod))
-    {
-        Some((name, pod, problem)) => {
-            let total = pods.len();
-            let text = format!("{ready} of {total} CoreDNS pods work: pod {name} {problem}");
-            Some((text, pod.node.clone()))
+        .filter(|taint| !taint.key.starts_with("node.kubernetes.io/"));
+    template.selects_node(name, &node.labels) && taints.all(|taint| template.tolerates(taint))
+}
+
+/// The system pods that are neither finished nor terminating, each with its `NAMESPACE/NAME`.
+#[derive(Default)]
+struct SystemPods<'a> {
+    /// The CoreDNS replicas, including unscheduled ones.
+    dns: Vec<(&'a str, &'a CachedPod)>,
+    /// The pod of each other component on each node.
+    by_node: BTreeMap<(&'a str, Component), (&'a str, &'a CachedPod)>,
+}
+
+struct DnsProblem {
+    description: String,
+    /// The node of the pod that the description names.
+    node: Option<String>,
+}
+
+impl<'a> SystemPods<'a> {
+    fn find(pods: &'a BTreeMap<String, CachedPod>) -> Self {
+        let mut found = Self::default();
+        for (name, pod) in pods {
+            if pod.finished || pod.terminating {
+                continue;
+            }
+
+            match (Component::of(name, pod), &pod.node) {
+                (Some(Component::CoreDns), _) => found.dns.push((name, pod)),
+                (Some(component), Some(node)) => {
+                    found.by_node.insert((node, component), (name, pod));
+                }
+                _ => {}
+            }
         }
-        None => (pods.is_empty()).then(|| ("CoreDNS has no pods".to_owned(), None)),
+        found
+    }
+
+    /// Describes why `component` does not work on a node that should run it.
+    fn problem_on(&self, node: &str, component: Component, now: Timestamp) -> Option<String> {
+        match self.by_node.get(&(node, component)) {
+            None => Some(format!("it has no {component} pod")),
+            Some((name, pod)) => Some(format!("pod {name} {}", pod.readiness.problem(now)?)),
+        }
+    }
+
+    /// Describes why CoreDNS does not work.
+    fn dns_problem(&self, now: Timestamp) -> Option<DnsProblem> {
+        if self.dns.is_empty() {
+            return Some(DnsProblem {
+                description: "CoreDNS has no pods".to_owned(),
+                node: None,
+            });
+        }
+
+        let problems: Vec<_> = self
+            .dns
+            .iter()
+            .filter_map(|(name, pod)| Some((name, pod, pod.readiness.problem(now)?)))
+            .collect();
+        let total = self.dns.len();
+        let ready = total - problems.len();
+
+        // A replica that is merely unscheduled or starting is no problem while another one is Ready.
+        let (name, pod, problem) = problems
+            .iter()
+            .find(|(_, pod, _)| ready == 0 || pod.readiness.is_crashing())?;
+        Some(DnsProblem {
+            description: format!("{ready} of {total} CoreDNS pods work: pod {name} {problem}"),
+            node: pod.node.clone(),
+        })
     }
 }
 
@@ -238,21 +315,27 @@ fn sandbox_failures<'a>(
 ) -> BTreeMap<&'a str, String> {
     let mut failures = BTreeMap::new();
     for (name, event) in warnings.of_pods("FailedCreatePodSandBox") {
-        let Some(pod) = pods.get(name).filter(|it| !it.terminating && !it.finished) else {
+        let Some(pod) = pods
+            .get(name)
+            .filter(|pod| !pod.terminating && !pod.finished)
+        else {
             continue;
         };
         let (Some(node), Sandbox::MissingSince(since)) = (&pod.node, pod.readiness.sandbox) else {
             continue;
         };
-        let is_later_success = |other: &CachedPod| {
+
+        // An older event is about an earlier sandbox, or an earlier pod with this name.
+        let keeps_failing = event.count >= MIN_SANDBOX_FAILURES && since <= event.last;
+        if !keeps_failing || failures.contains_key(node.as_str()) {
+            continue;
+        }
+
+        let has_later_success = pods.values().any(|other| {
             matches!(other.readiness.sandbox, Sandbox::Created(at) if since < at)
                 && other.node == pod.node
-        };
-        if event.count >= MIN_SANDBOX_FAILURES
-            && since <= event.last
-            && !failures.contains_key(node.as_str())
-            && !pods.values().any(is_later_success)
-        {
+        });
+        if !has_later_success {
             failures.insert(
                 node.as_str(),
                 format!("pod {name} cannot start: {}", event.message),
@@ -269,7 +352,6 @@ mod tests {
 
     use super::*;
     use crate::k8s::pods::summarize_pod;
-    use pooldeck_model::NodeStatus;
 
     const NOW: &str = "2026-12-01T12:00:00Z";
 
@@ -299,7 +381,7 @@ mod tests {
         let daemon_sets = BTreeMap::from([("kube-flannel/ds".to_owned(), flannel)]);
         let pods = pods
             .into_iter()
-            .map(|(name, it)| (name.to_owned(), it))
+            .map(|(name, pod)| (name.to_owned(), pod))
             .collect();
         let nodes = BTreeMap::from([("a".to_owned(), NodeStatus::default())]);
         let objects = CachedObjects {
@@ -348,7 +430,7 @@ mod tests {
             (vec![ready(), crashing], true),
         ] {
             let pods = ["kube-system/a", "kube-system/b"].into_iter().zip(&states);
-            let pods = pods.map(|(name, it)| (name, pod("a", ("k8s-app", "kube-dns"), it)));
+            let pods = pods.map(|(name, status)| (name, pod("a", ("k8s-app", "kube-dns"), status)));
             assert_eq!(
                 status(pods.collect(), None).dns_problem.is_some(),
                 is_problem,

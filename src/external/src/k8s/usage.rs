@@ -24,14 +24,16 @@ use serde::Deserialize;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use super::{
-    pods::{CachedPod, is_static, label_pairs},
+    pods::{CachedPod, is_static, label_value},
     requests,
     volume_usage::VolumeUsage,
 };
 
 pub(super) const POD_METRICS: &str = "/apis/metrics.k8s.io/v1beta1/pods";
+
 /// Kubernetes' limit for a label value.
 const MAX_LABEL_BYTES: usize = 63;
+
 /// The longest chain in a poll has three requests, which must fit into one sample interval.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -49,16 +51,21 @@ impl PodDetails {
             let init_containers = spec.init_containers.iter().flatten();
             init_containers.chain(&spec.containers)
         });
-        let mut images: Vec<String> = containers.filter_map(|it| it.image.clone()).collect();
+        let mut images: Vec<String> = containers
+            .filter_map(|container| container.image.clone())
+            .collect();
         images.sort_unstable();
         images.dedup();
         images.shrink_to_fit();
-        let phase = pod.status.as_ref().and_then(|it| it.phase.as_deref());
+
+        let phase = pod
+            .status
+            .as_ref()
+            .and_then(|status| status.phase.as_deref());
         Self {
             is_running: phase == Some("Running"),
             images,
-            // A mirror pod is created after its containers.
-            startup_seconds: startup_seconds(pod).filter(|_| !is_static(pod)),
+            startup_seconds: startup_seconds(pod),
         }
     }
 }
@@ -66,13 +73,23 @@ impl PodDetails {
 /// Returns the time from creation until the last container started. A restart overwrites that time.
 /// The Ready condition is no substitute, because every failed probe resets it.
 fn startup_seconds(pod: &Pod) -> Option<u32> {
+    // A mirror pod is created after its containers.
+    if is_static(pod) {
+        return None;
+    }
+
     let containers = pod.status.as_ref()?.container_statuses.as_ref()?;
-    let starts = containers.iter().map(|container| {
+    let mut starts = Vec::new();
+    for container in containers {
+        if container.restart_count != 0 {
+            return None;
+        }
         let running = container.state.as_ref()?.running.as_ref()?;
-        (container.restart_count == 0).then_some(running.started_at.as_ref()?.0)
-    });
-    let started = starts.collect::<Option<Vec<_>>>()?.into_iter().max()?;
+        starts.push(running.started_at.as_ref()?.0);
+    }
+    let started = starts.into_iter().max()?;
     let created = pod.metadata.creation_timestamp.as_ref()?.0;
+
     // The node's clock may be behind the API server's.
     let seconds = started.duration_since(created).as_secs().max(0);
     seconds.try_into().ok()
@@ -97,16 +114,18 @@ impl UsagePoll {
     ) -> UsageSample {
         let records = pods.iter().filter_map(|(name, pod)| {
             let node = nodes.get(pod.node.as_ref()?)?;
-            if pod.finished || pod.terminating && !node.ready {
+            // On a NotReady node a terminating pod stays listed alongside its replacement.
+            if pod.finished || (pod.terminating && !node.ready) {
                 return None;
             }
+
             let (namespace, _) = name.split_once('/')?;
-            let own_label = label_pairs(&pod.labels).find(|(key, _)| *key == self.label);
+            let own_label = label_value(&pod.labels, &self.label);
             let inherited = self.namespace_labels.get(namespace).map(String::as_str);
             Some(PodRecord {
                 name,
                 node: pod.node.as_deref()?,
-                label: own_label.map(|(_, value)| value).or(inherited),
+                label: own_label.or(inherited),
                 requests: pod.template.requests,
                 gpus: count_gpus(&pod.template.extended),
                 is_running: pod.details.is_running,
@@ -114,12 +133,13 @@ impl UsagePoll {
                     .metrics
                     .as_ref()
                     .ok()
-                    .and_then(|it| it.get(name).copied()),
+                    .and_then(|metrics| metrics.get(name).copied()),
                 images: &pod.details.images,
                 startup_seconds: pod.details.startup_seconds,
             })
         });
         let records: Vec<_> = records.collect();
+
         UsageSample::new(
             &self.label,
             &records,
@@ -142,6 +162,7 @@ pub(super) fn poll(client: &Client, pool: &Pool) -> BoxStream<'static, UsagePoll
         namespace_labels: BTreeMap::new(),
         volumes: VolumeUsage::default(),
     };
+
     let polls = stream::unfold((poller, timer), |(mut poller, mut timer)| async move {
         timer.tick().await;
         Some((poller.poll().await, (poller, timer)))
@@ -162,27 +183,37 @@ impl Poller {
     async fn poll(&mut self) -> UsagePoll {
         // The API server answers these lists from its cache instead of from etcd.
         let cached = ListParams::default().match_any();
-        let (client, mut volumes) = (&self.client, std::mem::take(&mut self.volumes));
+        let client = &self.client;
+
+        // Moved out for the duration of the requests, because `self.metrics()` borrows all of `self`.
+        let mut volumes = std::mem::take(&mut self.volumes);
         let claims = async {
             let claims = list_claims(client, &cached).await?;
             volumes.refresh(client, &claims).await;
             Ok(claims)
         };
-        let namespaces = Api::<Namespace>::all(client.clone());
-        let namespaces = request(namespaces.list_metadata(&cached));
+        let namespace_api = Api::<Namespace>::all(client.clone());
+        let namespaces = request(namespace_api.list_metadata(&cached));
         let (claims, namespaces, metrics) = tokio::join!(claims, namespaces, self.metrics());
         self.volumes = volumes;
+
+        // Claims inherit the label of their namespace, so update those labels first.
         if let Ok(list) = namespaces {
-            let labelled = |it: &_| {
-                let value = ResourceExt::labels(it).get(&self.label)?;
-                (value.len() <= MAX_LABEL_BYTES).then(|| (ResourceExt::name_any(it), value.clone()))
-            };
-            self.namespace_labels = list.items.iter().filter_map(labelled).collect();
+            self.namespace_labels.clear();
+            for namespace in list.items {
+                if let Some(value) = namespace.labels().get(&self.label)
+                    && value.len() <= MAX_LABEL_BYTES
+                {
+                    self.namespace_labels
+                        .insert(namespace.name_any(), value.clone());
+                }
+            }
         }
+
         UsagePoll {
             label: self.label.clone(),
             namespace_labels: self.namespace_labels.clone(),
-            claims: claims.map(|all| all.iter().filter_map(|it| self.record(it)).collect()),
+            claims: claims.map(|all| all.iter().filter_map(|claim| self.record(claim)).collect()),
             metrics,
         }
     }
@@ -198,25 +229,31 @@ impl Poller {
         })
     }
 
+    /// Returns the used CPU and memory of each pod, by `NAMESPACE/NAME`.
     async fn metrics(&self) -> Result<BTreeMap<String, Resources>, Diagnostic> {
-        let failed = |cause: &str| {
-            Diagnostic::new(ErrorKind::Unavailable, "failed to read used CPU and memory")
-                .with_cause(cause)
-                .with_hint("check `kubectl top pods --all-namespaces` and the metrics-server pod")
-        };
         let list = request(async {
-            let list = Request::new(POD_METRICS).list(&ListParams::default());
-            let list = list.map_err(kube::Error::BuildRequest)?;
-            self.client.request::<PodMetricsList>(list).await
+            let get = Request::new(POD_METRICS)
+                .list(&ListParams::default())
+                .map_err(kube::Error::BuildRequest)?;
+            self.client.request::<PodMetricsList>(get).await
         });
+
         match list.await {
             Err(failure) if failure.status == Some(404) => Err(metrics_not_installed(&self.pool)),
-            Err(failure) => Err(failed(&failure.cause)),
+            Err(failure) => Err(metrics_error(&failure.cause)),
             // metrics-server has not scraped any kubelet yet, or it cannot.
-            Ok(list) if list.items.is_empty() => Err(failed("the metrics API lists no pods")),
+            Ok(list) if list.items.is_empty() => {
+                Err(metrics_error("the metrics API lists no pods"))
+            }
             Ok(list) => Ok(list.items.iter().filter_map(PodMetrics::total).collect()),
         }
     }
+}
+
+fn metrics_error(cause: &str) -> Diagnostic {
+    Diagnostic::new(ErrorKind::Unavailable, "failed to read used CPU and memory")
+        .with_cause(cause)
+        .with_hint("check `kubectl top pods --all-namespaces` and the metrics-server pod")
 }
 
 async fn list_claims(
@@ -224,7 +261,7 @@ async fn list_claims(
     params: &ListParams,
 ) -> Result<Vec<PersistentVolumeClaim>, Diagnostic> {
     let list = request(Api::all(client.clone()).list(params)).await;
-    list.map(|it| it.items).map_err(|failure| {
+    list.map(|list| list.items).map_err(|failure| {
         Diagnostic::new(ErrorKind::Unavailable, "failed to list volume claims")
             .with_cause(failure.cause)
             .with_hint("check `kubectl get pvc --all-namespaces`")
@@ -249,7 +286,7 @@ pub(super) async fn request<T>(
 ) -> Result<T, RequestFailure> {
     let (status, cause) = match timeout(REQUEST_TIMEOUT, response).await {
         Ok(Ok(value)) => return Ok(value),
-        Ok(Err(kube::Error::Api(it))) => (Some(it.code), it.message.trim().to_owned()),
+        Ok(Err(kube::Error::Api(status))) => (Some(status.code), status.message.trim().to_owned()),
         Ok(Err(error)) => (None, error.to_string()),
         Err(_) => (None, format!("timed out after {REQUEST_TIMEOUT:?}")),
     };
@@ -283,7 +320,7 @@ impl PodMetrics {
     /// Returns `None` if no container has been measured.
     fn total(&self) -> Option<(String, Resources)> {
         let containers = self.containers.iter().flatten();
-        let used = containers.map(|it| requests::from_quantities(&it.usage).0);
+        let used = containers.map(|container| requests::from_quantities(&container.usage).0);
         let PodName { namespace, name } = &self.metadata;
         Some((
             format!("{namespace}/{name}"),

@@ -19,9 +19,11 @@ use super::usage::{request, storage};
 
 /// With one round per usage sample, 300 nodes take ten minutes.
 const NODES_PER_ROUND: usize = 16;
+
 /// Limits what is kept about a cluster, whatever its API server returns.
 const MAX_NODES: usize = 5000;
 const MAX_VOLUMES_PER_NODE: usize = 1000;
+
 /// See `assets/addons/local-path.yaml`.
 const DU_NAMESPACE: &str = "local-path-storage";
 const DU_SELECTOR: &str = "app.kubernetes.io/name=volume-usage";
@@ -33,59 +35,90 @@ type BoundClaims<'a> = BTreeMap<String, &'a PersistentVolumeClaim>;
 /// The last measurement from each node.
 #[derive(Default)]
 pub(super) struct VolumeUsage {
-    /// The nodes left in this pass, each with its `du` pod if it has one.
-    queue: Vec<(String, Option<String>)>,
-    /// The node and the used bytes, by the name of the PersistentVolume.
-    used: BTreeMap<String, (String, Bytes)>,
+    /// The nodes left in this pass.
+    queue: Vec<QueuedNode>,
+    /// By the name of the PersistentVolume.
+    used: BTreeMap<String, Measurement>,
+}
+
+struct QueuedNode {
+    name: String,
+    /// The pod of the `local-path` add-on that runs `du` on this node.
+    du_pod: Option<String>,
+}
+
+struct Measurement {
+    /// The node that reported it.
+    node: String,
+    bytes: Bytes,
 }
 
 impl VolumeUsage {
     /// Returns the bytes used in a claim's volume. That is zero if it has no volume yet, and `None`
     /// if the volume has not been measured.
     pub(super) fn of(&self, claim: &PersistentVolumeClaim) -> Option<Bytes> {
-        volume_name(claim).map_or(Some(Bytes(0)), |it| Some(self.used.get(it)?.1))
+        let Some(volume) = volume_name(claim) else {
+            return Some(Bytes(0));
+        };
+        Some(self.used.get(volume)?.bytes)
     }
 
     /// Measures the volumes of the next nodes. Those of a node that does not respond become unknown.
     pub(super) async fn refresh(&mut self, client: &Client, claims: &[PersistentVolumeClaim]) {
-        let bound: BoundClaims<'_> = (claims.iter())
-            .filter(|it| volume_name(it).is_some())
-            .filter_map(|it| Some((format!("{}/{}", it.namespace()?, it.name_any()), it)))
+        let bound: BoundClaims<'_> = claims
+            .iter()
+            .filter(|claim| volume_name(claim).is_some())
+            .filter_map(|claim| {
+                Some((
+                    format!("{}/{}", claim.namespace()?, claim.name_any()),
+                    claim,
+                ))
+            })
             .collect();
+
+        // Forget the volumes that no longer have a claim.
         let volumes: BTreeSet<&str> = claims.iter().filter_map(volume_name).collect();
         self.used.retain(|name, _| volumes.contains(name.as_str()));
         if bound.is_empty() {
             return;
         }
+
+        // Start the next pass over all nodes, and forget the nodes that are no longer listed.
         if self.queue.is_empty() {
             self.queue = list_nodes(client).await;
-            let nodes: BTreeSet<&String> = self.queue.iter().map(|it| &it.0).collect();
-            self.used.retain(|_, (node, _)| nodes.contains(node));
+            let nodes: BTreeSet<&String> = self.queue.iter().map(|node| &node.name).collect();
+            self.used.retain(|_, used| nodes.contains(&used.node));
         }
+
         let round = self
             .queue
             .split_off(self.queue.len().saturating_sub(NODES_PER_ROUND));
-        let queries = round.iter().map(async |(node, pod)| {
-            let du = async { read_du_log(client, pod.as_ref()?).await };
-            let (mounted, du) = tokio::join!(read_summary(client, node, &bound), du);
-            (node, mounted.into_iter().chain(du).flatten())
+        let queries = round.iter().map(async |node| {
+            let du = async { read_du_log(client, node.du_pod.as_ref()?).await };
+            let (mounted, du) = tokio::join!(read_summary(client, &node.name, &bound), du);
+            (&node.name, mounted.into_iter().chain(du).flatten())
         });
+
+        // Later values overwrite earlier ones, so the newest result of `du` takes precedence.
         for (node, measured) in join_all(queries).await {
-            self.used.retain(|_, (other, _)| other != node);
-            let known = measured.filter(|(name, _)| volumes.contains(name.as_str()));
-            self.used
-                .extend(known.map(|(name, used)| (name, (node.clone(), used))));
+            self.used.retain(|_, used| used.node != *node);
+            for (volume, bytes) in measured {
+                if volumes.contains(volume.as_str()) {
+                    let node = node.clone();
+                    self.used.insert(volume, Measurement { node, bytes });
+                }
+            }
         }
     }
 }
 
 fn volume_name(claim: &PersistentVolumeClaim) -> Option<&str> {
     let name = claim.spec.as_ref()?.volume_name.as_deref();
-    name.filter(|it| !it.is_empty())
+    name.filter(|name| !name.is_empty())
 }
 
 /// Returns each node with its `du` pod, or nothing if the nodes cannot be listed.
-async fn list_nodes(client: &Client) -> Vec<(String, Option<String>)> {
+async fn list_nodes(client: &Client) -> Vec<QueuedNode> {
     let cached = ListParams::default().match_any();
     let selected = cached.clone().labels(DU_SELECTOR);
     let nodes = Api::<Node>::all(client.clone());
@@ -94,14 +127,23 @@ async fn list_nodes(client: &Client) -> Vec<(String, Option<String>)> {
         request(nodes.list_metadata(&cached)),
         request(pods.list(&selected))
     );
-    let placed = |pod: Pod| Some((pod.spec?.node_name?, pod.metadata.name?));
-    let mut pods: BTreeMap<_, _> = pods.into_iter().flatten().filter_map(placed).collect();
-    let names = nodes.into_iter().flatten().map(|it| it.name_any());
-    let with_pod = |name| {
-        let pod = pods.remove(&name);
-        (name, pod)
-    };
-    names.take(MAX_NODES).map(with_pod).collect()
+
+    let mut pod_by_node: BTreeMap<_, _> = pods
+        .into_iter()
+        .flatten()
+        .filter_map(|pod| Some((pod.spec?.node_name?, pod.metadata.name?)))
+        .collect();
+
+    nodes
+        .into_iter()
+        .flatten()
+        .take(MAX_NODES)
+        .map(|node| {
+            let name = node.name_any();
+            let du_pod = pod_by_node.remove(&name);
+            QueuedNode { name, du_pod }
+        })
+        .collect()
 }
 
 /// Returns the used bytes by volume, oldest first.
@@ -113,14 +155,19 @@ async fn read_du_log(client: &Client, pod: &str) -> Option<Vec<(String, Bytes)>>
     };
     let pods = Api::<Pod>::namespaced(client.clone(), DU_NAMESPACE);
     let log = request(pods.logs(pod, &params)).await.ok()?;
-    // local-path-provisioner names a directory `VOLUME_NAMESPACE_CLAIM`.
-    let parse = |line: &str| {
-        let (kib, directory) = line.split_once("\t/volumes/")?;
-        let bytes = Bytes(kib.parse::<u64>().ok()?.saturating_mul(1024));
-        Some((directory.split_once('_')?.0.to_owned(), bytes))
-    };
+
     let lines = log.lines().take(MAX_VOLUMES_PER_NODE);
-    Some(lines.filter_map(parse).collect())
+    Some(lines.filter_map(parse_du_line).collect())
+}
+
+/// Returns the volume and the used bytes in one line of `du`.
+fn parse_du_line(line: &str) -> Option<(String, Bytes)> {
+    let (kib, directory) = line.split_once("\t/volumes/")?;
+    let bytes = Bytes(kib.parse::<u64>().ok()?.saturating_mul(1024));
+
+    // local-path-provisioner names a directory `VOLUME_NAMESPACE_CLAIM`.
+    let (volume, _) = directory.split_once('_')?;
+    Some((volume.to_owned(), bytes))
 }
 
 /// Returns the used bytes of the volumes that are mounted on `node` and have a file system of their
@@ -132,22 +179,30 @@ async fn read_summary(
 ) -> Option<Vec<(String, Bytes)>> {
     let get = Request::new("/api/v1/nodes").get_subresource("proxy/stats/summary", node);
     let summary: Summary = request(client.request(get.ok()?)).await.ok()?;
-    let own_file_system = |stats: VolumeStats| {
-        let ClaimName { namespace, name } = stats.pvc_ref?;
-        let claim = claims.get(&format!("{namespace}/{name}"))?;
-        let size = storage(claim.status.as_ref()?.capacity.as_ref()?)?;
-        // Providers round sizes up.
-        let is_own = stats.capacity_bytes? <= size.0.saturating_add(size.0 / 10);
-        let volume = volume_name(claim).filter(|_| is_own)?;
-        Some((volume.to_owned(), Bytes(stats.used_bytes?)))
-    };
-    let volumes = summary
+
+    let measured = summary
         .pods
         .into_iter()
         .flatten()
-        .filter_map(|it| it.volume);
-    let measured = volumes.flatten().filter_map(own_file_system);
-    Some(measured.take(MAX_VOLUMES_PER_NODE).collect())
+        .filter_map(|pod| pod.volume)
+        .flatten()
+        .filter_map(|stats| dedicated_volume_usage(stats, claims))
+        .take(MAX_VOLUMES_PER_NODE);
+    Some(measured.collect())
+}
+
+/// Returns a volume's name and used bytes, unless it shares its file system.
+fn dedicated_volume_usage(stats: VolumeStats, claims: &BoundClaims<'_>) -> Option<(String, Bytes)> {
+    let ClaimName { namespace, name } = stats.pvc_ref?;
+    let claim = claims.get(&format!("{namespace}/{name}"))?;
+    let size = storage(claim.status.as_ref()?.capacity.as_ref()?)?;
+
+    // A file system that is larger than the claim is shared. Providers round sizes up, so allow 10%.
+    if stats.capacity_bytes? > size.0.saturating_add(size.0 / 10) {
+        return None;
+    }
+
+    Some((volume_name(claim)?.to_owned(), Bytes(stats.used_bytes?)))
 }
 
 /// The needed part of `Summary` in k8s.io/kubelet/pkg/apis/stats/v1alpha1.

@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::{
-    NodeSelectorTerm, PersistentVolume, PersistentVolumeSpec, Pod, PodSpec, Volume as OfPod,
+    NodeSelector, PersistentVolume, PersistentVolumeSpec, Pod, PodSpec, Volume,
 };
 use pooldeck_model::{
     NodeStatus,
@@ -36,67 +36,82 @@ pub(super) struct CachedVolume {
 }
 
 pub(super) fn summarize_volume(volume: &PersistentVolume) -> CachedVolume {
-    let phase = volume.status.as_ref().and_then(|it| it.phase.as_deref());
-    let spec = volume.spec.as_ref();
-    // A Released volume still references its old PVC, whose name may have been reused.
-    let claim = spec.and_then(|spec| spec.claim_ref.as_ref());
-    let claim = claim.filter(|_| phase == Some("Bound"));
-    let name = |it: &Option<String>| it.clone().unwrap_or_default();
-    let places = spec.map(single_values).unwrap_or_default();
+    let Some(spec) = &volume.spec else {
+        return CachedVolume::default();
+    };
+
+    let affinity = required_affinity(spec);
+    let places = affinity.map(single_values).unwrap_or_default();
+
     CachedVolume {
-        claim: claim.map(|it| format!("{}/{}", name(&it.namespace), name(&it.name))),
-        on_host: spec.is_some_and(|spec| spec.host_path.is_some() || spec.local.is_some()),
-        is_pinned: places.iter().any(|it| it.0 == "kubernetes.io/hostname"),
-        affinity_values: places.into_iter().map(|it| it.1.to_owned()).collect(),
-        affinity: spec
-            .and_then(|it| it.node_affinity.as_ref()?.required.as_ref())
-            .map(constraints::node_affinity),
+        claim: bound_claim(volume),
+        on_host: spec.host_path.is_some() || spec.local.is_some(),
+        is_pinned: places
+            .iter()
+            .any(|&(key, _)| key == "kubernetes.io/hostname"),
+        affinity_values: places.iter().map(|&(_, value)| value.to_owned()).collect(),
+        affinity: affinity.map(constraints::node_affinity),
     }
 }
 
-/// Returns the key and value of each single-valued `In` expression in the node affinity.
-fn single_values(spec: &PersistentVolumeSpec) -> Vec<(&str, &str)> {
-    let affinity = spec.node_affinity.as_ref();
-    let required = affinity.and_then(|it| it.required.as_ref());
-    // Terms are alternatives, so several terms mean several locations.
-    let Some(
-        [
-            NodeSelectorTerm {
-                match_expressions, ..
-            },
-        ],
-    ) = required.map(|it| &it.node_selector_terms[..])
-    else {
-        return Vec::new();
-    };
-    let all = match_expressions.iter().flatten();
-    let all = all.filter(|it| it.operator == "In");
-    let single = all.filter_map(|it| match it.values.as_deref() {
-        Some([single]) => Some((it.key.as_str(), single.as_str())),
-        _ => None,
-    });
-    single.collect()
+/// Returns `NAMESPACE/NAME` of the PVC that the volume is bound to.
+fn bound_claim(volume: &PersistentVolume) -> Option<String> {
+    // A Released volume still references its old PVC, whose name may have been reused.
+    if volume.status.as_ref()?.phase.as_deref() != Some("Bound") {
+        return None;
+    }
+
+    let claim = volume.spec.as_ref()?.claim_ref.as_ref()?;
+    let namespace = claim.namespace.as_deref().unwrap_or_default();
+    let name = claim.name.as_deref().unwrap_or_default();
+    Some(format!("{namespace}/{name}"))
 }
 
-/// The pod's PVCs, as `NAMESPACE/NAME`.
-pub(super) fn claims(pod: &Pod) -> Vec<String> {
-    let meta = &pod.metadata;
-    let [namespace, name] =
-        [&meta.namespace, &meta.name].map(|it| it.as_deref().unwrap_or_default());
-    let claim = |volume: &OfPod| match (&volume.persistent_volume_claim, &volume.ephemeral) {
-        (Some(claim), _) => Some(format!("{namespace}/{}", claim.claim_name)),
-        // Kubernetes names the PVC of a generic ephemeral volume `POD-VOLUME`.
-        (None, Some(_)) => Some(format!("{namespace}/{name}-{}", volume.name)),
-        (None, None) => None,
+fn required_affinity(spec: &PersistentVolumeSpec) -> Option<&NodeSelector> {
+    spec.node_affinity.as_ref()?.required.as_ref()
+}
+
+/// Returns the key and value of each single-valued `In` expression in a node affinity.
+fn single_values(affinity: &NodeSelector) -> Vec<(&str, &str)> {
+    // Terms are alternatives, so several terms mean several locations.
+    let [term] = &affinity.node_selector_terms[..] else {
+        return Vec::new();
     };
-    let volumes = pod.spec.as_ref().and_then(|spec| spec.volumes.as_ref());
-    volumes.into_iter().flatten().filter_map(claim).collect()
+
+    let mut values = Vec::new();
+    for expression in term.match_expressions.iter().flatten() {
+        if expression.operator == "In"
+            && let Some([value]) = expression.values.as_deref()
+        {
+            values.push((expression.key.as_str(), value.as_str()));
+        }
+    }
+    values
+}
+
+/// Returns the pod's PVCs, as `NAMESPACE/NAME`.
+pub(super) fn claims(pod: &Pod) -> Vec<String> {
+    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+    let name = pod.metadata.name.as_deref().unwrap_or_default();
+
+    let mut claims = Vec::new();
+    for volume in pod.spec.iter().flat_map(|spec| &spec.volumes).flatten() {
+        if let Some(claim) = &volume.persistent_volume_claim {
+            claims.push(format!("{namespace}/{}", claim.claim_name));
+        } else if volume.ephemeral.is_some() {
+            // Kubernetes names the PVC of a generic ephemeral volume `POD-VOLUME`.
+            claims.push(format!("{namespace}/{name}-{}", volume.name));
+        }
+    }
+    claims
 }
 
 /// Indexes bound volumes by PVC name.
 pub(super) fn by_claim(volumes: &BTreeMap<String, CachedVolume>) -> BTreeMap<&str, &CachedVolume> {
-    let claimed = |it| CachedVolume::claim(it).map(|claim| (claim, it));
-    volumes.values().filter_map(claimed).collect()
+    volumes
+        .values()
+        .filter_map(|volume| Some((volume.claim()?, volume)))
+        .collect()
 }
 
 impl CachedVolume {
@@ -114,8 +129,8 @@ impl CachedVolume {
     }
 }
 
-/// Node-local volumes that no pod mounts, such as those of a workload scaled to zero, with their
-/// node.
+/// Returns the node-local volumes that no pod mounts, such as those of a workload scaled to zero,
+/// with their node.
 pub(super) fn unused<'a>(
     pods: &'a BTreeMap<String, CachedPod>,
     volumes: &BTreeMap<&str, &CachedVolume>,
@@ -123,31 +138,36 @@ pub(super) fn unused<'a>(
 ) -> Vec<(&'a str, NamedPod)> {
     // Unscheduled pods and pods that are about to terminate do not count as users, so their volumes
     // are reported here.
-    let is_ready = |node: &String| nodes.get(node).is_some_and(|node| node.ready);
-    let scheduled = pods.values();
-    let scheduled = scheduled.filter(|pod| {
-        pod.node
-            .as_ref()
-            .is_some_and(|node| !(pod.terminating && is_ready(node)))
-    });
-    let claims = scheduled.filter_map(|pod| pod.eviction.as_ref());
-    let used: BTreeSet<&str> = claims
-        .flat_map(|it| it.claims.iter().map(String::as_str))
-        .collect();
-    let unused = volumes.iter().filter(|(claim, _)| !used.contains(*claim));
-    let on_nodes = |(claim, volume): (&&str, &&CachedVolume)| {
-        let named = volume
+    let mut used = BTreeSet::new();
+    for pod in pods.values() {
+        let (Some(node), Some(eviction)) = (&pod.node, &pod.eviction) else {
+            continue;
+        };
+        if pod.terminating && nodes.get(node).is_some_and(|node| node.ready) {
+            continue;
+        }
+        used.extend(eviction.claims.iter().map(String::as_str));
+    }
+
+    let mut unused = Vec::new();
+    for (claim, volume) in volumes {
+        if used.contains(claim) {
+            continue;
+        }
+
+        let named_node = volume
             .affinity_values()
-            .find_map(|it| nodes.get_key_value(it));
-        // A hostPath volume without affinity could be on any node.
-        let any = nodes
-            .iter()
-            .filter(|_| named.is_none() && volume.on_host && !volume.is_pinned);
-        let candidates = named.into_iter().chain(any);
-        let entries = candidates.map(|(node, _)| (node.as_str(), NamedPod::unused_volume(claim)));
-        entries.collect::<Vec<_>>()
-    };
-    unused.flat_map(on_nodes).collect()
+            .find_map(|value| nodes.get_key_value(value));
+        if let Some((node, _)) = named_node {
+            unused.push((node.as_str(), NamedPod::unused_volume(claim)));
+        } else if volume.on_host && !volume.is_pinned {
+            // A hostPath volume without affinity could be on any node.
+            for node in nodes.keys() {
+                unused.push((node.as_str(), NamedPod::unused_volume(claim)));
+            }
+        }
+    }
+    unused
 }
 
 /// Host paths that exist on every node and hold no pod data. Keep in sync with `drain-pods.gotmpl`
@@ -163,6 +183,10 @@ const SYSTEM_HOST_PATHS: [&str; 8] = [
     "/var/run/docker.sock",
 ];
 
+/// The types of hostPath that can hold data, unlike sockets and devices.
+const DATA_HOST_PATH_TYPES: [&str; 5] =
+    ["", "Directory", "DirectoryOrCreate", "File", "FileOrCreate"];
+
 /// Whether the pod has a disk-backed emptyDir, an ephemeral volume, or a writable hostPath directory
 /// or file. Memory-backed emptyDirs, read-only mounts, devices and sockets do not count.
 pub(super) fn has_local_data(spec: &PodSpec) -> bool {
@@ -171,27 +195,40 @@ pub(super) fn has_local_data(spec: &PodSpec) -> bool {
 
 /// The names of the volumes that [`has_local_data`] looks for.
 pub(super) fn local_data(spec: &PodSpec) -> impl Iterator<Item = &str> {
-    let local = spec.volumes.iter().flatten().filter(|volume| {
-        let empty = volume.empty_dir.as_ref();
-        let path = volume.host_path.as_ref();
-        let kinds = ["", "Directory", "DirectoryOrCreate", "File", "FileOrCreate"];
-        empty.is_some_and(|empty| empty.medium.as_deref() != Some("Memory"))
-            || volume.ephemeral.is_some()
-            || path.is_some_and(|path| {
-                kinds.contains(&path.type_.as_deref().unwrap_or_default())
-                    && !SYSTEM_HOST_PATHS.contains(&path.path.as_str())
-            }) && is_mounted_writable(spec, &volume.name)
-    });
-    local.map(|volume| volume.name.as_str())
+    spec.volumes
+        .iter()
+        .flatten()
+        .filter(|volume| holds_local_data(spec, volume))
+        .map(|volume| volume.name.as_str())
+}
+
+fn holds_local_data(spec: &PodSpec, volume: &Volume) -> bool {
+    if let Some(empty_dir) = &volume.empty_dir
+        && empty_dir.medium.as_deref() != Some("Memory")
+    {
+        return true;
+    }
+    if volume.ephemeral.is_some() {
+        return true;
+    }
+
+    let Some(host_path) = &volume.host_path else {
+        return false;
+    };
+    DATA_HOST_PATH_TYPES.contains(&host_path.type_.as_deref().unwrap_or_default())
+        && !SYSTEM_HOST_PATHS.contains(&host_path.path.as_str())
+        && is_mounted_writable(spec, &volume.name)
 }
 
 fn is_mounted_writable(spec: &PodSpec, volume: &str) -> bool {
     // Init containers include sidecars.
-    let containers = spec.init_containers.iter().flatten();
-    let containers = containers.chain(&spec.containers);
-    let mounts = containers.flat_map(|container| &container.volume_mounts);
-    let mut mounts = mounts.flatten().filter(|mount| mount.name == volume);
-    mounts.any(|mount| mount.read_only != Some(true))
+    spec.init_containers
+        .iter()
+        .flatten()
+        .chain(&spec.containers)
+        .flat_map(|container| &container.volume_mounts)
+        .flatten()
+        .any(|mount| mount.name == volume && mount.read_only != Some(true))
 }
 
 #[cfg(test)]

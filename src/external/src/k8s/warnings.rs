@@ -8,10 +8,13 @@ use kube::runtime::watcher;
 use pooldeck_model::cluster::cluster_health::WarningEvent;
 
 const MAX_REPORTED: usize = 20;
+
 /// A crash loop can emit thousands of events. At about 300 bytes each, this stays below 100 kB.
 const MAX_CACHED: usize = 256;
+
 /// The API server's default event TTL.
 const MAX_AGE: SignedDuration = SignedDuration::from_hours(1);
+
 const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(5);
 const MAX_MESSAGE_CHARS: usize = 160;
 
@@ -22,6 +25,7 @@ type WarningKey = (String, String);
 #[derive(Debug, Default)]
 pub(super) struct WarningCache {
     current: BTreeMap<WarningKey, WarningEvent>,
+    /// The list in progress, which replaces `current` once it is complete.
     staged: BTreeMap<WarningKey, WarningEvent>,
     synced: bool,
 }
@@ -31,7 +35,7 @@ impl WarningCache {
     pub(super) fn apply(&mut self, event: watcher::Event<Event>) -> bool {
         match event {
             watcher::Event::Apply(event) => {
-                to_warning(&event).is_some_and(|it| merge(&mut self.current, it))
+                to_warning(&event).is_some_and(|warning| merge(&mut self.current, warning))
             }
             watcher::Event::InitApply(event) => {
                 if let Some(warning) = to_warning(&event) {
@@ -55,8 +59,11 @@ impl WarningCache {
 
     /// Returns the latest warning with this reason for each pod, by `namespace/name`.
     pub(super) fn of_pods(&self, reason: &str) -> impl Iterator<Item = (&str, &WarningEvent)> {
-        let matching = self.current.values().filter(move |it| it.reason == reason);
-        matching.filter_map(|it| Some((it.object.strip_prefix("pod ")?, it)))
+        let matching = self
+            .current
+            .values()
+            .filter(move |warning| warning.reason == reason);
+        matching.filter_map(|warning| Some((warning.object.strip_prefix("pod ")?, warning)))
     }
 
     /// The latest warnings of the past hour, newest first; `None` until the first list is complete.
@@ -64,44 +71,64 @@ impl WarningCache {
         if !self.synced {
             return None;
         }
+
         // Events dated far in the future would permanently displace all others.
-        let recent =
-            |it: &&WarningEvent| (-MAX_CLOCK_SKEW..MAX_AGE).contains(&now.duration_since(it.last));
-        let mut all: Vec<&WarningEvent> = self.current.values().filter(recent).collect();
-        all.sort_by(|a, b| (b.last, &a.object).cmp(&(a.last, &b.object)));
+        let ages = -MAX_CLOCK_SKEW..MAX_AGE;
+        let mut all: Vec<&WarningEvent> = self
+            .current
+            .values()
+            .filter(|warning| ages.contains(&now.duration_since(warning.last)))
+            .collect();
+
+        all.sort_by(|a, b| b.last.cmp(&a.last).then_with(|| a.object.cmp(&b.object)));
         Some(all.into_iter().take(MAX_REPORTED).cloned().collect())
     }
 }
 
 /// Merges a warning into its group and returns whether it was newer.
-fn merge(all: &mut BTreeMap<WarningKey, WarningEvent>, it: WarningEvent) -> bool {
-    let key = (it.reason.clone(), it.object.clone());
+fn merge(all: &mut BTreeMap<WarningKey, WarningEvent>, warning: WarningEvent) -> bool {
+    let key = (warning.reason.clone(), warning.object.clone());
     if let Some(known) = all.get_mut(&key) {
-        if it.last <= known.last {
+        if warning.last <= known.last {
             return false;
         }
+        // A group can span several Event objects, each with a count of its own.
         *known = WarningEvent {
-            count: it.count.max(known.count + 1),
-            ..it
+            count: warning.count.max(known.count + 1),
+            ..warning
         };
         return true;
     }
-    all.insert(key, it);
+
+    all.insert(key, warning);
     if all.len() > MAX_CACHED {
-        let oldest = all.iter().min_by_key(|(_, it)| it.last);
-        let oldest = oldest.map(|(key, _)| key.clone());
+        let oldest = all
+            .iter()
+            .min_by_key(|(_, warning)| warning.last)
+            .map(|(key, _)| key.clone());
         all.remove(&oldest.unwrap_or_default());
     }
     true
 }
 
+/// Converts an event. Returns `None` if it is not a warning or has no time.
 fn to_warning(event: &Event) -> Option<WarningEvent> {
+    if event.type_.as_deref() != Some("Warning") {
+        return None;
+    }
+
+    // Which fields are set depends on the version of the events API that the reporter uses. `None`
+    // is less than any time.
     let series = event.series.as_ref();
-    let times = [
-        series.and_then(|series| series.last_observed_time.as_ref().map(|time| time.0)),
-        event.last_timestamp.as_ref().map(|time| time.0),
-        event.event_time.as_ref().map(|time| time.0),
-    ];
+    let last_observed = series.and_then(|series| Some(series.last_observed_time.as_ref()?.0));
+    let last_timestamp = event.last_timestamp.as_ref().map(|time| time.0);
+    let event_time = event.event_time.as_ref().map(|time| time.0);
+    let last = last_observed.max(last_timestamp).max(event_time)?;
+    let count = series
+        .and_then(|series| series.count)
+        .or(event.count)
+        .unwrap_or(1);
+
     let object = &event.involved_object;
     let name = object.name.as_deref().unwrap_or_default();
     let qualified_name = match object.namespace.as_deref() {
@@ -109,19 +136,22 @@ fn to_warning(event: &Event) -> Option<WarningEvent> {
         _ => name.to_owned(),
     };
     let kind = object.kind.as_deref().unwrap_or_default().to_lowercase();
-    let sanitize = |text: &str| -> String {
-        let chars = text.chars().map(|c| if c.is_control() { ' ' } else { c });
-        chars.take(MAX_MESSAGE_CHARS).collect()
-    };
-    let count = series.and_then(|it| it.count).or(event.count).unwrap_or(1);
-    (event.type_.as_deref() == Some("Warning")).then_some(())?;
+
     Some(WarningEvent {
         reason: sanitize(event.reason.as_deref().unwrap_or_default()),
         object: sanitize(&format!("{kind} {qualified_name}")),
         message: sanitize(shorten(event.message.as_deref().unwrap_or_default())),
         count: u64::try_from(count).unwrap_or(1),
-        last: times.into_iter().flatten().max()?,
+        last,
     })
+}
+
+/// Truncates the text and replaces its control characters with spaces.
+fn sanitize(text: &str) -> String {
+    text.chars()
+        .map(|c| if c.is_control() { ' ' } else { c })
+        .take(MAX_MESSAGE_CHARS)
+        .collect()
 }
 
 /// Drops the start of a sandbox error, up to the sandbox's ID, which would fill the message before its
@@ -176,7 +206,7 @@ mod tests {
         let all = warnings.recent(at(40)).unwrap();
         let lines: Vec<_> = all
             .iter()
-            .map(|it| (&*it.reason, &*it.object, it.count))
+            .map(|warning| (&*warning.reason, &*warning.object, warning.count))
             .collect();
         assert_eq!(
             lines,

@@ -17,10 +17,10 @@ use k8s_openapi::api::{
     policy::v1::PodDisruptionBudget,
     storage::v1::StorageClass,
 };
-use pooldeck_model::{ClusterStatus, Pool, Server, pool::endpoint::API_PORT};
+use pooldeck_model::{ClusterStatus, NodeStatus, Pool, Server, pool::endpoint::API_PORT};
 use secrecy::{ExposeSecret, SecretString};
 use serde::de::DeserializeOwned;
-use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval, timeout};
 
 use super::{
     ClusterApi, WatchError, addons, backends, claims, limits, pdb, pods, snapshot, usage, volumes,
@@ -29,9 +29,12 @@ use super::{
 use crate::ssh::{openssh::OpenSsh, relay::Relay};
 
 const SNAPSHOT_INTERVAL: Duration = Duration::from_secs(1);
+
 /// An idle watch sends nothing, so liveness is checked separately.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
+
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Long enough to ride out a kube-apiserver restart.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(15);
 
@@ -46,8 +49,10 @@ const MAX_NODES: usize = 2000;
 const MAX_PODS: usize = 60_000;
 const MAX_VOLUMES: usize = 60_000;
 const MAX_OTHER_OBJECTS: usize = 10_000;
+
 /// Limit on the summaries of all objects.
 const MAX_CACHED_BYTES: usize = 96 << 20;
+
 /// Limit on a snapshot as JSON, which is stored and read by every client.
 const MAX_SNAPSHOT_BYTES: usize = 16 << 20;
 
@@ -83,16 +88,19 @@ impl ClusterApi for KubeApi {
                 return WatchError::Unreachable(reason);
             }
         };
+
         let port = config.cluster_url.port_u16().unwrap_or(API_PORT);
         // kube-apiserver listens on all addresses, including loopback.
         let forward = match self.ssh.forward(control_plane, "127.0.0.1", port).await {
             Ok(forward) => forward,
             Err(error) => return WatchError::Unreachable(error.summary()),
         };
+
         let error = if let Ok(client) = connect(config.clone(), forward.port).await {
             stream_snapshots(client, pool, || forward.is_alive(), on_update).await
         } else {
             // If sshd forbids forwarding, ssh still opens the port but closes every connection.
+            // Fall back to relaying each connection through a remote command.
             match Relay::open(Arc::clone(&self.ssh), control_plane.clone(), port).await {
                 Ok(relay) => match connect(config, relay.port).await {
                     Ok(client) => {
@@ -106,6 +114,7 @@ impl ClusterApi for KubeApi {
         let WatchError::Unreachable(reason) = error else {
             return error;
         };
+
         // The relay's error would hide why the tunnel failed.
         let reason = if forward.is_alive() {
             &reason
@@ -135,6 +144,7 @@ async fn sanitized_config(
     kubeconfig: &SecretString,
 ) -> Result<Config, KubeconfigError> {
     let mut kubeconfig = Kubeconfig::from_yaml(kubeconfig.expose_secret())?;
+
     for user in kubeconfig
         .auth_infos
         .iter_mut()
@@ -146,6 +156,7 @@ async fn sanitized_config(
         user.client_certificate = None;
         user.client_key = None;
     }
+
     for cluster in kubeconfig
         .clusters
         .iter_mut()
@@ -155,16 +166,24 @@ async fn sanitized_config(
         cluster.insecure_skip_tls_verify = None;
         cluster.proxy_url = None;
     }
+
     let options = KubeConfigOptions::default();
     let mut config = Config::from_custom_kubeconfig(kubeconfig, &options).await?;
     config.proxy_url = None;
     config.accept_invalid_certs = false;
+
+    // The client connects to 127.0.0.1, so the name to verify cannot come from its URL.
     config.tls_server_name = Some(pool.tls_name());
     config.connect_timeout = Some(REQUEST_TIMEOUT);
     Ok(config)
 }
 
 /// Publishes snapshots until the API becomes unreachable or exceeds a limit.
+///
+/// The first snapshot is published as soon as the nodes and pods are listed. After that, changes are
+/// combined into at most one snapshot a second. A failed request is retried, and ends the watch only
+/// if the API stays silent or the first list takes too long. `is_connected` reports whether the SSH
+/// tunnel is still open.
 pub async fn stream_snapshots(
     client: Client,
     pool: &Pool,
@@ -172,10 +191,8 @@ pub async fn stream_snapshots(
     on_update: &mut (dyn FnMut(ClusterStatus) + Send),
 ) -> WatchError {
     let (client, violation) = limits::bounded(client);
-    let (mut nodes, mut pods) = (WatchCache::new(), WatchCache::new());
-    let (mut budgets, mut volumes) = (WatchCache::new(), WatchCache::new());
-    let mut daemon_sets = WatchCache::new();
-    let (mut claims, mut classes) = (WatchCache::new(), WatchCache::new());
+    let mut caches = Caches::new();
+
     let options = watcher::Config::default().page_size(PAGE_SIZE);
     let mut node_events = watch_all::<Node>(&client, options.clone());
     let mut pod_events = watch_all::<Pod>(&client, options.clone());
@@ -186,125 +203,265 @@ pub async fn stream_snapshots(
     let mut daemon_set_events = watch_all::<DaemonSet>(&client, options.clone());
     // Filter on the server: about 90% of events are not warnings.
     let mut warning_events = watch_all::<Event>(&client, options.fields("type=Warning"));
-    let mut warnings = WarningCache::default();
-    let (mut addon_polls, mut addons) = (addons::poll(client.clone()), None);
-    let (mut usage_polls, mut usage_poll) = (usage::poll(&client, pool), None);
+
+    let mut addon_polls = addons::poll(client.clone());
+    let mut addons = None;
+    let mut usage_polls = usage::poll(&client, pool);
+    let mut usage_poll = None;
     // Without this result, the first snapshot would show the pool's health as unknown.
     let mut backends = backends::observe(&client).await;
     let mut backend_polls = backends::poll(client.clone());
-    let mut snapshot_timer = interval(SNAPSHOT_INTERVAL);
-    snapshot_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut ping_timer = interval(PING_INTERVAL);
-    ping_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut changed, mut observed_at, mut last_response) =
-        (false, Timestamp::now(), Instant::now());
-    let mut due = true;
-    let started = Instant::now();
-    let mut reason = "no response".to_owned();
+
+    let mut snapshot_timer = timer(SNAPSHOT_INTERVAL);
+    let mut ping_timer = timer(PING_INTERVAL);
+    let mut state = WatchState::new();
+
     loop {
-        let result = tokio::select! {
-            event = node_events.try_next() => apply_event(&mut nodes, event, snapshot::summarize_node),
-            event = pod_events.try_next() => apply_event(&mut pods, event, pods::summarize_pod),
-            event = pdb_events.try_next() => apply_optional(&mut budgets, &mut changed, event, pdb::summarize_pdb),
-            event = volume_events.try_next() => apply_optional(&mut volumes, &mut changed, event, volumes::summarize_volume),
-            event = claim_events.try_next() => apply_optional(&mut claims, &mut changed, event, claims::summarize_claim),
-            event = class_events.try_next() => apply_optional(&mut classes, &mut changed, event, claims::provisions_on_demand),
-            event = daemon_set_events.try_next() => apply_optional(&mut daemon_sets, &mut changed, event, pods::summarize_daemon_set),
-            event = warning_events.try_next() => {
-                apply_with(event, |event| warnings.apply(event))
+        tokio::select! {
+            event = node_events.try_next() => {
+                state.apply(event, |event| caches.nodes.apply(event, snapshot::summarize_node));
             }
+            event = pod_events.try_next() => {
+                state.apply(event, |event| caches.pods.apply(event, pods::summarize_pod));
+            }
+            event = pdb_events.try_next() => {
+                state.apply_optional(event, &mut caches.budgets, pdb::summarize_pdb);
+            }
+            event = volume_events.try_next() => {
+                state.apply_optional(event, &mut caches.volumes, volumes::summarize_volume);
+            }
+            event = claim_events.try_next() => {
+                state.apply_optional(event, &mut caches.claims, claims::summarize_claim);
+            }
+            event = class_events.try_next() => {
+                state.apply_optional(event, &mut caches.classes, claims::provisions_on_demand);
+            }
+            event = daemon_set_events.try_next() => {
+                state.apply_optional(event, &mut caches.daemon_sets, pods::summarize_daemon_set);
+            }
+            event = warning_events.try_next() => {
+                state.apply(event, |event| caches.warnings.apply(event));
+            }
+
+            // A poll has a result even if it fails, so it does not count as a response.
             Some(polled) = addon_polls.next() => {
-                changed |= addons::replace(&mut addons, polled);
-                Ok(None)
+                state.changed |= addons::replace(&mut addons, polled);
             }
             Some(polled) = backend_polls.next() => {
-                changed |= polled != backends;
+                state.changed |= polled != backends;
                 backends = polled;
-                Ok(None)
             }
-            poll = usage_polls.next() => {
-                (usage_poll, changed) = (poll, true);
-                Ok(None)
+            polled = usage_polls.next() => {
+                usage_poll = polled;
+                state.changed = true;
             }
-            _ = ping_timer.tick() => ping(&client).await.map(|()| Some(true)),
+
+            _ = ping_timer.tick() => state.record_ping(ping(&client).await),
             _ = snapshot_timer.tick() => {
                 if !is_connected() {
                     return WatchError::Unreachable(SSH_CLOSED.to_owned());
                 }
-                let is_listed = nodes.items().is_some() && pods.items().is_some();
-                let list_timed_out = !is_listed && started.elapsed() > LIST_TIMEOUT;
-                if list_timed_out || last_response.elapsed() > UNREACHABLE_AFTER {
-                    return WatchError::Unreachable(reason);
+                if state.has_timed_out(&caches) {
+                    return WatchError::Unreachable(state.last_error);
                 }
-                due = true;
-                Ok(None)
+                state.may_publish = true;
             }
-        };
-        match result {
-            Ok(Some(new)) => {
-                changed |= new;
-                (observed_at, last_response) = (Timestamp::now(), Instant::now());
-            }
-            Ok(None) => {}
-            Err(error) => reason = error,
         }
-        let cached = check_cached_size([
-            nodes.measure("nodes", MAX_NODES),
-            pods.measure("pods", MAX_PODS),
-            volumes.measure("PersistentVolumes", MAX_VOLUMES),
-            claims.measure("PersistentVolumeClaims", MAX_VOLUMES),
-            budgets.measure("PodDisruptionBudgets", MAX_OTHER_OBJECTS),
-            classes.measure("StorageClasses", MAX_OTHER_OBJECTS),
-            daemon_sets.measure("DaemonSets", MAX_OTHER_OBJECTS),
-        ]);
-        if let Some(reason) = violation.get().cloned().or(cached.err()) {
+
+        // Check after every event, because the caches also grow while nothing is published.
+        if let Some(reason) = violation.get() {
+            return WatchError::OverLimit(reason.clone());
+        }
+        if let Err(reason) = caches.check_size() {
             return WatchError::OverLimit(reason);
         }
-        // Publish the first snapshot immediately and then at most one per interval.
-        if let (true, true, Some(nodes), Some(pods)) = (changed, due, nodes.items(), pods.items()) {
-            let mut status = snapshot::build_status(
-                snapshot::CachedObjects {
-                    nodes,
-                    pods,
-                    budgets: budgets.items(),
-                    volumes: volumes.items(),
-                    claims: (claims.items().zip(classes.items()))
-                        .map(|(claims, classes)| claims::Claims { claims, classes }),
-                    daemon_sets: daemon_sets.items(),
-                },
-                Some(&warnings),
-                &pool.patching,
-                observed_at,
-            );
-            status.addons.clone_from(&addons);
-            if let Some(backends) = &backends {
-                backends.record(&mut status);
-            }
-            let poll = usage_poll.take();
-            status.usage = poll.map(|it| Box::new(it.into_sample(pods, &status.nodes)));
-            if let Err(reason) = check_snapshot_size(&status) {
-                return WatchError::OverLimit(reason);
-            }
-            on_update(status);
-            (changed, due) = (false, false);
+
+        if !state.changed || !state.may_publish {
+            continue;
+        }
+        let Some(objects) = caches.objects() else {
+            continue;
+        };
+
+        let warnings = Some(&caches.warnings);
+        let mut status =
+            snapshot::build_status(objects, warnings, &pool.patching, state.observed_at);
+        status.addons.clone_from(&addons);
+        if let Some(backends) = &backends {
+            backends.record(&mut status);
+        }
+        // Unlike the other polls, a usage sample is published only once.
+        if let Some(poll) = usage_poll.take() {
+            status.usage = Some(Box::new(poll.into_sample(objects.pods, &status.nodes)));
+        }
+
+        if let Err(reason) = check_snapshot_size(&status) {
+            return WatchError::OverLimit(reason);
+        }
+        on_update(status);
+        state.changed = false;
+        state.may_publish = false;
+    }
+}
+
+/// Returns a timer that does not catch up on missed ticks.
+fn timer(period: Duration) -> Interval {
+    let mut timer = interval(period);
+    timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    timer
+}
+
+/// The summaries of all watched objects.
+struct Caches {
+    nodes: WatchCache<NodeStatus>,
+    pods: WatchCache<pods::CachedPod>,
+    budgets: WatchCache<pdb::CachedPdb>,
+    volumes: WatchCache<volumes::CachedVolume>,
+    claims: WatchCache<claims::CachedClaim>,
+    /// Whether each storage class provisions volumes on demand.
+    classes: WatchCache<bool>,
+    daemon_sets: WatchCache<pods::CachedPod>,
+    warnings: WarningCache,
+}
+
+impl Caches {
+    fn new() -> Self {
+        Self {
+            nodes: WatchCache::new(),
+            pods: WatchCache::new(),
+            budgets: WatchCache::new(),
+            volumes: WatchCache::new(),
+            claims: WatchCache::new(),
+            classes: WatchCache::new(),
+            daemon_sets: WatchCache::new(),
+            warnings: WarningCache::default(),
         }
     }
-}
 
-/// Fails with the first error in `sizes`, or if their sum is too large.
-fn check_cached_size(sizes: impl IntoIterator<Item = Result<usize, String>>) -> Result<(), String> {
-    if sizes.into_iter().sum::<Result<usize, _>>()? > MAX_CACHED_BYTES {
-        let limit = MAX_CACHED_BYTES >> 20;
-        return Err(format!(
-            "the cluster's objects exceed the limit of {limit} MiB"
-        ));
+    /// Returns the input of a snapshot, or `None` until the nodes and pods have been listed.
+    fn objects(&self) -> Option<snapshot::CachedObjects<'_>> {
+        let claims = self.claims.items().zip(self.classes.items());
+        Some(snapshot::CachedObjects {
+            nodes: self.nodes.items()?,
+            pods: self.pods.items()?,
+            budgets: self.budgets.items(),
+            volumes: self.volumes.items(),
+            claims: claims.map(|(claims, classes)| claims::Claims { claims, classes }),
+            daemon_sets: self.daemon_sets.items(),
+        })
     }
-    Ok(())
+
+    /// Fails if one cache exceeds its limits, or if they are too large together.
+    fn check_size(&self) -> Result<(), String> {
+        let bytes = self.nodes.measure("nodes", MAX_NODES)?
+            + self.pods.measure("pods", MAX_PODS)?
+            + self.volumes.measure("PersistentVolumes", MAX_VOLUMES)?
+            + self.claims.measure("PersistentVolumeClaims", MAX_VOLUMES)?
+            + self
+                .budgets
+                .measure("PodDisruptionBudgets", MAX_OTHER_OBJECTS)?
+            + self.classes.measure("StorageClasses", MAX_OTHER_OBJECTS)?
+            + self.daemon_sets.measure("DaemonSets", MAX_OTHER_OBJECTS)?;
+
+        if bytes > MAX_CACHED_BYTES {
+            let limit = MAX_CACHED_BYTES >> 20;
+            return Err(format!(
+                "the cluster's objects exceed the limit of {limit} MiB"
+            ));
+        }
+        Ok(())
+    }
 }
 
+/// Tracks whether the API responds, and whether a snapshot is due.
+struct WatchState {
+    /// There is something new since the last snapshot.
+    changed: bool,
+    /// No snapshot has been published since the last tick of the snapshot timer.
+    may_publish: bool,
+    /// The wall-clock time of `last_response`.
+    observed_at: Timestamp,
+    last_response: Instant,
+    started: Instant,
+    /// The reason to report if the watch times out.
+    last_error: String,
+}
+
+impl WatchState {
+    fn new() -> Self {
+        Self {
+            changed: false,
+            may_publish: true,
+            observed_at: Timestamp::now(),
+            last_response: Instant::now(),
+            started: Instant::now(),
+            last_error: "no response".to_owned(),
+        }
+    }
+
+    /// Records the next item of a watch. An event is passed to `update_cache`, which returns whether
+    /// the cache has changed.
+    fn apply<K>(
+        &mut self,
+        event: WatchResult<Option<watcher::Event<K>>>,
+        update_cache: impl FnOnce(watcher::Event<K>) -> bool,
+    ) {
+        match event {
+            // The watcher emits `Init` before each attempt to list, even if the API is down.
+            Ok(Some(watcher::Event::Init)) => {
+                update_cache(watcher::Event::Init);
+            }
+            Ok(Some(event)) => {
+                self.changed |= update_cache(event);
+                self.record_response();
+            }
+            Ok(None) => {}
+            Err(error) => self.last_error = error.to_string(),
+        }
+    }
+
+    /// Like [`Self::apply`], for a kind that a snapshot can do without. If it cannot be listed, its
+    /// cache becomes unknown instead of going stale.
+    fn apply_optional<K: Resource, T: PartialEq + Debug>(
+        &mut self,
+        event: WatchResult<Option<watcher::Event<K>>>,
+        cache: &mut WatchCache<T>,
+        summarize: fn(&K) -> T,
+    ) {
+        if matches!(event, Err(watcher::Error::InitialListFailed(_))) {
+            self.changed |= cache.invalidate();
+        }
+        self.apply(event, |event| cache.apply(event, summarize));
+    }
+
+    fn record_ping(&mut self, result: Result<(), String>) {
+        match result {
+            Ok(()) => {
+                // Publish even if the cluster is idle, so that its `last_seen` advances.
+                self.changed = true;
+                self.record_response();
+            }
+            Err(error) => self.last_error = error,
+        }
+    }
+
+    fn record_response(&mut self) {
+        self.observed_at = Timestamp::now();
+        self.last_response = Instant::now();
+    }
+
+    /// Returns whether the first list has taken too long, or the API has stopped responding.
+    fn has_timed_out(&self, caches: &Caches) -> bool {
+        let list_timed_out = caches.objects().is_none() && self.started.elapsed() > LIST_TIMEOUT;
+        list_timed_out || self.last_response.elapsed() > UNREACHABLE_AFTER
+    }
+}
+
+/// Fails if `status` is too large as JSON, without holding that JSON in memory.
 fn check_snapshot_size(status: &ClusterStatus) -> Result<(), String> {
     /// Discards this many bytes, then fails.
     struct Allowance(usize);
+
     impl io::Write for Allowance {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             let left = self.0.checked_sub(bytes.len());
@@ -316,6 +473,7 @@ fn check_snapshot_size(status: &ClusterStatus) -> Result<(), String> {
             Ok(())
         }
     }
+
     serde_json::to_writer(Allowance(MAX_SNAPSHOT_BYTES), status).map_err(|_| {
         let limit = MAX_SNAPSHOT_BYTES >> 20;
         format!("the cluster's status exceeds the limit of {limit} MiB")
@@ -332,37 +490,6 @@ where
 {
     let api = Api::<K>::all(client.clone());
     watcher(api, options).default_backoff().boxed()
-}
-
-/// Applies a watch event and returns whether the cache changed; `None` if the API sent nothing.
-fn apply_event<K: Resource, T: PartialEq + Debug>(
-    cache: &mut WatchCache<T>,
-    event: WatchResult<Option<watcher::Event<K>>>,
-    summarize: fn(&K) -> T,
-) -> Result<Option<bool>, String> {
-    apply_with(event, |event| cache.apply(event, summarize))
-}
-
-fn apply_with<K>(
-    event: WatchResult<Option<watcher::Event<K>>>,
-    apply: impl FnOnce(watcher::Event<K>) -> bool,
-) -> Result<Option<bool>, String> {
-    let event = event.map_err(|error| error.to_string())?;
-    // The watcher emits `Init` before each attempt to list, even if the API is down.
-    let is_response = !matches!(event, Some(watcher::Event::Init));
-    Ok(event.map(apply).filter(|_| is_response))
-}
-
-/// Like [`apply_event`], for a kind that a snapshot can do without. If listing failed, marks the
-/// cache as unknown and sets `changed` if it held data.
-fn apply_optional<K: Resource, T: PartialEq + Debug>(
-    cache: &mut WatchCache<T>,
-    changed: &mut bool,
-    event: WatchResult<Option<watcher::Event<K>>>,
-    summarize: fn(&K) -> T,
-) -> Result<Option<bool>, String> {
-    *changed |= matches!(event, Err(watcher::Error::InitialListFailed(_))) && cache.invalidate();
-    apply_event(cache, event, summarize)
 }
 
 /// Requests `/version`, the cheapest API call.

@@ -47,7 +47,7 @@ impl<T: Debug> Summaries<T> {
 
     fn remove(&mut self, name: &str) -> bool {
         let removed = self.items.remove(name);
-        self.bytes -= removed.as_ref().map_or(0, |it| size(name, it));
+        self.bytes -= removed.as_ref().map_or(0, |summary| size(name, summary));
         removed.is_some()
     }
 }
@@ -55,12 +55,14 @@ impl<T: Debug> Summaries<T> {
 /// Estimates the memory of a summary from its `Debug` output, which covers every copied string.
 fn size(name: &str, summary: &impl Debug) -> usize {
     struct Counter(usize);
+
     impl Write for Counter {
         fn write_str(&mut self, text: &str) -> fmt::Result {
             self.0 += text.len();
             Ok(())
         }
     }
+
     let mut counter = Counter(name.len());
     // Counting cannot fail.
     write!(counter, "{summary:?}").ok();
@@ -91,18 +93,22 @@ impl<T: PartialEq + Debug> WatchCache<T> {
     /// # Errors
     /// If there are more than `max_count`, or one is too large. `kind` is plural.
     pub(super) fn measure(&self, kind: &str, max_count: usize) -> Result<usize, String> {
-        let (current, staged) = (&self.current, &self.staged);
+        let Self {
+            current, staged, ..
+        } = self;
         if current.items.len().max(staged.items.len()) > max_count {
             return Err(format!(
                 "the number of {kind} exceeds the limit of {max_count}"
             ));
         }
+
         if current.largest.max(staged.largest) > MAX_SUMMARY_BYTES {
             let limit = MAX_SUMMARY_BYTES / 1024;
             return Err(format!(
                 "one of the {kind} exceeds the limit of {limit} KiB"
             ));
         }
+
         Ok(current.bytes.max(staged.bytes))
     }
 
