@@ -5,7 +5,7 @@
 
 use std::{
     env,
-    ffi::OsString,
+    ffi::{OsStr, OsString},
     path::{Path, PathBuf},
 };
 
@@ -13,8 +13,10 @@ use pooldeck_model::{Diagnostic, ErrorKind, Recipient, auth::credentials::Passwo
 
 /// Files and directories, separated by `:`.
 const SECRET_PATHS: &str = "POOLDECK_SECRET_PATHS";
+
 /// Like [`SECRET_PATHS`], for notifications, and with the names of environment variables.
 const NOTIFICATION_SECRETS: &str = "POOLDECK_NOTIFICATION_SECRETS";
+
 /// age public keys, separated by commas or spaces.
 const BACKUP_RECIPIENTS: &str = "POOLDECK_BACKUP_RECIPIENTS";
 
@@ -39,14 +41,11 @@ fn check_notification_secret(
     allowed: Option<OsString>,
     source: PasswordSource,
 ) -> Result<PasswordSource, Diagnostic> {
-    let is_omitted = |name: &str, list: &OsString| {
-        !list.is_empty() && env::split_paths(list).all(|entry| entry.as_os_str() != name)
-    };
     match source {
         PasswordSource::File(path) => {
             resolve(NOTIFICATION_SECRETS, allowed, &path).map(PasswordSource::File)
         }
-        PasswordSource::Env(name) if allowed.is_some_and(|list| is_omitted(&name, &list)) => {
+        PasswordSource::Env(name) if allowed.is_some_and(|list| excludes(&list, &name)) => {
             let message = format!("notifications may not read the variable {name}");
             Err(
                 Diagnostic::new(ErrorKind::PermissionDenied, message).with_hint(format!(
@@ -58,22 +57,32 @@ fn check_notification_secret(
     }
 }
 
+/// Returns whether `list` forbids the variable `name`. An empty list allows everything.
+fn excludes(list: &OsStr, name: &str) -> bool {
+    !list.is_empty() && env::split_paths(list).all(|entry| entry.as_os_str() != name)
+}
+
+/// Checks that `path` is below one of the `allowed` paths, if any are set, and returns the path to
+/// read. `setting` names the variable in the hint.
 fn resolve(setting: &str, allowed: Option<OsString>, path: &Path) -> Result<PathBuf, Diagnostic> {
     let Some(allowed) = allowed.filter(|paths| !paths.is_empty()) else {
         return Ok(path.to_owned());
     };
+
+    // Compare canonical paths, so that neither `..` nor a symlink leads out of an allowed
+    // directory.
     let mut roots = env::split_paths(&allowed)
         .filter(|root| root.is_absolute())
         .filter_map(|root| root.canonicalize().ok());
-    let resolved = path.canonicalize().ok();
-    resolved
-        .filter(|file| roots.any(|root| file.starts_with(root)))
-        .ok_or_else(|| {
-            let message = format!("{} is not a file in {}", path.display(), allowed.display());
-            Diagnostic::new(ErrorKind::PermissionDenied, message).with_hint(format!(
-                "put it there, or extend {setting} in /etc/default/pooldeck"
-            ))
-        })
+    if let Ok(file) = path.canonicalize()
+        && roots.any(|root| file.starts_with(root))
+    {
+        return Ok(file);
+    }
+
+    let message = format!("{} is not a file in {}", path.display(), allowed.display());
+    let hint = format!("put it there, or extend {setting} in /etc/default/pooldeck");
+    Err(Diagnostic::new(ErrorKind::PermissionDenied, message).with_hint(hint))
 }
 
 /// Fails if `POOLDECK_BACKUP_RECIPIENTS` is set and omits one of `recipients`.
@@ -82,22 +91,21 @@ pub fn require_recipients(recipients: &[Recipient]) -> Result<(), Diagnostic> {
 }
 
 fn check_recipients(allowed: &str, recipients: &[Recipient]) -> Result<(), Diagnostic> {
-    let is_listed = |key: &String| {
-        allowed
-            .split([',', ' '])
-            .any(|listed| listed.eq_ignore_ascii_case(key))
-    };
-    let mut keys = recipients.iter().map(Recipient::to_string);
-    match keys.find(|key| !allowed.is_empty() && !is_listed(key)) {
-        None => Ok(()),
-        Some(key) => Err(Diagnostic::new(
-            ErrorKind::PermissionDenied,
-            format!("the captain may not encrypt backups to {key}"),
-        )
-        .with_hint(format!(
-            "add the key to {BACKUP_RECIPIENTS} in /etc/default/pooldeck"
-        ))),
+    if allowed.is_empty() {
+        return Ok(());
     }
+
+    for key in recipients.iter().map(Recipient::to_string) {
+        let is_listed = allowed
+            .split([',', ' '])
+            .any(|listed| listed.eq_ignore_ascii_case(&key));
+        if !is_listed {
+            let message = format!("the captain may not encrypt backups to {key}");
+            let hint = format!("add the key to {BACKUP_RECIPIENTS} in /etc/default/pooldeck");
+            return Err(Diagnostic::new(ErrorKind::PermissionDenied, message).with_hint(hint));
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -3,8 +3,10 @@
 use jiff::Timestamp;
 use x509_parser::pem::Pem;
 
-/// Returns when a PEM file stops working: a chain with its first certificate to expire, and a bundle of
-/// CAs with its last. `None` if it has no certificate.
+/// Returns when a PEM file expires, or `None` if it has no certificate.
+///
+/// A chain needs all its certificates, so the earliest expiry counts. A bundle of CAs needs only one
+/// of them, so the latest counts.
 pub fn expiry(pem: &[u8]) -> Option<Timestamp> {
     let blocks = Pem::iter_from_buffer(pem).map_while(Result::ok);
     let certificates: Vec<_> = blocks
@@ -15,6 +17,7 @@ pub fn expiry(pem: &[u8]) -> Option<Timestamp> {
             Some((certificate.is_ca(), expires))
         })
         .collect();
+
     let times = certificates.iter().map(|(_, expires)| *expires);
     if certificates.iter().all(|(is_ca, _)| *is_ca) {
         times.max()

@@ -3,6 +3,7 @@
 use std::{
     env,
     ffi::OsStr,
+    io,
     path::{Path, PathBuf},
     process::Stdio,
     time::Duration,
@@ -18,8 +19,11 @@ use crate::http;
 
 /// The largest upstream manifests, with their CRDs, have a few megabytes.
 const MAX_BYTES: usize = 32 << 20;
+
 /// Time limit for one file.
 const TIMEOUT: Duration = Duration::from_mins(2);
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The source of add-on files: the network and the local disk, or the simulator.
 pub trait Downloader: Send + Sync {
@@ -60,8 +64,8 @@ async fn fetch(file: &Download, downloads: &Downloads) -> Result<Vec<u8>, Diagno
     match file {
         Download::Helm => read_file(&helm_path()?).await,
         Download::Manifest(manifest) => {
-            let location = mirrored(downloads, manifest.mirror_path());
-            let location = location.unwrap_or_else(|| manifest.url.clone());
+            let location =
+                mirrored(downloads, manifest.mirror_path()).unwrap_or_else(|| manifest.url.clone());
             let content = read(&location, downloads).await?;
             verify(&location, &content, &manifest.sha256)?;
             Ok(content)
@@ -70,6 +74,7 @@ async fn fetch(file: &Download, downloads: &Downloads) -> Result<Vec<u8>, Diagno
     }
 }
 
+/// Returns the location of `path` on the add-on mirror, if one is configured.
 fn mirrored(downloads: &Downloads, path: &str) -> Option<String> {
     let mirror = downloads.mirror.as_ref()?;
     Some(format!("{}/{path}", mirror.trim_end_matches('/')))
@@ -80,6 +85,7 @@ fn verify(location: &str, content: &[u8], expected: &str) -> Result<(), Diagnost
     if found == expected {
         return Ok(());
     }
+
     Err(Diagnostic::new(
         ErrorKind::Conflict,
         format!("checksum mismatch for {location}"),
@@ -88,7 +94,7 @@ fn verify(location: &str, content: &[u8], expected: &str) -> Result<(), Diagnost
     .with_hint("the file was changed or damaged; replace it, or correct the definition"))
 }
 
-/// `location` is an absolute path or a URL.
+/// Reads the file at `location`, which is an absolute path or a URL.
 async fn read(location: &str, downloads: &Downloads) -> Result<Vec<u8>, Diagnostic> {
     let content = match Url::parse(location) {
         Ok(url) => get(url, &downloads.ca_certificates).await,
@@ -107,16 +113,18 @@ async fn read_file(path: &Path) -> Result<Vec<u8>, Diagnostic> {
     })
 }
 
+/// Downloads at most [`MAX_BYTES`], trusting `ca_certificates` in addition to the usual roots.
 async fn get(url: Url, ca_certificates: &[String]) -> Result<Vec<u8>, Diagnostic> {
     let roots = Certificate::from_pem_bundle(ca_certificates.join("\n").as_bytes());
     // The request has no credentials and the content is verified, so any redirect is safe.
     let client = http::client(&url, None)?
         .redirect(Policy::default())
         .timeout(TIMEOUT)
-        .connect_timeout(Duration::from_secs(15))
+        .connect_timeout(CONNECT_TIMEOUT)
         .tls_certs_merge(roots.map_err(http::error)?)
         .build()
         .map_err(http::error)?;
+
     let mut response = http::send(client.get(url)).await?;
     let mut content = Vec::new();
     while let Some(chunk) = response.chunk().await.map_err(http::error)? {
@@ -129,43 +137,70 @@ async fn get(url: Url, ca_certificates: &[String]) -> Result<Vec<u8>, Diagnostic
     Ok(content)
 }
 
+/// Returns a chart as a `.tgz` archive, after checking its version and any pinned checksum.
 async fn chart_archive(chart: &Chart, downloads: &Downloads) -> Result<Vec<u8>, Diagnostic> {
-    let io_error = |error| {
-        Diagnostic::new(ErrorKind::Io, "failed to use a temporary directory").with_cause(error)
-    };
-    let directory = tempfile::tempdir().map_err(io_error)?;
-    let destination = directory.path().as_os_str();
-    let (name, to) = (OsStr::new(&chart.name), OsStr::new("--destination"));
-    let location = match mirrored(downloads, &chart.mirror_path()) {
-        _ if chart.is_local() => (!Path::new(name).is_dir()).then(|| chart.name.clone()),
-        mirrored => mirrored,
-    };
-    if let Some(location) = location {
-        let content = read(&location, downloads).await?;
-        let archive = directory.path().join("chart.tgz");
-        fs::write(archive, content).await.map_err(io_error)?;
-    } else if chart.is_local() {
-        helm(&["package".as_ref(), name, to, destination]).await?;
-    } else {
-        let mut arguments = vec!["pull".as_ref(), name, to, destination];
-        arguments.extend([OsStr::new("--version"), chart.version.as_ref()]);
-        if let Some(repository) = &chart.repository {
-            arguments.extend([OsStr::new("--repo"), repository.as_ref()]);
-        }
-        helm(&arguments)
-            .await
-            .map_err(|it| it.with_hint(MIRROR_HINT))?;
-    }
-    let mut files = fs::read_dir(directory.path()).await.map_err(io_error)?;
-    let archive = files.next_entry().await.map_err(io_error)?;
-    let archive = archive.map(|it| it.path()).unwrap_or_default();
+    let directory = tempfile::tempdir().map_err(directory_error)?;
+    save_chart(chart, downloads, directory.path()).await?;
+
+    // Helm chooses the name of the archive, but it is the only file in the directory.
+    let mut files = fs::read_dir(directory.path())
+        .await
+        .map_err(directory_error)?;
+    let entry = files.next_entry().await.map_err(directory_error)?;
+    let archive = entry.map(|entry| entry.path()).unwrap_or_default();
     let content = read_file(&archive).await?;
+
     if let Some(expected) = &chart.sha256 {
         verify(&chart.describe(), &content, expected)?;
     }
-    let metadata = helm(&["show".as_ref(), "chart".as_ref(), archive.as_os_str()]).await?;
-    let metadata: serde_json::Value = serde_yaml::from_slice(&metadata).unwrap_or_default();
+    verify_version(chart, &archive).await?;
+    Ok(content)
+}
+
+/// Puts the chart's archive into `directory`, from the local disk, the mirror or its repository.
+async fn save_chart(
+    chart: &Chart,
+    downloads: &Downloads,
+    directory: &Path,
+) -> Result<(), Diagnostic> {
+    let name = OsStr::new(&chart.name);
+    let destination = [OsStr::new("--destination"), directory.as_os_str()];
+
+    if chart.is_local() && Path::new(name).is_dir() {
+        helm(&[[OsStr::new("package"), name], destination].concat()).await?;
+        return Ok(());
+    }
+
+    // The mirror does not apply to local charts.
+    let location = if chart.is_local() {
+        Some(chart.name.clone())
+    } else {
+        mirrored(downloads, &chart.mirror_path())
+    };
+    if let Some(location) = location {
+        let content = read(&location, downloads).await?;
+        let archive = directory.join("chart.tgz");
+        return fs::write(archive, content).await.map_err(directory_error);
+    }
+
+    let mut arguments = vec![OsStr::new("pull"), name];
+    arguments.extend(destination);
+    arguments.extend([OsStr::new("--version"), chart.version.as_ref()]);
+    if let Some(repository) = &chart.repository {
+        arguments.extend([OsStr::new("--repo"), repository.as_ref()]);
+    }
+    helm(&arguments)
+        .await
+        .map_err(|error| error.with_hint(MIRROR_HINT))?;
+    Ok(())
+}
+
+/// Fails unless the archive has the chart's version. A leading `v` is ignored.
+async fn verify_version(chart: &Chart, archive: &Path) -> Result<(), Diagnostic> {
+    let yaml = helm(&["show".as_ref(), "chart".as_ref(), archive.as_os_str()]).await?;
+    let metadata: serde_json::Value = serde_yaml::from_slice(&yaml).unwrap_or_default();
     let version = metadata["version"].as_str().unwrap_or("unknown");
+
     if version.trim_start_matches('v') != chart.version.trim_start_matches('v') {
         return Err(Diagnostic::invalid_input(
             format!(
@@ -175,14 +210,23 @@ async fn chart_archive(chart: &Chart, downloads: &Downloads) -> Result<Vec<u8>, 
             "correct `helm.chart.version`, and add the definition again",
         ));
     }
-    Ok(content)
+    Ok(())
 }
 
+fn directory_error(error: io::Error) -> Diagnostic {
+    Diagnostic::new(ErrorKind::Io, "failed to use a temporary directory").with_cause(error)
+}
+
+/// Returns `POOLDECK_HELM`, or else the first `helm` in `PATH`.
 fn helm_path() -> Result<PathBuf, Diagnostic> {
+    if let Some(configured) = env::var_os("POOLDECK_HELM") {
+        return Ok(PathBuf::from(configured));
+    }
+
     let path = env::var_os("PATH").unwrap_or_default();
-    let mut candidates = env::split_paths(&path).map(|it| it.join("helm"));
-    let configured = env::var_os("POOLDECK_HELM").map(PathBuf::from);
-    let found = configured.or_else(|| candidates.find(|it| it.is_file()));
+    let found = env::split_paths(&path)
+        .map(|directory| directory.join("helm"))
+        .find(|candidate| candidate.is_file());
     found.ok_or_else(|| {
         Diagnostic::new(ErrorKind::NotFound, "`helm` is not installed on the captain's host")
             .with_hint("install it from https://helm.sh in the captain's PATH, or set POOLDECK_HELM for the captain")
@@ -195,11 +239,13 @@ async fn helm(arguments: &[&OsStr]) -> Result<Vec<u8>, Diagnostic> {
         ErrorKind::InvalidInput,
         format!("`helm {}` failed", arguments[0].display()),
     );
+
     let mut command = Command::new(helm_path()?);
     command
         .args(arguments)
         .stdin(Stdio::null())
         .kill_on_drop(true);
+
     match command.output().await {
         Ok(output) if output.status.success() => Ok(output.stdout),
         Ok(output) => Err(failed.with_cause(String::from_utf8_lossy(&output.stderr).trim())),
@@ -209,8 +255,9 @@ async fn helm(arguments: &[&OsStr]) -> Result<Vec<u8>, Diagnostic> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use pooldeck_model::addon::Manifest;
+
+    use super::*;
 
     #[tokio::test]
     async fn manifest_comes_from_the_mirror_and_must_match_its_checksum() {

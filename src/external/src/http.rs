@@ -14,6 +14,7 @@ const MAX_REDIRECTS: usize = 3;
 pub fn client(url: &Url, ca_file: Option<&Path>) -> Result<ClientBuilder, Diagnostic> {
     // Fails only if a provider is already installed.
     drop(rustls::crypto::ring::default_provider().install_default());
+
     let origin = url.origin();
     // Other redirects would leak credentials, or turn a POST into a GET that seems to succeed.
     let redirects = Policy::custom(move |attempt| {
@@ -30,6 +31,7 @@ pub fn client(url: &Url, ca_file: Option<&Path>) -> Result<ClientBuilder, Diagno
             attempt.stop()
         }
     });
+
     let builder = Client::builder()
         .user_agent(concat!("pooldeck/", env!("CARGO_PKG_VERSION")))
         .timeout(TIMEOUT)
@@ -50,7 +52,9 @@ pub fn read_ca_file(path: &Path) -> Result<Vec<u8>, Diagnostic> {
         "set `ca_file` to a PEM file that the captain can read",
     );
     match fs::read(path) {
-        Ok(pem) if Certificate::from_pem_bundle(&pem).is_ok_and(|it| !it.is_empty()) => Ok(pem),
+        Ok(pem) if Certificate::from_pem_bundle(&pem).is_ok_and(|roots| !roots.is_empty()) => {
+            Ok(pem)
+        }
         Ok(_) => Err(invalid),
         Err(error) => Err(invalid.with_cause(error)),
     }
@@ -59,8 +63,8 @@ pub fn read_ca_file(path: &Path) -> Result<Vec<u8>, Diagnostic> {
 /// Sends a request and requires a 2xx status.
 ///
 /// # Errors
-/// `PermissionDenied` for 401 and 403, otherwise `Unavailable`. The response body is not quoted,
-/// because it may echo the request.
+/// `PermissionDenied` for 401 and 403, `InvalidInput` for other 4xx statuses except 429, and
+/// otherwise `Unavailable`. The response body is not quoted, because it may echo the request.
 pub async fn send(request: RequestBuilder) -> Result<Response, Diagnostic> {
     let response = request.send().await.map_err(error)?;
     let kind = match response.status() {
@@ -77,6 +81,6 @@ pub async fn send(request: RequestBuilder) -> Result<Response, Diagnostic> {
 /// Converts an error, keeping only its root cause.
 pub fn error(error: reqwest::Error) -> Diagnostic {
     let error: &dyn Error = &error.without_url();
-    let root = iter::successors(Some(error), |&it| it.source()).last();
+    let root = iter::successors(Some(error), |&error| error.source()).last();
     Diagnostic::new(ErrorKind::Unavailable, "HTTP request failed").with_cause(root.unwrap_or(error))
 }

@@ -5,7 +5,7 @@ use std::{
     collections::BTreeMap,
     fmt::{Display, Write},
     io::{self, Read},
-    path::Component,
+    path::{Component, Path},
 };
 
 use flate2::read::GzDecoder;
@@ -20,13 +20,17 @@ const SNAPSHOT: &str = "etcd.db";
 
 /// Limit on the files that are read into memory. `pool.json` takes about 150 bytes per member.
 const MAX_TEXT_BYTES: u64 = 1 << 20;
+
 /// Limit on all files together: twice the largest database that etcd recommends.
 const MAX_UNPACKED_BYTES: u64 = 16 << 30;
+
 /// Maximum number of entries. A normal archive has about 40.
 const MAX_ENTRIES: usize = 1000;
+
 /// Limit on the headers of one entry, which the tar crate reads into memory. It fits a name of
 /// `PATH_MAX` bytes.
 const MAX_HEADER_BYTES: u64 = 8 << 10;
+
 /// Limit on the data after the last entry. GNU tar pads an archive to a multiple of 10 KiB.
 const MAX_PADDING_BYTES: u64 = 1 << 20;
 
@@ -40,18 +44,27 @@ pub fn inspect(source: impl Read) -> Result<ArchiveSummary, Diagnostic> {
     let contents = Contents::read(&mut source).map_err(corrupt)?;
     // age detects a truncation only when its last chunk is read.
     io::copy(&mut source, &mut io::sink()).map_err(corrupt)?;
+
     contents.verify().map_err(corrupt)?;
-    let missing = |name| corrupt(format!("{name} is missing"));
-    let text = |name| contents.texts.get(name).ok_or_else(|| missing(name));
-    let digest = |name| contents.digests.get(name).ok_or_else(|| missing(name));
-    digest(SNAPSHOT)?;
+    required(&contents.digests, SNAPSHOT)?;
+
     Ok(ArchiveSummary {
-        pool: serde_json::from_str(text(POOL)?).map_err(corrupt)?,
-        taken_at: text(TAKEN_AT)?.trim().parse().map_err(corrupt)?,
-        cluster_ca: digest(CA)?.clone(),
+        pool: serde_json::from_str(required(&contents.texts, POOL)?).map_err(corrupt)?,
+        taken_at: required(&contents.texts, TAKEN_AT)?
+            .trim()
+            .parse()
+            .map_err(corrupt)?,
+        cluster_ca: required(&contents.digests, CA)?.clone(),
         size: source.size,
         sha256: source.finish(),
     })
+}
+
+/// Looks up a file that every archive must have.
+fn required<'a>(files: &'a BTreeMap<String, String>, name: &str) -> Result<&'a String, Diagnostic> {
+    files
+        .get(name)
+        .ok_or_else(|| corrupt(format!("{name} is missing")))
 }
 
 pub(super) fn corrupt(cause: impl Display) -> Diagnostic {
@@ -72,13 +85,18 @@ struct Contents {
 }
 
 impl Contents {
+    /// Reads and hashes every file of a tar.gz archive, without extracting anything.
     fn read(source: impl Read) -> io::Result<Self> {
         let mut contents = Self::default();
+
+        // A small archive can decompress to any size, and the tar crate reads headers into memory.
+        // The reader therefore gets a separate allowance for each part of the archive.
         let allowance = Cell::new(Allowance::HEADERS);
         let mut archive = tar::Archive::new(LimitedReader {
             inner: GzDecoder::new(source),
             allowance: &allowance,
         });
+
         let mut unpacked: u64 = 0;
         for (count, entry) in archive.entries()?.enumerate() {
             let entry = entry?;
@@ -90,56 +108,72 @@ impl Contents {
                 let limit = format!("{} GiB", MAX_UNPACKED_BYTES >> 30);
                 return Err(exceeds("the unpacked size", limit));
             }
-            let (kind, path) = (entry.header().entry_type(), entry.path()?.into_owned());
+
+            // A restore extracts the archive, where a link, `..` or an absolute path could lead out
+            // of the target directory.
+            let kind = entry.header().entry_type();
+            let path = entry.path()?.into_owned();
             let is_inside = path
                 .components()
-                .all(|it| matches!(it, Component::Normal(_)));
-            if !is_inside || !kind.is_file() && !kind.is_dir() {
+                .all(|component| matches!(component, Component::Normal(_)));
+            if !is_inside || !(kind.is_file() || kind.is_dir()) {
                 let name = path.to_string_lossy();
                 let message = format!("unsafe entry {}", name.escape_debug());
                 return Err(io::Error::other(message));
             }
-            if kind.is_dir() {
-                allowance.set(Allowance::HEADERS);
-                continue;
-            }
-            allowance.set(Allowance::new("a file", entry.size()));
-            let mut below_top = path.components();
-            below_top.next();
-            let name = below_top.as_path().to_string_lossy().into_owned();
-            let mut entry = HashingReader::new(entry);
-            if [CHECKSUMS, POOL, TAKEN_AT].contains(&name.as_str()) {
-                let text = io::read_to_string(entry.by_ref().take(MAX_TEXT_BYTES))?;
-                contents.texts.insert(name.clone(), text);
-            }
-            io::copy(&mut entry, &mut io::sink())?;
-            if name != CHECKSUMS {
-                contents.digests.insert(name, entry.finish());
+
+            if kind.is_file() {
+                allowance.set(Allowance::new("a file", entry.size()));
+                contents.add_file(&path, entry)?;
             }
             allowance.set(Allowance::HEADERS);
         }
+
         allowance.set(Allowance::new("the padding", MAX_PADDING_BYTES));
         // The gzip checksum follows the end of the tar data.
         io::copy(&mut archive.into_inner(), &mut io::sink())?;
         Ok(contents)
     }
 
+    /// Records the digest of a file, and also its text if it is one of the metadata files.
+    fn add_file(&mut self, path: &Path, file: impl Read) -> io::Result<()> {
+        let mut below_top = path.components();
+        below_top.next();
+        let name = below_top.as_path().to_string_lossy().into_owned();
+
+        let mut file = HashingReader::new(file);
+        if [CHECKSUMS, POOL, TAKEN_AT].contains(&name.as_str()) {
+            let text = io::read_to_string(file.by_ref().take(MAX_TEXT_BYTES))?;
+            self.texts.insert(name.clone(), text);
+        }
+        io::copy(&mut file, &mut io::sink())?;
+
+        // The list of checksums cannot contain its own.
+        if name != CHECKSUMS {
+            self.digests.insert(name, file.finish());
+        }
+        Ok(())
+    }
+
     /// Compares the files with the output of `sha256sum`.
     fn verify(&self) -> Result<(), String> {
-        let listed = self.texts.get(CHECKSUMS);
-        let listed: BTreeMap<&str, &str> = listed
-            .ok_or_else(|| format!("{CHECKSUMS} is missing"))?
+        let Some(checksums) = self.texts.get(CHECKSUMS) else {
+            return Err(format!("{CHECKSUMS} is missing"));
+        };
+        let listed: BTreeMap<&str, &str> = checksums
             .lines()
             .filter_map(|line| line.split_once("  ./"))
             .map(|(digest, name)| (name, digest))
             .collect();
+
+        // Check the names on both sides, to find unlisted files as well as missing ones.
         let found = self.digests.keys().map(String::as_str);
-        let differs =
-            |name: &&str| listed.get(name).copied() != self.digests.get(*name).map(String::as_str);
-        match found.chain(listed.keys().copied()).find(differs) {
-            Some(name) => Err(format!("checksum mismatch for {}", name.escape_debug())),
-            None => Ok(()),
+        for name in found.chain(listed.keys().copied()) {
+            if listed.get(name).copied() != self.digests.get(name).map(String::as_str) {
+                return Err(format!("checksum mismatch for {}", name.escape_debug()));
+            }
         }
+        Ok(())
     }
 }
 
@@ -179,6 +213,7 @@ impl<R: Read> Read for LimitedReader<'_, R> {
         let mut allowance = self.allowance.get();
         allowance.used += count as u64;
         self.allowance.set(allowance);
+
         if allowance.used > allowance.limit {
             return Err(exceeds(
                 allowance.part,

@@ -14,6 +14,35 @@ use super::{archive, temporary_file, temporary_file_error};
 
 type Identities = Vec<Box<dyn age::Identity + Send + Sync>>;
 
+/// A random key that is never stored.
+struct EphemeralKey {
+    private: Box<dyn age::Identity + Send + Sync>,
+    public: Box<dyn age::Recipient>,
+}
+
+impl EphemeralKey {
+    /// Generates a key of the same type as those of `recipients`.
+    #[expect(
+        deprecated,
+        reason = "age cannot mix post-quantum and X25519 recipients"
+    )]
+    fn generate(recipients: &[Recipient]) -> Self {
+        if recipients.iter().any(Recipient::is_post_quantum) {
+            let identity = pq::Identity::generate();
+            Self {
+                public: Box::new(identity.to_public()),
+                private: Box::new(identity),
+            }
+        } else {
+            let identity = x25519::Identity::generate();
+            Self {
+                public: Box::new(identity.to_public()),
+                private: Box::new(identity),
+            }
+        }
+    }
+}
+
 pub(super) struct EncryptedFile {
     file: File,
     identities: Identities,
@@ -28,34 +57,26 @@ impl EncryptedFile {
     ///
     /// It is also encrypted to a random key that exists only in this value. That lets the captain
     /// decrypt and verify a backup without having any recipient's private key.
-    #[expect(
-        deprecated,
-        reason = "age cannot mix post-quantum and X25519 recipients"
-    )]
     pub fn create(recipients: &[Recipient]) -> Result<(Self, StreamWriter<File>), Diagnostic> {
-        let (own, public): (
-            Box<dyn age::Identity + Send + Sync>,
-            Box<dyn age::Recipient>,
-        ) = if recipients.iter().any(Recipient::is_post_quantum) {
-            let own = pq::Identity::generate();
-            let public = own.to_public();
-            (Box::new(own), Box::new(public))
-        } else {
-            let own = x25519::Identity::generate();
-            let public = own.to_public();
-            (Box::new(own), Box::new(public))
-        };
-        let keys = recipients.iter().map(Recipient::key).chain([Ok(public)]);
-        let keys = keys.collect::<Result<Vec<_>, _>>()?;
+        let own = EphemeralKey::generate(recipients);
+        let mut keys = recipients
+            .iter()
+            .map(Recipient::key)
+            .collect::<Result<Vec<_>, _>>()?;
+        keys.push(own.public);
+
         let encryptor =
-            Encryptor::with_recipients(keys.iter().map(|it| &**it)).map_err(|error| {
+            Encryptor::with_recipients(keys.iter().map(|key| &**key)).map_err(|error| {
                 Diagnostic::new(ErrorKind::InvalidInput, "cannot encrypt to the recipients")
                     .with_cause(error)
             })?;
+
         let file = temporary_file()?;
-        let writer = file.try_clone().and_then(|it| encryptor.wrap_output(it));
-        let writer = writer.map_err(temporary_file_error)?;
-        Ok((Self::new(file, vec![own]), writer))
+        let writer = file
+            .try_clone()
+            .and_then(|output| encryptor.wrap_output(output))
+            .map_err(temporary_file_error)?;
+        Ok((Self::new(file, vec![own.private]), writer))
     }
 
     /// Returns the file, rewound. All readers share one offset, so use one at a time.
@@ -67,7 +88,10 @@ impl EncryptedFile {
 
     /// Returns a reader that fails if the file is truncated or was modified.
     pub fn plaintext(&self) -> Result<impl Read + Send + use<>, Diagnostic> {
-        let identities = self.identities.iter().map(|it| &**it as &dyn age::Identity);
+        let identities = self
+            .identities
+            .iter()
+            .map(|identity| &**identity as &dyn age::Identity);
         Decryptor::new_buffered(BufReader::new(self.ciphertext()?))
             .and_then(|decryptor| decryptor.decrypt(identities))
             .map_err(|error| match error {
@@ -103,13 +127,18 @@ pub(super) fn read_identities(path: Option<&Path>) -> Result<Identities, Diagnos
             "pass the `.age` file with `--from`, and its private key with `--identity FILE`",
         )
     })?;
+
     let unreadable = Diagnostic::invalid_input(
         format!("cannot read an age private key from {}", path.display()),
         "use a file from `pooldeck pool create-backup-key` or `age-keygen` that the captain's user can read",
     );
+
     // The parser's errors give a line number, never the line.
-    let file = File::open(path).and_then(|it| IdentityFile::from_buffer(BufReader::new(it)));
-    let file = file.map_err(|error| unreadable.clone().with_cause(error))?;
-    let identities = file.into_identities().ok().filter(|it| !it.is_empty());
-    identities.ok_or(unreadable)
+    let file = File::open(path)
+        .and_then(|file| IdentityFile::from_buffer(BufReader::new(file)))
+        .map_err(|error| unreadable.clone().with_cause(error))?;
+    match file.into_identities() {
+        Ok(identities) if !identities.is_empty() => Ok(identities),
+        _ => Err(unreadable),
+    }
 }

@@ -29,6 +29,7 @@ use crate::ssh::{Stream, Transport};
 
 /// Limit on an archive's size. etcd recommends at most 8 GiB for the uncompressed database.
 const MAX_ARCHIVE_BYTES: u64 = 8 << 30;
+
 /// Free space that a download leaves. Its file system usually holds the store too, and no step
 /// starts below 200 MB.
 const RESERVED_BYTES: u64 = 500_000_000;
@@ -63,7 +64,9 @@ pub async fn take(
     target: &BackupTarget,
     (pool, now, kind): (&PoolName, Timestamp, BackupKind),
 ) -> Result<Receipt, Diagnostic> {
+    // Open the destination first, so that a missing one is reported before the long download.
     let storage = Storage::open(&target.destination)?;
+
     let file = download(transport, server, script, &target.recipients).await?;
     let summary = file.inspect().await?;
     storage
@@ -115,6 +118,7 @@ impl Archive {
     }
 }
 
+/// Encrypts the output of `script` into a temporary file as it arrives.
 async fn download(
     transport: &dyn Transport,
     server: &Server,
@@ -122,6 +126,7 @@ async fn download(
     recipients: &[Recipient],
 ) -> Result<EncryptedFile, Diagnostic> {
     crate::allowlist::require_recipients(recipients)?;
+
     let (file, writer) = EncryptedFile::create(recipients)?;
     let mut sink = SpaceGuard {
         writer,
@@ -131,6 +136,7 @@ async fn download(
         max_bytes: MAX_ARCHIVE_BYTES.min(sink.usable_bytes()),
         sink: &mut sink,
     };
+
     transfer(transport, server, script, stream).await?;
     sink.writer.finish().map_err(temporary_file_error)?;
     Ok(file)
@@ -147,11 +153,13 @@ struct SpaceGuard<'a, W> {
 impl<W> SpaceGuard<'_, W> {
     /// Returns the free space above the reserve. Unlimited if the file system does not report it.
     fn usable_bytes(&self) -> u64 {
-        let stat = rustix::fs::fstatvfs(self.file).ok();
-        stat.filter(|it| it.f_blocks > 0).map_or(u64::MAX, |it| {
-            let free = it.f_bavail.saturating_mul(it.f_frsize);
-            free.saturating_sub(RESERVED_BYTES)
-        })
+        match rustix::fs::fstatvfs(self.file) {
+            Ok(stats) if stats.f_blocks > 0 => {
+                let free = stats.f_bavail.saturating_mul(stats.f_frsize);
+                free.saturating_sub(RESERVED_BYTES)
+            }
+            _ => u64::MAX,
+        }
     }
 }
 

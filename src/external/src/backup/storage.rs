@@ -38,6 +38,12 @@ const CLUSTER_DIGITS: usize = 12;
 /// Files above this size are uploaded in parts of this size. S3 needs at least 5 MiB.
 const PART_BYTES: usize = 8 << 20;
 
+/// How many parts are uploaded at once. Each is held in memory.
+const MAX_CONCURRENT_PARTS: usize = 2;
+
+const CHUNK_BYTES: usize = 64 << 10;
+const MAX_CAUSE_CHARS: usize = 300;
+
 /// How far ahead of this captain's clock another captain's may be.
 const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(5);
 
@@ -56,9 +62,10 @@ pub enum BackupKind {
 }
 
 impl BackupKind {
+    /// Returns the kind of a backup from its file name.
     fn of(name: &str) -> Self {
-        let mut kinds = Self::iter();
-        kinds
+        // The suffix of `Scheduled` matches every backup, so it must remain the last variant.
+        Self::iter()
             .find(|kind| name.ends_with(kind.suffix()))
             .unwrap_or(Self::Scheduled)
     }
@@ -114,6 +121,7 @@ impl Storage {
                 .with_hint("create or mount it"));
             }
         };
+
         Ok(Self {
             store,
             prefix,
@@ -123,14 +131,18 @@ impl Storage {
 
     /// Returns the backups of all clusters that were named `pool`, newest first.
     pub async fn list(&self, pool: &PoolName) -> Result<Vec<StoredBackup>, Diagnostic> {
-        let listing = self.store.list_with_delimiter(Some(&self.prefix)).await;
-        let listing = listing.map_err(|error| failure("list", &self.location, &error))?;
+        let listing = self
+            .store
+            .list_with_delimiter(Some(&self.prefix))
+            .await
+            .map_err(|error| failure("list", &self.location, &error))?;
+
         let mut backups: Vec<StoredBackup> = listing
             .objects
             .iter()
-            .filter_map(|it| self.describe(pool, it.location.filename()?, it.size))
+            .filter_map(|object| self.describe(pool, object.location.filename()?, object.size))
             .collect();
-        backups.sort_by_key(|it| std::cmp::Reverse(it.at));
+        backups.sort_by_key(|backup| std::cmp::Reverse(backup.at));
         Ok(backups)
     }
 
@@ -149,6 +161,7 @@ impl Storage {
         listed.retain(|other| {
             other.cluster == backup.cluster && other.at.as_second() >= backup.at.as_second()
         });
+
         let problem = match listed.as_slice() {
             [] => "is missing".to_owned(),
             [only] if only.location == backup.location && only.size_bytes != backup.size_bytes => {
@@ -159,6 +172,7 @@ impl Storage {
             }
             _ => return Ok(None),
         };
+
         let loss = Diagnostic::new(
             ErrorKind::NotFound,
             format!("the last scheduled backup {problem}"),
@@ -175,11 +189,16 @@ impl Storage {
     ) -> Result<Receipt, Diagnostic> {
         let cluster = &cluster_ca[..CLUSTER_DIGITS];
         let name = file_name(pool, at, cluster, kind);
-        let (path, location) = (self.path(&name), self.location.join(&name));
+        let path = self.path(&name);
+        let location = self.location.join(&name);
+
         let mut file = HashingReader::new(file);
-        let written = self.write(&path, &mut file).await;
-        written.map_err(|error| failure("write", &location, &*error))?;
-        let (size_bytes, sha256) = (file.size, file.finish());
+        self.write(&path, &mut file)
+            .await
+            .map_err(|error| failure("write", &location, &*error))?;
+        let size_bytes = file.size;
+        let sha256 = file.finish();
+
         let mut stored = Sha256::new();
         self.read(&name, |chunk| {
             stored.update(chunk);
@@ -195,6 +214,7 @@ impl Storage {
             )
             .with_hint("check the storage"));
         }
+
         let backup = StoredBackup {
             location,
             at,
@@ -213,10 +233,15 @@ impl Storage {
         keep: u32,
     ) -> Result<(), Diagnostic> {
         let mut backups = self.list(pool).await?;
-        backups.retain(|it| it.cluster == latest.cluster && it.at <= latest.at);
+        backups.retain(|backup| backup.cluster == latest.cluster && backup.at <= latest.at);
+
         for kind in BackupKind::iter() {
-            let is_of_kind = |it: &&StoredBackup| BackupKind::of(&it.location.to_string()) == kind;
-            for old in backups.iter().filter(is_of_kind).skip(keep.max(1) as usize) {
+            // The list is newest first, so keeping at least one protects `latest`.
+            let expired = backups
+                .iter()
+                .filter(|backup| BackupKind::of(&backup.location.to_string()) == kind)
+                .skip(keep.max(1) as usize);
+            for old in expired {
                 let path = self.path(&file_name(pool, old.at, &old.cluster, kind));
                 let deleted = self.store.delete(&path).await;
                 deleted.map_err(|error| failure("delete", &old.location, &error))?;
@@ -234,6 +259,7 @@ impl Storage {
         Some(stats.f_bavail.saturating_mul(stats.f_frsize))
     }
 
+    /// Uploads `file` to `path`, in parts if it is large.
     async fn write(
         &self,
         path: &Path,
@@ -241,8 +267,9 @@ impl Storage {
     ) -> Result<(), Box<dyn Error + Send + Sync>> {
         let mut writer =
             BufWriter::with_capacity(Arc::clone(&self.store), path.clone(), PART_BYTES)
-                .with_max_concurrency(2);
-        let mut chunk = vec![0; 1 << 16];
+                .with_max_concurrency(MAX_CONCURRENT_PARTS);
+
+        let mut chunk = vec![0; CHUNK_BYTES];
         loop {
             let written = match file.read(&mut chunk) {
                 Ok(0) => return Ok(writer.shutdown().await?),
@@ -257,6 +284,7 @@ impl Storage {
         }
     }
 
+    /// Streams the stored file `name` to `on_chunk`.
     async fn read(
         &self,
         name: &str,
@@ -279,12 +307,19 @@ impl Storage {
     fn describe(&self, pool: &PoolName, name: &str, size_bytes: u64) -> Option<StoredBackup> {
         let kind = BackupKind::of(name);
         let mut parts = name.strip_suffix(kind.suffix())?.rsplitn(3, '-');
-        let (cluster, time) = (parts.next()?, parts.next()?);
-        let time = DateTime::strptime(TIME_FORMAT, time).ok()?;
+        let cluster = parts.next()?;
+        let time = DateTime::strptime(TIME_FORMAT, parts.next()?).ok()?;
         let at = TimeZone::UTC.to_timestamp(time).ok()?;
+
+        // Rebuilding the name checks the pool, and ensures that `prune` derives this same file's
+        // path.
         let is_digest =
             cluster.len() == CLUSTER_DIGITS && cluster.chars().all(|c| c.is_ascii_hexdigit());
-        (is_digest && name == file_name(pool, at, cluster, kind)).then(|| StoredBackup {
+        if !is_digest || name != file_name(pool, at, cluster, kind) {
+            return None;
+        }
+
+        Some(StoredBackup {
             location: self.location.join(name),
             at,
             size_bytes,
@@ -308,21 +343,23 @@ pub async fn resolve(
     if !is_container {
         return Ok(location.clone());
     }
+
     let backups = Storage::open(location)?.list(pool).await?;
-    let is_past = |it: &&StoredBackup| it.at.duration_since(now) <= MAX_CLOCK_SKEW;
-    let newest = backups.iter().find(is_past).map(|it| it.location.clone());
-    newest.ok_or_else(|| {
-        if !backups.is_empty() {
-            let message = format!("every backup of pool \"{pool}\" is dated in the future");
-            return Diagnostic::new(ErrorKind::FailedPrecondition, message)
-                .with_hint("check the captain's clock, or name a file with `--from`");
-        }
-        Diagnostic::new(
-            ErrorKind::NotFound,
-            format!("{location} has no backup of pool \"{pool}\""),
-        )
-        .with_hint("check the location and the pool name")
-    })
+    if backups.is_empty() {
+        let message = format!("{location} has no backup of pool \"{pool}\"");
+        return Err(Diagnostic::new(ErrorKind::NotFound, message)
+            .with_hint("check the location and the pool name"));
+    }
+
+    let newest = backups
+        .iter()
+        .find(|backup| backup.at.duration_since(now) <= MAX_CLOCK_SKEW);
+    let Some(newest) = newest else {
+        let message = format!("every backup of pool \"{pool}\" is dated in the future");
+        return Err(Diagnostic::new(ErrorKind::FailedPrecondition, message)
+            .with_hint("check the captain's clock, or name a file with `--from`"));
+    };
+    Ok(newest.location.clone())
 }
 
 /// Opens a local backup, or downloads one from S3 into a temporary file.
@@ -330,11 +367,13 @@ pub(super) async fn get(location: &BackupLocation) -> Result<File, Diagnostic> {
     let BackupLocation::S3 { bucket, key } = location else {
         return File::open(location.to_string()).map_err(|error| failure("read", location, &error));
     };
+
     let (prefix, name) = key.rsplit_once('/').unwrap_or(("", key));
     let storage = Storage::open(&BackupLocation::S3 {
         bucket: bucket.clone(),
         key: prefix.to_owned(),
     })?;
+
     let mut file = temporary_file()?;
     let write = |chunk: &[u8]| file.write_all(chunk).map_err(temporary_file_error);
     storage.read(name, write).await?;
@@ -342,19 +381,23 @@ pub(super) async fn get(location: &BackupLocation) -> Result<File, Diagnostic> {
 }
 
 fn file_name(pool: &PoolName, at: Timestamp, cluster: &str, kind: BackupKind) -> String {
-    let (time, suffix) = (at.strftime(TIME_FORMAT), kind.suffix());
+    let time = at.strftime(TIME_FORMAT);
+    let suffix = kind.suffix();
     format!("{pool}-{time}-{cluster}{suffix}")
 }
 
+/// Configures an S3 client from the process's `AWS_*` variables.
 fn s3(bucket: &str) -> AmazonS3Builder {
     // Fails only if a provider is already installed.
     drop(rustls::crypto::ring::default_provider().install_default());
+
     // Callers retry too. The defaults would hide an unreachable endpoint for three minutes.
     let retry = RetryConfig {
         max_retries: 3,
         retry_timeout: Duration::from_secs(30),
         ..RetryConfig::default()
     };
+
     // The default limit of 30 seconds covers a whole download.
     AmazonS3Builder::from_env()
         .with_bucket_name(bucket)
@@ -368,15 +411,17 @@ fn s3(bucket: &str) -> AmazonS3Builder {
 
 const S3_HINT: &str = "check the bucket, and AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_ENDPOINT_URL in the captain's environment; restart the captain after changing them";
 
+/// Builds the error "failed to VERB LOCATION", with the root cause of `error`.
 fn failure(verb: &str, location: &BackupLocation, error: &(dyn Error + 'static)) -> Diagnostic {
-    let root = iter::successors(Some(error), |&it| it.source()).last();
+    let root = iter::successors(Some(error), |&error| error.source()).last();
     // S3 errors quote the response, which can span many lines.
     let cause = root.unwrap_or(error).to_string().replace('\n', " ");
     let hint = match location {
         BackupLocation::S3 { .. } => S3_HINT,
         _ => "check the path, its free space and the permissions of the captain's user",
     };
+
     Diagnostic::new(ErrorKind::Io, format!("failed to {verb} {location}"))
-        .with_cause(cause.chars().take(300).collect::<String>())
+        .with_cause(cause.chars().take(MAX_CAUSE_CHARS).collect::<String>())
         .with_hint(hint)
 }

@@ -18,10 +18,13 @@ use tokio::process::Command;
 use super::{BmcFuture, BmcSession, PowerSwitch};
 
 const DEFAULT_PORT: u16 = 623;
+
 /// Section 22.14.
 const GET_SYSTEM_GUID: &str = "raw 0x06 0x37";
+
 /// Section 28.2. Bit 0 of the first byte is set while the power is on.
 const GET_CHASSIS_STATUS: &str = "raw 0x00 0x01";
+
 /// Chassis Control, section 28.3.
 const POWER_DOWN: &str = "raw 0x00 0x02 0x00";
 const POWER_UP: &str = "raw 0x00 0x02 0x01";
@@ -31,6 +34,7 @@ struct Ipmitool {
     password: SecretString,
 }
 
+/// Reads the machine's power state, system GUID and serial number.
 pub(super) async fn connect(
     bmc: &Bmc,
     url: &Url,
@@ -42,8 +46,11 @@ pub(super) async fn connect(
         ("-p", url.port().unwrap_or(DEFAULT_PORT).to_string()),
         ("-U", bmc.credentials.username.clone()),
     ];
-    options.extend(bmc.cipher_suite.map(|it| ("-C", it.to_string())));
+    if let Some(suite) = bmc.cipher_suite {
+        options.push(("-C", suite.to_string()));
+    }
     let tool = Ipmitool { options, password };
+
     let power = tool.read().await?;
     let uuid = if bmc.ignore_uuid {
         String::new()
@@ -51,15 +58,17 @@ pub(super) async fn connect(
         let hint = "if the BMC has no system GUID, set `ignore_uuid: true` in `pooldeck_bmc`";
         tool.run(GET_SYSTEM_GUID)
             .await
-            .map_err(|it| it.with_hint(hint))?
+            .map_err(|error| error.with_hint(hint))?
     };
+
     // Not every BMC has FRU data.
     let fru = tool.run("fru print 0").await.unwrap_or_default();
-    let mut fields = fru.lines().filter_map(|line| line.split_once(':'));
-    let serial = fields
+    let serial = fru
+        .lines()
+        .filter_map(|line| line.split_once(':'))
         .find(|(key, _)| key.trim() == "Product Serial")
-        .unwrap_or_default()
-        .1;
+        .map_or("", |(_, value)| value);
+
     Ok(BmcSession {
         hardware: HardwareId::new(&uuid, serial),
         power,
@@ -68,6 +77,7 @@ pub(super) async fn connect(
 }
 
 impl Ipmitool {
+    /// Runs one `ipmitool` command and returns its stdout.
     async fn run(&self, command: &str) -> Result<String, Diagnostic> {
         let mut process = Command::new("ipmitool");
         // `-E` takes the password from the environment, which other users cannot read.
@@ -80,6 +90,7 @@ impl Ipmitool {
             .env("IPMITOOL_PASSWORD", self.password.expose_secret())
             .stdin(Stdio::null())
             .kill_on_drop(true);
+
         let output = process.output().await.map_err(|error| {
             Diagnostic::new(ErrorKind::Io, "failed to run ipmitool")
                 .with_cause(error)

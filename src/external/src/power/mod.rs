@@ -20,7 +20,11 @@ use crate::secret;
 
 /// Time to connect, and time to reach each state. A cycle ends before its client stops waiting.
 const TIMEOUT: Duration = Duration::from_secs(25);
+
 const READ_BACK_INTERVAL: Duration = Duration::from_secs(1);
+
+const CONNECT_HINT: &str =
+    "check the BMC's network, and its address, credentials and TLS settings in `pooldeck_bmc`";
 
 pub type BmcFuture<'a, T> = BoxFuture<'a, Result<T, Diagnostic>>;
 
@@ -33,6 +37,7 @@ pub trait BmcConnector: Send + Sync {
 /// The power switch of one machine.
 pub trait PowerSwitch: Send + Sync {
     fn read(&self) -> BmcFuture<'_, PowerState>;
+
     /// Requests the change without waiting for it.
     fn set(&self, on: bool) -> BmcFuture<'_, ()>;
 }
@@ -51,9 +56,10 @@ impl BmcSession {
             .await
             .unwrap_or_else(|_| Err(Diagnostic::new(ErrorKind::Timeout, "timed out")))
             .map_err(|mut error| {
-                error.hint.get_or_insert_with(|| "check the BMC's network, and its address, credentials and TLS settings in `pooldeck_bmc`".into());
+                error.hint.get_or_insert_with(|| CONNECT_HINT.into());
                 error.context(format!("cannot read BMC {}", bmc.address))
             })?;
+
         if bmc.ignore_uuid {
             session.hardware = session.hardware.without_uuid();
         }
@@ -64,6 +70,7 @@ impl BmcSession {
     pub async fn apply(&mut self, action: PowerAction) -> Result<(), Diagnostic> {
         for &state in action.states() {
             if self.power != state {
+                // If the change fails or is cancelled, the machine could be in either state.
                 self.power = PowerState::Unknown;
                 self.reach(state).await?;
                 self.power = state;
@@ -72,6 +79,7 @@ impl BmcSession {
         Ok(())
     }
 
+    /// Requests `state` once, then polls until the BMC reports it or the timeout expires.
     async fn reach(&self, state: PowerState) -> Result<(), Diagnostic> {
         let mut failure = None;
         let attempt = async {
@@ -81,16 +89,15 @@ impl BmcSession {
                 sleep(READ_BACK_INTERVAL).await;
             }
         };
-        let result = timeout(TIMEOUT, attempt).await;
-        result.map_err(|_| Diagnostic {
-            cause: failure.map(|it| it.summary()),
-            ..Diagnostic::new(
-                ErrorKind::Timeout,
-                format!(
-                    "the BMC did not report power {state} within {}s",
-                    TIMEOUT.as_secs()
-                ),
-            )
+        if timeout(TIMEOUT, attempt).await.is_ok() {
+            return Ok(());
+        }
+
+        let seconds = TIMEOUT.as_secs();
+        let message = format!("the BMC did not report power {state} within {seconds}s");
+        Err(Diagnostic {
+            cause: failure.map(|error| error.summary()),
+            ..Diagnostic::new(ErrorKind::Timeout, message)
         })
     }
 }
@@ -105,6 +112,7 @@ impl BmcConnector for NetworkBmcs {
                 Diagnostic::new(ErrorKind::InvalidInput, "invalid address").with_cause(error)
             })?;
             let password = secret::read(&bmc.credentials.password, "the password")?.into();
+
             match url.scheme() {
                 "ipmi" => ipmi::connect(bmc, &url, password).await,
                 _ => redfish::connect(bmc, url, password).await,

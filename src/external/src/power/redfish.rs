@@ -27,6 +27,7 @@ struct System {
     reset_path: String,
 }
 
+/// Finds the BMC's system, and reads its identity and power state.
 pub(super) async fn connect(
     bmc: &Bmc,
     url: Url,
@@ -43,6 +44,7 @@ pub(super) async fn connect(
         username: bmc.credentials.username.clone(),
         password,
     };
+
     let path = service.system_path().await?;
     let system = service.get(&path).await?;
     let reset_path = system["Actions"]["#ComputerSystem.Reset"]["target"]
@@ -53,6 +55,7 @@ pub(super) async fn connect(
                 "the resource has no `ComputerSystem.Reset` action",
             )
         })?;
+
     Ok(BmcSession {
         hardware: hardware_id(&system),
         power: power_state(&system),
@@ -89,9 +92,12 @@ impl Service {
         if !["", "/redfish/v1"].contains(&self.url.path().trim_end_matches('/')) {
             return Ok(self.url.path().to_owned());
         }
+
         let collection = self.get("/redfish/v1/Systems").await?;
         let members = collection["Members"].as_array().into_iter().flatten();
-        let paths: Vec<&str> = members.filter_map(|it| it["@odata.id"].as_str()).collect();
+        let paths: Vec<&str> = members
+            .filter_map(|member| member["@odata.id"].as_str())
+            .collect();
         match paths[..] {
             [path] => Ok(path.to_owned()),
             _ => Err(Diagnostic::invalid_input(

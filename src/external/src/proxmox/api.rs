@@ -14,7 +14,7 @@ use pooldeck_model::{
     },
 };
 use reqwest::{
-    Client, Method, StatusCode, Url,
+    Client, Method, RequestBuilder, StatusCode, Url,
     header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue},
 };
 use secrecy::{ExposeSecret, SecretString};
@@ -25,6 +25,7 @@ use super::{Change, Guest, ProxmoxApi, ProxmoxConnector, ProxmoxFuture};
 use crate::{http, secret};
 
 const TASK_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Maximum length of error text quoted from Proxmox. Errors are stored, and a guest can influence
 /// their text.
 const MAX_CAUSE_CHARS: usize = 300;
@@ -42,6 +43,7 @@ impl ProxmoxConnector for NetworkProxmox {
             .no_proxy()
             .build()
             .map_err(http::error)?;
+
         let token = secret::read(&login.token, "the Proxmox token")?;
         let header = format!("PVEAPIToken={}={token}", login.token_id);
         let mut authorization = HeaderValue::from_str(&header).map_err(|_| {
@@ -51,6 +53,7 @@ impl ProxmoxConnector for NetworkProxmox {
             )
         })?;
         authorization.set_sensitive(true);
+
         Ok(Box::new(Api {
             client,
             url,
@@ -70,6 +73,27 @@ struct Api {
 type Parameters<'a> = [(&'a str, String)];
 
 impl Api {
+    /// Builds an authenticated request. POST and PUT have their parameters in the body, and other
+    /// methods in the query.
+    fn request(&self, method: Method, path: &str, parameters: &Parameters<'_>) -> RequestBuilder {
+        let mut url = self.url.clone();
+        url.set_path(&format!("/api2/json/{path}"));
+        let form = self.encode(parameters);
+
+        let request = if [Method::POST, Method::PUT].contains(&method) {
+            self.client
+                .request(method, url)
+                .header(CONTENT_TYPE, "application/x-www-form-urlencoded")
+                .body(form)
+        } else {
+            if !form.is_empty() {
+                url.set_query(Some(&form));
+            }
+            self.client.request(method, url)
+        };
+        request.header(AUTHORIZATION, self.authorization.clone())
+    }
+
     /// Sends a request to `/api2/json/{path}` and returns the `data` of the response.
     ///
     /// # Errors
@@ -81,31 +105,21 @@ impl Api {
         path: &str,
         parameters: &Parameters<'_>,
     ) -> Result<Value, Diagnostic> {
-        let mut url = self.url.clone();
-        url.set_path(&format!("/api2/json/{path}"));
-        let has_body = [Method::POST, Method::PUT].contains(&method);
-        let form = self.encode(parameters);
-        if !has_body && !form.is_empty() {
-            url.set_query(Some(&form));
-        }
-        let mut request = self.client.request(method.clone(), url);
-        if has_body {
-            request = request
-                .header(CONTENT_TYPE, "application/x-www-form-urlencoded")
-                .body(form);
-        }
-        let request = request.header(AUTHORIZATION, self.authorization.clone());
+        let request = self.request(method.clone(), path, parameters);
         let response = request.send().await.map_err(|error| Diagnostic {
             message: format!("cannot reach Proxmox at {}", self.url),
             hint: Some("check `url` and `ca_file` in `pooldeck_proxmox`".into()),
             ..http::error(error)
         })?;
+
         let status = response.status();
         let body = response.json::<Value>().await;
         if status.is_success() {
             let mut body = body.map_err(http::error)?;
             return body.get_mut("data").map(Value::take).ok_or_else(invalid);
         }
+
+        // Callers use the kind to tell a rejection from an unknown outcome, which is `Unavailable`.
         let (kind, hint) = match status {
             StatusCode::UNAUTHORIZED => (
                 ErrorKind::PermissionDenied,
@@ -120,6 +134,7 @@ impl Api {
             StatusCode::INTERNAL_SERVER_ERROR => (ErrorKind::FailedPrecondition, None),
             _ => (ErrorKind::Unavailable, None),
         };
+
         Err(Diagnostic {
             kind,
             message: format!(
@@ -133,11 +148,16 @@ impl Api {
 
     /// Returns the `message` of an error response, and its `errors` by parameter.
     fn explanation(&self, body: &Value) -> Option<String> {
-        let by_parameter = body["errors"].as_object().into_iter().flatten();
-        let by_parameter =
-            by_parameter.filter_map(|(key, it)| Some(format!("{key}: {}", it.as_str()?.trim())));
-        let message = body["message"].as_str().map(|it| it.trim().to_owned());
-        let parts: Vec<_> = message.into_iter().chain(by_parameter).collect();
+        let mut parts = Vec::new();
+        if let Some(message) = body["message"].as_str() {
+            parts.push(message.trim().to_owned());
+        }
+        for (parameter, error) in body["errors"].as_object().into_iter().flatten() {
+            if let Some(error) = error.as_str() {
+                parts.push(format!("{parameter}: {}", error.trim()));
+            }
+        }
+
         // A reverse proxy may echo the request.
         let text = parts.join("; ").replace(self.token.expose_secret(), "***");
         (!text.is_empty()).then(|| text.chars().take(MAX_CAUSE_CHARS).collect())
@@ -170,6 +190,7 @@ impl Api {
         let [_, node, _, _, _, kind, ..] = upid.split(':').collect::<Vec<_>>()[..] else {
             return Err(invalid());
         };
+
         loop {
             let task = self.get(&format!("nodes/{node}/tasks/{upid}/status")).await;
             // The task continues, so this is not a rejection.
@@ -177,6 +198,7 @@ impl Api {
                 kind: ErrorKind::Unavailable,
                 ..error
             })?;
+
             match task["exitstatus"].as_str() {
                 None => sleep(TASK_POLL_INTERVAL).await,
                 Some(status) if status == "OK" || status.starts_with("WARNINGS:") => return Ok(()),
@@ -225,14 +247,17 @@ impl ProxmoxApi for Api {
     fn guest(&self, vmid: u32) -> ProxmoxFuture<'_, Option<Guest>> {
         Box::pin(async move {
             let resources = self.resources().await?;
-            let is_wanted = |it: &&Value| it["type"] == "qemu" && number(&it["vmid"]) == Some(vmid);
-            let Some(resource) = resources.iter().find(is_wanted) else {
+            let resource = of_type(&resources, "qemu")
+                .find(|resource| number(&resource["vmid"]) == Some(vmid));
+            let Some(resource) = resource else {
                 return Ok(None);
             };
+
             let node = resource["node"].as_str().ok_or_else(invalid)?;
             let base = format!("nodes/{node}/qemu/{vmid}");
             let status = self.get(&format!("{base}/status/current")).await?;
             let config = self.get(&format!("{base}/config")).await?;
+
             Ok(Some(Guest {
                 vmid,
                 node: node.to_owned(),
@@ -249,12 +274,14 @@ impl ProxmoxApi for Api {
         settings: &'a ProxmoxSettings,
     ) -> ProxmoxFuture<'a, ()> {
         Box::pin(async {
-            let (spec, template) = (&vm.spec, &vm.spec.template);
+            let spec = &vm.spec;
+            let template = &spec.template;
             let mut parameters = vec![
                 ("newid", vm.vmid.to_string()),
                 ("name", spec.name.to_string()),
                 ("description", vm.description()),
             ];
+
             // Allowed only if the template is on shared storage.
             if spec.node != template.node {
                 parameters.push(("target", spec.node.clone()));
@@ -262,7 +289,10 @@ impl ProxmoxApi for Api {
             if let Some(storage) = &settings.storage {
                 parameters.extend([("full", "1".to_owned()), ("storage", storage.clone())]);
             }
-            parameters.extend(settings.resource_pool.clone().map(|it| ("pool", it)));
+            if let Some(pool) = &settings.resource_pool {
+                parameters.push(("pool", pool.clone()));
+            }
+
             let path = format!("nodes/{}/qemu/{}/clone", template.node, template.vmid);
             self.run_task(Method::POST, &path, &parameters).await
         })
@@ -277,13 +307,15 @@ impl ProxmoxApi for Api {
     ) -> ProxmoxFuture<'a, ()> {
         Box::pin(async {
             let spec = &vm.spec;
-            let network = spec.network.map_or_else(
-                || "ip=dhcp".to_owned(),
-                |it| format!("ip={},gw={}", it.address, it.gateway),
-            );
+            let network = match spec.network {
+                Some(network) => format!("ip={},gw={}", network.address, network.gateway),
+                None => "ip=dhcp".to_owned(),
+            };
             // The value has the format `urlencoded`, in addition to the encoding of the form.
             let keys = self.encode(&[("", settings.ssh_public_keys.join("\n"))]);
+
             let parameters = [
+                // Proxmox rejects the request if the configuration has changed since it was read.
                 ("digest", guest.digest.clone()),
                 ("sockets", "1".to_owned()),
                 ("cores", spec.size.cores.to_string()),
@@ -296,6 +328,7 @@ impl ProxmoxApi for Api {
                 ("sshkeys", keys.trim_start_matches('=').to_owned()),
                 ("ipconfig0", network),
             ];
+
             let path = path(guest, "/config");
             self.call(Method::PUT, &path, &parameters).await.map(drop)
         })
@@ -316,6 +349,7 @@ impl ProxmoxApi for Api {
                 // Otherwise backup jobs would apply to the next VM with this VMID.
                 Change::Destroy => (Method::DELETE, "", vec![("purge", "1".to_owned())]),
             };
+
             self.run_task(method, &path(guest, suffix), &parameters)
                 .await
         })
@@ -333,7 +367,8 @@ impl ProxmoxApi for Api {
     /// `GET agent/file-read`.
     fn read_file<'a>(&'a self, guest: &'a Guest, file: &'a str) -> ProxmoxFuture<'a, String> {
         Box::pin(async {
-            let (path, parameters) = (path(guest, "/agent/file-read"), [("file", file.to_owned())]);
+            let path = path(guest, "/agent/file-read");
+            let parameters = [("file", file.to_owned())];
             let data = self.call(Method::GET, &path, &parameters).await?;
             Ok(data["content"].as_str().ok_or_else(invalid)?.to_owned())
         })
@@ -355,98 +390,147 @@ fn number<T: TryFrom<u64>>(value: &Value) -> Option<T> {
     number.try_into().ok()
 }
 
+fn of_type<'a>(resources: &'a [Value], name: &str) -> impl Iterator<Item = &'a Value> {
+    resources
+        .iter()
+        .filter(move |resource| resource["type"] == name)
+}
+
+/// Extracts the nodes and templates from the entries of `GET /cluster/resources`.
 fn parse_catalog(resources: &[Value]) -> Catalog {
-    let of_type = |name: &'static str| resources.iter().filter(move |it| it["type"] == name);
-    let text = |value: &Value| value.as_str().map(str::to_owned);
-    let nodes = of_type("node").filter_map(|it| {
-        let total = number::<u64>(&it["maxmem"]);
-        let memory = total.zip(number::<u64>(&it["mem"]));
-        Some(ProxmoxNode {
-            name: text(&it["node"])?,
-            online: it["status"] == "online",
-            cores: number(&it["maxcpu"]),
-            memory: total.map(Bytes),
-            free_memory: memory.map(|(total, used)| Bytes(total.saturating_sub(used))),
-        })
-    });
-    let templates = of_type("qemu")
-        .filter(|it| number(&it["template"]) == Some(1_u8) || it["template"] == true)
-        .filter_map(|it| {
-            Some(Template {
-                vmid: number(&it["vmid"])?,
-                name: text(&it["name"]).unwrap_or_default(),
-                node: text(&it["node"])?,
-            })
-        });
-    let mut catalog = Catalog {
-        nodes: nodes.collect(),
-        templates: templates.collect(),
-    };
-    catalog.nodes.sort_by(|a, b| a.name.cmp(&b.name));
-    catalog.templates.sort_by_key(|it| it.vmid);
-    catalog
+    let mut nodes: Vec<_> = of_type(resources, "node").filter_map(parse_node).collect();
+    nodes.sort_by(|a, b| a.name.cmp(&b.name));
+
+    let mut templates: Vec<_> = of_type(resources, "qemu")
+        .filter_map(parse_template)
+        .collect();
+    templates.sort_by_key(|template| template.vmid);
+
+    Catalog { nodes, templates }
+}
+
+fn parse_node(resource: &Value) -> Option<ProxmoxNode> {
+    let total = number::<u64>(&resource["maxmem"]);
+    let used = number::<u64>(&resource["mem"]);
+
+    Some(ProxmoxNode {
+        name: resource["node"].as_str()?.to_owned(),
+        online: resource["status"] == "online",
+        cores: number(&resource["maxcpu"]),
+        memory: total.map(Bytes),
+        free_memory: total
+            .zip(used)
+            .map(|(total, used)| Bytes(total.saturating_sub(used))),
+    })
+}
+
+/// Converts a VM, or returns `None` if it is not a template.
+fn parse_template(resource: &Value) -> Option<Template> {
+    let is_template = number(&resource["template"]) == Some(1_u8) || resource["template"] == true;
+    if !is_template {
+        return None;
+    }
+
+    Some(Template {
+        vmid: number(&resource["vmid"])?,
+        name: resource["name"].as_str().unwrap_or_default().to_owned(),
+        node: resource["node"].as_str()?.to_owned(),
+    })
 }
 
 /// Extracts the fields of a [`Guest`] that its configuration holds. `vmid`, `node` and `running`
 /// keep their defaults.
 fn parse_config(config: &Value) -> Guest {
     let text = |key: &str| config[key].as_str();
-    let is_drive = |key: &&str| {
-        let bus = key.trim_end_matches(|c: char| c.is_ascii_digit());
-        ["scsi", "virtio", "sata", "ide"].contains(&bus)
-    };
-    let keys = config.as_object().into_iter().flat_map(|it| it.keys());
-    let drives: Vec<&str> = keys.map(String::as_str).filter(is_drive).collect();
-    let order = text("boot").and_then(|it| property(it, "order"));
-    let preferred = order.into_iter().flat_map(|it| it.split(';'));
-    let boot_disk = (preferred.chain(text("bootdisk")))
-        .chain(drives.iter().copied())
-        .find_map(|key| {
-            let drive = text(key).filter(|it| property(it, "media") != Some("cdrom"))?;
-            Some((key.to_owned(), parse_size(property(drive, "size")?)?))
-        });
-    // `virtio=BC:24:11:00:00:01,bridge=vmbr0`
-    let values = text("net0").into_iter().flat_map(|it| it.split([',', '=']));
-    let mut macs = values.filter(|it| it.split(':').count() == 6);
+    let drives: Vec<&str> = config
+        .as_object()
+        .into_iter()
+        .flatten()
+        .map(|(key, _)| key.as_str())
+        .filter(|key| is_drive(key))
+        .collect();
+
     Guest {
         description: text("description").unwrap_or_default().to_owned(),
         lock: text("lock").map(str::to_owned),
-        has_cloud_init: (drives.iter().filter_map(|key| text(key)))
-            .any(|it| it.contains("cloudinit")),
-        boot_disk,
-        mac: macs.next().map(str::to_owned),
+        has_cloud_init: drives
+            .iter()
+            .filter_map(|key| text(key))
+            .any(|drive| drive.contains("cloudinit")),
+        boot_disk: boot_disk(config, &drives),
+        mac: text("net0").and_then(mac_address).map(str::to_owned),
         digest: text("digest").unwrap_or_default().to_owned(),
         ..Guest::default()
     }
 }
 
+/// Returns whether a configuration key names a drive, such as `scsi0`.
+fn is_drive(key: &str) -> bool {
+    let bus = key.trim_end_matches(|c: char| c.is_ascii_digit());
+    ["scsi", "virtio", "sata", "ide"].contains(&bus)
+}
+
+/// Returns the name and size of the first disk in the boot order, or else of `bootdisk`, or else of
+/// the first disk in `drives`.
+fn boot_disk(config: &Value, drives: &[&str]) -> Option<(String, Bytes)> {
+    let mut candidates = Vec::new();
+    if let Some(boot) = config["boot"].as_str()
+        && let Some(order) = property(boot, "order")
+    {
+        candidates.extend(order.split(';'));
+    }
+    if let Some(key) = config["bootdisk"].as_str() {
+        candidates.push(key);
+    }
+    candidates.extend_from_slice(drives);
+
+    candidates.into_iter().find_map(|key| {
+        let drive = config[key].as_str()?;
+        if property(drive, "media") == Some("cdrom") {
+            return None;
+        }
+        Some((key.to_owned(), parse_size(property(drive, "size")?)?))
+    })
+}
+
+/// Finds the MAC address in a value such as `virtio=BC:24:11:00:00:01,bridge=vmbr0`.
+fn mac_address(device: &str) -> Option<&str> {
+    device
+        .split([',', '='])
+        .find(|part| part.split(':').count() == 6)
+}
+
 /// Looks up a key in a value such as `local-lvm:vm-100-disk-0,size=3G`.
 fn property<'a>(value: &'a str, key: &str) -> Option<&'a str> {
     let mut properties = value.split(',');
-    properties.find_map(|it| it.strip_prefix(key)?.strip_prefix('='))
+    properties.find_map(|property| property.strip_prefix(key)?.strip_prefix('='))
 }
 
 /// Parses bytes, or a number with the binary unit `K`, `M`, `G` or `T`.
 fn parse_size(text: &str) -> Option<Bytes> {
-    let with_unit = || format!("{text}iB").parse().ok();
-    text.parse().ok().map(Bytes).or_else(with_unit)
+    if let Ok(bytes) = text.parse() {
+        return Some(Bytes(bytes));
+    }
+    format!("{text}iB").parse().ok()
 }
 
 /// Returns the IPv4 addresses of the interface with the guest's MAC address, except link-local
 /// ones and those at which the captain would reach its own host.
 fn parse_addresses(data: &Value, guest: &Guest) -> Vec<Ipv4Addr> {
-    let is_first_device = |interface: &&Value| {
-        let macs = interface["hardware-address"]
-            .as_str()
-            .zip(guest.mac.as_ref());
-        macs.is_some_and(|(seen, configured)| seen.eq_ignore_ascii_case(configured))
+    let Some(configured_mac) = &guest.mac else {
+        return Vec::new();
     };
+
     let interfaces = data["result"].as_array().into_iter().flatten();
     interfaces
-        .filter(is_first_device)
-        .flat_map(|it| it["ip-addresses"].as_array().into_iter().flatten())
-        .filter_map(|it| it["ip-address"].as_str()?.parse::<Ipv4Addr>().ok())
-        .filter(|it| !(it.is_link_local() || it.is_loopback() || it.is_unspecified()))
+        .filter(|interface| {
+            interface["hardware-address"]
+                .as_str()
+                .is_some_and(|mac| mac.eq_ignore_ascii_case(configured_mac))
+        })
+        .flat_map(|interface| interface["ip-addresses"].as_array().into_iter().flatten())
+        .filter_map(|entry| entry["ip-address"].as_str()?.parse::<Ipv4Addr>().ok())
+        .filter(|ip| !(ip.is_link_local() || ip.is_loopback() || ip.is_unspecified()))
         .collect()
 }
 
@@ -475,7 +559,7 @@ mod tests {
         let interface = |mac, addresses: &[&str]| {
             let addresses: Vec<_> = addresses
                 .iter()
-                .map(|it| json!({"ip-address": it}))
+                .map(|address| json!({"ip-address": address}))
                 .collect();
             json!({"hardware-address": mac, "ip-addresses": addresses})
         };
@@ -500,7 +584,11 @@ mod tests {
             (node.online, node.cores, node.free_memory),
             (false, None, None)
         );
-        let vmids: Vec<_> = catalog.templates.iter().map(|it| it.vmid).collect();
+        let vmids: Vec<_> = catalog
+            .templates
+            .iter()
+            .map(|template| template.vmid)
+            .collect();
         assert_eq!(vmids, [9000]);
     }
 }

@@ -33,18 +33,23 @@ pub trait ProxmoxConnector: Send + Sync {
 pub trait ProxmoxApi: Send + Sync {
     /// Returns the nodes and templates that the token can see.
     fn catalog(&self) -> ProxmoxFuture<'_, Catalog>;
+
     /// Returns the lowest free VMID. It is not reserved.
     fn next_vmid(&self) -> ProxmoxFuture<'_, u32>;
+
     /// Returns whether no guest has this VMID, including guests that the token cannot see.
     fn is_free(&self, vmid: u32) -> ProxmoxFuture<'_, bool>;
+
     /// Returns the QEMU VM with this ID on any node, if the token can see it.
     fn guest(&self, vmid: u32) -> ProxmoxFuture<'_, Option<Guest>>;
+
     /// Clones the VM's template to its VMID, and sets [`Vm::description`] as the clone's notes.
     fn clone_template<'a>(
         &'a self,
         vm: &'a Vm,
         settings: &'a ProxmoxSettings,
     ) -> ProxmoxFuture<'a, ()>;
+
     /// Sets the CPUs, memory and cloud-init, unless the VM has changed since `guest` was read.
     fn configure<'a>(
         &'a self,
@@ -52,10 +57,13 @@ pub trait ProxmoxApi: Send + Sync {
         vm: &'a Vm,
         settings: &'a ProxmoxSettings,
     ) -> ProxmoxFuture<'a, ()>;
+
     /// Resizes a disk, or starts, stops or destroys the VM, and waits for the task to end.
     fn change<'a>(&'a self, guest: &'a Guest, change: Change<'a>) -> ProxmoxFuture<'a, ()>;
+
     /// Asks the guest agent for the addresses of the first network device.
     fn addresses<'a>(&'a self, guest: &'a Guest) -> ProxmoxFuture<'a, Vec<Ipv4Addr>>;
+
     /// Reads a text file through the guest agent.
     fn read_file<'a>(&'a self, guest: &'a Guest, path: &'a str) -> ProxmoxFuture<'a, String>;
 }

@@ -59,14 +59,18 @@ pub async fn advance(
 ) -> Result<Progress, Diagnostic> {
     Ok(match (vm.phase, occupant(api, vm).await?) {
         (VmPhase::Ready | VmPhase::Failed, _) => Progress::Continue,
+
         (VmPhase::Cloning, Occupant::Nothing) => clone(api, settings, vm).await?,
         (VmPhase::Cloning, Occupant::Ours(_)) => Progress::Cloned,
+
         (VmPhase::Starting, Occupant::Nothing) => Progress::Failed(missing(vm)),
         (VmPhase::Starting, Occupant::Ours(guest)) if guest.running => {
             Progress::Ready(connect(api, transport, settings, vm, &guest).await?)
         }
         (VmPhase::Starting, Occupant::Ours(guest)) => start(api, settings, vm, &guest).await?,
+
         (VmPhase::Cloning | VmPhase::Starting, Occupant::Other) => Progress::Failed(unmarked(vm)),
+
         (VmPhase::Deleting, Occupant::Nothing) => Progress::Gone,
         (VmPhase::Deleting, Occupant::Ours(guest)) => {
             let change = if guest.running {
@@ -77,6 +81,7 @@ pub async fn advance(
             api.change(&guest, change).await?;
             Progress::Continue
         }
+        // Never delete a VM without the marker: its VMID may have been reused.
         (VmPhase::Deleting, Occupant::Other) => return Err(unmarked(vm)),
     })
 }
@@ -110,10 +115,12 @@ async fn occupant(api: &dyn ProxmoxApi, vm: &Vm) -> Result<Occupant, Diagnostic>
             let message = format!("waiting for VM {vmid} to become visible to the token");
             return Err(Diagnostic::new(ErrorKind::InProgress, message));
         }
+
         let message = format!("VMID {vmid} is in use, but the token cannot see that VM");
         return Err(Diagnostic::new(ErrorKind::InProgress, message)
             .with_hint(hint!("grant it VM.Audit; {}", forget_hint(vm))));
     };
+
     if let Some(lock) = &guest.lock {
         let message = format!("VM {vmid} is locked ({lock})");
         return Err(
@@ -123,6 +130,7 @@ async fn occupant(api: &dyn ProxmoxApi, vm: &Vm) -> Result<Occupant, Diagnostic>
             )),
         );
     }
+
     Ok(if vm.is_marked_in(&guest.description) {
         Occupant::Ours(guest)
     } else {
@@ -138,6 +146,7 @@ async fn clone(
     vm: &Vm,
 ) -> Result<Progress, Diagnostic> {
     match api.clone_template(vm, settings).await {
+        // The outcome is unknown, so the clone may still appear.
         Err(error) if error.kind == ErrorKind::Unavailable => Err(error),
         Err(error) if api.is_free(vm.vmid).await? => Ok(Progress::Failed(error)),
         // Also after a rejection: an earlier request, whose response was lost, may have the VMID.
@@ -159,26 +168,39 @@ async fn start(
             .with_hint(format!("run `qm set {template} --ide2 STORAGE:cloudinit`"));
         return Ok(Progress::Failed(error));
     }
-    let wanted = vm.spec.size.disk;
-    let attempt = async {
-        if let Some((disk, _)) = guest.boot_disk.as_ref().filter(|(_, size)| *size < wanted) {
-            return api.change(guest, Change::Resize(disk, wanted)).await;
-        }
-        api.configure(guest, vm, settings).await?;
-        api.change(guest, Change::Start).await
+
+    let Err(error) = resize_or_start(api, settings, vm, guest).await else {
+        return Ok(Progress::Continue);
     };
-    match attempt.await {
-        Ok(()) => Ok(Progress::Continue),
-        Err(error) => match error.kind {
-            ErrorKind::PermissionDenied | ErrorKind::InvalidInput => Ok(Progress::Failed(error)),
-            // A start also fails if an earlier captain's has just succeeded.
-            ErrorKind::StepFailed => match api.guest(vm.vmid).await? {
-                Some(guest) if guest.running => Ok(Progress::Continue),
-                _ => Ok(Progress::Failed(error)),
-            },
-            _ => Err(error),
+
+    match error.kind {
+        // The same request would be rejected again.
+        ErrorKind::PermissionDenied | ErrorKind::InvalidInput => Ok(Progress::Failed(error)),
+        // A start also fails if an earlier captain's has just succeeded.
+        ErrorKind::StepFailed => match api.guest(vm.vmid).await? {
+            Some(guest) if guest.running => Ok(Progress::Continue),
+            _ => Ok(Progress::Failed(error)),
         },
+        _ => Err(error),
     }
+}
+
+async fn resize_or_start(
+    api: &dyn ProxmoxApi,
+    settings: &ProxmoxSettings,
+    vm: &Vm,
+    guest: &Guest,
+) -> Result<(), Diagnostic> {
+    // A resize changes the configuration's digest, so the VM must be read again before `configure`.
+    let wanted = vm.spec.size.disk;
+    if let Some((disk, size)) = &guest.boot_disk
+        && *size < wanted
+    {
+        return api.change(guest, Change::Resize(disk, wanted)).await;
+    }
+
+    api.configure(guest, vm, settings).await?;
+    api.change(guest, Change::Start).await
 }
 
 /// Reads the VM's address and host key from the guest agent, and verifies them with an SSH probe.
@@ -192,25 +214,26 @@ async fn connect(
     vm: &Vm,
     guest: &Guest,
 ) -> Result<VmConnection, Diagnostic> {
-    let no_answer = |mut error: Diagnostic| {
-        let hint = "check that the template boots and has qemu-guest-agent enabled";
-        error.hint.get_or_insert_with(|| hint.into());
-        error.context("no answer from the guest agent")
-    };
-    let addresses = api.addresses(guest).await.map_err(no_answer)?;
+    let addresses = api.addresses(guest).await.map_err(agent_error)?;
     let wanted = vm.spec.address();
     let address = addresses
         .into_iter()
-        .find(|it| wanted.is_none_or(|wanted| wanted == *it))
+        .find(|address| wanted.is_none_or(|wanted| wanted == *address))
         .ok_or_else(|| {
             Diagnostic::new(ErrorKind::InProgress, "the VM does not have its address")
                 .with_hint("check cloud-init and DHCP on the VM's console")
         })?;
-    let text = api.read_file(guest, HOST_KEY_FILE).await;
-    let host_key = parse_public_key(&text.map_err(no_answer)?).ok_or_else(|| {
+
+    let text = api
+        .read_file(guest, HOST_KEY_FILE)
+        .await
+        .map_err(agent_error)?;
+    let host_key = parse_public_key(&text).ok_or_else(|| {
         let message = format!("{HOST_KEY_FILE} does not contain a public key");
         Diagnostic::new(ErrorKind::InProgress, message)
     })?;
+
+    // The transport may still have the key, and a host key error, from an earlier attempt.
     let connection = VmConnection { address, host_key };
     let server = settings.server(&vm.spec, &connection);
     transport.update_access(&server);
@@ -221,6 +244,12 @@ async fn connect(
         )
     })?;
     Ok(connection)
+}
+
+fn agent_error(mut error: Diagnostic) -> Diagnostic {
+    let hint = "check that the template boots and has qemu-guest-agent enabled";
+    error.hint.get_or_insert_with(|| hint.into());
+    error.context("no answer from the guest agent")
 }
 
 fn missing(vm: &Vm) -> Diagnostic {
