@@ -21,7 +21,7 @@ use k8s_openapi::{
 use kube::{
     Api, Client, ResourceExt,
     api::{ListParams, PostParams},
-    core::Selector,
+    core::{Request, Selector},
 };
 use pooldeck_model::{ClusterStatus, cluster::cluster_health::BrokenWebhook};
 use serde_json::json;
@@ -285,8 +285,10 @@ async fn create_pod(
     webhook: &Webhook,
     namespace: &str,
 ) -> Result<Pod, kube::Error> {
-    let pod = json!({
-        "metadata": {"name": "pooldeck-admission-check", "labels": webhook.object_selector.match_labels},
+    let mut pod = json!({
+        "apiVersion": "v1",
+        "kind": "Pod",
+        "metadata": {"name": "pooldeck-admission-check"},
         "spec": {
             "automountServiceAccountToken": false,
             "securityContext": {"runAsNonRoot": true, "seccompProfile": {"type": "RuntimeDefault"}},
@@ -297,15 +299,21 @@ async fn create_pod(
             }],
         },
     });
-    let pod: Pod = serde_json::from_value(pod).map_err(kube::Error::SerdeError)?;
+    if let Some(labels) = &webhook.object_selector.match_labels {
+        pod["metadata"]["labels"] = json!(labels);
+    }
 
     let parameters = PostParams {
         dry_run: true,
         ..PostParams::default()
     };
-    Api::namespaced(client.clone(), namespace)
-        .create(&parameters, &pod)
-        .await
+
+    // Send the JSON as it is. `Api::create` takes a `Pod`, and would compile a serializer for every
+    // type in it.
+    let request = Request::new(format!("/api/v1/namespaces/{namespace}/pods"))
+        .create(&parameters, pod.to_string().into_bytes())
+        .map_err(kube::Error::BuildRequest)?;
+    client.request(request).await
 }
 
 /// Returns whether the Service `namespace/name` has a ready endpoint, or is an `ExternalName`.

@@ -219,7 +219,9 @@ fn cache<K: k8s_openapi::Resource + kube::Resource + DeserializeOwned, T>(
     let mut summaries = BTreeMap::new();
     for json in objects {
         if json["kind"] == K::KIND {
-            let object = K::deserialize(json)?;
+            // Parse from text, as kube does. Deserializing from the `Value` would compile another copy
+            // of every Kubernetes type's deserializer.
+            let object: K = serde_json::from_str(&json.to_string())?;
             summaries.insert(super::watch_cache::name(&object), summarize(&object));
         }
     }

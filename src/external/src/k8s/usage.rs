@@ -280,17 +280,32 @@ pub(super) struct RequestFailure {
     cause: String,
 }
 
+impl From<kube::Error> for RequestFailure {
+    fn from(error: kube::Error) -> Self {
+        match error {
+            kube::Error::Api(status) => Self {
+                status: Some(status.code),
+                cause: status.message.trim().to_owned(),
+            },
+            error => Self {
+                status: None,
+                cause: error.to_string(),
+            },
+        }
+    }
+}
+
 /// Awaits a response for at most [`REQUEST_TIMEOUT`].
 pub(super) async fn request<T>(
     response: impl Future<Output = kube::Result<T>>,
 ) -> Result<T, RequestFailure> {
-    let (status, cause) = match timeout(REQUEST_TIMEOUT, response).await {
-        Ok(Ok(value)) => return Ok(value),
-        Ok(Err(kube::Error::Api(status))) => (Some(status.code), status.message.trim().to_owned()),
-        Ok(Err(error)) => (None, error.to_string()),
-        Err(_) => (None, format!("timed out after {REQUEST_TIMEOUT:?}")),
-    };
-    Err(RequestFailure { status, cause })
+    match timeout(REQUEST_TIMEOUT, response).await {
+        Ok(result) => result.map_err(RequestFailure::from),
+        Err(_) => Err(RequestFailure {
+            status: None,
+            cause: format!("timed out after {REQUEST_TIMEOUT:?}"),
+        }),
+    }
 }
 
 /// The needed part of `PodMetricsList` in k8s.io/metrics, which k8s-openapi does not include.

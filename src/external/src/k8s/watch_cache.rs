@@ -53,7 +53,7 @@ impl<T: Debug> Summaries<T> {
 }
 
 /// Estimates the memory of a summary from its `Debug` output, which covers every copied string.
-fn size(name: &str, summary: &impl Debug) -> usize {
+fn size(name: &str, summary: &dyn Debug) -> usize {
     struct Counter(usize);
 
     impl Write for Counter {
