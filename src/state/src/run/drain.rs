@@ -9,7 +9,10 @@ use pooldeck_planner::{
     steps::NodeEffect,
 };
 
-use super::{Direction, EventKind, Reply, Run, StepState};
+use super::{Direction, EventKind, RecordedAnswer, Reply, Run, StepProgress, StepState};
+
+/// How many causes of a blocked drain a one-line description names.
+pub(super) const LISTED_CAUSES: usize = 3;
 
 /// The latest report from a blocked drain.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,15 +37,15 @@ pub struct BlockedDrain<'a> {
 }
 
 impl BlockedDrain<'_> {
-    /// `s11 drain blocked by PDB db/pg`.
+    /// Returns a summary such as `s11 drain blocked by PDB db/pg`.
     pub fn describe(&self) -> String {
         format!("{} drain blocked by {}", self.server, self.causes())
     }
 
     /// Names a few distinct causes.
     pub fn causes(&self) -> String {
-        let labels: BTreeSet<_> = self.pods.iter().map(|it| it.cause.label()).collect();
-        format::list(&labels, 3)
+        let labels: BTreeSet<_> = self.pods.iter().map(|pod| pod.cause.label()).collect();
+        format::list(&labels, LISTED_CAUSES)
     }
 
     /// Returns a key for each blocker of this drain, such as a PDB or a finalizer. Forcing the
@@ -53,21 +56,24 @@ impl BlockedDrain<'_> {
 
     /// Previews `overrides`: each effect with its pod count, and then each pod.
     pub fn force_preview(&self, overrides: &BTreeSet<String>) -> Vec<String> {
-        let pods = || {
-            self.pods
-                .iter()
-                .filter(|it| overrides.contains(&it.override_key()))
-        };
+        let forced: Vec<_> = self
+            .pods
+            .iter()
+            .filter(|pod| overrides.contains(&pod.override_key()))
+            .collect();
+
         let mut counts = BTreeMap::<_, usize>::new();
-        for pod in pods() {
+        for pod in &forced {
             *counts
                 .entry((pod.cause.force_effect(), pod.cause.label()))
                 .or_default() += 1;
         }
+
         let effects = counts.into_iter().map(|((effect, cause), count)| {
             format!("{} ({cause}): {effect}", format::count(count, "pod"))
         });
-        effects.chain(pods().map(|it| format!("- {it}"))).collect()
+        let pods = forced.iter().map(|pod| format!("- {pod}"));
+        effects.chain(pods).collect()
     }
 
     /// Describes what happens if the timeout expires without an answer.
@@ -88,48 +94,53 @@ impl BlockedDrain<'_> {
         if cluster.pending == 0 {
             return None;
         }
-        let warnings = cluster.warnings.iter().flatten();
-        let mut unschedulable = warnings.filter(|it| it.reason == "FailedScheduling");
-        let found = unschedulable.find(|it| {
-            self.pods
-                .iter()
-                .any(|blocked| blocked.has_same_owner(&it.object))
+
+        let warning = cluster.warnings.iter().flatten().find(|warning| {
+            warning.reason == "FailedScheduling"
+                && self
+                    .pods
+                    .iter()
+                    .any(|blocked| blocked.has_same_owner(&warning.object))
         })?;
-        let (object, reason) = (&found.object, &found.message);
-        Some(format!("{object} is unschedulable: {reason}"))
+        Some(format!(
+            "{} is unschedulable: {}",
+            warning.object, warning.message
+        ))
     }
 }
 
 impl Run {
     /// Returns the drains that are currently blocked.
     pub fn blocked_drains(&self) -> impl Iterator<Item = BlockedDrain<'_>> {
-        self.blocked.iter().filter_map(|(id, blocked)| {
-            let (step, progress) = (self.plan().step(*id)?, self.progress_of(*id)?);
-            let waits = matches!(
-                progress.state,
-                StepState::Running | StepState::Retrying { .. }
-            );
-            let forward = self.is_open() && self.is_advancing(&step.target);
-            let unattended =
-                self.paused.is_none() && !self.awaiting_operator.contains(&step.target);
-            // A deadline that overflows is treated as no deadline.
-            let until = || {
-                let began = progress.started_at?.checked_add(progress.grace).ok()?;
-                began.checked_add(eviction_timeout(step)).ok()
+        self.blocked.iter().filter_map(|(id, report)| {
+            let step = self.plan().step(*id)?;
+            let progress = self.progress_of(*id)?;
+
+            // The last report is kept when a drain ends or is abandoned.
+            if !progress.is_being_applied() || !self.is_open() || !self.is_advancing(&step.target) {
+                return None;
+            }
+
+            let needs_operator =
+                self.paused.is_some() || self.awaiting_operator.contains(&step.target);
+            let until = if needs_operator {
+                None
+            } else {
+                eviction_deadline(step, progress)
             };
-            (waits && forward).then(|| BlockedDrain {
+            Some(BlockedDrain {
                 step: *id,
                 server: &step.target,
-                since: blocked.since,
-                pods: &blocked.pods,
-                until: unattended.then(until).flatten(),
+                since: report.since,
+                pods: &report.pods,
+                until,
                 on_timeout: self.on_timeout(step),
             })
         })
     }
 
     pub fn blocked_drain(&self, server: &ServerName) -> Option<BlockedDrain<'_>> {
-        self.blocked_drains().find(|it| it.server == server)
+        self.blocked_drains().find(|drain| drain.server == server)
     }
 
     /// Returns what happens when a drain times out. An operator's answer overrides the plan.
@@ -137,7 +148,7 @@ impl Run {
         let chose_wait = self
             .answers
             .iter()
-            .any(|it| it.server == drain.target && it.reply == Reply::Wait);
+            .any(|answer| answer.server == drain.target && answer.reply == Reply::Wait);
         if chose_wait || drain.policy.on_failure == OnFailure::Pause {
             IfBlocked::Wait
         } else {
@@ -147,28 +158,31 @@ impl Run {
 
     /// Returns whether this report equals the one already recorded.
     pub fn is_reported(&self, step: StepId, pods: &[BlockedPod]) -> bool {
-        let known = self.blocked.get(&step);
-        known.map_or(&[][..], |it| &it.pods) == pods
+        match self.blocked.get(&step) {
+            Some(report) => report.pods == pods,
+            None => pods.is_empty(),
+        }
     }
 
     fn is_overridden(&self, server: &ServerName, pod: &BlockedPod) -> bool {
-        let mut answers = self.answers.iter();
-        answers.any(|it| it.overrides(server, pod))
+        self.answers
+            .iter()
+            .any(|answer| answer.overrides(server, pod))
     }
 
     /// Records a report. Forced pods are dropped, since an attempt that predates the override
     /// still reports them.
     fn record_blocked(&mut self, step: StepId, pods: &[BlockedPod], at: Timestamp) {
-        let server = self.plan().step(step).map(|it| it.target.clone());
-        let still_blocks = |it: &&BlockedPod| {
-            let server = server.as_ref();
-            !server.is_some_and(|server| self.is_overridden(server, it))
-        };
-        let pods: Vec<BlockedPod> = pods.iter().filter(still_blocks).cloned().collect();
+        let mut pods = pods.to_vec();
+        if let Some(drain) = self.plan().step(step) {
+            pods.retain(|pod| !self.is_overridden(&drain.target, pod));
+        }
         if pods.is_empty() {
             self.blocked.remove(&step);
             return;
         }
+
+        // An existing report keeps its start time.
         let fresh = DrainReport {
             since: at,
             pods: Vec::new(),
@@ -176,29 +190,38 @@ impl Run {
         self.blocked.entry(step).or_insert(fresh).pods = pods;
     }
 
+    /// Applies a `Blocked` or `Answered` event, and ignores any other.
     pub(super) fn apply_drain_event(&mut self, kind: &EventKind, at: Timestamp) {
         match kind {
             EventKind::Blocked { step, pods } => self.record_blocked(*step, pods, at),
-            EventKind::Answered { server, by, reply } => {
-                let drain = self.steps_on(server).find(|(step, _)| step.evicts());
-                let attempts = drain.map_or(0, |(_, progress)| progress.attempt_times.len());
-                let drain = drain.map(|(step, _)| step.id);
-                self.answers.push(super::RecordedAnswer {
-                    at,
-                    by: by.clone(),
-                    server: server.clone(),
-                    reply: reply.clone(),
-                    attempts,
-                });
-                let known = |drain| Some((drain, self.blocked.get(&drain)?.pods.clone()));
-                if let Some((drain, pods)) = drain.and_then(known) {
-                    self.record_blocked(drain, &pods, at);
-                }
-                if reply.restarts_timeout() {
-                    self.restart_timeouts(Some(server), at);
-                }
-            }
+            EventKind::Answered { server, by, reply } => self.record_answer(server, by, reply, at),
             _ => (),
+        }
+    }
+
+    /// Records an operator's answer, and applies it to the server's drain.
+    fn record_answer(&mut self, server: &ServerName, by: &str, reply: &Reply, at: Timestamp) {
+        let drain = self.steps_on(server).find(|(step, _)| step.evicts());
+        let attempts = drain.map_or(0, |(_, progress)| progress.attempt_times.len());
+        let drain_id = drain.map(|(step, _)| step.id);
+        self.answers.push(RecordedAnswer {
+            at,
+            by: by.to_owned(),
+            server: server.clone(),
+            reply: reply.clone(),
+            attempts,
+        });
+
+        // Recording the last report again drops the pods that this answer forces.
+        if let Some(id) = drain_id
+            && let Some(report) = self.blocked.get(&id)
+        {
+            let pods = report.pods.clone();
+            self.record_blocked(id, &pods, at);
+        }
+
+        if reply.restarts_timeout() {
+            self.restart_timeouts(Some(server), at);
         }
     }
 
@@ -206,9 +229,13 @@ impl Run {
     /// it was skipped, cancelled or given new instructions. A rollback also ends a power cut early.
     pub fn should_interrupt(&self, step: &Step) -> bool {
         if step.policy.power_off_s.is_some() {
+            // Only the first attempt cuts the power.
             return self.rollback.is_some()
-                && self.progress_of(step.id).is_some_and(|it| it.attempt == 1);
+                && self
+                    .progress_of(step.id)
+                    .is_some_and(|progress| progress.attempt == 1);
         }
+
         match step.effect() {
             NodeEffect::Evicts => {
                 self.step_direction(step) != Direction::Forward || self.is_outdated(step)
@@ -223,10 +250,7 @@ impl Run {
         self.progress()
             .filter(|(step, progress)| {
                 (step.evicts() || step.precedes_drain())
-                    && matches!(
-                        progress.state,
-                        StepState::Running | StepState::Retrying { .. }
-                    )
+                    && progress.is_being_applied()
                     && !self.is_excluded(&step.target)
             })
             .map(|(step, _)| &step.target)
@@ -235,35 +259,47 @@ impl Run {
     /// Returns whether the running attempt predates an answer that restarted the timeout. Its
     /// failure is then not final.
     pub(super) fn is_outdated(&self, step: &Step) -> bool {
-        // Compare attempt counts, since an attempt and an answer can share a timestamp. Requiring
-        // `Running` prevents endless retries of an attempt that fails before it starts.
-        let running = self
-            .progress_of(step.id)
-            .filter(|it| it.state == StepState::Running);
-        let Some(attempts) = running.map(|it| it.attempt_times.len()) else {
+        let Some(progress) = self.progress_of(step.id) else {
             return false;
         };
-        let since = |it: &super::RecordedAnswer| {
-            it.server == step.target && it.reply.restarts_timeout() && it.attempts == attempts
-        };
-        self.answers.iter().any(since)
+        // Otherwise an attempt that fails before it starts would be retried forever.
+        if progress.state != StepState::Running {
+            return false;
+        }
+
+        // Compare attempt counts, since an attempt and an answer can share a timestamp.
+        let attempts = progress.attempt_times.len();
+        self.answers.iter().any(|answer| {
+            answer.server == step.target
+                && answer.reply.restarts_timeout()
+                && answer.attempts == attempts
+        })
     }
 }
 
 /// Returns the eviction timeout that the drain script enforces.
 fn eviction_timeout(step: &Step) -> SignedDuration {
-    let seconds = step.env.get("POOLDECK_DEADLINE");
-    let seconds = seconds.and_then(|text| text.parse().ok());
-    SignedDuration::from_secs(seconds.unwrap_or_else(|| step.timeout_s.into()))
+    let seconds = step
+        .env
+        .get("POOLDECK_DEADLINE")
+        .and_then(|text| text.parse().ok())
+        .unwrap_or_else(|| step.timeout_s.into());
+    SignedDuration::from_secs(seconds)
+}
+
+/// Returns when a drain times out, or `None` if it has not started or that time overflows.
+fn eviction_deadline(step: &Step, progress: &StepProgress) -> Option<Timestamp> {
+    let start = progress.started_at?.checked_add(progress.grace).ok()?;
+    start.checked_add(eviction_timeout(step)).ok()
 }
 
 #[cfg(test)]
 mod tests {
     use jiff::Timestamp;
-
-    use super::*;
     use pooldeck_model::cluster::cluster_health::WarningEvent;
     use pooldeck_planner::plan::{IfBlocked, StepId};
+
+    use super::*;
 
     #[test]
     fn reports_unschedulable_replacement_pod() {

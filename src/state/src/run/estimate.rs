@@ -40,20 +40,19 @@ impl Estimate {
 
     /// Formats the range as `6-11 min`, `40-50 s` or `7 s`.
     pub fn describe(self) -> String {
-        let (unit, label) = match self.max.as_secs() {
+        let (precision_s, unit_s, label) = match self.max.as_secs() {
             // Keeps the final countdown moving.
-            ..20 => (1, "s"),
-            20..100 => (10, "s"),
-            _ => (60, "min"),
+            ..20 => (1, 1, "s"),
+            20..100 => (10, 1, "s"),
+            _ => (60, 60, "min"),
         };
-        let round = |it: SignedDuration| (it.as_secs() + unit / 2) / unit;
-        // Remaining work is never shown as zero.
-        let (min, max) = (round(self.min).max(1), round(self.max).max(1));
-        let shown = |n: i64| if label == "s" { n * unit } else { n };
+
+        let min = round_seconds(self.min, precision_s) / unit_s;
+        let max = round_seconds(self.max, precision_s) / unit_s;
         if min == max {
-            format!("{} {label}", shown(max))
+            format!("{max} {label}")
         } else {
-            format!("{}-{} {label}", shown(min), shown(max))
+            format!("{min}-{max} {label}")
         }
     }
 }
@@ -61,9 +60,11 @@ impl Estimate {
 impl StepTimings {
     /// Samples the most recent runs, or the most recent before `until`.
     pub fn from_runs(runs: &BTreeMap<RunId, Run>, until: Option<RunId>) -> Self {
-        let before = |run: &&Run| until.is_none_or(|id| run.id() < id);
-        let newest = runs.values().rev().filter(before).take(SAMPLED_RUNS);
-        newest.fold(Self::default(), Self::with_run)
+        runs.values()
+            .rev()
+            .filter(|run| until.is_none_or(|id| run.id() < id))
+            .take(SAMPLED_RUNS)
+            .fold(Self::default(), Self::with_run)
     }
 
     /// Adds the finished steps of `run`, which may still be open.
@@ -73,11 +74,13 @@ impl StepTimings {
                 && progress.grace < MAX_SAMPLE_GRACE
                 // A retried drain was waiting for a PDB.
                 && (!step.evicts() || progress.attempt == 1)
+                // A step that was already satisfied did none of its usual work.
                 && (progress.changes || step.action.spec().waits_only)
-                && let (Some(started_at), Some(ended)) = (progress.started_at, progress.ended_at)
+                && let Some(started_at) = progress.started_at
+                && let Some(ended_at) = progress.ended_at
             {
-                let all = self.samples.entry(step.action).or_default();
-                all.push(ended.duration_since(started_at));
+                let samples = self.samples.entry(step.action).or_default();
+                samples.push(ended_at.duration_since(started_at));
             }
         }
         self
@@ -99,18 +102,22 @@ impl StepTimings {
         if !progressing {
             return None;
         }
-        critical_path(&run.plan().steps, |step| {
+
+        let estimate = critical_path(&run.plan().steps, |step| {
             let progress = run.progress_of(step.id)?;
             if run.direction(&step.target) != Direction::Forward {
                 return Some(Estimate::ZERO);
             }
             self.remaining_for_step(step.action, progress, now)
-        })
+        })?;
+
         // A run that is stalled before a step starts would otherwise keep the same estimate.
-        .filter(|estimate| {
-            run.has_active_step()
-                || now.duration_since(run.last_event_at) <= estimate.max.max(MAX_SAMPLE_GRACE)
-        })
+        let is_stalled = !run.has_active_step()
+            && now.duration_since(run.last_event_at) > estimate.max.max(MAX_SAMPLE_GRACE);
+        if is_stalled {
+            return None;
+        }
+        Some(estimate)
     }
 
     fn for_action(&self, action: Action) -> Option<Estimate> {
@@ -121,6 +128,7 @@ impl StepTimings {
         })
     }
 
+    /// Estimates how much longer a step takes, given the time that it has already spent.
     fn remaining_for_step(
         &self,
         action: Action,
@@ -133,12 +141,14 @@ impl StepTimings {
         ) {
             return Some(Estimate::ZERO);
         }
+
         let total = self.for_action(action)?;
         let spent = progress
             .started_at
             .map_or(SignedDuration::ZERO, |started_at| {
                 now.duration_since(started_at)
             });
+
         // A step that has exceeded its slowest sample cannot be estimated.
         let max = total
             .max
@@ -147,6 +157,7 @@ impl StepTimings {
         if progress.started_at.is_some() && max.is_none() {
             return None;
         }
+
         Some(Estimate {
             min: (total.min - spent).max(SignedDuration::ZERO),
             max: max.unwrap_or(total.max),
@@ -160,30 +171,41 @@ pub const MAX_KUBECTL_STEPS: u8 = 6;
 /// Returns the critical path through the steps, or the time that the kubectl concurrency limit
 /// imposes if that is longer.
 fn critical_path(steps: &[Step], estimate: impl Fn(&Step) -> Option<Estimate>) -> Option<Estimate> {
+    // A plan lists each step after those that it needs, so one pass finds every end time.
     let mut ends: Vec<Estimate> = Vec::with_capacity(steps.len());
     let mut kubectl_time = Estimate::ZERO;
-    for (at, step) in steps.iter().enumerate() {
-        let own = estimate(step)?;
+    for (index, step) in steps.iter().enumerate() {
+        let duration = estimate(step)?;
         if step.action.runs_on() == RunsOn::ControlPlane {
-            kubectl_time.min += own.min;
-            kubectl_time.max += own.max;
+            kubectl_time.min += duration.min;
+            kubectl_time.max += duration.max;
         }
-        let before = steps[..at]
-            .iter()
-            .zip(&ends)
-            .filter(|(other, _)| step.needs.contains(&other.id) || other.target == step.target);
-        let from = before.fold(Estimate::ZERO, |latest, (_, end)| Estimate {
-            min: latest.min.max(end.min),
-            max: latest.max.max(end.max),
-        });
+
+        // A server runs one step at a time, so its earlier steps count as dependencies.
+        let mut start = Estimate::ZERO;
+        for (earlier, end) in steps[..index].iter().zip(&ends) {
+            if step.needs.contains(&earlier.id) || earlier.target == step.target {
+                start.min = start.min.max(end.min);
+                start.max = start.max.max(end.max);
+            }
+        }
         ends.push(Estimate {
-            min: from.min + own.min,
-            max: from.max + own.max,
+            min: start.min + duration.min,
+            max: start.max + duration.max,
         });
     }
-    let latest = |estimate: fn(&Estimate) -> SignedDuration| ends.iter().map(estimate).max();
+
+    let fastest = ends.iter().map(|end| end.min).max()?;
+    let slowest = ends.iter().map(|end| end.max).max()?;
+    let concurrency = i32::from(MAX_KUBECTL_STEPS);
     Some(Estimate {
-        min: latest(|it| it.min)?.max(kubectl_time.min / i32::from(MAX_KUBECTL_STEPS)),
-        max: latest(|it| it.max)?.max(kubectl_time.max / i32::from(MAX_KUBECTL_STEPS)),
+        min: fastest.max(kubectl_time.min / concurrency),
+        max: slowest.max(kubectl_time.max / concurrency),
     })
+}
+
+/// Rounds to the nearest multiple of `precision_s` seconds, but never to zero, because work remains.
+fn round_seconds(duration: SignedDuration, precision_s: i64) -> i64 {
+    let multiples = (duration.as_secs() + precision_s / 2) / precision_s;
+    multiples.max(1) * precision_s
 }

@@ -209,12 +209,11 @@ impl EventKind {
 
     /// Builds a `Retrying` event for a server that stayed reachable.
     pub const fn retrying(step: StepId, reason: Diagnostic, after: Timestamp) -> Self {
-        let unreachable_for = SignedDuration::ZERO;
         Self::Retrying {
             step,
             reason,
             after,
-            unreachable_for,
+            unreachable_for: SignedDuration::ZERO,
         }
     }
 }

@@ -47,6 +47,8 @@ impl Run {
             let reason = match &progress.state {
                 StepState::Verified => return None,
                 _ if step.effect() == NodeEffect::Holds => progress.waiting_for.as_deref()?,
+
+                // Unlike a gate or a wait, a node test holds the run only once it has failed.
                 StepState::Failed { reason }
                     if step.is_node_test() && step.policy.on_failure == OnFailure::Pause =>
                 {
@@ -54,18 +56,23 @@ impl Run {
                 }
                 _ => return None,
             };
-            let waits = self.is_open() && self.rollback.is_none() && !self.is_unneeded(step);
-            waits.then_some(HeldStep { step, reason })
+
+            if !self.is_open() || self.rollback.is_some() || self.is_unneeded(step) {
+                return None;
+            }
+            Some(HeldStep { step, reason })
         })
     }
 
     pub fn held_step(&self, server: &ServerName) -> Option<HeldStep<'_>> {
-        self.held_steps().find(|it| it.step.target == *server)
+        self.held_steps().find(|held| held.step.target == *server)
     }
 
     /// Returns a diagnostic that says what the step waits for, with the command that skips it as the hint.
     pub fn explain_hold(&self, held: &HeldStep<'_>) -> Diagnostic {
-        let (id, server, effect) = (self.id(), &held.step.target, held.describe_force());
+        let id = self.id();
+        let server = &held.step.target;
+        let effect = held.describe_force();
         Diagnostic::new(ErrorKind::InProgress, held.reason).with_hint(format!(
             "to {effect}, run `pooldeck run resolve {id} {server} force`"
         ))
@@ -73,19 +80,25 @@ impl Run {
 
     /// Returns whether all servers in the step's batch have been skipped, so that it need not wait.
     pub fn is_unneeded(&self, step: &Step) -> bool {
+        // A skipped server may have lost some of its pods before it was skipped.
+        if step.action == FINAL_CHECK {
+            return false;
+        }
+
+        // Even a pool without configured gates gets one, which records the available pods for all
+        // batches.
+        let pool = self.plan().pool.as_ref();
+        if step.is_gate() && pool.is_some_and(|pool| !pool.patching.has_gates()) {
+            return false;
+        }
+
         let batch = step
             .env
             .get(BATCH)
             .map_or(step.target.as_str(), String::as_str);
-        // The only gate of a pool without gates records the available pods for all batches.
-        let pool = self.plan().pool.as_ref();
-        let is_baseline = step.is_gate() && pool.is_some_and(|pool| !pool.patching.has_gates());
-        // A skipped server may have lost some of its pods before it was skipped.
-        step.action != FINAL_CHECK
-            && !is_baseline
-            && batch
-                .split(' ')
-                .all(|name| self.reverted.contains_key(name) || self.left.contains(name))
+        batch
+            .split(' ')
+            .all(|name| self.reverted.contains_key(name) || self.left.contains(name))
     }
 
     /// Returns each time at which an operator forced this gate, wait for pods or node test.
@@ -100,25 +113,34 @@ impl Run {
     pub(super) fn should_end_hold(&self, step: &Step) -> bool {
         let started = self
             .progress_of(step.id)
-            .and_then(|it| it.attempt_times.last());
+            .and_then(|progress| progress.attempt_times.last());
         let is_forced = self
             .force_times(step)
             .any(|forced| started.is_some_and(|started| *started <= forced));
+
         self.paused.is_some() || self.rollback.is_some() || self.is_unneeded(step) || is_forced
     }
 
     /// Schedules an open gate again if its batch has not started, because it may have closed during
     /// the pause that ends `at`.
     pub(super) fn repeat_gate(&mut self, at: Timestamp) {
-        let is_open = |(step, it): &(&Step, &super::StepProgress)| {
-            step.is_gate() && it.state == StepState::Verified
-        };
-        let Some(gate) = self.progress().filter(is_open).last().map(|it| it.0.id) else {
+        if self.rollback.is_some() {
+            return;
+        }
+
+        let last_open_gate = self
+            .progress()
+            .filter(|(step, progress)| step.is_gate() && progress.state == StepState::Verified)
+            .map(|(step, _)| step.id)
+            .last();
+        let Some(gate) = last_open_gate else {
             return;
         };
-        let mut batch = self.progress().filter(|(it, _)| it.needs.contains(&gate));
-        if self.rollback.is_none() && batch.all(|(_, it)| it.state == StepState::Pending) {
-            drop(batch);
+
+        let has_batch_started = self.progress().any(|(step, progress)| {
+            step.needs.contains(&gate) && progress.state != StepState::Pending
+        });
+        if !has_batch_started {
             let reason = Diagnostic::new(ErrorKind::InProgress, "checking the gate again");
             self.steps[gate.0 as usize].reopen(reason, at);
         }
@@ -134,6 +156,7 @@ impl Run {
         if !self.is_past_window(now) || !self.is_open() || self.rollback.is_some() {
             return Vec::new();
         }
+
         let undrained = self.progress().filter(|(step, progress)| {
             step.evicts()
                 && progress.state != StepState::Verified

@@ -17,11 +17,14 @@ use serde::Serialize;
 use super::{Direction, Event, EventKind, Outcome, RollbackCause, Run, StepState};
 
 const RUNNER: &str = include_str!("../../../../assets/manual-runner.sh");
+
 /// Above this many steps, most servers store only their own. Otherwise the total upload would grow
 /// at least quadratically with the pool.
 const MAX_SHARED_STEPS: usize = 100;
+
 /// Minimum number of servers that store the whole procedure, so that two can be lost.
 const FULL_COPIES: usize = 3;
+
 const INSTRUCTIONS: &str = "\
 Stop the captain first (`pooldeck stop --all`) and copy manual.sh to each server.
 `pooldeck run manual ID --script` prints that file.
@@ -86,6 +89,7 @@ pub struct ManualStep {
 }
 
 impl<'a> ManualProcedure<'a> {
+    /// Lists the steps that finish `run`, those that roll it back, and those that clean up after it.
     pub fn new(run: &'a Run, fleet: &'a Fleet) -> Self {
         let mut procedure = Self {
             run: run.id(),
@@ -99,6 +103,8 @@ impl<'a> ManualProcedure<'a> {
         } else {
             procedure.cleanup_steps()
         };
+
+        // Only an open or a stuck run has steps left. A server's cleanup replaces its steps.
         if matches!(run.outcome, None | Some(Outcome::Stuck(_))) {
             let mut steps = procedure.remaining_steps(run);
             steps.retain(|step| cleanup.iter().all(|other| other.target != step.target));
@@ -108,12 +114,15 @@ impl<'a> ManualProcedure<'a> {
             };
             procedure.add_section(goal, steps);
         }
+
+        // Offer a rollback as the alternative, unless it would undo nothing.
         if let Some(cancelled) = cancelled(run) {
             let steps = procedure.remaining_steps(&cancelled);
             if steps.iter().any(|step| step.undo) {
                 procedure.add_section(ManualGoal::RollBack, steps);
             }
         }
+
         procedure.add_section(ManualGoal::CleanUp, cleanup);
         procedure
     }
@@ -150,11 +159,12 @@ impl<'a> ManualProcedure<'a> {
     /// Returns the steps to undo, followed by those to apply. Unlike the engine's view, this
     /// includes steps that are running, failed or were skipped.
     fn remaining_steps(&self, run: &Run) -> Vec<ManualStep> {
-        let (mut to_undo, mut to_apply) = (Vec::new(), Vec::new());
-        for (step, progress) in run
-            .progress()
-            .filter(|(step, _)| !run.left.contains(&step.target))
-        {
+        let mut to_undo = Vec::new();
+        let mut to_apply = Vec::new();
+        for (step, progress) in run.progress() {
+            if run.left.contains(&step.target) {
+                continue;
+            }
             if run.step_direction(step) != Direction::Back {
                 if progress.state != StepState::Verified {
                     to_apply.push(step);
@@ -163,22 +173,26 @@ impl<'a> ManualProcedure<'a> {
                 to_undo.push(step);
             }
         }
+
         let mut ordered = Vec::new();
         while !to_undo.is_empty() {
-            let is_next =
-                |step: &&Step| !to_undo.iter().any(|other| run.undoes_before(other, step));
             // The undo order has no cycles, so there is always a next step.
-            let next = to_undo.iter().rposition(is_next).unwrap_or(0);
-            ordered.push((to_undo.remove(next), true));
+            let next = to_undo
+                .iter()
+                .rposition(|step| !to_undo.iter().any(|other| run.undoes_before(other, step)))
+                .unwrap_or(0);
+            let step = to_undo.remove(next);
+            ordered.push(self.manual_step(step.id.0.to_string(), step.clone(), ScriptVerb::Undo));
         }
+
         // A plan lists each step after the steps it needs.
-        ordered.extend(to_apply.into_iter().map(|step| (step, false)));
+        for step in to_apply {
+            ordered.push(self.manual_step(step.id.0.to_string(), step.clone(), ScriptVerb::Apply));
+        }
         ordered
-            .into_iter()
-            .map(|(step, undo)| self.manual_step(step.id.0.to_string(), step.clone(), undo))
-            .collect()
     }
 
+    /// Returns the steps that clean the servers which this run has left pending cleanup.
     fn cleanup_steps(&self) -> Vec<ManualStep> {
         let pool = self.source.plan().pool.as_ref();
         self.fleet
@@ -190,32 +204,34 @@ impl<'a> ManualProcedure<'a> {
                 clean::cleanup_steps(server, cleanup, member, self.fleet.pools.get(&cleanup.pool))
             })
             .zip(1..)
-            .map(|(step, number)| self.manual_step(format!("c{number}"), step, false))
+            .map(|(step, number)| self.manual_step(format!("c{number}"), step, ScriptVerb::Apply))
             .collect()
     }
 
-    fn manual_step(&self, id: String, step: Step, undo: bool) -> ManualStep {
-        let control_plane = step.policy.secret_source.as_ref().or(self
-            .source
-            .plan()
-            .control_planes
-            .first());
-        let needs_token = !undo && step.action.spec().needs_token;
+    /// Chooses the servers on which the operator runs `step` and fetches its token.
+    fn manual_step(&self, id: String, step: Step, verb: ScriptVerb) -> ManualStep {
+        let undo = verb == ScriptVerb::Undo;
+        let token_host = if !undo && step.action.spec().needs_token {
+            let control_plane = self.source.plan().control_planes.first();
+            step.policy.secret_source.as_ref().or(control_plane)
+        } else {
+            None
+        };
+
         // An etcd member cannot remove itself.
-        let can_run =
-            |it: &&ServerName| step.effect() != NodeEffect::LeavesEtcd || **it != step.target;
         let host = self
             .hosts(&step)
             .iter()
-            .find(can_run)
+            .find(|host| step.effect() != NodeEffect::LeavesEtcd || **host != step.target)
             .unwrap_or(&step.target);
+
         ManualStep {
             id,
             action: step.action,
             undo,
             target: step.target.clone(),
             host: host.clone(),
-            token_host: control_plane.filter(|_| needs_token).cloned(),
+            token_host: token_host.cloned(),
             step,
         }
     }
@@ -228,6 +244,8 @@ impl<'a> ManualProcedure<'a> {
         }
     }
 
+    /// Returns the servers that store the whole procedure: the claimed control planes, and as many
+    /// others as it takes to reach [`FULL_COPIES`].
     fn full_copy_hosts(&self) -> Vec<ServerName> {
         let control_planes = &self.source.plan().control_planes;
         let (mut hosts, others): (Vec<_>, Vec<_>) = claimed_servers(self.source)
@@ -238,6 +256,7 @@ impl<'a> ManualProcedure<'a> {
         hosts
     }
 
+    /// Returns the checklist. With `only`, it has just the steps that change that server.
     fn checklist_for(&self, only: Option<&ServerName>) -> Vec<String> {
         let updated = self.source.last_event_at.strftime("%Y-%m-%d %H:%M:%S UTC");
         let mut lines = vec![
@@ -248,6 +267,7 @@ impl<'a> ManualProcedure<'a> {
             lines.push("No steps remain.".to_owned());
             return lines;
         }
+
         lines.extend(INSTRUCTIONS.lines().map(str::to_owned));
         if let Some(server) = only {
             let hosts = join(self.full_copy_hosts(), ", ");
@@ -255,6 +275,7 @@ impl<'a> ManualProcedure<'a> {
                 "This copy covers only {server}. The full procedure is on {hosts}."
             ));
         }
+
         for section in &self.sections {
             let heading = match section.goal {
                 ManualGoal::Finish => "To finish the run:",
@@ -263,31 +284,14 @@ impl<'a> ManualProcedure<'a> {
             };
             lines.extend([String::new(), heading.to_owned()]);
             for step in section.steps.iter().filter(|step| step.is_selected(only)) {
-                let (id, target) = (&step.id, &step.target);
-                if let Some(host) = &step.token_host {
-                    let secret = if step.step.policy.secret_source.is_some() {
-                        "secret"
-                    } else {
-                        "join token"
-                    };
-                    lines.push(format!(
-                        "  on {host}: sh manual.sh token {id:<3} # {secret} for {target}"
-                    ));
-                }
-                let (verb, prefix) = if step.undo {
-                    ("undo", "undo ")
-                } else {
-                    ("apply", "")
-                };
-                let (host, action) = (&step.host, step.action.name());
-                lines.push(format!(
-                    "  on {host}: sh manual.sh {verb:<5} {id:<3} # {prefix}{action} {target}"
-                ));
+                lines.extend(step.token_line());
+                lines.push(step.command_line());
             }
         }
         lines
     }
 
+    /// Renders `manual.sh`: the checklist as a comment, the runner, and the functions that it calls.
     fn render(&self, only: Option<&ServerName>) -> String {
         // probe.sh reads the version from the first line.
         let mut parts = vec![format!(
@@ -299,41 +303,58 @@ impl<'a> ManualProcedure<'a> {
             let line = format!("# {}", line.replace(char::is_control, " "));
             parts.push(line.trim_end().to_owned());
         }
-        parts.push(format!("\n{RUNNER}"));
 
-        let (plan, env) = (self.source.plan(), self.source.env(&self.fleet.id));
-        let selected = self.steps().filter(|step| step.is_selected(only));
-        let selected: BTreeMap<_, _> = selected.map(|step| (&step.id, &step.step)).collect();
+        parts.push(format!("\n{RUNNER}"));
+        parts.extend(self.shell_functions(only));
+        parts.push("manual_main \"$@\"\n".to_owned());
+        parts.join("\n")
+    }
+
+    /// Returns the shell functions `step_ID` and `token_ID`, which set the variables of a step, and
+    /// `source_NAME`, which prints a script or a library.
+    fn shell_functions(&self, only: Option<&ServerName>) -> Vec<String> {
+        let plan = self.source.plan();
+        let env = self.source.env(&self.fleet.id);
+        // Keyed by ID, because a step can be in several sections.
+        let selected: BTreeMap<_, _> = self
+            .steps()
+            .filter(|step| step.is_selected(only))
+            .map(|step| (&step.id, &step.step))
+            .collect();
+
         // A run repeats a few scripts for each server, so resolve the includes of each only once.
         let mut scripts = BTreeMap::new();
-        let mut define = |function: String, call: &Script, hosts: &[ServerName], reversible| {
-            let sources = scripts.entry(call.name);
-            let sources = sources.or_insert_with(|| script_parts(call));
-            self.define(&function, call, sources, hosts, reversible)
-        };
+        let mut parts = Vec::new();
         for (id, step) in selected {
+            let description = step.action.spec().description;
+            parts.push(format!("# {}: {description}", step.target));
+
             let call =
                 script::script(step, ScriptVerb::Apply, &env, plan).with("POOLDECK_STEP", id);
+            let sources = scripts
+                .entry(call.name)
+                .or_insert_with(|| script_parts(&call));
+            let hosts = self.hosts(step);
             let reversible =
                 step.action.undo() == Undo::Reversible && step.policy.undo != UndoRule::Never;
-            parts.push(format!(
-                "# {}: {}",
-                step.target,
-                step.action.spec().description
-            ));
-            let hosts = self.hosts(step);
-            parts.push(define(format!("step_{id}"), &call, hosts, reversible));
+            parts.push(self.define(&format!("step_{id}"), &call, sources, hosts, reversible));
+
             if let Some(token) = script::secret(step, &env) {
+                let sources = scripts
+                    .entry(token.name)
+                    .or_insert_with(|| script_parts(&token));
                 let hosts = &plan.control_planes;
-                parts.push(define(format!("token_{id}"), &token, hosts, false));
+                let reversible = false;
+                parts.push(self.define(&format!("token_{id}"), &token, sources, hosts, reversible));
             }
         }
+
+        // Keyed by name, so that a library that several scripts include is embedded once.
         let sources: BTreeMap<_, _> = scripts.into_values().flatten().collect();
         parts.extend(sources.into_iter().map(|(name, code)| {
             format!("source_{name}() {{\n    cat <<'POOLDECK_EOF'\n{code}POOLDECK_EOF\n}}\n")
         }));
-        parts.push("manual_main \"$@\"\n".to_owned());
-        parts.join("\n")
+        parts
     }
 
     /// Returns a shell function that sets the variables which the runner needs for `call`.
@@ -358,12 +379,14 @@ impl<'a> ManualProcedure<'a> {
             quoted(&join(hosts, " or ")),
             quoted(&join(machines, " ")),
         )];
+
         // Names cannot be quoted, so accept only those that the SSH transport would send.
         let variables = call.env.iter().filter(|(name, _)| {
             name.starts_with("POOLDECK_")
                 && name.bytes().all(|c| c.is_ascii_alphanumeric() || c == b'_')
         });
         lines.extend(variables.map(|(name, value)| format!("export {name}={}", quoted(value))));
+
         format!("{function}() {{\n    {}\n}}\n", lines.join("\n    "))
     }
 }
@@ -371,6 +394,31 @@ impl<'a> ManualProcedure<'a> {
 impl ManualStep {
     fn is_selected(&self, only: Option<&ServerName>) -> bool {
         only.is_none_or(|server| *server == self.target)
+    }
+
+    /// Returns the checklist line that fetches the step's join token or secret, if it needs one.
+    fn token_line(&self) -> Option<String> {
+        let Self { id, target, .. } = self;
+        let host = self.token_host.as_ref()?;
+        let secret = if self.step.policy.secret_source.is_some() {
+            "secret"
+        } else {
+            "join token"
+        };
+        Some(format!(
+            "  on {host}: sh manual.sh token {id:<3} # {secret} for {target}"
+        ))
+    }
+
+    /// Returns the checklist line that applies or undoes the step.
+    fn command_line(&self) -> String {
+        let Self {
+            id, target, host, ..
+        } = self;
+        let action = self.action.name();
+        let verb = if self.undo { "undo" } else { "apply" };
+        let prefix = if self.undo { "undo " } else { "" };
+        format!("  on {host}: sh manual.sh {verb:<5} {id:<3} # {prefix}{action} {target}")
     }
 }
 
@@ -390,6 +438,8 @@ pub fn claimed_servers(run: &Run) -> BTreeSet<ServerName> {
         .filter(|name| !run.left.contains(*name))
         .cloned()
         .collect();
+
+    // Remove the servers that the run has already released, or has yet to claim.
     for (step, progress) in run.progress() {
         let changes = match progress.state {
             StepState::Verified => &step.policy.on_success,
@@ -409,6 +459,7 @@ fn cancelled(run: &Run) -> Option<Run> {
     if !run.is_open() || run.rollback.is_some() {
         return None;
     }
+
     let cancel = EventKind::RollingBack {
         by: String::new(),
         cause: RollbackCause::Cancel,

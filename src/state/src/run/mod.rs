@@ -1,6 +1,92 @@
 //! The state machine of a run: a plan plus the events recorded while executing it.
 //!
-//! This module performs no I/O. It decides which steps are ready, and the captain executes them.
+//! This module performs no I/O. It decides which steps are ready, and the captain executes them:
+//!
+//! 1. [`Run::ready`] returns the attempts that can start.
+//! 2. [`Run::with_consequences`] turns what a step or an operator reports into the events to store,
+//!    such as a failure and the rollback that it causes.
+//! 3. [`Run::apply`] updates the state with each event. Clients and a new captain get the same
+//!    state from [`Run::replay`].
+//! 4. [`Run::final_outcome`] says when the run is over.
+//!
+//! # States of a step
+//!
+//! The diagrams show states in brackets, and label each arrow with its [`EventKind`]. A step is in
+//! one [`StepState`]:
+//!
+//! ```text
+//! [Pending] ──Started──► [Running] ──Verified──► [Verified]
+//!                         │  ▲  └────Failed────► [Failed]
+//!                Retrying │  │ Started
+//!                         ▼  │
+//!                       [Retrying]
+//!
+//! [Pending]  ─┐
+//! [Retrying] ─┼─UndoStarted─► [Undoing] ──Undone──────► [Undone]
+//! [Verified] ─┤                │  ▲  └────UndoFailed──► [UndoFailed]
+//! [Failed]   ─┘       Retrying │  │ UndoStarted
+//!                              ▼  │
+//!                         [UndoRetrying]
+//! ```
+//!
+//! An attempt can end in its initial check, before `Started`. The events `Retrying` and `Failed` are
+//! therefore also valid for a pending or retrying step. Any other step event is an [`IllegalEvent`].
+//!
+//! Some events of the whole run also change steps:
+//!
+//! | Event | Step | New state |
+//! |---|---|---|
+//! | `Resumed` | A failed step that pauses the run | `Retrying` |
+//! | `Resumed` | The last verified gate, if its batch has not started | `Retrying` |
+//! | `WaitEnded`, after `AwaitingOperator` | The server's verified cordon and drain, unless its removal or uncordon has begun | `Retrying` |
+//! | `MembersChanged` | An active step that waits for a member that has left | `Pending` |
+//!
+//! # States of a run
+//!
+//! A run is open until `Ended` gives it an [`Outcome`]. After that, only `Diagnosed`,
+//! `WorkloadRecovered` and `PodsSettled` are valid. An open run advances or rolls back, and can be
+//! paused in either case:
+//!
+//! ```text
+//! [advancing] ──RollingBack──► [rolling back] ──Ended──► [ended]
+//!      └─────────────────────Ended──────────────────────────▲
+//!
+//! [not paused] ──Paused, Yielded───────────────────────────► [paused]
+//!              ◄─Resumed, RollingBack (except on a failure)─
+//! ```
+//!
+//! A paused run starts no attempt. `PauseRequested` leads to `Paused` once the current servers are
+//! finished. A single server can wait too, from `Waiting` or `AwaitingOperator` until `WaitEnded`.
+//!
+//! Whether steps are applied or undone is decided for each server, by [`Run::direction`]. `Skipped`
+//! and `RemovalReverted` take one server out of the run, and end its wait. A rollback undoes the
+//! servers that have not reached their point of no return, and finishes the others.
+//!
+//! # Which run may pass which
+//!
+//! Only one run changes a pool at a time, but an urgent run can *pass* an open one, that is, start
+//! before it has ended. This mostly requires the open run to be [idle](Run::idle): paused, or only
+//! waiting for a gate, pods, a server or an operator. The planner enforces these rules:
+//!
+//! | New run | Open run is idle | Idle, but admits only backups | Not idle |
+//! |---|---|---|---|
+//! | Backup | passes | passes | rejected |
+//! | Repair | passes | rejected | rejected |
+//! | Shutdown | passes | passes | passes with `--deadline` |
+//! | Start | passes | passes | passes |
+//! | Any other | rejected | rejected | rejected |
+//!
+//! - Repairs include replacements, certificate renewal, patching in a maintenance window, and
+//!   restoring the intended number of control planes. They cannot change a server that the idle
+//!   run is adding or removing.
+//! - A run admits only backups if it adds or removes a control plane, changes the endpoint or
+//!   rejoins a member, or if it is a drill, a shutdown or a start.
+//! - An adoption, a restore and a destroy never count as idle.
+//! - A shutdown does not pass a shutdown, and a start passes neither a shutdown nor a start.
+//!
+//! The passed run gets a `Yielded` event, unless it is already paused. It cannot be resumed,
+//! resolved or cancelled until the other run has ended. The captain then resumes a run that has
+//! yielded, unless its remaining steps have become worse.
 
 pub mod drain;
 pub mod estimate;
@@ -27,7 +113,7 @@ use pooldeck_model::{
 use pooldeck_planner::{
     ops::Plan,
     plan::{
-        RunsOn, Step, StepId, Undo,
+        OnFailure, RunsOn, Step, StepId, Undo,
         pods::{ActualPods, WorkloadImpact},
         script::RunEnv,
     },
@@ -36,6 +122,7 @@ use pooldeck_planner::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::pause::is_same_member;
 pub use self::{
     drain::{BlockedDrain, DrainReport},
     estimate::{Estimate, MAX_KUBECTL_STEPS, StepTimings},
@@ -46,6 +133,9 @@ pub use self::{
     result::StepResult,
     schedule::{Job, MAX_RETRY_DELAY},
 };
+
+/// How many crashes are journaled for one server in one run.
+const MAX_CAUSES_PER_SERVER: usize = 3;
 
 /// The immutable part of a run, stored when its plan is accepted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -194,17 +284,17 @@ impl Intervention {
             EventKind::Answered { server, by, reply } => {
                 (by, format!("resolved {server}: {}", reply.describe()))
             }
-            EventKind::RollingBack { by, cause } => (
-                by,
-                match cause {
+            EventKind::RollingBack { by, cause } => {
+                let description = match cause {
                     RollbackCause::Cancel => "cancel requested",
                     RollbackCause::Rollback => "rollback requested",
                     RollbackCause::Failure => "rollback started after a failure",
-                }
-                .to_owned(),
-            ),
+                };
+                (by, description.to_owned())
+            }
             _ => return None,
         };
+
         Some(Self {
             at,
             by: by.clone(),
@@ -227,22 +317,22 @@ impl Run {
     pub fn env(&self, fleet: &FleetId) -> RunEnv {
         let pool = self.plan().pool.as_ref().map(|pool| pool.name.clone());
         let policy = &self.plan().policy;
+
+        // In a rolling run, a shutdown or a start, a skipped server also remains a member.
+        let mut reverted: Vec<_> = self.reverted.keys().collect();
+        if policy.rolling || policy.power.is_some() {
+            reverted.extend(self.skipped.keys());
+        }
+
         RunEnv {
             skipped: self.failed_to_join().cloned().collect(),
-            reverted: (self.reverted.keys())
-                .chain(
-                    self.skipped
-                        .keys()
-                        .filter(|_| policy.rolling || policy.power.is_some()),
-                )
-                .cloned()
-                .collect(),
+            reverted: reverted.into_iter().cloned().collect(),
             overridden: self.overrides(),
             ..RunEnv::new(fleet.clone(), self.id(), pool)
         }
     }
 
-    /// Returns the captain that started the run, or `None` for any other run.
+    /// Returns the automation that started the run, such as auto-heal, or `None` for any other run.
     pub fn automation(&self) -> Option<Automation> {
         self.record.by.automation()
     }
@@ -314,6 +404,7 @@ impl Run {
             apply_failures: Vec::new(),
             undo_failures: Vec::new(),
         };
+
         Self {
             steps: vec![pending; record.plan.steps.len()],
             skipped: BTreeMap::new(),
@@ -360,6 +451,7 @@ impl Run {
 
     /// Applies one event. On error the run is unchanged.
     pub fn apply(&mut self, event: &Event) -> Result<(), IllegalEvent> {
+        // Observations can follow the end, and must not move `last_event_at`, which records its time.
         if self.apply_observation(&event.kind)? {
             self.events += 1;
             return Ok(());
@@ -367,103 +459,9 @@ impl Run {
         if let Some(outcome) = &self.outcome {
             return Err(self.illegal(format!("the run has ended: {}", outcome.label())));
         }
-        match &event.kind {
-            EventKind::Started {
-                step,
-                attempt,
-                changes,
-                executor,
-            } => {
-                let progress = self.transition(*step, "started", |state| {
-                    matches!(state, StepState::Pending | StepState::Retrying { .. })
-                })?;
-                // A retry may find the work of an earlier attempt, which must still be undone.
-                if progress.attempt == 0 {
-                    progress.changes = *changes;
-                }
-                progress.credit_queue_time(event.at);
-                progress.started_at.get_or_insert(event.at);
-                progress.attempt = *attempt;
-                progress.attempt_times.push(event.at);
-                progress.executor.clone_from(executor);
-                progress.state = StepState::Running;
-            }
-            EventKind::Verified { step } => {
-                let progress =
-                    self.transition(*step, "verified", |state| *state == StepState::Running)?;
-                progress.state = StepState::Verified;
-                (progress.last_error, progress.waiting_for) = (None, None);
-                progress.ended_at = Some(event.at);
-            }
-            EventKind::Retrying {
-                step,
-                reason,
-                after,
-                unreachable_for,
-            } => {
-                let progress = self.transition(*step, "retried", |state| {
-                    // A pending step is retried when its initial check is inconclusive.
-                    matches!(
-                        state,
-                        StepState::Pending
-                            | StepState::Retrying { .. }
-                            | StepState::Running
-                            | StepState::Undoing
-                    )
-                })?;
-                progress.started_at.get_or_insert(event.at);
-                progress.extend_deadline(*unreachable_for);
-                progress.schedule_retry(reason.clone(), *after);
-            }
-            EventKind::Failed { step, reason } => {
-                let progress = self.transition(*step, "failed", |state| {
-                    matches!(
-                        state,
-                        StepState::Running | StepState::Retrying { .. } | StepState::Pending
-                    )
-                })?;
-                progress.fail(reason.clone(), event.at);
-                self.record_failure(*step, reason);
-            }
-            EventKind::UndoStarted {
-                step,
-                attempt,
-                executor,
-            } => {
-                let progress = self.transition(*step, "undone", |state| {
-                    // A pending step can be undone too: an earlier step may have created what its
-                    // undo removes.
-                    !matches!(
-                        state,
-                        StepState::Running
-                            | StepState::Undoing
-                            | StepState::Undone
-                            | StepState::UndoFailed { .. }
-                    )
-                })?;
-                progress.credit_queue_time(event.at);
-                progress.undo_started_at.get_or_insert(event.at);
-                progress.attempt = *attempt;
-                progress.executor.clone_from(executor);
-                progress.state = StepState::Undoing;
-            }
-            EventKind::Undone { step } => {
-                let progress =
-                    self.transition(*step, "undone", |state| *state == StepState::Undoing)?;
-                progress.state = StepState::Undone;
-                progress.ended_at = Some(event.at);
-            }
-            EventKind::UndoFailed { step, reason } => {
-                let progress = self.transition(*step, "marked as undo-failed", |state| {
-                    *state == StepState::Undoing
-                })?;
-                progress.state = StepState::UndoFailed {
-                    reason: reason.clone(),
-                };
-                progress.ended_at = Some(event.at);
-            }
-            other => self.apply_run_event(other, event.at),
-        }
+
+        self.apply_transition(&event.kind, event.at)?;
+
         if self.epoch < event.epoch {
             // Time without a captain does not count toward any deadline.
             self.restart_timeouts(None, event.at);
@@ -471,6 +469,83 @@ impl Run {
         }
         self.events += 1;
         self.last_event_at = event.at;
+        Ok(())
+    }
+
+    /// Moves a step or the open run to its next state, as in the diagrams of the module documentation.
+    fn apply_transition(&mut self, kind: &EventKind, at: Timestamp) -> Result<(), IllegalEvent> {
+        use StepState::{Pending, Retrying, Running, UndoFailed, Undoing, Undone};
+
+        match kind {
+            EventKind::Started {
+                step,
+                attempt,
+                changes,
+                executor,
+            } => {
+                let progress = self.transition(*step, "started", |state| {
+                    matches!(state, Pending | Retrying { .. })
+                })?;
+                // A retry may find the work of an earlier attempt, which must still be undone.
+                if progress.attempt == 0 {
+                    progress.changes = *changes;
+                }
+                progress.start(*attempt, executor.clone(), at);
+            }
+            EventKind::Verified { step } => {
+                let progress = self.transition(*step, "verified", |state| *state == Running)?;
+                progress.verify(at);
+            }
+            EventKind::Retrying {
+                step,
+                reason,
+                after,
+                unreachable_for,
+            } => {
+                // A pending step is retried when its initial check is inconclusive.
+                let progress = self.transition(*step, "retried", |state| {
+                    matches!(state, Pending | Retrying { .. } | Running | Undoing)
+                })?;
+                progress.started_at.get_or_insert(at);
+                progress.extend_deadline(*unreachable_for);
+                progress.schedule_retry(reason.clone(), *after);
+            }
+            EventKind::Failed { step, reason } => {
+                let progress = self.transition(*step, "failed", |state| {
+                    matches!(state, Running | Retrying { .. } | Pending)
+                })?;
+                progress.fail(reason.clone(), at);
+                self.record_failure(*step, reason);
+            }
+
+            EventKind::UndoStarted {
+                step,
+                attempt,
+                executor,
+            } => {
+                // A pending step can be undone too: an earlier step may have created what its undo
+                // removes.
+                let progress = self.transition(*step, "undone", |state| {
+                    !matches!(state, Running | Undoing | Undone | UndoFailed { .. })
+                })?;
+                progress.start_undo(*attempt, executor.clone(), at);
+            }
+            EventKind::Undone { step } => {
+                let progress = self.transition(*step, "undone", |state| *state == Undoing)?;
+                progress.state = Undone;
+                progress.ended_at = Some(at);
+            }
+            EventKind::UndoFailed { step, reason } => {
+                let progress =
+                    self.transition(*step, "marked as undo-failed", |state| *state == Undoing)?;
+                progress.state = UndoFailed {
+                    reason: reason.clone(),
+                };
+                progress.ended_at = Some(at);
+            }
+
+            other => self.apply_run_event(other, at),
+        }
         Ok(())
     }
 
@@ -496,44 +571,44 @@ impl Run {
     /// server gets at most three.
     pub fn accepts_cause(&self, server: &ServerName, cause: &str) -> bool {
         let mut known = self.causes.iter().filter(|(name, _)| name == server);
-        known.clone().count() < 3 && known.all(|(_, text)| text != cause)
+        known.clone().count() < MAX_CAUSES_PER_SERVER && known.all(|(_, text)| text != cause)
     }
 
     /// Returns the last crash that was found on each server that has an unfinished step.
     pub fn unresolved_causes(&self) -> BTreeMap<&ServerName, &str> {
-        let is_unfinished = |server| {
-            let mut steps = self.steps_on(server);
-            steps.any(|(_, it)| it.has_failed || it.started_at.is_some() && it.ended_at.is_none())
-        };
-        let causes = self
-            .causes
-            .iter()
-            .filter(|(server, _)| is_unfinished(server));
-        causes
-            .map(|(server, cause)| (server, cause.as_str()))
-            .collect()
+        let mut latest = BTreeMap::new();
+        for (server, cause) in &self.causes {
+            let is_unfinished = self.steps_on(server).any(|(_, progress)| {
+                progress.has_failed
+                    || (progress.started_at.is_some() && progress.ended_at.is_none())
+            });
+            if is_unfinished {
+                latest.insert(server, cause.as_str());
+            }
+        }
+        latest
     }
 
     /// Pairs each prediction with the actual result, if it was observed. Empty unless the run is
     /// complete, because the prediction assumes that the whole plan is applied.
     pub fn workload_results(&self) -> impl Iterator<Item = (&WorkloadImpact, Option<ActualPods>)> {
-        let predicted = self.plan().rescheduling().filter(|_| self.is_complete());
-        let workloads = predicted
-            .into_iter()
-            .flat_map(|it| &it.workloads)
-            .enumerate();
-        workloads.map(|(index, it)| {
-            (
-                it,
-                self.actual_pods
-                    .as_ref()
-                    .and_then(|all| all.get(index).copied()),
-            )
-        })
+        let predicted: &[WorkloadImpact] = match self.plan().rescheduling() {
+            Some(rescheduling) if self.is_complete() => &rescheduling.workloads,
+            _ => &[],
+        };
+        let actual = self.actual_pods.as_deref().unwrap_or_default();
+
+        predicted
+            .iter()
+            .enumerate()
+            .map(|(index, workload)| (workload, actual.get(index).copied()))
     }
 
+    /// Keeps a step's failure as that of the run, if it is the first.
     fn record_failure(&mut self, step: StepId, reason: &Diagnostic) {
-        if let (Some(step), None) = (self.record.plan.step(step), &self.failure) {
+        if self.failure.is_none()
+            && let Some(step) = self.record.plan.step(step)
+        {
             self.failure = Some(step_failure(step, reason));
         }
     }
@@ -549,10 +624,11 @@ impl Run {
         }
     }
 
-    /// Applies an event that is valid in any state.
+    /// Applies an event that is valid in any state of an open run.
     fn apply_run_event(&mut self, kind: &EventKind, at: Timestamp) {
         self.interventions
             .extend(Intervention::from_event(kind, at));
+
         match kind {
             EventKind::Skipped { server, reason } => {
                 self.skipped.insert(server.clone(), reason.clone());
@@ -564,19 +640,24 @@ impl Run {
                     .or_insert_with(|| reason.clone());
                 self.end_wait(server);
             }
+
             EventKind::Paused { by, reason } => {
                 self.paused = Some((by.clone(), reason.clone()));
                 self.paused_at = Some(at);
-                (self.yielded_to, self.pause_requested) = (None, None);
+                // Unlike a yield, this pause does not end with the urgent run.
+                self.yielded_to = None;
+                self.pause_requested = None;
             }
             EventKind::PauseRequested { by } => self.pause_requested = Some(by.clone()),
             EventKind::Yielded { to } => {
                 self.paused = Some((AUTOMATIC.to_owned(), format!("waiting for run {to}")));
-                (self.paused_at, self.yielded_to) = (Some(at), Some(*to));
+                self.paused_at = Some(at);
+                self.yielded_to = Some(*to);
             }
             EventKind::MembersChanged { left, joined } => self.follow_members(left, joined),
             EventKind::Resumed { .. } => {
-                (self.paused, self.yielded_to) = (None, None);
+                self.paused = None;
+                self.yielded_to = None;
                 self.retry_paused_failures(at);
                 self.repeat_gate(at);
                 self.restart_timeouts(None, at);
@@ -585,10 +666,12 @@ impl Run {
                 self.rollback = Some((*cause, by.clone()));
                 // An automatic rollback must not override an operator's pause.
                 if *cause != RollbackCause::Failure {
-                    (self.paused, self.yielded_to) = (None, None);
+                    self.paused = None;
+                    self.yielded_to = None;
                 }
                 self.pause_requested = None;
             }
+
             EventKind::Waiting { server, reason } => {
                 self.waiting.insert(server.clone(), reason.clone());
             }
@@ -606,7 +689,9 @@ impl Run {
                     self.repeat_drain(server, at);
                 }
             }
+
             EventKind::Reported(result) => {
+                // A new list of unavailable workloads supersedes the recoveries from the last one.
                 if result.lists_workloads() {
                     self.recovered.clear();
                 }
@@ -619,18 +704,21 @@ impl Run {
         }
     }
 
+    /// Returns the step's progress for the caller to update, if `legal` accepts its current state.
     fn transition(
         &mut self,
         step: StepId,
         transition_name: &str,
         legal: impl Fn(&StepState) -> bool,
     ) -> Result<&mut StepProgress, IllegalEvent> {
-        let (run, number) = (self.record.id.0, self.events);
+        let run = self.record.id.0;
+        let number = self.events;
         let illegal = |reason: String| IllegalEvent {
             run,
             number,
             reason,
         };
+
         let Some(progress) = self.steps.get_mut(step.0 as usize) else {
             return Err(illegal(format!("there is no step {}", step.0)));
         };
@@ -662,10 +750,10 @@ impl Run {
     fn restart_timeouts(&mut self, server: Option<&ServerName>, at: Timestamp) {
         self.continued_at.push(at);
         for (step, progress) in self.record.plan.steps.iter().zip(&mut self.steps) {
-            let involves = |server: &ServerName| {
+            let is_affected = server.is_none_or(|server| {
                 step.target == *server || progress.executor.as_ref() == Some(server)
-            };
-            if server.is_none_or(involves) {
+            });
+            if is_affected {
                 progress.restart_timeout(at);
             }
         }
@@ -691,12 +779,15 @@ impl Run {
     /// Returns how long a due retry has waited at `at`. Zero in a new epoch, which restarts the
     /// timeout anyway.
     pub fn queue_time(&self, step: StepId, epoch: Epoch, at: Timestamp) -> SignedDuration {
-        let progress = self.progress_of(step).filter(|_| self.epoch == epoch);
-        progress.map_or(SignedDuration::ZERO, |progress| progress.queue_time(at))
+        match self.progress_of(step) {
+            Some(progress) if self.epoch == epoch => progress.queue_time(at),
+            _ => SignedDuration::ZERO,
+        }
     }
 
     /// Repeats cordon and drain, since the node may have been uncordoned while the run waited.
     fn repeat_drain(&mut self, server: &ServerName, at: Timestamp) {
+        // The drain has served its purpose once the run has begun to remove or uncordon the node.
         let leaving = self.is_leaving(server);
         let too_late = self.steps_on(server).any(|(step, progress)| {
             let removes = leaving && step.action.undo() == Undo::Irreversible && !step.evicts();
@@ -706,6 +797,7 @@ impl Run {
         if too_late {
             return;
         }
+
         for (step, progress) in self.record.plan.steps.iter().zip(&mut self.steps) {
             let cordons = step.effect() == NodeEffect::Cordons;
             if step.target == *server
@@ -720,6 +812,7 @@ impl Run {
         }
     }
 
+    /// Returns what the run is doing, assuming that it is open.
     pub fn activity(&self) -> RunActivity<'_> {
         if let Some(drain) = self.blocked_drains().next() {
             return RunActivity::DrainBlocked(drain);
@@ -727,60 +820,80 @@ impl Run {
         if let Some((by, _)) = &self.paused {
             return RunActivity::Paused(by);
         }
-        match self.waiting.first_key_value() {
-            Some((server, _)) => RunActivity::Waiting(server),
-            None if self.rollback.is_some() && self.must_finish() => RunActivity::Finishing,
-            None if self.rollback.is_some() => RunActivity::RollingBack,
-            None => RunActivity::Running,
+        if let Some(server) = self.waiting.keys().next() {
+            return RunActivity::Waiting(server);
+        }
+
+        if self.rollback.is_none() {
+            RunActivity::Running
+        } else if self.must_finish() {
+            RunActivity::Finishing
+        } else {
+            RunActivity::RollingBack
         }
     }
 
     /// Returns whether a step is running on a server that is not awaiting an operator.
     pub fn has_active_step(&self) -> bool {
-        let awaits_operator = |it: &ServerName| self.awaiting_operator.contains(it);
-        self.progress().any(|(step, it)| {
-            it.is_active()
-                && !awaits_operator(&step.target)
-                && !it.executor.as_ref().is_some_and(awaits_operator)
+        self.progress().any(|(step, progress)| {
+            let executor = progress.executor.as_ref();
+            progress.is_active()
+                && !self.awaiting_operator.contains(&step.target)
+                && !executor.is_some_and(|server| self.awaiting_operator.contains(server))
         })
     }
 
     /// Returns the targets of all running steps.
     fn busy_targets(&self) -> BTreeSet<&ServerName> {
-        let active = self.progress().filter(|(_, it)| it.is_active());
+        let active = self.progress().filter(|(_, progress)| progress.is_active());
         active.map(|(step, _)| &step.target).collect()
     }
 
     /// Returns whether the run cannot progress until an operator acts.
     pub fn needs_operator(&self) -> bool {
-        let awaits_operator = |it: &ServerName| self.awaiting_operator.contains(it);
-        let executors = &self.plan().control_planes;
-        let all_await_operator = !executors.is_empty() && executors.iter().all(awaits_operator);
-        let needs_control_plane = |step: &Step| {
-            step.action.runs_on() == RunsOn::ControlPlane || step.action.spec().needs_token
-        };
-        let lacks_control_plane = |step: &Step| all_await_operator && needs_control_plane(step);
-        let can_run = |step: &Step| !awaits_operator(&step.target) && !lacks_control_plane(step);
-        let any_can_run = self.runnable().any(|(step, _)| can_run(step));
-        let stalled = self.paused.is_some() || !self.awaiting_operator.is_empty() && !any_can_run;
-        self.is_open() && !self.has_active_step() && stalled
+        if !self.is_open() || self.has_active_step() {
+            return false;
+        }
+        if self.paused.is_some() {
+            return true;
+        }
+        if self.awaiting_operator.is_empty() {
+            return false;
+        }
+
+        // A step is held up by its own server, or by the lack of a control plane that could run
+        // kubectl or issue its token.
+        let control_planes = &self.plan().control_planes;
+        let lacks_control_plane = !control_planes.is_empty()
+            && control_planes
+                .iter()
+                .all(|server| self.awaiting_operator.contains(server));
+        self.runnable().all(|(step, _)| {
+            let needs_control_plane =
+                step.action.runs_on() == RunsOn::ControlPlane || step.action.spec().needs_token;
+            self.awaiting_operator.contains(&step.target)
+                || (needs_control_plane && lacks_control_plane)
+        })
     }
 
     /// Returns a step's display state. Steps that will never run are not shown as pending or
     /// retrying.
     pub fn step_status(&self, step: &Step, progress: &StepProgress) -> StepStatus {
         let ended = !self.is_open();
-        let over = ended || self.step_direction(step) != Direction::Forward;
+        let will_not_apply = ended || self.step_direction(step) != Direction::Forward;
         let abandoned = match self.rollback {
             Some((RollbackCause::Cancel, _)) => StepStatus::Cancelled,
             _ => StepStatus::Abandoned,
         };
+
         match progress.state {
-            StepState::Pending if over => StepStatus::NotStarted,
+            StepState::Pending if will_not_apply => StepStatus::NotStarted,
             StepState::Pending => StepStatus::Pending,
             // The initial check was inconclusive, so nothing was applied.
-            StepState::Retrying { .. } if over && progress.attempt == 0 => StepStatus::NotStarted,
-            StepState::Retrying { .. } if over => abandoned,
+            StepState::Retrying { .. } if will_not_apply && progress.attempt == 0 => {
+                StepStatus::NotStarted
+            }
+            StepState::Retrying { .. } if will_not_apply => abandoned,
             StepState::Running | StepState::Undoing | StepState::UndoRetrying { .. } if ended => {
                 abandoned
             }
@@ -824,9 +937,7 @@ impl StepProgress {
     fn lets_dependents_run(&self, step: &Step) -> bool {
         match self.state {
             StepState::Verified => true,
-            StepState::Failed { .. } => {
-                step.policy.on_failure == pooldeck_planner::plan::OnFailure::Proceed
-            }
+            StepState::Failed { .. } => step.policy.on_failure == OnFailure::Proceed,
             _ => false,
         }
     }
@@ -834,6 +945,21 @@ impl StepProgress {
     /// Returns whether an apply or undo attempt is running.
     pub const fn is_active(&self) -> bool {
         matches!(self.state, StepState::Running | StepState::Undoing)
+    }
+
+    /// Returns whether an apply attempt is running or waits to be retried.
+    const fn is_being_applied(&self) -> bool {
+        matches!(self.state, StepState::Running | StepState::Retrying { .. })
+    }
+
+    /// Returns the earliest time of the next attempt, if the apply or undo waits to be retried.
+    const fn retry_at(&self) -> Option<Timestamp> {
+        match self.state {
+            StepState::Retrying { after, .. } | StepState::UndoRetrying { after, .. } => {
+                Some(after)
+            }
+            _ => None,
+        }
     }
 
     /// Returns the messages of the failed attempts that were retried, oldest first.
@@ -844,19 +970,52 @@ impl StepProgress {
         }
     }
 
+    fn start(&mut self, attempt: u32, executor: Option<ServerName>, at: Timestamp) {
+        self.credit_queue_time(at);
+        self.started_at.get_or_insert(at);
+        self.attempt = attempt;
+        self.attempt_times.push(at);
+        self.executor = executor;
+        self.state = StepState::Running;
+    }
+
+    fn start_undo(&mut self, attempt: u32, executor: Option<ServerName>, at: Timestamp) {
+        self.credit_queue_time(at);
+        self.undo_started_at.get_or_insert(at);
+        self.attempt = attempt;
+        self.executor = executor;
+        self.state = StepState::Undoing;
+    }
+
+    fn verify(&mut self, at: Timestamp) {
+        self.state = StepState::Verified;
+        self.last_error = None;
+        self.waiting_for = None;
+        self.ended_at = Some(at);
+    }
+
+    /// Records why an apply or undo attempt has ended, and when the next one is due.
     fn schedule_retry(&mut self, reason: Diagnostic, after: Timestamp) {
-        let failure = (reason.kind == ErrorKind::StepFailed).then(|| reason.message.clone());
-        self.state = if self.state == StepState::Undoing {
-            self.undo_failures.extend(failure);
-            StepState::UndoRetrying { reason, after }
-        } else {
-            self.apply_failures.extend(failure);
-            if reason.kind == ErrorKind::InProgress {
-                self.waiting_for = Some(reason.message.clone());
+        let is_failure = reason.kind == ErrorKind::StepFailed;
+        if self.state == StepState::Undoing {
+            if is_failure {
+                self.undo_failures.push(reason.message.clone());
             }
-            self.last_error = (reason.kind != ErrorKind::InProgress).then(|| reason.clone());
-            StepState::Retrying { reason, after }
-        };
+            self.state = StepState::UndoRetrying { reason, after };
+            return;
+        }
+
+        if is_failure {
+            self.apply_failures.push(reason.message.clone());
+        }
+        if reason.kind == ErrorKind::InProgress {
+            // Nothing has failed: the script only needs more time.
+            self.waiting_for = Some(reason.message.clone());
+            self.last_error = None;
+        } else {
+            self.last_error = Some(reason.clone());
+        }
+        self.state = StepState::Retrying { reason, after };
     }
 
     fn fail(&mut self, reason: Diagnostic, at: Timestamp) {
@@ -880,15 +1039,15 @@ impl StepProgress {
         self.extend_deadline(self.queue_time(at));
     }
 
+    /// Returns how long the step's retry has been due at `at`.
     fn queue_time(&self, at: Timestamp) -> SignedDuration {
-        match self.state {
-            StepState::Retrying { after, .. } | StepState::UndoRetrying { after, .. } => {
-                at.duration_since(after).max(SignedDuration::ZERO)
-            }
-            _ => SignedDuration::ZERO,
+        match self.retry_at() {
+            Some(due) => at.duration_since(due).max(SignedDuration::ZERO),
+            None => SignedDuration::ZERO,
         }
     }
 
+    /// Gives an unfinished apply or undo its full timeout again, counted from `at`.
     fn restart_timeout(&mut self, at: Timestamp) {
         match &mut self.state {
             StepState::Running | StepState::Retrying { .. } => {
@@ -898,6 +1057,7 @@ impl StepProgress {
             StepState::Undoing | StepState::UndoRetrying { .. } => self.undo_started_at = Some(at),
             _ => (),
         }
+
         // The time before `at` is already credited and must not count again as queue time.
         if let StepState::Retrying { after, .. } | StepState::UndoRetrying { after, .. } =
             &mut self.state
@@ -906,13 +1066,15 @@ impl StepProgress {
         }
     }
 
+    /// Postpones the deadline. `grace` covers only the apply, so an undo moves its start instead.
     fn extend_deadline(&mut self, time: SignedDuration) {
         if matches!(
             self.state,
             StepState::Undoing | StepState::UndoRetrying { .. }
         ) {
-            let later = |started_at: Timestamp| started_at.checked_add(time).unwrap_or(started_at);
-            self.undo_started_at = self.undo_started_at.map(later);
+            if let Some(started_at) = &mut self.undo_started_at {
+                *started_at = started_at.checked_add(time).unwrap_or(*started_at);
+            }
         } else {
             self.grace = self.grace.saturating_add(time);
         }

@@ -7,16 +7,13 @@ use pooldeck_model::{
     Diagnostic, ErrorKind, Fleet, Hint, Observed, RunId, ServerName, ServerState, hint,
     server_state, suggest,
 };
-use pooldeck_planner::{
-    plan::{Step, format},
-    steps::NodeEffect,
-};
+use pooldeck_planner::{plan::format, steps::NodeEffect};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AUTOMATIC, BlockedDrain, BlockedPod, Direction, EventKind, RollbackCause, Run, StepProgress,
-    StepState, policy::revert,
+    AUTOMATIC, BlockedDrain, BlockedPod, Direction, EventKind, RollbackCause, Run, StepState,
+    drain::LISTED_CAUSES, policy::revert,
 };
 
 /// The choices an operator has.
@@ -57,7 +54,7 @@ impl RecordedAnswer {
     /// Returns whether this answer forces the given pod on the given server.
     pub fn overrides(&self, server: &ServerName, pod: &BlockedPod) -> bool {
         self.server == *server
-            && matches!(&self.reply, Reply::Force(it) if it.contains(&pod.override_key()))
+            && matches!(&self.reply, Reply::Force(keys) if keys.contains(&pod.override_key()))
     }
 }
 
@@ -72,7 +69,7 @@ impl Reply {
         match self {
             Self::Wait => "keep waiting".to_owned(),
             Self::Suggest => "skip the server and suggest another".to_owned(),
-            Self::Force(keys) => format!("force {}", format::list(keys, 3)),
+            Self::Force(keys) => format!("force {}", format::list(keys, LISTED_CAUSES)),
             Self::Skip => "skip the server".to_owned(),
         }
     }
@@ -81,8 +78,10 @@ impl Reply {
 impl Run {
     /// Returns the text to type to force a drain: the server's name, preceded by the pool's if it is protected.
     pub fn force_confirmation(&self, server: &ServerName, protected: bool) -> String {
-        let pool = self.plan().request.pool().filter(|_| protected);
-        pool.map_or_else(|| server.to_string(), |pool| format!("{pool} {server}"))
+        match self.plan().request.pool() {
+            Some(pool) if protected => format!("{pool} {server}"),
+            _ => server.to_string(),
+        }
     }
 
     /// Validates an answer and returns the events to record.
@@ -98,9 +97,12 @@ impl Run {
         if self.rollback.is_some() {
             return Err(self.rejection(format!("run {id} is already rolling back")));
         }
-        let consequences = match reply {
-            Reply::Wait => self.require_blocked(server).map(|_| Vec::new())?,
 
+        let consequences = match reply {
+            Reply::Wait => {
+                self.require_blocked(server)?;
+                Vec::new()
+            }
             Reply::Suggest => {
                 self.require_blocked(server)?;
                 if !self.can_suggest_another() {
@@ -110,45 +112,46 @@ impl Run {
                 }
                 self.revert_removal(server, by)?
             }
-            Reply::Force(_)
-                if self
-                    .held_step(server)
-                    .is_some_and(|it| it.force() == *reply) =>
-            {
-                Vec::new()
-            }
             Reply::Force(keys) => {
-                self.check_overrides(server, keys)?;
+                // The keys name either a held step, such as a gate, or the blockers of a drain.
+                let forces_held_step = self
+                    .held_step(server)
+                    .is_some_and(|held| held.force() == *reply);
+                if !forces_held_step {
+                    self.check_overrides(server, keys)?;
+                }
                 Vec::new()
             }
+            // A new server is given up, a member of a rolling run is left out, and a server that is
+            // being drained or removed stays in its pool.
             Reply::Skip if self.is_joining(server) => self.skip_joining(server, by)?,
             Reply::Skip if self.can_skip_member(server) => {
                 vec![self.skip_member(server, &format!("skipped by {by}"))]
             }
             Reply::Skip => self.revert_removal(server, by)?,
         };
-        let answered = EventKind::Answered {
+
+        let mut events = vec![EventKind::Answered {
             server: server.clone(),
             by: by.to_owned(),
             reply: reply.clone(),
-        };
-        let awaiting = reply.restarts_timeout() && self.awaiting_operator.contains(server);
-        let resumed = awaiting.then(|| EventKind::WaitEnded {
-            server: server.clone(),
-        });
-        Ok([answered]
-            .into_iter()
-            .chain(resumed)
-            .chain(consequences)
-            .collect())
+        }];
+        // The other replies skip or revert the server, which already ends its wait.
+        if reply.restarts_timeout() && self.awaiting_operator.contains(server) {
+            events.push(EventKind::WaitEnded {
+                server: server.clone(),
+            });
+        }
+        events.extend(consequences);
+        Ok(events)
     }
 
     /// Returns what operators have forced, by server.
     pub fn overrides(&self) -> BTreeMap<ServerName, BTreeSet<String>> {
         let mut all: BTreeMap<ServerName, BTreeSet<String>> = BTreeMap::new();
-        for it in &self.answers {
-            if let Reply::Force(keys) = &it.reply {
-                all.entry(it.server.clone())
+        for answer in &self.answers {
+            if let Reply::Force(keys) = &answer.reply {
+                all.entry(answer.server.clone())
                     .or_default()
                     .extend(keys.clone());
             }
@@ -163,24 +166,26 @@ impl Run {
 
     /// Returns whether `server` is a worker that a rolling run has yet to finish, and can do without.
     pub fn can_skip_member(&self, server: &ServerName) -> bool {
-        let is_unfinished = |(step, progress): (&Step, &StepProgress)| {
-            step.effect() != NodeEffect::Holds && progress.state != StepState::Verified
-        };
         self.plan().policy.rolling
             && self.is_advancing(server)
             && !self.plan().control_planes.contains(server)
-            && self.steps_on(server).any(is_unfinished)
+            && self.steps_on(server).any(|(step, progress)| {
+                step.effect() != NodeEffect::Holds && progress.state != StepState::Verified
+            })
     }
 
     /// Returns whether the run has not begun to change a member that it can skip.
     pub fn is_ahead(&self, server: &ServerName) -> bool {
-        let is_at_rest = |(step, progress): (&Step, &StepProgress)| {
+        if !self.can_skip_member(server) {
+            return false;
+        }
+
+        // Gates and waits for pods do not change the server.
+        let is_between_steps = self.steps_on(server).all(|(step, progress)| {
             step.effect() == NodeEffect::Holds
                 || matches!(progress.state, StepState::Pending | StepState::Verified)
-        };
-        self.can_skip_member(server)
-            && self.steps_on(server).all(is_at_rest)
-            && !self.cordoned().contains(server)
+        });
+        is_between_steps && !self.cordoned().contains(server)
     }
 
     /// Returns whether the node has failed the test that precedes its uncordon.
@@ -197,11 +202,10 @@ impl Run {
         if !self.has_failed_test(server) {
             return revert(server, reason);
         }
-        let (server, reason) = (
-            server.clone(),
-            Diagnostic::new(ErrorKind::Cancelled, reason),
-        );
-        EventKind::Skipped { server, reason }
+        EventKind::Skipped {
+            server: server.clone(),
+            reason: Diagnostic::new(ErrorKind::Cancelled, reason),
+        }
     }
 
     /// Returns whether the run is paused only because steps on `server` have failed.
@@ -215,20 +219,26 @@ impl Run {
 
     /// Returns the batches of servers that the run has yet to drain.
     pub fn undrained_batches(&self) -> Vec<Vec<ServerName>> {
-        let is_undrained = |name| {
-            self.is_advancing(name)
-                && self
-                    .steps_on(name)
-                    .any(|(step, progress)| step.evicts() && progress.state != StepState::Verified)
-        };
-        let steps = self.plan().steps.iter();
-        let cordons: Vec<_> = steps
-            .filter(|step| step.effect() == NodeEffect::Cordons && is_undrained(&step.target))
+        let cordons: Vec<_> = self
+            .plan()
+            .steps
+            .iter()
+            .filter(|step| step.effect() == NodeEffect::Cordons && self.awaits_drain(&step.target))
             .collect();
-        let batches = cordons.chunk_by(|first, second| first.needs == second.needs);
-        batches
+
+        // Consecutive cordons with the same dependencies start together, and so form a batch.
+        cordons
+            .chunk_by(|first, second| first.needs == second.needs)
             .map(|batch| batch.iter().map(|step| step.target.clone()).collect())
             .collect()
+    }
+
+    /// Returns whether the run is still going to drain the server, or to finish draining it.
+    fn awaits_drain(&self, server: &ServerName) -> bool {
+        self.is_advancing(server)
+            && self
+                .steps_on(server)
+                .any(|(step, progress)| step.evicts() && progress.state != StepState::Verified)
     }
 
     /// Returns whether another server could be removed instead of a blocked one.
@@ -238,16 +248,16 @@ impl Run {
 
     /// Lists the `run resolve` commands available for a blocked drain.
     pub fn answer_hint(&self, drain: &BlockedDrain<'_>) -> Hint {
-        let can_revert = self.can_revert(drain.server);
-        let others = [
-            ("skip, ", can_revert),
-            ("suggest, ", can_revert && self.can_suggest_another()),
-        ];
-        let others: String = others
-            .into_iter()
-            .filter_map(|(answer, allowed)| allowed.then_some(answer))
-            .collect();
-        let (id, server) = (self.id(), drain.server);
+        let id = self.id();
+        let server = drain.server;
+        let others = if !self.can_revert(server) {
+            ""
+        } else if self.can_suggest_another() {
+            "skip, suggest, "
+        } else {
+            "skip, "
+        };
+
         hint!(
             "{}, or {others}force, cancel",
             suggest!("run resolve", "{id} {server} wait")
@@ -273,6 +283,7 @@ impl Run {
         })
     }
 
+    /// Fails unless each key names something that currently blocks the server's drain.
     fn check_overrides(
         &self,
         server: &ServerName,
@@ -287,9 +298,11 @@ impl Run {
         }
     }
 
+    /// Returns the events that keep a draining or leaving server in its pool. They also cancel the
+    /// run if it cannot succeed without that server.
     fn revert_removal(&self, server: &ServerName, by: &str) -> Result<Vec<EventKind>, Diagnostic> {
         let id = self.id();
-        let is_draining = self.draining().any(|it| it == server);
+        let is_draining = self.draining().any(|name| name == server);
         if !(is_draining || self.is_leaving(server)) || self.reverted.contains_key(server) {
             return Err(self.rejection(format!(
                 "run {id} is not adding, draining or removing {server}"
@@ -300,6 +313,7 @@ impl Run {
                 "cannot skip {server}: it is past the point of no return"
             )));
         }
+
         let mut events = vec![revert(server, &format!("skipped by {by}"))];
         if self.is_required(server) {
             events.push(EventKind::RollingBack {
@@ -310,6 +324,7 @@ impl Run {
         Ok(events)
     }
 
+    /// Returns the events that give up a new server. Fails if it has joined or the run requires it.
     pub(super) fn skip_joining(
         &self,
         server: &ServerName,
@@ -329,6 +344,7 @@ impl Run {
                     suggest!("run cancel", "{id}")
                 )));
         }
+
         Ok(self.skip(
             server,
             Diagnostic::new(ErrorKind::Cancelled, format!("skipped by {by}")),
@@ -344,28 +360,22 @@ impl Run {
         enabled: &dyn Fn(&ServerName) -> bool,
         now: Timestamp,
     ) -> ResumePreview {
-        let mut preview = ResumePreview {
-            remaining: self.remaining_steps(),
-            ..ResumePreview::default()
-        };
-        let remaining: Vec<ServerName> = preview
-            .remaining
-            .iter()
-            .map(|(name, _)| name.clone())
-            .collect();
-        let forward = remaining
-            .iter()
-            .filter(|name| self.direction(name) == Direction::Forward);
-        for name in forward {
-            let status = observed.servers.get(name);
-            let joining = self.is_joining(name);
-            let must_be_enabled = self.plan().must_be_enabled().any(|it| it == name);
+        let remaining = self.remaining_steps();
+        let mut preview = ResumePreview::default();
+        for (name, _) in &remaining {
+            if self.direction(name) != Direction::Forward {
+                continue;
+            }
+
+            let must_be_enabled = self.plan().must_be_enabled().any(|server| server == name);
             if must_be_enabled && !self.has_joined(name) && !enabled(name) {
                 preview
                     .blockers
                     .push(format!("{name} is no longer enabled"));
                 continue;
             }
+
+            let status = observed.servers.get(name);
             match status.and_then(|status| status.error.as_ref()) {
                 // The confirmed plan already assumed that it is unreachable.
                 Some(_) if self.is_force_removed(name) => (),
@@ -375,7 +385,7 @@ impl Run {
                 Some(error) => {
                     let text = format!("{name}: {}", error.kind.label());
                     // An unreachable member does not block resuming; its steps wait for it.
-                    if joining && !self.has_started_on(name) {
+                    if self.is_joining(name) && !self.has_started_on(name) {
                         preview.blockers.push(text);
                     } else {
                         preview.unknown.push(text);
@@ -384,7 +394,11 @@ impl Run {
                 None => self.check_server(fleet, observed, name, now, &mut preview),
             }
         }
-        preview
+
+        ResumePreview {
+            remaining,
+            ..preview
+        }
     }
 
     /// Returns each server with a description of its remaining steps.
@@ -394,9 +408,10 @@ impl Run {
             let remains = match self.direction(&step.target) {
                 Direction::Forward => match progress.state {
                     StepState::Verified => false,
-                    StepState::Failed { .. } => {
-                        self.paused_failures().any(|(it, _)| it.id == step.id)
-                    }
+                    // Only the failures that pause the run are retried.
+                    StepState::Failed { .. } => self
+                        .paused_failures()
+                        .any(|(failed, _)| failed.id == step.id),
                     _ => true,
                 },
                 Direction::Back => progress.attempt > 0 && progress.state != StepState::Undone,
@@ -407,12 +422,15 @@ impl Run {
                 steps.push(step.action.name());
             }
         }
-        let line = |(server, steps): (&ServerName, Vec<&str>)| {
-            let back = self.direction(server) == Direction::Back;
-            let prefix = if back { "undo " } else { "" };
-            (server.clone(), format!("{prefix}{}", steps.join(", ")))
-        };
-        found.into_iter().map(line).collect()
+
+        found
+            .into_iter()
+            .map(|(server, steps)| {
+                let is_undone = self.direction(server) == Direction::Back;
+                let prefix = if is_undone { "undo " } else { "" };
+                (server.clone(), format!("{prefix}{}", steps.join(", ")))
+            })
+            .collect()
     }
 
     /// Compares a server's identity, capacity and state with the confirmed plan.
@@ -424,32 +442,38 @@ impl Run {
         now: Timestamp,
         preview: &mut ResumePreview,
     ) {
+        let pool = self.plan().pool.as_ref();
+        let Some(planned) = pool.and_then(|pool| pool.members.get(name)) else {
+            return;
+        };
         let status = observed.servers.get(name);
         let facts = status.and_then(|status| status.facts.as_ref());
-        let planned = self.plan().pool.as_ref();
-        let planned = planned.and_then(|pool| pool.members.get(name));
+
         let machine = facts.and_then(|facts| facts.machine.as_ref());
-        if let (Some(expected), Some(actual)) = (planned.map(|member| &member.machine), machine)
-            && expected != actual
-        {
+        if machine.is_some_and(|machine| *machine != planned.machine) {
             preview
                 .blockers
                 .push(format!("{name} has a different machine ID"));
         }
-        let Some(joining) = planned.filter(|_| self.is_joining(name)) else {
+
+        // A new server must still have the capacity that the plan counts on.
+        if !self.is_joining(name) {
             return;
-        };
+        }
         if let Some(facts) = facts
-            && (facts.capacity.cores < joining.capacity.cores
-                || facts.capacity.gpus < joining.capacity.gpus
-                || facts.capacity.memory.0 < joining.capacity.memory.0 / 100 * MIN_MEMORY_PERCENT)
+            && (facts.capacity.cores < planned.capacity.cores
+                || facts.capacity.gpus < planned.capacity.gpus
+                || facts.capacity.memory.0 < planned.capacity.memory.0 / 100 * MIN_MEMORY_PERCENT)
         {
             preview.blockers.push(format!(
                 "{name} has {}, expected {}",
                 format::size(facts.capacity),
-                format::size(joining.capacity)
+                format::size(planned.capacity)
             ));
         }
+
+        // Until the run first changes it, it must also still be a spare. The run has already
+        // reserved it and listed it in the pool, so check a copy of the fleet without either.
         if self.has_started_on(name) {
             return;
         }
@@ -467,8 +491,8 @@ impl Run {
     }
 
     fn has_started_on(&self, server: &ServerName) -> bool {
-        let mut steps = self.progress();
-        steps.any(|(step, progress)| step.target == *server && progress.attempt > 0)
+        self.steps_on(server)
+            .any(|(_, progress)| progress.attempt > 0)
     }
 }
 

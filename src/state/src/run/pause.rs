@@ -20,6 +20,17 @@ use super::{AUTOMATIC, Direction, EventKind, RollbackCause, Run, StepProgress, S
 /// How long an automatic run waits for an operator or a server before it is cancelled.
 const MAX_AUTOMATIC_WAIT: SignedDuration = SignedDuration::from_hours(1);
 
+/// Returns whether two records of a member have the same machine ID and address, or are both absent.
+pub(crate) fn is_same_member(first: Option<&Member>, second: Option<&Member>) -> bool {
+    match (first, second) {
+        (Some(first), Some(second)) => {
+            first.machine == second.machine && first.address == second.address
+        }
+        (None, None) => true,
+        _ => false,
+    }
+}
+
 impl Run {
     /// Describes the run if it is changing nothing, and its pool can take other work meanwhile.
     pub fn idle(&self) -> Option<IdleRun> {
@@ -27,9 +38,11 @@ impl Run {
         if !self.is_open() || !self.is_waiting() || plan.pool.is_none() {
             return None;
         }
+        // A destroy, an adoption and a restore admit neither backups nor repairs.
         if plan.destroys_pool() || plan.policy.adopts || plan.policy.on_cancel == OnCancel::Halt {
             return None;
         }
+
         let mut moving = &plan.policy.joining | &plan.policy.leaving;
         // A repair would plan with an endpoint or an etcd membership that is only partly in effect.
         let changes_api = plan.request.excludes_repairs()
@@ -37,7 +50,10 @@ impl Run {
             || plan
                 .pools()
                 .any(|pool| moving.iter().any(|name| pool.is_control_plane(name)));
+
+        // A released server is free for other runs, unless a next plan may still need it.
         moving.retain(|name| plan.next.is_some() || !self.has_released(name));
+
         Some(IdleRun {
             pools: plan.pools().map(|pool| pool.name.clone()).collect(),
             moving,
@@ -63,23 +79,32 @@ impl Run {
 
     /// Returns whether every step that has started or could start is paused or only waits.
     fn is_waiting(&self) -> bool {
-        let waits = |step: &Step, progress: &StepProgress| {
-            // The final check could end the run, and so start the next plan beside the urgent run.
-            let is_held = step.effect() == NodeEffect::Holds
-                && (step.action != FINAL_CHECK || self.plan().next.is_none());
-            is_held && progress.waiting_for.is_some() || self.waiting.contains_key(&step.target)
-        };
-        if self
+        // Running attempts finish even in a paused run, so check them first.
+        let is_working = self
             .progress()
-            .any(|(step, progress)| progress.is_active() && !waits(step, progress))
-        {
+            .any(|(step, progress)| progress.is_active() && !self.only_waits(step, progress));
+        if is_working {
             return false;
         }
+
         self.paused.is_some()
             || self.needs_operator()
             || self
                 .runnable()
-                .all(|(step, _)| waits(step, &self.steps[step.id.0 as usize]))
+                .all(|(step, _)| self.only_waits(step, &self.steps[step.id.0 as usize]))
+    }
+
+    /// Returns whether the step waits for its server, a gate or pods, and so changes nothing.
+    fn only_waits(&self, step: &Step, progress: &StepProgress) -> bool {
+        if self.waiting.contains_key(&step.target) {
+            return true;
+        }
+
+        // The final check could end the run, and so start the next plan beside the urgent run.
+        if step.action == FINAL_CHECK && self.plan().next.is_some() {
+            return false;
+        }
+        step.effect() == NodeEffect::Holds && progress.waiting_for.is_some()
     }
 
     /// Returns the members that the run has cordoned, and has neither uncordoned nor removed.
@@ -88,11 +113,17 @@ impl Run {
         for (step, progress) in self.progress() {
             match (step.effect(), &progress.state) {
                 (_, StepState::Pending | StepState::Undone | StepState::Failed { .. }) => (),
-                (NodeEffect::Cordons, _) => drop(cordoned.insert(&step.target)),
-                (NodeEffect::Uncordons, StepState::Verified) => drop(cordoned.remove(&step.target)),
+                // A cordon may take effect as soon as it starts; an uncordon counts once verified.
+                (NodeEffect::Cordons, _) => {
+                    cordoned.insert(&step.target);
+                }
+                (NodeEffect::Uncordons, StepState::Verified) => {
+                    cordoned.remove(&step.target);
+                }
                 _ => (),
             }
         }
+
         cordoned.retain(|name| !self.has_left(name) && !self.left.contains(*name));
         cordoned
     }
@@ -110,15 +141,18 @@ impl Run {
 
     /// Returns the event for a requested pause, once the current servers are finished.
     pub fn requested_pause(&self) -> Option<EventKind> {
-        let by = self
-            .pause_requested
-            .clone()
-            .filter(|_| self.paused.is_none())?;
-        (self.current_servers().is_empty() && self.final_outcome().is_none()).then(|| {
-            EventKind::Paused {
-                by,
-                reason: "requested by the operator".to_owned(),
-            }
+        let by = self.pause_requested.as_ref()?;
+        if self.paused.is_some() || !self.current_servers().is_empty() {
+            return None;
+        }
+
+        // A run that has nothing left to do ends instead.
+        if self.final_outcome().is_some() {
+            return None;
+        }
+        Some(EventKind::Paused {
+            by: by.clone(),
+            reason: "requested by the operator".to_owned(),
         })
     }
 
@@ -127,24 +161,37 @@ impl Run {
     pub fn member_changes(&self, fleet: &Fleet) -> Option<EventKind> {
         let planned = self.plan().pool.as_ref()?;
         let stored = fleet.pools.get(&planned.name)?;
-        let differs = |name: &ServerName| {
-            let identity = |member: &Member| (member.machine.clone(), member.address);
-            planned.members.get(name).map(identity) != stored.members.get(name).map(identity)
-                && !self.is_joining(name)
-                && !self.is_leaving(name)
-        };
-        let left: BTreeSet<_> = planned
+
+        let mut left = BTreeSet::new();
+        let mut joined = BTreeMap::new();
+        let names: BTreeSet<_> = planned
             .members
             .keys()
-            .filter(|name| differs(name))
-            .cloned()
+            .chain(stored.members.keys())
             .collect();
-        let mut joined = stored.members.clone();
-        joined.retain(|name, _| differs(name));
-        (!left.is_empty() || !joined.is_empty())
-            .then_some(EventKind::MembersChanged { left, joined })
+        for name in names {
+            let before = planned.members.get(name);
+            let after = stored.members.get(name);
+            let is_own_change = self.is_joining(name) || self.is_leaving(name);
+            if is_own_change || is_same_member(before, after) {
+                continue;
+            }
+
+            if before.is_some() {
+                left.insert(name.clone());
+            }
+            if let Some(member) = after {
+                joined.insert(name.clone(), member.clone());
+            }
+        }
+
+        if left.is_empty() && joined.is_empty() {
+            return None;
+        }
+        Some(EventKind::MembersChanged { left, joined })
     }
 
+    /// Applies [`EventKind::MembersChanged`] to the run and to its plan.
     pub(super) fn follow_members(
         &mut self,
         left: &BTreeSet<ServerName>,
@@ -162,6 +209,7 @@ impl Run {
         for name in left {
             self.end_wait(name);
         }
+
         self.left.extend(left.iter().cloned());
         self.added.extend(joined.keys().cloned());
         Arc::make_mut(&mut self.record.plan).follow_members(left, joined);
@@ -175,42 +223,57 @@ impl Run {
             && self.is_stuck()
             && !is_paused_by_operator
             && now.duration_since(self.last_event_at) >= MAX_AUTOMATIC_WAIT;
-        let is_expired = is_abandoned || self.paused.is_some() && self.is_past_window(now);
-        // A cancellation would finish such a server, which someone has stopped on purpose.
-        let is_held = |name: &&ServerName| {
-            self.is_committed(name)
-                && (is_paused_by_operator || self.awaiting_operator.contains(*name))
-        };
-        if !self.is_open() || !is_expired || self.cordoned().iter().any(is_held) {
+        let is_expired = is_abandoned || (self.paused.is_some() && self.is_past_window(now));
+        if !self.is_open() || !is_expired {
             return Vec::new();
         }
+
+        // A cancellation would finish a committed server, which someone has stopped on purpose.
+        let has_held_server = self.cordoned().into_iter().any(|name| {
+            self.is_committed(name)
+                && (is_paused_by_operator || self.awaiting_operator.contains(name))
+        });
+        if has_held_server {
+            return Vec::new();
+        }
+
         let by = AUTOMATIC.to_owned();
-        if self.rollback.is_none() && self.nodes_lost_on_rollback().is_empty() {
-            let cause = RollbackCause::Cancel;
-            return vec![EventKind::RollingBack { by, cause }];
+        if self.rollback.is_none() {
+            if self.nodes_lost_on_rollback().is_empty() {
+                return vec![EventKind::RollingBack {
+                    by,
+                    cause: RollbackCause::Cancel,
+                }];
+            }
+
+            // Resetting nodes that may run pods needs consent, so give up only a waiting new server.
+            for name in self.waiting.keys() {
+                if let Ok(events) = self.skip_joining(name, AUTOMATIC) {
+                    return events;
+                }
+            }
         }
-        let mut waiting = self.waiting.keys().filter(|_| self.rollback.is_none());
-        match waiting.find_map(|name| self.skip_joining(name, AUTOMATIC).ok()) {
-            Some(skip) => skip,
-            None => Vec::from_iter(
-                (is_abandoned && self.paused.is_some()).then_some(EventKind::Resumed { by }),
-            ),
+
+        // The run cannot be cancelled, or already was. It can end only by continuing.
+        if is_abandoned && self.paused.is_some() {
+            return vec![EventKind::Resumed { by }];
         }
+        Vec::new()
     }
 
     /// Returns the members that a rolling run has not changed, each with the reason.
     pub fn omitted(&self) -> BTreeMap<&ServerName, String> {
         let policy = &self.plan().policy;
-        let later = self
-            .skipped
-            .iter()
-            .chain(&self.reverted)
-            .filter(|_| policy.rolling);
-        let later = later.map(|(name, reason)| (name, reason.summary()));
-        let planned = policy
-            .omitted
-            .iter()
-            .map(|(name, reason)| (name, reason.clone()));
-        planned.chain(later).collect()
+        let mut omitted = BTreeMap::new();
+        for (name, reason) in &policy.omitted {
+            omitted.insert(name, reason.clone());
+        }
+
+        if policy.rolling {
+            for (name, reason) in self.skipped.iter().chain(&self.reverted) {
+                omitted.insert(name, reason.summary());
+            }
+        }
+        omitted
     }
 }

@@ -26,8 +26,11 @@ impl StepResult {
     /// Reads the last `result` record in a script's output. `None` if there is none of the type
     /// that `action` reports. Unknown fields are dropped.
     pub fn parse(action: Action, output: &str) -> Option<Self> {
-        let record = script_output::records(output, RecordTag::Result).last();
-        let record = record.filter(|it| it.len() <= MAX_RESULT_BYTES)?;
+        let record = script_output::records(output, RecordTag::Result).last()?;
+        if record.len() > MAX_RESULT_BYTES {
+            return None;
+        }
+
         Some(Self {
             action,
             value: step_results::normalize(action, record)?,
@@ -48,7 +51,10 @@ impl Run {
         let (_, reboot) = self.progress().find(|(step, progress)| {
             step.effect() == NodeEffect::Reboots && progress.state == StepState::Verified
         })?;
-        let (start, end) = (reboot.started_at?, reboot.ended_at?);
+        let start = reboot.started_at?;
+        let end = reboot.ended_at?;
+
+        // A pause, a wait or a change of captain during the reboot would inflate its duration.
         if self.continued_at.iter().any(|at| start < *at && *at <= end) {
             return None;
         }

@@ -15,6 +15,9 @@ use super::{Direction, Outcome, RollbackCause, Run, StepProgress, StepState};
 /// is due.
 pub const MAX_RETRY_DELAY: SignedDuration = SignedDuration::from_mins(1);
 
+/// How many failures the outcome of a degraded shutdown lists besides the last.
+const LISTED_FAILURES: usize = 8;
+
 /// A step attempt that is ready to start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Job {
@@ -31,39 +34,46 @@ impl Run {
         if self.outcome.is_some() || self.paused.is_some() {
             return Vec::new();
         }
-        let due = |state: &StepState| match state {
-            StepState::Retrying { after, .. } | StepState::UndoRetrying { after, .. } => {
-                *after <= now || now + MAX_RETRY_DELAY <= *after
-            }
-            _ => true,
-        };
+
+        let mut jobs = Vec::new();
         let mut targets = BTreeSet::new();
-        self.runnable()
-            .filter(|(step, job)| {
-                let takes_out = matches!(step.effect(), NodeEffect::Cordons | NodeEffect::Evicts);
-                let is_too_late =
-                    takes_out && job.verb == ScriptVerb::Apply && self.is_past_window(now);
-                !is_too_late
-                    && !self.waiting.contains_key(&step.target)
-                    && self
-                        .progress_of(job.step)
-                        .is_some_and(|progress| due(&progress.state))
-                    && targets.insert(&step.target)
-            })
-            .map(|(_, job)| job)
-            .collect()
+        for (step, job) in self.runnable() {
+            // After the maintenance window, no further node is taken out of service.
+            let takes_out = matches!(step.effect(), NodeEffect::Cordons | NodeEffect::Evicts);
+            if takes_out && job.verb == ScriptVerb::Apply && self.is_past_window(now) {
+                continue;
+            }
+            if self.waiting.contains_key(&step.target) || !self.is_due(job.step, now) {
+                continue;
+            }
+
+            // This comes last, so that a job that cannot start does not occupy its server.
+            if targets.insert(&step.target) {
+                jobs.push(job);
+            }
+        }
+        jobs
+    }
+
+    /// Returns whether the step's retry delay, if any, is over. See [`MAX_RETRY_DELAY`].
+    fn is_due(&self, step: StepId, now: Timestamp) -> bool {
+        let Some(progress) = self.progress_of(step) else {
+            return false;
+        };
+        progress
+            .retry_at()
+            .is_none_or(|after| after <= now || now + MAX_RETRY_DELAY <= after)
     }
 
     /// Returns the time of the earliest retry that can be scheduled.
     pub fn next_retry(&self) -> Option<Timestamp> {
+        if self.paused.is_some() {
+            return None;
+        }
+
         self.runnable()
-            .filter(|(step, _)| self.paused.is_none() && !self.waiting.contains_key(&step.target))
-            .filter_map(|(_, job)| match &self.progress_of(job.step)?.state {
-                StepState::Retrying { after, .. } | StepState::UndoRetrying { after, .. } => {
-                    Some(*after)
-                }
-                _ => None,
-            })
+            .filter(|(step, _)| !self.waiting.contains_key(&step.target))
+            .filter_map(|(_, job)| self.progress_of(job.step)?.retry_at())
             .min()
     }
 
@@ -72,12 +82,16 @@ impl Run {
         if self.outcome.is_some() {
             return self.outcome.clone();
         }
+
+        // A failure that has paused the run is not final, because resuming retries it.
         if self.steps.iter().any(StepProgress::is_active)
             || self.runnable().next().is_some()
             || self.paused_failures().next().is_some()
         {
             return None;
         }
+
+        // This precedes the rollback's outcome, which would hide that changes were left behind.
         if let Some((step, reason)) = self.stuck_undo() {
             let text = reason.clone().context(format!(
                 "failed to undo {} on {}",
@@ -95,57 +109,70 @@ impl Run {
                 RollbackCause::Failure => Outcome::Failed(self.first_failure()),
             });
         }
-        let unverified = self.progress().filter(|(step, progress)| {
-            self.step_direction(step) == Direction::Forward && !progress.lets_dependents_run(step)
-        });
-        let has_failed = |(_, progress): &(&Step, &StepProgress)| {
-            matches!(progress.state, StepState::Failed { .. })
-        };
-        Some(match unverified.min_by_key(|it| !has_failed(it)) {
-            Some((step, progress)) => Outcome::Stuck(match &progress.state {
-                StepState::Failed { reason } => reason.clone().context(step.action.name()),
-                _ => Diagnostic::new(
-                    ErrorKind::FailedPrecondition,
-                    format!("{} cannot continue on {}", step.action.name(), step.target),
-                ),
-            }),
-            None if self
-                .record
-                .plan
-                .targets()
-                .iter()
-                .all(|server| self.skipped.contains_key(*server))
-                && !self.skipped.is_empty() =>
+
+        Some(self.outcome_without_rollback())
+    }
+
+    /// Returns the outcome of a run that has advanced as far as it can. The worst finding decides.
+    fn outcome_without_rollback(&self) -> Outcome {
+        if let Some(reason) = self.stuck_reason() {
+            return Outcome::Stuck(reason);
+        }
+
+        let targets = self.plan().targets();
+        if !self.skipped.is_empty() && targets.iter().all(|name| self.skipped.contains_key(*name)) {
+            return Outcome::Failed(self.first_failure());
+        }
+
+        if let Some(error) = self.shutdown_error() {
+            return Outcome::Degraded(error);
+        }
+
+        if self.skipped.is_empty() && self.reverted.is_empty() {
+            return self.outcome_for_workloads();
+        }
+        let excluded = self.skipped.keys().chain(self.reverted.keys());
+        Outcome::SucceededWithout(excluded.cloned().collect())
+    }
+
+    /// Describes a step that should have been applied but was not, if there is one.
+    fn stuck_reason(&self) -> Option<Diagnostic> {
+        let mut first_blocked = None;
+        for (step, progress) in self.progress() {
+            if self.step_direction(step) != Direction::Forward || progress.lets_dependents_run(step)
             {
-                Outcome::Failed(self.first_failure())
+                continue;
             }
-            None if self.shutdown_failures().next().is_some() => {
-                // The last failure is the most relevant: a server that is still running.
-                let mut failures: Vec<_> = self.shutdown_failures().collect();
-                let last = failures.pop().unwrap_or_else(|| self.first_failure());
-                let others = failures.iter().rev().map(Diagnostic::summary);
-                let causes: Vec<_> = last
-                    .cause
-                    .clone()
-                    .into_iter()
-                    .chain(others.take(8))
-                    .collect();
-                Outcome::Degraded(Diagnostic {
-                    cause: (!causes.is_empty()).then(|| causes.join("\n")),
-                    ..last
-                })
+            // A failure explains more than a step that merely could not start.
+            if let StepState::Failed { reason } = &progress.state {
+                return Some(reason.clone().context(step.action.name()));
             }
-            None if self.skipped.is_empty() && self.reverted.is_empty() => {
-                self.outcome_for_workloads()
-            }
-            None => Outcome::SucceededWithout(
-                self.skipped
-                    .keys()
-                    .chain(self.reverted.keys())
-                    .cloned()
-                    .collect(),
-            ),
-        })
+            first_blocked.get_or_insert(step);
+        }
+
+        let step = first_blocked?;
+        let message = format!("{} cannot continue on {}", step.action.name(), step.target);
+        Some(Diagnostic::new(ErrorKind::FailedPrecondition, message))
+    }
+
+    /// Combines the failures after which a shutdown has continued into one error.
+    fn shutdown_error(&self) -> Option<Diagnostic> {
+        // The last failure is the most relevant: a server that is still running.
+        let mut failures = self.shutdown_failures();
+        let mut error = failures.pop()?;
+
+        let mut causes = Vec::from_iter(error.cause.take());
+        causes.extend(
+            failures
+                .iter()
+                .rev()
+                .take(LISTED_FAILURES)
+                .map(Diagnostic::summary),
+        );
+        if !causes.is_empty() {
+            error.cause = Some(causes.join("\n"));
+        }
+        Some(error)
     }
 
     /// Returns the jobs whose dependencies are met, ignoring retry delays, pauses and waits.
@@ -161,6 +188,8 @@ impl Run {
                 Direction::Back if self.may_undo(step) => ScriptVerb::Undo,
                 _ => return None,
             };
+
+            // An undo counts its attempts from 1, even if the apply was being retried.
             let is_retry = match progress.state {
                 StepState::UndoRetrying { .. } => verb == ScriptVerb::Undo,
                 StepState::Retrying { .. } => verb == ScriptVerb::Apply,
@@ -171,26 +200,34 @@ impl Run {
             } else {
                 1
             };
-            Some((
-                step,
-                Job {
-                    step: step.id,
-                    verb,
-                    attempt,
-                },
-            ))
+
+            let job = Job {
+                step: step.id,
+                verb,
+                attempt,
+            };
+            Some((step, job))
         })
     }
 
+    /// Returns whether the step has yet to be applied, and nothing has to happen before it.
     fn may_apply(&self, step: &Step) -> bool {
         let Some(progress) = self.progress_of(step.id) else {
             return false;
         };
-        matches!(
+        if !matches!(
             progress.state,
             StepState::Pending | StepState::Retrying { .. }
-        ) && self.has_needs_met(step)
-            && (step.policy.scope == StepScope::Server || self.no_undo_pending())
+        ) {
+            return false;
+        }
+        if !self.has_needs_met(step) {
+            return false;
+        }
+
+        // A pool-wide step waits until skipped and reverted servers have been undone, because the
+        // cluster can have extra nodes until then.
+        step.policy.scope == StepScope::Server || self.no_undo_pending()
     }
 
     /// Returns whether each dependency is verified or no longer moves forward.
@@ -200,7 +237,9 @@ impl Run {
     pub(super) fn has_needs_met(&self, step: &Step) -> bool {
         let keeps_order =
             self.rollback.is_none() && (self.plan().policy.rolling || !self.left.is_empty());
-        let (mut inherited, mut visited) = (Vec::new(), BTreeSet::new());
+
+        let mut inherited = Vec::new();
+        let mut visited = BTreeSet::new();
         let mut needs = &step.needs;
         loop {
             for id in needs {
@@ -214,10 +253,13 @@ impl Run {
                 if self.step_direction(need) == Direction::Forward {
                     return false;
                 }
+
+                // This dependency will never be applied, so wait for its dependencies instead.
                 if keeps_order && visited.insert(*id) {
                     inherited.push(&need.needs);
                 }
             }
+
             let Some(next) = inherited.pop() else {
                 return true;
             };
@@ -233,22 +275,27 @@ impl Run {
     /// Finds a failed undo that leaves the run stuck. A skipped server is marked for cleanup
     /// instead.
     fn stuck_undo(&self) -> Option<(&Step, &Diagnostic)> {
-        let needs_cleanup =
-            |step: &Step| self.rollback.is_none() && self.skipped.contains_key(&step.target);
-        self.progress()
-            .find_map(|(step, progress)| match &progress.state {
-                StepState::UndoFailed { reason } if !needs_cleanup(step) => Some((step, reason)),
-                _ => None,
-            })
+        for (step, progress) in self.progress() {
+            let StepState::UndoFailed { reason } = &progress.state else {
+                continue;
+            };
+            let needs_cleanup = self.rollback.is_none() && self.skipped.contains_key(&step.target);
+            if !needs_cleanup {
+                return Some((step, reason));
+            }
+        }
+        None
     }
 
+    /// Returns the error of a failed run: its first failed step, or else why a server was skipped.
     fn first_failure(&self) -> Diagnostic {
-        let skipped = || {
-            let (server, reason) = self.skipped.first_key_value()?;
-            Some(reason.clone().context(server))
-        };
-        let failure = self.failure.clone().or_else(skipped);
-        failure.unwrap_or_else(|| Diagnostic::new(ErrorKind::Internal, "no failure was recorded"))
+        if let Some(failure) = &self.failure {
+            return failure.clone();
+        }
+        match self.skipped.first_key_value() {
+            Some((server, reason)) => reason.clone().context(server),
+            None => Diagnostic::new(ErrorKind::Internal, "no failure was recorded"),
+        }
     }
 
     /// Returns `false` for a control plane that this run has yet to start, or is about to remove

@@ -19,9 +19,12 @@ impl Run {
         let latest = WORKLOAD_REPORTERS
             .iter()
             .find_map(|action| self.results.get(action));
-        let listed: Option<Vec<UnavailableWorkload>> = latest.and_then(StepResult::decode);
-        let listed = listed.into_iter().flatten();
-        listed.filter_map(UnavailableWorkload::sanitized).collect()
+        let listed: Vec<UnavailableWorkload> =
+            latest.and_then(StepResult::decode).unwrap_or_default();
+        listed
+            .into_iter()
+            .filter_map(UnavailableWorkload::sanitized)
+            .collect()
     }
 
     /// Returns the reported workloads that have not recovered. While the run is open, it omits those
@@ -36,20 +39,31 @@ impl Run {
 
     /// Returns whether journaling `result` would add nothing to the list of workloads.
     pub(super) fn repeats_workloads(&self, result: &StepResult) -> bool {
+        if !result.lists_workloads() {
+            return false;
+        }
+
         let is_empty = result.value.as_array().is_some_and(Vec::is_empty);
+        if is_empty && self.reported_workloads().is_empty() {
+            return true;
+        }
+
+        // After a recovery, the same list means that the workload is unavailable again.
         let previous = self.results.get(&result.action);
-        result.lists_workloads()
-            && (is_empty && self.reported_workloads().is_empty()
-                || self.recovered.is_empty() && previous.is_some_and(|it| it.value == result.value))
+        self.recovered.is_empty() && previous.is_some_and(|previous| previous.value == result.value)
     }
 
     /// Returns the outcome of a run that has verified every step.
     pub(super) fn outcome_for_workloads(&self) -> Outcome {
-        let is_checked = self.results.contains_key(&FINAL_CHECK);
+        // Only the final check can degrade a run. A gate reports an intermediate state.
+        if !self.results.contains_key(&FINAL_CHECK) {
+            return Outcome::Succeeded;
+        }
         let workloads = self.reported_workloads();
-        let Some(first) = workloads.first().filter(|_| is_checked) else {
+        let Some(first) = workloads.first() else {
             return Outcome::Succeeded;
         };
+
         let message = match workloads.len() - 1 {
             0 => format!("{} did not recover", first.workload),
             more => format!("{} and {more} more did not recover", first.workload),
