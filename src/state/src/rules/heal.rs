@@ -19,6 +19,7 @@ use crate::{
 
 /// How long failed, cancelled and completed runs affect decisions.
 pub const HISTORY: SignedDuration = SignedDuration::from_hours(1);
+
 /// After this many failures the cause is unlikely to be in the spares.
 pub const MAX_FAILED_REPLACEMENTS: usize = 3;
 
@@ -36,45 +37,63 @@ impl Outage<'_> {
     /// Returns why auto-heal would only propose the repair of `name`, or `None` if it would start it.
     /// `earlier` counts the repairs that start first but are not runs yet.
     pub fn inhibitor(&self, name: &ServerName, earlier: usize) -> Option<String> {
-        let (snapshot, pool, now) = (self.snapshot, self.pool, self.context.now);
-        let is_cordoned = (self.cluster.nodes.get(name.as_str())).is_some_and(|node| node.cordoned);
-        let reason = match pool.automation.auto_heal {
+        let node = self.cluster.nodes.get(name.as_str());
+        let is_cordoned = node.is_some_and(|node| node.cordoned);
+
+        let reason = match self.pool.automation.auto_heal {
             AutomationMode::Off => "auto-heal is off",
             AutomationMode::Propose => "auto-heal only proposes it",
-            AutomationMode::Auto if !snapshot.is_enabled(name) => "it is not enabled",
+            AutomationMode::Auto if !self.snapshot.is_enabled(name) => "it is not enabled",
             AutomationMode::Auto if is_cordoned => "it is cordoned",
             AutomationMode::Auto if self.may_run_pods_twice(name) => {
                 "it has local volumes or may still run application pods"
             }
-            AutomationMode::Auto => {
-                let failures = snapshot.failed_replacements(pool, name, now).count();
-                return (snapshot.repair_limit(pool, name, earlier, now))
-                    .or_else(|| {
-                        (failures >= MAX_FAILED_REPLACEMENTS)
-                            .then(|| format!("{MAX_FAILED_REPLACEMENTS} attempts failed"))
-                    })
-                    .or_else(|| snapshot.cancellation(pool, Automation::AutoHeal, now));
-            }
+            AutomationMode::Auto => return self.history_inhibitor(name, earlier),
         };
         Some(reason.to_owned())
     }
 
+    /// Returns why the pool's recent runs keep auto-heal from repairing `name`, if they do.
+    fn history_inhibitor(&self, name: &ServerName, earlier: usize) -> Option<String> {
+        let Self { snapshot, pool, .. } = *self;
+        let now = self.context.now;
+
+        if let Some(limit) = snapshot.repair_limit(pool, name, earlier, now) {
+            return Some(limit);
+        }
+        if snapshot.failed_replacements(pool, name, now).count() >= MAX_FAILED_REPLACEMENTS {
+            return Some(format!("{MAX_FAILED_REPLACEMENTS} attempts failed"));
+        }
+        snapshot.cancellation(pool, Automation::AutoHeal, now)
+    }
+
+    /// Returns whether `name` is a control plane whose replacement could start a second copy of a
+    /// running pod, or lose a local volume.
+    ///
     /// Replacing a control plane deletes the Nodes of all failed ones at once. Leaving etcd fences
     /// their Kubernetes components, but not the applications that tolerate their taint.
     fn may_run_pods_twice(&self, name: &ServerName) -> bool {
-        let (context, failed) = (self.context, self.failed_control_planes);
-        failed.contains(&name)
-            && failed.iter().any(|name| {
-                let node = self.cluster.nodes.get(name.as_str());
-                let mut workloads = node.into_iter().flat_map(|node| self.cluster.pods_on(node));
-                let is_off =
-                    fencing(context.fleet, context.observed, name, context.now) == Fencing::Off;
-                pods::has_local_volumes(context, self.cluster, name) != Some(false)
-                    || !is_off
-                        && workloads.any(|(pod, _)| {
-                            !pod.workload.is_node_bound() && pod.workload.namespace != "kube-system"
-                        })
-            })
+        let failed = self.failed_control_planes;
+        failed.contains(&name) && failed.iter().any(|name| self.may_host_applications(name))
+    }
+
+    /// Returns whether a failed server may have local volumes or running application pods.
+    fn may_host_applications(&self, name: &ServerName) -> bool {
+        let context = self.context;
+        // If the volumes are unknown, assume that there are some.
+        if pods::has_local_volumes(context, self.cluster, name) != Some(false) {
+            return true;
+        }
+        if fencing(context.fleet, context.observed, name, context.now) == Fencing::Off {
+            return false;
+        }
+
+        let Some(node) = self.cluster.nodes.get(name.as_str()) else {
+            return false;
+        };
+        self.cluster.pods_on(node).any(|(pod, _)| {
+            !pod.workload.is_node_bound() && pod.workload.namespace != "kube-system"
+        })
     }
 }
 
@@ -107,12 +126,12 @@ impl Snapshot {
         joining: impl IntoIterator<Item = &'a ServerName>,
     ) -> Option<String> {
         let joining: Vec<_> = joining.into_iter().collect();
-        let mut tokens = self.tokens.values();
-        let token = tokens.find(|token| {
+        let token = self.tokens.values().find(|token| {
             token.has_quota()
                 && token.covers(pool.name.as_str())
                 && token.forbids_replacement(&self.fleet, joining.iter().copied())
         })?;
+
         Some(format!(
             "the servers that token \"{}\" uses or has restricted exceed its quota of {}",
             token.name,
@@ -128,18 +147,21 @@ impl Snapshot {
         earlier: usize,
         now: Timestamp,
     ) -> Option<String> {
-        let automatic = (self.recent_runs(pool, now))
-            .filter(|run| run.automation() == Some(Automation::AutoHeal));
-        let healed: BTreeSet<_> = automatic
+        let healed: BTreeSet<_> = self
+            .recent_runs(pool, now)
+            .filter(|run| run.automation() == Some(Automation::AutoHeal))
             .filter_map(|run| run.plan().request.heal_target())
             .collect();
+
+        // The limit counts servers, so a further remedy for the same server is always allowed.
         let limit = self.fleet.settings.max_repairs_per_hour as usize;
-        (healed.len() + earlier >= limit && !healed.contains(server)).then(|| {
-            format!(
-                "the limit of {} per hour is reached",
-                format::count(limit, "repair")
-            )
-        })
+        if healed.len() + earlier < limit || healed.contains(server) {
+            return None;
+        }
+        Some(format!(
+            "the limit of {} per hour is reached",
+            format::count(limit, "repair")
+        ))
     }
 
     /// Describes a recent cancellation of an automatic run, which must not simply start again.
@@ -149,8 +171,13 @@ impl Snapshot {
         automation: Automation,
         now: Timestamp,
     ) -> Option<String> {
-        let run = (self.recent_runs(pool, now)).find(|run| run.automation() == Some(automation))?;
-        let (cause, by) = run.rollback.as_ref()?;
-        (*cause != RollbackCause::Failure).then(|| format!("{by} cancelled run {}", run.id()))
+        let latest = self
+            .recent_runs(pool, now)
+            .find(|run| run.automation() == Some(automation))?;
+        let (cause, by) = latest.rollback.as_ref()?;
+        if *cause == RollbackCause::Failure {
+            return None;
+        }
+        Some(format!("{by} cancelled run {}", latest.id()))
     }
 }

@@ -61,6 +61,7 @@ impl JobKind {
     /// Returns the conditions under which this work does not start.
     const fn holds(self) -> &'static [Hold] {
         use Hold::{InvalidInventory, LowDisk, Partition, Stop, StopAll};
+
         match self {
             Self::NewRun | Self::VmChange => &[Stop, InvalidInventory, Partition, LowDisk],
             Self::AutomaticRunStep | Self::AutomaticVmStep => &[Stop, Partition, LowDisk],
@@ -137,16 +138,23 @@ impl<'a> Conditions<'a> {
 
     /// Fails with the cause and remedy of the first hold that applies to `kind`.
     pub fn gate(&self, kind: JobKind) -> Result<(), Diagnostic> {
-        let mut holds = kind.holds().iter();
-        holds.find_map(|it| self.error(*it)).map_or(Ok(()), Err)
+        for hold in kind.holds() {
+            if let Some(error) = self.error(*hold) {
+                return Err(error);
+            }
+        }
+        Ok(())
     }
 
     /// Returns the error for `hold`, or `None` if it is not in effect.
     pub fn error(&self, hold: Hold) -> Option<Diagnostic> {
         match hold {
             Hold::Stop | Hold::StopAll => {
-                let stop = self.snapshot.stop.as_ref();
-                let stop = stop.filter(|it| it.all || hold == Hold::Stop)?;
+                let stop = self.snapshot.stop.as_ref()?;
+                if hold == Hold::StopAll && !stop.all {
+                    return None;
+                }
+
                 let message = format!("changes were stopped by {}", stop.by);
                 let error = Diagnostic::new(ErrorKind::FailedPrecondition, message);
                 Some(error.with_hint(hint!(
@@ -162,9 +170,16 @@ impl<'a> Conditions<'a> {
                     .with_hint("retry when connectivity is restored")
             }),
             Hold::LowDisk => {
-                let free = self.free_bytes.filter(|it| *it < FREE_TO_START)?;
-                let (location, free_mb) = (self.snapshot.location.clone(), free / 1_000_000);
-                Some(StoreError::Full { location, free_mb }.into())
+                let free = self.free_bytes?;
+                if free >= FREE_TO_START {
+                    return None;
+                }
+
+                let error = StoreError::Full {
+                    location: self.snapshot.location.clone(),
+                    free_mb: free / 1_000_000,
+                };
+                Some(error.into())
             }
         }
     }
@@ -174,19 +189,25 @@ impl Snapshot {
     /// Returns the emergency stop if it halts this run.
     pub fn stop_of(&self, run: &Run) -> Option<&EmergencyStop> {
         let stop = self.stop.as_ref()?;
-        Conditions::of(self)
-            .hold(JobKind::of_step(run))
-            .map(|_| stop)
+        // Of the holds on steps, a snapshot alone can show only the emergency stop.
+        let is_held = Conditions::of(self).hold(JobKind::of_step(run)).is_some();
+        is_held.then_some(stop)
     }
 
     /// Returns a status phrase for a run that is no longer followed, such as `continues in the background`.
     pub fn detached_status(&self, run: &Run) -> &'static str {
-        let has_captain = self.lease.as_ref().is_some_and(|it| it.age <= LEASE_TTL);
-        match () {
-            () if self.stop_of(run).is_some() => "is halted until `pooldeck resume`",
-            () if !has_captain => "is halted until a captain starts",
-            () if run.is_stuck() => "needs operator action",
-            () => "continues in the background",
+        let has_captain = self
+            .lease
+            .as_ref()
+            .is_some_and(|lease| lease.age <= LEASE_TTL);
+        if self.stop_of(run).is_some() {
+            "is halted until `pooldeck resume`"
+        } else if !has_captain {
+            "is halted until a captain starts"
+        } else if run.is_stuck() {
+            "needs operator action"
+        } else {
+            "continues in the background"
         }
     }
 }

@@ -12,36 +12,38 @@ use crate::{
     store::{command::CommandKind, record::key, snapshot::Snapshot},
 };
 
+fn refusal(name: &ServerName, reason: &str, hint: &str) -> Diagnostic {
+    let message = format!("cannot control the power of {name}: {reason}");
+    Diagnostic::new(ErrorKind::FailedPrecondition, message).with_hint(hint)
+}
+
 impl Snapshot {
     /// Returns the server's BMC, or why `action` is not allowed. Reading it is always allowed.
     pub fn bmc_for(&self, name: &ServerName, action: PowerAction) -> Result<&Arc<Bmc>, Diagnostic> {
-        let refuse = |reason: &str, hint: &str| {
-            Err(Diagnostic::new(
-                ErrorKind::FailedPrecondition,
-                format!("cannot control the power of {name}: {reason}"),
-            )
-            .with_hint(hint))
-        };
         let Some(server) = self.fleet.servers.get(name) else {
             return Err(Diagnostic::not_found("server", name));
         };
         let Some(bmc) = &server.bmc else {
-            return refuse("it has no BMC", "set `pooldeck_bmc` in the inventory");
+            let hint = "set `pooldeck_bmc` in the inventory";
+            return Err(refusal(name, "it has no BMC", hint));
         };
         if action == PowerAction::Status {
-            Ok(bmc)
-        } else if let Some(role) = self.host_role(name) {
-            refuse(&format!("it runs {role}"), "use the BMC's own interface")
-        } else if !self.is_enabled(name) {
-            refuse("it is not enabled", "set `pooldeck_use: true` for it")
-        } else if let Some(primary) = self.fleet.duplicates.get(name) {
-            refuse(
-                &format!("it is the same machine as {primary}"),
-                "list each machine only once",
-            )
-        } else {
-            Ok(bmc)
+            return Ok(bmc);
         }
+
+        if let Some(role) = self.host_role(name) {
+            let reason = format!("it runs {role}");
+            return Err(refusal(name, &reason, "use the BMC's own interface"));
+        }
+        if !self.is_enabled(name) {
+            let hint = "set `pooldeck_use: true` for it";
+            return Err(refusal(name, "it is not enabled", hint));
+        }
+        if let Some(primary) = self.fleet.duplicates.get(name) {
+            let reason = format!("it is the same machine as {primary}");
+            return Err(refusal(name, &reason, "list each machine only once"));
+        }
+        Ok(bmc)
     }
 
     /// Returns whether the command's external effect may have begun. See [`key::started`].
@@ -51,18 +53,22 @@ impl Snapshot {
 
     /// Returns the servers whose power a command or a step is cutting now.
     pub fn losing_power(&self) -> Vec<&ServerName> {
-        let started = self
-            .commands
-            .iter()
-            .filter(|(key, _)| self.has_started(key));
-        let servers = started.filter_map(|(_, command)| match &command.kind {
-            CommandKind::Power { server, action } if action.cuts_power() => Some(server),
-            _ => None,
-        });
-        let open = self.runs.values().filter(|run| run.is_open());
-        let cuts = open
-            .flat_map(Run::progress)
-            .filter(|(step, progress)| step.policy.power_off_s.is_some() && progress.is_active());
-        servers.chain(cuts.map(|(step, _)| &step.target)).collect()
+        let mut servers = Vec::new();
+        for (key, command) in &self.commands {
+            if let CommandKind::Power { server, action } = &command.kind
+                && action.cuts_power()
+                && self.has_started(key)
+            {
+                servers.push(server);
+            }
+        }
+
+        let open_runs = self.runs.values().filter(|run| run.is_open());
+        for (step, progress) in open_runs.flat_map(Run::progress) {
+            if step.policy.power_off_s.is_some() && progress.is_active() {
+                servers.push(&step.target);
+            }
+        }
+        servers
     }
 }

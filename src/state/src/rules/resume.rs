@@ -1,10 +1,12 @@
 //! Checks the remaining steps of a paused run against its pool, which may have changed meanwhile.
 
 use jiff::Timestamp;
-use pooldeck_model::{Diagnostic, ErrorKind, Pool, ServerName, cluster::scheduling::Taint};
+use pooldeck_model::{
+    Diagnostic, ErrorKind, Observed, Pool, ServerName, cluster::scheduling::Taint,
+};
 use pooldeck_planner::{
     ops::Request,
-    plan::{PlanContext, Site, checks::skip, pods::PodImpact},
+    plan::{PlanContext, Site, checks::skip, pods::PodImpact, procedures::power::shut_down_error},
 };
 
 use crate::{
@@ -25,16 +27,20 @@ pub struct ResumeCheck {
 
 /// Fails if a run that has passed `run` is still open, or has shut its pool down.
 pub fn require_turn(snapshot: &Snapshot, run: &Run) -> Result<(), Diagnostic> {
-    let stored = |pool: &Pool| snapshot.fleet.pools.get(&pool.name);
-    let mut pools = run.plan().pools().filter_map(stored);
-    if let Some(pool) = pools.find(|pool| snapshot.fleet.is_shut_down(pool))
-        && (run.plan().policy.power.is_none() || run.yielded_to.is_some())
+    let fleet = &snapshot.fleet;
+    let shut_down = run
+        .plan()
+        .pools()
+        .filter_map(|planned| fleet.pools.get(&planned.name))
+        .find(|pool| fleet.is_shut_down(pool));
+    // A pool counts as shut down during its own shutdown or start, which must be able to continue.
+    let controls_power = run.plan().policy.power.is_some() && run.yielded_to.is_none();
+    if let Some(pool) = shut_down
+        && !controls_power
     {
-        return Err(
-            pooldeck_planner::plan::procedures::power::shut_down_error(pool)
-                .context(format!("run {} cannot continue", run.id())),
-        );
+        return Err(shut_down_error(pool).context(format!("run {} cannot continue", run.id())));
     }
+
     let Some(other) = snapshot.passing_run(run).map(Run::id) else {
         return Ok(());
     };
@@ -55,7 +61,9 @@ impl ResumeCheck {
         decided: &[EventKind],
         now: Timestamp,
     ) -> Self {
-        let (fleet, observed) = (&snapshot.fleet, &snapshot.observed);
+        let Snapshot {
+            fleet, observed, ..
+        } = snapshot;
         let context = PlanContext {
             fleet,
             observed,
@@ -63,31 +71,30 @@ impl ResumeCheck {
             site,
             simulates_drains: true,
         };
+
+        // Each check works on a copy of the run that includes the events decided so far.
         let mut events = Vec::from_iter(run.member_changes(fleet));
         let run = with_events(&with_events(run, &events), decided);
-        let pool = run
+
+        // Without the API, the state of the nodes is not known.
+        let reachable_pool = run
             .plan()
             .request
             .pool()
-            .and_then(|name| fleet.pools.get(name));
-        // Without the API, the state of the nodes is not known.
-        let pool = pool.filter(|pool| context.cluster(pool).is_ok());
-        let rule = match run.plan().request {
-            Request::Reboot(_) => skip::reboot_obstacle,
-            _ => skip::obstacle,
+            .and_then(|name| fleet.pools.get(name))
+            .filter(|pool| context.cluster(pool).is_ok());
+
+        let skipped = match reachable_pool {
+            Some(pool) => workers_to_skip(&context, pool, &run),
+            None => Vec::new(),
         };
-        let obstacles = pool.into_iter().flat_map(|pool| {
-            let obstacle =
-                |name: &ServerName| Some((name.clone(), rule(&context, pool, name)?.reason));
-            pool.members.keys().filter_map(obstacle).collect::<Vec<_>>()
-        });
-        let skipped: Vec<_> = obstacles.filter(|(name, _)| run.is_ahead(name)).collect();
         let skips: Vec<_> = skipped
             .iter()
             .map(|(name, reason)| run.skip_member(name, reason))
             .collect();
         let run = with_events(&run, &skips);
         events.extend(skips);
+
         let mut rest = run.resume_preview(fleet, observed, &|name| snapshot.is_enabled(name), now);
         // Steps for the whole pool may be listed under a control plane that has left.
         if let Some(name) = run
@@ -100,19 +107,28 @@ impl ResumeCheck {
                 "{name} is a new control plane, so `{request}` must be planned again"
             ));
         }
+
+        let regressions = match reachable_pool {
+            Some(pool) => regressions(&context, pool, &run),
+            None => Vec::new(),
+        };
         Self {
             events,
             skipped,
             rest,
-            regressions: pool
-                .map(|pool| regressions(&context, pool, &run))
-                .unwrap_or_default(),
+            regressions,
         }
     }
 }
 
+/// Returns a copy of `run` with `events` applied.
 fn with_events(run: &Run, events: &[EventKind]) -> Run {
-    let (mut run, at, epoch) = (run.clone(), run.last_event_at, run.epoch);
+    let Run {
+        last_event_at: at,
+        epoch,
+        ..
+    } = *run;
+    let mut run = run.clone();
     for kind in events.iter().cloned() {
         // These events are valid in any open run.
         drop(run.apply(&Event { at, epoch, kind }));
@@ -120,44 +136,69 @@ fn with_events(run: &Run, events: &[EventKind]) -> Run {
     run
 }
 
+/// Returns the workers that the run has yet to change and that a new plan would skip, each with the
+/// reason.
+fn workers_to_skip(context: &PlanContext<'_>, pool: &Pool, run: &Run) -> Vec<(ServerName, String)> {
+    let find_obstacle = match run.plan().request {
+        Request::Reboot(_) => skip::reboot_obstacle,
+        _ => skip::obstacle,
+    };
+
+    let mut skipped = Vec::new();
+    for name in pool.members.keys() {
+        if let Some(obstacle) = find_obstacle(context, pool, name)
+            && run.is_ahead(name)
+        {
+            skipped.push((name.clone(), obstacle.reason));
+        }
+    }
+    skipped
+}
+
 /// Predicts the remaining drains again, and compares the result with the confirmed one.
 fn regressions(context: &PlanContext<'_>, pool: &Pool, run: &Run) -> Vec<String> {
-    let (plan, batches, mut found) = (run.plan(), run.undrained_batches(), Vec::new());
+    let plan = run.plan();
+    let batches = run.undrained_batches();
     if batches.is_empty() || plan.destroys_pool() {
-        return found;
+        return Vec::new();
     }
+
     let pods = if plan.policy.leaving.is_empty() {
         // The run uncordons its current batch before it drains the next one.
-        let mut observed = context.observed.clone();
-        if let Some(cluster) = observed.pools.get_mut(&pool.name) {
-            for name in run.current_servers() {
-                if let Some(node) = cluster.nodes.get_mut(name.as_str()) {
-                    node.cordoned = false;
-                    node.taints
-                        .retain(|taint| taint.key != Taint::UNSCHEDULABLE);
-                }
-            }
-        }
-        let observed = &observed;
-        PodImpact::temporary(
-            &PlanContext {
-                observed,
-                ..*context
-            },
-            pool,
-            &batches,
-        )
+        let observed = with_current_batch_uncordoned(context.observed, pool, run);
+        let context = PlanContext {
+            observed: &observed,
+            ..*context
+        };
+        PodImpact::temporary(&context, pool, &batches)
     } else {
-        let joining = plan
+        // The drained servers leave for good, but those that have yet to join can take their pods.
+        let joining: Vec<_> = plan
             .policy
             .joining
             .iter()
-            .filter(|name| !run.has_joined(name) && run.is_advancing(name));
-        let joining: Vec<_> = joining
+            .filter(|name| !run.has_joined(name) && run.is_advancing(name))
             .filter_map(|name| Some((name, pool.members.get(name)?.capacity)))
             .collect();
         PodImpact::of(context, pool, &batches.concat(), &[], &joining)
     };
+
+    let mut found = Vec::new();
     pods.regressions(&plan.summary.pods, &mut found);
     found
+}
+
+/// Returns a copy of the observations in which the run's current servers are schedulable again.
+fn with_current_batch_uncordoned(observed: &Observed, pool: &Pool, run: &Run) -> Observed {
+    let mut observed = observed.clone();
+    if let Some(cluster) = observed.pools.get_mut(&pool.name) {
+        for name in run.current_servers() {
+            if let Some(node) = cluster.nodes.get_mut(name.as_str()) {
+                node.cordoned = false;
+                node.taints
+                    .retain(|taint| taint.key != Taint::UNSCHEDULABLE);
+            }
+        }
+    }
+    observed
 }

@@ -20,6 +20,10 @@ fn refusal(message: String, hint: impl Into<Hint>) -> Diagnostic {
     Diagnostic::new(ErrorKind::FailedPrecondition, message).with_hint(hint)
 }
 
+fn cannot_delete(name: &ServerName, reason: &str, hint: impl Into<Hint>) -> Diagnostic {
+    refusal(format!("cannot delete {name}: {reason}"), hint)
+}
+
 impl Snapshot {
     /// Returns the inventory's Proxmox settings.
     ///
@@ -37,11 +41,12 @@ impl Snapshot {
     /// Returns the nodes and templates that the captain last read.
     pub fn catalog(&self) -> Result<&Catalog, Diagnostic> {
         self.proxmox()?;
-        let status = self.captain.as_ref().and_then(|it| it.proxmox.as_ref());
-        let status = status.ok_or_else(|| {
-            Diagnostic::new(ErrorKind::Unavailable, "Proxmox has not been read yet")
-                .with_hint("run `pooldeck vm list`")
-        })?;
+
+        let captain = self.captain.as_ref();
+        let Some(status) = captain.and_then(|captain| captain.proxmox.as_ref()) else {
+            let error = Diagnostic::new(ErrorKind::Unavailable, "Proxmox has not been read yet");
+            return Err(error.with_hint("run `pooldeck vm list`"));
+        };
         status.catalog.as_ref().map_err(Clone::clone)
     }
 
@@ -75,18 +80,35 @@ impl Snapshot {
     /// Returns the owner of each address that is configured on, or was seen on, another server.
     fn addresses_except(&self, name: &ServerName) -> BTreeMap<Ipv4Addr, &ServerName> {
         let mut owners = BTreeMap::new();
-        for server in self.fleet.servers.values().filter(|it| it.name != *name) {
+        for server in self.fleet.servers.values() {
+            if server.name == *name {
+                continue;
+            }
+
             let status = self.observed.servers.get(&server.name);
-            let facts = status.and_then(|it| it.facts.as_ref());
-            let seen = facts.into_iter().flat_map(|it| &it.addresses);
-            let seen = seen.filter_map(|it| Some(it.parse::<Ipv4Net>().ok()?.addr()));
-            let node_address = server.node_address.map(|it| it.to_string());
-            let configured = node_address.iter().chain([&server.access.host]);
-            let configured = configured.filter_map(|it| it.parse().ok());
-            owners.extend(seen.chain(configured).map(|it| (it, &server.name)));
+            if let Some(facts) = status.and_then(|status| status.facts.as_ref()) {
+                for cidr in &facts.addresses {
+                    if let Ok(network) = cidr.parse::<Ipv4Net>() {
+                        owners.insert(network.addr(), &server.name);
+                    }
+                }
+            }
+
+            let node_address = server.node_address.map(|address| address.to_string());
+            for configured in node_address.iter().chain([&server.access.host]) {
+                if let Ok(address) = configured.parse() {
+                    owners.insert(address, &server.name);
+                }
+            }
         }
-        let vms = self.vms.iter().filter(|(other, _)| *other != name);
-        owners.extend(vms.filter_map(|(other, vm)| Some((vm.address()?, other))));
+
+        for (vm_name, vm) in &self.vms {
+            if vm_name != name
+                && let Some(address) = vm.address()
+            {
+                owners.insert(address, vm_name);
+            }
+        }
         owners
     }
 
@@ -95,13 +117,16 @@ impl Snapshot {
     /// # Errors
     /// If the name or address is taken, the template is unknown, or no node has room.
     pub fn plan_vm(&self, request: &VmRequest) -> Result<VmSpec, Diagnostic> {
-        let (settings, catalog) = (self.proxmox()?, self.catalog()?);
+        let settings = self.proxmox()?;
+        let catalog = self.catalog()?;
+
         let size = VmSize {
             cores: request.cores.unwrap_or(settings.size.cores),
             memory: request.memory.unwrap_or(settings.size.memory),
             disk: request.disk.unwrap_or(settings.size.disk),
         };
         size.validate()?;
+
         let name = request.name.clone().unwrap_or_else(|| self.next_vm_name());
         if self.is_name_taken(&name) {
             return Err(
@@ -109,11 +134,18 @@ impl Snapshot {
                     .with_hint("choose a name that no server or VM has"),
             );
         }
+
         let templates = find_templates(catalog, request.template.as_ref(), settings)?;
         let node = self.choose_node(request.node.as_ref(), &templates, size)?;
-        let template = templates.iter().find(|it| it.node == node.name);
+        // Prefer the node's own copy. `find_templates` returns at least one.
+        let template = templates
+            .iter()
+            .copied()
+            .find(|template| template.node == node.name)
+            .unwrap_or(templates[0]);
+
         Ok(VmSpec {
-            template: (*template.unwrap_or(&templates[0])).clone(),
+            template: template.clone(),
             node: node.name.clone(),
             size,
             network: self.choose_network(&name, request.address)?,
@@ -138,10 +170,13 @@ impl Snapshot {
 
     /// Returns a node's free memory, less that of the VMs that are being created on it.
     pub fn free_memory(&self, node: &ProxmoxNode) -> Option<Bytes> {
-        let vms = self.vms.values();
-        let starting = vms.filter(|vm| vm.is_being_created() && vm.spec.node == node.name);
-        let needed = starting.map(|vm| vm.spec.size.memory.0);
-        Some(Bytes(needed.fold(node.free_memory?.0, u64::saturating_sub)))
+        let mut free = node.free_memory?.0;
+        for vm in self.vms.values() {
+            if vm.is_being_created() && vm.spec.node == node.name {
+                free = free.saturating_sub(vm.spec.size.memory.0);
+            }
+        }
+        Some(Bytes(free))
     }
 
     /// Chooses the node with the most free memory. Only a named node may be overcommitted.
@@ -152,27 +187,36 @@ impl Snapshot {
         size: VmSize,
     ) -> Result<&ProxmoxNode, Diagnostic> {
         let allowed = &self.proxmox()?.nodes;
-        if let Some(named) = named.filter(|it| !allowed.is_empty() && !allowed.contains(it)) {
+        if let Some(named) = named
+            && !allowed.is_empty()
+            && !allowed.contains(named)
+        {
             return Err(Diagnostic::invalid_input(
                 format!("node `{named}` is not among the `nodes` of `pooldeck_proxmox`"),
                 format!("use {}", allowed.join(" or ")),
             ));
         }
-        let is_eligible = |node: &&ProxmoxNode| match named {
+
+        let candidates = self.catalog()?.nodes.iter().filter(|node| match named {
             Some(named) => node.name == *named,
-            None if allowed.is_empty() => templates.iter().any(|it| it.node == node.name),
+            None if allowed.is_empty() => {
+                templates.iter().any(|template| template.node == node.name)
+            }
             None => allowed.contains(&node.name),
-        };
-        let fits = |node: &&ProxmoxNode| {
-            node.online
-                && node.cores.is_none_or(|cores| size.cores <= cores)
-                && (named.is_some() || self.free_memory(node).is_none_or(|it| size.memory <= it))
-        };
-        let nodes = self.catalog()?.nodes.iter();
-        let best = nodes
-            .filter(is_eligible)
-            .filter(fits)
+        });
+
+        // A node is not ruled out by a size that is unknown. Among equals, the first node wins.
+        let may_overcommit = named.is_some();
+        let best = candidates
+            .filter(|node| node.online && node.cores.is_none_or(|cores| size.cores <= cores))
+            .filter(|node| {
+                may_overcommit
+                    || self
+                        .free_memory(node)
+                        .is_none_or(|free| size.memory <= free)
+            })
             .min_by_key(|node| Reverse(self.free_memory(node)));
+
         best.ok_or_else(|| {
             let cpus = size.capacity().cpus();
             let message = match named {
@@ -191,8 +235,12 @@ impl Snapshot {
         wanted: Option<Ipv4Addr>,
     ) -> Result<Option<StaticNetwork>, Diagnostic> {
         let range = self.proxmox()?.addresses;
-        let all = || range.into_iter().flat_map(StaticRange::addresses);
-        if let Some(wanted) = wanted.filter(|wanted| all().all(|it| it != *wanted)) {
+        if let Some(wanted) = wanted
+            && !range
+                .into_iter()
+                .flat_map(StaticRange::addresses)
+                .any(|address| address == wanted)
+        {
             return Err(Diagnostic::invalid_input(
                 format!("{wanted} is not among the `addresses` of `pooldeck_proxmox`"),
                 "leave the address unset",
@@ -201,20 +249,27 @@ impl Snapshot {
         let Some(range) = range else {
             return Ok(None);
         };
+
         let owners = self.addresses_except(name);
-        if let Some((address, owner)) = wanted.and_then(|it| owners.get_key_value(&it)) {
-            let message = format!("{owner} already has the address {address}");
-            return Err(
-                Diagnostic::new(ErrorKind::Conflict, message).with_hint("leave the address unset")
-            );
-        }
-        let address = wanted.or_else(|| all().find(|it| !owners.contains_key(it)));
-        let address = address.ok_or_else(|| {
-            refusal(
-                "all addresses for VMs are in use".to_owned(),
-                "extend `addresses` in `pooldeck_proxmox`, or delete a VM",
-            )
-        })?;
+        let address = if let Some(address) = wanted {
+            if let Some(owner) = owners.get(&address) {
+                let message = format!("{owner} already has the address {address}");
+                return Err(Diagnostic::new(ErrorKind::Conflict, message)
+                    .with_hint("leave the address unset"));
+            }
+            address
+        } else {
+            let free = range
+                .addresses()
+                .find(|address| !owners.contains_key(address));
+            free.ok_or_else(|| {
+                refusal(
+                    "all addresses for VMs are in use".to_owned(),
+                    "extend `addresses` in `pooldeck_proxmox`, or delete a VM",
+                )
+            })?
+        };
+
         Ok(Some(StaticNetwork {
             address: Ipv4Net::new_assert(address, range.first.prefix_len()),
             gateway: range.gateway,
@@ -224,59 +279,64 @@ impl Snapshot {
     /// Returns the VM if it may be deleted, or with `forget`, if its record may be removed.
     pub fn deletable_vm(&self, name: &ServerName, forget: bool) -> Result<&Vm, Diagnostic> {
         let vm = self.vm(name)?;
-        let refuse = |reason: String, hint: Hint| {
-            Err(refusal(format!("cannot delete {name}: {reason}"), hint))
-        };
+
         // The inventory keeps this server in the fleet, so it may be forgotten even while in use.
         if forget && self.inventory.servers.contains_key(name) {
             return Ok(vm);
         }
+
         if let Some(run) = self.fleet.busy.get(name) {
-            return refuse(
-                format!("run {run} is changing it"),
-                format!("wait for it; see `pooldeck run show {run}`").into(),
+            let reason = format!("run {run} is changing it");
+            let hint = format!("wait for it; see `pooldeck run show {run}`");
+            return Err(cannot_delete(name, &reason, hint));
+        }
+        if let Some(pool) = self.fleet.pool_of(name).map(|pool| &pool.name) {
+            let hint = hint!(
+                "remove it first: {}",
+                suggest!("pool resize", "{pool} --remove {name}")
             );
+            return Err(cannot_delete(name, &format!("it is in pool {pool}"), hint));
         }
-        if let Some(pool) = self.fleet.pool_of(name).map(|it| &it.name) {
-            return refuse(
-                format!("it is in pool {pool}"),
-                hint!(
-                    "remove it first: {}",
-                    suggest!("pool resize", "{pool} --remove {name}")
-                ),
-            );
+
+        if !forget {
+            self.require_destroyable(name, vm)?;
         }
-        if forget {
-            return Ok(vm);
-        }
+        Ok(vm)
+    }
+
+    /// Fails if it is unsafe to destroy the machine of a VM that no run or pool uses under this name.
+    fn require_destroyable(&self, name: &ServerName, vm: &Vm) -> Result<(), Diagnostic> {
         self.proxmox()?;
-        let own = self.captain.as_ref().and_then(|it| it.machine.as_ref());
-        if own.is_some() && own == self.fleet.machines.get(name) {
-            let hint = "start a captain on another host".to_owned();
-            return refuse("it runs the captain".to_owned(), hint.into());
+
+        if let Some(captain) = &self.captain
+            && let Some(machine) = &captain.machine
+            && self.fleet.machines.get(name) == Some(machine)
+        {
+            let hint = "start a captain on another host";
+            return Err(cannot_delete(name, "it runs the captain", hint));
         }
         if let Some(role) = self.host_role(name) {
-            let hint = "move that elsewhere, then run `pooldeck store forget`".to_owned();
-            return refuse(format!("it runs {role}"), hint.into());
+            let hint = "move that elsewhere, then run `pooldeck store forget`";
+            return Err(cannot_delete(name, &format!("it runs {role}"), hint));
         }
+
         // A clone whose request is still under way would appear after its record is gone.
         if vm.phase == VmPhase::Cloning {
-            return refuse(
-                "it is being cloned".to_owned(),
-                format!("wait for the clone to end; {LIST_HINT}").into(),
-            );
+            let hint = format!("wait for the clone to end; {LIST_HINT}");
+            return Err(cannot_delete(name, "it is being cloned", hint));
         }
+
         // The inventory may list the same machine, and a pool may be using it.
-        match self.vm_collision(name, vm.address()) {
-            Some(collision) if vm.connection.is_some() => refuse(
-                collision,
-                hint!(
-                    "remove that from the inventory, or run {}",
-                    suggest!("vm delete", "{name} --forget")
-                ),
-            ),
-            _ => Ok(vm),
+        if let Some(collision) = self.vm_collision(name, vm.address())
+            && vm.connection.is_some()
+        {
+            let hint = hint!(
+                "remove that from the inventory, or run {}",
+                suggest!("vm delete", "{name} --forget")
+            );
+            return Err(cannot_delete(name, &collision, hint));
         }
+        Ok(())
     }
 }
 
@@ -293,9 +353,11 @@ fn find_templates<'a>(
             "pass `--template`, or set `template` in `pooldeck_proxmox`",
         )
     })?;
-    let templates = catalog.templates.iter();
-    let found: Vec<_> = templates
-        .filter(|it| it.name == *wanted || wanted.parse() == Ok(it.vmid))
+
+    let found: Vec<_> = catalog
+        .templates
+        .iter()
+        .filter(|template| template.name == *wanted || wanted.parse() == Ok(template.vmid))
         .collect();
     if found.is_empty() {
         return Err(Diagnostic::new(
