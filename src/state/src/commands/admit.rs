@@ -19,7 +19,7 @@ use super::{
 use crate::{
     rules::hold::{Conditions, JobKind},
     store::{
-        Store, StoreError,
+        Commit, Store, StoreError,
         audit::AuditEntry,
         command::{BackupQuery, Command, CommandKind},
         json,
@@ -42,7 +42,9 @@ pub fn admit(
     now: Timestamp,
 ) -> Result<Work, Diagnostic> {
     permit(conditions, command)?;
-    let (snapshot, by) = (conditions.snapshot, &command.by);
+
+    let snapshot = conditions.snapshot;
+    let by = &command.by;
     let context = Context {
         snapshot,
         site,
@@ -53,6 +55,8 @@ pub fn admit(
     if let Some(blocker) = preview.blocker {
         return Err(blocker);
     }
+
+    // The current state decides what must be typed, whatever the client has previewed.
     if let Some(Confirmation::TypeName { name, reason }) = &preview.confirm
         && !confirms(snapshot, command, name)
     {
@@ -62,6 +66,7 @@ pub fn admit(
             "review the change again, and confirm it with `{name}`"
         )));
     }
+
     if let Work::Run(plan) = &work {
         check_quota(snapshot, by, plan)?;
     }
@@ -79,21 +84,24 @@ pub fn admit_next(
     let plan = runs::rebase(conditions.snapshot, next)?;
     let confirm = CommandKind::Confirm(Box::new(plan.clone()));
     permit(conditions, &Command::new(by.clone(), now, confirm))?;
-    check_quota(conditions.snapshot, by, &plan).map(|()| plan)
+    check_quota(conditions.snapshot, by, &plan)?;
+    Ok(plan)
 }
 
 /// Checks a token's quota. The captain admits one plan at a time, so two cannot both use the same room.
 fn check_quota(snapshot: &Snapshot, by: &Actor, plan: &Plan) -> Result<(), Diagnostic> {
-    let automatic = plan.pool.as_ref().filter(|_| by.automation().is_some());
-    if let Some(reason) =
-        automatic.and_then(|pool| snapshot.exceeded_quota(pool, &plan.policy.joining))
+    // Automation has no token, but is bound by the quotas of the tokens that cover the pool.
+    if by.automation().is_some()
+        && let Some(pool) = &plan.pool
+        && let Some(reason) = snapshot.exceeded_quota(pool, &plan.policy.joining)
     {
         return Err(Diagnostic::new(ErrorKind::PermissionDenied, reason));
     }
-    let token = by.token().and_then(|name| snapshot.tokens.get(name));
-    token.map_or(Ok(()), |token| {
-        token.check_quota(&snapshot.fleet, plan.pools())
-    })
+
+    match by.token().and_then(|name| snapshot.tokens.get(name)) {
+        Some(token) => token.check_quota(&snapshot.fleet, plan.pools()),
+        None => Ok(()),
+    }
 }
 
 /// Checks only the authorization and the holds, before any slow preparation for [`admit`] starts.
@@ -105,6 +113,7 @@ pub fn permit(conditions: &Conditions<'_>, command: &Command) -> Result<(), Diag
             Diagnostic::new(ErrorKind::PermissionDenied, message)
         })?;
         Authorizer { token, snapshot }.command(&command.kind)?;
+
         // Operators keep their access during an emergency stop, because they have to investigate.
         if matches!(
             command.kind,
@@ -113,6 +122,7 @@ pub fn permit(conditions: &Conditions<'_>, command: &Command) -> Result<(), Diag
             conditions.gate(JobKind::TokenKubeconfig)?;
         }
     }
+
     gate(conditions, &command.kind)
 }
 
@@ -123,13 +133,16 @@ pub fn preview(
     now: Timestamp,
 ) -> Result<Preview, Diagnostic> {
     gate(&Conditions::of(snapshot), kind)?;
+
+    // The work is discarded, so it needs no real actor.
     let context = Context {
         snapshot,
         site: &Site::default(),
         by: &"".into(),
         now,
     };
-    Ok(prepare(&context, kind)?.0)
+    let (preview, _work) = prepare(&context, kind)?;
+    Ok(preview)
 }
 
 /// Admits and commits a [direct](CommandKind::is_direct) command with its audit entry, and returns
@@ -138,9 +151,12 @@ pub fn execute(store: &dyn Store, command: &Command) -> Result<String, Diagnosti
     if !command.kind.is_direct() {
         return Ok(command.submit(store)?);
     }
+
+    // After a conflict, the command is admitted again, because it may no longer be allowed.
     let mut retries = 0;
     loop {
-        let (snapshot, at) = (read_state(store, command)?, command.at);
+        let snapshot = read_state(store, command)?;
+        let at = command.at;
         let work = admit(&Conditions::of(&snapshot), &Site::default(), command, at)?;
         let Work::Write(mut commit, message) = work else {
             return Err(Diagnostic::new(
@@ -148,34 +164,49 @@ pub fn execute(store: &dyn Store, command: &Command) -> Result<String, Diagnosti
                 "the command needs a captain",
             ));
         };
-        // The audit entry may be the only record of a change to credentials.
+
+        // A command that changes nothing is not audited. The exception is access to a cluster, of
+        // which the audit entry may be the only record.
         if commit.writes.is_empty() && !matches!(command.kind, CommandKind::Access(..)) {
             return Ok(message);
         }
-        if let Some(name) = command.by.token() {
-            // Conflict with a concurrent revocation.
-            let token = key::token(name);
-            let revision = snapshot.revisions.get(&token).copied().unwrap_or(0);
-            commit.reads.insert(token.clone(), revision);
-            // Rewriting the token makes a revocation that has not seen this grant conflict in turn.
-            if matches!(
-                command.kind,
-                CommandKind::Access(_, AccessChange::Issue { .. })
-            ) {
-                commit
-                    .writes
-                    .insert(token, snapshot.tokens.get(name).map(json).transpose()?);
-            }
-        }
+
+        guard_against_revocation(&mut commit, &snapshot, command)?;
         AuditEntry::new(&command.by, at, message.clone(), None)
             .about_command(&command.kind, &snapshot)
             .add_to(&mut commit, &unique_name(at))?;
         commit.check_decodable(store)?;
+
         match store.commit(&commit) {
             Err(StoreError::Conflict(_)) if retries < MAX_CONFLICT_RETRIES => retries += 1,
             result => return Ok(result.map(|()| message)?),
         }
     }
+}
+
+/// Makes the commit of a token's command conflict with a concurrent revocation of that token.
+fn guard_against_revocation(
+    commit: &mut Commit,
+    snapshot: &Snapshot,
+    command: &Command,
+) -> Result<(), Diagnostic> {
+    let Some(name) = command.by.token() else {
+        return Ok(());
+    };
+
+    let token_key = key::token(name);
+    let revision = snapshot.revisions.get(&token_key).copied().unwrap_or(0);
+    commit.reads.insert(token_key.clone(), revision);
+
+    // Rewriting the token makes a revocation that has not seen this grant conflict in turn.
+    if matches!(
+        command.kind,
+        CommandKind::Access(_, AccessChange::Issue { .. })
+    ) {
+        let unchanged = snapshot.tokens.get(name).map(json).transpose()?;
+        commit.writes.insert(token_key, unchanged);
+    }
+    Ok(())
 }
 
 /// Reads the records that a direct command depends on.
@@ -184,9 +215,12 @@ fn read_state(store: &dyn Store, command: &Command) -> Result<Snapshot, StoreErr
     if matches!(command.kind, CommandKind::SetPool(_)) {
         return Snapshot::read(store);
     }
+
+    // Even for a stop, a token has to be authorized against its record.
     if !matches!(command.kind, CommandKind::Stop { .. }) || command.by.token().is_some() {
         return Snapshot::read_durable(store);
     }
+
     // An emergency stop must work even if another record is corrupt.
     let mut snapshot = Snapshot::empty(store);
     if let Some(stop) = store.get(key::STOP)? {
@@ -196,14 +230,25 @@ fn read_state(store: &dyn Store, command: &Command) -> Result<Snapshot, StoreErr
 }
 
 /// Fails if a hold applies to the command. There is no default, so that a new command needs a rule.
+#[expect(
+    clippy::match_same_arms,
+    reason = "the exemptions have different reasons"
+)]
 fn gate(conditions: &Conditions<'_>, kind: &CommandKind) -> Result<(), Diagnostic> {
     use CommandKind as Kind;
-    conditions.gate(match kind {
+
+    let job = match kind {
         Kind::Confirm(plan) if plan.request.switches_power() => JobKind::NewPowerRun,
-Kind::ShutdownFleet(_) | Kind::StartFleet(_) => JobKind::NewPowerRun,
-Kind::Confirm(_) => JobKind::NewRun,
-        Kind::Power { action: PowerAction::Status, .. } => JobKind::BmcQuery,
-        Kind::Power { action: PowerAction::On | PowerAction::Off | PowerAction::Cycle, .. } => JobKind::PowerChange,
+        Kind::ShutdownFleet(_) | Kind::StartFleet(_) => JobKind::NewPowerRun,
+        Kind::Confirm(_) => JobKind::NewRun,
+        Kind::Power {
+            action: PowerAction::Status,
+            ..
+        } => JobKind::BmcQuery,
+        Kind::Power {
+            action: PowerAction::On | PowerAction::Off | PowerAction::Cycle,
+            ..
+        } => JobKind::PowerChange,
         Kind::Vm(VmCommand::Create(_) | VmCommand::Delete { .. }) => JobKind::VmChange,
         Kind::Vm(VmCommand::Refresh | VmCommand::Reconnect(_)) => JobKind::ProxmoxQuery,
         Kind::ReadBackups(BackupQuery::Inspect(_)) => JobKind::BackupInspection,
@@ -211,15 +256,16 @@ Kind::Confirm(_) => JobKind::NewRun,
         Kind::CollectLogs(_) => JobKind::LogCollection,
         Kind::CheckPackages(_) => JobKind::PackageCheck,
         Kind::CheckSources(_) | Kind::RetrySudo(_) => JobKind::SourceCheck,
+
         // A run's steps have holds of their own.
         Kind::Pause(_)
         | Kind::PauseAfterServer(_)
         | Kind::Resume(_)
         | Kind::Cancel(_)
         | Kind::Rollback(_)
-        | Kind::Decide(_)
+        | Kind::Decide(_) => return Ok(()),
         // These only probe or change records. Some are needed to end a hold.
-        | Kind::Check(_)
+        Kind::Check(_)
         | Kind::Trust(_)
         | Kind::Forget(_)
         | Kind::ForgetHost { .. }
@@ -235,15 +281,20 @@ Kind::Confirm(_) => JobKind::NewRun,
         | Kind::Access(..)
         | Kind::CreateToken(_)
         | Kind::RevokeToken(_) => return Ok(()),
-    })
+    };
+    conditions.gate(job)
 }
 
+/// Returns whether the text typed with `command` satisfies a confirmation that asks for `name`.
 fn confirms(snapshot: &Snapshot, command: &Command, name: &str) -> bool {
+    let Some(typed) = command.typed.as_deref() else {
+        return false;
+    };
+
     // The pool's name confirms a loss of quorum, and so covers any lesser effect of cutting power.
     let pool = match &command.kind {
         CommandKind::Power { server, .. } => snapshot.fleet.pool_of(server),
         _ => None,
     };
-    let typed = command.typed.as_deref();
-    typed.is_some_and(|typed| typed == name || pool.is_some_and(|it| it.name.as_str() == typed))
+    typed == name || pool.is_some_and(|pool| pool.name.as_str() == typed)
 }

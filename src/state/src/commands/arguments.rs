@@ -1,8 +1,10 @@
 //! The arguments of the commands that are not simply the request of an operation. Doc comments on
 //! fields are the help text in the CLI, the API and the dashboard.
 
-use std::collections::BTreeMap;
-use std::{collections::BTreeSet, fmt::Debug};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Debug,
+};
 
 use clap::{ArgGroup, Args, ValueEnum};
 use ipnet::Ipv4Net;
@@ -69,9 +71,10 @@ impl State<'_> {
         if !fleet.servers.contains_key(server) {
             return Err(Diagnostic::not_found("server", server));
         }
-        Ok(fleet.pool_of(server).map(|it| it.name.clone()))
+        Ok(fleet.pool_of(server).map(|pool| pool.name.clone()))
     }
 
+    /// Returns the server's pool, and fails if it is in none.
     fn member_pool(&self, server: &ServerName) -> Result<PoolName, Diagnostic> {
         self.pool_of(server)?.ok_or_else(|| {
             Diagnostic::new(
@@ -192,6 +195,7 @@ impl Arguments for Create {
     fn resolve(&self, _: &State<'_>) -> Resolved {
         let named: BTreeSet<_> = self.control_plane_servers.iter().cloned().collect();
         let fewest = ops::Create::control_planes_for(named.len());
+
         Ok(Intent::from(ops::Create {
             pool: self.pool.clone(),
             desired: Capacity::new(self.cores, self.memory.unwrap_or_default())
@@ -262,7 +266,9 @@ pub struct Resize {
 impl Arguments for Resize {
     fn resolve(&self, state: &State<'_>) -> Resolved {
         let pool = self.pool.clone();
-        let [add, remove] = [&self.add, &self.remove].map(|it| it.iter().cloned().collect());
+        let add = self.add.iter().cloned().collect();
+        let remove = self.remove.iter().cloned().collect();
+
         if let Some(count) = self.control_planes {
             return Ok(ops::ResizeControlPlanes {
                 pool,
@@ -272,6 +278,7 @@ impl Arguments for Resize {
             }
             .into());
         }
+
         Ok(Intent::from(ops::Resize {
             pool,
             cores: self.cores,
@@ -371,9 +378,11 @@ pub struct Check {
 impl Arguments for Check {
     fn resolve(&self, state: &State<'_>) -> Resolved {
         let servers = self.servers.clone();
+
+        // A rejected sudo password is tried again only on request, since failures can lock the account.
         if servers
             .iter()
-            .any(|it| state.snapshot.is_sudo_password_refused(it))
+            .any(|server| state.snapshot.is_sudo_password_refused(server))
         {
             return command(CommandKind::RetrySudo(servers));
         }
@@ -396,7 +405,8 @@ pub struct Move {
 
 impl Arguments for Move {
     fn resolve(&self, state: &State<'_>) -> Resolved {
-        let (to, mut servers) = (self.to.clone(), BTreeMap::new());
+        let to = self.to.clone();
+        let mut servers = BTreeMap::new();
         for server in &self.servers {
             let from = state.pool_of(server)?.ok_or_else(|| {
                 let message = format!("cannot move {server}: it is in no pool");
@@ -407,6 +417,7 @@ impl Arguments for Move {
             })?;
             servers.insert(server.clone(), from);
         }
+
         Ok(ops::Move {
             servers,
             to,
@@ -430,7 +441,8 @@ impl NoteArgs {
     /// Validates the arguments and returns the end time and the reason.
     fn read(&self, state: &State<'_>) -> Result<(Timestamp, String), Diagnostic> {
         let until = parse_expiry(&self.until, state.now, state.zone)?;
-        Ok((until, Note::new("", state.now, until, &self.reason)?.reason))
+        let note = Note::new("", state.now, until, &self.reason)?;
+        Ok((until, note.reason))
     }
 }
 
@@ -445,26 +457,28 @@ pub struct Maintain {
 
 impl Arguments for Maintain {
     fn resolve(&self, state: &State<'_>) -> Resolved {
-        let (server, (until, reason)) = (self.server.clone(), self.note.read(state)?);
+        let server = self.server.clone();
+        let (until, reason) = self.note.read(state)?;
         let window = state.snapshot.fleet.maintenance_windows.get(&server);
-        // A spare or an already drained member needs only the note.
-        match state
-            .pool_of(&server)?
-            .filter(|_| window.is_none_or(|it| it.run.is_none()))
+        let is_drained = window.is_some_and(|window| window.run.is_some());
+
+        if let Some(pool) = state.pool_of(&server)?
+            && !is_drained
         {
-            Some(pool) => Ok(ops::Maintain {
+            return Ok(Intent::from(ops::Maintain {
                 pool,
                 server,
                 until,
                 reason,
-            }
-            .into()),
-            None => update(MetadataUpdate::Maintain {
-                server,
-                until,
-                reason,
-            }),
+            }));
         }
+
+        // A spare or an already drained member needs only the note.
+        update(MetadataUpdate::Maintain {
+            server,
+            until,
+            reason,
+        })
     }
 }
 
@@ -477,13 +491,17 @@ pub struct Return {
 
 impl Arguments for Return {
     fn resolve(&self, state: &State<'_>) -> Resolved {
-        let (server, fleet) = (self.server.clone(), &state.snapshot.fleet);
-        // A server with both ends its maintenance first.
+        let server = self.server.clone();
+        let fleet = &state.snapshot.fleet;
+
+        // A server that is both quarantined and in maintenance ends its maintenance first.
         if fleet.quarantined.contains_key(&server)
             && !fleet.maintenance_windows.contains_key(&server)
         {
             return update(MetadataUpdate::EndQuarantine(server));
         }
+
+        // Only a member has a node to uncordon, which takes a run.
         match state.pool_of(&server)? {
             Some(pool) => Ok(ops::Return { pool, server }.into()),
             None => update(MetadataUpdate::EndMaintenance(server)),
@@ -546,8 +564,10 @@ pub struct Power {
 
 impl Arguments for Power {
     fn resolve(&self, _: &State<'_>) -> Resolved {
-        let (server, action) = (self.server.clone(), self.action);
-        command(CommandKind::Power { server, action })
+        command(CommandKind::Power {
+            server: self.server.clone(),
+            action: self.action,
+        })
     }
 }
 
@@ -563,8 +583,10 @@ pub struct DeleteVm {
 
 impl Arguments for DeleteVm {
     fn resolve(&self, _: &State<'_>) -> Resolved {
-        let (name, forget) = (self.server.clone(), self.forget);
-        command(CommandKind::Vm(VmCommand::Delete { name, forget }))
+        command(CommandKind::Vm(VmCommand::Delete {
+            name: self.server.clone(),
+            forget: self.forget,
+        }))
     }
 }
 
@@ -580,12 +602,12 @@ pub struct Pause {
 
 impl Arguments for Pause {
     fn resolve(&self, _: &State<'_>) -> Resolved {
-        let pause = if self.after_server {
-            CommandKind::PauseAfterServer
+        let run = RunId(self.run);
+        if self.after_server {
+            command(CommandKind::PauseAfterServer(run))
         } else {
-            CommandKind::Pause
-        };
-        command(pause(RunId(self.run)))
+            command(CommandKind::Pause(run))
+        }
     }
 }
 
@@ -647,43 +669,53 @@ pub struct Resolve {
     pdb: Option<String>,
 }
 
+impl Resolve {
+    /// Returns the reply that forces what holds the server now: a held step, such as a gate, or else
+    /// the blockers of its drain. The reply lists them, so it does not cover any that appear later.
+    fn force_reply(&self, state: &State<'_>) -> Result<Reply, Diagnostic> {
+        let id = RunId(self.run);
+        let server = &self.server;
+        let run = runs::open_run(state.snapshot, id)?;
+
+        if self.pdb.is_none()
+            && let Some(held) = run.held_step(server)
+        {
+            return Ok(held.force());
+        }
+        let Some(drain) = run.blocked_drain(server) else {
+            let reason = format!("has no blocked drain or closed gate on {server}");
+            return Err(runs::refusal(id, &reason));
+        };
+
+        let mut overrides = drain.overrides();
+        if let Some(pdb) = &self.pdb {
+            overrides.retain(|key| key.strip_prefix("pdb:") == Some(pdb));
+            if overrides.is_empty() {
+                let reason = format!("has no pod on {server} that is blocked by PDB {pdb} alone");
+                return Err(runs::refusal(id, &reason));
+            }
+        }
+        Ok(Reply::Force(overrides))
+    }
+}
+
 impl Arguments for Resolve {
     fn resolve(&self, state: &State<'_>) -> Resolved {
-        let (run, server) = (RunId(self.run), self.server.clone());
         if self.pdb.is_some() && self.action != ResolveAction::Force {
             return Err(Diagnostic::invalid_input(
                 "`--pdb` applies only to `force`",
                 "remove `--pdb`",
             ));
         }
+
+        let run = RunId(self.run);
+        let server = self.server.clone();
         let reply = match self.action {
             ResolveAction::Wait => Reply::Wait,
             ResolveAction::Skip => Reply::Skip,
             ResolveAction::Suggest => Reply::Suggest,
             ResolveAction::Cancel => return command(CommandKind::Cancel(run)),
-            ResolveAction::Force => {
-                let open = runs::open_run(state.snapshot, run)?;
-                if let Some(held) = open.held_step(&server).filter(|_| self.pdb.is_none()) {
-                    let reply = held.force();
-                    return command(CommandKind::Decide(AnswerRequest { run, server, reply }));
-                }
-                let drain = open.blocked_drain(&server).ok_or_else(|| {
-                    runs::refusal(
-                        run,
-                        &format!("has no blocked drain or closed gate on {server}"),
-                    )
-                })?;
-                let mut overrides = drain.overrides();
-                if let Some(pdb) = &self.pdb {
-                    overrides.retain(|key| key.strip_prefix("pdb:") == Some(pdb));
-                    if overrides.is_empty() {
-                        let reason =
-                            format!("has no pod on {server} that is blocked by PDB {pdb} alone");
-                        return Err(runs::refusal(run, &reason));
-                    }
-                }
-                Reply::Force(overrides)
-            }
+            ResolveAction::Force => self.force_reply(state)?,
         };
         command(CommandKind::Decide(AnswerRequest { run, server, reply }))
     }
@@ -700,12 +732,16 @@ pub struct Acknowledge {
 
 impl Arguments for Acknowledge {
     fn resolve(&self, state: &State<'_>) -> Resolved {
-        let (alert, (until, reason)) = (self.alert.clone(), self.note.read(state)?);
+        let alert = self.alert.clone();
+        let (until, reason) = self.note.read(state)?;
+
+        // The acknowledgement records the severity, because it ends if the alert gets more severe.
         let status = FleetStatus::new(state.snapshot.clone(), state.now);
         let severity = status
             .alert(&alert)
             .ok_or_else(|| Diagnostic::not_found("alert", &alert))?
             .severity();
+
         update(MetadataUpdate::Acknowledge {
             alert,
             severity,

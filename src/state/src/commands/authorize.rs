@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 use pooldeck_model::{
-    Diagnostic, ErrorKind, Pool, PoolName, RunId, ServerName,
+    Diagnostic, ErrorKind, Pool, PoolName, PoolUpdate, RunId, ServerName,
     addon::{AddonName, Assignment},
     auth::{
         access::AccessChange,
@@ -50,39 +50,42 @@ impl Authorizer<'_> {
         if let Some(pool) = request.pool() {
             self.token.require_pool(pool)?;
         }
+
         match request {
-            Request::Create(it) if it.sources.is_some() => self.admin("set package sources"),
-            // Such access would outlast the token.
-            Request::Create(create)
-                if create
-                    .security
-                    .oidc_groups
-                    .iter()
-                    .flatten()
-                    .any(|group| !group.is_empty()) =>
-            {
-                self.admin("give OIDC groups access")
+            Request::Create(create) => {
+                if create.sources.is_some() {
+                    return self.admin("set package sources");
+                }
+                // Such access would outlast the token.
+                let mut oidc_groups = create.security.oidc_groups.iter().flatten();
+                if oidc_groups.any(|group| !group.is_empty()) {
+                    return self.admin("give OIDC groups access");
+                }
+                self.addons(&create.addons.addons, &create.addons.set)
             }
-            Request::Create(it) => self.addons(&it.addons.addons, &it.addons.set),
-            Request::EnableAddons(it) => self.addons(&it.addons, &it.set),
-            Request::UpgradeAddons(it) if it.addons.is_empty() => {
-                let installed = self
-                    .pool(&it.pool)
-                    .into_iter()
-                    .flat_map(|it| it.addons.keys());
-                self.addons(&installed.cloned().collect::<Vec<_>>(), &it.set)
+            Request::EnableAddons(enable) => self.addons(&enable.addons, &enable.set),
+            // Without names, the upgrade covers every installed add-on.
+            Request::UpgradeAddons(upgrade) if upgrade.addons.is_empty() => {
+                let installed = match self.pool(&upgrade.pool) {
+                    Some(pool) => pool.addons.keys().cloned().collect(),
+                    None => Vec::new(),
+                };
+                self.addons(&installed, &upgrade.set)
             }
-            Request::UpgradeAddons(it) => self.addons(&it.addons, &it.set),
+            Request::UpgradeAddons(upgrade) => self.addons(&upgrade.addons, &upgrade.set),
+            // A move changes each source pool and the destination.
             Request::Move(request) => request
                 .servers
                 .values()
                 .chain([&request.to])
                 .try_for_each(|pool| self.token.require_pool(pool)),
             // The captain would write wherever the request says, with its own credentials.
-            Request::Backup(it) if it.to.is_some() || !it.recipients.is_empty() => {
+            Request::Backup(backup) if backup.to.is_some() || !backup.recipients.is_empty() => {
                 self.admin("choose a backup destination")
             }
-            Request::Drill(it) if it.power_off.is_some() => self.admin("cut a server's power"),
+            Request::Drill(drill) if drill.power_off.is_some() => {
+                self.admin("cut a server's power")
+            }
             _ if request.role() == TokenRole::Admin => self.admin("run this operation"),
             _ => Ok(()),
         }
@@ -91,40 +94,56 @@ impl Authorizer<'_> {
     /// Checks that the token may submit `command`, and has not used up its hourly allowance.
     pub fn submission(&self, command: &CommandKind, now: Timestamp) -> Verdict {
         self.command(command)?;
-        let (actor, snapshot) = (self.token.actor(), self.snapshot);
-        let exceeded = if command.is_direct() {
-            let recent = snapshot
-                .audit_log
-                .values()
-                .filter(|entry| entry.by == actor && now.duration_since(entry.at).as_hours() < 1);
-            (recent.count() >= MAX_DIRECT_COMMANDS)
-                .then(|| format!("{MAX_DIRECT_COMMANDS} commands"))
-        } else {
-            let own = snapshot
-                .commands
-                .iter()
-                .filter(|(_, stored)| stored.by == actor);
-            let bytes: usize = own
-                .clone()
-                .filter_map(|(key, _)| snapshot.command_bytes.get(key))
-                .sum();
-            (own.count() >= MAX_STORED_COMMANDS)
-                .then(|| format!("{MAX_STORED_COMMANDS} commands"))
-                .or_else(|| {
-                    (bytes >= MAX_STORED_BYTES).then(|| format!("{} KiB of commands", bytes >> 10))
-                })
-        };
-        let Some(sent) = exceeded.filter(|_| self.token.role != TokenRole::Admin) else {
+        if self.token.role == TokenRole::Admin {
+            return Ok(());
+        }
+
+        let Some(sent) = self.exhausted_allowance(command, now) else {
             return Ok(());
         };
         let message = format!("the token has sent {sent} within an hour");
         Err(Diagnostic::new(ErrorKind::FailedPrecondition, message).with_hint("retry later"))
     }
 
+    /// Describes how much the token has sent, if it has reached a limit that applies to `command`.
+    fn exhausted_allowance(&self, command: &CommandKind, now: Timestamp) -> Option<String> {
+        let actor = self.token.actor();
+        let snapshot = self.snapshot;
+
+        // Direct commands are never queued, so only the audit log has them.
+        if command.is_direct() {
+            let recent = snapshot
+                .audit_log
+                .values()
+                .filter(|entry| entry.by == actor && now.duration_since(entry.at).as_hours() < 1);
+            if recent.count() >= MAX_DIRECT_COMMANDS {
+                return Some(format!("{MAX_DIRECT_COMMANDS} commands"));
+            }
+            return None;
+        }
+
+        let own = snapshot
+            .commands
+            .iter()
+            .filter(|(_, stored)| stored.by == actor);
+        if own.clone().count() >= MAX_STORED_COMMANDS {
+            return Some(format!("{MAX_STORED_COMMANDS} commands"));
+        }
+
+        let bytes: usize = own
+            .filter_map(|(key, _)| snapshot.command_bytes.get(key))
+            .sum();
+        if bytes >= MAX_STORED_BYTES {
+            return Some(format!("{} KiB of commands", bytes / 1024));
+        }
+        None
+    }
+
     /// Checks that the token may make this change. Every change needs at least the operator role.
     pub fn command(&self, command: &CommandKind) -> Verdict {
         self.token
             .require_role(TokenRole::Operator, "make changes")?;
+
         match command {
             CommandKind::Confirm(plan) => self.request(&plan.request),
             CommandKind::Pause(run)
@@ -136,20 +155,8 @@ impl Authorizer<'_> {
             CommandKind::Check(servers) | CommandKind::CheckSources(servers) => {
                 self.probes(servers)
             }
-            CommandKind::SetPool(update) => {
-                self.token.require_pool(&update.pool)?;
-                if update.backups != BackupUpdate::default() {
-                    self.admin("change backup settings")?;
-                }
-                // The priority decides which pool gets a spare when several need one.
-                let current = self
-                    .pool(&update.pool)
-                    .map_or(0, |it| it.automation.priority);
-                if update.automation.priority.is_some_and(|it| it != current) {
-                    self.admin("change a pool's priority")?;
-                }
-                Ok(())
-            }
+            CommandKind::SetPool(update) => self.pool_update(update),
+            // Unlike the grants in the next arm, this certificate cannot be revoked.
             CommandKind::Access(_, AccessChange::DownloadAdmin) => {
                 self.admin("download the permanent admin certificate")
             }
@@ -158,9 +165,12 @@ impl Authorizer<'_> {
             | CommandKind::CollectLogs(LogRequest {
                 pool: Some(pool), ..
             }) => self.token.require_pool(pool),
+            // The captain reads with its own credentials, so only the pool's destination is allowed.
             CommandKind::ReadBackups(BackupQuery::List { pool, location })
-                if (self.pool(pool).and_then(|it| it.backups.as_ref()))
-                    .is_some_and(|it| it.target.destination == *location) =>
+                if self
+                    .pool(pool)
+                    .and_then(|pool| pool.backups.as_ref())
+                    .is_some_and(|backups| backups.target.destination == *location) =>
             {
                 self.token.require_pool(pool)
             }
@@ -169,6 +179,23 @@ impl Authorizer<'_> {
             ) if Visibility::new(self.token, self.snapshot).owns_alert(alert) => Ok(()),
             _ => self.admin(&command.describe().unwrap_or_else(|| "read this".to_owned())),
         }
+    }
+
+    /// Checks that the token may change these settings of a pool.
+    fn pool_update(&self, update: &PoolUpdate) -> Verdict {
+        self.token.require_pool(&update.pool)?;
+        if update.backups != BackupUpdate::default() {
+            self.admin("change backup settings")?;
+        }
+
+        // The priority decides which pool gets a spare when several need one.
+        let current = self
+            .pool(&update.pool)
+            .map_or(0, |pool| pool.automation.priority);
+        if update.automation.priority.is_some_and(|new| new != current) {
+            self.admin("change a pool's priority")?;
+        }
+        Ok(())
     }
 
     /// Checks that the token may read the logs of `server`. The rules are those of `pool logs`.
@@ -182,22 +209,24 @@ impl Authorizer<'_> {
 
     /// Limits a probe to distinct servers that the token can see, which also bounds its size.
     fn probes(&self, servers: &[ServerName]) -> Verdict {
-        let (visible, mut seen) = (Visibility::new(self.token, self.snapshot), BTreeSet::new());
+        let visible = Visibility::new(self.token, self.snapshot);
         if servers.is_empty() && !visible.is_global() {
             return self.admin("probe every server; name the servers instead");
         }
-        let is_allowed = |it: &&ServerName| {
-            self.snapshot.fleet.servers.contains_key(*it) && visible.server(it.as_str())
-        };
-        match servers
-            .iter()
-            .find(|it| !is_allowed(it) || !seen.insert(*it))
-        {
-            Some(name) if self.token.role != TokenRole::Admin => {
-                Err(Diagnostic::not_found("server", name))
-            }
-            _ => Ok(()),
+        if self.token.role == TokenRole::Admin {
+            return Ok(());
         }
+
+        // A hidden server gets the same error as an unknown one, which does not reveal that it exists.
+        let mut seen = BTreeSet::new();
+        for name in servers {
+            let is_visible =
+                self.snapshot.fleet.servers.contains_key(name) && visible.server(name.as_str());
+            if !is_visible || !seen.insert(name) {
+                return Err(Diagnostic::not_found("server", name));
+            }
+        }
+        Ok(())
     }
 
     /// Authorizes pausing, resuming, cancelling or resolving a run. The token must be allowed to make
@@ -215,21 +244,20 @@ impl Authorizer<'_> {
     /// rendered on the captain's host, with Helm and local files.
     fn addons(&self, names: &[AddonName], settings: &[Assignment]) -> Verdict {
         let custom = &self.snapshot.fleet.addons.custom;
-        let configured = settings.iter().filter_map(|it| it.addon.as_ref());
-        match names
-            .iter()
-            .chain(configured)
-            .find(|it| custom.contains_key(*it))
-        {
-            Some(name) => self.admin(&format!("install the custom add-on {name}")),
-            None => Ok(()),
+        let configured = settings.iter().filter_map(|setting| setting.addon.as_ref());
+        for name in names.iter().chain(configured) {
+            if custom.contains_key(name) {
+                return self.admin(&format!("install the custom add-on {name}"));
+            }
         }
+        Ok(())
     }
 
     fn pool(&self, name: &PoolName) -> Option<&Pool> {
         self.snapshot.fleet.pools.get(name)
     }
 
+    /// Requires the admin role. `action` says in the error what was attempted.
     fn admin(&self, action: &str) -> Verdict {
         self.token.require_role(TokenRole::Admin, action)
     }

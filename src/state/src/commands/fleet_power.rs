@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use pooldeck_model::{
-    Diagnostic, ErrorKind, RunId, ServerName, ServerState, host::power::PowerGoal, server_state,
+    Diagnostic, ErrorKind, RunId, ServerState, host::power::PowerGoal, server_state,
 };
 use pooldeck_planner::{
     ops::{self, Plan, Request, shutdown::ShutdownOptions, start::StartOptions},
@@ -13,70 +13,87 @@ use pooldeck_planner::{
 };
 
 use super::prepare::{Context, Preview, Work};
+use crate::store::Commit;
 
 /// The word that confirms a shutdown. It does not depend on the inventory's path, so a UPS hook keeps working.
 const CONFIRMATION: &str = "fleet";
 
+/// Prepares the shutdown of every pool, and of every spare that does not run the captain.
 pub(super) fn shut_down(
     context: &Context<'_>,
     options: ShutdownOptions,
 ) -> Result<(Preview, Work), Diagnostic> {
-    let (fleet, observed) = (&context.snapshot.fleet, &context.snapshot.observed);
-    let (mut spares, mut running) = (Vec::new(), Vec::new());
-    for name in fleet
-        .servers
-        .keys()
-        .filter(|name| fleet.pool_of(name).is_none())
-    {
+    let fleet = &context.snapshot.fleet;
+    let observed = &context.snapshot.observed;
+
+    let mut spares = Vec::new();
+    let mut running = Vec::new();
+    for name in fleet.servers.keys() {
+        if fleet.pool_of(name).is_some() {
+            continue;
+        }
         match server_state(fleet, observed.servers.get(name), name, context.now) {
             ServerState::Spare if !context.site.is_on(fleet, name) => spares.push(name.clone()),
             ServerState::Disabled => (),
-            _ => running.extend(observed.current_facts(name).map(|_| name)),
+            _ => {
+                if observed.current_facts(name).is_some() {
+                    running.push(name);
+                }
+            }
         }
     }
-    // The command waits for these too. Otherwise a UPS hook would stop the captain in the middle of one.
-    let open = fleet
+
+    // The command also waits for shutdowns that are already open. Otherwise a UPS hook would stop
+    // the captain in the middle of one.
+    let open: BTreeMap<_, _> = fleet
         .power_runs
         .iter()
-        .filter(|(_, (_, goal))| *goal != PowerGoal::On);
-    let open: BTreeMap<_, _> = open.map(|(pool, (run, _))| (pool, *run)).collect();
-    let pools = fleet
+        .filter(|(_, (_, goal))| *goal != PowerGoal::On)
+        .map(|(pool, (run, _))| (pool, *run))
+        .collect();
+
+    let mut requests: Vec<Request> = fleet
         .pools
         .keys()
         .filter(|pool| !open.contains_key(pool))
-        .cloned();
-    let pools = pools.map(|pool| ops::Shutdown { pool, options }.into());
-    let spares = (!spares.is_empty()).then(|| {
-        ops::ShutdownSpares {
+        .cloned()
+        .map(|pool| ops::Shutdown { pool, options }.into())
+        .collect();
+    if !spares.is_empty() {
+        requests.push(Request::from(ops::ShutdownSpares {
             servers: spares,
             standby: false,
             deadline: options.deadline,
-        }
-        .into()
-    });
+        }));
+    }
     let (mut preview, work) = plan_all(
         context,
-        pools.chain(spares),
+        requests,
         open.values().copied().collect(),
         "every pool and spare is already off",
     )?;
+
     if !running.is_empty() {
         let names = format::list(running, LISTED_SERVERS);
         preview.warnings.push(format!(
             "these servers keep running, because they are not spare or they run the captain: {names}"
         ));
     }
+
+    // There is nothing to confirm if everything is already off.
     if preview.confirm.is_some() {
         preview.require_name(&CONFIRMATION, "every workload of every pool stops");
     }
     Ok((preview, work))
 }
 
+/// Prepares the start of every pool, and of the spares that are off but not in standby.
 pub(super) fn start(
     context: &Context<'_>,
     options: StartOptions,
 ) -> Result<(Preview, Work), Diagnostic> {
-    let (fleet, observed) = (&context.snapshot.fleet, &context.snapshot.observed);
+    let fleet = &context.snapshot.fleet;
+    let observed = &context.snapshot.observed;
     let planning = PlanContext {
         fleet,
         observed,
@@ -84,31 +101,45 @@ pub(super) fn start(
         site: context.site,
         simulates_drains: true,
     };
-    // Skip a server without a BMC that was already offline: the run would wait an hour for it.
-    let is_wanted = |name: &&ServerName| {
-        let has_bmc = fleet.servers[*name].bmc.is_some();
-        ops::StartSpares::is_startable(&planning, name)
+
+    let mut servers = Vec::new();
+    let mut omitted = Vec::new();
+    for (name, server) in &fleet.servers {
+        // Skip a server without a BMC that was already offline: the run would wait an hour for it.
+        if ops::StartSpares::is_startable(&planning, name)
             && !fleet.is_in_standby(name)
-            && (has_bmc || fleet.powered_off.contains_key(*name))
-    };
-    let (servers, mut omitted): (Vec<_>, Vec<_>) = fleet.servers.keys().partition(is_wanted);
-    let servers: Vec<_> = servers.into_iter().cloned().collect();
-    omitted.retain(|name| {
-        let status = observed.servers.get(*name);
+            && (server.bmc.is_some() || fleet.powered_off.contains_key(name))
+        {
+            servers.push(name.clone());
+            continue;
+        }
+
+        let status = observed.servers.get(name);
         let error = status.and_then(|status| status.error.as_ref());
         let state = server_state(fleet, status, name, context.now);
-        matches!(state, ServerState::Unknown(_))
+        if matches!(state, ServerState::Unknown(_))
             && error.is_some_and(|error| error.kind.is_offline())
-    });
-    let pools = fleet.pools.keys().cloned();
-    let pools = pools.map(|pool| ops::Start { pool, options }.into());
-    let spares = (!servers.is_empty()).then(|| ops::StartSpares { servers, options }.into());
+        {
+            omitted.push(name);
+        }
+    }
+
+    let mut requests: Vec<Request> = fleet
+        .pools
+        .keys()
+        .cloned()
+        .map(|pool| ops::Start { pool, options }.into())
+        .collect();
+    if !servers.is_empty() {
+        requests.push(ops::StartSpares { servers, options }.into());
+    }
     let (mut preview, work) = plan_all(
         context,
-        pools.chain(spares),
+        requests,
         Vec::new(),
         "the fleet has no pool, and no spare is off",
     )?;
+
     if !omitted.is_empty() {
         let names = format::list(omitted, LISTED_SERVERS);
         preview.warnings.push(format!(
@@ -124,11 +155,13 @@ pub(super) fn start(
 /// The first failure, if no run can start.
 fn plan_all(
     context: &Context<'_>,
-    requests: impl Iterator<Item = Request>,
+    requests: Vec<Request>,
     open: Vec<RunId>,
     idle: &str,
 ) -> Result<(Preview, Work), Diagnostic> {
-    let (mut preview, mut plans, mut failures) = (Preview::default(), Vec::new(), Vec::new());
+    let mut preview = Preview::default();
+    let mut plans = Vec::new();
+    let mut failures = Vec::new();
     for request in requests {
         let subject = request
             .pool()
@@ -136,19 +169,7 @@ fn plan_all(
         match plan(context, &request) {
             Ok(plan) if plan.is_empty() => (),
             Ok(plan) => {
-                let summary = &plan.summary;
-                preview.details.push(summary.title.clone());
-                // The confirmation says that the pool itself stops.
-                let warnings = summary
-                    .warnings
-                    .iter()
-                    .filter(|warning| warning.subject != subject);
-                let risks = warnings
-                    .map(|warning| &warning.message)
-                    .chain(&summary.cautions);
-                preview
-                    .warnings
-                    .extend(risks.map(|text| format!("{subject}: {text}")));
+                describe_plan(&plan, &subject, &mut preview);
                 plans.push(plan);
             }
             Err(error) => {
@@ -162,30 +183,47 @@ fn plan_all(
         open.iter()
             .map(|run| format!("run {run} is already open, and keeps its own options")),
     );
+
     if plans.is_empty() && open.is_empty() {
         if let Some(error) = failures.into_iter().next() {
             return Err(error);
         }
         preview.explain(idle);
-        return Ok((
-            preview,
-            Work::Write(crate::store::Commit::default(), idle.to_owned()),
-        ));
+        // An empty commit only reports the message.
+        return Ok((preview, Work::Write(Commit::default(), idle.to_owned())));
     }
+
     preview.confirm = Some(Confirmation::Yes);
-    Ok((
-        preview,
-        Work::Runs {
-            plans,
-            open,
-            failures,
-        },
-    ))
+    let work = Work::Runs {
+        plans,
+        open,
+        failures,
+    };
+    Ok((preview, work))
 }
 
+/// Adds the title and the risks of the plan for `subject`, a pool or the spares, to the preview.
+fn describe_plan(plan: &Plan, subject: &str, preview: &mut Preview) {
+    let summary = &plan.summary;
+    preview.details.push(summary.title.clone());
+
+    // The confirmation already says that the pool itself stops.
+    let warnings = summary
+        .warnings
+        .iter()
+        .filter(|warning| warning.subject != subject)
+        .map(|warning| &warning.message);
+    for risk in warnings.chain(&summary.cautions) {
+        preview.warnings.push(format!("{subject}: {risk}"));
+    }
+}
+
+/// Plans one request and lints the result.
 fn plan(context: &Context<'_>, request: &Request) -> Result<Plan, Diagnostic> {
-    let (fleet, observed) = (&context.snapshot.fleet, &context.snapshot.observed);
+    let fleet = &context.snapshot.fleet;
+    let observed = &context.snapshot.observed;
     let plan = ops::plan(fleet, observed, request, context.now, context.site)?;
+
     match &lint::lint(&plan)[..] {
         [] => Ok(plan),
         violations => Err(Diagnostic::new(

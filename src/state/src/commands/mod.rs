@@ -33,6 +33,9 @@ pub use self::{
 };
 use crate::store::{command::CommandKind, snapshot::Snapshot};
 
+/// How many servers or pools a line of a preview names.
+const LISTED_NAMES: usize = 8;
+
 /// The parsed arguments of a command.
 pub trait Arguments: fmt::Debug {
     /// Completes the arguments from the fleet's state, such as with the pool of a named server.

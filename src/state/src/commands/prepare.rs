@@ -17,12 +17,12 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
-    fleet_power,
+    LISTED_NAMES, fleet_power,
     records::{self, Writer},
-    runs,
+    runs::{self, PauseAfter},
 };
 use crate::{
-    run::EventKind,
+    run::{EventKind, RollbackCause},
     status::{
         power::{PowerPreview, describe_bmc},
         vms::VmPreview,
@@ -53,14 +53,17 @@ impl Preview {
         }
     }
 
+    /// Adds a line to the description of the effect.
     pub(super) fn explain(&mut self, text: &str) {
         self.details.push(text.to_owned());
     }
 
     /// Makes the confirmation require typing `name`.
     pub fn require_name(&mut self, name: &impl ToString, reason: &str) {
-        let (name, reason) = (name.to_string(), reason.to_owned());
-        self.confirm = Some(Confirmation::TypeName { name, reason });
+        self.confirm = Some(Confirmation::TypeName {
+            name: name.to_string(),
+            reason: reason.to_owned(),
+        });
     }
 }
 
@@ -73,7 +76,7 @@ pub enum Work {
     Runs {
         plans: Vec<Plan>,
         /// Runs that have started earlier, and are reported with the new ones.
-        open: Vec<pooldeck_model::RunId>,
+        open: Vec<RunId>,
         failures: Vec<Diagnostic>,
     },
     /// Adds events to an open run.
@@ -84,6 +87,7 @@ pub enum Work {
     Job,
 }
 
+/// The state against which a command is prepared, and the actor who submits it.
 pub(super) struct Context<'a> {
     pub snapshot: &'a Snapshot,
     pub site: &'a Site,
@@ -91,7 +95,9 @@ pub(super) struct Context<'a> {
     pub now: Timestamp,
 }
 
-#[expect(clippy::too_many_lines, reason = "one arm per command")]
+/// Validates a command, and returns its preview and its work.
+///
+/// Previews and admission both call this, so they apply the same rules.
 pub(super) fn prepare(
     context: &Context<'_>,
     kind: &CommandKind,
@@ -106,12 +112,17 @@ pub(super) fn prepare(
         now,
         commit: Commit::default(),
     };
+
+    // Commands that concern runs or jobs return early. The others add their records to `writer`,
+    // and yield the message for the operator.
     let message = match kind {
         CommandKind::Confirm(previewed) => return runs::start(context, previewed),
         CommandKind::ShutdownFleet(options) => return fleet_power::shut_down(context, *options),
         CommandKind::StartFleet(options) => return fleet_power::start(context, *options),
-        CommandKind::Pause(run) => return runs::pause(context, *run, false),
-        CommandKind::PauseAfterServer(run) => return runs::pause(context, *run, true),
+        CommandKind::Pause(run) => return runs::pause(context, *run, PauseAfter::RunningSteps),
+        CommandKind::PauseAfterServer(run) => {
+            return runs::pause(context, *run, PauseAfter::CurrentServers);
+        }
         CommandKind::Resume(run) => return runs::resume(context, *run),
         CommandKind::Cancel(run) if snapshot.unreadable_runs.contains_key(run) => {
             let warning = "the run cannot be read, so it is deleted and nothing is rolled back; check its servers afterwards";
@@ -119,9 +130,12 @@ pub(super) fn prepare(
             preview.confirm = Some(Confirmation::Yes);
             writer.discard_run(*run)?
         }
-        CommandKind::Cancel(run) => return runs::roll_back(context, *run, true),
-        CommandKind::Rollback(run) => return runs::roll_back(context, *run, false),
+        CommandKind::Cancel(run) => return runs::roll_back(context, *run, RollbackCause::Cancel),
+        CommandKind::Rollback(run) => {
+            return runs::roll_back(context, *run, RollbackCause::Rollback);
+        }
         CommandKind::Decide(answer) => return runs::decide(context, answer),
+
         CommandKind::Check(_)
         | CommandKind::CheckSources(_)
         | CommandKind::CheckPackages(_)
@@ -131,50 +145,16 @@ pub(super) fn prepare(
         | CommandKind::Vm(_)
         | CommandKind::ReadBackups(_)
         | CommandKind::CollectLogs(_) => return Ok((preview_job(snapshot, kind, now)?, Work::Job)),
+
         CommandKind::SetPool(update) => {
-            let pool = super::find_pool(snapshot, &update.pool)?;
-            preview
-                .warnings
-                .extend(check_selectors(snapshot, pool, update)?);
-            let risks = update.warnings(pool);
-            preview.confirm = (!risks.is_empty()).then_some(Confirmation::Yes);
-            preview.warnings.extend(risks);
-            preview
-                .warnings
-                .extend(temporary_captain(snapshot, pool, update));
-            let removes_safeguard = update.unprotected && pool.protected
-                || update.backups.no_backups && pool.backups.is_some();
-            if let Some(risk) = update.risk().filter(|_| removes_safeguard) {
-                preview.require_name(&update.pool, &risk);
-                preview.warnings.push(risk);
-            }
-            let updated = update.applied_to(pool.clone())?;
-            if updated.backups.is_some() && updated.backups != pool.backups {
-                preview.explain(&format!("Backups: {}", updated.describe_backups()));
-            }
-            super::schedule::preview(context, &updated, update, &mut preview)?;
+            preview = preview_pool_update(context, update)?;
             writer.set_pool(update)?
         }
         CommandKind::SetFleet(update) => writer.set_fleet(*update)?,
         CommandKind::Stop { all } => writer.stop(*all)?,
         CommandKind::ClearStop => writer.clear_stop(),
         CommandKind::UpdateMetadata(update) => {
-            if let MetadataUpdate::EndQuarantine(server) = update
-                && snapshot
-                    .observed
-                    .servers
-                    .get(server)
-                    .is_some_and(|it| it.error.is_some())
-            {
-                let warning = "is still unreachable; pools can use it as soon as it is back";
-                preview.warnings.push(format!("{server} {warning}"));
-            }
-            if let MetadataUpdate::EndMaintenance(server) = update
-                && snapshot.fleet.quarantined.contains_key(server)
-            {
-                let warning = "is also quarantined; repeat this command to end the quarantine";
-                preview.warnings.push(format!("{server} {warning}"));
-            }
+            preview.warnings.extend(metadata_warning(snapshot, update));
             writer.update_metadata(update)?
         }
         CommandKind::Forget(server) => {
@@ -194,15 +174,16 @@ pub(super) fn prepare(
             preview.confirm = Some(Confirmation::Yes);
             writer.release(server)?
         }
+
         CommandKind::SetDefaultAddons(names, set) => {
             writer.change_addons(|catalog, _| records::set_default_addons(catalog, names, set))?
         }
-        CommandKind::DefineAddon(it) => {
-            writer.change_addons(|catalog, fleet| records::define_addon(catalog, fleet, it))?
+        CommandKind::DefineAddon(definition) => writer
+            .change_addons(|catalog, fleet| records::define_addon(catalog, fleet, definition))?,
+        CommandKind::RemoveAddon(name) => {
+            writer.change_addons(|catalog, fleet| records::remove_addon(catalog, fleet, name))?
         }
-        CommandKind::RemoveAddon(it) => {
-            writer.change_addons(|catalog, fleet| records::remove_addon(catalog, fleet, it))?
-        }
+
         CommandKind::ForgetHost { host, members } => {
             preview.explain(&format!("Pools can then use {host}."));
             preview.confirm = Some(Confirmation::Yes);
@@ -217,57 +198,112 @@ pub(super) fn prepare(
         }
         CommandKind::CreateToken(token) => writer.create_token(token)?,
         CommandKind::RevokeToken(name) => {
-            let token = snapshot.tokens.get(name);
-            preview.warnings.extend(token.filter(|it| it.has_quota()).map(|it| {
-                let (limit, scope) = (it.limit(), it.scope());
-                format!("its quota of {limit} ends; in {scope}, automatic autoscaling changes to `propose` and scheduled minimums are removed, unless another quota applies")
-            }));
-            preview.warnings.extend(
-                token
-                    .into_iter()
-                    .flat_map(|token| surviving_access(snapshot, token)),
-            );
+            if let Some(token) = snapshot.tokens.get(name) {
+                preview.warnings = revocation_warnings(snapshot, token);
+            }
             preview.confirm = Some(Confirmation::Yes);
             writer.revoke_token(name)?
         }
     };
+
     Ok((preview, Work::Write(writer.commit, message)))
 }
 
-/// Describes what the holder of `token` can still do once it is revoked.
-fn surviving_access(snapshot: &Snapshot, token: &Token) -> Vec<String> {
+/// Validates a change to a pool's settings, and decides which confirmation it needs.
+fn preview_pool_update(context: &Context<'_>, update: &PoolUpdate) -> Result<Preview, Diagnostic> {
+    let snapshot = context.snapshot;
+    let pool = super::find_pool(snapshot, &update.pool)?;
+    let mut preview = Preview {
+        warnings: check_selectors(snapshot, pool, update)?,
+        ..Preview::default()
+    };
+
+    let risks = update.warnings(pool);
+    if !risks.is_empty() {
+        preview.confirm = Some(Confirmation::Yes);
+    }
+    preview.warnings.extend(risks);
+    preview
+        .warnings
+        .extend(temporary_captain_warning(snapshot, pool, update));
+
+    // This comes second, because typing the name replaces the plain confirmation.
+    let removes_safeguard = (update.unprotected && pool.protected)
+        || (update.backups.no_backups && pool.backups.is_some());
+    if removes_safeguard && let Some(risk) = update.risk() {
+        preview.require_name(&update.pool, &risk);
+        preview.warnings.push(risk);
+    }
+
+    let updated = update.applied_to(pool.clone())?;
+    if updated.backups.is_some() && updated.backups != pool.backups {
+        preview.explain(&format!("Backups: {}", updated.describe_backups()));
+    }
+    super::schedule::preview(context, &updated, update, &mut preview)?;
+    Ok(preview)
+}
+
+/// Warns if a server is still not usable after its quarantine or its maintenance ends.
+fn metadata_warning(snapshot: &Snapshot, update: &MetadataUpdate) -> Option<String> {
+    if let MetadataUpdate::EndQuarantine(server) = update
+        && let Some(status) = snapshot.observed.servers.get(server)
+        && status.error.is_some()
+    {
+        return Some(format!(
+            "{server} is still unreachable; pools can use it as soon as it is back"
+        ));
+    }
+
+    if let MetadataUpdate::EndMaintenance(server) = update
+        && snapshot.fleet.quarantined.contains_key(server)
+    {
+        return Some(format!(
+            "{server} is also quarantined; repeat this command to end the quarantine"
+        ));
+    }
+    None
+}
+
+/// Describes the side effects of revoking `token`, and what its holder can still do afterwards.
+fn revocation_warnings(snapshot: &Snapshot, token: &Token) -> Vec<String> {
     let mut warnings = Vec::new();
+    if token.has_quota() {
+        let limit = token.limit();
+        let scope = token.scope();
+        warnings.push(format!("its quota of {limit} ends; in {scope}, automatic autoscaling changes to `propose` and scheduled minimums are removed, unless another quota applies"));
+    }
+
     if token.role >= TokenRole::Operator {
         warnings.push("its grants are revoked, but its runs continue, and whatever it created in a cluster stays; see \"After a leak\" in the security guide".to_owned());
     }
     if token.role == TokenRole::Admin && !snapshot.kubeconfigs.is_empty() {
-        let pools = format::list(snapshot.kubeconfigs.keys(), 8);
+        let pools = format::list(snapshot.kubeconfigs.keys(), LISTED_NAMES);
         warnings.push(format!("the admin certificates of {pools} were downloaded and stay valid; `pooldeck timeline` shows by whom"));
     }
     warnings
 }
 
 /// Warns if the update changes settings that work only while a captain runs, and no service starts one.
-fn temporary_captain(snapshot: &Snapshot, pool: &Pool, update: &PoolUpdate) -> Option<String> {
-    let new = update
-        .applied_to(pool.clone())
-        .ok()
-        .filter(Pool::needs_captain)?;
-    let settings = |pool: &Pool| {
-        (
-            pool.automation,
-            pool.patching.auto_patch,
-            pool.backups.clone(),
-            pool.schedules.clone(),
-        )
-    };
-    let is_temporary = snapshot
-        .captain
-        .as_ref()
-        .is_none_or(|captain| captain.autostarted);
-    (is_temporary && settings(&new) != settings(pool)).then(|| {
-        "no permanent captain is running, so automation and backups stop when this host reboots; run `systemctl enable --now pooldeck`".to_owned()
-    })
+fn temporary_captain_warning(
+    snapshot: &Snapshot,
+    pool: &Pool,
+    update: &PoolUpdate,
+) -> Option<String> {
+    let updated = update.applied_to(pool.clone()).ok()?;
+    let changes_automation = updated.automation != pool.automation
+        || updated.patching.auto_patch != pool.patching.auto_patch
+        || updated.backups != pool.backups
+        || updated.schedules != pool.schedules;
+    if !updated.needs_captain() || !changes_automation {
+        return None;
+    }
+
+    if let Some(captain) = &snapshot.captain
+        && !captain.autostarted
+    {
+        return None;
+    }
+    Some("no permanent captain is running, so automation and backups stop when this host reboots; run `systemctl enable --now pooldeck`".to_owned())
 }
 
 /// Fails if a new selector matches no server, and returns a warning for each that members do not match.
@@ -279,6 +315,7 @@ fn check_selectors(
     let Snapshot {
         fleet, observed, ..
     } = snapshot;
+
     let mut warnings = Vec::new();
     for (role, selector) in [
         (Role::Worker, &update.selector),
@@ -286,43 +323,46 @@ fn check_selectors(
     ] {
         let Some(selector) = selector else { continue };
         selector.require_match(fleet, observed)?;
-        let members = pool
+
+        let mismatched = pool
             .with_role(role)
-            .filter_map(|(name, _)| fleet.servers.get(name));
-        let others = members.filter(|it| !selector.matches(it, observed.facts(&it.name)));
-        let names = format::list(others.map(|it| &it.name), 8);
-        warnings.extend((!names.is_empty()).then(|| {
-            format!("these members do not match `{selector}`, but stay in the pool: {names}")
-        }));
+            .filter_map(|(name, _)| fleet.servers.get(name))
+            .filter(|server| !selector.matches(server, observed.facts(&server.name)));
+        let names = format::list(mismatched.map(|server| &server.name), LISTED_NAMES);
+        if !names.is_empty() {
+            warnings.push(format!(
+                "these members do not match `{selector}`, but stay in the pool: {names}"
+            ));
+        }
     }
     Ok(warnings)
 }
 
+/// Validates and previews a command that the captain executes as a [`Work::Job`].
 fn preview_job(
     snapshot: &Snapshot,
     kind: &CommandKind,
     now: Timestamp,
 ) -> Result<Preview, Diagnostic> {
-    let of_vm = |vm: VmPreview| Preview {
-        details: (vm.fields.iter().map(|(label, it)| format!("{label}: {it}"))).collect(),
-        warnings: vm.warnings,
-        confirm: Some(Confirmation::Yes),
-        blocker: None,
-    };
     let mut preview = Preview::default();
     match kind {
         CommandKind::Power { server, action } => {
             let power = PowerPreview::new(snapshot, server, *action, now)?;
-            let bmc = describe_bmc(snapshot, server, now);
-            preview.details.extend(bmc.map(|it| format!("BMC: {it}")));
-            (preview.warnings, preview.confirm) = (power.warnings, Some(Confirmation::Yes));
+            if let Some(bmc) = describe_bmc(snapshot, server, now) {
+                preview.details.push(format!("BMC: {bmc}"));
+            }
+            preview.warnings = power.warnings;
+
+            preview.confirm = Some(Confirmation::Yes);
             if let Some(risk) = &power.risk {
                 preview.require_name(&power.confirm, risk);
             }
         }
-        CommandKind::Vm(VmCommand::Create(it)) => preview = of_vm(VmPreview::create(snapshot, it)?),
+        CommandKind::Vm(VmCommand::Create(request)) => {
+            preview = preview_vm(VmPreview::create(snapshot, request)?);
+        }
         CommandKind::Vm(VmCommand::Delete { name, forget }) => {
-            preview = of_vm(VmPreview::delete(snapshot, name, *forget)?);
+            preview = preview_vm(VmPreview::delete(snapshot, name, *forget)?);
             let reason = preview.warnings.first().cloned().unwrap_or_default();
             preview.require_name(name, &reason);
         }
@@ -330,4 +370,17 @@ fn preview_job(
         _ => (),
     }
     Ok(preview)
+}
+
+fn preview_vm(vm: VmPreview) -> Preview {
+    Preview {
+        details: vm
+            .fields
+            .iter()
+            .map(|(label, value)| format!("{label}: {value}"))
+            .collect(),
+        warnings: vm.warnings,
+        confirm: Some(Confirmation::Yes),
+        blocker: None,
+    }
 }

@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, net::IpAddr};
 use jiff::Timestamp;
 use pooldeck_model::{
     Actor, AutomationMode, ConnectErrorKind, Diagnostic, ErrorKind, Fleet, FleetSettingsUpdate,
-    Hint, Maintenance, Note, PendingCleanup, Pool, PoolName, PoolUpdate, RunId, ServerName,
+    Maintenance, Note, PendingCleanup, Pool, PoolName, PoolUpdate, RunId, ServerName,
     addon::{AddonCatalog, AddonDefinition, AddonName, Assignment, Capability},
     auth::{
         access::{AccessChange, GrantRecord, parse_subject},
@@ -15,7 +15,6 @@ use pooldeck_model::{
     hint,
     name::TokenName,
     suggest,
-    units::Interval,
 };
 use pooldeck_planner::plan::{addons, format};
 use serde::Serialize;
@@ -71,23 +70,33 @@ impl Writer<'_> {
                 "to keep a pool from growing, run `pooldeck pool set POOL --autoscale off`",
             ));
         }
-        let is_short = |after: Interval| !after.0.is_zero() && after.0.as_mins() < 1;
-        if update.standby_after.is_some_and(is_short) {
+
+        if let Some(after) = update.standby_after
+            && !after.0.is_zero()
+            && after.0.as_mins() < 1
+        {
             return Err(Diagnostic::invalid_input(
                 "standby-after is out of range",
                 "use at least 1m, or 0s to keep spares on",
             ));
         }
+
         let settings = update.applied_to(self.snapshot.fleet.settings);
         self.put(key::SETTINGS.to_owned(), &settings)?;
         Ok(format!("set {update}"))
     }
 
+    /// Sets the emergency stop. With `all`, it also halts the runs that operators have started.
     pub fn stop(&mut self, all: bool) -> Message {
         // A plain `stop` must not resume runs that `stop --all` paused.
         let all = all || self.snapshot.stopped().is_some();
-        let (by, at) = (self.by.to_string(), self.now);
-        self.put(key::STOP.to_owned(), &EmergencyStop { by, at, all })?;
+        let stop = EmergencyStop {
+            by: self.by.to_string(),
+            at: self.now,
+            all,
+        };
+        self.put(key::STOP.to_owned(), &stop)?;
+
         let effect = if all {
             "open runs are paused"
         } else {
@@ -108,19 +117,18 @@ impl Writer<'_> {
 
     /// Deletes an unreadable run, and ends its reservations. Its pool keeps the members that it has now.
     pub fn discard_run(&mut self, run: RunId) -> Message {
-        let (snapshot, prefix) = (self.snapshot, key::run(run));
-        for name in snapshot
-            .revisions
-            .keys()
-            .filter(|name| name.starts_with(&prefix))
-        {
-            self.delete(name.clone());
+        let snapshot = self.snapshot;
+        let prefix = key::run(run);
+        for key in snapshot.revisions.keys() {
+            if key.starts_with(&prefix) {
+                self.delete(key.clone());
+            }
         }
-        for (name, record) in snapshot
-            .records
-            .iter()
-            .filter(|(_, record)| record.busy == Some(run))
-        {
+
+        for (name, record) in &snapshot.records {
+            if record.busy != Some(run) {
+                continue;
+            }
             let released = ServerRecord {
                 busy: None,
                 released_at: Some(self.now),
@@ -142,6 +150,7 @@ impl Writer<'_> {
             );
             return Err(Diagnostic::new(ErrorKind::Conflict, message).with_hint(hint));
         }
+
         self.put(key::token(name), token)?;
         Ok(format!(
             "created {} token {name}: pools {}; quota {}; expires {}",
@@ -163,6 +172,7 @@ impl Writer<'_> {
             return Err(Diagnostic::new(ErrorKind::NotFound, message)
                 .with_hint("list them with `pooldeck store status`"));
         }
+
         if let Some(members) = members {
             record.member_addresses.clone_from(members);
         }
@@ -170,9 +180,8 @@ impl Writer<'_> {
         Ok(format!("forgot {host}"))
     }
 
-    /// Deletes the token, and switches autoscaling from `auto` to `propose` in each pool that no
-    /// other quota limits, whose scheduled minimums it also removes.
-    /// Otherwise, revoking a leaked token would let its pools take every spare.
+    /// Deletes the token, revokes its grants, and ends the automatic growth of each pool that only
+    /// its quota limited. Otherwise, revoking a leaked token would let its pools take every spare.
     pub fn revoke_token(&mut self, name: &TokenName) -> Message {
         let Snapshot { tokens, fleet, .. } = self.snapshot;
         let token = tokens
@@ -180,42 +189,45 @@ impl Writer<'_> {
             .ok_or_else(|| Diagnostic::not_found("token", name))?;
         self.delete(key::token(name));
         let revoked = self.revoke_grants(|_, grant| grant.by.token() == Some(name))?;
-        let (mut switched, mut unscheduled) = (Vec::new(), Vec::new());
+
+        let mut switched = Vec::new();
+        let mut unscheduled = Vec::new();
         for pool in fleet.pools.values() {
-            let limits = |token: &Token| token.has_quota() && token.covers(pool.name.as_str());
-            let is_limited = tokens.values().any(|it| it.name != *name && limits(it));
-            let mut limited = pool.clone();
-            if limited.automation.autoscale == AutomationMode::Auto {
-                limited.automation.autoscale = AutomationMode::Propose;
+            let has_other_quota = tokens
+                .values()
+                .any(|other| other.name != *name && has_quota_for(other, pool));
+            if !has_quota_for(token, pool) || has_other_quota {
+                continue;
             }
-            limited
-                .schedules
-                .retain(|_, schedule| !schedule.has_minimum());
-            if limits(token) && !is_limited && limited != *pool {
-                self.put(key::pool(&pool.name), &limited)?;
-                switched
-                    .extend((limited.automation != pool.automation).then(|| pool.name.to_string()));
-                unscheduled
-                    .extend((limited.schedules != pool.schedules).then(|| pool.name.to_string()));
+
+            let limited = without_automatic_growth(pool);
+            if limited == *pool {
+                continue;
+            }
+            self.put(key::pool(&pool.name), &limited)?;
+            if limited.automation != pool.automation {
+                switched.push(pool.name.to_string());
+            }
+            if limited.schedules != pool.schedules {
+                unscheduled.push(pool.name.to_string());
             }
         }
+
         let mut parts = vec![format!("revoked token {name}")];
-        parts.extend((revoked > 0).then(|| {
-            format!(
-                "the captain deletes its {} from the clusters",
-                format::count(revoked, "grant")
-            )
-        }));
-        parts.extend(
-            (!switched.is_empty())
-                .then(|| format!("autoscaling is now `propose` in {}", switched.join(", "))),
-        );
-        parts.extend((!unscheduled.is_empty()).then(|| {
-            format!(
-                "removed the scheduled minimums of {}",
-                unscheduled.join(", ")
-            )
-        }));
+        if revoked > 0 {
+            let grants = format::count(revoked, "grant");
+            parts.push(format!(
+                "the captain deletes its {grants} from the clusters"
+            ));
+        }
+        if !switched.is_empty() {
+            let pools = switched.join(", ");
+            parts.push(format!("autoscaling is now `propose` in {pools}"));
+        }
+        if !unscheduled.is_empty() {
+            let pools = unscheduled.join(", ");
+            parts.push(format!("removed the scheduled minimums of {pools}"));
+        }
         Ok(parts.join("; "))
     }
 
@@ -229,11 +241,12 @@ impl Writer<'_> {
         match change {
             AccessChange::DownloadAdmin => Ok(()),
             AccessChange::Revoke(subject) => {
-                let subject = &parse_subject(subject)?;
-                let matches = |id: &String, grant: &GrantRecord| {
-                    grant.pool == pool.name && (id == subject || grant.user == *subject)
-                };
-                self.revoke_grants(matches).map(drop)
+                // The subject is the ID of one grant, or a user whose grants are all revoked.
+                let subject = parse_subject(subject)?;
+                self.revoke_grants(|id, grant| {
+                    grant.pool == pool.name && (*id == subject || grant.user == subject)
+                })?;
+                Ok(())
             }
             AccessChange::Issue { id, request } => {
                 request.validate()?;
@@ -245,12 +258,14 @@ impl Writer<'_> {
                     )
                     .with_hint("retry"));
                 }
+
                 let issued = grants.values().filter(|grant| grant.by == *self.by);
                 if self.by.token().is_some() && issued.count() >= MAX_GRANTS_PER_TOKEN {
                     let message = format!("the token has {MAX_GRANTS_PER_TOKEN} grants");
                     return Err(Diagnostic::new(ErrorKind::FailedPrecondition, message)
                         .with_hint("revoke some with `pooldeck pool revoke-grant`"));
                 }
+
                 let record = GrantRecord {
                     pool: pool.name.clone(),
                     user: request.user.clone(),
@@ -263,31 +278,31 @@ impl Writer<'_> {
         }
     }
 
-    /// Marks the selected grants as revoked, and returns their number.
+    /// Marks the selected grants as revoked, and returns their number. The records stay until the
+    /// captain has deleted the grants from their clusters.
     fn revoke_grants(
         &mut self,
         is_selected: impl Fn(&String, &GrantRecord) -> bool,
     ) -> Result<usize, Diagnostic> {
-        let grants = self.snapshot.grants.iter();
-        let selected: Vec<_> = grants
-            .filter(|(id, grant)| grant.revoked.is_none() && is_selected(id, grant))
-            .collect();
-        for (id, grant) in &selected {
-            self.put(
-                key::grant(id),
-                &GrantRecord {
+        let mut count = 0;
+        for (id, grant) in &self.snapshot.grants {
+            if grant.revoked.is_none() && is_selected(id, grant) {
+                let revoked = GrantRecord {
                     revoked: Some(self.now),
-                    ..(*grant).clone()
-                },
-            )?;
+                    ..grant.clone()
+                };
+                self.put(key::grant(id), &revoked)?;
+                count += 1;
+            }
         }
-        Ok(selected.len())
+        Ok(count)
     }
 
+    /// Changes an alert's acknowledgement, a quarantine, or a maintenance that needs no run.
     pub fn update_metadata(&mut self, update: &MetadataUpdate) -> Message {
-        let (snapshot, by) = (self.snapshot, self.by.to_string());
-        // A time of day that has just passed means tomorrow, so this includes the date.
-        let expiry = |at: &Timestamp| at.strftime("%-d %b %H:%M UTC").to_string();
+        let snapshot = self.snapshot;
+        let by = self.by.to_string();
+
         match update {
             MetadataUpdate::Acknowledge {
                 alert,
@@ -295,12 +310,14 @@ impl Writer<'_> {
                 until,
                 reason,
             } => {
-                let (severity, note) = (*severity, Note::new(&by, self.now, *until, reason)?);
-                self.put(
-                    metadata::acknowledged_key(alert),
-                    &Acknowledged { severity, note },
-                )?;
-                Ok(format!("{alert} is acknowledged until {}", expiry(until)))
+                let acknowledged = Acknowledged {
+                    severity: *severity,
+                    note: Note::new(&by, self.now, *until, reason)?,
+                };
+                self.put(metadata::acknowledged_key(alert), &acknowledged)?;
+
+                let expiry = format_expiry(*until);
+                Ok(format!("{alert} is acknowledged until {expiry}"))
             }
             MetadataUpdate::Unacknowledge(alert) => {
                 if !snapshot.acknowledged.contains_key(alert) {
@@ -308,6 +325,7 @@ impl Writer<'_> {
                     let hint = "list alerts with `pooldeck alert list`";
                     return Err(Diagnostic::new(ErrorKind::NotFound, message).with_hint(hint));
                 }
+
                 self.delete(metadata::acknowledged_key(alert));
                 Ok(format!("{alert} is no longer acknowledged"))
             }
@@ -317,6 +335,7 @@ impl Writer<'_> {
                     let error = Diagnostic::new(ErrorKind::FailedPrecondition, message);
                     return Err(error.with_hint(format!("see `pooldeck server show {server}`")));
                 }
+
                 self.delete(metadata::quarantine_key(server));
                 Ok(format!("{server} is no longer quarantined"))
             }
@@ -331,10 +350,9 @@ impl Writer<'_> {
                     metadata::maintenance_key(server),
                     &Maintenance { note, run },
                 )?;
-                Ok(format!(
-                    "{server} is in maintenance until {}",
-                    expiry(until)
-                ))
+
+                let expiry = format_expiry(*until);
+                Ok(format!("{server} is in maintenance until {expiry}"))
             }
             MetadataUpdate::EndMaintenance(server) => {
                 check_end_maintenance(snapshot, server)?;
@@ -346,41 +364,7 @@ impl Writer<'_> {
 
     /// Unpins a name, so that another machine can use it.
     pub fn forget(&mut self, server: &ServerName) -> Message {
-        let snapshot = self.snapshot;
-        let refuse = |kind, reason: &str, hint: &str| {
-            Err(Diagnostic::new(kind, format!("`{server}` {reason}")).with_hint(hint))
-        };
-        let pool = snapshot.fleet.pool_of(server);
-        if let Some(Pool { name, .. }) =
-            pool.filter(|it| !is_erased_control_plane(snapshot, it, server))
-        {
-            let hint = hint!(
-                "run {} to keep it there, or first {}",
-                suggest!("server repair", "{server}"),
-                suggest!("pool resize", "{name} --remove {server}")
-            );
-            return refuse(
-                ErrorKind::FailedPrecondition,
-                &format!("is in pool `{name}`"),
-                &hint,
-            );
-        }
-        let Some(record) = snapshot.records.get(server) else {
-            let hint = "list servers with `pooldeck server list`";
-            return refuse(ErrorKind::NotFound, "has no pinned machine ID", hint);
-        };
-        if record.busy.is_some() {
-            return refuse(
-                ErrorKind::Conflict,
-                "is in use by a run",
-                "wait for the run to finish",
-            );
-        }
-        if let Some(PendingCleanup { pool, .. }) = blocking_cleanup(snapshot, server) {
-            let reason = format!("needs cleanup and may still be a node of pool `{pool}`");
-            let hint = "make it reachable for cleanup, or remove it from the inventory first";
-            return refuse(ErrorKind::FailedPrecondition, &reason, hint);
-        }
+        let record = check_forget(self.snapshot, server)?;
         let fresh = ServerRecord {
             generation: record.generation + 1,
             // Root can change the machine ID without a reinstallation.
@@ -389,7 +373,9 @@ impl Writer<'_> {
             ..ServerRecord::default()
         };
         self.put(key::server(server), &fresh)?;
-        if let Some(mut pool) = pool.cloned() {
+
+        // The only member that can be forgotten is a reinstalled control plane that no run can remove.
+        if let Some(mut pool) = self.snapshot.fleet.pool_of(server).cloned() {
             pool.members.remove(server);
             pool.generation += 1;
             if pool.members.is_empty() {
@@ -398,6 +384,7 @@ impl Writer<'_> {
                 self.put(key::pool(&pool.name), &pool)?;
             }
         }
+
         Ok(format!(
             "forgot the machine ID of {server}; the next probe pins a new one"
         ))
@@ -408,30 +395,26 @@ impl Writer<'_> {
     pub fn release(&mut self, server: &ServerName) -> Message {
         let Snapshot { fleet, records, .. } = self.snapshot;
         let pool = fleet.pool_of(server);
-        let servers: Vec<_> = pool.map_or(vec![server], |it| it.members.keys().collect());
-        let is_changing = |name: &&ServerName| {
-            fleet.busy.contains_key(*name) || fleet.pending_cleanups.contains_key(*name)
+        let servers = match pool {
+            Some(pool) => pool.members.keys().collect(),
+            None => vec![server],
         };
-        let obstacle = if !fleet.tenancies.contains_key(server) {
-            "it is not restricted"
-        } else if pool.is_some_and(|pool| fleet.scopes.iter().any(|it| it.covers(&pool.name))) {
-            "a scoped token still covers its pool; revoke the token first"
-        } else if servers.iter().any(is_changing) {
-            "a run or its cleanup has not finished"
-        } else {
-            for name in servers {
-                let mut record = records.get(name).cloned().unwrap_or_default();
-                record.tenancy = None;
-                self.put(key::server(name), &record)?;
-            }
-            return Ok(match pool {
-                Some(pool) => format!("released every server of pool {}", pool.name),
-                None => format!("released {server}; any pool can use it"),
-            });
-        };
-        let message = format!("cannot release {server}: {obstacle}");
-        let hint = format!("see `pooldeck server show {server}`");
-        Err(Diagnostic::new(ErrorKind::FailedPrecondition, message).with_hint(hint))
+
+        if let Some(obstacle) = release_obstacle(fleet, server, &servers) {
+            let message = format!("cannot release {server}: {obstacle}");
+            let hint = format!("see `pooldeck server show {server}`");
+            return Err(Diagnostic::new(ErrorKind::FailedPrecondition, message).with_hint(hint));
+        }
+
+        for name in servers {
+            let mut record = records.get(name).cloned().unwrap_or_default();
+            record.tenancy = None;
+            self.put(key::server(name), &record)?;
+        }
+        Ok(match pool {
+            Some(pool) => format!("released every server of pool {}", pool.name),
+            None => format!("released {server}; any pool can use it"),
+        })
     }
 
     /// Stores the add-on catalog after `change` has modified it.
@@ -446,6 +429,7 @@ impl Writer<'_> {
     }
 }
 
+/// Validates and replaces the add-ons that new pools get, and their settings.
 pub(super) fn set_default_addons(
     catalog: &mut AddonCatalog,
     names: &[AddonName],
@@ -459,77 +443,176 @@ pub(super) fn set_default_addons(
             ));
         }
     }
+
     let set = addons::qualify(set, names)?;
     for Assignment { addon, key, value } in &set {
-        let addon = addon.as_ref().filter(|it| names.contains(it));
-        let spec = addon.and_then(|it| catalog.get(it)?.settings.get(key));
-        let spec = spec.ok_or_else(|| {
-            Diagnostic::invalid_input(
-                format!("`{key}` is not a setting of the named add-ons"),
-                "list the settings with `pooldeck addon show ADDON`",
-            )
-        })?;
+        let spec = addon
+            .as_ref()
+            .filter(|name| names.contains(name))
+            .and_then(|name| catalog.get(name)?.settings.get(key))
+            .ok_or_else(|| {
+                Diagnostic::invalid_input(
+                    format!("`{key}` is not a setting of the named add-ons"),
+                    "list the settings with `pooldeck addon show ADDON`",
+                )
+            })?;
         spec.parse(value).map_err(|error| error.context(key))?;
     }
-    (catalog.defaults, catalog.default_settings) = (names.to_vec(), set);
+
+    catalog.defaults = names.to_vec();
+    catalog.default_settings = set;
     Ok(match names {
         [] => "new pools get no add-ons".to_owned(),
         _ => format!("new pools get {}", format::list(names, usize::MAX)),
     })
 }
 
+/// Adds or replaces a custom add-on. Pools keep their installed definition until they upgrade it.
 pub(super) fn define_addon(
     catalog: &mut AddonCatalog,
     fleet: &Fleet,
     definition: &AddonDefinition,
 ) -> Message {
-    let (name, version) = (definition.name.clone(), definition.version.clone());
+    let name = definition.name.clone();
+    let version = &definition.version;
     if catalog.get(&name).is_some() && !catalog.custom.contains_key(&name) {
         return Err(Diagnostic::invalid_input(
             format!("{name} is a built-in add-on"),
             "give yours another `name`",
         ));
     }
+
     let digest = definition.digest();
-    let installed = fleet.pools.values().filter_map(|it| it.addons.get(&name));
-    let upgrades = match installed.filter(|it| it.definition != digest).count() {
+    let outdated = fleet
+        .pools
+        .values()
+        .filter_map(|pool| pool.addons.get(&name))
+        .filter(|installed| installed.definition != digest);
+    let upgrades = match outdated.count() {
         0 => String::new(),
         count => format!(
             "; `addon upgrade` applies it to {}",
             format::count(count, "pool")
         ),
     };
+
     catalog.custom.insert(name.clone(), definition.clone());
     Ok(format!("defined add-on {name} {version}{upgrades}"))
 }
 
+/// Removes the definition of a custom add-on that is neither installed nor a default.
 pub(super) fn remove_addon(catalog: &mut AddonCatalog, fleet: &Fleet, name: &AddonName) -> Message {
     catalog.find(name)?;
-    let refuse = |reason: String, hint: Hint| {
-        Err(Diagnostic::invalid_input(
-            format!("cannot remove {name}: {reason}"),
-            hint,
-        ))
-    };
     if catalog.custom.remove(name).is_none() {
         let hint = format!("to remove it from a pool, run `pooldeck addon disable POOL {name}`");
-        return refuse("it is built in".to_owned(), hint.into());
+        let message = format!("cannot remove {name}: it is built in");
+        return Err(Diagnostic::invalid_input(message, hint));
     }
-    if let Some(pool) = fleet.pools.values().find(|it| it.addons.contains_key(name)) {
+
+    // `catalog` is a copy that is not stored on an error, so it is not too late for these checks.
+    if let Some(pool) = fleet
+        .pools
+        .values()
+        .find(|pool| pool.addons.contains_key(name))
+    {
         let hint = hint!(
             "run {} first",
             suggest!("addon disable", "{} {name}", pool.name)
         );
-        return refuse(format!("it is enabled in pool \"{}\"", pool.name), hint);
+        let message = format!(
+            "cannot remove {name}: it is enabled in pool \"{}\"",
+            pool.name
+        );
+        return Err(Diagnostic::invalid_input(message, hint));
     }
     if catalog.defaults.contains(name) {
         let hint = hint!(
             "change the defaults with {} first",
             suggest!("addon set-defaults")
         );
-        return refuse("new pools get it".to_owned(), hint);
+        let message = format!("cannot remove {name}: new pools get it");
+        return Err(Diagnostic::invalid_input(message, hint));
     }
+
     Ok(format!("removed the definition of add-on {name}"))
+}
+
+fn has_quota_for(token: &Token, pool: &Pool) -> bool {
+    token.has_quota() && token.covers(pool.name.as_str())
+}
+
+/// Returns the pool with autoscaling reduced from `auto` to `propose`, and without scheduled minimums.
+fn without_automatic_growth(pool: &Pool) -> Pool {
+    let mut pool = pool.clone();
+    if pool.automation.autoscale == AutomationMode::Auto {
+        pool.automation.autoscale = AutomationMode::Propose;
+    }
+    pool.schedules.retain(|_, schedule| !schedule.has_minimum());
+    pool
+}
+
+/// Formats the end of a note with its date, because a time of day that has just passed means tomorrow.
+fn format_expiry(at: Timestamp) -> String {
+    at.strftime("%-d %b %H:%M UTC").to_string()
+}
+
+/// Returns why `server` cannot be released. `affected` has every server that the release covers.
+fn release_obstacle(
+    fleet: &Fleet,
+    server: &ServerName,
+    affected: &[&ServerName],
+) -> Option<&'static str> {
+    if !fleet.tenancies.contains_key(server) {
+        return Some("it is not restricted");
+    }
+    if let Some(pool) = fleet.pool_of(server)
+        && fleet.scopes.iter().any(|scope| scope.covers(&pool.name))
+    {
+        return Some("a scoped token still covers its pool; revoke the token first");
+    }
+
+    let is_changing = affected
+        .iter()
+        .any(|name| fleet.busy.contains_key(*name) || fleet.pending_cleanups.contains_key(*name));
+    is_changing.then_some("a run or its cleanup has not finished")
+}
+
+/// Checks that no pool, run or pending cleanup depends on the server's machine ID, and returns the
+/// record that pins it.
+fn check_forget<'a>(
+    snapshot: &'a Snapshot,
+    server: &ServerName,
+) -> Result<&'a ServerRecord, Diagnostic> {
+    if let Some(pool) = snapshot.fleet.pool_of(server)
+        && !is_erased_control_plane(snapshot, pool, server)
+    {
+        let name = &pool.name;
+        let message = format!("`{server}` is in pool `{name}`");
+        let hint: &str = &hint!(
+            "run {} to keep it there, or first {}",
+            suggest!("server repair", "{server}"),
+            suggest!("pool resize", "{name} --remove {server}")
+        );
+        return Err(Diagnostic::new(ErrorKind::FailedPrecondition, message).with_hint(hint));
+    }
+
+    let Some(record) = snapshot.records.get(server) else {
+        let message = format!("`{server}` has no pinned machine ID");
+        let hint = "list servers with `pooldeck server list`";
+        return Err(Diagnostic::new(ErrorKind::NotFound, message).with_hint(hint));
+    };
+    if record.busy.is_some() {
+        let message = format!("`{server}` is in use by a run");
+        let hint = "wait for the run to finish";
+        return Err(Diagnostic::new(ErrorKind::Conflict, message).with_hint(hint));
+    }
+
+    if let Some(PendingCleanup { pool, .. }) = blocking_cleanup(snapshot, server) {
+        let message = format!("`{server}` needs cleanup and may still be a node of pool `{pool}`");
+        let hint = "make it reachable for cleanup, or remove it from the inventory first";
+        return Err(Diagnostic::new(ErrorKind::FailedPrecondition, message).with_hint(hint));
+    }
+    Ok(record)
 }
 
 /// Checks that the server can enter maintenance without a drain. When a drained member's
@@ -551,9 +634,11 @@ fn check_start_maintenance(
             "wait for it to finish; see `pooldeck run show {run}`"
         )));
     }
-    let record = fleet.maintenance_windows.get(server);
+
+    let window = fleet.maintenance_windows.get(server);
+    let drained_by = window.and_then(|window| window.run);
     match fleet.pool_of(server) {
-        Some(_) if record.is_some_and(|it| it.run.is_some()) => Ok(record.and_then(|it| it.run)),
+        Some(_) if drained_by.is_some() => Ok(drained_by),
         Some(pool) => Err(Diagnostic::new(
             ErrorKind::FailedPrecondition,
             format!(
@@ -571,6 +656,7 @@ fn check_start_maintenance(
     }
 }
 
+/// Checks that the server is in maintenance and in no pool. A member needs a run that uncordons it.
 fn check_end_maintenance(snapshot: &Snapshot, server: &ServerName) -> Result<(), Diagnostic> {
     let fleet = &snapshot.fleet;
     match fleet.maintenance_windows.get(server) {
@@ -595,13 +681,14 @@ fn is_erased_control_plane(snapshot: &Snapshot, pool: &Pool, server: &ServerName
     let error = observed
         .servers
         .get(server)
-        .and_then(|it| it.error.as_ref());
-    pool.is_control_plane(server)
-        && error.is_some_and(|it| it.kind == ConnectErrorKind::MachineIdMismatch)
-        && observed
-            .pools
-            .get(&pool.name)
-            .is_some_and(|it| it.error.is_some())
+        .and_then(|status| status.error.as_ref());
+    let is_reinstalled =
+        error.is_some_and(|error| error.kind == ConnectErrorKind::MachineIdMismatch);
+
+    let cluster = observed.pools.get(&pool.name);
+    let is_cluster_down = cluster.is_some_and(|cluster| cluster.error.is_some());
+
+    pool.is_control_plane(server) && is_reinstalled && is_cluster_down
 }
 
 /// Returns the server's pending cleanup, unless the machine was replaced or removed from the inventory.

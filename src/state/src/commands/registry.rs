@@ -13,7 +13,11 @@ use super::{
 
 /// The shared flags of a command that previews a plan and starts a run.
 const PLAN: &str = "plan-only plan yes confirm wait no-wait verbose";
+
+/// The shared flags of `run cancel` and `run rollback`.
 const ROLL_BACK: &str = "yes confirm wait no-wait verbose";
+
+/// The shared flags of `fleet shutdown` and `fleet start`.
 const FLEET_POWER: &str = "plan-only yes confirm wait no-wait verbose";
 
 /// Returns every command, in the order of `--help` and of the action menu.
@@ -24,7 +28,7 @@ pub fn registry() -> &'static [Spec] {
 
 /// Returns the command with this [`Spec::path`].
 pub fn find(path: &str) -> Option<&'static Spec> {
-    registry().iter().find(|it| it.path == path)
+    registry().iter().find(|spec| spec.path == path)
 }
 
 /// Defines a command whose arguments are the request of an operation.
@@ -35,6 +39,8 @@ where
     Spec::new::<Operation<T>>(path, PLAN, about, example)
 }
 
+/// Lists the commands, one per line: path, shared flags, help text and the arguments of an example.
+/// An [`operation`] always has the flags of [`PLAN`].
 #[rustfmt::skip]
 fn commands() -> Vec<Spec> {
     vec![
@@ -111,10 +117,8 @@ fn endpoint(pool: &Pool) -> String {
 }
 
 fn security(pool: &Pool) -> String {
-    let (hardened, oidc) = (
-        pool.security.describe_hardened(),
-        pool.security.describe_oidc(),
-    );
+    let hardened = pool.security.describe_hardened();
+    let oidc = pool.security.describe_oidc();
     format!("hardened: {hardened}; single sign-on: {oidc}")
 }
 

@@ -1,19 +1,27 @@
 //! Prepares the commands that start and control runs.
 
-use pooldeck_model::{Diagnostic, ErrorKind, Member, Pool, RunId, ServerName, hint, suggest};
+use pooldeck_model::{Diagnostic, ErrorKind, Pool, RunId, hint, suggest};
 use pooldeck_planner::{
     ops::{Plan, plan},
     plan::{Confirmation, compare, format, lint},
 };
 
-use super::{Preview, Work, prepare::Context};
+use super::{LISTED_NAMES, Preview, Work, prepare::Context};
 use crate::{
     rules::resume::{ResumeCheck, require_turn},
-    run::{AnswerRequest, EventKind, Reply, RollbackCause, Run},
+    run::{AnswerRequest, EventKind, Reply, RollbackCause, Run, is_same_member},
     store::snapshot::Snapshot,
 };
 
 type Prepared = Result<(Preview, Work), Diagnostic>;
+
+/// What a run finishes before it pauses.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum PauseAfter {
+    RunningSteps,
+    /// The servers that it is changing, so that they do not stay cordoned.
+    CurrentServers,
+}
 
 /// Plans the request again, and accepts the result if it is valid and no worse than the preview.
 pub(super) fn start(context: &Context<'_>, previewed: &Plan) -> Prepared {
@@ -27,6 +35,7 @@ pub(super) fn start(context: &Context<'_>, previewed: &Plan) -> Prepared {
         context.now,
         context.site,
     )?;
+
     if fresh.is_empty() {
         let message = "nothing to do: already in the requested state";
         return Err(Diagnostic::new(ErrorKind::FailedPrecondition, message));
@@ -40,6 +49,7 @@ pub(super) fn start(context: &Context<'_>, previewed: &Plan) -> Prepared {
         );
     }
     require_no_regression(previewed, &fresh)?;
+
     if let Some(automation) = context.by.automation() {
         fresh.summary.title = format!("{automation}: {}", fresh.summary.title);
     }
@@ -56,47 +66,42 @@ pub(super) fn start(context: &Context<'_>, previewed: &Plan) -> Prepared {
 /// If one of its servers has been removed, disabled or restricted.
 pub(super) fn rebase(snapshot: &Snapshot, next: &Plan) -> Result<Plan, Diagnostic> {
     let reject = |message: String| Diagnostic::new(ErrorKind::Conflict, message);
-    let (fleet, joining) = (&snapshot.fleet, &next.policy.joining);
-    let pools = next
-        .pool
-        .as_ref()
-        .and_then(|planned| Some((planned, fleet.pools.get(&planned.name)?)));
-    let (planned, current) = pools.ok_or_else(|| reject("its pool no longer exists".to_owned()))?;
+    let fleet = &snapshot.fleet;
+    let joining = &next.policy.joining;
+    let planned = next.pool.as_ref();
+    let current = planned.and_then(|planned| fleet.pools.get(&planned.name));
+    let Some((planned, current)) = planned.zip(current) else {
+        return Err(reject("its pool no longer exists".to_owned()));
+    };
+
+    // During a run, the pool's record includes the servers that are joining.
     let mut members = current.members.clone();
-    members.extend(
-        planned
-            .members
-            .clone()
-            .into_iter()
-            .filter(|(name, _)| joining.contains(name)),
-    );
-    let is_unchanged = |name: &&ServerName| {
-        let identity = |member: &Member| (member.machine.clone(), member.address);
-        members.get(*name).map(identity) == planned.members.get(*name).map(identity)
-    };
-    if let Some(name) = next
-        .targets()
-        .into_iter()
-        .chain(&next.control_planes)
-        .find(|name| !is_unchanged(name))
-    {
-        return Err(reject(format!("{name} has left the pool")));
+    for (name, member) in &planned.members {
+        if joining.contains(name) {
+            members.insert(name.clone(), member.clone());
+        }
     }
-    if let Some(name) = next
-        .must_be_enabled()
-        .find(|name| !snapshot.is_enabled(name))
-    {
-        return Err(reject(format!("{name} is no longer enabled")));
+
+    // The confirmed steps are kept, so each server that they use must still be the planned one,
+    // and still be available to this pool.
+    for name in next.targets().into_iter().chain(&next.control_planes) {
+        if !is_same_member(members.get(name), planned.members.get(name)) {
+            return Err(reject(format!("{name} has left the pool")));
+        }
     }
-    let is_restricted = |name: &&ServerName| {
-        fleet
-            .tenancies
-            .get(*name)
-            .is_some_and(|tenancy| !tenancy.allows(&planned.name))
-    };
-    if let Some(name) = joining.iter().find(is_restricted) {
-        return Err(reject(format!("{name} is now restricted to other pools")));
+    for name in next.must_be_enabled() {
+        if !snapshot.is_enabled(name) {
+            return Err(reject(format!("{name} is no longer enabled")));
+        }
     }
+    for name in joining {
+        if let Some(tenancy) = fleet.tenancies.get(name)
+            && !tenancy.allows(&planned.name)
+        {
+            return Err(reject(format!("{name} is now restricted to other pools")));
+        }
+    }
+
     let pool = Pool {
         desired: planned.desired,
         version: planned.version.clone(),
@@ -119,18 +124,20 @@ pub fn require_no_regression(previewed: &Plan, fresh: &Plan) -> Result<(), Diagn
     Err(Diagnostic::new(ErrorKind::Conflict, message).with_hint("review and confirm the new plan"))
 }
 
-/// Pauses a run at once or, with `finishes_servers`, when its current servers are back in service.
-pub(super) fn pause(context: &Context<'_>, id: RunId, finishes_servers: bool) -> Prepared {
+/// Pauses a run, and warns about the nodes that stay cordoned meanwhile.
+pub(super) fn pause(context: &Context<'_>, id: RunId, after: PauseAfter) -> Prepared {
     let run = open_run(context.snapshot, id)?;
-    let (by, current) = (context.by.to_string(), run.current_servers());
+    let by = context.by.to_string();
+    let current = run.current_servers();
     let mut cordoned = run.cordoned();
-    let (mut preview, mut events) = (Preview::default(), Vec::new());
-    let event = if finishes_servers && !current.is_empty() {
-        preview.explain(&format!(
-            "The run pauses after it has finished {}.",
-            format::list(&current, 8)
-        ));
+    let mut preview = Preview::default();
+    let mut events = Vec::new();
+
+    let event = if after == PauseAfter::CurrentServers && !current.is_empty() {
+        let names = format::list(&current, LISTED_NAMES);
+        preview.explain(&format!("The run pauses after it has finished {names}."));
         cordoned.retain(|name| !current.contains(name));
+        // A paused run has to resume in order to finish them.
         if run.paused.is_some() {
             events = continuation(context, run, &[], &mut preview)?;
         }
@@ -140,9 +147,10 @@ pub(super) fn pause(context: &Context<'_>, id: RunId, finishes_servers: bool) ->
         let reason = "requested by the operator".to_owned();
         EventKind::Paused { by, reason }
     };
+
     if !cordoned.is_empty() {
-        let names = format::list(cordoned, 8);
-        let offer = if finishes_servers || current.is_empty() {
+        let names = format::list(cordoned, LISTED_NAMES);
+        let offer = if after == PauseAfter::CurrentServers || current.is_empty() {
             String::new()
         } else {
             format!(
@@ -153,8 +161,12 @@ pub(super) fn pause(context: &Context<'_>, id: RunId, finishes_servers: bool) ->
             "cordoned until the run is resumed or cancelled: {names}{offer}"
         ));
     }
-    let is_paused = run.paused.is_some() && run.yielded_to.is_none() && events.is_empty();
-    events.extend((!is_paused).then_some(event));
+
+    // A run that has yielded would continue by itself, so it can still be paused.
+    let stays_paused = run.paused.is_some() && run.yielded_to.is_none() && events.is_empty();
+    if !stays_paused {
+        events.push(event);
+    }
     control(id, preview, events)
 }
 
@@ -169,6 +181,7 @@ pub(super) fn resume(context: &Context<'_>, id: RunId) -> Prepared {
             None => refusal(id, "is already in that state"),
         });
     }
+
     let mut preview = asking(snapshot);
     let events = continuation(context, run, &[], &mut preview)?;
     control(id, preview, events)
@@ -181,7 +194,8 @@ fn continuation(
     decided: &[EventKind],
     preview: &mut Preview,
 ) -> Result<Vec<EventKind>, Diagnostic> {
-    let (snapshot, id) = (context.snapshot, run.id());
+    let snapshot = context.snapshot;
+    let id = run.id();
     require_turn(snapshot, run)?;
     let ResumeCheck {
         mut events,
@@ -189,60 +203,70 @@ fn continuation(
         rest,
         regressions,
     } = ResumeCheck::new(snapshot, context.site, run, decided, context.now);
+
     preview.explain("These steps remain:");
-    let remaining = rest.remaining.iter();
-    preview
-        .details
-        .extend(remaining.map(|(server, steps)| format!("{server}: {steps}")));
+    for (server, steps) in &rest.remaining {
+        preview.details.push(format!("{server}: {steps}"));
+    }
     preview.warnings.extend(rest.unknown);
-    preview.warnings.extend(
-        skipped
-            .iter()
-            .map(|(server, reason)| format!("skips {server} ({reason})")),
-    );
+    for (server, reason) in &skipped {
+        preview.warnings.push(format!("skips {server} ({reason})"));
+    }
+    for change in rest.blockers.iter().chain(&regressions) {
+        preview
+            .warnings
+            .push(format!("changed since the plan was confirmed: {change}"));
+    }
+
     // A rollback may always resume; otherwise it could never finish.
     if run.rollback.is_none() && !rest.blockers.is_empty() {
         let message = format!("cannot resume run {id}: {}", rest.blockers.join("; "));
         let hint = format!("fix this, or run `pooldeck run cancel {id}`");
         preview.blocker = Some(Diagnostic::new(ErrorKind::Conflict, message).with_hint(hint));
     }
-    let changes = rest.blockers.iter().chain(&regressions);
-    preview
-        .warnings
-        .extend(changes.map(|change| format!("changed since the plan was confirmed: {change}")));
-    if let Some(pool) = run
-        .plan()
-        .request
-        .pool()
-        .filter(|_| !regressions.is_empty())
+
+    // Unlike a blocker, a regression can be accepted by the operator.
+    if !regressions.is_empty()
+        && let Some(pool) = run.plan().request.pool()
     {
-        preview.require_name(
-            pool,
-            &format!(
-                "the remaining steps have become worse: {}",
-                regressions.join("; ")
-            ),
+        let reason = format!(
+            "the remaining steps have become worse: {}",
+            regressions.join("; ")
         );
+        preview.require_name(pool, &reason);
     }
-    let (waits, by) = (run.waiting.keys().cloned(), context.by.to_string());
-    events.extend(waits.map(|server| EventKind::WaitEnded { server }));
-    events.extend(run.paused.is_some().then_some(EventKind::Resumed { by }));
+
+    for server in run.waiting.keys().cloned() {
+        events.push(EventKind::WaitEnded { server });
+    }
+    if run.paused.is_some() {
+        events.push(EventKind::Resumed {
+            by: context.by.to_string(),
+        });
+    }
     Ok(events)
 }
 
 /// Cancels or rolls back a run. Resetting nodes that already run pods requires the pool's name.
-pub(super) fn roll_back(context: &Context<'_>, id: RunId, is_cancel: bool) -> Prepared {
+pub(super) fn roll_back(context: &Context<'_>, id: RunId, cause: RollbackCause) -> Prepared {
     let run = open_run(context.snapshot, id)?;
     require_turn(context.snapshot, run)?;
+    if run.rollback.is_some() {
+        return Err(refusal(id, "is already in that state"));
+    }
+
     let mut preview = asking(context.snapshot);
     let nodes = run.nodes_lost_on_rollback();
-    if let Some(pool) = run.plan().request.pool().filter(|_| !nodes.is_empty()) {
-        let nodes = format::list(&nodes, 8);
+    if !nodes.is_empty()
+        && let Some(pool) = run.plan().request.pool()
+    {
+        let nodes = format::list(&nodes, LISTED_NAMES);
         preview.warnings.push(format!(
             "pods on {nodes} will be deleted with their local data"
         ));
         preview.require_name(pool, "new nodes are reset without a drain");
     }
+
     if run.halts_on_cancel() {
         let warning = "nothing is undone, so the pool may stay down until it is restored again";
         preview.warnings.push(warning.to_owned());
@@ -255,42 +279,52 @@ pub(super) fn roll_back(context: &Context<'_>, id: RunId, is_cancel: bool) -> Pr
             preview.warnings.push(warning.to_owned());
         }
     }
-    let event = EventKind::RollingBack {
+
+    // Changed members are recorded first, so that nothing is undone on a server that has left.
+    let mut events = Vec::from_iter(run.member_changes(&context.snapshot.fleet));
+    events.push(EventKind::RollingBack {
         by: context.by.to_string(),
-        cause: if is_cancel {
-            RollbackCause::Cancel
-        } else {
-            RollbackCause::Rollback
-        },
-    };
-    let events = run
-        .member_changes(&context.snapshot.fleet)
-        .into_iter()
-        .chain([event]);
-    control(id, preview, events.filter(|_| run.rollback.is_none()))
+        cause,
+    });
+    control(id, preview, events)
 }
 
+/// Prepares `run resolve`: an operator's answer for a server that holds up a run.
 pub(super) fn decide(context: &Context<'_>, answer: &AnswerRequest) -> Prepared {
-    let (snapshot, server) = (context.snapshot, &answer.server);
+    let snapshot = context.snapshot;
+    let server = &answer.server;
     let run = open_run(snapshot, answer.run)?;
     require_turn(snapshot, run)?;
+
     let mut events = Vec::from_iter(run.member_changes(&snapshot.fleet));
     events.extend(run.answer(answer, &context.by.to_string())?);
+    let mut preview = preview_answer(snapshot, run, answer);
+
+    // Skipping the only member that has failed removes the reason for the pause.
+    if answer.reply == Reply::Skip && run.can_skip_member(server) && run.is_paused_for(server) {
+        let rest = continuation(context, run, &events, &mut preview)?;
+        events.extend(rest);
+    }
+    control(answer.run, preview, events)
+}
+
+/// Describes the effect of a valid answer. Forcing anything needs a typed confirmation.
+fn preview_answer(snapshot: &Snapshot, run: &Run, answer: &AnswerRequest) -> Preview {
+    let server = &answer.server;
     let mut preview = asking(snapshot);
+
     match (&answer.reply, run.blocked_drain(server)) {
         (Reply::Force(overrides), Some(drain)) => {
             preview.details = drain.force_preview(overrides);
             let name = run.force_confirmation(server, snapshot.is_protected(run));
             preview.require_name(&name, "forcing a drain cannot be undone");
         }
+        // Without a blocked drain, the answer forces a gate, a wait for pods or a node test.
         (Reply::Force(_), None) => {
-            let held = run.held_step(server);
-            preview
-                .details
-                .extend(held.map(|it| format!("The step reports: {}.", it.reason)));
-            preview
-                .details
-                .extend(held.map(|it| format!("This will {}.", it.describe_force())));
+            if let Some(held) = run.held_step(server) {
+                preview.explain(&format!("The step reports: {}.", held.reason));
+                preview.explain(&format!("This will {}.", held.describe_force()));
+            }
             if run.paused.is_some() {
                 preview.warnings.push(format!(
                     "the run stays paused until `pooldeck run resume {}`",
@@ -301,6 +335,7 @@ pub(super) fn decide(context: &Context<'_>, answer: &AnswerRequest) -> Prepared 
             preview.require_name(&name, "workloads can be interrupted or lose data");
         }
         (Reply::Wait, _) => preview.explain("Restarts the drain's timeout."),
+        // `Skip` and `Suggest` remain. Their effect differs between a new server and a member.
         _ if run.can_skip(server) => {
             preview.explain("Its changes are rolled back, and the run continues without it.");
         }
@@ -309,17 +344,14 @@ pub(super) fn decide(context: &Context<'_>, answer: &AnswerRequest) -> Prepared 
         }
         _ => preview.explain("The node is uncordoned and stays in its pool."),
     }
-    if answer.reply == Reply::Skip && run.can_skip_member(server) && run.is_paused_for(server) {
-        let rest = continuation(context, run, &events, &mut preview)?;
-        events.extend(rest);
-    }
-    control(answer.run, preview, events)
+    preview
 }
 
 /// Returns the run, unless it is unknown or has ended.
 pub(super) fn open_run(snapshot: &Snapshot, id: RunId) -> Result<&Run, Diagnostic> {
-    let run = snapshot.runs.get(&id);
-    let run = run.ok_or_else(|| Diagnostic::not_found("run", id))?;
+    let Some(run) = snapshot.runs.get(&id) else {
+        return Err(Diagnostic::not_found("run", id));
+    };
     match &run.outcome {
         Some(outcome) => Err(refusal(
             id,
@@ -331,21 +363,21 @@ pub(super) fn open_run(snapshot: &Snapshot, id: RunId) -> Result<&Run, Diagnosti
 
 /// Returns a preview that needs a yes, and warns if no step can start.
 fn asking(snapshot: &Snapshot) -> Preview {
-    let stop = snapshot.stopped().map(|stop| {
-        format!(
-            "{} set an emergency stop; no step starts until `pooldeck resume`",
-            stop.by
-        )
-    });
-    Preview {
-        warnings: stop.into_iter().collect(),
+    let mut preview = Preview {
         confirm: Some(Confirmation::Yes),
         ..Preview::default()
+    };
+    if let Some(stop) = snapshot.stopped() {
+        preview.warnings.push(format!(
+            "{} set an emergency stop; no step starts until `pooldeck resume`",
+            stop.by
+        ));
     }
+    preview
 }
 
-fn control(id: RunId, preview: Preview, events: impl IntoIterator<Item = EventKind>) -> Prepared {
-    let events: Vec<_> = events.into_iter().collect();
+/// Returns the work that adds `events` to a run. Fails if there are none, since nothing would change.
+fn control(id: RunId, preview: Preview, events: Vec<EventKind>) -> Prepared {
     if events.is_empty() {
         return Err(refusal(id, "is already in that state"));
     }

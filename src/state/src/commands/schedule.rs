@@ -5,11 +5,12 @@ use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::{
     AutomationMode, Bytes, Capacity, Diagnostic, Pool, PoolName, PoolUpdate, SizeChange,
     name::ScheduleName,
-    pool::{schedule::Schedule, window::Window},
+    pool::{pool_update::AutomationUpdate, schedule::Schedule, window::Window},
     units::Interval,
 };
 use pooldeck_planner::plan::{
     Confirmation, PlanContext, format,
+    pods::PodCapacity,
     sizing::forecast::{self, Forecast},
 };
 
@@ -69,55 +70,42 @@ pub struct SetSchedule {
 impl Arguments for SetSchedule {
     fn resolve(&self, state: &State<'_>) -> Result<Intent, Diagnostic> {
         let pool = super::find_pool(state.snapshot, &self.pool)?;
-        let mut update = PoolUpdate::new(self.pool.clone());
         if self.remove && !pool.schedules.contains_key(&self.name) {
             let hint = format!("`pooldeck pool show {}` lists the schedules", pool.name);
             return Err(Diagnostic::not_found("schedule", &self.name).with_hint(hint));
         }
-        // Otherwise schedules that have ended would accumulate.
-        let ended = pool
-            .schedules
-            .iter()
-            .filter(|(_, schedule)| schedule.until.is_some_and(|until| until <= state.now));
-        update
-            .schedules
-            .extend(ended.map(|(name, _)| (name.clone(), None)));
-        let schedule = (!self.remove)
-            .then(|| self.read(state, pool.capacity()))
-            .transpose()?;
+
+        // Also remove the schedules that have ended, which would otherwise accumulate.
+        let mut update = PoolUpdate::new(self.pool.clone());
+        for (name, schedule) in &pool.schedules {
+            if schedule.until.is_some_and(|until| until <= state.now) {
+                update.schedules.insert(name.clone(), None);
+            }
+        }
+
+        let schedule = if self.remove {
+            None
+        } else {
+            Some(self.read(state, pool.capacity())?)
+        };
         update.schedules.insert(self.name.clone(), schedule);
         Ok(Intent::Command(CommandKind::SetPool(Box::new(update))))
     }
 }
 
 impl SetSchedule {
+    /// Builds and validates the schedule. Sizes such as `+100` are relative to `current`.
     fn read(&self, state: &State<'_>, current: Capacity) -> Result<Schedule, Diagnostic> {
-        let count = |change: Option<SizeChange<u32>>, current: u32| {
-            change.map(|change| u32::try_from(change.total(current.into())).unwrap_or(u32::MAX))
-        };
-        let size = |cores, memory: Option<SizeChange<Bytes>>, gpus| {
-            let memory = memory.map(|change| Bytes(change.total(current.memory.0)).floor_mib());
-            let (cores, gpus) = (count(cores, current.cores), count(gpus, current.gpus));
-            if cores == Some(0) || memory == Some(Bytes(0)) || gpus == Some(0) {
-                return Err(Diagnostic::invalid_input(
-                    "a scheduled limit cannot be zero",
-                    "omit it, or keep at least one worker",
-                ));
-            }
-            Ok(
-                Capacity::new(cores.unwrap_or(0), memory.unwrap_or_default())
-                    .with_gpus(gpus.unwrap_or(0)),
-            )
-        };
         let schedule = Schedule {
             during: self.during.clone(),
             from: state.moment(self.from.as_deref())?,
             until: state.moment(self.until.as_deref())?,
             lead: self.lead.map_or(Schedule::default().lead, |lead| lead.0),
-            min: size(self.min_cores, self.min_memory, self.min_gpus)?,
-            max: size(self.max_cores, self.max_memory, self.max_gpus)?,
+            min: resolve_limit(current, self.min_cores, self.min_memory, self.min_gpus)?,
+            max: resolve_limit(current, self.max_cores, self.max_memory, self.max_gpus)?,
             fit: self.fit.read(),
         };
+
         schedule.validate()?;
         if schedule.next(state.now).is_none() {
             return Err(Diagnostic::invalid_input(
@@ -129,6 +117,32 @@ impl SetSchedule {
     }
 }
 
+/// Resolves a scheduled minimum or maximum against the pool's `current` size.
+///
+/// Zero stands for a resource without a limit, so an explicit zero is rejected.
+fn resolve_limit(
+    current: Capacity,
+    cores: Option<SizeChange<u32>>,
+    memory: Option<SizeChange<Bytes>>,
+    gpus: Option<SizeChange<u32>>,
+) -> Result<Capacity, Diagnostic> {
+    let cores = cores.map(|change| saturating_total(change, current.cores));
+    let memory = memory.map(|change| Bytes(change.total(current.memory.0)).floor_mib());
+    let gpus = gpus.map(|change| saturating_total(change, current.gpus));
+
+    if cores == Some(0) || memory == Some(Bytes(0)) || gpus == Some(0) {
+        return Err(Diagnostic::invalid_input(
+            "a scheduled limit cannot be zero",
+            "omit it, or keep at least one worker",
+        ));
+    }
+    Ok(Capacity::new(cores.unwrap_or(0), memory.unwrap_or_default()).with_gpus(gpus.unwrap_or(0)))
+}
+
+fn saturating_total(change: SizeChange<u32>, current: u32) -> u32 {
+    u32::try_from(change.total(current.into())).unwrap_or(u32::MAX)
+}
+
 /// Checks the schedules of `pool`, which has `update` applied, and describes what they will do.
 pub(super) fn preview(
     context: &Context<'_>,
@@ -136,8 +150,10 @@ pub(super) fn preview(
     update: &PoolUpdate,
     preview: &mut Preview,
 ) -> Result<(), Diagnostic> {
-    let (snapshot, now) = (context.snapshot, context.now);
-    if update.automation != pooldeck_model::pool::pool_update::AutomationUpdate::default()
+    let Context { snapshot, now, .. } = *context;
+
+    // Removing a schedule, or changing an unrelated setting, needs no validation.
+    if update.automation != AutomationUpdate::default()
         || update.schedules.values().any(Option::is_some)
     {
         pool.validate_schedules(now)?;
@@ -145,7 +161,11 @@ pub(super) fn preview(
     if update.schedules.is_empty() {
         return Ok(());
     }
+
+    // Keep a typed confirmation that another part of the update requires.
     preview.confirm.get_or_insert(Confirmation::Yes);
+
+    // Pools compete for spares, so the forecast covers the whole fleet with the updated pool.
     let mut fleet = snapshot.fleet.clone();
     fleet.pools.insert(pool.name.clone(), pool.clone());
     let planning = PlanContext {
@@ -156,6 +176,7 @@ pub(super) fn preview(
         simulates_drains: true,
     };
     let forecast = Forecast::new(&planning, snapshot.tokens.values());
+
     for (name, schedule) in &update.schedules {
         let Some(schedule) = schedule else {
             preview.explain(&format!("Removes schedule {name}."));
@@ -166,6 +187,7 @@ pub(super) fn preview(
             describe(&forecast, pool, schedule, period.start.max(now), preview);
         }
     }
+
     preview.explain(&match pool.automation.autoscale {
         AutomationMode::Auto => "Outside its schedules, autoscaling sizes the pool.".to_owned(),
         _ if pool.resized_by_schedule => format!(
@@ -188,6 +210,7 @@ fn describe(
     let fleet = forecast.context.fleet;
     let prediction = forecast.at(start);
     let own = &prediction.pools[&pool.name];
+
     let workers = format::count(own.workers.len(), "node");
     preview.explain(&format!(
         "On {}, {} has {workers} with {}, without confirmation.",
@@ -198,41 +221,64 @@ fn describe(
     if schedule.max != Capacity::default() {
         preview.explain("Evicted pods may stay Pending. A worker whose drain would lose data or violate a PodDisruptionBudget stays, with an alert.");
     }
-    let from = start
-        .saturating_sub(schedule.lead.max(SignedDuration::ZERO))
-        .unwrap_or(start)
-        .max(forecast.context.now);
-    let week = forecast.periods(from..from + forecast::WEEK);
-    // Other pools are not named, because a scoped token may not see them.
-    let short = week.iter().find_map(|(period, prediction)| {
-        let (name, short) = prediction
-            .pools
-            .iter()
-            .find_map(|(name, pool)| Some((name, pool.shortfall.as_ref()?)))?;
-        let subject = if **name == pool.name {
-            name.as_str()
-        } else {
-            "another pool"
-        };
-        Some(format!(
-            "overbooked from {}: {subject} {short}; see `pooldeck fleet capacity`",
-            period.start.strftime("%a %F %R UTC")
-        ))
-    });
-    preview.warnings.extend(short);
-    let cluster = forecast.context.observed.reachable_cluster(&pool.name);
-    if let (Some(fit), Some(cluster), None) = (schedule.fit, cluster, &own.shortfall) {
-        let pod_capacity =
-            pooldeck_planner::plan::pods::PodCapacity::of(&forecast.context, pool, cluster);
+
+    preview
+        .warnings
+        .extend(overbooking_warning(forecast, pool, schedule, start));
+
+    if let Some(fit) = schedule.fit
+        && own.shortfall.is_none()
+        && let Some(cluster) = forecast.context.observed.reachable_cluster(&pool.name)
+    {
+        let pod_capacity = PodCapacity::of(&forecast.context, pool, cluster);
         preview
             .warnings
             .extend(pod_capacity.crowding(fit, &own.workers));
     }
+
+    // A scoped token has root on the servers that join its pool, which restricts their later use.
     let added = own.workers.iter().filter(|(name, _)| {
         !pool.members.contains_key(*name) && !fleet.tenancies.contains_key(*name)
     });
-    if let (Some(scope), count @ 1..) = (fleet.scopes_of(&pool.name).first(), added.count()) {
+    let count = added.count();
+    if count > 0
+        && let Some(scope) = fleet.scopes_of(&pool.name).first()
+    {
         let servers = format::count(count, "more server");
         preview.warnings.push(format!("restricts {servers} to the pools of {scope}; other pools can use them only after a reinstallation"));
     }
+}
+
+/// Describes the first shortfall of any pool within a week of when `schedule` begins to add servers,
+/// which is its lead time before `start`.
+fn overbooking_warning(
+    forecast: &Forecast<'_>,
+    pool: &Pool,
+    schedule: &Schedule,
+    start: Timestamp,
+) -> Option<String> {
+    let from = start
+        .saturating_sub(schedule.lead.max(SignedDuration::ZERO))
+        .unwrap_or(start)
+        .max(forecast.context.now);
+
+    for (period, prediction) in forecast.periods(from..from + forecast::WEEK) {
+        for (name, predicted) in &prediction.pools {
+            let Some(shortfall) = &predicted.shortfall else {
+                continue;
+            };
+
+            // Other pools are not named, because a scoped token may not see them.
+            let subject = if **name == pool.name {
+                name.as_str()
+            } else {
+                "another pool"
+            };
+            return Some(format!(
+                "overbooked from {}: {subject} {shortfall}; see `pooldeck fleet capacity`",
+                period.start.strftime("%a %F %R UTC")
+            ));
+        }
+    }
+    None
 }

@@ -9,6 +9,7 @@ use clap::{
     Arg, ArgAction, ArgMatches, Args,
     builder::ValueParser,
     error::{ContextKind, ContextValue, ErrorKind as ClapError},
+    parser::ValueSource,
 };
 use pooldeck_model::{Diagnostic, ErrorKind, Pool};
 
@@ -68,6 +69,15 @@ pub enum FieldKind {
 pub struct InvalidField {
     pub id: Option<String>,
     pub error: Diagnostic,
+}
+
+impl InvalidField {
+    fn new(id: &str, problem: &str) -> Self {
+        Self {
+            id: Some(id.to_owned()),
+            error: Diagnostic::new(ErrorKind::InvalidInput, format!("`{id}` {problem}")),
+        }
+    }
 }
 
 impl Spec {
@@ -135,73 +145,49 @@ impl Spec {
     /// # Errors
     /// If an option is unknown, lacks its value or conflicts with another.
     pub fn values(&self, arguments: &[String]) -> Result<Values, clap::Error> {
-        let as_text = |arg: Arg| {
+        let command = self.command().no_binary_name(true).mut_args(|arg| {
             if arg.get_action().takes_values() {
                 arg.value_parser(ValueParser::string())
             } else {
                 arg
             }
-        };
-        let command = self.command().no_binary_name(true).mut_args(as_text);
+        });
+
+        // Parse strictly first, because `ignore_errors` would also hide every other error.
         let matches = match command.clone().try_get_matches_from(arguments) {
             Err(error) if error.kind() == ClapError::MissingRequiredArgument => command
                 .ignore_errors(true)
                 .try_get_matches_from(arguments)?,
             result => result?,
         };
-        let given = self.fields().into_iter().filter(|field| {
-            matches.value_source(&field.id) == Some(clap::parser::ValueSource::CommandLine)
-        });
-        let with_values = |field: Field| {
-            let texts = matches
-                .get_raw(&field.id)
-                .filter(|_| field.kind != FieldKind::Flag)
-                .into_iter()
-                .flatten();
-            let texts = texts
-                .map(|text| text.to_string_lossy().into_owned())
-                .collect();
-            (field.id, texts)
-        };
-        Ok(given.map(with_values).collect())
+
+        let mut values = Values::new();
+        for field in self.fields() {
+            // A default does not count as given.
+            if matches.value_source(&field.id) != Some(ValueSource::CommandLine) {
+                continue;
+            }
+            let texts = match matches.get_raw(&field.id) {
+                Some(raw) if field.kind != FieldKind::Flag => raw
+                    .map(|text| text.to_string_lossy().into_owned())
+                    .collect(),
+                _ => Vec::new(),
+            };
+            values.insert(field.id, texts);
+        }
+        Ok(values)
     }
 
     /// Parses the values of a form or an API body.
     pub fn parse(&self, values: &Values) -> Result<Parsed, InvalidField> {
         let mut command = self.command().no_binary_name(true).disable_help_flag(true);
         command.build();
-        let invalid = |id: &String, problem| InvalidField {
-            id: Some(id.clone()),
-            error: Diagnostic::new(ErrorKind::InvalidInput, format!("`{id}` {problem}")),
-        };
-        if let Some(id) = values
-            .keys()
-            .find(|id| command.get_arguments().all(|it| it.get_id() != *id))
-        {
-            return Err(invalid(id, "is not a field of this command"));
-        }
-        let (mut words, mut positional) = (Vec::new(), vec!["--".to_owned()]);
-        for arg in command.get_arguments() {
-            let id = arg.get_id().to_string();
-            match (values.get(&id), arg.get_long()) {
-                // Otherwise the next positional value would take its place.
-                (None, _) if arg.is_required_set() => return Err(invalid(&id, "is required")),
-                (None, _) => (),
-                (Some(given), _)
-                    if Field::new(arg).kind == FieldKind::Value && given.len() != 1 =>
-                {
-                    return Err(invalid(&id, "takes one value"));
-                }
-                (Some(given), None) => positional.extend(given.iter().cloned()),
-                (Some(given), Some(long)) if given.is_empty() => words.push(format!("--{long}")),
-                (Some(given), Some(long)) => {
-                    words.extend(given.iter().map(|value| format!("--{long}={value}")));
-                }
-            }
-        }
-        let matches = command.try_get_matches_from_mut(words.into_iter().chain(positional));
-        let parsed = matches.and_then(|it| self.arguments(&it));
-        parsed.map_err(|error| describe_error(&command, &error))
+
+        let words = command_line(&command, values)?;
+        command
+            .try_get_matches_from_mut(words)
+            .and_then(|matches| self.arguments(&matches))
+            .map_err(|error| describe_error(&command, &error))
     }
 }
 
@@ -213,20 +199,21 @@ impl Field {
             _ => FieldKind::Value,
         };
         let default = arg.get_default_values().first();
-        let choices = arg
-            .get_value_parser()
-            .possible_values()
-            .filter(|_| kind != FieldKind::Flag);
+        let choices = match arg.get_value_parser().possible_values() {
+            Some(values) if kind != FieldKind::Flag => {
+                values.map(|value| value.get_name().to_owned()).collect()
+            }
+            _ => Vec::new(),
+        };
+
         Self {
             id: arg.get_id().to_string(),
-            flag: arg.get_long().map(|it| format!("--{it}")),
+            flag: arg.get_long().map(|long| format!("--{long}")),
             kind,
             help: arg.get_help().map(ToString::to_string).unwrap_or_default(),
             required: arg.is_required_set(),
-            default: default.map(|it| it.to_string_lossy().into_owned()),
-            choices: (choices.into_iter().flatten())
-                .map(|it| it.get_name().to_owned())
-                .collect(),
+            default: default.map(|value| value.to_string_lossy().into_owned()),
+            choices,
             section: arg.get_help_heading().map(str::to_owned),
             parser: arg.get_value_parser().clone(),
         }
@@ -237,47 +224,112 @@ impl Field {
     /// # Errors
     /// If the value is malformed. The error does not name the field.
     pub fn check(&self, value: &str) -> Result<(), Diagnostic> {
+        // clap runs a value parser only as part of a command.
         let arg = Arg::new("value").value_parser(self.parser.clone());
         let command = clap::Command::new("check").arg(arg);
         let Err(error) = command.try_get_matches_from(["check", "--", value]) else {
             return Ok(());
         };
-        let cause = error.source();
-        let diagnostic = cause.and_then(|it| it.downcast_ref::<Diagnostic>().cloned());
-        Err(diagnostic.unwrap_or_else(|| {
-            let message = cause.map_or_else(|| "invalid value".to_owned(), ToString::to_string);
-            Diagnostic::new(ErrorKind::InvalidInput, message)
-        }))
+
+        let Some(cause) = error.source() else {
+            return Err(Diagnostic::new(ErrorKind::InvalidInput, "invalid value"));
+        };
+        match cause.downcast_ref::<Diagnostic>() {
+            Some(diagnostic) => Err(diagnostic.clone()),
+            None => Err(Diagnostic::new(ErrorKind::InvalidInput, cause.to_string())),
+        }
     }
+}
+
+/// Converts the values of a form or an API body to the equivalent arguments of `command`.
+///
+/// Options have the form `--name=value` and positional values follow `--`, so that no value can be
+/// mistaken for an option.
+fn command_line(command: &clap::Command, values: &Values) -> Result<Vec<String>, InvalidField> {
+    for id in values.keys() {
+        if command.get_arguments().all(|arg| arg.get_id() != id) {
+            return Err(InvalidField::new(id, "is not a field of this command"));
+        }
+    }
+
+    let mut words = Vec::new();
+    let mut positional = Vec::new();
+    for arg in command.get_arguments() {
+        let id = arg.get_id().as_str();
+        let Some(given) = values.get(id) else {
+            // Otherwise the next positional value would take its place.
+            if arg.is_required_set() {
+                return Err(InvalidField::new(id, "is required"));
+            }
+            continue;
+        };
+        if Field::new(arg).kind == FieldKind::Value && given.len() != 1 {
+            return Err(InvalidField::new(id, "takes one value"));
+        }
+
+        match arg.get_long() {
+            None => positional.extend(given.iter().cloned()),
+            Some(long) if given.is_empty() => words.push(format!("--{long}")),
+            Some(long) => words.extend(given.iter().map(|value| format!("--{long}={value}"))),
+        }
+    }
+
+    words.push("--".to_owned());
+    words.extend(positional);
+    Ok(words)
 }
 
 /// Converts a parser error, naming fields instead of flags. It omits the value, which may be a
 /// secret in the wrong field.
 fn describe_error(command: &clap::Command, error: &clap::Error) -> InvalidField {
-    let field = |context| {
-        let usage = match error.get(context)? {
-            ContextValue::String(usage) => usage,
-            ContextValue::Strings(usages) => usages.first()?,
-            _ => return None,
-        };
-        let mut args = command.get_arguments();
-        args.find(|it| it.to_string() == *usage).map(Field::new)
-    };
-    let (subject, other) = (field(ContextKind::InvalidArg), field(ContextKind::PriorArg));
+    let subject = field_in_error(command, error, ContextKind::InvalidArg);
+    let other = field_in_error(command, error, ContextKind::PriorArg);
     let message = match (&subject, other, error.kind()) {
+        // What is missing is not one field but any of a required group, as in `pool resize`.
         (None, _, ClapError::MissingRequiredArgument) => "no change requested".to_owned(),
-        (Some(it), _, ClapError::MissingRequiredArgument) => format!("`{}` is required", it.id),
-        (Some(it), Some(other), _) => format!("`{}` cannot be used with `{}`", it.id, other.id),
-        (Some(it), None, _) => format!("invalid value for `{}`", it.id),
+        (Some(field), _, ClapError::MissingRequiredArgument) => {
+            format!("`{}` is required", field.id)
+        }
+        (Some(field), Some(other), _) => {
+            format!("`{}` cannot be used with `{}`", field.id, other.id)
+        }
+        (Some(field), None, _) => format!("invalid value for `{}`", field.id),
         (None, ..) => "invalid arguments".to_owned(),
     };
-    let choices = subject.as_ref().filter(|it| !it.choices.is_empty());
-    let cause = error.source().map(ToString::to_string);
+
+    let cause = if let Some(source) = error.source() {
+        Some(source.to_string())
+    } else if let Some(field) = &subject
+        && !field.choices.is_empty()
+    {
+        Some(format!("expected {}", field.choices.join(", ")))
+    } else {
+        None
+    };
+
     InvalidField {
         error: Diagnostic {
-            cause: cause.or_else(|| Some(format!("expected {}", choices?.choices.join(", ")))),
+            cause,
             ..Diagnostic::new(ErrorKind::InvalidInput, message)
         },
-        id: subject.map(|it| it.id),
+        id: subject.map(|field| field.id),
     }
+}
+
+/// Returns the field that a parser error names in `context`. clap identifies it by its usage text,
+/// such as `--cores <N>`.
+fn field_in_error(
+    command: &clap::Command,
+    error: &clap::Error,
+    context: ContextKind,
+) -> Option<Field> {
+    let usage = match error.get(context)? {
+        ContextValue::String(usage) => usage,
+        ContextValue::Strings(usages) => usages.first()?,
+        _ => return None,
+    };
+    command
+        .get_arguments()
+        .find(|arg| arg.to_string() == *usage)
+        .map(Field::new)
 }

@@ -7,6 +7,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use pooldeck_model::{
     Actor, RunId, ServerName, ServerStatus,
+    addon::AddonCatalog,
     auth::token::{Token, TokenRole},
 };
 
@@ -41,23 +42,27 @@ pub struct Visibility<'a> {
 
 impl<'a> Visibility<'a> {
     pub fn new(token: &'a Token, snapshot: &'a Snapshot) -> Self {
-        let mut this = Self {
+        let mut visibility = Self {
             token,
             snapshot,
             hidden: BTreeSet::new(),
         };
-        if !this.is_global() {
-            let fleet = &snapshot.fleet;
-            let others = fleet
-                .pools
-                .values()
-                .filter(|it| !this.pool(it.name.as_str()));
-            let busy = fleet.busy.iter().filter(|(_, run)| !this.run_id(**run));
-            let servers = others.flat_map(|it| it.members.keys());
-            let servers = servers.chain(busy.map(|(name, _)| name));
-            this.hidden = servers.map(ServerName::as_str).collect();
+        if visibility.is_global() {
+            return visibility;
         }
-        this
+
+        for pool in snapshot.fleet.pools.values() {
+            if !visibility.pool(pool.name.as_str()) {
+                let members = pool.members.keys().map(ServerName::as_str);
+                visibility.hidden.extend(members);
+            }
+        }
+        for (server, run) in &snapshot.fleet.busy {
+            if !visibility.run_id(*run) {
+                visibility.hidden.insert(server.as_str());
+            }
+        }
+        visibility
     }
 
     /// Returns whether the token has no pool scope.
@@ -75,11 +80,11 @@ impl<'a> Visibility<'a> {
 
     pub fn run(&self, run: &Run) -> bool {
         let pool = run.plan().request.pool();
-        self.is_global() || pool.is_some_and(|it| self.pool(it.as_str()))
+        self.is_global() || pool.is_some_and(|pool| self.pool(pool.as_str()))
     }
 
     pub fn run_id(&self, id: RunId) -> bool {
-        self.snapshot.runs.get(&id).is_some_and(|it| self.run(it))
+        self.snapshot.runs.get(&id).is_some_and(|run| self.run(run))
     }
 
     pub fn alert(&self, alert: &Alert) -> bool {
@@ -96,21 +101,31 @@ impl<'a> Visibility<'a> {
     /// An ID does not say whether its subject is a pool, a server, a run or the fleet, and a tenant
     /// chooses its pool names. Every possible reading must therefore be in scope.
     pub fn owns_alert(&self, id: &AlertId) -> bool {
-        let (fleet, subject) = (&self.snapshot.fleet, id.subject());
-        let run = subject.strip_prefix("run-").and_then(|it| it.parse().ok());
-        let readings = [
-            (subject == "fleet").then_some(false),
-            run.map(|it| self.run_id(RunId(it))),
-            fleet
-                .pools
-                .contains_key(subject)
-                .then(|| self.pool(subject)),
-            fleet.servers.get_key_value(subject).map(|(name, _)| {
-                let pool = fleet.pool_of(name);
-                pool.is_some_and(|it| self.pool(it.name.as_str()))
-            }),
-        ];
-        self.is_global() || readings.into_iter().flatten().min() == Some(true)
+        if self.is_global() {
+            return true;
+        }
+        let subject = id.subject();
+        if subject == "fleet" {
+            return false;
+        }
+
+        let fleet = &self.snapshot.fleet;
+        let mut in_scope = Vec::new();
+        if let Some(number) = subject.strip_prefix("run-")
+            && let Ok(number) = number.parse()
+        {
+            in_scope.push(self.run_id(RunId(number)));
+        }
+        if fleet.pools.contains_key(subject) {
+            in_scope.push(self.pool(subject));
+        }
+        if let Some((server, _)) = fleet.servers.get_key_value(subject) {
+            // A scoped token sees the servers that are in no pool, but does not own their alerts.
+            let pool = fleet.pool_of(server);
+            in_scope.push(pool.is_some_and(|pool| self.pool(pool.name.as_str())));
+        }
+
+        !in_scope.is_empty() && !in_scope.contains(&false)
     }
 
     pub fn timeline(&self, entry: &TimelineEntry) -> bool {
@@ -127,25 +142,22 @@ impl<'a> Visibility<'a> {
             return false;
         };
         let first = rest.split('/').next().unwrap_or_default();
-        let is_own = |by: Option<&Actor>| by.and_then(Actor::token) == Some(&self.token.name);
-        let Snapshot {
-            commands,
-            audit_log,
-            incidents,
-            ..
-        } = self.snapshot;
+
         match kind.policy().0 {
+            // These three come first, because they also restrict tokens without a scope.
             Audience::Nobody => false,
             Audience::Owner => {
                 self.token.role == TokenRole::Admin || rest == self.token.name.as_str()
             }
-            Audience::Submitter => is_own(
-                commands
-                    .get(key)
-                    .or_else(|| commands.get(rest))
-                    .map(|it| &it.by),
-            ),
+            Audience::Submitter => {
+                // The key is that of a command, or has that of a command after its own prefix.
+                let commands = &self.snapshot.commands;
+                let command = commands.get(key).or_else(|| commands.get(rest));
+                command.is_some_and(|command| self.is_own_token(&command.by))
+            }
+
             _ if self.is_global() => true,
+
             Audience::Everyone => true,
             Audience::Unscoped => false,
             Audience::Pool => self.pool(first),
@@ -153,36 +165,67 @@ impl<'a> Visibility<'a> {
             Audience::Run => first.parse().is_ok_and(|id| self.run_id(RunId(id))),
             Audience::Alert => rest.parse().is_ok_and(|id| self.owns_alert(&id)),
             Audience::Subject => first == "fleet" || self.key(rest),
-            Audience::Actor => audit_log.get(rest).is_some_and(|it| {
-                let pool = it.pool.as_ref().filter(|_| it.by.is_automatic());
-                is_own(Some(&it.by)) || pool.is_some_and(|it| self.pool(it.as_str()))
-            }),
-            Audience::Incident => incidents.get(rest).is_some_and(|it| match &it.pool {
-                Some(pool) => self.pool(pool.as_str()),
-                None => {
-                    it.is_monitoring_gap() || it.server().is_some_and(|it| self.server(it.as_str()))
-                }
-            }),
+            Audience::Actor => self.audit_entry(rest),
+            Audience::Incident => self.incident(rest),
         }
     }
 
+    fn is_own_token(&self, actor: &Actor) -> bool {
+        actor.token() == Some(&self.token.name)
+    }
+
+    /// Returns whether the entry records the token's own action, or an automatic one in its pools.
+    fn audit_entry(&self, name: &str) -> bool {
+        let Some(entry) = self.snapshot.audit_log.get(name) else {
+            return false;
+        };
+        if self.is_own_token(&entry.by) {
+            return true;
+        }
+
+        let pool = entry.pool.as_ref();
+        entry.by.is_automatic() && pool.is_some_and(|pool| self.pool(pool.as_str()))
+    }
+
+    /// Returns whether a scoped token may see the incident. Its pool decides, if it names one.
+    fn incident(&self, name: &str) -> bool {
+        let Some(incident) = self.snapshot.incidents.get(name) else {
+            return false;
+        };
+        if let Some(pool) = &incident.pool {
+            return self.pool(pool.as_str());
+        }
+
+        incident.is_monitoring_gap()
+            || incident
+                .server()
+                .is_some_and(|server| self.server(server.as_str()))
+    }
+
+    /// Returns whether `key` names a server with a discovered cluster that the token may not read.
     fn hides_discovery(&self, key: &str) -> bool {
         let name = key.strip_prefix(key::SERVERS);
-        let status = name.and_then(|it| self.snapshot.observed.servers.get(it));
-        self.token.role != TokenRole::Admin && status.is_some_and(|it| it.discovery.is_some())
+        let status = name.and_then(|name| self.snapshot.observed.servers.get(name));
+        self.token.role != TokenRole::Admin
+            && status.is_some_and(|status| status.discovery.is_some())
     }
 
     /// Returns whether `key` is a run that is followed by one in a pool outside the scope.
     fn hides_next_run(&self, key: &str) -> bool {
-        let id = key.strip_prefix(key::RUNS).and_then(|it| it.parse().ok());
+        let id = key.strip_prefix(key::RUNS).and_then(|id| id.parse().ok());
         let run = id.and_then(|id| self.snapshot.runs.get(&RunId(id)));
-        run.is_some_and(|run| run.plan().pools().any(|it| !self.pool(it.name.as_str())))
+        run.is_some_and(|run| {
+            run.plan()
+                .pools()
+                .any(|pool| !self.pool(pool.name.as_str()))
+        })
     }
 
     /// Returns a copy of a visible entry without the parts that the token may not see, or `None` if
     /// the entry needs no redaction.
     pub fn redact(&self, entry: &Entry) -> Result<Option<Entry>, StoreError> {
         let value = match entry.key.as_str() {
+            // No token sees a token's hash, not even its own.
             name if name.starts_with(key::TOKENS) => json(&Token {
                 sha256: String::new(),
                 ..decode(name, &entry.value)?
@@ -194,6 +237,7 @@ impl<'a> Visibility<'a> {
                     ..decode(name, &entry.value)?
                 })?
             }
+            // The arms above apply to every scope. Those below hide what concerns other pools.
             _ if self.is_global() => return Ok(None),
             name if self.hides_next_run(name) => {
                 let mut record: RunRecord = decode(name, &entry.value)?;
@@ -202,41 +246,60 @@ impl<'a> Visibility<'a> {
             }
             key::INVENTORY => {
                 let mut inventory = self.snapshot.inventory.clone();
-                inventory.servers.retain(|it, _| self.server(it.as_str()));
+                inventory
+                    .servers
+                    .retain(|name, _| self.server(name.as_str()));
                 inventory.kept_disabled.clear();
                 json(&inventory)?
             }
-            name @ "captain" => {
-                let mut captain: CaptainStatus = decode(name, &entry.value)?;
-                captain.decisions.retain(|it| self.pool(it.pool.as_str()));
-                (captain.proxmox, captain.captains) = (None, None);
-                captain.backups.retain(|it, _| self.pool(it.as_str()));
-                captain.store_files.clear();
-                captain.store_members.clear();
-                captain.certificates.clear();
-                captain.audit_export = None;
-                json(&captain)?
-            }
-            "addons" => {
-                let mut catalog = (*self.snapshot.fleet.addons).clone();
-                let pools = self.snapshot.fleet.pools.values();
-                let pools: Vec<_> = pools.filter(|it| self.pool(it.name.as_str())).collect();
-                catalog.custom.retain(|name, _| {
-                    catalog.defaults.contains(name)
-                        || pools.iter().any(|it| it.addons.contains_key(name))
-                });
-                json(&catalog)?
-            }
+            name @ "captain" => json(&self.scoped_captain(decode(name, &entry.value)?))?,
+            "addons" => json(&self.scoped_addons())?,
             _ => return Ok(None),
         };
+
         let mut redacted = Entry {
             key: entry.key.clone(),
             revision: entry.revision,
             value: value.into(),
         };
-        // Clients decode a record only when its revision changes, and what is hidden can change by
-        // itself.
-        redacted.revision = entry.revision.map(|_| redacted.digest());
+        // Clients decode a record only when its revision changes, but what is hidden can change
+        // while the record does not. A digest of the redacted entry therefore serves as its revision.
+        if entry.revision.is_some() {
+            redacted.revision = Some(redacted.digest());
+        }
         Ok(Some(redacted))
+    }
+
+    /// Removes other pools and the fleet's own infrastructure from the captain's status.
+    fn scoped_captain(&self, mut captain: CaptainStatus) -> CaptainStatus {
+        captain
+            .decisions
+            .retain(|decision| self.pool(decision.pool.as_str()));
+        captain.backups.retain(|pool, _| self.pool(pool.as_str()));
+
+        captain.proxmox = None;
+        captain.captains = None;
+        captain.store_files.clear();
+        captain.store_members.clear();
+        captain.certificates.clear();
+        captain.audit_export = None;
+        captain
+    }
+
+    /// Returns the catalog with only those custom add-ons that are defaults or in the token's pools.
+    fn scoped_addons(&self) -> AddonCatalog {
+        let fleet = &self.snapshot.fleet;
+        let pools: Vec<_> = fleet
+            .pools
+            .values()
+            .filter(|pool| self.pool(pool.name.as_str()))
+            .collect();
+
+        let mut catalog = (*fleet.addons).clone();
+        catalog.custom.retain(|name, _| {
+            catalog.defaults.contains(name)
+                || pools.iter().any(|pool| pool.addons.contains_key(name))
+        });
+        catalog
     }
 }
