@@ -3,11 +3,15 @@
 use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::{AutomationMode, Pool, Role, cluster::cluster_health::RENEW_BEFORE};
 use pooldeck_planner::ops::{RenewCerts, Request};
-use pooldeck_state::{run::Outcome, store::decision::Verdict};
+use pooldeck_state::{
+    run::{Outcome, Run},
+    store::decision::Verdict,
+};
 
 use super::scan::{HISTORY, Scan};
 
-/// Returns `None` while no renewal is due.
+/// Decides on a renewal, by the control plane whose certificates expire first. Returns `None` while
+/// no renewal is due.
 pub(super) fn decide<'a>(scan: &Scan<'a>, pool: &'a Pool) -> Option<Verdict> {
     let (server, expires) = pool
         .with_role(Role::ControlPlane)
@@ -19,11 +23,9 @@ pub(super) fn decide<'a>(scan: &Scan<'a>, pool: &'a Pool) -> Option<Verdict> {
     if remaining > RENEW_BEFORE {
         return None;
     }
-    let renewals = || {
-        let runs = scan.runs(pool);
-        runs.filter(|run| matches!(run.plan().request, Request::RenewCerts(_)))
-    };
-    let renewed = renewals().find(|run| run.outcome == Some(Outcome::Succeeded));
+
+    // Short-lived certificates are within `RENEW_BEFORE` of their expiry right after a renewal.
+    let renewed = renewals(scan, pool).find(|run| run.outcome == Some(Outcome::Succeeded));
     if renewed.is_some_and(|run| remaining > lead_time(run.last_event_at, expires)) {
         return None;
     }
@@ -33,21 +35,26 @@ pub(super) fn decide<'a>(scan: &Scan<'a>, pool: &'a Pool) -> Option<Verdict> {
     if let Some(run) = reserved.find(|run| !fleet.idle_runs.contains_key(*run)) {
         return Some(Verdict::waiting(format!("run {run} is in progress"), None));
     }
-    // Also covers the time until the next probe reports the new certificates.
-    if let Some(run) = renewals()
-        .next()
-        .filter(|run| scan.is_within(run.last_event_at, HISTORY))
+
+    // Do not repeat a recent renewal. After a successful one, this covers the time until the next
+    // probe reports the new certificates.
+    if let Some(run) = renewals(scan, pool).next()
+        && scan.is_within(run.last_event_at, HISTORY)
     {
-        return (run.outcome != Some(Outcome::Succeeded)).then(|| {
-            let reason = format!("run {} did not succeed; trying again", run.id());
-            Verdict::waiting(reason, Some(run.last_event_at + HISTORY))
-        });
+        if run.outcome == Some(Outcome::Succeeded) {
+            return None;
+        }
+        let reason = format!("run {} did not succeed; trying again", run.id());
+        return Some(Verdict::waiting(reason, Some(run.last_event_at + HISTORY)));
     }
+
+    // Without current data, the plan would treat healthy control planes as down. Once the
+    // certificates have expired, that data may never arrive.
     let has_expired = !remaining.is_positive();
-    // Without current data, the plan would treat healthy control planes as down.
     if !has_expired && let Err(verdict) = scan.cluster(pool) {
         return Some(verdict);
     }
+
     let verb = if has_expired { "expired" } else { "expire" };
     Some(Verdict::run(
         pool.automation.renew_certs == AutomationMode::Auto,
@@ -59,6 +66,12 @@ pub(super) fn decide<'a>(scan: &Scan<'a>, pool: &'a Pool) -> Option<Verdict> {
             pool: pool.name.clone(),
         },
     ))
+}
+
+/// Returns the pool's renewal runs, newest first.
+fn renewals<'a>(scan: &Scan<'a>, pool: &'a Pool) -> impl Iterator<Item = &'a Run> {
+    scan.runs(pool)
+        .filter(|run| matches!(run.plan().request, Request::RenewCerts(_)))
 }
 
 /// Returns how long before `expires` a certificate from the renewal at `renewed` is due. One with a

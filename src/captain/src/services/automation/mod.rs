@@ -1,4 +1,9 @@
-//! Decides when to heal, scale and patch pools and to renew their certificates. Performs no I/O; the captain submits the actions.
+//! Decides when to heal, scale and patch pools and to renew their certificates. Performs no I/O;
+//! the captain submits the actions.
+//!
+//! Each scan derives its verdicts anew. A verdict either acts, proposes an action to the operator,
+//! waits, is blocked or is idle. A function that returns `Result<_, Verdict>` uses the error for a
+//! verdict that ends the decision early, usually to wait.
 //!
 //! Cooldowns and rate limits are derived from the run history, so they survive a restart. Grace
 //! periods are timed in memory, so they cover only time during which the cluster was observed.
@@ -17,15 +22,21 @@ use std::cmp::Reverse;
 
 use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::{Automation, AutomationMode, Pool};
-use pooldeck_planner::plan::Site;
-use pooldeck_state::store::{decision::Decision, snapshot::Snapshot};
+use pooldeck_planner::{ops::Request, plan::Site};
+use pooldeck_state::store::{
+    decision::{Decision, Verdict},
+    snapshot::Snapshot,
+};
 
-use self::{scan::Scan, timers::Timers};
+use self::{repair::HealVerdict, scan::Scan, timers::Timers};
 
 const SCAN_INTERVAL: SignedDuration = SignedDuration::from_secs(5);
 
 /// A longer time between two scans means that the captain was suspended or the clock was set.
 const MAX_SCAN_GAP: SignedDuration = SignedDuration::from_secs(30);
+
+/// How many items of a list the reason of a verdict spells out.
+const MAX_LISTED: usize = 3;
 
 /// The state that auto-heal and autoscale keep between scans.
 pub struct Scanner {
@@ -37,7 +48,7 @@ pub struct Scanner {
 }
 
 impl Scanner {
-    /// Observations made before `now` are ignored.
+    /// Creates a scanner that ignores the observations made before `now`.
     pub fn new(now: Timestamp) -> Self {
         Self {
             started_at: now,
@@ -61,6 +72,7 @@ impl Scanner {
 
     /// Decides again for every pool. `halted` is the reason why no run can start, if there is one.
     pub fn scan(&mut self, snapshot: &Snapshot, site: &Site, halted: Option<&str>, now: Timestamp) {
+        // Start over after a gap, so that unobserved time does not count towards a grace period.
         if now < self.scanned_at || now.duration_since(self.scanned_at) > MAX_SCAN_GAP {
             *self = Self::new(now);
         }
@@ -74,13 +86,25 @@ impl Scanner {
                 && !snapshot.fleet.power_runs.contains_key(&pool.name)
         });
         pools.sort_by_key(|pool| Reverse(pool.automation.priority));
+
         self.decisions.extend(restored::decide(&scan));
-        // Healing comes first, so that it gets spares before any scale-up.
-        for pool in pools
-            .iter()
-            .filter(|it| it.automation.auto_heal != AutomationMode::Off)
-        {
-            for (server, verdict) in heal::decide(&mut scan, &mut self.timers, pool) {
+        // Healing comes first, so that it gets spares before any scale-up. It also fills
+        // `scan.healing`, for which scaling and patching wait.
+        self.decide_healing(&mut scan, &pools);
+        self.decide_scaling(&mut scan, &pools);
+        self.decide_renewals(&scan, &pools);
+        self.decide_patching(&scan, &pools);
+
+        self.timers.end_scan();
+    }
+
+    fn decide_healing<'a>(&mut self, scan: &mut Scan<'a>, pools: &[&'a Pool]) {
+        for pool in pools {
+            if pool.automation.auto_heal == AutomationMode::Off {
+                continue;
+            }
+
+            for HealVerdict { server, verdict } in heal::decide(scan, &mut self.timers, pool) {
                 self.decisions.push(Decision {
                     automation: Automation::AutoHeal,
                     pool: pool.name.clone(),
@@ -89,19 +113,25 @@ impl Scanner {
                 });
             }
         }
-        let is_scaled = |pool: &&&Pool| {
-            pool.automation.autoscale != AutomationMode::Off || pool.follows_calendar(now)
-        };
-        let mut scaled: Vec<_> = pools.iter().filter(is_scaled).collect();
-        // A server that one pool's schedule has released must reach the pool whose schedule needs it.
+    }
+
+    fn decide_scaling<'a>(&mut self, scan: &mut Scan<'a>, pools: &[&'a Pool]) {
+        let mut scaled = pools.to_vec();
+        scaled.retain(|pool| {
+            pool.automation.autoscale != AutomationMode::Off || pool.follows_calendar(scan.now)
+        });
+
+        // Within a priority, pools with a scheduled minimum go first: a server that one pool's
+        // schedule has released must reach the pool whose schedule needs it.
         scaled.sort_by_cached_key(|pool| {
             (
                 Reverse(pool.automation.priority),
-                pool.limits_at(now).raised_by.is_empty(),
+                pool.limits_at(scan.now).raised_by.is_empty(),
             )
         });
+
         for pool in scaled {
-            let verdict = scale::decide(&mut scan, &mut self.timers, &mut self.blockers, pool);
+            let verdict = scale::decide(scan, &mut self.timers, &mut self.blockers, pool);
             self.decisions.push(Decision {
                 automation: Automation::Autoscale,
                 pool: pool.name.clone(),
@@ -109,29 +139,47 @@ impl Scanner {
                 verdict: scan.check(verdict),
             });
         }
-        for pool in pools
-            .iter()
-            .filter(|it| it.automation.renew_certs != AutomationMode::Off)
-        {
-            let verdict = certificates::decide(&scan, pool);
-            self.decisions.extend(verdict.map(|verdict| Decision {
-                automation: Automation::AutoRenew,
-                pool: pool.name.clone(),
-                server: None,
-                verdict: scan.check(verdict),
-            }));
+    }
+
+    fn decide_renewals<'a>(&mut self, scan: &Scan<'a>, pools: &[&'a Pool]) {
+        for pool in pools {
+            if pool.automation.renew_certs == AutomationMode::Off {
+                continue;
+            }
+
+            if let Some(verdict) = certificates::decide(scan, pool) {
+                self.decisions.push(Decision {
+                    automation: Automation::AutoRenew,
+                    pool: pool.name.clone(),
+                    server: None,
+                    verdict: scan.check(verdict),
+                });
+            }
         }
-        for pool in pools
-            .iter()
-            .filter(|it| it.patching.auto_patch != AutomationMode::Off)
-        {
+    }
+
+    fn decide_patching<'a>(&mut self, scan: &Scan<'a>, pools: &[&'a Pool]) {
+        for pool in pools {
+            if pool.patching.auto_patch == AutomationMode::Off {
+                continue;
+            }
+
             self.decisions.push(Decision {
                 automation: Automation::AutoPatch,
                 pool: pool.name.clone(),
                 server: None,
-                verdict: scan.check(patch::decide(&scan, pool)),
+                verdict: scan.check(patch::decide(scan, pool)),
             });
         }
-        self.timers.end_scan();
     }
+}
+
+/// Returns a verdict that has the captain run `request` without confirmation.
+fn execute(reason: String, request: impl Into<Request>) -> Verdict {
+    Verdict::run(true, reason, request)
+}
+
+/// Returns a verdict that offers `request` to the operator.
+fn propose(reason: String, request: impl Into<Request>) -> Verdict {
+    Verdict::run(false, reason, request)
 }

@@ -1,11 +1,14 @@
 //! Decides when to install OS updates and reboot.
 
-use jiff::SignedDuration;
+use std::ops::Range;
+
+use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::{
-    Automation, AutomationMode, ClusterStatus, Pool, Role, ServerName, pool::gate::GateState,
+    Automation, AutomationMode, ClusterStatus, Diagnostic, Pool, Role, ServerName,
+    pool::{gate::GateState, window::Window},
 };
 use pooldeck_planner::{
-    ops::{Plan, Reboot, Request},
+    ops::{Reboot, Request},
     plan::{checks::skip, format},
 };
 use pooldeck_state::{
@@ -13,14 +16,17 @@ use pooldeck_state::{
     store::decision::{DecisionState, Verdict},
 };
 
-use super::scan::Scan;
+use super::{MAX_LISTED, execute, propose, scan::Scan};
 
 /// How long a run must have needed an operator before patching passes it. An operator who has just paused
 /// a run expects the pool to stay as it is.
 const FORGOTTEN_AFTER: SignedDuration = SignedDuration::from_hours(24);
 
+/// Returns the verdict of auto-patch on `pool`.
 pub(super) fn decide<'a>(scan: &Scan<'a>, pool: &'a Pool) -> Verdict {
-    let verdict = verdict(scan, pool).unwrap_or_else(|waiting| waiting);
+    let verdict = next_action(scan, pool).unwrap_or_else(|waiting| waiting);
+
+    // Waiting raises no alert, so an open-ended wait could use up the window unnoticed.
     if verdict.state == DecisionState::Waiting
         && verdict.due.is_none()
         && is_missing_window(scan, pool)
@@ -31,110 +37,80 @@ pub(super) fn decide<'a>(scan: &Scan<'a>, pool: &'a Pool) -> Verdict {
         );
         return Verdict::blocked(reason, format!("see `pooldeck pool show {}`", pool.name));
     }
+
     verdict
 }
 
 /// Returns whether half of the window has passed without a run, although updates were due when it opened.
 fn is_missing_window<'a>(scan: &Scan<'a>, pool: &'a Pool) -> bool {
-    let settings = &pool.patching;
-    let window = settings
-        .window
-        .as_ref()
-        .filter(|_| settings.auto_patch == AutomationMode::Auto);
-    window
-        .and_then(|window| window.next(scan.now).ok())
-        .is_some_and(|open| {
-            let mut due = pool
-                .members
-                .keys()
-                .filter_map(|name| scan.snapshot.fleet.updates_due.get(name));
-            let mut runs = scan
-                .runs(pool)
-                .take_while(|run| open.start <= run.record.accepted);
-            open.end.duration_since(scan.now) < scan.now.duration_since(open.start)
-                && due.any(|since| *since < open.start)
-                && !runs.any(|run| matches!(run.plan().request, Request::Reboot(_)))
-        })
+    let Some(window) = automatic_window(pool) else {
+        return false;
+    };
+    let Ok(period) = window.next(scan.now) else {
+        return false;
+    };
+
+    let remaining = period.end.duration_since(scan.now);
+    let elapsed = scan.now.duration_since(period.start);
+    if elapsed <= remaining {
+        return false;
+    }
+
+    let was_due = pool
+        .members
+        .keys()
+        .filter_map(|name| scan.snapshot.fleet.updates_due.get(name))
+        .any(|since| *since < period.start);
+    let mut runs_in_window = scan
+        .runs(pool)
+        .take_while(|run| period.start <= run.record.accepted);
+    was_due && !runs_in_window.any(|run| matches!(run.plan().request, Request::Reboot(_)))
 }
 
-fn verdict<'a>(scan: &Scan<'a>, pool: &'a Pool) -> Result<Verdict, Verdict> {
-    let (context, settings) = (&scan.context, &pool.patching);
-    let cluster = scan.cluster(pool)?;
-    scan.await_runs(pool, cluster, |run| {
-        let since = run
-            .paused_at
-            .filter(|_| run.paused.is_some() && run.yielded_to.is_none());
-        run.needs_operator() && !scan.is_within(since.unwrap_or(run.last_event_at), FORGOTTEN_AFTER)
-    })?;
-    let skipped = skip::members(context, pool, skip::reboot_obstacle);
-    let (mut needing, mut unknown, mut left_out) = (Vec::new(), Vec::new(), Vec::new());
-    for name in pool.members.keys() {
-        match (context.needs_patching(name), skipped.get(name)) {
-            (Some(false), _) => (),
-            (_, Some(obstacle)) => left_out.push(format!("{name} ({})", obstacle.reason)),
-            (Some(true), None) => needing.push(name),
-            (None, None) => unknown.push(name),
-        }
+/// Returns the pool's maintenance window if patching starts in it without confirmation.
+fn automatic_window(pool: &Pool) -> Option<&Window> {
+    if pool.patching.auto_patch != AutomationMode::Auto {
+        return None;
     }
-    if needing.is_empty() {
-        return Ok(
-            match (format::list(unknown, 3), format::list(left_out, 3)) {
-                (names, _) if !names.is_empty() => {
-                    Verdict::waiting(format!("the updates of {names} are unknown"), None)
-                }
-                (_, names) if !names.is_empty() => {
-                    Verdict::waiting(format!("cannot patch {names}"), None)
-                }
-                _ => Verdict::idle("no server needs updates or a reboot"),
-            },
-        );
+    pool.patching.window.as_ref()
+}
+
+/// Decides whether to patch the pool now. The error is a verdict too, and ends the decision early.
+fn next_action<'a>(scan: &Scan<'a>, pool: &'a Pool) -> Result<Verdict, Verdict> {
+    let cluster = scan.cluster(pool)?;
+    scan.await_runs(pool, cluster, |run| is_forgotten(scan, run))?;
+
+    let members = PatchSurvey::of(scan, pool);
+    if members.due.is_empty() {
+        return Ok(members.explain_none_due());
     }
     let reason = format!(
         "updates or a reboot are due on {}",
-        format::list(&needing, 3)
+        format::list(&members.due, MAX_LISTED)
     );
-    let request = |in_window| Reboot {
+
+    // The operator can confirm a proposal at any time, so it is not bound to the window.
+    let request = Reboot {
         update_os: true,
         if_needed: true,
-        in_window,
+        in_window: false,
         ..Reboot::new(pool.name.clone())
     };
-    let window = settings.window.as_ref();
-    let Some(window) = window.filter(|_| settings.auto_patch == AutomationMode::Auto) else {
-        return Ok(Verdict::run(false, reason, request(false)));
+    let Some(window) = automatic_window(pool) else {
+        return Ok(propose(reason, request));
     };
     if let Some(cause) = unresolved_failure(scan, pool, cluster) {
         let reason = format!("{reason}; {cause}, so the next one needs confirmation");
-        return Ok(Verdict::run(false, reason, request(false)));
+        return Ok(propose(reason, request));
     }
-    let next = |after| {
-        let found = window.next(after);
-        found.map_err(|error| Verdict::blocked(error.message, error.hint.unwrap_or_default()))
-    };
-    let mut current = next(scan.now)?;
-    // A server that a run could not patch would fail in the same way again. Only one that no run has
-    // tried, such as one that was down, gets another run in the same window.
-    let runs: Vec<_> = (scan.runs(pool))
-        .filter(|run| {
-            run.automation() == Some(Automation::AutoPatch)
-                && current.contains(&run.record.accepted)
-        })
-        .collect();
-    let is_untried =
-        |name: &&ServerName| runs.iter().all(|run| run.steps_on(name).next().is_none());
-    let has_succeeded = |run: &&Run| {
-        matches!(
-            run.outcome,
-            Some(Outcome::Succeeded | Outcome::SucceededWithout(_))
-        )
-    };
-    if !runs.iter().all(has_succeeded) || !needing.iter().any(is_untried) {
-        current = next(current.end)?;
-    }
-    if scan.now < current.start {
+
+    let period = next_usable_period(scan, pool, window, &members.due)
+        .map_err(|error| Verdict::blocked(error.message, error.hint.unwrap_or_default()))?;
+    if scan.now < period.start {
         let reason = format!("{reason}; the next window opens");
-        return Ok(Verdict::waiting(reason, Some(current.start)));
+        return Ok(Verdict::waiting(reason, Some(period.start)));
     }
+
     if let Some(name) = scan.healing.get(&pool.name) {
         return Ok(Verdict::waiting(
             format!("{reason}; waiting for the auto-heal of {name}"),
@@ -148,19 +124,116 @@ fn verdict<'a>(scan: &Scan<'a>, pool: &'a Pool) -> Result<Verdict, Verdict> {
             "repair or replace them; patching then starts",
         ));
     }
-    // Nobody reads the preview of an automatic run.
-    let plan = scan.plan(&request(true).into());
-    // A pool that is too small for its drains even when it is complete was sized that way on purpose.
-    let lacks_room = |plan: &Plan| {
-        !skipped.is_empty() && plan.rescheduling().is_some_and(|pods| pods.pending > 0)
-    };
-    if plan.is_ok_and(|plan| plan.summary.pods_may_not_start || lacks_room(&plan)) {
-        return Ok(Verdict::blocked(
-            format!("{reason}, but evicted pods might not start again"),
-            format!("repair the faults in `pooldeck pool show {}`", pool.name),
-        ));
+
+    // Nobody reads the preview of an automatic run, so heed its warnings here. If there is no plan,
+    // `Scan::check` reports the error.
+    let request = Request::from(Reboot {
+        in_window: true,
+        ..request
+    });
+    if let Ok(plan) = scan.plan(&request) {
+        // A pool that is too small for its drains even when it is complete was sized that way on
+        // purpose, so a lack of room counts only while members are skipped.
+        let lacks_room =
+            members.has_skipped && plan.rescheduling().is_some_and(|pods| pods.pending > 0);
+        if plan.summary.pods_may_not_start || lacks_room {
+            return Ok(Verdict::blocked(
+                format!("{reason}, but evicted pods might not start again"),
+                format!("repair the faults in `pooldeck pool show {}`", pool.name),
+            ));
+        }
     }
-    Ok(Verdict::run(true, reason, request(true)))
+
+    Ok(execute(reason, request))
+}
+
+/// Returns whether `run` has needed an operator for at least [`FORGOTTEN_AFTER`].
+fn is_forgotten(scan: &Scan<'_>, run: &Run) -> bool {
+    let since = match run.paused_at {
+        Some(paused_at) if run.paused.is_some() && run.yielded_to.is_none() => paused_at,
+        _ => run.last_event_at,
+    };
+    run.needs_operator() && !scan.is_within(since, FORGOTTEN_AFTER)
+}
+
+/// The members of a pool that are not known to be up to date.
+#[derive(Default)]
+struct PatchSurvey<'a> {
+    /// Members that need updates or a reboot, and that a run can patch.
+    due: Vec<&'a ServerName>,
+    /// Members whose pending updates are unknown.
+    unknown: Vec<&'a ServerName>,
+    /// Members that a run would skip, each as `NAME (REASON)`.
+    unpatchable: Vec<String>,
+    /// Whether a run would skip any member, even one that is up to date.
+    has_skipped: bool,
+}
+
+impl<'a> PatchSurvey<'a> {
+    fn of(scan: &Scan<'a>, pool: &'a Pool) -> Self {
+        let skipped = skip::members(&scan.context, pool, skip::reboot_obstacle);
+        let mut survey = Self {
+            has_skipped: !skipped.is_empty(),
+            ..Self::default()
+        };
+
+        for name in pool.members.keys() {
+            match (scan.context.needs_patching(name), skipped.get(name)) {
+                (Some(false), _) => (),
+                (_, Some(obstacle)) => {
+                    let entry = format!("{name} ({})", obstacle.reason);
+                    survey.unpatchable.push(entry);
+                }
+                (Some(true), None) => survey.due.push(name),
+                (None, None) => survey.unknown.push(name),
+            }
+        }
+        survey
+    }
+
+    /// Returns the verdict for a pool in which a run would patch nothing.
+    fn explain_none_due(&self) -> Verdict {
+        if !self.unknown.is_empty() {
+            let names = format::list(&self.unknown, MAX_LISTED);
+            return Verdict::waiting(format!("the updates of {names} are unknown"), None);
+        }
+        if !self.unpatchable.is_empty() {
+            let names = format::list(&self.unpatchable, MAX_LISTED);
+            return Verdict::waiting(format!("cannot patch {names}"), None);
+        }
+        Verdict::idle("no server needs updates or a reboot")
+    }
+}
+
+/// Returns the first period of `window` in which a run for the `due` members may start.
+fn next_usable_period<'a>(
+    scan: &Scan<'a>,
+    pool: &'a Pool,
+    window: &Window,
+    due: &[&ServerName],
+) -> Result<Range<Timestamp>, Diagnostic> {
+    let period = window.next(scan.now)?;
+    let runs: Vec<_> = scan
+        .runs(pool)
+        .filter(|run| {
+            run.automation() == Some(Automation::AutoPatch) && period.contains(&run.record.accepted)
+        })
+        .collect();
+
+    // A server that a run could not patch would fail in the same way again. Only one that no run has
+    // tried, such as one that was down, gets another run in the same window.
+    let all_succeeded = runs.iter().all(|run| {
+        matches!(
+            run.outcome,
+            Some(Outcome::Succeeded | Outcome::SucceededWithout(_))
+        )
+    });
+    let is_untried = |name| runs.iter().all(|run| run.steps_on(name).next().is_none());
+    if all_succeeded && due.iter().copied().any(is_untried) {
+        return Ok(period);
+    }
+
+    window.next(period.end)
 }
 
 /// Describes a failed reboot after which another must not start by itself.
@@ -169,7 +242,8 @@ fn unresolved_failure<'a>(
     pool: &'a Pool,
     cluster: &ClusterStatus,
 ) -> Option<String> {
-    let reboots = scan
+    // Find the latest streak of failures. Open, cancelled and rolled-back runs do not interrupt it.
+    let mut failures = scan
         .runs(pool)
         .filter(|run| matches!(run.plan().request, Request::Reboot(_)))
         .filter(|run| {
@@ -177,14 +251,15 @@ fn unresolved_failure<'a>(
                 run.outcome,
                 None | Some(Outcome::Cancelled | Outcome::RolledBack)
             )
-        });
-    let mut failures = reboots
+        })
         .take_while(|run| matches!(run.outcome, Some(Outcome::Failed(_) | Outcome::Stuck(_))));
     let last = failures.next()?.id();
+
     // A bad update must not break one more server in every window.
     if let Some(earlier) = failures.next() {
         return Some(format!("runs {} and {last} failed", earlier.id()));
     }
+
     let gates = scan
         .context
         .health(pool)
@@ -194,8 +269,12 @@ fn unresolved_failure<'a>(
     if !gates.is_ok_and(|gates| gates.values().all(is_open)) {
         return Some(format!("run {last} failed and a gate is not open"));
     }
+
     // A new run's gates would accept whatever the failed one has left down.
     let has_recovered =
         cluster.pending == 0 && cluster.unready_pods.is_empty() && cluster.disruptions.is_empty();
-    (!has_recovered).then(|| format!("run {last} failed and some pods are not Ready"))
+    if has_recovered {
+        return None;
+    }
+    Some(format!("run {last} failed and some pods are not Ready"))
 }

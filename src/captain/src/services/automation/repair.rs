@@ -15,6 +15,7 @@ use pooldeck_planner::{
 use pooldeck_state::store::decision::Verdict;
 
 use super::{
+    execute, propose,
     scan::Scan,
     timers::{Condition, Timers},
 };
@@ -22,51 +23,130 @@ use super::{
 /// Time until a repair is repeated, so that a recurring fault does not use up the fleet's hourly limit.
 const RETRY_AFTER: SignedDuration = SignedDuration::from_hours(24);
 
-/// Returns the verdict on the pool's own faults, and whether they make its nodes fail.
+/// A verdict of auto-heal, and what it is about.
+pub(super) struct HealVerdict {
+    /// `None` if the verdict concerns the whole pool.
+    pub server: Option<ServerName>,
+    pub verdict: Verdict,
+}
+
+impl HealVerdict {
+    pub fn for_pool(verdict: Verdict) -> Self {
+        Self {
+            server: None,
+            verdict,
+        }
+    }
+
+    pub fn for_server(name: &ServerName, verdict: Verdict) -> Self {
+        Self {
+            server: Some(name.clone()),
+            verdict,
+        }
+    }
+}
+
+/// The verdict on a fault of the pool itself, such as one of etcd.
+pub(super) struct PoolRepair {
+    pub verdict: Verdict,
+    /// Whether the fault makes nodes fail. No node is then repaired or replaced.
+    pub affects_nodes: bool,
+}
+
+/// A member with a persistent fault that `server repair` can fix.
+struct FaultyNode<'a> {
+    name: &'a ServerName,
+    fault: Fault,
+    remedy: NodeRemedy,
+}
+
+/// Decides on the pool's most urgent fault: one that makes its nodes fail, or else one that
+/// `pool repair` can fix. Returns `None` if it has neither.
 pub(super) fn pool<'a>(
     scan: &Scan<'a>,
     pool: &'a Pool,
     cluster: &ClusterStatus,
-) -> Option<(Verdict, bool)> {
+) -> Option<PoolRepair> {
     let faults = scan.context.health(pool).pool_faults();
-    let is_repairable =
-        |it: &&Fault| matches!(it.remedy, Remedy::Pool(_)) && it.is_persistent(scan.now);
-    let fault = (faults.iter().find(|it| it.kind.affects_nodes()))
-        .or_else(|| faults.iter().find(is_repairable))?;
-    let (Remedy::Pool(effect), true) = (&fault.remedy, is_repairable(&fault)) else {
-        return Some((
-            Verdict::waiting(format!("on hold because {}", fault.cause), None),
-            true,
-        ));
+    let fault = faults
+        .iter()
+        .find(|fault| fault.kind.affects_nodes())
+        .or_else(|| {
+            faults
+                .iter()
+                .find(|fault| pool_remedy(scan, fault).is_some())
+        })?;
+    let affects_nodes = fault.kind.affects_nodes();
+
+    let Some(remedy) = pool_remedy(scan, fault) else {
+        let verdict = Verdict::waiting(format!("on hold because {}", fault.cause), None);
+        return Some(PoolRepair {
+            verdict,
+            affects_nodes,
+        });
     };
-    let removes_member = fault.kind == FaultKind::EtcdExtraMember;
     let request = RepairPool {
         pool: pool.name.clone(),
-        keep_members: !removes_member,
+        keep_members: fault.kind != FaultKind::EtcdExtraMember,
     };
-    let has_tried = has_tried(scan, pool, |it| matches!(it, Request::RepairPool(_)));
-    let inhibitor = if removes_member {
-        Some("removing an etcd member needs confirmation".to_owned())
-    } else if fault.kind == FaultKind::EtcdSize {
-        Some("defragmentation pauses each etcd member".to_owned())
-    } else if let Some(reason) = confirmation_reason(scan, &request.clone().into()) {
-        Some(reason)
-    } else if scan.snapshot.fleet.settings.max_repairs_per_hour == 0 {
-        Some("the limit of repairs per hour is 0".to_owned())
+    let inhibitor = pool_inhibitor(scan, pool, fault, &request);
+
+    if let Err(verdict) = scan.await_repair(pool, cluster, None) {
+        return Some(PoolRepair {
+            verdict,
+            affects_nodes,
+        });
+    }
+
+    let due = fault.since.unwrap_or(scan.now) + pool.automation.heal_after;
+    let verdict = if scan.now < due {
+        Verdict::waiting(
+            format!("a repair of {} is considered", pool.name),
+            Some(due),
+        )
     } else {
-        has_tried.or_else(|| scan.cancellation(pool, Automation::AutoHeal))
+        execute_or_propose(pool, fault, remedy, inhibitor.as_deref(), request.into())
     };
-    let verdict = scan.await_repair(pool, cluster, None).and_then(|()| {
-        let due = fault.since.unwrap_or(scan.now) + pool.automation.heal_after;
-        let reason = format!("a repair of {} is considered", pool.name);
-        (due <= scan.now)
-            .then_some(())
-            .ok_or_else(|| Verdict::waiting(reason, Some(due)))
-    });
-    let verdict = verdict
-        .err()
-        .unwrap_or_else(|| act(pool, fault, effect, inhibitor, request.into()));
-    Some((verdict, fault.kind.affects_nodes()))
+    Some(PoolRepair {
+        verdict,
+        affects_nodes,
+    })
+}
+
+/// Describes how `pool repair` fixes `fault`, if it can and the fault is persistent.
+fn pool_remedy<'f>(scan: &Scan<'_>, fault: &'f Fault) -> Option<&'f str> {
+    match &fault.remedy {
+        Remedy::Pool(effect) if fault.is_persistent(scan.now) => Some(effect),
+        _ => None,
+    }
+}
+
+/// Returns why the repair of the pool is only proposed, even in `auto` mode.
+fn pool_inhibitor<'a>(
+    scan: &Scan<'a>,
+    pool: &'a Pool,
+    fault: &Fault,
+    request: &RepairPool,
+) -> Option<String> {
+    // The repair itself is disruptive.
+    if !request.keep_members {
+        return Some("removing an etcd member needs confirmation".to_owned());
+    }
+    if fault.kind == FaultKind::EtcdSize {
+        return Some("defragmentation pauses each etcd member".to_owned());
+    }
+    if let Some(reason) = confirmation_reason(scan, &request.clone().into()) {
+        return Some(reason);
+    }
+
+    // The settings or the run history hold it back.
+    if scan.snapshot.fleet.settings.max_repairs_per_hour == 0 {
+        return Some("the limit of repairs per hour is 0".to_owned());
+    }
+    recent_attempt(scan, pool, |earlier| {
+        matches!(earlier, Request::RepairPool(_))
+    })
+    .or_else(|| scan.cancellation(pool, Automation::AutoHeal))
 }
 
 /// Returns a verdict for each node whose fault `server repair` can fix.
@@ -75,56 +155,100 @@ pub(super) fn nodes<'a>(
     timers: &mut Timers,
     pool: &'a Pool,
     cluster: &ClusterStatus,
-) -> Vec<(Option<ServerName>, Verdict)> {
-    let (health, fleet) = (scan.context.health(pool), &scan.snapshot.fleet);
-    let names = pool.members.keys().filter(|name| {
-        !fleet.maintenance_windows.contains_key(*name)
-            && !fleet.quarantined.contains_key(*name)
-            && fleet.changed_by(name).is_none()
-            && scan.context.can_change(name)
-            && cluster.nodes.get(name.as_str()).is_none_or(|it| it.ready)
-    });
-    let faulty = names.filter_map(|name| {
-        let fault = health
-            .node_fault(name)
-            .filter(|it| it.is_persistent(scan.now))?;
-        let Remedy::Node(remedy) = fault.remedy else {
-            return None;
-        };
-        Some((name, fault, remedy))
-    });
-    let faulty: Vec<_> = faulty.collect();
+) -> Vec<HealVerdict> {
+    let faulty = faulty_nodes(scan, pool, cluster);
     let is_widespread = is_mass_failure(faulty.len(), pool.members.len());
-    let decide = |(name, fault, remedy): (&ServerName, Fault, NodeRemedy)| {
-        let due = timers.observe(Condition::Unhealthy(name.clone()), scan.now)
-            + pool.automation.heal_after;
-        let is_cordoned = cluster
-            .nodes
-            .get(name.as_str())
-            .is_some_and(|it| it.cordoned);
-        let inhibitor = (is_widespread.then(|| "many nodes have a fault".to_owned()))
-            .or_else(|| is_cordoned.then(|| "it is cordoned".to_owned()))
-            .or_else(|| remedy.needs_operator().map(str::to_owned))
-            .or_else(|| has_tried(scan, pool, |it| it.heal_target() == Some(name)))
-            .or_else(|| scan.repair_limit(pool, name))
-            .or_else(|| scan.cancellation(pool, Automation::AutoHeal));
-        let verdict = match scan.await_repair(pool, cluster, Some(name)) {
-            Err(wait) => wait,
-            Ok(()) if scan.now < due => {
-                Verdict::waiting(format!("a repair of {name} is considered"), Some(due))
-            }
-            Ok(()) => {
-                let repair = Repair {
-                    pool: pool.name.clone(),
-                    server: name.clone(),
-                    reboot: false,
-                };
-                act(pool, &fault, remedy.label(), inhibitor, repair.into())
-            }
+
+    let mut verdicts = Vec::new();
+    for FaultyNode {
+        name,
+        fault,
+        remedy,
+    } in faulty
+    {
+        // Observe the fault even while waiting for a run, or its grace period would start again.
+        let since = timers.observe(Condition::Unhealthy(name.clone()), scan.now);
+        let due = since + pool.automation.heal_after;
+        let inhibitor = if is_widespread {
+            Some("many nodes have a fault".to_owned())
+        } else {
+            node_inhibitor(scan, pool, cluster, name, remedy)
         };
-        (Some(name.clone()), verdict)
-    };
-    faulty.into_iter().map(decide).collect()
+
+        let verdict = if let Err(wait) = scan.await_repair(pool, cluster, Some(name)) {
+            wait
+        } else if scan.now < due {
+            Verdict::waiting(format!("a repair of {name} is considered"), Some(due))
+        } else {
+            let request = Repair {
+                pool: pool.name.clone(),
+                server: name.clone(),
+                reboot: false,
+            }
+            .into();
+            execute_or_propose(pool, &fault, remedy.label(), inhibitor.as_deref(), request)
+        };
+        verdicts.push(HealVerdict::for_server(name, verdict));
+    }
+    verdicts
+}
+
+/// Returns the members to repair among those that are Ready or have no Node. The `heal` module
+/// handles the NotReady ones.
+fn faulty_nodes<'a>(
+    scan: &Scan<'a>,
+    pool: &'a Pool,
+    cluster: &ClusterStatus,
+) -> Vec<FaultyNode<'a>> {
+    let health = scan.context.health(pool);
+
+    let mut faulty = Vec::new();
+    for name in pool.members.keys() {
+        let node = cluster.nodes.get(name.as_str());
+        if scan.is_handled_elsewhere(name)
+            || !scan.context.can_change(name)
+            || node.is_some_and(|node| !node.ready)
+        {
+            continue;
+        }
+
+        if let Some(fault) = health.node_fault(name)
+            && fault.is_persistent(scan.now)
+            && let Remedy::Node(remedy) = fault.remedy
+        {
+            faulty.push(FaultyNode {
+                name,
+                fault,
+                remedy,
+            });
+        }
+    }
+    faulty
+}
+
+/// Returns why the repair of a node is only proposed, even in `auto` mode.
+fn node_inhibitor<'a>(
+    scan: &Scan<'a>,
+    pool: &'a Pool,
+    cluster: &ClusterStatus,
+    name: &ServerName,
+    remedy: NodeRemedy,
+) -> Option<String> {
+    // A cordon is how an operator stops auto-heal for one node.
+    let node = cluster.nodes.get(name.as_str());
+    if node.is_some_and(|node| node.cordoned) {
+        return Some("it is cordoned".to_owned());
+    }
+    if let Some(reason) = remedy.needs_operator() {
+        return Some(reason.to_owned());
+    }
+
+    if let Some(reason) = recent_attempt(scan, pool, |earlier| earlier.heal_target() == Some(name))
+    {
+        return Some(reason);
+    }
+    scan.repair_limit(pool, name)
+        .or_else(|| scan.cancellation(pool, Automation::AutoHeal))
 }
 
 /// Returns the verdicts that can restore a majority of Ready control planes while the API server
@@ -133,14 +257,24 @@ pub(super) fn control_planes<'a>(
     scan: &Scan<'a>,
     timers: &mut Timers,
     pool: &'a Pool,
-) -> Option<Vec<(Option<ServerName>, Verdict)>> {
-    let cluster = scan.current_cluster(pool)?;
-    if let Some((verdict, true)) = self::pool(scan, pool, cluster) {
-        return Some(vec![(None, verdict)]);
+) -> Vec<HealVerdict> {
+    let Some(cluster) = scan.current_cluster(pool) else {
+        return Vec::new();
+    };
+    if let Some(repair) = self::pool(scan, pool, cluster)
+        && repair.affects_nodes
+    {
+        return vec![HealVerdict::for_pool(repair.verdict)];
     }
+
     let mut verdicts = nodes(scan, timers, pool, cluster);
-    verdicts.retain(|(name, _)| name.as_ref().is_some_and(|it| pool.is_control_plane(it)));
-    (!verdicts.is_empty()).then_some(verdicts)
+    verdicts.retain(|verdict| {
+        verdict
+            .server
+            .as_ref()
+            .is_some_and(|name| pool.is_control_plane(name))
+    });
+    verdicts
 }
 
 /// Returns why the plan needs the operator to type a name, as for downtime.
@@ -152,7 +286,7 @@ fn confirmation_reason(scan: &Scan<'_>, request: &Request) -> Option<String> {
 }
 
 /// Describes a recent run that has already made this repair.
-fn has_tried<'a>(
+fn recent_attempt<'a>(
     scan: &Scan<'a>,
     pool: &'a Pool,
     is_repair: impl Fn(&Request) -> bool,
@@ -164,17 +298,25 @@ fn has_tried<'a>(
     Some(format!("run {} has already tried it", run.id()))
 }
 
-fn act(
+/// Executes a repair if the mode is `auto` and there is no `inhibitor`, and otherwise proposes it.
+fn execute_or_propose(
     pool: &Pool,
     fault: &Fault,
     remedy: &str,
-    inhibitor: Option<String>,
+    inhibitor: Option<&str>,
     request: Request,
 ) -> Verdict {
-    let is_auto = pool.automation.auto_heal == AutomationMode::Auto;
-    let inhibitor = inhibitor.filter(|_| is_auto);
-    let reason = explain(&fault.to_string(), remedy, inhibitor.as_deref());
-    Verdict::run(is_auto && inhibitor.is_none(), reason, request)
+    let symptom = fault.to_string();
+    if pool.automation.auto_heal != AutomationMode::Auto {
+        // The mode already explains why this is a proposal.
+        return propose(explain(&symptom, remedy, None), request);
+    }
+
+    let reason = explain(&symptom, remedy, inhibitor);
+    match inhibitor {
+        Some(_) => propose(reason, request),
+        None => execute(reason, request),
+    }
 }
 
 /// Formats the reason of a verdict. `inhibitor` says why it is only a proposal.

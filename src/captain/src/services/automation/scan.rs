@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::{
     Automation, ClusterStatus, Diagnostic, ErrorKind, Pool, PoolName, Role, ServerName,
-    pool::automation::is_mass_failure,
+    ServerStatus, pool::automation::is_mass_failure,
 };
 use pooldeck_planner::{
     ops::{self, Plan, Request},
@@ -19,7 +19,7 @@ use pooldeck_state::{
     run::Run,
     store::{
         command::CommandResult,
-        decision::{DecisionState, Verdict},
+        decision::{AutomaticChange, DecisionState, Verdict},
         snapshot::Snapshot,
     },
 };
@@ -33,6 +33,7 @@ const WATCH_DELAY: SignedDuration = SignedDuration::from_secs(2);
 /// Cluster Autoscaler's `--scale-down-delay-after-failure`, applied to every automatic run.
 pub(super) const FAILURE_BACKOFF: SignedDuration = SignedDuration::from_mins(3);
 
+/// Time until an action that the captain has rejected is submitted again.
 const REJECTION_BACKOFF: SignedDuration = SignedDuration::from_mins(1);
 
 /// A worker that failed this long before another is not part of the same outage.
@@ -41,15 +42,35 @@ const OLD_FAILURE: SignedDuration = SignedDuration::from_hours(24);
 /// Servers that went down this long before a worker, such as idle spares, are unrelated to it.
 const UNRELATED_OUTAGE: SignedDuration = SignedDuration::from_mins(15);
 
+/// The kind of decision for which a spare is held. Decisions are made in order of precedence, so a
+/// later one may select the spare only if it has the same automation and priority.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct SpareHolder {
+    automation: Automation,
+    priority: i32,
+}
+
+impl SpareHolder {
+    fn new(pool: &Pool, automation: Automation) -> Self {
+        Self {
+            automation,
+            priority: pool.automation.priority,
+        }
+    }
+}
+
+/// The state that one scan reads, and what its earlier decisions pass on to later ones.
 pub(super) struct Scan<'a> {
     pub snapshot: &'a Snapshot,
     pub context: PlanContext<'a>,
     pub now: Timestamp,
-    /// Spares that a decision of this scan needs, with the priority of its pool.
-    pub held: BTreeMap<ServerName, (Automation, i32)>,
+    /// Spares that a decision of this scan needs.
+    pub held: BTreeMap<ServerName, SpareHolder>,
     /// Pools in which auto-heal is about to restore a worker, with that worker.
     pub healing: BTreeMap<PoolName, ServerName>,
+    /// Why no run can start, if that is so.
     halted: Option<&'a str>,
+    /// Observations from before this time are ignored.
     started_at: Timestamp,
 }
 
@@ -86,15 +107,13 @@ impl<'a> Scan<'a> {
 
     /// Returns the pool's cluster if this captain has observed it recently.
     pub fn current_cluster(&self, pool: &Pool) -> Option<&'a ClusterStatus> {
-        let is_current = |it: &&ClusterStatus| {
-            it.error.is_none()
-                && it.last_attempt.is_some_and(|at| self.started_at <= at)
-                && it
-                    .last_seen
-                    .is_some_and(|at| self.is_within(at, MAX_CLUSTER_AGE))
-        };
-        let observed = self.snapshot.observed.pools.get(&pool.name);
-        observed.filter(is_current)
+        let cluster = self.snapshot.observed.pools.get(&pool.name)?;
+        let is_current = cluster.error.is_none()
+            && cluster.last_attempt.is_some_and(|at| self.started_at <= at)
+            && cluster
+                .last_seen
+                .is_some_and(|at| self.is_within(at, MAX_CLUSTER_AGE));
+        is_current.then_some(cluster)
     }
 
     /// Returns the pool's cluster, or the reason why it must not be acted on.
@@ -103,6 +122,8 @@ impl<'a> Scan<'a> {
         let Some(cluster) = self.current_cluster(pool) else {
             return wait("no recent data from the API server");
         };
+
+        // A majority of the control planes must be Ready.
         let (ready, total) = self.context.healthy(pool);
         if ready <= total / 2 {
             return wait("waiting for a healthy control plane");
@@ -110,7 +131,16 @@ impl<'a> Scan<'a> {
         if self.snapshot.observed.awaits_cni(pool) {
             return wait("waiting for a CNI");
         }
+
         Ok(cluster)
+    }
+
+    /// Returns whether the server is in maintenance, quarantined or being changed by a run.
+    pub fn is_handled_elsewhere(&self, name: &ServerName) -> bool {
+        let fleet = &self.snapshot.fleet;
+        fleet.maintenance_windows.contains_key(name)
+            || fleet.quarantined.contains_key(name)
+            || fleet.changed_by(name).is_some()
     }
 
     /// Returns the NotReady members with this role that are neither in maintenance nor being changed by a run
@@ -128,10 +158,8 @@ impl<'a> Scan<'a> {
                 let run = fleet
                     .changed_by(name)
                     .and_then(|id| self.snapshot.runs.get(&id));
-                cluster
-                    .nodes
-                    .get(name.as_str())
-                    .is_some_and(|node| !node.ready)
+                let node = cluster.nodes.get(name.as_str());
+                node.is_some_and(|node| !node.ready)
                     && !fleet.maintenance_windows.contains_key(*name)
                     && run.is_none_or(|run| run.plan().request.heal_target() == Some(name))
             })
@@ -139,27 +167,33 @@ impl<'a> Scan<'a> {
     }
 
     /// Describes an outage that is too large to be a series of independent server faults.
+    ///
+    /// It checks the pool's workers, then the whole fleet, then for a network partition. `failed`
+    /// comes from [`Self::failed_members`]; a pool without failed members has no outage.
     pub fn mass_failure(
         &self,
         pool: &Pool,
         cluster: &ClusterStatus,
         failed: &[&ServerName],
     ) -> Option<String> {
-        let (fleet, observed) = (&self.snapshot.fleet, &self.snapshot.observed);
-        let counts = |name: &&ServerName| {
-            !fleet.quarantined.contains_key(*name)
-                && !fleet.maintenance_windows.contains_key(*name)
-                && !fleet.powered_off.contains_key(*name)
-        };
+        if failed.is_empty() {
+            return None;
+        }
+
         let failed_at = |name: &&ServerName| {
             cluster.nodes[name.as_str()]
                 .not_ready_since
                 .unwrap_or(self.now)
         };
-        let mut recent: Vec<_> = failed.iter().copied().filter(counts).collect();
-        let workers = pool.with_role(Role::Worker).map(|(name, _)| name);
-        let mut total = workers.filter(counts).count();
-        // A worker that stays broken must not turn the next single failure into an outage.
+        let mut recent = failed.to_vec();
+        recent.retain(|name| self.is_expected_up(name));
+        let mut total = pool
+            .with_role(Role::Worker)
+            .filter(|(name, _)| self.is_expected_up(name))
+            .count();
+
+        // A worker that stays broken must not turn the next single failure into an outage. Old
+        // failures therefore count only if they are a mass failure by themselves.
         let latest = recent.iter().map(failed_at).max().unwrap_or(self.now);
         let is_old = |name: &&ServerName| {
             !pool.is_control_plane(name) && latest.duration_since(failed_at(name)) >= OLD_FAILURE
@@ -169,8 +203,7 @@ impl<'a> Scan<'a> {
             recent.retain(|name| !is_old(name));
             total -= old;
         }
-        let first_failure =
-            (recent.iter().map(failed_at).min()).or(failed.first().map(|_| self.now))?;
+
         let down = recent
             .iter()
             .filter(|name| !pool.is_control_plane(name))
@@ -179,36 +212,80 @@ impl<'a> Scan<'a> {
             return Some(format!("{down} of {total} workers are NotReady"));
         }
 
-        let (mut down, mut total) = (Vec::new(), 0);
-        for (name, status) in &observed.servers {
-            if !counts(&name) || status.last_seen.is_none() || !self.snapshot.is_enabled(name) {
+        let first_failure = recent.iter().map(failed_at).min().unwrap_or(self.now);
+        if let Some(outage) = self.fleet_outage(pool, first_failure) {
+            return Some(outage);
+        }
+
+        if self.snapshot.captain.as_ref()?.partition.is_some() {
+            return Some("a network partition is suspected".to_owned());
+        }
+        None
+    }
+
+    /// Describes a fleet-wide outage that may explain the pool's failures since `first_failure`.
+    fn fleet_outage(&self, pool: &Pool, first_failure: Timestamp) -> Option<String> {
+        let fleet = &self.snapshot.fleet;
+
+        let mut down = Vec::new();
+        let mut total = 0;
+        for (name, status) in &self.snapshot.observed.servers {
+            if !self.is_expected_up(name)
+                || status.last_seen.is_none()
+                || !self.snapshot.is_enabled(name)
+            {
                 continue;
             }
-            let offline = status.error.as_ref().filter(|it| it.kind.is_offline());
-            let node = fleet
-                .pool_of(name)
-                .and_then(|it| observed.pools.get(&it.name)?.nodes.get(name.as_str()));
-            let not_ready = node
-                .filter(|it| !it.is_kubelet_up())
-                .and_then(|it| it.not_ready_since);
-            let since = offline.map(|it| it.since).or(not_ready);
-            if since.is_none_or(|since| first_failure.duration_since(since) < UNRELATED_OUTAGE) {
-                total += 1;
-                down.extend((since.is_some() && fleet.changed_by(name).is_none()).then_some(name));
+            let down_since = self.down_since(name, status);
+            if down_since.is_some_and(|at| first_failure.duration_since(at) >= UNRELATED_OUTAGE) {
+                continue;
+            }
+
+            total += 1;
+            // A run may have taken the server down on purpose.
+            if down_since.is_some() && fleet.changed_by(name).is_none() {
+                down.push(name);
             }
         }
+
         // A tenant must not be able to stop the repairs of others by stopping its own servers.
         let (own, others): (Vec<_>, Vec<_>) = down
             .into_iter()
-            .partition(|it| pool.members.contains_key(*it));
-        let scope = fleet.common_scope(&others);
-        let is_foreign = scope.is_some_and(|it| !it.covers(&pool.name));
-        let down = own.len() + if is_foreign { 0 } else { others.len() };
-        if is_mass_failure(down, total) {
-            return Some(format!("{down} of {total} servers in the fleet are down"));
+            .partition(|name| pool.members.contains_key(*name));
+        let is_other_tenant = fleet
+            .common_scope(&others)
+            .is_some_and(|scope| !scope.covers(&pool.name));
+        let down = own.len() + if is_other_tenant { 0 } else { others.len() };
+
+        if !is_mass_failure(down, total) {
+            return None;
         }
-        let partition = self.snapshot.captain.as_ref()?.partition.as_ref();
-        partition.map(|_| "a network partition is suspected".to_owned())
+        Some(format!("{down} of {total} servers in the fleet are down"))
+    }
+
+    /// Returns false for a server that is quarantined, in maintenance or powered off on purpose.
+    fn is_expected_up(&self, name: &ServerName) -> bool {
+        let fleet = &self.snapshot.fleet;
+        !fleet.quarantined.contains_key(name)
+            && !fleet.maintenance_windows.contains_key(name)
+            && !fleet.powered_off.contains_key(name)
+    }
+
+    /// Returns since when the server has been offline for SSH, or else its kubelet has been down.
+    fn down_since(&self, name: &ServerName, status: &ServerStatus) -> Option<Timestamp> {
+        if let Some(error) = &status.error
+            && error.kind.is_offline()
+        {
+            return Some(error.since);
+        }
+
+        let pool = self.snapshot.fleet.pool_of(name)?;
+        let cluster = self.snapshot.observed.pools.get(&pool.name)?;
+        let node = cluster.nodes.get(name.as_str())?;
+        if node.is_kubelet_up() {
+            return None;
+        }
+        node.not_ready_since
     }
 
     /// Returns the pool's runs, newest first.
@@ -242,21 +319,29 @@ impl<'a> Scan<'a> {
         server: Option<&ServerName>,
     ) -> Result<(), Verdict> {
         self.await_runs(pool, cluster, |run| match &run.plan().request {
+            // These are how auto-heal repairs the pool itself.
             Request::RepairPool(_) | Request::ResizeControlPlanes(_) => server.is_some(),
+            // No repair passes the replacement of a control plane.
             Request::Replace(replace) if pool.is_control_plane(&replace.server) => false,
             request => server.is_none() || request.heal_target() != server,
         })
     }
 
     /// Like [`Self::await_run`], but passes the idle runs for which `may_pass` holds.
+    ///
+    /// An idle run is an open one that urgent work can pass, such as a paused run.
     pub fn await_runs(
         &self,
         pool: &'a Pool,
         cluster: &ClusterStatus,
         may_pass: impl Fn(&Run) -> bool,
     ) -> Result<(), Verdict> {
-        let (fleet, runs) = (&self.snapshot.fleet, &self.snapshot.runs);
-        // A move reserves its second pool while its first run is open.
+        let fleet = &self.snapshot.fleet;
+        let runs = &self.snapshot.runs;
+
+        // Find the run to wait for: one that has reserved a member, an idle one, or else the newest.
+        // The first need not be among the pool's own runs, because a move reserves its second pool
+        // while its first run is open.
         let reserved = pool
             .members
             .keys()
@@ -270,6 +355,7 @@ impl<'a> Scan<'a> {
         else {
             return Ok(());
         };
+
         let id = run.id();
         if run.is_open() {
             let state = if self.snapshot.stop_of(run).is_some() {
@@ -281,6 +367,8 @@ impl<'a> Scan<'a> {
             };
             return Err(Verdict::waiting(format!("run {id} {state}"), None));
         }
+
+        // The run has ended, but the watch may not have delivered its last change yet.
         if self.is_within(run.last_event_at, MAX_CLUSTER_AGE * 2)
             && cluster.last_seen < Some(run.last_event_at + WATCH_DELAY)
         {
@@ -289,6 +377,7 @@ impl<'a> Scan<'a> {
                 None,
             ));
         }
+
         Ok(())
     }
 
@@ -302,19 +391,19 @@ impl<'a> Scan<'a> {
         self.snapshot.cancellation(pool, automation, self.now)
     }
 
-    /// Returns the spares that can join the pool, warm ones first and those in standby last. Omits those that recently failed
-    /// to join and those that are held for a decision with precedence.
+    /// Returns the spares that can join the pool, warm ones first and those in standby last. Omits
+    /// those that recently failed to join and those that are held for a decision with precedence.
     pub fn spares(&self, pool: &Pool, automation: Automation) -> Vec<Candidate<'a>> {
         let mut survey = self.context.survey();
         placement::retain_compatible(&self.context, pool, &mut survey);
+
+        let requester = SpareHolder::new(pool, automation);
         let failed: BTreeSet<_> = self.recent_runs().flat_map(Run::suspect_spares).collect();
         survey.candidates.retain(|spare| {
-            !failed.contains(spare.name())
-                && self
-                    .held
-                    .get(spare.name())
-                    .is_none_or(|held| *held == (automation, pool.automation.priority))
+            let holder = self.held.get(spare.name());
+            !failed.contains(spare.name()) && holder.is_none_or(|holder| *holder == requester)
         });
+
         survey.candidates.sort_by_key(|spare| {
             (
                 self.snapshot.fleet.is_in_standby(spare.name()),
@@ -324,17 +413,17 @@ impl<'a> Scan<'a> {
         survey.candidates
     }
 
+    /// Withholds `spares` from the decisions of this scan that have a lower precedence.
     pub fn hold<'n>(
         &mut self,
         pool: &Pool,
         automation: Automation,
         spares: impl IntoIterator<Item = &'n ServerName>,
     ) {
-        self.held.extend(
-            spares
-                .into_iter()
-                .map(|name| (name.clone(), (automation, pool.automation.priority))),
-        );
+        let holder = SpareHolder::new(pool, automation);
+        for name in spares {
+            self.held.insert(name.clone(), holder);
+        }
     }
 
     /// Plans `request` on the state of this scan.
@@ -354,38 +443,51 @@ impl<'a> Scan<'a> {
         let Some(action) = &verdict.action else {
             return verdict;
         };
-        let is_acting = verdict.state == DecisionState::Acting;
-        if let Some(halted) = self.halted.filter(|_| is_acting) {
-            return Verdict::waiting(
-                format!("{}; on hold because {halted}", verdict.reason),
-                None,
-            );
+
+        // These two concern only what the captain submits, so a proposal stays on offer.
+        if verdict.state == DecisionState::Acting {
+            if let Some(halted) = self.halted {
+                return Verdict::waiting(
+                    format!("{}; on hold because {halted}", verdict.reason),
+                    None,
+                );
+            }
+            if let Some(error) = self.recent_rejection(action) {
+                return failed_to_start(&verdict, error.clone());
+            }
         }
-        let rejection = self
-            .snapshot
-            .commands
-            .values()
-            .find_map(|command| match &command.result {
-                Some(CommandResult::Rejected(error))
-                    if is_acting
-                        && error.kind != ErrorKind::Cancelled
-                        && command.by.automation().is_some()
-                        && action.matches(&command.kind)
-                        && self.is_within(command.at, REJECTION_BACKOFF) =>
-                {
-                    Some(error.clone())
-                }
-                _ => None,
-            });
-        let plan_error = || self.plan(verdict.request()?).err();
-        match rejection.or_else(plan_error) {
-            None => verdict,
-            Some(error) => Verdict::blocked(
-                format!("{}; failed to start: {}", verdict.reason, error.summary()),
-                error
-                    .hint
-                    .unwrap_or_else(|| "fix the cause; it is retried automatically".into()),
-            ),
+
+        if let Some(request) = verdict.request()
+            && let Err(error) = self.plan(request)
+        {
+            return failed_to_start(&verdict, error);
         }
+
+        verdict
     }
+
+    /// Returns the error with which the captain has rejected `action` within [`REJECTION_BACKOFF`].
+    fn recent_rejection(&self, action: &AutomaticChange) -> Option<&'a Diagnostic> {
+        for command in self.snapshot.commands.values() {
+            // An action that became obsolete before it started is `Cancelled`, which is no failure.
+            if let Some(CommandResult::Rejected(error)) = &command.result
+                && error.kind != ErrorKind::Cancelled
+                && command.by.automation().is_some()
+                && action.matches(&command.kind)
+                && self.is_within(command.at, REJECTION_BACKOFF)
+            {
+                return Some(error);
+            }
+        }
+        None
+    }
+}
+
+fn failed_to_start(verdict: &Verdict, error: Diagnostic) -> Verdict {
+    Verdict::blocked(
+        format!("{}; failed to start: {}", verdict.reason, error.summary()),
+        error
+            .hint
+            .unwrap_or_else(|| "fix the cause; it is retried automatically".into()),
+    )
 }

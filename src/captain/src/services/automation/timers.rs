@@ -27,6 +27,7 @@ impl Timers {
         since
     }
 
+    /// Resets the timers whose conditions this scan has not observed.
     pub fn end_scan(&mut self) {
         self.previous = std::mem::take(&mut self.current);
     }

@@ -17,6 +17,9 @@ const PROBE_WAIT: SignedDuration = SignedDuration::from_mins(1);
 /// Maximum number of times that the retry backoff doubles, once for each further failed VM.
 const MAX_DOUBLINGS: usize = 4;
 
+/// A low estimate of the share of a VM's memory that its kernel reports.
+const REPORTED_MEMORY_PERCENT: u64 = 95;
+
 /// The VM that automation would create.
 pub(super) struct NewVm {
     pub name: ServerName,
@@ -24,6 +27,7 @@ pub(super) struct NewVm {
     pub nominal: Capacity,
     /// A low estimate of what its kernel reports.
     pub capacity: Capacity,
+    /// How many automatic VMs the fleet may have.
     limit: usize,
 }
 
@@ -32,11 +36,16 @@ impl NewVm {
     /// `max_automatic_vms` is 0, or the pool has a selector, which a new VM might not match.
     pub fn allowed(scan: &Scan<'_>, pool: &Pool) -> Option<Self> {
         let settings = scan.snapshot.proxmox().ok()?;
+        if settings.max_automatic_vms == 0 || !pool.scheduling.selector.is_empty() {
+            return None;
+        }
+
         let nominal = settings.size.capacity();
-        (settings.max_automatic_vms > 0 && pool.scheduling.selector.is_empty()).then(|| Self {
+        let reported_memory = Bytes(nominal.memory.0 / 100 * REPORTED_MEMORY_PERCENT);
+        Some(Self {
             name: scan.snapshot.next_vm_name(),
             nominal,
-            capacity: Capacity::new(nominal.cores, Bytes(nominal.memory.0 / 100 * 95)),
+            capacity: Capacity::new(nominal.cores, reported_memory),
             limit: settings.max_automatic_vms as usize,
         })
     }
@@ -53,15 +62,18 @@ impl NewVm {
     pub fn decide(
         &self,
         scan: &Scan<'_>,
-        (pool, automation): (&Pool, Automation),
+        pool: &Pool,
+        automation: Automation,
         is_auto: bool,
         needed: usize,
         shortage: &str,
     ) -> Verdict {
         let snapshot = scan.snapshot;
-        if let Some(verdict) = await_last_vm(scan, (pool, automation), shortage) {
+        if let Some(verdict) = await_last_vm(scan, pool, automation, shortage) {
             return verdict;
         }
+
+        // All the needed VMs must fit the limit, because fewer would not resolve the shortage.
         let automatic = || snapshot.vms.values().filter(|vm| vm.is_automatic());
         if automatic().count().saturating_add(needed) > self.limit {
             return Verdict::blocked(
@@ -73,8 +85,10 @@ impl NewVm {
                 "raise `max_automatic_vms`, or delete unused VMs; see `pooldeck vm list`",
             );
         }
+
+        // Back off exponentially after failed creations. A proposal is not delayed.
         let failed: Vec<&Vm> = automatic()
-            .filter(|it| it.phase == VmPhase::Failed)
+            .filter(|vm| vm.phase == VmPhase::Failed)
             .collect();
         if let Some(last) = failed.iter().max_by_key(|vm| vm.since) {
             let backoff = FAILURE_BACKOFF * (1 << (failed.len() - 1).min(MAX_DOUBLINGS));
@@ -84,6 +98,7 @@ impl NewVm {
                 return Verdict::waiting(reason, Some(last.since + backoff));
             }
         }
+
         let request = VmRequest::for_pool(&pool.name);
         if let Err(error) = snapshot.plan_vm(&request) {
             return Verdict::blocked(
@@ -94,6 +109,7 @@ impl NewVm {
                     .unwrap_or_else(|| "see `pooldeck vm list`".into()),
             );
         }
+
         let acting = Verdict::acting(
             format!(
                 "{shortage}: create a VM with {}",
@@ -117,30 +133,37 @@ impl NewVm {
 /// [`PROBE_WAIT`], and `None` if no VM is in the way.
 fn await_last_vm(
     scan: &Scan<'_>,
-    (pool, automation): (&Pool, Automation),
+    pool: &Pool,
+    automation: Automation,
     shortage: &str,
 ) -> Option<Verdict> {
-    let (snapshot, spares) = (scan.snapshot, scan.spares(pool, automation));
-    let vms = snapshot.vms.iter();
-    let mut vms = vms.filter(|(_, vm)| vm.pool.as_ref().is_none_or(|it| *it == pool.name));
-    vms.find_map(|(name, vm)| {
+    let snapshot = scan.snapshot;
+    let spares = scan.spares(pool, automation);
+
+    for (name, vm) in &snapshot.vms {
+        if vm.pool.as_ref().is_some_and(|owner| *owner != pool.name) {
+            continue;
+        }
+
         // The VM is ready and no run has used it, but it is not a spare for this pool.
         let is_unusable = vm.phase == VmPhase::Ready
             && snapshot.fleet.generation(name) == 0
             && !scan.held.contains_key(name)
-            && spares.iter().all(|it| it.name() != name);
-        if vm.is_being_created() || is_unusable && scan.is_within(vm.since, PROBE_WAIT) {
+            && spares.iter().all(|spare| spare.name() != name);
+        if vm.is_being_created() || (is_unusable && scan.is_within(vm.since, PROBE_WAIT)) {
             return Some(Verdict::waiting(
                 format!("{shortage}; waiting for VM {name}"),
                 None,
             ));
         }
+
         // The next clone of the template would be no better.
-        (is_unusable && vm.is_automatic()).then(|| {
-            Verdict::blocked(
+        if is_unusable && vm.is_automatic() {
+            return Some(Verdict::blocked(
                 format!("{shortage}; the new VM {name} cannot join the pool"),
                 format!("see `pooldeck server show {name}`; fix it, or delete it"),
-            )
-        })
-    })
+            ));
+        }
+    }
+    None
 }

@@ -16,10 +16,19 @@ use pooldeck_planner::{
 };
 use pooldeck_state::store::decision::Verdict;
 
-use super::{Blockers, Demand, Scaler};
+use super::{Blockers, Budget, Demand, MAX_LISTED, Scaler, Simulation, Trigger};
 
 /// How long before a scheduled minimum starts an alert says that it cannot be met.
 const NOTICE: SignedDuration = SignedDuration::from_hours(24);
+
+/// The result of looking for a worker to drain.
+enum Removal<'a> {
+    Possible(&'a ServerName),
+    /// Says why the first candidate stays.
+    Blocked(String),
+    /// There are no candidates, or no simulation was left for the first.
+    NoCandidate,
+}
 
 impl<'a> Scaler<'_, 'a> {
     /// Returns the size that the pool regains now that a schedule has ended, or zero.
@@ -32,63 +41,66 @@ impl<'a> Scaler<'_, 'a> {
     }
 
     /// Returns the scheduled minimum and the size to which the pool returns, if they are not met.
-    pub(super) fn scheduled_demands(
-        &self,
-        spares: &[Worker<'_>],
-        budget: (usize, Capacity),
-    ) -> Vec<Demand> {
-        let (members, mut demands) = (self.schedulable(), Vec::new());
-        if let Some(shortfall) =
-            forecast::shortfall(Some(&self.pod_capacity), &self.limits, &members)
-        {
+    pub(super) fn scheduled_demands(&self, spares: &[Worker<'_>], budget: Budget) -> Vec<Demand> {
+        let members = self.schedulable();
+        let mut demands = Vec::new();
+
+        if let Some(shortfall) = self.shortfall(&members) {
             let reason = format!(
                 "for schedule {}, the pool {shortfall}",
-                format::list(&self.limits.raised_by, 3)
+                format::list(&self.limits.raised_by, MAX_LISTED)
             );
-            demands.push(Demand::new(
-                reason,
-                &forecast::select(
-                    Some(&self.pod_capacity),
-                    &self.limits,
-                    &members,
-                    spares,
-                    budget,
-                ),
-                true,
-            ));
+            let selected = forecast::select(
+                Some(&self.pod_capacity),
+                &self.limits,
+                &members,
+                spares,
+                budget.into(),
+            );
+            demands.push(Demand::new(reason, &selected, Trigger::Schedule));
         }
+
         // Under a scheduled maximum, a smaller spare could take the place of the worker that has just left.
         if self.limits.lowered_by.is_empty() && !self.capacity().covers(self.return_size()) {
             let reason = format!(
                 "a schedule has ended, and the pool returns to {}",
                 format::amount(self.pool.desired)
             );
-            demands.push(Demand::new(
-                reason,
-                &forecast::select_for_minimum(self.return_size(), self.capacity(), spares, budget),
-                true,
-            ));
+            let selected = forecast::select_for_minimum(
+                self.return_size(),
+                self.capacity(),
+                spares,
+                budget.into(),
+            );
+            demands.push(Demand::new(reason, &selected, Trigger::Schedule));
         }
+
         demands
+    }
+
+    /// Describes how `workers` fall short of the scheduled minimum, if they do.
+    fn shortfall(&self, workers: &[Worker<'_>]) -> Option<String> {
+        forecast::shortfall(Some(&self.pod_capacity), &self.limits, workers)
     }
 
     /// Returns a verdict if a scheduled maximum is what keeps the pool from growing. Pending pods are then
     /// expected, and raise no alert of autoscale.
     pub(super) fn held_at_maximum(&self, reason: &str, spares: &[Worker<'_>]) -> Option<Verdict> {
+        let name = self.limits.lowered_by.first()?;
+
+        // The maximum is not the obstacle if it has room for a server like a spare or a member.
         let room = self.limits.max.saturating_sub(self.capacity());
-        let mut sizes = spares.iter().copied().chain(self.members());
-        let name = self
-            .limits
-            .lowered_by
-            .first()
-            .filter(|_| !sizes.any(|(_, size)| room.covers(size)))?;
+        let mut servers = spares.iter().copied().chain(self.members());
+        if servers.any(|(_, size)| room.covers(size)) {
+            return None;
+        }
+
         let reason = format!("{reason}, but schedule {name} limits the pool");
-        Some(
-            match forecast::shortfall(Some(&self.pod_capacity), &self.limits, &self.members()) {
-                Some(_) => Verdict::blocked(reason, "raise that schedule's maximum"),
-                None => Verdict::idle(reason),
-            },
-        )
+        if self.shortfall(&self.members()).is_some() {
+            // The maximum keeps the pool from reaching a scheduled minimum.
+            return Some(Verdict::blocked(reason, "raise that schedule's maximum"));
+        }
+        Some(Verdict::idle(reason))
     }
 
     /// Returns why a schedule or a loan needs the worker to stay.
@@ -96,31 +108,34 @@ impl<'a> Scaler<'_, 'a> {
         if let Some(loan) = self.pool.loans.get(name) {
             return Some(format!("it is borrowed from {}", loan.lender));
         }
+
         let schedule = self.limits.raised_by.first()?;
-        let others = self
-            .schedulable()
-            .into_iter()
-            .filter(|(other, _)| *other != name);
-        forecast::shortfall(
-            Some(&self.pod_capacity),
-            &self.limits,
-            &others.collect::<Vec<_>>(),
-        )
-        .map(|_| format!("schedule {schedule} needs it"))
+        let mut others = self.schedulable();
+        others.retain(|(other, _)| *other != name);
+        if self.shortfall(&others).is_some() {
+            return Some(format!("schedule {schedule} needs it"));
+        }
+        None
     }
 
-    /// Moves a borrowed worker back once its loan has ended.
+    /// Moves a borrowed worker back once its loan has ended, or removes it if the lender is gone.
     pub(super) fn end_loans(&self, blockers: &mut Blockers) -> Option<Verdict> {
-        let (pool, scan) = (self.pool, &*self.scan);
-        let due = pool.loans.iter().filter(|(_, loan)| loan.until <= scan.now);
-        let name = match self.first_removable(
-            due.map(|(name, _)| name),
-            Eviction::MayStayPending,
-            blockers,
-        )? {
-            Ok(name) => name,
-            Err(obstacle) => return Some(blocked(&format!("a loan has ended, but {obstacle}"))),
+        let pool = self.pool;
+        let scan = &*self.scan;
+
+        let due = pool
+            .loans
+            .iter()
+            .filter(|(_, loan)| loan.until <= scan.now)
+            .map(|(name, _)| name);
+        let name = match self.first_removable(due, Eviction::MayStayPending, blockers) {
+            Removal::Possible(name) => name,
+            Removal::Blocked(obstacle) => {
+                return Some(blocked_drain(&format!("a loan has ended, but {obstacle}")));
+            }
+            Removal::NoCandidate => return None,
         };
+
         let lender = &pool.loans[name].lender;
         let reason = format!("the loan of {name} from {lender} has ended");
         let Some(lender) = scan.snapshot.fleet.pools.get(lender) else {
@@ -128,23 +143,25 @@ impl<'a> Scaler<'_, 'a> {
                 remove: [name.clone()].into(),
                 ..Resize::unchanged(pool.name.clone())
             };
-            return Some(self.change(
-                format!("{reason}, and that pool no longer exists: remove it"),
-                request,
-                true,
-            ));
+            let reason = format!("{reason}, and that pool no longer exists: remove it");
+            return Some(self.change(request, Trigger::Schedule, reason));
         };
+
         if let Some(run) = scan.snapshot.open_run_of(&lender.name) {
             return Some(Verdict::waiting(
                 format!("{reason}; waiting for run {}", run.id()),
                 None,
             ));
         }
-        let request = Move::one(name.clone(), pool.name.clone(), lender.name.clone());
 
         // A move that cannot start must not hold up the pool's other changes.
+        let request = Move::one(name.clone(), pool.name.clone(), lender.name.clone());
         Some(match scan.plan(&request.clone().into()) {
-            Ok(_) => self.change(format!("{reason}: move it back"), request, true),
+            Ok(_) => self.change(
+                request,
+                Trigger::Schedule,
+                format!("{reason}: move it back"),
+            ),
             Err(error) => Verdict::blocked(
                 format!("{reason}, but {}", error.summary()),
                 error
@@ -157,22 +174,24 @@ impl<'a> Scaler<'_, 'a> {
     /// Removes a worker while the schedulable ones are above a scheduled maximum.
     pub(super) fn shrink_to_maximum(&self, blockers: &mut Blockers) -> Option<Verdict> {
         let excess = forecast::total(&self.schedulable()).saturating_sub(self.limits.max);
-        let reason = format!(
-            "the pool is {} above the maximum of schedule {}",
-            excess.format_nonzero()?,
-            self.limits.lowered_by.first()?
-        );
+        let amount = excess.format_nonzero()?;
+        let schedule = self.limits.lowered_by.first()?;
+        let reason = format!("the pool is {amount} above the maximum of schedule {schedule}");
+
+        // Removing a worker helps only if it has some of the resource that is in excess.
         let mut workers = self.emptiest_workers();
         workers.retain(|name| excess.min(self.pool.members[*name].capacity) != Capacity::default());
-        Some(
-            match self.first_removable(workers, Eviction::MayStayPending, blockers) {
-                Some(Ok(name)) => {
-                    self.resize(format!("{reason}: remove {name}"), &[], Some(name), true)
-                }
-                Some(Err(obstacle)) => blocked(&format!("{reason}, but {obstacle}")),
-                None => blocked(&format!("{reason}, but no worker can be removed")),
-            },
-        )
+
+        let verdict = match self.first_removable(workers, Eviction::MayStayPending, blockers) {
+            Removal::Possible(name) => {
+                self.remove(name, Trigger::Schedule, format!("{reason}: remove {name}"))
+            }
+            Removal::Blocked(obstacle) => blocked_drain(&format!("{reason}, but {obstacle}")),
+            Removal::NoCandidate => {
+                blocked_drain(&format!("{reason}, but no worker can be removed"))
+            }
+        };
+        Some(verdict)
     }
 
     /// Removes a worker that only a schedule needed, once its pods fit elsewhere.
@@ -180,6 +199,7 @@ impl<'a> Scaler<'_, 'a> {
         if !self.pool.resized_by_schedule {
             return None;
         }
+
         let working = forecast::total(&self.schedulable());
         let mut workers = self.emptiest_workers();
         workers.retain(|name| {
@@ -187,22 +207,26 @@ impl<'a> Scaler<'_, 'a> {
                 .saturating_sub(self.pool.members[*name].capacity)
                 .covers(self.return_size())
         });
+
         let reason = format!(
             "a schedule has ended, and the pool returns to {}",
             format::amount(self.pool.desired)
         );
-        Some(
-            match self.first_removable(workers, Eviction::MustReschedule, blockers)? {
-                Ok(name) => self.resize(format!("{reason}: remove {name}"), &[], Some(name), true),
-                Err(obstacle) => Verdict::idle(format!("{reason}, but {obstacle}")),
-            },
-        )
+        match self.first_removable(workers, Eviction::MustReschedule, blockers) {
+            Removal::Possible(name) => {
+                Some(self.remove(name, Trigger::Schedule, format!("{reason}: remove {name}")))
+            }
+            Removal::Blocked(obstacle) => Some(Verdict::idle(format!("{reason}, but {obstacle}"))),
+            Removal::NoCandidate => None,
+        }
     }
 
     /// Returns the workers that neither a schedule nor a loan needs, emptiest first.
     fn emptiest_workers(&self) -> Vec<&'a ServerName> {
-        let workers = self.workers.keys().copied();
-        let mut workers: Vec<_> = workers
+        let mut workers: Vec<_> = self
+            .workers
+            .keys()
+            .copied()
             .filter(|name| {
                 !self.pool.is_control_plane(name) && self.reserved_by_calendar(name).is_none()
             })
@@ -211,47 +235,57 @@ impl<'a> Scaler<'_, 'a> {
         workers
     }
 
-    /// Returns the first of `workers` that can be drained, or why the first cannot. `None` if there are none.
+    /// Finds the first of `workers` that can be drained.
     fn first_removable(
         &self,
         workers: impl IntoIterator<Item = &'a ServerName>,
         eviction: Eviction,
         blockers: &mut Blockers,
-    ) -> Option<Result<&'a ServerName, String>> {
+    ) -> Removal<'a> {
         let mut first_obstacle = None;
         for name in workers {
             let obstacle = match self.removal_obstacle(name) {
                 Some(obstacle) => obstacle,
                 None => match self.simulate_removal(name, eviction, blockers) {
-                    Some(Ok(())) => return Some(Ok(name)),
-                    Some(Err(obstacle)) => obstacle,
-                    None => break,
+                    Simulation::Removable => return Removal::Possible(name),
+                    Simulation::Blocked(obstacle) => obstacle,
+                    Simulation::LimitReached => break,
                 },
             };
             first_obstacle.get_or_insert(format!("{name} stays: {obstacle}"));
         }
-        first_obstacle.map(Err)
+
+        first_obstacle.map_or(Removal::NoCandidate, Removal::Blocked)
     }
 
     /// Reports a minimum that starts soon and that the spares or a quota will not allow.
     pub(super) fn warn_of_shortage(&self) -> Option<Verdict> {
-        let (pool, now) = (self.pool, self.scan.now);
+        let pool = self.pool;
+        let now = self.scan.now;
+        // The forecast covers the whole fleet, so it is built only if a schedule needs it.
         let mut forecast = None;
+
         for (name, schedule) in &pool.schedules {
-            if let Some(Err(error)) = schedule.during.as_ref().map(|window| window.next(now)) {
+            if let Some(window) = &schedule.during
+                && let Err(error) = window.next(now)
+            {
                 return Some(Verdict::blocked(
                     format!("schedule {name}: {}", error.message),
                     error.hint.unwrap_or_default(),
                 ));
             }
-            let mut periods = schedule
+
+            if !schedule.has_minimum() {
+                continue;
+            }
+            let next_start = schedule
                 .periods(now..now + NOTICE)
-                .filter(|_| schedule.has_minimum());
-            let Some(start) =
-                periods.find_map(|period| (now < period.start).then_some(period.start))
-            else {
+                .map(|period| period.start)
+                .find(|start| now < *start);
+            let Some(start) = next_start else {
                 continue;
             };
+
             let prediction = forecast
                 .get_or_insert_with(|| {
                     Forecast::new(&self.scan.context, self.scan.snapshot.tokens.values())
@@ -280,6 +314,7 @@ impl<'a> Scaler<'_, 'a> {
         if let Some(name) = raised_by.iter().chain(lowered_by).next() {
             return Verdict::idle(format!("the pool has the size of schedule {name}"));
         }
+
         let starts = self.pool.schedules.iter().filter_map(|(name, schedule)| {
             Some((
                 schedule.next(self.scan.now)?.start,
@@ -291,6 +326,7 @@ impl<'a> Scaler<'_, 'a> {
             .loans
             .iter()
             .map(|(name, loan)| (loan.until, format!("the loan of {name} ends")));
+
         match starts.chain(ends).min() {
             Some((due, reason)) => Verdict {
                 due: Some(due),
@@ -301,7 +337,8 @@ impl<'a> Scaler<'_, 'a> {
     }
 }
 
-fn blocked(reason: &str) -> Verdict {
+/// Returns the verdict for a drain that a schedule or loan calls for, but that cannot start.
+fn blocked_drain(reason: &str) -> Verdict {
     Verdict::blocked(
         reason,
         hint!(

@@ -1,10 +1,15 @@
-//! Autoscale: grows a pool for its schedules, unschedulable pods, its minimum or its headroom, and removes one
-//! worker at a time.
+//! Autoscale: grows a pool for its schedules, unschedulable pods, its minimum or its headroom, and
+//! removes one worker at a time.
+//!
+//! A pool gets one verdict per scan. Of the changes that can start, ending a loan comes first, then
+//! enforcing a scheduled maximum, then growth and finally scale-down.
+//!
+//! Each reason to grow is a [`Demand`], with the spares that help within a [`Budget`]. If none do,
+//! the demand is evaluated again with larger budgets to find out which limit is in the way.
 
 mod calendar;
 
-use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::{cell::Cell, collections::BTreeMap};
 
 use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::{
@@ -29,6 +34,7 @@ use pooldeck_state::{
 };
 
 use super::{
+    MAX_LISTED, propose,
     scan::{FAILURE_BACKOFF, Scan},
     timers::{Condition, Timers},
     vms::NewVm,
@@ -47,9 +53,16 @@ const RECHECK_TIMEOUT: SignedDuration = SignedDuration::from_mins(5);
 /// Bounds the time for which a scan of a large pool blocks the event loop.
 const MAX_SIMULATIONS: usize = 3;
 
-/// Why each underused worker could not be removed, and when to simulate its removal again.
-pub(super) type Blockers = BTreeMap<(ServerName, Eviction), (String, Timestamp)>;
+/// Caches the simulated removals that failed, from one scan to the next.
+pub(super) type Blockers = BTreeMap<(ServerName, Eviction), Blocker>;
 
+/// Why a worker could not be removed, and when to simulate its removal again.
+pub(super) struct Blocker {
+    obstacle: String,
+    recheck_at: Timestamp,
+}
+
+/// Returns the verdict of autoscale on `pool`.
 pub(super) fn decide<'a>(
     scan: &mut Scan<'a>,
     timers: &mut Timers,
@@ -60,13 +73,15 @@ pub(super) fn decide<'a>(
         Ok(cluster) => cluster,
         Err(verdict) => return verdict,
     };
+
     let workers = pool
         .workload_nodes()
         .filter_map(|(name, _)| Some((name, cluster.nodes.get(name.as_str())?)))
         .filter(|(_, node)| node.is_schedulable() && !node.startup_taint)
         .collect();
-    blockers.retain(|_, (_, until)| scan.now < *until);
-    Scaler {
+    blockers.retain(|_, blocker| scan.now < blocker.recheck_at);
+
+    let mut scaler = Scaler {
         limits: pool.limits_at(scan.now),
         pod_capacity: PodCapacity::of(&scan.context, pool, cluster),
         simulations: Cell::new(0),
@@ -74,11 +89,11 @@ pub(super) fn decide<'a>(
         pool,
         cluster,
         workers,
-    }
-    .decide(timers, blockers)
-    .unwrap_or_else(|wait| wait)
+    };
+    scaler.decide(timers, blockers).unwrap_or_else(|wait| wait)
 }
 
+/// The inputs of the decision on one pool.
 struct Scaler<'s, 'a> {
     scan: &'s mut Scan<'a>,
     pool: &'a Pool,
@@ -92,6 +107,61 @@ struct Scaler<'s, 'a> {
     simulations: Cell<usize>,
 }
 
+/// What calls for a change.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Trigger {
+    /// The start or end of a schedule, or the end of a loan. The operator has confirmed those, so
+    /// the change is automatic in every mode.
+    Schedule,
+    /// The pool's pods or autoscaling settings. The change is automatic only in `auto` mode.
+    Autoscale,
+}
+
+/// The most that a pool may grow by.
+#[derive(Clone, Copy)]
+struct Budget {
+    servers: usize,
+    room: Capacity,
+}
+
+impl Budget {
+    fn one_server(room: Capacity) -> Self {
+        Self { servers: 1, room }
+    }
+}
+
+/// The form in which the planner takes a budget.
+impl From<Budget> for (usize, Capacity) {
+    fn from(budget: Budget) -> Self {
+        (budget.servers, budget.room)
+    }
+}
+
+/// The total resources of the schedulable workers.
+#[derive(Clone, Copy, Default)]
+struct Load {
+    requested: Resources,
+    allocatable: Resources,
+}
+
+/// A worker below the utilization threshold.
+#[derive(Clone, Copy)]
+struct Underused<'a> {
+    name: &'a ServerName,
+    /// How much of it is requested.
+    percent: u64,
+    /// From when it may be removed. Never in the past, so all workers that are due sort equally.
+    due: Timestamp,
+}
+
+/// The result of simulating the eviction of a worker's pods.
+enum Simulation {
+    Removable,
+    Blocked(String),
+    /// This decision has used up its [`MAX_SIMULATIONS`].
+    LimitReached,
+}
+
 /// A reason to grow.
 struct Demand {
     reason: String,
@@ -99,32 +169,88 @@ struct Demand {
     servers: Vec<ServerName>,
     /// Why some pods fit no spare.
     misfit: Option<String>,
-    /// Whether the pool grows to meet a scheduled minimum, or to regain its size after a scheduled maximum.
-    is_scheduled: bool,
+    trigger: Trigger,
 }
 
 impl Demand {
-    fn new(reason: String, spares: &[Worker<'_>], is_scheduled: bool) -> Self {
+    fn new(reason: String, spares: &[Worker<'_>], trigger: Trigger) -> Self {
         let servers = spares.iter().map(|(name, _)| (*name).clone()).collect();
         Self {
             reason,
             servers,
             misfit: None,
-            is_scheduled,
+            trigger,
         }
+    }
+
+    fn has_servers(&self) -> bool {
+        !self.servers.is_empty()
     }
 }
 
 impl<'a> Scaler<'_, 'a> {
     /// Returns the next change, or as an error what it has to wait for.
     fn decide(&mut self, timers: &mut Timers, blockers: &mut Blockers) -> Result<Verdict, Verdict> {
-        let (pool, cluster) = (self.pool, self.cluster);
+        let Self { pool, cluster, .. } = *self;
         let failed = self.scan.failed_members(pool, cluster, Role::Worker);
         if let Some(outage) = self.scan.mass_failure(pool, cluster, &failed) {
             return Err(Verdict::waiting(format!("stopped because {outage}"), None));
         }
+
+        // Observe the workers before waiting, or each run would reset their timers.
         let underused = self.underused(timers);
-        self.scan.await_run(pool, cluster)?;
+        self.await_other_changes()?;
+
+        // A loan or a maximum that cannot be enforced now does not hold up other changes.
+        let mut verdicts = Vec::new();
+        verdicts.extend(self.end_loans(blockers));
+        verdicts.extend(self.shrink_to_maximum(blockers));
+        if let Some(verdict) = verdicts
+            .iter()
+            .find(|verdict| verdict.state == DecisionState::Acting)
+        {
+            return Ok(verdict.clone());
+        }
+
+        let growth = self.grow(timers)?;
+        if let Some(verdict) = &growth
+            && verdict.state == DecisionState::Acting
+        {
+            return Ok(verdict.clone());
+        }
+
+        let shrink = if let Some(name) = failed.first() {
+            Verdict::idle(format!("no scale-down while {name} is NotReady"))
+        } else if let Some(verdict) = self.return_to_desired(blockers) {
+            verdict
+        } else if pool.automation.autoscale == AutomationMode::Off {
+            self.describe_calendar()
+        } else {
+            self.shrink(&underused, blockers)
+        };
+
+        // Proposed growth holds back a shrink, but blocked growth does not: a pod that fits no
+        // server at all must not prevent scale-down forever.
+        let is_growth_proposed = growth
+            .as_ref()
+            .is_some_and(|verdict| verdict.action.is_some());
+        if shrink.state == DecisionState::Acting && !is_growth_proposed {
+            return Ok(shrink);
+        }
+
+        // Nothing starts. A verdict with a hint raises an alert, so it takes precedence.
+        verdicts.extend(growth);
+        verdicts.extend(self.warn_of_shortage());
+        verdicts.push(shrink);
+        let urgent = verdicts.iter().position(|verdict| verdict.hint.is_some());
+        Ok(verdicts.swap_remove(urgent.unwrap_or(0)))
+    }
+
+    /// Waits for the pool's runs, for the backoff after a failed resize, and for auto-heal.
+    fn await_other_changes(&self) -> Result<(), Verdict> {
+        let pool = self.pool;
+        self.scan.await_run(pool, self.cluster)?;
+
         if let Some(run) = self
             .scan
             .runs(pool)
@@ -137,6 +263,7 @@ impl<'a> Scaler<'_, 'a> {
                 Some(run.last_event_at + FAILURE_BACKOFF),
             ));
         }
+
         // Growing for the pods of a failed worker would replace it twice.
         if let Some(name) = self.scan.healing.get(&pool.name) {
             return Err(Verdict::waiting(
@@ -145,95 +272,63 @@ impl<'a> Scaler<'_, 'a> {
             ));
         }
 
-        let overdue = [self.end_loans(blockers), self.shrink_to_maximum(blockers)];
-        let overdue: Vec<_> = overdue.into_iter().flatten().collect();
-        if let Some(verdict) = overdue
-            .iter()
-            .find(|verdict| verdict.state == DecisionState::Acting)
-        {
-            return Ok(verdict.clone());
-        }
-        let growth = self.grow(timers)?;
-        if let Some(verdict) = growth
-            .as_ref()
-            .filter(|verdict| verdict.state == DecisionState::Acting)
-        {
-            return Ok(verdict.clone());
-        }
-        let shrink = match failed.first() {
-            Some(name) => Verdict::idle(format!("no scale-down while {name} is NotReady")),
-            None => self.return_to_desired(blockers).unwrap_or_else(|| {
-                match pool.automation.autoscale {
-                    AutomationMode::Off => self.describe_calendar(),
-                    _ => self.shrink(&underused, blockers),
-                }
-            }),
-        };
-        // A pod that fits no server at all must not prevent scale-down forever.
-        if shrink.state == DecisionState::Acting
-            && growth
-                .as_ref()
-                .is_none_or(|verdict| verdict.action.is_none())
-        {
-            return Ok(shrink);
-        }
-        let mut verdicts: Vec<_> = overdue
-            .into_iter()
-            .chain(growth)
-            .chain(self.warn_of_shortage())
-            .chain([shrink])
-            .collect();
-        // A verdict with a hint raises an alert, so it takes precedence.
-        let urgent = verdicts.iter().position(|verdict| verdict.hint.is_some());
-        Ok(verdicts.swap_remove(urgent.unwrap_or(0)))
+        Ok(())
     }
 
-    /// Returns the verdict for a change. One that `is_scheduled` was confirmed with its schedule or loan.
-    fn change(&self, reason: String, request: impl Into<Request>, is_scheduled: bool) -> Verdict {
-        match self.scan.cancellation(self.pool, Automation::Autoscale) {
-            Some(cancellation) => Verdict::run(
-                false,
-                format!("{reason} (not automatic because {cancellation})"),
-                request,
-            ),
-            None => Verdict::run(
-                is_scheduled || self.pool.automation.autoscale == AutomationMode::Auto,
-                reason,
-                request,
-            ),
-        }
+    /// Returns whether the pool's mode lets `trigger` start a change without confirmation.
+    fn is_automatic(&self, trigger: Trigger) -> bool {
+        trigger == Trigger::Schedule || self.pool.automation.autoscale == AutomationMode::Auto
     }
 
-    fn resize(
-        &self,
-        reason: String,
-        add: &[ServerName],
-        remove: Option<&ServerName>,
-        is_scheduled: bool,
-    ) -> Verdict {
+    /// Executes or proposes a change. After a recent cancellation, every change is only proposed.
+    fn change(&self, request: impl Into<Request>, trigger: Trigger, reason: String) -> Verdict {
+        if let Some(cancellation) = self.scan.cancellation(self.pool, Automation::Autoscale) {
+            let reason = format!("{reason} (not automatic because {cancellation})");
+            return propose(reason, request);
+        }
+        Verdict::run(self.is_automatic(trigger), reason, request)
+    }
+
+    /// Returns the verdict that adds `spares` to the pool.
+    fn add(&self, spares: &[ServerName], trigger: Trigger, reason: String) -> Verdict {
         let request = Resize {
-            add: add.iter().cloned().collect(),
-            remove: remove.into_iter().cloned().collect(),
-            // In `auto` mode, the pool has no size to which it would return.
-            scheduled: is_scheduled && self.pool.automation.autoscale != AutomationMode::Auto,
-            ..Resize::unchanged(self.pool.name.clone())
+            add: spares.iter().cloned().collect(),
+            ..self.empty_resize(trigger)
         };
-        self.change(reason, request, is_scheduled)
+        self.change(request, trigger, reason)
+    }
+
+    /// Returns the verdict that removes `worker` from the pool.
+    fn remove(&self, worker: &ServerName, trigger: Trigger, reason: String) -> Verdict {
+        let request = Resize {
+            remove: [worker.clone()].into(),
+            ..self.empty_resize(trigger)
+        };
+        self.change(request, trigger, reason)
+    }
+
+    fn empty_resize(&self, trigger: Trigger) -> Resize {
+        Resize {
+            // In `auto` mode, the pool has no size to which it would return.
+            scheduled: trigger == Trigger::Schedule
+                && self.pool.automation.autoscale != AutomationMode::Auto,
+            ..Resize::unchanged(self.pool.name.clone())
+        }
     }
 
     /// Returns the members that run workloads, without dead ones that have already been replaced.
     fn members(&self) -> Vec<Worker<'a>> {
         let quarantined = &self.scan.snapshot.fleet.quarantined;
-        let members = self.pool.workload_nodes();
-        members
+        self.pool
+            .workload_nodes()
             .filter(|(name, _)| self.workers.contains_key(name) || !quarantined.contains_key(*name))
             .collect()
     }
 
     /// Returns the members that run workloads and are schedulable.
     fn schedulable(&self) -> Vec<Worker<'a>> {
-        let members = self.pool.workload_nodes();
-        members
+        self.pool
+            .workload_nodes()
             .filter(|(name, _)| self.workers.contains_key(name))
             .collect()
     }
@@ -242,329 +337,397 @@ impl<'a> Scaler<'_, 'a> {
         forecast::total(&self.members())
     }
 
-    /// Returns the total requested and allocatable resources of the schedulable workers.
-    fn load(&self) -> (Resources, Resources) {
-        let sum = |of: fn(&NodeStatus) -> Resources| {
-            self.workers
-                .values()
-                .map(|node| of(node))
-                .fold(Resources::default(), Resources::saturating_add)
-        };
-        (
-            sum(|node| (node.requested_millicores, node.requested_memory).into()),
-            sum(allocatable),
-        )
+    fn load(&self) -> Load {
+        let mut load = Load::default();
+        for node in self.workers.values() {
+            let requested = (node.requested_millicores, node.requested_memory).into();
+            load.requested = load.requested.saturating_add(requested);
+            load.allocatable = load.allocatable.saturating_add(allocatable(node));
+        }
+        load
     }
 
-    /// Returns `None` if the pool needs no more capacity.
+    /// Decides how to meet the most urgent demand. Returns `None` if the pool needs no more
+    /// capacity, and as an error the wait for [`SCALE_UP_DELAY`].
     fn grow(&mut self, timers: &mut Timers) -> Result<Option<Verdict>, Verdict> {
-        let (pool, now) = (self.pool, self.scan.now);
-        if self.demand(&[], 0, Capacity::UNLIMITED).is_none() {
+        let pool = self.pool;
+        let now = self.scan.now;
+
+        // Survey the spares only if there is a demand at all.
+        let no_servers = Budget {
+            servers: 0,
+            room: Capacity::UNLIMITED,
+        };
+        if self.demand(&[], no_servers).is_none() {
             return Ok(None);
         }
-        let mut spares = self.scan.spares(pool, Automation::Autoscale);
+
+        let candidates = self.scan.spares(pool, Automation::Autoscale);
         let needs_gpus = self.needs_gpus();
-        spares.retain(|it| placement::worker_objection(&pool.scheduling, it, needs_gpus).is_none());
-        let spares: Vec<Worker<'_>> = spares.iter().map(|it| (it.name(), it.capacity)).collect();
-        let reserve = self.scan.snapshot.fleet.settings.reserve_spares as usize;
-        let below_maximum = pool
-            .autoscaling_limit()
-            .min(self.limits.max)
-            .saturating_sub(self.capacity());
-        let room = self
-            .quotas()
-            .fold(below_maximum, |room, (_, left)| room.min(left));
+        let spares: Vec<Worker<'_>> = candidates
+            .iter()
+            .filter(|spare| {
+                placement::worker_objection(&pool.scheduling, spare, needs_gpus).is_none()
+            })
+            .map(|spare| (spare.name(), spare.capacity))
+            .collect();
+
+        let heal_reserve = self.scan.snapshot.fleet.settings.reserve_spares as usize;
+        let room = self.room();
+        let budget = Budget {
+            servers: spares.len().saturating_sub(heal_reserve),
+            room,
+        };
         let Some(Demand {
             reason,
             servers,
-            is_scheduled,
+            trigger,
             ..
-        }) = self.demand(&spares, spares.len().saturating_sub(reserve), room)
+        }) = self.demand(&spares, budget)
         else {
             return Ok(None);
         };
+
+        // Hold the spares during the delay too, so that no pool with a lower priority takes them.
         self.scan.hold(pool, Automation::Autoscale, &servers);
         let due = timers.observe(Condition::NeedsCapacity(pool.name.clone()), now) + SCALE_UP_DELAY;
         if now < due {
             return Err(Verdict::waiting(format!("{reason}; deciding"), Some(due)));
         }
-        if servers.is_empty() {
-            let explain = || self.explain_no_growth(&reason, &spares, room);
-            return Ok(Some(self.create_vm(&spares, room).unwrap_or_else(explain)));
+
+        if !servers.is_empty() {
+            let reason = format!("{reason}: add {}", format::list(&servers, MAX_LISTED));
+            return Ok(Some(self.add(&servers, trigger, reason)));
         }
-        let reason = format!("{reason}: add {}", format::list(&servers, 3));
-        Ok(Some(self.resize(reason, &servers, None, is_scheduled)))
+        if let Some(verdict) = self.create_vm(&spares, room) {
+            return Ok(Some(verdict));
+        }
+        Ok(Some(self.explain_no_growth(&reason, &spares, room)))
+    }
+
+    /// Returns the capacity that the pool may gain under its maximum, its schedules and all quotas.
+    fn room(&self) -> Capacity {
+        let maximum = self.pool.autoscaling_limit().min(self.limits.max);
+        let below_maximum = maximum.saturating_sub(self.capacity());
+        self.quotas()
+            .fold(below_maximum, |room, (_, left)| room.min(left))
     }
 
     /// Returns whether the pool should get more GPUs.
-    ///
-    /// It should not while a node advertises none of its own, as after a reboot. Its pods would
-    /// otherwise cause a new server to join.
     fn needs_gpus(&self) -> bool {
-        let is_starting = |(name, node): (&&ServerName, &&NodeStatus)| {
+        let settings = &self.pool.automation;
+        let minimum = settings.min.max(self.limits.min).max(self.return_size());
+        if self.capacity().gpus < minimum.gpus || self.limits.fits.iter().any(|fit| fit.gpus > 0) {
+            return true;
+        }
+        if !pods::awaits_gpus(self.cluster) {
+            return false;
+        }
+
+        // A node may not advertise its GPUs yet, as after a reboot. The pods that wait for them
+        // must not cause a new server to join.
+        let is_node_starting = self.workers.iter().any(|(name, node)| {
             self.pool.members[*name].capacity.gpus > 0 && node.allocatable_gpus() == 0
-        };
-        self.capacity().gpus
-            < self
-                .pool
-                .automation
-                .min
-                .max(self.limits.min)
-                .max(self.return_size())
-                .gpus
-            || self.limits.fits.iter().any(|fit| fit.gpus > 0)
-            || pods::awaits_gpus(self.cluster) && !self.workers.iter().any(is_starting)
+        });
+        !is_node_starting
     }
 
     /// Returns each API token whose quota covers the pool, with the room that it leaves. Expired
     /// tokens count, because expiry must not lift a limit.
     fn quotas(&self) -> impl Iterator<Item = (&Token, Capacity)> {
         let snapshot = &self.scan.snapshot;
-        let tokens = snapshot.tokens.values();
-        tokens
-            .filter(|it| it.has_quota() && it.covers(self.pool.name.as_str()))
-            .map(|it| (it, it.room(&snapshot.fleet)))
+        snapshot
+            .tokens
+            .values()
+            .filter(|token| token.has_quota() && token.covers(self.pool.name.as_str()))
+            .map(|token| (token, token.room(&snapshot.fleet)))
     }
 
-    /// Returns `None` unless VMs are allowed and one that fits into `room` would help.
+    /// Decides on creating a VM. Returns `None` unless VMs are allowed and one that fits into `room`
+    /// would help.
     fn create_vm(&self, spares: &[Worker<'_>], room: Capacity) -> Option<Verdict> {
         let vm = NewVm::allowed(self.scan, self.pool).filter(|vm| room.covers(vm.nominal))?;
-        let demand = self.demand(&[(&vm.name, vm.capacity)], 1, room);
-        let demand = demand.filter(|it| !it.servers.is_empty())?;
+        let demand = self.demand(&[(&vm.name, vm.capacity)], Budget::one_server(room))?;
+        if !demand.has_servers() {
+            return None;
+        }
+
         // The reserve for auto-heal is filled first.
         let reserve = self.scan.snapshot.fleet.settings.reserve_spares as usize;
-        let is_auto = (demand.is_scheduled
-            || self.pool.automation.autoscale == AutomationMode::Auto)
-            && (self.scan.cancellation(self.pool, Automation::Autoscale)).is_none();
+        let needed = reserve.saturating_sub(spares.len()) + 1;
+
+        let is_auto = self.is_automatic(demand.trigger)
+            && self
+                .scan
+                .cancellation(self.pool, Automation::Autoscale)
+                .is_none();
         Some(vm.decide(
             self.scan,
-            (self.pool, Automation::Autoscale),
+            self.pool,
+            Automation::Autoscale,
             is_auto,
-            reserve.saturating_sub(spares.len()) + 1,
+            needed,
             &format!("{}, and no spare is available", demand.reason),
         ))
     }
 
+    /// Returns a verdict that says why no spare was selected for the demand with this `reason`.
     fn explain_no_growth(&self, reason: &str, spares: &[Worker<'_>], room: Capacity) -> Verdict {
-        let helps = |demand: &Demand| !demand.servers.is_empty();
         if let Some(verdict) = self.held_at_maximum(reason, spares) {
             return verdict;
         }
-        let unlimited = self.demand(spares, 1, Capacity::UNLIMITED);
+
         let awaits_gpus = pods::awaits_gpus(self.cluster);
-        let (obstacle, hint) =
-            if awaits_gpus && !self.scan.snapshot.observed.has_device_plugin(self.pool) {
-                (
-                    "the pool has no GPU device plugin".to_owned(),
-                    hint!(
-                        "run {}",
-                        suggest!("addon enable", "{} {NVIDIA_ADDON}", self.pool.name)
-                    ),
-                )
-            } else if awaits_gpus && spares.iter().all(|(_, it)| it.gpus == 0) {
-                (
-                    "no GPU server is available".to_owned(),
-                    "free a GPU server, or check that the pool's nodes advertise their GPUs".into(),
-                )
-            } else if spares.is_empty() {
-                (
-                    "no spare is available".to_owned(),
-                    "enable more servers, or raise the pool's priority".into(),
-                )
-            } else if self.demand(spares, 1, room).as_ref().is_some_and(helps) {
-                (
-                    "the remaining spares are reserved for auto-heal".to_owned(),
-                    hint!(
-                        "enable more servers, or run {}",
-                        suggest!("fleet set", "--reserve-spares 0")
-                    ),
-                )
-            } else if unlimited.as_ref().is_some_and(helps)
-                && let Some((token, _)) = self
-                    .quotas()
-                    .find(|(_, left)| !self.demand(spares, 1, *left).as_ref().is_some_and(helps))
-            {
-                (
+        if awaits_gpus && !self.scan.snapshot.observed.has_device_plugin(self.pool) {
+            return Verdict::blocked(
+                format!("{reason}, but the pool has no GPU device plugin"),
+                hint!(
+                    "run {}",
+                    suggest!("addon enable", "{} {NVIDIA_ADDON}", self.pool.name)
+                ),
+            );
+        }
+        if awaits_gpus && spares.iter().all(|(_, capacity)| capacity.gpus == 0) {
+            return Verdict::blocked(
+                format!("{reason}, but no GPU server is available"),
+                "free a GPU server, or check that the pool's nodes advertise their GPUs",
+            );
+        }
+        if spares.is_empty() {
+            return Verdict::blocked(
+                format!("{reason}, but no spare is available"),
+                "enable more servers, or raise the pool's priority",
+            );
+        }
+
+        // Lift the limits in turn to find the one that is in the way, starting with the reserve.
+        if self.one_spare_helps(spares, room) {
+            return Verdict::blocked(
+                format!("{reason}, but the remaining spares are reserved for auto-heal"),
+                hint!(
+                    "enable more servers, or run {}",
+                    suggest!("fleet set", "--reserve-spares 0")
+                ),
+            );
+        }
+        let unlimited = self.demand(spares, Budget::one_server(Capacity::UNLIMITED));
+        if unlimited.as_ref().is_some_and(Demand::has_servers) {
+            return self.explain_lack_of_room(reason, spares);
+        }
+
+        let misfit = match unlimited.and_then(|demand| demand.misfit) {
+            Some(misfit) => format!(" ({misfit})"),
+            None => String::new(),
+        };
+        Verdict::blocked(
+            format!("{reason}, but no spare fits{misfit}"),
+            "change the pods, or enable a server that suits them",
+        )
+    }
+
+    /// Names the quota, or else the pool's maximum, that has no room for a spare that would help.
+    fn explain_lack_of_room(&self, reason: &str, spares: &[Worker<'_>]) -> Verdict {
+        for (token, room) in self.quotas() {
+            if !self.one_spare_helps(spares, room) {
+                return Verdict::blocked(
                     format!(
-                        "another server would exceed the quota of token \"{}\" ({})",
+                        "{reason}, but another server would exceed the quota of token \"{}\" ({})",
                         token.name,
                         token.limit()
                     ),
-                    "shrink another pool in its scope, or replace the token".into(),
-                )
-            } else if unlimited.as_ref().is_some_and(helps) {
-                (
-                    format!(
-                        "another server would exceed the maximum of {}",
-                        format::amount(self.pool.automation.max)
-                    ),
-                    "raise the pool's `--max-cores`, `--max-memory` or `--max-gpus`".into(),
-                )
-            } else {
-                let misfit = unlimited
-                    .and_then(|it| it.misfit)
-                    .map(|it| format!(" ({it})"));
-                (
-                    format!("no spare fits{}", misfit.unwrap_or_default()),
-                    "change the pods, or enable a server that suits them".into(),
-                )
-            };
-        Verdict::blocked(format!("{reason}, but {obstacle}"), hint)
-    }
-
-    /// Returns the most urgent demand that at most `limit` spares within `room` can help with, or
-    /// else the most urgent one.
-    fn demand(&self, spares: &[Worker<'_>], limit: usize, room: Capacity) -> Option<Demand> {
-        let (pool, settings) = (self.pool, &self.pool.automation);
-        let mut demands = self.scheduled_demands(spares, (limit, room));
-        if settings.autoscale == AutomationMode::Off {
-            return demands
-                .into_iter()
-                .min_by_key(|demand| demand.servers.is_empty());
-        }
-        if self.cluster.pending > 0 {
-            let found = pods::scale_up(&self.scan.context, pool, spares, limit, room);
-            let count = if found.helpable > 0 {
-                found.helpable
-            } else {
-                found.misfits
-            } as usize;
-            if count > 0 {
-                demands.push(Demand {
-                    reason: format!("{} cannot be scheduled", format::count(count, "pod")),
-                    servers: found.servers,
-                    misfit: found.reason,
-                    is_scheduled: false,
-                });
+                    "shrink another pool in its scope, or replace the token",
+                );
             }
         }
-        let capacity = self.capacity();
-        if !capacity.covers(settings.min) {
-            let reason = format!(
-                "the pool is below its minimum of {}",
-                format::amount(settings.min)
-            );
-            demands.push(Demand::new(
-                reason,
-                &forecast::select_for_minimum(settings.min, capacity, spares, (limit, room)),
-                false,
-            ));
-        }
-        let (requested, total) = self.load();
-        let is_enough = |added: &[Worker<'_>]| {
-            let added = added
-                .iter()
-                .map(|(_, capacity)| pods::allocatable(&pool.repos, *capacity));
-            settings.headroom == 0
-                || has_headroom(
-                    requested,
-                    added.fold(total, Resources::saturating_add),
-                    settings.headroom,
-                )
-        };
-        if !is_enough(&[]) {
-            let spares: Vec<_> = spares
-                .iter()
-                .copied()
-                .filter(|(_, capacity)| capacity.gpus == 0)
-                .collect();
-            let reason = format!(
-                "less than {}% of CPU or memory is unrequested",
-                settings.headroom
-            );
-            demands.push(Demand::new(
-                reason,
-                &workers::select_until(&spares, (limit, room), workers::hardware_size, &is_enough),
-                false,
-            ));
-        }
-        demands.into_iter().min_by_key(|it| it.servers.is_empty())
+
+        Verdict::blocked(
+            format!(
+                "{reason}, but another server would exceed the maximum of {}",
+                format::amount(self.pool.automation.max)
+            ),
+            "raise the pool's `--max-cores`, `--max-memory` or `--max-gpus`",
+        )
     }
 
-    /// Returns the workers below the utilization threshold, each with its utilization and the time
-    /// from which it may be removed. Those that are due come first, emptiest first.
-    fn underused(&self, timers: &mut Timers) -> Vec<(Timestamp, u64, &'a ServerName)> {
-        let (settings, now) = (&self.pool.automation, self.scan.now);
-        let mut underused: Vec<_> = self
-            .workers
-            .keys()
-            .filter(|name| !self.pool.is_control_plane(name))
-            .filter_map(|name| {
-                let percent = pods::node_utilization(self.cluster, name.as_str())
-                    .filter(|it| *it < settings.scale_down_utilization.into())?;
-                let since = timers.observe(Condition::Underused((*name).clone()), now);
-                Some((
-                    now.max(since + settings.scale_down_unneeded_time),
-                    percent,
-                    *name,
-                ))
-            })
-            .collect();
-        underused.sort_unstable();
+    /// Returns whether one of `spares` fits into `room` and helps with some demand.
+    fn one_spare_helps(&self, spares: &[Worker<'_>], room: Capacity) -> bool {
+        self.demand(spares, Budget::one_server(room))
+            .is_some_and(|demand| demand.has_servers())
+    }
+
+    /// Returns the most urgent demand that `spares` can help with inside `budget`, or else the most
+    /// urgent one.
+    fn demand(&self, spares: &[Worker<'_>], budget: Budget) -> Option<Demand> {
+        let mut demands = self.scheduled_demands(spares, budget);
+        if self.pool.automation.autoscale != AutomationMode::Off {
+            demands.extend(self.pod_demand(spares, budget));
+            demands.extend(self.minimum_demand(spares, budget));
+            demands.extend(self.headroom_demand(spares, budget));
+        }
+
+        let index = demands.iter().position(Demand::has_servers).unwrap_or(0);
+        demands.into_iter().nth(index)
+    }
+
+    /// Returns a demand if Pending pods wait for another server.
+    fn pod_demand(&self, spares: &[Worker<'_>], budget: Budget) -> Option<Demand> {
+        if self.cluster.pending == 0 {
+            return None;
+        }
+
+        let found = pods::scale_up(
+            &self.scan.context,
+            self.pool,
+            spares,
+            budget.servers,
+            budget.room,
+        );
+        let count = if found.helpable > 0 {
+            found.helpable
+        } else {
+            found.misfits
+        };
+        if count == 0 {
+            return None;
+        }
+
+        Some(Demand {
+            reason: format!(
+                "{} cannot be scheduled",
+                format::count(count as usize, "pod")
+            ),
+            servers: found.servers,
+            misfit: found.reason,
+            trigger: Trigger::Autoscale,
+        })
+    }
+
+    /// Returns a demand if the pool is below the minimum of its autoscaling settings.
+    fn minimum_demand(&self, spares: &[Worker<'_>], budget: Budget) -> Option<Demand> {
+        let minimum = self.pool.automation.min;
+        let capacity = self.capacity();
+        if capacity.covers(minimum) {
+            return None;
+        }
+
+        let reason = format!(
+            "the pool is below its minimum of {}",
+            format::amount(minimum)
+        );
+        let selected = forecast::select_for_minimum(minimum, capacity, spares, budget.into());
+        Some(Demand::new(reason, &selected, Trigger::Autoscale))
+    }
+
+    /// Returns a demand if too little CPU or memory is unrequested. It selects no GPU servers.
+    fn headroom_demand(&self, spares: &[Worker<'_>], budget: Budget) -> Option<Demand> {
+        let headroom = self.pool.automation.headroom;
+        if headroom == 0 {
+            return None;
+        }
+
+        let load = self.load();
+        let is_enough = |added: &[Worker<'_>]| self.has_headroom_with(load, added);
+        if is_enough(&[]) {
+            return None;
+        }
+
+        let mut spares = spares.to_vec();
+        spares.retain(|(_, capacity)| capacity.gpus == 0);
+        let reason = format!("less than {headroom}% of CPU or memory is unrequested");
+        let selected =
+            workers::select_until(&spares, budget.into(), workers::hardware_size, &is_enough);
+        Some(Demand::new(reason, &selected, Trigger::Autoscale))
+    }
+
+    /// Returns whether the pool would have its headroom once the `added` servers have joined.
+    fn has_headroom_with(&self, load: Load, added: &[Worker<'_>]) -> bool {
+        let allocatable = added
+            .iter()
+            .map(|(_, capacity)| pods::allocatable(&self.pool.repos, *capacity))
+            .fold(load.allocatable, Resources::saturating_add);
+        has_headroom(load.requested, allocatable, self.pool.automation.headroom)
+    }
+
+    /// Returns the workers below the utilization threshold, and keeps their timers running. Those
+    /// that are due come first, emptiest first.
+    fn underused(&self, timers: &mut Timers) -> Vec<Underused<'a>> {
+        let settings = &self.pool.automation;
+        let now = self.scan.now;
+
+        let mut underused = Vec::new();
+        for &name in self.workers.keys() {
+            if !self.pool.is_control_plane(name)
+                && let Some(percent) = pods::node_utilization(self.cluster, name.as_str())
+                && percent < settings.scale_down_utilization.into()
+            {
+                let since = timers.observe(Condition::Underused(name.clone()), now);
+                let due = now.max(since + settings.scale_down_unneeded_time);
+                underused.push(Underused { name, percent, due });
+            }
+        }
+
+        underused.sort_unstable_by_key(|worker| (worker.due, worker.percent, worker.name));
         underused
     }
 
-    fn shrink(
-        &self,
-        underused: &[(Timestamp, u64, &ServerName)],
-        blockers: &mut Blockers,
-    ) -> Verdict {
-        let (pool, settings, now) = (self.pool, &self.pool.automation, self.scan.now);
-        let delay = settings.scale_down_delay_after_add;
-        let cooldown = self
+    /// Removes the first `underused` worker that the pool can do without, or waits until it is due.
+    /// If there is none, says why the first one stays.
+    fn shrink(&self, underused: &[Underused<'_>], blockers: &mut Blockers) -> Verdict {
+        let pool = self.pool;
+        let settings = &pool.automation;
+        let cooldown = settings.scale_down_delay_after_add;
+        let recent_growth = self
             .scan
             .runs(pool)
             .find(|run| !run.plan().policy.joining.is_empty())
-            .filter(|run| self.scan.is_within(run.last_event_at, delay));
-        let (load, capacity) = (
-            self.load(),
-            self.workers
-                .keys()
-                .map(|name| &pool.members[*name])
-                .map(|it| it.role.usable(it.capacity))
-                .sum(),
-        );
+            .filter(|run| self.scan.is_within(run.last_event_at, cooldown));
+
+        let load = self.load();
+        let capacity = self
+            .workers
+            .keys()
+            .map(|name| &pool.members[*name])
+            .map(|member| member.role.usable(member.capacity))
+            .sum();
+
         let mut first_obstacle = None;
-        for &(due, percent, name) in underused {
+        for &Underused { name, percent, due } in underused {
             let usage = format!("{name} is {percent}% requested");
-            let mut obstacle = self.removal_limit(name, load, capacity).or_else(|| {
-                Some(
-                    blockers
-                        .get(&(name.clone(), Eviction::MustReschedule))?
-                        .0
-                        .clone(),
-                )
-            });
-            if obstacle.is_none() {
-                if let Some(run) = cooldown.filter(|run| due < run.last_event_at + delay) {
+
+            // Known obstacles come first, so that the pool does not wait for a worker that stays.
+            let obstacle = if let Some(limit) = self.removal_limit(name, load, capacity) {
+                limit
+            } else if let Some(blocker) = blockers.get(&(name.clone(), Eviction::MustReschedule)) {
+                blocker.obstacle.clone()
+            } else {
+                // Report the wait that ends last. No later worker is due any sooner.
+                if let Some(run) = recent_growth
+                    && due < run.last_event_at + cooldown
+                {
                     return Verdict::waiting(
                         format!("{usage}; the cooldown after run {} ends", run.id()),
-                        Some(run.last_event_at + delay),
+                        Some(run.last_event_at + cooldown),
                     );
                 }
-                if now < due {
+                if self.scan.now < due {
                     return Verdict::waiting(
                         format!("{usage}; its removal is considered"),
                         Some(due),
                     );
                 }
-                let Some(simulated) =
-                    self.simulate_removal(name, Eviction::MustReschedule, blockers)
-                else {
-                    break;
-                };
-                obstacle = simulated.err();
-            }
-            let Some(obstacle) = obstacle else {
-                return self.resize(
-                    format!("{usage} and its pods fit elsewhere: remove it"),
-                    &[],
-                    Some(name),
-                    false,
-                );
+
+                match self.simulate_removal(name, Eviction::MustReschedule, blockers) {
+                    Simulation::Removable => {
+                        let reason = format!("{usage} and its pods fit elsewhere: remove it");
+                        return self.remove(name, Trigger::Autoscale, reason);
+                    }
+                    Simulation::Blocked(obstacle) => obstacle,
+                    Simulation::LimitReached => break,
+                }
             };
             first_obstacle.get_or_insert_with(|| format!("{usage}, but stays: {obstacle}"));
         }
+
         Verdict::idle(first_obstacle.unwrap_or_else(|| {
             format!(
                 "no pod needs another server, and no worker is below {}% requested",
@@ -573,83 +736,92 @@ impl<'a> Scaler<'_, 'a> {
         }))
     }
 
-    /// Returns whether the worker's pods can be evicted, or why not. `None` if this decision has used up its
-    /// simulations.
+    /// Simulates evicting the worker's pods. A failure is cached in `blockers`, so that later scans
+    /// spend their simulations on other workers.
     fn simulate_removal(
         &self,
         name: &ServerName,
         eviction: Eviction,
         blockers: &mut Blockers,
-    ) -> Option<Result<(), String>> {
+    ) -> Simulation {
         let key = (name.clone(), eviction);
-        if let Some((obstacle, _)) = blockers.get(&key) {
-            return Some(Err(obstacle.clone()));
+        if let Some(blocker) = blockers.get(&key) {
+            return Simulation::Blocked(blocker.obstacle.clone());
         }
-        if self.simulations.replace(self.simulations.get() + 1) >= MAX_SIMULATIONS {
-            return None;
+
+        if self.simulations.get() >= MAX_SIMULATIONS {
+            return Simulation::LimitReached;
         }
+        self.simulations.set(self.simulations.get() + 1);
+
         let Some(obstacle) =
             pods::scale_down_blocker(&self.scan.context, self.pool, name, eviction)
         else {
-            return Some(Ok(()));
+            return Simulation::Removable;
         };
-        let recheck =
-            self.scan.now + RECHECK_TIMEOUT.min(self.pool.automation.scale_down_unneeded_time);
-        blockers.insert(key, (obstacle.clone(), recheck));
-        Some(Err(obstacle))
+
+        let timeout = RECHECK_TIMEOUT.min(self.pool.automation.scale_down_unneeded_time);
+        let blocker = Blocker {
+            obstacle: obstacle.clone(),
+            recheck_at: self.scan.now + timeout,
+        };
+        blockers.insert(key, blocker);
+        Simulation::Blocked(obstacle)
     }
 
     /// Returns a reason to keep an underused worker that needs no scheduling simulation.
-    fn removal_limit(
-        &self,
-        name: &ServerName,
-        (requested, total): (Resources, Resources),
-        capacity: Capacity,
-    ) -> Option<String> {
+    fn removal_limit(&self, name: &ServerName, load: Load, capacity: Capacity) -> Option<String> {
         let settings = &self.pool.automation;
         let headroom = settings.headroom + HYSTERESIS;
+
+        // For the only worker, `removal_obstacle` has the more specific reason.
         if self.workers.len() > 1 {
-            if !capacity
-                .saturating_sub(self.pool.members[name].capacity)
-                .covers(settings.min)
-            {
+            let capacity_left = capacity.saturating_sub(self.pool.members[name].capacity);
+            if !capacity_left.covers(settings.min) {
                 return Some(format!("the minimum is {}", format::amount(settings.min)));
             }
-            if !has_headroom(
-                requested,
-                total.saturating_sub(allocatable(self.workers[name])),
-                headroom,
-            ) {
+
+            let allocatable_left = load
+                .allocatable
+                .saturating_sub(allocatable(self.workers[name]));
+            if !has_headroom(load.requested, allocatable_left, headroom) {
                 return Some(format!(
                     "less than {headroom}% of the pool would be unrequested"
                 ));
             }
         }
+
         self.reserved_by_calendar(name)
             .or_else(|| self.removal_obstacle(name))
     }
 
     /// Returns a reason to keep the worker, whatever calls for its removal.
     fn removal_obstacle(&self, name: &ServerName) -> Option<String> {
+        if self.workers.len() == 1 {
+            return Some("it is the only schedulable worker".to_owned());
+        }
+
         let snapshot = self.scan.snapshot;
         let quarantined = &snapshot.fleet.quarantined;
-        Some(if self.workers.len() == 1 {
-            "it is the only schedulable worker".to_owned()
-        } else if let Some(other) = quarantined
+        if let Some(other) = quarantined
             .keys()
             .find(|other| self.workers.contains_key(other))
             && !quarantined.contains_key(name)
         {
-            format!("the pool would depend on {other}, which is quarantined")
-        } else if !snapshot.allows_background_work(name, self.scan.now) {
-            "it is disabled, unreachable or in maintenance".to_owned()
-        } else {
-            let run = self
-                .scan
-                .recent_runs()
-                .find(|run| run.reverted.contains_key(name))?;
-            format!("run {} could not drain it", run.id())
-        })
+            return Some(format!(
+                "the pool would depend on {other}, which is quarantined"
+            ));
+        }
+
+        if !snapshot.allows_background_work(name, self.scan.now) {
+            return Some("it is disabled, unreachable or in maintenance".to_owned());
+        }
+
+        let run = self
+            .scan
+            .recent_runs()
+            .find(|run| run.reverted.contains_key(name))?;
+        Some(format!("run {} could not drain it", run.id()))
     }
 }
 
@@ -657,6 +829,7 @@ fn allocatable(node: &NodeStatus) -> Resources {
     (node.allocatable_millicores, node.allocatable_memory).into()
 }
 
+/// Returns whether at least `percent` of both CPU and memory is unrequested.
 fn has_headroom(requested: Resources, allocatable: Resources, percent: u8) -> bool {
     let fits = |requested: u64, total: u64| {
         u128::from(requested) * 100
