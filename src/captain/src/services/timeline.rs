@@ -26,12 +26,19 @@ use super::notifications::Evaluation;
 
 /// Evaluation interval per 1,000 servers. A condition is recorded after two consecutive evaluations.
 const INTERVAL: SignedDuration = SignedDuration::from_secs(5);
+
+/// Caps the interval of a large fleet at this multiple of [`INTERVAL`].
+const MAX_INTERVAL_FACTOR: usize = 6;
+
 /// How long a condition must be gone before its end is written. Faster flapping costs no writes.
 const CLEAR_HOLD: SignedDuration = SignedDuration::from_secs(30);
+
 /// A recurrence within this time of the end continues the same incident.
 const MERGE_WINDOW: SignedDuration = SignedDuration::from_mins(10);
+
 /// A shorter time without a captain, such as a restart or a failover, is not recorded.
 const MIN_GAP: SignedDuration = SignedDuration::from_mins(1);
+
 const MAX_MESSAGE_CHARS: usize = 200;
 
 /// The target and kind of an incident. Repeats of the same outage or alert have the same key.
@@ -57,14 +64,19 @@ impl Recorder {
     /// Creates the recorder of a captain that starts `now`. If the previous captain's last heartbeat
     /// in `snapshot` is over a minute old, the time since then is recorded as not monitored.
     pub fn new(snapshot: &Snapshot, now: Timestamp) -> Self {
-        let heartbeat = snapshot.captain.as_ref().map(|it| it.at);
-        let gap = heartbeat.filter(|at| MIN_GAP < now.duration_since(*at));
+        let mut buffered = Vec::new();
+        if let Some(heartbeat) = &snapshot.captain
+            && MIN_GAP < now.duration_since(heartbeat.at)
+        {
+            buffered.push(Incident::monitoring_gap(heartbeat.at, now));
+        }
+
         Self {
             started: now,
             evaluated_at: None,
             seen: BTreeMap::new(),
             clear_since: BTreeMap::new(),
-            buffered: Vec::from_iter(gap.map(|at| Incident::monitoring_gap(at, now))),
+            buffered,
         }
     }
 
@@ -76,24 +88,17 @@ impl Recorder {
         last_seen: Timestamp,
         now: Timestamp,
     ) {
-        let status = snapshot.observed.servers.get(server);
-        let booted_at = status.and_then(|it| {
-            let uptime = it.usage.as_ref()?.uptime.try_into().ok()?;
-            now.checked_sub(SignedDuration::from_secs(uptime)).ok()
-        });
-        let at = booted_at.filter(|it| last_seen <= *it).unwrap_or(now);
-        let run = snapshot.runs.values().rev().find(|run| {
-            run.steps_on(server).any(|(step, progress)| {
-                matches!(step.effect(), NodeEffect::Reboots | NodeEffect::PowersOn)
-                    && progress.changes
-                    && progress.started_at.is_some()
-                    && progress
-                        .ended_at
-                        .map_or(run.is_open(), |it| last_seen <= it)
-            })
-        });
-        let power_change =
-            (snapshot.records.get(server)).and_then(|record| record.last_power_change);
+        // The new boot cannot have begun before the last response of the previous one.
+        let at = match boot_time(snapshot, server, now) {
+            Some(booted_at) if last_seen <= booted_at => booted_at,
+            _ => now,
+        };
+
+        let run = rebooting_run(snapshot, server, last_seen);
+        let power_change = snapshot
+            .records
+            .get(server)
+            .and_then(|record| record.last_power_change);
         let message = match (run, power_change) {
             (Some(run), _) => format!("rebooted by run {}", run.id()),
             (None, Some((PowerAction::On | PowerAction::Cycle, sent_at)))
@@ -103,6 +108,7 @@ impl Recorder {
             }
             (None, _) => "rebooted outside a run".to_owned(),
         };
+
         let target = AlertTarget::Server(server.clone());
         // Bounds the buffer while the store rejects commits.
         self.buffered.truncate(MAX_INCIDENTS - 1);
@@ -122,25 +128,37 @@ impl Recorder {
     /// Returns the changes to commit now, usually none. If they are not committed, a later call
     /// returns them again.
     pub fn changes(&mut self, snapshot: &Snapshot, now: Timestamp) -> Changes {
-        let thousands = snapshot.fleet.servers.len().div_ceil(1000).clamp(1, 6);
+        let thousands = snapshot
+            .fleet
+            .servers
+            .len()
+            .div_ceil(1000)
+            .clamp(1, MAX_INTERVAL_FACTOR);
         let interval = INTERVAL * i32::try_from(thousands).unwrap_or(1);
-        let is_due = (self.evaluated_at).is_none_or(|at| interval <= now.duration_since(at).abs());
+        let is_due = self
+            .evaluated_at
+            .is_none_or(|at| interval <= now.duration_since(at).abs());
         if !is_due && self.buffered.is_empty() {
             return Changes::new();
         }
+
         let mut log = Log::new(&snapshot.incidents, now);
         for incident in &self.buffered {
             log.start(incident.clone());
         }
+
         if is_due {
             self.evaluated_at = Some(now);
             // The clock may have been set back.
             self.started = self.started.min(now);
             self.evaluate(snapshot, &mut log, now);
+
+            // Delete the expired incidents, except one that has just been changed.
             for name in incident::expired(&snapshot.incidents, now) {
                 log.changes.entry(name.to_owned()).or_insert(None);
             }
         }
+
         log.changes
     }
 
@@ -149,51 +167,115 @@ impl Recorder {
         self.buffered.clear();
     }
 
+    /// Compares the current outages and alerts with the stored incidents, and logs the changes.
     fn evaluate(&mut self, snapshot: &Snapshot, log: &mut Log<'_>, now: Timestamp) {
         let (servers, _, alerts) = status::assess(snapshot, now);
         let evaluation = Evaluation::of(snapshot, &servers, &alerts, self.started, now);
         let current = conditions(snapshot, &evaluation, &servers, &alerts, now);
-        let ongoing = || (snapshot.incidents.iter()).filter(|(_, it)| it.ended_at.is_none());
 
+        let recorded = self.update_ongoing(&evaluation, &current, log);
+        self.start_new(&evaluation, current, &recorded, log);
+    }
+
+    /// Escalates or ends the ongoing incidents. Returns the keys of all of them.
+    fn update_ongoing(
+        &mut self,
+        evaluation: &Evaluation<'_>,
+        current: &BTreeMap<Key, Incident>,
+        log: &mut Log<'_>,
+    ) -> BTreeSet<Key> {
+        let now = log.now;
+        // Rebuilding the map restarts the hold of each incident that is not clear this time.
         let mut clear_since = BTreeMap::new();
         let mut recorded = BTreeSet::new();
-        for (name, incident) in ongoing() {
+
+        for (name, incident) in log.stored {
+            if incident.ended_at.is_some() {
+                continue;
+            }
+
             let key = key(incident);
             let mut updated = incident.clone();
-            match current.get(&key) {
-                Some(condition) => escalate(&mut updated, condition),
-                None if is_over(&evaluation, incident) => {
-                    let since = *self.clear_since.get(name).unwrap_or(&now);
-                    clear_since.insert(name.clone(), since);
-                    updated.ended_at = (CLEAR_HOLD <= now.duration_since(since).abs())
-                        .then(|| since.max(incident.started_at));
-                    updated.cleared =
-                        updated.ended_at.is_some() && evaluation.is_monitored(&incident.target);
+            if let Some(condition) = current.get(&key) {
+                escalate(&mut updated, condition);
+            } else if is_over(evaluation, incident) {
+                let since = *self.clear_since.get(name).unwrap_or(&now);
+                clear_since.insert(name.clone(), since);
+
+                let has_ended = CLEAR_HOLD <= now.duration_since(since).abs();
+                if has_ended {
+                    updated.ended_at = Some(since.max(incident.started_at));
                 }
-                None => (),
+                // An incident also ends when monitoring does, but then it has not cleared.
+                updated.cleared = has_ended && evaluation.is_monitored(&incident.target);
             }
+
             if updated != *incident {
                 log.changes.insert(name.clone(), Some(updated));
             }
             recorded.insert(key);
         }
-        self.clear_since = clear_since;
 
+        self.clear_since = clear_since;
+        recorded
+    }
+
+    /// Starts an incident for each `current` condition that the previous evaluation also saw and
+    /// that is not `recorded` yet, until [`MAX_INCIDENTS`] are ongoing.
+    fn start_new(
+        &mut self,
+        evaluation: &Evaluation<'_>,
+        current: BTreeMap<Key, Incident>,
+        recorded: &BTreeSet<Key>,
+        log: &mut Log<'_>,
+    ) {
         let mut room = MAX_INCIDENTS.saturating_sub(recorded.len());
         let previous = std::mem::take(&mut self.seen);
+
         for (key, mut condition) in current {
             if !evaluation.is_observed(&condition.target) {
                 continue;
             }
+
             let first_seen = previous.get(&key).copied();
-            if let Some(at) = first_seen.filter(|_| room > 0 && !recorded.contains(&key)) {
+            if let Some(at) = first_seen
+                && room > 0
+                && !recorded.contains(&key)
+            {
                 condition.started_at = condition.started_at.min(at);
                 log.start(condition);
                 room -= 1;
             }
-            self.seen.insert(key, first_seen.unwrap_or(now));
+            self.seen.insert(key, first_seen.unwrap_or(log.now));
         }
     }
+}
+
+/// Derives when the server booted from its last reported uptime.
+fn boot_time(snapshot: &Snapshot, server: &ServerName, now: Timestamp) -> Option<Timestamp> {
+    let usage = snapshot.observed.servers.get(server)?.usage.as_ref()?;
+    let uptime = SignedDuration::from_secs(usage.uptime.try_into().ok()?);
+    now.checked_sub(uptime).ok()
+}
+
+/// Returns the newest run with a step that was rebooting or powering on `server` after `last_seen`.
+fn rebooting_run<'a>(
+    snapshot: &'a Snapshot,
+    server: &ServerName,
+    last_seen: Timestamp,
+) -> Option<&'a Run> {
+    snapshot.runs.values().rev().find(|run| {
+        run.steps_on(server).any(|(step, progress)| {
+            let is_recent = match progress.ended_at {
+                Some(ended_at) => last_seen <= ended_at,
+                None => run.is_open(),
+            };
+            matches!(step.effect(), NodeEffect::Reboots | NodeEffect::PowersOn)
+                && progress.changes
+                && progress.started_at.is_some()
+                && is_recent
+        })
+    })
 }
 
 /// The stored incidents and the changes that one call of [`Recorder::changes`] makes to them.
@@ -210,7 +292,7 @@ impl<'a> Log<'a> {
         // Names sort by the time of recording, so later ones replace earlier ones.
         let latest = stored
             .iter()
-            .map(|(name, it)| ((&it.target, &it.kind), name));
+            .map(|(name, incident)| ((&incident.target, &incident.kind), name));
         Self {
             stored,
             latest: latest.collect(),
@@ -221,15 +303,17 @@ impl<'a> Log<'a> {
 
     /// Adds an incident, or counts it as a recurrence of one that has only just ended.
     fn start(&mut self, mut incident: Incident) {
-        let name = self
+        let latest = self
             .latest
             .get(&(&incident.target, &incident.kind))
             .copied();
-        let previous = name.and_then(|name| Some((name, self.stored.get(name)?)));
-        if let Some((name, previous)) = previous
+        if let Some(name) = latest
+            && let Some(previous) = self.stored.get(name)
             && let Some(end) = previous.ended_at
         {
+            // Two incidents of the same condition must not overlap.
             incident.started_at = incident.started_at.max(end.min(self.now));
+
             if previous.pool == incident.pool
                 && incident.started_at.duration_since(end).abs() < MERGE_WINDOW
             {
@@ -244,6 +328,7 @@ impl<'a> Log<'a> {
                 return;
             }
         }
+
         let name = format!("{:015}-{}", self.now.as_millisecond(), self.changes.len());
         self.changes.insert(name, Some(incident));
     }
@@ -265,10 +350,13 @@ fn escalate(incident: &mut Incident, current: &Incident) {
 /// Returns whether the absence of an incident's condition shows that it has ended.
 fn is_over(evaluation: &Evaluation<'_>, incident: &Incident) -> bool {
     evaluation.is_conclusive(&incident.target)
-        || incident.kind == IncidentKind::Outage && evaluation.is_up(&incident.target)
+        || (incident.kind == IncidentKind::Outage && evaluation.is_up(&incident.target))
 }
 
 /// Returns each current outage and alert as an ongoing incident.
+///
+/// Conditions with the same key, such as two outage alerts of one server, become one incident with
+/// the message of the most severe.
 fn conditions(
     snapshot: &Snapshot,
     evaluation: &Evaluation<'_>,
@@ -277,56 +365,95 @@ fn conditions(
     now: Timestamp,
 ) -> BTreeMap<Key, Incident> {
     let mut conditions = BTreeMap::new();
-    let mut add =
-        |kind, target: &AlertTarget, severity, message: &str, since: Option<Timestamp>| {
-            let printable = format::first_line(message).replace(char::is_control, " ");
-            let incident = Incident {
-                kind,
-                target: target.clone(),
-                pool: pool_of(snapshot, target),
-                severity,
-                message: format::cut(&printable, MAX_MESSAGE_CHARS),
-                started_at: since.map_or(now, |it| it.min(now)),
-                ended_at: None,
-                cleared: false,
-                count: 1,
-            };
-            let worst = (conditions.entry(key(&incident))).or_insert_with(|| incident.clone());
-            escalate(worst, &incident);
-        };
+
     for alert in alerts {
         let kind = if is_outage(&alert.kind) {
             IncidentKind::Outage
         } else {
             IncidentKind::Alert(alert.id.clone())
         };
-        // The message of such an alert includes its age, which a record must not.
-        let failure = match &alert.target {
-            AlertTarget::Server(name) => evaluation.server(name).filter(|row| {
-                matches!(row.condition, ServerCondition::Fault(kind) if alert.kind == AlertKind::Fault(kind))
-                    || matches!(alert.kind, AlertKind::Server(it) if it.health() >= status::Health::Degraded)
-            }),
-            _ => None,
+        let condition = Condition {
+            kind,
+            target: alert.target.clone(),
+            severity: alert.severity(),
+            message: message_without_age(evaluation, alert),
+            since: alert.since,
         };
-        let message = failure.map_or(alert.message.as_str(), ServerRow::failure);
-        add(kind, &alert.target, alert.severity(), message, alert.since);
+        merge(&mut conditions, &condition.into_incident(snapshot, now));
     }
-    // These servers share one alert, but each of them may really be down.
-    for row in servers
-        .iter()
-        .filter(|it| it.condition == ServerCondition::Partitioned)
-    {
-        let target = AlertTarget::Server(row.name.clone());
-        let message = "SSH unreachable during a suspected network partition";
-        add(
-            IncidentKind::Outage,
-            &target,
-            Severity::Warning,
-            message,
-            row.since,
-        );
+
+    // Partitioned servers share one alert, but each of them may really be down.
+    for row in servers {
+        if row.condition == ServerCondition::Partitioned {
+            let condition = Condition {
+                kind: IncidentKind::Outage,
+                target: AlertTarget::Server(row.name.clone()),
+                severity: Severity::Warning,
+                message: "SSH unreachable during a suspected network partition",
+                since: row.since,
+            };
+            merge(&mut conditions, &condition.into_incident(snapshot, now));
+        }
     }
+
     conditions
+}
+
+/// A current outage or alert.
+struct Condition<'a> {
+    kind: IncidentKind,
+    target: AlertTarget,
+    severity: Severity,
+    message: &'a str,
+    since: Option<Timestamp>,
+}
+
+impl Condition<'_> {
+    /// Returns an ongoing incident whose message is one printable line of limited length.
+    fn into_incident(self, snapshot: &Snapshot, now: Timestamp) -> Incident {
+        let printable = format::first_line(self.message).replace(char::is_control, " ");
+        Incident {
+            kind: self.kind,
+            pool: pool_of(snapshot, &self.target),
+            target: self.target,
+            severity: self.severity,
+            message: format::cut(&printable, MAX_MESSAGE_CHARS),
+            started_at: self.since.map_or(now, |since| since.min(now)),
+            ended_at: None,
+            cleared: false,
+            count: 1,
+        }
+    }
+}
+
+/// Adds `incident`, or escalates the one that has its key.
+fn merge(incidents: &mut BTreeMap<Key, Incident>, incident: &Incident) {
+    let worst = incidents
+        .entry(key(incident))
+        .or_insert_with(|| incident.clone());
+    escalate(worst, incident);
+}
+
+/// Returns the text to record for `alert`. The message of a server's failure includes its age,
+/// which would go stale in a record.
+fn message_without_age<'a>(evaluation: &Evaluation<'a>, alert: &'a Alert) -> &'a str {
+    let AlertTarget::Server(name) = &alert.target else {
+        return &alert.message;
+    };
+    let Some(row) = evaluation.server(name) else {
+        return &alert.message;
+    };
+
+    let includes_age = match alert.kind {
+        AlertKind::Fault(kind) => row.condition == ServerCondition::Fault(kind),
+        AlertKind::Server(condition) => condition.health() >= status::Health::Degraded,
+        _ => false,
+    };
+    if includes_age {
+        row.failure()
+    } else {
+        &alert.message
+    }
 }
 
 const fn is_outage(kind: &AlertKind) -> bool {
@@ -347,8 +474,10 @@ fn pool_of(snapshot: &Snapshot, target: &AlertTarget) -> Option<PoolName> {
         AlertTarget::Fleet => None,
         AlertTarget::Pool(name) => Some(name),
         AlertTarget::Run(id) => of_run(id),
-        AlertTarget::Server(name) => (snapshot.fleet.pool_of(name).map(|it| &it.name))
-            .or_else(|| of_run(snapshot.fleet.busy.get(name)?)),
+        AlertTarget::Server(name) => match snapshot.fleet.pool_of(name) {
+            Some(pool) => Some(&pool.name),
+            None => of_run(snapshot.fleet.busy.get(name)?),
+        },
     };
     pool.cloned()
 }
