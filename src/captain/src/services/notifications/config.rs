@@ -52,7 +52,7 @@ impl Config {
         let parsed = serde_yaml::from_str::<serde_yaml::Value>(text)
             .and_then(|_| serde_yaml::from_str(text));
         parsed.map_err(|error| {
-            let line = error.location().map_or(1, |it| it.line());
+            let line = error.location().map_or(1, |location| location.line());
             Diagnostic::invalid_input(
                 format!("{}:{line}: invalid notification settings", path.display()),
                 "see docs/guides/notifications.md for the format",
@@ -67,15 +67,19 @@ impl Config {
     }
 }
 
+/// Redacts everything in a serde error that may be a value from the file.
+///
 /// serde quotes strings with `"`, and keys with backticks. A missing space turns a value into a key.
 fn without_values(error: &str) -> String {
     let mut error = error.to_owned();
     if let Some((first, last)) = error.find('"').zip(error.rfind('"')) {
         error.replace_range(first..=last, "(redacted)");
     }
+
+    // The parts with an odd index were between backticks.
     let is_key = |text: &str| text.chars().all(|c| c.is_ascii_lowercase() || c == '_');
     let parts = error.split('`').enumerate().map(|(index, part)| {
-        if part.contains("://") || index % 2 == 1 && !is_key(part) {
+        if part.contains("://") || (index % 2 == 1 && !is_key(part)) {
             "(redacted)"
         } else {
             part
@@ -120,6 +124,7 @@ impl Receiver {
     }
 }
 
+/// A receiver as written in the file, before validation.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ReceiverFields {
@@ -135,7 +140,7 @@ impl TryFrom<ReceiverFields> for Receiver {
     type Error = String;
 
     fn try_from(fields: ReceiverFields) -> Result<Self, String> {
-        let channels = [
+        let keys = [
             (ReceiverKind::Webhook, fields.webhook.map(Channel::Http)),
             (ReceiverKind::Slack, fields.slack.map(Channel::Http)),
             (
@@ -145,19 +150,21 @@ impl TryFrom<ReceiverFields> for Receiver {
             (ReceiverKind::Ticket, fields.ticket.map(Channel::Http)),
             (ReceiverKind::Email, fields.email.map(Channel::Smtp)),
         ];
-        let mut channels = channels
+        let mut channels = keys
             .into_iter()
-            .filter_map(|(kind, it)| Some((kind, it?)));
+            .filter_map(|(kind, channel)| Some((kind, channel?)));
         let (Some((kind, channel)), None) = (channels.next(), channels.next()) else {
             return Err(
                 "set exactly one of `webhook`, `slack`, `email`, `alertmanager` and `ticket`"
                     .into(),
             );
         };
+
         match &channel {
             Channel::Http(webhook) => webhook.validate(kind)?,
             Channel::Smtp(email) => email.validate()?,
         }
+
         let default = if kind == ReceiverKind::Ticket {
             Severity::Critical
         } else {
@@ -203,9 +210,10 @@ impl TryFrom<PathBuf> for FilePath {
     type Error = &'static str;
 
     fn try_from(path: PathBuf) -> Result<Self, Self::Error> {
-        path.is_absolute()
-            .then_some(Self(path))
-            .ok_or("a key that ends in `_file` needs an absolute path")
+        if !path.is_absolute() {
+            return Err("a key that ends in `_file` needs an absolute path");
+        }
+        Ok(Self(path))
     }
 }
 
@@ -220,9 +228,10 @@ impl TryFrom<String> for Variable {
     fn try_from(name: String) -> Result<Self, Self::Error> {
         let is_name =
             !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
-        is_name
-            .then_some(Self(name))
-            .ok_or("a key that ends in `_env` needs the name of a variable")
+        if !is_name {
+            return Err("a key that ends in `_env` needs the name of a variable");
+        }
+        Ok(Self(name))
     }
 }
 
@@ -232,14 +241,14 @@ pub(super) fn read_secret(
     variable: Option<&Variable>,
     subject: &str,
 ) -> Result<Option<String>, Diagnostic> {
-    let file = file.map(|it| PasswordSource::File(it.0.clone()));
-    let source = file.or_else(|| variable.map(|it| PasswordSource::Env(it.0.clone())));
-    let allowed = source
-        .map(pooldeck_external::allowlist::notification_secret)
-        .transpose()?;
-    allowed
-        .map(|source| pooldeck_external::secret::read(&source, subject))
-        .transpose()
+    let source = match (file, variable) {
+        (Some(FilePath(path)), _) => PasswordSource::File(path.clone()),
+        (None, Some(Variable(name))) => PasswordSource::Env(name.clone()),
+        (None, None) => return Ok(None),
+    };
+
+    let allowed = pooldeck_external::allowlist::notification_secret(source)?;
+    pooldeck_external::secret::read(&allowed, subject).map(Some)
 }
 
 #[cfg(test)]
@@ -301,6 +310,6 @@ mod tests {
         let parse = |block: &str| {
             Config::parse(Path::new("guide"), block.split("```").next().unwrap()).unwrap()
         };
-        assert_eq!(blocks.flat_map(|it| parse(it).receivers).count(), 5);
+        assert_eq!(blocks.flat_map(|block| parse(block).receivers).count(), 5);
     }
 }

@@ -49,19 +49,25 @@ enum TlsMode {
 
 impl Email {
     pub(super) fn validate(&self) -> Result<(), &'static str> {
-        let passwords =
-            u8::from(self.password_file.is_some()) + u8::from(self.password_env.is_some());
         if self.host.is_empty() || self.host.contains(['/', '@']) {
-            Err("`host` must be a hostname or IP address")
-        } else if passwords != u8::from(self.username.is_some()) {
-            Err("set `username` and either `password_file` or `password_env`")
-        } else if passwords > 0 && self.tls == TlsMode::None {
-            Err("the password would be sent unencrypted; set `tls` to `starttls` or `implicit`")
-        } else if self.to.is_empty() {
-            Err("`to` needs at least one address")
-        } else {
-            self.headers().map(drop)
+            return Err("`host` must be a hostname or IP address");
         }
+
+        let has_login = match (&self.username, &self.password_file, &self.password_env) {
+            (None, None, None) => false,
+            (Some(_), Some(_), None) | (Some(_), None, Some(_)) => true,
+            _ => return Err("set `username` and either `password_file` or `password_env`"),
+        };
+        if has_login && self.tls == TlsMode::None {
+            return Err(
+                "the password would be sent unencrypted; set `tls` to `starttls` or `implicit`",
+            );
+        }
+
+        if self.to.is_empty() {
+            return Err("`to` needs at least one address");
+        }
+        self.headers().map(drop)
     }
 
     pub(super) async fn send(&self, message: &Message) -> Result<(), Diagnostic> {
@@ -75,14 +81,17 @@ impl Email {
             .subject(message.subject())
             .body(message.text())
             .map_err(failed)?;
+
         let (port, tls) = match self.tls {
             TlsMode::StartTls => (SUBMISSION_PORT, Tls::Required(self.tls_parameters()?)),
             TlsMode::Implicit => (SUBMISSIONS_PORT, Tls::Wrapper(self.tls_parameters()?)),
             TlsMode::None => (SMTP_PORT, Tls::None),
         };
+        // This builder is "dangerous" only in that it has no TLS until `tls` is called.
         let mut builder = AsyncSmtpTransport::<Tokio1Executor>::builder_dangerous(&self.host)
             .port(self.port.unwrap_or(port))
             .tls(tls);
+
         let password = read_secret(
             self.password_file.as_ref(),
             self.password_env.as_ref(),
@@ -91,14 +100,15 @@ impl Email {
         if let Some(login) = self.username.clone().zip(password) {
             builder = builder.credentials(login.into());
         }
+
         let transport = builder.build::<Tokio1Executor>();
-        timeout(TIMEOUT, transport.send(mail))
+        let response = timeout(TIMEOUT, transport.send(mail))
             .await
-            .map_err(failed)?
-            .map(drop)
-            .map_err(failed)
+            .map_err(failed)?;
+        response.map(drop).map_err(failed)
     }
 
+    /// Starts a plain-text mail with the sender and recipients. Fails if an address is invalid.
     fn headers(&self) -> Result<MessageBuilder, &'static str> {
         let from = self
             .from
@@ -107,14 +117,17 @@ impl Email {
         let mut builder = MessageBuilder::new()
             .from(from)
             .header(ContentType::TEXT_PLAIN);
+
         for address in &self.to {
-            builder = builder.to(address
+            let recipient = address
                 .parse()
-                .map_err(|_| "`to` has an invalid email address")?);
+                .map_err(|_| "`to` has an invalid email address")?;
+            builder = builder.to(recipient);
         }
         Ok(builder)
     }
 
+    /// Returns TLS settings that trust only `ca_file` if it is set, and otherwise the default roots.
     fn tls_parameters(&self) -> Result<TlsParameters, Diagnostic> {
         let mut builder = TlsParameters::builder(self.host.clone());
         if let Some(FilePath(path)) = &self.ca_file {

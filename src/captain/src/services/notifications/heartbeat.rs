@@ -24,9 +24,8 @@ impl TryFrom<Webhook> for Heartbeat {
     type Error = String;
 
     fn try_from(webhook: Webhook) -> Result<Self, String> {
-        webhook
-            .validate(ReceiverKind::Webhook)
-            .map(|()| Self(webhook))
+        webhook.validate(ReceiverKind::Webhook)?;
+        Ok(Self(webhook))
     }
 }
 
@@ -42,6 +41,7 @@ impl Heartbeat {
 #[derive(Default)]
 pub(super) struct HeartbeatSender {
     attempt: Option<AbortOnDropHandle<Result<(), Diagnostic>>>,
+    /// When the last attempt started.
     started: Option<Instant>,
     /// Consecutive failed attempts.
     failures: u32,
@@ -56,30 +56,33 @@ impl HeartbeatSender {
             let Some(result) = task.now_or_never() else {
                 return;
             };
-            let error = result.ok().and_then(Result::err);
-            self.failures = if error.is_some() {
-                self.failures + 1
-            } else {
-                0
-            };
-            self.error = error
-                .filter(|_| self.failures >= FAILURES_BEFORE_ALERT)
-                .map(|error| error.summary());
             self.attempt = None;
+
+            if let Ok(Err(error)) = result {
+                self.failures += 1;
+                if self.failures >= FAILURES_BEFORE_ALERT {
+                    self.error = Some(error.summary());
+                }
+            } else {
+                self.failures = 0;
+                self.error = None;
+            }
         }
+
+        // Retry quickly after a failure, but only until the alert is raised.
         let interval = if (1..FAILURES_BEFORE_ALERT).contains(&self.failures) {
             RETRY_INTERVAL
         } else {
             INTERVAL
         };
-        if self
-            .started
-            .is_none_or(|started| started.elapsed() >= interval)
-        {
-            let (heartbeat, fleet) = (heartbeat.clone(), fleet.clone());
-            let task = tokio::spawn(async move { heartbeat.send(&fleet, Timestamp::now()).await });
-            (self.attempt, self.started) =
-                (Some(AbortOnDropHandle::new(task)), Some(Instant::now()));
+        if self.started.is_some_and(|at| at.elapsed() < interval) {
+            return;
         }
+
+        let heartbeat = heartbeat.clone();
+        let fleet = fleet.clone();
+        let task = tokio::spawn(async move { heartbeat.send(&fleet, Timestamp::now()).await });
+        self.attempt = Some(AbortOnDropHandle::new(task));
+        self.started = Some(Instant::now());
     }
 }

@@ -43,7 +43,7 @@ impl Notice {
         )
     }
 
-    /// The public JSON form, for webhooks and templates.
+    /// Returns the public JSON form, for webhooks and templates.
     pub(super) fn to_json(&self) -> serde_json::Value {
         serde_json::json!({
             "id": self.id,
@@ -78,7 +78,7 @@ pub struct Message {
 }
 
 impl Message {
-    /// The message that `pooldeck notify test` sends.
+    /// Returns the message that `pooldeck notify test` sends.
     pub fn test(fleet: FleetId, at: Timestamp) -> Self {
         let notice = Notice {
             id: AlertId::new("fleet", "test"),
@@ -97,12 +97,12 @@ impl Message {
         }
     }
 
-    /// The same for every attempt to deliver this message.
+    /// Returns a key that is the same for every attempt to deliver this message.
     pub(super) fn idempotency_key(&self) -> String {
         format!("{}-{}", self.incident(), self.status).to_lowercase()
     }
 
-    /// 16 hexadecimal digits, shared by the messages that open and close an incident.
+    /// Returns an ID of 16 hexadecimal digits, shared by the messages that open and close an incident.
     pub(super) fn incident(&self) -> String {
         let mut hash = Sha256::new_with_prefix(&self.fleet.0);
         for alert in &self.alerts {
@@ -114,11 +114,10 @@ impl Message {
                 alert.started_at
             ));
         }
-        let prefix = hash.finalize().into_iter().take(8);
-        format!(
-            "{:016x}",
-            prefix.fold(0_u64, |all, byte| (all << 8) | u64::from(byte))
-        )
+
+        let prefix = hash.finalize().into_iter().take(size_of::<u64>());
+        let id = prefix.fold(0_u64, |id, byte| (id << 8) | u64::from(byte));
+        format!("{id:016x}")
     }
 
     pub(super) fn subject(&self) -> String {
@@ -128,6 +127,7 @@ impl Message {
         }
     }
 
+    /// Returns the body for email and Slack, with one paragraph for each alert.
     pub(super) fn text(&self) -> String {
         let paragraphs = self.alerts.iter().map(|alert| {
             let line = format!(

@@ -23,10 +23,12 @@ use super::{
     webhook::RESEND_INTERVAL,
 };
 
-/// Also the rate limit: Slack accepts one message a second.
+/// The shortest pause between ticks. Also the rate limit: Slack accepts one message a second.
 const INTERVAL: Duration = Duration::from_secs(1);
+
 /// In a large fleet, pausing for this multiple of the work limits the task to a tenth of a core.
 const IDLE_FACTOR: u32 = 10;
+
 const MAX_INTERVAL: Duration = Duration::from_secs(10);
 const MAX_BACKOFF: Duration = Duration::from_mins(5);
 const FAILURES_BEFORE_ALERT: u32 = 3;
@@ -37,6 +39,7 @@ pub struct Notifier {
     task: AbortOnDropHandle<()>,
 }
 
+/// The result of the task's latest tick.
 #[derive(Default)]
 struct Report {
     configured: bool,
@@ -51,7 +54,7 @@ impl Notifier {
         epoch: Epoch,
         previous_error: Option<String>,
     ) -> Option<Self> {
-        let mut worker = Worker {
+        let worker = Worker {
             path: store.local_file(pooldeck_state::store::NOTIFICATIONS_FILE)?,
             store,
             epoch,
@@ -64,22 +67,12 @@ impl Notifier {
             deliveries: BTreeMap::new(),
             heartbeat: HeartbeatSender::default(),
         };
+
         let (sender, report) = watch::channel(Report {
             configured: worker.path.exists(),
             error: previous_error,
         });
-        let task = tokio::spawn(async move {
-            loop {
-                let started = Instant::now();
-                let Ok((report, returned)) = spawn_blocking(move || (worker.tick(), worker)).await
-                else {
-                    return;
-                };
-                worker = returned;
-                sender.send_replace(report);
-                sleep((started.elapsed() * IDLE_FACTOR).clamp(INTERVAL, MAX_INTERVAL)).await;
-            }
-        });
+        let task = tokio::spawn(worker.run(sender));
         Some(Self {
             report,
             task: AbortOnDropHandle::new(task),
@@ -100,6 +93,7 @@ impl Notifier {
     }
 }
 
+/// The state of the notification task.
 struct Worker {
     store: Arc<dyn Store>,
     epoch: Epoch,
@@ -117,109 +111,133 @@ struct Worker {
 }
 
 impl Worker {
+    /// Ticks and publishes each report until the task is aborted or a tick panics.
+    async fn run(mut self, reports: watch::Sender<Report>) {
+        loop {
+            let started = Instant::now();
+
+            // A tick blocks on the file and the store, so the worker moves to a thread and back.
+            let Ok((report, worker)) = spawn_blocking(move || (self.tick(), self)).await else {
+                return;
+            };
+            self = worker;
+            reports.send_replace(report);
+
+            sleep((started.elapsed() * IDLE_FACTOR).clamp(INTERVAL, MAX_INTERVAL)).await;
+        }
+    }
+
     fn tick(&mut self) -> Report {
-        let invalid = self.reload().err();
-        let receivers = self
-            .config
-            .as_ref()
-            .map(|config| config.receivers.len() + usize::from(config.heartbeat.is_some()));
-        if invalid.is_none() && receivers.is_none() {
+        // If the file is invalid, the last valid settings stay in effect.
+        let mut errors = Vec::new();
+        if let Err(error) = self.reload() {
+            errors.push(error.summary());
+        } else if self.config.is_none() {
+            // There is no file, so release the cached status.
             self.reader = StatusReader::default();
             return Report::default();
         }
-        let failed = self.advance().err().map(Diagnostic::from);
-        let mut errors: Vec<_> = invalid
-            .iter()
-            .chain(&failed)
-            .map(Diagnostic::summary)
-            .collect();
-        for (name, ledger) in &self.ledgers {
-            errors.extend(
-                ledger
-                    .error
-                    .as_ref()
-                    .map(|error| format!("{name}: {error}")),
-            );
+
+        if let Err(error) = self.advance() {
+            errors.push(Diagnostic::from(error).summary());
         }
-        errors.extend(
-            self.heartbeat
-                .error
-                .as_ref()
-                .map(|error| format!("heartbeat: {error}")),
-        );
+        for (name, ledger) in &self.ledgers {
+            if let Some(error) = &ledger.error {
+                errors.push(format!("{name}: {error}"));
+            }
+        }
+        if let Some(error) = &self.heartbeat.error {
+            errors.push(format!("heartbeat: {error}"));
+        }
+
+        let configured = match &self.config {
+            Some(config) => !config.receivers.is_empty() || config.heartbeat.is_some(),
+            // There is a file, but it has yet to be corrected.
+            None => true,
+        };
         Report {
-            configured: receivers != Some(0),
+            configured,
             error: (!errors.is_empty()).then(|| errors.join("; ")),
         }
     }
 
+    /// Reads the settings file and applies it if it has changed. An error changes nothing.
     fn reload(&mut self) -> Result<(), Diagnostic> {
         let text = Config::read(&self.path)?;
-        if text != self.text {
-            self.config = text
-                .as_ref()
-                .map(|it| Config::parse(&self.path, it))
-                .transpose()?;
-            self.text = text;
-            self.heartbeat = HeartbeatSender::default();
-            // The edit may be the fix, so skip the backoff.
-            for delivery in self.deliveries.values_mut() {
-                delivery.finished = None;
-            }
+        if text == self.text {
+            return Ok(());
+        }
+
+        self.config = text
+            .as_ref()
+            .map(|text| Config::parse(&self.path, text))
+            .transpose()?;
+        self.text = text;
+
+        // The edit may be the fix, so skip the backoff.
+        self.heartbeat = HeartbeatSender::default();
+        for delivery in self.deliveries.values_mut() {
+            delivery.finished = None;
         }
         Ok(())
     }
 
+    /// Sends the heartbeat, updates and commits the ledgers, and starts the deliveries that are due.
     fn advance(&mut self) -> Result<(), StoreError> {
         let Some(config) = &self.config else {
             return Ok(());
         };
+
+        // Continue the previous captain's ledgers, so that no alert is reported twice.
         if self.saved.is_none() {
             let text = self
                 .store
                 .get(key::NOTIFICATIONS)?
-                .map_or_else(|| "{}".to_owned(), |it| it.value);
+                .map_or_else(|| "{}".to_owned(), |record| record.value);
             self.ledgers = decode(key::NOTIFICATIONS, &text)?;
             self.saved = Some(text);
         }
+
+        // Only the captain that holds the lease may send.
         let status = self.reader.read(&*self.store, Timestamp::now)?;
-        if status
-            .snapshot
-            .lease
-            .as_ref()
-            .is_none_or(|it| it.epoch != self.epoch)
-        {
+        let lease = status.snapshot.lease.as_ref();
+        if lease.is_none_or(|lease| lease.epoch != self.epoch) {
             return Ok(());
         }
+
+        // This task can outlive an event loop that hangs. The heartbeat must then stop.
         let now = Timestamp::now();
-        // This task can outlive an event loop that hangs.
-        let is_alive = (status.snapshot.captain.as_ref())
-            .is_some_and(|captain| now.duration_since(captain.at) <= HEARTBEAT_TIMEOUT);
-        if let Some(heartbeat) = config.heartbeat.as_ref().filter(|_| is_alive) {
+        if let Some(heartbeat) = &config.heartbeat
+            && let Some(captain) = &status.snapshot.captain
+            && now.duration_since(captain.at) <= HEARTBEAT_TIMEOUT
+        {
             self.heartbeat.tick(heartbeat, &status.snapshot.fleet.id);
         }
+
         // The clock may have been set back.
         self.started = self.started.min(now);
         let evaluation = Evaluation::new(&status, self.started, now);
+
+        // Forget receivers that were removed or changed their kind, on which a ledger's keys depend.
         self.ledgers.retain(|name, ledger| {
             config
                 .receivers
                 .get(name)
-                .is_some_and(|it| it.kind == ledger.kind)
+                .is_some_and(|receiver| receiver.kind == ledger.kind)
         });
         self.deliveries
             .retain(|name, _| self.ledgers.contains_key(name));
+
         for (name, receiver) in &config.receivers {
             let ledger = self
                 .ledgers
                 .entry(name.clone())
                 .or_insert_with(|| Ledger::new(receiver.kind));
-            self.deliveries
-                .entry(name.clone())
-                .or_default()
-                .collect(ledger);
+            let delivery = self.deliveries.entry(name.clone()).or_default();
+            delivery.record_result(ledger);
             ledger.update(&evaluation, receiver.min_severity, config.hold());
         }
+
         // Commit before sending, so that a repeat after a crash has the same idempotency key.
         let text = Some(json(&self.ledgers)?);
         if text != self.saved {
@@ -230,6 +248,7 @@ impl Worker {
             })?;
             self.saved = text;
         }
+
         for (name, delivery) in &mut self.deliveries {
             delivery.start_due(&config.receivers[name], &self.ledgers[name], &evaluation);
         }
@@ -240,61 +259,83 @@ impl Worker {
 /// Sends one receiver's messages, one at a time.
 #[derive(Default)]
 struct Delivery {
-    attempt: Option<(Message, AbortOnDropHandle<Result<(), Diagnostic>>)>,
+    attempt: Option<Attempt>,
     /// When the last attempt ended.
     finished: Option<Instant>,
     /// Consecutive failed attempts.
     failures: u32,
+    /// When a keep-alive message was last due.
     kept_alive: Option<Instant>,
 }
 
+/// A message that is being sent.
+struct Attempt {
+    message: Message,
+    task: AbortOnDropHandle<Result<(), Diagnostic>>,
+}
+
 impl Delivery {
+    /// Starts sending the oldest message, or else a keep-alive, unless an attempt is in progress or
+    /// the backoff has not ended.
     fn start_due(&mut self, receiver: &Receiver, ledger: &Ledger, evaluation: &Evaluation<'_>) {
-        let is_within = |since: Option<Instant>, span| since.is_some_and(|it| it.elapsed() < span);
+        let is_within = |since: Option<Instant>, span| since.is_some_and(|at| at.elapsed() < span);
         if self.attempt.is_some() || is_within(self.finished, backoff(self.failures)) {
             return;
         }
+
         let mut message = ledger.outbox.front().cloned();
         if message.is_none() && !is_within(self.kept_alive, RESEND_INTERVAL) {
             self.kept_alive = Some(Instant::now());
             message = ledger.keep_alive(evaluation);
         }
-        self.attempt = message.map(|message| {
-            let (receiver, copy) = (receiver.clone(), message.clone());
-            let task = tokio::spawn(async move { receiver.send(&copy, Timestamp::now()).await });
-            (message, AbortOnDropHandle::new(task))
+        let Some(message) = message else {
+            return;
+        };
+
+        let receiver = receiver.clone();
+        let copy = message.clone();
+        let task = tokio::spawn(async move { receiver.send(&copy, Timestamp::now()).await });
+        self.attempt = Some(Attempt {
+            message,
+            task: AbortOnDropHandle::new(task),
         });
     }
 
     /// Records the result of the current attempt, if it has ended.
-    fn collect(&mut self, ledger: &mut Ledger) {
-        let Some((message, task)) = &mut self.attempt else {
+    fn record_result(&mut self, ledger: &mut Ledger) {
+        let Some(Attempt { message, task }) = &mut self.attempt else {
             return;
         };
         let Some(joined) = task.now_or_never() else {
             return;
         };
-        match joined.unwrap_or_else(|_| Err(Diagnostic::new(ErrorKind::Internal, "internal error")))
-        {
+        let result =
+            joined.unwrap_or_else(|_| Err(Diagnostic::new(ErrorKind::Internal, "internal error")));
+
+        match result {
             Ok(()) => {
-                ledger.outbox.retain(|it| it != message);
-                (self.failures, ledger.error) = (0, None);
+                ledger.outbox.retain(|queued| queued != message);
+                self.failures = 0;
+                ledger.error = None;
             }
             Err(error) => {
                 self.failures += 1;
                 if FAILURES_BEFORE_ALERT <= self.failures {
                     ledger.error = Some(error.summary());
+                    // The receiver may be rejecting only this message, as with HTTP 400.
                     if error.kind == ErrorKind::InvalidInput {
                         ledger.postpone(message);
                     }
                 }
             }
         }
-        (self.attempt, self.finished) = (None, Some(Instant::now()));
+
+        self.attempt = None;
+        self.finished = Some(Instant::now());
     }
 }
 
-/// 0, 1, 3, 7, ... seconds.
+/// Returns the pause after consecutive `failures`: 0, 1, 3, 7, ... seconds, up to [`MAX_BACKOFF`].
 fn backoff(failures: u32) -> Duration {
     Duration::from_secs(2_u64.saturating_pow(failures) - 1).min(MAX_BACKOFF)
 }

@@ -5,6 +5,8 @@ use serde_json::{Value, json};
 
 use super::{Message, Notice};
 
+/// Renders `template` with the fields of the message and its first alert.
+///
 /// Every `{{ expression }}` becomes a complete JSON value, so alert text cannot alter the structure.
 ///
 /// # Errors
@@ -18,6 +20,7 @@ pub(super) fn render(template: &str, message: &Message) -> Result<Value, String>
     variables["fleet"] = json!(message.fleet);
     variables["status"] = json!(message.status);
     variables["incident"] = json!(message.incident());
+
     let mut environment = Environment::new();
     environment.set_auto_escape_callback(|_| AutoEscape::Json);
     environment.set_undefined_behavior(UndefinedBehavior::Strict);
@@ -30,6 +33,7 @@ pub(super) fn render(template: &str, message: &Message) -> Result<Value, String>
                 error.line().unwrap_or(1)
             )
         })?;
+
     serde_json::from_str(&text).map_err(|error| {
         format!("line {} of the template does not render valid JSON (do not put quotes around expressions)", error.line())
     })
@@ -37,8 +41,9 @@ pub(super) fn render(template: &str, message: &Message) -> Result<Value, String>
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use pooldeck_model::FleetId;
+
+    use super::*;
 
     #[test]
     fn alert_text_cannot_inject_json() {

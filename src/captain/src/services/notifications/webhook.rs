@@ -17,8 +17,10 @@ use super::{
 
 /// Alertmanager resolves an alert at its `endsAt` time, so firing alerts are sent again.
 pub(super) const RESEND_INTERVAL: Duration = Duration::from_mins(1);
+
 /// Outlasts a reboot of the captain's host.
 const ALERT_LIFETIME: SignedDuration = SignedDuration::from_mins(15);
+
 const ALERTMANAGER_PATH: &str = "/api/v2/alerts";
 
 #[derive(Clone, Deserialize)]
@@ -35,6 +37,7 @@ pub(super) struct Webhook {
 }
 
 impl Webhook {
+    /// Checks the keys for a receiver of this `kind`, and renders its templates with a test message.
     pub(super) fn validate(&self, kind: ReceiverKind) -> Result<(), String> {
         match (&self.url, &self.url_file, &self.url_env) {
             (Some(url), None, None) => drop(parse_url(url)?),
@@ -44,6 +47,7 @@ impl Webhook {
         if self.authorization_file.is_some() && self.authorization_env.is_some() {
             return Err("set only one of `authorization_file` and `authorization_env`".into());
         }
+
         if kind == ReceiverKind::Ticket && self.template.is_none() {
             return Err("a `ticket` receiver needs a `template`".into());
         }
@@ -59,6 +63,7 @@ impl Webhook {
         Ok(())
     }
 
+    /// Posts `message` in the format of `kind`.
     pub(super) async fn send(
         &self,
         kind: ReceiverKind,
@@ -70,6 +75,7 @@ impl Webhook {
         let body = match kind {
             ReceiverKind::Slack => slack_body(message),
             ReceiverKind::Alertmanager => {
+                // The configured URL may or may not include the API path.
                 let prefix = url
                     .path()
                     .trim_end_matches('/')
@@ -83,16 +89,19 @@ impl Webhook {
                     MessageStatus::Firing => &self.template,
                     MessageStatus::Resolved => &self.resolved_template,
                 };
+                // Without a `resolved_template`, the end of an incident is not posted.
                 let Some(text) = text else { return Ok(()) };
                 template::render(text, message).map_err(invalid)?
             }
             _ => generic_body(message),
         };
+
         // A proxy must not drop the repeats that keep an alert alive.
         let key = (kind != ReceiverKind::Alertmanager).then(|| message.idempotency_key());
         self.post(url, &body, key).await
     }
 
+    /// Returns the URL, reading it from its file or variable if it has one.
     pub(super) fn url(&self) -> Result<Url, Diagnostic> {
         let secret = read_secret(self.url_file.as_ref(), self.url_env.as_ref(), "the URL")?;
         let text = secret
@@ -108,9 +117,10 @@ impl Webhook {
         body: &Value,
         idempotency_key: Option<String>,
     ) -> Result<(), Diagnostic> {
-        let ca_file = self.ca_file.as_ref().map(|it| it.0.as_path());
+        let ca_file = self.ca_file.as_ref().map(|file| file.0.as_path());
         let client = http::client(&url, ca_file)?.build().map_err(http::error)?;
         let mut request = client.post(url).json(body);
+
         if let Some(key) = idempotency_key {
             request = request.header("Idempotency-Key", key);
         }
@@ -121,15 +131,16 @@ impl Webhook {
         )? {
             request = request.header(AUTHORIZATION, value);
         }
+
         http::send(request).await.map(drop)
     }
 }
 
 fn parse_url(text: &str) -> Result<Url, String> {
-    let url = Url::parse(text)
-        .ok()
-        .filter(|it| ["http", "https"].contains(&it.scheme()));
-    url.ok_or_else(|| "the URL is not a valid HTTP or HTTPS URL".to_owned())
+    match Url::parse(text) {
+        Ok(url) if matches!(url.scheme(), "http" | "https") => Ok(url),
+        _ => Err("the URL is not a valid HTTP or HTTPS URL".to_owned()),
+    }
 }
 
 fn generic_body(message: &Message) -> Value {
@@ -137,7 +148,7 @@ fn generic_body(message: &Message) -> Value {
     json!({ "fleet": message.fleet, "status": message.status, "at": message.at, "alerts": alerts })
 }
 
-/// Slack reads `<...>` as a link or a mention, and requires these three escapes.
+/// Builds a Slack message. Slack reads `<...>` as a link or a mention, and requires these three escapes.
 fn slack_body(message: &Message) -> Value {
     let text = message
         .text()
@@ -147,12 +158,13 @@ fn slack_body(message: &Message) -> Value {
     json!({ "text": text })
 }
 
-/// A `postableAlerts` document of Alertmanager's API v2. The labels identify an alert.
+/// Builds a `postableAlerts` document of Alertmanager's API v2. The labels identify an alert.
 fn alertmanager_body(message: &Message, now: Timestamp) -> Value {
     let ends_at = match message.status {
         MessageStatus::Firing => now + ALERT_LIFETIME,
         MessageStatus::Resolved => message.at,
     };
+
     let alerts = message.alerts.iter().map(|alert| {
         json!({
             "labels": {
