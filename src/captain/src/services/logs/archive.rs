@@ -43,6 +43,7 @@ impl Tarball {
     }
 }
 
+/// Fills a [`Tarball`] with redacted logs and the manifest that lists them.
 pub struct ArchiveBuilder {
     tar: Tarball,
     manifest: LogManifest,
@@ -50,7 +51,7 @@ pub struct ArchiveBuilder {
 }
 
 impl ArchiveBuilder {
-    /// `manifest` lists no logs yet.
+    /// Starts an empty archive. `manifest` lists no logs yet.
     pub fn new(manifest: LogManifest, secrets: KnownSecrets) -> io::Result<Self> {
         Ok(Self {
             tar: Tarball::new(manifest.name(), manifest.collected_at),
@@ -73,11 +74,14 @@ impl ArchiveBuilder {
                 return Ok(());
             }
         };
+
+        // Cut before redacting, because a partial token at the start would not be recognized. Cut
+        // again afterwards, because redacting can make the text longer.
         let limit = self.manifest.limit_bytes;
-        // Cut first, because a partial token at the start would not be recognized.
         let text = String::from_utf8_lossy(last_lines(&log, limit));
         let redacted = self.redactor.redact(&text);
         let kept = last_lines(redacted.as_bytes(), limit);
+
         let path = match server {
             Some(server) => format!("{server}/{source}.log"),
             None => format!("{source}.log"),
@@ -97,17 +101,20 @@ impl ArchiveBuilder {
         self.manifest
             .missing
             .sort_by(|a, b| a.server.cmp(&b.server));
+
         self.tar
             .append("manifest.json", &serde_json::to_vec_pretty(&self.manifest)?)?;
         Ok((self.manifest, self.tar.finish()?))
     }
 
+    /// Records why a log is missing. Consecutive logs of a server with the same error share an entry.
     fn add_missing(&mut self, server: Option<&ServerName>, source: LogSource, error: Diagnostic) {
         let error = Diagnostic {
             message: self.redactor.redact(&error.message),
-            cause: error.cause.map(|it| self.redactor.redact(&it)),
+            cause: error.cause.map(|cause| self.redactor.redact(&cause)),
             ..error
         };
+
         match self.manifest.missing.last_mut() {
             Some(last) if last.server.as_ref() == server && last.error == error => {
                 last.sources.push(source);
@@ -123,11 +130,12 @@ impl ArchiveBuilder {
 
 /// Returns as many whole lines from the end as fit into `limit` bytes.
 pub fn last_lines(log: &[u8], limit: usize) -> &[u8] {
+    // Start one byte early, to keep a line that begins exactly at the limit.
     let Some(start) = log.len().checked_sub(limit + 1) else {
         return log;
     };
     let newline = log[start..].iter().position(|byte| *byte == b'\n');
-    newline.map_or(&[], |it| &log[start + it + 1..])
+    newline.map_or(&[], |offset| &log[start + offset + 1..])
 }
 
 #[cfg(test)]

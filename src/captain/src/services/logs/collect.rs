@@ -18,9 +18,12 @@ use super::{KnownSecrets, archive::ArchiveBuilder};
 
 /// Limit on the sum of all logs, which pass through the captain's memory and the store.
 const MAX_TOTAL_BYTES: usize = 64 << 20;
+
 const CONCURRENT_SERVERS: usize = 16;
+
 /// What has not been read by then is reported as missing.
 const DEADLINE: Duration = Duration::from_mins(4);
+
 /// The logs of every server.
 const NODE_SOURCES: [LogSource; 5] = [
     LogSource::Kubelet,
@@ -41,6 +44,7 @@ pub struct Collection {
     secrets: KnownSecrets,
 }
 
+/// A server to read logs from.
 struct Target {
     name: ServerName,
     /// `None` if the inventory has never listed the member.
@@ -48,14 +52,36 @@ struct Target {
     script: Script,
 }
 
+/// Why one log could not be read.
 struct Failure {
     error: Diagnostic,
     /// The server's other logs would fail in the same way.
     affects_server: bool,
 }
 
+impl Failure {
+    /// Creates a failure that applies to all logs of the server.
+    fn of_server(error: Diagnostic) -> Self {
+        Self {
+            error,
+            affects_server: true,
+        }
+    }
+
+    /// Creates a failure of only this log.
+    fn of_log(cause: String) -> Self {
+        let error = Diagnostic::new(ErrorKind::StepFailed, "failed to read the log")
+            .with_cause(cause)
+            .with_hint("read it on the server, or retry with a shorter `--since`");
+        Self {
+            error,
+            affects_server: false,
+        }
+    }
+}
+
 impl Collection {
-    /// `epoch` is that of the latest captain.
+    /// Selects the servers and logs that `request` asks for. `epoch` is that of the latest captain.
     ///
     /// # Errors
     /// If the request is out of bounds, or names a pool or server that does not exist.
@@ -66,25 +92,30 @@ impl Collection {
         now: Timestamp,
     ) -> Result<Self, Diagnostic> {
         request.validate()?;
-        let find = |name| {
-            fleet
-                .pools
-                .get(name)
-                .ok_or_else(|| Diagnostic::not_found("pool", name))
+        let pool = match &request.pool {
+            Some(name) => Some(
+                fleet
+                    .pools
+                    .get(name)
+                    .ok_or_else(|| Diagnostic::not_found("pool", name))?,
+            ),
+            None => None,
         };
-        let pool = request.pool.as_ref().map(find).transpose()?;
+
         let mut secrets = KnownSecrets::default();
-        let selected = if let Some(pool) = pool {
+        let mut selected = Vec::new();
+        if let Some(pool) = pool {
             secrets.add_sources(&pool.repos);
-            select_members(pool, &request.servers)?
+            selected = select_members(pool, &request.servers)?;
         } else {
-            let servers = request.servers.iter().map(|name| {
+            for name in &request.servers {
                 secrets.add_sources(&enabled_server(fleet, name)?.repos);
-                Ok((name, NODE_SOURCES.to_vec()))
-            });
-            servers.collect::<Result<_, Diagnostic>>()?
-        };
-        let files = 1 + selected.iter().map(|(_, it)| it.len()).sum::<usize>();
+                selected.push((name, NODE_SOURCES.to_vec()));
+            }
+        }
+
+        // The servers' logs and the one file of events share the total equally.
+        let files = 1 + selected.iter().map(|(_, logs)| logs.len()).sum::<usize>();
         let limit_bytes = request.limit_bytes.min(MAX_TOTAL_BYTES / files);
 
         let mut script = Script::new("collect-logs", ScriptVerb::Fetch)
@@ -95,11 +126,8 @@ impl Collection {
         if pool.is_none() {
             script = script.with("POOLDECK_OUTSIDE_POOL", &1);
         }
-        let target = |name: &ServerName| Target {
-            name: name.clone(),
-            server: fleet.servers.get(name).cloned(),
-            script: fleet.bind_to_machine(script.clone(), name),
-        };
+
+        let target = |name| Target::new(fleet, name, &script);
         let control_planes = pool
             .into_iter()
             .flat_map(|pool| pool.with_role(Role::ControlPlane));
@@ -114,7 +142,8 @@ impl Collection {
                 missing: Vec::new(),
             },
             control_planes: control_planes.map(|(name, _)| target(name)).collect(),
-            targets: (selected.into_iter())
+            targets: selected
+                .into_iter()
                 .map(|(name, sources)| (target(name), sources))
                 .collect(),
         })
@@ -131,8 +160,10 @@ impl Collection {
     }
 
     async fn build_archive(self, transport: &dyn Transport) -> io::Result<(LogManifest, Vec<u8>)> {
-        let (deadline, has_events) = (Instant::now() + DEADLINE, self.manifest.pool.is_some());
+        let deadline = Instant::now() + DEADLINE;
+        let has_events = self.manifest.pool.is_some();
         let mut archive = ArchiveBuilder::new(self.manifest, self.secrets)?;
+
         let mut servers = stream::iter(self.targets)
             .map(|(target, sources)| target.read_all(transport, sources, deadline))
             .buffer_unordered(CONCURRENT_SERVERS);
@@ -147,6 +178,7 @@ impl Collection {
         let events = read_events(transport, &self.control_planes, deadline);
         let (added, events) = tokio::join!(add_servers, events);
         added?;
+
         if has_events {
             archive.add(None, LogSource::Events, events)?;
         }
@@ -165,7 +197,10 @@ fn select_members<'a>(
         return Err(Diagnostic::new(ErrorKind::NotFound, message)
             .with_hint(format!("list its members with `pooldeck pool show {name}`")));
     }
-    let mut selected: Vec<_> = (pool.members.keys())
+
+    let mut selected: Vec<_> = pool
+        .members
+        .keys()
         .filter(|name| named.is_empty() || named.contains(name))
         .map(|name| (name, sources(pool, name)))
         .collect();
@@ -173,6 +208,7 @@ fn select_members<'a>(
     Ok(selected)
 }
 
+/// Returns the server, or an error unless the inventory enables it for pooldeck.
 pub(super) fn enabled_server<'a>(
     fleet: &'a Fleet,
     name: &ServerName,
@@ -187,6 +223,7 @@ pub(super) fn enabled_server<'a>(
     })
 }
 
+/// Returns the logs that a member has in its role.
 fn sources(pool: &Pool, member: &ServerName) -> Vec<LogSource> {
     let mut sources = NODE_SOURCES.to_vec();
     if pool.is_control_plane(member) {
@@ -195,11 +232,14 @@ fn sources(pool: &Pool, member: &ServerName) -> Vec<LogSource> {
             LogSource::KubeControllerManager,
             LogSource::KubeScheduler,
         ]);
-        sources.extend((!pool.external_etcd).then_some(LogSource::Etcd));
+        if !pool.external_etcd {
+            sources.push(LogSource::Etcd);
+        }
     }
     sources
 }
 
+/// Reads the cluster's events through the first control plane that can list them.
 async fn read_events(
     transport: &dyn Transport,
     control_planes: &[Target],
@@ -212,6 +252,7 @@ async fn read_events(
             Err(failure) => causes.push(format!("{}: {}", target.name, failure.error.summary())),
         }
     }
+
     Err(
         Diagnostic::new(ErrorKind::Unavailable, "no API server listed the events")
             .with_cause(causes.join("; "))
@@ -220,23 +261,40 @@ async fn read_events(
 }
 
 impl Target {
+    fn new(fleet: &Fleet, name: &ServerName, script: &Script) -> Self {
+        Self {
+            name: name.clone(),
+            server: fleet.servers.get(name).cloned(),
+            script: fleet.bind_to_machine(script.clone(), name),
+        }
+    }
+
+    /// Reads `sources` in turn. After a failure of the whole server, the rest get the same error
+    /// without another attempt.
     async fn read_all(
         self,
         transport: &dyn Transport,
         sources: Vec<LogSource>,
         deadline: Instant,
     ) -> (ServerName, Vec<(LogSource, Result<Vec<u8>, Diagnostic>)>) {
-        let (mut logs, mut server_error) = (Vec::new(), None::<Diagnostic>);
+        let mut logs = Vec::new();
+        let mut server_error: Option<Diagnostic> = None;
+
         for source in sources {
-            let log = match &server_error {
-                Some(error) => Err(error.clone()),
-                None => (self.read(transport, source, deadline).await).map_err(|failure| {
-                    server_error = failure.affects_server.then(|| failure.error.clone());
-                    failure.error
-                }),
-            };
-            logs.push((source, log));
+            if let Some(error) = &server_error {
+                logs.push((source, Err(error.clone())));
+                continue;
+            }
+
+            let log = self.read(transport, source, deadline).await;
+            if let Err(failure) = &log
+                && failure.affects_server
+            {
+                server_error = Some(failure.error.clone());
+            }
+            logs.push((source, log.map_err(|failure| failure.error)));
         }
+
         (self.name, logs)
     }
 
@@ -246,41 +304,28 @@ impl Target {
         source: LogSource,
         deadline: Instant,
     ) -> Result<Vec<u8>, Failure> {
-        let failure = |kind, message: &str, hint: &str| Failure {
-            error: Diagnostic::new(kind, message).with_hint(hint),
-            affects_server: true,
-        };
         let Some(server) = &self.server else {
-            let hint = "add the server to the inventory";
-            return Err(failure(ErrorKind::NotFound, "not in the inventory", hint));
+            let error = Diagnostic::new(ErrorKind::NotFound, "not in the inventory")
+                .with_hint("add the server to the inventory");
+            return Err(Failure::of_server(error));
         };
+
         let script = self.script.clone().with("POOLDECK_SOURCE", &source);
-        let error = match timeout_at(deadline, transport.fetch(server, &script)).await {
-            Err(_) => {
-                let hint = "select fewer servers with `--server`";
-                return Err(failure(
-                    ErrorKind::Timeout,
-                    "the collection timed out",
-                    hint,
-                ));
-            }
-            Ok(Err(error)) if error.kind != ConnectErrorKind::InvalidResponse => {
-                return Err(Failure {
-                    error: error.into(),
-                    affects_server: true,
-                });
-            }
-            Ok(Err(error)) => error.cause.unwrap_or(error.message),
-            Ok(Ok(text)) => match STANDARD.decode(text.expose_secret().trim()) {
-                Ok(log) => return Ok(log),
-                Err(error) => error.to_string(),
-            },
+        let Ok(fetched) = timeout_at(deadline, transport.fetch(server, &script)).await else {
+            let error = Diagnostic::new(ErrorKind::Timeout, "the collection timed out")
+                .with_hint("select fewer servers with `--server`");
+            return Err(Failure::of_server(error));
         };
-        Err(Failure {
-            error: Diagnostic::new(ErrorKind::StepFailed, "failed to read the log")
-                .with_cause(error)
-                .with_hint("read it on the server, or retry with a shorter `--since`"),
-            affects_server: false,
-        })
+
+        match fetched {
+            Ok(text) => STANDARD
+                .decode(text.expose_secret().trim())
+                .map_err(|error| Failure::of_log(error.to_string())),
+            // The connection worked, so the server's other logs may be readable.
+            Err(error) if error.kind == ConnectErrorKind::InvalidResponse => {
+                Err(Failure::of_log(error.cause.unwrap_or(error.message)))
+            }
+            Err(error) => Err(Failure::of_server(error.into())),
+        }
     }
 }

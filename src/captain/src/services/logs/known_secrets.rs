@@ -29,6 +29,7 @@ impl KnownSecrets {
         for credentials in proxy.chain(repos.registry_credentials.values()) {
             self.add_credentials(credentials);
         }
+
         for value in repos.settings().values() {
             let urls = value
                 .split([' ', '"', '`'])
@@ -67,7 +68,9 @@ impl KnownSecrets {
     /// Adds the environment variables whose names suggest a secret, such as `AWS_SECRET_ACCESS_KEY`.
     pub fn add_environment(&mut self) {
         for (name, value) in env::vars_os() {
-            let (name, value) = (name.to_string_lossy(), value.to_string_lossy());
+            let name = name.to_string_lossy();
+            let value = value.to_string_lossy();
+
             let words = ["PASSWORD", "SECRET", "TOKEN", "ACCESS_KEY"];
             // A variable such as `POOLDECK_TOKEN_FILE` has a path, and others have a flag.
             if words.iter().any(|word| name.contains(word))
@@ -83,6 +86,7 @@ impl KnownSecrets {
         self.texts.into_iter().collect()
     }
 
+    /// Adds the secrets in the YAML `value` of `key`, and in all mappings below it.
     fn add_settings(&mut self, key: &str, value: &Value) {
         match value {
             Value::Mapping(entries) => {
@@ -105,19 +109,21 @@ impl KnownSecrets {
         self.add_login(&credentials.password, &credentials.username);
     }
 
+    /// Adds a password, and its encoding for HTTP Basic authentication as `user`.
     fn add_login(&mut self, source: &PasswordSource, user: &str) {
-        if self.sources.insert((source.clone(), user.to_owned()))
-            && let Ok(password) = secret::read(source, "a secret")
-        {
+        let is_new = self.sources.insert((source.clone(), user.to_owned()));
+        if is_new && let Ok(password) = secret::read(source, "a secret") {
             self.add_text(&password);
             self.add_text(&BASE64_STANDARD.encode(format!("{user}:{password}")));
         }
     }
 
+    /// Adds a secret as it is, escaped for JSON, and percent-encoded.
     pub(super) fn add_text(&mut self, secret: &str) {
         if secret.len() < MIN_SECRET_BYTES {
             return;
         }
+
         let quoted = serde_json::Value::from(secret).to_string();
         let escaped = quoted[1..quoted.len() - 1].to_owned();
         self.texts

@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    iter,
     net::{Ipv4Addr, Ipv6Addr},
 };
 
@@ -24,6 +25,7 @@ const PUBLIC_DOMAINS: [&str; 14] = [
     "quay.io",
     "ubuntu.com",
 ];
+
 /// Names that many sites use, and that logs also contain in other meanings.
 const COMMON_NAMES: [&str; 7] = [
     "admin",
@@ -34,13 +36,18 @@ const COMMON_NAMES: [&str; 7] = [
     "root",
     "ubuntu",
 ];
+
 /// An escape sequence in JSON or a URL, whose letters and digits are not part of the next word.
 const ESCAPE: &str = r"\\[nrt]|\\u[0-9a-f]{4}|%[0-9A-Fa-f]{2}";
+
 /// A DNS name has at most 253 bytes (RFC 1035, section 2.3.4).
 const MAX_NAME_BYTES: usize = 253;
+
 /// Maximum number of parts, separated by `.`, `_` or `-`, in a name that is masked. Without a limit,
 /// the search would be quadratic in the length of a word.
 const MAX_NAME_PARTS: usize = 12;
+
+const MAC_ADDRESS_BYTES: usize = "00:00:00:00:00:00".len();
 
 /// What a placeholder stands for. `Display` gives its prefix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, strum::Display)]
@@ -96,7 +103,9 @@ impl Pseudonyms {
         if PUBLIC_DOMAINS.iter().any(is_within) || host.parse::<Ipv4Addr>().is_ok() {
             return;
         }
+
         self.add(NameKind::Host, &host);
+        // Skip the last dot, so that the top-level domain is not masked.
         for (dot, _) in host.rmatch_indices('.').skip(1) {
             self.add(NameKind::Domain, &host[dot + 1..]);
         }
@@ -115,7 +124,10 @@ impl Pseudonyms {
 
     /// Replaces the added names, certificates, and all IP and MAC addresses except the loopback and unspecified ones.
     pub fn mask(&mut self, text: &str) -> String {
-        let (colon_address, word) = (self.colon_address.clone(), self.word.clone());
+        // The replacements borrow `self` mutably to assign new placeholders.
+        let colon_address = self.colon_address.clone();
+        let word = self.word.clone();
+
         let text = self.certificate.replace_all(text, "(certificate)");
         let text = colon_address.replace_all(&text, |found: &Captures<'_>| {
             self.mask_colon_address(&found[0])
@@ -126,12 +138,16 @@ impl Pseudonyms {
 
     /// Returns one line of `PLACEHOLDER NAME` for each name.
     pub fn legend(&self) -> String {
-        let line = |(name, placeholder)| format!("{placeholder} {name}\n");
-        let mut lines: Vec<_> = self.placeholders.iter().map(line).collect();
+        let mut lines: Vec<_> = self
+            .placeholders
+            .iter()
+            .map(|(name, placeholder)| format!("{placeholder} {name}\n"))
+            .collect();
         lines.sort();
         lines.concat()
     }
 
+    /// Returns the placeholder of `name`, which gets the next number of its `kind` if it is new.
     fn assign(&mut self, kind: NameKind, name: String) -> String {
         let placeholder = self.placeholders.entry(name).or_insert_with(|| {
             let count = self.counts.entry(kind).or_default();
@@ -145,8 +161,9 @@ impl Pseudonyms {
     fn mask_colon_address(&mut self, text: &str) -> String {
         let after_label = text.find(':').map(|colon| colon + 1);
         let before_colon = text.strip_suffix(':').map(str::len);
-        for start in [Some(0), after_label].into_iter().flatten() {
-            for end in [Some(text.len()), before_colon].into_iter().flatten() {
+
+        for start in iter::once(0).chain(after_label) {
+            for end in iter::once(text.len()).chain(before_colon) {
                 let address = text.get(start..end).unwrap_or_default();
                 if let Some(kind) = colon_address_kind(address) {
                     let placeholder = self.assign(kind, address.to_ascii_lowercase());
@@ -161,22 +178,50 @@ impl Pseudonyms {
     fn mask_word(&mut self, word: &str) -> String {
         let lower = word.to_ascii_lowercase();
         let separators = word.match_indices(['.', '_', '-']).map(|(index, _)| index);
-        let ends: Vec<_> = separators.chain([word.len()]).collect();
-        let (mut masked, mut start, mut part) = (String::new(), 0, 0);
-        while part < ends.len() {
-            let candidates = (part..ends.len().min(part + MAX_NAME_PARTS)).rev();
-            let mut candidates = candidates.filter(|last| ends[*last] - start <= MAX_NAME_BYTES);
-            let found =
-                candidates.find_map(|last| Some((last, self.find(&lower[start..ends[last]])?)));
-            let (last, text) = found.unwrap_or_else(|| (part, word[start..ends[part]].to_owned()));
-            masked.push_str(&text);
-            masked.extend(word[ends[last]..].chars().next());
-            (start, part) = (ends[last] + 1, last + 1);
+        let part_ends: Vec<_> = separators.chain([word.len()]).collect();
+
+        let mut masked = String::new();
+        let mut start = 0;
+        let mut part = 0;
+        while part < part_ends.len() {
+            if let Some((parts, placeholder)) = self.longest_name(&lower, start, &part_ends[part..])
+            {
+                masked.push_str(&placeholder);
+                part += parts;
+            } else {
+                masked.push_str(&word[start..part_ends[part]]);
+                part += 1;
+            }
+
+            let end = part_ends[part - 1];
+            if let Some(separator) = word[end..].chars().next() {
+                masked.push(separator);
+            }
+            start = end + 1;
         }
         masked
     }
 
-    fn find(&mut self, name: &str) -> Option<String> {
+    /// Finds the longest name to mask in `word` from byte `start` to one of `part_ends`. Returns its
+    /// number of parts and its placeholder.
+    fn longest_name(
+        &mut self,
+        word: &str,
+        start: usize,
+        part_ends: &[usize],
+    ) -> Option<(usize, String)> {
+        for (index, &end) in part_ends.iter().enumerate().take(MAX_NAME_PARTS).rev() {
+            if end - start <= MAX_NAME_BYTES
+                && let Some(placeholder) = self.placeholder_for(&word[start..end])
+            {
+                return Some((index + 1, placeholder));
+            }
+        }
+        None
+    }
+
+    /// Returns the placeholder of an added name or an IPv4 address. A new address is assigned one.
+    fn placeholder_for(&mut self, name: &str) -> Option<String> {
         match name.parse::<Ipv4Addr>() {
             Ok(address) if address.is_loopback() || address.is_unspecified() => None,
             Ok(_) => Some(self.assign(NameKind::Ip, name.to_owned())),
@@ -185,16 +230,21 @@ impl Pseudonyms {
     }
 }
 
+/// Classifies `text` as a MAC or IPv6 address. Returns `None` if it should not be masked.
 fn colon_address_kind(text: &str) -> Option<NameKind> {
     let is_byte = |group: &str| group.len() == 2 && u8::from_str_radix(group, 16).is_ok();
-    // The kernel's firewall log joins two addresses.
-    if text.len() >= 17 && text.split(':').all(is_byte) {
+    // It may be longer than one address, because the kernel's firewall log joins two.
+    if text.len() >= MAC_ADDRESS_BYTES && text.split(':').all(is_byte) {
         return Some(NameKind::Mac);
     }
+
     let address: Ipv6Addr = text.parse().ok()?;
     // Without a digit, it is more likely a path in source code, such as `dead::beef`.
-    (text.contains(|character: char| character.is_ascii_digit()) && !address.is_loopback())
-        .then_some(NameKind::Ip)
+    let has_digit = text.contains(|character: char| character.is_ascii_digit());
+    if !has_digit || address.is_loopback() {
+        return None;
+    }
+    Some(NameKind::Ip)
 }
 
 #[cfg(test)]

@@ -58,6 +58,7 @@ impl Redactor {
             let compile = |pattern: &str| Regex::new(&pattern.replace("@KEY", SECRET_KEY));
             RULES.into_iter().map(compile).collect()
         });
+
         Ok(Self {
             secrets: secrets.into_texts(),
             rules: COMPILED.clone()?,
@@ -65,18 +66,23 @@ impl Redactor {
     }
 
     pub fn redact(&self, text: &str) -> String {
-        // All are found in the original text, because replacing one could hide another.
-        let known = self
-            .secrets
-            .iter()
-            .flat_map(|secret| text.match_indices(secret));
-        let known = known.map(|(start, secret)| start..start + secret.len());
-        let matches = self.rules.iter().flat_map(|rule| rule.captures_iter(text));
-        let matches = matches.filter_map(|found| Some(found.get(1).or(found.get(0))?.range()));
-        let mut ranges: Vec<_> = known.chain(matches).collect();
+        // Find all secrets in the original text, because replacing one could hide another.
+        let mut ranges = Vec::new();
+        for secret in &self.secrets {
+            for (start, _) in text.match_indices(secret) {
+                ranges.push(start..start + secret.len());
+            }
+        }
+        for captures in self.rules.iter().flat_map(|rule| rule.captures_iter(text)) {
+            if let Some(secret) = captures.get(1).or(captures.get(0)) {
+                ranges.push(secret.range());
+            }
+        }
         ranges.sort_by_key(|range| range.start);
 
-        let (mut redacted, mut end) = (String::new(), 0);
+        // Overlapping ranges share one marker.
+        let mut redacted = String::new();
+        let mut end = 0;
         for range in ranges {
             if range.start >= end {
                 redacted.extend([&text[end..range.start], "(redacted)"]);

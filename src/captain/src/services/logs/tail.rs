@@ -60,17 +60,18 @@ pub async fn tail(
     query: &LogQuery,
 ) -> Result<LogTail, Diagnostic> {
     query.validate()?;
-    let (fleet, pool) = (&snapshot.fleet, snapshot.fleet.pool_of(name));
+
+    let fleet = &snapshot.fleet;
+    let pool = fleet.pool_of(name);
     let server = match fleet.servers.get(name) {
         None => return Err(Diagnostic::not_found("server", name)),
         Some(server) if pool.is_some() => server,
         Some(_) => enabled_server(fleet, name)?,
     };
+
     let context = format!("failed to read the log on {name}");
-    if query.pod.is_none()
-        && query.is_container_log()
-        && pool.is_some_and(|pool| !pool.is_control_plane(name))
-    {
+    let is_control_plane_log = query.pod.is_none() && query.is_container_log();
+    if is_control_plane_log && pool.is_some_and(|pool| !pool.is_control_plane(name)) {
         return Err(Diagnostic::new(ErrorKind::FailedPrecondition, context)
             .with_cause(format!(
                 "{name} is a worker, so it does not run {}",
@@ -78,6 +79,7 @@ pub async fn tail(
             ))
             .with_hint("name a control plane"));
     }
+
     // Another attempt could lock the account.
     if snapshot.is_sudo_password_refused(name) {
         return Err(Diagnostic::new(ErrorKind::PermissionDenied, context)
@@ -87,6 +89,7 @@ pub async fn tail(
                 suggest!("server check", "{name}")
             )));
     }
+
     let mut script = script(name, query);
     let epoch = snapshot.lease.as_ref().map(|lease| lease.epoch);
     script
@@ -95,12 +98,14 @@ pub async fn tail(
     if pool.is_none() {
         script = script.with("POOLDECK_OUTSIDE_POOL", &1);
     }
+
     let failed = |cause: String| Diagnostic::new(ErrorKind::StepFailed, &context).with_cause(cause);
     let output = match transport
         .fetch(server, &fleet.bind_to_machine(script, name))
         .await
     {
         Ok(output) => output,
+        // The connection worked, so report the script's failure instead of an SSH error.
         Err(error) if error.kind == ConnectErrorKind::InvalidResponse => {
             return Err(failed(error.cause.unwrap_or(error.message)));
         }
@@ -109,22 +114,28 @@ pub async fn tail(
     let log = STANDARD
         .decode(output.expose_secret().trim())
         .map_err(|error| failed(error.to_string()))?;
+
+    // Mask only the secrets that the server has anyway. Masking others would let it test guesses.
     let mut secrets = KnownSecrets::default();
     secrets.add_sources(pool.map_or(&server.repos, |pool| &pool.repos));
     parse(&log, query, secrets).map_err(|error| failed(error.to_string()))
 }
 
+/// Builds the call of `collect-logs.sh` for `query`, without the fence variables.
 fn script(server: &ServerName, query: &LogQuery) -> Script {
     // The kubelet names a static pod after its node.
-    let pod = query.pod.as_ref().map_or_else(
-        || format!("kube-system_{}-{server}", query.source),
-        |pod| pod.replace('/', "_"),
-    );
+    let pod = match &query.pod {
+        Some(pod) => pod.replace('/', "_"),
+        None => format!("kube-system_{}-{server}", query.source),
+    };
     let source = if query.is_container_log() {
         "container".to_owned()
     } else {
         query.source.to_string()
     };
+    // The script numbers a container's runs from the latest, which is 1.
+    let instance = if query.previous { 2 } else { 1 };
+
     Script::new("collect-logs", ScriptVerb::Fetch)
         .with("POOLDECK_SOURCE", &source)
         .with("POOLDECK_POD", &pod)
@@ -132,7 +143,7 @@ fn script(server: &ServerName, query: &LogQuery) -> Script {
             "POOLDECK_CONTAINER",
             &query.container.as_deref().unwrap_or_default(),
         )
-        .with("POOLDECK_INSTANCE", &if query.previous { 2 } else { 1 })
+        .with("POOLDECK_INSTANCE", &instance)
         .with(
             "POOLDECK_CURSOR",
             &query.cursor.as_deref().unwrap_or_default(),
@@ -146,32 +157,34 @@ fn script(server: &ServerName, query: &LogQuery) -> Script {
 /// secrets are redacted and control sequences removed.
 fn parse(log: &[u8], query: &LogQuery, secrets: KnownSecrets) -> Result<LogTail, regex::Error> {
     let text = String::from_utf8_lossy(last_lines(log, MAX_BYTES));
-    let text = text.trim_end_matches('\n');
-    let (before_last, last) = text.rsplit_once('\n').unwrap_or(("", text));
-    let (body, trailer) = last
-        .strip_prefix("-- cursor: ")
-        .map_or((text, ""), |trailer| (before_last, trailer));
+    let (body, trailer) = split_trailer(&text);
+
     // Colours are removed first, because they could split a secret.
-    let body = ESCAPE_SEQUENCE
-        .as_ref()
-        .map_err(Clone::clone)?
-        .replace_all(body, "");
+    let escape_sequence = ESCAPE_SEQUENCE.as_ref().map_err(Clone::clone)?;
+    let body = escape_sequence.replace_all(body, "");
     let body = Redactor::new(secrets)?.redact(&body);
     let lines: Vec<_> = body.lines().filter(|line| !line.is_empty()).collect();
     let skipped = lines.len().saturating_sub(query.tail);
 
+    // The trailer has the next cursor and, for a pod, the container that was read and then all of
+    // its containers.
     let mut words = trailer.split_whitespace().map(printable);
     let cursor = words.next().or_else(|| query.cursor.clone());
     let container = words.next();
     let mut containers: Vec<_> = words.take(MAX_CONTAINERS).collect();
     containers.sort();
-    let gap = match &query.cursor {
-        None => None,
-        Some(_) if file_of(query.cursor.as_deref()) != file_of(cursor.as_deref()) => {
-            Some(LogGap::NewFile)
-        }
-        Some(_) => (skipped > 0 || log.len() > MAX_BYTES).then_some(LogGap::Skipped),
+
+    // Only a read that continues an earlier one can leave a gap.
+    let gap = if query.cursor.is_none() {
+        None
+    } else if file_of(query.cursor.as_deref()) != file_of(cursor.as_deref()) {
+        Some(LogGap::NewFile)
+    } else if skipped > 0 || log.len() > MAX_BYTES {
+        Some(LogGap::Skipped)
+    } else {
+        None
     };
+
     Ok(LogTail {
         lines: lines[skipped..]
             .iter()
@@ -184,6 +197,16 @@ fn parse(log: &[u8], query: &LogQuery, secrets: KnownSecrets) -> Result<LogTail,
     })
 }
 
+/// Splits the output into the log and the rest of a last line that starts with `-- cursor: `.
+fn split_trailer(output: &str) -> (&str, &str) {
+    let output = output.trim_end_matches('\n');
+    let (body, last_line) = output.rsplit_once('\n').unwrap_or(("", output));
+    match last_line.strip_prefix("-- cursor: ") {
+        Some(trailer) => (body, trailer),
+        None => (output, ""),
+    }
+}
+
 /// Returns the part of a container's cursor that identifies its file.
 fn file_of(cursor: Option<&str>) -> Option<&str> {
     Some(cursor?.rsplit_once(':')?.0)
@@ -191,21 +214,27 @@ fn file_of(cursor: Option<&str>) -> Option<&str> {
 
 /// Parses `TIME MESSAGE` from the journal, or `TIME STREAM TAG MESSAGE` in the log format of the CRI.
 fn parse_line(line: &str, is_container_log: bool) -> LogLine {
-    let timed = line
-        .split_once(' ')
-        .and_then(|(time, rest)| Some((Some(time.parse().ok()?), rest)));
-    let (at, text) = match timed {
-        Some((at, rest)) if is_container_log => {
-            (at, rest.splitn(3, ' ').nth(2).unwrap_or_default())
-        }
-        other => other.unwrap_or((None, line)),
-    };
+    if let Some((time, rest)) = line.split_once(' ')
+        && let Ok(at) = time.parse()
+    {
+        let message = if is_container_log {
+            rest.splitn(3, ' ').nth(2).unwrap_or_default()
+        } else {
+            rest
+        };
+        return LogLine {
+            at: Some(at),
+            text: printable(message),
+        };
+    }
+
     LogLine {
-        at,
-        text: printable(text),
+        at: None,
+        text: printable(line),
     }
 }
 
+/// Makes untrusted text safe for a terminal, and cuts it to [`MAX_LINE_BYTES`].
 fn printable(text: &str) -> String {
     let mut text = text
         .trim_end()
@@ -217,8 +246,9 @@ fn printable(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use pooldeck_model::cluster::logs::LogSource;
+
+    use super::*;
 
     fn read(log: &str, source: LogSource, cursor: Option<&str>) -> LogTail {
         let query = LogQuery {
