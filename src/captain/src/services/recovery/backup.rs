@@ -26,9 +26,12 @@ use super::{
 
 /// Number of members that hold each pool's backup. One may be lost together with the captain's host.
 const REPLICAS: usize = 2;
+
 /// How often to look for retries and unreachable holders while the store does not change.
 const CHECK_INTERVAL: SignedDuration = SignedDuration::from_secs(5);
+
 const RETRY_INTERVAL: SignedDuration = SignedDuration::from_secs(30);
+
 /// Both ends hold the whole backup in memory, as base64. A member takes about 200 bytes.
 pub(super) const MAX_BACKUP_BYTES: usize = 4 << 20;
 
@@ -37,6 +40,7 @@ pub(super) const MAX_BACKUP_BYTES: usize = 4 << 20;
 pub struct StateBackup {
     attempts: BTreeMap<PoolName, Attempt>,
     latest: Option<StateBackupStatus>,
+    /// The store revision and time of the last search for due uploads. `None` forces another.
     checked: Option<(Revision, Timestamp)>,
     /// Error from the latest attempt to read the recovery key file, or `None` if it succeeded.
     key_error: Option<String>,
@@ -52,9 +56,85 @@ struct Attempt {
     key_fingerprint: Option<String>,
     /// Servers whose upload has not ended.
     pending: BTreeSet<ServerName>,
+    /// Servers whose upload has succeeded.
     stored: BTreeSet<ServerName>,
+    /// Whether anything failed, which delays the next attempt.
     failed: bool,
+    /// The failure to report. An expected one sets only `failed`.
     error: Option<String>,
+}
+
+impl Attempt {
+    /// Returns whether the next attempt must wait for this one's uploads, or for [`RETRY_INTERVAL`].
+    fn delays_next(&self, now: Timestamp) -> bool {
+        !self.pending.is_empty()
+            || (self.failed && now.duration_since(self.at).abs() < RETRY_INTERVAL)
+    }
+
+    /// Returns whether this attempt has already stored the contents of `next` on all `holders`.
+    fn covers(&self, next: &Self, holders: &[&Server]) -> bool {
+        self.state == next.state
+            && self.configuration == next.configuration
+            && self.key_fingerprint == next.key_fingerprint
+            && holders
+                .iter()
+                .all(|server| self.stored.contains(&server.name))
+    }
+
+    /// Returns an upload for each of `holders` and marks it as pending. If the file cannot be built,
+    /// records the error and returns none.
+    fn start(
+        &mut self,
+        snapshot: &Snapshot,
+        key: Option<&RecoveryKey>,
+        holders: &[&Server],
+        identity: impl Fn(RunId, Option<PoolName>) -> RunEnv,
+    ) -> Vec<Upload> {
+        let text = match self.file(snapshot, key).and_then(|file| encode(&file)) {
+            Ok(text) => text,
+            Err(error) => {
+                self.failed = true;
+                self.error = Some(error);
+                return Vec::new();
+            }
+        };
+
+        let revision = self.revision;
+        let mut uploads = Vec::new();
+        for &server in holders {
+            let mut script = backup_script(snapshot, &identity, server);
+            script.secret = Some(SecretString::from(text.clone()));
+            self.pending.insert(server.name.clone());
+            uploads.push(Upload {
+                pool: self.state.name.clone(),
+                server: server.clone(),
+                unit: UnitName(format!("pooldeck-{}-copy-{revision}", snapshot.fleet.id)),
+                script,
+            });
+        }
+        uploads
+    }
+
+    /// Builds the backup file. Without a key, it has no encrypted configuration.
+    fn file(&self, snapshot: &Snapshot, key: Option<&RecoveryKey>) -> Result<BackupFile, String> {
+        let mut encrypted = None;
+        if let Some(key) = key
+            && let Some(configuration) = self.configuration.as_deref()
+        {
+            let saved = SavedConfiguration {
+                revision: self.revision,
+                at: self.at,
+                configuration: configuration.clone(),
+                pools: Some(PoolState::all(snapshot).collect()),
+            };
+            let text = saved
+                .encrypt(snapshot, key)
+                .map_err(|error| error.to_string())?;
+            encrypted = Some(text);
+        }
+
+        Ok(BackupFile::new(snapshot, self.state.clone(), encrypted))
+    }
 }
 
 /// One backup file on its way to one server.
@@ -68,11 +148,15 @@ pub struct Upload {
 impl StateBackup {
     /// Returns why a pool's latest backup failed, if one did.
     pub fn last_error(&self) -> Option<String> {
-        let upload_error = || self.attempts.values().find_map(|it| it.error.clone());
-        self.key_error.clone().or_else(upload_error)
+        if let Some(error) = &self.key_error {
+            return Some(error.clone());
+        }
+        self.attempts
+            .values()
+            .find_map(|attempt| attempt.error.clone())
     }
 
-    /// Returns this controller's latest upload, with the holders of every pool's backup.
+    /// Returns this captain's latest upload, with the holders of every pool's backup.
     pub const fn latest(&self) -> Option<&StateBackupStatus> {
         self.latest.as_ref()
     }
@@ -91,6 +175,7 @@ impl StateBackup {
         };
         attempt.pending.remove(&server);
         self.checked = None;
+
         if let Err(reason) = result {
             attempt.failed = true;
             // Releasing a server makes an upload to it fail.
@@ -99,9 +184,10 @@ impl StateBackup {
             }
             return;
         }
+
         attempt.stored.insert(server);
         let revision = attempt.revision;
-        let holders = self.attempts.values().flat_map(|it| &it.stored);
+        let holders = self.attempts.values().flat_map(|attempt| &attempt.stored);
         self.latest = Some(StateBackupStatus {
             at: now,
             revision,
@@ -121,59 +207,47 @@ impl StateBackup {
         identity: impl Fn(RunId, Option<PoolName>) -> RunEnv,
         now: Timestamp,
     ) -> Vec<Upload> {
-        let is_within = |at, limit| now.duration_since(at).abs() < limit;
         let revision = snapshot.revision;
-        let checked = self.checked.filter(|(it, _)| *it == revision);
-        if checked.is_some_and(|(_, at)| is_within(at, CHECK_INTERVAL)) {
+        if let Some((checked_revision, at)) = self.checked
+            && checked_revision == revision
+            && now.duration_since(at).abs() < CHECK_INTERVAL
+        {
             return Vec::new();
         }
         self.checked = Some((revision, now));
-        self.attempts
-            .retain(|name, it| snapshot.fleet.pools.contains_key(name) || !it.pending.is_empty());
-        // If the file is replaced, a key that was kept in memory would exist nowhere else.
-        let key = key_file.map(RecoveryKey::read_pinned).transpose();
-        self.key_error = key.as_ref().err().map(|error| {
-            let hint = error.hint.as_deref().unwrap_or_default();
-            format!("{}; {hint}", error.summary())
+
+        // Forget a destroyed pool once its uploads have ended.
+        self.attempts.retain(|name, attempt| {
+            snapshot.fleet.pools.contains_key(name) || !attempt.pending.is_empty()
         });
-        let Ok(key) = key.as_ref().map(Option::as_ref) else {
-            return Vec::new();
+
+        // Read the key every time. If the file is replaced, a key that was kept in memory would
+        // exist nowhere else.
+        let key = match key_file.map(RecoveryKey::read_pinned).transpose() {
+            Ok(key) => key,
+            Err(error) => {
+                let hint = error.hint.as_deref().unwrap_or_default();
+                self.key_error = Some(format!("{}; {hint}", error.summary()));
+                return Vec::new();
+            }
         };
-        let key_fingerprint = key.map(RecoveryKey::fingerprint);
-        let configuration = key.map(|_| Arc::new(Configuration::of(snapshot)));
+        self.key_error = None;
+        let key_fingerprint = key.as_ref().map(RecoveryKey::fingerprint);
+        // The configuration may only be uploaded in encrypted form.
+        let configuration = key.is_some().then(|| Arc::new(Configuration::of(snapshot)));
+
         let mut uploads = Vec::new();
         for state in PoolState::all(snapshot) {
             let last = self.attempts.get_mut(&state.name);
             let servers = holders(snapshot, &state, last.as_deref(), now);
             if servers.is_empty() {
+                // Without a usable member, no retry could clear the error.
                 if let Some(last) = last {
                     last.error = None;
                 }
                 continue;
             }
-            let is_due = last.is_none_or(|last| {
-                let is_stored = servers.iter().all(|it| last.stored.contains(&it.name));
-                last.pending.is_empty()
-                    && !(last.failed && is_within(last.at, RETRY_INTERVAL))
-                    && (last.state != state
-                        || last.configuration != configuration
-                        || last.key_fingerprint != key_fingerprint
-                        || !is_stored)
-            });
-            if !is_due {
-                continue;
-            }
-            let encrypted = configuration.as_deref().zip(key).map(|(it, key)| {
-                let saved = SavedConfiguration {
-                    revision,
-                    at: now,
-                    configuration: it.clone(),
-                    pools: Some(PoolState::all(snapshot).collect()),
-                };
-                saved.encrypt(snapshot, key).map_err(|it| it.to_string())
-            });
-            let text = (encrypted.transpose())
-                .and_then(|it| encode(&BackupFile::new(snapshot, state.clone(), it)));
+
             let mut attempt = Attempt {
                 at: now,
                 revision,
@@ -182,29 +256,28 @@ impl StateBackup {
                 key_fingerprint: key_fingerprint.clone(),
                 pending: BTreeSet::new(),
                 stored: BTreeSet::new(),
-                failed: text.is_err(),
-                error: text.as_ref().err().cloned(),
+                failed: false,
+                error: None,
             };
-            if let Ok(text) = text {
-                for server in servers {
-                    let mut script = backup_script(snapshot, &identity, server);
-                    script.secret = Some(SecretString::from(text.clone()));
-                    attempt.pending.insert(server.name.clone());
-                    uploads.push(Upload {
-                        pool: attempt.state.name.clone(),
-                        server: server.clone(),
-                        unit: UnitName(format!("pooldeck-{}-copy-{revision}", snapshot.fleet.id)),
-                        script,
-                    });
-                }
+            if let Some(last) = last
+                && (last.delays_next(now) || last.covers(&attempt, &servers))
+            {
+                continue;
             }
+
+            uploads.extend(attempt.start(snapshot, key.as_ref(), &servers, &identity));
             self.attempts.insert(attempt.state.name.clone(), attempt);
         }
-        if let Some((key, file)) = key.zip(key_file).filter(|_| !uploads.is_empty())
+
+        // Backups now depend on this key, so a replaced key file must be detected from here on.
+        if !uploads.is_empty()
+            && let Some(key) = &key
+            && let Some(file) = key_file
             && let Err(error) = key.pin(file)
         {
             tracing::warn!(%error, "failed to record the recovery key's fingerprint");
         }
+
         uploads
     }
 }
@@ -213,7 +286,8 @@ impl StateBackup {
 fn encode(file: &BackupFile) -> Result<String, String> {
     let bytes = serde_json::to_vec(file).map_err(|error| error.to_string())?;
     if bytes.len() > MAX_BACKUP_BYTES {
-        let (pool, megabytes) = (&file.state.name, bytes.len() >> 20);
+        let pool = &file.state.name;
+        let megabytes = bytes.len() >> 20;
         return Err(format!(
             "the state of pool {pool} is too large to back up ({megabytes} MiB)"
         ));
@@ -230,6 +304,17 @@ fn is_staying(snapshot: &Snapshot, server: &ServerName) -> bool {
     }
 }
 
+/// A member that could hold a backup. The best one sorts first, so the order of the fields matters.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Candidate<'a> {
+    is_leaving: bool,
+    /// Recovery learns the addresses of VMs from a backup, so it must find one elsewhere.
+    is_vm: bool,
+    /// It does not hold the previous backup.
+    is_new: bool,
+    name: &'a ServerName,
+}
+
 /// Picks reachable members of the pool: a control plane and a worker if possible, so that a backup
 /// outlasts the loss of every control plane. Prefers the current holders, to leave few old copies.
 fn holders<'a>(
@@ -238,44 +323,59 @@ fn holders<'a>(
     last: Option<&Attempt>,
     now: Timestamp,
 ) -> Vec<&'a Server> {
-    let (fleet, observed) = (&snapshot.fleet, &snapshot.observed);
-    let is_usable = |name: &ServerName| {
-        let status = observed.servers.get(name);
-        let claim = status.and_then(|it| it.facts.as_ref()?.claim.as_ref());
-        claim.is_some_and(|it| it.belongs_to(&fleet.id) && it.pool == state.name.as_str())
-            && snapshot.allows_background_work(name, now)
-    };
     let mut ranked = Vec::new();
     for role in [Role::ControlPlane, Role::Worker] {
-        let members = state.pool.members.iter();
-        let mut members: Vec<_> = members
-            .filter(|(name, member)| member.role == role && is_usable(name))
-            .map(|(name, _)| {
-                let is_leaving = state.pool.changing.contains(name) && !is_staying(snapshot, name);
-                let is_new = last.is_none_or(|it| !it.stored.contains(name));
-                // Recovery learns the addresses of VMs from a backup, so it must find one elsewhere.
-                (is_leaving, snapshot.vms.contains_key(name), is_new, name)
-            })
-            .collect();
-        members.sort_unstable();
-        let members = members.into_iter().enumerate();
-        ranked.extend(members.map(|(nth, (is_leaving, .., name))| (is_leaving, nth, role, name)));
+        let mut candidates = Vec::new();
+        for (name, member) in &state.pool.members {
+            if member.role == role && can_hold_backup(snapshot, &state.name, name, now) {
+                candidates.push(Candidate {
+                    is_leaving: state.pool.changing.contains(name) && !is_staying(snapshot, name),
+                    is_vm: snapshot.vms.contains_key(name),
+                    is_new: last.is_none_or(|attempt| !attempt.stored.contains(name)),
+                    name,
+                });
+            }
+        }
+        candidates.sort_unstable();
+
+        // Sorting by the rank within the role alternates between the roles. A member that is
+        // leaving still comes after all others.
+        for (rank, candidate) in candidates.into_iter().enumerate() {
+            ranked.push((candidate.is_leaving, rank, role, candidate.name));
+        }
     }
+
     ranked.sort_unstable();
-    let servers = ranked.into_iter();
-    let servers = servers.filter_map(|(.., name)| fleet.servers.get(name));
-    servers.take(REPLICAS).collect()
+    ranked
+        .into_iter()
+        .filter_map(|(.., name)| snapshot.fleet.servers.get(name))
+        .take(REPLICAS)
+        .collect()
 }
 
+/// Returns whether the server has a claim for `pool` and is available for background work.
+fn can_hold_backup(
+    snapshot: &Snapshot,
+    pool: &PoolName,
+    name: &ServerName,
+    now: Timestamp,
+) -> bool {
+    let status = snapshot.observed.servers.get(name);
+    let claim = status.and_then(|status| status.facts.as_ref()?.claim.as_ref());
+    claim.is_some_and(|claim| claim.belongs_to(&snapshot.fleet.id) && claim.pool == pool.as_str())
+        && snapshot.allows_background_work(name, now)
+}
+
+/// Builds the script that stores a backup on `server`. The caller adds the file as its secret.
 fn backup_script(
     snapshot: &Snapshot,
     identity: impl Fn(RunId, Option<PoolName>) -> RunEnv,
     server: &Server,
 ) -> Script {
-    let last = snapshot.runs.keys().last().copied().unwrap_or(RunId(0));
+    let last_run = snapshot.runs.keys().last().copied().unwrap_or(RunId(0));
     let pool = snapshot.fleet.pool_of(&server.name);
-    let pool = pool.map(|pool| pool.name.clone());
-    let env = identity(last, pool);
+    let env = identity(last_run, pool.map(|pool| pool.name.clone()));
+
     // No step reads the backup, so run it like a kubectl step, without the host lock.
     let script = env
         .script(
@@ -290,18 +390,20 @@ fn backup_script(
 }
 
 impl Upload {
+    /// Uploads the file. The error is a one-line summary for [`StateBackup::finish`].
     pub async fn run(&self, transport: &dyn Transport) -> Result<(), String> {
         let mut output = OutputTail::default();
         let mut on_line = |line| output.push(line);
-        match run_upload(
+        let result = run_upload(
             transport,
             &self.server,
             &self.unit,
             &self.script,
             &mut on_line,
         )
-        .await
-        {
+        .await;
+
+        match result {
             Ok(UnitState::Finished { code: exit::OK, .. }) => Ok(()),
             Ok(_) => Err(script_output::diagnose(&output.text()).summary()),
             Err(error) => Err(error.summary()),

@@ -28,9 +28,12 @@ use super::{
 };
 
 const MAX_CONCURRENT_HOSTS: usize = 64;
+
 /// A server that connects but hangs counts as unreachable.
 const HOST_TIMEOUT: Duration = Duration::from_secs(15);
+
 const SCRIPT_TIMEOUT: Duration = Duration::from_secs(45);
+
 /// Small enough that a base64-encoded chunk fits the transport's output limit.
 const CHUNK_BYTES: usize = 512 << 10;
 
@@ -54,20 +57,19 @@ pub async fn collect_evidence(
                 Ok((facts, history)) => (Ok(facts), history),
                 Err(error) => (Err(error), HostHistory::default()),
             };
-            (
-                name.clone(),
-                HostEvidence {
-                    server: server.clone(),
-                    facts,
-                    history,
-                },
-            )
+            let host = HostEvidence {
+                server: server.clone(),
+                facts,
+                history,
+            };
+            (name.clone(), host)
         });
     }
     let servers = stream::iter(queries)
         .buffer_unordered(MAX_CONCURRENT_HOSTS)
         .collect()
         .await;
+
     let mut evidence = Evidence {
         at: now(),
         fleet: select_fleet(&servers, fleet_prefix)?,
@@ -76,25 +78,25 @@ pub async fn collect_evidence(
         rejected_backups: Vec::new(),
         clusters: BTreeMap::new(),
     };
+
+    // The clusters come first, because they decide whose backups are accepted.
     evidence.clusters = describe_pools(transport, &evidence).await;
     if use_backup {
         load_backups(transport, &mut evidence).await;
     }
+
     evidence.at = now();
     Ok(evidence)
 }
 
+/// Reads a host's facts and its history of steps. An error makes it count as unreachable.
 async fn query_host(
     transport: &dyn Transport,
     server: &Server,
     now: &(impl Fn() -> Timestamp + Sync),
 ) -> Result<(Facts, HostHistory), String> {
-    let probe_host = || async {
-        let output = within(HOST_TIMEOUT, transport.probe(server)).await?;
-        let parsed = probe::parse(&output.text, now());
-        parsed.map(|it| it.0).map_err(|error| error.to_string())
-    };
-    let facts = probe_host().await?;
+    let facts = probe_host(transport, server, now).await?;
+
     // The fleet is not known yet. A check does not need it.
     let env = RunEnv::new(FleetId(String::new()), RunId(0), None);
     let script = read_only_script(
@@ -111,9 +113,21 @@ async fn query_host(
         Ok(result) => return Err(script_output::diagnose(&result.output).summary()),
         Err(error) => return Err(error),
     };
-    // A step of the lost controller may have ended since the first probe. The history would then
+
+    // A step of the lost captain may have ended since the first probe. The history would then
     // show no running unit, and those facts would lack what the step wrote, such as a claim.
-    Ok((probe_host().await?, history))
+    let current_facts = probe_host(transport, server, now).await?;
+    Ok((current_facts, history))
+}
+
+async fn probe_host(
+    transport: &dyn Transport,
+    server: &Server,
+    now: &(impl Fn() -> Timestamp + Sync),
+) -> Result<Facts, String> {
+    let output = within(HOST_TIMEOUT, transport.probe(server)).await?;
+    let (facts, ..) = probe::parse(&output.text, now()).map_err(|error| error.to_string())?;
+    Ok(facts)
 }
 
 /// Loads each pool's newest usable backup, and records why others were rejected.
@@ -122,21 +136,34 @@ async fn load_backups(transport: &dyn Transport, evidence: &mut Evidence) {
     for host in evidence.claimed() {
         pools.entry(host.pool.clone()).or_default().push(host);
     }
+
     let mut queries = Vec::new();
     for hosts in pools.values() {
         queries.push(load_pool_backup(transport, evidence, hosts));
     }
-    let results = stream::iter(queries).buffered(MAX_CONCURRENT_HOSTS);
-    let results: Vec<_> = results.collect().await;
-    for (backup, rejected) in results {
-        let backup = backup.map(|it| (it.file.state.name.clone(), it));
-        evidence.backups.extend(backup);
+    let results: Vec<_> = stream::iter(queries)
+        .buffered(MAX_CONCURRENT_HOSTS)
+        .collect()
+        .await;
+
+    for BackupSearch { accepted, rejected } in results {
+        if let Some(backup) = accepted {
+            let pool = backup.file.state.name.clone();
+            evidence.backups.insert(pool, backup);
+        }
         evidence.rejected_backups.extend(rejected);
     }
 }
 
-/// Returns the newest usable backup on `hosts`, which are claimed for one pool, and the reason for
-/// rejecting each newer one.
+/// The result of looking for one pool's backup.
+#[derive(Default)]
+struct BackupSearch {
+    accepted: Option<FetchedBackup>,
+    /// The holders of newer backups, each with the reason for rejecting it.
+    rejected: Vec<(ServerName, String)>,
+}
+
+/// Finds the newest usable backup on `hosts`, which are claimed for one pool.
 ///
 /// A server of another pool can rewrite its own claim. A holder must therefore be a node of the
 /// pool's cluster or, if that is unreachable, a member according to every backup of the pool.
@@ -144,20 +171,33 @@ async fn load_pool_backup(
     transport: &dyn Transport,
     evidence: &Evidence,
     hosts: &[ClaimedHost<'_>],
-) -> (Option<FetchedBackup>, Vec<(ServerName, String)>) {
+) -> BackupSearch {
     let clusters: Vec<&ClusterDescription> = hosts
         .iter()
-        .filter_map(|it| evidence.clusters.get(&it.host.server.name)?.as_ref().ok())
+        .filter_map(|claimed| {
+            evidence
+                .clusters
+                .get(&claimed.host.server.name)?
+                .as_ref()
+                .ok()
+        })
         .collect();
+
     let mut candidates = Vec::new();
     for host in hosts {
-        let revision = evidence.own_counter(host.host.history.backup.as_ref());
-        if clusters.iter().all(|it| it.node_of(host.machine).is_some()) {
-            candidates.extend(revision.map(|revision| (revision, host)));
+        let is_in_every_cluster = clusters
+            .iter()
+            .all(|cluster| cluster.node_of(host.machine).is_some());
+        if is_in_every_cluster
+            && let Some(revision) = evidence.own_counter(host.host.history.backup.as_ref())
+        {
+            candidates.push((revision, host));
         }
     }
     candidates.sort_by_key(|(revision, _)| Reverse(*revision));
-    let (mut loaded, mut rejected) = (Vec::new(), Vec::new());
+
+    let mut search = BackupSearch::default();
+    let mut loaded = Vec::new();
     for (revision, host) in candidates {
         let server = host.host.server.name.clone();
         let bytes = download_backup(transport, evidence, host.host).await;
@@ -168,29 +208,36 @@ async fn load_pool_backup(
                     revision,
                     file,
                 };
+                // The cluster has confirmed this holder, so older backups are not needed.
                 if !clusters.is_empty() {
-                    return (Some(backup), rejected);
+                    search.accepted = Some(backup);
+                    return search;
                 }
                 loaded.push((host, backup));
             }
-            Err(reason) if loaded.is_empty() => rejected.push((server, reason)),
+            Err(reason) if loaded.is_empty() => search.rejected.push((server, reason)),
+            // A newer backup is readable, so this one is no loss.
             Err(_) => (),
         }
     }
+
+    // Without a cluster, accept the newest backup whose holder is a member in all of them.
     for (host, backup) in &loaded {
-        let mut all = loaded.iter().map(|(_, it)| it);
-        match all.find(|it| !it.file.state.pool.members.contains_key(&host.name)) {
-            None => return (Some(backup.clone()), rejected),
-            Some(other) => {
-                let reason = format!(
-                    "not a member of pool {} according to the backup on {}",
-                    host.pool, other.server
-                );
-                rejected.push((backup.server.clone(), reason));
-            }
-        }
+        let contradicting = loaded
+            .iter()
+            .find(|(_, other)| !other.file.state.pool.members.contains_key(&host.name));
+        let Some((_, other)) = contradicting else {
+            search.accepted = Some(backup.clone());
+            break;
+        };
+
+        let reason = format!(
+            "not a member of pool {} according to the backup on {}",
+            host.pool, other.server
+        );
+        search.rejected.push((backup.server.clone(), reason));
     }
-    (None, rejected)
+    search
 }
 
 /// Downloads a backup in chunks. Each chunk is a `FLEET REVISION SIZE` line followed by base64.
@@ -202,6 +249,7 @@ async fn download_backup(
     let env = fleet_env(evidence, None);
     let mut bytes: Vec<u8> = Vec::new();
     let mut first_header = None;
+
     loop {
         let script = read_only_script(
             &env,
@@ -213,17 +261,21 @@ async fn download_backup(
         .with("POOLDECK_FROM", &bytes.len())
         .with("POOLDECK_COUNT", &CHUNK_BYTES);
         let output = within(SCRIPT_TIMEOUT, transport.fetch(&host.server, &script)).await?;
+
+        // The previous captain may still upload, and chunks of two revisions must not be mixed.
         let (header, body) = output.expose_secret().split_once('\n').unwrap_or_default();
         if first_header.get_or_insert_with(|| header.to_owned()) != header {
             return Err("replaced during the download".to_owned());
         }
-        let size = header.split_whitespace().nth(2);
-        let size: usize = size
+        let size: usize = header
+            .split_whitespace()
+            .nth(2)
             .and_then(|size| size.parse().ok())
             .ok_or("invalid header")?;
         if size > MAX_BACKUP_BYTES {
             return Err(format!("{size} bytes exceeds the size limit"));
         }
+
         let chunk = STANDARD
             .decode(body.trim())
             .map_err(|error| format!("invalid base64: {error}"))?;
@@ -237,6 +289,7 @@ async fn download_backup(
     }
 }
 
+/// Parses a backup, and checks that it belongs to the fleet and to its holder's pool.
 fn open_backup(bytes: &[u8], fleet: &FleetId, pool: &PoolName) -> Result<BackupFile, String> {
     let file: BackupFile =
         json_bytes::parse(bytes).map_err(|error| format!("invalid JSON: {error}"))?;
@@ -256,7 +309,8 @@ async fn describe_pools(
 ) -> BTreeMap<ServerName, Result<ClusterDescription, String>> {
     let mut queries = Vec::new();
     for claimed in evidence.claimed().filter(ClaimedHost::is_control_plane) {
-        let (server, pool) = (&claimed.host.server, claimed.pool);
+        let server = &claimed.host.server;
+        let pool = claimed.pool;
         let env = fleet_env(evidence, Some(pool.clone()));
         let script = read_only_script(
             &env,
@@ -272,6 +326,7 @@ async fn describe_pools(
             (server.name.clone(), cluster)
         });
     }
+
     stream::iter(queries)
         .buffer_unordered(MAX_CONCURRENT_HOSTS)
         .collect()
@@ -289,6 +344,8 @@ async fn within<V>(
     }
 }
 
+/// Returns the environment for scripts on this fleet's hosts.
+///
 /// The highest known epoch lets a script pass the fence without raising it.
 fn fleet_env(evidence: &Evidence, pool: Option<PoolName>) -> RunEnv {
     RunEnv {
@@ -297,6 +354,7 @@ fn fleet_env(evidence: &Evidence, pool: Option<PoolName>) -> RunEnv {
     }
 }
 
+/// Builds a script that takes no host lock. With `machine`, it refuses to run on another machine.
 fn read_only_script(
     env: &RunEnv,
     name: &'static str,

@@ -10,7 +10,7 @@ use pooldeck_model::{
     AutomationSettings, BackupSettings, FleetSettings, MachineId, Pool, PoolName, Server,
     ServerName,
     addon::AddonCatalog,
-    auth::{tenancy::Tenancy, token::Token},
+    auth::{access::GrantRecord, tenancy::Tenancy, token::Token},
     host::{
         hardware_id::HardwareId,
         power::{PowerAction, PoweredOff},
@@ -21,6 +21,7 @@ use pooldeck_model::{
     pool::{
         patching::PatchingSettings,
         schedule::{Loan, Schedule},
+        security::PoolSecurity,
     },
     text::json_bytes,
 };
@@ -45,7 +46,7 @@ pub struct Configuration {
     #[serde(default)]
     pub kubeconfigs: BTreeMap<PoolName, Timestamp>,
     #[serde(default)]
-    pub grants: BTreeMap<String, pooldeck_model::auth::access::GrantRecord>,
+    pub grants: BTreeMap<String, GrantRecord>,
     /// Whether the captain had notification settings. The file itself has secrets, and is not saved.
     #[serde(default)]
     pub notifies: bool,
@@ -80,6 +81,7 @@ impl ServerHistory {
     /// Completes a recovered record, unless another machine now has the server's name.
     pub(super) fn apply_to(self, record: &mut ServerRecord) {
         if record.machine.is_none() || record.machine == self.machine {
+            // A destructuring assignment to `record`, so that no field of `self` can be forgotten.
             Self {
                 machine: record.machine,
                 hardware: record.hardware,
@@ -103,7 +105,7 @@ pub struct PoolConfiguration {
     backups: Option<BackupSettings>,
     usage_label: Option<String>,
     #[serde(default)]
-    security: pooldeck_model::pool::security::PoolSecurity,
+    security: PoolSecurity,
     #[serde(default)]
     schedules: BTreeMap<ScheduleName, Schedule>,
     #[serde(default)]
@@ -127,27 +129,34 @@ pub struct SavedConfiguration {
 impl Configuration {
     pub(super) fn of(snapshot: &Snapshot) -> Self {
         let fleet = &snapshot.fleet;
-        let pools = fleet.pools.iter();
+
+        // Notification settings that an earlier recovery lost are still expected back.
+        let notifies = snapshot
+            .captain
+            .as_ref()
+            .is_some_and(|captain| captain.notifies)
+            || snapshot
+                .recovered
+                .as_ref()
+                .is_some_and(|record| record.lost_notifications);
+
         Self {
             settings: fleet.settings,
             addons: fleet.addons.clone(),
             vms: snapshot.vms.clone(),
             tenancies: fleet.tenancies.clone(),
             tokens: Some(snapshot.tokens.clone()),
-            servers: (snapshot.records.iter())
+            servers: snapshot
+                .records
+                .iter()
                 .map(|(name, record)| (name.clone(), ServerHistory::of(record)))
                 .collect(),
             kubeconfigs: snapshot.kubeconfigs.clone(),
             grants: snapshot.grants.clone(),
-            notifies: snapshot
-                .captain
-                .as_ref()
-                .is_some_and(|captain| captain.notifies)
-                || snapshot
-                    .recovered
-                    .as_ref()
-                    .is_some_and(|record| record.lost_notifications),
-            pools: pools
+            notifies,
+            pools: fleet
+                .pools
+                .iter()
                 .map(|(name, pool)| (name.clone(), PoolConfiguration::of(pool)))
                 .collect(),
         }
@@ -182,7 +191,9 @@ impl PoolConfiguration {
         }
     }
 
+    /// Overwrites the settings of a rebuilt pool. Drops the loans of servers that have left it.
     pub(super) fn apply_to(self, pool: &mut Pool) {
+        // A destructuring assignment to `pool`, so that no field of `self` can be forgotten.
         Self {
             env: pool.env,
             protected: pool.protected,
@@ -195,6 +206,7 @@ impl PoolConfiguration {
             resized_by_schedule: pool.resized_by_schedule,
             loans: pool.loans,
         } = self;
+
         pool.loans.retain(|name, _| pool.members.contains_key(name));
     }
 }
@@ -210,23 +222,34 @@ impl SavedConfiguration {
         evidence: &Evidence,
         keys: &'a [RecoveryKey],
     ) -> Option<(Self, &'a RecoveryKey)> {
-        let files = evidence.backups.values().map(|it| &it.file);
-        let decrypt = |text: &Option<String>| {
-            keys.iter().find_map(|key| {
-                let plain = key.decrypt(&evidence.fleet, text.as_ref()?)?;
-                Some((json_bytes::parse::<Self>(&plain).ok()?, key))
-            })
-        };
-        let current = files
-            .clone()
-            .filter_map(|file| decrypt(&file.configuration));
-        current.max_by_key(|(saved, _)| saved.revision).or_else(|| {
-            let earlier = files.filter_map(|file| decrypt(&file.undecrypted));
-            let (mut saved, key) = earlier.max_by_key(|(saved, _)| saved.revision)?;
-            // Nobody could revoke these tokens in the store that replaced theirs.
-            saved.configuration.tokens = None;
-            // That store has changed the pools since.
-            saved.pools = None;
+        let files = || evidence.backups.values().map(|backup| &backup.file);
+        let current = files()
+            .filter_map(|file| Self::decrypt(file.configuration.as_ref()?, evidence, keys))
+            .max_by_key(|(saved, _)| saved.revision);
+        if current.is_some() {
+            return current;
+        }
+
+        // Fall back to the configuration of an earlier store, which was recovered without its key.
+        let (mut saved, key) = files()
+            .filter_map(|file| Self::decrypt(file.undecrypted.as_ref()?, evidence, keys))
+            .max_by_key(|(saved, _)| saved.revision)?;
+        // Nobody could revoke these tokens in the store that replaced theirs.
+        saved.configuration.tokens = None;
+        // That store has changed the pools since.
+        saved.pools = None;
+        Some((saved, key))
+    }
+
+    /// Decrypts and parses `text` with the first of `keys` that can, and also returns that key.
+    fn decrypt<'a>(
+        text: &str,
+        evidence: &Evidence,
+        keys: &'a [RecoveryKey],
+    ) -> Option<(Self, &'a RecoveryKey)> {
+        keys.iter().find_map(|key| {
+            let plain = key.decrypt(&evidence.fleet, text)?;
+            let saved = json_bytes::parse::<Self>(&plain).ok()?;
             Some((saved, key))
         })
     }

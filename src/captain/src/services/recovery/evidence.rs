@@ -15,7 +15,15 @@ use pooldeck_model::{
 use pooldeck_planner::plan::StepId;
 use serde::{Deserialize, Serialize};
 
-use super::BackupFile;
+use super::{BackupFile, backup::MAX_BACKUP_BYTES};
+
+/// Size limit of an undecrypted configuration. Later backups contain it, so a forged one must not
+/// make them too large.
+const MAX_UNDECRYPTED_BYTES: usize = MAX_BACKUP_BYTES / 4;
+
+/// Counting on from this value could overflow an SQLite integer. An unreadable claim reports such
+/// an epoch.
+const COUNTER_LIMIT: u64 = u64::MAX / 4;
 
 /// Everything collected about a fleet whose store was lost.
 #[derive(Debug, Clone)]
@@ -41,7 +49,7 @@ pub struct HostEvidence {
     pub history: HostHistory,
 }
 
-/// Traces of past controller activity on a host (`assets/steps/host-history.sh`).
+/// Traces of past captain activity on a host (`assets/steps/host-history.sh`).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct HostHistory {
     /// Fleet ID and the highest epoch seen from it.
@@ -127,17 +135,16 @@ pub struct NodeDescription {
 impl Evidence {
     /// Returns the encrypted settings of the newest backup, or those that it keeps from an earlier recovery.
     pub(super) fn encrypted_configuration(&self) -> Option<String> {
-        let file = &self
-            .backups
-            .values()
-            .max_by_key(|backup| backup.revision)?
-            .file;
-        let text = file.undecrypted.as_ref().or(file.configuration.as_ref());
-        // Later backups contain it, so a forged one must not make them too large.
-        text.filter(|text| text.len() <= super::backup::MAX_BACKUP_BYTES / 4)
-            .cloned()
+        let newest = self.backups.values().max_by_key(|backup| backup.revision)?;
+        let file = &newest.file;
+        let text = file.undecrypted.as_ref().or(file.configuration.as_ref())?;
+        if text.len() > MAX_UNDECRYPTED_BYTES {
+            return None;
+        }
+        Some(text.clone())
     }
 
+    /// Returns the reachable hosts that have a valid claim of this fleet.
     pub(super) fn claimed(&self) -> impl Iterator<Item = ClaimedHost<'_>> {
         self.servers.values().filter_map(|host| {
             let claim = host.claim().filter(|claim| claim.belongs_to(&self.fleet))?;
@@ -176,9 +183,12 @@ impl Evidence {
         self.clusters.iter().find_map(|(host, cluster)| {
             let other = self.servers.get(host)?.claim()?.pool.as_str();
             let mut nodes = cluster.as_ref().ok()?.nodes.iter();
-            (other != pool.as_str()
-                && nodes.any(|node| node.name == *name || node.machine == *machine))
-            .then_some(other)
+            if other == pool.as_str() {
+                return None;
+            }
+
+            let has_node = nodes.any(|node| node.name == *name || node.machine == *machine);
+            has_node.then_some(other)
         })
     }
 
@@ -204,6 +214,7 @@ impl Evidence {
         Epoch(highest(fenced.chain(claimed).chain(backup)))
     }
 
+    /// Returns the highest store revision of any state backup of this fleet on a host.
     pub(super) fn highest_revision(&self) -> u64 {
         highest(
             self.servers
@@ -212,6 +223,7 @@ impl Evidence {
         )
     }
 
+    /// Returns the highest run number in any host's history, claim or backup.
     pub(super) fn highest_run(&self) -> u64 {
         let logged = self.servers.values().map(|host| host.history.last_run);
         let backup = self.backups.values().map(|backup| backup.file.last_run);
@@ -221,10 +233,13 @@ impl Evidence {
     /// Returns the pools whose backup misses several runs. One is normally uploaded after each.
     pub fn outdated_backups(&self) -> impl Iterator<Item = &PoolName> {
         self.backups.iter().filter_map(|(pool, backup)| {
-            let hosts = self.claimed().filter(|host| host.pool == *pool);
-            let steps = hosts.flat_map(|host| host.host.applied(&self.fleet));
-            let runs = steps.map(|step| step.run.0);
-            let missed: BTreeSet<u64> = runs.filter(|run| backup.file.last_run < *run).collect();
+            let missed: BTreeSet<u64> = self
+                .claimed()
+                .filter(|claimed| claimed.pool == *pool)
+                .flat_map(|claimed| claimed.host.applied(&self.fleet))
+                .map(|step| step.run.0)
+                .filter(|run| backup.file.last_run < *run)
+                .collect();
             (missed.len() > 1).then_some(pool)
         })
     }
@@ -248,11 +263,10 @@ impl Evidence {
     }
 }
 
-/// Ignores values so large that counting on from them could overflow an SQLite integer. An
-/// unreadable claim reports such an epoch.
+/// Returns the highest counter below [`COUNTER_LIMIT`], or 0.
 fn highest(counters: impl Iterator<Item = u64>) -> u64 {
     counters
-        .filter(|counter| *counter < u64::MAX / 4)
+        .filter(|counter| *counter < COUNTER_LIMIT)
         .max()
         .unwrap_or(0)
 }
@@ -264,8 +278,12 @@ impl ClaimedHost<'_> {
 
     /// Returns whether the hosts share a name or machine ID without being one host listed twice.
     pub fn collides_with(&self, other: &Self) -> bool {
-        let (name, machine) = (self.name == other.name, self.machine == other.machine);
-        name != machine || (name && self.pool != other.pool)
+        let same_name = self.name == other.name;
+        let same_machine = self.machine == other.machine;
+        if same_name && same_machine {
+            return self.pool != other.pool;
+        }
+        same_name || same_machine
     }
 
     /// Returns whether this host has the member's name, machine ID, role and address.
@@ -335,61 +353,42 @@ fn fleet_and_number(fleet: &str, number: &str) -> Option<(String, u64)> {
 impl ClusterDescription {
     /// Parses the script's output. Fails if a field is missing or the cluster is not `pool`.
     pub fn parse(text: &str, pool: &PoolName) -> Result<Self, String> {
-        let lines: Vec<Vec<&str>> = text
-            .lines()
-            .map(|line| line.split_whitespace().collect())
-            .collect();
-        let field = |prefix: &[&str]| {
-            let mut matching = lines.iter().filter(|line| line.starts_with(prefix));
-            let value = matching.find_map(|line| line.get(prefix.len()));
-            let missing = || format!("the cluster description lacks `{}`", prefix.join(" "));
-            value.map(ToString::to_string).ok_or_else(missing)
-        };
-        let cidr = |key: &str| {
-            let text = field(&["config", key])?;
-            let cidr = text.parse();
-            cidr.map_err(|_| format!("invalid {key} CIDR `{text}`"))
-        };
-        let nodes = lines
-            .iter()
-            .filter(|line| line[..].first() == Some(&"node"))
-            .map(|line| {
-                parse_node(line).ok_or_else(|| format!("invalid node entry `{}`", line.join(" ")))
-            })
-            .collect::<Result<Vec<_>, _>>()?;
+        let lines = DescriptionLines::new(text);
+        let nodes = lines.nodes()?;
+        let addons: Addons = text.lines().filter_map(parse_addon).collect();
+
         let internal_name = format!("{pool}.pooldeck.internal");
-        let endpoint = field(&["config", "controlPlaneEndpoint"]).ok();
-        let endpoint = match endpoint {
-            Some(text) => parse_endpoint(&text, &internal_name, field(&["vrrp"]).ok())?,
+        let endpoint = match lines.get(&["config", "controlPlaneEndpoint"]) {
+            Some(text) => parse_endpoint(text, &internal_name, lines.get(&["vrrp"]))?,
             None => nodes
                 .iter()
                 .find(|node| node.role == Role::ControlPlane)
                 .map(|node| Endpoint::Direct(node.address))
                 .ok_or("the cluster has neither an endpoint nor a control plane")?,
         };
-        let addons: Addons = text.lines().filter_map(parse_addon).collect();
-        let has_internal_name = lines.iter().any(|line| line[..] == ["san", &internal_name]);
+
+        // A cluster that pooldeck created has its internal name among the certSANs.
+        let adopted = !lines.contains(&["san", &internal_name]) && endpoint != Endpoint::Hosts;
+
+        // The script prints a `cni` line only for Flannel. The other CNIs are add-ons.
+        let cni = match lines.get(&["cni"]) {
+            Some(_) => Cni::Flannel,
+            None => cni_among(&addons),
+        };
+        let flannel_image = lines.get(&["cni", "flannel"]).unwrap_or_default();
+
         Ok(Self {
-            uid: field(&["cluster"])?,
+            uid: lines.require(&["cluster"])?.to_owned(),
             settings: PoolSettings {
-                version: field(&["config", "kubernetesVersion"])?,
-                pod_cidr: cidr("podSubnet")?,
-                service_cidr: cidr("serviceSubnet")?,
-                cni: if field(&["cni"]).is_ok() {
-                    Cni::Flannel
-                } else {
-                    let is_installed =
-                        |it: &Cni| it.addon().is_some_and(|it| addons.contains_key(&it));
-                    [Cni::Calico, Cni::Cilium]
-                        .into_iter()
-                        .find(is_installed)
-                        .unwrap_or(Cni::None)
-                },
-                flannel: FlannelRelease::of_image(&field(&["cni", "flannel"]).unwrap_or_default()),
+                version: lines.require(&["config", "kubernetesVersion"])?.to_owned(),
+                pod_cidr: lines.cidr("podSubnet")?,
+                service_cidr: lines.cidr("serviceSubnet")?,
+                cni,
+                flannel: FlannelRelease::of_image(flannel_image),
                 addons,
-                adopted: !has_internal_name && endpoint != Endpoint::Hosts,
+                adopted,
                 endpoint,
-                external_etcd: field(&["etcd"]).is_ok(),
+                external_etcd: lines.get(&["etcd"]).is_some(),
             },
             nodes,
         })
@@ -398,6 +397,58 @@ impl ClusterDescription {
     pub fn node_of(&self, machine: &MachineId) -> Option<&NodeDescription> {
         self.nodes.iter().find(|node| node.machine == *machine)
     }
+}
+
+/// The lines that `describe-pool.sh` prints, each split into words.
+struct DescriptionLines<'a>(Vec<Vec<&'a str>>);
+
+impl<'a> DescriptionLines<'a> {
+    fn new(text: &'a str) -> Self {
+        let lines = text.lines().map(|line| line.split_whitespace().collect());
+        Self(lines.collect())
+    }
+
+    fn contains(&self, words: &[&str]) -> bool {
+        self.0.iter().any(|line| line == words)
+    }
+
+    /// Returns the first word that follows `prefix` at the start of a line.
+    fn get(&self, prefix: &[&str]) -> Option<&'a str> {
+        self.0
+            .iter()
+            .filter(|line| line.starts_with(prefix))
+            .find_map(|line| line.get(prefix.len()).copied())
+    }
+
+    fn require(&self, prefix: &[&str]) -> Result<&'a str, String> {
+        self.get(prefix)
+            .ok_or_else(|| format!("the cluster description lacks `{}`", prefix.join(" ")))
+    }
+
+    /// Parses the CIDR that kubeadm's configuration has under `key`.
+    fn cidr(&self, key: &str) -> Result<Ipv4Net, String> {
+        let text = self.require(&["config", key])?;
+        text.parse()
+            .map_err(|_| format!("invalid {key} CIDR `{text}`"))
+    }
+
+    fn nodes(&self) -> Result<Vec<NodeDescription>, String> {
+        self.0
+            .iter()
+            .filter(|line| line.starts_with(&["node"]))
+            .map(|line| {
+                parse_node(line).ok_or_else(|| format!("invalid node entry `{}`", line.join(" ")))
+            })
+            .collect()
+    }
+}
+
+/// Returns the CNI whose add-on is installed.
+fn cni_among(addons: &Addons) -> Cni {
+    [Cni::Calico, Cni::Cilium]
+        .into_iter()
+        .find(|cni| cni.addon().is_some_and(|name| addons.contains_key(&name)))
+        .unwrap_or(Cni::None)
 }
 
 /// Parses `addon NAME INSTALLED/READY RECORD`, where the middle word has two run numbers.
@@ -412,11 +463,13 @@ fn parse_addon(line: &str) -> Option<(AddonName, InstalledAddon)> {
     Some((name.parse().ok()?, addon))
 }
 
+/// Classifies kubeadm's `controlPlaneEndpoint`.
+///
 /// `router_id` is from the control plane's keepalived configuration, if it has one.
 fn parse_endpoint(
     text: &str,
     internal_name: &str,
-    router_id: Option<String>,
+    router_id: Option<&str>,
 ) -> Result<Endpoint, String> {
     let endpoint = HostPort::from_kubeadm(text).map_err(|error| error.message)?;
     if endpoint.host == internal_name {
@@ -425,19 +478,17 @@ fn parse_endpoint(
     if endpoint.host.ends_with(".pooldeck.internal") {
         return Err(format!("endpoint `{endpoint}` belongs to another pool"));
     }
-    Ok(
-        match (
-            endpoint.host.parse(),
-            router_id.and_then(|id| id.parse().ok()),
-        ) {
-            (Ok(address), Some(router_id @ 1..)) if endpoint.port == VIP_PORT => {
-                Endpoint::Vip { address, router_id }
-            }
-            _ => Endpoint::External(endpoint),
-        },
-    )
+
+    if endpoint.port == VIP_PORT
+        && let Ok(address) = endpoint.host.parse()
+        && let Some(Ok(router_id @ 1..)) = router_id.map(str::parse)
+    {
+        return Ok(Endpoint::Vip { address, router_id });
+    }
+    Ok(Endpoint::External(endpoint))
 }
 
+/// Parses `node NAME MACHINE STATE ADDRESS ROLE CORES MEMORY`.
 fn parse_node(line: &[&str]) -> Option<NodeDescription> {
     let [_, name, machine, state, address, role, cores, memory] = line else {
         return None;
@@ -447,6 +498,7 @@ fn parse_node(line: &[&str]) -> Option<NodeDescription> {
         "worker" => Role::Worker,
         _ => return None,
     };
+
     Some(NodeDescription {
         name: name.parse().ok()?,
         machine: MachineId((*machine).to_owned()),
@@ -463,12 +515,11 @@ fn parse_node(line: &[&str]) -> Option<NodeDescription> {
 
 /// Parses a memory quantity as the kubelet reports it, such as `4028296Ki`.
 fn parse_memory(text: &str) -> Option<Bytes> {
-    let number = text.strip_suffix("Ki");
-    let bytes = number.map_or_else(
-        || text.parse().ok(),
-        |number| number.parse::<u64>().ok()?.checked_mul(1024),
-    );
-    bytes.map(Bytes)
+    let bytes = match text.strip_suffix("Ki") {
+        Some(kibibytes) => kibibytes.parse::<u64>().ok()?.checked_mul(1024)?,
+        None => text.parse().ok()?,
+    };
+    Some(Bytes(bytes))
 }
 
 /// Returns the fleet that the hosts' claims name. If there are several, `prefix` must select one.
@@ -483,8 +534,12 @@ pub fn select_fleet(
             *counts.entry(&claim.fleet).or_default() += 1;
         }
     }
-    let wanted = |fleet: &&str| prefix.is_none_or(|prefix| fleet.starts_with(prefix));
-    let matching: Vec<&str> = counts.keys().copied().filter(wanted).collect();
+
+    let matching: Vec<&str> = counts
+        .keys()
+        .copied()
+        .filter(|fleet| prefix.is_none_or(|prefix| fleet.starts_with(prefix)))
+        .collect();
     let error = match (matching.as_slice(), prefix) {
         ([only], _) => return Ok(FleetId((*only).to_owned())),
         ([], Some(prefix)) if !counts.is_empty() => Diagnostic::new(
@@ -501,6 +556,7 @@ pub fn select_fleet(
             "the servers are claimed by more than one fleet",
         ),
     };
+
     let fleets: Vec<String> = counts
         .iter()
         .map(|(fleet, servers)| format!("{fleet} ({})", count(*servers, "server")))

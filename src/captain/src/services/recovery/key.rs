@@ -17,6 +17,15 @@ use ring::{
 };
 use secrecy::{ExposeSecret, SecretString};
 
+const KEY_BYTES: usize = 32;
+
+/// What a write does if its file already exists.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum IfExists {
+    Replace,
+    Fail,
+}
+
 /// A 256-bit key for ChaCha20-Poly1305. Its file contains one line of base64.
 #[derive(Clone)]
 pub struct RecoveryKey {
@@ -36,13 +45,15 @@ impl RecoveryKey {
 
     /// Like [`Self::read`], but fails if [`Self::pin`] has recorded another key for this path.
     pub fn read_pinned(path: &Path) -> Result<Self, Diagnostic> {
-        let (key, pin) = (Self::read(path)?, pin_path(path));
+        let key = Self::read(path)?;
+        let pin = pin_path(path);
         let cause = match fs::read_to_string(&pin) {
             Ok(pinned) if pinned.trim() == key.fingerprint() => return Ok(key),
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(key),
             Ok(_) => "it differs from the key that encrypted the state backups".to_owned(),
             Err(error) => format!("`{}`: {error}", pin.display()),
         };
+
         let hint = format!(
             "restore the right key, or remove `{}` and keep a copy of this one",
             pin.display()
@@ -60,7 +71,7 @@ impl RecoveryKey {
         if pin.exists() {
             return Ok(());
         }
-        write_file(&pin, &(self.fingerprint() + "\n"), true)
+        write_file(&pin, &(self.fingerprint() + "\n"), IfExists::Replace)
     }
 
     /// Creates a file with a random key, unless it exists.
@@ -68,16 +79,16 @@ impl RecoveryKey {
     /// # Errors
     /// If the file cannot be created.
     pub fn create_if_missing(path: &Path) -> Result<(), Diagnostic> {
-        if path.symlink_metadata().is_err() {
-            let key = random::<32>().and_then(|it| Self::parse(STANDARD.encode(it) + "\n"));
-            // Another captain on this host may have created it in the meantime.
-            if let Err(error) = key.and_then(|it| it.write(path, false))
-                && error.kind() != io::ErrorKind::AlreadyExists
-            {
-                return Err(file_error("create", path, &error));
-            }
+        if path.symlink_metadata().is_ok() {
+            return Ok(());
         }
-        Ok(())
+
+        match Self::generate().and_then(|key| key.write(path, IfExists::Fail)) {
+            Ok(()) => Ok(()),
+            // Another captain on this host may have created it in the meantime.
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+            Err(error) => Err(file_error("create", path, &error)),
+        }
     }
 
     /// Returns a SHA-256 hash, which identifies the key and is not secret.
@@ -90,7 +101,12 @@ impl RecoveryKey {
     /// # Errors
     /// If the file cannot be written.
     pub fn save(&self, path: &Path) -> Result<(), Diagnostic> {
-        (self.write(path, true)).map_err(|error| file_error("write", path, &error))
+        self.write(path, IfExists::Replace)
+            .map_err(|error| file_error("write", path, &error))
+    }
+
+    fn generate() -> io::Result<Self> {
+        Self::parse(STANDARD.encode(random::<KEY_BYTES>()?) + "\n")
     }
 
     fn parse(text: String) -> io::Result<Self> {
@@ -103,8 +119,9 @@ impl RecoveryKey {
         })
     }
 
-    fn write(&self, path: &Path, overwrite: bool) -> io::Result<()> {
-        write_file(path, self.text.expose_secret(), overwrite)?;
+    /// Writes the key file, and removes the fingerprint of any earlier key, which would reject this one.
+    fn write(&self, path: &Path, if_exists: IfExists) -> io::Result<()> {
+        write_file(path, self.text.expose_secret(), if_exists)?;
         match fs::remove_file(pin_path(path)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
@@ -116,9 +133,11 @@ impl RecoveryKey {
     pub(super) fn encrypt(&self, fleet: &FleetId, plain: &[u8]) -> io::Result<String> {
         // A tenant chooses part of the text and sees the result's length, so compression would reveal
         // the rest, as in the CRIME attack.
-        let (mut bytes, nonce) = (plain.to_vec(), random::<NONCE_LEN>()?);
+        let mut bytes = plain.to_vec();
+
+        let nonce = random::<NONCE_LEN>()?;
         let unique = Nonce::assume_unique_for_key(nonce);
-        (self.cipher)
+        self.cipher
             .seal_in_place_append_tag(unique, Aad::from(&fleet.0), &mut bytes)
             .map_err(|_| io::Error::other("encryption failed"))?;
         Ok(STANDARD.encode([&nonce[..], &bytes].concat()))
@@ -139,12 +158,12 @@ fn pin_path(key: &Path) -> PathBuf {
     key.with_added_extension("fingerprint")
 }
 
-fn write_file(path: &Path, text: &str, overwrite: bool) -> io::Result<()> {
+fn write_file(path: &Path, text: &str, if_exists: IfExists) -> io::Result<()> {
     let options = WriteOptions {
         // Everyone who can write to the store can also start a captain, which needs the key.
         mode: file_mode_in(path.parent().unwrap_or(Path::new("/")))?,
         group: None,
-        overwrite,
+        overwrite: if_exists == IfExists::Replace,
         sync: true,
     };
     atomic_write::write(path, text.as_bytes(), options)
@@ -152,8 +171,9 @@ fn write_file(path: &Path, text: &str, overwrite: bool) -> io::Result<()> {
 
 fn random<const N: usize>() -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
-    let filled = SystemRandom::new().fill(&mut bytes);
-    filled.map_err(|_| io::Error::other("the system's random number generator failed"))?;
+    SystemRandom::new()
+        .fill(&mut bytes)
+        .map_err(|_| io::Error::other("the system's random number generator failed"))?;
     Ok(bytes)
 }
 
@@ -178,7 +198,7 @@ mod tests {
             RecoveryKey::create_if_missing(&dir.path().join(name)).unwrap();
             RecoveryKey::read(&dir.path().join(name)).unwrap()
         };
-        let [fleet, other_fleet] = ["a", "b"].map(|it| FleetId(it.to_owned()));
+        let [fleet, other_fleet] = ["a", "b"].map(|id| FleetId(id.to_owned()));
         let text = open("one").encrypt(&fleet, b"settings").unwrap();
 
         assert_eq!(open("one").decrypt(&fleet, &text).unwrap(), b"settings");

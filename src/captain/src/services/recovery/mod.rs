@@ -1,6 +1,6 @@
 //! Backs up each pool's state to its members, and rebuilds the store after a loss.
 //!
-//! [`backup`] uploads the state while the controller runs. `pooldeck recover` then uses
+//! [`backup`] uploads the state while the captain runs. `pooldeck recover` then uses
 //! [`collect`] to gather [`Evidence`], [`rebuild()`] to derive the state, and [`write()`] to save it.
 //!
 //! # Trust

@@ -69,8 +69,11 @@ impl BackupFile {
         state: PoolState,
         configuration: Option<String>,
     ) -> Self {
-        let runs = snapshot.runs.values();
-        let runs = runs.filter(|run| run.plan().request.pool() == Some(&state.name));
+        let runs = snapshot
+            .runs
+            .values()
+            .filter(|run| run.plan().request.pool() == Some(&state.name));
+
         Self {
             fleet: snapshot.fleet.id.clone(),
             epoch: snapshot.lease.as_ref().map_or(0, |lease| lease.epoch.0),
@@ -90,16 +93,21 @@ impl PoolState {
     /// Returns the state of every pool.
     pub(super) fn all(snapshot: &Snapshot) -> impl Iterator<Item = Self> {
         let fleet = &snapshot.fleet;
-        let open: Vec<_> = snapshot.runs.values().filter(|it| it.is_open()).collect();
-        let windows = fleet.maintenance_windows.iter();
-        let windows: Vec<_> = windows
+        let open: Vec<_> = snapshot.runs.values().filter(|run| run.is_open()).collect();
+        let windows: Vec<_> = fleet
+            .maintenance_windows
+            .iter()
             .map(|(name, window)| (fleet.pool_of(name), name, window))
             .collect();
+
         fleet.pools.values().map(move |pool| {
-            let is_visible = |owner: Option<&Pool>| owner.is_none_or(|it| it.name == pool.name);
-            let runs = open.iter();
-            let runs = runs.filter(|run| run.plan().request.pool() == Some(&pool.name));
-            let quarantined = fleet.quarantined.iter();
+            // The pool's members can read this state, so it must not describe another pool.
+            let is_visible =
+                |owner: Option<&Pool>| owner.is_none_or(|owner| owner.name == pool.name);
+            let runs = open
+                .iter()
+                .filter(|run| run.plan().request.pool() == Some(&pool.name));
+
             Self {
                 name: pool.name.clone(),
                 generation: pool.generation,
@@ -112,9 +120,11 @@ impl PoolState {
                     .filter(|(owner, ..)| is_visible(*owner))
                     .map(|&(_, name, window)| (name.clone(), window.clone()))
                     .collect(),
-                quarantined: quarantined
-                    .filter(|(_, it)| is_visible(fleet.pools.get(&it.pool)))
-                    .map(|(name, it)| (name.clone(), it.clone()))
+                quarantined: fleet
+                    .quarantined
+                    .iter()
+                    .filter(|(_, quarantine)| is_visible(fleet.pools.get(&quarantine.pool)))
+                    .map(|(name, quarantine)| (name.clone(), quarantine.clone()))
                     .collect(),
                 stop: snapshot.stop.clone(),
                 described_settings: pool.describe_settings(),
@@ -125,8 +135,11 @@ impl PoolState {
 
 impl BackupPool {
     fn new(snapshot: &Snapshot, pool: &Pool) -> Self {
-        let members = pool.members.keys();
-        let changing = members.filter(|name| snapshot.fleet.busy.contains_key(*name));
+        let changing = pool
+            .members
+            .keys()
+            .filter(|name| snapshot.fleet.busy.contains_key(*name));
+
         Self {
             desired: pool.desired,
             control_planes: pool.control_planes,

@@ -287,7 +287,7 @@ proptest! {
                 let actual = pool.map(|pool| (&pool.name, &pool.version, pool.pod_cidr));
                 prop_assert_eq!(actual, Some((&expected.name, &expected.version, expected.pod_cidr)));
             }
-            if let Some(pool) = pool.filter(|_| host.reachable) {
+            if let Some(pool) = pool && host.reachable {
                 let member = &pool.members[&name];
                 prop_assert_eq!(member.role == Role::ControlPlane, host.control_plane);
                 prop_assert_eq!(member.address.to_string(), format!("10.20.0.{n}"));
