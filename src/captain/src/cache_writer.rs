@@ -77,13 +77,15 @@ impl CacheWriter {
         truncate(&mut text, MAX_LOG_LINE_BYTES);
         let lines = self.lines.entry((run, step)).or_default();
         lines.push_back(OutputLine { at, text });
-        let mut bytes: usize = lines.iter().map(|it| it.text.len()).sum();
+
+        let mut bytes: usize = lines.iter().map(|line| line.text.len()).sum();
         while lines.len() > MAX_OUTPUT_LINES || bytes > MAX_LOG_BYTES {
-            bytes -= lines.pop_front().map_or(0, |it| it.text.len());
+            bytes -= lines.pop_front().map_or(0, |line| line.text.len());
         }
         self.changed_logs.insert((run, step));
     }
 
+    /// Buffers the logs that have changed, so that each is encoded once per flush and not per line.
     fn encode_logs(&mut self) {
         for (run, step) in std::mem::take(&mut self.changed_logs) {
             if let Some(Ok(json)) = self.lines.get(&(run, step)).map(serde_json::to_string) {

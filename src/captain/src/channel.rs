@@ -95,6 +95,7 @@ impl StepReporter {
     /// [`Aborted`] if they were not stored.
     pub async fn record(&self, mut events: Vec<EventKind>) -> Result<(), Aborted> {
         events.iter_mut().for_each(EventKind::truncate_reason);
+
         let (ack, acked) = oneshot::channel();
         let input = CaptainInput::Record {
             run: self.run,
@@ -114,6 +115,7 @@ impl StepReporter {
         let Some(text) = script_output::display(line) else {
             return;
         };
+
         drop(self.sender.try_send(CaptainInput::Line {
             run: self.run,
             step: self.step,
@@ -129,12 +131,14 @@ impl StepReporter {
                 "see the captain's log, then retry with {}",
                 suggest!("run resume", "{run}")
             ));
+
         // If this is rejected, the step is scheduled again.
         self.record(vec![EventKind::AwaitingOperator { server, reason }])
             .await
             .ok();
     }
 
+    /// Reports that `server` rejected a script because it has seen a higher epoch.
     pub async fn report_higher_epoch(&self, server: &ServerName, reason: String) {
         let server = server.clone();
         drop(

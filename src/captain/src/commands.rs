@@ -2,6 +2,10 @@
 //!
 //! A command first gets the fresh observations that it depends on, and is then admitted. Its result
 //! is committed atomically with its effect.
+//!
+//! Nothing here waits. Every tick advances each pending command as far as possible, and its
+//! [`Progress`] records what has been started. That is only in memory, so a new captain starts over
+//! with the commands that have not expired.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -62,12 +66,15 @@ pub struct CommandQueue {
     is_due: bool,
 }
 
+/// What a pending command is waiting for, and what it already has.
 #[derive(Default)]
 struct Progress {
     probes: Option<ProbeWait>,
     job: Option<Job<Answer>>,
+    /// The plan's add-on files were fetched and verified.
     has_downloads: bool,
     has_requested_packages: bool,
+    /// The reports of the source checks are stored.
     has_sources: bool,
 }
 
@@ -108,10 +115,11 @@ impl CommandQueue {
             .snapshot
             .commands
             .iter()
-            .filter(|(_, it)| it.result.is_none())
-            .map(|(key, it)| (key.clone(), it.clone()))
+            .filter(|(_, command)| command.result.is_none())
+            .map(|(key, command)| (key.clone(), command.clone()))
             .collect::<BTreeMap<_, _>>();
         self.progress.retain(|key, _| pending.contains_key(key));
+
         while let Some((key, command)) = pending.pop_first() {
             let has_started = handler.state.snapshot.has_started(&key);
             let is_expired = command.kind.lifetime() < now.duration_since(command.at);
@@ -124,26 +132,20 @@ impl CommandQueue {
                     .reject(&key, error.with_hint("run the command again"))?;
                 continue;
             }
+
+            // Queries and source checks have few slots, so a token gets only one of them.
             let is_query = matches!(
                 command.kind,
                 CommandKind::ReadBackups(_) | CommandKind::CollectLogs(_)
             );
-            // Queries and source checks have few slots, so a token gets only one of them.
-            let is_own_job = |(other, it): (&String, &Progress)| {
-                let other = handler.state.snapshot.commands.get(other);
-                it.job.is_some() && other.is_some_and(|it| it.by == command.by)
-            };
             let checks_sources = matches!(command.kind, CommandKind::CheckSources(_));
             if (is_query || checks_sources)
-                && command.by.token().is_some()
-                && self
-                    .progress
-                    .get(&key)
-                    .is_none_or(|progress| progress.job.is_none())
-                && self.progress.iter().any(is_own_job)
+                && self.waits_for_token_job(handler.state, &key, &command.by)
             {
                 continue;
             }
+
+            // Authorization and holds can change while a command waits, so every tick checks them.
             let handled = match permit(&handler.state.conditions(), &command) {
                 // A hold cannot undo an external effect, so its result is still reported.
                 Err(reason) if !has_started => handler.state.reject(&key, reason),
@@ -154,18 +156,38 @@ impl CommandQueue {
                     now,
                 ),
             };
+
             match handled {
                 Err(error @ (StoreError::TooLarge { .. } | StoreError::Undecodable { .. })) => {
                     retention::reject_oversized(handler.state, &key, error)?;
                 }
                 handled => handled?,
             }
+
             // A query that got no slot has not started, and can still expire.
-            if is_query && self.progress.get(&key).is_some_and(|it| it.job.is_none()) {
+            if is_query
+                && self
+                    .progress
+                    .get(&key)
+                    .is_some_and(|progress| progress.job.is_none())
+            {
                 self.progress.remove(&key);
             }
         }
         Ok(())
+    }
+
+    /// Returns whether the command at `key` has no job, while another one of the same token has.
+    fn waits_for_token_job(&self, state: &CaptainState, key: &str, by: &Actor) -> bool {
+        let own = self.progress.get(key);
+        if by.token().is_none() || own.is_some_and(|progress| progress.job.is_some()) {
+            return false;
+        }
+
+        self.progress.iter().any(|(other_key, progress)| {
+            let other = state.snapshot.commands.get(other_key);
+            progress.job.is_some() && other.is_some_and(|command| command.by == *by)
+        })
     }
 
     /// Returns whether a command's last pending probe or inspection has finished since the previous call.
@@ -194,11 +216,12 @@ impl CommandQueue {
         for wait in self
             .progress
             .values_mut()
-            .filter_map(|it| it.probes.as_mut())
+            .filter_map(|progress| progress.probes.as_mut())
         {
             // A probe sent before the command arrived may predate the change that prompted it.
             if wait.since <= sent && !is_sample_only {
-                self.is_due |= wait.unprobed.remove(server) && wait.unprobed.is_empty();
+                let was_awaited = wait.unprobed.remove(server);
+                self.is_due |= was_awaited && wait.unprobed.is_empty();
             } else {
                 is_stale |= wait.unprobed.contains(server);
             }
@@ -216,9 +239,8 @@ impl Handler<'_> {
         progress: &mut Progress,
         now: Timestamp,
     ) -> Result<(), StoreError> {
-        let done = |state: &mut CaptainState, message| {
-            state.complete(key, CommandResult::Done(message), Commit::default())
-        };
+        // Collect the job that an earlier tick started. Downloads and source checks are only a stage
+        // of their command; any other result completes it.
         match Job::take(&mut progress.job) {
             None if progress.job.is_some() => return Ok(()),
             None => (),
@@ -235,6 +257,7 @@ impl Handler<'_> {
             }
             Some(Err(reason)) => return self.state.reject(key, reason),
         }
+
         // Contacting a BMC or Proxmox takes long enough for a worker to recover.
         if matches!(command.kind, CommandKind::Power { .. } | CommandKind::Vm(_))
             && !self.state.snapshot.has_started(key)
@@ -243,7 +266,9 @@ impl Handler<'_> {
         {
             return self.state.reject(key, reason);
         }
+
         match &command.kind {
+            // Downloads come before the probes, which must be fresh at admission.
             CommandKind::Confirm(plan)
                 if !progress.has_downloads && plan.downloads().next().is_some() =>
             {
@@ -255,26 +280,14 @@ impl Handler<'_> {
             | CommandKind::Check(_)
             | CommandKind::CheckSources(_)
             | CommandKind::RetrySudo(_) => self.advance_probes(key, command, progress, now),
-            CommandKind::CheckPackages(name) => {
-                let Some(pool) = self.state.snapshot.fleet.pools.get(name) else {
-                    return self.state.reject(key, Diagnostic::not_found("pool", name));
-                };
-                if !std::mem::replace(&mut progress.has_requested_packages, true) {
-                    self.packages.request(pool, now);
-                }
-                if self.packages.is_pending(pool) {
-                    return Ok(());
-                }
-                // The client reads the reports as soon as it sees the command result.
-                self.cache.flush(self.state.store.as_ref())?;
-                done(self.state, format!("checked the packages of {name}"))
-            }
+            CommandKind::CheckPackages(pool) => self.check_packages(key, pool, progress, now),
             CommandKind::Trust(server) => {
                 self.transport.clear_host_key_error(server);
                 self.probe_now(server, now);
-                done(self.state, format!("reconnecting to {server}"))
+                self.complete_with_message(key, format!("reconnecting to {server}"))
             }
             CommandKind::Power { .. } => {
+                // Only admission needs the state of etcd, and a started command is past that.
                 if self.state.snapshot.has_started(key)
                     || self.await_inspection(command, progress, now)
                 {
@@ -282,10 +295,9 @@ impl Handler<'_> {
                 }
                 Ok(())
             }
-            CommandKind::Vm(request) => {
-                self.vms
-                    .handle_command(self.state, self.cache, (key, command), request, now)
-            }
+            CommandKind::Vm(request) => self
+                .vms
+                .handle_command(self.state, self.cache, key, command, request, now),
             CommandKind::ReadBackups(query) => {
                 let kind = match query {
                     BackupQuery::List { .. } => JobKind::BackupListing,
@@ -298,8 +310,9 @@ impl Handler<'_> {
             CommandKind::CollectLogs(request) => {
                 let collection =
                     Collection::new(&self.state.snapshot.fleet, self.state.epoch, request, now);
-                let (transport, recipient) =
-                    (Arc::clone(self.transport), request.recipient.clone());
+                let transport = Arc::clone(self.transport);
+                let recipient = request.recipient.clone();
+
                 progress.job = self.state.start_job(JobKind::LogCollection, async move {
                     let (manifest, mut archive) = collection?.run(&*transport).await?;
                     if let Some(recipient) = recipient {
@@ -319,6 +332,37 @@ impl Handler<'_> {
         }
     }
 
+    /// Completes a command that has no other writes to commit.
+    fn complete_with_message(&mut self, key: &str, message: String) -> Result<(), StoreError> {
+        self.state
+            .complete(key, CommandResult::Done(message), Commit::default())
+    }
+
+    /// Requests a package check of the pool once, and completes the command when that has finished.
+    fn check_packages(
+        &mut self,
+        key: &str,
+        name: &PoolName,
+        progress: &mut Progress,
+        now: Timestamp,
+    ) -> Result<(), StoreError> {
+        let Some(pool) = self.state.snapshot.fleet.pools.get(name) else {
+            return self.state.reject(key, Diagnostic::not_found("pool", name));
+        };
+
+        if !progress.has_requested_packages {
+            progress.has_requested_packages = true;
+            self.packages.request(pool, now);
+        }
+        if self.packages.is_pending(pool) {
+            return Ok(());
+        }
+
+        // The client reads the reports as soon as it sees the command result.
+        self.cache.flush(self.state.store.as_ref())?;
+        self.complete_with_message(key, format!("checked the packages of {name}"))
+    }
+
     /// Waits for the probes of a command. Then finishes a check, or admits any other command.
     fn advance_probes(
         &mut self,
@@ -333,6 +377,8 @@ impl Handler<'_> {
         if !self.probes_finished(command, wait, now) {
             return Ok(());
         }
+
+        // Source checks follow the probes, whose facts decide which servers can be checked.
         if let CommandKind::CheckSources(names) | CommandKind::RetrySudo(names) = &command.kind
             && !progress.has_sources
         {
@@ -343,17 +389,20 @@ impl Handler<'_> {
             }
             return Ok(());
         }
+
         if is_check(command) {
             // The client reads the probe results as soon as it sees the command result.
             self.cache.flush(self.state.store.as_ref())?;
-            let result = CommandResult::Done(probe_summary(&command.kind, &wait.unprobed));
-            return self.state.complete(key, result, Commit::default());
+            return self.complete_with_message(key, probe_summary(&command.kind, &wait.unprobed));
         }
-        let obstacle = automation::obsolete_action(self.scanner, self.state, command, now);
-        match obstacle.or_else(|| self.stale_data_error(command, &wait.unprobed, now)) {
-            Some(reason) => self.state.reject(key, reason),
-            None => self.commit(key, command, now),
+
+        if let Some(reason) = automation::obsolete_action(self.scanner, self.state, command, now) {
+            return self.state.reject(key, reason);
         }
+        if let Some(reason) = self.stale_data_error(command, &wait.unprobed, now) {
+            return self.state.reject(key, reason);
+        }
+        self.commit(key, command, now)
     }
 
     /// Admits the command, and commits its work together with its result, so that a crash cannot
@@ -374,12 +423,12 @@ impl Handler<'_> {
                 failures,
             }) => {
                 let mut commit = Commit::default();
-                let create = |plan| self.state.create_run(&mut commit, plan, &command.by, now);
-                let started = plans
-                    .into_iter()
-                    .map(create)
-                    .chain(open.into_iter().map(Ok))
-                    .collect::<Result<_, _>>()?;
+                let mut started = Vec::new();
+                for plan in plans {
+                    started.push(self.state.create_run(&mut commit, plan, &command.by, now)?);
+                }
+                started.extend(open);
+
                 self.state
                     .complete(key, CommandResult::Runs { started, failures }, commit)
             }
@@ -392,6 +441,7 @@ impl Handler<'_> {
                 self.state
                     .complete(key, CommandResult::Done(message), commit)
             }
+            // `advance` handles every command that needs a job before it gets here.
             Ok(Work::Job) => {
                 let error = Diagnostic::new(ErrorKind::Internal, "the command has no handler");
                 self.state.reject(key, error)
@@ -402,10 +452,10 @@ impl Handler<'_> {
     /// Fetches and verifies a plan's add-on files before its run is created, so that a missing or
     /// altered file changes nothing. The steps fetch and verify them again.
     fn check_downloads(&self, plan: &Plan) -> Option<Job<Answer>> {
-        let all: Vec<_> = plan.downloads().cloned().collect();
+        let planned: Vec<_> = plan.downloads().cloned().collect();
         let downloader = Arc::clone(&self.options.downloader);
         self.state.start_job(JobKind::DownloadCheck, async move {
-            for downloads in &all {
+            for downloads in &planned {
                 for file in &downloads.files {
                     downloader.fetch(file, downloads).await?;
                 }
@@ -414,6 +464,7 @@ impl Handler<'_> {
         })
     }
 
+    /// Stores a log archive for the client to take, and completes its command.
     fn store_logs(
         &mut self,
         key: &str,
@@ -422,6 +473,7 @@ impl Handler<'_> {
         archive: &[u8],
     ) -> Result<(), StoreError> {
         let store = Arc::clone(&self.state.store);
+
         // Each token can fill the store with only one archive.
         for (earlier, command) in &self.state.snapshot.commands {
             if by.token().is_some()
@@ -431,10 +483,12 @@ impl Handler<'_> {
                 log_archive::delete(&*store, earlier)?;
             }
         }
+
         let result = match log_archive::write(&*store, key, manifest, archive) {
             Ok(()) => CommandResult::Logs(key.to_owned()),
             Err(error) => CommandResult::Rejected(error.into()),
         };
+
         // Without a result, nothing would delete the archive later.
         let completed = self.state.complete(key, result, Commit::default());
         completed.inspect_err(|_| drop(log_archive::delete(&*store, key)))
@@ -458,6 +512,7 @@ impl Handler<'_> {
             .probes
             .get_or_insert_with(|| self.start_probes(command, now))
             .since;
+
         if CONFIRM_PROBE_TIMEOUT <= now.duration_since(since) && !self.is_inspected(command, since)
         {
             // An inspection hangs when its server has just failed, so the previous one is not valid.
@@ -472,6 +527,7 @@ impl Handler<'_> {
                 );
             }
         }
+
         self.is_inspected(command, since)
     }
 
@@ -479,18 +535,29 @@ impl Handler<'_> {
     fn is_inspected(&self, command: &Command, since: Timestamp) -> bool {
         pools_to_inspect(self.state, command).iter().all(|pool| {
             let cluster = self.state.snapshot.observed.pools.get(pool);
-            cluster.is_none_or(|it| it.inspection.as_ref().is_some_and(|it| since <= it.at))
+            cluster.is_none_or(|cluster| {
+                let inspection = cluster.inspection.as_ref();
+                inspection.is_some_and(|inspection| since <= inspection.at)
+            })
         })
     }
 
+    /// Requests the probes and inspections that the command needs. A check without names covers the
+    /// whole fleet.
     fn start_probes(&mut self, command: &Command, now: Timestamp) -> ProbeWait {
         for pool in pools_to_inspect(self.state, command) {
             self.inspections.request(&pool);
         }
-        let tokens = &self.state.snapshot.tokens;
+
         // Discovery reads a foreign cluster with its admin credentials.
-        let token = command.by.token().map(|name| tokens.get(name));
-        let may_discover = token.is_none_or(|it| it.is_some_and(|it| it.role == TokenRole::Admin));
+        let tokens = &self.state.snapshot.tokens;
+        let may_discover = match command.by.token() {
+            Some(name) => tokens
+                .get(name)
+                .is_some_and(|token| token.role == TokenRole::Admin),
+            None => true,
+        };
+
         let listed = &self.state.snapshot.fleet.servers;
         let mut names = servers_to_probe(self.state, command);
         if names.is_empty() && is_check(command) {
@@ -508,6 +575,7 @@ impl Handler<'_> {
                 self.prober.probe_now(self.state, server, now);
             }
         }
+
         names.retain(|name| listed.contains_key(name));
         ProbeWait {
             unprobed: names.into_iter().collect(),
@@ -525,6 +593,7 @@ impl Handler<'_> {
         let cluster_is_fresh = pool
             .is_none_or(|pool| self.last_api_attempt(pool, now).is_some_and(is_recent))
             && self.is_inspected(command, wait.since);
+
         // Probes of healthy servers may be queued behind unreachable ones, and preflight may wait
         // for an unreachable mirror.
         let max_wait = if is_check(command)
@@ -535,8 +604,9 @@ impl Handler<'_> {
         } else {
             MEMBER_PROBE_WAIT
         };
-        let all = wait.unprobed.is_empty() && cluster_is_fresh;
-        all || max_wait <= now.duration_since(wait.since)
+
+        let all_responded = wait.unprobed.is_empty() && cluster_is_fresh;
+        all_responded || max_wait <= now.duration_since(wait.since)
     }
 
     /// Returns the pool that the plan changes, unless the plan creates it.
@@ -561,6 +631,7 @@ impl Handler<'_> {
         let CommandKind::Confirm(plan) = &command.kind else {
             return None;
         };
+
         if let Some(name) = unprobed_joiner(command, unprobed) {
             return Some(
                 Diagnostic::new(
@@ -573,16 +644,16 @@ impl Handler<'_> {
                 )),
             );
         }
-        let needs_api = !plan.policy.works_without_api;
-        let pool = self.existing_pool(plan).filter(|_| needs_api);
-        pool.is_some_and(|pool| self.last_api_attempt(pool, now).is_none())
-            .then(|| {
-                Diagnostic::new(
-                    ErrorKind::Unavailable,
-                    "cannot verify the preview: the pool's API has not responded yet",
-                )
-                .with_hint("retry in a minute")
-            })
+
+        if !plan.policy.works_without_api
+            && let Some(pool) = self.existing_pool(plan)
+            && self.last_api_attempt(pool, now).is_none()
+        {
+            let message = "cannot verify the preview: the pool's API has not responded yet";
+            let error = Diagnostic::new(ErrorKind::Unavailable, message);
+            return Some(error.with_hint("retry in a minute"));
+        }
+        None
     }
 }
 
@@ -598,23 +669,24 @@ fn unprobed_joiner<'a>(
     joining.find(|name| unprobed.contains(*name))
 }
 
+/// Returns the message with which a check completes.
 fn probe_summary(kind: &CommandKind, unprobed: &BTreeSet<ServerName>) -> String {
-    let (prefix, names): (_, Vec<&str>) = match kind {
-        _ if !unprobed.is_empty() => {
-            let missing = unprobed.iter().map(ServerName::as_str);
-            ("no response yet from", missing.collect())
-        }
+    if !unprobed.is_empty() {
+        let missing: Vec<_> = unprobed.iter().map(ServerName::as_str).collect();
+        return format!("no response yet from {}", missing.join(", "));
+    }
+
+    match kind {
         CommandKind::Check(names)
         | CommandKind::CheckSources(names)
         | CommandKind::RetrySudo(names)
             if !names.is_empty() =>
         {
-            let probed = names.iter().map(ServerName::as_str);
-            ("probed", probed.collect())
+            let probed: Vec<_> = names.iter().map(ServerName::as_str).collect();
+            format!("probed {}", probed.join(", "))
         }
-        _ => return "probed all servers".to_owned(),
-    };
-    format!("{prefix} {}", names.join(", "))
+        _ => "probed all servers".to_owned(),
+    }
 }
 
 const fn is_check(command: &Command) -> bool {
@@ -624,6 +696,7 @@ const fn is_check(command: &Command) -> bool {
     )
 }
 
+/// Returns the servers that the command names, or that its plan or run involves.
 fn servers_to_probe(state: &CaptainState, command: &Command) -> Vec<ServerName> {
     match &command.kind {
         CommandKind::Resume(run) => {
@@ -656,10 +729,13 @@ fn pools_to_inspect(state: &CaptainState, command: &Command) -> Vec<PoolName> {
         CommandKind::Power { server, .. } => vec![server.clone()],
         _ => servers_to_probe(state, command),
     };
-    let is_all = servers.is_empty() && is_check(command);
+    let checks_whole_fleet = servers.is_empty() && is_check(command);
+
     let pools = state.snapshot.fleet.pools.values();
-    let pools = pools.filter(|pool| is_all || servers.iter().any(|it| pool.is_control_plane(it)));
-    pools.map(|pool| pool.name.clone()).collect()
+    pools
+        .filter(|pool| checks_whole_fleet || servers.iter().any(|name| pool.is_control_plane(name)))
+        .map(|pool| pool.name.clone())
+        .collect()
 }
 
 /// Reads from a backup destination. The captain does so, because it has the S3 credentials and must
@@ -679,8 +755,9 @@ fn read_backups(
             let holder = transfer::holder(state, &request.from);
             Box::pin(async move {
                 request.from = storage::resolve(&request.from, &request.pool, now).await?;
-                let (from, identity) = (&request.from, request.identity.as_deref());
-                let archive = transfer::open(&*transport, from, identity, holder.as_ref()).await?;
+                let identity = request.identity.as_deref();
+                let archive =
+                    transfer::open(&*transport, &request.from, identity, holder.as_ref()).await?;
                 request.archive = Some(Box::new(archive.contents));
                 Ok(Answer::Result(CommandResult::Inspected(request)))
             })
@@ -690,8 +767,9 @@ fn read_backups(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use pooldeck_state::store::{Store, memory::MemoryStore};
+
+    use super::*;
 
     #[test]
     fn withdrawn_command_is_not_completed() {

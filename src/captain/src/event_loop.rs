@@ -1,4 +1,11 @@
 //! The captain's event loop. It owns all mutable state and handles one input at a time.
+//!
+//! Three timers drive it: the lease renewal, a fast tick for commands and steps, and a slower one
+//! for housekeeping. Tasks report through a channel of [`CaptainInput`]. The handlers are not async,
+//! so the state needs no locks.
+//!
+//! A handler returns at its first store error. After a conflict the loop continues, and a later
+//! tick derives the remaining work from the refreshed state.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -65,7 +72,7 @@ use crate::{
         workload_outcome,
     },
     services::{automation::Scanner, notifications::Notifier, timeline::Recorder},
-    state::CaptainState,
+    state::{CaptainState, FenceFailure},
 };
 
 /// The lease expires after 10 seconds.
@@ -73,6 +80,12 @@ const LEASE_RENEW_INTERVAL: Duration = Duration::from_secs(3);
 
 /// How often a full or locked store is retried.
 pub const STORE_RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+/// How often the first load of the inventory is polled at startup.
+const INVENTORY_WAIT_INTERVAL: Duration = Duration::from_millis(250);
+
+/// When the channel is full, run events wait and output lines are dropped.
+const INPUT_CAPACITY: usize = 1024;
 
 /// Event loop state for one epoch.
 pub struct Captain {
@@ -122,8 +135,7 @@ impl Captain {
         cluster: Arc<dyn ClusterApi>,
         options: CaptainOptions,
     ) -> Result<Self, StoreError> {
-        // When the channel is full, run events wait and output lines are dropped.
-        let (sender, receiver) = mpsc::channel(1024);
+        let (sender, receiver) = mpsc::channel(INPUT_CAPACITY);
         let usage = UsageRecorder::load(store.as_ref(), (options.clock)())?;
         let mut state = CaptainState::new(store, epoch, (options.clock)())?;
         state.site = Site {
@@ -132,6 +144,7 @@ impl Captain {
             forwarded_agent: options.forwarded_agent,
             ..Site::default()
         };
+
         Ok(Self {
             usage,
             timeline: Recorder::new(&state.snapshot, (options.clock)()),
@@ -185,43 +198,25 @@ impl Captain {
         let now = self.now();
         let _watcher = self.watch_inventory();
         inventory_watch::reload(&mut self.inventory, &mut self.state, &self.options, now)?;
-        // The stored inventory may enable servers that have since been disabled.
+
+        // Wait for the load: the stored inventory may enable servers that have since been disabled.
         while self.inventory.is_loading() {
             tokio::select! {
                 () = signals.recv() => return Ok(ExitReason::Terminated),
-                () = tokio::time::sleep(Duration::from_millis(250)) => self.state.renew_lease()?,
+                () = tokio::time::sleep(INVENTORY_WAIT_INTERVAL) => self.state.renew_lease()?,
             }
             self.state.refresh()?;
             self.poll_inventory(self.now())?;
         }
-        self.restore_sudo_blocks();
-        self.publish_owners();
-        lifecycle::pause_stale_runs(&mut self.state, lease_age, now)?;
-        self.fence_servers(&fence::servers_to_fence(&self.state));
-        let pending_cleanup = self.state.snapshot.fleet.pending_cleanups.keys();
-        let deferred_fences =
-            pending_cleanup.filter(|name| !self.state.unfenced.contains_key(*name));
-        self.deferred_fences = deferred_fences.cloned().collect();
-        let previous_error = self
-            .state
-            .snapshot
-            .captain
-            .as_ref()
-            .and_then(|it| it.notification_error.clone());
-        self.notifier = Notifier::start(
-            Arc::clone(&self.state.store),
-            self.state.epoch,
-            previous_error,
-        );
-        self.captains = standby::CaptainWatch::start(&self.state.store);
-        let (mut tick, mut renew, mut housekeeping) = (
-            interval(self.options.tick_interval),
-            interval(LEASE_RENEW_INTERVAL),
-            interval(self.options.housekeeping_interval),
-        );
+        self.take_over(lease_age, now)?;
+
+        let mut tick = interval(self.options.tick_interval);
+        let mut renew = interval(LEASE_RENEW_INTERVAL);
+        let mut housekeeping = interval(self.options.housekeeping_interval);
         for timer in [&mut tick, &mut renew, &mut housekeeping] {
             timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         }
+
         loop {
             // Timers have priority so that a flood of input cannot delay a cancel. Each restarts
             // after its handler returns so that timers cannot starve the input.
@@ -229,13 +224,23 @@ impl Captain {
                 biased;
                 () = signals.recv() => Ok(Some(ExitReason::Terminated)),
                 _ = renew.tick() => self.state.renew_lease().map(|()| None),
-                _ = tick.tick() => (self.tick(), tick.reset()).0,
-                _ = housekeeping.tick() => (self.housekeeping(), housekeeping.reset()).0,
+                _ = tick.tick() => {
+                    let result = self.tick();
+                    tick.reset();
+                    result
+                }
+                _ = housekeeping.tick() => {
+                    let result = self.housekeeping();
+                    housekeeping.reset();
+                    result
+                }
                 Some(input) = self.receiver.recv() => self.on_input(input).map(|()| None),
             };
+
             if self.commands.take_due() {
                 tick.reset_immediately();
             }
+
             match result {
                 Ok(Some(exit)) => return Ok(exit),
                 Err(error @ StoreError::Fenced { .. }) => {
@@ -255,6 +260,33 @@ impl Captain {
         }
     }
 
+    /// Continues from the previous captain's state. This must precede the first tick, which starts
+    /// probes and steps.
+    fn take_over(&mut self, lease_age: Option<Duration>, now: Timestamp) -> Result<(), StoreError> {
+        // Fencing uses sudo, so the transport must first know which passwords were rejected.
+        self.restore_sudo_blocks();
+        self.publish_owners();
+        lifecycle::pause_stale_runs(&mut self.state, lease_age, now)?;
+
+        self.fence_servers(&fence::servers_to_fence(&self.state));
+        let pending_cleanup = self.state.snapshot.fleet.pending_cleanups.keys();
+        self.deferred_fences = pending_cleanup
+            .filter(|name| !self.state.unfenced.contains_key(*name))
+            .cloned()
+            .collect();
+
+        let previous = self.state.snapshot.captain.as_ref();
+        let previous_error = previous.and_then(|heartbeat| heartbeat.notification_error.clone());
+        self.notifier = Notifier::start(
+            Arc::clone(&self.state.store),
+            self.state.epoch,
+            previous_error,
+        );
+        self.captains = standby::CaptainWatch::start(&self.state.store);
+        Ok(())
+    }
+
+    /// Handles one message from a task.
     fn on_input(&mut self, input: CaptainInput) -> Result<(), StoreError> {
         let now = self.now();
         match input {
@@ -262,6 +294,8 @@ impl Captain {
                 // Pick up a concurrent `pooldeck stop`: no step may start after it returns.
                 self.state.store.sync()?;
                 self.state.refresh()?;
+
+                // Dropping `ack` without a reply aborts the task.
                 if self.accepts_events(run, &events, now) {
                     self.state.record(run, &events, now)?;
                     self.sample_retried_targets(run, &events, now);
@@ -271,13 +305,8 @@ impl Captain {
             }
             CaptainInput::TaskExited { run, job } => {
                 self.engine.on_task_exit(run, job);
-                if self
-                    .state
-                    .snapshot
-                    .runs
-                    .get(&run)
-                    .is_none_or(|run| !run.is_open())
-                {
+                let stored = self.state.snapshot.runs.get(&run);
+                if !stored.is_some_and(Run::is_open) {
                     self.cache.release_run(run);
                 }
                 self.start_ready_steps();
@@ -302,17 +331,15 @@ impl Captain {
             CaptainInput::Inspected { pool, inspection } => {
                 self.inspections.finish(&pool);
                 self.commands.on_inspected();
+
+                // This compares with the previous inspection, so it comes before that is replaced.
                 workload_outcome::record_recoveries(&mut self.state, &pool, &inspection, now)?;
                 self.state
                     .record_inspection(&mut self.cache, &pool, inspection, now);
             }
             CaptainInput::Diagnosed { server, evidence } => {
-                self.diagnoses.finish(
-                    &mut self.state,
-                    &mut self.cache,
-                    (&server, evidence),
-                    now,
-                )?;
+                self.diagnoses
+                    .finish(&mut self.state, &mut self.cache, &server, evidence, now)?;
             }
             CaptainInput::ClusterLost { pool, reason } => {
                 self.on_cluster_lost(&pool, reason, now);
@@ -334,9 +361,11 @@ impl Captain {
     fn tick(&mut self) -> Result<Option<ExitReason>, StoreError> {
         let now = self.now();
         self.state.refresh()?;
+
         // Prune first: a command may create a pool with the name of a deleted one.
         self.usage.prune(&self.state.snapshot, &mut self.cache, now);
         self.power.collect(&mut self.state, &mut self.cache, now)?;
+
         let handler = &mut Handler {
             state: &mut self.state,
             cache: &mut self.cache,
@@ -350,6 +379,7 @@ impl Captain {
             options: &self.options,
         };
         self.commands.tick(handler, now)?;
+
         self.prober.start_due(&self.state, &self.options, now);
         self.watches
             .sync(&self.state, &self.transport, &self.cluster, &self.sender);
@@ -360,25 +390,13 @@ impl Captain {
     }
 
     /// Runs the background jobs: partition detection, reconciliation, pruning, uploads and the heartbeat.
+    ///
+    /// Returns a reason to exit if the captain is idle, or should hand over to a standby.
     fn housekeeping(&mut self) -> Result<Option<ExitReason>, StoreError> {
         let now = self.now();
-        let snapshot = &self.state.snapshot;
-        let fleet = &snapshot.fleet;
-        let is_switching_power = |name: &ServerName| {
-            let run = fleet.busy.get(name).and_then(|id| snapshot.runs.get(id));
-            run.is_some_and(|run| run.plan().policy.power.is_some())
-        };
-        // A server that is in maintenance or off on purpose is no sign of a partition.
-        let listed = fleet.servers.keys();
-        let listed = listed.filter(|name| {
-            fleet.maintenance(name, now).is_none()
-                && !fleet.powered_off.contains_key(*name)
-                && !is_switching_power(name)
-        });
-        let statuses = listed.filter_map(|name| snapshot.observed.servers.get_key_value(name));
-        self.gateway = gateway::refresh(self.gateway, &self.options.gateway, now);
-        let is_confined = |servers: &[&ServerName]| fleet.is_confined(servers);
-        self.state.partition = detect_partition(statuses, is_confined, self.gateway.as_ref(), now);
+
+        // A partition or an invalid inventory holds much of the later work, so these come first.
+        self.update_partition(now);
         self.diagnoses
             .start_due(&self.state, &self.transport, &self.sender, now);
         self.poll_inventory(now)?;
@@ -386,23 +404,28 @@ impl Captain {
         self.publish_owners();
         self.hold_disabled_servers(now)?;
         self.fence_deferred(now);
+
         self.power.poll_due(&self.state, now);
         self.vms.tick(&mut self.state, &mut self.cache, now)?;
         self.packages
             .tick(&mut self.state, &mut self.cache, &self.transport, now)?;
+
         automation::close_windows(&mut self.state, now)?;
         paused_runs::tick(&mut self.state, now)?;
         automation::submit_due(&mut self.scanner, &mut self.state, now)?;
-        if self.state.conditions().hold(JobKind::NewRun).is_none() {
+        if !self.is_held(JobKind::NewRun) {
             reconcile::start_next_run(&mut self.state, now)?;
         }
         self.revocations
             .tick(&mut self.state, &self.transport, &self.options.holder, now)?;
+
+        // Export first, so that no audit entry is pruned before it is copied.
         self.audit.tick(&self.state.snapshot, &self.options);
         expiry::prune_commands(&mut self.state, self.audit.status.as_ref(), now)?;
         expiry::prune_notes(&mut self.state, now)?;
         expiry::prune_power_records(&mut self.state)?;
         retention::prune_one_run(&mut self.state, self.options.retention)?;
+
         self.backup
             .tick(&self.state, &self.transport, &self.options, now);
         let backed_up =
@@ -417,10 +440,37 @@ impl Captain {
         self.prober.expire(&uploaded);
         self.prober.expire_run_targets(&self.state, now);
         self.prober.prune(&self.state);
+
         self.usage
             .sample_totals(&self.state.snapshot, &mut self.cache, now);
         self.certificates
             .refresh(self.state.store.as_ref(), &self.options, now);
+        self.publish_status(now)?;
+
+        Ok(self.exit_reason(now))
+    }
+
+    /// Probes the gateway if that is due, and decides whether a network partition is suspected.
+    fn update_partition(&mut self, now: Timestamp) {
+        self.gateway = gateway::refresh(self.gateway, &self.options.gateway, now);
+
+        let snapshot = &self.state.snapshot;
+        let fleet = &snapshot.fleet;
+        let statuses = fleet
+            .servers
+            .keys()
+            .filter(|name| !is_outage_planned(snapshot, name, now))
+            .filter_map(|name| snapshot.observed.servers.get_key_value(name));
+        self.state.partition = detect_partition(
+            statuses,
+            |servers| fleet.is_confined(servers),
+            self.gateway.as_ref(),
+            now,
+        );
+    }
+
+    /// Writes the heartbeat, the timeline and the buffered observations to the store.
+    fn publish_status(&mut self, now: Timestamp) -> Result<(), StoreError> {
         let heartbeat = self.heartbeat(now);
         if heartbeat.notifies {
             self.state.confirm_notifications()?;
@@ -428,20 +478,29 @@ impl Captain {
         self.cache.heartbeat(&heartbeat);
         self.cache.backups(self.backup.schedule.latest());
         self.state.snapshot.captain = Some(heartbeat);
+
         // Before the flush: once a new boot ID is stored, the next captain cannot see the reboot.
         self.record_incidents(now)?;
-        self.cache.flush(self.state.store.as_ref())?;
+        self.cache.flush(self.state.store.as_ref())
+    }
+
+    /// Updates the idle timer, and returns why the captain should give up its lease now, if at all.
+    fn exit_reason(&mut self, now: Timestamp) -> Option<ExitReason> {
         if let Some(host) = standby::better_standby(&self.state, now) {
             let reason = format!("this host reaches no server, but the standby on {host} does");
-            return Ok(Some(ExitReason::Fenced(reason)));
+            return Some(ExitReason::Fenced(reason));
         }
+
         if !self.exits_when_idle() || !lifecycle::is_idle(&self.state, self.options.idle_after, now)
         {
             self.last_needed = now;
         }
         let idle_for = now.duration_since(self.last_needed);
         let limit = jiff::SignedDuration::try_from(self.options.idle_after).unwrap_or_default();
-        Ok((limit < idle_for && self.engine.is_idle()).then_some(ExitReason::Idle))
+        if idle_for > limit && self.engine.is_idle() {
+            return Some(ExitReason::Idle);
+        }
+        None
     }
 
     /// Commits all changes to the timeline's outages, reboots and alerts at once.
@@ -456,6 +515,7 @@ impl Captain {
         if commit.writes.is_empty() {
             return Ok(());
         }
+
         match self.state.commit(commit) {
             Ok(()) => self.timeline.on_committed(),
             // Monitoring continues without the timeline, whose changes are retried.
@@ -471,7 +531,7 @@ impl Captain {
         let snapshot = &self.state.snapshot;
         for (name, server) in &snapshot.fleet.servers {
             let status = snapshot.observed.servers.get(name);
-            if let Some(block) = status.and_then(|it| it.error.as_ref()?.sudo_block) {
+            if let Some(block) = status.and_then(|status| status.error.as_ref()?.sudo_block) {
                 self.transport.block_sudo_password(server, block);
             }
         }
@@ -496,6 +556,7 @@ impl Captain {
         inventory_watch::reload(&mut self.inventory, &mut self.state, &self.options, now)
     }
 
+    /// Watches the inventory's files until the returned watcher is dropped.
     fn watch_inventory(&self) -> Option<notify::RecommendedWatcher> {
         match &self.options.source {
             // Without inotify, polling detects changes a few seconds later.
@@ -506,6 +567,7 @@ impl Captain {
         }
     }
 
+    /// Returns whether this captain is temporary. One that sends notifications keeps running.
     fn exits_when_idle(&self) -> bool {
         self.options.until_idle && !self.notifier.as_ref().is_some_and(Notifier::is_configured)
     }
@@ -514,8 +576,12 @@ impl Captain {
         (self.options.clock)()
     }
 
+    fn is_held(&self, kind: JobKind) -> bool {
+        self.state.conditions().hold(kind).is_some()
+    }
+
     fn start_ready_steps(&mut self) {
-        let suspended = self.state.conditions().hold(JobKind::RunStep).is_some();
+        let suspended = self.is_held(JobKind::RunStep);
         self.engine
             .start_ready(&self.state, &self.options.holder, suspended);
     }
@@ -523,36 +589,52 @@ impl Captain {
     /// Rejects events for a finished run, and the start of a step that was paused or cancelled
     /// while its first check ran.
     fn accepts_events(&self, id: RunId, events: &[EventKind], now: Timestamp) -> bool {
-        let open = |run: &&Run| run.is_open();
-        let Some(run) = self.state.snapshot.runs.get(&id).filter(open) else {
+        let Some(run) = self.state.snapshot.runs.get(&id) else {
             return false;
         };
+        if !run.is_open() {
+            return false;
+        }
+
         let starting = events.iter().find_map(|event| match event {
             EventKind::Started { step, .. } => Some((*step, ScriptVerb::Apply)),
             EventKind::UndoStarted { step, .. } => Some((*step, ScriptVerb::Undo)),
             _ => None,
         });
-        starting.is_none_or(|starting| {
-            let is_held = |kind| self.state.conditions().hold(kind).is_some();
-            let step = run.plan().step(starting.0);
-            let cuts_power = step.is_some_and(|it| it.policy.power_off_s.is_some());
-            !is_held(JobKind::of_step(run))
-                && run.ready(now).iter().any(|job| {
-                    (job.step, job.verb) == starting
-                        && !(cuts_power && job.attempt == 1 && is_held(JobKind::PowerChange))
-                })
-        })
+        // A hold keeps only new work from starting. Results are still journaled.
+        let Some((step, verb)) = starting else {
+            return true;
+        };
+        if self.is_held(JobKind::of_step(run)) {
+            return false;
+        }
+
+        let cuts_power = run
+            .plan()
+            .step(step)
+            .is_some_and(|step| step.policy.power_off_s.is_some());
+        run.ready(now)
+            .iter()
+            .filter(|job| job.step == step && job.verb == verb)
+            .any(|job| {
+                // Only the first attempt cuts the power.
+                let changes_power = cuts_power && job.attempt == 1;
+                !changes_power || !self.is_held(JobKind::PowerChange)
+            })
     }
 
     /// The status that the captain publishes every second.
     fn heartbeat(&self, now: Timestamp) -> CaptainStatus {
         let partition = self.state.partition.as_ref();
-        let low_disk = || {
-            self.state
+        let blocked_reason = match partition {
+            Some(partition) => Some(partition.reason.clone()),
+            None => self
+                .state
                 .conditions()
                 .error(Hold::LowDisk)
-                .map(|it| it.message)
+                .map(|error| error.message),
         };
+
         CaptainStatus {
             holder: self.options.holder.clone(),
             host: self.options.host.clone(),
@@ -571,11 +653,11 @@ impl Captain {
             forwarded_agent: self.options.forwarded_agent,
             networks: self.options.networks.clone(),
             machine: self.options.machine.clone(),
-            blocked_reason: partition.map(|it| it.reason.clone()).or_else(low_disk),
+            blocked_reason,
             partition: partition.cloned(),
             decisions: self.scanner.decisions().to_vec(),
             gateway: self.gateway,
-            state_backup_at: self.backup.schedule.latest().map(|it| it.at),
+            state_backup_at: self.backup.schedule.latest().map(|backup| backup.at),
             backup_error: self.backup.schedule.last_error(),
             backups: self.pool_backups.status.clone(),
             proxmox: self.vms.status.clone(),
@@ -605,6 +687,7 @@ impl Captain {
         // Discard buffered observations, so that the next epoch sees the same changes and reacts to
         // them.
         self.cache = CacheWriter::default();
+
         loop {
             let input = tokio::select! {
                 biased;
@@ -612,18 +695,22 @@ impl Captain {
                 _ = retry.tick() => None,
                 input = self.receiver.recv() => input,
             };
+            // Inputs are discarded, which aborts a task that waits for its events to be stored.
             if input.is_some() {
                 continue;
             }
+
             let store = self.state.store.as_ref();
             if let Err(error @ StoreError::Fenced { .. }) = store.renew(self.state.epoch) {
                 return Ok(ExitReason::Fenced(error.to_string()));
             }
+
             let now = self.now();
             let heartbeat = self.heartbeat(now);
             self.cache.heartbeat(&heartbeat);
             // If this fails too, clients see the previous heartbeat and its age.
             drop(self.cache.flush(store));
+
             if store.free_bytes().is_none_or(|free| FREE_TO_COMMIT <= free) {
                 return Err(reason);
             }
@@ -645,12 +732,13 @@ impl Captain {
             .prober
             .finish(server, result.as_deref().ok())
             .unwrap_or(now);
-        let is_sample_only = result.as_ref().is_ok_and(|it| it.is_sample_only());
+        let is_sample_only = result.as_ref().is_ok_and(|result| result.is_sample_only());
+
         let snapshot = &mut self.state.snapshot;
         let pinned = snapshot.fleet.machines.get(server);
         let before = snapshot.observed.servers.remove(server);
         let previous_boot = before.as_ref().and_then(boot_identity);
-        let last_seen = before.as_ref().and_then(|it| it.last_seen);
+        let last_seen = before.as_ref().and_then(|status| status.last_seen);
         let status = merge_probe(server, before, pinned, result, sent, now);
         let rebooted = previous_boot.zip(boot_identity(&status)).is_some_and(
             |((machine, old_boot), (new_machine, new_boot))| {
@@ -658,35 +746,29 @@ impl Captain {
             },
         );
         self.cache.server(server, &status);
+
         // Only a probe shows that sudo works and that the machine is the same.
         let healthy = status.error.is_none() && !is_sample_only;
         let facts = status.facts.as_ref();
-        let (capacity, machine) = (
-            facts.map(|facts| facts.capacity),
-            facts.and_then(|facts| facts.machine.clone()),
-        );
+        let capacity = facts.map(|facts| facts.capacity);
+        let machine = facts.and_then(|facts| facts.machine.clone());
         if status.awaits_cpu_sample() {
             self.prober.reschedule();
         }
         snapshot.observed.servers.insert(server.clone(), status);
-        if let Some(last_seen) = last_seen.filter(|_| rebooted) {
+
+        if rebooted && let Some(last_seen) = last_seen {
             self.timeline.on_reboot(snapshot, server, last_seen, now);
         }
         self.usage
             .sample_server(snapshot, server, &mut self.cache, now);
-        if let (true, None, Some(machine)) = (healthy, snapshot.fleet.machines.get(server), machine)
-        {
-            let own = &self.state.snapshot.inventory.captain_host;
-            let is_own =
-                self.options.machine.as_ref() == Some(&machine) || own.as_ref() == Some(server);
-            self.state.pin_machine(server, machine)?;
-            self.state.sync_tenancies()?;
-            self.power.expire(server);
-            if is_own {
-                inventory_watch::find_own_host(&mut self.state, &self.options)?;
-            }
-        }
+
         if healthy {
+            if let Some(machine) = machine
+                && !snapshot.fleet.machines.contains_key(server)
+            {
+                self.on_new_machine(server, machine)?;
+            }
             standby::reserve_member_host(&mut self.state, server)?;
             if self.state.sync_hardware(server)? {
                 self.power.expire(server);
@@ -694,20 +776,44 @@ impl Captain {
             if let Some(capacity) = capacity {
                 self.state.sync_capacity(server, capacity)?;
             }
+
             let owner = self.state.snapshot.fleet.busy.get(server).copied();
             self.record_for_open_runs(now, |snapshot, run| {
                 // A run that has passed this one may reboot the server.
-                let held = (rebooted && owner == Some(run.id()))
-                    .then(|| external_change::rebooted(run, server))
-                    .flatten();
-                held.or_else(|| resume_event(snapshot, run, server))
-                    .into_iter()
-                    .collect()
+                if rebooted
+                    && owner == Some(run.id())
+                    && let Some(hold) = external_change::rebooted(run, server)
+                {
+                    return vec![hold];
+                }
+                Vec::from_iter(resume_event(snapshot, run, server))
             })?;
         }
-        let stale_probe = self.commands.on_probed(server, sent, is_sample_only);
-        if let (true, Some(target)) = (stale_probe, self.state.snapshot.fleet.servers.get(server)) {
+
+        let needs_new_probe = self.commands.on_probed(server, sent, is_sample_only);
+        if needs_new_probe && let Some(target) = self.state.snapshot.fleet.servers.get(server) {
             self.prober.probe_now(&self.state, target, now);
+        }
+        Ok(())
+    }
+
+    /// Pins the first machine ID seen under a name, and updates what depends on that identity.
+    fn on_new_machine(
+        &mut self,
+        server: &ServerName,
+        machine: MachineId,
+    ) -> Result<(), StoreError> {
+        let captain_host = self.state.snapshot.inventory.captain_host.as_ref();
+        let affects_own_host =
+            self.options.machine.as_ref() == Some(&machine) || captain_host == Some(server);
+
+        self.state.pin_machine(server, machine)?;
+        // The machine may be known under an earlier name, whose tenancy it inherits.
+        self.state.sync_tenancies()?;
+        // The BMC is verified against the hardware ID, which was pinned too.
+        self.power.expire(server);
+        if affects_own_host {
+            inventory_watch::find_own_host(&mut self.state, &self.options)?;
         }
         Ok(())
     }
@@ -719,18 +825,25 @@ impl Captain {
         status: &ClusterStatus,
         now: Timestamp,
     ) -> Result<(), StoreError> {
+        // Carry over the fields that the captain maintains and the watch does not report.
         let previous = self.state.snapshot.observed.pools.get(pool);
-        let pending_since = previous.and_then(|it| it.pending_since).unwrap_or(now);
+        let pending_since = previous
+            .and_then(|previous| previous.pending_since)
+            .unwrap_or(now);
         let status = &ClusterStatus {
-            inspection: previous.and_then(|it| it.inspection.clone()),
-            onsets: previous.map(|it| it.onsets.clone()).unwrap_or_default(),
+            inspection: previous.and_then(|previous| previous.inspection.clone()),
+            onsets: previous
+                .map(|previous| previous.onsets.clone())
+                .unwrap_or_default(),
             pending_since: (status.pending > 0).then_some(pending_since),
             last_attempt: Some(now),
             ..status.clone()
         };
+
         let pools = &mut self.state.snapshot.observed.pools;
         let before = pools.insert(pool.clone(), status.clone());
         self.state.publish_cluster(&mut self.cache, pool, now);
+
         let Some(before) = before else {
             return Ok(());
         };
@@ -739,7 +852,11 @@ impl Captain {
                 .expire_changed_nodes(pool.members.keys(), &before, status);
         }
         self.record_for_open_runs(now, |_, run| {
-            let same_pool = run.plan().pool.as_ref().is_some_and(|it| it.name == *pool);
+            let same_pool = run
+                .plan()
+                .pool
+                .as_ref()
+                .is_some_and(|planned| planned.name == *pool);
             if same_pool {
                 external_change::uncordoned(run, &before, status)
             } else {
@@ -751,7 +868,8 @@ impl Captain {
     fn on_cluster_lost(&mut self, pool: &PoolName, reason: String, now: Timestamp) {
         let pools = &mut self.state.snapshot.observed.pools;
         let status = pools.entry(pool.clone()).or_default();
-        (status.error, status.last_attempt) = (Some(reason), Some(now));
+        status.error = Some(reason);
+        status.last_attempt = Some(now);
         self.state.publish_cluster(&mut self.cache, pool, now);
     }
 
@@ -767,9 +885,20 @@ impl Captain {
     ) -> Result<(), StoreError> {
         // The server rejects all our scripts, so fencing it cannot succeed.
         self.state.unfenced.remove(server);
+
         self.record_for_open_runs(now, |_, run| {
             let is_control_plane = run.plan().control_planes.contains(server);
             let involved = is_control_plane || run.plan().targets().contains(&server);
+            if !involved || run.awaiting_operator.contains(server) {
+                return Vec::new();
+            }
+
+            // A rollback leaves the server pending cleanup, unless other servers' steps run on it.
+            let reverting = run.rollback.is_some() || run.direction(server) != Direction::Forward;
+            if reverting && !is_control_plane {
+                return Vec::new();
+            }
+
             let id = run.id();
             let reason = Diagnostic::new(
                 ErrorKind::Conflict,
@@ -780,16 +909,8 @@ impl Captain {
                 "check for an edited claim or a second copy of the store, then run {}",
                 suggest!("run resume", "{id}")
             ));
-            // A rollback leaves the server pending cleanup, unless other servers' steps run on it.
-            let reverting = run.rollback.is_some() || run.direction(server) != Direction::Forward;
             let server = server.clone();
-            let waits = involved
-                && (is_control_plane || !reverting)
-                && !run.awaiting_operator.contains(&server);
-            waits
-                .then_some(EventKind::AwaitingOperator { server, reason })
-                .into_iter()
-                .collect()
+            vec![EventKind::AwaitingOperator { server, reason }]
         })
     }
 
@@ -809,17 +930,17 @@ impl Captain {
 
     /// Fences deferred servers that have since been enabled or returned from maintenance.
     fn fence_deferred(&mut self, now: Timestamp) {
-        let fenceable = fence::fenceable_cleanups(&self.state, now);
-        let due = fenceable
+        let due: BTreeSet<ServerName> = fence::fenceable_cleanups(&self.state, now)
             .filter(|name| self.deferred_fences.contains(*name))
-            .cloned();
-        let due: BTreeSet<ServerName> = due.collect();
+            .cloned()
+            .collect();
         if !due.is_empty() {
             self.deferred_fences.retain(|name| !due.contains(name));
             self.fence_servers(&due);
         }
     }
 
+    /// Lets steps start on a server that is now fenced, or tracks how long its fence has been failing.
     fn on_fence_outcome(
         &mut self,
         server: &ServerName,
@@ -829,6 +950,7 @@ impl Captain {
         if let FenceOutcome::Busy(reason) | FenceOutcome::Failed(reason) = &outcome {
             self.log_fence_wait(server, reason, now);
         }
+
         match (outcome, self.state.unfenced.get_mut(server)) {
             (FenceOutcome::Fenced, _) => {
                 self.state.unfenced.remove(server);
@@ -836,7 +958,8 @@ impl Captain {
                 self.start_ready_steps();
             }
             (FenceOutcome::Failed(reason), Some(failure)) => {
-                failure.get_or_insert((now, reason));
+                // Keep the first failure, from which the timeout of waiting steps is measured.
+                failure.get_or_insert(FenceFailure { since: now, reason });
             }
             (FenceOutcome::Unknown | FenceOutcome::Busy(_), Some(failure)) => *failure = None,
             (_, None) => (),
@@ -852,6 +975,7 @@ impl Captain {
             .iter()
             .filter(|(_, blocker)| *blocker == server);
         let text = format!("waiting to fence {server}: {reason}");
+
         for ((run, step), _) in waits {
             // Fencing retries every few seconds; log each reason once.
             if self.cache.last_line(*run, *step) != Some(&text) {
@@ -869,17 +993,23 @@ impl Captain {
     /// Puts servers on hold that were disabled in the inventory while joining or being cleaned.
     fn hold_disabled_servers(&mut self, now: Timestamp) -> Result<(), StoreError> {
         let snapshot = &self.state.snapshot;
-        let runs = self.state.snapshot.runs.values();
-        let open = runs.filter(|run| run.is_open());
-        let wanted = open.flat_map(|run| run.plan().must_be_enabled());
-        let disabled = wanted.filter(|name| !snapshot.is_enabled(name));
-        let disabled: BTreeSet<ServerName> = disabled.cloned().collect();
+        let disabled: BTreeSet<ServerName> = snapshot
+            .runs
+            .values()
+            .filter(|run| run.is_open())
+            .flat_map(|run| run.plan().must_be_enabled())
+            .filter(|name| !snapshot.is_enabled(name))
+            .cloned()
+            .collect();
         if disabled.is_empty() {
             return Ok(());
         }
+
         self.record_for_open_runs(now, |_, run| {
-            let held = |server: &ServerName| external_change::disabled(run, server);
-            disabled.iter().filter_map(held).collect()
+            disabled
+                .iter()
+                .filter_map(|server| external_change::disabled(run, server))
+                .collect()
         })
     }
 
@@ -888,6 +1018,7 @@ impl Captain {
         let Some(run) = self.state.snapshot.runs.get(&run) else {
             return;
         };
+
         for event in events {
             if let EventKind::Retrying { step, .. } = event
                 && let Some(step) = run.plan().step(*step)
@@ -906,10 +1037,11 @@ impl Captain {
     ) -> Result<(), StoreError> {
         let runs = self.state.snapshot.runs.values();
         let open = runs.filter(|run| run.is_open());
-        let all: Vec<(RunId, Vec<EventKind>)> = open
+        let events_by_run: Vec<(RunId, Vec<EventKind>)> = open
             .map(|run| (run.id(), events_for(&self.state.snapshot, run)))
             .collect();
-        for (run, events) in all {
+
+        for (run, events) in events_by_run {
             if !events.is_empty() {
                 self.state.record(run, &events, now)?;
             }
@@ -918,6 +1050,17 @@ impl Captain {
     }
 }
 
+/// Returns whether the server is in maintenance, off on purpose, or being powered off or on. Its
+/// outage is then no sign of a partition.
+fn is_outage_planned(snapshot: &Snapshot, name: &ServerName, now: Timestamp) -> bool {
+    let fleet = &snapshot.fleet;
+    let run = fleet.busy.get(name).and_then(|id| snapshot.runs.get(id));
+    fleet.maintenance(name, now).is_some()
+        || fleet.powered_off.contains_key(name)
+        || run.is_some_and(|run| run.plan().policy.power.is_some())
+}
+
+/// Returns the probed machine ID and boot ID. A new boot ID on another machine is not a reboot.
 fn boot_identity(status: &ServerStatus) -> Option<(Option<MachineId>, BootId)> {
     let facts = status.facts.as_ref()?;
     Some((facts.machine.clone(), facts.boot.clone()?))
@@ -928,13 +1071,17 @@ fn boot_identity(status: &ServerStatus) -> Option<(Option<MachineId>, BootId)> {
 /// Ending the wait restarts the interrupted step, even in a paused run. A run that was paused for an
 /// urgent run therefore keeps waiting until that has ended and its membership changes are journaled.
 fn resume_event(snapshot: &Snapshot, run: &Run, server: &ServerName) -> Option<EventKind> {
-    let waits = run.waiting.contains_key(server) && !run.awaiting_operator.contains(server);
-    let is_passed = || {
-        run.paused.is_some()
-            && (require_turn(snapshot, run).is_err()
-                || run.member_changes(&snapshot.fleet).is_some())
-    };
-    (waits && !is_passed()).then(|| EventKind::WaitEnded {
+    if !run.waiting.contains_key(server) || run.awaiting_operator.contains(server) {
+        return None;
+    }
+
+    let is_passed = run.paused.is_some()
+        && (require_turn(snapshot, run).is_err() || run.member_changes(&snapshot.fleet).is_some());
+    if is_passed {
+        return None;
+    }
+
+    Some(EventKind::WaitEnded {
         server: server.clone(),
     })
 }

@@ -11,10 +11,16 @@ use strum::IntoEnumIterator;
 use tokio::{sync::Semaphore, time::timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-/// Returns how many jobs of a kind may run at a time, and for how long each.
-const fn limits(kind: JobKind) -> (usize, Duration) {
+/// How many jobs of one kind may run at a time, and for how long each.
+struct Limits {
+    concurrency: usize,
+    timeout: Duration,
+}
+
+const fn limits(kind: JobKind) -> Limits {
     use JobKind as Kind;
-    let (count, seconds) = match kind {
+
+    let (concurrency, seconds) = match kind {
         // Each takes a CPU core, and memory or temporary disk space on the captain's host.
         Kind::BackupInspection => (2, 45 * 60),
         Kind::LogCollection => (2, 6 * 60),
@@ -41,7 +47,11 @@ const fn limits(kind: JobKind) -> (usize, Duration) {
         | Kind::RunStep
         | Kind::AutomaticRunStep => (Semaphore::MAX_PERMITS, 3600),
     };
-    (count, Duration::from_secs(seconds))
+
+    Limits {
+        concurrency,
+        timeout: Duration::from_secs(seconds),
+    }
 }
 
 /// The free slots of each kind of job.
@@ -53,19 +63,21 @@ pub struct Job<T>(AbortOnDropHandle<Result<T, Diagnostic>>);
 
 impl Default for Jobs {
     fn default() -> Self {
-        let slots = |kind| (kind, Arc::new(Semaphore::new(limits(kind).0)));
-        Self(JobKind::iter().map(slots).collect())
+        let slots =
+            JobKind::iter().map(|kind| (kind, Arc::new(Semaphore::new(limits(kind).concurrency))));
+        Self(slots.collect())
     }
 }
 
 impl Jobs {
     /// Returns how many more jobs of this kind can start now.
     pub fn room(&self, conditions: &Conditions<'_>, kind: JobKind) -> usize {
-        let slots = self
-            .0
+        if conditions.hold(kind).is_some() {
+            return 0;
+        }
+        self.0
             .get(&kind)
-            .filter(|_| conditions.hold(kind).is_none());
-        slots.map_or(0, |it| it.available_permits())
+            .map_or(0, |slots| slots.available_permits())
     }
 
     /// Starts `work`, unless a hold applies or too many jobs of this kind are running.
@@ -75,18 +87,21 @@ impl Jobs {
         kind: JobKind,
         work: impl Future<Output = Result<T, Diagnostic>> + Send + 'static,
     ) -> Option<Job<T>> {
-        let slots = self
-            .0
-            .get(&kind)
-            .filter(|_| conditions.hold(kind).is_none())?;
-        let (slot, limit) = (Arc::clone(slots).try_acquire_owned().ok()?, limits(kind).1);
-        Some(Job(AbortOnDropHandle::new(tokio::spawn(async move {
+        if conditions.hold(kind).is_some() {
+            return None;
+        }
+        let slot = Arc::clone(self.0.get(&kind)?).try_acquire_owned().ok()?;
+
+        let limit = limits(kind).timeout;
+        let task = tokio::spawn(async move {
+            // The task owns the slot, so a panic or an abort frees it too.
             let _slot = slot;
             timeout(limit, work).await.unwrap_or_else(|_| {
                 let message = format!("the {kind} job did not finish within {}s", limit.as_secs());
                 Err(Diagnostic::new(ErrorKind::Timeout, message))
             })
-        }))))
+        });
+        Some(Job(AbortOnDropHandle::new(task)))
     }
 }
 
@@ -119,8 +134,6 @@ impl<T> Job<T> {
 #[cfg(test)]
 mod tests {
     use jiff::Timestamp;
-
-    use super::*;
     use pooldeck_state::{
         rules::hold::Hold,
         store::{
@@ -128,6 +141,8 @@ mod tests {
             snapshot::Snapshot,
         },
     };
+
+    use super::*;
 
     /// Returns the cells of the protocol's table of holds, by job.
     fn documented() -> BTreeMap<&'static str, Vec<bool>> {
@@ -137,10 +152,12 @@ mod tests {
         let rows = section
             .unwrap()
             .lines()
-            .skip_while(|it| !it.starts_with("| `"));
-        let rows = rows.take_while(|it| it.starts_with('|')).map(|row| {
+            .skip_while(|line| !line.starts_with("| `"));
+        let rows = rows.take_while(|line| line.starts_with('|')).map(|row| {
             let cells: Vec<_> = row.split('|').map(str::trim).collect();
-            let held = cells[2..cells.len() - 1].iter().map(|it| *it == "waits");
+            let held = cells[2..cells.len() - 1]
+                .iter()
+                .map(|cell| *cell == "waits");
             (cells[1].trim_matches('`'), held.collect())
         });
         rows.collect()
@@ -203,9 +220,11 @@ mod tests {
             ),
         ]);
         assert!(jobs.start(&conditions, kind, async { Ok(()) }).is_none());
-        tokio::time::sleep(limits(kind).1 * 2).await;
+        tokio::time::sleep(limits(kind).timeout * 2).await;
         let results = Job::take_all(&mut running).into_iter();
-        let kinds: Vec<_> = results.map(|(_, it)| it.unwrap_err().kind).collect();
+        let kinds: Vec<_> = results
+            .map(|(_, result)| result.unwrap_err().kind)
+            .collect();
         assert_eq!(kinds, [ErrorKind::Internal, ErrorKind::Timeout]);
         assert_eq!(jobs.room(&conditions, kind), 2);
     }

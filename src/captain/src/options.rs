@@ -121,14 +121,9 @@ pub struct CaptainOptions {
 impl CaptainOptions {
     /// Default settings, with host properties read from the running system.
     pub fn for_this_host(source: InventoryProvider, until_idle: bool) -> Self {
-        let text = |path: &str| {
-            std::fs::read_to_string(path)
-                .map(|text| text.trim().to_owned())
-                .unwrap_or_default()
-        };
-        let host = text("/proc/sys/kernel/hostname");
-        let machine = text("/etc/machine-id");
-        let set = |name: &str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
+        let host = read_trimmed("/proc/sys/kernel/hostname");
+        let machine = read_trimmed("/etc/machine-id");
+
         Self {
             source,
             holder: format!("{} on {host}", pooldeck_state::store::actor::login()),
@@ -138,7 +133,7 @@ impl CaptainOptions {
             host,
             until_idle,
             handle_signals: true,
-            forwarded_agent: set("SSH_AUTH_SOCK") && set("SSH_CONNECTION"),
+            forwarded_agent: is_env_set("SSH_AUTH_SOCK") && is_env_set("SSH_CONNECTION"),
             tick_interval: Duration::from_millis(100),
             housekeeping_interval: Duration::from_secs(1),
             probe_interval: Duration::from_secs(2),
@@ -158,6 +153,16 @@ impl CaptainOptions {
     }
 }
 
+/// Returns a file's text without surrounding whitespace, or an empty string if it is unreadable.
+fn read_trimmed(path: &str) -> String {
+    let text = std::fs::read_to_string(path).unwrap_or_default();
+    text.trim().to_owned()
+}
+
+fn is_env_set(name: &str) -> bool {
+    std::env::var_os(name).is_some_and(|value| !value.is_empty())
+}
+
 /// Destination CIDRs of the kernel's IPv4 routes, except the default route. Empty without `/proc`.
 fn routed_networks() -> Vec<String> {
     let table = std::fs::read_to_string("/proc/net/route").unwrap_or_default();
@@ -165,6 +170,7 @@ fn routed_networks() -> Vec<String> {
         let mut fields = line.split_whitespace().skip(1);
         let address = fields.next()?;
         let mask = fields.nth(5)?;
+
         // The kernel prints both in the machine's byte order.
         let address = u32::from_str_radix(address, 16).ok()?.to_ne_bytes();
         let prefix = u32::from_str_radix(mask, 16).ok()?.count_ones();

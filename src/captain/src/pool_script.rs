@@ -15,23 +15,28 @@ pub fn run(
     state: &CaptainState,
     transport: &Arc<dyn Transport>,
     pool: &Pool,
-    (script, variables): (&'static str, &[(&str, String)]),
-    (holder, now): (&str, Timestamp),
+    script_name: &'static str,
+    variables: &[(&str, String)],
+    holder: &str,
+    now: Timestamp,
 ) -> impl Future<Output = Result<(), Diagnostic>> + Send + use<> {
-    let (snapshot, transport) = (&state.snapshot, Arc::clone(transport));
+    let snapshot = &state.snapshot;
+    let transport = Arc::clone(transport);
     let env = state.env(RunId(0), Some(pool.name.clone()), holder, now);
+
     let attempts: Vec<_> = pool
         .with_role(Role::ControlPlane)
         .filter(|(name, _)| snapshot.allows_background_work(name, now))
         .filter_map(|(name, _)| {
-            let script = env.script(script, ScriptVerb::Fetch, name, RunsOn::ControlPlane);
-            let script = variables
-                .iter()
-                .fold(script, |script, (key, value)| script.with(key, value));
+            let mut script = env.script(script_name, ScriptVerb::Fetch, name, RunsOn::ControlPlane);
+            for (key, value) in variables {
+                script = script.with(key, value);
+            }
             let server = snapshot.fleet.servers.get(name)?.clone();
             Some((server, state.bind_to_machine(script, name)))
         })
         .collect();
+
     async move {
         let mut error = Diagnostic::new(ErrorKind::Unavailable, "no control plane is available");
         for (server, script) in attempts {

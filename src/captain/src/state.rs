@@ -1,5 +1,12 @@
 //! The captain's in-memory copy of the store. Changes are committed before they are applied to
 //! it.
+//!
+//! Clients write to the store too, so a commit lists the revisions of the keys that it depends on
+//! and fails with a conflict if one has changed. It also carries the epoch, so the store rejects it
+//! once another captain has taken over.
+//!
+//! A run's events are committed together with their effects on servers and pools. A crash therefore
+//! cannot leave the journal and those records in disagreement.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,8 +16,8 @@ use std::{
 use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::{
     Actor, Capacity, Diagnostic, Epoch, MachineId, Maintenance, Note, PendingCleanup, Pool,
-    PoolName, RunId, Script, ServerName, cluster::control_plane::Inspection, health::PoolHealth,
-    hint, host::hardware_id::HardwareId,
+    PoolName, RunId, Script, Server, ServerName, cluster::control_plane::Inspection,
+    health::PoolHealth, hint, host::hardware_id::HardwareId,
 };
 use pooldeck_planner::{
     ops::Plan,
@@ -46,9 +53,18 @@ const MAX_CONFLICT_RETRIES: u32 = 5;
 /// How old the previous captain's `/proc/stat` readings may be to serve as a baseline.
 const MAX_CPU_READING_AGE: SignedDuration = SignedDuration::from_mins(1);
 
-/// Servers on which no step may run yet. If a server is reachable but the fence script fails
-/// (unreadable claim, read-only disk), the value is the time and error of the first failure.
-pub type Unfenced = BTreeMap<ServerName, Option<(Timestamp, String)>>;
+/// Kernels reserve different amounts of memory, so a small difference is not a hardware change.
+const MEMORY_TOLERANCE_PERCENT: u64 = 2;
+
+/// Servers on which no step may run yet, each with the failure of its fence script, if any.
+pub type Unfenced = BTreeMap<ServerName, Option<FenceFailure>>;
+
+/// The first of consecutive failures of the fence script on a reachable server, for example
+/// because of an unreadable claim or a read-only disk.
+pub struct FenceFailure {
+    pub since: Timestamp,
+    pub reason: String,
+}
 
 /// The store, its cached contents and the current epoch.
 pub struct CaptainState {
@@ -73,6 +89,7 @@ impl CaptainState {
         self.started_at <= at || now < self.started_at
     }
 
+    /// Reads the store at the start of an epoch.
     pub fn new(
         store: Arc<dyn Store>,
         epoch: Epoch,
@@ -80,6 +97,7 @@ impl CaptainState {
     ) -> Result<Self, StoreError> {
         let version = store.version()?;
         let mut snapshot = Snapshot::read(store.as_ref())?;
+
         // An average over the time without a captain is not the current CPU usage.
         for status in snapshot.observed.servers.values_mut() {
             let is_old = |at| started_at.duration_since(at).abs() > MAX_CPU_READING_AGE;
@@ -89,6 +107,7 @@ impl CaptainState {
                 usage.cpu_times = None;
             }
         }
+
         Ok(Self {
             store,
             snapshot,
@@ -109,6 +128,7 @@ impl CaptainState {
         if version == self.version {
             return Ok(false);
         }
+
         // Cache writes and lease renewals change the version but not the revision.
         let changed = self.store.revision()? != self.snapshot.revision;
         if changed {
@@ -126,10 +146,12 @@ impl CaptainState {
         commit.check_decodable(self.store.as_ref())?;
         commit.epoch = Some(self.epoch);
         let result = self.store.commit(&commit);
+
         // No other commit intervened, so there is no need to reload.
         if result.is_ok() && self.store.revision()? == self.snapshot.revision + 1 {
             return self.snapshot.apply_commit(&commit.writes);
         }
+
         self.snapshot.refresh(self.store.as_ref())?;
         result
     }
@@ -180,6 +202,7 @@ impl CaptainState {
         self.commit(commit)
     }
 
+    /// Completes the command at `key` with an error.
     pub fn reject(&mut self, key: &str, reason: Diagnostic) -> Result<(), StoreError> {
         self.complete(key, CommandResult::Rejected(reason), Commit::default())
     }
@@ -194,17 +217,20 @@ impl CaptainState {
         // The client may have withdrawn the command. Writing the missing key would recreate it.
         let command = self.snapshot.commands.get(name).cloned();
         let mut command = command.ok_or_else(|| StoreError::Conflict(name.to_owned()))?;
+
         let rejection = match &result {
             CommandResult::Rejected(reason) => Some(reason.summary()),
             _ => None,
         };
         // A run's journal records the commands that concern it.
-        let action = command.kind.describe();
-        if let Some(action) = action.filter(|_| !matches!(result, CommandResult::Run(_))) {
+        if let Some(action) = command.kind.describe()
+            && !matches!(result, CommandResult::Run(_))
+        {
             AuditEntry::new(&command.by, command.at, action, rejection.as_deref())
                 .about_command(&command.kind, &self.snapshot)
                 .add_to(commit, name.trim_start_matches(key::COMMANDS))?;
         }
+
         // Nothing reads the steps again, and they would stay in the store and in memory for an hour.
         if let CommandKind::Confirm(plan) = &mut command.kind {
             **plan = plan.pruned();
@@ -214,7 +240,8 @@ impl CaptainState {
         Ok(())
     }
 
-    /// Adds a new run to `commit`, and pauses the runs that it passes.
+    /// Adds a new run to `commit`, and pauses the open runs of its pools in the same commit, so that
+    /// two runs never change a pool at once.
     pub fn create_run(
         &self,
         commit: &mut Commit,
@@ -226,6 +253,7 @@ impl CaptainState {
         let passed: Vec<_> = open
             .filter(|run| run.paused.is_none() && run.plan().shares_pool_with(&plan))
             .collect();
+
         let id = self.add_run(commit, plan, by, now)?;
         for run in passed {
             append_event(
@@ -249,39 +277,39 @@ impl CaptainState {
         now: Timestamp,
     ) -> Result<RunId, StoreError> {
         let snapshot = &self.snapshot;
+
         // Remote unit names contain the run ID, so IDs used before a recovery are never reused.
         let mut id = RunId(snapshot.last_run().0 + 1);
         while commit.writes.contains_key(&key::run(id)) {
             id.0 += 1;
         }
+
+        // A plan's ID covers these generations, so incrementing them makes the plan single-use.
         if let Some(pool) = &plan.pool {
+            let stored = snapshot.fleet.pools.get(&pool.name);
             let pool = Pool {
-                generation: snapshot
-                    .fleet
-                    .pools
-                    .get(&pool.name)
-                    .map_or(0, |it| it.generation)
-                    + 1,
+                generation: stored.map_or(0, |stored| stored.generation) + 1,
                 ..pool.clone()
             };
             commit.put(snapshot, key::pool(&pool.name), Some(json(&pool)?));
         }
+
         for server in plan.reserved() {
-            let mut record = snapshot.records.get(server).cloned().unwrap_or_default();
+            let mut record = self.server_record(server);
             record.generation += 1;
             record.busy = Some(id);
+            // A member that rejoins may have been reinstalled, so its machine ID is pinned again.
             if plan.policy.rejoins.as_ref() == Some(server) {
                 let member = plan.pool.as_ref().and_then(|pool| pool.members.get(server));
                 record.machine = member.map(|member| member.machine.clone());
             }
-            record.last_inventory_entry = snapshot
-                .fleet
-                .servers
-                .get(server)
-                .cloned()
-                .or(record.last_inventory_entry);
+            // The run needs the server's address even if it is removed from the inventory.
+            if let Some(entry) = snapshot.fleet.servers.get(server) {
+                record.last_inventory_entry = Some(entry.clone());
+            }
             commit.put(snapshot, key::server(server), Some(json(&record)?));
         }
+
         let record = RunRecord {
             id,
             plan: Arc::new(plan),
@@ -289,6 +317,7 @@ impl CaptainState {
             accepted: now,
         };
         commit.put(snapshot, key::run(id), Some(json(&record)?));
+
         // Conflict with a concurrent `pooldeck stop`.
         let stop = snapshot.revisions.get(key::STOP).copied();
         commit.reads.insert(key::STOP.to_owned(), stop.unwrap_or(0));
@@ -304,6 +333,7 @@ impl CaptainState {
         if let Some(status) = observed.pools.get_mut(name) {
             status.disruptions = disruptions;
         }
+
         let pool = fleet.pools.get(name);
         let onsets = pool.map(|pool| PoolHealth::new(fleet, observed, pool, now).onsets());
         if let Some(status) = observed.pools.get_mut(name) {
@@ -337,6 +367,7 @@ impl CaptainState {
         self.with_identity(RunEnv::new(fleet, run, pool), holder, now)
     }
 
+    /// Adds what identifies this captain to a server: its epoch, store and name.
     fn with_identity(&self, env: RunEnv, holder: &str, now: Timestamp) -> RunEnv {
         RunEnv {
             epoch: self.epoch,
@@ -359,12 +390,7 @@ impl CaptainState {
         server: &ServerName,
         machine: MachineId,
     ) -> Result<(), StoreError> {
-        let mut record = self
-            .snapshot
-            .records
-            .get(server)
-            .cloned()
-            .unwrap_or_default();
+        let mut record = self.server_record(server);
         record.machine = Some(machine);
         record.hardware = self.probed_hardware(server).cloned().unwrap_or_default();
         self.write_record(server, &record)
@@ -376,100 +402,97 @@ impl CaptainState {
     /// unverified.
     pub(crate) fn sync_hardware(&mut self, server: &ServerName) -> Result<bool, StoreError> {
         let records = &self.snapshot.records;
-        let is_taken = |id: &HardwareId| {
-            records
-                .iter()
-                .any(|(name, it)| name != server && it.hardware.overlaps(id))
+        let (Some(record), Some(probed)) = (records.get(server), self.probed_hardware(server))
+        else {
+            return Ok(false);
         };
-        match (records.get(server), self.probed_hardware(server)) {
-            (Some(record), Some(probed))
-                if record.hardware != *probed
-                    && *probed != HardwareId::default()
-                    && (record.hardware == HardwareId::default() && record.tenancy.is_none()
-                        || !is_taken(probed)) =>
-            {
-                let record = ServerRecord {
-                    hardware: probed.clone(),
-                    ..record.clone()
-                };
-                self.write_record(server, &record).map(|()| true)
-            }
-            _ => Ok(false),
+        if record.hardware == *probed || *probed == HardwareId::default() {
+            return Ok(false);
         }
+
+        // Root can forge the identity, so even the first one is checked if a scoped token has had root.
+        let is_trusted = record.hardware == HardwareId::default() && record.tenancy.is_none();
+        let mut others = records.iter().filter(|(name, _)| *name != server);
+        if !is_trusted && others.any(|(_, other)| other.hardware.overlaps(probed)) {
+            return Ok(false);
+        }
+
+        let record = ServerRecord {
+            hardware: probed.clone(),
+            ..record.clone()
+        };
+        self.write_record(server, &record)?;
+        Ok(true)
     }
 
-    /// Moves the restriction of a name that has left the inventory to the machine's new name.
+    /// Moves the tenancy of each name that has left the inventory to the machine's new name, so that
+    /// renaming a server does not hide that a scoped token has had root on it.
     fn follow_renames(&mut self) -> Result<(), StoreError> {
-        let Snapshot { fleet, records, .. } = &self.snapshot;
-        let address =
-            |server: &pooldeck_model::Server| (server.access.host.clone(), server.access.port);
-        let unlisted = fleet
-            .tenancies
-            .iter()
-            .filter(|(name, _)| !fleet.servers.contains_key(*name));
-        let renamed = unlisted
-            .filter_map(|(name, tenancy)| Some((name, records.get(name)?, tenancy)))
-            .find_map(|(name, old, tenancy)| {
-                // Root can change what the machine reports, but not its address in the inventory.
-                let is_same = |server: &pooldeck_model::Server, new: &ServerRecord| {
-                    old.machine.is_some() && old.machine == new.machine
-                        || old.last_inventory_entry.as_ref().map(address) == Some(address(server))
-                        || old.hardware != HardwareId::default() && old.hardware == new.hardware
-                };
-                // The new name has no record until its first probe.
-                let unprobed = ServerRecord::default();
-                let servers = fleet.servers.values();
-                let mut listed =
-                    servers.map(|server| (server, records.get(&server.name).unwrap_or(&unprobed)));
-                let (server, new) = listed.find(|(server, new)| is_same(server, new))?;
-                let mut moved = new.clone();
-                moved
-                    .tenancy
-                    .get_or_insert_with(|| tenancy.clone())
-                    .scopes
-                    .extend(tenancy.scopes.iter().cloned());
-                Some([
-                    (
-                        name,
-                        ServerRecord {
-                            tenancy: None,
-                            ..old.clone()
-                        },
-                    ),
-                    (&server.name, moved),
-                ])
-            });
-        let Some(changed) = renamed else {
-            return Ok(());
-        };
-        let mut commit = Commit::default();
-        for (name, record) in changed {
-            commit.put(&self.snapshot, key::server(name), Some(json(&record)?));
+        while let Some(commit) = self.next_rename()? {
+            self.commit(commit)?;
         }
-        self.commit(commit)?;
-        self.follow_renames()
+        Ok(())
+    }
+
+    /// Returns the commit that moves the tenancy of one renamed server, if there is one.
+    fn next_rename(&self) -> Result<Option<Commit>, StoreError> {
+        let Snapshot { fleet, records, .. } = &self.snapshot;
+        // The new name has no record until its first probe.
+        let unprobed = ServerRecord::default();
+
+        for (old_name, tenancy) in &fleet.tenancies {
+            if fleet.servers.contains_key(old_name) {
+                continue;
+            }
+            let Some(old) = records.get(old_name) else {
+                continue;
+            };
+            let renamed = fleet.servers.values().find(|server| {
+                is_same_machine(old, server, records.get(&server.name).unwrap_or(&unprobed))
+            });
+            let Some(server) = renamed else {
+                continue;
+            };
+
+            let old = ServerRecord {
+                tenancy: None,
+                ..old.clone()
+            };
+            let mut new = self.server_record(&server.name);
+            let merged = new.tenancy.get_or_insert_with(|| tenancy.clone());
+            merged.scopes.extend(tenancy.scopes.iter().cloned());
+
+            let mut commit = Commit::default();
+            commit.put(&self.snapshot, key::server(old_name), Some(json(&old)?));
+            commit.put(&self.snapshot, key::server(&server.name), Some(json(&new)?));
+            return Ok(Some(commit));
+        }
+        Ok(None)
     }
 
     /// Records on each member which scoped tokens have root on it.
     pub(crate) fn sync_tenancies(&mut self) -> Result<(), StoreError> {
         self.follow_renames()?;
+
         let mut commit = Commit::default();
         for (name, tenancy) in self.snapshot.fleet.unrecorded_tenancies() {
             let record = ServerRecord {
                 tenancy: Some(tenancy),
-                ..self
-                    .snapshot
-                    .records
-                    .get(&name)
-                    .cloned()
-                    .unwrap_or_default()
+                ..self.server_record(&name)
             };
             commit.put(&self.snapshot, key::server(&name), Some(json(&record)?));
         }
+
         if commit.writes.is_empty() {
             return Ok(());
         }
         self.commit(commit)
+    }
+
+    /// Returns a copy of the server's stored record, or an empty one.
+    fn server_record(&self, server: &ServerName) -> ServerRecord {
+        let stored = self.snapshot.records.get(server);
+        stored.cloned().unwrap_or_default()
     }
 
     fn probed_hardware(&self, server: &ServerName) -> Option<&HardwareId> {
@@ -492,6 +515,7 @@ impl CaptainState {
         else {
             return Ok(());
         };
+
         record.lost_notifications = false;
         let mut commit = Commit::default();
         commit.put(
@@ -512,6 +536,7 @@ impl CaptainState {
         let Some(stored) = stored.filter(|record| record.updates_due != since) else {
             return Ok(());
         };
+
         let record = ServerRecord {
             updates_due: since,
             update_failed: stored.update_failed && since.is_some(),
@@ -573,20 +598,23 @@ impl CaptainState {
         if probed.cores == 0 || probed.memory.0 == 0 {
             return Ok(());
         }
+
         let fleet = &self.snapshot.fleet;
         let Some(pool) = fleet.pool_of(server) else {
             return Ok(());
         };
-        let differs = |stored: Capacity| {
-            let memory = stored.memory.0;
-            (stored.cores, stored.gpus) != (probed.cores, probed.gpus)
-                || memory / 100 * MEMORY_TOLERANCE_PERCENT < memory.abs_diff(probed.memory.0)
-        };
-        let is_busy = || pool.members.keys().any(|it| fleet.busy.contains_key(it));
         let member = pool.members.get(server);
-        if !member.is_some_and(|it| differs(it.capacity)) || is_busy() {
+        if !member.is_some_and(|member| has_capacity_changed(member.capacity, probed)) {
             return Ok(());
         }
+        if pool
+            .members
+            .keys()
+            .any(|name| fleet.busy.contains_key(name))
+        {
+            return Ok(());
+        }
+
         let mut pool = pool.clone();
         if let Some(member) = pool.members.get_mut(server) {
             member.capacity = probed;
@@ -607,6 +635,7 @@ impl CaptainState {
         let Some(before) = self.snapshot.runs.get(&id) else {
             return Err(StoreError::Backend(format!("run {id} not found")));
         };
+
         let mut run = before.clone();
         let mut commit = Commit::default();
         let mut departures = Vec::new();
@@ -616,53 +645,29 @@ impl CaptainState {
             }
             departures.extend(run.departure_after(event));
         }
+
         // The servers of a finished run may already belong to another one.
         if !before.is_open() {
             return Ok(commit);
         }
+
         if let Some(event) = run.requested_pause() {
             append_event(&mut run, event, now, self.epoch, &mut commit)?;
         }
-        let mut next_run = Commit::default();
-        if let Some(mut outcome) = run.final_outcome() {
-            if run.is_open() {
-                if let (Outcome::Succeeded, Some(next)) = (&outcome, &before.plan().next) {
-                    let event = match admit_next(&self.conditions(), &run.record.by, next, now) {
-                        Ok(plan) => {
-                            let by = &run.record.by;
-                            EventKind::Continued {
-                                run: self.add_run(&mut next_run, plan, by, now)?,
-                            }
-                        }
-                        Err(error) => {
-                            outcome = Outcome::SucceededWithout(
-                                next.policy.joining.iter().cloned().collect(),
-                            );
-                            let text = error.context("the next run did not start");
-                            EventKind::Proposed {
-                                text: text.with_hint(hint!("to continue, run {}", &next.request)),
-                            }
-                        }
-                    };
-                    append_event(&mut run, event, now, self.epoch, &mut commit)?;
-                }
 
-                if let Some(event) = self.suggest_replacement(&run, now) {
-                    append_event(&mut run, event, now, self.epoch, &mut commit)?;
-                }
-                append_event(
-                    &mut run,
-                    EventKind::Ended { outcome },
-                    now,
-                    self.epoch,
-                    &mut commit,
-                )?;
+        let mut next_run = Commit::default();
+        if let Some(outcome) = run.final_outcome() {
+            if run.is_open() {
+                next_run = self.end_run(&mut run, outcome, now, &mut commit)?;
             }
             departures.extend(run.final_departures());
         }
+
         self.finalize(&run, &departures, now, &mut commit)?;
         // Written last, so that reserved servers pass to the next run instead of being released.
         commit.writes.extend(next_run.writes);
+
+        // The new values derive from the snapshot, so a concurrent write to any of them must conflict.
         let changed: Vec<String> = commit.writes.keys().cloned().collect();
         for key in changed {
             let revision = self.snapshot.revisions.get(&key).copied().unwrap_or(0);
@@ -671,15 +676,57 @@ impl CaptainState {
         Ok(commit)
     }
 
+    /// Adds the events that end `run` to `commit`. Returns the writes that create the next run of a
+    /// chain of plans, which are empty unless `run` succeeded and that plan is admitted.
+    fn end_run(
+        &self,
+        run: &mut Run,
+        mut outcome: Outcome,
+        now: Timestamp,
+        commit: &mut Commit,
+    ) -> Result<Commit, StoreError> {
+        let mut next_run = Commit::default();
+        if outcome == Outcome::Succeeded
+            && let Some(next) = &run.plan().next
+        {
+            // Holds, the token and its quota may have changed since the chain was confirmed.
+            let by = &run.record.by;
+            let event = match admit_next(&self.conditions(), by, next, now) {
+                Ok(plan) => EventKind::Continued {
+                    run: self.add_run(&mut next_run, plan, by, now)?,
+                },
+                Err(error) => {
+                    let not_added = next.policy.joining.iter().cloned().collect();
+                    outcome = Outcome::SucceededWithout(not_added);
+                    let text = error
+                        .context("the next run did not start")
+                        .with_hint(hint!("to continue, run {}", &next.request));
+                    EventKind::Proposed { text }
+                }
+            };
+            append_event(run, event, now, self.epoch, commit)?;
+        }
+
+        if let Some(event) = self.suggest_replacement(run, now) {
+            append_event(run, event, now, self.epoch, commit)?;
+        }
+        append_event(run, EventKind::Ended { outcome }, now, self.epoch, commit)?;
+        Ok(next_run)
+    }
+
     /// Suggests another server to remove after a reverted drain, if the operator asked for one. The
     /// suggestion is never executed automatically.
     fn suggest_replacement(&self, run: &Run, now: Timestamp) -> Option<EventKind> {
         let plan = run.plan();
         let wanted = plan.policy.if_blocked == IfBlocked::Suggest
-            || run.answers.iter().any(|it| it.reply == Reply::Suggest);
+            || run
+                .answers
+                .iter()
+                .any(|answer| answer.reply == Reply::Suggest);
         if !wanted || run.rollback.is_some() || run.reverted.is_empty() {
             return None;
         }
+
         // Plan against the fleet as it will be after this commit.
         let mut fleet = self.snapshot.fleet.clone();
         fleet.busy.retain(|_, by| *by != run.id());
@@ -701,6 +748,7 @@ impl CaptainState {
             site: &site,
             simulates_drains: true,
         };
+
         let retained = run.reverted.keys().cloned().collect();
         let text = plan
             .request
@@ -709,7 +757,8 @@ impl CaptainState {
         Some(EventKind::Proposed { text })
     }
 
-    /// Adds membership changes to `commit`, and releases the run's servers if it has ended.
+    /// Adds the run's effects on servers and its pool to `commit`, and releases its servers if it has
+    /// ended. `run` includes the new events, while the snapshot does not yet.
     pub(crate) fn finalize(
         &self,
         run: &Run,
@@ -717,9 +766,8 @@ impl CaptainState {
         now: Timestamp,
         commit: &mut Commit,
     ) -> Result<(), StoreError> {
+        // Several changes can affect one record, so they are collected before any is written.
         let mut records: BTreeMap<&ServerName, ServerRecord> = BTreeMap::new();
-        let stored =
-            |name: &ServerName| self.snapshot.records.get(name).cloned().unwrap_or_default();
         for departure in departures {
             let (name, cleanup) = match departure {
                 Departure::Free(name) => (name, None),
@@ -727,82 +775,102 @@ impl CaptainState {
                     (name, self.pending_cleanup(run, name, reason, now))
                 }
             };
-            let record = records.entry(name).or_insert_with(|| stored(name));
-            (record.pending_cleanup, record.released_at) = (cleanup, Some(now));
-            (record.updates_due, record.update_failed) = (None, false);
-            if let Some(pool) = self.snapshot.fleet.pool_of(name)
-                && (!run.plan().policy.joining.contains(name) || run.has_joined(name))
-            {
-                record.previous_pool = Some(pool.name.clone());
-            }
-            let next = run.plan().next.as_ref();
-            if next.is_none_or(|next| !next.reserved().contains(name)) {
-                record.busy = None;
-            }
+            let record = records
+                .entry(name)
+                .or_insert_with(|| self.server_record(name));
+            record.pending_cleanup = cleanup;
+            self.apply_departure(run, name, record, now);
         }
         let departed: BTreeSet<&ServerName> = records.keys().copied().collect();
+
         if !run.is_open() {
             for name in run.plan().reserved() {
-                let record = records.entry(name).or_insert_with(|| stored(name));
+                let record = records
+                    .entry(name)
+                    .or_insert_with(|| self.server_record(name));
                 // A server that was released early may already belong to another run.
-                if record.busy == Some(run.id()) {
-                    record.busy = self
-                        .passed_run(run, name)
-                        .filter(|_| !departed.contains(name));
-                    if became_schedulable(run, name) || run.has_started(name, NodeEffect::PowersOn)
-                    {
-                        record.released_at = Some(now);
-                    }
-                    let mut updates = run.steps_on(name).filter(|(step, _)| step.updates_os());
-                    if let Some((_, update)) = updates.find(|(_, update)| update.ended_at.is_some())
-                    {
-                        record.update_failed = update.has_failed;
-                    }
+                if record.busy != Some(run.id()) {
+                    continue;
                 }
+
+                // The reservation of a remaining member returns to the run that this one passed.
+                record.busy = if departed.contains(name) {
+                    None
+                } else {
+                    self.passed_run(run, name)
+                };
+                apply_run_results(run, name, record, now);
             }
         }
+
+        // Power changes and the quarantine are written only once, by the commit that causes them.
         let before = self.snapshot.runs.get(&run.id());
         let recorded: BTreeMap<_, _> = before.into_iter().flat_map(Run::power_changes).collect();
-        for (name, off) in run
-            .power_changes()
-            .filter(|(name, off)| recorded.get(name) != Some(off))
-        {
-            let record = records.entry(name).or_insert_with(|| stored(name));
-            (record.powered_off, record.last_power_change) = (off, None);
+        for (name, powered_off) in run.power_changes() {
+            if recorded.get(name) != Some(&powered_off) {
+                let record = records
+                    .entry(name)
+                    .or_insert_with(|| self.server_record(name));
+                record.powered_off = powered_off;
+                record.last_power_change = None;
+            }
         }
+
         for (name, record) in &records {
             commit.writes.insert(key::server(name), Some(json(record)?));
         }
         if let Some((server, quarantine)) = run.quarantine()
-            && self
-                .snapshot
-                .runs
-                .get(&run.id())
-                .and_then(Run::quarantine)
-                .is_none()
+            && before.and_then(Run::quarantine).is_none()
         {
             commit
                 .writes
                 .insert(metadata::quarantine_key(server), Some(json(&quarantine)?));
         }
+
         finalize_maintenance(run, commit)?;
         self.finalize_pool(run, &departed, commit)
     }
 
+    /// Updates the record of a server that leaves its pool, or whose join is undone.
+    fn apply_departure(
+        &self,
+        run: &Run,
+        name: &ServerName,
+        record: &mut ServerRecord,
+        now: Timestamp,
+    ) {
+        record.released_at = Some(now);
+        record.updates_due = None;
+        record.update_failed = false;
+
+        // The pool's record also lists a server that was meant to join but never did.
+        if let Some(pool) = self.snapshot.fleet.pool_of(name)
+            && (!run.plan().policy.joining.contains(name) || run.has_joined(name))
+        {
+            record.previous_pool = Some(pool.name.clone());
+        }
+
+        // A server that moves to another pool stays reserved for the next run.
+        let next = run.plan().next.as_ref();
+        if next.is_none_or(|next| !next.reserved().contains(name)) {
+            record.busy = None;
+        }
+    }
+
     /// Returns the open run that had reserved the member `server` before `run` passed it.
     fn passed_run(&self, run: &Run, server: &ServerName) -> Option<RunId> {
-        let earlier = self.snapshot.runs.range(..run.id()).rev();
-        let mut passed = earlier
-            .map(|(_, other)| other)
-            .filter(|other| other.is_open());
-        let owner = passed.find(|other| {
-            other.plan().shares_pool_with(run.plan())
+        if run.plan().policy.joining.contains(server) {
+            return None;
+        }
+
+        let mut earlier = self.snapshot.runs.range(..run.id());
+        let (_, owner) = earlier.rfind(|(_, other)| {
+            other.is_open()
+                && other.plan().shares_pool_with(run.plan())
                 && other.plan().reserved().contains(server)
                 && !other.left.contains(server)
-        });
-        owner
-            .map(Run::id)
-            .filter(|_| !run.plan().policy.joining.contains(server))
+        })?;
+        Some(owner.id())
     }
 
     /// Removes departed members, sets the desired size when the run ends, and deletes an empty
@@ -820,6 +888,7 @@ impl CaptainState {
         else {
             return Ok(());
         };
+
         let before = pool.clone();
         pool.members.retain(|name, _| !departed.contains(name));
         for (_, change) in run.state_changes() {
@@ -830,6 +899,7 @@ impl CaptainState {
             pool.desired = run.desired_at_end(&pool);
             pool.resized_by_schedule &= !pool.has_desired_size();
         }
+
         if pool.members.is_empty() {
             commit.writes.insert(key::pool(&pool.name), None);
             if self.snapshot.kubeconfigs.contains_key(&pool.name) {
@@ -843,7 +913,8 @@ impl CaptainState {
         Ok(())
     }
 
-    /// Returns `None` for a server without a pinned machine ID, which was never changed.
+    /// Builds the record of a server that left without a verified cleanup. Returns `None` for a
+    /// server without a pinned machine ID, which was never changed.
     fn pending_cleanup(
         &self,
         run: &Run,
@@ -863,9 +934,39 @@ impl CaptainState {
     }
 }
 
-/// Kernels reserve different amounts of memory, so a small difference is not a hardware change.
-const MEMORY_TOLERANCE_PERCENT: u64 = 2;
+/// Returns whether `server`, whose record is `new`, is the machine that `old` describes.
+fn is_same_machine(old: &ServerRecord, server: &Server, new: &ServerRecord) -> bool {
+    let same_id = old.machine.is_some() && old.machine == new.machine;
+    let same_hardware = old.hardware != HardwareId::default() && old.hardware == new.hardware;
+    // Root can change what the machine reports, but not its address in the inventory.
+    let same_address = old.last_inventory_entry.as_ref().is_some_and(|entry| {
+        entry.access.host == server.access.host && entry.access.port == server.access.port
+    });
 
+    same_id || same_hardware || same_address
+}
+
+fn has_capacity_changed(stored: Capacity, probed: Capacity) -> bool {
+    let tolerance = stored.memory.0 / 100 * MEMORY_TOLERANCE_PERCENT;
+    stored.cores != probed.cores
+        || stored.gpus != probed.gpus
+        || stored.memory.0.abs_diff(probed.memory.0) > tolerance
+}
+
+/// Records whether a finished run has made the server's observations stale, and whether its OS
+/// update failed.
+fn apply_run_results(run: &Run, name: &ServerName, record: &mut ServerRecord, now: Timestamp) {
+    if became_schedulable(run, name) || run.has_started(name, NodeEffect::PowersOn) {
+        record.released_at = Some(now);
+    }
+
+    let mut updates = run.steps_on(name).filter(|(step, _)| step.updates_os());
+    if let Some((_, update)) = updates.find(|(_, update)| update.ended_at.is_some()) {
+        record.update_failed = update.has_failed;
+    }
+}
+
+/// Applies an event to `run`, which validates it, and adds it to the journal in `commit`.
 fn append_event(
     run: &mut Run,
     kind: EventKind,
@@ -877,6 +978,7 @@ fn append_event(
     let number = run.events;
     run.apply(&event)
         .map_err(|error| StoreError::Backend(error.to_string()))?;
+
     let key = key::event(run.id(), number);
     // Revision 0 asserts that this sequence number is still unused.
     commit.reads.insert(key.clone(), 0);
@@ -887,11 +989,13 @@ fn append_event(
 /// Whether the run made the node schedulable, which makes earlier observations stale.
 fn became_schedulable(run: &Run, server: &ServerName) -> bool {
     run.has_joined(server)
-        || run.steps_on(server).any(|(step, it)| match step.effect() {
-            NodeEffect::Uncordons => it.state == Verified,
-            NodeEffect::Cordons => it.state == Undone,
-            _ => false,
-        })
+        || run
+            .steps_on(server)
+            .any(|(step, progress)| match step.effect() {
+                NodeEffect::Uncordons => progress.state == Verified,
+                NodeEffect::Cordons => progress.state == Undone,
+                _ => false,
+            })
 }
 
 /// Writes the maintenance records that the run's verified steps call for.

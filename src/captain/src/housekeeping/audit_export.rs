@@ -9,6 +9,7 @@ use std::{
     path::Path,
 };
 
+use pooldeck_model::RunId;
 use pooldeck_state::store::{
     Revision,
     audit::{AUDIT_PREFIX, AuditEntry},
@@ -46,6 +47,7 @@ impl AuditExport {
         if status.revision == snapshot.revision {
             return;
         }
+
         let lines = lines_after(snapshot, status.revision);
         status.error = match sink {
             _ if lines.is_empty() => None,
@@ -59,6 +61,8 @@ impl AuditExport {
                 .err()
                 .map(|error| format!("{}: {error}", path.display())),
         };
+
+        // After a failure the position stays, so the next call repeats these entries.
         if status.error.is_none() {
             status.revision = snapshot.revision;
         }
@@ -67,48 +71,57 @@ impl AuditExport {
 
 /// Returns the audit entries and the commands for runs that were committed after `revision`, oldest first.
 fn lines_after(snapshot: &Snapshot, revision: Revision) -> Vec<String> {
-    let committed = |key: &str| {
-        snapshot
-            .revisions
-            .get(key)
-            .copied()
-            .filter(|at| *at > revision)
-    };
-    let entries = snapshot.audit_log.iter().filter_map(|(name, entry)| {
+    let mut lines = Vec::new();
+    for (name, entry) in &snapshot.audit_log {
         let key = format!("{AUDIT_PREFIX}{name}");
-        Some((committed(&key)?, key, entry.clone(), None))
-    });
-    let runs = snapshot.commands.iter().filter_map(|(key, command)| {
-        let (at, Some(CommandResult::Run(run))) = (committed(key)?, &command.result) else {
-            return None;
-        };
-        let entry = AuditEntry::new(&command.by, command.at, command.kind.describe()?, None);
-        Some((
-            at,
-            key.clone(),
-            entry.about_command(&command.kind, snapshot),
-            Some(*run),
-        ))
-    });
-    let mut all: Vec<_> = entries.chain(runs).collect();
-    all.sort_by_key(|(at, ..)| *at);
-    let line = |(_, id, entry, run): (_, String, AuditEntry, _)| {
-        let AuditEntry {
-            by,
-            at,
-            action,
-            rejection,
-            pool,
-            server,
-        } = entry;
-        json!({"id": id, "at": at, "by": by.to_string(), "action": action, "rejection": rejection, "pool": pool, "server": server, "run": run})
-    };
-    all.into_iter()
-        .map(|entry| line(entry).to_string())
-        .collect()
+        if let Some(&committed) = snapshot.revisions.get(&key)
+            && committed > revision
+        {
+            lines.push((committed, json_line(&key, entry, None)));
+        }
+    }
+
+    // A command for a run has no audit entry in the store, because the run's journal records it.
+    for (key, command) in &snapshot.commands {
+        if let Some(&committed) = snapshot.revisions.get(key)
+            && committed > revision
+            && let Some(CommandResult::Run(run)) = &command.result
+            && let Some(action) = command.kind.describe()
+        {
+            let entry = AuditEntry::new(&command.by, command.at, action, None)
+                .about_command(&command.kind, snapshot);
+            lines.push((committed, json_line(key, &entry, Some(*run))));
+        }
+    }
+
+    lines.sort_by_key(|(committed, _)| *committed);
+    lines.into_iter().map(|(_, line)| line).collect()
 }
 
-/// Opens the file each time, so that logrotate needs no signal.
+fn json_line(id: &str, entry: &AuditEntry, run: Option<RunId>) -> String {
+    let AuditEntry {
+        by,
+        at,
+        action,
+        rejection,
+        pool,
+        server,
+    } = entry;
+
+    let line = json!({
+        "id": id,
+        "at": at,
+        "by": by.to_string(),
+        "action": action,
+        "rejection": rejection,
+        "pool": pool,
+        "server": server,
+        "run": run,
+    });
+    line.to_string()
+}
+
+/// Appends lines to a file and syncs it. It opens the file each time, so logrotate needs no signal.
 fn append(path: &Path, lines: &[String]) -> io::Result<()> {
     let mut file = OpenOptions::new()
         .append(true)

@@ -35,28 +35,30 @@ pub fn prune_commands(
         }
         commit.put(&state.snapshot, key.clone(), None);
     }
+
     let stored = state.snapshot.command_bytes.keys();
     for key in stored.filter(|key| !state.snapshot.commands.contains_key(*key)) {
         tracing::warn!("deleting `{key}`, which cannot be decoded");
         commit.put(&state.snapshot, key.clone(), None);
     }
-    let expired_entries = expired(&state.snapshot.audit_log, now).into_iter();
-    let expired_entries = expired_entries.map(|name| (format!("{AUDIT_PREFIX}{name}"), None));
-    commit.writes.extend(expired_entries);
-    if let Some(export) = export.filter(|export| export.error.is_some()) {
-        // A command that started a run is exported too.
-        let is_audited = |name: &String| {
-            state
-                .snapshot
-                .commands
-                .get(name)
-                .is_none_or(|command| matches!(command.result, Some(CommandResult::Run(_))))
-        };
-        let revisions = &state.snapshot.revisions;
-        commit
-            .writes
-            .retain(|name, _| !is_audited(name) || revisions.get(name) <= Some(&export.revision));
+
+    for name in expired(&state.snapshot.audit_log, now) {
+        commit.writes.insert(format!("{AUDIT_PREFIX}{name}"), None);
     }
+
+    // While the export is failing, keep what it has not written yet.
+    if let Some(export) = export
+        && export.error.is_some()
+    {
+        commit.writes.retain(|key, _| {
+            // Of the commands, only those for a run are exported.
+            let command = state.snapshot.commands.get(key);
+            let needs_export =
+                command.is_none_or(|command| matches!(command.result, Some(CommandResult::Run(_))));
+            !needs_export || state.snapshot.revisions.get(key) <= Some(&export.revision)
+        });
+    }
+
     if commit.writes.is_empty() {
         return Ok(());
     }
@@ -66,25 +68,26 @@ pub fn prune_commands(
 /// Deletes expired acknowledgements and maintenance records. A pool member keeps its record because
 /// it stays cordoned until the operator returns it.
 pub fn prune_notes(state: &mut CaptainState, now: Timestamp) -> Result<(), StoreError> {
-    let record = state.snapshot.acknowledged.iter();
-    let expired = record.filter(|(_, record)| !record.note.is_active(now));
-    let mut keys: Vec<String> = expired
-        .map(|(id, _)| metadata::acknowledged_key(id))
-        .collect();
-    let fleet = &state.snapshot.fleet;
-    let in_maintenance = fleet.maintenance_windows.iter();
-    let expired = in_maintenance.filter(|(server, it)| {
-        !it.note.is_active(now)
-            && fleet.pool_of(server).is_none()
-            && !fleet.busy.contains_key(*server)
-    });
-    keys.extend(expired.map(|(server, _)| metadata::maintenance_key(server)));
-    if keys.is_empty() {
-        return Ok(());
-    }
+    let snapshot = &state.snapshot;
+    let fleet = &snapshot.fleet;
     let mut commit = Commit::default();
-    for key in keys {
-        commit.put(&state.snapshot, key, None);
+
+    for (id, acknowledgement) in &snapshot.acknowledged {
+        if !acknowledgement.note.is_active(now) {
+            commit.put(snapshot, metadata::acknowledged_key(id), None);
+        }
+    }
+    for (server, maintenance) in &fleet.maintenance_windows {
+        if !maintenance.note.is_active(now)
+            && fleet.pool_of(server).is_none()
+            && !fleet.busy.contains_key(server)
+        {
+            commit.put(snapshot, metadata::maintenance_key(server), None);
+        }
+    }
+
+    if commit.writes.is_empty() {
+        return Ok(());
     }
     state.commit(commit)
 }
@@ -92,14 +95,19 @@ pub fn prune_notes(state: &mut CaptainState, now: Timestamp) -> Result<(), Store
 /// Deletes the record of each server outside a pool that someone has switched on again. A member keeps its
 /// record until its pool is started.
 pub fn prune_power_records(state: &mut CaptainState) -> Result<(), StoreError> {
-    let (snapshot, mut commit) = (&state.snapshot, Commit::default());
+    let snapshot = &state.snapshot;
+    let mut commit = Commit::default();
+
     for (name, off) in &snapshot.fleet.powered_off {
         let status = snapshot.observed.servers.get(name);
         let is_on = status
             .is_some_and(|status| status.error.is_none() && Some(off.since) < status.last_seen);
         let is_free =
             snapshot.fleet.pool_of(name).is_none() && !snapshot.fleet.busy.contains_key(name);
-        if let Some(record) = snapshot.records.get(name).filter(|_| is_on && is_free) {
+        if is_on
+            && is_free
+            && let Some(record) = snapshot.records.get(name)
+        {
             let record = ServerRecord {
                 powered_off: None,
                 ..record.clone()
@@ -107,6 +115,7 @@ pub fn prune_power_records(state: &mut CaptainState) -> Result<(), StoreError> {
             commit.put(snapshot, key::server(name), Some(json(&record)?));
         }
     }
+
     if commit.writes.is_empty() {
         return Ok(());
     }

@@ -33,23 +33,36 @@ const MAX_STUCK_RUNS: usize = 5;
 
 /// Returns an error if an open run has stored more than `limit` and the allowance of its steps.
 pub fn journal_error(snapshot: &Snapshot, run: &Run, limit: usize) -> Option<Diagnostic> {
-    let allowance = |step: &Step| match step.effect() {
+    let limit = limit
+        + run
+            .plan()
+            .steps
+            .iter()
+            .map(journal_allowance)
+            .sum::<usize>();
+    if stored_bytes(snapshot, run) <= limit {
+        return None;
+    }
+
+    let message = format!(
+        "not retried: the run's journal exceeds its limit of {} KiB",
+        limit / 1024
+    );
+    let hint = format!(
+        "see why its steps were retried so often with `pooldeck run logs {}`",
+        run.id()
+    );
+    Some(Diagnostic::new(ErrorKind::StepFailed, message).with_hint(hint))
+}
+
+/// Returns the bytes that a step adds to the journal limit of its run.
+fn journal_allowance(step: &Step) -> usize {
+    match step.effect() {
         NodeEffect::Holds => {
             JOURNAL_BYTES_PER_STEP + step.timeout_s as usize * JOURNAL_BYTES_PER_SECOND
         }
         _ => JOURNAL_BYTES_PER_STEP,
-    };
-    let limit = limit + run.plan().steps.iter().map(allowance).sum::<usize>();
-    (stored_bytes(snapshot, run) > limit).then(|| {
-        let message = format!(
-            "not retried: the run's journal exceeds its limit of {} KiB",
-            limit / 1024
-        );
-        Diagnostic::new(ErrorKind::StepFailed, message).with_hint(format!(
-            "see why its steps were retried so often with `pooldeck run logs {}`",
-            run.id()
-        ))
-    })
+    }
 }
 
 /// Rejects a command whose result or run is too large to store. Deletes it if even the rejection
@@ -77,7 +90,10 @@ pub fn prune_one_run(state: &mut CaptainState, retention: Retention) -> Result<(
     if run.is_pruned() {
         return compact(state, run.id(), None);
     }
-    let (id, summary) = (run.id(), json(&run.record.pruned())?);
+
+    let id = run.id();
+    let summary = json(&run.record.pruned())?;
+
     // Delete the logs first: after a crash, nothing would revisit an already pruned run.
     let logs = state.store.read_cache(&cache_key::run_lines(id))?;
     if !logs.is_empty() {
@@ -91,16 +107,17 @@ pub fn prune_one_run(state: &mut CaptainState, retention: Retention) -> Result<(
 fn compact(state: &mut CaptainState, id: RunId, summary: Option<String>) -> Result<(), StoreError> {
     let record = key::run(id);
     let mut commit = Commit::default();
-    for (name, it) in state.store.list(&record)? {
-        commit.reads.insert(name.clone(), it.revision);
+    for (name, stored) in state.store.list(&record)? {
+        commit.reads.insert(name.clone(), stored.revision);
         if name != record {
-            let event: Event = snapshot::decode(&name, &it.value)?;
+            let event: Event = snapshot::decode(&name, &stored.value)?;
             // Rewrite retained events, because incremental readers rebuild a run when its record
             // changes.
             let retain = summary.is_some() && event.survives_pruning();
-            commit.writes.insert(name, retain.then_some(it.value));
+            commit.writes.insert(name, retain.then_some(stored.value));
         }
     }
+
     commit.writes.insert(record, summary);
     state.commit(commit)
 }
@@ -110,22 +127,28 @@ fn stored_bytes(snapshot: &Snapshot, run: &Run) -> usize {
     bytes.copied().unwrap_or_default()
 }
 
+/// Returns how much a run counts towards [`Retention::runs`].
+fn run_count(snapshot: &Snapshot, run: &Run) -> usize {
+    if run.is_pruned() {
+        stored_bytes(snapshot, run).div_ceil(SUMMARY_BYTES)
+    } else {
+        1
+    }
+}
+
 /// Returns the run to reduce to a summary, or to delete if it is one already.
 fn next_to_prune(snapshot: &Snapshot, retention: Retention) -> Option<&Run> {
     let size = |run: &Run| stored_bytes(snapshot, run);
-    let count = |run: &Run| {
-        if run.is_pruned() {
-            size(run).div_ceil(SUMMARY_BYTES)
-        } else {
-            1
-        }
-    };
+    let count = |run: &Run| run_count(snapshot, run);
     let finished = || snapshot.runs.values().filter(|run| !run.is_open());
     let detailed = || finished().filter(|run| !run.is_pruned());
+
+    // Within both limits, there is no need to search for the referenced runs.
     let has_too_many = snapshot.runs.values().map(count).sum::<usize>() > retention.runs;
     if !has_too_many && detailed().map(size).sum::<usize>() <= retention.details {
         return None;
     }
+
     let referenced = referenced_runs(snapshot);
     let is_prunable = |run: &&Run| run.is_pruned() || !referenced.contains(&run.id());
     if detailed().filter(is_prunable).map(size).sum::<usize>() > retention.details {
@@ -152,36 +175,40 @@ fn oldest_of_largest_pool<'a>(
         let pool = pool.filter(|name| fleet.pools.contains_key(*name));
         pools.entry(pool).or_insert((0, run)).0 += weight(run);
     }
+
+    // On a tie, the pool with the older run gives it up.
     let largest = pools
         .into_values()
         .max_by_key(|(total, oldest)| (*total, Reverse(oldest.id())));
     largest.map(|(_, oldest)| oldest)
 }
 
-/// Runs referenced by pending cleanups, maintenance, busy servers or claims.
+/// Returns the runs that must keep their details: those that pending cleanups, maintenance, busy
+/// servers or claims refer to, and each pool's latest stuck runs.
 fn referenced_runs(snapshot: &Snapshot) -> BTreeSet<RunId> {
     let fleet = &snapshot.fleet;
-    let members = || fleet.pools.values().flat_map(|pool| &pool.members);
     let cleanups = fleet.pending_cleanups.values().map(|cleanup| cleanup.run);
-    let maintenance = fleet.maintenance_windows.values().filter_map(|it| it.run);
+    let maintenance = fleet
+        .maintenance_windows
+        .values()
+        .filter_map(|window| window.run);
     let busy = fleet.busy.values().copied();
+    let mut referenced: BTreeSet<RunId> = cleanups.chain(maintenance).chain(busy).collect();
+
     let mut stuck_counts = BTreeMap::<_, usize>::new();
-    let stuck = snapshot.runs.values().rev();
-    let stuck = stuck.filter(|run| needs_manual_finish(run, fleet));
-    let stuck = stuck.filter(|run| {
-        let count = stuck_counts
-            .entry(run.plan().request.pool().cloned())
-            .or_default();
-        *count += 1;
-        *count <= MAX_STUCK_RUNS
-    });
-    let referenced = cleanups.chain(maintenance).chain(busy);
-    let mut referenced: BTreeSet<RunId> = referenced.chain(stuck.map(Run::id)).collect();
+    for run in snapshot.runs.values().rev() {
+        if needs_manual_finish(run, fleet) {
+            let count = stuck_counts.entry(run.plan().request.pool()).or_default();
+            *count += 1;
+            if *count <= MAX_STUCK_RUNS {
+                referenced.insert(run.id());
+            }
+        }
+    }
+
     // A server's claim refers to the latest run that added it.
-    let claimed = members()
-        .map(|(name, _)| name)
-        .chain(fleet.pending_cleanups.keys());
-    let mut claimed: BTreeSet<&ServerName> = claimed.collect();
+    let members = fleet.pools.values().flat_map(|pool| pool.members.keys());
+    let mut claimed: BTreeSet<&ServerName> = members.chain(fleet.pending_cleanups.keys()).collect();
     for run in snapshot.runs.values().rev() {
         let before = claimed.len();
         for server in &run.plan().policy.joining {
@@ -194,7 +221,7 @@ fn referenced_runs(snapshot: &Snapshot) -> BTreeSet<RunId> {
     referenced
 }
 
-/// A stuck run in an existing pool keeps its steps, which the operator needs to finish it.
+/// Returns whether the run is stuck in an existing pool. The operator needs its steps to finish it.
 fn needs_manual_finish(run: &Run, fleet: &Fleet) -> bool {
     let pool = run.plan().pool.as_ref();
     matches!(run.outcome, Some(Outcome::Stuck(_)))

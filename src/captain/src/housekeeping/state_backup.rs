@@ -12,6 +12,7 @@ use crate::{
     state::CaptainState,
 };
 
+/// The schedule of the state backups, and the uploads in progress.
 #[derive(Default)]
 pub struct StateUploads {
     pub schedule: StateBackup,
@@ -32,21 +33,26 @@ impl StateUploads {
             let result = result.unwrap_or_else(|error| Err(error.summary()));
             self.schedule.finish(snapshot, &pool, server, result, now);
         }
+
         if !state.store.is_durable() {
             return;
         }
+
         let identity = |run, pool| state.env(run, pool, &options.holder, now);
-        let key = options.recovery_key.as_deref();
-        for upload in self.schedule.take_due(snapshot, key, identity, now) {
-            let (key, transport) = (
-                (upload.pool.clone(), upload.server.name.clone()),
-                Arc::clone(transport),
-            );
+        let recovery_key = options.recovery_key.as_deref();
+        for upload in self
+            .schedule
+            .take_due(snapshot, recovery_key, identity, now)
+        {
+            let key = (upload.pool.clone(), upload.server.name.clone());
+            let transport = Arc::clone(transport);
             // This kind of job has neither a hold nor a concurrency limit, so it always starts.
             let job = state.start_job(JobKind::StateBackup, async move {
                 Ok(upload.run(&*transport).await)
             });
-            self.jobs.extend(job.map(|job| (key, job)));
+            if let Some(job) = job {
+                self.jobs.insert(key, job);
+            }
         }
     }
 }

@@ -43,8 +43,9 @@ pub fn servers_to_fence(state: &CaptainState) -> BTreeSet<ServerName> {
         .filter(|run| run.is_open() && run.events > 0);
     // After a recovery the previous captain's work is unknown, and it may still be alive.
     let recovered = state.snapshot.recovered.iter();
-    let after_recovery = recovered.flat_map(|it| it.unfenced.iter().cloned());
+    let after_recovery = recovered.flat_map(|record| record.unfenced.iter().cloned());
     let cleanups = fenceable_cleanups(state, state.started_at).cloned();
+
     open.flat_map(hosts_used)
         .chain(after_recovery)
         .chain(cleanups)
@@ -57,19 +58,19 @@ pub fn fenceable_cleanups(
     now: Timestamp,
 ) -> impl Iterator<Item = &ServerName> {
     let snapshot = &state.snapshot;
-    let free = move |name: &&ServerName| snapshot.fleet.maintenance(name, now).is_none();
     let cleanups = snapshot.fleet.pending_cleanups.keys();
     cleanups
         .filter(|name| snapshot.is_enabled(name))
-        .filter(free)
+        .filter(move |name| snapshot.fleet.maintenance(name, now).is_none())
 }
 
 /// Removes the server from the recovery record's list of servers to fence.
 pub fn record_fenced(state: &mut CaptainState, server: &ServerName) -> Result<(), StoreError> {
     let recovered = state.snapshot.recovered.clone();
-    let Some(mut recovered) = recovered.filter(|it| it.unfenced.contains(server)) else {
+    let Some(mut recovered) = recovered.filter(|record| record.unfenced.contains(server)) else {
         return Ok(());
     };
+
     recovered.unfenced.remove(server);
     let mut commit = Commit::default();
     commit
@@ -99,7 +100,6 @@ pub fn spawn_fences(
     names: &BTreeSet<ServerName>,
     sender: &mpsc::Sender<CaptainInput>,
 ) {
-    // The reference count is the number of tasks still retrying.
     let retrying = Arc::new(());
     for name in names {
         let Some(server) = state.snapshot.fleet.servers.get(name).cloned() else {
@@ -110,51 +110,38 @@ pub fn spawn_fences(
             .runs
             .values()
             .find(|run| run.is_open() && hosts_used(run).contains(name));
-        let pause = run.map_or(IDLE_RETRY_INTERVAL, |_| RUN_RETRY_INTERVAL);
-        // Control planes do not back off, because their whole pool waits for them.
-        let has_priority = run.is_some_and(|run| run.plan().control_planes.contains(name));
+
         let now = (options.clock)();
         let env = match run {
             Some(run) => state.run_env(run, &options.holder, now),
             None => env_without_run(state, name, &options.holder, now),
         };
-        let (transport, sender, retrying) =
-            (Arc::clone(transport), sender.clone(), Arc::clone(&retrying));
         // Fencing is not a plan step, so it has its own name in the host's apply counters.
         let script = env
             .script("fence", ScriptVerb::Apply, name, RunsOn::Target)
             .with("POOLDECK_STEP", &"fence");
         let script = state.bind_to_machine(script, name);
         let unit = UnitName(format!("pooldeck-{}-fence-{}", env.fleet, env.epoch));
-        tasks.spawn(async move {
-            loop {
-                let outcome = try_fence(transport.as_ref(), &server, &unit, &script, &sender);
-                let outcome = if let Ok(outcome) = timeout(FENCE_TIMEOUT, outcome).await {
-                    outcome
-                } else {
-                    drop(
-                        transport
-                            .remove_units(&server, std::slice::from_ref(&unit))
-                            .await,
-                    );
-                    let minutes = FENCE_TIMEOUT.as_secs() / 60;
-                    FenceOutcome::Failed(format!("the fence script timed out after {minutes} min"))
-                };
-                let fenced = outcome == FenceOutcome::Fenced;
-                let backs_off = outcome == FenceOutcome::Unknown && !has_priority;
-                let server = server.name.clone();
-                let input = CaptainInput::FenceAttempted { server, outcome };
-                if sender.send(input).await.is_err() || fenced {
-                    return;
-                }
-                let all = u32::try_from(Arc::strong_count(&retrying)).unwrap_or(u32::MAX);
-                let backoff = BACKOFF_PER_SERVER.saturating_mul(if backs_off { all } else { 0 });
-                sleep(pause.max(backoff)).await;
-            }
-        });
+
+        let task = FenceTask {
+            transport: Arc::clone(transport),
+            sender: sender.clone(),
+            server,
+            unit,
+            script,
+            retry_interval: if run.is_some() {
+                RUN_RETRY_INTERVAL
+            } else {
+                IDLE_RETRY_INTERVAL
+            },
+            has_priority: run.is_some_and(|run| run.plan().control_planes.contains(name)),
+            retrying: Arc::clone(&retrying),
+        };
+        tasks.spawn(task.run());
     }
 }
 
+/// Returns the environment for fencing a server that no open run uses.
 fn env_without_run(
     state: &CaptainState,
     server: &ServerName,
@@ -187,50 +174,105 @@ pub enum FenceOutcome {
     Unknown,
 }
 
-async fn try_fence(
-    transport: &dyn Transport,
-    server: &Server,
-    unit: &UnitName,
-    script: &Script,
-    sender: &mpsc::Sender<CaptainInput>,
-) -> FenceOutcome {
-    let mut lines = OutputTail::default();
-    let mut collect = |line| lines.push(line);
-    let code = match transport.run(server, unit, script, &mut collect).await {
-        Ok(UnitState::Finished { code, .. }) => Some(code),
-        Ok(UnitState::Absent) => None,
-        Err(_) => return FenceOutcome::Unknown,
-    };
-    let reason = diagnose(&lines.text()).message;
-    let outcome = match code {
-        Some(exit::FENCED) => FenceOutcome::Unknown,
-        Some(exit::RETRY) => FenceOutcome::Busy(reason.clone()),
-        // Another fleet or another machine: none of our units run there, and each step detects this
-        // itself.
-        Some(exit::FOREIGN_CLAIM | exit::MACHINE_ID_MISMATCH) => FenceOutcome::Fenced,
-        _ => {
-            let check = Script {
-                verb: ScriptVerb::Check,
-                ..script.clone()
+/// Fences one server.
+struct FenceTask {
+    transport: Arc<dyn Transport>,
+    sender: mpsc::Sender<CaptainInput>,
+    server: Server,
+    unit: UnitName,
+    script: Script,
+    retry_interval: Duration,
+    /// Set for a run's control planes, which do not back off because their whole pool waits for them.
+    has_priority: bool,
+    /// The reference count is the number of tasks still retrying.
+    retrying: Arc<()>,
+}
+
+impl FenceTask {
+    /// Reports each attempt to the event loop, until the server is fenced or the epoch ends.
+    async fn run(self) {
+        loop {
+            let outcome = if let Ok(outcome) = timeout(FENCE_TIMEOUT, self.attempt()).await {
+                outcome
+            } else {
+                self.remove_unit().await;
+                let minutes = FENCE_TIMEOUT.as_secs() / 60;
+                FenceOutcome::Failed(format!("the fence script timed out after {minutes} min"))
             };
-            match (transport.check(server, &check).await, code) {
-                (Ok(result), _) if result.code == exit::OK => FenceOutcome::Fenced,
-                (Ok(_), Some(code)) if code != exit::OK => FenceOutcome::Failed(reason.clone()),
-                // The script exited successfully but the check disagrees.
-                (Ok(result), Some(_)) if result.code == exit::UNSATISFIED => {
-                    FenceOutcome::Failed(diagnose(&result.output).message)
-                }
-                _ => FenceOutcome::Unknown,
+            let fenced = outcome == FenceOutcome::Fenced;
+            let backs_off = outcome == FenceOutcome::Unknown && !self.has_priority;
+
+            let server = self.server.name.clone();
+            let input = CaptainInput::FenceAttempted { server, outcome };
+            if self.sender.send(input).await.is_err() || fenced {
+                return;
             }
+
+            let mut delay = self.retry_interval;
+            if backs_off {
+                let unfenced = u32::try_from(Arc::strong_count(&self.retrying)).unwrap_or(u32::MAX);
+                delay = delay.max(BACKOFF_PER_SERVER.saturating_mul(unfenced));
+            }
+            sleep(delay).await;
         }
-    };
-    // The unit name is fixed for the epoch, so the next attempt would otherwise read this result.
-    let units = std::slice::from_ref(unit);
-    drop(transport.remove_units(server, units).await);
-    if code == Some(exit::FENCED) {
-        let server = server.name.clone();
-        let input = CaptainInput::HigherEpoch { server, reason };
-        drop(sender.send(input).await);
     }
-    outcome
+
+    /// Runs the fence script once, and verifies its result.
+    async fn attempt(&self) -> FenceOutcome {
+        let Self {
+            transport,
+            server,
+            unit,
+            script,
+            ..
+        } = self;
+        let mut lines = OutputTail::default();
+        let mut collect = |line| lines.push(line);
+        let code = match transport.run(server, unit, script, &mut collect).await {
+            Ok(UnitState::Finished { code, .. }) => Some(code),
+            Ok(UnitState::Absent) => None,
+            Err(_) => return FenceOutcome::Unknown,
+        };
+
+        let reason = diagnose(&lines.text()).message;
+        let outcome = match code {
+            // The server has seen a higher epoch, which is reported below.
+            Some(exit::FENCED) => FenceOutcome::Unknown,
+            Some(exit::RETRY) => FenceOutcome::Busy(reason.clone()),
+            // Another fleet or another machine: none of our units run there, and each step detects this
+            // itself.
+            Some(exit::FOREIGN_CLAIM | exit::MACHINE_ID_MISMATCH) => FenceOutcome::Fenced,
+            // As with a step, only the check decides success.
+            _ => {
+                let check = Script {
+                    verb: ScriptVerb::Check,
+                    ..script.clone()
+                };
+                match (transport.check(server, &check).await, code) {
+                    (Ok(result), _) if result.code == exit::OK => FenceOutcome::Fenced,
+                    (Ok(_), Some(code)) if code != exit::OK => FenceOutcome::Failed(reason.clone()),
+                    // The script exited successfully but the check disagrees.
+                    (Ok(result), Some(_)) if result.code == exit::UNSATISFIED => {
+                        FenceOutcome::Failed(diagnose(&result.output).message)
+                    }
+                    _ => FenceOutcome::Unknown,
+                }
+            }
+        };
+
+        self.remove_unit().await;
+        if code == Some(exit::FENCED) {
+            let server = server.name.clone();
+            let input = CaptainInput::HigherEpoch { server, reason };
+            drop(self.sender.send(input).await);
+        }
+        outcome
+    }
+
+    /// Removes the unit. Its name is fixed for the epoch, so the next attempt would otherwise read
+    /// the old result.
+    async fn remove_unit(&self) {
+        let units = std::slice::from_ref(&self.unit);
+        drop(self.transport.remove_units(&self.server, units).await);
+    }
 }

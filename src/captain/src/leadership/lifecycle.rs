@@ -5,7 +5,7 @@ use std::{future::poll_fn, task::Poll, time::Duration};
 use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::Epoch;
 use pooldeck_state::{
-    run::{AUTOMATIC, EventKind, STALE_AFTER},
+    run::{AUTOMATIC, EventKind, Run, STALE_AFTER},
     store::{
         Store, StoreError,
         record::{self, cache_key},
@@ -20,24 +20,36 @@ use crate::{options::CaptainOptions, state::CaptainState};
 
 const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Waits for the lease and returns the new epoch with the age of the previous lease, if known.
+/// The lease that this captain has just acquired.
+#[derive(Clone, Copy)]
+pub struct AcquiredLease {
+    pub epoch: Epoch,
+    /// The time since the previous holder renewed the lease, if known.
+    pub previous_age: Option<Duration>,
+}
+
+/// Waits for the lease.
 ///
 /// With `until_idle`, returns `None` instead of waiting for a live holder.
 pub async fn acquire_lease(
     store: &dyn Store,
     options: &CaptainOptions,
-) -> Result<Option<(Epoch, Option<Duration>)>, StoreError> {
+) -> Result<Option<AcquiredLease>, StoreError> {
     let mut last_held: Option<Instant> = None;
     loop {
         // A standby has no heartbeat of the previous holder, but has seen when its lease ended.
-        let before = match (store.lease()?.map(|lease| lease.age), last_held) {
+        let previous_age = match (store.lease()?.map(|lease| lease.age), last_held) {
             (Some(Duration::MAX), Some(at)) => Some(at.elapsed()),
             (age, _) => age,
         };
         if let Some(epoch) = store.campaign(&options.holder)? {
-            return Ok(Some((epoch, before)));
+            return Ok(Some(AcquiredLease {
+                epoch,
+                previous_age,
+            }));
         }
         last_held = Some(Instant::now());
+
         let ttl = pooldeck_state::store::LEASE_TTL;
         // A holder that has missed a renewal may be dead, so wait for its lease to expire.
         let alive = store.lease()?.is_some_and(|lease| lease.age < ttl / 2);
@@ -59,19 +71,17 @@ pub fn pause_stale_runs(
     let downtime = lease_age
         .and_then(|downtime| SignedDuration::try_from(downtime).ok())
         .or_else(|| Some(now.duration_since(heartbeat?.at)));
-    let open = state
-        .snapshot
-        .runs
-        .values()
-        .filter(|run| run.is_open() && (run.paused.is_none() || run.yielded_to.is_some()));
-    let stale: Vec<_> = open
-        .filter_map(|run| {
-            let since_last_event = now.duration_since(run.last_event_at);
-            let stalled =
-                downtime.map_or(since_last_event, |downtime| downtime.min(since_last_event));
-            (STALE_AFTER < stalled).then(|| (run.id(), stalled.as_mins()))
-        })
-        .collect();
+
+    let mut stale = Vec::new();
+    for run in state.snapshot.runs.values().filter(|run| is_active(run)) {
+        // A long step journals nothing, so the age of the last event is only an upper bound.
+        let since_last_event = now.duration_since(run.last_event_at);
+        let stalled = downtime.map_or(since_last_event, |downtime| downtime.min(since_last_event));
+        if stalled > STALE_AFTER {
+            stale.push((run.id(), stalled.as_mins()));
+        }
+    }
+
     for (id, minutes) in stale {
         let reason =
             format!("no captain was running for {minutes} min; review the run before resuming it");
@@ -87,13 +97,15 @@ pub fn pause_stale_runs(
     Ok(())
 }
 
+/// Returns whether the run is in progress, or would resume by itself after an urgent run.
+fn is_active(run: &Run) -> bool {
+    run.is_open() && (run.paused.is_none() || run.yielded_to.is_some())
+}
+
 /// Whether there is no active run, pending command, revocation or changing VM, and no client within `idle_after`.
 pub fn is_idle(state: &CaptainState, idle_after: Duration, now: Timestamp) -> bool {
     let snapshot = &state.snapshot;
-    let busy = snapshot
-        .runs
-        .values()
-        .any(|run| run.is_open() && (run.paused.is_none() || run.yielded_to.is_some()));
+    let busy = snapshot.runs.values().any(is_active);
     let has_commands = snapshot
         .commands
         .values()
@@ -109,6 +121,8 @@ pub fn is_idle(state: &CaptainState, idle_after: Duration, now: Timestamp) -> bo
     if busy || has_commands || has_vms || has_revocations {
         return false;
     }
+
+    // These settings need a captain even while nothing is in progress.
     if snapshot.fleet.settings.warm_spares > 0
         || snapshot
             .fleet
@@ -118,6 +132,7 @@ pub fn is_idle(state: &CaptainState, idle_after: Duration, now: Timestamp) -> bo
     {
         return false;
     }
+
     let Ok(readers) = state.store.read_cache(cache_key::READERS) else {
         return false;
     };
@@ -152,7 +167,7 @@ impl ShutdownSignals {
     pub async fn recv(&mut self) {
         poll_fn(|context| {
             let mut signals = self.0.iter_mut();
-            if signals.any(|it| it.poll_recv(context).is_ready()) {
+            if signals.any(|signal| signal.poll_recv(context).is_ready()) {
                 return Poll::Ready(());
             }
             Poll::Pending

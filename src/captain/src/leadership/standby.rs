@@ -99,12 +99,16 @@ impl CaptainWatch {
     /// Starts polling, or returns `None` for a local store.
     pub fn start(store: &Arc<dyn Store>) -> Option<Self> {
         store.replicated()?;
-        let (store, (sender, latest)) = (Arc::clone(store), watch::channel(None));
+
+        let store = Arc::clone(store);
+        let (sender, latest) = watch::channel(None);
         let (member_sender, members) = watch::channel(Vec::new());
+
         let task = tokio::spawn(async move {
             loop {
                 // Sleep first, so that captains that start together have all announced themselves.
                 sleep(WATCH_INTERVAL).await;
+
                 let store = Arc::clone(&store);
                 let read = spawn_blocking(move || {
                     let replicated = store.replicated()?;
@@ -116,6 +120,7 @@ impl CaptainWatch {
                 }
             }
         });
+
         Some(Self {
             latest,
             members,
@@ -136,35 +141,33 @@ impl CaptainWatch {
 
 /// Returns the host of a standby that has reached servers since this captain lost contact with all of them.
 pub fn better_standby(state: &CaptainState, now: Timestamp) -> Option<&str> {
-    let (snapshot, since) = (
-        &state.snapshot,
-        state.partition.as_ref()?.since.max(state.started_at),
-    );
-    let enabled = || {
-        snapshot
-            .fleet
-            .servers
-            .keys()
-            .filter(|name| snapshot.is_enabled(name))
-    };
-    let is_reachable = |name: &ServerName| {
-        snapshot
-            .observed
-            .servers
-            .get(name)
-            .is_some_and(|status| status.error.is_none())
-    };
-    if now.duration_since(since) < YIELD_AFTER || enabled().any(is_reachable) {
+    let snapshot = &state.snapshot;
+    let since = state.partition.as_ref()?.since.max(state.started_at);
+    if now.duration_since(since) < YIELD_AFTER {
         return None;
     }
-    let is_better = |check: &StandbyCheck| {
-        since + YIELD_AFTER <= check.at
+
+    let servers = snapshot.fleet.servers.keys();
+    let enabled: Vec<_> = servers.filter(|name| snapshot.is_enabled(name)).collect();
+    let mut statuses = enabled
+        .iter()
+        .filter_map(|name| snapshot.observed.servers.get(*name));
+    if statuses.any(|status| status.error.is_none()) {
+        return None;
+    }
+
+    // The standby must have reached most servers well after the outage began. An earlier check does
+    // not show that it is unaffected.
+    for captain in snapshot.captain.as_ref()?.captains.as_ref()? {
+        if let Some(check) = &captain.check
+            && since + YIELD_AFTER <= check.at
             && check.problems.is_empty()
-            && check.unreachable.len() * 2 < enabled().count()
-    };
-    let mut running = snapshot.captain.as_ref()?.captains.as_ref()?.iter();
-    let standby = running.find(|captain| captain.check.as_ref().is_some_and(is_better))?;
-    Some(&standby.host.name)
+            && check.unreachable.len() * 2 < enabled.len()
+        {
+            return Some(&captain.host.name);
+        }
+    }
+    None
 }
 
 /// Records that `server` runs a member of the store, if its last probe found a member's address.
@@ -177,17 +180,21 @@ pub fn reserve_member_host(
     if record.member_addresses.is_empty() || record.member_hosts.contains(server) {
         return Ok(());
     }
+
     let facts = snapshot
         .observed
         .servers
         .get(server)
-        .and_then(|it| it.facts.as_ref());
-    let assigned = facts.into_iter().flat_map(|facts| &facts.addresses);
-    let assigned = assigned.filter_map(|text| Some(text.parse::<IpNet>().ok()?.addr()));
+        .and_then(|status| status.facts.as_ref());
+    let assigned = facts
+        .into_iter()
+        .flat_map(|facts| &facts.addresses)
+        .filter_map(|text| Some(text.parse::<IpNet>().ok()?.addr()));
     let mut addresses = assigned.chain(facts.and_then(|facts| facts.ssh_address));
     if !addresses.any(|address: IpAddr| record.member_addresses.contains(&address)) {
         return Ok(());
     }
+
     let mut record = record.clone();
     record.member_hosts.insert(server.clone());
     let mut commit = Commit::default();
@@ -210,35 +217,44 @@ pub async fn check_periodically(
     if let Some(lease) = store.lease()? {
         (options.log)(&format!("standby: {} holds the lease", lease.holder));
     }
+
     let mut previous = None;
     loop {
         let check = check(store, transport.as_ref(), options).await?;
-        let mut lines: Vec<_> = check
-            .problems
-            .iter()
-            .map(|it| format!("warning: {it}"))
-            .collect();
-        if !check.unreachable.is_empty() {
-            lines.push(format!(
-                "warning: cannot reach {}",
-                list(&check.unreachable, 5)
-            ));
-        }
-        if lines.is_empty() {
-            lines.push("standby: ready to take over".to_owned());
-        }
+        let lines = log_lines(&check);
         if previous.as_ref() != Some(&lines) {
             for line in &lines {
                 (options.log)(line);
             }
         }
         previous = Some(lines);
+
         announce(store, options, None, Some(check));
         sleep(CHECK_INTERVAL).await;
         register(store, options)?;
     }
 }
 
+/// Describes the result of a check for the log.
+fn log_lines(check: &StandbyCheck) -> Vec<String> {
+    let mut lines: Vec<_> = check
+        .problems
+        .iter()
+        .map(|problem| format!("warning: {problem}"))
+        .collect();
+    if !check.unreachable.is_empty() {
+        let servers = list(&check.unreachable, 5);
+        lines.push(format!("warning: cannot reach {servers}"));
+    }
+
+    if lines.is_empty() {
+        lines.push("standby: ready to take over".to_owned());
+    }
+    lines
+}
+
+/// Checks what this host needs for a takeover and does not get from the store: the inventory, SSH
+/// access, the notification settings, its certificates and the recovery key.
 async fn check(
     store: &dyn Store,
     transport: &dyn Transport,
@@ -249,6 +265,7 @@ async fn check(
         problems: Vec::new(),
         unreachable: Vec::new(),
     };
+
     match read_inventory(&options.source).await {
         Ok(servers) => {
             // Probe first: an active captain that has only just started needs time to store its inventory.
@@ -262,35 +279,38 @@ async fn check(
             .problems
             .push(format!("the inventory is invalid: {}", list(errors, 1))),
     }
+
     let has_receivers = store
         .get(key::NOTIFICATIONS)?
-        .is_some_and(|it| it.value != "{}");
-    if let Some(file) = store
-        .local_file(pooldeck_state::store::NOTIFICATIONS_FILE)
-        .filter(|it| has_receivers && !it.exists())
+        .is_some_and(|stored| stored.value != "{}");
+    if let Some(file) = store.local_file(pooldeck_state::store::NOTIFICATIONS_FILE)
+        && has_receivers
+        && !file.exists()
     {
         let file = file.display();
         check.problems.push(format!(
             "`{file}` is missing, so no notifications would be sent"
         ));
     }
+
     for certificate in crate::observers::local_certificates::read(store, options) {
-        if let Some(at) = certificate
-            .expires
-            .filter(|at| at.duration_since(check.at) <= RENEW_BEFORE)
+        if let Some(at) = certificate.expires
+            && at.duration_since(check.at) <= RENEW_BEFORE
         {
-            let (path, date) = (certificate.path.display(), at.strftime("%F"));
+            let path = certificate.path.display();
+            let date = at.strftime("%F");
             check
                 .problems
                 .push(format!("`{path}` is valid only until {date}"));
         }
     }
+
     if let (Some(file), Some(replicated)) = (&options.recovery_key, store.replicated()) {
         let mut active = replicated
             .captains()?
             .into_iter()
-            .filter(|it| it.epoch.is_some());
-        let expected = active.find_map(|it| it.key_fingerprint);
+            .filter(|captain| captain.epoch.is_some());
+        let expected = active.find_map(|captain| captain.key_fingerprint);
         if expected.is_some() && expected != key_fingerprint(options) {
             let file = file.display();
             check.problems.push(format!(
@@ -298,6 +318,7 @@ async fn check(
             ));
         }
     }
+
     Ok(check)
 }
 
@@ -326,23 +347,25 @@ async fn probe_all(transport: &dyn Transport, servers: &Servers, check: &mut Sta
             )
         });
     }
+
     let mut results = stream::iter(probes).buffered(MAX_CONCURRENT_PROBES);
     let mut failures: BTreeMap<_, (String, Vec<&ServerName>)> = BTreeMap::new();
     while let Some((server, result)) = results.next().await {
         match result {
             Ok(Ok(_)) => (),
+            // A failure such as a rejected login points at this host's setup, not at the network.
             Ok(Err(error)) if !error.kind.may_be_partition() => {
-                let entry = failures.entry(error.kind.label());
-                entry
-                    .or_insert_with(|| (error.summary(), Vec::new()))
-                    .1
-                    .push(&server.name);
+                let (_, names) = failures
+                    .entry(error.kind.label())
+                    .or_insert_with(|| (error.summary(), Vec::new()));
+                names.push(&server.name);
                 // The next check must see whether the operator has fixed `known_hosts`.
                 transport.clear_host_key_error(&server.name);
             }
             _ => check.unreachable.push(server.name.to_string()),
         }
     }
+
     for (summary, names) in failures.into_values() {
         check
             .problems
@@ -350,25 +373,34 @@ async fn probe_all(transport: &dyn Transport, servers: &Servers, check: &mut Sta
     }
 }
 
-/// Describes how the standby's inventory differs from the one in use. Paths may differ by host.
+/// Describes how the standby's inventory differs from the one in use.
 fn compare(own: &Servers, active: &Servers) -> Option<String> {
-    let differs = |name: &&ServerName| match (own.get(*name), active.get(*name)) {
-        (Some(own), Some(active)) => {
-            let mut own = own.clone();
-            own.location.clone_from(&active.location);
-            own.access.key_file.clone_from(&active.access.key_file);
-            own.access.options.clone_from(&active.access.options);
-            own != *active
-        }
-        _ => true,
-    };
     let added = own.keys().filter(|name| !active.contains_key(*name));
-    let names: Vec<_> = active.keys().chain(added).filter(differs).collect();
-    (!names.is_empty()).then(|| {
-        let servers = count(names.len(), "server");
-        format!(
-            "the inventory differs from the active captain's in {servers}: {}",
-            list(names, 3)
-        )
-    })
+    let names: Vec<_> = active
+        .keys()
+        .chain(added)
+        .filter(|name| !is_same_entry(own.get(*name), active.get(*name)))
+        .collect();
+    if names.is_empty() {
+        return None;
+    }
+
+    let servers = count(names.len(), "server");
+    Some(format!(
+        "the inventory differs from the active captain's in {servers}: {}",
+        list(names, 3)
+    ))
+}
+
+/// Returns whether both inventories list the server alike. Paths and SSH options may differ by host.
+fn is_same_entry(own: Option<&Server>, active: Option<&Server>) -> bool {
+    let (Some(own), Some(active)) = (own, active) else {
+        return false;
+    };
+
+    let mut own = own.clone();
+    own.location.clone_from(&active.location);
+    own.access.key_file.clone_from(&active.access.key_file);
+    own.access.options.clone_from(&active.access.options);
+    own == *active
 }

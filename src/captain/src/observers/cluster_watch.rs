@@ -27,21 +27,33 @@ const OVER_LIMIT_INTERVAL: Duration = Duration::from_mins(1);
 /// Size limit for a watch error, which may quote a whole response.
 const MAX_REASON_BYTES: usize = 1024;
 
-/// The pool settings that a watch depends on: the usage label and the `--wait-for` selectors.
-type WatchSettings = (String, Vec<LabelSelector>);
+/// The pool settings that a watch depends on.
+#[derive(PartialEq)]
+struct WatchSettings {
+    usage_label: String,
+    wait_for: Vec<LabelSelector>,
+}
 
-fn settings(pool: &Pool) -> WatchSettings {
-    (
-        pool.usage_label().to_owned(),
-        pool.patching.wait_for.clone(),
-    )
+impl WatchSettings {
+    fn of(pool: &Pool) -> Self {
+        Self {
+            usage_label: pool.usage_label().to_owned(),
+            wait_for: pool.patching.wait_for.clone(),
+        }
+    }
+}
+
+/// A watch task, and what it was started with.
+struct RunningWatch {
+    control_planes: Vec<Server>,
+    settings: WatchSettings,
+    task: AbortHandle,
 }
 
 /// The running watch tasks, by pool.
 pub struct ClusterWatches {
     tasks: JoinSet<()>,
-    /// Each task with the control planes and the settings that it was started with.
-    running: BTreeMap<PoolName, (Vec<Server>, WatchSettings, AbortHandle)>,
+    running: BTreeMap<PoolName, RunningWatch>,
     /// The store revision that `running` was last reconciled with.
     synced_at: Option<Revision>,
 }
@@ -65,26 +77,33 @@ impl ClusterWatches {
         sender: &mpsc::Sender<CaptainInput>,
     ) {
         while self.tasks.try_join_next().is_some() {}
+
+        // The watches depend only on the store, so nothing changes without a commit.
         let revision = Some(state.snapshot.revision);
-        if std::mem::replace(&mut self.synced_at, revision) == revision {
+        if self.synced_at == revision {
             return;
         }
+        self.synced_at = revision;
+
         let pools = &state.snapshot.fleet.pools;
-        self.running.retain(|name, (watched, used, task)| {
+        self.running.retain(|name, watch| {
             let pool = pools.get(name);
             let current = pool.is_some_and(|pool| {
-                control_planes(state, pool) == *watched && settings(pool) == *used
+                control_planes(state, pool) == watch.control_planes
+                    && WatchSettings::of(pool) == watch.settings
             });
             if !current {
-                task.abort();
+                watch.task.abort();
             }
             current
         });
+
         for pool in pools.values() {
             let control_planes = control_planes(state, pool);
             if control_planes.is_empty() || self.running.contains_key(&pool.name) {
                 continue;
             }
+
             let endpoints = control_planes.iter().map(|server| {
                 let script = kubeconfig_script(state, pool, &server.name);
                 (server.clone(), script)
@@ -96,9 +115,12 @@ impl ClusterWatches {
                 endpoints.collect(),
                 sender.clone(),
             );
-            let task = self.tasks.spawn(watch);
-            self.running
-                .insert(pool.name.clone(), (control_planes, settings(pool), task));
+            let running = RunningWatch {
+                control_planes,
+                settings: WatchSettings::of(pool),
+                task: self.tasks.spawn(watch),
+            };
+            self.running.insert(pool.name.clone(), running);
         }
     }
 }
@@ -113,23 +135,26 @@ impl Default for ClusterWatches {
 /// cost a login every three seconds and report a false error.
 fn control_planes(state: &CaptainState, pool: &Pool) -> Vec<Server> {
     let snapshot = &state.snapshot;
-    let runs = snapshot.runs.values().filter(|run| run.is_open());
-    let same_pool = |run: &&Run| run.plan().request.pool() == Some(&pool.name);
-    let runs: Vec<&Run> = runs.filter(same_pool).collect();
+    let runs: Vec<&Run> = snapshot
+        .runs
+        .values()
+        .filter(|run| run.is_open() && run.plan().request.pool() == Some(&pool.name))
+        .collect();
+
     pool.with_role(Role::ControlPlane)
         .filter(|(name, _)| runs.iter().all(|run| run.serves_api(name)))
         .filter_map(|(name, _)| {
             let server = snapshot.fleet.servers.get(name)?.clone();
             // Ignore the inventory position, so that unrelated edits do not restart the watch.
-            let place = FileLocation::default();
             Some(Server {
-                location: place,
+                location: FileLocation::default(),
                 ..server
             })
         })
         .collect()
 }
 
+/// Returns the script that prints the kubeconfig for a watch.
 fn kubeconfig_script(state: &CaptainState, pool: &Pool, control_plane: &ServerName) -> Script {
     let now = Timestamp::UNIX_EPOCH;
     let env = state.env(RunId(0), Some(pool.name.clone()), "", now);
@@ -153,30 +178,32 @@ async fn watch(
     control_planes: Vec<(Server, Script)>,
     sender: mpsc::Sender<CaptainInput>,
 ) {
-    let mut failures = 0;
+    let mut consecutive_failures = 0;
     for (control_plane, script) in control_planes.iter().cycle() {
         let error = match transport.fetch(control_plane, script).await {
             Ok(kubeconfig) => {
-                let name = pool.name.clone();
-                let mut update = |update| {
-                    failures = 0;
+                let mut on_update = |status| {
+                    consecutive_failures = 0;
+                    // If the channel is full, the next snapshot replaces this one.
                     drop(sender.try_send(CaptainInput::Cluster {
-                        pool: name.clone(),
-                        status: Box::new(update),
+                        pool: pool.name.clone(),
+                        status: Box::new(status),
                     }));
                 };
                 cluster
-                    .watch(&pool, control_plane, kubeconfig, &mut update)
+                    .watch(&pool, control_plane, kubeconfig, &mut on_update)
                     .await
             }
             Err(error) => WatchError::Unreachable(error.summary()),
         };
-        failures += 1;
+
+        consecutive_failures += 1;
         let (mut reason, delay) = match error {
-            WatchError::Unreachable(_) if failures < control_planes.len() => continue,
+            WatchError::Unreachable(_) if consecutive_failures < control_planes.len() => continue,
             WatchError::Unreachable(reason) => (reason, RECONNECT_INTERVAL),
             WatchError::OverLimit(reason) => (reason, OVER_LIMIT_INTERVAL),
         };
+
         truncate(&mut reason, MAX_REASON_BYTES);
         let lost = CaptainInput::ClusterLost {
             pool: pool.name.clone(),

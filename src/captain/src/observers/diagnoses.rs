@@ -13,7 +13,7 @@ use pooldeck_model::{
     health::{FaultKind, PoolHealth},
     host::evidence::{CONTROL_PLANE_COMPONENTS, Evidence},
 };
-use pooldeck_planner::plan::{Phase, script::env::space_separated};
+use pooldeck_planner::plan::{Phase, Step, script::env::space_separated};
 use pooldeck_state::{
     run::{EventKind, Run, StepState},
     store::{StoreError, snapshot::Snapshot},
@@ -41,16 +41,40 @@ const ROUTINE_INTERVAL: SignedDuration = SignedDuration::from_secs(90);
 const MIN_ROUTINE_SPACING: SignedDuration = SignedDuration::from_secs(3);
 /// How long a step runs before its server is diagnosed, and how long after its failure.
 const SLOW_STEP: SignedDuration = SignedDuration::from_mins(1);
+/// How long the start of a server's last diagnosis is remembered.
+const HISTORY: SignedDuration = SignedDuration::from_hours(1);
 
 static REDACTOR: LazyLock<Option<Redactor>> =
     LazyLock::new(|| Redactor::new(KnownSecrets::default()).ok());
+
+/// How much a diagnosis collects.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Depth {
+    /// Only the test of the pod network.
+    Routine,
+    /// Also services, containers, changed files and the state of the host.
+    Thorough,
+}
+
+/// The start of a diagnosis. Earlier ones sort first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Started {
+    at: Timestamp,
+    depth: Depth,
+}
+
+impl Started {
+    fn age(&self, now: Timestamp) -> SignedDuration {
+        now.duration_since(self.at).abs()
+    }
+}
 
 /// The diagnoses in flight, at most one per server.
 #[derive(Default)]
 pub struct Diagnoses {
     tasks: BTreeMap<ServerName, AbortOnDropHandle<()>>,
-    /// When each member's last diagnosis started, and whether it was thorough.
-    started: BTreeMap<ServerName, (Timestamp, bool)>,
+    /// Each member's last diagnosis.
+    started: BTreeMap<ServerName, Started>,
 }
 
 impl Diagnoses {
@@ -63,38 +87,30 @@ impl Diagnoses {
         now: Timestamp,
     ) {
         let snapshot = &state.snapshot;
-        self.started
-            .retain(|_, (at, _)| now.duration_since(*at).abs().as_hours() < 1);
+        self.started.retain(|_, last| last.age(now) < HISTORY);
+
         for pool in snapshot.fleet.pools.values() {
-            let mut due: Vec<_> = suspects(snapshot, pool, now).into_iter().collect();
-            due.retain(|(name, interval)| {
-                let last = self
-                    .started
-                    .get(*name)
-                    .filter(|(_, is_thorough)| *is_thorough);
-                last.is_none_or(|(at, _)| *interval <= now.duration_since(*at).abs())
-            });
-            due.sort_by_key(|(name, _)| self.started.get(*name).copied());
-            let due = due.into_iter().map(|(name, _)| (name, true));
-            let routine = self
-                .next_routine(snapshot, pool, now)
-                .map(|name| (name, false));
-            for (name, is_thorough) in due.chain(routine) {
-                let server = snapshot.fleet.servers.get(name).filter(|_| {
-                    self.tasks.len() < MAX_CONCURRENT
-                        && !self.tasks.contains_key(name)
-                        && snapshot.observed.current_facts(name).is_some()
-                });
-                let Some(server) = server.cloned() else {
+            for (name, depth) in self.due(snapshot, pool, now) {
+                let Some(server) = snapshot.fleet.servers.get(name) else {
                     continue;
                 };
+                if self.tasks.len() >= MAX_CONCURRENT
+                    || self.tasks.contains_key(name)
+                    || snapshot.observed.current_facts(name).is_none()
+                {
+                    continue;
+                }
+
+                let is_thorough = depth == Depth::Thorough;
                 let script =
                     state.bind_to_machine(script(snapshot, pool, name, is_thorough, now), name);
-                let (transport, sender) = (Arc::clone(transport), sender.clone());
+                let server = server.clone();
+                let transport = Arc::clone(transport);
+                let sender = sender.clone();
                 let task = tokio::spawn(async move {
                     let output = transport.preflight(&server, &script).await.ok();
-                    let evidence = output.and_then(|it| Evidence::parse(&it.output, redact));
-                    let evidence = evidence.map(|evidence| {
+                    let parsed = output.and_then(|result| Evidence::parse(&result.output, redact));
+                    let evidence = parsed.map(|evidence| {
                         Arc::new(Evidence {
                             at: now,
                             is_thorough,
@@ -108,11 +124,43 @@ impl Diagnoses {
                             .await,
                     );
                 });
+
                 self.tasks
                     .insert(name.clone(), AbortOnDropHandle::new(task));
-                self.started.insert(name.clone(), (now, is_thorough));
+                self.started
+                    .insert(name.clone(), Started { at: now, depth });
             }
         }
+    }
+
+    /// Returns the pool's due diagnoses by priority: the thorough ones, longest waiting first, and
+    /// then at most one routine test.
+    fn due<'a>(
+        &self,
+        snapshot: &'a Snapshot,
+        pool: &'a Pool,
+        now: Timestamp,
+    ) -> Vec<(&'a ServerName, Depth)> {
+        let mut due = Vec::new();
+        for (name, interval) in suspects(snapshot, pool, now) {
+            // A recent routine test does not replace a thorough diagnosis.
+            let last = self.started.get(name);
+            if last.is_none_or(|last| last.depth == Depth::Routine || interval <= last.age(now)) {
+                due.push((name, Depth::Thorough));
+            }
+        }
+        due.sort_by_key(|(name, _)| self.started.get(*name).copied());
+
+        if let Some(name) = self.next_routine(snapshot, pool, now) {
+            due.push((name, Depth::Routine));
+        }
+        due
+    }
+
+    /// Returns the time since the server's last diagnosis, or the maximum if it has had none.
+    fn age(&self, name: &ServerName, now: Timestamp) -> SignedDuration {
+        let last = self.started.get(name);
+        last.map_or(SignedDuration::MAX, |last| last.age(now))
     }
 
     /// Returns the Ready member whose network test is due, spacing the tests of a pool evenly.
@@ -123,35 +171,29 @@ impl Diagnoses {
         now: Timestamp,
     ) -> Option<&'a ServerName> {
         let cluster = snapshot.observed.reachable_cluster(&pool.name)?;
-        let age = |name| {
-            let last = self.started.get(name);
-            last.map_or(SignedDuration::MAX, |(at, _)| now.duration_since(*at).abs())
-        };
-        let count = i32::try_from(pool.members.len())
-            .ok()
-            .filter(|count| *count > 1)?;
-        let spacing = (ROUTINE_INTERVAL / count).max(MIN_ROUTINE_SPACING);
-        // The repeated diagnoses of a fault must not delay the tests of the other nodes.
-        let is_routine = |name| {
-            self.started
-                .get(name)
-                .is_some_and(|(_, is_thorough)| !is_thorough)
-        };
-        if pool
-            .members
-            .keys()
-            .any(|name| is_routine(name) && age(name) < spacing)
-        {
+        let count = i32::try_from(pool.members.len()).ok()?;
+        // The test checks Flannel's routes to the other nodes.
+        if count <= 1 || pool.cni != pooldeck_model::Cni::Flannel {
             return None;
         }
+
+        // The repeated diagnoses of a fault must not delay the tests of the other nodes.
+        let spacing = (ROUTINE_INTERVAL / count).max(MIN_ROUTINE_SPACING);
+        let mut latest = pool
+            .members
+            .keys()
+            .filter_map(|name| self.started.get(name));
+        if latest.any(|last| last.depth == Depth::Routine && last.age(now) < spacing) {
+            return None;
+        }
+
         let testable = pool.members.keys().filter(|name| {
             let node = cluster.nodes.get(name.as_str());
-            pool.cni == pooldeck_model::Cni::Flannel
-                && node.is_some_and(|node| node.ready && node.pod_cidr.is_some())
+            node.is_some_and(|node| node.ready && node.pod_cidr.is_some())
                 && snapshot.observed.current_facts(name).is_some()
-                && ROUTINE_INTERVAL <= age(name)
+                && ROUTINE_INTERVAL <= self.age(name, now)
         });
-        testable.max_by_key(|name| age(name))
+        testable.max_by_key(|name| self.age(name, now))
     }
 
     /// Stores the result of a diagnosis, and journals a crash in the run that is waiting for the server.
@@ -159,7 +201,8 @@ impl Diagnoses {
         &mut self,
         state: &mut CaptainState,
         cache: &mut CacheWriter,
-        (server, evidence): (&ServerName, Option<Arc<Evidence>>),
+        server: &ServerName,
+        evidence: Option<Arc<Evidence>>,
         now: Timestamp,
     ) -> Result<(), StoreError> {
         self.tasks.remove(server);
@@ -168,22 +211,23 @@ impl Diagnoses {
         else {
             return Ok(());
         };
+
         let cause = evidence.first_crash().map(ToString::to_string);
         status.evidence = Some(evidence);
         cache.server(server, status);
-        let mut runs = snapshot.runs.values().rev();
-        let run = runs.find(|run| delaying_servers(run, now).any(|name| name == server));
-        let event = run
-            .zip(cause)
-            .filter(|(run, cause)| run.accepts_cause(server, cause));
-        let event = event.map(|(run, cause)| (run.id(), cause));
         if let Some(pool) = snapshot.fleet.pool_of(server).map(|pool| pool.name.clone()) {
             state.publish_cluster(cache, &pool, now);
         }
-        event.map_or(Ok(()), |(run, cause)| {
+
+        let mut runs = state.snapshot.runs.values();
+        if let Some(cause) = cause
+            && let Some(run) = runs.rfind(|run| delaying_servers(run, now).contains(&server))
+            && run.accepts_cause(server, &cause)
+        {
             let server = server.clone();
-            state.record(run, &[EventKind::Diagnosed { server, cause }], now)
-        })
+            state.record(run.id(), &[EventKind::Diagnosed { server, cause }], now)?;
+        }
+        Ok(())
     }
 }
 
@@ -191,7 +235,7 @@ impl Diagnoses {
 fn redact(text: &str) -> String {
     REDACTOR
         .as_ref()
-        .map(|it| it.redact(text))
+        .map(|redactor| redactor.redact(text))
         .unwrap_or_default()
 }
 
@@ -201,37 +245,42 @@ fn suspects<'a>(
     pool: &'a Pool,
     now: Timestamp,
 ) -> BTreeMap<&'a ServerName, SignedDuration> {
-    let (fleet, mut suspects) = (&snapshot.fleet, BTreeMap::new());
-    let open_run = snapshot.open_run_of(&pool.name);
+    let mut suspects = BTreeMap::new();
+
     // A server has a fault for as long as it is joining or leaving.
-    let moving = open_run.map(|run| &run.plan().policy);
-    let moving: BTreeSet<_> = moving
-        .into_iter()
-        .flat_map(|it| it.joining.union(&it.leaving))
-        .collect();
+    let mut moving = BTreeSet::new();
+    if let Some(run) = snapshot.open_run_of(&pool.name) {
+        let policy = &run.plan().policy;
+        moving.extend(policy.joining.union(&policy.leaving));
+    }
+
     if let Some(cluster) = snapshot.observed.pools.get(&pool.name) {
-        let dns_node = cluster.dns_problem_node.as_deref();
-        let dns_node = dns_node.and_then(|node| Some(pool.members.get_key_value(node)?.0));
+        let dns_node = cluster
+            .dns_problem_node
+            .as_deref()
+            .and_then(|node| pool.members.get_key_value(node))
+            .map(|(name, _)| name);
         for onset in &cluster.onsets {
             let server = match onset.kind {
                 FaultKind::CoreDns => dns_node,
-                kind => onset.server.as_ref().filter(|_| kind.needs_evidence()),
+                kind if kind.needs_evidence() => onset.server.as_ref(),
+                _ => None,
             };
+            let Some(name) = server else { continue };
+            if moving.contains(name) || snapshot.fleet.maintenance(name, now).is_some() {
+                continue;
+            }
+
             let interval = if now.duration_since(onset.since) < OLD_FAULT_AGE {
                 NEW_FAULT_INTERVAL
             } else {
                 OLD_FAULT_INTERVAL
             };
-            let is_expected = |name: &&ServerName| {
-                moving.contains(name) || fleet.maintenance(name, now).is_some()
-            };
-            suspects.extend(
-                server
-                    .filter(|name| !is_expected(name))
-                    .map(|name| (name, interval)),
-            );
+            suspects.insert(name, interval);
         }
     }
+
+    // A server that delays the pool's latest run is diagnosed even if it is joining or leaving.
     let mut runs = snapshot.runs.values().rev();
     let latest = runs.find(|run| run.plan().request.pool() == Some(&pool.name));
     for name in latest
@@ -246,36 +295,41 @@ fn suspects<'a>(
 }
 
 /// Returns the servers on which a step that needs a working node is slow, or has just failed.
-fn delaying_servers(run: &Run, now: Timestamp) -> impl Iterator<Item = &ServerName> {
-    let is_recent = move |at: Timestamp| now.duration_since(at).abs() < SLOW_STEP;
-    let is_current = run.is_open() || is_recent(run.last_event_at);
-    let steps = is_current.then(|| run.progress()).into_iter().flatten();
-    let delaying = steps.filter(move |(step, progress)| {
-        let needs_node = matches!(
-            step.action.phase(),
-            Phase::Restore
-                | Phase::Join
-                | Phase::Ready
-                | Phase::Test
-                | Phase::Update
-                | Phase::Reboot
-                | Phase::Retest
-                | Phase::Network
-        ) || step.is_node_test();
-        needs_node
-            && match progress.state {
-                StepState::Running | StepState::Retrying { .. } => {
-                    run.is_open()
-                        && run.paused.is_none()
-                        && progress.started_at.is_some_and(|at| !is_recent(at))
-                }
-                StepState::Failed { .. } => progress.ended_at.is_some_and(is_recent),
-                _ => false,
+fn delaying_servers(run: &Run, now: Timestamp) -> Vec<&ServerName> {
+    let is_recent = |at: Timestamp| now.duration_since(at).abs() < SLOW_STEP;
+    if !run.is_open() && !is_recent(run.last_event_at) {
+        return Vec::new();
+    }
+
+    let is_active = run.is_open() && run.paused.is_none();
+    run.progress()
+        .filter(|(step, _)| needs_working_node(step))
+        .filter(|(_, progress)| match progress.state {
+            StepState::Running | StepState::Retrying { .. } => {
+                is_active && progress.started_at.is_some_and(|at| !is_recent(at))
             }
-    });
-    delaying.map(|(step, _)| &step.target)
+            StepState::Failed { .. } => progress.ended_at.is_some_and(is_recent),
+            _ => false,
+        })
+        .map(|(step, _)| &step.target)
+        .collect()
 }
 
+fn needs_working_node(step: &Step) -> bool {
+    matches!(
+        step.action.phase(),
+        Phase::Restore
+            | Phase::Join
+            | Phase::Ready
+            | Phase::Test
+            | Phase::Update
+            | Phase::Reboot
+            | Phase::Retest
+            | Phase::Network
+    ) || step.is_node_test()
+}
+
+/// Returns the script that diagnoses a member, with the peers and components that it should have.
 fn script(
     snapshot: &Snapshot,
     pool: &Pool,
@@ -284,13 +338,21 @@ fn script(
     now: Timestamp,
 ) -> Script {
     let peers = PoolHealth::new(&snapshot.fleet, &snapshot.observed, pool, now).overlay_peers(name);
-    let is_control_plane = pool.is_control_plane(name);
-    let components = CONTROL_PLANE_COMPONENTS.into_iter();
-    let components =
-        components.filter(|it| is_control_plane && (*it != "etcd" || !pool.external_etcd));
-    let others = pool.with_role(Role::ControlPlane);
-    let others =
-        others.filter(|(other, _)| is_control_plane && !pool.external_etcd && *other != name);
+
+    let mut components = Vec::new();
+    let mut etcd_peers = Vec::new();
+    if pool.is_control_plane(name) {
+        components.extend(CONTROL_PLANE_COMPONENTS);
+        if pool.external_etcd {
+            components.retain(|component| *component != "etcd");
+        } else {
+            let others = pool
+                .with_role(Role::ControlPlane)
+                .filter(|(other, _)| *other != name);
+            etcd_peers.extend(others.map(|(_, member)| member.address));
+        }
+    }
+
     Script::new(Evidence::SCRIPT, ScriptVerb::Check)
         .with("POOLDECK_NODE", name)
         .with("POOLDECK_THOROUGH", &if is_thorough { "1" } else { "" })
@@ -300,8 +362,5 @@ fn script(
         )
         .with("POOLDECK_FLANNEL_PORT", &pool.repos.vxlan_port())
         .with("POOLDECK_COMPONENTS", &space_separated(components))
-        .with(
-            "POOLDECK_ETCD",
-            &space_separated(others.map(|(_, member)| member.address)),
-        )
+        .with("POOLDECK_ETCD", &space_separated(etcd_peers))
 }

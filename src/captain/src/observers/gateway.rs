@@ -25,6 +25,7 @@ pub fn probe_default_gateway() -> Option<(IpAddr, bool)> {
     let route = fs::read_to_string("/proc/net/route").ok()?;
     let address = default_route(&route)?;
     let neighbours = fs::read_to_string("/proc/net/arp").ok()?;
+
     // Sending any datagram makes the kernel revalidate the entry. No reply is needed.
     if let Ok(socket) = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)) {
         drop(socket.set_nonblocking(true));
@@ -39,20 +40,23 @@ pub fn refresh(
     probe: &GatewayProbe,
     now: Timestamp,
 ) -> Option<GatewayStatus> {
-    if before.is_some_and(|it| now.duration_since(it.last_attempt).abs() < PROBE_INTERVAL) {
+    if before.is_some_and(|status| now.duration_since(status.last_attempt).abs() < PROBE_INTERVAL) {
         return before;
     }
+
     let Some((address, reachable)) = probe() else {
         // A missing route or ARP entry counts as a failed probe.
-        return before.map(|it| GatewayStatus {
+        return before.map(|status| GatewayStatus {
             last_attempt: now,
-            ..it
+            ..status
         });
     };
-    let same = before.filter(|it| it.address == address);
-    let last_seen = reachable
-        .then_some(now)
-        .or(same.and_then(|it| it.last_seen));
+
+    let last_seen = match before {
+        _ if reachable => Some(now),
+        Some(status) if status.address == address => status.last_seen,
+        _ => None,
+    };
     Some(GatewayStatus {
         address,
         last_attempt: now,
@@ -67,6 +71,7 @@ fn default_route(table: &str) -> Option<Ipv4Addr> {
         let [_, destination, gateway, _, _, _, metric, mask, ..] = fields[..] else {
             return None;
         };
+
         // The kernel prints addresses in the machine's byte order.
         let gateway = u32::from_str_radix(gateway, 16).ok()?.to_ne_bytes();
         let is_default = destination == "00000000" && mask == "00000000" && gateway != [0; 4];
@@ -79,6 +84,7 @@ fn default_route(table: &str) -> Option<Ipv4Addr> {
 fn is_resolved(table: &str, address: Ipv4Addr) -> Option<bool> {
     /// `ATF_COM` in `linux/if_arp.h`.
     const COMPLETE: u32 = 2;
+
     let address = address.to_string();
     let mut lines = table.lines().skip(1).map(str::split_whitespace);
     let mut entry = lines.find_map(|mut fields| (fields.next()? == address).then_some(fields))?;

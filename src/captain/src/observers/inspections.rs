@@ -54,22 +54,30 @@ impl Inspections {
         let pools = &state.snapshot.fleet.pools;
         self.tasks.retain(|name, _| pools.contains_key(name));
         self.requested.retain(|name| pools.contains_key(name));
+
         for pool in pools.values() {
             // A pool that is being created has no entry until it has an API server.
             let Some(cluster) = state.snapshot.observed.pools.get(&pool.name) else {
                 continue;
             };
-            if self.tasks.contains_key(&pool.name)
-                || !self.requested.remove(&pool.name)
-                    && cluster
-                        .inspection
-                        .as_ref()
-                        .is_some_and(|it| is_current(state, pool, it, now))
+
+            // A request outlasts an inspection in flight, which may predate it.
+            if self.tasks.contains_key(&pool.name) {
+                continue;
+            }
+            let was_requested = self.requested.remove(&pool.name);
+            if !was_requested
+                && let Some(inspection) = &cluster.inspection
+                && is_current(state, pool, inspection, now)
             {
                 continue;
             }
-            let (observers, transport) = (observers(state, pool), Arc::clone(transport));
-            let (pool, sender, name) = (pool.clone(), sender.clone(), pool.name.clone());
+
+            let observers = observers(state, pool);
+            let transport = Arc::clone(transport);
+            let sender = sender.clone();
+            let name = pool.name.clone();
+            let pool = pool.clone();
             let task = tokio::spawn(async move {
                 let result = best_view(&*transport, &pool, &observers).await;
                 let inspection = Inspection { at: now, result };
@@ -87,19 +95,24 @@ impl Inspections {
     }
 }
 
+/// Returns whether `inspection` is recent and complete enough that no new one is due.
 fn is_current(state: &CaptainState, pool: &Pool, inspection: &Inspection, now: Timestamp) -> bool {
     let cluster = state.snapshot.observed.pools.get(&pool.name);
-    let mut onsets = cluster.into_iter().flat_map(|it| &it.onsets);
-    let has_network_fault = onsets.any(|it| it.kind == FaultKind::PodNetwork);
-    let mut disruptions = cluster.into_iter().flat_map(|it| &it.disruptions);
+    let mut onsets = cluster.into_iter().flat_map(|cluster| &cluster.onsets);
+    let has_network_fault = onsets.any(|onset| onset.kind == FaultKind::PodNetwork);
+    let mut disruptions = cluster.into_iter().flat_map(|cluster| &cluster.disruptions);
     let is_recovering = disruptions
         .any(|disruption| workload_outcome::has_recovered(&disruption.workload, inspection));
+
     let interval = match &inspection.result {
         Ok(status) if !status.covers(pool) || !status.covers_gates(pool) => return false,
+        // A workload's recovery is journaled only after a second inspection confirms it.
         Ok(status) if is_recovering || status.invalid_gate(pool).is_some() => RETRY_INTERVAL,
         Ok(status) if status.all_work() && !has_network_fault => INSPECTION_INTERVAL,
         _ => RETRY_INTERVAL,
     };
+
+    // A run that has released a control plane since then has made the result obsolete.
     let released_at = &state.snapshot.fleet.released_at;
     let mut changes = pool
         .with_role(Role::ControlPlane)
@@ -111,12 +124,14 @@ fn is_current(state: &CaptainState, pool: &Pool, inspection: &Inspection, now: T
 
 /// Returns the reachable control planes, each with its script. Those that last worked come first.
 fn observers(state: &CaptainState, pool: &Pool) -> Vec<(Server, Script)> {
-    let (fleet, observed) = (&state.snapshot.fleet, &state.snapshot.observed);
+    let fleet = &state.snapshot.fleet;
+    let observed = &state.snapshot.observed;
     let inspection = observed
         .pools
         .get(&pool.name)
-        .and_then(|it| it.inspection.as_ref());
-    let previous = inspection.and_then(|it| it.result.as_ref().ok());
+        .and_then(|cluster| cluster.inspection.as_ref());
+    let previous = inspection.and_then(|inspection| inspection.result.as_ref().ok());
+
     let mut names: Vec<_> = pool
         .with_role(Role::ControlPlane)
         .map(|(name, _)| name)
@@ -125,22 +140,29 @@ fn observers(state: &CaptainState, pool: &Pool) -> Vec<(Server, Script)> {
         observed
             .servers
             .get(*name)
-            .is_none_or(|it| it.error.is_none())
+            .is_none_or(|status| status.error.is_none())
     });
     names.sort_by_key(|name| {
         previous
-            .and_then(|it| it.api_servers.get(*name))
+            .and_then(|status| status.api_servers.get(*name))
             .is_none_or(Result::is_err)
     });
+
     let disruptions = state.snapshot.disruptions(&pool.name);
-    let workloads = disruptions.iter().take(MAX_WORKLOADS);
-    let workloads: Vec<_> = workloads.map(|it| it.workload.workload.as_str()).collect();
+    let workloads: Vec<_> = disruptions
+        .iter()
+        .take(MAX_WORKLOADS)
+        .map(|disruption| disruption.workload.workload.as_str())
+        .collect();
     let script = ControlPlaneStatus::script(pool).with("POOLDECK_WORKLOADS", &workloads.join(" "));
-    let observer = |name| {
-        let script = state.bind_to_machine(script.clone(), name);
-        Some((fleet.servers.get(name)?.clone(), script))
-    };
-    names.into_iter().filter_map(observer).collect()
+
+    names
+        .into_iter()
+        .filter_map(|name| {
+            let script = state.bind_to_machine(script.clone(), name);
+            Some((fleet.servers.get(name)?.clone(), script))
+        })
+        .collect()
 }
 
 /// Returns the first report in which etcd has quorum, or else the healthiest one. A control
@@ -153,24 +175,31 @@ async fn best_view(
     let mut best = Err("no control plane is reachable over SSH".to_owned());
     for (server, script) in observers {
         let view = inspect(transport, pool, server, script).await;
-        // A member that has lost its data can report a quorum of its own.
-        let majority = pool.with_role(Role::ControlPlane).count() / 2 + 1;
-        let is_conclusive =
-            |status: &ControlPlaneStatus| match status.etcd().map(EtcdStatus::voters) {
-                Some(voters) => voters.has_quorum() && voters.healthy >= majority,
-                None => status.all_work(),
-            };
-        if view.as_ref().is_ok_and(is_conclusive) {
+        if view
+            .as_ref()
+            .is_ok_and(|status| is_conclusive(pool, status))
+        {
             return view;
         }
-        let rank = |view: &Result<ControlPlaneStatus, String>| {
-            view.as_ref().ok().map(ControlPlaneStatus::working)
-        };
-        if rank(&view) >= rank(&best) {
+
+        // Any report beats an error, because `None` is less than `Some`.
+        let working = view.as_ref().ok().map(ControlPlaneStatus::working);
+        if working >= best.as_ref().ok().map(ControlPlaneStatus::working) {
             best = view;
         }
     }
     best
+}
+
+/// Returns whether the report makes it unnecessary to ask another control plane.
+fn is_conclusive(pool: &Pool, status: &ControlPlaneStatus) -> bool {
+    let Some(voters) = status.etcd().map(EtcdStatus::voters) else {
+        return status.all_work();
+    };
+
+    // A member that has lost its data can report a quorum of its own.
+    let majority = pool.with_role(Role::ControlPlane).count() / 2 + 1;
+    voters.has_quorum() && voters.healthy >= majority
 }
 
 /// Runs `script`, which is [`ControlPlaneStatus::script`], on one control plane.

@@ -49,7 +49,9 @@ pub struct InventoryLoader {
     loaded: Option<u64>,
     next_poll: Timestamp,
     notified: bool,
+    /// The end of [`ANSIBLE_COOLDOWN`].
     not_before: Timestamp,
+    /// When to load again even if no file has changed.
     refresh_at: Option<Timestamp>,
     running: Option<Receiver<LoadResult>>,
     /// Kept until it is in the store, because a commit can fail with a conflict.
@@ -70,16 +72,23 @@ impl InventoryLoader {
     fn advance(&mut self, root: &Path, now: Timestamp) {
         let mut wait = Duration::ZERO;
         if self.running.is_none() && self.take_due(root, now) {
-            let (root, (sender, receiver)) = (root.to_owned(), channel());
+            let root = root.to_owned();
+            let (sender, receiver) = channel();
             thread::spawn(move || {
                 drop(sender.send(inventory::read_in(&root, &Environment::current())));
             });
-            (self.running, wait) = (Some(receiver), INLINE_WAIT);
+            self.running = Some(receiver);
+            wait = INLINE_WAIT;
         }
-        match self.running.as_ref().map(|it| it.recv_timeout(wait)) {
-            None | Some(Err(RecvTimeoutError::Timeout)) => (),
-            Some(Ok(result)) => self.finish(result, now),
-            Some(Err(RecvTimeoutError::Disconnected)) => {
+
+        let Some(receiver) = &self.running else {
+            return;
+        };
+        match receiver.recv_timeout(wait) {
+            Err(RecvTimeoutError::Timeout) => (),
+            Ok(result) => self.finish(result, now),
+            // The thread panicked.
+            Err(RecvTimeoutError::Disconnected) => {
                 let error = InventoryError::in_file(
                     root,
                     "internal error while reading the inventory",
@@ -90,18 +99,22 @@ impl InventoryLoader {
         }
     }
 
+    /// Returns whether a load is due, and if so records the files' fingerprint as loaded.
     fn take_due(&mut self, root: &Path, now: Timestamp) -> bool {
-        if now < self.not_before || now < self.next_poll && !self.notified {
+        if now < self.not_before || (now < self.next_poll && !self.notified) {
             return false;
         }
+
         let current = Some(fingerprint(inventory::watched_paths(
             root,
             &Environment::current(),
         )));
         // Without a notification, a file that is still changing may be half written.
         let is_stable = self.notified || self.loaded.is_none() || self.polled == current;
-        (self.polled, self.notified) = (current, false);
+        self.polled = current;
+        self.notified = false;
         self.next_poll = now + POLL_INTERVAL;
+
         let is_due =
             is_stable && (self.loaded != current || self.refresh_at.is_some_and(|at| at <= now));
         if is_due {
@@ -110,21 +123,24 @@ impl InventoryLoader {
         is_due
     }
 
+    /// Keeps the result of a load for [`reload`], and schedules the next one.
     fn finish(&mut self, result: LoadResult, now: Timestamp) {
         let refresh = match &result {
             Ok(inventory) => inventory.needs_ansible.then_some(ANSIBLE_REFRESH),
             Err(_) => Some(RETRY_INTERVAL),
         };
         self.refresh_at = refresh.map(|interval| now + interval);
-        let ansible_failed =
-            |errors: &Vec<InventoryError>| errors.iter().any(|it| it.ansible_output.is_some());
-        if result
-            .as_ref()
-            .map_or_else(ansible_failed, |it| it.needs_ansible)
-        {
+
+        let ran_ansible = match &result {
+            Ok(inventory) => inventory.needs_ansible,
+            Err(errors) => errors.iter().any(|error| error.ansible_output.is_some()),
+        };
+        if ran_ansible {
             self.not_before = now + ANSIBLE_COOLDOWN;
         }
-        (self.running, self.finished) = (None, Some(result));
+
+        self.running = None;
+        self.finished = Some(result);
     }
 }
 
@@ -139,6 +155,7 @@ pub fn reload(
     if let InventoryProvider::Path(root) = &options.source {
         loader.advance(root, now);
     }
+
     let old = &state.snapshot.inventory;
     let listed = match &options.source {
         InventoryProvider::Fixed(servers) => InventoryRecord {
@@ -174,6 +191,7 @@ pub fn reload(
                     loaded_on: state.store.replicated().map(|_| options.host.clone()),
                     ..InventoryRecord::default()
                 };
+                // After a failover, this host's files must not enable what the last one had disabled.
                 loaded.keep_disabled(old);
                 loaded
             }
@@ -184,6 +202,7 @@ pub fn reload(
             },
         },
     };
+
     store_if_changed(state, options, listed)?;
     loader.finished = None;
     Ok(())
@@ -195,6 +214,7 @@ pub fn find_own_host(state: &mut CaptainState, options: &CaptainOptions) -> Resu
     store_if_changed(state, options, listed)
 }
 
+/// Commits `listed`, unless it differs from the stored inventory only in its load time.
 fn store_if_changed(
     state: &mut CaptainState,
     options: &CaptainOptions,
@@ -209,6 +229,7 @@ fn store_if_changed(
     if same && old.loaded_at.is_some() {
         return Ok(());
     }
+
     let mut commit = Commit::default();
     save_removed_servers(state, &listed, &mut commit)?;
     commit
@@ -271,6 +292,7 @@ fn fingerprint(mut pending: Vec<PathBuf>) -> u64 {
         if metadata.is_dir() && !visited.insert((metadata.dev(), metadata.ino())) {
             continue;
         }
+
         if !metadata.is_dir() {
             (
                 next,
@@ -282,11 +304,12 @@ fn fingerprint(mut pending: Vec<PathBuf>) -> u64 {
                 .hash(&mut hasher);
             continue;
         }
+
         let entries = next.read_dir().into_iter().flatten();
         let visible = entries
             .flatten()
-            .filter(|it| !it.file_name().as_encoded_bytes().starts_with(b"."));
-        let mut paths: Vec<_> = visible.map(|it| it.path()).collect();
+            .filter(|entry| !entry.file_name().as_encoded_bytes().starts_with(b"."));
+        let mut paths: Vec<_> = visible.map(|entry| entry.path()).collect();
         paths.sort();
         pending.extend(paths);
     }
@@ -308,10 +331,13 @@ pub fn watch(
             drop(sender.try_send(CaptainInput::InventoryChanged));
         }
     })?;
+
     for path in inventory::watched_paths(root, &Environment::current()) {
         if path.is_dir() {
             watcher.watch(&path, RecursiveMode::Recursive)?;
-        } else if let Some(directory) = path.parent().filter(|_| path.is_file()) {
+        } else if path.is_file()
+            && let Some(directory) = path.parent()
+        {
             watcher.watch(directory, RecursiveMode::NonRecursive)?;
         }
     }
@@ -321,16 +347,18 @@ pub fn watch(
 /// Whether the event marks a finished change. An in-place write truncates the file first, and
 /// reading it before it is closed would load a valid but empty inventory.
 fn is_complete_change(event: &notify::Event) -> bool {
-    let is_file = |path: &Path| {
-        path.symlink_metadata()
-            .is_ok_and(|metadata| metadata.is_file())
-    };
     match event.kind {
         EventKind::Access(access) => access == AccessKind::Close(AccessMode::Write),
         EventKind::Modify(ModifyKind::Data(_)) => false,
-        EventKind::Create(_) => !event.paths.iter().all(|path| is_file(path)),
+        // A new regular file is reported again when it is closed.
+        EventKind::Create(_) => !event.paths.iter().all(|path| is_regular_file(path)),
         _ => true,
     }
+}
+
+fn is_regular_file(path: &Path) -> bool {
+    path.symlink_metadata()
+        .is_ok_and(|metadata| metadata.is_file())
 }
 
 #[cfg(test)]

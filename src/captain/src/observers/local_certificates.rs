@@ -1,6 +1,6 @@
 //! Reads the expiry of the certificates that the captain itself uses.
 
-use std::fs;
+use std::{fs, path::PathBuf};
 
 use jiff::{SignedDuration, Timestamp};
 use pooldeck_external::certificate;
@@ -28,33 +28,36 @@ impl LocalCertificates {
             .read_at
             .is_none_or(|at| now.duration_since(at).abs() >= READ_INTERVAL)
         {
-            (self.all, self.read_at) = (read(store, options), Some(now));
+            self.all = read(store, options);
+            self.read_at = Some(now);
         }
     }
 }
 
 /// Reads the certificates of the HTTP API and of the connection to the store.
 pub fn read(store: &dyn Store, options: &CaptainOptions) -> Vec<LocalCertificate> {
-    let tls = store.replicated().and_then(Replicated::tls_files);
-    let (ca, identity) = tls.map(|tls| (tls.ca, tls.identity)).unzip();
-    let files = [
-        (CertificatePurpose::Api, options.api_certificate.clone()),
-        (
-            CertificatePurpose::StoreClient,
-            identity.flatten().map(|(certificate, _)| certificate),
-        ),
-        (CertificatePurpose::StoreCa, ca),
-    ];
-    let read = |(purpose, path): (_, Option<_>)| {
-        let path = path?;
-        let expires = fs::read(&path)
-            .ok()
-            .and_then(|pem| certificate::expiry(&pem));
-        Some(LocalCertificate {
-            purpose,
-            path,
-            expires,
-        })
-    };
-    files.into_iter().filter_map(read).collect()
+    let mut certificates = Vec::new();
+    if let Some(path) = &options.api_certificate {
+        certificates.push(read_file(CertificatePurpose::Api, path.clone()));
+    }
+
+    if let Some(tls) = store.replicated().and_then(Replicated::tls_files) {
+        if let Some((path, _key)) = tls.identity {
+            certificates.push(read_file(CertificatePurpose::StoreClient, path));
+        }
+        certificates.push(read_file(CertificatePurpose::StoreCa, tls.ca));
+    }
+    certificates
+}
+
+/// Reads one certificate. Its expiry is `None` if the file is unreadable or invalid.
+fn read_file(purpose: CertificatePurpose, path: PathBuf) -> LocalCertificate {
+    let expires = fs::read(&path)
+        .ok()
+        .and_then(|pem| certificate::expiry(&pem));
+    LocalCertificate {
+        purpose,
+        path,
+        expires,
+    }
 }

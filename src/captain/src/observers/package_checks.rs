@@ -36,14 +36,14 @@ impl PackageChecks {
     /// Schedules an immediate package check on every member of `pool`.
     pub fn request(&mut self, pool: &Pool, now: Timestamp) {
         self.requested
-            .extend(pool.members.keys().map(|it| (it.clone(), now)));
+            .extend(pool.members.keys().map(|name| (name.clone(), now)));
     }
 
     /// Returns whether any server in `pool` has an unfinished package check that an operator requested.
     pub fn is_pending(&self, pool: &Pool) -> bool {
         pool.members
             .keys()
-            .any(|it| self.requested.contains_key(it))
+            .any(|name| self.requested.contains_key(name))
     }
 
     /// Records the finished checks and starts those that are due.
@@ -54,8 +54,22 @@ impl PackageChecks {
         transport: &Arc<dyn Transport>,
         now: Timestamp,
     ) -> Result<(), StoreError> {
+        self.collect(state, cache, now)?;
+        self.start_due(state, transport, now);
+        Ok(())
+    }
+
+    /// Stores the reports of finished checks, and expires old ones.
+    fn collect(
+        &mut self,
+        state: &mut CaptainState,
+        cache: &mut CacheWriter,
+        now: Timestamp,
+    ) -> Result<(), StoreError> {
         for (name, result) in Job::take_all(&mut self.jobs) {
-            let report = result.unwrap_or_else(|it| PackageReport::failed(now, &it.summary()));
+            let report =
+                result.unwrap_or_else(|error| PackageReport::failed(now, &error.summary()));
+            // A request that is dated in the future means that the clock went backwards.
             if self
                 .requested
                 .get(&name)
@@ -63,8 +77,12 @@ impl PackageChecks {
             {
                 self.requested.remove(&name);
             }
+
             if let Some(status) = state.snapshot.observed.servers.get_mut(&name) {
-                let reboot_required = status.facts.as_ref().is_some_and(|it| it.reboot_required);
+                let reboot_required = status
+                    .facts
+                    .as_ref()
+                    .is_some_and(|facts| facts.reboot_required);
                 let due = report.due_since(
                     state.snapshot.fleet.updates_due.get(&name).copied(),
                     reboot_required,
@@ -74,49 +92,74 @@ impl PackageChecks {
                 state.set_updates_due(&name, due)?;
             }
         }
+
         for (name, status) in &mut state.snapshot.observed.servers {
-            if let Some(expired) = status.packages.as_ref().and_then(|it| it.expired(now)) {
+            if let Some(expired) = status
+                .packages
+                .as_ref()
+                .and_then(|report| report.expired(now))
+            {
                 status.packages = Some(Arc::new(expired));
                 cache.server(name, status);
             }
         }
-        let (snapshot, fleet) = (&state.snapshot, &state.snapshot.fleet);
-        let can_check = |name: &ServerName| {
-            fleet.changed_by(name).is_none() && snapshot.allows_background_work(name, now)
-        };
-        self.jobs.retain(|name, _| can_check(name));
+        Ok(())
+    }
+
+    /// Aborts the checks that are no longer allowed, and starts those that are requested or due.
+    fn start_due(&mut self, state: &CaptainState, transport: &Arc<dyn Transport>, now: Timestamp) {
+        let fleet = &state.snapshot.fleet;
+        self.jobs.retain(|name, _| can_check(state, name, now));
         self.requested
-            .retain(|name, _| can_check(name) && fleet.pool_of(name).is_some());
+            .retain(|name, _| can_check(state, name, now) && fleet.pool_of(name).is_some());
+
         for pool in fleet.pools.values() {
-            for server in pool.members.keys().filter_map(|it| fleet.servers.get(it)) {
+            for server in pool
+                .members
+                .keys()
+                .filter_map(|name| fleet.servers.get(name))
+            {
                 let name = &server.name;
-                if (self.requested.contains_key(name) || is_due(state, pool, name, now))
-                    && can_check(name)
-                    && !self.jobs.contains_key(name)
-                {
-                    if state.room_for(JobKind::PackageCheck) == 0 {
-                        return Ok(());
-                    }
-                    let running = self.jobs.keys().filter(|it| pool.members.contains_key(*it));
-                    if running.count() >= MAX_CHECKS_PER_POOL {
-                        break;
-                    }
-                    let scripts = scripts(state, pool, name, now);
-                    let work = check(Arc::clone(transport), server.clone(), scripts, now);
-                    let job = state.start_job(JobKind::PackageCheck, work);
-                    self.jobs.extend(job.map(|it| (name.clone(), it)));
+                let is_wanted = self.requested.contains_key(name) || is_due(state, pool, name, now);
+                if !is_wanted || !can_check(state, name, now) || self.jobs.contains_key(name) {
+                    continue;
+                }
+
+                if state.room_for(JobKind::PackageCheck) == 0 {
+                    return;
+                }
+                let running = self
+                    .jobs
+                    .keys()
+                    .filter(|other| pool.members.contains_key(*other));
+                if running.count() >= MAX_CHECKS_PER_POOL {
+                    break;
+                }
+
+                let scripts = scripts(state, pool, name, now);
+                let work = check(Arc::clone(transport), server.clone(), scripts, now);
+                if let Some(job) = state.start_job(JobKind::PackageCheck, work) {
+                    self.jobs.insert(name.clone(), job);
                 }
             }
         }
-        Ok(())
     }
 }
 
+/// Returns whether the server is available for background work, and no run is changing it.
+fn can_check(state: &CaptainState, name: &ServerName, now: Timestamp) -> bool {
+    let snapshot = &state.snapshot;
+    snapshot.fleet.changed_by(name).is_none() && snapshot.allows_background_work(name, now)
+}
+
+/// Returns whether a member needs a routine check: it has no report, an old one, or one from before
+/// its last run.
 fn is_due(state: &CaptainState, pool: &Pool, name: &ServerName, now: Timestamp) -> bool {
     let snapshot = &state.snapshot;
     let Some(status) = snapshot.observed.servers.get(name) else {
         return false;
     };
+
     let released = snapshot
         .fleet
         .released_at
@@ -126,57 +169,77 @@ fn is_due(state: &CaptainState, pool: &Pool, name: &ServerName, now: Timestamp) 
     if status.facts_at.as_ref() < released {
         return false;
     }
+
     let has_settled = pool.patching.auto_patch != AutomationMode::Off
         || now.duration_since(*released.unwrap_or(&state.started_at)) >= SETTLE_TIME
-        || released.is_none() && status.packages.is_some();
+        || (released.is_none() && status.packages.is_some());
     let Some(report) = &status.packages else {
         return has_settled;
     };
+
+    // The run may have fixed what the report found, so this does not wait for the pods to settle.
+    let predates_run = released > Some(&report.at);
+    let has_findings =
+        snapshot.fleet.updates_due.contains_key(name) || !report.signing_keys.is_empty();
+    if predates_run && has_findings {
+        return true;
+    }
+
     let interval = if report.updates.is_ok() {
         INTERVAL
     } else {
         RETRY_INTERVAL
     };
-    let predates_run = released > Some(&report.at);
-    predates_run
-        && (snapshot.fleet.updates_due.contains_key(name) || !report.signing_keys.is_empty())
-        || has_settled && (predates_run || now.duration_since(report.at).abs() >= interval)
+    has_settled && (predates_run || now.duration_since(report.at).abs() >= interval)
 }
 
 /// Returns the scripts of a package check. A control plane also lists the next Kubernetes minor version.
 fn scripts(state: &CaptainState, pool: &Pool, name: &ServerName, now: Timestamp) -> Vec<Script> {
-    const SCRIPT: &str = "check-packages";
-    let script = |pool: &Pool, parts: &str| {
-        let run = state.env(RunId(0), Some(pool.name.clone()), "", now);
-        let mut script = run.script(SCRIPT, ScriptVerb::Fetch, name, RunsOn::Target);
-        script
-            .env
-            .extend(env::sources(pool, name).unwrap_or_default());
-        script.env.remove(REGISTRY_CREDENTIALS);
-        let script = script
-            .with("POOLDECK_STEP", &SCRIPT)
-            .with("POOLDECK_CHECK", &parts);
-        state.bind_to_machine(script, name)
-    };
     if !pool.is_control_plane(name) {
-        return vec![script(pool, "keys updates")];
+        return vec![script(state, pool, name, "keys updates", now)];
     }
-    let mut scripts = vec![script(pool, "kubernetes containerd keys updates")];
-    if let Ok(Version { major, minor, .. }) = release::parse_version(&pool.version) {
-        let version = format!("v{major}.{}.0", minor + 1);
-        let next = script(
-            &Pool {
-                version,
-                ..pool.clone()
-            },
-            "kubernetes",
-        );
-        let repository = |it: &Script| it.env.get("POOLDECK_PACKAGES").cloned();
-        scripts.extend((repository(&next) != repository(&scripts[0])).then_some(next));
+
+    let current = script(state, pool, name, "kubernetes containerd keys updates", now);
+    let Ok(Version { major, minor, .. }) = release::parse_version(&pool.version) else {
+        return vec![current];
+    };
+
+    // A second script is needed only if the next minor version has its own repository.
+    let upgraded = Pool {
+        version: format!("v{major}.{}.0", minor + 1),
+        ..pool.clone()
+    };
+    let next = script(state, &upgraded, name, "kubernetes", now);
+    if next.env.get("POOLDECK_PACKAGES") == current.env.get("POOLDECK_PACKAGES") {
+        return vec![current];
     }
-    scripts
+    vec![current, next]
 }
 
+/// Returns the script that checks the space-separated `parts` against the pool's sources.
+fn script(
+    state: &CaptainState,
+    pool: &Pool,
+    name: &ServerName,
+    parts: &str,
+    now: Timestamp,
+) -> Script {
+    const SCRIPT: &str = "check-packages";
+
+    let run = state.env(RunId(0), Some(pool.name.clone()), "", now);
+    let mut script = run.script(SCRIPT, ScriptVerb::Fetch, name, RunsOn::Target);
+    script
+        .env
+        .extend(env::sources(pool, name).unwrap_or_default());
+    script.env.remove(REGISTRY_CREDENTIALS);
+
+    let script = script
+        .with("POOLDECK_STEP", &SCRIPT)
+        .with("POOLDECK_CHECK", &parts);
+    state.bind_to_machine(script, name)
+}
+
+/// Runs the scripts in turn, and adds the Kubernetes versions of the later ones to the first report.
 async fn check(
     transport: Arc<dyn Transport>,
     server: Server,
@@ -190,6 +253,7 @@ async fn check(
             Err(cause) => PackageReport::failed(at, &cause),
         });
     }
+
     // The repository of the next minor version does not exist until its release, so its errors are ignored.
     let merged = reports.into_iter().reduce(|mut report, next| {
         report.kubernetes.extend(next.kubernetes);
@@ -209,12 +273,14 @@ pub(crate) async fn read_report(
     mut script: Script,
 ) -> Result<Result<String, String>, Diagnostic> {
     secrets::attach(&mut script)?;
+
     let mut received = Vec::new();
     let stream = Stream::Download {
         sink: &mut received,
         max_bytes: MAX_OUTPUT_BYTES,
     };
     let result = transport.transfer(server, &script, stream).await?;
+
     let redact = |text| secrets::redact(&script, text);
     Ok(if result.code == 0 {
         Ok(redact(String::from_utf8_lossy(&received).into_owned()))

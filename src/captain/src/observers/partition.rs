@@ -5,8 +5,8 @@ use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::{ServerName, ServerStatus};
 use pooldeck_state::store::heartbeat::{GatewayStatus, SuspectedPartition};
 
-/// More than this fraction of the servers must fail within [`WINDOW`].
-const MIN_FRACTION: (usize, usize) = (1, 3);
+/// More than one in this many servers must fail within [`WINDOW`].
+const MIN_FRACTION_DIVISOR: usize = 3;
 /// Two servers may simply share a power strip.
 const MIN_SERVERS: usize = 3;
 /// Probing 1,000 servers takes a third of this time.
@@ -26,6 +26,7 @@ pub fn detect_partition<'a>(
     gateway: Option<&GatewayStatus>,
     now: Timestamp,
 ) -> Option<SuspectedPartition> {
+    // A server that has never responded says nothing about a change in the network.
     let known: Vec<_> = servers
         .filter(|(_, status)| status.last_seen.is_some())
         .collect();
@@ -34,31 +35,40 @@ pub fn detect_partition<'a>(
         .filter_map(|&(name, status)| Some((unreachable_since(status)?, name)))
         .collect();
     let reachable = known.len() - failures.len();
+
     // Ignore servers that went down long ago, unless no server at all is reachable.
-    let counts = |since: &Timestamp| reachable == 0 || now.duration_since(*since) < MAX_DURATION;
-    failures.retain(|(since, _)| counts(since));
+    let is_relevant =
+        |since: &Timestamp| reachable == 0 || now.duration_since(*since) < MAX_DURATION;
+    failures.retain(|(since, _)| is_relevant(since));
     failures.sort_unstable();
     let total = reachable + failures.len();
     let (times, names): (Vec<_>, Vec<_>) = failures.into_iter().unzip();
-    let burst = largest_burst(&times)
-        .filter(|(_, count)| total * MIN_FRACTION.0 < count * MIN_FRACTION.1)
-        .filter(|&(from, count)| reachable == 0 || !is_confined(&names[from..from + count]))
-        .map(|(from, count)| (times[from], count));
-    let gateway_down =
-        gateway.and_then(|it| Some((it.address, it.unreachable_since().filter(counts)?)));
-    let servers =
-        burst.map(|(_, count)| format!("{count} of {total} servers became unreachable at once"));
-    let gateway_symptom =
-        gateway_down.map(|(address, _)| format!("the captain's gateway {address} is unreachable"));
-    let symptoms: Vec<String> = servers.into_iter().chain(gateway_symptom).collect();
-    // The kernel takes about 30 seconds to notice a lost gateway, so backdate the start.
-    let since = gateway_down.map(|(_, since)| since - WINDOW);
-    let since = burst
-        .map(|(since, _)| since)
-        .into_iter()
-        .chain(since)
-        .min()?;
-    let (symptoms, minutes) = (symptoms.join(", and "), MAX_DURATION.as_mins());
+
+    let mut symptoms = Vec::new();
+    let mut starts = Vec::new();
+    if let Some((from, count)) = largest_burst(&times)
+        && count * MIN_FRACTION_DIVISOR > total
+        && (reachable == 0 || !is_confined(&names[from..from + count]))
+    {
+        symptoms.push(format!(
+            "{count} of {total} servers became unreachable at once"
+        ));
+        starts.push(times[from]);
+    }
+
+    if let Some(gateway) = gateway
+        && let Some(since) = gateway.unreachable_since()
+        && is_relevant(&since)
+    {
+        let address = gateway.address;
+        symptoms.push(format!("the captain's gateway {address} is unreachable"));
+        // The kernel takes about 30 seconds to notice a lost gateway, so backdate the start.
+        starts.push(since - WINDOW);
+    }
+
+    let since = starts.into_iter().min()?;
+    let symptoms = symptoms.join(", and ");
+    let minutes = MAX_DURATION.as_mins();
     let reason = format!(
         "{symptoms}: check the captain's network; steps resume within {minutes} min if other servers respond"
     );
@@ -68,12 +78,14 @@ pub fn detect_partition<'a>(
 /// Returns the first index and the size of the largest group of failures within [`WINDOW`]. The
 /// input must be sorted.
 fn largest_burst(failures: &[Timestamp]) -> Option<(usize, usize)> {
-    let burst_at = |from: usize| {
-        let within = failures[from..].iter();
-        let within = within.take_while(|since| since.duration_since(failures[from]) < WINDOW);
-        (from, within.count())
-    };
-    let bursts = (0..failures.len()).map(burst_at);
+    let bursts = (0..failures.len()).map(|from| {
+        let count = failures[from..]
+            .iter()
+            .take_while(|since| since.duration_since(failures[from]) < WINDOW)
+            .count();
+        (from, count)
+    });
+
     // On a tie, prefer the earliest window.
     let largest = bursts.rev().max_by_key(|(_, count)| *count);
     largest.filter(|(_, count)| MIN_SERVERS <= *count)
@@ -86,8 +98,9 @@ fn unreachable_since(status: &ServerStatus) -> Option<Timestamp> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use pooldeck_model::{ConnectError, ConnectErrorKind};
+
+    use super::*;
 
     const MINUTE: i64 = 60;
 
@@ -108,7 +121,7 @@ mod tests {
     /// The partition message for `total` servers, given `(server number, failure time)` pairs.
     fn partition_message(failures: &[(u32, i64)], total: u32, now: i64) -> Option<String> {
         let server = |number: u32| {
-            let error = failures.iter().find(|(it, _)| *it == number);
+            let error = failures.iter().find(|(failed, _)| *failed == number);
             ServerStatus {
                 last_seen: Some(at(-MINUTE)),
                 error: error.map(|(_, since)| {
@@ -122,7 +135,7 @@ mod tests {
             }
         };
         let all: Vec<ServerStatus> = (1..=total).map(server).collect();
-        detect(&all, None, now).map(|it| it.reason)
+        detect(&all, None, now).map(|partition| partition.reason)
     }
 
     const FOUR: [(u32, i64); 4] = [(1, 0), (2, 1), (3, 2), (4, 3)];

@@ -136,10 +136,16 @@ impl ProbeCondition {
                 *boot != sample.boot
                     || fingerprint
                         .as_ref()
-                        .is_some_and(|it| *it != sample.fingerprint)
+                        .is_some_and(|known| *known != sample.fingerprint)
             }
         }
     }
+}
+
+/// When a server's last sample was sent, and with which connection settings.
+struct LastSample {
+    at: Timestamp,
+    access: SshAccess,
 }
 
 /// Schedules samples and probes, at most one per server at a time.
@@ -153,8 +159,7 @@ pub struct Prober {
     /// Servers whose next probe includes a discovery.
     discoveries: BTreeSet<ServerName>,
     in_flight: BTreeSet<ServerName>,
-    /// The time and connection settings of each server's last sample.
-    last: BTreeMap<ServerName, (Timestamp, SshAccess)>,
+    last_samples: BTreeMap<ServerName, LastSample>,
     /// A server without a baseline is probed after its next sample.
     baselines: BTreeMap<ServerName, Baseline>,
     /// Servers that may have changed since their last probe was sent.
@@ -182,7 +187,7 @@ impl Prober {
             preflights: BTreeMap::new(),
             discoveries: BTreeSet::new(),
             in_flight: BTreeSet::new(),
-            last: BTreeMap::new(),
+            last_samples: BTreeMap::new(),
             baselines: BTreeMap::new(),
             expired: BTreeSet::new(),
             refresh_requested: None,
@@ -195,37 +200,44 @@ impl Prober {
     pub fn start_due(&mut self, state: &CaptainState, options: &CaptainOptions, now: Timestamp) {
         while self.tasks.try_join_next().is_some() {}
         let revision = state.snapshot.revision;
-        let idle_window = self.idle_window.as_ref();
-        if idle_window.is_some_and(|(at, span)| *at == revision && span.contains(&now)) {
+        if let Some((idle_revision, window)) = &self.idle_window
+            && *idle_revision == revision
+            && window.contains(&now)
+        {
             return;
         }
+
         let fleet = &state.snapshot.fleet;
         let min_interval =
             SignedDuration::try_from(options.probe_interval).unwrap_or(SignedDuration::MAX);
         let interval = min_interval.max(fleet.sample_interval());
-        let mut next = now + interval;
+
+        let mut next_due = now + interval;
         let mut due = Vec::new();
         for server in fleet.servers.values() {
             let interval = match &server.name {
                 name if is_denied_and_unused(state, name) => interval.max(ACCESS_DENIED_INTERVAL),
                 name if fails_after_login(state, name) => interval.max(MIN_PROBE_INTERVAL),
+                // CPU usage is unknown until the second sample, so a large fleet does not delay that.
                 name if min_interval < interval && awaits_cpu_sample(state, name) => min_interval,
                 _ => interval,
             };
-            let last = self.last.get(&server.name);
-            let is_due = last.is_none_or(|(last, access)| {
-                !is_within(*last, interval, now)
-                    || *access != server.access
-                    || self.is_superseded(state, &server.name, *last, now)
+            let last = self.last_samples.get(&server.name);
+            let is_due = last.is_none_or(|last| {
+                !is_within(last.at, interval, now)
+                    || last.access != server.access
+                    || self.is_superseded(state, &server.name, last.at, now)
             });
-            let last = last.map(|(last, _)| *last);
+
+            let sampled_at = last.map(|last| last.at);
             if is_due && !self.in_flight.contains(&server.name) {
-                due.push((last, server));
+                due.push((sampled_at, server));
             }
-            next = next.min(last.map_or(now, |last| last + interval));
+            next_due = next_due.min(sampled_at.map_or(now, |at| at + interval));
         }
-        self.idle_window = due.is_empty().then_some((revision, now..next));
-        due.sort_by_key(|(last, _)| *last);
+        self.idle_window = due.is_empty().then_some((revision, now..next_due));
+
+        due.sort_by_key(|(sampled_at, _)| *sampled_at);
         let limit = MAX_CONCURRENT_PROBES.min(MAX_PROBES_PER_CORE * options.cores);
         let free = limit.saturating_sub(self.in_flight.len());
         for (_, server) in due.into_iter().take(free) {
@@ -257,13 +269,14 @@ impl Prober {
     pub fn expire_run_targets(&mut self, state: &CaptainState, now: Timestamp) {
         let since = std::mem::replace(&mut self.runs_checked_at, now);
         let is_new = |at: Timestamp| (since..=now).contains(&at);
+
         for run in state.snapshot.runs.values() {
             if run.is_open() {
                 let waiting = run.waiting.keys();
                 self.expire(waiting.filter(|name| !run.awaiting_operator.contains(*name)));
                 let ended = run
                     .progress()
-                    .filter(|(_, it)| it.ended_at.is_some_and(is_new));
+                    .filter(|(_, progress)| progress.ended_at.is_some_and(is_new));
                 self.expire(ended.map(|(step, _)| &step.target));
             } else if is_new(run.last_event_at) {
                 for name in run.plan().targets() {
@@ -294,7 +307,7 @@ impl Prober {
         let servers = &state.snapshot.fleet.servers;
         let is_removed =
             |name: &ServerName| !servers.contains_key(name) && !self.in_flight.contains(name);
-        for (name, _) in self.last.extract_if(.., |name, _| is_removed(name)) {
+        for (name, _) in self.last_samples.extract_if(.., |name, _| is_removed(name)) {
             self.transport.disconnect(&name);
             self.baselines.remove(&name);
             self.preflights.remove(&name);
@@ -309,7 +322,8 @@ impl Prober {
 
     /// Marks every server as due. The concurrency limit still applies.
     pub fn probe_all(&mut self, now: Timestamp) {
-        (self.refresh_requested, self.idle_window) = (Some(now), None);
+        self.refresh_requested = Some(now);
+        self.idle_window = None;
         self.preflights.clear();
     }
 
@@ -324,6 +338,7 @@ impl Prober {
         self.discoveries.insert(server.clone());
     }
 
+    /// Consumes a request for discovery, and returns its script if the server is enabled and unused.
     fn take_discovery(
         &mut self,
         state: &CaptainState,
@@ -331,12 +346,16 @@ impl Prober {
         now: Timestamp,
     ) -> Option<Script> {
         const SCRIPT: &str = "discover-cluster";
+
         let name = &server.name;
-        (self.discoveries.remove(name) && server.enabled && is_unused(state, name)).then(|| {
-            let env = state.env(RunId(0), None, "", now);
-            let script = env.script(SCRIPT, ScriptVerb::Fetch, name, RunsOn::ControlPlane);
-            state.bind_to_machine(script.with("POOLDECK_STEP", &SCRIPT), name)
-        })
+        let was_requested = self.discoveries.remove(name);
+        if !was_requested || !server.enabled || !is_unused(state, name) {
+            return None;
+        }
+
+        let env = state.env(RunId(0), None, "", now);
+        let script = env.script(SCRIPT, ScriptVerb::Fetch, name, RunsOn::ControlPlane);
+        Some(state.bind_to_machine(script.with("POOLDECK_STEP", &SCRIPT), name))
     }
 
     /// Returns the preflight script if it is due, and records it as sent.
@@ -346,17 +365,20 @@ impl Prober {
         server: &Server,
         now: Timestamp,
     ) -> Option<Script> {
-        let (snapshot, name) = (&state.snapshot, &server.name);
+        let snapshot = &state.snapshot;
+        let name = &server.name;
         if !server.enabled || !is_unused(state, name) {
             self.expire_preflight(name);
             return None;
         }
+
         let status = snapshot
             .observed
             .servers
             .get(name)
-            .filter(|it| it.error.is_none());
-        let interval = match status.and_then(|it| it.preflight.as_ref()) {
+            .filter(|status| status.error.is_none());
+        let interval = match status.and_then(|status| status.preflight.as_ref()) {
+            // First contact, or the end of an outage.
             None => SignedDuration::ZERO,
             Some(report) if report.first_error().is_some() => FAILED_PREFLIGHT_INTERVAL,
             Some(_) => probe_interval(name),
@@ -369,6 +391,7 @@ impl Prober {
         if is_current {
             return None;
         }
+
         self.preflights
             .insert(name.clone(), (now, server.repos.clone()));
         Some(preflight::script(&server.repos, checks_keys(state, server)))
@@ -389,6 +412,8 @@ impl Prober {
         if !self.in_flight.insert(server.name.clone()) {
             return;
         }
+
+        // Preflight and discovery are part of a probe, so either one forces it.
         let preflight = self.take_preflight(state, server, now);
         let discovery = self.take_discovery(state, server, now);
         let condition = if preflight.is_some() || discovery.is_some() {
@@ -396,17 +421,21 @@ impl Prober {
         } else {
             self.probe_condition(state, server, now)
         };
+        // This is cleared before the probe is sent, so that a change during it causes another one.
         if matches!(condition, ProbeCondition::Always) {
             self.expired.remove(&server.name);
         }
-        self.last
-            .insert(server.name.clone(), (now, server.access.clone()));
+
+        let last = LastSample {
+            at: now,
+            access: server.access.clone(),
+        };
+        self.last_samples.insert(server.name.clone(), last);
         self.transport.update_access(server);
-        let (transport, sender, server) = (
-            Arc::clone(&self.transport),
-            self.sender.clone(),
-            server.clone(),
-        );
+
+        let transport = Arc::clone(&self.transport);
+        let sender = self.sender.clone();
+        let server = server.clone();
         let clock = Arc::clone(&self.clock);
         self.tasks.spawn(async move {
             let result = async {
@@ -419,13 +448,15 @@ impl Prober {
                     None
                 };
                 Ok(Box::new(ProbeResult { sample, probe }))
-            };
-            let result = result.await;
+            }
+            .await;
+
             let server = server.name;
             drop(sender.send(CaptainInput::Probed { server, result }).await);
         });
     }
 
+    /// Decides whether a probe must follow the next sample, or only if that shows a change.
     fn probe_condition(
         &self,
         state: &CaptainState,
@@ -433,19 +464,26 @@ impl Prober {
         now: Timestamp,
     ) -> ProbeCondition {
         let name = &server.name;
-        let status = state.snapshot.observed.servers.get(name);
-        let last = self.last.get(name);
-        let is_current = |it: &&Baseline| {
-            // Only a probe can clear an error, because a sample checks neither sudo nor the machine ID.
-            status.is_some_and(|status| status.error.is_none())
-                && last.is_some_and(|(_, access)| *access == server.access)
-                && it.settings == ProbeSettings::of(server)
-                && is_within(it.at, probe_interval(name), now)
-                && !self.is_superseded(state, name, it.at, now)
-        };
-        let Some(baseline) = self.baselines.get(name).filter(is_current) else {
+        let Some(baseline) = self.baselines.get(name) else {
             return ProbeCondition::Always;
         };
+
+        // Only a probe can clear an error, because a sample checks neither sudo nor the machine ID.
+        let status = state.snapshot.observed.servers.get(name);
+        if status.is_none_or(|status| status.error.is_some()) {
+            return ProbeCondition::Always;
+        }
+
+        let last = self.last_samples.get(name);
+        let is_current = last.is_some_and(|last| last.access == server.access)
+            && baseline.settings == ProbeSettings::of(server)
+            && is_within(baseline.at, probe_interval(name), now)
+            && !self.is_superseded(state, name, baseline.at, now);
+        if !is_current {
+            return ProbeCondition::Always;
+        }
+
+        // Other changes are rate-limited, except for a new boot ID.
         let is_allowed = !is_within(baseline.at, MIN_PROBE_INTERVAL, now);
         if is_allowed && self.expired.contains(name) {
             return ProbeCondition::Always;
@@ -463,7 +501,8 @@ impl Prober {
         result: Option<&ProbeResult>,
     ) -> Option<Timestamp> {
         self.in_flight.remove(server);
-        let (sent, _) = *self.last.get(server)?;
+        let sent = self.last_samples.get(server)?.at;
+
         if let Some(ProbeResult {
             sample,
             probe: Some(probe),
@@ -487,9 +526,10 @@ fn checks_keys(state: &CaptainState, server: &Server) -> bool {
     let snapshot = &state.snapshot;
     let os = |name| {
         let facts = snapshot.observed.current_facts(name);
-        facts.filter(|it| it.root).map(|it| &it.os)
+        facts.filter(|facts| facts.root).map(|facts| &facts.os)
     };
-    let own = os(&server.name);
+    let own_os = os(&server.name);
+
     let mut earlier = snapshot
         .fleet
         .servers
@@ -497,7 +537,7 @@ fn checks_keys(state: &CaptainState, server: &Server) -> bool {
     !earlier.any(|(name, other)| {
         other.enabled
             && is_unused(state, name)
-            && os(name).is_some_and(|it| own.is_none_or(|own| own == it))
+            && os(name).is_some_and(|other_os| own_os.is_none_or(|own_os| own_os == other_os))
             && other.repos == server.repos
     })
 }
@@ -523,6 +563,7 @@ async fn with_timeout<R>(
         .map_err(|_| timeout_error())?
 }
 
+/// Probes the server, and then runs the preflight and discovery scripts if they are given.
 async fn run_probe(
     transport: &dyn Transport,
     server: &Server,
@@ -533,34 +574,34 @@ async fn run_probe(
     let sent = clock();
     let output = with_timeout(transport.probe(server)).await?;
     let received = clock();
-    let facts = (preflight.is_some() || discovery.is_some())
-        .then(|| probe::parse(&output.text, received).ok())
-        .flatten()
-        .map(|(facts, _)| facts);
-    let address = (server.node_address).or_else(|| facts.as_ref()?.ssh_address);
-    let preflight = preflight.map(|script| match address {
-        Some(address) => script.with("POOLDECK_NODE_IP", &address),
-        None => script,
-    });
+
+    // The event loop parses the output later. Here, only the two scripts need the facts.
+    let mut facts = None;
+    if preflight.is_some() || discovery.is_some() {
+        facts = probe::parse(&output.text, received)
+            .ok()
+            .map(|(facts, _)| facts);
+    }
+
     let preflight = match preflight {
+        Some(mut script) => {
+            if let Some(address) = server.node_address.or_else(|| facts.as_ref()?.ssh_address) {
+                script = script.with("POOLDECK_NODE_IP", &address);
+            }
+            Some(run_preflight(transport, server, &script, received).await?)
+        }
         None => None,
-        Some(script) => Some(
-            match timeout(PREFLIGHT_TIMEOUT, transport.preflight(server, &script)).await {
-                Ok(result) => {
-                    result.map(|it| PreflightReport::parse(it.code, &it.output, received))?
-                }
-                Err(_) => PreflightReport::incomplete("timed out", received),
-            },
-        ),
     };
+
     let is_control_plane = facts.is_some_and(|facts| facts.has_admin_kubeconfig());
-    let discovery = match discovery.filter(|_| is_control_plane) {
-        None => None,
-        Some(script) => Some(Box::new(Discovery {
+    let discovery = match discovery {
+        Some(script) if is_control_plane => Some(Box::new(Discovery {
             at: received,
             result: discover(transport, server, &script).await,
         })),
+        _ => None,
     };
+
     Ok(ProbeReport {
         discovery,
         output,
@@ -570,6 +611,21 @@ async fn run_probe(
     })
 }
 
+/// Runs preflight. A timeout makes the report incomplete, but does not make the server unreachable.
+async fn run_preflight(
+    transport: &dyn Transport,
+    server: &Server,
+    script: &Script,
+    at: Timestamp,
+) -> Result<PreflightReport, TransportError> {
+    match timeout(PREFLIGHT_TIMEOUT, transport.preflight(server, script)).await {
+        Ok(Ok(result)) => Ok(PreflightReport::parse(result.code, &result.output, at)),
+        Ok(Err(error)) => Err(error),
+        Err(_) => Ok(PreflightReport::incomplete("timed out", at)),
+    }
+}
+
+/// Describes the cluster of a control plane that is in no pool.
 async fn discover(
     transport: &dyn Transport,
     server: &Server,
@@ -591,19 +647,19 @@ fn awaits_cpu_sample(state: &CaptainState, server: &ServerName) -> bool {
 fn fails_after_login(state: &CaptainState, server: &ServerName) -> bool {
     let status = state.snapshot.observed.servers.get(server);
     let error = status.and_then(|status| status.error.as_ref());
-    error.is_some_and(|it| matches!(it.stage(), (ConnectStage::Login, _)))
+    error.is_some_and(|error| matches!(error.stage(), (ConnectStage::Login, _)))
 }
 
 /// Whether the server denies login or sudo, and no pool, run or cleanup needs it.
 fn is_denied_and_unused(state: &CaptainState, server: &ServerName) -> bool {
-    let failure = state.snapshot.observed.servers.get(server);
-    let failure = failure.and_then(|status| status.error.as_ref());
+    let status = state.snapshot.observed.servers.get(server);
+    let failure = status.and_then(|status| status.error.as_ref());
     let denied = [
         ConnectErrorKind::Authentication,
         ConnectErrorKind::CredentialsLost,
         ConnectErrorKind::SudoRefused,
     ];
-    failure.is_some_and(|it| denied.contains(&it.kind)) && is_unused(state, server)
+    failure.is_some_and(|error| denied.contains(&error.kind)) && is_unused(state, server)
 }
 
 /// Whether the server is in no pool, run or pending cleanup.
@@ -636,7 +692,9 @@ pub fn merge_probe(
 ) -> ServerStatus {
     let mut status = before.unwrap_or_default();
     status.last_attempt = Some(sent);
-    let failure = match result.map(|it| (it.sample, it.probe)) {
+
+    let failure = match result.map(|result| (result.sample, result.probe)) {
+        // A sample leaves any error in place, because it checks neither sudo nor the machine ID.
         Ok((sample, None)) => {
             merge_usage(&mut status, sample.usage, sent);
             return status;
@@ -644,6 +702,7 @@ pub fn merge_probe(
         Ok((_, Some(report))) => merge_report(&mut status, report, sent)
             .and_then(|()| check_machine(server, &status, pinned))
             .err(),
+        // The login has worked before.
         Err(error)
             if error.kind == ConnectErrorKind::Authentication && status.last_seen.is_some() =>
         {
@@ -654,25 +713,36 @@ pub fn merge_probe(
         }
         Err(error) => Some(error),
     };
+
     status.error = failure.map(|error| {
-        let kind = error.kind;
-        // A server in a boot loop alternates between refusing and timing out. That is one outage.
-        let continues =
-            |old: ConnectErrorKind| old == kind || old.is_unresponsive() && kind.is_unresponsive();
-        let same = status.error.as_ref().filter(|old| continues(old.kind));
-        error.since(same.map_or(now, |old| old.since))
+        let since = match &status.error {
+            Some(old) if is_same_outage(old.kind, error.kind) => old.since,
+            _ => now,
+        };
+        error.since(since)
     });
     status
 }
 
-fn merge_usage(status: &mut ServerStatus, mut usage: Usage, sent: Timestamp) {
-    // An average over an outage is not the current usage.
-    if let (None, Some(previous), Some(facts)) = (&status.error, &status.usage, &status.facts) {
-        usage.measure_cpu(previous, facts.capacity.cores);
-    }
-    (status.usage, status.last_seen) = (Some(usage), Some(sent));
+fn is_same_outage(old: ConnectErrorKind, new: ConnectErrorKind) -> bool {
+    // A server in a boot loop alternates between refusing and timing out. That is one outage.
+    old == new || (old.is_unresponsive() && new.is_unresponsive())
 }
 
+/// Stores a usage reading, and derives the CPU usage from its difference to the previous one.
+fn merge_usage(status: &mut ServerStatus, mut usage: Usage, sent: Timestamp) {
+    // An average over an outage is not the current usage.
+    if status.error.is_none()
+        && let Some(previous) = &status.usage
+        && let Some(facts) = &status.facts
+    {
+        usage.measure_cpu(previous, facts.capacity.cores);
+    }
+    status.usage = Some(usage);
+    status.last_seen = Some(sent);
+}
+
+/// Parses a probe's output into `status`. Parts that the probe did not collect keep their values.
 fn merge_report(
     status: &mut ServerStatus,
     report: ProbeReport,
@@ -680,6 +750,7 @@ fn merge_report(
 ) -> Result<(), TransportError> {
     status.host_key = report.output.host_key.or(status.host_key.take());
     status.preflight = report.preflight.or(status.preflight.take());
+
     let Range { start, end } = report.round_trip;
     let (mut facts, usage) = probe::parse(&report.output.text, end)
         .map_err(|error| TransportError::new(ConnectErrorKind::InvalidResponse, error.into()))?;
@@ -692,30 +763,44 @@ fn merge_report(
     if let Some(earlier) = &status.facts {
         facts.detect_missing_hardware(earlier, expected);
     }
+
     // The server read its clock at some point of the round trip. A slow probe is not clock skew.
     let delay = end.duration_since(start).as_secs_f64().max(0.0);
     facts.clock_ahead += (-facts.clock_ahead).clamp(0.0, delay);
-    let earlier = status.discovery.take();
-    status.discovery = report
-        .discovery
-        .or(earlier.filter(|_| facts.has_admin_kubeconfig()));
-    if status.facts.as_ref().is_none_or(|it| it.boot != facts.boot) {
+
+    // An earlier discovery is kept for as long as the server is a control plane.
+    if report.discovery.is_some() || !facts.has_admin_kubeconfig() {
+        status.discovery = report.discovery;
+    }
+
+    // The CPU counters restart with each boot.
+    if status
+        .facts
+        .as_ref()
+        .is_none_or(|earlier| earlier.boot != facts.boot)
+    {
         status.usage = None;
     }
-    (status.facts, status.facts_at) = (Some(facts), Some(sent));
+    status.facts = Some(facts);
+    status.facts_at = Some(sent);
     merge_usage(status, usage, sent);
     Ok(())
 }
 
+/// Fails if the probed machine ID differs from the one that the name is pinned to.
 fn check_machine(
     server: &ServerName,
     status: &ServerStatus,
     pinned: Option<&MachineId>,
 ) -> Result<(), TransportError> {
-    let machine = status.facts.as_ref().and_then(|it| it.machine.as_ref());
+    let machine = status
+        .facts
+        .as_ref()
+        .and_then(|facts| facts.machine.as_ref());
     if pinned.is_none() || machine == pinned {
         return Ok(());
     }
+
     let hint = hint!(
         "if it was reinstalled, run {} for a member of a pool, or else {}",
         suggest!("server repair", "{server}"),

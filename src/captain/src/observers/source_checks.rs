@@ -28,34 +28,37 @@ pub fn check(
     names: &[ServerName],
     now: Timestamp,
 ) -> impl Future<Output = Reports> + Send + use<> {
-    let (fleet, observed) = (&state.snapshot.fleet, &state.snapshot.observed);
-    let can_check = |server: &&Server| {
-        let facts = observed.current_facts(&server.name);
-        (names.is_empty() || names.contains(&server.name))
-            && server.enabled
-            && is_unused(state, &server.name)
-            && facts.is_some_and(|facts| facts.root && facts.claim.is_none())
-    };
-    let run = state.env(RunId(0), None, "", now);
-    let target = |server: &Server| {
-        let script = preflight::source_check(&run, &server.name, &server.repos)?;
-        Some((server.clone(), fleet.bind_to_machine(script, &server.name)))
-    };
-    let targets: Vec<_> = fleet
-        .servers
-        .values()
-        .filter(can_check)
-        .filter_map(target)
-        .collect();
-    let (transport, deadline) = (Arc::clone(transport), Instant::now() + TOTAL_TIMEOUT);
-    let checks: Vec<_> = (targets.into_iter())
-        .map(|(server, script)| check_server(Arc::clone(&transport), server, script, deadline, now))
+    let fleet = &state.snapshot.fleet;
+    let env = state.env(RunId(0), None, "", now);
+    let mut targets = Vec::new();
+    for server in fleet.servers.values() {
+        let is_selected = names.is_empty() || names.contains(&server.name);
+        if is_selected
+            && can_check(state, server)
+            && let Some(script) = preflight::source_check(&env, &server.name, &server.repos)
+        {
+            targets.push((server.clone(), fleet.bind_to_machine(script, &server.name)));
+        }
+    }
+
+    let deadline = Instant::now() + TOTAL_TIMEOUT;
+    let checks: Vec<_> = targets
+        .into_iter()
+        .map(|(server, script)| check_server(Arc::clone(transport), server, script, deadline, now))
         .collect();
     stream::iter(checks)
         .buffer_unordered(CONCURRENT_SERVERS)
         .collect()
 }
 
+fn can_check(state: &CaptainState, server: &Server) -> bool {
+    let facts = state.snapshot.observed.current_facts(&server.name);
+    server.enabled
+        && is_unused(state, &server.name)
+        && facts.is_some_and(|facts| facts.root && facts.claim.is_none())
+}
+
+/// Checks one server. Any failure becomes an incomplete report.
 async fn check_server(
     transport: Arc<dyn Transport>,
     server: Server,
@@ -74,7 +77,7 @@ async fn check_server(
     (server.name, report)
 }
 
-/// Keeps the hint, which names the file of a missing password.
+/// Formats an error with its hint, which names the file of a missing password.
 fn describe(error: &Diagnostic) -> String {
     let hint = error.hint.as_ref().map(|hint| format!("; {hint}"));
     error.summary() + &hint.unwrap_or_default()

@@ -32,21 +32,19 @@ struct Recording {
 }
 
 impl UsageRecorder {
+    /// Continues the histories that are in the store.
     pub fn load(store: &dyn Store, now: Timestamp) -> Result<Self, StoreError> {
-        let resume = |(scope, history)| {
-            (
-                scope,
-                Recording {
-                    history,
-                    ..Recording::default()
-                },
-            )
-        };
+        let mut scopes = BTreeMap::new();
+        for (scope, history) in store::usage::read_all(store)? {
+            let recording = Recording {
+                history,
+                ..Recording::default()
+            };
+            scopes.insert(scope, recording);
+        }
+
         Ok(Self {
-            scopes: store::usage::read_all(store)?
-                .into_iter()
-                .map(resume)
-                .collect(),
+            scopes,
             // Gives the first probes time to replace the previous captain's observations.
             totals_sampled_at: now,
             pruned_at: None,
@@ -84,6 +82,7 @@ impl UsageRecorder {
             return;
         }
         self.totals_sampled_at = now;
+
         let Snapshot {
             fleet, observed, ..
         } = snapshot;
@@ -99,22 +98,29 @@ impl UsageRecorder {
     /// Deletes the history of pools and servers that no longer exist. A server gets a day's grace,
     /// because it may have left the inventory by mistake.
     pub fn prune(&mut self, snapshot: &Snapshot, cache: &mut CacheWriter, now: Timestamp) {
-        if self.pruned_at.replace(snapshot.revision) != Some(snapshot.revision) {
-            for (scope, _) in self.scopes.extract_if(.., |scope, recording| {
-                let last_day = || {
-                    recording
-                        .history
-                        .series(Resource::Memory, HistoryRange::Day, now)
-                };
-                !scope.exists_in(&snapshot.fleet)
-                    && (matches!(scope, UsageScope::Pool(_))
-                        || last_day().iter().all(Option::is_none))
-            }) {
-                cache.delete_usage(&scope);
+        if self.pruned_at == Some(snapshot.revision) {
+            return;
+        }
+        self.pruned_at = Some(snapshot.revision);
+
+        let obsolete = self.scopes.extract_if(.., |scope, recording| {
+            if scope.exists_in(&snapshot.fleet) {
+                return false;
             }
+            if matches!(scope, UsageScope::Pool(_)) {
+                return true;
+            }
+            let last_day = recording
+                .history
+                .series(Resource::Memory, HistoryRange::Day, now);
+            last_day.iter().all(Option::is_none)
+        });
+        for (scope, _) in obsolete {
+            cache.delete_usage(&scope);
         }
     }
 
+    /// Adds a sample to a history, and buffers that history for the store if a save is due.
     fn record(
         &mut self,
         scope: &UsageScope,
@@ -125,12 +131,14 @@ impl UsageRecorder {
     ) {
         let recording = self.scopes.entry(scope.clone()).or_default();
         recording.history.record(now, usage, interval);
+
         // Readers extend the last saved sample to the present, so save both ends of a gap at once.
         let is_known = usage.cpu.is_some();
         if is_known != recording.was_known
             || now.duration_since(recording.saved_at).abs() >= SAVE_INTERVAL
         {
-            (recording.saved_at, recording.was_known) = (now, is_known);
+            recording.saved_at = now;
+            recording.was_known = is_known;
             cache.usage(scope, &recording.history);
         }
     }

@@ -32,19 +32,23 @@ pub fn submit_due(
         return Ok(());
     }
     scan(scanner, state, now);
+
+    // Only one automatic command is pending at a time.
     let snapshot = &state.snapshot;
     if snapshot
         .commands
         .values()
-        .any(|it| it.result.is_none() && it.by.automation().is_some())
+        .any(|command| command.result.is_none() && command.by.automation().is_some())
     {
         return Ok(());
     }
+
     let Some((decision, kind)) = due_actions(scanner)
         .find_map(|(decision, action)| Some((decision, command_for(state, action, now)?)))
     else {
         return Ok(());
     };
+
     let command = Command::new(Actor::Automation(decision.automation), now, kind);
     let name = format!("{:015}-{}", now.as_millisecond(), decision.automation);
     let mut commit = Commit::default();
@@ -65,12 +69,13 @@ pub fn submit_due(
 
 /// Skips the remaining servers of each run whose maintenance window has closed.
 pub fn close_windows(state: &mut CaptainState, now: Timestamp) -> Result<(), StoreError> {
-    let runs = state.snapshot.runs.values();
-    let mut due = runs.map(|run| (run.id(), run.close_window(now)));
-    match due.find(|(_, events)| !events.is_empty()) {
-        Some((run, events)) => state.record(run, &events, now),
-        None => Ok(()),
+    for run in state.snapshot.runs.values() {
+        let events = run.close_window(now);
+        if !events.is_empty() {
+            return state.record(run.id(), &events, now);
+        }
     }
+    Ok(())
 }
 
 /// Rejects an automatic command that a new scan would no longer submit.
@@ -80,15 +85,18 @@ pub fn obsolete_action(
     command: &Command,
     now: Timestamp,
 ) -> Option<Diagnostic> {
+    // An operator's command is never obsolete.
     command.by.automation()?;
+
     scan(scanner, state, now);
     let is_due = due_actions(scanner).any(|(_, action)| action.matches(&command.kind));
-    (!is_due).then(|| {
-        Diagnostic::new(
-            ErrorKind::Cancelled,
-            "the situation changed before the action started",
-        )
-    })
+    if is_due {
+        return None;
+    }
+    Some(Diagnostic::new(
+        ErrorKind::Cancelled,
+        "the situation changed before the action started",
+    ))
 }
 
 fn scan(scanner: &mut Scanner, state: &CaptainState, now: Timestamp) {
@@ -100,8 +108,8 @@ fn due_actions(scanner: &Scanner) -> impl Iterator<Item = (&Decision, &Automatic
     scanner
         .decisions()
         .iter()
-        .filter(|it| it.verdict.state == DecisionState::Acting)
-        .filter_map(|it| Some((it, it.verdict.action.as_ref()?)))
+        .filter(|decision| decision.verdict.state == DecisionState::Acting)
+        .filter_map(|decision| Some((decision, decision.verdict.action.as_ref()?)))
 }
 
 /// Returns the command for an action. The pool's `auto` mode stands in for the operator's typed confirmation,
@@ -134,8 +142,11 @@ fn command_for(
                 now,
                 &state.site,
             )
-            .ok()
-            .filter(|it| !it.deletes_local_volumes())?;
+            .ok()?;
+            if plan.deletes_local_volumes() {
+                return None;
+            }
+
             let typed = match &plan.summary.confirm {
                 Confirmation::Yes => None,
                 Confirmation::TypeName { name, .. } => Some(name.clone()),

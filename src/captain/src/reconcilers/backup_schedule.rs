@@ -32,10 +32,36 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_hours(1);
 const MAX_CONCURRENT_BACKUPS: usize = 2;
 /// How long a backup counts against [`MAX_CONCURRENT_BACKUPS`]. A slower one continues.
 const SLOT_TIME: SignedDuration = SignedDuration::from_mins(2);
+/// How long after its start a captain waits for the first probe of a control plane.
+const FIRST_PROBE_WAIT: SignedDuration = SignedDuration::from_mins(1);
 
-/// The stored backup with the space that is left, and the error. There are both if only the retention failed.
-type Outcome = (Option<(StoredBackup, Option<u64>)>, Option<Diagnostic>);
+/// The result of a scheduled backup. It has both a backup and an error if only the retention failed.
+struct Outcome {
+    stored: Option<StoredBackup>,
+    /// The space that is left at the destination, if known.
+    free_bytes: Option<u64>,
+    error: Option<Diagnostic>,
+}
 
+impl Outcome {
+    const fn failed(error: Diagnostic) -> Self {
+        Self {
+            stored: None,
+            free_bytes: None,
+            error: Some(error),
+        }
+    }
+}
+
+/// A control plane from which a backup can be taken.
+struct Source {
+    server: Server,
+    script: Script,
+    /// The unit that records the finished backup on the server.
+    unit: UnitName,
+}
+
+/// The status of each pool's schedule, and its jobs in progress.
 pub struct BackupSchedule {
     pub status: BTreeMap<PoolName, ScheduleStatus>,
     running: BTreeMap<PoolName, (BackupTarget, Option<Job<Outcome>>)>,
@@ -53,13 +79,19 @@ impl BackupSchedule {
     /// unfinished counts as failed, because it may have crashed that captain.
     pub fn new(state: &CaptainState) -> Self {
         let previous = state.snapshot.captain.as_ref();
-        let mut status = previous.map(|it| it.backups.clone()).unwrap_or_default();
-        for status in status.values_mut().filter(|it| it.started.is_some()) {
+        let mut status = previous
+            .map(|heartbeat| heartbeat.backups.clone())
+            .unwrap_or_default();
+        for status in status
+            .values_mut()
+            .filter(|status| status.started.is_some())
+        {
             let message = "the captain stopped during the backup";
             let error = Diagnostic::new(ErrorKind::Cancelled, message)
                 .with_hint("if this recurs, check the captain's log and its memory limit");
             finish_attempt(status, Some(error), state.started_at);
         }
+
         Self {
             status,
             running: BTreeMap::new(),
@@ -77,36 +109,64 @@ impl BackupSchedule {
         now: Timestamp,
     ) -> Vec<ServerName> {
         let snapshot = &state.snapshot;
+
+        // A new target starts with an empty status, which makes its first backup due.
         self.status.retain(|name, status| {
             let pool = snapshot.fleet.pools.get(name);
-            pool.and_then(|it| it.backups.as_ref())
-                .is_some_and(|it| it.target == status.target)
+            pool.and_then(|pool| pool.backups.as_ref())
+                .is_some_and(|settings| settings.target == status.target)
         });
+
         let backed_up = self.collect(now);
         self.check_for_losses(state, now);
-        let started = self.status.values().filter_map(|it| it.started);
+        self.start_due(state, transport, holder, now);
+
+        backed_up
+            .iter()
+            .filter_map(|name| snapshot.fleet.pools.get(name))
+            .flat_map(|pool| pool.with_role(Role::ControlPlane))
+            .map(|(name, _)| name.clone())
+            .collect()
+    }
+
+    /// Updates the status of each pool that has a schedule, and starts its backup if that is due.
+    fn start_due(
+        &mut self,
+        state: &CaptainState,
+        transport: &Arc<dyn Transport>,
+        holder: &str,
+        now: Timestamp,
+    ) {
+        let snapshot = &state.snapshot;
+        let started = self.status.values().filter_map(|status| status.started);
         let mut used_slots = started
             .filter(|at| !has_passed(*at, SLOT_TIME, now))
             .count();
+
         for pool in snapshot.fleet.pools.values() {
             let Some(settings) = &pool.backups else {
                 continue;
             };
-            let status = self.status.entry(pool.name.clone());
-            let status = status.or_insert_with(|| ScheduleStatus {
-                target: settings.target.clone(),
-                since: now,
-                last: None,
-                started: None,
-                free_bytes: None,
-                failure: None,
-                loss: None,
-                rejected_test: None,
-            });
+
+            let status = self
+                .status
+                .entry(pool.name.clone())
+                .or_insert_with(|| ScheduleStatus {
+                    target: settings.target.clone(),
+                    since: now,
+                    last: None,
+                    started: None,
+                    free_bytes: None,
+                    failure: None,
+                    loss: None,
+                    rejected_test: None,
+                });
+            // Commands are pruned after an hour, so the status keeps the latest rejection.
             status.rejected_test = (snapshot.commands.values())
                 .filter_map(|command| command.rejected_restore_test(&pool.name))
                 .chain(status.rejected_test.take())
                 .max_by_key(|test| test.at);
+
             if self.running.contains_key(&pool.name)
                 || used_slots >= MAX_CONCURRENT_BACKUPS
                 || state.room_for(JobKind::ScheduledBackup) == 0
@@ -115,20 +175,22 @@ impl BackupSchedule {
             {
                 continue;
             }
+
             let sources = sources(state, pool, holder, now);
             // A new captain has yet to probe the control planes.
-            if sources.is_empty() && now.duration_since(state.started_at).abs().as_mins() < 1 {
+            if sources.is_empty() && now.duration_since(state.started_at).abs() < FIRST_PROBE_WAIT {
                 continue;
             }
-            let task = take(
+
+            let task = take_backup(
                 Arc::clone(transport),
                 sources,
                 settings.clone(),
-                (pool.name.clone(), now),
+                pool.name.clone(),
+                now,
             );
-            if let job @ Some(_) =
-                state.start_job(JobKind::ScheduledBackup, async { Ok(task.await) })
-            {
+            let job = state.start_job(JobKind::ScheduledBackup, async { Ok(task.await) });
+            if job.is_some() {
                 // The heartbeat that follows this tick records the attempt for the next captain.
                 status.started = Some(now);
                 used_slots += 1;
@@ -136,11 +198,6 @@ impl BackupSchedule {
                     .insert(pool.name.clone(), (settings.target.clone(), job));
             }
         }
-        let pools = backed_up
-            .iter()
-            .filter_map(|name| snapshot.fleet.pools.get(name));
-        let control_planes = pools.flat_map(|pool| pool.with_role(Role::ControlPlane));
-        control_planes.map(|(name, _)| name.clone()).collect()
     }
 
     /// Collects finished checks and starts those that are due.
@@ -159,12 +216,15 @@ impl BackupSchedule {
                     continue;
                 }
             }
+
             let Some(last) = status.last.clone() else {
                 continue;
             };
-            let (name, destination) = (pool.clone(), status.target.destination.clone());
+            let name = pool.clone();
+            let destination = status.target.destination.clone();
             let job = state.start_job(JobKind::BackupListing, async move {
                 match Storage::open(&destination) {
+                    // A destination that no longer exists has lost the backup too.
                     Err(error) if error.kind == ErrorKind::NotFound => Ok(Some(error)),
                     storage => storage?.find_loss(&name, &last).await,
                 }
@@ -183,12 +243,20 @@ impl BackupSchedule {
             let Some(result) = Job::take(job) else {
                 return true;
             };
-            let (stored, error) = result.unwrap_or_else(|error| (None, Some(error)));
-            backed_up.extend(stored.is_some().then(|| pool.clone()));
-            if let Some(status) = self.status.get_mut(pool).filter(|it| it.target == *target) {
-                if let Some((backup, free_bytes)) = stored {
-                    (status.last, status.free_bytes) = (Some(backup), free_bytes);
+            let outcome = result.unwrap_or_else(Outcome::failed);
+            if outcome.stored.is_some() {
+                backed_up.push(pool.clone());
+            }
+
+            // The pool may have been given another target during the backup.
+            if let Some(status) = self.status.get_mut(pool)
+                && status.target == *target
+            {
+                if let Some(backup) = outcome.stored {
+                    status.last = Some(backup);
+                    status.free_bytes = outcome.free_bytes;
                     status.loss = None;
+                    // This also aborts a check that is still looking for the previous backup.
                     self.checks.insert(
                         pool.clone(),
                         LossCheck {
@@ -197,7 +265,7 @@ impl BackupSchedule {
                         },
                     );
                 }
-                finish_attempt(status, error, now);
+                finish_attempt(status, outcome.error, now);
             }
             false
         });
@@ -205,8 +273,9 @@ impl BackupSchedule {
     }
 }
 
+/// Ends the current attempt, and counts consecutive failures.
 fn finish_attempt(status: &mut ScheduleStatus, error: Option<Diagnostic>, at: Timestamp) {
-    let count = status.failure.as_ref().map_or(0, |it| it.count) + 1;
+    let count = status.failure.as_ref().map_or(0, |failure| failure.count) + 1;
     status.started = None;
     status.failure = error.map(|mut error| {
         error.truncate();
@@ -220,9 +289,10 @@ fn has_passed(at: Timestamp, wait: SignedDuration, now: Timestamp) -> bool {
 }
 
 fn is_due(settings: &BackupSettings, status: &ScheduleStatus, now: Timestamp) -> bool {
-    let (last, failure) = (status.last.as_ref(), status.failure.as_ref());
-    last.is_none_or(|it| has_passed(it.at, settings.every, now))
-        && failure.is_none_or(|it| has_passed(it.at, retry_delay(it, settings), now))
+    let last = status.last.as_ref();
+    let failure = status.failure.as_ref();
+    last.is_none_or(|backup| has_passed(backup.at, settings.every, now))
+        && failure.is_none_or(|failure| has_passed(failure.at, retry_delay(failure, settings), now))
 }
 
 /// Doubles the delay for each failure, up to 160 minutes, if the last attempt ended with its
@@ -241,20 +311,17 @@ fn is_replaced_by_run(state: &CaptainState, pool: &Pool) -> bool {
     runs.any(|run| {
         let plan = run.plan();
         plan.request.pool() == Some(&pool.name)
-            && (plan.destroys_pool() || !plan.control_planes.iter().any(|it| run.serves_api(it)))
+            && (plan.destroys_pool()
+                || !plan.control_planes.iter().any(|name| run.serves_api(name)))
     })
 }
 
-/// Returns the control planes to try, each with its script and the name of its unit.
-fn sources(
-    state: &CaptainState,
-    pool: &Pool,
-    holder: &str,
-    now: Timestamp,
-) -> Vec<(Server, Script, UnitName)> {
+/// Returns the control planes to try.
+fn sources(state: &CaptainState, pool: &Pool, holder: &str, now: Timestamp) -> Vec<Source> {
     let snapshot = &state.snapshot;
     let env = state.env(RunId(0), Some(pool.name.clone()), holder, now);
     let unit = format!("pooldeck-{}-backup-{}", env.fleet, now.as_second());
+
     pool.with_role(Role::ControlPlane)
         .filter(|(name, _)| snapshot.allows_background_work(name, now))
         .filter_map(|(name, _)| {
@@ -266,25 +333,37 @@ fn sources(
             script.env.extend(plan::procedures::backup::variables(pool));
             let server = snapshot.fleet.servers.get(name)?.clone();
             let script = state.bind_to_machine(script, name);
-            Some((server, script, UnitName(unit.clone())))
+            Some(Source {
+                server,
+                script,
+                unit: UnitName(unit.clone()),
+            })
         })
         .collect()
 }
 
 /// Tries each control plane in turn. Old backups are deleted only once the new one is verified.
-async fn take(
+async fn take_backup(
     transport: Arc<dyn Transport>,
-    sources: Vec<(Server, Script, UnitName)>,
+    sources: Vec<Source>,
     settings: BackupSettings,
-    (pool, now): (PoolName, Timestamp),
+    pool: PoolName,
+    now: Timestamp,
 ) -> Outcome {
-    let (transport, target) = (&*transport, &settings.target);
+    let transport = &*transport;
+    let target = &settings.target;
     let mut error = Diagnostic::new(
         ErrorKind::Unavailable,
         "no control plane is enabled and reachable",
     )
     .with_hint(format!("see `pooldeck pool show {pool}`"));
-    for (server, mut script, unit) in sources {
+
+    for Source {
+        server,
+        mut script,
+        unit,
+    } in sources
+    {
         let name = (&pool, now, BackupKind::Scheduled);
         let taken = backup::take(transport, &server, &script, target, name);
         let receipt = match timeout(ATTEMPT_TIMEOUT, taken).await {
@@ -298,20 +377,32 @@ async fn take(
                 continue;
             }
         };
+
         script.verb = ScriptVerb::Apply;
         receipt.attach(&mut script);
         // A failure to record the backup on the server affects only the displayed status.
         drop(run_upload(transport, &server, &unit, &script, &mut |_| ()).await);
-        let pruned = async {
-            let storage = Storage::open(&target.destination)?;
-            storage.prune(&pool, &receipt.backup, settings.keep).await?;
-            Ok(storage.free_bytes())
+
+        let (free_bytes, error) = match prune(&settings, &pool, &receipt.backup).await {
+            Ok(free_bytes) => (free_bytes, None),
+            Err(error) => (None, Some(error)),
         };
-        let pruned: Result<_, Diagnostic> = pruned.await;
-        return (
-            Some((receipt.backup, pruned.clone().ok().flatten())),
-            pruned.err(),
-        );
+        return Outcome {
+            stored: Some(receipt.backup),
+            free_bytes,
+            error,
+        };
     }
-    (None, Some(error))
+    Outcome::failed(error)
+}
+
+/// Applies the pool's retention, and returns the space that is left at the destination, if known.
+async fn prune(
+    settings: &BackupSettings,
+    pool: &PoolName,
+    latest: &StoredBackup,
+) -> Result<Option<u64>, Diagnostic> {
+    let storage = Storage::open(&settings.target.destination)?;
+    storage.prune(pool, latest, settings.keep).await?;
+    Ok(storage.free_bytes())
 }

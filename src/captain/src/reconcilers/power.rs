@@ -38,17 +38,39 @@ const ROUTINE_INTERVAL: SignedDuration = SignedDuration::from_mins(10);
 /// Routine polls stop at this many tasks, which leaves the rest for NotReady members.
 const MAX_ROUTINE_TASKS: usize = 16;
 
-/// A job on one server's BMC. It returns the session and the result of the power change, if any.
+/// A job on one server's BMC.
 struct Task {
     bmc: Arc<Bmc>,
     stage: Stage,
-    job: Option<Job<(BmcSession, Result<(), Diagnostic>)>>,
+    job: Option<Job<TaskOutput>>,
+}
+
+struct TaskOutput {
+    session: BmcSession,
+    /// The result of the power change. It is `Ok` if the task only read the BMC.
+    change: Result<(), Diagnostic>,
+}
+
+/// The state of a power command whose result is not committed yet.
+enum CommandState {
+    Running,
+    Finished(Result<String, Diagnostic>),
+}
+
+/// How urgently a BMC is polled. The more urgent one sorts first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Priority {
+    NotReady,
+    Routine,
 }
 
 /// What a task does. The strings are store keys of commands.
 enum Stage {
+    /// Reads the BMC periodically.
     Poll,
+    /// Reads the BMC before a command is admitted.
     Open(String),
+    /// Changes the power.
     Change(String),
 }
 
@@ -58,8 +80,8 @@ pub struct PowerControl {
     tasks: BTreeMap<ServerName, Task>,
     /// When each BMC was last contacted, and with which settings.
     contacted: BTreeMap<ServerName, (Timestamp, Arc<Bmc>)>,
-    /// Commands in progress, each with its result until that is committed.
-    commands: BTreeMap<String, Option<Result<String, Diagnostic>>>,
+    /// The commands in progress, by store key.
+    commands: BTreeMap<String, CommandState>,
 }
 
 impl PowerControl {
@@ -81,38 +103,39 @@ impl PowerControl {
     pub fn poll_due(&mut self, state: &CaptainState, now: Timestamp) {
         let snapshot = &state.snapshot;
         let not_ready = not_ready_members(snapshot);
+
         let mut due = Vec::new();
         for (name, server) in &snapshot.fleet.servers {
-            let Some(bmc) = server.bmc.as_ref().filter(|_| server.enabled) else {
+            let Some(bmc) = &server.bmc else { continue };
+            if !server.enabled {
                 continue;
+            }
+
+            let priority = if not_ready.contains(name) {
+                Priority::NotReady
+            } else {
+                Priority::Routine
             };
-            let is_routine = !not_ready.contains(name);
-            let failures = snapshot.observed.bmcs.get(name).map_or(0, |it| it.failures);
-            let backoff = 1_i32 << failures.saturating_sub(2).min(4);
-            let interval = match snapshot.observed.bmcs.get(name).map(|it| &it.reading) {
-                // BMCs lock an account after repeated login failures.
-                Some(Err(error)) if error.kind == ErrorKind::PermissionDenied => ROUTINE_INTERVAL,
-                // ipmitool does not tell a rejected login from an unreachable BMC, so both back off.
-                _ if !is_routine => RETRY_INTERVAL.min(NOT_READY_INTERVAL * backoff),
-                Some(Err(_)) => ROUTINE_INTERVAL.min(RETRY_INTERVAL * backoff),
-                _ => ROUTINE_INTERVAL,
-            };
+            let interval = poll_interval(snapshot.observed.bmcs.get(name), priority);
+            // Changed settings make the BMC due at once.
             let last = self
                 .contacted
                 .get(name)
                 .filter(|(_, used)| used == bmc)
                 .map(|(at, _)| *at);
+
             // The first probe supplies the identity to compare with.
             if last.is_none_or(|at| interval <= now.duration_since(at).abs())
                 && snapshot.observed.servers.contains_key(name)
                 && !self.tasks.contains_key(name)
             {
-                due.push(((is_routine, last), name, bmc));
+                due.push((priority, last, name, bmc));
             }
         }
-        due.sort_by_key(|(priority, ..)| *priority);
-        for ((is_routine, _), name, bmc) in due {
-            if !is_routine || self.tasks.len() < MAX_ROUTINE_TASKS {
+
+        due.sort_by_key(|(priority, last, ..)| (*priority, *last));
+        for (priority, _, name, bmc) in due {
+            if priority == Priority::NotReady || self.tasks.len() < MAX_ROUTINE_TASKS {
                 self.open(state, name, bmc, Stage::Poll, now);
             }
         }
@@ -129,9 +152,11 @@ impl PowerControl {
         let CommandKind::Power { server, action, .. } = &command.kind else {
             return Ok(());
         };
+
         let result = match self.commands.get(command_key) {
-            Some(None) => return Ok(()),
-            Some(Some(result)) => result.clone(),
+            Some(CommandState::Running) => return Ok(()),
+            Some(CommandState::Finished(result)) => result.clone(),
+            // An earlier captain may have sent the request, so it must not be repeated.
             None if state.snapshot.has_started(command_key) => Err(Diagnostic::new(
                 ErrorKind::Unavailable,
                 "the captain restarted during the power command; its outcome is unknown",
@@ -141,13 +166,15 @@ impl PowerControl {
                 Ok(_) if self.tasks.contains_key(server) => return Ok(()),
                 Ok(bmc) => {
                     if self.open(state, server, bmc, Stage::Open(command_key.to_owned()), now) {
-                        self.commands.insert(command_key.to_owned(), None);
+                        self.commands
+                            .insert(command_key.to_owned(), CommandState::Running);
                     }
                     return Ok(());
                 }
                 Err(error) => Err(error),
             },
         };
+
         let result = result.map_or_else(CommandResult::Rejected, CommandResult::Done);
         let mut commit = Commit::default();
         commit.writes.insert(key::started(command_key), None);
@@ -163,36 +190,45 @@ impl PowerControl {
     ) -> Result<(), StoreError> {
         let servers: Vec<_> = self.tasks.keys().cloned().collect();
         for server in &servers {
-            let result = self
-                .tasks
-                .get_mut(server)
-                .and_then(|it| Job::take(&mut it.job));
-            let Some((result, task)) = result.and_then(|it| Some((it, self.tasks.remove(server)?)))
-            else {
+            let task = self.tasks.get_mut(server);
+            let Some(result) = task.and_then(|task| Job::take(&mut task.job)) else {
                 continue;
             };
-            let session = result.as_ref().map(|it| &it.0);
+            let Some(task) = self.tasks.remove(server) else {
+                continue;
+            };
+
+            let session = result.as_ref().map(|output| &output.session);
             let status = bmc_status(&state.snapshot, server, &task.bmc, session, now);
             publish(state, cache, server, status.clone());
+
             match task.stage {
                 Stage::Poll => continue,
                 Stage::Open(command_key) => {
-                    let session = result.map(|it| it.0);
-                    self.proceed(state, cache, command_key, (task.bmc, session), status)?;
+                    let session = result.map(|output| output.session);
+                    self.start_change(state, cache, command_key, task.bmc, session, status)?;
                 }
                 Stage::Change(command_key) => {
-                    let reading = result.and_then(|it| it.1).and(status.reading);
-                    let result = reading.map(|it| describe(server, &it));
-                    let result = result.map_err(|error| error.with_hint(status_hint(server)));
-                    self.commands.insert(command_key, Some(result));
+                    let result = result
+                        .and_then(|output| output.change)
+                        .and(status.reading)
+                        .map(|reading| describe(server, &reading))
+                        .map_err(|error| error.with_hint(status_hint(server)));
+                    self.commands
+                        .insert(command_key, CommandState::Finished(result));
                 }
             }
+
             // The client reads the status as soon as it sees the result.
             cache.flush(state.store.as_ref())?;
         }
+
         let commands = &state.snapshot.commands;
-        self.commands
-            .retain(|key, _| commands.get(key).is_some_and(|it| it.result.is_none()));
+        self.commands.retain(|key, _| {
+            commands
+                .get(key)
+                .is_some_and(|command| command.result.is_none())
+        });
         Ok(())
     }
 
@@ -205,15 +241,20 @@ impl PowerControl {
         stage: Stage,
         now: Timestamp,
     ) -> bool {
-        let (connector, target, bmc) = (
-            Arc::clone(&self.connector),
-            Arc::clone(bmc),
-            Arc::clone(bmc),
-        );
-        let work = async move { Ok((BmcSession::open(&*connector, &target).await?, Ok(()))) };
-        let job @ Some(_) = state.start_job(JobKind::BmcQuery, work) else {
+        let connector = Arc::clone(&self.connector);
+        let target = Arc::clone(bmc);
+        let job = state.start_job(JobKind::BmcQuery, async move {
+            let session = BmcSession::open(&*connector, &target).await?;
+            Ok(TaskOutput {
+                session,
+                change: Ok(()),
+            })
+        });
+        if job.is_none() {
             return false;
-        };
+        }
+
+        let bmc = Arc::clone(bmc);
         self.contacted
             .insert(server.clone(), (now, Arc::clone(&bmc)));
         self.tasks.insert(server.clone(), Task { bmc, stage, job });
@@ -222,81 +263,116 @@ impl PowerControl {
 
     /// Changes the power if the command is admitted with the fresh reading. After a conflict, the
     /// command starts over.
-    fn proceed(
+    fn start_change(
         &mut self,
         state: &mut CaptainState,
         cache: &mut CacheWriter,
         command_key: String,
-        (bmc, session): (Arc<Bmc>, Result<BmcSession, Diagnostic>),
+        bmc: Arc<Bmc>,
+        session: Result<BmcSession, Diagnostic>,
         mut status: BmcStatus,
     ) -> Result<(), StoreError> {
         self.commands.remove(&command_key);
-        let snapshot = &state.snapshot;
+
         // The command may have been withdrawn or rejected.
-        let command = snapshot
-            .commands
-            .get(&command_key)
-            .filter(|it| it.result.is_none());
-        let Some((command, CommandKind::Power { server, action })) =
-            command.map(|it| (it, it.kind.clone()))
-        else {
+        let stored = state.snapshot.commands.get(&command_key);
+        let Some(command) = stored.filter(|command| command.result.is_none()) else {
             return Ok(());
         };
-        let reading = status.permit(&server, action);
-        let reading = reading.and_then(|it| state.admit(command, status.at).map(|_| it));
+        let CommandKind::Power { server, action } = command.kind.clone() else {
+            return Ok(());
+        };
+
+        let reading = status.permit(&server, action).and_then(|reading| {
+            state.admit(command, status.at)?;
+            Ok(reading)
+        });
         let mut session = match (reading, session) {
             (Ok(_), Ok(session)) if action != PowerAction::Status => session,
+            // A query is answered by the reading, and any other command by its error.
             (reading, _) => {
+                let result = reading.map(|reading| describe(&server, reading));
                 self.commands
-                    .insert(command_key, Some(reading.map(|it| describe(&server, it))));
+                    .insert(command_key, CommandState::Finished(result));
                 return Ok(());
             }
         };
-        let mut commit = Commit::default();
-        commit.put(
-            snapshot,
-            key::started(&command_key),
-            Some(json(&status.at)?),
-        );
-        let record = ServerRecord {
-            last_power_change: Some((action, status.at)),
-            ..snapshot.records.get(&server).cloned().unwrap_or_default()
-        };
-        commit.put(snapshot, key::server(&server), Some(json(&record)?));
-        // Conflict with a concurrent withdrawal or `pooldeck stop`.
-        for key in [command_key.as_str(), key::STOP] {
-            commit.reads.insert(
-                key.to_owned(),
-                snapshot.revisions.get(key).copied().unwrap_or(0),
-            );
-        }
-        state.commit(commit)?;
+
+        record_start(state, &command_key, &server, action, status.at)?;
+
         // A server that is about to start must no longer count as fenced.
-        if let (Ok(reading), PowerAction::On | PowerAction::Cycle) = (&mut status.reading, action) {
+        if matches!(action, PowerAction::On | PowerAction::Cycle)
+            && let Ok(reading) = &mut status.reading
+        {
             reading.power = PowerState::Unknown;
             publish(state, cache, &server, status);
         }
+
         let job = state.start_job(JobKind::PowerChange, async move {
-            let changed = session.apply(action).await;
-            Ok((session, changed))
+            let change = session.apply(action).await;
+            Ok(TaskOutput { session, change })
         });
-        // A hold can have begun since the admission.
-        let held = || {
-            state
-                .conditions()
-                .gate(JobKind::PowerChange)
-                .map(|()| String::new())
-        };
-        self.commands
-            .insert(command_key.clone(), job.is_none().then(held));
-        if job.is_some() {
-            let stage = Stage::Change(command_key);
-            self.tasks.insert(server, Task { bmc, stage, job });
+        if job.is_none() {
+            // A hold can have begun since the admission.
+            let held = state.conditions().gate(JobKind::PowerChange);
+            let result = held.map(|()| String::new());
+            self.commands
+                .insert(command_key, CommandState::Finished(result));
+            return Ok(());
         }
+
+        self.commands
+            .insert(command_key.clone(), CommandState::Running);
+        let stage = Stage::Change(command_key);
+        self.tasks.insert(server, Task { bmc, stage, job });
         Ok(())
     }
 }
 
+/// Commits the start marker of a power change. From then on the command cannot be withdrawn, and a
+/// new captain does not repeat it.
+fn record_start(
+    state: &mut CaptainState,
+    command_key: &str,
+    server: &ServerName,
+    action: PowerAction,
+    at: Timestamp,
+) -> Result<(), StoreError> {
+    let snapshot = &state.snapshot;
+    let mut commit = Commit::default();
+    commit.put(snapshot, key::started(command_key), Some(json(&at)?));
+
+    let record = ServerRecord {
+        last_power_change: Some((action, at)),
+        ..snapshot.records.get(server).cloned().unwrap_or_default()
+    };
+    commit.put(snapshot, key::server(server), Some(json(&record)?));
+
+    // Conflict with a concurrent withdrawal or `pooldeck stop`.
+    for key in [command_key, key::STOP] {
+        let revision = snapshot.revisions.get(key).copied().unwrap_or(0);
+        commit.reads.insert(key.to_owned(), revision);
+    }
+    state.commit(commit)
+}
+
+/// Returns the time between two polls of a BMC, given its last status.
+fn poll_interval(status: Option<&BmcStatus>, priority: Priority) -> SignedDuration {
+    // The factor doubles with each failure from the third on, up to 16.
+    let failures = status.map_or(0, |status| status.failures);
+    let backoff = 1_i32 << failures.saturating_sub(2).min(4);
+
+    match status.map(|status| &status.reading) {
+        // BMCs lock an account after repeated login failures.
+        Some(Err(error)) if error.kind == ErrorKind::PermissionDenied => ROUTINE_INTERVAL,
+        // ipmitool does not tell a rejected login from an unreachable BMC, so both back off.
+        _ if priority == Priority::NotReady => RETRY_INTERVAL.min(NOT_READY_INTERVAL * backoff),
+        Some(Err(_)) => ROUTINE_INTERVAL.min(RETRY_INTERVAL * backoff),
+        _ => ROUTINE_INTERVAL,
+    }
+}
+
+/// Builds the status of a BMC from a session, including whether the BMC belongs to `server`.
 fn bmc_status(
     snapshot: &Snapshot,
     server: &ServerName,
@@ -306,11 +382,11 @@ fn bmc_status(
 ) -> BmcStatus {
     let reading = session.map_err(Clone::clone).map(|session| {
         // Only servers that share a value with this one or its BMC affect the comparison.
-        let own = snapshot.records.get(server).map(|it| &it.hardware);
+        let own = snapshot.records.get(server).map(|record| &record.hardware);
         let related: Vec<_> = (snapshot.records.iter())
             .map(|(name, record)| (name, &record.hardware))
             .filter(|(_, id)| {
-                id.overlaps(&session.hardware) || own.is_some_and(|it| id.overlaps(it))
+                id.overlaps(&session.hardware) || own.is_some_and(|own| id.overlaps(own))
             })
             .filter(|(name, _)| snapshot.fleet.servers.contains_key(*name))
             .collect();
@@ -319,40 +395,41 @@ fn bmc_status(
             ownership: session.hardware.ownership(server, &related),
         }
     });
-    let previous = snapshot
+
+    let previous_failures = snapshot
         .observed
         .bmcs
         .get(server)
-        .map_or(0, |it| it.failures);
+        .map_or(0, |status| status.failures);
     BmcStatus {
         address: bmc.address.clone(),
         at: now,
         failures: if reading.is_ok() {
             0
         } else {
-            previous.saturating_add(1)
+            previous_failures.saturating_add(1)
         },
         reading,
     }
 }
 
+/// Returns the members whose Node is missing or NotReady, and the control planes whose probe fails.
 fn not_ready_members(snapshot: &Snapshot) -> BTreeSet<&ServerName> {
     let mut names = BTreeSet::new();
     for pool in snapshot.fleet.pools.values() {
         // No Node status changes without quorum, which is when a restore needs these readings.
-        let is_unreachable = |name: &&ServerName| {
-            let status = snapshot.observed.servers.get(*name);
-            status.is_some_and(|it| it.error.is_some())
-        };
-        let control_planes = pool.with_role(Role::ControlPlane).map(|(name, _)| name);
-        names.extend(control_planes.filter(is_unreachable));
+        for (name, _) in pool.with_role(Role::ControlPlane) {
+            let status = snapshot.observed.servers.get(name);
+            if status.is_some_and(|status| status.error.is_some()) {
+                names.insert(name);
+            }
+        }
+
         if let Some(cluster) = snapshot.observed.pools.get(&pool.name) {
-            let node = |name: &ServerName| cluster.nodes.get(name.as_str());
-            names.extend(
-                pool.members
-                    .keys()
-                    .filter(|name| node(name).is_none_or(|it| !it.ready)),
-            );
+            names.extend(pool.members.keys().filter(|name| {
+                let node = cluster.nodes.get(name.as_str());
+                node.is_none_or(|node| !node.ready)
+            }));
         }
     }
     names

@@ -34,11 +34,13 @@ impl Revocations {
         holder: &str,
         now: Timestamp,
     ) -> Result<(), StoreError> {
-        let Some(commit) = self.finished(state, now) else {
-            self.start_due(state, transport, holder, now);
-            return Ok(());
-        };
-        state.commit(commit)
+        // Nothing starts until these records are gone, or their grants would be deleted again.
+        if let Some(commit) = self.finished(state, now) {
+            return state.commit(commit);
+        }
+
+        self.start_due(state, transport, holder, now);
+        Ok(())
     }
 
     /// Returns the commit that deletes the records of the grants that no longer exist, if there are any.
@@ -49,6 +51,7 @@ impl Revocations {
             .iter()
             .filter(|(_, grant)| !snapshot.fleet.pools.contains_key(&grant.pool));
         let mut deleted: Vec<String> = orphans.map(|(id, _)| id.clone()).collect();
+
         for (pool, result) in Job::take_all(&mut self.jobs) {
             match result {
                 Ok(ids) => deleted.extend(ids),
@@ -58,13 +61,18 @@ impl Revocations {
                 }
             }
         }
+        if deleted.is_empty() {
+            return None;
+        }
+
         let mut commit = Commit::default();
         for id in &deleted {
             commit.put(snapshot, key::grant(id), None);
         }
-        (!deleted.is_empty()).then_some(commit)
+        Some(commit)
     }
 
+    /// Starts deleting a batch of grants in each pool that has no deletion running or awaiting a retry.
     fn start_due(
         &mut self,
         state: &CaptainState,
@@ -74,10 +82,12 @@ impl Revocations {
     ) {
         self.failed_at
             .retain(|_, at| now.duration_since(*at).abs() < RETRY_INTERVAL);
+
         for pool in state.snapshot.fleet.pools.values() {
             if self.jobs.contains_key(&pool.name) || self.failed_at.contains_key(&pool.name) {
                 continue;
             }
+
             // A cluster administrator can request a longer token for its own account, so expiry is not enough.
             let grants = state.snapshot.grants.iter();
             let due = grants.filter(|(_, grant)| {
@@ -87,21 +97,19 @@ impl Revocations {
             if ids.is_empty() {
                 continue;
             }
+
             let variables = [
                 ("POOLDECK_ACCESS", "delete".to_owned()),
                 ("POOLDECK_GRANT", ids.join(" ")),
             ];
-            let deletion = pool_script::run(
-                state,
-                transport,
-                pool,
-                ("access", &variables),
-                (holder, now),
-            );
+            let deletion =
+                pool_script::run(state, transport, pool, "access", &variables, holder, now);
             let job = state.start_job(JobKind::GrantRevocation, async move {
                 deletion.await.map(|()| ids)
             });
-            self.jobs.extend(job.map(|job| (pool.name.clone(), job)));
+            if let Some(job) = job {
+                self.jobs.insert(pool.name.clone(), job);
+            }
         }
     }
 }

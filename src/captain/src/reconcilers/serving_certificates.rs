@@ -16,9 +16,17 @@ const RETRY_INTERVAL: SignedDuration = SignedDuration::from_secs(7);
 /// The script calls kubectl once per request, and must finish within the limit of a `fetch`.
 const MAX_BATCH: usize = 25;
 
-/// The latest attempt for each pool, with its start time.
+/// The latest approval for each pool, until another one may start.
 #[derive(Default)]
-pub struct ServingCertificates(BTreeMap<PoolName, (Timestamp, Option<Job<()>>)>);
+pub struct ServingCertificates {
+    attempts: BTreeMap<PoolName, Attempt>,
+}
+
+struct Attempt {
+    started: Timestamp,
+    /// `None` once it has finished.
+    job: Option<Job<()>>,
+}
 
 impl ServingCertificates {
     /// Starts an approval for each pool that has valid pending requests.
@@ -29,7 +37,7 @@ impl ServingCertificates {
         holder: &str,
         now: Timestamp,
     ) {
-        self.0.retain(|_, (started, job)| {
+        self.attempts.retain(|_, Attempt { started, job }| {
             if let Some(Err(error)) = Job::take(job) {
                 tracing::warn!(
                     "failed to approve serving certificates: {}",
@@ -38,31 +46,37 @@ impl ServingCertificates {
             }
             job.is_some() || now.duration_since(*started).abs() < RETRY_INTERVAL
         });
+
         for pool in state.snapshot.fleet.pools.values() {
             // An adopted cluster may have an approver of its own.
             let is_ours = !pool.adopted || pool.node_requirements().serving_certificates;
-            if !is_ours || self.0.contains_key(&pool.name) {
+            if !is_ours || self.attempts.contains_key(&pool.name) {
                 continue;
             }
             let requests = approvable(state, pool);
             if requests.is_empty() {
                 continue;
             }
+
             let variables = [("POOLDECK_REQUESTS", requests.clone())];
             let approval = pool_script::run(
                 state,
                 transport,
                 pool,
-                ("approve-certificates", &variables),
-                (holder, now),
+                "approve-certificates",
+                &variables,
+                holder,
+                now,
             );
             let job = state.start_job(JobKind::CertificateApproval, async move {
                 approval.await?;
                 tracing::info!("approved serving certificates: {requests}");
                 Ok(())
             });
-            self.0
-                .extend(job.map(|job| (pool.name.clone(), (now, Some(job)))));
+            if job.is_some() {
+                self.attempts
+                    .insert(pool.name.clone(), Attempt { started: now, job });
+            }
         }
     }
 }
@@ -70,13 +84,17 @@ impl ServingCertificates {
 /// Returns the requests that match a member, as `NAME/UID` separated by spaces.
 fn approvable(state: &CaptainState, pool: &Pool) -> String {
     let cluster = state.snapshot.observed.pools.get(&pool.name);
-    let cluster = cluster.filter(|it| it.error.is_none());
-    let requests = cluster.iter().flat_map(|it| &it.addons);
-    let valid = requests
-        .flat_map(|it| &it.serving_requests)
-        .filter(|it| it.rejection(pool).is_none());
-    let words = valid
+    let Some(cluster) = cluster.filter(|cluster| cluster.error.is_none()) else {
+        return String::new();
+    };
+
+    let requests: Vec<_> = cluster
+        .addons
+        .iter()
+        .flat_map(|addons| &addons.serving_requests)
+        .filter(|request| request.rejection(pool).is_none())
         .take(MAX_BATCH)
-        .map(|it| format!("{}/{}", it.name, it.uid));
-    words.collect::<Vec<_>>().join(" ")
+        .map(|request| format!("{}/{}", request.name, request.uid))
+        .collect();
+    requests.join(" ")
 }

@@ -58,12 +58,25 @@ enum Answer {
 
 /// This captain's work on one phase of one VM.
 struct Driver {
+    /// Tells this VM from an earlier or later one with the same name.
     marker: String,
     phase: VmPhase,
     /// Start of the phase's time limit. It restarts with a new captain and after a hold.
     since: Timestamp,
     retry_at: Timestamp,
     step: Option<Job<Progress>>,
+}
+
+impl Driver {
+    fn new(vm: &Vm, now: Timestamp) -> Self {
+        Self {
+            marker: vm.marker.clone(),
+            phase: vm.phase,
+            since: now,
+            retry_at: now,
+            step: None,
+        }
+    }
 }
 
 /// The Proxmox tasks of one epoch.
@@ -92,9 +105,14 @@ impl VmControl {
         }
     }
 
+    /// Stores the result of reading the catalog, and counts consecutive failures.
     fn record_catalog(&mut self, catalog: Result<Catalog, Diagnostic>, at: Timestamp) {
-        let previous = self.status.as_ref().map_or(0, |it| it.failures);
-        let failures = catalog.as_ref().map_or(previous.saturating_add(1), |_| 0);
+        let previous = self.status.as_ref().map_or(0, |status| status.failures);
+        let failures = if catalog.is_ok() {
+            0
+        } else {
+            previous.saturating_add(1)
+        };
         self.status = Some(ProxmoxStatus {
             at,
             catalog,
@@ -109,10 +127,8 @@ impl VmControl {
         kind: JobKind,
         work: impl FnOnce(Box<dyn ProxmoxApi>, Arc<ProxmoxSettings>) -> F + Send + 'static,
     ) -> Option<Job<R>> {
-        let (connector, settings) = (
-            Arc::clone(&self.connector),
-            state.snapshot.proxmox().cloned(),
-        );
+        let connector = Arc::clone(&self.connector);
+        let settings = state.snapshot.proxmox().cloned();
         state.start_job(kind, async move {
             let settings = settings?;
             work(connector.connect(&settings.login)?, settings).await
@@ -125,10 +141,12 @@ impl VmControl {
         &mut self,
         state: &mut CaptainState,
         cache: &mut CacheWriter,
-        (key, command): (&str, &Command),
+        key: &str,
+        command: &Command,
         request: &VmCommand,
         now: Timestamp,
     ) -> Result<(), StoreError> {
+        // A deletion only changes the record, so it is accepted even while Proxmox is unreachable.
         let answer = if matches!(request, VmCommand::Delete { .. }) {
             Ok(None)
         } else {
@@ -137,15 +155,23 @@ impl VmControl {
             };
             answer.map(Some)
         };
+
+        // Admission follows the query, so that it sees the state at the time of the commit.
+        let admitted = answer.and_then(|answer| {
+            state.admit(command, now)?;
+            Ok(answer)
+        });
+
+        // Another command took the VMID meanwhile. The next tick asks again.
+        if let Ok(Some(Answer::Vacancy(_, vmid))) = &admitted
+            && state.snapshot.vms.values().any(|vm| vm.vmid == *vmid)
+        {
+            return Ok(());
+        }
+
         let mut commit = Commit::default();
-        let recorded = |vmid| state.snapshot.vms.values().any(|it| it.vmid == vmid);
-        let result = match (
-            answer.and_then(|it| state.admit(command, now).map(|_| it)),
-            request,
-        ) {
+        let result = match (admitted, request) {
             (Err(error), _) => Err(error),
-            // Another command took the VMID meanwhile. The next tick asks again.
-            (Ok(Some(Answer::Vacancy(_, vmid))), _) if recorded(vmid) => return Ok(()),
             (Ok(Some(Answer::Vacancy(_, vmid))), VmCommand::Create(request)) => {
                 create_vm(state, command, request, vmid, &mut commit, now)
             }
@@ -157,6 +183,7 @@ impl VmControl {
             }
             _ => Ok("read the nodes and templates".to_owned()),
         };
+
         // The client reads the catalog as soon as it sees the result.
         cache.flush(state.store.as_ref())?;
         match result {
@@ -193,6 +220,8 @@ impl VmControl {
             return None;
         };
         let answer = Job::take(job)?;
+
+        // Every query but a reconnect reads the catalog, which clients get from the heartbeat.
         let catalog = match &answer {
             Ok(Answer::Catalog(catalog) | Answer::Vacancy(catalog, _)) => Ok(catalog.clone()),
             Err(error) if !matches!(request, VmCommand::Reconnect(_)) => Err(error.clone()),
@@ -206,22 +235,28 @@ impl VmControl {
         Some(answer)
     }
 
+    /// Starts reading what the command needs: a VM's connection, or else the catalog and, to create
+    /// a VM, a free VMID.
     fn start_query(&self, state: &CaptainState, request: &VmCommand) -> Option<Job<Answer>> {
         let snapshot = &state.snapshot;
         if let VmCommand::Reconnect(name) = request {
-            let (vm, transport) = (snapshot.vm(name).cloned(), Arc::clone(&self.transport));
+            let vm = snapshot.vm(name).cloned();
+            let transport = Arc::clone(&self.transport);
             return self.start(state, JobKind::ProxmoxQuery, |api, settings| async move {
                 let vm = vm?;
                 let connection = steps::reconnect(&*api, &*transport, &settings, &vm).await?;
                 Ok(Answer::Connection(vm.marker, connection))
             });
         }
+
         let recorded = matches!(request, VmCommand::Create(_))
-            .then(|| snapshot.vms.values().map(|it| it.vmid).collect());
+            .then(|| snapshot.vms.values().map(|vm| vm.vmid).collect());
         self.start(state, JobKind::ProxmoxQuery, |api, _| async move {
             let catalog = api.catalog().await?;
             Ok(match recorded {
-                Some(it) => Answer::Vacancy(catalog, steps::free_vmid(&*api, &it).await?),
+                Some(recorded) => {
+                    Answer::Vacancy(catalog, steps::free_vmid(&*api, &recorded).await?)
+                }
                 None => Answer::Catalog(catalog),
             })
         })
@@ -242,7 +277,9 @@ impl VmControl {
             commit.put(&state.snapshot, key::vm(name), None);
             return Ok(format!("forgot {name}; VM {} was not changed", vm.vmid));
         }
+
         put_vm(state, &vm.enter(VmPhase::Deleting, now), commit)?;
+        // Repeating the command retries a failed deletion at once.
         if let Some(driver) = self.drivers.get_mut(name) {
             driver.retry_at = now;
         }
@@ -257,26 +294,36 @@ impl VmControl {
         now: Timestamp,
     ) -> Result<(), StoreError> {
         let snapshot = &state.snapshot;
-        let is_pending =
-            |key: &String| (snapshot.commands.get(key)).is_some_and(|it| it.result.is_none());
-        self.queries.retain(|key, _| is_pending(key));
+        self.queries.retain(|key, _| {
+            let command = snapshot.commands.get(key);
+            command.is_some_and(|command| command.result.is_none())
+        });
         self.drivers.retain(|name, driver| {
             let vm = snapshot.vms.get(name);
-            vm.is_some_and(|it| it.marker == driver.marker && it.is_changing())
+            vm.is_some_and(|vm| vm.marker == driver.marker && vm.is_changing())
         });
+
         let Ok(settings) = snapshot.proxmox().cloned() else {
-            (self.status, self.polled) = (None, None);
+            self.status = None;
+            self.polled = None;
             self.drivers.clear();
             return Ok(());
         };
-        let changing = snapshot.vms.values().filter(|it| it.is_changing());
-        let changing: Vec<Vm> = changing.cloned().collect();
+
+        let changing: Vec<Vm> = snapshot
+            .vms
+            .values()
+            .filter(|vm| vm.is_changing())
+            .cloned()
+            .collect();
         self.poll_catalog(state, &settings, now);
-        changing
-            .iter()
-            .try_for_each(|vm| self.drive_vm(state, cache, vm, now))
+        for vm in &changing {
+            self.drive_vm(state, cache, vm, now)?;
+        }
+        Ok(())
     }
 
+    /// Collects the last poll, and starts another one if that is due or the login has changed.
     fn poll_catalog(
         &mut self,
         state: &CaptainState,
@@ -286,6 +333,7 @@ impl VmControl {
         if let Some(catalog) = Job::take(&mut self.poll) {
             self.record_catalog(catalog, now);
         }
+
         let is_recent = self.polled.as_ref().is_some_and(|(at, login)| {
             *login == settings.login && now.duration_since(*at).abs() < CATALOG_INTERVAL
         });
@@ -311,17 +359,16 @@ impl VmControl {
             JobKind::VmStep
         };
         let is_held = state.conditions().hold(kind).is_some();
-        let fresh = || Driver {
-            marker: vm.marker.clone(),
-            phase: vm.phase,
-            since: now,
-            retry_at: now,
-            step: None,
-        };
-        let driver = self.drivers.entry(name.clone()).or_insert_with(fresh);
+
+        let driver = self
+            .drivers
+            .entry(name.clone())
+            .or_insert_with(|| Driver::new(vm, now));
+        // A hold must not make the VM time out.
         if is_held {
             driver.since = now;
         }
+
         if driver.step.is_some() {
             let Some(result) = Job::take(&mut driver.step) else {
                 return Ok(());
@@ -343,15 +390,19 @@ impl VmControl {
                 );
             }
         }
+
+        // The time limit restarts with each phase, and if the clock went backwards.
         if driver.phase != vm.phase || now < driver.since {
-            *driver = fresh();
+            *driver = Driver::new(vm, now);
         }
         if is_held || now < driver.retry_at {
             return Ok(());
         }
+
         // Proxmox does not check epochs, so a deposed captain must find out by itself.
         state.renew_lease()?;
-        let (record, transport) = (vm.clone(), Arc::clone(&self.transport));
+        let record = vm.clone();
+        let transport = Arc::clone(&self.transport);
         let step = self.start(state, kind, |api, settings| async move {
             let limit = time_limit(record.phase);
             let step = steps::advance(&*api, &*transport, &settings, &record);
@@ -382,7 +433,9 @@ fn create_vm(
     let snapshot = &state.snapshot;
     let spec = snapshot.plan_vm(request)?;
     let message = format!("creating {} as VM {vmid} on {}", spec.name, spec.node);
-    let (fleet, millis) = (&snapshot.fleet.id, now.as_millisecond());
+
+    let fleet = &snapshot.fleet.id;
+    let millis = now.as_millisecond();
     let vm = Vm {
         spec,
         vmid,
@@ -408,14 +461,20 @@ fn reconnect_vm(
     connection: VmConnection,
     commit: &mut Commit,
 ) -> Result<String, Diagnostic> {
-    let (snapshot, address) = (&state.snapshot, connection.address);
+    let snapshot = &state.snapshot;
+    let address = connection.address;
     let vm = snapshot.vm(name)?;
+
     let is_ready = vm.marker == marker && vm.phase == VmPhase::Ready;
-    let obstacle = snapshot.vm_collision(name, Some(address));
-    if let Some(obstacle) = obstacle.or((!is_ready).then(|| "it is not ready".to_owned())) {
+    let mut obstacle = snapshot.vm_collision(name, Some(address));
+    if obstacle.is_none() && !is_ready {
+        obstacle = Some("it is not ready".to_owned());
+    }
+    if let Some(obstacle) = obstacle {
         let message = format!("cannot reconnect to {name}: {obstacle}");
         return Err(Diagnostic::new(ErrorKind::Conflict, message));
     }
+
     let vm = Vm {
         connection: Some(connection),
         ..vm.clone()
@@ -440,18 +499,14 @@ fn record_step(
     now: Timestamp,
 ) -> Result<(), StoreError> {
     let name = &vm.spec.name;
-    let failed = |error| Vm {
-        error: Some(error),
-        ..vm.enter(VmPhase::Failed, now)
-    };
     let mut commit = Commit::default();
     let next = match result {
         Ok(Progress::Cloned) => vm.enter(VmPhase::Starting, now),
-        Ok(Progress::Failed(error)) => failed(error),
+        Ok(Progress::Failed(error)) => failed_vm(vm, error, now),
         Ok(Progress::Ready(connection)) => {
             let snapshot = &state.snapshot;
             if let Some(collision) = snapshot.vm_collision(name, Some(connection.address)) {
-                failed(Diagnostic::new(ErrorKind::Conflict, collision))
+                failed_vm(vm, Diagnostic::new(ErrorKind::Conflict, collision), now)
             } else {
                 clear_server(state, cache, name, &mut commit);
                 Vm {
@@ -465,14 +520,18 @@ fn record_step(
             commit.put(&state.snapshot, key::vm(name), None);
             return state.commit(commit);
         }
+        // The phase stays the same, so its step runs again.
         Ok(Progress::Continue) | Err(_) => Vm {
             error: result.err(),
             ..vm.clone()
         },
     };
+
     if next == *vm {
         return Ok(());
     }
+
+    // The creation has ended. Its command completed earlier, so the outcome is audited separately.
     if !next.is_changing() {
         let error = next.error.as_ref().map(Diagnostic::summary);
         let action = format!("add VM {} to the fleet as {name}", vm.vmid);
@@ -482,6 +541,13 @@ fn record_step(
     }
     put_vm(state, &next, &mut commit)?;
     state.commit(commit)
+}
+
+fn failed_vm(vm: &Vm, error: Diagnostic, now: Timestamp) -> Vm {
+    Vm {
+        error: Some(error),
+        ..vm.enter(VmPhase::Failed, now)
+    }
 }
 
 /// Removes what is known about the last machine with this name, such as its machine ID.
@@ -500,6 +566,7 @@ fn clear_server(
     {
         return;
     }
+
     for key in [
         key::server(name),
         metadata::quarantine_key(name),
@@ -528,6 +595,7 @@ fn with_deadline(
     if phase == VmPhase::Deleting || elapsed < limit {
         return result;
     }
+
     let message = format!("still {phase} after {limit:#}");
     Ok(Progress::Failed(match result {
         Ok(Progress::Continue) => Diagnostic::new(ErrorKind::Timeout, message),
@@ -535,6 +603,7 @@ fn with_deadline(
             kind: ErrorKind::Timeout,
             ..error.context(message)
         },
+        // A step that ends the phase counts even if it is late.
         Ok(_) => return result,
     }))
 }

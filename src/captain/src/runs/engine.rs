@@ -1,4 +1,8 @@
 //! The worker pool: starts a task for each ready step, subject to concurrency limits and fencing.
+//!
+//! The journal decides which steps are ready; the engine only tracks which of them have a task. A
+//! step that is journaled as running but has no task, as after a restart, gets one that reattaches
+//! to its systemd unit.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,7 +15,7 @@ use futures::FutureExt;
 use jiff::{SignedDuration, Timestamp};
 use pooldeck_external::{download::Downloader, power::BmcConnector, ssh::Transport};
 use pooldeck_model::{
-    RunId, Script, ScriptVerb, Server, ServerName,
+    Diagnostic, RunId, Script, ScriptVerb, Server, ServerName,
     cluster::control_plane::ControlPlaneStatus,
     host::power::{Fencing, fencing},
 };
@@ -20,7 +24,7 @@ use pooldeck_planner::{
     steps::NodeEffect,
 };
 use pooldeck_state::{
-    run::{Direction, Job, MAX_KUBECTL_STEPS, MAX_RETRY_DELAY, Run, StepState},
+    run::{Direction, Job, MAX_KUBECTL_STEPS, MAX_RETRY_DELAY, Run, StepProgress, StepState},
     store::Revision,
 };
 use tokio::{
@@ -28,13 +32,29 @@ use tokio::{
     task::JoinSet,
 };
 
-use super::{power_cut::PowerCut, step_bmc::StepBmc, step_task::StepTask, transfer};
+use super::{
+    power_cut::PowerCut,
+    step_bmc::StepBmc,
+    step_task::{QuorumCheck, StepTask},
+    transfer,
+};
 use crate::{
     channel::{CaptainInput, StepReporter},
     housekeeping::retention,
     options::{CaptainOptions, Clock},
     state::CaptainState,
 };
+
+/// How long after its start a captain waits for a first reading of a BMC.
+const FIRST_BMC_READING_WAIT: SignedDuration = SignedDuration::from_mins(1);
+
+/// An attempt of a step that needs a task.
+#[derive(Clone, Copy)]
+struct Attempt {
+    job: Job,
+    /// Its start is already journaled, so the task reattaches to it.
+    resumed: bool,
+}
 
 /// Schedules step tasks and tracks the running ones.
 pub struct Engine {
@@ -74,6 +94,7 @@ impl Engine {
         }
     }
 
+    /// Frees the slot of a task, which may let another step start.
     pub fn on_task_exit(&mut self, run: RunId, job: Job) {
         self.last_scan = None;
         self.running.remove(&(run, job.step));
@@ -89,71 +110,48 @@ impl Engine {
     pub fn start_ready(&mut self, state: &CaptainState, holder: &str, suspended: bool) {
         let now = (self.clock)();
         let revision = state.snapshot.revision;
-        if matches!(&self.last_scan, Some(last_scan) if last_scan.is_current(revision, suspended, now))
+        if let Some(last_scan) = &self.last_scan
+            && last_scan.is_current(revision, suspended, now)
         {
             return;
         }
+
         let mut all_started = true;
         self.awaiting_fence.clear();
         let open = state.snapshot.runs.values().filter(|run| run.is_open());
         for run in open.clone() {
-            for (job, resumed) in self.jobs(
-                run,
-                now,
-                suspended && run.plan().policy.power.is_none()
-                    || state.snapshot.stop_of(run).is_some(),
-            ) {
-                let Some(task) = self.build_task(state, run, job, resumed, holder, now) else {
+            let is_power_run = run.plan().policy.power.is_some();
+            let is_held = (suspended && !is_power_run) || state.snapshot.stop_of(run).is_some();
+            let mut attempts = self.orphaned_attempts(run);
+            if !is_held {
+                attempts.extend(self.new_attempts(run, now));
+            }
+
+            for attempt in attempts {
+                let Some(task) = self.build_task(state, run, attempt, holder, now) else {
                     all_started = false;
                     continue;
                 };
-                // A kubectl step does not need its target fenced; the target may be gone for good.
-                // Nor does a step that changes the power, because a server that is off cannot be fenced.
-                let on_target =
-                    task.step.action.runs_on() == RunsOn::Target && !task.step.switches_power();
-                let hosts = [
-                    on_target.then_some(&task.target.name),
-                    task.control_plane.as_ref().map(|it| &it.name),
-                ];
-                let mut hosts = hosts.iter().copied().flatten();
-                let awaiting_fence = hosts.find(|name| state.unfenced.contains_key(*name));
-                let fence_error =
-                    awaiting_fence.and_then(|name| task.fence_timeout_error(state, name, now));
-                if let (Some(name), None) = (awaiting_fence, &fence_error) {
-                    self.awaiting_fence
-                        .insert((run.id(), job.step), name.clone());
-                    all_started = false;
+
+                // A unit of an earlier captain may still be running on an unfenced server. The step
+                // waits for the fence, and fails without running if that takes too long.
+                let Some(host) = unfenced_host(state, &task) else {
+                    self.spawn(run.id(), task, None);
                     continue;
+                };
+                if let Some(error) = task.fence_timeout_error(state, host, now) {
+                    self.spawn(run.id(), task, Some(error));
+                } else {
+                    self.awaiting_fence
+                        .insert((run.id(), attempt.job.step), host.clone());
+                    all_started = false;
                 }
-                self.running
-                    .insert((run.id(), job.step), task.interrupt.clone());
-                let (sender, id) = (self.sender.clone(), run.id());
-                let (reporter, server) = (task.reporter.clone(), task.target.name.clone());
-                let done = AssertUnwindSafe(async move {
-                    match fence_error {
-                        Some(reason) => task.fail_unfenced(reason).await,
-                        None => Box::pin(task.run()).await,
-                    }
-                });
-                self.tasks.spawn(async move {
-                    // A panic must not leave the step marked as running forever.
-                    if Box::pin(done.catch_unwind()).await.is_err() {
-                        reporter.report_panic(server).await;
-                    }
-                    drop(sender.send(CaptainInput::TaskExited { run: id, job }).await);
-                });
             }
         }
-        for ((run, step), interrupt) in &self.running {
-            if let Some(run) = state.snapshot.runs.get(run)
-                && run
-                    .plan()
-                    .step(*step)
-                    .is_some_and(|step| run.should_interrupt(step))
-            {
-                interrupt.send_replace(true);
-            }
-        }
+
+        self.interrupt_obsolete_tasks(state);
+
+        // A step that had to wait can become startable without a commit, so its scan is repeated.
         self.last_scan = all_started.then(|| CompletedScan {
             revision,
             suspended,
@@ -161,68 +159,113 @@ impl Engine {
         });
     }
 
-    /// The jobs to spawn, each with whether it reattaches to an attempt that had already started.
-    fn jobs(&self, run: &Run, now: Timestamp, suspended: bool) -> Vec<(Job, bool)> {
-        let is_running = |step: StepId| self.running.contains_key(&(run.id(), step));
-        let orphans = run.progress().filter_map(|(step, progress)| {
+    /// Spawns the task. With a `fence_error`, it fails the step instead of running its scripts.
+    fn spawn(&mut self, run: RunId, task: StepTask, fence_error: Option<Diagnostic>) {
+        let job = task.job;
+        self.running.insert((run, job.step), task.interrupt.clone());
+
+        let sender = self.sender.clone();
+        let reporter = task.reporter.clone();
+        let server = task.target.name.clone();
+        let work = AssertUnwindSafe(async move {
+            match fence_error {
+                Some(reason) => task.fail_unfenced(reason).await,
+                None => Box::pin(task.run()).await,
+            }
+        });
+
+        self.tasks.spawn(async move {
+            // A panic must not leave the step marked as running forever.
+            if Box::pin(work.catch_unwind()).await.is_err() {
+                reporter.report_panic(server).await;
+            }
+            drop(sender.send(CaptainInput::TaskExited { run, job }).await);
+        });
+    }
+
+    /// Interrupts the drains, waits and power cuts that their runs no longer want to finish.
+    fn interrupt_obsolete_tasks(&self, state: &CaptainState) {
+        for ((run, step), interrupt) in &self.running {
+            if let Some(run) = state.snapshot.runs.get(run)
+                && let Some(step) = run.plan().step(*step)
+                && run.should_interrupt(step)
+            {
+                interrupt.send_replace(true);
+            }
+        }
+    }
+
+    fn is_running(&self, run: &Run, step: StepId) -> bool {
+        self.running.contains_key(&(run.id(), step))
+    }
+
+    /// Returns the attempts that are journaled as started but have no task, unless the run is
+    /// waiting for their server.
+    fn orphaned_attempts(&self, run: &Run) -> Vec<Attempt> {
+        let mut attempts = Vec::new();
+        for (step, progress) in run.progress() {
             let verb = match progress.state {
                 StepState::Running => ScriptVerb::Apply,
                 StepState::Undoing => ScriptVerb::Undo,
-                _ => return None,
+                _ => continue,
             };
-            let free = !is_running(step.id) && !run.waiting.contains_key(&step.target);
+            if self.is_running(run, step.id) || run.waiting.contains_key(&step.target) {
+                continue;
+            }
+
             let job = Job {
                 step: step.id,
                 verb,
                 attempt: progress.attempt,
             };
-            free.then_some((job, true))
-        });
-        let mut jobs: Vec<(Job, bool)> = orphans.collect();
-        if suspended {
-            return jobs;
+            attempts.push(Attempt { job, resumed: true });
         }
+        attempts
+    }
+
+    /// Returns the ready attempts that fit within the run's concurrency limits: one step per server,
+    /// the limit of each action, and that of kubectl steps.
+    fn new_attempts(&self, run: &Run, now: Timestamp) -> Vec<Attempt> {
+        // Count tasks instead of journaled steps, because a task runs a check before it journals.
         let mut by_action = BTreeMap::<Action, usize>::new();
+        let mut kubectl_steps = 0;
+        let mut busy = BTreeSet::new();
         for step in self.running_steps(run) {
             *by_action.entry(step.action).or_default() += 1;
+            kubectl_steps += usize::from(step.action.runs_on() == RunsOn::ControlPlane);
+            busy.insert(&step.target);
         }
-        let mut kubectl_steps =
-            self.count(run, |step| step.action.runs_on() == RunsOn::ControlPlane);
-        let mut busy = self.busy_targets(run);
-        let step = |job: &Job| run.plan().step(job.step);
-        let mut ready = run.ready(now);
+
         // Cordon first, so that evicted pods do not land on a node that is drained next.
-        ready.sort_by_key(|job| step(job).is_none_or(|step| step.effect() != NodeEffect::Cordons));
+        let mut ready = run.ready(now);
+        ready.sort_by_key(|job| {
+            let step = run.plan().step(job.step);
+            step.is_none_or(|step| step.effect() != NodeEffect::Cordons)
+        });
+
+        let mut attempts = Vec::new();
         for job in ready {
-            let Some(step) = step(&job) else { continue };
+            let Some(step) = run.plan().step(job.step) else {
+                continue;
+            };
             let same_action = by_action.entry(step.action).or_default();
+            let max_parallel = step.action.spec().max_parallel;
             let uses_kubectl = step.action.runs_on() == RunsOn::ControlPlane;
-            let full = step
-                .action
-                .spec()
-                .max_parallel
-                .is_some_and(|max| *same_action >= max)
-                || uses_kubectl && kubectl_steps >= usize::from(MAX_KUBECTL_STEPS);
-            if full || is_running(step.id) || !busy.insert(step.target.clone()) {
+            let is_full = max_parallel.is_some_and(|max| *same_action >= max)
+                || (uses_kubectl && kubectl_steps >= usize::from(MAX_KUBECTL_STEPS));
+            if is_full || self.is_running(run, step.id) || busy.contains(&step.target) {
                 continue;
             }
+
+            busy.insert(&step.target);
             *same_action += 1;
             kubectl_steps += usize::from(uses_kubectl);
-            jobs.push((job, false));
+            attempts.push(Attempt {
+                job,
+                resumed: false,
+            });
         }
-        jobs
-    }
-
-    fn count(&self, run: &Run, predicate: impl Fn(&Step) -> bool) -> usize {
-        self.running_steps(run)
-            .filter(|step| predicate(step))
-            .count()
-    }
-
-    fn busy_targets(&self, run: &Run) -> BTreeSet<ServerName> {
-        self.running_steps(run)
-            .map(|step| step.target.clone())
-            .collect()
+        attempts
     }
 
     fn running_steps<'a>(&'a self, run: &'a Run) -> impl Iterator<Item = &'a Step> {
@@ -236,13 +279,15 @@ impl Engine {
     fn reconnect_budget(
         &self,
         state: &CaptainState,
-        (step, verb): (&pooldeck_planner::plan::Step, ScriptVerb),
+        step: &Step,
+        verb: ScriptVerb,
         host: &Server,
         now: Timestamp,
     ) -> Duration {
         if verb != ScriptVerb::Undo {
             return self.unreachable_timeout;
         }
+
         // Deduct the time the host has already been unreachable. A failed undo becomes a
         // pending cleanup, so there is no need to wait twice.
         let left = self
@@ -264,86 +309,93 @@ impl Engine {
             .count()
     }
 
+    /// Copies everything that an attempt needs out of the state. Returns `None` if it cannot start
+    /// yet, because a server is not in the fleet, a BMC has not been read or the run is waiting for
+    /// the control plane.
     fn build_task(
         &self,
         state: &CaptainState,
         run: &Run,
-        job: Job,
-        resumed: bool,
+        Attempt { job, resumed }: Attempt,
         holder: &str,
         now: Timestamp,
     ) -> Option<StepTask> {
         let mut step = run.plan().step(job.step)?.clone();
         let fleet = &state.snapshot.fleet;
         let target = target_of(state, run, &step)?;
+
+        // The plan relied on the BMC's report that the target is off. Unless that is still current,
+        // the script is told so, and fails.
         if step.policy.requires_power_off {
             match fencing(fleet, &state.snapshot.observed, &step.target, now) {
                 Fencing::Off => (),
                 // A new captain has yet to read the BMC.
                 Fencing::Unavailable(_)
-                    if now.duration_since(state.started_at).abs().as_mins() < 1 =>
+                    if now.duration_since(state.started_at).abs() < FIRST_BMC_READING_WAIT =>
                 {
                     return None;
                 }
-                _ => drop(
+                _ => {
                     step.env
-                        .insert("POOLDECK_MAY_BE_RUNNING".to_owned(), "1".to_owned()),
-                ),
+                        .insert("POOLDECK_MAY_BE_RUNNING".to_owned(), "1".to_owned());
+                }
             }
         }
+
+        // The planned timeout of such a step is for starting pods, and applies only to `apply`.
         if job.verb == ScriptVerb::Undo && step.action.spec().awaits_pods {
             step.timeout_s = step.action.spec().timeout_s;
         }
+
         let env = state.run_env(run, holder, now);
         let secret_script = StepTask::secret_script_for(&step, job.verb, &env);
         let needs_control_plane =
             step.action.runs_on() == RunsOn::ControlPlane || secret_script.is_some();
         let progress = run.progress_at_start(job.step, state.epoch, now)?;
         let control_plane = if needs_control_plane {
-            // A resumed attempt must use the control plane where its unit runs.
-            let previous = progress.executor.as_ref().filter(|_| resumed);
-            Some(pick_control_plane(
-                state,
-                run,
-                step.policy.secret_source.as_ref().or(previous),
-            )?)
+            let required = match &step.policy.secret_source {
+                Some(source) => Some(source),
+                // A resumed attempt must use the control plane where its unit runs.
+                None if resumed => progress.executor.as_ref(),
+                None => None,
+            };
+            Some(pick_control_plane(state, run, required)?)
         } else {
             None
         };
-        let started_at = match job.verb {
-            // Paused time does not count towards the timeout.
-            _ if run.paused.is_some() => None,
-            ScriptVerb::Undo => progress.undo_started_at,
-            _ => progress
-                .started_at
-                .map(|started_at| started_at + progress.grace),
-        };
-        if let Some(deadline) = step.env.get_mut("POOLDECK_DEADLINE") {
-            let seconds: i64 = deadline.parse().unwrap_or_default();
-            *deadline = (seconds + progress.grace.as_secs()).to_string();
-        }
-        add_hold_env(
-            &mut step,
-            run,
-            now.duration_since(started_at.unwrap_or(now)),
-        );
+
+        let started_at = timeout_start(run, &progress, job.verb).unwrap_or(now);
+        extend_deadline(&mut step, progress.grace);
+        add_hold_env(&mut step, run, now.duration_since(started_at));
+
         // A control plane that denied access to one step would deny it to all.
-        let is_waiting = |it: &Server| run.waiting.contains_key(&it.name);
-        if control_plane.as_ref().is_some_and(is_waiting) {
+        if let Some(server) = &control_plane
+            && run.waiting.contains_key(&server.name)
+        {
             return None;
         }
+
         let host = match (step.action.runs_on(), &control_plane) {
             (RunsOn::ControlPlane, Some(control_plane)) => control_plane,
             _ => &target,
         };
-        let reconnect_budget = self.reconnect_budget(state, (&step, job.verb), host, now);
+        let reconnect_budget = self.reconnect_budget(state, &step, job.verb, host, now);
         let bind = |script: Script, host: &Server| state.bind_to_machine(script, &host.name);
         let script_for = |verb| bind(script::script(&step, verb, &env, run.plan()), host);
-        let (mut check, action_script) = (script_for(ScriptVerb::Check), script_for(job.verb));
+        let mut check = script_for(ScriptVerb::Check);
+        let action_script = script_for(job.verb);
         if job.verb == ScriptVerb::Undo {
             check = check.with("POOLDECK_UNDONE", &1);
         }
         let secret_script = secret_script.zip(control_plane.as_ref());
+
+        // Only the first attempt cuts the power.
+        let power_cut = if job.attempt == 1 {
+            PowerCut::new(&self.bmcs, state, &step, &progress, now)
+        } else {
+            None
+        };
+
         Some(StepTask {
             transport: Arc::clone(&self.transport),
             reporter: StepReporter::new(self.sender.clone(), run.id(), job.step),
@@ -364,25 +416,15 @@ impl Engine {
             bmc: step
                 .switches_power()
                 .then(|| StepBmc::new(&self.bmcs, state, &step.target, now)),
-            power_cut: PowerCut::new(&self.bmcs, state, &step, &progress, now)
-                .filter(|_| job.attempt == 1),
-            quorum_check: (run.plan().pool.as_ref())
-                .filter(|_| step.policy.requires_quorum)
-                // After its power cut, the member is down already.
-                .filter(|_| step.policy.power_off_s.is_none() || job.attempt == 1)
-                .map(|pool| {
-                    (
-                        pool.clone(),
-                        bind(ControlPlaneStatus::script(pool), &target),
-                    )
-                }),
+            power_cut,
+            quorum_check: quorum_check(state, run, &step, job, &target),
             env,
             target,
             control_plane,
             can_fail_over: self.failover_candidates(state, run, now) > 1,
             resumed,
             reverting: run.rollback.is_some() || run.direction(&step.target) != Direction::Forward,
-            started_at: started_at.unwrap_or(now),
+            started_at,
             unreachable_timeout: match step.policy.on_failure {
                 OnFailure::Proceed => self
                     .unreachable_timeout
@@ -398,15 +440,73 @@ impl Engine {
     }
 }
 
+/// Returns a server that must be fenced before the task may start.
+fn unfenced_host<'a>(state: &CaptainState, task: &'a StepTask) -> Option<&'a ServerName> {
+    // A kubectl step does not need its target fenced; the target may be gone for good.
+    // Nor does a step that changes the power, because a server that is off cannot be fenced.
+    let needs_target = task.step.action.runs_on() == RunsOn::Target && !task.step.switches_power();
+    if needs_target && state.unfenced.contains_key(&task.target.name) {
+        return Some(&task.target.name);
+    }
+
+    let control_plane = &task.control_plane.as_ref()?.name;
+    state
+        .unfenced
+        .contains_key(control_plane)
+        .then_some(control_plane)
+}
+
+/// Returns the time from which a step's timeout is measured, or `None` if it starts now.
+fn timeout_start(run: &Run, progress: &StepProgress, verb: ScriptVerb) -> Option<Timestamp> {
+    // Paused time does not count towards the timeout.
+    if run.paused.is_some() {
+        return None;
+    }
+    if verb == ScriptVerb::Undo {
+        return progress.undo_started_at;
+    }
+    Some(progress.started_at? + progress.grace)
+}
+
+/// Adds the time spent in pauses and outages to the script's own deadline, if it has one.
+fn extend_deadline(step: &mut Step, grace: SignedDuration) {
+    if let Some(deadline) = step.env.get_mut("POOLDECK_DEADLINE") {
+        let seconds: i64 = deadline.parse().unwrap_or_default();
+        *deadline = (seconds + grace.as_secs()).to_string();
+    }
+}
+
+/// Returns the inspection that must precede an attempt that stops an etcd member.
+fn quorum_check(
+    state: &CaptainState,
+    run: &Run,
+    step: &Step,
+    job: Job,
+    target: &Server,
+) -> Option<QuorumCheck> {
+    // After its power cut, the member is down already.
+    let is_after_power_cut = step.policy.power_off_s.is_some() && job.attempt != 1;
+    if !step.policy.requires_quorum || is_after_power_cut {
+        return None;
+    }
+
+    let pool = run.plan().pool.as_ref()?;
+    Some(QuorumCheck {
+        pool: pool.clone(),
+        script: state.bind_to_machine(ControlPlaneStatus::script(pool), &target.name),
+    })
+}
+
 /// Passes the remaining timeout and the last progress message to a gate or a wait for pods.
 fn add_hold_env(step: &mut Step, run: &Run, waited: SignedDuration) {
     if step.effect() != NodeEffect::Holds {
         return;
     }
+
     let remaining = i64::from(step.timeout_s) - waited.as_secs();
     let reported = run
         .progress_of(step.id)
-        .and_then(|it| it.waiting_for.clone());
+        .and_then(|progress| progress.waiting_for.clone());
     let unneeded = if run.is_unneeded(step) { "1" } else { "" };
     step.env.extend(plan::script::env::env([
         ("REMAINING", remaining.to_string()),
@@ -418,23 +518,33 @@ fn add_hold_env(step: &mut Step, run: &Run, waited: SignedDuration) {
 /// Returns the server under which `step` is listed. A control plane stands in for a former member that
 /// has left the fleet, whose steps for the whole pool remain.
 fn target_of(state: &CaptainState, run: &Run, step: &Step) -> Option<Server> {
-    let substitute =
-        || pick_control_plane(state, run, None).filter(|_| run.left.contains(&step.target));
-    let listed = state.snapshot.fleet.servers.get(&step.target);
-    listed.cloned().or_else(substitute)
+    if let Some(server) = state.snapshot.fleet.servers.get(&step.target) {
+        return Some(server.clone());
+    }
+    if run.left.contains(&step.target) {
+        return pick_control_plane(state, run, None);
+    }
+    None
 }
 
-/// Returns `previous` if given, otherwise the healthiest control plane. If none is healthy, the
+/// Returns `required` if given, otherwise the healthiest control plane. If none is healthy, the
 /// step reports the connection error.
 pub fn pick_control_plane(
     state: &CaptainState,
     run: &Run,
-    previous: Option<&ServerName>,
+    required: Option<&ServerName>,
 ) -> Option<Server> {
-    let (fleet, observed) = (&state.snapshot.fleet, &state.snapshot.observed);
-    let nodes = run.plan().request.pool();
-    let nodes = nodes.and_then(|pool| Some(&observed.pools.get(pool)?.nodes));
-    let penalty = |name: &&ServerName| {
+    let fleet = &state.snapshot.fleet;
+    if let Some(name) = required {
+        return fleet.servers.get(name).cloned();
+    }
+
+    let observed = &state.snapshot.observed;
+    let pool = run.plan().request.pool();
+    let nodes = pool.and_then(|pool| Some(&observed.pools.get(pool)?.nodes));
+
+    // The key lists the possible problems, worst first. `false` sorts before `true`.
+    let name = run.plan().control_planes.iter().min_by_key(|name| {
         let status = observed.servers.get(*name);
         let node = nodes.and_then(|nodes| nodes.get(name.as_str()));
         (
@@ -444,21 +554,19 @@ pub fn pick_control_plane(
             status.is_none_or(|status| status.error.is_some()),
             node.is_some_and(|node| !node.ready),
         )
-    };
-    let name = previous.or_else(|| run.plan().control_planes.iter().min_by_key(penalty))?;
+    })?;
     fleet.servers.get(name).cloned()
 }
 
 /// Time since the last successful probe of a failing server; zero if it is healthy.
 pub fn unreachable_for(state: &CaptainState, server: &Server, now: Timestamp) -> Duration {
-    let status = state.snapshot.observed.servers.get(&server.name);
-    let last = status
-        .filter(|status| status.error.is_some())
-        .and_then(|status| status.last_seen);
-    let elapsed = last.map(|last| now.duration_since(last));
-    elapsed
-        .and_then(|elapsed| Duration::try_from(elapsed).ok())
-        .unwrap_or_default()
+    if let Some(status) = state.snapshot.observed.servers.get(&server.name)
+        && status.error.is_some()
+        && let Some(last_seen) = status.last_seen
+    {
+        return Duration::try_from(now.duration_since(last_seen)).unwrap_or_default();
+    }
+    Duration::ZERO
 }
 
 /// The inputs of a scan that started every ready step. Scanning is skipped until one changes.
@@ -473,8 +581,11 @@ pub(crate) struct CompletedScan {
 }
 
 impl CompletedScan {
+    /// Returns whether another scan would start nothing. A retry that is further away than any
+    /// delay means that the clock went backwards.
     pub(crate) fn is_current(&self, revision: Revision, suspended: bool, now: Timestamp) -> bool {
-        (self.revision, self.suspended) == (revision, suspended)
+        self.revision == revision
+            && self.suspended == suspended
             && self
                 .next_retry
                 .is_none_or(|next_retry| now < next_retry && next_retry < now + MAX_RETRY_DELAY)

@@ -23,28 +23,36 @@ pub fn rebooted(run: &Run, server: &ServerName) -> Option<EventKind> {
                 StepState::Verified | StepState::Failed { .. }
             )
     });
+    if !started || !unfinished {
+        return None;
+    }
+
     // No step runs on a force-removed server; node removal checks whether it came back.
-    let managed = !run.is_force_removed(server);
+    if run.is_force_removed(server) {
+        return None;
+    }
+
     // A probe can notice a planned reboot long after its step was verified.
     let planned = run.has_started(server, NodeEffect::Reboots)
         || run.has_started(server, NodeEffect::PowersOn)
         || run.plan().policy.power.is_some();
-    (started && unfinished && managed && !planned).then_some(())?;
+    if planned {
+        return None;
+    }
+
     hold(run, server, "was rebooted", INVESTIGATE_HINT)
 }
 
 /// Puts nodes on hold that became schedulable while the run had them cordoned.
-pub fn uncordoned(run: &Run, before: &ClusterStatus, now: &ClusterStatus) -> Vec<EventKind> {
-    let is_cordoned = |status: &ClusterStatus, server: &ServerName| {
-        status.nodes.get(server.as_str()).map(|node| node.cordoned)
-    };
+pub fn uncordoned(run: &Run, before: &ClusterStatus, after: &ClusterStatus) -> Vec<EventKind> {
     let cordons = run.progress().filter(|(step, progress)| {
         step.effect() == NodeEffect::Cordons && progress.state == StepState::Verified
     });
+
     cordons
         .map(|(step, _)| &step.target)
         .filter(|server| is_cordoned(before, server) == Some(true))
-        .filter(|server| is_cordoned(now, server) == Some(false))
+        .filter(|server| is_cordoned(after, server) == Some(false))
         .filter(|server| !run.has_started(server, NodeEffect::Uncordons))
         .filter_map(|server| {
             hold(
@@ -57,10 +65,18 @@ pub fn uncordoned(run: &Run, before: &ClusterStatus, now: &ClusterStatus) -> Vec
         .collect()
 }
 
+/// Returns whether the server's Node is cordoned, or `None` if it has no Node.
+fn is_cordoned(status: &ClusterStatus, server: &ServerName) -> Option<bool> {
+    status.nodes.get(server.as_str()).map(|node| node.cordoned)
+}
+
 /// Puts a disabled server on hold if it has not joined yet or is being cleaned.
 pub fn disabled(run: &Run, server: &ServerName) -> Option<EventKind> {
-    let wanted = run.plan().must_be_enabled().any(|it| it == server);
-    (wanted && !run.has_joined(server)).then_some(())?;
+    let must_be_enabled = run.plan().must_be_enabled().any(|name| name == server);
+    if !must_be_enabled || run.has_joined(server) {
+        return None;
+    }
+
     hold(
         run,
         server,
@@ -75,6 +91,7 @@ fn hold(run: &Run, server: &ServerName, change: &str, remedy: &str) -> Option<Ev
     if !proceeding || run.awaiting_operator.contains(server) {
         return None;
     }
+
     let id = run.id();
     let cancel_effect = if run.is_committed(server) {
         "completes its remaining steps"

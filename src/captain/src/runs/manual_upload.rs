@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use jiff::{SignedDuration, Timestamp};
 use pooldeck_external::ssh::{Transport, UnitName, UnitState, upload::run_upload};
-use pooldeck_model::{RunId, Script, ScriptVerb, Server, ServerName, script::exit};
+use pooldeck_model::{Facts, RunId, Script, ScriptVerb, Server, ServerName, script::exit};
 use pooldeck_planner::plan::{RunsOn, script::RunEnv};
 use pooldeck_state::{
     rules::hold::JobKind,
@@ -30,12 +30,19 @@ const RETRY_INTERVAL: SignedDuration = SignedDuration::from_secs(30);
 /// Reconciles the manual procedure on each server with the state of its run.
 #[derive(Debug, Default)]
 pub struct ManualUploader {
-    /// Each upload returns its version and whether it succeeded.
-    uploads: BTreeMap<ServerName, Job<(Option<String>, bool)>>,
+    uploads: BTreeMap<ServerName, Job<FinishedUpload>>,
     /// The version last uploaded to each server; `None` after a removal.
     uploaded: BTreeMap<ServerName, Option<String>>,
     last_attempt: BTreeMap<ServerName, Timestamp>,
+    /// Makes the unit name of each upload unique within the epoch.
     sequence: u64,
+}
+
+#[derive(Debug)]
+struct FinishedUpload {
+    /// `None` for a removal.
+    version: Option<String>,
+    succeeded: bool,
 }
 
 /// The procedure that a server should have.
@@ -57,73 +64,75 @@ impl ManualUploader {
     ) -> Vec<ServerName> {
         let mut changed = Vec::new();
         for (server, result) in Job::take_all(&mut self.uploads) {
-            if let Ok((version, true)) = result {
+            if let Ok(upload) = result
+                && upload.succeeded
+            {
                 changed.push(server.clone());
-                self.uploaded.insert(server, version);
+                self.uploaded.insert(server, upload.version);
             }
         }
+
         let desired = desired_manuals(state);
-        let observed = &state.snapshot.observed.servers;
-        let listed = observed
-            .iter()
-            .filter(|(_, status)| status.error.is_none())
-            .filter_map(|(name, status)| Some((name, status.facts.as_ref()?)));
-        let claimed = listed.filter(|(_, facts)| {
-            let claim = facts.claim.as_ref();
-            claim.is_some_and(|claim| claim.belongs_to(&state.snapshot.fleet.id))
-        });
         let mut due = Vec::new();
-        for (name, facts) in claimed {
-            let current = self
-                .uploaded
-                .get(name)
-                .unwrap_or(&facts.manual_procedure)
-                .as_ref();
-            let since = self
-                .last_attempt
-                .get(name)
-                .map(|at| now.duration_since(*at));
-            let has_elapsed = |interval| since.is_none_or(|since| interval <= since);
+        for (name, status) in &state.snapshot.observed.servers {
             let manual = desired.get(name);
-            let is_due = match (manual, current) {
-                (None, None) => false,
-                (None, Some(_)) => has_elapsed(RETRY_INTERVAL),
-                (Some(_), None) => has_elapsed(IDLE_REFRESH),
-                (Some(manual), Some(current)) => {
-                    *current != manual.version && has_elapsed(manual.interval)
-                }
-            };
-            let snapshot = &state.snapshot;
-            // A disabled server is changed only while a run is using it.
-            let may_modify = snapshot.is_enabled(name) || snapshot.fleet.busy.contains_key(name);
-            let is_free = !self.uploads.contains_key(name)
-                && may_modify
-                && snapshot.fleet.maintenance(name, now).is_none();
-            if is_due && is_free {
+            if status.error.is_none()
+                && let Some(facts) = &status.facts
+                && self.is_due(name, facts, manual, now)
+                && may_modify(state, name, facts, now)
+            {
                 due.push((name, manual));
             }
         }
+
         // Drop the entries of released servers.
         self.uploaded
             .retain(|name, current| current.is_some() || desired.contains_key(name));
+
         due.truncate(state.room_for(JobKind::ManualUpload));
         let fleet = &state.snapshot.fleet;
         // Build each run's procedure once and render it per server.
         let mut procedures: BTreeMap<RunId, ManualProcedure<'_>> = BTreeMap::new();
         for (name, manual) in due {
             if let Some(server) = fleet.servers.get(name) {
-                let text = manual.map(|it| {
-                    let procedure = procedures.entry(it.run.id());
-                    let procedure =
-                        procedure.or_insert_with(|| ManualProcedure::new(it.run, fleet));
-                    procedure.script_for(name)
+                let text = manual.map(|manual| {
+                    procedures
+                        .entry(manual.run.id())
+                        .or_insert_with(|| ManualProcedure::new(manual.run, fleet))
+                        .script_for(name)
                 });
                 let script = upload_script(state, options, server, manual.zip(text), now);
                 let version = manual.map(|manual| manual.version.clone());
-                self.spawn_upload(state, transport, server, (script, version), now);
+                self.spawn_upload(state, transport, server, script, version, now);
             }
         }
         changed
+    }
+
+    /// Returns whether the server's procedure differs from `desired`, and another upload may start.
+    fn is_due(
+        &self,
+        name: &ServerName,
+        facts: &Facts,
+        desired: Option<&DesiredManual<'_>>,
+        now: Timestamp,
+    ) -> bool {
+        if self.uploads.contains_key(name) {
+            return false;
+        }
+
+        // The last probe may predate this captain's own upload.
+        let current = self.uploaded.get(name).unwrap_or(&facts.manual_procedure);
+        let interval = match (desired, current) {
+            (None, None) => return false,
+            (None, Some(_)) => RETRY_INTERVAL,
+            (Some(_), None) => IDLE_REFRESH,
+            (Some(manual), Some(version)) if *version == manual.version => return false,
+            (Some(manual), Some(_)) => manual.interval,
+        };
+
+        let last_attempt = self.last_attempt.get(name);
+        last_attempt.is_none_or(|at| interval <= now.duration_since(*at))
     }
 
     fn spawn_upload(
@@ -131,7 +140,8 @@ impl ManualUploader {
         state: &CaptainState,
         transport: &Arc<dyn Transport>,
         server: &Server,
-        (script, version): (Script, Option<String>),
+        script: Script,
+        version: Option<String>,
         now: Timestamp,
     ) {
         self.sequence += 1;
@@ -142,36 +152,57 @@ impl ManualUploader {
             fleet.id, state.epoch, self.sequence
         ));
         self.last_attempt.insert(name.clone(), now);
-        let (transport, server) = (Arc::clone(transport), server.clone());
+
+        let transport = Arc::clone(transport);
+        let server = server.clone();
         let job = state.start_job(JobKind::ManualUpload, async move {
             let result = run_upload(transport.as_ref(), &server, &unit, &script, &mut |_| ()).await;
             let succeeded = matches!(result, Ok(UnitState::Finished { code: exit::OK, .. }));
-            Ok((version, succeeded))
+            Ok(FinishedUpload { version, succeeded })
         });
-        self.uploads.extend(job.map(|job| (name, job)));
+        if let Some(job) = job {
+            self.uploads.insert(name, job);
+        }
     }
+}
+
+/// Returns whether this fleet has claimed the server and may write to it now.
+fn may_modify(state: &CaptainState, name: &ServerName, facts: &Facts, now: Timestamp) -> bool {
+    let fleet = &state.snapshot.fleet;
+    let claim = facts.claim.as_ref();
+    if !claim.is_some_and(|claim| claim.belongs_to(&fleet.id)) {
+        return false;
+    }
+
+    // A disabled server is changed only while a run is using it.
+    let is_managed = state.snapshot.is_enabled(name) || fleet.busy.contains_key(name);
+    is_managed && fleet.maintenance(name, now).is_none()
 }
 
 /// The procedure for each server that is claimed by an open run or pending cleanup.
 fn desired_manuals(state: &CaptainState) -> BTreeMap<ServerName, DesiredManual<'_>> {
-    let (runs, fleet) = (&state.snapshot.runs, &state.snapshot.fleet);
-    let cleanups = fleet.pending_cleanups.iter().filter_map(|(name, cleanup)| {
-        let manual = desired_manual(runs.get(&cleanup.run)?, true);
-        Some((name.clone(), manual))
-    });
-    let mut desired: BTreeMap<_, _> = cleanups.collect();
+    let runs = &state.snapshot.runs;
+    let mut desired = BTreeMap::new();
+    for (name, cleanup) in &state.snapshot.fleet.pending_cleanups {
+        if let Some(run) = runs.get(&cleanup.run) {
+            let manual = DesiredManual {
+                pending_cleanup: true,
+                ..desired_manual(run)
+            };
+            desired.insert(name.clone(), manual);
+        }
+    }
+
+    // The procedure of an open run replaces that of a pending cleanup.
     for run in runs.values().filter(|run| run.is_open()) {
-        let claimed = manual::claimed_servers(run);
-        desired.extend(
-            claimed
-                .into_iter()
-                .map(|name| (name, desired_manual(run, false))),
-        );
+        for name in manual::claimed_servers(run) {
+            desired.insert(name, desired_manual(run));
+        }
     }
     desired
 }
 
-fn desired_manual(run: &Run, pending_cleanup: bool) -> DesiredManual<'_> {
+fn desired_manual(run: &Run) -> DesiredManual<'_> {
     let is_idle = run.paused.is_some() || !run.is_open();
     DesiredManual {
         run,
@@ -181,10 +212,11 @@ fn desired_manual(run: &Run, pending_cleanup: bool) -> DesiredManual<'_> {
         } else {
             ACTIVE_REFRESH
         },
-        pending_cleanup,
+        pending_cleanup: false,
     }
 }
 
+/// Returns the script that uploads the text of `manual`, or removes the file if that is `None`.
 fn upload_script(
     state: &CaptainState,
     options: &CaptainOptions,
@@ -192,14 +224,14 @@ fn upload_script(
     manual: Option<(&DesiredManual<'_>, String)>,
     now: Timestamp,
 ) -> Script {
-    let snapshot = &state.snapshot;
-    let last = || snapshot.runs.values().next_back();
-    let Some(run) = manual.as_ref().map(|(manual, _)| manual.run).or_else(last) else {
-        return Script::new("upload-manual", ScriptVerb::Undo);
+    // A removal belongs to no run, so it uses the environment of the latest one.
+    let latest = state.snapshot.runs.values().next_back();
+    let (run, verb) = match (&manual, latest) {
+        (Some((manual, _)), _) => (manual.run, ScriptVerb::Apply),
+        (None, Some(latest)) => (latest, ScriptVerb::Undo),
+        (None, None) => return Script::new("upload-manual", ScriptVerb::Undo),
     };
-    let verb = manual
-        .as_ref()
-        .map_or(ScriptVerb::Undo, |_| ScriptVerb::Apply);
+
     let env: RunEnv = state.run_env(run, &options.holder, now);
     // No step reads this file, so run it like a kubectl step, without the host lock.
     let mut script = env

@@ -17,24 +17,28 @@ const MAX_WATCH_WAIT: SignedDuration = SignedDuration::from_mins(1);
 /// Journals the events that are due for at most one run.
 pub fn tick(state: &mut CaptainState, now: Timestamp) -> Result<(), StoreError> {
     let snapshot = &state.snapshot;
-    let stuck = snapshot
-        .runs
-        .values()
-        .filter(|run| run.is_open() && run.is_stuck());
-    let mut due = stuck
-        .filter(|run| require_turn(snapshot, run).is_ok())
-        .map(|run| (run.id(), due_events(state, run, now)));
-    match due.find(|(_, events)| !events.is_empty()) {
-        Some((run, events)) => state.record(run, &events, now),
-        None => Ok(()),
+    for run in snapshot.runs.values() {
+        if !run.is_open() || !run.is_stuck() || require_turn(snapshot, run).is_err() {
+            continue;
+        }
+
+        let events = due_events(state, run, now);
+        if !events.is_empty() {
+            return state.record(run.id(), &events, now);
+        }
     }
+    Ok(())
 }
 
+/// Returns the events that update, end or resume a run that is paused or waiting.
 fn due_events(state: &CaptainState, run: &Run, now: Timestamp) -> Vec<EventKind> {
     let snapshot = &state.snapshot;
+
+    // Membership changes come first, so that no step runs on a member that has left.
     if let Some(event) = run.member_changes(&snapshot.fleet) {
         return vec![event];
     }
+
     // A rollback would change a server that was disabled.
     let may_end = run
         .awaiting_operator
@@ -44,18 +48,24 @@ fn due_events(state: &CaptainState, run: &Run, now: Timestamp) -> Vec<EventKind>
     if may_end && !expiry.is_empty() {
         return expiry;
     }
-    let Some(urgent) = run.yielded_to.filter(|_| is_observed(state, run, now)) else {
+
+    // Only a run that was paused for an urgent one resumes by itself.
+    let Some(urgent) = run.yielded_to else {
         return Vec::new();
     };
+    if !is_observed(state, run, now) {
+        return Vec::new();
+    }
+
+    // If the rest of the plan is now blocked or worse than confirmed, the operator must decide.
     let mut check = ResumeCheck::new(snapshot, &state.site, run, &[], now);
-    let (by, changes) = (
-        AUTOMATIC.to_owned(),
-        [check.rest.blockers, check.regressions].concat(),
-    );
+    let by = AUTOMATIC.to_owned();
+    let changes = [check.rest.blockers, check.regressions].concat();
     if changes.is_empty() || run.rollback.is_some() {
         check.events.push(EventKind::Resumed { by });
         return check.events;
     }
+
     let reason = format!(
         "the pool has changed since run {urgent} started: {}",
         changes.join("; ")
@@ -70,11 +80,12 @@ fn is_observed(state: &CaptainState, run: &Run, now: Timestamp) -> bool {
         .runs
         .range(run.id()..)
         .skip(1)
-        .map(|(_, later)| later);
-    let later = later.filter(|later| later.plan().shares_pool_with(run.plan()));
+        .map(|(_, later)| later)
+        .filter(|later| later.plan().shares_pool_with(run.plan()));
     let Some(ended) = later.map(|later| later.last_event_at).max() else {
         return true;
     };
+
     let cluster = run
         .plan()
         .request

@@ -37,10 +37,12 @@ impl PowerCut {
         now: Timestamp,
     ) -> Option<Self> {
         let duration = Duration::from_secs(step.policy.power_off_s?.into());
-        let (snapshot, server) = (&state.snapshot, &step.target);
-        let elapsed = progress.attempt_times.first();
-        let elapsed = elapsed.and_then(|at| now.duration_since(*at).try_into().ok());
-        let permission = snapshot.bmc_for(server, PowerAction::Off);
+        // A resumed attempt waits only for the rest of the duration.
+        let started_at = progress.attempt_times.first();
+        let elapsed = started_at.and_then(|at| now.duration_since(*at).try_into().ok());
+
+        let server = &step.target;
+        let permission = state.snapshot.bmc_for(server, PowerAction::Off);
         Some(Self {
             bmc: StepBmc::new(connector, state, server, now),
             permission: permission.and_then(|_| state.conditions().gate(JobKind::PowerChange)),
@@ -60,19 +62,15 @@ impl PowerCut {
         reporter: &StepReporter,
         limit: Duration,
     ) -> Result<(), Diagnostic> {
-        let (server, deadline) = (&self.bmc.server, Instant::now() + limit);
+        let server = &self.bmc.server;
+        let deadline = Instant::now() + limit;
+
         loop {
-            let attempt = async {
-                self.bmc
-                    .open(PowerAction::On)
-                    .await?
-                    .apply(PowerAction::On)
-                    .await
-            };
-            let Err(error) = attempt.await else {
+            let Err(error) = self.power_on().await else {
                 reporter.line(&format!("the power of {server} is on"));
                 return Ok(());
             };
+
             // BMCs lock an account after repeated login failures.
             if error.kind == ErrorKind::PermissionDenied || deadline <= Instant::now() {
                 let error = error.context(format!("{server} may still be powered off"));
@@ -81,8 +79,14 @@ impl PowerCut {
                     suggest!("server power", "{server} on")
                 )));
             }
+
             reporter.line(&format!("failed to power on {server}: {}", error.summary()));
             sleep(RETRY_INTERVAL).await;
         }
+    }
+
+    async fn power_on(&self) -> Result<(), Diagnostic> {
+        let mut session = self.bmc.open(PowerAction::On).await?;
+        session.apply(PowerAction::On).await
     }
 }

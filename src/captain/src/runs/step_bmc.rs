@@ -59,6 +59,8 @@ impl StepBmc {
             Diagnostic::new(ErrorKind::FailedPrecondition, "no BMC is configured")
         })?;
         let session = BmcSession::open(&*self.connector, bmc).await?;
+
+        // A wrong address in the inventory could otherwise switch another server's power.
         let fleet: Vec<_> = self.hardware.iter().map(|(name, id)| (name, id)).collect();
         let status = BmcStatus {
             address: bmc.address.clone(),

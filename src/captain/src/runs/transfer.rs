@@ -22,10 +22,30 @@ use pooldeck_state::run::Run;
 use crate::state::CaptainState;
 
 /// A server that keeps a backup on its disk, and the script that prints it.
-pub type Holder = (Server, Script);
+pub struct Holder {
+    server: Server,
+    script: Script,
+}
 
-/// The kind of a run's backup, and how many of each kind to keep if it goes to the pool's own destination.
-pub type Retention = (BackupKind, Option<u32>);
+/// How a run's backup is named and pruned.
+#[derive(Clone, Copy)]
+pub struct Retention {
+    kind: BackupKind,
+    /// How many of each kind to keep. `None` unless the backup goes to the pool's own destination.
+    keep: Option<u32>,
+}
+
+/// What a transfer needs from the task of its step.
+pub struct Context<'a> {
+    pub transport: &'a dyn Transport,
+    pub downloader: &'a dyn Downloader,
+    /// The server that runs the step's script.
+    pub server: &'a Server,
+    pub pool: &'a PoolName,
+    pub holder: Option<&'a Holder>,
+    pub retention: Retention,
+    pub now: Timestamp,
+}
 
 /// Returns the retention of the backup that `step` of `run` stores.
 pub fn retention(state: &CaptainState, run: &Run, step: &Step) -> Retention {
@@ -40,34 +60,35 @@ pub fn retention(state: &CaptainState, run: &Run, step: &Step) -> Retention {
         (false, true) => BackupKind::BeforeChange,
         (false, false) => BackupKind::TokenChange,
     };
+
     let pool = request
         .pool()
         .and_then(|name| state.snapshot.fleet.pools.get(name));
-    let keep = match (
-        step.policy.transfer.as_deref(),
-        pool.and_then(|pool| pool.backups.as_ref()),
-    ) {
-        (Some(Transfer::Store(target)), Some(own))
-            if target.destination == own.target.destination =>
-        {
-            Some(own.keep)
-        }
-        _ => None,
+    let keep = if let Some(Transfer::Store(target)) = step.policy.transfer.as_deref()
+        && let Some(settings) = pool.and_then(|pool| pool.backups.as_ref())
+        && target.destination == settings.target.destination
+    {
+        Some(settings.keep)
+    } else {
+        None
     };
-    (kind, keep)
+
+    Retention { kind, keep }
 }
 
 /// Returns the server that stores the backup, if `location` is `server:NAME`.
 pub fn holder(state: &CaptainState, location: &BackupLocation) -> Option<Holder> {
-    let (BackupLocation::Server(name), fleet) = (location, &state.snapshot.fleet) else {
+    let BackupLocation::Server(name) = location else {
         return None;
     };
+
+    let fleet = &state.snapshot.fleet;
     let mut script = Script::new("fetch-backup", ScriptVerb::Fetch);
     script.env.extend(fence_env(&fleet.id, state.epoch));
-    Some((
-        fleet.servers.get(name)?.clone(),
-        state.bind_to_machine(script, name),
-    ))
+    Some(Holder {
+        server: fleet.servers.get(name)?.clone(),
+        script: state.bind_to_machine(script, name),
+    })
 }
 
 /// Fetches and verifies the backup at `location`.
@@ -78,7 +99,7 @@ pub async fn open(
     holder: Option<&Holder>,
 ) -> Result<Archive, Diagnostic> {
     let source = match (location, holder) {
-        (_, Some((server, script))) => Source::Server(server, script),
+        (_, Some(holder)) => Source::Server(&holder.server, &holder.script),
         (BackupLocation::Server(name), None) => {
             let error = Diagnostic::new(ErrorKind::NotFound, format!("server `{name}` not found"));
             return Err(error.with_hint("list servers with `pooldeck server list`"));
@@ -91,42 +112,54 @@ pub async fn open(
 /// Performs the transfer with the `fetch` verb of `script`, and gives `script` what it needs to
 /// finish the step. Returns a line for the step's log.
 pub async fn run(
-    (transport, downloader): (&dyn Transport, &dyn Downloader),
-    (transfer, holder, (kind, keep)): (&Transfer, Option<&Holder>, Retention),
-    (server, script): (&Server, &mut Script),
-    (pool, now): (&PoolName, Timestamp),
+    transfer: &Transfer,
+    script: &mut Script,
+    context: Context<'_>,
 ) -> Result<String, Diagnostic> {
+    let Context {
+        transport,
+        downloader,
+        server,
+        pool,
+        holder,
+        retention,
+        now,
+    } = context;
     let fetch = Script {
         verb: ScriptVerb::Fetch,
         ..script.clone()
     };
+
     match transfer {
         Transfer::Store(target) => {
-            let name = (pool, now, kind);
+            let name = (pool, now, retention.kind);
             let receipt = backup::take(transport, server, &fetch, target, name).await?;
             receipt.attach(script);
-            let (location, size) = (&receipt.backup.location, receipt.backup.size_bytes);
+
+            let location = &receipt.backup.location;
+            let size = receipt.backup.size_bytes;
             let stored = format!("stored and verified {location} ({size} bytes)");
-            let Some(keep) = keep else { return Ok(stored) };
+            let Some(keep) = retention.keep else {
+                return Ok(stored);
+            };
+
+            let storage = Storage::open(&target.destination)?;
             // The backup is good even if this fails. The schedule repeats it and reports the error.
-            Ok(
-                match Storage::open(&target.destination)?
-                    .prune(pool, &receipt.backup, keep)
-                    .await
-                {
-                    Ok(()) => stored,
-                    Err(error) => format!("{stored}; {}", error.summary()),
-                },
-            )
+            match storage.prune(pool, &receipt.backup, keep).await {
+                Ok(()) => Ok(stored),
+                Err(error) => Ok(format!("{stored}; {}", error.summary())),
+            }
         }
         Transfer::Load(source) => {
             let location = &source.location;
             let archive = open(transport, location, source.identity.as_deref(), holder).await?;
+            // Each upload fetches the archive again, but the operator confirmed one digest.
             if archive.contents.sha256 != source.sha256 {
                 let message = format!("{location} has changed since the preview");
                 return Err(Diagnostic::new(ErrorKind::Conflict, message)
                     .with_hint("run the restore again"));
             }
+
             archive.upload(transport, server, &fetch).await?;
             Ok(format!("uploaded {location}"))
         }

@@ -27,6 +27,7 @@ pub fn record(
     }
 }
 
+/// Returns the pool's latest run and its result, once its pods are available or have had time to be.
 fn settled(
     state: &CaptainState,
     pool: &PoolName,
@@ -39,10 +40,14 @@ fn settled(
     if !run.is_complete() || run.actual_pods.is_some() || age > MAX_DELAY {
         return None;
     }
+
     let predicted = run.plan().rescheduling()?;
     let workloads = predicted.observe(status);
-    let is_complete = workloads.iter().map(|it| it.available()).sum::<u32>() >= predicted.pods;
-    (is_complete || age >= SETTLE_TIME).then_some((run.id(), EventKind::PodsSettled { workloads }))
+    let available: u32 = workloads.iter().map(|workload| workload.available()).sum();
+    if available < predicted.pods && age < SETTLE_TIME {
+        return None;
+    }
+    Some((run.id(), EventKind::PodsSettled { workloads }))
 }
 
 /// Returns whether `inspection` found that the workload has its pods back.
@@ -64,6 +69,7 @@ pub fn record_recoveries(
     let Some(previous) = cluster.and_then(|cluster| cluster.inspection.clone()) else {
         return Ok(());
     };
+
     let mut recoveries = Vec::new();
     for run in state.snapshot.runs_with_results(pool) {
         let recovered = run.unavailable_workloads().into_iter().filter(|workload| {
@@ -71,6 +77,7 @@ pub fn record_recoveries(
         });
         recoveries.extend(recovered.map(|workload| (run.id(), workload.workload)));
     }
+
     for (run, workload) in recoveries {
         state.record(run, &[EventKind::WorkloadRecovered { workload }], now)?;
     }

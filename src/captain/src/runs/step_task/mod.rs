@@ -2,6 +2,14 @@
 //!
 //! Only the final check decides success; the exit code selects between retry and failure. A unit is
 //! never started twice: after a disconnect the task reattaches to it.
+//!
+//! An attempt can end early in two ways, which is why some functions return nested results:
+//!
+//! - `Err(EventKind)` is an outcome, such as a retry or a failure, that the caller must journal.
+//! - `Err(Aborted)` means that the task must stop without journaling anything more.
+//!
+//! A task does not repeat its attempt. It journals `Retrying` and exits, and the engine starts the
+//! next attempt when that is due.
 
 mod power;
 
@@ -97,8 +105,8 @@ pub struct StepTask {
     pub bmc: Option<StepBmc>,
     /// Set if this attempt cuts the target's power.
     pub power_cut: Option<PowerCut>,
-    /// Set if the step stops an etcd member: the pool, and the script that inspects its control plane.
-    pub quorum_check: Option<(Pool, Script)>,
+    /// Set if the step stops an etcd member.
+    pub quorum_check: Option<QuorumCheck>,
     pub env: RunEnv,
     /// The server that the step changes.
     pub target: Server,
@@ -130,6 +138,26 @@ pub struct StepTask {
     pub clock: Clock,
 }
 
+/// The pool whose etcd must keep quorum, and the script that inspects its control plane.
+pub struct QuorumCheck {
+    pub pool: Pool,
+    pub script: Script,
+}
+
+/// How a step's systemd unit ended.
+struct UnitExit {
+    /// `None` if the unit was lost, interrupted or timed out.
+    code: Option<i32>,
+    /// The last lines of output.
+    output: String,
+}
+
+impl UnitExit {
+    const fn without_code(output: String) -> Self {
+        Self { code: None, output }
+    }
+}
+
 /// A conclusive result of a step's check.
 enum CheckOutcome {
     Satisfied,
@@ -145,14 +173,12 @@ impl StepTask {
             _ => match secrets::attach(&mut self.check).and(secrets::attach(&mut self.script)) {
                 // A resumed unit already has its passwords, and must be followed to its end.
                 Err(reason) if !self.resumed => {
-                    let step = self.step.id;
-                    self.reporter
-                        .record(vec![EventKind::Failed { step, reason }])
-                        .await
+                    self.reporter.record(vec![self.failed(reason)]).await
                 }
                 _ => self.apply_in_time().await,
             },
         };
+
         // An aborted step keeps its journaled state and is scheduled again from there.
         done.ok();
     }
@@ -165,45 +191,48 @@ impl StepTask {
         if let Ok(done) = timeout(self.time_left(), Box::pin(self.apply())).await {
             return done;
         }
+
         let message = format!("timed out after {}s", self.step.timeout_s);
         let reason =
             Diagnostic::new(ErrorKind::Timeout, message).with_hint(self.step.action.spec().hint);
-        let step = self.step.id;
-        self.reporter
-            .record(vec![EventKind::Failed { step, reason }])
-            .await
+        self.reporter.record(vec![self.failed(reason)]).await
     }
 
+    /// Checks the step, journals its start, runs its script and verifies the result. A resumed
+    /// attempt is already journaled, so it continues with the script.
     async fn apply(&mut self) -> Result<(), Aborted> {
         if let Some(bmc) = &self.bmc {
             return self.switch_power(bmc).await;
         }
+
         let step = self.step.id;
         let mut bmc = None;
         if !self.resumed {
-            let first = self.job.attempt == 1;
             let outcome = match self.initial_check().await? {
                 Ok(outcome) => outcome,
                 Err(mut event) => {
+                    // No `Started` event is journaled, so the retry must credit the time in the queue.
                     if let EventKind::Retrying {
-                        unreachable_for: excluded,
-                        ..
+                        unreachable_for, ..
                     } = &mut event
                     {
-                        *excluded += self.queued_for;
+                        *unreachable_for += self.queued_for;
                     }
                     return self.reporter.record(vec![event]).await;
                 }
             };
+
             let changes = matches!(outcome, CheckOutcome::Unsatisfied(_));
             bmc = match self.verify_power_cut(changes).await {
                 Ok(bmc) => bmc,
                 Err(event) => return self.reporter.record(vec![event]).await,
             };
+
             let started = EventKind::Started {
                 step,
                 attempt: self.job.attempt,
-                changes: first && changes,
+                // The first check of the first attempt decides whether a rollback undoes the step.
+                changes: self.job.attempt == 1 && changes,
                 executor: self.control_plane_name(),
             };
             if !changes {
@@ -212,17 +241,21 @@ impl StepTask {
                     .record(vec![started, EventKind::Verified { step }])
                     .await;
             }
+
+            // Nothing may change before this is durable, or the next captain would not know of it.
             self.reporter.record(vec![started]).await?;
             if let Err(reason) = self.transfer().await {
                 return self.reporter.record(vec![self.retry_or_fail(reason)]).await;
             }
         }
+
         if let Err(event) = self.cut_power(bmc).await {
             return self.reporter.record(vec![event]).await;
         }
+
         let unit = self.unit();
-        let before = self.disconnected_ms.load(Ordering::Relaxed);
-        let (code, output) = match self.remote_exec(&unit).await? {
+        let disconnected_before = self.disconnected_ms.load(Ordering::Relaxed);
+        let UnitExit { mut code, output } = match self.remote_exec(&unit).await? {
             Ok(result) => result,
             Err(event) => return self.reporter.record(vec![event]).await,
         };
@@ -230,21 +263,24 @@ impl StepTask {
         if self.step.effect() == NodeEffect::Holds && self.journal_full.is_none() {
             self.record_result(&output).await?;
         }
+
         let checked = self.run_check().await?;
         // A disconnect may have been a reboot, after which services need time to start. Discard a
         // successful exit code so that an unsatisfied check is retried.
-        let stayed_connected = self.disconnected_ms.load(Ordering::Relaxed) == before;
-        let code = code.filter(|code| *code != exit::OK || stayed_connected);
+        let was_disconnected = self.disconnected_ms.load(Ordering::Relaxed) != disconnected_before;
+        if was_disconnected && code == Some(exit::OK) {
+            code = None;
+        }
         let event = match checked {
             Ok(CheckOutcome::Satisfied) => EventKind::Verified { step },
             Ok(CheckOutcome::Unsatisfied(reason)) => self.on_unsatisfied(code, &output, &reason),
             Err(event) => event,
         };
-        let events = self
-            .blocked_event(&output, &event)
-            .into_iter()
-            .chain([event]);
-        self.reporter.record(events.collect()).await?;
+
+        // The unit is removed last: until the outcome is journaled, a new captain needs its result.
+        let mut events = Vec::from_iter(self.blocked_event(&output, &event));
+        events.push(event);
+        self.reporter.record(events).await?;
         self.clean_up(&unit).await;
         Ok(())
     }
@@ -255,16 +291,15 @@ impl StepTask {
         let Some(cut) = &self.power_cut else {
             return Ok(None);
         };
-        let session = if changes {
-            cut.verify().await
-        } else {
+
+        // The check waits for a new boot ID, so it cannot be satisfied before the cut.
+        if !changes {
             let error = Diagnostic::new(ErrorKind::Conflict, "it has rebooted since the preview");
-            Err(error.with_hint("check whether someone is working on it"))
-        };
-        let step = self.step.id;
-        session
-            .map(Some)
-            .map_err(|reason| EventKind::Failed { step, reason })
+            return Err(self.failed(error.with_hint("check whether someone is working on it")));
+        }
+
+        let session = cut.verify().await.map_err(|reason| self.failed(reason))?;
+        Ok(Some(session))
     }
 
     /// Cuts the power through `bmc`, waits, and turns it on again. A resumed attempt has no session,
@@ -277,18 +312,19 @@ impl StepTask {
             Some(mut session) => session.apply(PowerAction::Off).await,
             None => Ok(()),
         };
+
         if off.is_ok() {
-            let (name, seconds) = (&self.target.name, cut.remaining.as_secs());
+            let name = &self.target.name;
+            let seconds = cut.remaining.as_secs();
             self.reporter
                 .line(&format!("powering on {name} in {seconds}s"));
             let mut interrupt = self.interrupt.subscribe();
             drop(timeout(cut.remaining, interrupt.wait_for(|is_set| *is_set)).await);
         }
+
         // A request that failed may still have cut the power.
         let on = cut.restore(&self.reporter, self.unreachable_timeout).await;
-        let step = self.step.id;
-        on.and(off)
-            .map_err(|reason| EventKind::Failed { step, reason })
+        on.and(off).map_err(|reason| self.failed(reason))
     }
 
     /// Moves the step's files, if it has any. After a crash, the resumed attempt finds no unit, so
@@ -298,48 +334,60 @@ impl StepTask {
         let (Some(transfer), Some(pool)) = (&self.step.policy.transfer, &self.env.pool) else {
             return Ok(());
         };
+
         let server = self.host().clone();
-        let host = (&server, &mut self.script);
-        let moved = transfer::run(
-            (&*self.transport, &*self.downloader),
-            (transfer, self.backup_holder.as_ref(), self.retention),
-            host,
-            (pool, self.env.now),
-        );
-        let line = timeout(limit, moved)
+        let context = transfer::Context {
+            transport: &*self.transport,
+            downloader: &*self.downloader,
+            server: &server,
+            pool,
+            holder: self.backup_holder.as_ref(),
+            retention: self.retention,
+            now: self.env.now,
+        };
+        let result = timeout(limit, transfer::run(transfer, &mut self.script, context))
             .await
             .map_err(|_| Diagnostic::new(ErrorKind::Timeout, "the file transfer timed out"))?;
+
         // Anything but a lost connection counts towards the limit on identical failures.
-        let line = line.map_err(|error| match error.kind {
+        let line = result.map_err(|error| match error.kind {
             ErrorKind::Unavailable => error,
             _ => Diagnostic {
                 kind: ErrorKind::StepFailed,
                 ..error
             },
         })?;
+
         self.reporter.line(&line);
         Ok(())
     }
 
     /// Extracts the blocked pods from a drain's output.
     fn blocked_event(&self, output: &str, event: &EventKind) -> Option<EventKind> {
-        let verified = matches!(event, EventKind::Verified { .. });
-        let pods = if verified {
-            Vec::new()
-        } else {
-            BlockedPod::parse_all(output)
-        };
+        if !self.step.evicts() {
+            return None;
+        }
+
+        // An empty list clears the pods that earlier attempts reported.
         let step = self.step.id;
+        if matches!(event, EventKind::Verified { .. }) {
+            return Some(EventKind::Blocked {
+                step,
+                pods: Vec::new(),
+            });
+        }
+
         // An attempt that failed before any eviction must not clear the known blocked pods.
-        let reached_pods = verified
-            || script_output::records(output, RecordTag::Pod)
-                .next()
-                .is_some();
-        let drains =
-            self.step.evicts() && reached_pods && (verified || self.journal_full.is_none());
-        drains.then_some(EventKind::Blocked { step, pods })
+        if !has_record(output, RecordTag::Pod) || self.journal_full.is_some() {
+            return None;
+        }
+        Some(EventKind::Blocked {
+            step,
+            pods: BlockedPod::parse_all(output),
+        })
     }
 
+    /// Journals the start of the undo, runs it and journals its outcome.
     async fn undo(&self) -> Result<(), Aborted> {
         let step = self.step.id;
         if !self.resumed {
@@ -350,32 +398,39 @@ impl StepTask {
             };
             self.reporter.record(vec![started]).await?;
         }
+
         let unit = self.unit();
         let event = match self.run_undo(&unit).await? {
             EventKind::Failed { step, reason } => EventKind::UndoFailed { step, reason },
             other => other,
         };
+
         self.reporter.record(vec![event]).await?;
         self.clean_up(&unit).await;
         Ok(())
     }
 
+    /// Runs the undo script and returns its outcome. A step is undone once its check is unsatisfied.
     async fn run_undo(&self, unit: &UnitName) -> Result<EventKind, Aborted> {
-        Ok(match self.remote_exec(unit).await? {
+        let UnitExit { code, output } = match self.remote_exec(unit).await? {
+            Ok(result) => result,
+            Err(event) => return Ok(event),
+        };
+
+        Ok(match code {
             // Another fleet has claimed the target, so there is nothing left to undo.
-            Ok((Some(exit::FOREIGN_CLAIM), _)) if self.step.action.runs_on() == RunsOn::Target => {
+            Some(exit::FOREIGN_CLAIM) if self.step.action.runs_on() == RunsOn::Target => {
                 EventKind::Undone { step: self.step.id }
             }
-            Ok((Some(exit::OK), _)) => match self.run_check().await? {
+            Some(exit::OK) => match self.run_check().await? {
                 // For example, a running kubelet may have registered its Node again.
                 Ok(CheckOutcome::Satisfied) => {
                     self.retry_or_fail(Diagnostic::new(ErrorKind::StepFailed, "undo had no effect"))
                 }
-                Ok(_) => EventKind::Undone { step: self.step.id },
+                Ok(CheckOutcome::Unsatisfied(_)) => EventKind::Undone { step: self.step.id },
                 Err(event) => event,
             },
-            Ok((code, output)) => self.on_unsatisfied(code, &output, "undo failed without output"),
-            Err(event) => event,
+            _ => self.on_unsatisfied(code, &output, "undo failed without output"),
         })
     }
 
@@ -385,17 +440,20 @@ impl StepTask {
         self.reporter
             .report_higher_epoch(&self.host().name, reason.message.clone())
             .await;
+
         if *self.host() != self.target {
             // Nothing ran, so another control plane can take over.
             return Ok(self.wait_or_fail(reason));
         }
-        let (reverting, step) = (self.is_reverting(), self.step.id);
-        reverting
-            .then_some(EventKind::Failed { step, reason })
-            .ok_or(Aborted)
+        if self.is_reverting() {
+            return Ok(self.failed(reason));
+        }
+        Err(Aborted)
     }
 
     /// Chooses between retry and failure when the step is unsatisfied after its script ran.
+    ///
+    /// `code` and `output` are those of the script, and `check` is the output of the check.
     fn on_unsatisfied(&self, code: Option<i32>, output: &str, check: &str) -> EventKind {
         // An open gate counts for only a minute, which may have passed without a captain. It is
         // then repeated, with its whole timeout.
@@ -415,6 +473,7 @@ impl StepTask {
                     unreachable_for: now.duration_since(self.started_at),
                 });
         }
+
         let reason = if output.is_empty() {
             self.diagnose(check)
         } else {
@@ -427,27 +486,37 @@ impl StepTask {
             Some(exit::MACHINE_ID_MISMATCH) => !self.mismatch_is_final(),
             _ => false,
         };
+        if !retryable {
+            // A script that succeeded reported no error, so only the check can say what is wrong.
+            if code == Some(exit::OK) {
+                return self.failed(self.diagnose(check).context("verification failed"));
+            }
+            return self.failed(reason);
+        }
+
         // The shutdown ends the script of a reboot without an error record.
-        let rebooted = self.step.effect() == NodeEffect::Reboots
-            && script_output::records(output, RecordTag::Error)
-                .next()
-                .is_none();
-        match code {
-            _ if retryable && rebooted && !self.is_overdue() => self.retry_or_fail(Diagnostic {
+        let rebooted =
+            self.step.effect() == NodeEffect::Reboots && !has_record(output, RecordTag::Error);
+        if rebooted && !self.is_overdue() {
+            return self.retry_or_fail(Diagnostic {
                 kind: ErrorKind::InProgress,
                 ..self.diagnose(check)
-            }),
-            // A drain has its own policy for pods that cannot be evicted in time.
-            Some(exit::RETRY) if !self.step.evicts() => self.retry_or_fail(reason),
-            _ if retryable => self.wait_or_fail(reason),
-            Some(exit::OK) => EventKind::Failed {
-                step: self.step.id,
-                reason: self.diagnose(check).context("verification failed"),
-            },
-            _ => EventKind::Failed {
-                step: self.step.id,
-                reason,
-            },
+            });
+        }
+
+        // A drain has its own policy for pods that cannot be evicted in time, so its retries do not
+        // count as failures.
+        if code == Some(exit::RETRY) && !self.step.evicts() {
+            return self.retry_or_fail(reason);
+        }
+        self.wait_or_fail(reason)
+    }
+
+    /// Returns the event that fails this step.
+    const fn failed(&self, reason: Diagnostic) -> EventKind {
+        EventKind::Failed {
+            step: self.step.id,
+            reason,
         }
     }
 
@@ -462,6 +531,7 @@ impl StepTask {
         self.transport.remove_units(self.host(), unit).await
     }
 
+    /// Returns the name of this attempt's unit. It has no epoch, so a new captain finds the unit.
     fn unit(&self) -> UnitName {
         let verb = self.job.verb.as_str();
         unit_name(
@@ -505,92 +575,89 @@ impl StepTask {
 
     /// Runs the check until it is conclusive. The inner `Err` is the event that ends the attempt.
     async fn run_check(&self) -> Result<Result<CheckOutcome, EventKind>, Aborted> {
-        let (mut attempts, mut outage) = (0, ConnectionOutage::default());
+        let mut inconclusive = 0;
+        let mut outage = ConnectionOutage::default();
+
         loop {
             let called_at = (self.clock)();
             let checked = self.transport.check(self.host(), &self.check).await;
-            let checked = checked.map(|it| ScriptOutput {
-                output: secrets::redact(&self.script, it.output),
-                ..it
-            });
-            match checked {
-                Ok(ScriptOutput {
-                    code: exit::OK,
-                    output,
-                }) => {
+            let ScriptOutput { code, output } = match checked {
+                Ok(result) => result,
+                Err(error) => {
+                    outage.call_failed(called_at, false, (self.clock)());
+                    if let Some(event) = self.back_off(self.host(), error, &mut outage).await {
+                        return Ok(Err(event));
+                    }
+                    continue;
+                }
+            };
+            let output = secrets::redact(&self.script, output);
+
+            match code {
+                exit::OK => {
                     // For a step that was already satisfied, this is its only log output.
                     output.lines().for_each(|line| self.reporter.line(line));
                     self.record_result(&output).await?;
                     return Ok(Ok(CheckOutcome::Satisfied));
                 }
-                Ok(ScriptOutput {
-                    code: exit::UNSATISFIED,
-                    output,
-                }) => return Ok(Ok(CheckOutcome::Unsatisfied(output))),
-                Ok(ScriptOutput {
-                    code: exit::MACHINE_ID_MISMATCH,
-                    output,
-                }) if self.mismatch_is_final() => {
-                    let (step, reason) = (self.step.id, self.diagnose(&output));
-                    return Ok(Err(EventKind::Failed { step, reason }));
+                exit::UNSATISFIED => return Ok(Ok(CheckOutcome::Unsatisfied(output))),
+                exit::MACHINE_ID_MISMATCH if self.mismatch_is_final() => {
+                    return Ok(Err(self.failed(self.diagnose(&output))));
                 }
-                Ok(ScriptOutput {
-                    code: exit::FENCED,
-                    output,
-                }) => return self.on_fenced(self.diagnose(&output)).await.map(Err),
-                Ok(ScriptOutput { code, output }) => {
-                    outage = ConnectionOutage::default();
-                    attempts += 1;
-                    if attempts >= MAX_CHECK_ATTEMPTS {
-                        let reason = self.diagnose(&output).context("check was inconclusive");
-                        // These checks need the API server, which may be restarting.
-                        let needs_api = self.step.action.runs_on() == RunsOn::ControlPlane
-                            || matches!(
-                                self.step.effect(),
-                                NodeEffect::Starts | NodeEffect::Reboots
-                            );
-                        return Ok(Err(if needs_api || code == exit::MACHINE_ID_MISMATCH {
-                            self.wait_or_fail(reason)
-                        } else {
-                            self.retry_or_fail(reason)
-                        }));
-                    }
-                    sleep(RETRY_INTERVAL).await;
-                }
-                Err(error) => {
-                    let failure = (self.host(), error);
-                    outage.call_failed(called_at, false, (self.clock)());
-                    if let Some(event) = self.back_off(failure, &mut outage).await {
-                        return Ok(Err(event));
-                    }
-                }
+                exit::FENCED => return self.on_fenced(self.diagnose(&output)).await.map(Err),
+                _ => (),
             }
+
+            // An unknown result must neither lead to an apply nor count as success. The server did
+            // respond, which ends any outage.
+            outage = ConnectionOutage::default();
+            inconclusive += 1;
+            if inconclusive >= MAX_CHECK_ATTEMPTS {
+                return Ok(Err(self.on_inconclusive(code, &output)));
+            }
+            sleep(RETRY_INTERVAL).await;
         }
     }
 
-    /// Starts or reattaches to the unit and follows it across reconnects. Returns its exit code
-    /// (`None` if the unit was lost or timed out) and its last output lines.
-    async fn remote_exec(
-        &self,
-        unit: &UnitName,
-    ) -> Result<Result<(Option<i32>, String), EventKind>, Aborted> {
-        let (mut outage, mut read, mut output) =
-            (ConnectionOutage::default(), 0_u64, OutputTail::default());
+    /// Returns the event that ends an attempt whose check stays inconclusive.
+    fn on_inconclusive(&self, code: i32, output: &str) -> EventKind {
+        let reason = self.diagnose(output).context("check was inconclusive");
+
+        // These checks need the API server, which may be restarting.
+        let needs_api = self.step.action.runs_on() == RunsOn::ControlPlane
+            || matches!(self.step.effect(), NodeEffect::Starts | NodeEffect::Reboots);
+        if needs_api || code == exit::MACHINE_ID_MISMATCH {
+            self.wait_or_fail(reason)
+        } else {
+            self.retry_or_fail(reason)
+        }
+    }
+
+    /// Starts or reattaches to the unit, and follows it across reconnects until it ends. The unit is
+    /// stopped if the engine interrupts it, it prints too much or the step's deadline passes.
+    async fn remote_exec(&self, unit: &UnitName) -> Result<Result<UnitExit, EventKind>, Aborted> {
+        let mut outage = ConnectionOutage::default();
+        let mut output = OutputTail::default();
+        let mut lines_read = 0_u64;
         let mut started = self.resumed;
         let mut start_error: Option<Diagnostic> = None;
+
         loop {
-            let (from, overflowed) = (read, Notify::new());
-            let mut line = |text: String| {
+            // After a reconnect, the output continues at the first line that was not received.
+            let from = lines_read;
+            let overflowed = Notify::new();
+            let mut on_line = |text: String| {
                 let text = secrets::redact(&self.script, text);
-                read += 1;
+                lines_read += 1;
                 self.reporter.line(&text);
                 output.push(text);
                 if output.overflow().is_some() {
                     overflowed.notify_one();
                 }
             };
+
             let called_at = (self.clock)();
-            let running = self.start_or_attach(unit, &mut started, from, &mut line);
+            let running = self.start_or_attach(unit, &mut started, from, &mut on_line);
             let mut interrupt = self.interrupt.subscribe();
             let finished = tokio::select! {
                 biased;
@@ -598,58 +665,51 @@ impl StepTask {
                 () = overflowed.notified() => None,
                 result = timeout(self.time_left(), running) => result.ok(),
             };
+
+            // Without a result, the unit may still be running and must be stopped.
             let result = if let Some(result) = finished {
                 result
             } else if let Err(error) = self.remove_unit(unit).await {
                 // The connection is dead, so the timeout is not the unit's fault.
                 Err((self.host(), error))
-            } else if *self.interrupt.borrow() {
-                // A gate keeps showing what it waited for.
-                let reported = self.step.env.get("POOLDECK_REPORTED");
-                let text = reported
-                    .filter(|it| !it.is_empty())
-                    .map_or("interrupted", |it| it);
-                return Ok(Ok((None, RecordTag::Progress.record(text))));
-            } else if let Some(reason) = output.overflow() {
-                let step = self.step.id;
-                return Ok(Err(EventKind::Failed { step, reason }));
             } else {
-                let text = format!("timed out after {}s", self.step.timeout_s);
-                // The last log lines become the cause.
-                let log = output
-                    .lines()
-                    .filter(|it| script_output::parse(it).is_none());
-                let record = RecordTag::Timeout.record(&text);
-                let lines: Vec<&str> = log.chain([record.as_str()]).collect();
-                return Ok(Ok((None, lines.join("\n"))));
+                let stopped = self.on_unit_stopped(&output);
+                return Ok(stopped.map_err(|reason| self.failed(reason)));
             };
+
             match result {
                 // Our own fence may have rejected the previous captain's unit. Treat it as never
                 // started.
                 Ok(UnitState::Finished {
                     code: exit::FENCED, ..
-                }) if self.resumed => return Ok(Ok((None, output.text()))),
+                }) if self.resumed => return Ok(Ok(UnitExit::without_code(output.text()))),
                 Ok(UnitState::Finished {
                     code: exit::FENCED, ..
                 }) => return self.on_fenced(self.diagnose(&output.text())).await.map(Err),
                 Ok(UnitState::Finished { code, .. }) => {
-                    return Ok(Ok((Some(code), output.text())));
+                    return Ok(Ok(UnitExit {
+                        code: Some(code),
+                        output: output.text(),
+                    }));
                 }
+                // The unit never started, or was lost in a reboot.
                 Ok(UnitState::Absent) => {
                     return Ok(match start_error {
                         Some(error) => Err(self.retry_or_fail(error)),
-                        None => Ok((None, output.text())),
+                        None => Ok(UnitExit::without_code(output.text())),
                     });
                 }
-                Err(failure) => {
+                Err((host, error)) => {
                     // The server responded but ran nothing, for example because /run is full.
-                    if started && read == 0 && failure.1.kind == ConnectErrorKind::InvalidResponse {
-                        let error =
+                    if started && lines_read == 0 && error.kind == ConnectErrorKind::InvalidResponse
+                    {
+                        let reason =
                             Diagnostic::new(ErrorKind::StepFailed, "failed to start the step");
-                        start_error = Some(error.with_cause(failure.1.summary()));
+                        start_error = Some(reason.with_cause(error.summary()));
                     }
-                    outage.call_failed(called_at, read > from, (self.clock)());
-                    if let Some(event) = self.back_off(failure, &mut outage).await {
+
+                    outage.call_failed(called_at, lines_read > from, (self.clock)());
+                    if let Some(event) = self.back_off(host, error, &mut outage).await {
                         return Ok(Err(event));
                     }
                 }
@@ -657,6 +717,33 @@ impl StepTask {
         }
     }
 
+    /// Returns the result of a unit that this task has stopped. For an interrupt or a timeout, it
+    /// supplies the result record that the script could not print.
+    fn on_unit_stopped(&self, output: &OutputTail) -> Result<UnitExit, Diagnostic> {
+        if *self.interrupt.borrow() {
+            // A gate keeps showing what it waited for.
+            let text = match self.step.env.get("POOLDECK_REPORTED") {
+                Some(reported) if !reported.is_empty() => reported,
+                _ => "interrupted",
+            };
+            return Ok(UnitExit::without_code(RecordTag::Progress.record(text)));
+        }
+
+        if let Some(reason) = output.overflow() {
+            return Err(reason);
+        }
+
+        // The last log lines become the cause of the timeout.
+        let text = format!("timed out after {}s", self.step.timeout_s);
+        let record = RecordTag::Timeout.record(&text);
+        let log = output
+            .lines()
+            .filter(|line| script_output::parse(line).is_none());
+        let lines: Vec<&str> = log.chain([record.as_str()]).collect();
+        Ok(UnitExit::without_code(lines.join("\n")))
+    }
+
+    /// Starts the unit and sets `started`. If that is set already, follows the unit from line `from`.
     async fn start_or_attach(
         &self,
         unit: &UnitName,
@@ -669,6 +756,7 @@ impl StepTask {
             let followed = self.transport.follow(host, unit, from, line).await;
             return followed.map_err(|error| (host, error));
         }
+
         let script = self.with_secret().await?;
         // The unit may start even if this call fails, so from now on only reattach.
         *started = true;
@@ -676,6 +764,7 @@ impl StepTask {
         ran.map_err(|error| (host, error))
     }
 
+    /// Returns the step's script with its secret, which is fetched only now and never stored.
     async fn with_secret(&self) -> Result<Script, HostFailure<'_>> {
         let mut script = self.script.clone();
         if let (Some(secret_script), Some(control_plane)) =
@@ -703,10 +792,10 @@ impl StepTask {
     /// Sleeps before the next reconnect, or returns the event that ends the attempt.
     async fn back_off(
         &self,
-        (host, error): HostFailure<'_>,
+        host: &Server,
+        error: TransportError,
         outage: &mut ConnectionOutage,
     ) -> Option<EventKind> {
-        let server = host.name.clone();
         let access_denied = matches!(
             error.kind,
             ConnectErrorKind::Authentication
@@ -716,47 +805,34 @@ impl StepTask {
                 | ConnectErrorKind::MachineIdMismatch
                 | ConnectErrorKind::CredentialsLost
         );
-        if self.is_reverting() && access_denied && *host != self.target {
-            // The operator may be about to correct the control plane's address.
-            return Some(self.retry_or_fail(error.into()));
-        }
-        let replaced =
-            error.kind == ConnectErrorKind::MachineIdMismatch && self.mismatch_is_final();
-        let cannot_wait = self.is_reverting() || self.step.policy.on_failure == OnFailure::Proceed;
-        if cannot_wait && access_denied || replaced {
-            // Fail, leaving the server pending cleanup, rather than keep the run open.
-            let (step, reason) = (self.step.id, error.into());
-            return Some(EventKind::Failed { step, reason });
-        }
         if access_denied {
-            let reason = error.into();
-            let failed = self.fail_if_journal_full(&reason);
-            return Some(failed.unwrap_or(EventKind::Waiting { server, reason }));
+            return Some(self.on_access_denied(host, error));
         }
+
         let now = (self.clock)();
         let since = outage.since.unwrap_or(now);
+        // The next attempt picks its control plane again. Nothing can replace the target itself.
         let can_fail_over = self.can_fail_over && *host != self.target;
         if can_fail_over && since + FAILOVER_AFTER < now {
             return Some(self.retry_or_fail(error.into()));
         }
         if since + self.reconnect_budget < now {
-            let (step, reason) = (self.step.id, error.into());
-            return Some(EventKind::Failed { step, reason });
+            return Some(self.failed(error.into()));
         }
-        let pause = RECONNECT_BACKOFF_SECS
-            .get(outage.attempts)
-            .or(RECONNECT_BACKOFF_SECS.last())
-            .copied()
-            .unwrap_or(8);
+
+        let pause = RECONNECT_BACKOFF_SECS[outage.attempts.min(RECONNECT_BACKOFF_SECS.len() - 1)];
         outage.attempts += 1;
         // Do not log a single transient failure.
         if outage.attempts == 2 {
+            let server = &host.name;
             let cause = error.summary();
             let minutes = self.reconnect_budget.as_secs().div_ceil(60);
             self.reporter.line(&format!(
                 "reconnecting to {server} for up to {minutes} min: {cause}"
             ));
         }
+
+        // The time since the previous failure extends the step's deadline.
         let elapsed = outage
             .last
             .replace(now)
@@ -767,8 +843,31 @@ impl StepTask {
             u64::try_from(elapsed).unwrap_or_default(),
             Ordering::Relaxed,
         );
+
         sleep(Duration::from_secs(pause)).await;
         None
+    }
+
+    /// Returns the event that ends the attempt after an error that reconnecting cannot fix.
+    fn on_access_denied(&self, host: &Server, error: TransportError) -> EventKind {
+        if self.is_reverting() && *host != self.target {
+            // The operator may be about to correct the control plane's address.
+            return self.retry_or_fail(error.into());
+        }
+
+        let replaced =
+            error.kind == ConnectErrorKind::MachineIdMismatch && self.mismatch_is_final();
+        let cannot_wait = self.is_reverting() || self.step.policy.on_failure == OnFailure::Proceed;
+        if cannot_wait || replaced {
+            // Fail, leaving the server pending cleanup, rather than keep the run open.
+            return self.failed(error.into());
+        }
+
+        // The wait ends when a probe of the server succeeds.
+        let server = host.name.clone();
+        let reason = error.into();
+        let failed = self.fail_if_journal_full(&reason);
+        failed.unwrap_or(EventKind::Waiting { server, reason })
     }
 
     /// Like [`Self::retry_or_fail`], but the attempt does not count as a failure.
@@ -785,24 +884,27 @@ impl StepTask {
         if let Some(failed) = self.fail_if_journal_full(&reason) {
             return failed;
         }
-        let (mut delay, mut occurrences) = (RETRY_INTERVAL, 0);
+
+        let mut delay = RETRY_INTERVAL;
+        let mut occurrences = 0;
         if reason.kind == ErrorKind::StepFailed {
             let earlier = self.earlier_failures.iter();
             delay = earlier
                 .clone()
                 .fold(FIRST_BACKOFF, |delay, _| MAX_BACKOFF.min(delay * 3));
             // The cause is not compared, because it quotes logs with timestamps.
-            occurrences = 1 + earlier.filter(|it| **it == reason.message).count();
+            occurrences = 1 + earlier
+                .filter(|message| **message == reason.message)
+                .count();
         }
+
         if self.is_overdue() || occurrences >= MAX_IDENTICAL_FAILURES {
             if reason.kind == ErrorKind::InProgress {
                 reason.kind = ErrorKind::Timeout;
             }
-            return EventKind::Failed {
-                step: self.step.id,
-                reason,
-            };
+            return self.failed(reason);
         }
+
         EventKind::Retrying {
             step: self.step.id,
             reason,
@@ -813,8 +915,7 @@ impl StepTask {
 
     fn fail_if_journal_full(&self, cause: &Diagnostic) -> Option<EventKind> {
         let reason = self.journal_full.clone()?.with_cause(&cause.message);
-        let step = self.step.id;
-        Some(EventKind::Failed { step, reason })
+        Some(self.failed(reason))
     }
 
     fn is_overdue(&self) -> bool {
@@ -825,6 +926,7 @@ impl StepTask {
         self.started_at + Duration::from_secs(self.step.timeout_s.into()) + self.disconnected_for()
     }
 
+    /// Returns the time that outages add to the deadline. [`OnFailure::Proceed`] has a fixed one.
     fn disconnected_for(&self) -> SignedDuration {
         if self.step.policy.on_failure == OnFailure::Proceed {
             return SignedDuration::ZERO;
@@ -843,15 +945,19 @@ impl StepTask {
     /// Returns the event that ends the attempt, unless etcd reports that it keeps quorum without the
     /// target. The preview may be hours old.
     async fn require_quorum(&self) -> Result<(), EventKind> {
-        let Some((pool, script)) = &self.quorum_check else {
+        let Some(QuorumCheck { pool, script }) = &self.quorum_check else {
             return Ok(());
         };
+
         let name = &self.target.name;
         let mut checks = 0;
         loop {
             let status = inspections::inspect(&*self.transport, pool, &self.target, script).await;
-            let etcd =
-                status.and_then(|it| it.etcd.unwrap_or_else(|| Err("it is external".to_owned())));
+            let etcd = status.and_then(|status| {
+                status
+                    .etcd
+                    .unwrap_or_else(|| Err("it is external".to_owned()))
+            });
             let etcd = etcd.map_err(|cause| {
                 let message = format!("cannot restart {name}: the state of etcd is unknown");
                 let error = Diagnostic::new(ErrorKind::StepFailed, message).with_cause(cause);
@@ -859,32 +965,32 @@ impl StepTask {
                     error.with_hint(format!("see `pooldeck pool show {}`", pool.name)),
                 )
             })?;
+
             let remaining = etcd.voters_without(pool, &[name]);
             if remaining.has_quorum() {
                 self.reporter
                     .line(&format!("{remaining} stay healthy without {name}"));
                 return Ok(());
             }
+
             checks += 1;
             if checks == MAX_QUORUM_CHECKS {
-                let (step, reason) = (self.step.id, quorum_error(pool, &etcd, name, remaining));
-                return Err(EventKind::Failed { step, reason });
+                return Err(self.failed(quorum_error(pool, &etcd, name, remaining)));
             }
             sleep(QUORUM_CHECK_INTERVAL).await;
         }
     }
 
-    /// Runs the first check. Before a cleanup step it also probes for foreign workloads that the
-    /// operator has not confirmed, because the plan may be hours old.
+    /// Runs the first check. If the step has work to do, it also verifies etcd's quorum and the
+    /// absence of unconfirmed workloads where its policy asks for that: the plan may be hours old.
     async fn initial_check(&self) -> Result<Result<CheckOutcome, EventKind>, Aborted> {
         let checked = self.run_check().await?;
-        if matches!(checked, Ok(CheckOutcome::Unsatisfied(_)))
-            && let Err(event) = self.require_quorum().await
-        {
-            return Ok(Err(event));
-        }
         if !matches!(checked, Ok(CheckOutcome::Unsatisfied(_))) {
             return Ok(checked);
+        }
+
+        if let Err(event) = self.require_quorum().await {
+            return Ok(Err(event));
         }
         Ok(self.require_accepted_workloads().await.and(checked))
     }
@@ -895,27 +1001,25 @@ impl StepTask {
         let Some(confirmed) = &self.step.policy.accepted_workloads else {
             return Ok(());
         };
-        let text = match self.transport.probe(self.host()).await {
-            Ok(probed) => probed.text,
-            Err(error) => {
-                return Err(self.retry_or_fail(error.into()));
-            }
-        };
-        let mut facts = match probe::parse(&text, (self.clock)()) {
-            Ok((facts, _)) => facts,
-            Err(error) => {
-                return Err(self.retry_or_fail(error.into()));
-            }
-        };
+
+        let probed = self
+            .transport
+            .probe(self.host())
+            .await
+            .map_err(|error| self.retry_or_fail(error.into()))?;
+        let (mut facts, _) = probe::parse(&probed.text, (self.clock)())
+            .map_err(|error| self.retry_or_fail(error.into()))?;
+
         facts.ignore_services(&self.target.allowed_services);
         let workloads = facts.foreign_workloads().into_iter();
         let unconfirmed: Vec<String> = workloads
-            .filter(|it| !confirmed.contains(it.as_str()))
+            .filter(|workload| !confirmed.contains(workload.as_str()))
             .collect();
         if unconfirmed.is_empty() {
             return Ok(());
         }
-        let (step, server) = (self.step.id, &self.target.name);
+
+        let server = &self.target.name;
         let reason = Diagnostic::new(
             ErrorKind::Conflict,
             format!(
@@ -927,7 +1031,7 @@ impl StepTask {
             "run {} to review and confirm the cleanup",
             suggest!("server clean", "{server}")
         ));
-        Err(EventKind::Failed { step, reason })
+        Err(self.failed(reason))
     }
 
     /// Returns an error once an unfenced server has been unreachable, or its fence has kept
@@ -941,47 +1045,51 @@ impl StepTask {
         let limit =
             SignedDuration::try_from(self.unreachable_timeout).unwrap_or(SignedDuration::MAX);
         let minutes = self.unreachable_timeout.as_secs().div_ceil(60);
-        if let Some(Some((since, output))) = state.unfenced.get(server) {
+
+        if let Some(Some(failure)) = state.unfenced.get(server) {
+            if now.duration_since(failure.since) <= limit {
+                return None;
+            }
             let reason = Diagnostic::new(
                 ErrorKind::Timeout,
                 format!("failed to fence {server} for {minutes} min"),
             )
-            .with_cause(output)
+            .with_cause(&failure.reason)
             .with_hint("fix the error on that server; no step can run there until it is fenced");
-            return (limit < now.duration_since(*since)).then_some(reason);
+            return Some(reason);
         }
-        let status = state.snapshot.observed.servers.get(server);
+
         // Ignore the previous captain's probes: its own network may have been down.
-        let tried = status.filter(|status| {
-            status
-                .last_attempt
-                .is_some_and(|tried| state.is_in_epoch(tried, now))
-        });
-        let error = tried.and_then(|status| status.error.as_ref())?;
-        let reverting = self.is_reverting();
-        let expired =
-            (error.kind.is_unresponsive() || reverting) && limit < now.duration_since(error.since);
-        expired.then(|| {
-            Diagnostic::new(
-                ErrorKind::Unavailable,
-                format!("cannot fence {server}: unreachable for {minutes} min"),
-            )
-            .with_hint("check the server's power and network connection")
-        })
+        let status = state.snapshot.observed.servers.get(server)?;
+        if !state.is_in_epoch(status.last_attempt?, now) {
+            return None;
+        }
+
+        let error = status.error.as_ref()?;
+        let can_time_out = error.kind.is_unresponsive() || self.is_reverting();
+        if !can_time_out || now.duration_since(error.since) <= limit {
+            return None;
+        }
+
+        let message = format!("cannot fence {server}: unreachable for {minutes} min");
+        let reason = Diagnostic::new(ErrorKind::Unavailable, message);
+        Some(reason.with_hint("check the server's power and network connection"))
     }
 
     /// Fails the attempt without contacting the server, where an older unit may still be running.
     pub async fn fail_unfenced(self, mut reason: Diagnostic) {
-        let (step, attempt) = (self.step.id, self.job.attempt);
-        if let Some(cut) = self.power_cut.as_ref().filter(|_| self.resumed)
+        // The previous captain may have cut the power, and the server must not stay off.
+        if self.resumed
+            && let Some(cut) = &self.power_cut
             && let Err(error) = cut.restore(&self.reporter, self.unreachable_timeout).await
         {
             reason = error;
         }
 
+        let step = self.step.id;
         let started = EventKind::UndoStarted {
             step,
-            attempt,
+            attempt: self.job.attempt,
             executor: self.control_plane_name(),
         };
         let events = match self.job.verb {
@@ -992,9 +1100,8 @@ impl StepTask {
         // If this is rejected, the step is scheduled again.
         self.reporter.record(events).await.ok();
     }
-}
 
-impl StepTask {
+    /// Returns the script that fetches the step's secret. An undo needs none.
     pub fn secret_script_for(step: &Step, verb: ScriptVerb, env: &RunEnv) -> Option<Script> {
         if verb == ScriptVerb::Undo {
             None
@@ -1004,10 +1111,15 @@ impl StepTask {
     }
 }
 
+fn has_record(output: &str, tag: RecordTag) -> bool {
+    script_output::records(output, tag).next().is_some()
+}
+
 /// One continuous period of connection failures.
 #[derive(Default)]
 struct ConnectionOutage {
     since: Option<Timestamp>,
+    /// The time up to which the outage has been added to the step's deadline.
     last: Option<Timestamp>,
     attempts: usize,
 }
