@@ -27,7 +27,7 @@ use std::{
 
 use clap::Parser;
 use jiff::SignedDuration;
-use pooldeck_captain::{CaptainOptions, InventoryProvider, Retention, captain};
+use pooldeck_captain::{CaptainOptions, InventoryProvider, PollIntervals, Retention, captain};
 use pooldeck_model::{
     AutomationMode, BootId, Bytes, Capacity, FleetId, FleetSettings, units::Interval,
 };
@@ -256,9 +256,11 @@ fn options(site: &SimFleet) -> CaptainOptions {
         until_idle: false,
         handle_signals: false,
         forwarded_agent: false,
-        tick_interval: Duration::from_secs(2),
-        housekeeping_interval: Duration::from_secs(10),
-        probe_interval: Duration::from_secs(30),
+        intervals: Arc::new(|| PollIntervals {
+            tick: Duration::from_secs(2),
+            housekeeping: Duration::from_secs(10),
+            sample: Duration::from_secs(30),
+        }),
         idle_after: Duration::from_mins(1),
         unreachable_timeout: Duration::from_mins(15),
         retention: Retention {

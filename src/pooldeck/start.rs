@@ -15,7 +15,7 @@ use std::{
 
 use jiff::Timestamp;
 use pooldeck_captain::{
-    CaptainOptions, ExitReason, InventoryProvider,
+    CaptainOptions, ExitReason, InventoryProvider, PollIntervals,
     services::{
         logs::SshLogReader,
         recovery::{RecoveryKey, collect},
@@ -312,9 +312,14 @@ fn captain(ctx: &mut CliContext<'_>, args: &CaptainArgs) -> CliResult {
     if audit_log.is_some() && !args.until_idle {
         ctx.note("audit entries are exported only while this captain is the active one; see `pooldeck status`")?;
     }
+
+    let intervals = PollIntervals {
+        sample: Duration::from_secs(args.probe_interval),
+        ..PollIntervals::default()
+    };
     let options = CaptainOptions {
         unreachable_timeout: Duration::from_secs(args.unreachable_timeout),
-        probe_interval: Duration::from_secs(args.probe_interval),
+        intervals: Arc::new(move || intervals),
         recovery_key,
         audit_log,
         api_certificate: args.api.tls_cert.clone().filter(|_| api.is_some()),

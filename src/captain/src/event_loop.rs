@@ -210,9 +210,10 @@ impl Captain {
         }
         self.take_over(lease_age, now)?;
 
-        let mut tick = interval(self.options.tick_interval);
+        let intervals = Arc::clone(&self.options.intervals);
+        let mut tick = interval(intervals().tick);
         let mut renew = interval(LEASE_RENEW_INTERVAL);
-        let mut housekeeping = interval(self.options.housekeeping_interval);
+        let mut housekeeping = interval(intervals().housekeeping);
         for timer in [&mut tick, &mut renew, &mut housekeeping] {
             timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         }
@@ -226,12 +227,12 @@ impl Captain {
                 _ = renew.tick() => self.state.renew_lease().map(|()| None),
                 _ = tick.tick() => {
                     let result = self.tick();
-                    tick.reset();
+                    tick.reset_after(intervals().tick);
                     result
                 }
                 _ = housekeeping.tick() => {
                     let result = self.housekeeping();
-                    housekeeping.reset();
+                    housekeeping.reset_after(intervals().housekeeping);
                     result
                 }
                 Some(input) = self.receiver.recv() => self.on_input(input).map(|()| None),

@@ -72,7 +72,7 @@ use self::leadership::{
 };
 pub use self::{
     allocator::use_one_malloc_arena,
-    options::{AuditSink, CaptainOptions, Clock, InventoryProvider, Retention},
+    options::{AuditSink, CaptainOptions, Clock, InventoryProvider, PollIntervals, Retention},
 };
 
 /// Why the captain exited.

@@ -73,6 +73,28 @@ impl Default for Retention {
     }
 }
 
+/// How often the captain polls.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PollIntervals {
+    /// The time between two checks for commands and ready steps.
+    pub tick: Duration,
+    /// The time between two runs of the background jobs, which also write the observations and the
+    /// heartbeat to the store.
+    pub housekeeping: Duration,
+    /// The minimum time between two usage samples of a server.
+    pub sample: Duration,
+}
+
+impl Default for PollIntervals {
+    fn default() -> Self {
+        Self {
+            tick: Duration::from_millis(100),
+            housekeeping: Duration::from_secs(1),
+            sample: Duration::from_secs(2),
+        }
+    }
+}
+
 /// The captain's settings and the properties of its host.
 #[derive(Clone)]
 pub struct CaptainOptions {
@@ -92,12 +114,9 @@ pub struct CaptainOptions {
     pub handle_signals: bool,
     /// SSH logins depend on a forwarded agent.
     pub forwarded_agent: bool,
-    /// How often to poll for commands and ready steps.
-    pub tick_interval: Duration,
-    /// How often to run the background jobs, and to write observations and the heartbeat to the store.
-    pub housekeeping_interval: Duration,
-    /// Minimum time between two usage samples of a server.
-    pub probe_interval: Duration,
+    /// Returns the current intervals. They are constant, except that a simulation stretches them
+    /// while nothing happens.
+    pub intervals: Arc<dyn Fn() -> PollIntervals + Send + Sync>,
     pub idle_after: Duration,
     /// How long a server may be unreachable before its step fails. Allow for slow firmware boots.
     pub unreachable_timeout: Duration,
@@ -134,9 +153,7 @@ impl CaptainOptions {
             until_idle,
             handle_signals: true,
             forwarded_agent: is_env_set("SSH_AUTH_SOCK") && is_env_set("SSH_CONNECTION"),
-            tick_interval: Duration::from_millis(100),
-            housekeeping_interval: Duration::from_secs(1),
-            probe_interval: Duration::from_secs(2),
+            intervals: Arc::new(PollIntervals::default),
             idle_after: Duration::from_mins(1),
             unreachable_timeout: DEFAULT_UNREACHABLE_TIMEOUT,
             retention: Retention::default(),

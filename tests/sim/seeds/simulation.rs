@@ -87,9 +87,13 @@ impl Simulation {
         let (inventory, edited) = watch::channel(Ok(site.fleet.inventory.clone()));
         let mut options = site.options();
         options.source = InventoryProvider::Dynamic(edited);
-        options.probe_interval = Duration::from_secs(prng.between(3, 15));
-        // Slow enough that most events fall between two polls.
-        options.tick_interval = Duration::from_millis(500);
+        let intervals = pooldeck_captain::PollIntervals {
+            sample: Duration::from_secs(prng.between(3, 15)),
+            // Slow enough that most events fall between two polls.
+            tick: Duration::from_millis(500),
+            ..Default::default()
+        };
+        options.intervals = std::sync::Arc::new(move || intervals);
         site.store.backups.store(prng.chance(10), Ordering::SeqCst);
         let mut supervisor = Supervisor::new(site.store.clone(), site.sim.clone(), options);
         supervisor.spawn();

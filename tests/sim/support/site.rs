@@ -9,7 +9,9 @@ use std::{
     time::Duration,
 };
 
-use pooldeck_captain::{CaptainOptions, ExitReason, InventoryProvider, Retention, captain};
+use pooldeck_captain::{
+    CaptainOptions, ExitReason, InventoryProvider, PollIntervals, Retention, captain,
+};
 use pooldeck_external::ssh::Transport;
 use pooldeck_model::{
     BootId, Diagnostic, ErrorKind, FleetId, Pool, PoolName, Role, RunId, ServerName,
@@ -209,6 +211,11 @@ impl TestSite {
         self.sim
             .with(|world| world.watch_interval = self.rates.background);
         let (clock, off) = (self.sim.clock, Arc::clone(&self.gateway_off));
+        let intervals = PollIntervals {
+            tick: self.rates.tick,
+            housekeeping: self.rates.background,
+            sample: self.rates.sample,
+        };
         CaptainOptions {
             log: Arc::new(|_| ()),
             source: InventoryProvider::Fixed(self.fleet.inventory.clone()),
@@ -220,9 +227,7 @@ impl TestSite {
             until_idle: false,
             handle_signals: false,
             forwarded_agent: false,
-            tick_interval: self.rates.tick,
-            housekeeping_interval: self.rates.background,
-            probe_interval: self.rates.sample,
+            intervals: Arc::new(move || intervals),
             idle_after: Duration::from_mins(1),
             unreachable_timeout: self.unreachable_timeout,
             retention: self.retention,

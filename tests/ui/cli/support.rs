@@ -12,7 +12,8 @@ use std::{
 
 use jiff::Timestamp;
 use pooldeck_captain::{
-    CaptainOptions, InventoryProvider, Retention, captain, services::recovery::RecoveryKey,
+    CaptainOptions, InventoryProvider, PollIntervals, Retention, captain,
+    services::recovery::RecoveryKey,
 };
 use pooldeck_model::{
     BootId, Bytes, Capacity, ExpectedHardware, FileLocation, MachineId, Repos, Server, ServerName,
@@ -74,7 +75,10 @@ impl CliFleet {
         let store: Arc<dyn Store> =
             Arc::new(SqliteStore::open(&dir.path().join("store.db")).unwrap());
         let options = CaptainOptions {
-            probe_interval: Duration::from_millis(100),
+            intervals: Arc::new(|| PollIntervals {
+                sample: Duration::from_millis(100),
+                ..PollIntervals::default()
+            }),
             ..CaptainOptions::for_this_host(InventoryProvider::Fixed(servers), false)
         };
         let options = CaptainOptions {

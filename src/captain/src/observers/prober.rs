@@ -209,7 +209,7 @@ impl Prober {
 
         let fleet = &state.snapshot.fleet;
         let min_interval =
-            SignedDuration::try_from(options.probe_interval).unwrap_or(SignedDuration::MAX);
+            SignedDuration::try_from((options.intervals)().sample).unwrap_or(SignedDuration::MAX);
         let interval = min_interval.max(fleet.sample_interval());
 
         let mut next_due = now + interval;

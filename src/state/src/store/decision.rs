@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::command::CommandKind;
 
-/// What one captain does about a pool or a failed worker, and why.
+/// What one automation does about a pool or a failed worker, and why.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Decision {
     pub automation: Automation,
