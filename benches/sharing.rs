@@ -246,7 +246,6 @@ fn options(site: &SimFleet) -> CaptainOptions {
     let (sim, clock) = (Arc::new(site.sim.clone()), site.sim.clock);
     sim.with(|world| world.watch_interval = Duration::from_secs(20));
     CaptainOptions {
-        log: Arc::new(|_| ()),
         source: InventoryProvider::Fixed(site.inventory.clone()),
         holder: "benchmark".to_owned(),
         host: "jump1".to_owned(),

@@ -7,7 +7,7 @@ use std::{
     env,
     ffi::OsString,
     fmt::Display,
-    io::{self, IsTerminal, Write},
+    io::{self, IsTerminal},
     process::ExitCode,
     sync::Arc,
     time::Duration,
@@ -43,8 +43,6 @@ use pooldeck_tui::wall::{
     publish::{self, PublishOptions},
 };
 use tokio::runtime::Runtime;
-use tracing::Level;
-use tracing_subscriber::{filter::Targets, prelude::*};
 
 use crate::{
     api::{ApiServer, ServerOptions},
@@ -52,6 +50,7 @@ use crate::{
         self, CaptainArgs, Cli, CliCommand, CliContext, CliError, CliExit, CliResult, DemoArgs,
         DisplayFlags, ListenArgs, RecoverArgs, WallArgs, session, wrong_fleet,
     },
+    logging::{self, Destination},
 };
 
 const DEMO_NOTICE: &str =
@@ -59,6 +58,8 @@ const DEMO_NOTICE: &str =
 
 /// Parses the command line, runs the command and returns its exit code.
 pub fn main() -> ExitCode {
+    logging::install_error_handler();
+
     let args = Cli::try_parse_from(env::args_os()).unwrap_or_else(|error| error.exit());
     if matches!(
         args.command,
@@ -66,6 +67,7 @@ pub fn main() -> ExitCode {
     ) {
         pooldeck_captain::use_one_malloc_arena();
     }
+
     let ctx = &mut CliContext {
         global: args.global,
         flags: args.flags,
@@ -74,6 +76,7 @@ pub fn main() -> ExitCode {
         stderr: &mut io::stderr(),
         stdin: &mut io::stdin().lock(),
     };
+
     let result = match &args.command {
         None => match &args.change {
             Some((spec, arguments)) => cli::execute(ctx, spec, &**arguments),
@@ -98,24 +101,28 @@ fn dashboard(ctx: &mut CliContext<'_>, display: &DisplayFlags) -> CliResult {
     let Some((opened, launcher)) = session::open_for_dashboard(ctx)? else {
         return ctx.print_all([session::no_inventory()]);
     };
+
     options.autostart = launcher.map(|launcher| -> pooldeck_tui::AutostartFn {
         Arc::new(move || launcher.ensure_running())
     });
     options.inventory = session::inventory_path(ctx);
     options.settings.demo = opened.is_demo()?;
+
     if opened.store.remote().is_some() {
         let snapshot = opened.snapshot()?;
         let token = opened.rights(&snapshot);
-        options.settings.read_only |= token.is_some_and(|it| it.role == TokenRole::Viewer);
-        options.settings.scoped = token.is_some_and(|it| !it.pools.is_empty());
+        options.settings.read_only |= token.is_some_and(|token| token.role == TokenRole::Viewer);
+        options.settings.scoped = token.is_some_and(|token| !token.pools.is_empty());
     }
     options.settings.remote = opened.store.remote().is_some();
+
     if !options.settings.demo {
         options.pool_command = own_command(ctx, "pool")?;
         options.server_command = own_command(ctx, "server")?;
         options.logs = Some(cli::log_reader(ctx)?);
     }
     options.bundle_command = own_command(ctx, "support-bundle")?;
+
     pooldeck_tui::dashboard(Arc::clone(&opened.store), options).map_err(terminal_error)?;
 
     let snapshot = opened.snapshot()?;
@@ -134,6 +141,7 @@ fn dashboard_options(
     if let Some(theme) = &display.theme {
         pooldeck_tui::Theme::from_flag(theme).map_err(|error| invalid_flag("--theme", error))?;
     }
+
     let mut options = pooldeck_tui::DashboardOptions::new(actor());
     options.theme.clone_from(&display.theme);
     options.settings.appearance.ascii |= display.ascii;
@@ -160,6 +168,7 @@ fn demo(ctx: &mut CliContext<'_>, args: &DemoArgs) -> CliResult {
         seed: args.seed,
     };
     let mut demo = demo::demo(options, ctx.global.store.as_deref())?;
+
     let location = StoreLocation::resolve(Some(&demo.location), &DefaultLocations::detect()?)?;
     let view = PublishOptions {
         title: Some("pooldeck demo".to_owned()),
@@ -167,6 +176,7 @@ fn demo(ctx: &mut CliContext<'_>, args: &DemoArgs) -> CliResult {
     };
     // Must be dropped before `demo`, which may delete the directory.
     let _publisher = publish::start(&demo.store, &location, view)?;
+
     // Makes printed commands refer to the demo's store.
     ctx.global.store = Some(demo.location.clone());
     let logs = Arc::new(SshLogReader {
@@ -174,6 +184,7 @@ fn demo(ctx: &mut CliContext<'_>, args: &DemoArgs) -> CliResult {
         runtime: demo.handle.clone(),
     });
     let _api = listen(ctx, &demo.store, &args.api, logs.clone())?;
+
     if args.headless {
         ctx.note("the simulated fleet is running; try `pooldeck pool list`")?;
         ctx.note(DEMO_NOTICE)?;
@@ -223,9 +234,11 @@ fn wall(ctx: &mut CliContext<'_>, args: &WallArgs) -> CliResult {
         let paths = publish::view_paths(args.view.clone(), ctx.global.store.as_deref())?;
         wall::ViewSource::File(paths)
     };
+
     if args.feed {
         return print_feed(ctx, source);
     }
+
     let model = wall::WallModel {
         page_seconds: args.page_seconds,
         dim: args.dim,
@@ -239,7 +252,7 @@ fn wall(ctx: &mut CliContext<'_>, args: &WallArgs) -> CliResult {
 fn wall_model() -> wall::WallModel {
     let appearance = pooldeck_tui::Appearance::detect(|name| env::var(name).ok());
     wall::WallModel {
-        console: env::var("TERM").is_ok_and(|it| it.starts_with("linux")),
+        console: env::var("TERM").is_ok_and(|term| term.starts_with("linux")),
         ..wall::WallModel::new(Timestamp::now(), time_zone::local(), appearance)
     }
 }
@@ -267,19 +280,25 @@ fn captain(ctx: &mut CliContext<'_>, args: &CaptainArgs) -> CliResult {
     let audit_log = audit_log.map_err(|hint: &str| {
         CliError::Usage(Diagnostic::invalid_input("invalid `--audit-log`", hint))
     })?;
-    let targets = Targets::new().with_target("pooldeck", Level::WARN);
-    let log = tracing_subscriber::fmt().with_writer(io::stderr).finish();
-    // Fails only if a subscriber is already installed.
-    drop(log.with(targets).try_init());
+
+    let destination = if args.detached {
+        Destination::OwnFile
+    } else {
+        Destination::Inherited
+    };
+    logging::start(destination).map_err(CliError::Usage)?;
     if args.detached {
         // Survive a logout. This fails only for a process group leader, which we are not when
         // another command starts us.
         _ = rustix::process::setsid();
     }
+
     let inventory = session::inventory_path(ctx).ok_or_else(session::no_inventory)?;
     session::upgrade_store(ctx)?;
     let opened = session::open_or_create(ctx)?;
     wrong_fleet::refuse_captain(ctx, &opened)?;
+    tracing::info!(version = %env!("CARGO_PKG_VERSION"), store = %opened.store.location(), "starting the captain");
+
     let recovery_key = opened.store.local_file(RECOVERY_KEY_FILE);
     // Once a pool exists, a new key would silently invalidate the operator's copy. An alert reports
     // the missing file instead.
@@ -291,12 +310,14 @@ fn captain(ctx: &mut CliContext<'_>, args: &CaptainArgs) -> CliResult {
     {
         RecoveryKey::create_if_missing(file)?;
     }
+
     let view = PublishOptions {
         file: args.view.clone(),
         group: args.view_group.clone(),
         title: args.site_name.clone(),
     };
     let _publisher = publish::start(&opened.store, &opened.location, view)?;
+
     let runtime = Runtime::new()?;
     let ssh = Arc::new(runtime.block_on(async { transport() })?);
     // A temporary captain may inherit POOLDECK_LISTEN, but would stop serving at any time.
@@ -313,6 +334,11 @@ fn captain(ctx: &mut CliContext<'_>, args: &CaptainArgs) -> CliResult {
         ctx.note("audit entries are exported only while this captain is the active one; see `pooldeck status`")?;
     }
 
+    let api_certificate = if api.is_some() {
+        args.api.tls_cert.clone()
+    } else {
+        None
+    };
     let intervals = PollIntervals {
         sample: Duration::from_secs(args.probe_interval),
         ..PollIntervals::default()
@@ -322,16 +348,17 @@ fn captain(ctx: &mut CliContext<'_>, args: &CaptainArgs) -> CliResult {
         intervals: Arc::new(move || intervals),
         recovery_key,
         audit_log,
-        api_certificate: args.api.tls_cert.clone().filter(|_| api.is_some()),
-        log: Arc::new(|line| drop(writeln!(io::stderr(), "{line}"))),
+        api_certificate,
         ..CaptainOptions::for_this_host(InventoryProvider::Path(inventory), args.until_idle)
     };
+
     let reason = runtime.block_on(async {
         let api = Arc::new(KubeApi::new(Arc::clone(&ssh)));
         pooldeck_captain::captain(opened.store, ssh, api, options)
             .await
             .map_err(CliError::from)
     })?;
+
     ctx.note(match reason {
         ExitReason::AlreadyRunning => "exiting: another captain holds the lease",
         ExitReason::Idle => "exiting: no open runs and no clients",
@@ -354,6 +381,7 @@ fn listen(
     let Some(address) = args.listen else {
         return Ok(None);
     };
+
     let tls = args.tls_cert.clone().zip(args.tls_key.clone());
     let server = ApiServer::start(
         Arc::clone(store),
@@ -363,6 +391,7 @@ fn listen(
             logs: Some(logs),
         },
     )?;
+
     ctx.note(format!("serving the API at {}", server.url()))?;
     ctx.hint("create a token with `pooldeck token create NAME --role admin`")?;
     Ok(Some(server))
@@ -379,7 +408,13 @@ fn invalid_flag(flag: &str, cause: impl Display) -> CliError {
     CliError::Usage(Diagnostic::new(ErrorKind::InvalidInput, message).with_cause(cause))
 }
 
-/// Converts an error report of the dashboard or wall, including its chain of causes.
-fn terminal_error(report: impl Display) -> Diagnostic {
+/// Converts an error of the dashboard or wall, which has restored the terminal by now.
+#[expect(clippy::needless_pass_by_value, reason = "passed to `map_err`")]
+fn terminal_error(report: color_eyre::Report) -> Diagnostic {
+    // A bare I/O error does not say what failed, so it needs color-eyre's report with its location.
+    if report.is::<io::Error>() {
+        return Diagnostic::new(ErrorKind::Io, "unexpected error")
+            .with_cause(format!("{report:?}"));
+    }
     Diagnostic::new(ErrorKind::Io, format!("{report:#}"))
 }

@@ -40,7 +40,7 @@ use tokio::{
 };
 
 use crate::{
-    ExitReason,
+    ExitReason, activity_log,
     cache_writer::CacheWriter,
     channel::CaptainInput,
     commands::{CommandQueue, Handler},
@@ -254,6 +254,7 @@ impl Captain {
                     tracing::warn!("{error}");
                 }
                 Err(error @ StoreError::Full { .. }) => {
+                    tracing::error!("suspending all work: {error}");
                     return self.wait_for_disk_space(error, signals).await;
                 }
                 Err(error) => return Err(error),
@@ -740,7 +741,13 @@ impl Captain {
         let before = snapshot.observed.servers.remove(server);
         let previous_boot = before.as_ref().and_then(boot_identity);
         let last_seen = before.as_ref().and_then(|status| status.last_seen);
+        let previous_error = before
+            .as_ref()
+            .and_then(|status| status.error.as_ref())
+            .map(|error| error.kind);
+
         let status = merge_probe(server, before, pinned, result, sent, now);
+        activity_log::connection(server, previous_error, status.error.as_ref());
         let rebooted = previous_boot.zip(boot_identity(&status)).is_some_and(
             |((machine, old_boot), (new_machine, new_boot))| {
                 machine == new_machine && old_boot != new_boot
@@ -848,6 +855,10 @@ impl Captain {
         let Some(before) = before else {
             return Ok(());
         };
+        if before.error.is_some() {
+            let _span = activity_log::pool_span(pool).entered();
+            tracing::info!("watching the API server");
+        }
         if let Some(pool) = self.state.snapshot.fleet.pools.get(pool) {
             self.prober
                 .expire_changed_nodes(pool.members.keys(), &before, status);
@@ -869,6 +880,11 @@ impl Captain {
     fn on_cluster_lost(&mut self, pool: &PoolName, reason: String, now: Timestamp) {
         let pools = &mut self.state.snapshot.observed.pools;
         let status = pools.entry(pool.clone()).or_default();
+        if status.error.is_none() {
+            let _span = activity_log::pool_span(pool).entered();
+            tracing::warn!("cannot watch the API server: {reason}");
+        }
+
         status.error = Some(reason);
         status.last_attempt = Some(now);
         self.state.publish_cluster(&mut self.cache, pool, now);
@@ -959,6 +975,9 @@ impl Captain {
                 self.start_ready_steps();
             }
             (FenceOutcome::Failed(reason), Some(failure)) => {
+                if failure.is_none() {
+                    tracing::warn!("failed to fence {server}: {reason}");
+                }
                 // Keep the first failure, from which the timeout of waiting steps is measured.
                 failure.get_or_insert(FenceFailure { since: now, reason });
             }

@@ -10,6 +10,7 @@ use pooldeck_state::rules::hold::{Conditions, JobKind};
 use strum::IntoEnumIterator;
 use tokio::{sync::Semaphore, time::timeout};
 use tokio_util::task::AbortOnDropHandle;
+use tracing::{Instrument, debug, error_span};
 
 /// How many jobs of one kind may run at a time, and for how long each.
 struct Limits {
@@ -92,15 +93,24 @@ impl Jobs {
         }
         let slot = Arc::clone(self.0.get(&kind)?).try_acquire_owned().ok()?;
 
-        let limit = limits(kind).timeout;
-        let task = tokio::spawn(async move {
+        let supervised = async move {
             // The task owns the slot, so a panic or an abort frees it too.
             let _slot = slot;
-            timeout(limit, work).await.unwrap_or_else(|_| {
+            // Most jobs poll, so whoever starts one logs the results that matter to an operator.
+            debug!("started");
+
+            let limit = limits(kind).timeout;
+            let result = timeout(limit, work).await.unwrap_or_else(|_| {
                 let message = format!("the {kind} job did not finish within {}s", limit.as_secs());
                 Err(Diagnostic::new(ErrorKind::Timeout, message))
-            })
-        });
+            });
+            debug!(
+                error = result.as_ref().err().map(Diagnostic::summary),
+                "ended"
+            );
+            result
+        };
+        let task = tokio::spawn(supervised.instrument(error_span!("job", %kind)));
         Some(Job(AbortOnDropHandle::new(task)))
     }
 }

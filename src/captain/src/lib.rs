@@ -45,6 +45,7 @@
 //! 6. [`state::CaptainState::record`] commits each event together with its effects. The commit that
 //!    ends the run also releases its remaining servers.
 
+mod activity_log;
 mod allocator;
 mod cache_writer;
 mod channel;
@@ -138,8 +139,8 @@ pub async fn captain(
             Ok(ExitReason::Fenced(reason)) if is_replicated => reason,
             exit => break exit,
         };
-        if is_replicated && last_reason.as_ref() != Some(&reason) {
-            (options.log)(&format!("standby: {reason}"));
+        if last_reason.as_ref() != Some(&reason) {
+            tracing::warn!("waiting to acquire the lease: {reason}");
             last_reason = Some(reason);
         }
 
@@ -184,10 +185,7 @@ async fn await_lease(
         return Err(error);
     }
 
-    if store.replicated().is_some() {
-        (options.log)(&format!("active: acquired the lease with epoch {epoch}"));
-    }
-
+    tracing::info!("active: acquired the lease with epoch {epoch}");
     standby::announce(store.as_ref(), options, Some(epoch), None);
     Ok(ControlFlow::Continue(lease))
 }

@@ -132,9 +132,6 @@ pub struct CaptainOptions {
     pub bmcs: Arc<dyn BmcConnector>,
     pub proxmox: Arc<dyn ProxmoxConnector>,
     pub downloader: Arc<dyn Downloader>,
-    /// Receives a line whenever the role changes on a replicated store, a standby's warnings,
-    /// and the entries for [`AuditSink::Journal`].
-    pub log: Arc<dyn Fn(&str) + Send + Sync>,
 }
 
 impl CaptainOptions {
@@ -165,7 +162,6 @@ impl CaptainOptions {
             bmcs: Arc::new(NetworkBmcs),
             proxmox: Arc::new(NetworkProxmox),
             downloader: Arc::new(NetworkDownloader),
-            log: Arc::new(|_| ()),
         }
     }
 }

@@ -43,6 +43,7 @@ use pooldeck_state::{
 };
 
 use crate::{
+    activity_log,
     cache_writer::CacheWriter,
     jobs::{Job, Jobs},
 };
@@ -147,13 +148,16 @@ impl CaptainState {
         commit.epoch = Some(self.epoch);
         let result = self.store.commit(&commit);
 
-        // No other commit intervened, so there is no need to reload.
         if result.is_ok() && self.store.revision()? == self.snapshot.revision + 1 {
-            return self.snapshot.apply_commit(&commit.writes);
+            // No other commit intervened, so there is no need to reload.
+            self.snapshot.apply_commit(&commit.writes)?;
+        } else {
+            self.snapshot.refresh(self.store.as_ref())?;
         }
+        result?;
 
-        self.snapshot.refresh(self.store.as_ref())?;
-        result
+        activity_log::committed(&self.snapshot, &commit);
+        Ok(())
     }
 
     /// Renews the lease. A locked store is harmless: no other captain can take the lease either.

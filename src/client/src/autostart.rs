@@ -169,6 +169,8 @@ impl CaptainLauncher {
         let log = OpenOptions::new()
             .create(true)
             .append(true)
+            // The captain reads the file to keep its newer half when it grows too large.
+            .read(true)
             .mode(mode)
             // Another user of the store could plant a symlink to make root write elsewhere.
             .custom_flags(OFlags::NOFOLLOW.bits().cast_signed())

@@ -67,6 +67,10 @@ pub fn read_ca_file(path: &Path) -> Result<Vec<u8>, Diagnostic> {
 /// otherwise `Unavailable`. The response body is not quoted, because it may echo the request.
 pub async fn send(request: RequestBuilder) -> Result<Response, Diagnostic> {
     let response = request.send().await.map_err(error)?;
+    // The path of a webhook's URL is a secret.
+    let host = response.url().host_str().unwrap_or_default();
+    tracing::debug!("request to {host}: {}", response.status());
+
     let kind = match response.status() {
         status if status.is_success() => return Ok(response),
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => ErrorKind::PermissionDenied,

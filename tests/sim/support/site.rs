@@ -217,7 +217,6 @@ impl TestSite {
             sample: self.rates.sample,
         };
         CaptainOptions {
-            log: Arc::new(|_| ()),
             source: InventoryProvider::Fixed(self.fleet.inventory.clone()),
             holder: "ops1 on jump1".to_owned(),
             host: "jump1".to_owned(),

@@ -52,8 +52,9 @@ impl AuditExport {
         status.error = match sink {
             _ if lines.is_empty() => None,
             AuditSink::Journal => {
+                // This bypasses `tracing`, so that no filter can drop an entry or change its format.
                 for line in &lines {
-                    (options.log)(&format!("audit: {line}"));
+                    drop(writeln!(std::io::stderr(), "audit: {line}"));
                 }
                 None
             }

@@ -215,19 +215,22 @@ pub async fn check_periodically(
         return std::future::pending().await;
     }
     if let Some(lease) = store.lease()? {
-        (options.log)(&format!("standby: {} holds the lease", lease.holder));
+        tracing::info!("standby: {} holds the lease", lease.holder);
     }
 
     let mut previous = None;
     loop {
         let check = check(store, transport.as_ref(), options).await?;
-        let lines = log_lines(&check);
-        if previous.as_ref() != Some(&lines) {
-            for line in &lines {
-                (options.log)(line);
+        let problems = problems(&check);
+        if previous.as_ref() != Some(&problems) {
+            if problems.is_empty() {
+                tracing::info!("standby: ready to take over");
+            }
+            for problem in &problems {
+                tracing::warn!("standby: {problem}");
             }
         }
-        previous = Some(lines);
+        previous = Some(problems);
 
         announce(store, options, None, Some(check));
         sleep(CHECK_INTERVAL).await;
@@ -235,22 +238,13 @@ pub async fn check_periodically(
     }
 }
 
-/// Describes the result of a check for the log.
-fn log_lines(check: &StandbyCheck) -> Vec<String> {
-    let mut lines: Vec<_> = check
-        .problems
-        .iter()
-        .map(|problem| format!("warning: {problem}"))
-        .collect();
+/// Describes everything that would hinder a takeover.
+fn problems(check: &StandbyCheck) -> Vec<String> {
+    let mut problems = check.problems.clone();
     if !check.unreachable.is_empty() {
-        let servers = list(&check.unreachable, 5);
-        lines.push(format!("warning: cannot reach {servers}"));
+        problems.push(format!("cannot reach {}", list(&check.unreachable, 5)));
     }
-
-    if lines.is_empty() {
-        lines.push("standby: ready to take over".to_owned());
-    }
-    lines
+    problems
 }
 
 /// Checks what this host needs for a takeover and does not get from the store: the inventory, SSH

@@ -18,8 +18,9 @@ use tokio::{
     task::{AbortHandle, JoinSet},
     time::sleep,
 };
+use tracing::Instrument;
 
-use crate::{channel::CaptainInput, state::CaptainState};
+use crate::{activity_log, channel::CaptainInput, state::CaptainState};
 
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(3);
 /// The delay after a cluster has exceeded a limit. Each attempt lists the whole cluster again.
@@ -115,10 +116,11 @@ impl ClusterWatches {
                 endpoints.collect(),
                 sender.clone(),
             );
+            let span = activity_log::pool_span(&pool.name);
             let running = RunningWatch {
                 control_planes,
                 settings: WatchSettings::of(pool),
-                task: self.tasks.spawn(watch),
+                task: self.tasks.spawn(watch.instrument(span)),
             };
             self.running.insert(pool.name.clone(), running);
         }

@@ -20,7 +20,7 @@ use pooldeck_state::{
     },
 };
 
-use crate::{services::automation::Scanner, state::CaptainState};
+use crate::{activity_log, services::automation::Scanner, state::CaptainState};
 
 /// Scans the pools if that is due, and submits the most urgent action.
 pub fn submit_due(
@@ -101,7 +101,9 @@ pub fn obsolete_action(
 
 fn scan(scanner: &mut Scanner, state: &CaptainState, now: Timestamp) {
     let halted = state.conditions().hold(JobKind::NewRun).map(Hold::reason);
+    let previous = scanner.decisions().to_vec();
     scanner.scan(&state.snapshot, &state.site, halted, now);
+    activity_log::decisions(&previous, scanner.decisions());
 }
 
 fn due_actions(scanner: &Scanner) -> impl Iterator<Item = (&Decision, &AutomaticChange)> {

@@ -245,7 +245,11 @@ impl BackupSchedule {
             };
             let outcome = result.unwrap_or_else(Outcome::failed);
             if outcome.stored.is_some() {
+                tracing::info!("stored the scheduled backup of {pool}");
                 backed_up.push(pool.clone());
+            }
+            if let Some(error) = &outcome.error {
+                tracing::warn!("scheduled backup of {pool}: {}", error.summary());
             }
 
             // The pool may have been given another target during the backup.
@@ -350,6 +354,8 @@ async fn take_backup(
     pool: PoolName,
     now: Timestamp,
 ) -> Outcome {
+    tracing::info!("starting the scheduled backup of {pool}");
+
     let transport = &*transport;
     let target = &settings.target;
     let mut error = Diagnostic::new(

@@ -31,6 +31,7 @@ use tokio::{
     sync::{mpsc, watch},
     task::JoinSet,
 };
+use tracing::Instrument;
 
 use super::{
     power_cut::PowerCut,
@@ -39,6 +40,7 @@ use super::{
     transfer,
 };
 use crate::{
+    activity_log,
     channel::{CaptainInput, StepReporter},
     housekeeping::retention,
     options::{CaptainOptions, Clock},
@@ -136,11 +138,11 @@ impl Engine {
                 // A unit of an earlier captain may still be running on an unfenced server. The step
                 // waits for the fence, and fails without running if that takes too long.
                 let Some(host) = unfenced_host(state, &task) else {
-                    self.spawn(run.id(), task, None);
+                    self.spawn(run, task, None);
                     continue;
                 };
                 if let Some(error) = task.fence_timeout_error(state, host, now) {
-                    self.spawn(run.id(), task, Some(error));
+                    self.spawn(run, task, Some(error));
                 } else {
                     self.awaiting_fence
                         .insert((run.id(), attempt.job.step), host.clone());
@@ -160,8 +162,10 @@ impl Engine {
     }
 
     /// Spawns the task. With a `fence_error`, it fails the step instead of running its scripts.
-    fn spawn(&mut self, run: RunId, task: StepTask, fence_error: Option<Diagnostic>) {
+    fn spawn(&mut self, run: &Run, task: StepTask, fence_error: Option<Diagnostic>) {
         let job = task.job;
+        let span = activity_log::step_span(run, &task.step, job.attempt);
+        let run = run.id();
         self.running.insert((run, job.step), task.interrupt.clone());
 
         let sender = self.sender.clone();
@@ -176,7 +180,10 @@ impl Engine {
 
         self.tasks.spawn(async move {
             // A panic must not leave the step marked as running forever.
-            if Box::pin(work.catch_unwind()).await.is_err() {
+            if Box::pin(work.catch_unwind().instrument(span))
+                .await
+                .is_err()
+            {
                 reporter.report_panic(server).await;
             }
             drop(sender.send(CaptainInput::TaskExited { run, job }).await);

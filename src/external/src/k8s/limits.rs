@@ -60,7 +60,14 @@ pub(super) fn bounded(client: Client) -> (Client, Violation) {
         let client = client.clone();
 
         async move {
-            let response = client.send(request).await?;
+            let method = request.method().clone();
+            let response = client.send(request).await;
+            match &response {
+                Ok(response) => tracing::debug!("{method} {}: {}", meter.path, response.status()),
+                Err(error) => tracing::debug!("{method} {}: {error}", meter.path),
+            }
+            let response = response?;
+
             // The client reads an error response as a whole.
             meter.is_stream = is_stream && response.status().is_success();
             Ok::<_, kube::Error>(response.map(|body| metered(body, meter, violation)))

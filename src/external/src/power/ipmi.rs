@@ -96,6 +96,8 @@ impl Ipmitool {
                 .with_cause(error)
                 .with_hint("install ipmitool on the captain's host")
         })?;
+        tracing::debug!("ipmitool {command}: {}", output.status);
+
         if !output.status.success() {
             return Err(Diagnostic::new(ErrorKind::Unavailable, "ipmitool failed")
                 .with_cause(String::from_utf8_lossy(&output.stderr).trim())

@@ -113,6 +113,7 @@ impl Api {
         })?;
 
         let status = response.status();
+        tracing::debug!("{method} {path}: {status}");
         let body = response.json::<Value>().await;
         if status.is_success() {
             let mut body = body.map_err(http::error)?;

@@ -10,6 +10,7 @@ use pooldeck_model::{
 use pooldeck_planner::steps::Sources;
 use secrecy::{ExposeSecret, SecretString};
 use tokio::time::{sleep, timeout};
+use tracing::{debug, instrument};
 
 use super::{
     ProbeOutput, ScriptOutput, Stream, Transport, TransportError, UnitName, UnitState,
@@ -162,6 +163,13 @@ impl OpenSsh {
     }
 
     /// Runs a read-only script and waits for it to exit.
+    #[instrument(
+        name = "ssh",
+        level = "debug",
+        skip_all,
+        fields(host = %server.name, script = %script.name, verb = %script.verb.as_str()),
+        err(level = "debug")
+    )]
     async fn execute_script(
         &self,
         server: &Server,
@@ -183,8 +191,13 @@ impl OpenSsh {
             Stderr::Separate => "",
         };
         let fragments = [redirect, shell::PROXIES, shell::EXEC];
-        self.execute(server, &variables, &fragments, max_bytes)
-            .await
+        let output = self
+            .execute(server, &variables, &fragments, max_bytes)
+            .await?;
+
+        // The variables and the output may be secret, so neither is logged.
+        debug!(code = output.code, "script exited");
+        Ok(output)
     }
 
     /// Requests a sample from the server's sampler, starting one if necessary.
@@ -251,6 +264,13 @@ impl OpenSsh {
     ///
     /// `from` is the first line of output to pass to `on_line`. Without it, this returns `None` as
     /// soon as the unit has started.
+    #[instrument(
+        name = "ssh",
+        level = "debug",
+        skip_all,
+        fields(host = %server.name, %unit),
+        err(level = "debug")
+    )]
     pub(super) async fn start_or_follow(
         &self,
         server: &Server,
@@ -285,11 +305,15 @@ impl OpenSsh {
             .await?;
         command.skip_banner().await?;
 
+        debug!(starts = script.is_some(), "attached to the unit");
         while let Some(raw) = command.line().await {
             match parse_unit_line(&raw) {
                 UnitLine::Started if from.is_none() => return Ok(None),
                 UnitLine::Output(output) => on_line(output.to_owned()),
-                UnitLine::State(state) => return Ok(Some(state)),
+                UnitLine::State(state) => {
+                    debug!(?state, "unit ended");
+                    return Ok(Some(state));
+                }
                 UnitLine::Error(reason) => return Err(invalid_response(server, reason)),
                 UnitLine::Started | UnitLine::Unrecognized => {}
             }
@@ -347,6 +371,13 @@ impl Transport for OpenSsh {
             })
     }
 
+    #[instrument(
+        name = "ssh",
+        level = "debug",
+        skip_all,
+        fields(host = %server.name, script = %script.name, verb = %script.verb.as_str()),
+        err(level = "debug")
+    )]
     async fn transfer(
         &self,
         server: &Server,
@@ -368,7 +399,9 @@ impl Transport for OpenSsh {
         let fragments = [shell::PROXIES, shell::EXEC];
         let started = self.start_command(server, 0, &variables, &fragments);
         let command = Self::with_timeout(server, started).await?;
-        command.transfer(stream).await
+        let output = command.transfer(stream).await?;
+        debug!(code = output.code, "transfer ended");
+        Ok(output)
     }
 
     async fn start(

@@ -1,0 +1,202 @@
+//! Logs what the captain starts, finishes and decides.
+//!
+//! Most lines are derived from a commit after it has succeeded. The log therefore never shows an
+//! event that the journal lacks, and it uses the same words as `run show`. A lasting condition is
+//! logged when it changes, so a quiet fleet adds nothing to the log.
+//!
+//! Spans have the level `ERROR`, so that every filter keeps the context of the lines that it shows.
+
+use pooldeck_model::{ConnectError, ConnectErrorKind, ErrorKind, PoolName, RunId, ServerName};
+use pooldeck_planner::plan::Step;
+use pooldeck_state::{
+    run::{Event, EventKind, Run},
+    status::events,
+    store::{
+        Commit,
+        audit::{AUDIT_PREFIX, AuditEntry},
+        decision::{Decision, DecisionState},
+        incident::{INCIDENT_PREFIX, Incident, IncidentKind},
+        record::{InventoryRecord, key},
+        snapshot::Snapshot,
+    },
+};
+use tracing::{Level, Span, debug, error_span, info, warn};
+
+pub fn run_span(run: &Run) -> Span {
+    let pool = run.plan().request.pool();
+    error_span!("run", id = run.id().0, pool = pool.map(display))
+}
+
+pub fn step_span(run: &Run, step: &Step, attempt: u32) -> Span {
+    let parent = run_span(run);
+    error_span!(parent: &parent, "step", name = %step.action.name(), server = %step.target, attempt)
+}
+
+pub fn server_span(name: &ServerName) -> Span {
+    error_span!("server", %name)
+}
+
+pub fn pool_span(name: &PoolName) -> Span {
+    error_span!("pool", %name)
+}
+
+/// Logs the runs, events, commands and incidents in `commit`, which `snapshot` already includes.
+pub fn committed(snapshot: &Snapshot, commit: &Commit) {
+    if !tracing::enabled!(Level::WARN) {
+        return;
+    }
+
+    for (name, value) in &commit.writes {
+        // A deletion only prunes what was logged long ago.
+        let Some(value) = value else {
+            continue;
+        };
+
+        if let Some(run) = run_of_key(snapshot, name) {
+            run_write(run, commit, name, value);
+        } else if name == key::INVENTORY {
+            inventory(&snapshot.inventory);
+        } else if name.starts_with(AUDIT_PREFIX)
+            && let Ok(entry) = serde_json::from_str(value)
+        {
+            command(&entry);
+        } else if name.starts_with(INCIDENT_PREFIX)
+            && let Ok(record) = serde_json::from_str(value)
+        {
+            incident(&record);
+        }
+    }
+}
+
+/// Returns the run whose record or event is stored under `name`.
+fn run_of_key<'a>(snapshot: &'a Snapshot, name: &str) -> Option<&'a Run> {
+    let id = name.strip_prefix(key::RUNS)?.split('/').next()?;
+    snapshot.runs.get(&RunId(id.parse().ok()?))
+}
+
+/// Logs one write of a run's record or of one of its events.
+fn run_write(run: &Run, commit: &Commit, name: &str, value: &str) {
+    // Retention rewrites a finished run as a summary, which is no new activity.
+    let record_key = key::run(run.id());
+    if !run.is_open() && commit.writes.contains_key(&record_key) {
+        return;
+    }
+
+    let _span = run_span(run).entered();
+    if name == record_key {
+        info!("started by {}: {}", run.record.by, run.plan().summary.title);
+    } else if let Ok(event) = serde_json::from_str(value) {
+        run_event(run, &event);
+    }
+}
+
+fn run_event(run: &Run, event: &Event) {
+    if let EventKind::Ended { outcome } = &event.kind {
+        let result = events::result_lines(run).join("\n");
+        if outcome.is_complete() && outcome.error().is_none() {
+            info!("{result}");
+        } else {
+            warn!("{result}");
+        }
+        return;
+    }
+
+    let Some(text) = events::describe(run, event) else {
+        return;
+    };
+    match &event.kind {
+        // A step that waits for a rollout or a drain reports this at every poll.
+        EventKind::Retrying { reason, .. } if reason.kind == ErrorKind::InProgress => {
+            debug!("{text}");
+        }
+        EventKind::Retrying { .. }
+        | EventKind::Failed { .. }
+        | EventKind::UndoFailed { .. }
+        | EventKind::Skipped { .. }
+        | EventKind::RemovalReverted { .. }
+        | EventKind::Waiting { .. }
+        | EventKind::AwaitingOperator { .. }
+        | EventKind::Blocked { .. }
+        | EventKind::Diagnosed { .. } => warn!("{text}"),
+        _ => info!("{text}"),
+    }
+}
+
+fn inventory(record: &InventoryRecord) {
+    if let Some(error) = record.errors.first() {
+        warn!("the inventory is invalid: {error}");
+    } else {
+        info!(servers = record.servers.len(), "loaded the inventory");
+    }
+}
+
+fn command(entry: &AuditEntry) {
+    let AuditEntry { by, action, .. } = entry;
+    if let Some(reason) = &entry.rejection {
+        warn!("{by}: {action}: rejected: {reason}");
+    } else {
+        info!("{by}: {action}");
+    }
+}
+
+fn incident(incident: &Incident) {
+    let _pool = incident.pool.as_ref().map(|name| pool_span(name).entered());
+    let _server = incident.server().map(|name| server_span(name).entered());
+    let message = &incident.message;
+
+    if incident.ended_at.is_none() {
+        warn!("{message}");
+    } else if matches!(incident.kind, IncidentKind::Reboot(_)) || incident.is_monitoring_gap() {
+        // These are recorded only once, after they have ended.
+        info!("{message}");
+    } else if incident.cleared {
+        info!("resolved: {message}");
+    } else {
+        info!("no longer monitored: {message}");
+    }
+}
+
+/// Logs each decision of automation whose state has changed since the previous scan.
+///
+/// Reasons are not compared, because they quote figures that change at every scan.
+pub fn decisions(previous: &[Decision], current: &[Decision]) {
+    for decision in current {
+        let before = previous.iter().find(|before| {
+            before.automation == decision.automation
+                && before.pool == decision.pool
+                && before.server == decision.server
+        });
+        let state = decision.verdict.state;
+        if state == before.map_or(DecisionState::Idle, |before| before.verdict.state) {
+            continue;
+        }
+
+        let _pool = pool_span(&decision.pool).entered();
+        let _server = decision
+            .server
+            .as_ref()
+            .map(|name| server_span(name).entered());
+        info!(
+            ?state,
+            "{}: {}", decision.automation, decision.verdict.reason
+        );
+    }
+}
+
+/// Logs that SSH to a server has started to fail, fails in another way, or works again.
+pub fn connection(
+    server: &ServerName,
+    previous: Option<ConnectErrorKind>,
+    current: Option<&ConnectError>,
+) {
+    if previous == current.map(|error| error.kind) {
+        return;
+    }
+
+    let _span = server_span(server).entered();
+    if let Some(error) = current {
+        warn!("{}", error.diagnostic.summary());
+    } else {
+        info!("SSH works again");
+    }
+}
