@@ -78,8 +78,10 @@ pub fn observations<'a>(
     now: Timestamp,
 ) -> Option<&'a AddonObservations> {
     let cluster = snapshot.observed.pools.get(&pool.name)?;
-    let is_current = cluster.error.is_none() && is_recent(cluster.last_seen?, now);
-    cluster.addons.as_deref().filter(|_| is_current)
+    if cluster.error.is_some() || !is_recent(cluster.last_seen?, now) {
+        return None;
+    }
+    cluster.addons.as_deref()
 }
 
 /// Returns the pool's add-ons, by name.
@@ -87,33 +89,48 @@ pub fn rows<'a>(snapshot: &'a Snapshot, pool: &'a Pool, now: Timestamp) -> Vec<A
     if pool.addons.is_empty() {
         return Vec::new();
     }
+
     let observed = observations(snapshot, pool, now);
     let is_busy = snapshot.active_run_of(&pool.name).is_some();
-    let mut runs = snapshot.runs.values();
-    let last_run = runs.rfind(|run| run.plan().request.pool() == Some(&pool.name));
-    let predates_run =
-        |it: &AddonObservations| last_run.is_some_and(|run| it.at < run.last_event_at);
-    let row = |(name, installed): (&'a AddonName, &'a InstalledAddon)| {
-        let health = observed.and_then(|it| it.health.get(name.as_str()));
-        let configuration = health.and_then(|it| it.configuration.as_ref());
-        let differs = configuration.is_some_and(|it| *it != installed.configuration());
+    let last_run = snapshot
+        .runs
+        .values()
+        .rfind(|run| run.plan().request.pool() == Some(&pool.name));
+    let is_poll_outdated =
+        observed.is_none_or(|poll| last_run.is_some_and(|run| poll.at < run.last_event_at));
+
+    let mut rows = Vec::new();
+    for (name, installed) in &pool.addons {
+        let health = observed.and_then(|poll| poll.health.get(name.as_str()));
+        let differs = health
+            .and_then(|health| health.configuration.as_ref())
+            .is_some_and(|configuration| *configuration != installed.configuration());
+
         let state = match health {
             _ if !installed.complete && is_busy => AddonState::Changing,
             _ if !installed.complete => AddonState::Incomplete,
             Some(health) if health.problems.is_empty() && !differs => AddonState::Healthy,
-            _ if observed.is_none_or(predates_run) => AddonState::Unknown,
+            // The last run may have fixed what an earlier poll found.
+            _ if is_poll_outdated => AddonState::Unknown,
             Some(_) if differs => AddonState::Drifted,
             Some(_) => AddonState::Degraded,
             None => AddonState::Missing,
         };
-        let health = health.filter(|_| state != AddonState::Unknown);
-        AddonRow {
+
+        let mut row = AddonRow {
             name,
             installed,
             state,
-            problems: health.map_or(&[], |it| &it.problems),
-            since: health.and_then(|it| it.since),
+            problems: &[],
+            since: None,
+        };
+        if state != AddonState::Unknown
+            && let Some(health) = health
+        {
+            row.problems = &health.problems;
+            row.since = health.since;
         }
-    };
-    pool.addons.iter().map(row).collect()
+        rows.push(row);
+    }
+    rows
 }

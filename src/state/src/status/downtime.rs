@@ -26,6 +26,7 @@ pub(super) fn pool_faults(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> V
     if faults.is_empty() || is_incomplete(snapshot, pool) || snapshot.fleet.is_shut_down(pool) {
         return Vec::new();
     }
+
     let mut control_planes = pool.with_role(Role::ControlPlane);
     let is_changing = control_planes.any(|(name, _)| is_changing(snapshot, name, now));
     let is_down = is_api_down(snapshot, pool, now);
@@ -43,9 +44,14 @@ pub(super) fn pool_faults(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> V
 /// Returns whether running steps are building, removing, stopping or starting the pool's cluster. A run that is paused or
 /// waits explains nothing, because it has no deadline.
 pub(super) fn is_incomplete(snapshot: &Snapshot, pool: &Pool) -> bool {
-    let run = snapshot.open_run_of(&pool.name);
-    let running = run.filter(|run| !run.is_stuck() && snapshot.stop_of(run).is_none());
-    running.is_some_and(|run| match &run.plan().request {
+    let Some(run) = snapshot.open_run_of(&pool.name) else {
+        return false;
+    };
+    if run.is_stuck() || snapshot.stop_of(run).is_some() {
+        return false;
+    }
+
+    match &run.plan().request {
         Request::Create(_) => {
             let mut joining = run.plan().policy.joining.iter();
             run.rollback.is_some()
@@ -54,7 +60,7 @@ pub(super) fn is_incomplete(snapshot: &Snapshot, pool: &Pool) -> bool {
         Request::Restore(_) => run.any_irreversible(),
         Request::Adopt(_) | Request::Destroy(_) | Request::Shutdown(_) | Request::Start(_) => true,
         _ => false,
-    })
+    }
 }
 
 /// Returns whether a step is causing API downtime that its preview showed.
@@ -64,6 +70,7 @@ pub(super) fn is_api_down(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> b
         has_active_step(snapshot, name, now, |step| {
             match step.action.spec().outage {
                 Outage::None => false,
+                // A step that requires quorum starts only if etcd keeps it without this server.
                 Outage::Etcd if !pool.external_etcd => !step.policy.requires_quorum,
                 Outage::Etcd | Outage::ApiServer => is_single,
             }
@@ -96,6 +103,8 @@ pub(super) fn is_rebooting(snapshot: &Snapshot, name: &ServerName, now: Timestam
     })
 }
 
+/// Returns whether a relevant step is changing the server, or was verified within [`SETTLE_TIME`].
+/// A step that found nothing to change does not count.
 fn has_active_step(
     snapshot: &Snapshot,
     name: &ServerName,

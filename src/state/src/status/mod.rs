@@ -1,5 +1,9 @@
 //! Fleet status derived from a store snapshot, shared by the CLI, the dashboard and the wall.
 //!
+//! Status is derived in three stages, each from the snapshot and the stages before it: one
+//! [`ServerRow`] per server, one [`PoolRow`] per pool, and the [`Alert`]s. The rows leave out the
+//! faults that a running step is expected to cause, so that every view agrees on what is broken.
+//!
 //! Nothing here depends on a terminal, and the current time is always a parameter.
 
 pub mod addons;
@@ -43,7 +47,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::{
     Capacity, ClusterStatus, ConnectError, NodeStatus, PoolName, PreflightFinding, RunId,
-    ServerName, ServerState, ServerStatus, SourceReport,
+    ServerName, ServerState, SourceReport,
     health::{Explanation, Fault},
     usage::Utilization,
 };
@@ -67,6 +71,9 @@ use crate::{
 /// A captain whose last heartbeat is older than this has lost its lease.
 pub const HEARTBEAT_TIMEOUT: SignedDuration =
     SignedDuration::from_secs(LEASE_TTL.as_secs().cast_signed());
+
+const MIN_NAME_WIDTH: u16 = 6;
+const MAX_NAME_WIDTH: u16 = 24;
 
 /// A store snapshot and the rows derived from it at one point in time.
 #[derive(Debug, Clone)]
@@ -103,22 +110,31 @@ impl FleetStatus {
     /// Derives all rows from `snapshot` as of `now`.
     pub fn new(snapshot: Snapshot, now: Timestamp) -> Self {
         let (servers, pools, alerts) = assess(&snapshot, now);
-        let enabled = snapshot.fleet.servers.values();
-        let enabled = enabled.filter(|server| server.enabled).count();
+        let enabled = snapshot
+            .fleet
+            .servers
+            .values()
+            .filter(|server| server.enabled)
+            .count();
         let oldest = oldest_observation(&snapshot);
+
         let spares: Vec<Capacity> = servers
             .iter()
             .filter(|row| row.is_spare())
             .map(|row| row.capacity.unwrap_or_default())
             .collect();
         let spare = (spares.len(), spares.into_iter().sum());
-        let lengths = servers.iter().map(|row| row.name.as_str().len());
-        let name_width = lengths.max().unwrap_or(0).clamp(6, 24);
-        let name_width = u16::try_from(name_width).unwrap_or(24);
+
+        let longest_name = servers.iter().map(|row| row.name.as_str().len()).max();
+        let name_width = u16::try_from(longest_name.unwrap_or(0))
+            .unwrap_or(MAX_NAME_WIDTH)
+            .clamp(MIN_NAME_WIDTH, MAX_NAME_WIDTH);
+
         let timeline = timeline::entries(&snapshot);
         let mut runs: Vec<RunId> = snapshot.runs.keys().rev().copied().collect();
         runs.sort_by_key(|id| !snapshot.runs[id].is_open());
         let step_times = StepTimings::from_runs(&snapshot.runs, None);
+
         Self {
             usage: Utilization::of_fleet(&snapshot.fleet, &snapshot.observed, now),
             zone_width: servers
@@ -138,18 +154,16 @@ impl FleetStatus {
             enabled,
             oldest,
             spare,
-
             step_times,
         }
     }
 
     /// Estimates the time an open run still needs; `None` if unknown or if the fleet is stopped.
     pub fn time_remaining(&self, run: &Run, now: Timestamp) -> Option<Estimate> {
-        let is_running =
-            self.snapshot.stop_of(run).is_none() && self.unreachable_in(run).is_empty();
-        is_running
-            .then(|| self.step_times.remaining(run, now))
-            .flatten()
+        if self.snapshot.stop_of(run).is_some() || !self.unreachable_in(run).is_empty() {
+            return None;
+        }
+        self.step_times.remaining(run, now)
     }
 
     /// Returns the unreachable servers on which an open run still has work, except those that it is
@@ -158,29 +172,43 @@ impl FleetStatus {
         &'a self,
         run: &'a Run,
     ) -> BTreeMap<&'a ServerName, &'a ConnectError> {
-        let unfinished = run.progress().filter(|(step, progress)| {
-            run.is_open() && step.action.runs_on() == RunsOn::Target && progress.ended_at.is_none()
-        });
-        unfinished
-            .filter_map(|(step, _)| {
-                let name = &step.target;
-                let error = self.snapshot.observed.servers.get(name)?.error.as_ref()?;
-                (self.server(name)?.health >= Health::Unknown
-                    && run.direction(name) == Direction::Forward)
-                    .then_some((name, error))
-            })
-            .collect()
+        let mut unreachable = BTreeMap::new();
+        if !run.is_open() {
+            return unreachable;
+        }
+
+        for (step, progress) in run.progress() {
+            if step.action.runs_on() != RunsOn::Target || progress.ended_at.is_some() {
+                continue;
+            }
+
+            // A planned reboot has the health `Changing`, which is better than `Unknown`.
+            let name = &step.target;
+            if let Some(observed) = self.snapshot.observed.servers.get(name)
+                && let Some(error) = &observed.error
+                && self
+                    .server(name)
+                    .is_some_and(|row| row.health >= Health::Unknown)
+                && run.direction(name) == Direction::Forward
+            {
+                unreachable.insert(name, error);
+            }
+        }
+        unreachable
     }
 
     /// Returns the numbers of unacknowledged and acknowledged alerts.
     pub fn alert_counts(&self) -> (usize, usize) {
-        let acknowledged = self.alerts.iter().filter(|it| it.acknowledged.is_some());
-        let acknowledged = acknowledged.count();
+        let acknowledged = self
+            .alerts
+            .iter()
+            .filter(|alert| alert.acknowledged.is_some())
+            .count();
         (self.alerts.len() - acknowledged, acknowledged)
     }
 
     pub fn alert(&self, id: &AlertId) -> Option<&Alert> {
-        self.alerts.iter().find(|it| it.id == *id)
+        self.alerts.iter().find(|alert| alert.id == *id)
     }
 
     pub fn server(&self, name: &ServerName) -> Option<&ServerRow> {
@@ -191,12 +219,16 @@ impl FleetStatus {
     /// Returns the findings of preflight and of the last source check, errors first. Only a reachable
     /// server that is in no pool has any.
     pub fn findings(&self, row: &ServerRow) -> Vec<PreflightFinding> {
-        let status = self.snapshot.observed.servers.get(&row.name);
-        let status = status.filter(|it| it.error.is_none() && row.pool.is_none());
-        let mut findings = status.map(ServerStatus::findings).unwrap_or_default();
-        let sources = self.source_report(row).into_iter();
-        findings.extend(sources.flat_map(|report| &report.findings).cloned());
+        let mut findings = match self.snapshot.observed.servers.get(&row.name) {
+            Some(status) if status.error.is_none() && row.pool.is_none() => status.findings(),
+            _ => Vec::new(),
+        };
+
+        if let Some(report) = self.source_report(row) {
+            findings.extend_from_slice(&report.findings);
+        }
         findings.sort_by_key(|finding| finding.severity);
+
         // Both checks report an unreachable source or an expiring key.
         let mut messages = BTreeSet::new();
         findings.retain(|finding| messages.insert(finding.message.clone()));
@@ -206,18 +238,17 @@ impl FleetStatus {
     /// Returns the last source check of a reachable, enabled server that is in no pool, unless its
     /// settings have changed or a run has used it since.
     pub fn source_report(&self, row: &ServerRow) -> Option<&SourceReport> {
-        let (fleet, name) = (&self.snapshot.fleet, &row.name);
-        let (server, status) = (
-            fleet.servers.get(name)?,
-            self.snapshot.observed.servers.get(name)?,
-        );
-        status.sources.as_deref().filter(|report| {
-            server.enabled
-                && status.error.is_none()
-                && row.pool.is_none()
-                && fleet.released_at.get(name) < Some(&report.at)
-                && report.is_about(&server.repos)
-        })
+        let fleet = &self.snapshot.fleet;
+        let server = fleet.servers.get(&row.name)?;
+        let status = self.snapshot.observed.servers.get(&row.name)?;
+        if !server.enabled || status.error.is_some() || row.pool.is_some() {
+            return None;
+        }
+
+        let report = status.sources.as_deref()?;
+        let is_current =
+            fleet.released_at.get(&row.name) < Some(&report.at) && report.is_about(&server.repos);
+        is_current.then_some(report)
     }
 
     pub fn pool(&self, name: &PoolName) -> Option<&PoolRow> {
@@ -283,8 +314,10 @@ impl FleetStatus {
 
     /// Counts enabled servers outside pools whose state is unknown.
     pub fn unknown_count(&self) -> usize {
-        let unknown = |row: &&ServerRow| matches!(row.state, ServerState::Unknown(_));
-        self.servers.iter().filter(unknown).count()
+        self.servers
+            .iter()
+            .filter(|row| matches!(row.state, ServerState::Unknown(_)))
+            .count()
     }
 
     /// Sums the capacity of the named servers, skipping those never probed.
@@ -331,31 +364,37 @@ pub fn assess(snapshot: &Snapshot, now: Timestamp) -> (Vec<ServerRow>, Vec<PoolR
         .keys()
         .map(|name| ServerRow::new(snapshot, activities.get(name).copied(), name, now))
         .collect();
+
     let pools: Vec<PoolRow> = snapshot
         .fleet
         .pools
         .values()
         .map(|pool| PoolRow::new(snapshot, &servers, pool, now))
         .collect();
+
     let alerts = alerts::detect(snapshot, &servers, &pools, now);
     (servers, pools, alerts)
 }
 
+/// Returns the oldest `last_seen` of the enabled servers and the pools, except those that were
+/// powered off on purpose.
 fn oldest_observation(snapshot: &Snapshot) -> Option<Timestamp> {
-    let observed = &snapshot.observed;
-    let servers = observed.servers.iter();
-    let enabled = servers.filter(|(name, _)| {
-        snapshot.is_enabled(name) && !snapshot.fleet.powered_off.contains_key(*name)
-    });
-    let pools = &snapshot.fleet.pools;
-    let running = pools
+    let Snapshot {
+        fleet, observed, ..
+    } = snapshot;
+
+    let servers = observed
+        .servers
+        .iter()
+        .filter(|(name, _)| snapshot.is_enabled(name) && !fleet.powered_off.contains_key(*name))
+        .filter_map(|(_, status)| status.last_seen);
+    let pools = fleet
+        .pools
         .values()
-        .filter(|pool| !snapshot.fleet.is_shut_down(pool));
-    let pools = running.filter_map(|pool| observed.pools.get(&pool.name)?.last_seen);
-    enabled
-        .filter_map(|(_, it)| it.last_seen)
-        .chain(pools)
-        .min()
+        .filter(|pool| !fleet.is_shut_down(pool))
+        .filter_map(|pool| observed.pools.get(&pool.name)?.last_seen);
+
+    servers.chain(pools).min()
 }
 
 /// Returns the run, step and error if the server's latest run failed on it.

@@ -70,8 +70,11 @@ pub struct OnboardingRow {
 
 /// Evaluates every inventory server as if it were enabled. Sorted by name.
 pub fn onboarding_rows(status: &FleetStatus, now: Timestamp) -> Vec<OnboardingRow> {
-    let row = |row: &ServerRow| onboarding_row(status, row, now);
-    status.servers.iter().map(row).collect()
+    status
+        .servers
+        .iter()
+        .map(|row| onboarding_row(status, row, now))
+        .collect()
 }
 
 /// Evaluates one server as if it were enabled.
@@ -80,6 +83,7 @@ pub fn onboarding_row(status: &FleetStatus, row: &ServerRow, now: Timestamp) -> 
     let observed = snapshot.observed.servers.get(&row.name);
     let host_role = snapshot.host_role(&row.name);
     let state = state_if_enabled(&snapshot.fleet, observed, &row.name, now);
+
     let readiness = match row.state {
         ServerState::Disabled if host_role.is_some() => Readiness::Ineligible,
         ServerState::Disabled => readiness_of(&state, observed),
@@ -91,6 +95,7 @@ pub fn onboarding_row(status: &FleetStatus, row: &ServerRow, now: Timestamp) -> 
         Readiness::NotProbed => Health::Unknown,
         Readiness::InUse | Readiness::Foreign | Readiness::Ineligible => Health::Unavailable,
     };
+
     let findings = match &state {
         _ if let Some(role) = host_role => format!("{role} runs here"),
         ServerState::Spare => "nothing".to_owned(),
@@ -102,6 +107,7 @@ pub fn onboarding_row(status: &FleetStatus, row: &ServerRow, now: Timestamp) -> 
         ServerState::Unknown(_) => "-".to_owned(),
         other => other.to_string(),
     };
+
     OnboardingRow {
         name: row.name.clone(),
         readiness,
@@ -113,6 +119,8 @@ pub fn onboarding_row(status: &FleetStatus, row: &ServerRow, now: Timestamp) -> 
     }
 }
 
+/// Classifies a disabled server by its access problem, or else by the `state` that it would have
+/// if it were enabled.
 fn readiness_of(state: &ServerState, observed: Option<&ServerStatus>) -> Readiness {
     let error = observed.and_then(|observed| observed.error.as_ref());
     match (state, error.map(|error| error.kind)) {
@@ -166,39 +174,45 @@ pub struct SetupTasks {
 }
 
 impl SetupTasks {
+    /// Groups the servers with an access problem by what the operator must do.
     pub fn new(status: &FleetStatus, rows: &[OnboardingRow]) -> Self {
         let snapshot = &status.snapshot;
-        let mut it = Self::default();
+        let mut tasks = Self::default();
+
         for row in rows {
             let name = row.name.clone();
             let observed = snapshot.observed.servers.get(&name);
             let error = observed.and_then(|observed| observed.error.as_ref());
+
             match row.readiness {
                 Readiness::UntrustedHostKey
-                    if error.is_some_and(|it| it.kind == ConnectErrorKind::HostKeyChanged) =>
+                    if error
+                        .is_some_and(|error| error.kind == ConnectErrorKind::HostKeyChanged) =>
                 {
-                    it.changed_keys.push(name);
+                    tasks.changed_keys.push(name);
                 }
                 Readiness::UntrustedHostKey => {
                     let fingerprint = error.and_then(|error| error.presented_key.clone());
-                    it.untrusted_keys.push((name, fingerprint));
+                    tasks.untrusted_keys.push((name, fingerprint));
                 }
+                // The password is wrong, so a sudoers line is not the remedy.
                 Readiness::NeedsSudo if snapshot.is_sudo_password_refused(&name) => {
-                    it.not_probed.push(name);
+                    tasks.not_probed.push(name);
                 }
                 Readiness::NeedsSudo => {
                     let server = snapshot.fleet.servers.get(&name);
                     let user = server.and_then(|server| server.access.user.as_deref());
-                    it.sudoers
+                    tasks
+                        .sudoers
                         .entry(runbook::sudoers_line(user))
                         .or_default()
                         .push(name);
                 }
-                Readiness::NotProbed => it.not_probed.push(name),
+                Readiness::NotProbed => tasks.not_probed.push(name),
                 _ => (),
             }
         }
-        it
+        tasks
     }
 
     /// Returns the command that reviews and trusts the unknown host keys, if there are any.

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, fmt};
 
 use jiff::Timestamp;
 use pooldeck_model::{
-    BackupStatus, ClusterStatus, NodeStatus, Pool, PoolName, Role,
+    BackupStatus, ClusterStatus, NodeStatus, Pool, PoolName, Role, ServerName,
     cluster::etcd::EtcdStatus,
     health::{Fault, FaultKind, PoolHealth},
     pool::release,
@@ -108,6 +108,7 @@ impl PoolActivity {
                 (request, ..) => request.activity(),
             },
         };
+
         let health = super::run_health(run);
         Self { label, health }
     }
@@ -191,64 +192,78 @@ impl PoolRow {
 
     /// Returns `v1.37.3`, or `v1.36.8, v1.37.3` during an upgrade.
     pub fn version_label(&self) -> String {
-        let labels: Vec<_> = self.versions.iter().map(|it| format!("v{it}")).collect();
+        let labels: Vec<_> = self
+            .versions
+            .iter()
+            .map(|version| format!("v{version}"))
+            .collect();
         labels.join(", ")
     }
 
     /// Describes the etcd voters or control planes that are down.
     pub fn quorum_warning(&self) -> Option<String> {
         let voters = self.etcd.as_ref().map(EtcdStatus::voters);
-        if let Some(voters) = voters.filter(|it| it.healthy < it.total) {
+        if let Some(voters) = voters.filter(|voters| voters.healthy < voters.total) {
             // A lost quorum is a fault of its own.
             return Some(match voters.tolerance()? {
                 0 => format!("{voters} are healthy: one more failure loses quorum"),
                 more => format!("{voters} are healthy: quorum tolerates {more} more down"),
             });
         }
-        let (ready, all) = (self.control_planes_ready?, self.control_planes);
-        (all / 2 < ready && ready < all)
-            .then(|| format!("{ready} of {all} control planes are Ready"))
+
+        let ready = self.control_planes_ready?;
+        let all = self.control_planes;
+        let has_majority = ready > all / 2;
+        if !has_majority || ready >= all {
+            return None;
+        }
+        Some(format!("{ready} of {all} control planes are Ready"))
     }
 
     /// Describes the largest single failure that the pool survives, or returns `unknown`.
     pub fn describe_resilience(&self) -> String {
-        (self.resilience.as_ref()).map_or_else(|| "unknown".to_owned(), ToString::to_string)
+        self.resilience
+            .as_ref()
+            .map_or_else(|| "unknown".to_owned(), ToString::to_string)
     }
 
     /// Describes etcd on one line: `3 of 3 voters healthy, leader s01, 12% of its 2 GiB quota`.
     pub fn describe_etcd(&self, pool: &Pool) -> String {
         let Some(etcd) = &self.etcd else {
-            return if pool.external_etcd {
+            let state = if pool.external_etcd {
                 "external"
             } else {
                 "unknown"
-            }
-            .to_owned();
+            };
+            return state.to_owned();
         };
+
         let voters = etcd.voters();
         let mut parts = vec![format!(
             "{} of {} voters healthy",
             voters.healthy, voters.total
         )];
-        let leader = etcd.members.iter().find(|it| it.is_leader());
-        parts.push(leader.map_or_else(
-            || "no leader".to_owned(),
-            |it| {
-                format!(
-                    "leader {}",
-                    it.server(pool)
-                        .map_or(it.host.as_str(), |name| name.as_str())
-                )
-            },
-        ));
-        parts.extend(
-            etcd.fullest()
-                .map(|it| format!("{}% of its {} quota", it.percent_of_quota(), it.quota)),
-        );
-        parts.extend(etcd.alarms.iter().flatten().map(|it| format!("{it} alarm")));
+
+        if let Some(leader) = etcd.members.iter().find(|member| member.is_leader()) {
+            let name = leader
+                .server(pool)
+                .map_or(leader.host.as_str(), |name| name.as_str());
+            parts.push(format!("leader {name}"));
+        } else {
+            parts.push("no leader".to_owned());
+        }
+
+        if let Some(fullest) = etcd.fullest() {
+            let percent = fullest.percent_of_quota();
+            parts.push(format!("{percent}% of its {} quota", fullest.quota));
+        }
+        for alarm in etcd.alarms.iter().flatten() {
+            parts.push(format!("{alarm} alarm"));
+        }
         parts.join(", ")
     }
 
+    /// Derives a pool's status from its cluster and from `servers`, the rows of the whole fleet.
     pub(super) fn new(
         snapshot: &Snapshot,
         servers: &[ServerRow],
@@ -256,44 +271,35 @@ impl PoolRow {
         now: Timestamp,
     ) -> Self {
         let cluster = snapshot.observed.pools.get(&pool.name);
-        let fresh = |at: Timestamp| is_recent(at, now);
-        // A watch takes a while to notice that its API server has been powered off.
-        let shut_down_since = snapshot.fleet.shut_down_since(pool);
-        let recent = cluster.filter(|cluster| {
-            cluster.last_seen.is_some_and(fresh) && shut_down_since < cluster.last_seen
-        });
-        // Readiness from an unreachable API server is stale.
-        let reachable = recent.filter(|cluster| cluster.error.is_none());
-        let ready = |role| {
-            reachable.map(|cluster| {
-                pool.with_role(role)
-                    .filter(|(name, _)| {
-                        let node = cluster.nodes.get(name.as_str());
-                        node.is_some_and(|node| node.ready)
-                    })
-                    .count()
-            })
-        };
         let run = snapshot.open_run_of(&pool.name);
         let members: Vec<&ServerRow> = servers
             .iter()
             .filter(|row| row.pool.as_ref() == Some(&pool.name))
             .collect();
-        let control_planes = members
-            .iter()
-            .filter(|row| row.role == Some(Role::ControlPlane));
+
+        // A watch takes a while to notice that its API server has been powered off.
+        let shut_down_since = snapshot.fleet.shut_down_since(pool);
+        let recent = cluster.filter(|cluster| {
+            cluster.last_seen.is_some_and(|at| is_recent(at, now))
+                && shut_down_since < cluster.last_seen
+        });
+        // Readiness from an unreachable API server is stale.
+        let reachable = recent.filter(|cluster| cluster.error.is_none());
+
+        // The API server is reached over SSH. If a partition cuts off every control plane, the
+        // cluster may still be working, so its faults are not reported.
+        let is_cut_off = are_control_planes_partitioned(&members);
         let api_unreachable = cluster.is_some_and(|cluster| cluster.error.is_some());
-        let is_cut_off = control_planes.clone().count() > 0
-            && control_planes.into_iter().all(|row| row.partitioned);
         let partitioned = api_unreachable && is_cut_off;
-        let health = PoolHealth::new(&snapshot.fleet, &snapshot.observed, pool, now);
         let faults = if is_cut_off {
             Vec::new()
         } else {
             downtime::pool_faults(snapshot, pool, now)
         };
+
+        // Downtime that a run causes on purpose is not an outage.
         let is_explained = downtime::is_incomplete(snapshot, pool)
-            || api_unreachable && downtime::is_api_down(snapshot, pool, now);
+            || (api_unreachable && downtime::is_api_down(snapshot, pool, now));
         let state = if is_explained {
             PoolState::Changing
         } else if snapshot.fleet.is_shut_down(pool) {
@@ -301,13 +307,17 @@ impl PoolRow {
         } else {
             pool_state(run, cluster, &members, partitioned, now)
         };
-        let state = match faults.first().map(|it| PoolState::Fault(it.kind)) {
+
+        // A fault can only make the state worse, and a pool is ready only if every check ran.
+        let health = PoolHealth::new(&snapshot.fleet, &snapshot.observed, pool, now);
+        let state = match faults.first().map(|fault| PoolState::Fault(fault.kind)) {
             Some(fault) if fault.health() > state.health() => fault,
             _ if state == PoolState::Ok && !health.is_fully_checked() => PoolState::Unknown,
             _ => state,
         };
+
         let etcd = health.etcd().ok().flatten();
-        let (cpus, memory, gpus) = resource_totals(pool, recent, &members);
+        let PoolResources { cpus, memory, gpus } = PoolResources::of(pool, recent, &members);
         Self {
             name: pool.name.clone(),
             env: pool.env.clone(),
@@ -316,11 +326,13 @@ impl PoolRow {
             activity: run.map(PoolActivity::of),
             faults,
             etcd: etcd.cloned(),
-            resilience: reachable.and_then(|it| Resilience::of(&snapshot.fleet, pool, it, etcd)),
+            resilience: reachable
+                .and_then(|cluster| Resilience::of(&snapshot.fleet, pool, cluster, etcd)),
             versions: kubelet_versions(pool, cluster),
-            control_planes_ready: ready(Role::ControlPlane),
+            control_planes_ready: reachable
+                .map(|cluster| count_ready(pool, cluster, Role::ControlPlane)),
             control_planes: pool.with_role(Role::ControlPlane).count(),
-            workers_ready: ready(Role::Worker),
+            workers_ready: reachable.map(|cluster| count_ready(pool, cluster, Role::Worker)),
             workers: pool.with_role(Role::Worker).count(),
             usage: Utilization::of_pool(pool, &snapshot.observed, now),
             cpus,
@@ -333,9 +345,30 @@ impl PoolRow {
     }
 }
 
+fn count_ready(pool: &Pool, cluster: &ClusterStatus, role: Role) -> usize {
+    pool.with_role(role)
+        .filter_map(|(name, _)| cluster.nodes.get(name.as_str()))
+        .filter(|node| node.ready)
+        .count()
+}
+
+/// Returns whether there are control planes, and all of them are behind a suspected partition.
+fn are_control_planes_partitioned(members: &[&ServerRow]) -> bool {
+    let mut control_planes = members
+        .iter()
+        .filter(|row| row.role == Some(Role::ControlPlane))
+        .peekable();
+    control_planes.peek().is_some() && control_planes.all(|row| row.partitioned)
+}
+
+/// Returns the members' kubelet versions, oldest first, or the pool's recorded one if none is known.
 pub(super) fn kubelet_versions(pool: &Pool, cluster: Option<&ClusterStatus>) -> Vec<Version> {
-    let nodes = (pool.members.keys()).filter_map(|name| cluster?.nodes.get(name.as_str()));
+    let nodes = pool
+        .members
+        .keys()
+        .filter_map(|name| cluster?.nodes.get(name.as_str()));
     let reported: BTreeSet<_> = nodes.map(|node| node.version.as_str()).collect();
+
     let parse = |text| release::parse_version(text).ok();
     let mut versions: BTreeSet<_> = reported.into_iter().filter_map(parse).collect();
     if versions.is_empty() {
@@ -344,6 +377,8 @@ pub(super) fn kubelet_versions(pool: &Pool, cluster: Option<&ClusterStatus>) -> 
     versions.into_iter().collect()
 }
 
+/// Derives a pool's state from its API server, members and Pending pods, ignoring the pool's own
+/// faults. The worst state that applies wins. `run` is the pool's open run.
 fn pool_state(
     run: Option<&Run>,
     cluster: Option<&ClusterStatus>,
@@ -357,113 +392,114 @@ fn pool_state(
     if cluster.error.is_some() && !partitioned {
         return PoolState::ApiUnreachable;
     }
-    // Servers that have yet to join, or have left, run no workloads.
-    let is_node = |name| {
-        run.is_none_or(|run| {
-            !run.has_left(name)
-                && (run.has_joined(name) || !run.plan().policy.joining.contains(name))
-        })
-    };
-    let visible = members.iter().filter(|row| {
-        !row.partitioned && row.condition != ServerCondition::Waiting && is_node(&row.name)
-    });
-    let worst = visible.map(|row| row.health).max();
+
+    // The health of a partitioned or waiting server describes the network or the run, not its node.
+    let worst = members
+        .iter()
+        .filter(|row| !row.partitioned && row.condition != ServerCondition::Waiting)
+        .filter(|row| run.is_none_or(|run| is_in_cluster(run, &row.name)))
+        .map(|row| row.health)
+        .max();
+
+    // Pending pods are expected until the operator has installed a CNI.
     let awaits_cni = members
         .iter()
         .any(|row| row.condition == ServerCondition::AwaitingCni);
     if worst.is_some_and(|worst| worst >= Health::Unknown)
-        || !awaits_cni && cluster.has_overdue_pods(now)
+        || (!awaits_cni && cluster.has_overdue_pods(now))
     {
         return PoolState::Degraded;
     }
+
     if members.iter().any(|row| row.partitioned) {
         return PoolState::Unknown;
     }
     if awaits_cni {
         return PoolState::AwaitingCni;
     }
-    // A new node takes about a second to appear in the watch cache.
-    let is_unfinished = run.map_or(worst == Some(Health::Changing), |run| {
-        matches!(
+
+    let is_unfinished = match run {
+        Some(run) => matches!(
             run.plan().request,
             Request::Create(_) | Request::Adopt(_) | Request::Destroy(_)
-        )
-    });
+        ),
+        // A new node takes about a second to appear in the watch cache.
+        None => worst == Some(Health::Changing),
+    };
     if is_unfinished {
         return PoolState::Changing;
     }
     PoolState::Ok
 }
 
-/// Sums the known parts; `None` if there are none.
-fn total(parts: impl Iterator<Item = Option<u64>>) -> Option<Total> {
-    let (mut value, mut known, mut partial) = (0_u64, false, false);
-    for part in parts {
-        match part {
-            Some(part) => (value, known) = (value.saturating_add(part), true),
-            None => partial = true,
-        }
-    }
-    known.then_some(Total { value, partial })
+/// Returns `false` for a member that has yet to join in `run`, or has left. It runs no workloads.
+fn is_in_cluster(run: &Run, name: &ServerName) -> bool {
+    !run.has_left(name) && (run.has_joined(name) || !run.plan().policy.joining.contains(name))
 }
 
-fn resource_totals(
-    pool: &Pool,
-    cluster: Option<&ClusterStatus>,
-    members: &[&ServerRow],
-) -> (ResourceTotals, ResourceTotals, Option<ResourceTotals>) {
-    let workers: Vec<&&ServerRow> = members
-        .iter()
-        .filter(|row| row.role.is_some_and(|it| pool.runs_workloads(it)))
-        .collect();
-    let hardware = pool.capacity();
-    let exact = |value| {
-        (value > 0).then_some(Total {
+/// The totals of the nodes that run a pool's workloads.
+struct PoolResources {
+    cpus: ResourceTotals,
+    memory: ResourceTotals,
+    gpus: Option<ResourceTotals>,
+}
+
+impl PoolResources {
+    /// Sums the resources of the nodes. Without a `cluster`, only the hardware capacity is known.
+    fn of(pool: &Pool, cluster: Option<&ClusterStatus>, members: &[&ServerRow]) -> Self {
+        let hardware = pool.capacity();
+        let mut cpus = capacity_only(u64::from(hardware.cores) * 1000);
+        let mut memory = capacity_only(hardware.memory.0);
+        let mut gpus = (hardware.gpus > 0).then(|| capacity_only(hardware.gpus.into()));
+
+        let workers: Vec<_> = members
+            .iter()
+            .filter(|row| row.role.is_some_and(|role| pool.runs_workloads(role)))
+            .collect();
+        if let Some(cluster) = cluster
+            && !workers.is_empty()
+        {
+            // A member without a Node counts as zero.
+            let mut nodes: Vec<_> = workers
+                .iter()
+                .filter_map(|row| cluster.nodes.get(row.name.as_str()))
+                .collect();
+            cpus.requested = Some(sum(&nodes, |node| node.requested_millicores));
+            memory.requested = Some(sum(&nodes, |node| node.requested_memory.0));
+            if let Some(gpus) = &mut gpus {
+                gpus.requested = Some(sum(&nodes, |node| cluster.requested_gpus(node)));
+            }
+
+            nodes.retain(|node| node.is_schedulable());
+            cpus.allocatable = Some(sum(&nodes, |node| node.allocatable_millicores));
+            memory.allocatable = Some(sum(&nodes, |node| node.allocatable_memory.0));
+            if let Some(gpus) = &mut gpus {
+                gpus.allocatable = Some(sum(&nodes, NodeStatus::allocatable_gpus));
+            }
+        }
+
+        Self { cpus, memory, gpus }
+    }
+}
+
+/// Returns totals with only the hardware capacity, which is unknown if `value` is zero.
+fn capacity_only(value: u64) -> ResourceTotals {
+    ResourceTotals {
+        capacity: (value > 0).then_some(Total {
             value,
             partial: false,
-        })
-    };
-    let nodes = |part: &dyn Fn(&NodeStatus) -> Option<u64>| {
-        cluster.and_then(|cluster| {
-            total(
-                workers
-                    .iter()
-                    .map(|row| cluster.nodes.get(row.name.as_str()).map_or(Some(0), part)),
-            )
-        })
-    };
-    let cpus = ResourceTotals {
-        requested: nodes(&|node| Some(node.requested_millicores)),
-        allocatable: nodes(&|node| {
-            Some(if node.is_schedulable() {
-                node.allocatable_millicores
-            } else {
-                0
-            })
         }),
-        capacity: exact(u64::from(hardware.cores) * 1000),
-    };
-    let memory = ResourceTotals {
-        requested: nodes(&|node| Some(node.requested_memory.0)),
-        allocatable: nodes(&|node| {
-            Some(if node.is_schedulable() {
-                node.allocatable_memory.0
-            } else {
-                0
-            })
-        }),
-        capacity: exact(hardware.memory.0),
-    };
-    let gpus = (hardware.gpus > 0).then(|| ResourceTotals {
-        requested: nodes(&|node| Some(cluster?.requested_gpus(node))),
-        allocatable: nodes(&|node| {
-            Some(if node.is_schedulable() {
-                node.allocatable_gpus()
-            } else {
-                0
-            })
-        }),
-        capacity: exact(hardware.gpus.into()),
-    });
-    (cpus, memory, gpus)
+        ..ResourceTotals::default()
+    }
+}
+
+fn sum(nodes: &[&NodeStatus], amount: impl Fn(&NodeStatus) -> u64) -> Total {
+    Total {
+        value: nodes
+            .iter()
+            .copied()
+            .map(amount)
+            .fold(0, u64::saturating_add),
+        partial: false,
+    }
 }

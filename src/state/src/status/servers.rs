@@ -1,10 +1,14 @@
 //! Server status: combines SSH probes, the Node object and open runs into one condition.
+//!
+//! A [`ServerRow`] is derived in three steps. The server's planning state decides which observations
+//! matter. Those give a [`ServerCondition`]. If that condition is the intended effect of a run, such
+//! as a cordon or a reboot, the run's activity replaces it.
 
 use std::{collections::HashMap, fmt};
 
 use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::{
-    Capacity, ConnectErrorKind, Maintenance, NodeStatus, PoolName, Role, RunId, ServerName,
+    Capacity, ConnectErrorKind, Maintenance, NodeStatus, Pool, PoolName, Role, RunId, ServerName,
     ServerState,
     cluster::cluster_health::PressureKind,
     health::{Explanation, Fault, FaultKind, PoolHealth, Remedy},
@@ -22,12 +26,13 @@ use super::{
     downtime::{SETTLE_TIME, is_changing, is_incomplete, is_rebooting, just_ended},
 };
 use crate::{
-    run::{Direction, Run, StepState},
+    run::{Direction, StepState},
     store::{failover::HostRole, snapshot::Snapshot},
 };
 
 /// Time for a change to a Node to reach the store through the cluster watch.
 const WATCH_DELAY: SignedDuration = SignedDuration::from_secs(10);
+
 /// How long a remedy that did not help is not recommended again.
 const FAILED_REMEDY_MEMORY: SignedDuration = SignedDuration::from_hours(1);
 
@@ -180,7 +185,7 @@ pub struct ServerRow {
 }
 
 impl ServerRow {
-    /// `activity` is this server's entry in [`activities`].
+    /// Derives the status of a server. `activity` is its entry in [`activities`].
     pub(super) fn new(
         snapshot: &Snapshot,
         activity: Option<ServerCondition>,
@@ -189,96 +194,50 @@ impl ServerRow {
     ) -> Self {
         let fleet = &snapshot.fleet;
         let observed = snapshot.observed.servers.get(name);
-        let error = observed.and_then(|it| it.error.as_ref());
-        let facts = observed.and_then(|it| it.facts.as_ref());
-        let last_seen = observed.and_then(|it| it.last_seen);
+        let error = observed.and_then(|status| status.error.as_ref());
+        let facts = observed.and_then(|status| status.facts.as_ref());
+        let last_seen = observed.and_then(|status| status.last_seen);
         let pool = fleet.pool_of(name);
         let member = pool.and_then(|pool| pool.members.get(name));
+
         let state = server_state(fleet, observed, name, now);
-        let in_maintenance = fleet.maintenance(name, now).is_some();
-        let is_off = fleet.powered_off.contains_key(name);
-        let partition = snapshot
-            .captain
-            .as_ref()
-            .and_then(|it| it.partition.as_ref());
-        // A partition does not explain a server that was never reachable.
-        let partitioned = last_seen.is_some()
-            && !in_maintenance
-            && !is_off
-            && partition
-                .zip(error)
-                .is_some_and(|(partition, error)| partition.explains(error));
-        let connect_failed = error.map(|error| ServerCondition::ConnectFailed(error.kind));
-        let warm_for = facts
-            .filter(|_| state == ServerState::Spare)
-            .and_then(|facts| warm::pools(fleet, name, facts));
-        let fault = pool.and_then(|pool| {
-            PoolHealth::new(fleet, &snapshot.observed, pool, now).node_fault(name)
-        });
-        let fault = fault.filter(|it| it.is_persistent(now));
-        let fault = fault.or_else(|| failed_test(snapshot, &pool?.name, name));
-        let fault_kind = fault.as_ref().map(|it| it.kind);
-        let condition = match &state {
-            ServerState::Disabled => match snapshot.host_role(name) {
-                Some(HostRole::Captain) => ServerCondition::CaptainHost,
-                Some(HostRole::Store) => ServerCondition::StoreHost,
-                None => ServerCondition::Disabled,
-            },
-            ServerState::Maintenance(_) => ServerCondition::Maintenance,
-            ServerState::Standby => ServerCondition::Standby,
-            ServerState::ShutDown => ServerCondition::ShutDown,
-            ServerState::Busy(run) if is_switching_power(snapshot, *run, name) => match activity {
-                Some(activity) => activity,
-                None if is_off => ServerCondition::ShutDown,
-                None => ServerCondition::Changing,
-            },
-            ServerState::Busy(_) | ServerState::Member(_) if is_off => ServerCondition::ShutDown,
-            _ if partitioned => ServerCondition::Partitioned,
-            ServerState::Busy(run) => match (activity, pool) {
-                (Some(activity), _)
-                    if error.is_none()
-                        && (fault.is_none() || explains_faults(snapshot, *run, name, now)) =>
-                {
-                    activity
-                }
-                (_, Some(pool)) => member_condition(snapshot, &pool.name, name, fault_kind, now),
-                (_, None) => connect_failed.unwrap_or(ServerCondition::Queued),
-            },
-            ServerState::Member(pool) if in_maintenance => {
-                maintenance_condition(snapshot, pool, name)
-            }
-            ServerState::Member(pool) => member_condition(snapshot, pool, name, fault_kind, now),
-            ServerState::Unknown(_) => connect_failed.unwrap_or(ServerCondition::PendingProbe),
-            ServerState::InUse(_) => ServerCondition::InUse,
-            ServerState::Foreign(_) => ServerCondition::Foreign,
-            ServerState::NeedsCleanup(_)
-                if error.is_some() && fleet.quarantined.contains_key(name) =>
-            {
-                ServerCondition::Quarantined
-            }
-            ServerState::Quarantined(_) => ServerCondition::Quarantined,
-            ServerState::NeedsCleanup(_) => ServerCondition::NeedsCleanup,
-            ServerState::Ineligible(_) => ServerCondition::Ineligible,
-            ServerState::Spare if fleet.tenancies.contains_key(name) => ServerCondition::Restricted,
-            ServerState::Spare if warm_for.is_some() => ServerCondition::Warm,
-            ServerState::Spare => ServerCondition::Ok,
+        let partitioned = is_partitioned(snapshot, name, now);
+        let fault = pool.and_then(|pool| member_fault(snapshot, pool, name, now));
+        let warm_for = match facts {
+            Some(facts) if state == ServerState::Spare => warm::pools(fleet, name, facts),
+            _ => None,
         };
-        let condition = if is_planned(snapshot, name, condition, now) {
-            activity.unwrap_or(ServerCondition::Changing)
-        } else {
-            condition
+
+        let signals = Signals {
+            state: &state,
+            pool,
+            activity,
+            connect_error: error.map(|error| error.kind),
+            fault: fault.as_ref().map(|fault| fault.kind),
+            partitioned,
+            is_warm: warm_for.is_some(),
         };
-        let fault = fault.filter(|it| condition == ServerCondition::Fault(it.kind));
-        let fault = fault.map(|fault| without_failed_remedy(snapshot, name, fault, now));
-        let node_since = || {
-            let node = node(snapshot, &pool?.name, name)?;
-            if condition == ServerCondition::Fault(FaultKind::NotReady) {
-                return node.not_ready_since;
+        let mut condition = signals.condition(snapshot, name, now);
+        if is_planned(snapshot, name, condition, now) {
+            condition = activity.unwrap_or(ServerCondition::Changing);
+        }
+
+        // The fault is shown only if no other condition has taken precedence.
+        let fault = fault
+            .filter(|fault| condition == ServerCondition::Fault(fault.kind))
+            .map(|fault| without_failed_remedy(snapshot, name, fault, now));
+        let since = match error {
+            Some(error) => Some(error.since),
+            None => pool
+                .and_then(|pool| node_condition_since(node(snapshot, &pool.name, name)?, condition))
+                .or_else(|| fault.as_ref()?.since),
+        };
+
+        let os_updates = match observed.and_then(|status| status.packages.as_ref()) {
+            Some(report) if member.is_some() => {
+                report.updates.as_ref().ok().map(|updates| updates.count)
             }
-            let mut pressures = node.pressures.iter();
-            pressures
-                .find(|it| condition == ServerCondition::Pressure(it.kind))?
-                .since
+            _ => None,
         };
 
         Self {
@@ -287,23 +246,22 @@ impl ServerRow {
             role: member.map(|member| member.role),
             health: condition.health(),
             condition,
-            since: error
-                .map(|error| error.since)
-                .or_else(node_since)
-                .or(fault.as_ref().and_then(|it| it.since)),
+            since,
             fault,
             state,
             warm_for: warm_for.unwrap_or_default(),
-            os_updates: (observed.filter(|_| member.is_some()))
-                .and_then(|it| Some(it.packages.as_ref()?.updates.as_ref().ok()?.count)),
-            reboot_required: facts.is_some_and(|it| it.reboot_required),
+            os_updates,
+            reboot_required: facts.is_some_and(|facts| facts.reboot_required),
             capacity: facts
                 .map(|facts| facts.capacity)
                 .or(member.map(|member| member.capacity)),
             usage: observed
-                .map(|it| Utilization::of_server(it, now))
+                .map(|status| Utilization::of_server(status, now))
                 .unwrap_or_default(),
-            zone: fleet.servers.get(name).and_then(|it| it.zone.clone()),
+            zone: fleet
+                .servers
+                .get(name)
+                .and_then(|server| server.zone.clone()),
             os: facts.map(|facts| facts.os.clone()).unwrap_or_default(),
             last_seen,
             maintenance: fleet.maintenance_windows.get(name).cloned(),
@@ -316,6 +274,7 @@ impl ServerRow {
         if let Some(fault) = &self.fault {
             return &fault.cause;
         }
+
         match self.condition {
             ServerCondition::Down => "NotReady and SSH unreachable",
             ServerCondition::ConnectFailed(kind) => match kind {
@@ -341,19 +300,22 @@ impl ServerRow {
 
     /// Names the pools that a warm spare is warm for.
     pub fn describe_warm(&self) -> Option<String> {
+        if self.condition != ServerCondition::Warm {
+            return None;
+        }
+        if self.warm_for.is_empty() {
+            return Some("new pools".to_owned());
+        }
+
         let pools: Vec<_> = self.warm_for.iter().map(PoolName::as_str).collect();
-        (self.condition == ServerCondition::Warm).then(|| {
-            if pools.is_empty() {
-                "new pools".to_owned()
-            } else {
-                pools.join(", ")
-            }
-        })
+        Some(pools.join(", "))
     }
 
     /// Returns the number of GPUs, or `None` if there are none.
     pub fn gpus(&self) -> Option<u32> {
-        self.capacity.map(|it| it.gpus).filter(|it| *it > 0)
+        self.capacity
+            .map(|capacity| capacity.gpus)
+            .filter(|gpus| *gpus > 0)
     }
 
     /// Returns whether the server can join a pool, if necessary after it is woken.
@@ -387,6 +349,141 @@ impl ServerRow {
     }
 }
 
+/// The facts about a server that compete to be its [`ServerCondition`].
+struct Signals<'a> {
+    state: &'a ServerState,
+    pool: Option<&'a Pool>,
+    /// What an open run is doing to the server.
+    activity: Option<ServerCondition>,
+    connect_error: Option<ConnectErrorKind>,
+    fault: Option<FaultKind>,
+    partitioned: bool,
+    is_warm: bool,
+}
+
+impl Signals<'_> {
+    /// Returns the most important of the facts. The caller still has to check [`is_planned`].
+    fn condition(&self, snapshot: &Snapshot, name: &ServerName, now: Timestamp) -> ServerCondition {
+        let fleet = &snapshot.fleet;
+        let is_off = fleet.powered_off.contains_key(name);
+        let connect_failed = self.connect_error.map(ServerCondition::ConnectFailed);
+
+        match self.state {
+            // A server that is out of service or off on purpose need not be reachable, so these
+            // come before any connection error.
+            ServerState::Disabled => match snapshot.host_role(name) {
+                Some(HostRole::Captain) => ServerCondition::CaptainHost,
+                Some(HostRole::Store) => ServerCondition::StoreHost,
+                None => ServerCondition::Disabled,
+            },
+            ServerState::Maintenance(_) => ServerCondition::Maintenance,
+            ServerState::Standby => ServerCondition::Standby,
+            ServerState::ShutDown => ServerCondition::ShutDown,
+            ServerState::Busy(run) if is_switching_power(snapshot, *run, name) => {
+                match self.activity {
+                    Some(activity) => activity,
+                    None if is_off => ServerCondition::ShutDown,
+                    None => ServerCondition::Changing,
+                }
+            }
+            ServerState::Busy(_) | ServerState::Member(_) if is_off => ServerCondition::ShutDown,
+
+            // The fault may be in the captain's network, so it is not blamed on the server.
+            _ if self.partitioned => ServerCondition::Partitioned,
+
+            ServerState::Busy(run) => {
+                // The activity must not hide a connection error, or a fault that the run does not cause.
+                if let Some(activity) = self.activity
+                    && self.connect_error.is_none()
+                    && (self.fault.is_none() || explains_faults(snapshot, *run, name, now))
+                {
+                    return activity;
+                }
+                match self.pool {
+                    Some(pool) => member_condition(snapshot, &pool.name, name, self.fault, now),
+                    None => connect_failed.unwrap_or(ServerCondition::Queued),
+                }
+            }
+            ServerState::Member(pool) if fleet.maintenance(name, now).is_some() => {
+                maintenance_condition(snapshot, pool, name)
+            }
+            ServerState::Member(pool) => member_condition(snapshot, pool, name, self.fault, now),
+
+            ServerState::Unknown(_) => connect_failed.unwrap_or(ServerCondition::PendingProbe),
+            ServerState::InUse(_) => ServerCondition::InUse,
+            ServerState::Foreign(_) => ServerCondition::Foreign,
+            // An unreachable server cannot be cleaned, so its quarantine matters more.
+            ServerState::NeedsCleanup(_)
+                if self.connect_error.is_some() && fleet.quarantined.contains_key(name) =>
+            {
+                ServerCondition::Quarantined
+            }
+            ServerState::Quarantined(_) => ServerCondition::Quarantined,
+            ServerState::NeedsCleanup(_) => ServerCondition::NeedsCleanup,
+            ServerState::Ineligible(_) => ServerCondition::Ineligible,
+            ServerState::Spare if fleet.tenancies.contains_key(name) => ServerCondition::Restricted,
+            ServerState::Spare if self.is_warm => ServerCondition::Warm,
+            ServerState::Spare => ServerCondition::Ok,
+        }
+    }
+}
+
+/// Returns whether a suspected network partition explains why the server is unreachable.
+fn is_partitioned(snapshot: &Snapshot, name: &ServerName, now: Timestamp) -> bool {
+    let Some(partition) = snapshot
+        .captain
+        .as_ref()
+        .and_then(|captain| captain.partition.as_ref())
+    else {
+        return false;
+    };
+    let Some(status) = snapshot.observed.servers.get(name) else {
+        return false;
+    };
+
+    // A partition does not explain a server that was never reachable, or that is down on purpose.
+    let fleet = &snapshot.fleet;
+    if status.last_seen.is_none()
+        || fleet.maintenance(name, now).is_some()
+        || fleet.powered_off.contains_key(name)
+    {
+        return false;
+    }
+
+    status
+        .error
+        .as_ref()
+        .is_some_and(|error| partition.explains(error))
+}
+
+/// Returns a member's observed fault once it has persisted, or else its failed `pool test`.
+fn member_fault(
+    snapshot: &Snapshot,
+    pool: &Pool,
+    name: &ServerName,
+    now: Timestamp,
+) -> Option<Fault> {
+    let health = PoolHealth::new(&snapshot.fleet, &snapshot.observed, pool, now);
+    match health.node_fault(name) {
+        Some(fault) if fault.is_persistent(now) => Some(fault),
+        _ => failed_test(snapshot, &pool.name, name),
+    }
+}
+
+/// Returns when `condition` began, if the Node records that.
+fn node_condition_since(node: &NodeStatus, condition: ServerCondition) -> Option<Timestamp> {
+    match condition {
+        ServerCondition::Fault(FaultKind::NotReady) => node.not_ready_since,
+        ServerCondition::Pressure(kind) => {
+            node.pressures
+                .iter()
+                .find(|pressure| pressure.kind == kind)?
+                .since
+        }
+        _ => None,
+    }
+}
+
 /// Returns whether an open run is shutting the server down, starting it or waking it. A run that is paused
 /// explains nothing, because it has no deadline.
 fn is_switching_power(snapshot: &Snapshot, run: RunId, name: &ServerName) -> bool {
@@ -408,18 +505,16 @@ fn explains_faults(snapshot: &Snapshot, run: RunId, name: &ServerName, now: Time
     let pool = snapshot.fleet.pool_of(name);
     is_moving
         || is_changing(snapshot, name, now)
-        || pool.is_some_and(|it| is_incomplete(snapshot, it))
+        || pool.is_some_and(|pool| is_incomplete(snapshot, pool))
 }
 
 /// Returns the fault of a node that has failed `pool test`, until it passes a test or joins again.
 fn failed_test(snapshot: &Snapshot, pool: &PoolName, name: &ServerName) -> Option<Fault> {
-    let is_test =
-        |run: &&Run| matches!(&run.plan().request, Request::TestPool(test) if test.pool == *pool);
     let (run, reason) = snapshot
         .runs
         .values()
         .rev()
-        .filter(is_test)
+        .filter(|run| matches!(&run.plan().request, Request::TestPool(test) if test.pool == *pool))
         .find_map(|run| {
             run.steps_on(name)
                 .find_map(|(_, progress)| match &progress.state {
@@ -427,15 +522,20 @@ fn failed_test(snapshot: &Snapshot, pool: &PoolName, name: &ServerName) -> Optio
                     _ => None,
                 })
         })?;
-    let has_passed = |later: &Run| {
+
+    let id = run.id();
+    let has_passed = snapshot.runs.range(id..).any(|(_, later)| {
         let mut steps = later.steps_on(name);
         later.plan().policy.joining.contains(name)
             || steps.any(|(step, progress)| {
                 step.is_node_test() && progress.state == StepState::Verified
             })
-    };
-    let (id, mut later) = (run.id(), snapshot.runs.range(run.id()..));
-    (!later.any(|(_, later)| has_passed(later))).then(|| Fault {
+    });
+    if has_passed {
+        return None;
+    }
+
+    Some(Fault {
         kind: FaultKind::PodNetwork,
         pool: pool.clone(),
         server: Some(name.clone()),
@@ -461,27 +561,36 @@ fn without_failed_remedy(
     let Some(remedy) = fault.remedy.on_node() else {
         return fault;
     };
+
     let mut runs = snapshot.runs.values().rev();
-    let last = runs.find(|run| run.plan().request.heal_target() == Some(name));
-    let failed = last.filter(|run| {
-        // A complete repair has verified the files, so they were changed again since.
-        let has_outlasted = fault.changed_files.is_empty()
-            && fault.since.is_some_and(|since| since < run.record.accepted)
-            && now.duration_since(run.last_event_at) > SETTLE_TIME;
-        repair::applies(run.plan(), name, remedy)
-            && now.duration_since(run.last_event_at) < FAILED_REMEDY_MEMORY
-            && (run.has_failed() || run.is_complete() && has_outlasted)
-    });
-    let Some(id) = failed.map(Run::id) else {
+    let Some(last) = runs.find(|run| run.plan().request.heal_target() == Some(name)) else {
         return fault;
     };
-    let first = match &fault.remedy {
+    let age = now.duration_since(last.last_event_at);
+    if !repair::applies(last.plan(), name, remedy) || age >= FAILED_REMEDY_MEMORY {
+        return fault;
+    }
+
+    // A complete repair had no effect if the fault began before it and is still there. Changed
+    // files are an exception: the repair has verified them, so they were changed again since.
+    let has_outlasted = fault.changed_files.is_empty()
+        && fault
+            .since
+            .is_some_and(|since| since < last.record.accepted)
+        && age > SETTLE_TIME;
+    let had_no_effect = last.has_failed() || (last.is_complete() && has_outlasted);
+    if !had_no_effect {
+        return fault;
+    }
+
+    let id = last.id();
+    let prerequisite = match &fault.remedy {
         Remedy::After(action, _) => hint!("{}; ", action),
         _ => pooldeck_model::Hint::default(),
     };
     let text = hint!(
         "{}run {id} has already tried to {}; see `pooldeck run show {id}` and `pooldeck pool logs {}`, or run {}",
-        first,
+        prerequisite,
         remedy.label().to_string(),
         fault.pool.to_string(),
         suggest!("server replace", "{name}")
@@ -515,6 +624,8 @@ fn is_planned(
 /// Returns whether an open run holds the node's cordon or has only just removed it.
 fn is_cordoned_by_run(snapshot: &Snapshot, name: &ServerName, now: Timestamp) -> bool {
     let runs = &snapshot.runs;
+
+    // `busy` names only the latest run, which may have passed an idle one that holds the cordon.
     let mut idle = snapshot
         .fleet
         .idle_runs
@@ -523,9 +634,13 @@ fn is_cordoned_by_run(snapshot: &Snapshot, name: &ServerName, now: Timestamp) ->
     if idle.any(|run| run.cordoned().contains(name)) {
         return true;
     }
+
     let Some(run) = snapshot.fleet.busy.get(name).and_then(|id| runs.get(id)) else {
         return false;
     };
+
+    // The last step that affects the cordon decides. If a cordon step changed nothing, the node was
+    // cordoned before the run.
     let mut held = false;
     for (step, progress) in run.steps_on(name) {
         match (step.effect(), &progress.state) {
@@ -542,6 +657,7 @@ fn node<'a>(snapshot: &'a Snapshot, pool: &PoolName, name: &ServerName) -> Optio
     snapshot.observed.pools.get(pool)?.nodes.get(name.as_str())
 }
 
+/// Returns the condition of a pool member from its SSH probe, or else from its `fault` and its Node.
 fn member_condition(
     snapshot: &Snapshot,
     pool: &PoolName,
@@ -556,7 +672,8 @@ fn member_condition(
     let cluster = snapshot.observed.pools.get(pool);
     let watched_at = cluster.and_then(|cluster| cluster.last_seen);
     let node = node(snapshot, pool, name);
-    if let Some(error) = observed.and_then(|it| it.error.as_ref()) {
+
+    if let Some(error) = observed.and_then(|status| status.error.as_ref()) {
         // `Down` needs two independent signals: SSH and the Node.
         let not_ready = watched_at.is_some() && node.is_none_or(|node| !node.is_kubelet_up());
         return if error.kind.is_offline() && not_ready {
@@ -565,12 +682,18 @@ fn member_condition(
             C::ConnectFailed(error.kind)
         };
     }
+
     let stale_after = fleet.stale_after();
-    let probed_at = observed.and_then(|it| it.last_seen);
+    let probed_at = observed.and_then(|status| status.last_seen);
     if probed_at.is_none_or(|at| now.duration_since(at) > stale_after) {
         return C::PendingProbe;
     }
-    let pressure = node.and_then(|node| node.pressures.iter().min_by_key(|it| it.kind.label()));
+
+    let pressure = node.and_then(|node| {
+        node.pressures
+            .iter()
+            .min_by_key(|pressure| pressure.kind.label())
+    });
     let condition = match (node, pressure) {
         _ if let Some(kind) = fault => C::Fault(kind),
         (Some(node), _) if node.lacks_cni && snapshot.observed.awaits_cni(&fleet.pools[pool]) => {
@@ -581,6 +704,8 @@ fn member_condition(
         _ if !snapshot.is_listed(name) => C::NotListed,
         _ => C::Ok,
     };
+
+    // The Node may be outdated, because its API server is unreachable or the watch lags.
     let api_unreachable = cluster.is_some_and(|cluster| cluster.error.is_some());
     // A run that just ended has verified the Node more recently than the watch has.
     let watch_lags = fleet.released_at.get(name).is_some_and(|&released| {
@@ -597,18 +722,20 @@ fn member_condition(
     }
 }
 
+/// Returns the condition of a member in maintenance, whose only possible problem is a missing cordon.
 fn maintenance_condition(
     snapshot: &Snapshot,
     pool: &PoolName,
     name: &ServerName,
 ) -> ServerCondition {
     let window = snapshot.fleet.maintenance_windows.get(name);
-    let drained_at = window.and_then(|it| Some(snapshot.runs.get(&it.run?)?.last_event_at));
+    let drained_at = window.and_then(|window| Some(snapshot.runs.get(&window.run?)?.last_event_at));
     let watched_at = snapshot
         .observed
         .pools
         .get(pool)
-        .and_then(|it| it.last_seen);
+        .and_then(|cluster| cluster.last_seen);
+
     // Ignore a Node that was observed before the cordon could show.
     let is_current = watched_at.is_some_and(|watched| {
         drained_at.is_none_or(|at| WATCH_DELAY < watched.duration_since(at))
@@ -632,26 +759,35 @@ pub(super) fn activities(
             run.progress()
                 .any(|(step, progress)| step.target == *server && progress.started_at.is_some())
         };
+
         // These apply between steps. Later insertions take precedence.
-        for server in plan.summary.incoming.iter().map(|it| &it.server) {
+        for server in plan.summary.incoming.iter().map(|member| &member.server) {
             // The cluster watch reports a new Node a little after the run has verified it.
-            let settling = || run.steps_on(server).any(|(_, it)| just_ended(it, now));
+            let settling = || {
+                run.steps_on(server)
+                    .any(|(_, progress)| just_ended(progress, now))
+            };
             if started(server) && (!run.has_joined(server) || settling()) {
                 activities.insert(server, ServerCondition::Joining);
             }
         }
-        if let Some(server) = plan.request.maintenance_target().filter(|it| started(it)) {
+        if let Some(server) = plan
+            .request
+            .maintenance_target()
+            .filter(|server| started(server))
+        {
             activities.insert(server, ServerCondition::Changing);
         }
-        for server in plan.summary.outgoing.iter().map(|it| &it.server) {
+        for server in plan.summary.outgoing.iter().map(|member| &member.server) {
             if started(server) && run.direction(server) == Direction::Forward {
                 activities.insert(server, ServerCondition::Leaving);
             }
         }
-        for (step, progress) in run
-            .progress()
-            .filter(|(_, it)| super::runs::is_active(&it.state))
-        {
+
+        for (step, progress) in run.progress() {
+            if !super::runs::is_active(&progress.state) {
+                continue;
+            }
             let undoing = matches!(
                 progress.state,
                 StepState::Undoing | StepState::UndoRetrying { .. }
@@ -663,7 +799,12 @@ pub(super) fn activities(
             };
             activities.insert(&step.target, activity);
         }
-        activities.extend(run.waiting.keys().map(|it| (it, ServerCondition::Waiting)));
+
+        activities.extend(
+            run.waiting
+                .keys()
+                .map(|server| (server, ServerCondition::Waiting)),
+        );
     }
     activities
 }
