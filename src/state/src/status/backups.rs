@@ -42,10 +42,14 @@ pub fn last_verification<'a>(status: &'a FleetStatus, pool: &'a Pool) -> Option<
         }
         _ => None,
     });
+
     let snapshot = &status.snapshot;
-    let rejected = (snapshot.commands.values())
+    let rejected = snapshot
+        .commands
+        .values()
         .filter_map(|command| command.rejected_restore_test(&pool.name))
         .chain(schedule(snapshot, pool).and_then(|schedule| schedule.rejected_test.clone()));
+
     ran.into_iter()
         .chain(rejected.map(RestoreTest::Rejected))
         .max_by_key(RestoreTest::at)
@@ -56,30 +60,32 @@ pub fn last_verification<'a>(status: &'a FleetStatus, pool: &'a Pool) -> Option<
 /// A single failure is tolerated once the schedule has worked, because the next attempt follows
 /// within minutes.
 pub fn problem(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Option<(String, Hint)> {
-    let (every, status) = (pool.backups.as_ref()?.every, schedule(snapshot, pool)?);
-    let age = now.duration_since(status.last.as_ref().map_or(status.since, |it| it.at));
+    let every = pool.backups.as_ref()?.every;
+    let status = schedule(snapshot, pool)?;
+
+    let age = now.duration_since(status.last.as_ref().map_or(status.since, |last| last.at));
     let overdue = (age > every + every.min(MAX_GRACE))
         .then(|| format!("backup overdue: none for {}", format::age(age)));
-    let failure = status.failure.as_ref();
-    let failure = failure.filter(|it| it.count > 1 || status.last.is_none() || overdue.is_some());
-    let Some(error) = failure.map(|it| &it.error) else {
+
+    if let Some(failure) = &status.failure
+        && (failure.count > 1 || status.last.is_none() || overdue.is_some())
+    {
+        let state = overdue.as_deref().unwrap_or("scheduled backup failed");
+        let hint = failure.error.hint.clone().unwrap_or_else(|| {
+            hint!(
+                "run {} for details",
+                suggest!("pool backup", "{}", pool.name)
+            )
+        });
+        return Some((format!("{state}: {}", failure.error.summary()), hint));
+    }
+
+    if let Some(message) = overdue {
         let hint = "check that a captain is running, and the pool's open runs";
-        return overdue
-            .map(|message| (message, hint.into()))
-            .or_else(|| loss(pool, status))
-            .or_else(|| low_space(status));
-    };
-    let state = overdue.as_deref().unwrap_or("scheduled backup failed");
-    let retry = || {
-        hint!(
-            "run {} for details",
-            suggest!("pool backup", "{}", pool.name)
-        )
-    };
-    Some((
-        format!("{state}: {}", error.summary()),
-        error.hint.clone().unwrap_or_else(retry),
-    ))
+        return Some((message, hint.into()));
+    }
+
+    loss(pool, status).or_else(|| low_space(status))
 }
 
 fn loss(pool: &Pool, status: &ScheduleStatus) -> Option<(String, Hint)> {
@@ -94,12 +100,18 @@ fn loss(pool: &Pool, status: &ScheduleStatus) -> Option<(String, Hint)> {
 /// Describes a destination that has room for only a few more backups.
 fn low_space(status: &ScheduleStatus) -> Option<(String, Hint)> {
     const SPARE_BACKUPS: u64 = 10;
-    let (free, size) = (status.free_bytes?, status.last.as_ref()?.size_bytes);
-    (free < size.saturating_mul(SPARE_BACKUPS)).then(|| {
-        let (megabytes, destination) = (free / 1_000_000, &status.target.destination);
-        (
-            format!("only {megabytes} MB free at {destination}, which is less than {SPARE_BACKUPS} backups"),
-            "free up space or lower `--backup-keep`; the backups of an earlier pool with this name are never deleted".into(),
-        )
-    })
+
+    let free = status.free_bytes?;
+    let size = status.last.as_ref()?.size_bytes;
+    if free >= size.saturating_mul(SPARE_BACKUPS) {
+        return None;
+    }
+
+    let megabytes = free / 1_000_000;
+    let destination = &status.target.destination;
+    let message = format!(
+        "only {megabytes} MB free at {destination}, which is less than {SPARE_BACKUPS} backups"
+    );
+    let hint = "free up space or lower `--backup-keep`; the backups of an earlier pool with this name are never deleted";
+    Some((message, hint.into()))
 }

@@ -25,7 +25,7 @@ impl CertificateExpiry {
         let remaining = self
             .earliest
             .as_ref()
-            .map(|it| it.expires.duration_since(now));
+            .map(|certificate| certificate.expires.duration_since(now));
         match remaining {
             None => Health::Unknown,
             Some(remaining) if remaining <= CRITICAL_BEFORE => Health::Down,
@@ -36,33 +36,31 @@ impl CertificateExpiry {
 
     /// Formats the time to or since expiry; `-` if unknown.
     pub fn describe(&self, now: Timestamp) -> String {
-        let earliest = self.earliest.as_ref();
-        earliest.map_or_else(
-            || "-".to_owned(),
-            |earliest| describe_expiry(earliest.expires, now),
-        )
+        match &self.earliest {
+            Some(earliest) => describe_expiry(earliest.expires, now),
+            None => "-".to_owned(),
+        }
     }
 }
 
 /// Returns one entry per control-plane node, earliest expiry first and unknown last.
 pub fn certificate_expiries(snapshot: &Snapshot, pool: &Pool) -> Vec<CertificateExpiry> {
-    let earliest = |name: &ServerName| {
-        let facts = snapshot.observed.servers.get(name)?.facts.as_ref()?;
-        facts
-            .certificates
-            .iter()
-            .min_by_key(|it| it.expires)
-            .cloned()
-    };
-    let control_planes = pool.with_role(Role::ControlPlane);
-    let mut expiries: Vec<CertificateExpiry> = control_planes
-        .map(|(name, _)| CertificateExpiry {
+    let mut expiries = Vec::new();
+    for (name, _) in pool.with_role(Role::ControlPlane) {
+        let earliest = snapshot
+            .observed
+            .facts(name)
+            .and_then(|facts| facts.certificates.iter().min_by_key(|file| file.expires));
+        expiries.push(CertificateExpiry {
             server: name.clone(),
-            earliest: earliest(name),
-        })
-        .collect();
-    let expires_at = |it: &CertificateExpiry| it.earliest.as_ref().map(|earliest| earliest.expires);
-    expiries.sort_by_key(|it| (expires_at(it).is_none(), expires_at(it), it.server.clone()));
+            earliest: earliest.cloned(),
+        });
+    }
+
+    expiries.sort_by_key(|expiry| {
+        let expires = expiry.earliest.as_ref().map(|earliest| earliest.expires);
+        (expires.is_none(), expires, expiry.server.clone())
+    });
     expiries
 }
 

@@ -23,13 +23,18 @@ const fn days(count: i64) -> SignedDuration {
 
 /// How long before its expiry a certificate's alert is critical.
 pub(super) const CRITICAL_BEFORE: SignedDuration = days(7);
+
 /// A CA is rotated by hand, which affects every node and client.
 const CA_NOTICE: SignedDuration = days(365);
+
 const END_OF_LIFE_NOTICE: SignedDuration = days(30);
+
 /// A token with a lifetime of less than twice this is temporary, and raises no alert.
 const TOKEN_NOTICE: SignedDuration = days(14);
+
 /// How long an expired token or kubeconfig keeps its alert.
 const UNUSED_AFTER: SignedDuration = days(14);
+
 /// The kubelet rotates its certificate when 10 to 30 percent of its lifetime remain.
 const ROTATION_OVERDUE_PERCENT: i32 = 8;
 
@@ -70,10 +75,13 @@ pub struct Deadline {
 }
 
 impl Deadline {
+    /// Returns `Degraded` during the notice period, and `Down` from a week before an expiry that
+    /// stops a cluster or the captain.
     pub fn health(&self, now: Timestamp) -> Health {
         let Some(remaining) = self.at.map(|at| at.duration_since(now)) else {
             return Health::Unknown;
         };
+
         let stops_service = matches!(
             self.kind,
             DeadlineKind::Certificate | DeadlineKind::Ca | DeadlineKind::CaptainCertificate
@@ -88,17 +96,16 @@ impl Deadline {
     /// Returns the cells of a table: the date, the remaining time, the notice period, the pool and the subject.
     pub fn cells(&self, now: Timestamp) -> [String; 5] {
         let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
-        let remaining = |at: Timestamp| {
-            if at <= now {
-                "expired".to_owned()
-            } else {
-                format::age(at.duration_since(now))
-            }
+        let remaining = match self.at {
+            None => "-".to_owned(),
+            Some(at) if at <= now => "expired".to_owned(),
+            Some(at) => format::age(at.duration_since(now)),
         };
+
         [
             self.at
                 .map_or_else(|| "unknown".to_owned(), |at| at.strftime("%F").to_string()),
-            or_dash(self.at.map(remaining)),
+            remaining,
             or_dash(self.notice.map(format::age)),
             or_dash(self.pool.as_ref().map(ToString::to_string)),
             self.subject.clone(),
@@ -114,6 +121,7 @@ pub(super) fn describe_expiry(at: Timestamp, now: Timestamp) -> String {
         24..48 => "1 day".to_owned(),
         hours => format!("{} days", hours / 24),
     };
+
     if remaining.is_negative() {
         format!("expired {span} ago")
     } else {
@@ -123,35 +131,40 @@ pub(super) fn describe_expiry(at: Timestamp, now: Timestamp) -> String {
 
 /// Returns every deadline, earliest first and unknown ones last.
 pub fn all(snapshot: &Snapshot, now: Timestamp) -> Vec<Deadline> {
-    let mut list = List {
+    let mut collector = Collector {
         snapshot,
         now,
         pool: None,
         found: Vec::new(),
     };
-    list.add_captain_certificates();
-    list.add_tokens();
+    collector.add_captain_certificates();
+    collector.add_tokens();
+
     for pool in snapshot.fleet.pools.values() {
-        list.pool = Some(&pool.name);
-        list.add_certificates(pool);
-        list.add_kubelet_certificate(pool);
-        list.add_kubeconfig(pool);
-        list.add_signing_keys(pool);
-        list.add_end_of_life(pool);
+        collector.pool = Some(&pool.name);
+        collector.add_certificates(pool);
+        collector.add_kubelet_certificate(pool);
+        collector.add_kubeconfig(pool);
+        collector.add_signing_keys(pool);
+        collector.add_end_of_life(pool);
     }
-    list.found
+
+    collector
+        .found
         .sort_by_key(|deadline| (deadline.at.is_none(), deadline.at));
-    list.found
+    collector.found
 }
 
-struct List<'a> {
+/// Collects the deadlines of the fleet, and then those of each pool.
+struct Collector<'a> {
     snapshot: &'a Snapshot,
     now: Timestamp,
+    /// The pool that new deadlines belong to, or `None` for the fleet.
     pool: Option<&'a PoolName>,
     found: Vec<Deadline>,
 }
 
-impl List<'_> {
+impl Collector<'_> {
     fn add(
         &mut self,
         kind: DeadlineKind,
@@ -176,26 +189,27 @@ impl List<'_> {
     }
 
     fn add_captain_certificates(&mut self) {
-        for certificate in self
-            .snapshot
-            .captain
-            .iter()
-            .flat_map(|captain| &captain.certificates)
-        {
-            let restart = "replace that file and its key, then restart the captain";
+        let Some(captain) = &self.snapshot.captain else {
+            return;
+        };
+
+        for certificate in &captain.certificates {
             let (name, notice, hint) = match certificate.purpose {
                 CertificatePurpose::Api => (
                     "API certificate",
                     RENEW_BEFORE,
                     "replace that file and its key; the captain reloads them",
                 ),
-                CertificatePurpose::StoreClient => {
-                    ("store client certificate", RENEW_BEFORE, restart)
-                }
+                CertificatePurpose::StoreClient => (
+                    "store client certificate",
+                    RENEW_BEFORE,
+                    "replace that file and its key, then restart the captain",
+                ),
                 CertificatePurpose::StoreCa => {
                     ("store CA", CA_NOTICE, "rotate the CA of the store's etcd")
                 }
             };
+
             let subject = format!("{name} {}", certificate.path.display());
             self.add(
                 DeadlineKind::CaptainCertificate,
@@ -209,8 +223,14 @@ impl List<'_> {
 
     fn add_tokens(&mut self) {
         for token in self.snapshot.tokens.values() {
-            let is_needed = TOKEN_NOTICE * 2 <= token.expires.duration_since(token.created)
-                && self.now.duration_since(token.expires) <= UNUSED_AFTER;
+            let is_temporary = token.expires.duration_since(token.created) < TOKEN_NOTICE * 2;
+            let is_unused = self.now.duration_since(token.expires) > UNUSED_AFTER;
+            let notice = if is_temporary || is_unused {
+                None
+            } else {
+                Some(TOKEN_NOTICE)
+            };
+
             let hint =
                 "replace it with `pooldeck token create`, then revoke the old one".to_owned();
             let subject = format!("API token {}", token.name);
@@ -218,15 +238,17 @@ impl List<'_> {
                 DeadlineKind::Token,
                 subject,
                 Some(token.expires),
-                is_needed.then_some(TOKEN_NOTICE),
+                notice,
                 hint.into(),
             );
         }
     }
 
+    /// Adds the first certificate to expire on each control plane, and the pool's first CA to expire.
     fn add_certificates(&mut self, pool: &Pool) {
         let observed = &self.snapshot.observed;
         let control_planes = || pool.with_role(Role::ControlPlane).map(|(name, _)| name);
+
         for name in control_planes() {
             let certificates = observed.certificates(name).iter();
             let first = certificates
@@ -240,18 +262,15 @@ impl List<'_> {
                 .into(),
                 None => hint!("run {}", suggest!("pool renew-certs", "{}", pool.name)),
             };
-            let (subject, at) = (
-                format!("certificate on {name}"),
-                first.map(|file| file.expires),
-            );
             self.add(
                 DeadlineKind::Certificate,
-                subject,
-                at,
+                format!("certificate on {name}"),
+                first.map(|file| file.expires),
                 Some(RENEW_BEFORE),
                 hint,
             );
         }
+
         let certificates = control_planes().flat_map(|name| observed.certificates(name));
         if let Some(ca) = certificates
             .filter(|file| file.is_ca())
@@ -270,45 +289,37 @@ impl List<'_> {
 
     /// Adds only the kubelet whose alert would fire first, because a pool can have hundreds.
     fn add_kubelet_certificate(&mut self, pool: &Pool) {
-        let (observed, now) = (&self.snapshot.observed, self.now);
-        let of_member = |name: &ServerName| {
-            let facts = observed.facts(name)?;
-            let KubeletCertificate::Expires(at) = facts.kubelet_certificate? else {
-                return None;
-            };
-            let lifetime = facts
-                .kubelet_certificate_issued
-                .map(|issued| at.duration_since(issued));
-            let notice = lifetime.map_or(RENEW_BEFORE, |lifetime| {
-                lifetime / 100 * ROTATION_OVERDUE_PERCENT
+        // Expired certificates sort last. They are reported as faults of their nodes, and must not
+        // hide the next one to expire.
+        let first = pool
+            .members
+            .keys()
+            .filter_map(|name| KubeletExpiry::of(self.snapshot, name))
+            .min_by_key(|expiry| {
+                let until_alert = expiry.at.duration_since(self.now) - expiry.notice;
+                (expiry.at <= self.now, until_alert)
             });
-            Some((
-                at,
-                notice.clamp(SignedDuration::ZERO, RENEW_BEFORE),
-                name.clone(),
-            ))
+        let Some(KubeletExpiry { name, at, notice }) = first else {
+            return;
         };
-        let members = pool.members.keys().filter_map(of_member);
-        let first =
-            members.min_by_key(|(at, notice, _)| (*at <= now, at.duration_since(now) - *notice));
-        if let Some((at, notice, name)) = first {
-            let hint = format!(
-                "the kubelet rotates it by itself; if it does not, check `journalctl -u kubelet` on {name} and `kubectl get csr`"
-            );
-            self.add(
-                DeadlineKind::KubeletCertificate,
-                format!("kubelet certificate on {name}"),
-                Some(at),
-                Some(notice),
-                hint.into(),
-            );
-        }
+
+        let hint = format!(
+            "the kubelet rotates it by itself; if it does not, check `journalctl -u kubelet` on {name} and `kubectl get csr`"
+        );
+        self.add(
+            DeadlineKind::KubeletCertificate,
+            format!("kubelet certificate on {name}"),
+            Some(at),
+            Some(notice),
+            hint.into(),
+        );
     }
 
     fn add_kubeconfig(&mut self, pool: &Pool) {
         let Some(&at) = self.snapshot.kubeconfigs.get(&pool.name) else {
             return;
         };
+
         let notice = (self.now.duration_since(at) <= UNUSED_AFTER).then_some(RENEW_BEFORE);
         let hint = format!(
             "once the pool's certificates are renewed, replace every copy with `pooldeck pool kubeconfig {} --admin`",
@@ -332,7 +343,11 @@ impl List<'_> {
         let latest = reports
             .filter(|report| !report.key_expiries.is_empty())
             .max_by_key(|report| report.at);
-        for (repository, at) in latest.into_iter().flat_map(|report| &report.key_expiries) {
+
+        let Some(latest) = latest else {
+            return;
+        };
+        for (repository, at) in &latest.key_expiries {
             let hint = hint!(
                 "set `{repository}_key` to an extended copy, then run {}",
                 suggest!("pool set-sources", "{}", pool.name)
@@ -347,7 +362,8 @@ impl List<'_> {
         }
     }
 
-    /// Uses the oldest kubelet's version, because the pool's record does not follow a manual upgrade.
+    /// Adds the end of life of the oldest kubelet's version. The pool's recorded version would not
+    /// reflect a manual upgrade.
     fn add_end_of_life(&mut self, pool: &Pool) {
         let cluster = self.snapshot.observed.pools.get(&pool.name);
         let Some(version) = super::pools::kubelet_versions(pool, cluster)
@@ -356,16 +372,13 @@ impl List<'_> {
         else {
             return;
         };
+
         let releases = &pool.repos.releases;
-        let date = releases.of(&version).map(|release| release.end_of_life);
-        let at = date.and_then(|date| {
-            Some(
-                date.at(23, 59, 59, 0)
-                    .to_zoned(TimeZone::UTC)
-                    .ok()?
-                    .timestamp(),
-            )
+        let at = releases.of(&version).and_then(|release| {
+            let last_second = release.end_of_life.at(23, 59, 59, 0);
+            Some(last_second.to_zoned(TimeZone::UTC).ok()?.timestamp())
         });
+
         let message = releases.end_of_life(&version, self.now, i32::MAX);
         let subject = format!("support of Kubernetes {}", release::minor(&version));
         self.found.push(Deadline {
@@ -381,5 +394,32 @@ impl List<'_> {
                 suggest!("pool upgrade", "{} --version VERSION", pool.name)
             ),
         });
+    }
+}
+
+/// The expiry of one member's kubelet certificate.
+struct KubeletExpiry<'a> {
+    name: &'a ServerName,
+    at: Timestamp,
+    /// How long before `at` the kubelet's own rotation is overdue.
+    notice: SignedDuration,
+}
+
+impl<'a> KubeletExpiry<'a> {
+    fn of(snapshot: &Snapshot, name: &'a ServerName) -> Option<Self> {
+        let facts = snapshot.observed.facts(name)?;
+        let KubeletCertificate::Expires(at) = facts.kubelet_certificate? else {
+            return None;
+        };
+
+        let notice = match facts.kubelet_certificate_issued {
+            Some(issued) => at.duration_since(issued) / 100 * ROTATION_OVERDUE_PERCENT,
+            None => RENEW_BEFORE,
+        };
+        Some(Self {
+            name,
+            at,
+            notice: notice.clamp(SignedDuration::ZERO, RENEW_BEFORE),
+        })
     }
 }

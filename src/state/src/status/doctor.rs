@@ -37,42 +37,66 @@ pub struct LocalChecks {
 pub fn findings(status: &FleetStatus, local: &LocalChecks, now: Timestamp) -> Vec<Alert> {
     let snapshot = &status.snapshot;
     let mut found = store_files(&local.files);
-    found.extend(local.integrity_errors.iter().map(|it| store_corrupt(it)));
+    found.extend(
+        local
+            .integrity_errors
+            .iter()
+            .map(|error| store_corrupt(error)),
+    );
     found.extend(local.free_bytes.and_then(|free| low_disk(snapshot, free)));
     found.extend(invalid_inventory(&local.inventory_errors));
-    if let Some(alert) = captain(snapshot, now) {
+
+    if let Some(alert) = captain_problem(snapshot, now) {
         // An overdue backup would only be a symptom of this.
         found.push(alert);
     } else {
-        let backed_up_at = local.backups.as_ref().map(|it| it.at);
+        let backed_up_at = local.backups.as_ref().map(|backup| backup.at);
         found.extend(overdue::state_backup(snapshot, backed_up_at, now));
     }
     found.extend(never_probed(snapshot));
-    if snapshot.lease.as_ref().is_none_or(|it| it.age > LEASE_TTL) {
+
+    // Without a captain, no run makes progress.
+    if snapshot
+        .lease
+        .as_ref()
+        .is_none_or(|lease| lease.age > LEASE_TTL)
+    {
         let abandoned = status.open_runs().filter(|run| run.paused.is_none());
         found.extend(abandoned.map(|run| overdue::stalled_run(run, now)));
     }
+
     // Where both report an alert, use the status's copy, which may be acknowledged.
     found.retain(|alert| status.alert(&alert.id).is_none());
-    // The last heartbeat of a stopped captain may describe files that have since been fixed.
-    let is_fixed = |alert: &Alert| {
-        matches!(
-            alert.kind,
-            AlertKind::StorePermissions | AlertKind::LargeWal
-        ) && !local.files.is_empty()
-            && store_files(&local.files)
-                .iter()
-                .all(|it| it.kind != alert.kind)
-    };
-    found.extend(
-        status
-            .alerts
-            .iter()
-            .filter(|it| it.acknowledged.is_none() && !is_fixed(it))
-            .cloned(),
-    );
-    found.sort_by_cached_key(|it| (Reverse(it.severity()), it.kind.area(), it.target.clone()));
+    for alert in &status.alerts {
+        if alert.acknowledged.is_none() && !is_fixed(alert, &local.files) {
+            found.push(alert.clone());
+        }
+    }
+
+    found.sort_by_cached_key(|alert| {
+        (
+            Reverse(alert.severity()),
+            alert.kind.area(),
+            alert.target.clone(),
+        )
+    });
     found
+}
+
+/// Returns whether `alert` is about the store's files, and `files` no longer have that problem.
+///
+/// The last heartbeat of a stopped captain may describe files that have since been fixed.
+fn is_fixed(alert: &Alert, files: &[StoreFile]) -> bool {
+    let is_about_files = matches!(
+        alert.kind,
+        AlertKind::StorePermissions | AlertKind::LargeWal
+    );
+    if !is_about_files || files.is_empty() {
+        return false;
+    }
+    store_files(files)
+        .iter()
+        .all(|current| current.kind != alert.kind)
 }
 
 /// Returns the finding for a store that cannot be opened or read.
@@ -97,8 +121,11 @@ fn store_corrupt(error: &str) -> Alert {
     Alert::new(Fleet, AlertKind::StoreCorrupt, message, hint).critical()
 }
 
-fn captain(snapshot: &Snapshot, now: Timestamp) -> Option<Alert> {
+/// Reports that no captain holds the lease, or that the holder's heartbeat is missing, old or in
+/// the future.
+fn captain_problem(snapshot: &Snapshot, now: Timestamp) -> Option<Alert> {
     let critical = |kind, message, hint| Some(Alert::new(Fleet, kind, message, hint).critical());
+
     let lease = snapshot.lease.as_ref();
     let Some(lease) = lease.filter(|lease| lease.age <= LEASE_TTL) else {
         let last = lease
@@ -108,11 +135,13 @@ fn captain(snapshot: &Snapshot, now: Timestamp) -> Option<Alert> {
         let hint = "run `pooldeck captain` or `systemctl start pooldeck`";
         return critical(AlertKind::NoCaptain, message, hint);
     };
+
     let holder = &lease.holder;
     let Some(heartbeat) = &snapshot.captain else {
         let message = format!("{holder} holds the lease but has never sent a heartbeat");
         return critical(AlertKind::NoCaptain, message, CHECK_CAPTAIN_LOG);
     };
+
     let age = now.duration_since(heartbeat.at);
     let seconds = age.abs().as_secs();
     if age > HEARTBEAT_TIMEOUT {
@@ -127,15 +156,17 @@ fn captain(snapshot: &Snapshot, now: Timestamp) -> Option<Alert> {
     }
 }
 
-/// Without any probe results, every server check would pass vacuously.
+/// Reports that there are no probe results, because every server check would then pass vacuously.
 fn never_probed(snapshot: &Snapshot) -> Option<Alert> {
     let mut observed = snapshot.observed.servers.values();
-    (observed.all(|it| it.last_seen.is_none()) && !snapshot.fleet.servers.is_empty()).then(|| {
-        let message = "no server has been probed successfully";
-        let hint = hint!(
-            "run {} to see the connection errors",
-            suggest!("server check")
-        );
-        Alert::new(Fleet, AlertKind::ProbeOverdue, message, hint)
-    })
+    if snapshot.fleet.servers.is_empty() || observed.any(|status| status.last_seen.is_some()) {
+        return None;
+    }
+
+    let message = "no server has been probed successfully";
+    let hint = hint!(
+        "run {} to see the connection errors",
+        suggest!("server check")
+    );
+    Some(Alert::new(Fleet, AlertKind::ProbeOverdue, message, hint))
 }

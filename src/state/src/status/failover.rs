@@ -39,25 +39,32 @@ pub fn captains(snapshot: &Snapshot, running: &[CaptainProcess]) -> Vec<CaptainR
         .lease
         .as_ref()
         .filter(|lease| lease.age <= LEASE_TTL);
-    let row = |captain: &CaptainProcess| CaptainRow {
-        host: captain.host.name.clone(),
-        role: if lease.is_some_and(|lease| Some(lease.epoch) == captain.epoch) {
-            CaptainRole::Active
-        } else {
-            CaptainRole::Standby
-        },
-        pid: Some(captain.pid),
-        check: captain.check.clone(),
-    };
-    let registered = snapshot.failover.captains.iter();
-    let down = registered.filter(|host| !running.iter().any(|it| it.host == **host));
-    let down = down.map(|host| CaptainRow {
-        host: host.name.clone(),
-        role: CaptainRole::Down,
-        pid: None,
-        check: None,
-    });
-    let mut rows: Vec<_> = running.iter().map(row).chain(down).collect();
+
+    let mut rows = Vec::new();
+    for captain in running {
+        rows.push(CaptainRow {
+            host: captain.host.name.clone(),
+            role: if lease.is_some_and(|lease| Some(lease.epoch) == captain.epoch) {
+                CaptainRole::Active
+            } else {
+                CaptainRole::Standby
+            },
+            pid: Some(captain.pid),
+            check: captain.check.clone(),
+        });
+    }
+
+    for host in &snapshot.failover.captains {
+        if !running.iter().any(|captain| captain.host == *host) {
+            rows.push(CaptainRow {
+                host: host.name.clone(),
+                role: CaptainRole::Down,
+                pid: None,
+                check: None,
+            });
+        }
+    }
+
     rows.sort_by(|a, b| (a.role, &a.host).cmp(&(b.role, &b.host)));
     rows
 }
@@ -92,6 +99,7 @@ pub fn findings(
             hint,
         ));
     };
+
     if let [only] = captains
         && only.role == CaptainRole::Active
     {
@@ -100,6 +108,7 @@ pub fn findings(
             "start a captain with the same store on another host",
         );
     }
+
     for CaptainRow {
         host, role, check, ..
     } in captains
@@ -108,6 +117,7 @@ pub fn findings(
             let hint = format!("start it, or run `pooldeck store forget {host}` if it is retired");
             add(format!("the captain on {host} is down"), &hint);
         }
+
         let Some(check) = check else { continue };
         let hint = format!(
             "fix it on {host}; the standby checks again within five minutes, or when restarted"
@@ -115,11 +125,16 @@ pub fn findings(
         for problem in &check.problems {
             add(format!("standby on {host}: {problem}"), &hint);
         }
-        let is_up = |name: &&String| {
-            let status = snapshot.observed.servers.get(name.as_str());
-            status.is_some_and(|status| status.error.is_none())
-        };
-        let cut_off: Vec<_> = check.unreachable.iter().filter(is_up).collect();
+
+        // A server that the active captain cannot reach either says nothing about the standby.
+        let cut_off: Vec<_> = check
+            .unreachable
+            .iter()
+            .filter(|name| {
+                let status = snapshot.observed.servers.get(name.as_str());
+                status.is_some_and(|status| status.error.is_none())
+            })
+            .collect();
         if !cut_off.is_empty() {
             add(
                 format!("standby on {host}: could not reach {}", list(cut_off, 3)),
@@ -127,6 +142,7 @@ pub fn findings(
             );
         }
     }
+
     for EndpointStatus {
         endpoint, error, ..
     } in endpoints
@@ -138,12 +154,12 @@ pub fn findings(
             );
         }
     }
+
     for pool in snapshot.fleet.pools.values() {
-        for (name, role) in pool
-            .members
-            .keys()
-            .filter_map(|it| Some((it, snapshot.host_role(it)?)))
-        {
+        for name in pool.members.keys() {
+            let Some(role) = snapshot.host_role(name) else {
+                continue;
+            };
             add(
                 format!("{name} runs {role} but is in pool {}", pool.name),
                 "move that service to a host that is in no pool",

@@ -10,49 +10,61 @@ use pooldeck_model::{
 use pooldeck_planner::{ops::Request, plan::Action};
 
 use super::{FleetStatus, ServerCondition};
-use crate::{run::Run, store::snapshot::Snapshot};
+use crate::store::snapshot::Snapshot;
 
 /// Returns the steps for a server's connection error, or else for its state.
 pub fn for_server(status: &FleetStatus, name: &ServerName) -> Vec<Hint> {
-    let observed = status.snapshot.observed.servers.get(name);
-    let error = observed.and_then(|it| it.error.as_ref());
     if let Some(step) = power_on(&status.snapshot, name) {
         return vec![step];
     }
-    if let Some((error, server)) = error.zip(status.snapshot.fleet.servers.get(name)) {
+
+    let observed = status.snapshot.observed.servers.get(name);
+    if let Some(error) = observed.and_then(|observed| observed.error.as_ref())
+        && let Some(server) = status.snapshot.fleet.servers.get(name)
+    {
         return for_connect_error(error.kind, server);
     }
-    status
-        .server(name)
-        .map_or_else(Vec::new, |row| match &row.fault {
-            Some(fault) => vec![fault.hint()],
-            None => for_state(&row.state, name),
-        })
+
+    let Some(row) = status.server(name) else {
+        return Vec::new();
+    };
+    match &row.fault {
+        Some(fault) => vec![fault.hint()],
+        None => for_state(&row.state, name),
+    }
 }
 
 /// Warns against starting a control plane that a restore has replaced, until it is cleaned.
 ///
 /// It has the CA and the virtual IP of the restored cluster, so the nodes would trust both.
 pub fn replaced_control_plane(snapshot: &Snapshot, name: &ServerName) -> Option<String> {
-    let is_restore_of_its_pool = |run: &&Run| {
+    let run = snapshot.runs.values().rev().find(|run| {
         let plan = run.plan();
         matches!(plan.request, Request::Restore(_))
             && run.halts_on_cancel()
-            && (plan.pool.as_ref()).is_some_and(|it| it.is_control_plane(name))
-    };
-    let run = snapshot.runs.values().rev().find(is_restore_of_its_pool)?;
-    let (fleet, plan) = (&snapshot.fleet, run.plan());
+            && plan
+                .pool
+                .as_ref()
+                .is_some_and(|pool| pool.is_control_plane(name))
+    })?;
+    if !run.plan().policy.leaving.contains(name) {
+        return None;
+    }
+
+    let fleet = &snapshot.fleet;
     let is_released = fleet
         .released_at
         .get(name)
         .is_some_and(|at| *at >= run.last_event_at);
     let is_dirty = fleet.pending_cleanups.contains_key(name) || fleet.pool_of(name).is_some();
-    (plan.policy.leaving.contains(name) && is_dirty && !is_released).then(|| {
-        format!(
-            "run {} replaced it, and it still has the old cluster's data and keys; erase it, or start only one such server at a time, after the restore is complete",
-            run.id()
-        )
-    })
+    if !is_dirty || is_released {
+        return None;
+    }
+
+    Some(format!(
+        "run {} replaced it, and it still has the old cluster's data and keys; erase it, or start only one such server at a time, after the restore is complete",
+        run.id()
+    ))
 }
 
 /// Returns the operator's hint for an unreachable server: a warning if it is a control plane that a
@@ -64,21 +76,28 @@ pub fn power_on(snapshot: &Snapshot, name: &ServerName) -> Option<Hint> {
     {
         return Some(warning.into());
     }
-    let (fleet, observed) = (&snapshot.fleet, &snapshot.observed);
+
+    // Judge the reading as of its own time, because even an old one is a useful hint.
+    let Snapshot {
+        fleet, observed, ..
+    } = snapshot;
     let read_at = BmcStatus::of(fleet, observed, name)?.at;
-    (fencing(fleet, observed, name, read_at) == Fencing::Off).then(|| {
-        hint!(
-            "it was last seen powered off; run {}",
-            suggest!("server power", "{name} on")
-        )
-    })
+    if fencing(fleet, observed, name, read_at) != Fencing::Off {
+        return None;
+    }
+    Some(hint!(
+        "it was last seen powered off; run {}",
+        suggest!("server power", "{name} on")
+    ))
 }
 
 /// Returns steps in the order to try them. The first one also serves as the alert's hint.
 pub fn for_connect_error(kind: ConnectErrorKind, server: &Server) -> Vec<Hint> {
-    let (name, host) = (&server.name, &server.access.host);
+    let name = &server.name;
+    let host = &server.access.host;
     let user = server.access.user.as_deref();
     let ssh = ssh_arguments(server);
+
     let mut steps: Vec<Hint> = match kind {
         ConnectErrorKind::Unreachable => vec![
             "check power and network".into(),
@@ -110,6 +129,7 @@ pub fn for_connect_error(kind: ConnectErrorKind, server: &Server) -> Vec<Hint> {
             format!("after a reinstall, `pooldeck server trust {name}` names the key to remove")
                 .into(),
         ],
+        // This returns early, because the automatic retry mentioned below does not apply.
         ConnectErrorKind::SudoRefused if server.access.sudo_password => {
             return vec![
                 hint!(
@@ -144,6 +164,7 @@ pub fn for_connect_error(kind: ConnectErrorKind, server: &Server) -> Vec<Hint> {
             suggest!("server forget", "{name}")
         )],
     };
+
     if matches!(
         kind,
         ConnectErrorKind::SudoRefused | ConnectErrorKind::Authentication
@@ -233,10 +254,10 @@ pub fn for_step(action: Action) -> Vec<Hint> {
 
 #[cfg(test)]
 mod tests {
+    use pooldeck_model::{ExpectedHardware, FileLocation, Repos, SshAccess};
     use strum::IntoEnumIterator;
 
     use super::*;
-    use pooldeck_model::{ExpectedHardware, FileLocation, Repos, SshAccess};
 
     fn server(user: Option<&str>) -> Server {
         Server {

@@ -35,7 +35,7 @@ pub(super) fn detect(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Vec<Al
     let rows = addons::rows(snapshot, pool, now);
     let mut alerts: Vec<_> = rows
         .iter()
-        .filter_map(|it| unhealthy(pool, it, now))
+        .filter_map(|row| unhealthy(pool, row, now))
         .collect();
     if let Some(observed) = addons::observations(snapshot, pool, now) {
         alerts.extend(unenforced_policies(snapshot, pool, observed));
@@ -48,16 +48,23 @@ fn alert(pool: &Pool, kind: AlertKind, message: String, hint: Hint) -> Alert {
     Alert::new(AlertTarget::Pool(pool.name.clone()), kind, message, hint)
 }
 
+/// Reports an add-on that is incomplete, missing or drifted, or has been degraded for [`GRACE`].
 fn unhealthy(pool: &Pool, row: &AddonRow<'_>, now: Timestamp) -> Option<Alert> {
-    let (pool_name, name) = (&pool.name, row.name);
+    let pool_name = &pool.name;
+    let name = row.name;
     let reinstall = suggest!("addon enable", "{pool_name} {name} --reinstall");
+
     let hint = match row.state {
         AddonState::Incomplete => hint!(
             "run {} to finish the change, with `--set` to take it back, or disable the add-on",
             suggest!("addon enable", "{pool_name} {name}")
         ),
         AddonState::Missing | AddonState::Drifted => hint!("run {}", reinstall),
-        AddonState::Degraded if row.since.is_none_or(|it| now.duration_since(it) >= GRACE) => {
+        AddonState::Degraded
+            if row
+                .since
+                .is_none_or(|since| now.duration_since(since) >= GRACE) =>
+        {
             hint!(
                 "check its pods with kubectl; {} restores its objects",
                 reinstall
@@ -65,10 +72,12 @@ fn unhealthy(pool: &Pool, row: &AddonRow<'_>, now: Timestamp) -> Option<Alert> {
         }
         _ => return None,
     };
+
     let message = format!("add-on {} is {}", row.name, row.describe());
     Some(alert(pool, AlertKind::Addon(row.name.clone()), message, hint).since(row.since))
 }
 
+/// Reports NetworkPolicies in a Flannel cluster in which no add-on or known DaemonSet enforces them.
 fn unenforced_policies(
     snapshot: &Snapshot,
     pool: &Pool,
@@ -77,43 +86,56 @@ fn unenforced_policies(
     let policies = observed.consumers_of(Capability::NetworkPolicy, None)?;
     let first = policies.names.first()?;
     let cluster = snapshot.observed.pools.get(&pool.name)?;
-    let runs = |part: &str| {
+
+    let has_daemon_set = |part: &str| {
         let mut sets = cluster.daemon_sets.iter();
         sets.any(|id| cluster.templates[*id].workload.name.contains(part))
     };
-    let mut capabilities = pool.addons.values().flat_map(|it| &it.provides);
+
     // Of a CNI that the operator installed, only Flannel is known not to enforce them.
-    let is_unenforced = (pool.cni == Cni::Flannel || runs("flannel"))
-        && !capabilities.any(|it| *it == Capability::NetworkPolicy)
-        && !ENFORCERS.into_iter().any(runs);
-    is_unenforced.then(|| {
-        let message = match policies.count - 1 {
-            0 => format!("nothing enforces the NetworkPolicy {first}"),
-            more => format!(
-                "nothing enforces the NetworkPolicy {first} and {}",
-                format::count(more, "other")
-            ),
-        };
-        let hint = hint!(
-            "run {}",
-            suggest!("addon enable", "{} network-policy", pool.name)
-        );
-        alert(pool, AlertKind::NetworkPolicy, message, hint)
-    })
+    if pool.cni != Cni::Flannel && !has_daemon_set("flannel") {
+        return None;
+    }
+    let mut capabilities = pool.addons.values().flat_map(|addon| &addon.provides);
+    if capabilities.any(|capability| *capability == Capability::NetworkPolicy)
+        || ENFORCERS.into_iter().any(has_daemon_set)
+    {
+        return None;
+    }
+
+    let message = match policies.count - 1 {
+        0 => format!("nothing enforces the NetworkPolicy {first}"),
+        more => format!(
+            "nothing enforces the NetworkPolicy {first} and {}",
+            format::count(more, "other")
+        ),
+    };
+    let hint = hint!(
+        "run {}",
+        suggest!("addon enable", "{} network-policy", pool.name)
+    );
+    Some(alert(pool, AlertKind::NetworkPolicy, message, hint))
 }
 
+/// Reports a member's request for a serving certificate that was refused, or has waited for [`GRACE`].
 fn unapproved_certificate(
     pool: &Pool,
     observed: &AddonObservations,
     now: Timestamp,
 ) -> Option<Alert> {
     let mut requests = observed.serving_requests.iter();
-    let request = requests.find(|it| {
-        it.node()
+    let request = requests.find(|request| {
+        request
+            .node()
             .is_some_and(|node| pool.members.contains_key(node))
-            && (it.rejection(pool).is_some() || now.duration_since(it.created) >= GRACE)
+            && (request.rejection(pool).is_some() || now.duration_since(request.created) >= GRACE)
     })?;
+
     let node = request.node()?;
+    if !pool.node_requirements().serving_certificates {
+        return None;
+    }
+
     let (message, hint) = match request.rejection(pool) {
         Some(reason) => (
             format!("refused to approve a serving certificate for {node}: {reason}"),
@@ -125,6 +147,5 @@ fn unapproved_certificate(
         ),
     };
     let alert = alert(pool, AlertKind::ServingCertificate, message, hint.into());
-    let is_needed = pool.node_requirements().serving_certificates;
-    is_needed.then(|| alert.since(Some(request.created)))
+    Some(alert.since(Some(request.created)))
 }

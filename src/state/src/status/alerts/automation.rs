@@ -21,10 +21,12 @@ pub(super) fn detect(snapshot: &Snapshot, now: Timestamp) -> impl Iterator<Item 
             (Automation::AutoPatch, DecisionState::Blocked) => AlertKind::PatchBlocked,
             _ => return None,
         };
-        let target = decision.server.clone().map_or_else(
-            || AlertTarget::Pool(decision.pool.clone()),
-            AlertTarget::Server,
-        );
+
+        let target = match &decision.server {
+            Some(server) => AlertTarget::Server(server.clone()),
+            None => AlertTarget::Pool(decision.pool.clone()),
+        };
+
         let suffix = if verdict.state == DecisionState::Proposed {
             " proposal"
         } else {

@@ -8,19 +8,24 @@ use pooldeck_planner::plan::format::list;
 
 use super::{Alert, AlertKind, AlertTarget};
 use crate::{
-    run::Run,
     status::{ServerCondition, ServerRow},
     store::snapshot::Snapshot,
 };
 
 /// Upper bound for a Node deletion to reach the store through the cluster watch.
 const WATCH_DELAY: SignedDuration = SignedDuration::from_secs(30);
+
 /// A run's last transient units are normally removed within seconds of its end.
 const UNIT_CLEANUP_DELAY: SignedDuration = SignedDuration::from_mins(1);
+
 /// Harmless to certificates and leases, but enough to confuse log comparison.
 const WARN_SKEW_SECONDS: f64 = 5.0;
+
 /// Beyond this, a server outside a pool is already shown as ineligible.
 const INELIGIBLE_SKEW_SECONDS: f64 = 30.0;
+
+/// It takes this many skewed servers, and a majority, to blame the captain's clock.
+const MIN_SKEWED_SERVERS: usize = 3;
 
 /// A reachable server and its last probe.
 struct Probed<'a> {
@@ -36,33 +41,35 @@ pub(super) fn detect(snapshot: &Snapshot, servers: &[ServerRow], now: Timestamp)
         .filter_map(|pool| unmanaged_nodes(snapshot, pool))
         .collect();
     alerts.extend(fleet.duplicates.iter().map(duplicate_host));
-    // A duplicate reports the facts of another server.
-    let distinct = servers
-        .iter()
-        .filter(|row| !fleet.duplicates.contains_key(&row.name));
-    let probed: Vec<_> = distinct
-        .filter_map(|row| {
-            let status = snapshot.observed.servers.get(&row.name)?;
-            let facts = status.facts.as_ref().filter(|_| status.error.is_none())?;
-            let at = status.facts_at?;
-            Some(Probed { row, facts, at })
-        })
-        .collect();
+
+    let mut probed = Vec::new();
+    for row in servers {
+        // A duplicate reports the facts of another server.
+        if fleet.duplicates.contains_key(&row.name) {
+            continue;
+        }
+        if let Some(status) = snapshot.observed.servers.get(&row.name)
+            && status.error.is_none()
+            && let Some(facts) = &status.facts
+            && let Some(at) = status.facts_at
+        {
+            probed.push(Probed { row, facts, at });
+        }
+    }
+
     for server in &probed {
-        let found = [
-            claim_mismatch(snapshot, server),
-            newer_epoch(snapshot, server),
-            leftover_config(snapshot, server),
-        ];
+        let mut found = Vec::new();
+        found.extend(claim_mismatch(snapshot, server));
+        found.extend(newer_epoch(snapshot, server));
+        found.extend(leftover_config(snapshot, server));
+
         // `is_settled` searches the runs, so it is called only for the rare server with a finding.
-        alerts.extend(
-            found
-                .into_iter()
-                .flatten()
-                .filter(|_| is_settled(snapshot, server, now)),
-        );
+        if !found.is_empty() && is_settled(snapshot, server, now) {
+            alerts.extend(found);
+        }
         alerts.extend(orphaned_units(snapshot, server));
     }
+
     alerts.extend(clock_skew(snapshot, &probed));
     alerts
 }
@@ -73,38 +80,49 @@ fn on_server(name: &ServerName, kind: AlertKind, message: String, hint: impl Int
 
 /// Returns whether the server is idle and was probed after its last run.
 fn is_settled(snapshot: &Snapshot, server: &Probed<'_>, now: Timestamp) -> bool {
-    let (fleet, name) = (&snapshot.fleet, &server.row.name);
+    let fleet = &snapshot.fleet;
+    let name = &server.row.name;
+
     // A change dated in the future predates a clock correction and must not hide the server.
     let is_unseen = |at: &Timestamp| (server.at..=now).contains(at);
-    let has_changed_it = |run: &Run| {
-        is_unseen(&run.last_event_at) && run.plan().steps.iter().any(|it| it.target == *name)
-    };
-    !fleet.busy.contains_key(name)
-        && !fleet.released_at.get(name).is_some_and(is_unseen)
-        && !snapshot.runs.values().any(has_changed_it)
+
+    if fleet.busy.contains_key(name) || fleet.released_at.get(name).is_some_and(is_unseen) {
+        return false;
+    }
+    !snapshot.runs.values().any(|run| {
+        is_unseen(&run.last_event_at) && run.plan().steps.iter().any(|step| step.target == *name)
+    })
 }
 
+/// Reports the Nodes in a pool's cluster that are not members of the pool.
 fn unmanaged_nodes(snapshot: &Snapshot, pool: &Pool) -> Option<Alert> {
     let name = &pool.name;
     let cluster = snapshot.observed.reachable_cluster(name)?;
-    // The captain deletes the Node of a server that is pending cleanup.
-    let is_known = |node: &str| {
-        let cleanup = snapshot.fleet.pending_cleanups.get(node);
-        pool.members.contains_key(node) || cleanup.is_some_and(|it| it.pool == *name)
-    };
-    let nodes: Vec<_> = cluster
-        .nodes
-        .keys()
-        .filter(|node| !is_known(node))
-        .collect();
-    let (node, watched_at) = (nodes.first()?, cluster.last_seen?);
+
+    let mut nodes = Vec::new();
+    for node in cluster.nodes.keys() {
+        // The captain deletes the Node of a server that is pending cleanup.
+        let cleanup = snapshot.fleet.pending_cleanups.get(node.as_str());
+        let is_leaving = cleanup.is_some_and(|cleanup| cleanup.pool == *name);
+        if !pool.members.contains_key(node.as_str()) && !is_leaving {
+            nodes.push(node);
+        }
+    }
+    let node = nodes.first()?;
+
+    // The watch may still show a Node that a run has just deleted.
+    let watched_at = cluster.last_seen?;
     let is_changing = snapshot.runs.values().any(|run| {
-        run.plan().pool.as_ref().is_some_and(|it| it.name == *name)
+        run.plan()
+            .pool
+            .as_ref()
+            .is_some_and(|changed| changed.name == *name)
             && (run.is_open() || watched_at.duration_since(run.last_event_at) <= WATCH_DELAY)
     });
     if is_changing {
         return None;
     }
+
     let message = match nodes.len() {
         1 => format!("node `{node}` is in the cluster but is not a pool member"),
         _ => format!(
@@ -131,9 +149,12 @@ fn duplicate_host((name, original): (&ServerName, &ServerName)) -> Alert {
 
 /// Compares the claim file on a server with its pool membership in the store.
 fn claim_mismatch(snapshot: &Snapshot, server: &Probed<'_>) -> Option<Alert> {
-    let (fleet, row, name) = (&snapshot.fleet, server.row, &server.row.name);
+    let fleet = &snapshot.fleet;
+    let row = server.row;
+    let name = &row.name;
     let needs_cleanup =
         fleet.pending_cleanups.contains_key(name) || row.condition == ServerCondition::NeedsCleanup;
+
     let (message, hint) = match (&server.facts.claim, &row.pool) {
         (Some(claim), None) if claim.belongs_to(&fleet.id) && !needs_cleanup => (
             format!(
@@ -156,56 +177,69 @@ fn claim_mismatch(snapshot: &Snapshot, server: &Probed<'_>) -> Option<Alert> {
         ),
         _ => return None,
     };
+
     Some(on_server(name, AlertKind::ClaimMismatch, message, hint).critical())
 }
 
+/// Reports a claim of this fleet with an epoch that the store has not reached, which means that a
+/// captain has used another copy of the store.
 fn newer_epoch(snapshot: &Snapshot, server: &Probed<'_>) -> Option<Alert> {
-    let (name, claim) = (&server.row.name, server.facts.claim.as_ref()?);
+    let claim = server.facts.claim.as_ref()?;
     let epoch = snapshot.lease.as_ref()?.epoch.0;
-    (claim.belongs_to(&snapshot.fleet.id) && epoch < claim.epoch).then(|| {
-        let message = format!(
-            "claim has epoch {}, but the store is at {epoch}",
-            claim.epoch
-        );
-        let hint = "this store is an outdated copy; find the current one before starting any run";
-        on_server(name, AlertKind::NewerEpoch, message, hint).critical()
-    })
+    if !claim.belongs_to(&snapshot.fleet.id) || claim.epoch <= epoch {
+        return None;
+    }
+
+    let message = format!(
+        "claim has epoch {}, but the store is at {epoch}",
+        claim.epoch
+    );
+    let hint = "this store is an outdated copy; find the current one before starting any run";
+    Some(on_server(&server.row.name, AlertKind::NewerEpoch, message, hint).critical())
 }
 
+/// Reports a released server that still has pooldeck's entries in its system files.
 fn leftover_config(snapshot: &Snapshot, server: &Probed<'_>) -> Option<Alert> {
-    let (fleet, name, facts) = (&snapshot.fleet, &server.row.name, server.facts);
+    let fleet = &snapshot.fleet;
+    let name = &server.row.name;
+    let facts = server.facts;
     let released = server.row.pool.is_none()
         && !fleet.pending_cleanups.contains_key(name)
         && facts.claim.is_none();
-    (released && !facts.marks.is_empty()).then(|| {
-        let message = format!("leftover pool configuration: {}", facts.marks.join(", "));
-        let hint = "remove the entries marked `pooldeck` from /etc/hosts, /etc/fstab, \
-                    /etc/containerd and /etc/systemd/system";
-        on_server(name, AlertKind::LeftoverConfig, message, hint)
-    })
+    if !released || facts.marks.is_empty() {
+        return None;
+    }
+
+    let message = format!("leftover pool configuration: {}", facts.marks.join(", "));
+    let hint = "remove the entries marked `pooldeck` from /etc/hosts, /etc/fstab, \
+                /etc/containerd and /etc/systemd/system";
+    Some(on_server(name, AlertKind::LeftoverConfig, message, hint))
 }
 
+/// Reports the members and enabled servers whose clock differs from the captain's.
 fn clock_skew(snapshot: &Snapshot, servers: &[Probed<'_>]) -> Vec<Alert> {
     let managed = servers
         .iter()
-        .filter(|it| it.row.pool.is_some() || snapshot.is_enabled(&it.row.name));
+        .filter(|server| server.row.pool.is_some() || snapshot.is_enabled(&server.row.name));
     let skewed = managed
         .clone()
-        .map(|it| (it.row, it.facts.clock_ahead))
+        .map(|server| (server.row, server.facts.clock_ahead))
         .filter(|(_, skew)| WARN_SKEW_SECONDS < skew.abs());
     let count = skewed.clone().count();
     if count == 0 {
         return Vec::new();
     }
-    let total = managed.count();
+
     // If most servers disagree with the captain, the captain's clock is the wrong one.
-    if 2 < count && total < count * 2 {
+    let total = managed.count();
+    if count >= MIN_SKEWED_SERVERS && count * 2 > total {
         let message = format!("the captain's clock differs from {count} of {total} servers");
         let hint = "check `timedatectl` on the captain's host";
         return vec![
             Alert::new(AlertTarget::Fleet, AlertKind::CaptainClock, message, hint).critical(),
         ];
     }
+
     skewed
         .filter(|(row, skew)| row.pool.is_some() || skew.abs() <= INELIGIBLE_SKEW_SECONDS)
         .map(|(row, skew)| {
@@ -217,28 +251,54 @@ fn clock_skew(snapshot: &Snapshot, servers: &[Probed<'_>]) -> Vec<Alert> {
         .collect()
 }
 
+/// A step's systemd unit that belongs to no open run. A running unit sorts after the others.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Orphan<'a> {
+    is_running: bool,
+    unit: &'a str,
+    state: &'a str,
+    owner: String,
+}
+
 /// Reports the step units that belong to no open run, naming a running one if there is any.
 fn orphaned_units(snapshot: &Snapshot, server: &Probed<'_>) -> Option<Alert> {
-    // Each line is `UNIT ACTIVE/SUB`.
-    let orphans = server.facts.units.iter().filter_map(|line| {
+    const MAX_LISTED: usize = 8;
+
+    let mut orphans = Vec::new();
+    for line in &server.facts.units {
+        // Each line is `UNIT ACTIVE/SUB`.
         let (unit, state) = line.split_once(' ').unwrap_or((line, "unknown"));
-        Some((
-            state.ends_with("/running"),
-            unit,
-            state,
-            former_owner(snapshot, server, unit)?,
-        ))
-    });
-    let (is_running, unit, state, owner) = orphans.clone().max()?;
-    let more = match orphans.clone().count() - 1 {
+        if let Some(owner) = former_owner(snapshot, server, unit) {
+            orphans.push(Orphan {
+                is_running: state.ends_with("/running"),
+                unit,
+                state,
+                owner,
+            });
+        }
+    }
+
+    let Orphan {
+        is_running,
+        unit,
+        state,
+        owner,
+    } = orphans.iter().max()?;
+    let more = match orphans.len() - 1 {
         0 => String::new(),
         count => format!(", and {count} more"),
     };
     let message = format!("orphaned unit {unit} ({state}) from {owner}{more}");
-    let all = orphans.map(|it| it.1).take(8).collect::<Vec<_>>().join(" ");
+
+    let all = orphans
+        .iter()
+        .map(|orphan| orphan.unit)
+        .take(MAX_LISTED)
+        .collect::<Vec<_>>()
+        .join(" ");
     let hint = format!("check `systemctl status {unit}`, then run `systemctl stop {all}`");
     let alert = on_server(&server.row.name, AlertKind::OrphanedUnit, message, &hint);
-    Some(if is_running { alert.critical() } else { alert })
+    Some(if *is_running { alert.critical() } else { alert })
 }
 
 /// Describes what left a step unit behind, or returns `None` if the unit is not orphaned.
@@ -248,11 +308,13 @@ fn former_owner(snapshot: &Snapshot, server: &Probed<'_>, unit: &str) -> Option<
         // Another fleet's units matter only on members of this fleet's pools.
         return server.row.pool.is_some().then(|| format!("fleet {fleet}"));
     }
+
     let is_recent = |at: &Timestamp| server.at.duration_since(*at) < UNIT_CLEANUP_DELAY;
     if let Some(run) = snapshot.runs.get(&id) {
         let is_current = run.is_open() || is_recent(&run.last_event_at);
         return (!is_current).then(|| format!("finished run {id}"));
     }
+
     // An API token does not see the runs of other pools, but it sees the servers that they release.
     let released_at = snapshot.fleet.released_at.get(&server.row.name);
     (!released_at.is_some_and(is_recent)).then(|| format!("unknown run {id}"))

@@ -16,8 +16,11 @@ pub(super) fn detect(snapshot: &Snapshot, now: Timestamp) -> Vec<Alert> {
     let mut alerts: Vec<Alert> = Vec::new();
     for deadline in deadlines::all(snapshot, now) {
         let health = deadline.health(now);
+        if matches!(health, Health::Ok | Health::Unknown) {
+            continue;
+        }
+
         let kind = match deadline.kind {
-            _ if matches!(health, Health::Ok | Health::Unknown) => continue,
             DeadlineKind::Certificate => AlertKind::Certificate,
             DeadlineKind::Ca => AlertKind::CaExpiry,
             // An expired one is a fault of its node.
@@ -30,6 +33,7 @@ pub(super) fn detect(snapshot: &Snapshot, now: Timestamp) -> Vec<Alert> {
             // The package check reports it, and also a key that was replaced.
             DeadlineKind::SigningKey => continue,
         };
+
         let target = deadline.pool.map_or(AlertTarget::Fleet, AlertTarget::Pool);
         let alert = Alert::new(target, kind, deadline.message, deadline.hint).with_health(health);
         if alerts.iter().all(|earlier| earlier.id != alert.id) {

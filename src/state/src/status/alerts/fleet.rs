@@ -1,6 +1,6 @@
 //! Fleet-wide alerts: emergency stop, inventory errors, signing keys, the store and network partitions.
 
-use pooldeck_model::{AutomationMode, ServerName, hint, host::preflight::expiring_keys, suggest};
+use pooldeck_model::{AutomationMode, hint, host::preflight::expiring_keys, suggest};
 use pooldeck_planner::plan::format::list;
 
 use super::{Alert, AlertKind, AlertTarget::Fleet};
@@ -13,8 +13,10 @@ use crate::{
 };
 
 const MB: u64 = 1_000_000;
+
 /// Warns well before [`FREE_TO_START`] blocks new runs.
 const LOW_DISK_BYTES: u64 = 1_000 * MB;
+
 /// SQLite checkpoints at about 4 MB, so a WAL this large means that a reader blocks checkpoints.
 const MAX_WAL_BYTES: u64 = 64 * MB;
 
@@ -26,48 +28,66 @@ pub(super) fn detect(snapshot: &Snapshot, servers: &[ServerRow]) -> Vec<Alert> {
         let alert = Alert::new(Fleet, AlertKind::Stopped, message, hint);
         alerts.push(alert.with_health(Health::Maintenance));
     }
-    let heals = (snapshot.fleet.pools.values())
-        .any(|pool| pool.automation.auto_heal == AutomationMode::Auto);
-    let invalid = invalid_inventory(&snapshot.inventory.errors);
-    alerts.extend(invalid.map(|alert| if heals { alert.critical() } else { alert }));
+
+    // An invalid inventory puts auto-heal on hold, which is critical if a pool relies on it.
+    if let Some(alert) = invalid_inventory(&snapshot.inventory.errors) {
+        let heals = snapshot
+            .fleet
+            .pools
+            .values()
+            .any(|pool| pool.automation.auto_heal == AutomationMode::Auto);
+        alerts.push(if heals { alert.critical() } else { alert });
+    }
     alerts.extend(kept_disabled(&snapshot.inventory));
-    let keys = expiring_keys(&snapshot.fleet, &snapshot.observed);
-    alerts.extend(
-        keys.first()
-            .map(|key| Alert::new(Fleet, AlertKind::SigningKey, &key.message, &key.remedy)),
-    );
+    if let Some(key) = expiring_keys(&snapshot.fleet, &snapshot.observed).first() {
+        alerts.push(Alert::new(
+            Fleet,
+            AlertKind::SigningKey,
+            &key.message,
+            &key.remedy,
+        ));
+    }
+
     alerts.extend(lost_notifications(snapshot));
     alerts.extend(lost_store(snapshot));
+
     if let Some(captain) = &snapshot.captain {
-        let running = captain.captains.as_deref();
-        alerts.extend(running.and_then(|it| failover::alert(snapshot, it, &captain.store_members)));
-        if let Some(error) = captain
-            .audit_export
-            .as_ref()
-            .and_then(|export| export.error.as_ref())
-        {
-            let message = format!("cannot write the audit log {error}");
-            let hint = "let the captain's user append to that file; the entries stay in the store until then";
-            alerts.push(Alert::new(Fleet, AlertKind::AuditExport, message, hint));
-        }
-        if let Some(error) = &captain.notification_error {
-            let message = format!("notifications are failing: {error}");
-            let hint = "run `pooldeck notify test`; undelivered messages are retried";
-            alerts.push(Alert::new(Fleet, AlertKind::Notifications, message, hint));
-        }
-        if let Some(error) = &captain.backup_error {
-            let message = format!("state backup failed: {error}");
-            let hint = "fix the cause; the backup is retried automatically";
-            alerts.push(Alert::new(Fleet, AlertKind::StateBackup, message, hint));
-        }
-        alerts.extend(
-            captain
-                .store_free
-                .and_then(|free| low_disk(snapshot, free.0)),
-        );
-        alerts.extend(store_files(&captain.store_files));
+        alerts.extend(captain_problems(snapshot, captain));
         alerts.extend(partition(captain, servers));
     }
+    alerts
+}
+
+/// Reports the problems with failover, background jobs and the store in the captain's last heartbeat.
+fn captain_problems(snapshot: &Snapshot, captain: &CaptainStatus) -> Vec<Alert> {
+    let mut alerts = Vec::new();
+    if let Some(running) = &captain.captains {
+        alerts.extend(failover::alert(snapshot, running, &captain.store_members));
+    }
+
+    if let Some(export) = &captain.audit_export
+        && let Some(error) = &export.error
+    {
+        let message = format!("cannot write the audit log {error}");
+        let hint =
+            "let the captain's user append to that file; the entries stay in the store until then";
+        alerts.push(Alert::new(Fleet, AlertKind::AuditExport, message, hint));
+    }
+    if let Some(error) = &captain.notification_error {
+        let message = format!("notifications are failing: {error}");
+        let hint = "run `pooldeck notify test`; undelivered messages are retried";
+        alerts.push(Alert::new(Fleet, AlertKind::Notifications, message, hint));
+    }
+    if let Some(error) = &captain.backup_error {
+        let message = format!("state backup failed: {error}");
+        let hint = "fix the cause; the backup is retried automatically";
+        alerts.push(Alert::new(Fleet, AlertKind::StateBackup, message, hint));
+    }
+
+    if let Some(free) = captain.store_free {
+        alerts.extend(low_disk(snapshot, free.0));
+    }
+    alerts.extend(store_files(&captain.store_files));
     alerts
 }
 
@@ -82,10 +102,10 @@ pub fn invalid_inventory(errors: &[String]) -> Option<Alert> {
 
 /// Reports that the fleet had notifications before `recover`, and has none now.
 fn lost_notifications(snapshot: &Snapshot) -> Option<Alert> {
-    snapshot
-        .recovered
-        .as_ref()
-        .filter(|record| record.lost_notifications)?;
+    if !snapshot.recovered.as_ref()?.lost_notifications {
+        return None;
+    }
+
     let message = "nobody is notified of alerts, because `notifications.yaml` was lost with the previous store";
     let hint = "write that file again next to the store, then run `pooldeck notify test`";
     Some(Alert::new(
@@ -102,36 +122,47 @@ fn lost_store(snapshot: &Snapshot) -> Option<Alert> {
     if !fleet.pools.is_empty() || !snapshot.runs.is_empty() {
         return None;
     }
-    let is_claimed = |name: &&ServerName| {
+
+    let claimed = fleet.servers.keys().filter(|name| {
         let claim = snapshot
             .observed
             .facts(name)
             .and_then(|facts| facts.claim.as_ref());
         snapshot.is_enabled(name) && claim.is_some_and(|claim| !claim.belongs_to(&fleet.id))
-    };
-    let names = list(fleet.servers.keys().filter(is_claimed), 3);
-    (!names.is_empty()).then(|| {
-        let message = format!("this store is empty, but a fleet has claimed {names}");
-        let hint = "if its store was lost, stop the captain and run `pooldeck recover --from-servers`; otherwise check `--store`";
-        Alert::new(Fleet, AlertKind::StoreEmpty, message, hint)
-    })
+    });
+    let names = list(claimed, 3);
+    if names.is_empty() {
+        return None;
+    }
+
+    let message = format!("this store is empty, but a fleet has claimed {names}");
+    let hint = "if its store was lost, stop the captain and run `pooldeck recover --from-servers`; otherwise check `--store`";
+    Some(Alert::new(Fleet, AlertKind::StoreEmpty, message, hint))
 }
 
 /// Reports the servers that a takeover would have enabled.
 fn kept_disabled(inventory: &InventoryRecord) -> Option<Alert> {
-    (!inventory.kept_disabled.is_empty()).then(|| {
-        let message = format!(
-            "kept disabled, because the previous captain's inventory did not enable them: {}",
-            list(&inventory.kept_disabled, 3)
-        );
-        let hint = format!(
-            "set `pooldeck_use: false` for them in `{}` on the active captain's host; to use them, enable them again once this alert clears",
-            inventory.path
-        );
-        Alert::new(Fleet, AlertKind::InventoryOutdated, message, hint)
-    })
+    if inventory.kept_disabled.is_empty() {
+        return None;
+    }
+
+    let message = format!(
+        "kept disabled, because the previous captain's inventory did not enable them: {}",
+        list(&inventory.kept_disabled, 3)
+    );
+    let hint = format!(
+        "set `pooldeck_use: false` for them in `{}` on the active captain's host; to use them, enable them again once this alert clears",
+        inventory.path
+    );
+    Some(Alert::new(
+        Fleet,
+        AlertKind::InventoryOutdated,
+        message,
+        hint,
+    ))
 }
 
+/// Reports low space on the store's file system. It is critical once no run can start.
 pub fn low_disk(snapshot: &Snapshot, free_bytes: u64) -> Option<Alert> {
     let health = match free_bytes {
         ..FREE_TO_START => Health::Down,
@@ -146,11 +177,18 @@ pub fn low_disk(snapshot: &Snapshot, free_bytes: u64) -> Option<Alert> {
 /// Reports files that are world-accessible, and the largest write-ahead log if it is too large.
 pub fn store_files(files: &[StoreFile]) -> Vec<Alert> {
     let mut alerts = Vec::new();
-    let exposed: Vec<_> = files.iter().filter(|it| it.is_world_accessible()).collect();
+
+    let exposed: Vec<_> = files
+        .iter()
+        .filter(|file| file.is_world_accessible())
+        .collect();
     if let Some(file) = exposed.first() {
         let path = file.path.display();
         let message = format!("`{path}` is accessible to all users (mode {:o})", file.mode);
-        let paths: Vec<_> = exposed.iter().map(|it| it.path.to_string_lossy()).collect();
+        let paths: Vec<_> = exposed
+            .iter()
+            .map(|file| file.path.to_string_lossy())
+            .collect();
         let hint = format!(
             "run `chmod o-rwx {}` and find out who changed the mode",
             paths.join(" ")
@@ -162,11 +200,13 @@ pub fn store_files(files: &[StoreFile]) -> Vec<Alert> {
             hint,
         ));
     }
+
     let large = files
         .iter()
-        .filter(|it| it.is_wal() && MAX_WAL_BYTES < it.bytes);
-    if let Some(file) = large.max_by_key(|it| it.bytes) {
-        let (path, megabytes) = (file.path.display(), file.bytes / MB);
+        .filter(|file| file.is_wal() && MAX_WAL_BYTES < file.bytes);
+    if let Some(file) = large.max_by_key(|file| file.bytes) {
+        let path = file.path.display();
+        let megabytes = file.bytes / MB;
         let message = format!("WAL `{path}` is {megabytes} MB: a reader blocks checkpoints");
         let hint = format!("find the process with `fuser {path}` and restart it");
         alerts.push(Alert::new(Fleet, AlertKind::LargeWal, message, hint));
@@ -177,9 +217,12 @@ pub fn store_files(files: &[StoreFile]) -> Vec<Alert> {
 /// Reports a suspected partition once, instead of once per unreachable server.
 fn partition(captain: &CaptainStatus, servers: &[ServerRow]) -> Option<Alert> {
     captain.partition.as_ref()?;
+
     let gateway = captain.gateway.as_ref();
-    let gateway_down = gateway.and_then(|it| Some((it.address, it.unreachable_since()?)));
+    let gateway_down =
+        gateway.and_then(|gateway| Some((gateway.address, gateway.unreachable_since()?)));
     let affected = servers.iter().filter(|row| row.partitioned);
+
     let message = match (affected.clone().count(), gateway_down) {
         (0, Some((address, _))) => format!("the captain's gateway {address} is unreachable"),
         (count, _) => format!("{count} of {} servers are unreachable", servers.len()),
@@ -188,6 +231,7 @@ fn partition(captain: &CaptainStatus, servers: &[ServerRow]) -> Option<Alert> {
         format!(", gateway {address} first")
     });
     let hint = format!("check the captain's network{gateway}; runs are suspended");
+
     let since = affected
         .filter_map(|row| row.since)
         .chain(gateway_down.map(|(_, since)| since))
@@ -201,9 +245,10 @@ fn partition(captain: &CaptainStatus, servers: &[ServerRow]) -> Option<Alert> {
 
 #[cfg(test)]
 mod tests {
+    use pooldeck_model::Bytes;
+
     use super::*;
     use crate::store::memory::MemoryStore;
-    use pooldeck_model::Bytes;
 
     #[test]
     fn low_disk_space_warns_before_it_is_critical() {

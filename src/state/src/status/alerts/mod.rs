@@ -311,23 +311,20 @@ pub(super) fn detect(
     alerts.extend(automation::detect(snapshot, now));
     alerts.extend(vms::detect(snapshot));
     alerts.extend(overdue::detect(snapshot, servers, now));
-    alerts.extend(
-        pools
-            .iter()
-            .flat_map(|row| pools::detect(snapshot, row, now)),
-    );
-    alerts.extend(
-        servers
-            .iter()
-            .flat_map(|row| servers::detect(snapshot, row, now)),
-    );
-    alerts.extend(snapshot.runs.values().flat_map(|run| {
-        runs::detect(snapshot, run, now)
-            .into_iter()
-            .chain(runs::left_cordoned(snapshot, run))
-    }));
+
+    for row in pools {
+        alerts.extend(pools::detect(snapshot, row, now));
+    }
+    for row in servers {
+        alerts.extend(servers::detect(snapshot, row, now));
+    }
+    for run in snapshot.runs.values() {
+        alerts.extend(runs::detect(snapshot, run, now));
+        alerts.extend(runs::left_cordoned(snapshot, run));
+    }
     alerts.extend(runs::unreadable(snapshot));
     alerts.extend(consistency::detect(snapshot, servers, now));
+
     for alert in &mut alerts {
         // An acknowledgement does not cover an alert that has become more severe.
         alert.acknowledged = snapshot
@@ -336,6 +333,7 @@ pub(super) fn detect(
             .filter(|ack| ack.note.is_active(now) && alert.severity() <= ack.severity)
             .map(|ack| ack.note.clone());
     }
+
     alerts.sort_by_cached_key(|alert| {
         // These are less urgent than anything that is already broken.
         let can_wait = matches!(

@@ -8,13 +8,15 @@ use super::{Alert, AlertKind, AlertTarget};
 use crate::{
     run::{Run, STALE_AFTER},
     status::{HEARTBEAT_TIMEOUT, ServerRow, runs::is_active},
-    store::{heartbeat::CaptainStatus, snapshot::Snapshot},
+    store::snapshot::Snapshot,
 };
 
 /// Allows for connection timeouts. A large fleet gets ten sample intervals, for queueing.
 const PROBE_OVERDUE: SignedDuration = SignedDuration::from_mins(5);
+
 /// A state backup normally follows within a minute of a run and is retried every 30 s.
 const STATE_BACKUP_OVERDUE: SignedDuration = SignedDuration::from_mins(15);
+
 /// Time for a new captain to fence the servers, continue its runs and upload a state backup.
 const STARTUP_GRACE: SignedDuration = SignedDuration::from_mins(1);
 
@@ -23,22 +25,27 @@ pub const CHECK_CAPTAIN_LOG: &str =
 
 pub(super) fn detect(snapshot: &Snapshot, servers: &[ServerRow], now: Timestamp) -> Vec<Alert> {
     // Without a captain, these would only be symptoms.
-    let is_running = |it: &&CaptainStatus| now.duration_since(it.at).abs() <= HEARTBEAT_TIMEOUT;
-    let Some(captain) = snapshot.captain.as_ref().filter(is_running) else {
+    let Some(captain) = &snapshot.captain else {
         return Vec::new();
     };
-    let Some(started_at) = captain
-        .started_at
-        .filter(|at| STARTUP_GRACE < now.duration_since(*at))
-    else {
+    if now.duration_since(captain.at).abs() > HEARTBEAT_TIMEOUT {
+        return Vec::new();
+    }
+
+    let Some(started_at) = captain.started_at else {
         return Vec::new();
     };
+    if now.duration_since(started_at) <= STARTUP_GRACE {
+        return Vec::new();
+    }
+
     let mut alerts = Vec::from_iter(probes(snapshot, servers, started_at, now));
     // A failed backup has an alert with its cause.
     if captain.backup_error.is_none() {
         alerts.extend(state_backup(snapshot, captain.state_backup_at, now));
     }
-    // So have a network partition and a full disk.
+
+    // A network partition or a full disk blocks runs, and has an alert of its own.
     if captain.blocked_reason.is_none() {
         let stalled = snapshot
             .runs
@@ -49,7 +56,9 @@ pub(super) fn detect(snapshot: &Snapshot, servers: &[ServerRow], now: Timestamp)
     alerts
 }
 
-/// Raises one alert for the fleet, because the alerts of a target that the current captain has not
+/// Reports the servers and API servers that the captain has not tried to probe for too long.
+///
+/// This is one alert for the fleet, because the alerts of a target that the current captain has not
 /// observed are not sent as notifications.
 fn probes(
     snapshot: &Snapshot,
@@ -63,12 +72,16 @@ fn probes(
     if !is_old(started_at) || !snapshot.inventory.loaded_at.is_some_and(is_old) {
         return None;
     }
+
     let observed = &snapshot.observed;
     let servers = servers.iter().filter(|row| {
         let status = observed.servers.get(&row.name);
-        status.and_then(|it| it.last_attempt).is_none_or(is_old)
+        status
+            .and_then(|status| status.last_attempt)
+            .is_none_or(is_old)
             && (row.pool.is_some() || snapshot.is_enabled(&row.name))
     });
+
     let pools = snapshot.fleet.pools.keys().filter(|name| {
         let cluster = observed.pools.get(*name);
         // A pool has no API server until its first run has created one.
@@ -76,26 +89,34 @@ fn probes(
             run.plan().request.pool() == Some(name) && (run.is_open() || !is_old(run.last_event_at))
         };
         cluster
-            .and_then(|it| it.last_seen.max(it.last_attempt))
+            .and_then(|cluster| cluster.last_seen.max(cluster.last_attempt))
             .is_none_or(is_old)
             && !snapshot.runs.values().any(is_changing)
     });
+
     let overdue: Vec<_> = servers
         .map(|row| row.name.to_string())
         .chain(pools.map(|name| format!("the API server of {name}")))
         .collect();
-    (!overdue.is_empty()).then(|| {
-        let message = format!(
-            "not probed for {} minutes: {}",
-            limit.as_mins(),
-            list(&overdue, 3)
-        );
-        let hint = hint!(
-            "run {}; if it hangs, {CHECK_CAPTAIN_LOG}",
-            suggest!("server check")
-        );
-        Alert::new(AlertTarget::Fleet, AlertKind::ProbeOverdue, message, hint)
-    })
+    if overdue.is_empty() {
+        return None;
+    }
+
+    let message = format!(
+        "not probed for {} minutes: {}",
+        limit.as_mins(),
+        list(&overdue, 3)
+    );
+    let hint = hint!(
+        "run {}; if it hangs, {CHECK_CAPTAIN_LOG}",
+        suggest!("server check")
+    );
+    Some(Alert::new(
+        AlertTarget::Fleet,
+        AlertKind::ProbeOverdue,
+        message,
+        hint,
+    ))
 }
 
 /// Reports that the latest state backup, from `backed_up_at`, predates the last finished run of a
@@ -106,19 +127,30 @@ pub fn state_backup(
     now: Timestamp,
 ) -> Option<Alert> {
     let exists = |pool: &Pool| snapshot.fleet.pools.contains_key(&pool.name);
-    let runs = snapshot.runs.values();
-    let finished =
-        runs.filter(|run| !run.is_open() && run.plan().pool.as_ref().is_some_and(exists));
-    let last_run = finished.map(|run| run.last_event_at).max()?;
+    let last_run = snapshot
+        .runs
+        .values()
+        .filter(|run| !run.is_open() && run.plan().pool.as_ref().is_some_and(exists))
+        .map(|run| run.last_event_at)
+        .max()?;
+    if backed_up_at >= Some(last_run) || now.duration_since(last_run) <= STATE_BACKUP_OVERDUE {
+        return None;
+    }
+
+    // The backup is stored on pool members, so it needs a pool that is running.
     let mut pools = snapshot.fleet.pools.values();
-    let overdue = pools.any(|pool| !pool.members.is_empty() && !snapshot.fleet.is_shut_down(pool))
-        && backed_up_at < Some(last_run)
-        && STATE_BACKUP_OVERDUE < now.duration_since(last_run);
-    overdue.then(|| {
-        let message = "no state backup since the last run ended";
-        let hint = "check `pooldeck server list`: a backup needs a reachable, claimed pool member";
-        Alert::new(AlertTarget::Fleet, AlertKind::StateBackup, message, hint)
-    })
+    if !pools.any(|pool| !pool.members.is_empty() && !snapshot.fleet.is_shut_down(pool)) {
+        return None;
+    }
+
+    let message = "no state backup since the last run ended";
+    let hint = "check `pooldeck server list`: a backup needs a reachable, claimed pool member";
+    Some(Alert::new(
+        AlertTarget::Fleet,
+        AlertKind::StateBackup,
+        message,
+        hint,
+    ))
 }
 
 /// Returns whether an open run makes no progress and has no recorded reason for that.
@@ -129,11 +161,14 @@ fn is_stalled(snapshot: &Snapshot, run: &Run, now: Timestamp) -> bool {
         && run.waiting.is_empty()
         && run.awaiting_operator.is_empty()
         && snapshot.stop_of(run).is_none()
-        && !run.progress().any(|(_, it)| is_active(&it.state))
+        && !run
+            .progress()
+            .any(|(_, progress)| is_active(&progress.state))
 }
 
 pub fn stalled_run(run: &Run, now: Timestamp) -> Alert {
-    let (id, title) = (run.id(), &run.plan().summary.title);
+    let id = run.id();
+    let title = &run.plan().summary.title;
     let minutes = now.duration_since(run.last_event_at).as_mins().max(0);
     let message = format!("{title}: no progress for {minutes} min");
     let hint = hint!(

@@ -23,53 +23,64 @@ use crate::{
 
 /// A new pool is assumed to be in setup, with nothing worth backing up, for this long.
 const FIRST_BACKUP_DUE: SignedDuration = SignedDuration::from_hours(24);
+
 const MAX_BACKUP_AGE: SignedDuration = SignedDuration::from_hours(24 * 7);
 
+/// Usage above both this share of allocatable memory and the requests tends to end in evictions.
+const MEMORY_OVERUSE_PERCENT: u64 = 85;
+
+/// Tolerates a small shortfall, which the operator may have accepted when sizing the pool.
+const MIN_DESIRED_PERCENT: u64 = 95;
+
+/// Returns the alerts of one pool, except those that a shutdown or an open run explains.
 pub(super) fn detect(snapshot: &Snapshot, row: &PoolRow, now: Timestamp) -> Vec<Alert> {
     let pool = &snapshot.fleet.pools[&row.name];
     if snapshot.fleet.is_shut_down(pool) {
         return not_started(snapshot, pool).into_iter().collect();
     }
-    let request = snapshot
-        .active_run_of(&row.name)
-        .map(|run| &run.plan().request);
-    let mut alerts: Vec<_> = row
-        .faults
-        .iter()
-        .map(|fault| {
-            let alert = alert(
-                pool,
-                AlertKind::Fault(fault.kind),
-                fault.cause.clone(),
-                fault.hint(),
-            );
-            alert
-                .with_health(PoolState::Fault(fault.kind).health())
-                .since(fault.since)
-        })
-        .collect();
+
+    let mut alerts = Vec::new();
+    for fault in &row.faults {
+        let alert = alert(
+            pool,
+            AlertKind::Fault(fault.kind),
+            fault.cause.clone(),
+            fault.hint(),
+        );
+        let health = PoolState::Fault(fault.kind).health();
+        alerts.push(alert.with_health(health).since(fault.since));
+    }
+
     // An open run, even a paused one, has an alert of its own and explains these.
     if snapshot.open_run_of(&row.name).is_none() {
-        alerts.extend(below_desired(pool).filter(|_| pool.limits_at(now).lowered_by.is_empty()));
+        // A schedule's maximum keeps the pool below its desired size on purpose.
+        if let Some(alert) = below_desired(pool)
+            && pool.limits_at(now).lowered_by.is_empty()
+        {
+            alerts.push(alert);
+        }
         alerts.extend(incomplete_control_planes(pool, row));
         alerts.extend(version_skew(pool, row));
     }
+
+    // A run that needs an operator may wait for weeks, so it does not suppress the alerts
+    // about sources, signing keys and zones.
+    let request = snapshot
+        .active_run_of(&row.name)
+        .map(|run| &run.plan().request);
     if request.is_none() {
         alerts.extend(outdated_sources(snapshot, pool));
-        let keys = pool_keys(pool, &snapshot.observed);
-        alerts.extend(keys.first().map(|key| {
-            alert(
-                pool,
-                AlertKind::SigningKey,
-                key.message.clone(),
-                &key.remedy,
-            )
-        }));
+        if let Some(key) = pool_keys(pool, &snapshot.observed).first() {
+            let message = key.message.clone();
+            alerts.push(alert(pool, AlertKind::SigningKey, message, &key.remedy));
+        }
     }
+
     // These operations pass through placements that the operator did not ask for.
     if !matches!(request, Some(Request::Create(_) | Request::Destroy(_))) {
         alerts.extend(zone_risk(snapshot, pool));
     }
+
     if !downtime::is_incomplete(snapshot, pool)
         && let Some(cluster) = snapshot.observed.pools.get(&row.name)
     {
@@ -80,29 +91,41 @@ pub(super) fn detect(snapshot: &Snapshot, row: &PoolRow, now: Timestamp) -> Vec<
             }
             alerts.extend(memory_overuse(snapshot, pool, row, now));
         } else if !row.partitioned && !downtime::is_api_down(snapshot, pool, now) {
+            // Neither a partition, which has its own alert, nor planned downtime explains this.
             alerts.extend(api_unreachable(snapshot, pool, cluster, now));
         }
     }
+
     alerts.extend(super::addons::detect(snapshot, pool, now));
     alerts.extend(overdue_patches(snapshot, pool, now));
     alerts.extend(super::skipped::detect(snapshot, pool));
     alerts.extend(invalid_gate(snapshot, pool, now));
-    if pool.backups.is_some() {
-        let problem = backups::problem(snapshot, pool, now);
-        alerts
-            .extend(problem.map(|(message, hint)| alert(pool, AlertKind::Backup, message, &hint)));
-    } else if let Some(message) = backup_overdue(&row.backup, now) {
-        let hint = hint!(
-            "run {}",
-            suggest!(
-                "pool set",
-                "{} --backup-to DIR --backup-recipient KEY",
-                pool.name
-            )
-        );
-        alerts.push(alert(pool, AlertKind::Backup, message, &hint));
-    }
+    alerts.extend(backup_problem(snapshot, pool, row, now));
     alerts
+}
+
+/// Reports a problem with the pool's backup schedule or, if it has none, an overdue backup.
+fn backup_problem(
+    snapshot: &Snapshot,
+    pool: &Pool,
+    row: &PoolRow,
+    now: Timestamp,
+) -> Option<Alert> {
+    if pool.backups.is_some() {
+        let (message, hint) = backups::problem(snapshot, pool, now)?;
+        return Some(alert(pool, AlertKind::Backup, message, &hint));
+    }
+
+    let message = backup_overdue(&row.backup, now)?;
+    let hint = hint!(
+        "run {}",
+        suggest!(
+            "pool set",
+            "{} --backup-to DIR --backup-recipient KEY",
+            pool.name
+        )
+    );
+    Some(alert(pool, AlertKind::Backup, message, &hint))
 }
 
 fn alert(pool: &Pool, kind: AlertKind, message: String, hint: impl Into<Hint>) -> Alert {
@@ -112,31 +135,33 @@ fn alert(pool: &Pool, kind: AlertKind, message: String, hint: impl Into<Hint>) -
 /// Reports servers that run although their pool is shut down, as they do when the power returns. Their nodes
 /// are cordoned, and nothing monitors them.
 fn not_started(snapshot: &Snapshot, pool: &Pool) -> Option<Alert> {
-    let (fleet, name) = (&snapshot.fleet, &pool.name);
-    let since = fleet
-        .shut_down_since(pool)
-        .filter(|_| !fleet.power_runs.contains_key(name))?;
+    let name = &pool.name;
+    let since = snapshot.fleet.shut_down_since(pool)?;
+    if snapshot.fleet.power_runs.contains_key(name) {
+        return None;
+    }
+
     let running = pool.members.keys().filter(|server| {
         let status = snapshot.observed.servers.get(*server);
         snapshot.is_enabled(server)
             && status.is_some_and(|status| status.error.is_none() && Some(since) < status.last_seen)
     });
     let names = pooldeck_planner::plan::format::list(running, 3);
+    if names.is_empty() {
+        return None;
+    }
+
+    let message = format!("shut down, but still running: {names}");
     let hint = hint!(
         "run {}, or {} again",
         suggest!("pool start", "{name}"),
         suggest!("pool shutdown", "{name}")
     );
-    (!names.is_empty()).then(|| {
-        alert(
-            pool,
-            AlertKind::NotStarted,
-            format!("shut down, but still running: {names}"),
-            &hint,
-        )
-    })
+    Some(alert(pool, AlertKind::NotStarted, message, &hint))
 }
 
+/// Reports an unreachable API server. The cause is a diagnosed fault of a control plane, or else the
+/// connection error.
 fn api_unreachable(
     snapshot: &Snapshot,
     pool: &Pool,
@@ -144,6 +169,7 @@ fn api_unreachable(
     now: Timestamp,
 ) -> Option<Alert> {
     let error = cluster.error.as_ref()?;
+
     let health = PoolHealth::new(&snapshot.fleet, &snapshot.observed, pool, now);
     let control_planes = pool.with_role(Role::ControlPlane);
     let mut faults = control_planes.filter_map(|(name, _)| health.node_fault(name));
@@ -154,6 +180,7 @@ fn api_unreachable(
             control_planes::api_unreachable_hint(&snapshot.observed, pool, now),
         ),
     };
+
     let message = format!("API server unreachable: {cause}");
     Some(
         alert(pool, AlertKind::ApiUnreachable, message, &hint)
@@ -171,20 +198,27 @@ fn quorum(
     now: Timestamp,
 ) -> Option<Alert> {
     let message = row.quorum_warning()?;
+
     let health = PoolHealth::new(&snapshot.fleet, &snapshot.observed, pool, now);
-    let control_planes = pool.with_role(Role::ControlPlane).map(|(name, _)| name);
-    let mut control_planes =
-        control_planes.filter(|name| snapshot.fleet.maintenance(name, now).is_none());
-    control_planes.find(|name| {
+    let has_unplanned_failure = pool.with_role(Role::ControlPlane).any(|(name, _)| {
+        if snapshot.fleet.maintenance(name, now).is_some() {
+            return false;
+        }
+
         let is_down = cluster
             .nodes
             .get(name.as_str())
             .is_none_or(|node| !node.is_kubelet_up());
-        let fault = health.node_fault(name).filter(|it| it.is_persistent(now));
-        is_down && !downtime::is_rebooting(snapshot, name, now)
-            || fault.is_some_and(|it| it.kind == FaultKind::EtcdMember)
-                && !downtime::is_changing(snapshot, name, now)
-    })?;
+        let has_etcd_fault = health
+            .node_fault(name)
+            .is_some_and(|fault| fault.is_persistent(now) && fault.kind == FaultKind::EtcdMember);
+        (is_down && !downtime::is_rebooting(snapshot, name, now))
+            || (has_etcd_fault && !downtime::is_changing(snapshot, name, now))
+    });
+    if !has_unplanned_failure {
+        return None;
+    }
+
     let hint = format!(
         "repair or replace the failed control plane; see `pooldeck pool show {}`",
         pool.name
@@ -192,27 +226,37 @@ fn quorum(
     Some(alert(pool, AlertKind::Quorum, message, &hint))
 }
 
-/// A NotReady control plane raises the same kind of alert, and takes precedence.
+/// Reports a pool that has more or fewer control planes than intended.
 fn incomplete_control_planes(pool: &Pool, row: &PoolRow) -> Option<Alert> {
-    let (present, wanted) = (row.control_planes, pool.intended_control_planes());
-    (present != usize::from(wanted) && row.control_planes_ready == Some(present)).then(|| {
-        let message = format!(
-            "{} instead of {wanted}",
-            format::count(present, "control plane")
-        );
-        let hint = hint!(
-            "run {}",
-            suggest!("pool resize", "{} --control-planes {wanted}", pool.name)
-        );
-        alert(pool, AlertKind::Quorum, message, &hint)
-    })
+    let present = row.control_planes;
+    let wanted = pool.intended_control_planes();
+    if present == usize::from(wanted) {
+        return None;
+    }
+
+    // A NotReady control plane raises the same kind of alert, and takes precedence.
+    if row.control_planes_ready != Some(present) {
+        return None;
+    }
+
+    let message = format!(
+        "{} instead of {wanted}",
+        format::count(present, "control plane")
+    );
+    let hint = hint!(
+        "run {}",
+        suggest!("pool resize", "{} --control-planes {wanted}", pool.name)
+    );
+    Some(alert(pool, AlertKind::Quorum, message, &hint))
 }
 
 /// Reports a production pool that the failure of one zone takes down.
 fn zone_risk(snapshot: &Snapshot, pool: &Pool) -> Option<Alert> {
-    let message = pool
-        .is_production()
-        .then(|| resilience::fatal_zone(&snapshot.fleet, pool))??;
+    if !pool.is_production() {
+        return None;
+    }
+    let message = resilience::fatal_zone(&snapshot.fleet, pool)?;
+
     let enabled = snapshot
         .fleet
         .servers
@@ -220,6 +264,7 @@ fn zone_risk(snapshot: &Snapshot, pool: &Pool) -> Option<Alert> {
         .filter(|server| server.enabled);
     let zones: std::collections::BTreeSet<_> =
         enabled.filter_map(|server| server.zone.as_ref()).collect();
+
     let hint = if zones.len() < 3 && !pool.external_etcd {
         format!(
             "etcd needs 3 zones to survive the loss of any one, but the fleet has {}; add servers in another zone, or keep backups off-site and acknowledge this alert",
@@ -235,11 +280,15 @@ fn zone_risk(snapshot: &Snapshot, pool: &Pool) -> Option<Alert> {
 }
 
 fn pending_pods(pool: &Pool, cluster: &ClusterStatus, now: Timestamp) -> Option<Alert> {
+    if !cluster.has_overdue_pods(now) {
+        return None;
+    }
+
     let pods = match cluster.pending {
-        _ if !cluster.has_overdue_pods(now) => return None,
         1 => "1 pod is Pending".to_owned(),
         count => format!("{count} pods are Pending"),
     };
+
     let causes = PendingCauses::of(cluster);
     let message = if causes.other == cluster.pending {
         pods
@@ -249,7 +298,7 @@ fn pending_pods(pool: &Pool, cluster: &ClusterStatus, now: Timestamp) -> Option<
     Some(alert(pool, AlertKind::PodsPending, message, causes.hint()).since(cluster.pending_since))
 }
 
-/// Usage above both the requests and 85% of allocatable memory tends to end in evictions.
+/// Reports a nearly full pool that uses more memory than its pods request.
 fn memory_overuse(
     snapshot: &Snapshot,
     pool: &Pool,
@@ -264,32 +313,45 @@ fn memory_overuse(
             .is_some_and(NodeStatus::is_schedulable)
     });
     let usage = Utilization::of_servers(schedulable, &snapshot.observed, now);
-    let (used, requested) = (usage.memory?.used, row.memory.requested?.value);
-    let nearly_full = row.memory.allocatable?.value * 85 < used * 100;
-    (0 < requested && requested < used && nearly_full).then(|| {
-        let (used, requested) = (Bytes(used).as_gib(), Bytes(requested).as_gib());
-        let message = format!("{used:.0} GiB of memory in use, only {requested:.0} GiB requested");
-        let hint = "add a server, or raise the pods' memory requests";
-        alert(pool, AlertKind::MemoryOveruse, message, hint)
-    })
+
+    let used = usage.memory?.used;
+    let requested = row.memory.requested?.value;
+    let nearly_full = row.memory.allocatable?.value * MEMORY_OVERUSE_PERCENT < used * 100;
+    if requested == 0 || used <= requested || !nearly_full {
+        return None;
+    }
+
+    let used = Bytes(used).as_gib();
+    let requested = Bytes(requested).as_gib();
+    let message = format!("{used:.0} GiB of memory in use, only {requested:.0} GiB requested");
+    let hint = "add a server, or raise the pods' memory requests";
+    Some(alert(pool, AlertKind::MemoryOveruse, message, hint))
 }
 
-/// Tolerates a shortfall of 5%, which the operator may have accepted when sizing the pool.
+const fn falls_short(actual: u64, desired: u64) -> bool {
+    actual.saturating_mul(100) < desired.saturating_mul(MIN_DESIRED_PERCENT)
+}
+
+/// Reports a pool with fewer cores, less memory or fewer GPUs than desired.
 fn below_desired(pool: &Pool) -> Option<Alert> {
-    let (actual, desired) = (pool.capacity(), pool.desired);
-    let short = |actual: u64, desired: u64| actual.saturating_mul(100) < desired.saturating_mul(95);
-    let is_short = short(actual.cores.into(), desired.cores.into())
-        || short(actual.memory.0, desired.memory.0)
+    let actual = pool.capacity();
+    let desired = pool.desired;
+    let is_short = falls_short(actual.cores.into(), desired.cores.into())
+        || falls_short(actual.memory.0, desired.memory.0)
         || actual.gpus < desired.gpus;
-    is_short.then(|| {
-        let (cpus, memory, desired) = (actual.cpus(), actual.memory, desired.format_desired());
-        let message = format!(
-            "has {cpus}, {memory}{}, below the desired {desired}",
-            actual.gpu_suffix()
-        );
-        let hint = "add a server, or lower the desired size";
-        alert(pool, AlertKind::BelowDesired, message, hint)
-    })
+    if !is_short {
+        return None;
+    }
+
+    let cpus = actual.cpus();
+    let memory = actual.memory;
+    let desired = desired.format_desired();
+    let message = format!(
+        "has {cpus}, {memory}{}, below the desired {desired}",
+        actual.gpu_suffix()
+    );
+    let hint = "add a server, or lower the desired size";
+    Some(alert(pool, AlertKind::BelowDesired, message, hint))
 }
 
 fn version_skew(pool: &Pool, row: &PoolRow) -> Option<Alert> {
@@ -333,8 +395,10 @@ fn invalid_gate(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Option<Aler
 /// Reports members that have needed updates or a reboot for too long. With auto-patch, also reports
 /// those whose updates cannot be listed, because it would never patch them.
 fn overdue_patches(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Option<Alert> {
-    let (name, settings) = (&pool.name, &pool.patching);
+    let name = &pool.name;
+    let settings = &pool.patching;
     let status = |name| snapshot.observed.servers.get(name);
+
     let overdue = pool.members.keys().filter(|name| {
         let age = snapshot
             .fleet
@@ -345,19 +409,21 @@ fn overdue_patches(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Option<A
             && age >= Some(settings.patch_within)
     });
     let names = pooldeck_planner::plan::format::list(overdue, 3);
-    let failure = (pool.members.keys())
-        .filter_map(|name| {
-            Some((
-                name,
-                status(name)?.packages.as_ref()?.updates.as_ref().err()?,
-            ))
+
+    let failure = if settings.auto_patch == AutomationMode::Off {
+        None
+    } else {
+        pool.members.keys().find_map(|server| {
+            let error = status(server)?.packages.as_ref()?.updates.as_ref().err()?;
+            Some(format!("cannot list the OS updates of {server}: {error}"))
         })
-        .map(|(server, error)| format!("cannot list the OS updates of {server}: {error}"))
-        .next()
-        .filter(|_| settings.auto_patch != AutomationMode::Off);
+    };
+
     if !names.is_empty() {
         let limit = format::age(settings.patch_within);
-        let also = failure.map(|it| format!("; {it}")).unwrap_or_default();
+        let also = failure
+            .map(|failure| format!("; {failure}"))
+            .unwrap_or_default();
         let message =
             format!("OS updates or a reboot have been due for over {limit} on {names}{also}");
         let hint = hint!(
@@ -366,6 +432,7 @@ fn overdue_patches(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Option<A
         );
         return Some(alert(pool, AlertKind::PatchOverdue, message, &hint));
     }
+
     let message = failure?;
     let hint = hint!(
         "fix its package sources, then run {}",

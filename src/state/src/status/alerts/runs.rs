@@ -34,10 +34,13 @@ pub(super) fn unreadable(snapshot: &Snapshot) -> impl Iterator<Item = Alert> {
     })
 }
 
+/// Reports what blocks an open run, or the failure or cancellation of a finished one until it no
+/// longer matters.
 pub(super) fn detect(snapshot: &Snapshot, run: &Run, now: Timestamp) -> Vec<Alert> {
     let Some(outcome) = &run.outcome else {
         return blockers(run);
     };
+
     // A failed repair leaves nothing behind, and the fault has an alert of its own.
     if matches!(
         run.plan().request,
@@ -46,6 +49,7 @@ pub(super) fn detect(snapshot: &Snapshot, run: &Run, now: Timestamp) -> Vec<Aler
     {
         return Vec::new();
     }
+
     let (kind, error) = match outcome {
         Outcome::Stuck(error) => (AlertKind::Stuck, error),
         Outcome::Failed(error) => (AlertKind::Failed, error),
@@ -54,6 +58,7 @@ pub(super) fn detect(snapshot: &Snapshot, run: &Run, now: Timestamp) -> Vec<Aler
         }
         _ => return Vec::new(),
     };
+
     if now.duration_since(run.last_event_at) >= FAILURE_RETENTION
         || was_cleaned_up(snapshot, run)
         || was_retested(snapshot, run)
@@ -62,6 +67,7 @@ pub(super) fn detect(snapshot: &Snapshot, run: &Run, now: Timestamp) -> Vec<Aler
     {
         return Vec::new();
     }
+
     let id = run.id();
     let message = format!("{kind}: {}", error.summary());
     let hint = hint!(
@@ -76,45 +82,62 @@ pub(super) fn detect(snapshot: &Snapshot, run: &Run, now: Timestamp) -> Vec<Aler
 
 /// Reports each member that an ended run has left cordoned, because it failed its test.
 pub(super) fn left_cordoned(snapshot: &Snapshot, run: &Run) -> Vec<Alert> {
-    let (id, fleet) = (run.id(), &snapshot.fleet);
-    let failed = run.progress().filter(|(step, progress)| {
-        !run.is_open() && step.is_node_test() && matches!(progress.state, StepState::Failed { .. })
-    });
-    let alerts = failed.filter_map(|(step, _)| {
+    let mut alerts = Vec::new();
+    if run.is_open() {
+        return alerts;
+    }
+
+    let id = run.id();
+    let fleet = &snapshot.fleet;
+    for (step, progress) in run.progress() {
+        if !step.is_node_test() || !matches!(progress.state, StepState::Failed { .. }) {
+            continue;
+        }
         let name = &step.target;
-        let pool = &fleet.pool_of(name)?.name;
-        let node = snapshot
+        let Some(pool) = fleet.pool_of(name).map(|pool| &pool.name) else {
+            continue;
+        };
+
+        let is_cordoned = snapshot
             .observed
             .pools
-            .get(pool)?
-            .nodes
-            .get(name.as_str())?;
+            .get(pool)
+            .and_then(|cluster| cluster.nodes.get(name.as_str()))
+            .is_some_and(|node| node.cordoned);
         let is_explained =
             fleet.maintenance_windows.contains_key(name) || fleet.busy.contains_key(name);
-        (node.cordoned && !is_explained && run.cordoned().contains(name)).then(|| {
-            let message =
-                format!("{name} is still cordoned, because it failed its test in run {id}");
-            let hint = hint!(
-                "once {} passes, run `kubectl uncordon {name}`",
-                suggest!("pool test", "{pool} --server {name}")
-            );
-            Alert::new(
-                AlertTarget::Run(id),
-                AlertKind::LeftCordoned(name.clone()),
-                message,
-                hint,
-            )
-            .since(Some(run.last_event_at))
-        })
-    });
-    alerts.collect()
+        if !is_cordoned || is_explained || !run.cordoned().contains(name) {
+            continue;
+        }
+
+        let message = format!("{name} is still cordoned, because it failed its test in run {id}");
+        let hint = hint!(
+            "once {} passes, run `kubectl uncordon {name}`",
+            suggest!("pool test", "{pool} --server {name}")
+        );
+        let kind = AlertKind::LeftCordoned(name.clone());
+        let alert = Alert::new(AlertTarget::Run(id), kind, message, hint);
+        alerts.push(alert.since(Some(run.last_event_at)));
+    }
+    alerts
 }
 
+/// Returns the runs that started after `run`, oldest first.
+pub(super) fn later_runs<'a>(snapshot: &'a Snapshot, run: &Run) -> impl Iterator<Item = &'a Run> {
+    snapshot
+        .runs
+        .range(run.id()..)
+        .skip(1)
+        .map(|(_, later)| later)
+}
+
+/// Returns whether all of the run's unfinished work concerns add-ons.
+///
 /// An incomplete add-on has an alert of its own, which ends when it is repaired or disabled.
 fn failed_only_in_addons(run: &Run) -> bool {
     let mut unfinished = run
         .progress()
-        .filter(|(_, it)| it.state != StepState::Verified);
+        .filter(|(_, progress)| progress.state != StepState::Verified);
     match run.plan().request {
         Request::EnableAddons(_) | Request::UpgradeAddons(_) | Request::DisableAddons(_) => true,
         Request::Create(_) => unfinished.all(|(step, _)| step.action.phase() == Phase::Addons),
@@ -124,45 +147,54 @@ fn failed_only_in_addons(run: &Run) -> bool {
 
 /// Reports a cancelled run that reverts nothing and leaves no other symptom, until it is repeated.
 fn incomplete(snapshot: &Snapshot, run: &Run) -> Option<Alert> {
-    let (id, request) = (run.id(), &run.plan().request);
+    let request = &run.plan().request;
     let has_changed = match request {
-        Request::SetEndpoint(_) | Request::Reconfigure(_) | Request::RotateEncryptionKey(_) => {
-            (run.progress()).any(|(_, it)| it.changes && it.state != StepState::Undone)
-        }
-        Request::Upgrade(it) if it.flannel => run
+        Request::SetEndpoint(_) | Request::Reconfigure(_) | Request::RotateEncryptionKey(_) => run
             .progress()
-            .any(|(step, it)| step.action == Action::Network && it.changes),
+            .any(|(_, progress)| progress.changes && progress.state != StepState::Undone),
+        Request::Upgrade(upgrade) if upgrade.flannel => run
+            .progress()
+            .any(|(step, progress)| step.action == Action::Network && progress.changes),
         Request::Restore(_) => run.halts_on_cancel(),
         _ => false,
     };
-    let pool = request
-        .pool()
-        .filter(|it| has_changed && snapshot.fleet.pools.contains_key(*it))?;
-    let supersedes = |later: &Run| {
+    let pool = request.pool()?;
+    if !has_changed || !snapshot.fleet.pools.contains_key(pool) {
+        return None;
+    }
+
+    let is_superseded = later_runs(snapshot, run).any(|later| {
         let other = &later.plan().request;
         let is_repetition = match other {
+            // These do not repeat the change, although they are the same operation.
             Request::Restore(restore) if restore.verify_only => false,
-            Request::Upgrade(it) if !it.flannel => false,
+            Request::Upgrade(upgrade) if !upgrade.flannel => false,
             Request::Destroy(_) => true,
             _ => discriminant(other) == discriminant(request),
         };
         is_repetition && other.pool() == Some(pool) && (later.is_open() || later.is_complete())
-    };
-    let mut later = snapshot.runs.range(id..).skip(1);
-    (!later.any(|(_, it)| supersedes(it))).then(|| {
-        let message = format!("cancelled partway: {}", run.plan().summary.title);
-        let hint = hint!("to finish it, run {}", request);
-        Alert::new(AlertTarget::Run(id), AlertKind::Incomplete, message, hint)
-            .since(Some(run.last_event_at))
-    })
+    });
+    if is_superseded {
+        return None;
+    }
+
+    let message = format!("cancelled partway: {}", run.plan().summary.title);
+    let hint = hint!("to finish it, run {}", request);
+    let alert = Alert::new(
+        AlertTarget::Run(run.id()),
+        AlertKind::Incomplete,
+        message,
+        hint,
+    );
+    Some(alert.since(Some(run.last_event_at)))
 }
 
 /// Returns whether `run` is a manual backup that was later repeated successfully with the same options.
 fn was_backed_up(snapshot: &Snapshot, run: &Run) -> bool {
     let request = &run.plan().request;
-    let mut later = snapshot.runs.range(run.id()..).skip(1);
     matches!(request, Request::Backup(_))
-        && later.any(|(_, later)| later.plan().request == *request && later.is_complete())
+        && later_runs(snapshot, run)
+            .any(|later| later.plan().request == *request && later.is_complete())
 }
 
 /// Returns whether a failed auto-heal replacement of a control plane no longer needs an alert.
@@ -177,9 +209,12 @@ fn is_obsolete_replacement(snapshot: &Snapshot, run: &Run) -> bool {
     let Request::Replace(replace) = &run.plan().request else {
         return false;
     };
+
     let mut failed = run.progress().filter(|(_, progress)| progress.has_failed);
     let only_removal_failed = matches!(run.outcome, Some(Outcome::Failed(_)))
         && failed.all(|(step, _)| step.action == Action::RemoveEtcdMember);
+
+    // A node that became NotReady after the run must have been Ready in between.
     let cluster = snapshot.observed.pools.get(&replace.pool);
     let node = cluster.and_then(|cluster| cluster.nodes.get(replace.server.as_str()));
     let has_recovered =
@@ -188,24 +223,23 @@ fn is_obsolete_replacement(snapshot: &Snapshot, run: &Run) -> bool {
         later.is_complete()
             && matches!(&later.plan().request, Request::Replace(other) if other.server == replace.server)
     });
+
     run.automation().is_some() && only_removal_failed && (has_recovered || was_replaced)
 }
 
-/// Returns whether the run is a `pool test`, and a later one has passed on all of its nodes.
+/// Returns whether the run is a `pool test`, and a later one has passed on all nodes that failed it.
 fn was_retested(snapshot: &Snapshot, run: &Run) -> bool {
     let is_test = |run: &Run| matches!(run.plan().request, Request::TestPool(_));
-    let mut later = snapshot
-        .runs
-        .range(run.id()..)
-        .skip(1)
-        .map(|(_, later)| later);
+    if !is_test(run) {
+        return false;
+    }
+
     let failed = || run.progress().filter(|(_, progress)| progress.has_failed);
-    is_test(run)
-        && later.any(|later| {
-            is_test(later)
-                && later.is_complete()
-                && failed().all(|(step, _)| later.steps_on(&step.target).next().is_some())
-        })
+    later_runs(snapshot, run).any(|later| {
+        is_test(later)
+            && later.is_complete()
+            && failed().all(|(step, _)| later.steps_on(&step.target).next().is_some())
+    })
 }
 
 /// Returns whether later runs have cleaned every server that this run failed to roll back.
@@ -215,27 +249,35 @@ fn was_cleaned_up(snapshot: &Snapshot, run: &Run) -> bool {
         .progress()
         .filter(|(_, progress)| matches!(progress.state, StepState::UndoFailed { .. }))
         .peekable();
+
     failed.peek().is_some()
         && failed.all(|(step, _)| {
             let released = fleet.released_at.get(&step.target);
             released.is_some_and(|at| run.last_event_at < *at)
-                && (fleet.pending_cleanups.get(&step.target)).is_none_or(|it| it.run != run.id())
+                && fleet
+                    .pending_cleanups
+                    .get(&step.target)
+                    .is_none_or(|cleanup| cleanup.run != run.id())
         })
 }
 
+/// Reports the blocked drains, the waiting servers and the pause of an open run.
 fn blockers(run: &Run) -> Vec<Alert> {
     let id = run.id();
     let alert = |kind, message, hint| Alert::new(AlertTarget::Run(id), kind, message, hint);
     let mut alerts = Vec::new();
+
     for drain in run.blocked_drains() {
         let kind = AlertKind::DrainBlocked(drain.server.clone());
         let hint = run.answer_hint(&drain);
         alerts.push(alert(kind, drain.describe(), hint).since(Some(drain.since)));
     }
+
     for (server, reason) in &run.waiting {
         if run.blocked_drain(server).is_some() {
             continue;
         }
+
         let message = format!("waiting for {server}: {}", reason.summary());
         let next = if run.awaiting_operator.contains(server) {
             hint!("fix the cause, then run {}", suggest!("run resume", "{id}"))
@@ -245,7 +287,11 @@ fn blockers(run: &Run) -> Vec<Alert> {
         let hint = hint!("{}; `pooldeck run cancel {id}` cancels it", next);
         alerts.push(alert(AlertKind::Waiting(server.clone()), message, hint));
     }
-    if let Some((by, reason)) = run.paused.as_ref().filter(|_| run.yielded_to.is_none()) {
+
+    // A run that has yielded to an urgent one is paused only until that has ended.
+    if run.yielded_to.is_none()
+        && let Some((by, reason)) = &run.paused
+    {
         let message = match pooldeck_planner::plan::format::list(run.cordoned(), 3) {
             names if names.is_empty() => format!("paused by {by}: {reason}"),
             names => format!("paused by {by}: {reason}; still cordoned: {names}"),

@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use pooldeck_model::{
     ConnectErrorKind, ErrorKind, Hint, PoolName, Role, ServerName, ServerState,
-    health::{Fault, FaultKind},
+    health::FaultKind,
     hint,
     host::{
         hardware_id::Ownership,
@@ -18,25 +18,66 @@ use crate::{
     store::snapshot::Snapshot,
 };
 
+/// The kernel reserves a few percent of the installed memory, so this share of it is no mismatch.
+const MIN_MEMORY_PERCENT: u64 = 94;
+
 pub(super) fn detect(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Vec<Alert> {
     if row.in_maintenance() || row.condition == ServerCondition::ShutDown {
         return Vec::new();
     }
-    let alerts = [
-        unhealthy(snapshot, row, now),
-        quarantined(snapshot, row),
-        unusable_bmc(snapshot, row),
-        failing_hardware(snapshot, row),
-    ];
-    alerts.into_iter().flatten().collect()
+
+    let mut alerts = Vec::new();
+    alerts.extend(unhealthy(snapshot, row, now));
+    alerts.extend(quarantined(snapshot, row));
+    alerts.extend(unusable_bmc(snapshot, row));
+    alerts.extend(failing_hardware(snapshot, row));
+    alerts
 }
 
 fn alert(row: &ServerRow, kind: AlertKind, message: &str, hint: impl Into<Hint>) -> Alert {
     Alert::new(AlertTarget::Server(row.name.clone()), kind, message, hint)
 }
 
+/// Reports the first of these that applies: expired maintenance, a pending cleanup, an unhealthy
+/// condition, and hardware that differs from the inventory.
 fn unhealthy(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Option<Alert> {
-    let kind = match row.condition {
+    // A quarantine has an alert of its own.
+    if row.state == ServerState::Disabled || row.condition == ServerCondition::Quarantined {
+        return None;
+    }
+
+    // An expired window does not uncordon the node, because the work may be unfinished.
+    if matches!(row.state, ServerState::Member(_))
+        && row.condition == ServerCondition::Cordoned
+        && let Some(window) = &row.maintenance
+    {
+        let message = "maintenance expired, still cordoned";
+        let hint = hint!("run {}", suggest!("server return", "{}", row.name));
+        let alert = alert(row, AlertKind::MaintenanceExpired, message, &hint);
+        return Some(alert.since(Some(window.note.until)));
+    }
+
+    if let ServerState::NeedsCleanup(reason) = &row.state {
+        let kind = AlertKind::Server(ServerCondition::NeedsCleanup);
+        let hint = cleanup_hint(snapshot, &row.name);
+        return Some(alert(row, kind, reason, &hint).with_health(Health::Unavailable));
+    }
+
+    if row.health >= Health::Degraded {
+        let message = describe_failure(row, now);
+        let hint =
+            heal_status(snapshot, row, now).unwrap_or_else(|| repair_hint(snapshot, row, now));
+        let alert = alert(row, alert_kind(row.condition), &message, hint);
+        return Some(alert.with_health(row.health).since(row.since));
+    }
+
+    let message = hardware_mismatch(snapshot, row)?;
+    let hint = "check for failed hardware, or correct the inventory";
+    Some(alert(row, AlertKind::HardwareMismatch, &message, hint))
+}
+
+fn alert_kind(condition: ServerCondition) -> AlertKind {
+    match condition {
         ServerCondition::Fault(kind) => AlertKind::Fault(kind),
         // A host in a reboot loop alternates between timeouts and refusals. Use one alert ID, so
         // that an acknowledgement covers both.
@@ -44,47 +85,16 @@ fn unhealthy(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Option<Ale
             ServerCondition::ConnectFailed(ConnectErrorKind::Unreachable),
         ),
         condition => AlertKind::Server(condition),
-    };
-    Some(match (&row.state, &row.maintenance) {
-        (ServerState::Disabled, _) => return None,
-        _ if row.condition == ServerCondition::Quarantined => return None,
-        // An expired window does not uncordon the node, because the work may be unfinished.
-        (ServerState::Member(_), Some(window)) if row.condition == ServerCondition::Cordoned => {
-            let message = "maintenance expired, still cordoned";
-            let hint = hint!("run {}", suggest!("server return", "{}", row.name));
-            alert(row, AlertKind::MaintenanceExpired, message, &hint).since(Some(window.note.until))
-        }
-        (ServerState::NeedsCleanup(reason), _) => {
-            let kind = AlertKind::Server(ServerCondition::NeedsCleanup);
-            let hint = cleanup_hint(snapshot, &row.name);
-            alert(row, kind, reason, &hint).with_health(Health::Unavailable)
-        }
-        _ if row.health >= Health::Degraded => {
-            let message = describe_failure(row, now);
-            alert(
-                row,
-                kind,
-                &message,
-                heal_status(snapshot, row, now).unwrap_or_else(|| repair_hint(snapshot, row, now)),
-            )
-            .with_health(row.health)
-            .since(row.since)
-        }
-        _ => {
-            let message = hardware_mismatch(snapshot, row)?;
-            let hint = "check for failed hardware, or correct the inventory";
-            alert(row, AlertKind::HardwareMismatch, &message, hint)
-        }
-    })
+    }
 }
 
 fn quarantined(snapshot: &Snapshot, row: &ServerRow) -> Option<Alert> {
+    if row.state == ServerState::Disabled {
+        return None;
+    }
     let name = &row.name;
-    let quarantine = snapshot
-        .fleet
-        .quarantined
-        .get(name)
-        .filter(|_| row.state != ServerState::Disabled)?;
+    let quarantine = snapshot.fleet.quarantined.get(name)?;
+
     let hint = match row.pool {
         Some(_) => hint!(
             "remove it with {}, or keep it with {}",
@@ -96,10 +106,8 @@ fn quarantined(snapshot: &Snapshot, row: &ServerRow) -> Option<Alert> {
             suggest!("server return", "{name}")
         ),
     };
-    let (kind, message) = (
-        AlertKind::Server(ServerCondition::Quarantined),
-        format!("quarantined: {}", quarantine.reason()),
-    );
+    let kind = AlertKind::Server(ServerCondition::Quarantined);
+    let message = format!("quarantined: {}", quarantine.reason());
     Some(alert(row, kind, &message, &hint).since(Some(quarantine.since)))
 }
 
@@ -107,25 +115,31 @@ fn quarantined(snapshot: &Snapshot, row: &ServerRow) -> Option<Alert> {
 fn heal_status(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Option<Hint> {
     let decision = automation::decisions(snapshot, now)
         .iter()
-        .find(|it| it.server.as_ref() == Some(&row.name))?;
+        .find(|decision| decision.server.as_ref() == Some(&row.name))?;
     let explain = || format!("auto-heal: {}", automation::explain(&decision.verdict, now));
+
     // A decision with a hint has an alert of its own, so this one can offer the alternative.
     let hint = decision.verdict.hint.clone();
     if let Some(fault) = &row.fault {
-        let status = hint.is_none().then(|| format!("; {}", explain()));
-        return Some(hint!("{}{}", fault.hint(), status.unwrap_or_default()));
+        let status = match hint {
+            Some(_) => String::new(),
+            None => format!("; {}", explain()),
+        };
+        return Some(hint!("{}{}", fault.hint(), status));
     }
+
     Some(match hint {
         Some(hint) => runbook::power_on(snapshot, &row.name).unwrap_or(hint),
         None => hint!("{}; {}", repair_hint(snapshot, row, now), explain()),
     })
 }
 
-/// For example `SSH unreachable for 4m (pool web)`.
+/// Describes what is wrong with a server, for example `SSH unreachable for 4m (pool web)`.
 fn describe_failure(row: &ServerRow, now: Timestamp) -> String {
     if let Some(fault) = &row.fault {
         return format!("{} (pool {})", fault.cause, fault.pool);
     }
+
     let failure = row.failure();
     let age = row
         .since
@@ -145,23 +159,28 @@ fn removable_from<'a>(snapshot: &'a Snapshot, row: &ServerRow) -> Option<&'a Poo
     removable.then_some(&pool.name)
 }
 
+/// Returns the operator's next action for an unhealthy server. Advice for a known cause comes before
+/// the runbook's general advice.
 fn repair_hint(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Hint {
     let name = &row.name;
-    if let Some(hint) = runbook::power_on(snapshot, name).or(row.fault.as_ref().map(Fault::hint)) {
+    if let Some(hint) = runbook::power_on(snapshot, name) {
         return hint;
     }
-    let last = snapshot
+    if let Some(fault) = &row.fault {
+        return fault.hint();
+    }
+
+    let observed = snapshot.observed.servers.get(name);
+    let error = observed.and_then(|status| status.error.as_ref());
+
+    // A server that is booting can look lost, so this comes before the advice to replace it.
+    let last_power_change = snapshot
         .records
         .get(name)
         .and_then(|record| record.last_power_change);
-    if let Some((PowerAction::On | PowerAction::Cycle, at)) = last
+    if let Some((PowerAction::On | PowerAction::Cycle, at)) = last_power_change
         && now.duration_since(at) < BOOT_TIME
-        && snapshot
-            .observed
-            .servers
-            .get(name)
-            .and_then(|status| status.error.as_ref())
-            .is_some_and(|error| error.kind.is_offline())
+        && error.is_some_and(|error| error.kind.is_offline())
     {
         return format!(
             "it was powered on {} ago; wait for it to boot",
@@ -169,6 +188,7 @@ fn repair_hint(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Hint {
         )
         .into();
     }
+
     if let Some(pool) = removable_from(snapshot, row)
         && row.active_run().is_none()
         && snapshot.observed.is_lost(pool, name)
@@ -181,32 +201,34 @@ fn repair_hint(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Hint {
         let remove = suggest!("pool resize", "{pool} --remove {name}");
         return hint!("restore it, or run {} or {}", replace, remove);
     }
-    let observed = snapshot.observed.servers.get(name);
-    let error = observed.and_then(|it| it.error.as_ref());
-    error
-        .zip(snapshot.fleet.servers.get(name))
-        .and_then(|(error, server)| {
-            runbook::for_connect_error(error.kind, server)
-                .into_iter()
-                .next()
-        })
-        .unwrap_or_else(|| runbook::for_condition(row.condition, name))
+
+    if let Some(error) = error
+        && let Some(server) = snapshot.fleet.servers.get(name)
+        && let Some(first_step) = runbook::for_connect_error(error.kind, server)
+            .into_iter()
+            .next()
+    {
+        return first_step;
+    }
+    runbook::for_condition(row.condition, name)
 }
 
+/// Returns what the operator must do before a server can be cleaned, or else the command to clean it.
 fn cleanup_hint(snapshot: &Snapshot, name: &ServerName) -> Hint {
     let observed = snapshot.observed.servers.get(name);
-    let facts = observed.and_then(|it| it.facts.as_ref());
+    let facts = observed.and_then(|status| status.facts.as_ref());
     let cleanup = snapshot.fleet.pending_cleanups.get(name).zip(facts);
+
     if !snapshot.is_enabled(name) {
         "enable the server so that it can be cleaned".into()
-    } else if observed.is_none_or(|it| it.error.is_some()) {
+    } else if observed.is_none_or(|status| status.error.is_some()) {
         runbook::replaced_control_plane(snapshot, name)
             .unwrap_or_else(|| "restore SSH access so that it can be cleaned".to_owned())
             .into()
     } else if cleanup.is_some_and(|(cleanup, facts)| cleanup.may_be_obsolete(facts)) {
         format!("a later run has claimed it; check `kubectl get node {name}` before cleaning")
             .into()
-    } else if facts.is_some_and(|it| it.devices.local_volumes.is_some()) {
+    } else if facts.is_some_and(|facts| facts.devices.local_volumes.is_some()) {
         hint!(
             "copy what you need from its /var/lib/pooldeck-volumes; {} then deletes those volumes",
             suggest!("server clean", "{name}")
@@ -220,27 +242,31 @@ fn cleanup_hint(snapshot: &Snapshot, name: &ServerName) -> Hint {
 fn unusable_bmc(snapshot: &Snapshot, row: &ServerRow) -> Option<Alert> {
     let status = BmcStatus::of(&snapshot.fleet, &snapshot.observed, &row.name)?;
     let error = status.permit(&row.name, PowerAction::Off).err()?;
+
     let is_inconclusive = match &status.reading {
         // BMCs drop the occasional request.
         Err(_) => {
-            row.partitioned
-                || status.failures < 2
-                    && matches!(error.kind, ErrorKind::Unavailable | ErrorKind::Timeout)
+            let is_transient = matches!(error.kind, ErrorKind::Unavailable | ErrorKind::Timeout);
+            row.partitioned || (is_transient && status.failures < 2)
         }
         Ok(reading) => reading.ownership == Ownership::Unverified && row.last_seen.is_none(),
     };
+    if is_inconclusive || !snapshot.is_enabled(&row.name) {
+        return None;
+    }
+
     let hint = error.hint.clone().unwrap_or_default();
-    (!is_inconclusive && snapshot.is_enabled(&row.name))
-        .then(|| alert(row, AlertKind::Bmc, &error.summary(), hint))
+    Some(alert(row, AlertKind::Bmc, &error.summary(), hint))
 }
 
 /// Reports the worst hardware fault, unless it is already the server's condition.
 fn failing_hardware(snapshot: &Snapshot, row: &ServerRow) -> Option<Alert> {
     let is_reported = row.condition == ServerCondition::Fault(FaultKind::Hardware);
-    let facts = snapshot
-        .observed
-        .current_facts(&row.name)
-        .filter(|_| !is_reported && row.state != ServerState::Disabled)?;
+    if is_reported || row.state == ServerState::Disabled {
+        return None;
+    }
+
+    let facts = snapshot.observed.current_facts(&row.name)?;
     let fault = facts.devices.faults.first()?;
     Some(
         alert(
@@ -257,6 +283,7 @@ fn failing_hardware(snapshot: &Snapshot, row: &ServerRow) -> Option<Alert> {
 fn hardware_mismatch(snapshot: &Snapshot, row: &ServerRow) -> Option<String> {
     let expected = snapshot.fleet.servers.get(&row.name)?.expected;
     let actual = row.capacity?;
+
     if let Some(cores) = expected.cores.filter(|cores| *cores != actual.cores) {
         return Some(format!("{} found, {cores} expected", actual.cpus()));
     }
@@ -266,8 +293,8 @@ fn hardware_mismatch(snapshot: &Snapshot, row: &ServerRow) -> Option<String> {
             format::count(actual.gpus as usize, "GPU")
         ));
     }
+
     let memory = expected.memory?;
-    // The kernel reserves a few percent of the installed memory.
-    let short = actual.memory.0 * 100 < memory.0 * 94;
+    let short = actual.memory.0 * 100 < memory.0 * MIN_MEMORY_PERCENT;
     short.then(|| format!("{} found, {memory} expected", actual.memory))
 }

@@ -8,39 +8,29 @@ use pooldeck_planner::{
     plan::format,
 };
 
-use super::{Alert, AlertKind, AlertTarget};
+use super::{Alert, AlertKind, AlertTarget, runs::later_runs};
 use crate::{
     run::{Outcome, Run},
     store::snapshot::Snapshot,
 };
 
+/// The run that skipped a member, and why.
+struct Skip<'a> {
+    run: &'a Run,
+    reason: String,
+}
+
+/// Raises one alert for all members that are behind. It describes the latest run that skipped one.
 pub(super) fn detect(snapshot: &Snapshot, pool: &Pool) -> Option<Alert> {
-    let mut behind = BTreeMap::new();
-    let runs = snapshot.runs.values().rev();
-    for run in runs.filter(|run| run.plan().policy.rolling && is_finished(run, pool)) {
-        let mut omitted = run.omitted();
-        if matches!(
-            run.plan().request,
-            Request::Upgrade(_) | Request::Reconfigure(_)
-        ) {
-            omitted.extend(
-                run.added
-                    .iter()
-                    .map(|name| (name, "it joined during the run".to_owned())),
-            );
-        }
-        for (name, reason) in omitted {
-            if pool.members.contains_key(name)
-                && !behind.contains_key(name)
-                && is_behind(snapshot, pool, run, name)
-            {
-                behind.insert(name, (run, reason));
-            }
-        }
-    }
-    let (latest, reason) = behind.values().max_by_key(|(run, _)| run.id())?;
+    let behind = members_behind(snapshot, pool);
+    let Skip {
+        run: latest,
+        reason,
+    } = behind.values().max_by_key(|skip| skip.run.id())?;
     let names: Vec<_> = behind.keys().copied().cloned().collect();
-    let (id, title) = (latest.id(), &latest.plan().summary.title);
+
+    let id = latest.id();
+    let title = &latest.plan().summary.title;
     let targets = latest.plan().targets();
     let changed_nothing = !latest.is_pruned()
         && targets
@@ -55,6 +45,8 @@ pub(super) fn detect(snapshot: &Snapshot, pool: &Pool) -> Option<Alert> {
         "run {id} ({title}) {result}: {reason}; still behind: {}",
         format::list(&names, 5)
     );
+
+    // Suggest the same request again, but reboot only the members that are behind.
     let request = match &latest.plan().request {
         Request::Reboot(reboot) => Request::Reboot(Reboot {
             in_window: false,
@@ -64,6 +56,7 @@ pub(super) fn detect(snapshot: &Snapshot, pool: &Pool) -> Option<Alert> {
         other => other.clone(),
     };
     let hint = hint!("fix the cause, then run {}", &request);
+
     let alert = Alert::new(
         AlertTarget::Pool(pool.name.clone()),
         AlertKind::SkippedMembers,
@@ -71,6 +64,38 @@ pub(super) fn detect(snapshot: &Snapshot, pool: &Pool) -> Option<Alert> {
         hint,
     );
     Some(alert.since(Some(latest.last_event_at)))
+}
+
+/// Returns the members that still lack the change of a rolling run, each with the latest such run.
+fn members_behind<'a>(snapshot: &'a Snapshot, pool: &Pool) -> BTreeMap<&'a ServerName, Skip<'a>> {
+    let mut behind = BTreeMap::new();
+    for run in snapshot.runs.values().rev() {
+        if !run.plan().policy.rolling || !is_finished(run, pool) {
+            continue;
+        }
+
+        let mut omitted = run.omitted();
+        if matches!(
+            run.plan().request,
+            Request::Upgrade(_) | Request::Reconfigure(_)
+        ) {
+            omitted.extend(
+                run.added
+                    .iter()
+                    .map(|name| (name, "it joined during the run".to_owned())),
+            );
+        }
+
+        for (name, reason) in omitted {
+            if pool.members.contains_key(name)
+                && !behind.contains_key(name)
+                && is_behind(snapshot, pool, run, name)
+            {
+                behind.insert(name, Skip { run, reason });
+            }
+        }
+    }
+    behind
 }
 
 /// Returns whether the run belongs to `pool` and has reached its last batch.
@@ -84,37 +109,44 @@ fn is_finished(run: &Run, pool: &Pool) -> bool {
 
 /// Returns whether the member still lacks the change that `run` made to the others.
 fn is_behind(snapshot: &Snapshot, pool: &Pool, run: &Run, name: &ServerName) -> bool {
-    let (request, status) = (&run.plan().request, snapshot.observed.servers.get(name));
-    let has_rebooted = || {
-        let seen = status.and_then(|status| Some((status.last_seen?, status.usage?.uptime)));
-        seen.is_some_and(|(at, uptime)| {
-            uptime.cast_signed() < at.duration_since(run.record.accepted).as_secs()
-        })
-    };
-    let is_superseded = || {
-        let mut later = snapshot
-            .runs
-            .range(run.id()..)
-            .skip(1)
-            .map(|(_, later)| later);
-        later.any(|later| {
-            let repeats = discriminant(&later.plan().request) == discriminant(request);
-            is_finished(later, pool)
-                && (repeats && !later.omitted().contains_key(name)
-                    || later.plan().policy.joining.contains(name))
-        })
-    };
-    match request {
+    let status = snapshot.observed.servers.get(name);
+    match &run.plan().request {
         Request::Reboot(Reboot {
             update_os: true, ..
         }) => {
+            // Updates that became due after the run was accepted are not the ones that it skipped.
             let due = snapshot.fleet.updates_due.get(name);
             due.is_some_and(|since| *since <= run.record.accepted)
                 && status.and_then(pooldeck_model::ServerStatus::needs_patching) != Some(false)
         }
-        Request::Reboot(_) => !has_rebooted(),
+        Request::Reboot(_) => !has_rebooted(snapshot, run, name),
         Request::Upgrade(upgrade) => upgrade.is_pending_on(&snapshot.observed, pool, name),
-        Request::Restart(_) => !has_rebooted() && !is_superseded(),
-        _ => !is_superseded(),
+        Request::Restart(_) => {
+            !has_rebooted(snapshot, run, name) && !is_superseded(snapshot, pool, run, name)
+        }
+        _ => !is_superseded(snapshot, pool, run, name),
     }
+}
+
+/// Returns whether the member's uptime shows that it has booted since `run` was accepted.
+fn has_rebooted(snapshot: &Snapshot, run: &Run, name: &ServerName) -> bool {
+    if let Some(status) = snapshot.observed.servers.get(name)
+        && let Some(seen_at) = status.last_seen
+        && let Some(usage) = status.usage
+    {
+        return usage.uptime.cast_signed() < seen_at.duration_since(run.record.accepted).as_secs();
+    }
+    false
+}
+
+/// Returns whether a later run has repeated the operation without skipping the member, or has
+/// joined it again.
+fn is_superseded(snapshot: &Snapshot, pool: &Pool, run: &Run, name: &ServerName) -> bool {
+    later_runs(snapshot, run)
+        .filter(|later| is_finished(later, pool))
+        .any(|later| {
+            let repeats = discriminant(&later.plan().request) == discriminant(&run.plan().request);
+            (repeats && !later.omitted().contains_key(name))
+                || later.plan().policy.joining.contains(name)
+        })
 }

@@ -14,14 +14,23 @@ pub(super) fn detect(snapshot: &Snapshot) -> impl Iterator<Item = Alert> {
     unusable_api(snapshot).into_iter().chain(vms)
 }
 
+/// Reports that the Proxmox API keeps failing, or that VMs exist without a usable configuration.
 fn unusable_api(snapshot: &Snapshot) -> Option<Alert> {
-    let status = snapshot.captain.as_ref().and_then(|it| it.proxmox.as_ref());
+    let status = snapshot
+        .captain
+        .as_ref()
+        .and_then(|captain| captain.proxmox.as_ref());
     let error = match snapshot.proxmox() {
         Err(error) if !snapshot.vms.is_empty() => error.context("VMs exist"),
         Err(_) => return None,
         // A single failure may be a restart of the API.
-        Ok(_) => status.filter(|it| it.failures > 1)?.catalog.clone().err()?,
+        Ok(_) => status
+            .filter(|status| status.failures > 1)?
+            .catalog
+            .clone()
+            .err()?,
     };
+
     let hint = error
         .hint
         .clone()
@@ -34,6 +43,7 @@ fn unusable_api(snapshot: &Snapshot) -> Option<Alert> {
     ))
 }
 
+/// Reports a VM that could not be created or deleted, or whose name the inventory also uses.
 fn problem(snapshot: &Snapshot, vm: &Vm) -> Option<Alert> {
     let name = &vm.spec.name;
     let (message, hint) = match (vm.phase, &vm.error) {
@@ -43,7 +53,10 @@ fn problem(snapshot: &Snapshot, vm: &Vm) -> Option<Alert> {
         ),
         (VmPhase::Deleting, Some(error)) => (
             format!("failed to delete the VM: {}", error.summary()),
-            (error.hint.clone()).unwrap_or_else(|| "fix the cause; it is retried".into()),
+            error
+                .hint
+                .clone()
+                .unwrap_or_else(|| "fix the cause; it is retried".into()),
         ),
         (VmPhase::Ready, _) if snapshot.inventory.servers.contains_key(name) => (
             "the inventory lists a server with this VM's name, which takes precedence".to_owned(),
@@ -54,6 +67,7 @@ fn problem(snapshot: &Snapshot, vm: &Vm) -> Option<Alert> {
         ),
         _ => return None,
     };
+
     let alert = Alert::new(
         AlertTarget::Server(name.clone()),
         AlertKind::Vm,
