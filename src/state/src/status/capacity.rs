@@ -6,7 +6,7 @@ use jiff::{Timestamp, tz::TimeZone};
 use pooldeck_model::{Capacity, Pool, PoolName, pool::schedule::Schedule};
 use pooldeck_planner::plan::{
     PlanContext, Site, format,
-    sizing::forecast::{self, Forecast},
+    sizing::forecast::{self, Forecast, Prediction},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -30,6 +30,26 @@ pub struct Period {
     /// The capacity of the spares, including the reserve for auto-heal.
     pub free: Capacity,
     pub spares: usize,
+}
+
+impl Period {
+    fn new(time: Range<Timestamp>, prediction: Prediction<'_>) -> Self {
+        let mut pools = BTreeMap::new();
+        for (name, pool) in prediction.pools {
+            let size = PoolSize {
+                capacity: pool.capacity(),
+                shortfall: pool.shortfall,
+            };
+            pools.insert(name.clone(), size);
+        }
+
+        Self {
+            time,
+            pools,
+            free: forecast::total(&prediction.spares),
+            spares: prediction.spares.len(),
+        }
+    }
 }
 
 /// A pool's capacity for workloads in one period.
@@ -63,6 +83,7 @@ pub enum EntryKind {
 }
 
 impl CapacityWeek {
+    /// Forecasts the seven days from `now`.
     pub fn new(snapshot: &Snapshot, now: Timestamp) -> Self {
         let context = PlanContext {
             fleet: &snapshot.fleet,
@@ -72,52 +93,38 @@ impl CapacityWeek {
             simulates_drains: true,
         };
         let week = now..now + forecast::WEEK;
-        let periods = Forecast::new(&context, snapshot.tokens.values())
+        let periods: Vec<_> = Forecast::new(&context, snapshot.tokens.values())
             .periods(week.clone())
             .into_iter()
-            .map(|(time, prediction)| {
-                let pools = prediction.pools.into_iter();
-                Period {
-                    time,
-                    pools: pools
-                        .map(|(name, pool)| {
-                            (
-                                name.clone(),
-                                PoolSize {
-                                    capacity: pool.capacity(),
-                                    shortfall: pool.shortfall,
-                                },
-                            )
-                        })
-                        .collect(),
-                    free: forecast::total(&prediction.spares),
-                    spares: prediction.spares.len(),
-                }
-            });
-        let periods: Vec<_> = periods.collect();
+            .map(|(time, prediction)| Period::new(time, prediction))
+            .collect();
+
         let mut entries: Vec<_> = snapshot
             .fleet
             .pools
             .values()
             .flat_map(|pool| entries_of(snapshot, pool, &week))
             .collect();
+
         for period in &periods {
             for (pool, size) in &period.pools {
-                let text = size.shortfall.as_ref().map(|shortfall| {
-                    if snapshot.fleet.is_shut_down(&snapshot.fleet.pools[pool]) {
-                        format!("misses its schedule: {shortfall}")
-                    } else {
-                        format!("overbooked: {shortfall}")
-                    }
-                });
-                entries.extend(text.map(|text| Entry {
+                let Some(shortfall) = &size.shortfall else {
+                    continue;
+                };
+                let text = if snapshot.fleet.is_shut_down(&snapshot.fleet.pools[pool]) {
+                    format!("misses its schedule: {shortfall}")
+                } else {
+                    format!("overbooked: {shortfall}")
+                };
+                entries.push(Entry {
                     time: period.time.clone(),
                     pool: pool.clone(),
                     kind: EntryKind::Shortage,
                     text,
-                }));
+                });
             }
         }
+
         entries.sort_by_key(|entry| entry.time.start);
         Self { periods, entries }
     }
@@ -131,42 +138,35 @@ impl CapacityWeek {
 
     /// Returns the pool's size at the start of `entry`, and the least free capacity during it.
     pub fn sizes(&self, entry: &Entry) -> Option<(Capacity, Capacity)> {
-        let own = self
+        let first = self.during(&entry.time).next()?;
+        let own = first.pools.get(&entry.pool)?.capacity;
+        let least_free = self
             .during(&entry.time)
-            .next()?
-            .pools
-            .get(&entry.pool)?
-            .capacity;
-        Some((
-            own,
-            self.during(&entry.time)
-                .map(|period| period.free)
-                .min_by_key(|free| free.cores)?,
-        ))
+            .map(|period| period.free)
+            .min_by_key(|free| free.cores)?;
+        Some((own, least_free))
     }
 
     /// Removes everything about the other pools.
     pub fn retain_pools(&mut self, is_visible: impl Fn(&PoolName) -> bool) {
         self.entries.retain(|entry| is_visible(&entry.pool));
-        self.periods
-            .iter_mut()
-            .for_each(|period| period.pools.retain(|name, _| is_visible(name)));
+        for period in &mut self.periods {
+            period.pools.retain(|name, _| is_visible(name));
+        }
     }
 }
 
 impl Entry {
     /// Formats the time in `zone`: `Mon 08:00-18:00`, or `Mon 18:00-Tue 07:00`.
     pub fn describe_time(&self, zone: &TimeZone) -> String {
-        let (start, end) = (
-            zone.to_datetime(self.time.start),
-            zone.to_datetime(self.time.end),
-        );
-        let form = match end.date().duration_since(start.date()).as_hours() / 24 {
+        let start = zone.to_datetime(self.time.start);
+        let end = zone.to_datetime(self.time.end);
+        let end_format = match end.date().duration_since(start.date()).as_hours() / 24 {
             0 => "%R",
             1..7 => "%a %R",
             _ => "%-d %b",
         };
-        format!("{}-{}", start.strftime("%a %R"), end.strftime(form))
+        format!("{}-{}", start.strftime("%a %R"), end.strftime(end_format))
     }
 }
 
@@ -174,17 +174,22 @@ pub fn overlap(first: &Range<Timestamp>, second: &Range<Timestamp>) -> bool {
     first.start < second.end && second.start < first.end
 }
 
+/// Returns the schedules, maintenance and loans of a pool in `week`. An entry that began earlier is
+/// cut to the start of the week.
 fn entries_of(snapshot: &Snapshot, pool: &Pool, week: &Range<Timestamp>) -> Vec<Entry> {
     let mut entries = Vec::new();
     let mut add = |kind, time: Range<Timestamp>, text: String| {
         let time = time.start.max(week.start)..time.end;
-        entries.extend((!time.is_empty()).then(|| Entry {
-            time,
-            pool: pool.name.clone(),
-            kind,
-            text,
-        }));
+        if !time.is_empty() {
+            entries.push(Entry {
+                time,
+                pool: pool.name.clone(),
+                kind,
+                text,
+            });
+        }
     };
+
     for (name, schedule) in &pool.schedules {
         for period in schedule.periods(week.clone()) {
             add(
@@ -194,13 +199,13 @@ fn entries_of(snapshot: &Snapshot, pool: &Pool, week: &Range<Timestamp>) -> Vec<
             );
         }
     }
+
     if let Some(window) = pool.patching.window.clone() {
-        for period in (Schedule {
+        let schedule = Schedule {
             during: Some(window),
             ..Schedule::default()
-        })
-        .periods(week.clone())
-        {
+        };
+        for period in schedule.periods(week.clone()) {
             add(
                 EntryKind::Maintenance,
                 period,
@@ -208,18 +213,18 @@ fn entries_of(snapshot: &Snapshot, pool: &Pool, week: &Range<Timestamp>) -> Vec<
             );
         }
     }
-    for (name, window) in snapshot
-        .fleet
-        .maintenance_windows
-        .iter()
-        .filter(|(name, _)| pool.members.contains_key(*name))
-    {
-        add(
-            EntryKind::Maintenance,
-            week.start..window.note.until,
-            format!("{name} is in maintenance"),
-        );
+
+    for (name, window) in &snapshot.fleet.maintenance_windows {
+        if pool.members.contains_key(name) {
+            add(
+                EntryKind::Maintenance,
+                week.start..window.note.until,
+                format!("{name} is in maintenance"),
+            );
+        }
     }
+
+    // Servers that return to the same lender at the same time share an entry.
     let mut loans: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for (name, loan) in &pool.loans {
         loans

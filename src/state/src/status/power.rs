@@ -3,7 +3,6 @@
 use jiff::Timestamp;
 use pooldeck_model::{
     AutomationMode, Diagnostic, Pool, Role, ServerName,
-    cluster::etcd::Voters,
     health::PoolHealth,
     host::{
         hardware_id::Ownership,
@@ -20,11 +19,12 @@ pub fn describe_bmc(snapshot: &Snapshot, name: &ServerName, now: Timestamp) -> O
     let Some(status) = BmcStatus::of(&snapshot.fleet, &snapshot.observed, name) else {
         return Some(format!("{address}, not read yet"));
     };
+
     let state = match status.permit(name, PowerAction::Status) {
-        Ok(it) if it.ownership == Ownership::Verified => {
-            format!("{address}, verified, power {}", it.power)
+        Ok(reading) if reading.ownership == Ownership::Verified => {
+            format!("{address}, verified, power {}", reading.power)
         }
-        Ok(it) => format!("{address}, not verified, power {}", it.power),
+        Ok(reading) => format!("{address}, not verified, power {}", reading.power),
         Err(error) => error.summary(),
     };
     Some(format!(
@@ -46,6 +46,8 @@ pub struct PowerPreview {
 }
 
 impl PowerPreview {
+    /// Previews `action` on a server.
+    ///
     /// # Errors
     /// If the action is not allowed whatever the BMC reports.
     pub fn new(
@@ -58,77 +60,98 @@ impl PowerPreview {
             fleet, observed, ..
         } = snapshot;
         snapshot.bmc_for(name, action)?;
-        let interrupts = action.cuts_power() && fencing(fleet, observed, name, now) != Fencing::Off;
-        let mut warnings = Vec::new();
-        let (mut risk, mut confirm) = (None, name.to_string());
-        if interrupts {
-            risk = Some(format!("{name} loses power immediately"));
-            warnings.push(format!(
-                "{name} is not shut down first, so unwritten data is lost"
-            ));
-            warnings.extend(
-                fleet
-                    .busy
-                    .get(name)
-                    .map(|run| format!("run {run} is changing {name} and is interrupted")),
-            );
-            if let Some(pool) = fleet.pool_of(name) {
-                warnings.extend(member_warnings(snapshot, pool, name));
-                let health = PoolHealth::new(fleet, observed, pool, now);
-                let remaining = health.voters_after_power_loss(name, &snapshot.losing_power());
-                let pool = &pool.name;
-                let warning = match remaining {
-                    Ok(None) => None,
-                    Ok(Some(it)) if it.has_quorum() => {
-                        Some(format!("pool {pool} keeps etcd quorum with {it}"))
-                    }
-                    Ok(Some(it)) => Some(format!(
-                        "pool {pool} loses etcd quorum and its API: {it} remain"
-                    )),
-                    Err(cause) => Some(format!("pool {pool} may lose etcd quorum: {cause}")),
-                };
-                if !remaining.is_ok_and(|it| it.is_none_or(Voters::has_quorum)) {
-                    (risk, confirm) = (warning.clone(), pool.to_string());
-                }
-                warnings.extend(warning);
-            }
-        } else if matches!(action, PowerAction::On | PowerAction::Cycle) {
-            if let Some(warning) = runbook::replaced_control_plane(snapshot, name) {
-                risk = Some("the nodes may connect to the old cluster".to_owned());
-                warnings.push(warning);
-            } else if let Some(cleanup) = fleet.pending_cleanups.get(name) {
-                warnings.push(format!(
-                    "its kubelet may register with pool {} again until it is cleaned",
-                    cleanup.pool
-                ));
-            }
-        }
-        Ok(Self {
+
+        let mut preview = Self {
             title: format!("Power {action} {name}"),
-            warnings,
-            risk,
-            confirm,
-        })
+            warnings: Vec::new(),
+            risk: None,
+            confirm: name.to_string(),
+        };
+
+        // Cycling a server that is already off interrupts nothing, and only starts it.
+        if action.cuts_power() && fencing(fleet, observed, name, now) != Fencing::Off {
+            preview.warn_of_power_loss(snapshot, name, now);
+        } else if matches!(action, PowerAction::On | PowerAction::Cycle) {
+            preview.warn_of_boot(snapshot, name);
+        }
+        Ok(preview)
+    }
+
+    /// Adds the effects of cutting the power of a server that may be running.
+    fn warn_of_power_loss(&mut self, snapshot: &Snapshot, name: &ServerName, now: Timestamp) {
+        let fleet = &snapshot.fleet;
+        self.risk = Some(format!("{name} loses power immediately"));
+        self.warnings.push(format!(
+            "{name} is not shut down first, so unwritten data is lost"
+        ));
+        if let Some(run) = fleet.busy.get(name) {
+            self.warnings
+                .push(format!("run {run} is changing {name} and is interrupted"));
+        }
+
+        let Some(pool) = fleet.pool_of(name) else {
+            return;
+        };
+        self.warnings.extend(member_warnings(snapshot, pool, name));
+
+        let health = PoolHealth::new(fleet, &snapshot.observed, pool, now);
+        let pool = &pool.name;
+        let quorum_risk = match health.voters_after_power_loss(name, &snapshot.losing_power()) {
+            Ok(None) => return,
+            Ok(Some(voters)) if voters.has_quorum() => {
+                self.warnings
+                    .push(format!("pool {pool} keeps etcd quorum with {voters}"));
+                return;
+            }
+            Ok(Some(voters)) => {
+                format!("pool {pool} loses etcd quorum and its API: {voters} remain")
+            }
+            Err(cause) => format!("pool {pool} may lose etcd quorum: {cause}"),
+        };
+
+        // Power commands must remain available in an emergency, so this is not an error. The
+        // operator confirms with the pool's name instead.
+        self.confirm = pool.to_string();
+        self.risk = Some(quorum_risk.clone());
+        self.warnings.push(quorum_risk);
+    }
+
+    /// Adds the effects of starting a server that still has the configuration of its former pool.
+    fn warn_of_boot(&mut self, snapshot: &Snapshot, name: &ServerName) {
+        if let Some(warning) = runbook::replaced_control_plane(snapshot, name) {
+            self.risk = Some("the nodes may connect to the old cluster".to_owned());
+            self.warnings.push(warning);
+        } else if let Some(cleanup) = snapshot.fleet.pending_cleanups.get(name) {
+            self.warnings.push(format!(
+                "its kubelet may register with pool {} again until it is cleaned",
+                cleanup.pool
+            ));
+        }
     }
 }
 
+/// Describes what a member's power loss does to its pods, and whether auto-heal would replace it.
 fn member_warnings(snapshot: &Snapshot, pool: &Pool, name: &ServerName) -> Vec<String> {
     let cluster = snapshot.observed.reachable_cluster(&pool.name);
-    let node = |name: &ServerName| cluster?.nodes.get(name.as_str());
-    let pods = node(name).map_or_else(
-        || "its pods".to_owned(),
-        |it| format::count(it.pods as usize, "pod"),
-    );
+    let pods = match cluster.and_then(|cluster| cluster.nodes.get(name.as_str())) {
+        Some(node) => format::count(node.pods as usize, "pod"),
+        None => "its pods".to_owned(),
+    };
     let mut warnings = vec![format!(
         "{pods} in pool {} will stop without a drain",
         pool.name
     )];
+
     let settings = &pool.automation;
     if settings.auto_heal == AutomationMode::Auto
         && pool.members[name].role == Role::Worker
         && !snapshot.fleet.maintenance_windows.contains_key(name)
     {
-        warnings.push(format!("auto-heal replaces {name} once it has been NotReady for {:#}; maintenance prevents that", settings.heal_after));
+        let warning = format!(
+            "auto-heal replaces {name} once it has been NotReady for {:#}; maintenance prevents that",
+            settings.heal_after
+        );
+        warnings.push(warning);
     }
     warnings
 }

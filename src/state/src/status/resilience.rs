@@ -46,10 +46,14 @@ impl fmt::Display for Resilience {
             Some(FailureDomain::Server) => "any one server",
             Some(FailureDomain::Zone) => "any one zone",
         })?;
+
         if self.survives.is_some() && !self.pods_fit {
             f.write_str(", with too little room for its pods")?;
         }
-        self.limit.iter().try_for_each(|it| write!(f, "; {it}"))
+        if let Some(limit) = &self.limit {
+            write!(f, "; {limit}")?;
+        }
+        Ok(())
     }
 }
 
@@ -65,6 +69,83 @@ impl Resilience {
         if etcd.is_none() && !pool.external_etcd {
             return None;
         }
+
+        let mut result = Self {
+            survives: None,
+            pods_fit: false,
+            limit: None,
+        };
+        result.limit = result.find_limit(fleet, &Baseline::new(pool, cluster, etcd));
+
+        if pool.external_etcd {
+            let limit = result
+                .limit
+                .map(|limit| format!("{limit}; "))
+                .unwrap_or_default();
+            result.limit = Some(format!("{limit}external etcd is not checked"));
+        }
+        Some(result)
+    }
+
+    /// Tries ever larger failures, and records the largest that the pool always survives. Returns
+    /// why it does not survive the next one.
+    fn find_limit(&mut self, fleet: &Fleet, baseline: &Baseline<'_>) -> Option<String> {
+        let pool = baseline.pool;
+        let zones = members_by_zone(fleet, pool);
+        let zoned: usize = zones.values().map(Vec::len).sum();
+
+        // Each failure has a name, and the servers that it takes down.
+        let workers: Vec<_> = pool
+            .with_role(Role::Worker)
+            .map(|(name, _)| (name.as_str(), vec![name]))
+            .collect();
+        let servers: Vec<_> = pool
+            .members
+            .keys()
+            .map(|name| (name.as_str(), vec![name]))
+            .collect();
+
+        for (domain, failures) in [
+            (FailureDomain::Worker, workers),
+            (FailureDomain::Server, servers),
+            (FailureDomain::Zone, zones.into_iter().collect()),
+        ] {
+            let mut pods_fit = true;
+            for (name, down) in &failures {
+                if let Some(outage) = baseline.outage_without(down) {
+                    return Some(format!("losing {name} {outage}"));
+                }
+                pods_fit &= baseline.pods_fit_without(down);
+            }
+
+            // A member without a zone could be in any of them.
+            if domain == FailureDomain::Zone && zoned < pool.members.len() {
+                return Some("not every member has a zone".to_owned());
+            }
+            if !failures.is_empty() {
+                self.survives = Some(domain);
+                self.pods_fit = pods_fit;
+            }
+        }
+        None
+    }
+}
+
+/// The current state of a pool, against which each failure is assessed.
+struct Baseline<'a> {
+    pool: &'a Pool,
+    cluster: &'a ClusterStatus,
+    etcd: Option<&'a EtcdStatus>,
+    /// The server whose own address is the API endpoint, if any.
+    endpoint: Option<&'a ServerName>,
+    /// The schedulable nodes that run workloads. The totals below are theirs.
+    nodes: BTreeMap<&'a ServerName, &'a NodeStatus>,
+    allocatable: Resources,
+    requested: Resources,
+}
+
+impl<'a> Baseline<'a> {
+    fn new(pool: &'a Pool, cluster: &'a ClusterStatus, etcd: Option<&'a EtcdStatus>) -> Self {
         let nodes: BTreeMap<&ServerName, &NodeStatus> = pool
             .workload_nodes()
             .filter_map(|(name, _)| Some((name, cluster.nodes.get(name.as_str())?)))
@@ -72,64 +153,46 @@ impl Resilience {
             .collect();
         let allocatable = sum(nodes.values().copied().map(NodeStatus::allocatable));
         let requested = sum(nodes.values().copied().map(NodeStatus::requested));
-        let endpoint = pool.endpoint_owner();
-        // Returns whether the pods fit without `down`, or the outage that losing them causes.
-        let assess = |down: &[&ServerName]| {
-            let lost = || down.iter().filter_map(|it| nodes.get(it).copied());
-            let stops_control_plane = down.iter().any(|it| pool.is_control_plane(it));
-            if stops_control_plane && keeps_control_plane(pool, cluster, etcd, down) != Some(true) {
-                return Err(control_plane_outage(pool));
-            }
-            if endpoint.is_some_and(|it| down.contains(&it)) {
-                return Err(NO_ENDPOINT);
-            }
-            if lost().count() == nodes.len() {
-                return Err(NO_NODE);
-            }
-            let left = allocatable.saturating_sub(sum(lost().map(NodeStatus::allocatable)));
-            Ok(left.covers(requested))
-        };
 
-        let each = |role: Option<Role>| -> Vec<(&str, Vec<&ServerName>)> {
-            let members = pool.members.iter();
-            let members = members.filter(|(_, it)| role.is_none_or(|role| role == it.role));
-            members
-                .map(|(name, _)| (name.as_str(), vec![name]))
-                .collect()
-        };
-        let zones = members_by_zone(fleet, pool);
-        let zoned: usize = zones.values().map(Vec::len).sum();
-        let mut result = Self {
-            survives: None,
-            pods_fit: false,
-            limit: None,
-        };
-        for (domain, failures) in [
-            (FailureDomain::Worker, each(Some(Role::Worker))),
-            (FailureDomain::Server, each(None)),
-            (FailureDomain::Zone, zones.into_iter().collect()),
-        ] {
-            let fits = failures.iter().try_fold(true, |fits, (name, down)| {
-                let outage = |outage| format!("losing {name} {outage}");
-                Ok(assess(down).map_err(outage)? && fits)
-            });
-            match fits {
-                Err(limit) => result.limit = Some(limit),
-                Ok(_) if domain == FailureDomain::Zone && zoned < pool.members.len() => {
-                    result.limit = Some("not every member has a zone".to_owned());
-                }
-                Ok(_) if failures.is_empty() => (),
-                Ok(fits) => (result.survives, result.pods_fit) = (Some(domain), fits),
-            }
-            if result.limit.is_some() {
-                break;
-            }
+        Self {
+            pool,
+            cluster,
+            etcd,
+            endpoint: pool.endpoint_owner(),
+            nodes,
+            allocatable,
+            requested,
         }
-        if pool.external_etcd {
-            let limit = result.limit.map(|it| format!("{it}; ")).unwrap_or_default();
-            result.limit = Some(format!("{limit}external etcd is not checked"));
+    }
+
+    /// Describes the outage that losing `down` causes, or returns `None` if the pool survives.
+    fn outage_without(&self, down: &[&ServerName]) -> Option<&'static str> {
+        let stops_control_plane = down.iter().any(|name| self.pool.is_control_plane(name));
+        if stops_control_plane
+            && keeps_control_plane(self.pool, self.cluster, self.etcd, down) != Some(true)
+        {
+            return Some(control_plane_outage(self.pool));
         }
-        Some(result)
+        if self.endpoint.is_some_and(|owner| down.contains(&owner)) {
+            return Some(NO_ENDPOINT);
+        }
+
+        let lost = down.iter().filter(|name| self.nodes.contains_key(**name));
+        if lost.count() == self.nodes.len() {
+            return Some(NO_NODE);
+        }
+        None
+    }
+
+    /// Returns whether the other nodes have enough CPU and memory, in total, for all requests.
+    fn pods_fit_without(&self, down: &[&ServerName]) -> bool {
+        let lost = down
+            .iter()
+            .filter_map(|name| self.nodes.get(*name))
+            .map(|node| node.allocatable());
+        self.allocatable
+            .saturating_sub(sum(lost))
+            .covers(self.requested)
     }
 }
 
@@ -160,10 +223,12 @@ pub(super) fn keeps_control_plane(
     let mut remaining = pool
         .with_role(Role::ControlPlane)
         .filter(|(name, _)| !down.contains(name));
+
     if pool.external_etcd {
         let node = |name: &ServerName| cluster.nodes.get(name.as_str());
         return Some(remaining.any(|(name, _)| node(name).is_some_and(NodeStatus::is_kubelet_up)));
     }
+
     if remaining.next().is_none() {
         return Some(false);
     }
@@ -173,7 +238,11 @@ pub(super) fn keeps_control_plane(
 fn members_by_zone<'a>(fleet: &'a Fleet, pool: &'a Pool) -> BTreeMap<&'a str, Vec<&'a ServerName>> {
     let mut zones: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for name in pool.members.keys() {
-        if let Some(zone) = fleet.servers.get(name).and_then(|it| it.zone.as_deref()) {
+        if let Some(zone) = fleet
+            .servers
+            .get(name)
+            .and_then(|server| server.zone.as_deref())
+        {
             zones.entry(zone).or_default().push(name);
         }
     }
@@ -190,21 +259,24 @@ pub(super) fn fatal_zone(fleet: &Fleet, pool: &Pool) -> Option<String> {
     } else {
         control_planes / 2 + 1
     };
-    let (nodes, endpoint) = (pool.workload_nodes().count(), pool.endpoint_owner());
-    members_by_zone(fleet, pool)
-        .iter()
-        .find_map(|(zone, names)| {
-            let roles = || names.iter().map(|name| pool.members[*name].role);
-            let lost = roles().filter(|it| *it == Role::ControlPlane).count();
-            let outage = if lost > 0 && control_planes - lost < needed {
-                control_plane_outage(pool)
-            } else if endpoint.is_some_and(|it| names.contains(&it)) {
-                NO_ENDPOINT
-            } else if nodes > 0 && roles().filter(|it| pool.runs_workloads(*it)).count() == nodes {
-                NO_NODE
-            } else {
-                return None;
-            };
-            Some(format!("losing zone {zone} {outage}"))
-        })
+    let nodes = pool.workload_nodes().count();
+    let endpoint = pool.endpoint_owner();
+
+    for (zone, names) in members_by_zone(fleet, pool) {
+        let roles = || names.iter().map(|name| pool.members[*name].role);
+        let lost_control_planes = roles().filter(|role| *role == Role::ControlPlane).count();
+        let lost_nodes = roles().filter(|role| pool.runs_workloads(*role)).count();
+
+        let outage = if lost_control_planes > 0 && control_planes - lost_control_planes < needed {
+            control_plane_outage(pool)
+        } else if endpoint.is_some_and(|owner| names.contains(&owner)) {
+            NO_ENDPOINT
+        } else if nodes > 0 && lost_nodes == nodes {
+            NO_NODE
+        } else {
+            continue;
+        };
+        return Some(format!("losing zone {zone} {outage}"));
+    }
+    None
 }

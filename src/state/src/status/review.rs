@@ -2,7 +2,7 @@
 
 use std::{cmp::Ordering, collections::BTreeMap};
 
-use pooldeck_model::{Bytes, Role, cluster::pods::Resources};
+use pooldeck_model::{Bytes, Pool, Role, cluster::pods::Resources};
 use pooldeck_planner::{
     ops::Plan,
     plan::{
@@ -24,6 +24,16 @@ pub struct Finding {
     pub text: String,
     /// The workloads concerned and their reasons, for views without the workload table.
     pub details: Vec<String>,
+}
+
+impl Finding {
+    fn risk(plan: &Plan, health: Health, text: &str) -> Self {
+        Self {
+            health,
+            text: sentence(plan, text),
+            details: Vec::new(),
+        }
+    }
 }
 
 /// A figure before and after the run, such as `Memory`, `564`, `501 GiB`, `-63`.
@@ -50,10 +60,13 @@ impl Change {
 
     pub fn memory(Bytes(before): Bytes, Bytes(after): Bytes) -> Self {
         const GIB: u64 = 1 << 30;
-        // Rounded before subtracting, so that the three figures add up.
+
+        // Round to tenths of a GiB, or to whole GiB from 10 GiB on. This happens before the
+        // subtraction, so that the three figures add up.
         let step = if before.max(after) < 10 * GIB { 1 } else { 10 };
         let [before, after] = [before, after]
             .map(|bytes| bytes.saturating_mul(10 / step).saturating_add(GIB / 2) / GIB * step);
+
         let gib = |tenths| format::amount(tenths, 10);
         Self {
             label: "Memory",
@@ -103,21 +116,15 @@ impl PlanReview {
     pub fn new(plan: &Plan, timings: &StepTimings) -> Self {
         let summary = &plan.summary;
         let temporary = summary.pods.temporary && summary.before == summary.after;
-        let sentences = |texts: &[String]| texts.iter().map(|it| sentence(plan, it)).collect();
+        let sentences = |texts: &[String]| texts.iter().map(|text| sentence(plan, text)).collect();
+
+        let mut effects = summary.effects.clone();
+        effects.extend(summary.allocatable.iter().flat_map(Allocatable::describe));
+
         Self {
             risks: risks(plan),
             checks: checks(plan),
-            effects: sentences(
-                &[
-                    summary.effects.clone(),
-                    summary
-                        .allocatable
-                        .iter()
-                        .flat_map(Allocatable::describe)
-                        .collect(),
-                ]
-                .concat(),
-            ),
+            effects: sentences(&effects),
             workloads: WorkloadTable::predicted(plan),
             changes: changes(plan, temporary),
             requested: requested(plan),
@@ -135,10 +142,10 @@ impl PlanReview {
 
     /// Returns the plans that run after `plan`, whose review this is, each with its own review.
     pub fn following<'a>(&'a self, plan: &'a Plan) -> impl Iterator<Item = (&'a Plan, &'a Self)> {
-        let next = |(plan, review): &(&'a Plan, &'a Self)| {
+        std::iter::successors(Some((plan, self)), |(plan, review)| {
             plan.next.as_deref().zip(review.next.as_deref())
-        };
-        std::iter::successors(Some((plan, self)), next).skip(1)
+        })
+        .skip(1)
     }
 }
 
@@ -152,11 +159,13 @@ fn sentence(plan: &Plan, text: &str) -> String {
         "kubeadm",
         "pooldeck",
     ];
+
     let word = text.split([' ', ':', ',']).next().unwrap_or_default();
     let is_member = plan
         .pool
         .as_ref()
         .is_some_and(|pool| pool.members.contains_key(word));
+
     if is_member || word.contains('/') || PROGRAMS.contains(&word) {
         text.to_owned()
     } else {
@@ -164,9 +173,13 @@ fn sentence(plan: &Plan, text: &str) -> String {
     }
 }
 
+/// Lists the risks of a plan, worst first. See [`PlanReview::risks`].
 fn risks(plan: &Plan) -> Vec<Finding> {
-    let (summary, pods) = (&plan.summary, &plan.summary.pods);
-    let (mut down, mut degraded) = (Vec::new(), Vec::new());
+    let summary = &plan.summary;
+    let pods = &summary.pods;
+
+    let mut down = Vec::new();
+    let mut degraded = Vec::new();
     for warning in &summary.warnings {
         let message = warning.message.clone();
         match warning.kind {
@@ -175,7 +188,8 @@ fn risks(plan: &Plan) -> Vec<Finding> {
             WarningKind::Disruption | WarningKind::Blocked => degraded.push(message),
         }
     }
-    down.extend(named_losses(plan).iter().map(|it| loses(it)));
+
+    down.extend(named_losses(plan).iter().map(|loss| loses(loss)));
     degraded.extend(pods.blocked(NAMED_PODS));
     degraded.extend(pods.lost_headroom());
     if let Some(near_match) = &summary.near_match
@@ -184,46 +198,65 @@ fn risks(plan: &Plan) -> Vec<Finding> {
         degraded.push(format!("less than requested: {}", near_match.text));
     }
     degraded.extend_from_slice(&summary.cautions);
-    let uncertain: u32 = pods.workloads().iter().map(|it| it.uncertain).sum();
-    let advice = if pods.workloads().iter().any(|it| it.depends_on_order) {
+
+    let mut risks = Vec::new();
+    for text in &down {
+        risks.push(Finding::risk(plan, Health::Down, text));
+    }
+    risks.extend(unschedulable_pods(plan));
+    for text in &degraded {
+        risks.push(Finding::risk(plan, Health::Degraded, text));
+    }
+    risks.extend(uncertain_pods(plan));
+    for text in &summary.unknown {
+        risks.push(Finding::risk(plan, Health::Unknown, text));
+    }
+    risks
+}
+
+/// Reports the evicted pods that will find no node.
+fn unschedulable_pods(plan: &Plan) -> Option<Finding> {
+    let pods = &plan.summary.pods;
+    let mut finding = Finding::risk(plan, Health::Down, &pods.unschedulable()?);
+    finding.details = pods
+        .workloads()
+        .iter()
+        .filter(|impact| impact.unschedulable > 0)
+        .filter_map(describe_reason)
+        .collect();
+    Some(finding)
+}
+
+/// Reports the evicted pods that may or may not find a node.
+fn uncertain_pods(plan: &Plan) -> Option<Finding> {
+    let workloads = plan.summary.pods.workloads();
+    let uncertain: u32 = workloads.iter().map(|impact| impact.uncertain).sum();
+    if uncertain == 0 {
+        return None;
+    }
+
+    let advice = if workloads.iter().any(|impact| impact.depends_on_order) {
         "; add a worker or scale workloads down first"
     } else {
         ""
     };
-    let uncertain = (uncertain > 0).then(|| {
-        format!(
-            "{} may not reschedule{advice}",
-            format::count(uncertain as usize, "pod")
-        )
-    });
-    let finding = |health, text: &String| Finding {
-        health,
-        text: sentence(plan, text),
-        details: Vec::new(),
-    };
-    let with_reasons = |health, text: Option<String>| {
-        let workloads = pods
-            .workloads()
-            .iter()
-            .filter(|it| (it.unschedulable > 0) == (health == Health::Down));
-        let details =
-            workloads.filter_map(|it| Some(format!("{}: {}", it.workload, it.reason.as_ref()?)));
-        text.map(|text| Finding {
-            details: details.collect(),
-            ..finding(health, &text)
-        })
-    };
-    let mut risks: Vec<_> = down.iter().map(|it| finding(Health::Down, it)).collect();
-    risks.extend(with_reasons(Health::Down, pods.unschedulable()));
-    risks.extend(degraded.iter().map(|it| finding(Health::Degraded, it)));
-    risks.extend(with_reasons(Health::Unknown, uncertain));
-    risks.extend(
-        summary
-            .unknown
-            .iter()
-            .map(|it| finding(Health::Unknown, it)),
+    let text = format!(
+        "{} may not reschedule{advice}",
+        format::count(uncertain as usize, "pod")
     );
-    risks
+
+    // A workload that also has unschedulable pods is listed under that risk.
+    let mut finding = Finding::risk(plan, Health::Unknown, &text);
+    finding.details = workloads
+        .iter()
+        .filter(|impact| impact.unschedulable == 0)
+        .filter_map(describe_reason)
+        .collect();
+    Some(finding)
+}
+
+fn describe_reason(impact: &WorkloadImpact) -> Option<String> {
+    Some(format!("{}: {}", impact.workload, impact.reason.as_ref()?))
 }
 
 fn loses(what: &str) -> String {
@@ -239,83 +272,98 @@ fn named_losses(plan: &Plan) -> Vec<String> {
     }
 }
 
+/// Lists the checks that a plan has passed. One that failed or could not run is left out.
 fn checks(plan: &Plan) -> Vec<Finding> {
-    let (summary, pods) = (&plan.summary, &plan.summary.pods);
+    let summary = &plan.summary;
+    let pods = &summary.pods;
     let mut texts = Vec::new();
+
     if let Some(rescheduling) = &pods.rescheduling {
+        let unblocked = pods
+            .workloads()
+            .iter()
+            .filter(|impact| impact.blocked_by.is_empty());
+        match unblocked.map(WorkloadImpact::rescheduled).sum::<u32>() {
+            0 => {}
+            // A fault of the pool may keep pods from starting even where they fit.
+            _ if summary.pods_may_not_start => {}
+            1 => texts.push("1 pod reschedules".to_owned()),
+            count => texts.push(format!("{count} pods reschedule")),
+        }
+
+        if plan.steps.iter().any(Step::evicts) && summary.unknown.is_empty() {
+            if summary.all_lost(0).is_empty() {
+                texts.push("No pod loses local data".to_owned());
+            }
+
+            // A budget that paces evictions can stall the drain if the new pods find no node.
+            let may_stall = pods
+                .workloads()
+                .iter()
+                .any(|impact| impact.paced_by.is_some() && impact.reason.is_some());
+            if pods.protected().next().is_none() && !may_stall {
+                texts.push("No PodDisruptionBudget blocks".to_owned());
+            }
+        }
+
         let rescheduled: u32 = pods
             .workloads()
             .iter()
             .map(WorkloadImpact::rescheduled)
             .sum();
         let fits = rescheduled == rescheduling.pods;
-        let unblocked = pods
-            .workloads()
-            .iter()
-            .filter(|it| it.blocked_by.is_empty());
-        match unblocked.map(WorkloadImpact::rescheduled).sum::<u32>() {
-            0 => {}
-            _ if summary.pods_may_not_start => {}
-            1 => texts.push("1 pod reschedules".to_owned()),
-            count => texts.push(format!("{count} pods reschedule")),
-        }
-        if plan.steps.iter().any(Step::evicts) && summary.unknown.is_empty() {
-            if summary.all_lost(0).is_empty() {
-                texts.push("No pod loses local data".to_owned());
-            }
-            let may_stall = |it: &WorkloadImpact| it.paced_by.is_some() && it.reason.is_some();
-            if pods.protected().next().is_none() && !pods.workloads().iter().any(may_stall) {
-                texts.push("No PodDisruptionBudget blocks".to_owned());
-            }
-        }
         if fits && !pods.temporary && rescheduling.after.survives_largest() {
             texts.push("Headroom for one worker failure".to_owned());
         }
     }
+
     if summary.keeps_quorum {
         texts.push("etcd keeps quorum".to_owned());
     }
-    let health = Health::Ok;
+
     texts
         .into_iter()
         .map(|text| Finding {
-            health,
+            health: Health::Ok,
             text,
             details: Vec::new(),
         })
         .collect()
 }
 
+/// Lists the pool's figures before and after the run. If the effect is `temporary`, lists only the
+/// drop in healthy control planes at the worst point.
 fn changes(plan: &Plan, temporary: bool) -> Vec<Change> {
-    let (Some(pool), None) = (&plan.pool, plan.policy.power) else {
+    let Some(pool) = &plan.pool else {
         return Vec::new();
     };
+    if plan.policy.power.is_some() {
+        return Vec::new();
+    }
+
     let summary = &plan.summary;
-    let (before, after, quorum) = (summary.before, summary.after, summary.quorum);
     let mut changes = Vec::new();
     if !temporary {
-        // A worker in maintenance is a member, but out of service on one side of the change.
-        let workers = |absent: &[MemberChange], is_smaller: bool| {
-            let absent = absent.iter().filter(|it| it.role == Role::Worker).count()
-                + usize::from(is_smaller && plan.request.maintenance_target().is_some());
-            pool.with_role(Role::Worker).count().saturating_sub(absent)
-        };
-        changes.extend([
-            Change::count("Cores", before.cores as usize, after.cores as usize),
-            Change::memory(before.memory, after.memory),
-            Change::count(
-                "Workers",
-                workers(&summary.incoming, before.cores < after.cores),
-                workers(&summary.outgoing, after.cores < before.cores),
-            ),
-        ]);
+        let before = summary.before;
+        let after = summary.after;
+        changes.push(Change::count(
+            "Cores",
+            before.cores as usize,
+            after.cores as usize,
+        ));
+        changes.push(Change::memory(before.memory, after.memory));
         if before.gpus > 0 || after.gpus > 0 {
-            changes.insert(
-                2,
-                Change::count("GPUs", before.gpus as usize, after.gpus as usize),
-            );
+            changes.push(Change::count(
+                "GPUs",
+                before.gpus as usize,
+                after.gpus as usize,
+            ));
         }
+        changes.push(worker_change(plan, pool));
     }
+
+    // These counts are `(healthy, total)`.
+    let quorum = summary.quorum;
     let (before, after) = if temporary {
         (quorum.before.0, quorum.lowest.0)
     } else {
@@ -327,30 +375,70 @@ fn changes(plan: &Plan, temporary: bool) -> Vec<Change> {
     changes
 }
 
-fn requested(plan: &Plan) -> Option<[(Option<u64>, Option<u64>); 2]> {
-    let rescheduling = plan.summary.pods.rescheduling.as_ref()?;
-    let [before, after] = [rescheduling.before, rescheduling.after].map(|load| {
-        (load.allocatable != Resources::default())
-            .then(|| load.percent())
-            .unzip()
-    });
-    Some([(before.0, after.0), (before.1, after.1)])
+/// Counts the workers in service before and after the run. `pool` is the plan's, which has both the
+/// incoming and the outgoing servers.
+fn worker_change(plan: &Plan, pool: &Pool) -> Change {
+    let summary = &plan.summary;
+    let mut absent_before = count_workers(&summary.incoming);
+    let mut absent_after = count_workers(&summary.outgoing);
+
+    // A worker in maintenance is a member, but out of service on one side of the change.
+    if plan.request.maintenance_target().is_some() {
+        match summary.before.cores.cmp(&summary.after.cores) {
+            Ordering::Less => absent_before += 1,
+            Ordering::Greater => absent_after += 1,
+            Ordering::Equal => {}
+        }
+    }
+
+    let all = pool.with_role(Role::Worker).count();
+    Change::count(
+        "Workers",
+        all.saturating_sub(absent_before),
+        all.saturating_sub(absent_after),
+    )
 }
 
+fn count_workers(members: &[MemberChange]) -> usize {
+    members
+        .iter()
+        .filter(|member| member.role == Role::Worker)
+        .count()
+}
+
+/// Computes [`PlanReview::requested`].
+fn requested(plan: &Plan) -> Option<[(Option<u64>, Option<u64>); 2]> {
+    let rescheduling = plan.summary.pods.rescheduling.as_ref()?;
+    let [(cpu_before, memory_before), (cpu_after, memory_after)] =
+        [rescheduling.before, rescheduling.after].map(|load| {
+            if load.allocatable == Resources::default() {
+                return (None, None);
+            }
+            let (cpu, memory) = load.percent();
+            (Some(cpu), Some(memory))
+        });
+    Some([(cpu_before, cpu_after), (memory_before, memory_after)])
+}
+
+/// Lists the background of a plan: complete lists of pods, why each server was selected or
+/// excluded, and the plan's notes.
 fn details(plan: &Plan) -> Vec<String> {
-    let (summary, pods) = (&plan.summary, &plan.summary.pods);
+    let summary = &plan.summary;
+    let pods = &summary.pods;
+
+    // Repeat a list of pods only if the risks do not show it in full.
     let shown = [named_losses(plan), pods.blocked(NAMED_PODS)].concat();
     let is_new = |text: &String| !shown.contains(text);
     let lost = pods.lost(usize::MAX).into_iter().filter(is_new);
-    let mut details: Vec<_> = lost.map(|it| loses(&it)).collect();
+    let mut details: Vec<_> = lost.map(|loss| loses(&loss)).collect();
     details.extend(pods.blocked(usize::MAX).into_iter().filter(is_new));
 
     let mut reasons: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    for it in summary.incoming.iter().chain(&summary.outgoing) {
+    for member in summary.incoming.iter().chain(&summary.outgoing) {
         reasons
-            .entry(&it.reason)
+            .entry(&member.reason)
             .or_default()
-            .push(it.server.as_str());
+            .push(member.server.as_str());
     }
     if !plan.destroys_pool() {
         details.extend(
@@ -359,16 +447,20 @@ fn details(plan: &Plan) -> Vec<String> {
                 .map(|(reason, names)| format!("{}: {reason}", names.join(", "))),
         );
     }
+
     details.extend(
         summary
             .survives
             .iter()
-            .map(|it| format!("afterwards, the API survives {it}")),
+            .map(|failure| format!("afterwards, the API survives {failure}")),
     );
     details.extend_from_slice(&summary.notes);
     if !summary.incoming.is_empty() {
         let excluded = summary.excluded.iter();
-        details.extend(excluded.map(|it| format!("excluded {}: {}", it.server, it.reason)));
+        details.extend(
+            excluded
+                .map(|exclusion| format!("excluded {}: {}", exclusion.server, exclusion.reason)),
+        );
     }
     details
 }

@@ -10,7 +10,10 @@ use pooldeck_model::{
 };
 use pooldeck_planner::{
     ops::Upgrade,
-    plan::{config::flannel, format},
+    plan::{
+        config::{flannel, repos},
+        format,
+    },
 };
 use schemars::JsonSchema;
 use semver::Version;
@@ -57,6 +60,7 @@ fn as_command<S: serde::Serializer>(request: &Upgrade, serializer: S) -> Result<
 }
 
 impl UpgradeChoice {
+    /// Creates a choice whose request upgrades only what `set` selects.
     fn new(pool: &Pool, version: &impl ToString, set: impl FnOnce(&mut Upgrade)) -> Self {
         let mut request = Upgrade::nothing(pool.name.clone());
         set(&mut request);
@@ -69,26 +73,32 @@ impl UpgradeChoice {
 
     /// Formats the version with its note: `1.38.0 (untested)`.
     pub fn label(&self) -> String {
-        let note = self.note.map(|it| format!(" ({it})"));
+        let note = self.note.map(|note| format!(" ({note})"));
         format!("{}{}", self.version, note.unwrap_or_default())
     }
 }
 
 impl AvailableUpgrades {
+    /// Lists the upgrades of each component, from the latest package report of a control plane.
+    /// A report without a repository error is preferred.
     pub fn new(snapshot: &Snapshot, pool: &Pool) -> Self {
         let control_planes = pool.with_role(Role::ControlPlane);
         let reports = control_planes.filter_map(|(name, _)| report(snapshot, name));
-        let latest = reports.max_by_key(|it| (it.repository_error.is_none(), it.at));
+        let latest = reports.max_by_key(|report| (report.repository_error.is_none(), report.at));
+
         let mut components = vec![
             kubernetes(snapshot, pool, latest),
             containerd(snapshot, pool, latest),
         ];
-        components.extend((pool.cni == Cni::Flannel).then(|| flannel(snapshot, pool)));
+        if pool.cni == Cni::Flannel {
+            components.push(flannel(snapshot, pool));
+        }
         let packages = DISTRIBUTION_PACKAGES.into_iter();
-        components.extend(packages.filter_map(|it| distribution_package(snapshot, pool, it)));
+        components.extend(packages.filter_map(|name| distribution_package(snapshot, pool, name)));
+
         Self {
-            checked_at: latest.map(|it| it.at),
-            error: latest.and_then(|it| it.repository_error.clone()),
+            checked_at: latest.map(|report| report.at),
+            error: latest.and_then(|report| report.repository_error.clone()),
             components,
         }
     }
@@ -98,10 +108,11 @@ fn report<'a>(snapshot: &'a Snapshot, name: &ServerName) -> Option<&'a PackageRe
     snapshot.observed.servers.get(name)?.packages.as_deref()
 }
 
-fn texts<T: ToString>(all: &BTreeSet<T>) -> Vec<String> {
+fn to_strings<T: ToString>(all: &BTreeSet<T>) -> Vec<String> {
     all.iter().map(ToString::to_string).collect()
 }
 
+/// Lists the Kubernetes versions in `report` that the pool can reach in one upgrade.
 fn kubernetes(
     snapshot: &Snapshot,
     pool: &Pool,
@@ -110,27 +121,46 @@ fn kubernetes(
     let cluster = snapshot.observed.pools.get(&pool.name);
     let installed = BTreeSet::from_iter(super::pools::kubelet_versions(pool, cluster));
     let releases = &snapshot.fleet.inventory_repos(pool).releases;
-    let choice = |version: &Version| UpgradeChoice {
-        note: match releases.of(version) {
-            None => Some("not in the release table"),
-            Some(_) => pooldeck_planner::plan::config::repos::untested(version).map(|_| "untested"),
-        },
-        ..UpgradeChoice::new(pool, version, |it| it.version = Some(version.to_string()))
-    };
-    let is_reachable = |it: &&Version| {
-        installed
-            .first()
-            .is_some_and(|oldest| *it > oldest && it.minor <= oldest.minor + 1)
-            && installed.last() <= Some(*it)
-    };
-    let offered = report.map(|it| &it.kubernetes).filter(|it| !it.is_empty());
+
+    let mut available = None;
+    if let Some(report) = report
+        && !report.kubernetes.is_empty()
+    {
+        let mut choices = Vec::new();
+        for version in &report.kubernetes {
+            if !is_kubernetes_upgrade(&installed, version) {
+                continue;
+            }
+
+            let mut choice = UpgradeChoice::new(pool, version, |request| {
+                request.version = Some(version.to_string());
+            });
+            choice.note = match releases.of(version) {
+                None => Some("not in the release table"),
+                Some(_) => repos::untested(version).map(|_| "untested"),
+            };
+            choices.push(choice);
+        }
+        available = Some(choices);
+    }
+
     ComponentUpgrades {
         name: "Kubernetes",
-        installed: texts(&installed),
-        available: offered.map(|all| all.iter().filter(is_reachable).map(choice).collect()),
+        installed: to_strings(&installed),
+        available,
     }
 }
 
+/// Returns whether `version` upgrades at least one node, downgrades none and skips no minor release.
+fn is_kubernetes_upgrade(installed: &BTreeSet<Version>, version: &Version) -> bool {
+    let Some((oldest, newest)) = installed.first().zip(installed.last()) else {
+        return false;
+    };
+    version > oldest && version >= newest && version.minor <= oldest.minor + 1
+}
+
+/// Lists the containerd versions in `report` that upgrade at least one member, downgrade none and
+/// meet the minimum of the pool's Kubernetes release.
 fn containerd(
     snapshot: &Snapshot,
     pool: &Pool,
@@ -138,36 +168,53 @@ fn containerd(
 ) -> ComponentUpgrades {
     let members = pool.members.keys();
     let installed: BTreeSet<_> = members
-        .filter_map(|it| snapshot.observed.containerd(pool, it))
+        .filter_map(|name| snapshot.observed.containerd(pool, name))
         .collect();
     let version = release::parse_version(&pool.version).ok();
-    let minimum = version.map(|it| &pool.repos.releases.nearest(&it).containerd);
-    let offered = report.map(|it| &it.containerd).filter(|it| !it.is_empty());
-    let choices = offered.map(|all| {
-        let newer = all.iter().filter(|it| {
-            installed.first() < Some(*it)
-                && installed.last() <= Some(*it)
-                && minimum <= Some(&it.release)
-        });
-        newer.map(|version| {
-            UpgradeChoice::new(pool, version, |it| it.containerd = Some(version.clone()))
-        })
-    });
+    let minimum = version.map(|version| &pool.repos.releases.nearest(&version).containerd);
+
+    let mut available = None;
+    if let Some(report) = report
+        && !report.containerd.is_empty()
+    {
+        let mut choices = Vec::new();
+        for version in &report.containerd {
+            if installed.first() < Some(version)
+                && installed.last() <= Some(version)
+                && minimum <= Some(&version.release)
+            {
+                choices.push(UpgradeChoice::new(pool, version, |request| {
+                    request.containerd = Some(version.clone());
+                }));
+            }
+        }
+        available = Some(choices);
+    }
+
     ComponentUpgrades {
         name: "containerd",
-        installed: texts(&installed),
-        available: choices.map(Iterator::collect),
+        installed: to_strings(&installed),
+        available,
     }
 }
 
+/// Offers the latest Flannel release if its images differ from the pool's.
 fn flannel(snapshot: &Snapshot, pool: &Pool) -> ComponentUpgrades {
     let current = flannel::images(&pool.repos, pool.flannel);
     let wanted = flannel::images(snapshot.fleet.inventory_repos(pool), FlannelRelease::LATEST);
-    let choice = || UpgradeChoice::new(pool, &flannel::tag(wanted[0]), |it| it.flannel = true);
+
+    let mut choices = Vec::new();
+    if current != wanted {
+        let tag = flannel::tag(wanted[0]);
+        choices.push(UpgradeChoice::new(pool, &tag, |request| {
+            request.flannel = true;
+        }));
+    }
+
     ComponentUpgrades {
         name: "Flannel",
         installed: vec![flannel::tag(current[0]).to_owned()],
-        available: Some((current != wanted).then(choice).into_iter().collect()),
+        available: Some(choices),
     }
 }
 
@@ -177,32 +224,52 @@ fn distribution_package(
     pool: &Pool,
     name: &'static str,
 ) -> Option<ComponentUpgrades> {
+    // Every member uses runc. The other packages serve the virtual IP, on the control planes.
     let is_runc = name == "runc";
-    let users = pool.members.keys();
-    let users =
-        users.filter(|it| is_runc || pool.endpoint.vip().is_some() && pool.is_control_plane(it));
-    let reports: Vec<_> = users.filter_map(|it| report(snapshot, it)).collect();
-    let packages = || reports.iter().filter_map(|it| it.installed.get(name));
-    let installed: BTreeSet<_> = packages().map(|it| &it.version).collect();
-    let newer = packages().filter(|it| it.candidate != it.version);
-    let newer: BTreeSet<_> = newer.map(|it| &it.candidate).collect();
-    let is_known = !newer.is_empty() || reports.iter().all(|it| it.updates.is_ok());
-    let choice = |version| {
-        UpgradeChoice::new(pool, version, |it| {
-            (it.runc, it.load_balancer) = (is_runc, !is_runc);
+    let reports: Vec<_> = pool
+        .members
+        .keys()
+        .filter(|member| {
+            is_runc || (pool.endpoint.vip().is_some() && pool.is_control_plane(member))
         })
-    };
-    (!installed.is_empty()).then(|| ComponentUpgrades {
+        .filter_map(|member| report(snapshot, member))
+        .collect();
+
+    let mut installed = BTreeSet::new();
+    let mut newer = BTreeSet::new();
+    for package in reports
+        .iter()
+        .filter_map(|report| report.installed.get(name))
+    {
+        installed.insert(&package.version);
+        if package.candidate != package.version {
+            newer.insert(&package.candidate);
+        }
+    }
+    if installed.is_empty() {
+        return None;
+    }
+
+    // An empty list means "up to date" only if no report failed to list its updates.
+    let is_known = !newer.is_empty() || reports.iter().all(|report| report.updates.is_ok());
+    let choices = newer.into_iter().map(|version| {
+        UpgradeChoice::new(pool, version, |request| {
+            request.runc = is_runc;
+            request.load_balancer = !is_runc;
+        })
+    });
+
+    Some(ComponentUpgrades {
         name,
-        installed: texts(&installed),
-        available: is_known.then(|| newer.into_iter().map(choice).collect()),
+        installed: to_strings(&installed),
+        available: is_known.then(|| choices.collect()),
     })
 }
 
 /// Formats a number of pending updates, and whether a reboot is required.
 pub(super) fn updates_label(count: Option<usize>, reboot: bool) -> Option<String> {
     match (count, reboot) {
-        (count, false) => count.map(|it| it.to_string()),
+        (count, false) => count.map(|count| count.to_string()),
         (None | Some(0), true) => Some("reboot".to_owned()),
         (Some(count), true) => Some(format!("{count}, reboot")),
     }
@@ -227,30 +294,38 @@ pub fn describe_updates(status: &ServerStatus, now: Timestamp) -> Option<String>
             )
         }
     };
+
     Some(format!("{text}; checked {} ago", exact_age(report.at, now)))
 }
 
 /// Summarizes the OS updates of a pool's members: `s01 (12), s02 (reboot); unknown on s03`.
 pub fn summarize_updates(snapshot: &Snapshot, pool: &Pool) -> String {
-    let (mut due, mut unknown) = (Vec::new(), Vec::new());
+    let mut due = Vec::new();
+    let mut unknown = Vec::new();
     for name in pool.members.keys() {
         let status = snapshot.observed.servers.get(name);
-        match status.and_then(|it| Some((it, it.needs_patching()?))) {
+        match status.and_then(|status| Some((status, status.needs_patching()?))) {
             Some((status, true)) => {
                 let updates = status
                     .packages
                     .as_ref()
-                    .and_then(|it| it.updates.as_ref().ok());
-                let reboot = status.facts.as_ref().is_some_and(|it| it.reboot_required);
-                let label = updates_label(updates.map(|it| it.count), reboot);
-                due.extend(label.map(|it| format!("{name} ({it})")));
+                    .and_then(|report| report.updates.as_ref().ok());
+                let reboot = status
+                    .facts
+                    .as_ref()
+                    .is_some_and(|facts| facts.reboot_required);
+                let label = updates_label(updates.map(|updates| updates.count), reboot);
+                due.extend(label.map(|label| format!("{name} ({label})")));
             }
             Some((_, false)) => (),
             None => unknown.push(name),
         }
     }
+
+    if unknown.len() == pool.members.len() {
+        return "unknown".to_owned();
+    }
     match (format::list(due, 6), format::list(&unknown, 3)) {
-        _ if unknown.len() == pool.members.len() => "unknown".to_owned(),
         (due, names) if due.is_empty() && names.is_empty() => "none".to_owned(),
         (due, names) if names.is_empty() => due,
         (due, names) if due.is_empty() => format!("unknown on {names}"),

@@ -27,21 +27,27 @@ impl VmPreview {
     /// If the captain would reject the request.
     pub fn create(snapshot: &Snapshot, request: &VmRequest) -> Result<Self, Diagnostic> {
         let spec = snapshot.plan_vm(request)?;
-        let clone = snapshot.proxmox()?.storage.as_ref().map_or_else(
-            || "linked clone".to_owned(),
-            |storage| format!("full clone to {storage}"),
-        );
-        let (template, size) = (&spec.template, spec.size);
-        let address = spec.network.map_or_else(
-            || "from DHCP".to_owned(),
-            |it| format!("{}, gateway {}", it.address, it.gateway),
-        );
+        let template = &spec.template;
+        let size = spec.size;
+
+        let clone = match &snapshot.proxmox()?.storage {
+            Some(storage) => format!("full clone to {storage}"),
+            None => "linked clone".to_owned(),
+        };
+        let address = match spec.network {
+            Some(network) => format!("{}, gateway {}", network.address, network.gateway),
+            None => "from DHCP".to_owned(),
+        };
+
+        let mut warnings = Vec::new();
         let nodes = &snapshot.catalog()?.nodes;
-        let node = nodes.iter().find(|it| it.name == spec.node);
-        let free = node.and_then(|it| snapshot.free_memory(it));
-        let warning = free
-            .filter(|free| *free < size.memory)
-            .map(|free| format!("{} has only {free} of memory free", spec.node));
+        if let Some(node) = nodes.iter().find(|node| node.name == spec.node)
+            && let Some(free) = snapshot.free_memory(node)
+            && free < size.memory
+        {
+            warnings.push(format!("{} has only {free} of memory free", spec.node));
+        }
+
         Ok(Self {
             title: format!("Create VM {}", spec.name),
             fields: vec![
@@ -55,7 +61,7 @@ impl VmPreview {
                 ("SSH user", spec.user.clone()),
                 ("Result", "an enabled server in no pool".to_owned()),
             ],
-            warnings: warning.into_iter().collect(),
+            warnings,
             spec,
         })
     }
@@ -81,6 +87,7 @@ impl VmPreview {
                 "the VM is stopped without a shutdown, and its disks are destroyed",
             )
         };
+
         let mut warnings = vec![warning.to_owned()];
         if let Some(cleanup) = snapshot.fleet.pending_cleanups.get(name) {
             warnings.push(format!(
@@ -88,12 +95,13 @@ impl VmPreview {
                 cleanup.pool
             ));
         }
-        let facts = snapshot.observed.servers.get(name);
-        let facts = facts.and_then(|it| it.facts.as_ref());
-        let workloads = facts.map(|it| Vec::from_iter(it.foreign_workloads()));
-        if let Some(workloads) = workloads.filter(|it| !forget && !it.is_empty()) {
-            warnings.push(format!("it is in use: {}", workloads.join(", ")));
+        if !forget && let Some(facts) = snapshot.observed.facts(name) {
+            let workloads = Vec::from_iter(facts.foreign_workloads());
+            if !workloads.is_empty() {
+                warnings.push(format!("it is in use: {}", workloads.join(", ")));
+            }
         }
+
         Ok(Self {
             title: format!("{verb} VM {name}"),
             spec: vm.spec.clone(),

@@ -42,7 +42,9 @@ use crate::{status::FleetStatus, store::heartbeat::CaptainStatus};
 
 /// Maximum number of server names in the text of one finding.
 const LISTED: usize = 5;
+
 const MASS_FAILURE: &str = "auto-heal stops in an outage this large";
+
 /// Warning for a prediction that was made from only the pools in an API token's scope.
 pub const SCOPE_WARNING: &str = "pools outside this token's scope may take the spares first";
 
@@ -69,6 +71,7 @@ impl Failure {
             .map(String::as_str)
             .chain(servers)
             .collect();
+
         let verb = if names.len() == 1 { "fails" } else { "fail" };
         format!("{} {verb}", list(names, 3))
     }
@@ -78,6 +81,7 @@ impl Failure {
         let not_found = |message: String, hint: String| {
             Diagnostic::new(ErrorKind::NotFound, message).with_hint(hint)
         };
+
         let mut failed = BTreeSet::new();
         for name in &self.servers {
             let row = status.server(name).ok_or_else(|| {
@@ -86,8 +90,9 @@ impl Failure {
             })?;
             failed.insert(row.name.clone());
         }
-        let zones: BTreeSet<_> = status.servers.iter().flat_map(|it| &it.zone).collect();
-        if let Some(zone) = self.zones.iter().find(|it| !zones.contains(it)) {
+
+        let zones: BTreeSet<_> = status.servers.iter().flat_map(|row| &row.zone).collect();
+        if let Some(zone) = self.zones.iter().find(|zone| !zones.contains(zone)) {
             let hint = if zones.is_empty() {
                 "set `pooldeck_zone` for the servers in the inventory".to_owned()
             } else {
@@ -96,14 +101,14 @@ impl Failure {
             let message = format!("zone \"{}\" not found", zone.escape_debug());
             return Err(not_found(message, hint));
         }
-        let in_zone = |row: &&ServerRow| row.zone.iter().any(|it| self.zones.contains(it));
-        failed.extend(
-            status
-                .servers
-                .iter()
-                .filter(in_zone)
-                .map(|it| it.name.clone()),
-        );
+
+        for row in &status.servers {
+            if let Some(zone) = &row.zone
+                && self.zones.contains(zone)
+            {
+                failed.insert(row.name.clone());
+            }
+        }
         Ok(failed)
     }
 }
@@ -166,9 +171,13 @@ impl WhatIf {
         now: Timestamp,
     ) -> Result<Self, Diagnostic> {
         let failed = failure.resolve(status)?;
-        let (snapshot, fleet) = (&status.snapshot, &status.snapshot.fleet);
-        let site = snapshot.captain.as_ref().map(CaptainStatus::site);
-        let site = site.unwrap_or_default();
+        let snapshot = &status.snapshot;
+        let fleet = &snapshot.fleet;
+        let site = snapshot
+            .captain
+            .as_ref()
+            .map(CaptainStatus::site)
+            .unwrap_or_default();
         let context = PlanContext {
             fleet,
             observed: &snapshot.observed,
@@ -176,33 +185,46 @@ impl WhatIf {
             site: &site,
             simulates_drains: true,
         };
+
+        let failed_enabled = failed
+            .iter()
+            .filter(|name| snapshot.is_enabled(name))
+            .count();
+        let stops_captain = failed
+            .iter()
+            .filter_map(|name| context.facts(name)?.machine.as_ref())
+            .any(|machine| site.machine.as_ref() == Some(machine));
+        let halted = if stops_captain {
+            Some("the captain is down")
+        } else if snapshot.stop.is_some() {
+            Some("an emergency stop is set")
+        } else if is_mass_failure(failed_enabled, status.enabled) {
+            Some(MASS_FAILURE)
+        } else {
+            None
+        };
+
         let mut spares = context.survey();
-        spares.candidates.retain(|it| !failed.contains(it.name()));
-        let enabled = failed.iter().filter(|it| snapshot.is_enabled(it)).count();
-        let machine = |name| context.facts(name)?.machine.as_ref();
-        let stops_captain =
-            (failed.iter().filter_map(machine)).any(|it| site.machine.as_ref() == Some(it));
+        spares
+            .candidates
+            .retain(|spare| !failed.contains(spare.name()));
         let mut healer = Healer {
             snapshot,
             context,
             spares,
             taken: BTreeSet::new(),
-            halted: [
-                (stops_captain, "the captain is down"),
-                (snapshot.stop.is_some(), "an emergency stop is set"),
-                (is_mass_failure(enabled, status.enabled), MASS_FAILURE),
-            ]
-            .into_iter()
-            .find_map(|(applies, reason)| applies.then_some(reason)),
+            halted,
         };
 
         // Pools get spares by descending priority. Those with auto-heal off come last.
         let mut by_priority: Vec<_> = fleet.pools.values().collect();
-        by_priority.sort_by_key(|it| {
-            let is_off = it.automation.auto_heal == AutomationMode::Off;
-            (is_off, Reverse(it.automation.priority))
+        by_priority.sort_by_key(|pool| {
+            let is_off = pool.automation.auto_heal == AutomationMode::Off;
+            (is_off, Reverse(pool.automation.priority))
         });
-        let (mut pools, mut unaffected) = (Vec::new(), Vec::new());
+
+        let mut pools = Vec::new();
+        let mut unaffected = Vec::new();
         for pool in by_priority {
             // A pool that already has failed members needs spares too.
             let outcome = PoolOutcome::new(status, &mut healer, pool, &failed);
@@ -212,7 +234,8 @@ impl WhatIf {
                 pools.push(outcome);
             }
         }
-        pools.sort_by_cached_key(|it| (Reverse(it.health()), it.pool.clone()));
+
+        pools.sort_by_cached_key(|outcome| (Reverse(outcome.health()), outcome.pool.clone()));
         unaffected.sort();
         Ok(Self {
             failed,
@@ -224,19 +247,21 @@ impl WhatIf {
 
     /// Returns the findings that concern no single affected pool.
     pub fn findings(&self) -> Vec<(Health, String)> {
-        let captain = self.stops_captain.then(|| {
+        let mut findings = Vec::new();
+        if self.stops_captain {
             let text = "The captain stops, so nothing heals unless a standby captain takes over";
-            (Health::Down, text.to_owned())
-        });
-        let unaffected = (!self.unaffected.is_empty()).then(|| {
+            findings.push((Health::Down, text.to_owned()));
+        }
+        if !self.unaffected.is_empty() {
             let names = list(&self.unaffected, 20);
-            (Health::Ok, format!("Not affected: {names}"))
-        });
-        captain.into_iter().chain(unaffected).collect()
+            findings.push((Health::Ok, format!("Not affected: {names}")));
+        }
+        findings
     }
 }
 
 impl PoolOutcome {
+    /// Predicts what losing the `failed` servers does to a pool, and takes its spares from `healer`.
     fn new(
         status: &FleetStatus,
         healer: &mut Healer<'_>,
@@ -247,39 +272,62 @@ impl PoolOutcome {
         let down: Vec<_> = pool
             .members
             .keys()
-            .filter(|it| failed.contains(*it))
+            .filter(|name| failed.contains(*name))
             .collect();
+        let members: Vec<_> = down.iter().copied().cloned().collect();
         let row = status.pool(&pool.name);
-        let etcd = row.and_then(|it| it.etcd.as_ref());
+        let etcd = row.and_then(|row| row.etcd.as_ref());
+
         // The row has no readiness while the observations are stale.
-        let cluster = row
-            .and_then(|it| it.workers_ready)
-            .and_then(|_| context.cluster(pool).ok());
+        let is_observed = row.is_some_and(|row| row.workers_ready.is_some());
+        let cluster = if is_observed {
+            context.cluster(pool).ok()
+        } else {
+            None
+        };
+
         let keeps_quorum = match cluster {
             Some(cluster) => keeps_control_plane(pool, cluster, etcd, &down),
-            None => (pool.with_role(Role::ControlPlane))
-                .all(|(name, _)| failed.contains(name))
-                .then_some(false),
+            // Without observations, only the loss of every control plane is certain.
+            None if pool
+                .with_role(Role::ControlPlane)
+                .all(|(name, _)| failed.contains(name)) =>
+            {
+                Some(false)
+            }
+            None => None,
         };
-        let members: Vec<_> = down.iter().copied().cloned().collect();
+        let loses_endpoint = pool
+            .endpoint_owner()
+            .is_some_and(|owner| failed.contains(owner));
+
         let mut nodes = pool.workload_nodes().map(|(name, _)| name).peekable();
-        let is_lost = |name: &ServerName| {
-            let node = cluster.and_then(|it| it.nodes.get(name.as_str()));
-            failed.contains(name) || node.is_some_and(|node| !node.ready || node.cordoned)
-        };
-        let loses_endpoint = pool.endpoint_owner().is_some_and(|it| failed.contains(it));
+        let loses_all_nodes = nodes.peek().is_some()
+            && nodes.all(|name| {
+                let node = cluster.and_then(|cluster| cluster.nodes.get(name.as_str()));
+                failed.contains(name) || node.is_some_and(|node| !node.ready || node.cordoned)
+            });
+
+        let mut pods = None;
+        let mut healing = None;
+        if let Some(cluster) = cluster {
+            if !members.is_empty() {
+                pods = PodImpact::failure(&context, pool, &members).rescheduling;
+            }
+            // A pool that loses its API cannot heal, so it leaves the spares to the others.
+            if keeps_quorum != Some(false) && !loses_endpoint {
+                healing = Some(healer.heal(pool, cluster, failed));
+            }
+        }
+
         Self {
             loses_endpoint,
             pool: pool.name.clone(),
             keeps_quorum,
-            voters: etcd.map(|it| it.voters_without(pool, &down)),
-            loses_all_nodes: nodes.peek().is_some() && nodes.all(is_lost),
-            pods: cluster
-                .filter(|_| !members.is_empty())
-                .and_then(|_| PodImpact::failure(&context, pool, &members).rescheduling),
-            healing: cluster
-                .filter(|_| keeps_quorum != Some(false) && !loses_endpoint)
-                .map(|cluster| healer.heal(pool, cluster, failed)),
+            voters: etcd.map(|etcd| etcd.voters_without(pool, &down)),
+            loses_all_nodes,
+            pods,
+            healing,
             failed: members,
         }
     }
@@ -314,7 +362,7 @@ impl PoolOutcome {
     pub fn findings(&self) -> Vec<(Health, String)> {
         let remaining = self
             .voters
-            .map_or(String::new(), |it| format!(": {it} remain"));
+            .map_or(String::new(), |voters| format!(": {voters} remain"));
         let quorum = match (self.keeps_quorum, self.voters) {
             (Some(true), None) => (
                 Health::Unknown,
@@ -325,6 +373,7 @@ impl PoolOutcome {
             (Some(false), Some(_)) => (Health::Down, format!("etcd loses quorum{remaining}")),
             (None, _) => (Health::Unknown, "The state of etcd is unknown".to_owned()),
         };
+
         let mut findings = vec![quorum];
         if self.loses_endpoint {
             let text = "The API endpoint is the address of a failed server";
@@ -335,25 +384,24 @@ impl PoolOutcome {
             findings.push((Health::Down, text.to_owned()));
             return findings;
         }
+
         findings.extend(self.pod_findings());
         findings.extend(self.healing.iter().flat_map(Healing::findings));
         findings
     }
 
+    /// Describes whether the pods of the failed nodes find other nodes, and what their workloads lose.
     fn pod_findings(&self) -> Vec<(Health, String)> {
         let Some(pods) = &self.pods else {
             return vec![(Health::Unknown, "The effect on pods is unknown".to_owned())];
         };
         let workloads = || pods.workloads.iter();
-        let lose_data = workloads()
-            .filter(|it| it.loses_data || it.result() == WorkloadResult::Deleted)
-            .count();
-        let stop = workloads().filter(|it| it.unaffected == 0).count();
-        let waiting = workloads().filter(|it| it.awaits_node_deletion()).count();
+
         let placement = if pods.pending > 0 {
-            let is_exact = workloads().all(|it| it.uncertain == 0);
+            let is_exact = workloads().all(|impact| impact.uncertain == 0);
             let bound = if is_exact { "" } else { "At least " };
-            let (pending, all) = (pods.pending, count(pods.pods as usize, "pod"));
+            let pending = pods.pending;
+            let all = count(pods.pods as usize, "pod");
             (
                 Health::Degraded,
                 format!(
@@ -361,7 +409,7 @@ impl PoolOutcome {
                     pods.capacity_bound()
                 ),
             )
-        } else if workloads().any(|it| it.uncertain > 0) {
+        } else if workloads().any(|impact| impact.uncertain > 0) {
             (Health::Unknown, "Some pods may not find a node".to_owned())
         } else if pods.pods == 0 {
             (Health::Ok, "No pod needs another node".to_owned())
@@ -369,6 +417,14 @@ impl PoolOutcome {
             let all = count(pods.pods as usize, "pod");
             (Health::Ok, format!("The other nodes have room for {all}"))
         };
+
+        let lose_data = workloads()
+            .filter(|impact| impact.loses_data || impact.result() == WorkloadResult::Deleted)
+            .count();
+        let stop = workloads().filter(|impact| impact.unaffected == 0).count();
+        let waiting = workloads()
+            .filter(|impact| impact.awaits_node_deletion())
+            .count();
         let losses = [
             (stop, "Every replica stops"),
             (
@@ -377,24 +433,42 @@ impl PoolOutcome {
             ),
             (lose_data, "Local data or pods are lost"),
         ];
-        let losses = losses.into_iter().filter(|(workloads, _)| *workloads > 0);
-        let losses = losses.map(|(workloads, text)| {
-            (
-                Health::Degraded,
-                format!("{text} in {}", count(workloads, "workload")),
-            )
-        });
-        std::iter::once(placement).chain(losses).collect()
+
+        let mut findings = vec![placement];
+        for (affected, loss) in losses {
+            if affected > 0 {
+                let text = format!("{loss} in {}", count(affected, "workload"));
+                findings.push((Health::Degraded, text));
+            }
+        }
+        findings
     }
 
     /// Returns the workloads with pods on the failed nodes, worst first.
     pub fn workloads(&self) -> WorkloadTable {
-        let workloads = self.pods.as_ref().map_or(&[][..], |it| &it.workloads);
+        let workloads = self.pods.as_ref().map_or(&[][..], |pods| &pods.workloads);
         WorkloadTable::after_failure(workloads, !self.loses_api())
     }
 }
 
 impl Healing {
+    /// Moves the `selected` replacements for `members` out of `spares`. Without a selection, records
+    /// the members as unreplaced.
+    fn assign(
+        &mut self,
+        members: &[&ServerName],
+        selected: Option<BTreeSet<ServerName>>,
+        spares: &mut Vec<Candidate<'_>>,
+    ) {
+        match selected {
+            Some(selected) => {
+                spares.retain(|spare| !selected.contains(spare.name()));
+                self.spares.extend(selected);
+            }
+            None => self.unreplaced.extend(members.iter().copied().cloned()),
+        }
+    }
+
     fn findings(&self) -> Vec<(Health, String)> {
         let mut findings = Vec::new();
         if !self.unreplaced.is_empty() {
@@ -409,6 +483,7 @@ impl Healing {
                 format!("No spare is left for {names}{cause}"),
             ));
         }
+
         if !self.spares.is_empty() {
             let spares = list(&self.spares, LISTED);
             findings.push(match &self.manual_because {
@@ -443,48 +518,36 @@ impl Healer<'_> {
         failed: &BTreeSet<ServerName>,
     ) -> Healing {
         let context = &self.context;
-        let down = |role| -> Vec<&ServerName> {
-            let needs_spare = |name: &&ServerName| {
-                let is_not_ready = cluster.nodes.get(name.as_str()).is_some_and(|it| !it.ready);
-                failed.contains(*name)
-                    || is_not_ready && !context.fleet.maintenance_windows.contains_key(*name)
-            };
-            pool.with_role(role)
-                .map(|(name, _)| name)
-                .filter(needs_spare)
-                .collect()
-        };
-        let (control_planes, workers) = (down(Role::ControlPlane), down(Role::Worker));
+        let control_planes = self.down_members(pool, cluster, failed, Role::ControlPlane);
+        let workers = self.down_members(pool, cluster, failed, Role::Worker);
         let mut healing = Healing::default();
         if control_planes.is_empty() && workers.is_empty() {
             return healing;
         }
+
+        // The pool can use the compatible spares that no earlier pool has taken, warm ones first.
         let mut survey = self.spares.clone();
         placement::retain_compatible(context, pool, &mut survey);
-        let (contested, mut spares): (Vec<_>, Vec<_>) =
-            (survey.candidates.into_iter()).partition(|it| self.taken.contains(it.name()));
-        spares.sort_by_key(|it| !it.is_warm_for(pool));
-        let mut assign = |members: &[&ServerName], select: &dyn Fn(&[Candidate<'_>]) -> _| {
-            let selected: Option<BTreeSet<ServerName>> = select(&spares);
-            match selected {
-                Some(selected) => {
-                    spares.retain(|it| !selected.contains(it.name()));
-                    healing.spares.extend(selected);
-                }
-                None => healing.unreplaced.extend(members.iter().copied().cloned()),
-            }
-        };
+        let (contested, mut spares): (Vec<_>, Vec<_>) = survey
+            .candidates
+            .into_iter()
+            .partition(|spare| self.taken.contains(spare.name()));
+        spares.sort_by_key(|spare| !spare.is_warm_for(pool));
+
         if !control_planes.is_empty() {
-            assign(&control_planes, &|spares| {
-                context.require_managed_control_plane(pool).ok()?;
-                control_planes::replacements(context, pool, &control_planes, spares)
-            });
+            let selected = if context.require_managed_control_plane(pool).is_ok() {
+                control_planes::replacements(context, pool, &control_planes, &spares)
+            } else {
+                None
+            };
+            healing.assign(&control_planes, selected, &mut spares);
         }
+
         for name in &workers {
+            // A worker needs no spare if an earlier run has already replaced its capacity.
             if replace::missing_capacity(context, pool, name) != Capacity::default() {
-                assign(&[name], &|spares| {
-                    replace::select(context, pool, name, spares)
-                });
+                let selected = replace::select(context, pool, name, &spares);
+                healing.assign(&[name], selected, &mut spares);
             }
         }
         self.taken.extend(healing.spares.iter().cloned());
@@ -492,6 +555,28 @@ impl Healer<'_> {
         healing.is_contested = !contested.is_empty();
         healing.manual_because = self.manual_reason(pool, cluster, &control_planes, &workers);
         healing
+    }
+
+    /// Returns the members with `role` that are in `failed`, or already NotReady outside maintenance.
+    fn down_members<'p>(
+        &self,
+        pool: &'p Pool,
+        cluster: &ClusterStatus,
+        failed: &BTreeSet<ServerName>,
+        role: Role,
+    ) -> Vec<&'p ServerName> {
+        let mut down = Vec::new();
+        for (name, _) in pool.with_role(role) {
+            let is_not_ready = cluster
+                .nodes
+                .get(name.as_str())
+                .is_some_and(|node| !node.ready);
+            let in_maintenance = self.context.fleet.maintenance_windows.contains_key(name);
+            if failed.contains(name) || (is_not_ready && !in_maintenance) {
+                down.push(name);
+            }
+        }
+        down
     }
 
     /// Returns why auto-heal would not replace all of these failed members by itself.
@@ -502,12 +587,17 @@ impl Healer<'_> {
         control_planes: &[&ServerName],
         workers: &[&ServerName],
     ) -> Option<String> {
-        let is_outage = is_mass_failure(workers.len(), pool.with_role(Role::Worker).count());
-        let halted = self.halted.or(is_outage.then_some(MASS_FAILURE));
+        // If auto-heal is off, the inhibitor below gives that as the reason.
         let mode = pool.automation.auto_heal;
-        if let Some(reason) = halted.filter(|_| mode != AutomationMode::Off) {
-            return Some(reason.to_owned());
+        if mode != AutomationMode::Off {
+            if let Some(reason) = self.halted {
+                return Some(reason.to_owned());
+            }
+            if is_mass_failure(workers.len(), pool.with_role(Role::Worker).count()) {
+                return Some(MASS_FAILURE.to_owned());
+            }
         }
+
         let outage = crate::rules::heal::Outage {
             snapshot: self.snapshot,
             context: &self.context,
@@ -515,20 +605,23 @@ impl Healer<'_> {
             cluster,
             failed_control_planes: control_planes,
         };
-        // All control planes count as one repair.
-        let repairs = control_planes.iter().map(|name| (0, name));
+
+        // Pair each member with the number of repairs before its own. All control planes count as one.
         let first_worker = usize::from(!control_planes.is_empty());
-        repairs
-            .chain((first_worker..).zip(workers))
-            .find_map(|(earlier, name)| {
-                let reason = outage.inhibitor(name, earlier)?;
-                Some(match mode {
-                    AutomationMode::Auto => {
-                        format!("healing {name} is not automatic because {reason}")
-                    }
-                    _ => reason,
-                })
-            })
+        let repairs = control_planes
+            .iter()
+            .map(|name| (0, name))
+            .chain((first_worker..).zip(workers));
+        for (earlier, name) in repairs {
+            let Some(reason) = outage.inhibitor(name, earlier) else {
+                continue;
+            };
+            if mode == AutomationMode::Auto {
+                return Some(format!("healing {name} is not automatic because {reason}"));
+            }
+            return Some(reason);
+        }
+        None
     }
 }
 
@@ -550,47 +643,56 @@ impl ZoneCapacity {
     /// Returns the unused capacity of `servers`, sorted by zone with those in no zone last.
     pub fn of<'a>(status: &FleetStatus, servers: impl Iterator<Item = &'a ServerRow>) -> Vec<Self> {
         let snapshot = &status.snapshot;
-        let mut zones: BTreeMap<&Option<String>, Vec<&ServerRow>> = BTreeMap::new();
-        for row in servers.filter(|it| it.pool.is_some() || snapshot.is_enabled(&it.name)) {
-            zones.entry(&row.zone).or_default().push(row);
+        let mut rows_by_zone: BTreeMap<&Option<String>, Vec<&ServerRow>> = BTreeMap::new();
+        for row in servers.filter(|row| row.pool.is_some() || snapshot.is_enabled(&row.name)) {
+            rows_by_zone.entry(&row.zone).or_default().push(row);
         }
-        let unrequested = |row: &&ServerRow| {
-            let pool = row
-                .pool
-                .as_ref()
-                .and_then(|it| snapshot.fleet.pools.get(it));
-            let Some(pool) = pool.filter(|it| row.role.is_some_and(|role| it.runs_workloads(role)))
-            else {
-                return Some(Resources::default());
-            };
-            status.pool(&pool.name)?.workers_ready?;
-            let node = snapshot
-                .observed
-                .pools
-                .get(&pool.name)?
-                .nodes
-                .get(row.name.as_str());
-            let free = node
-                .filter(|it| it.is_schedulable())
-                .map(|it| it.allocatable().saturating_sub(it.requested()));
-            Some(free.unwrap_or_default())
-        };
-        let capacity = |(zone, rows): (&Option<String>, Vec<&ServerRow>)| {
-            let parts: Option<Vec<_>> = rows.iter().map(unrequested).collect();
-            Self {
+
+        let mut zones = Vec::new();
+        for (zone, rows) in rows_by_zone {
+            let parts: Option<Vec<_>> = rows.iter().map(|row| unrequested(status, row)).collect();
+            zones.push(Self {
                 zone: zone.clone(),
                 servers: rows.len(),
-                spare: (rows.iter().filter(|it| it.is_spare()))
-                    .filter_map(|it| it.capacity)
+                spare: rows
+                    .iter()
+                    .filter(|row| row.is_spare())
+                    .filter_map(|row| row.capacity)
                     .sum(),
-                unrequested: parts.map(|it| sum(it.into_iter())),
-            }
-        };
-        let mut zones: Vec<_> = zones.into_iter().map(capacity).collect();
+                unrequested: parts.map(|parts| sum(parts.into_iter())),
+            });
+        }
+
         zones.sort_by(|a, b| match (&a.zone, &b.zone) {
             (Some(a), Some(b)) => natural_cmp(a, b),
             (a, b) => b.cmp(a),
         });
         zones
+    }
+}
+
+/// Returns what pods could still request on a server, or `None` if its cluster's state is unknown.
+fn unrequested(status: &FleetStatus, row: &ServerRow) -> Option<Resources> {
+    let snapshot = &status.snapshot;
+    let Some(pool) = row
+        .pool
+        .as_ref()
+        .and_then(|name| snapshot.fleet.pools.get(name))
+    else {
+        return Some(Resources::default());
+    };
+    if !row.role.is_some_and(|role| pool.runs_workloads(role)) {
+        return Some(Resources::default());
+    }
+
+    // The pool's row has no readiness while the observations are stale.
+    status.pool(&pool.name)?.workers_ready?;
+
+    let cluster = snapshot.observed.pools.get(&pool.name)?;
+    match cluster.nodes.get(row.name.as_str()) {
+        Some(node) if node.is_schedulable() => {
+            Some(node.allocatable().saturating_sub(node.requested()))
+        }
+        _ => Some(Resources::default()),
     }
 }

@@ -8,6 +8,9 @@ use pooldeck_planner::{
 use super::{Health, format};
 use crate::run::Run;
 
+/// How long after a run its actual result is still expected. The captain records it within 30 seconds.
+const RESULT_WAIT_SECONDS: i64 = 45;
+
 /// One workload with pods on the drained nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WorkloadRow {
@@ -31,27 +34,33 @@ impl WorkloadTable {
     /// Longer names shift their row instead of widening the table.
     const MAX_NAME_WIDTH: usize = 28;
 
+    /// Describes what the drains of a plan would do to each workload.
     pub fn predicted(plan: &Plan) -> Self {
-        let row = |it| WorkloadRow::new(it, health(it), format::sentence(&it.describe()));
-        Self::new(
-            plan.summary.pods.workloads().iter().map(row).collect(),
-            "RESULT".to_owned(),
-        )
+        let rows = plan.summary.pods.workloads().iter().map(|impact| {
+            WorkloadRow::new(impact, health(impact), format::sentence(&impact.describe()))
+        });
+        Self::new(rows.collect(), "RESULT".to_owned())
     }
 
     /// Describes the workloads on nodes that fail. Without `has_api`, no pod is replaced.
     pub fn after_failure(workloads: &[WorkloadImpact], has_api: bool) -> Self {
-        let row = |it: &WorkloadImpact| {
+        let mut rows = Vec::new();
+        for impact in workloads {
             let (health, result) = if !has_api {
                 (Health::Degraded, "not replaced".to_owned())
-            } else if it.awaits_node_deletion() {
-                let result = format!("waits until the Node is deleted, then {}", it.describe());
-                (health(it).max(Health::Degraded), result)
+            } else if impact.awaits_node_deletion() {
+                let result = format!(
+                    "waits until the Node is deleted, then {}",
+                    impact.describe()
+                );
+                (health(impact).max(Health::Degraded), result)
             } else {
-                (health(it), it.describe())
+                (health(impact), impact.describe())
             };
-            let (health, others) = match it.unaffected {
-                _ if it.workload.is_bare_pod() => (health, String::new()),
+
+            // A workload without another replica is down until its pods are replaced.
+            let (health, others) = match impact.unaffected {
+                _ if impact.workload.is_bare_pod() => (health, String::new()),
                 0 if has_api => (
                     health.max(Health::Degraded),
                     "; no other replica".to_owned(),
@@ -59,65 +68,45 @@ impl WorkloadTable {
                 0 => (Health::Down, "; no other replica".to_owned()),
                 others => (health, format!("; {others} on other nodes")),
             };
-            WorkloadRow::new(it, health, format::sentence(&format!("{result}{others}")))
-        };
-        Self::new(workloads.iter().map(row).collect(), "RESULT".to_owned())
+
+            let text = format::sentence(&format!("{result}{others}"));
+            rows.push(WorkloadRow::new(impact, health, text));
+        }
+        Self::new(rows, "RESULT".to_owned())
     }
 
     /// Compares the prediction with the actual result. Empty unless the run is complete.
     pub fn compared(run: &Run, now: jiff::Timestamp) -> Self {
-        // The captain records the result within 30 seconds.
-        let is_recent = now.duration_since(run.last_event_at).as_secs() < 45;
+        let is_recent = now.duration_since(run.last_event_at).as_secs() < RESULT_WAIT_SECONDS;
         let unknown = if is_recent {
             "waiting for the pods"
         } else {
             "not observed"
         };
-        let predicted = |it: &WorkloadImpact| {
-            counts(
-                it,
-                &[
-                    (it.rescheduled(), "available"),
-                    (it.unschedulable, "unschedulable"),
-                    (it.uncertain, "uncertain"),
-                ],
-            )
-        };
         let width = run
             .workload_results()
-            .map(|(it, _)| predicted(it).len())
+            .map(|(impact, _)| describe_predicted(impact).len())
             .max()
             .unwrap_or(0);
-        let row = |(it, actual): (&WorkloadImpact, Option<ActualPods>)| {
-            let (health, actual) = actual.map_or((Health::Unknown, unknown.to_owned()), |actual| {
-                let health = match actual.available() {
-                    all if all == it.pods => Health::Ok,
-                    _ if actual.pending + actual.unready > 0 => Health::Down,
-                    _ => Health::Degraded,
-                };
-                (
-                    health,
-                    counts(
-                        it,
-                        &[
-                            (actual.available(), "available"),
-                            (actual.unready, "not Ready"),
-                            (actual.pending, "Pending"),
-                        ],
-                    ),
-                )
-            });
-            WorkloadRow::new(it, health, format!("{:width$}  {actual}", predicted(it)))
-        };
-        Self::new(
-            run.workload_results().map(row).collect(),
-            format!("{:width$}  ACTUAL", "PREDICTED"),
-        )
+
+        let mut rows = Vec::new();
+        for (impact, actual) in run.workload_results() {
+            let (health, actual) = match actual {
+                Some(actual) => (
+                    actual_health(impact, actual),
+                    describe_actual(impact, actual),
+                ),
+                None => (Health::Unknown, unknown.to_owned()),
+            };
+            let result = format!("{:width$}  {actual}", describe_predicted(impact));
+            rows.push(WorkloadRow::new(impact, health, result));
+        }
+        Self::new(rows, format!("{:width$}  ACTUAL", "PREDICTED"))
     }
 
     fn new(mut rows: Vec<WorkloadRow>, result_heading: String) -> Self {
-        rows.sort_by_key(|it| std::cmp::Reverse(it.health));
-        let longest = rows.iter().map(|it| it.name.len()).max().unwrap_or(0);
+        rows.sort_by_key(|row| std::cmp::Reverse(row.health));
+        let longest = rows.iter().map(|row| row.name.len()).max().unwrap_or(0);
         Self {
             rows,
             result_heading,
@@ -125,7 +114,7 @@ impl WorkloadTable {
         }
     }
 
-    /// Returns `None` for an empty table.
+    /// Formats the column headings, or returns `None` for an empty table.
     pub fn heading(&self) -> Option<String> {
         let width = self.name_width;
         (!self.rows.is_empty())
@@ -160,6 +149,38 @@ fn health(impact: &WorkloadImpact) -> Health {
     }
 }
 
+fn actual_health(impact: &WorkloadImpact, actual: ActualPods) -> Health {
+    if actual.available() == impact.pods {
+        Health::Ok
+    } else if actual.pending + actual.unready > 0 {
+        Health::Down
+    } else {
+        Health::Degraded
+    }
+}
+
+fn describe_predicted(impact: &WorkloadImpact) -> String {
+    counts(
+        impact,
+        &[
+            (impact.rescheduled(), "available"),
+            (impact.unschedulable, "unschedulable"),
+            (impact.uncertain, "uncertain"),
+        ],
+    )
+}
+
+fn describe_actual(impact: &WorkloadImpact, actual: ActualPods) -> String {
+    counts(
+        impact,
+        &[
+            (actual.available(), "available"),
+            (actual.unready, "not Ready"),
+            (actual.pending, "Pending"),
+        ],
+    )
+}
+
 /// Formats as `2 available, 1 Pending`, accounting for all evicted pods.
 fn counts(impact: &WorkloadImpact, parts: &[(u32, &str)]) -> String {
     let rest = parts
@@ -170,12 +191,12 @@ fn counts(impact: &WorkloadImpact, parts: &[(u32, &str)]) -> String {
     } else {
         "not replaced"
     };
-    let parts = parts
+
+    parts
         .iter()
         .copied()
         .chain([(rest, label)])
-        .filter(|(count, _)| *count > 0);
-    parts
+        .filter(|(count, _)| *count > 0)
         .map(|(count, label)| format!("{count} {label}"))
         .collect::<Vec<_>>()
         .join(", ")
