@@ -12,6 +12,7 @@ const UNKNOWN: &str = "unknown";
 /// Returns the labels and values of the report.
 pub fn fields(report: &DrillReport) -> [(&'static str, String); 4] {
     let duration = |seconds: u32| elapsed(SignedDuration::from_secs(seconds.into()));
+
     let mut load = format!(
         "{} requests in {}",
         report.requests,
@@ -26,16 +27,19 @@ pub fn fields(report: &DrillReport) -> [(&'static str, String); 4] {
     if !report.complete {
         load.push_str("; ended before the drill, so errors may be missing");
     }
+
     let failed = report.failed_requests;
     let errors = match report.error_percent() {
         None => UNKNOWN.to_owned(),
         Some(percent) if failed > 0 && percent < 0.01 => format!("<0.01% ({failed} failed)"),
         Some(percent) => format!("{percent:.2}% ({failed} failed)"),
     };
-    let latency = report.latency_ms.map_or(UNKNOWN.to_owned(), |it| {
-        let [p50, p99, max] = [it.p50, it.p99, it.max].map(milliseconds);
+
+    let latency = report.latency_ms.map_or(UNKNOWN.to_owned(), |latency| {
+        let [p50, p99, max] = [latency.p50, latency.p99, latency.max].map(milliseconds);
         format!("p50 {p50}, p99 {p99}, max {max}")
     });
+
     let service = match report.service_recovery_seconds {
         Some(0) => "uninterrupted".to_owned(),
         Some(seconds) => duration(seconds),
@@ -45,6 +49,7 @@ pub fn fields(report: &DrillReport) -> [(&'static str, String); 4] {
     let node = report
         .node_recovery_seconds
         .map_or(UNKNOWN.to_owned(), duration);
+
     [
         ("Load", load),
         ("Error rate", errors),
@@ -71,8 +76,9 @@ pub fn report(run: &Run) -> Option<DrillReport> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use pooldeck_model::pool::drill::Latency;
+
+    use super::*;
 
     #[test]
     fn unknown_values_are_not_numbers() {

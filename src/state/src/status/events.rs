@@ -16,12 +16,13 @@ pub fn line(run: &Run, event: &Event) -> Option<String> {
     Some(format!("{}  {}", clock(event.at), describe(run, event)?))
 }
 
-/// Like [`line`], without the time.
+/// Formats an event like [`line()`], but without the time.
 pub fn describe(run: &Run, event: &Event) -> Option<String> {
     let step_line = |id: &StepId, text: &str| match run.plan().step(*id) {
         Some(step) => format!("{}  {}: {text}", step.target, step.action.name()),
         None => format!("step {}: {text}", id.0),
     };
+
     let text = match &event.kind {
         // The preceding `Retrying` event says why there is another attempt.
         EventKind::Started { attempt, .. } if *attempt > 1 => return None,
@@ -82,9 +83,11 @@ pub fn describe(run: &Run, event: &Event) -> Option<String> {
             // An attempt that started before a pod was forced still reports that pod.
             let server = &run.plan().step(*step)?.target;
             let pod = pods.iter().find(|pod| {
-                !run.answers
+                let was_forced = run
+                    .answers
                     .iter()
-                    .any(|decision| decision.at <= event.at && decision.overrides(server, pod))
+                    .any(|decision| decision.at <= event.at && decision.overrides(server, pod));
+                !was_forced
             })?;
             step_line(step, &format!("blocked by {pod}"))
         }
@@ -136,7 +139,10 @@ impl BriefLog {
             EventKind::Verified { step } => {
                 let server = &run.plan().step(*step)?.target;
                 let (last, _) = run.steps_on(server).last()?;
-                (last.id == *step).then(|| (server, "done".to_owned()))?
+                if last.id != *step {
+                    return None;
+                }
+                (server, "done".to_owned())
             }
             EventKind::UndoStarted { step, .. } => {
                 (&run.plan().step(*step)?.target, "rolling back".to_owned())
@@ -146,17 +152,26 @@ impl BriefLog {
             EventKind::RemovalReverted { server, .. } => (server, "stays in its pool".to_owned()),
             EventKind::Retrying { step, reason, .. } => {
                 let previous = self.retries.insert(*step, reason.message.clone());
-                let is_new = previous.as_ref() != Some(&reason.message);
+                if previous.as_ref() == Some(&reason.message) {
+                    return None;
+                }
+
+                // Progress messages are shown only for a step that reports an unmet condition.
                 let holds = run.plan().step(*step)?.effect() == NodeEffect::Holds;
-                let is_news = is_new && (holds || reason.kind != ErrorKind::InProgress);
-                return line(run, event).filter(|_| is_news);
+                if reason.kind == ErrorKind::InProgress && !holds {
+                    return None;
+                }
+                return line(run, event);
             }
             EventKind::Undone { .. } | EventKind::Blocked { .. } => return None,
             _ => return line(run, event),
         };
+
         let previous = self.statuses.insert(server.clone(), status.clone());
-        (self.show_phases && previous.as_ref() != Some(&status))
-            .then(|| format!("{}  {server}  {status}", clock(event.at)))
+        if !self.show_phases || previous.as_ref() == Some(&status) {
+            return None;
+        }
+        Some(format!("{}  {server}  {status}", clock(event.at)))
     }
 }
 
@@ -189,24 +204,30 @@ pub fn step_error(state: &StepState) -> Option<&Diagnostic> {
 
 /// Describes the outcome of a run, including skipped and reverted servers.
 pub fn result_lines(run: &Run) -> Vec<String> {
-    let heading = format!(
+    let mut heading = format!(
         "run {}: {}: {}",
         run.id(),
         run.plan().summary.title,
         state(run)
     );
-    let report = drill::report(run)
-        .into_iter()
-        .flat_map(|it| drill::fields(&it));
-    let report = report.map(|(label, value)| format!("  {label:14}{value}"));
-    let causes = run.unresolved_causes().into_iter();
-    let report = report.chain(causes.map(|(server, cause)| format!("cause: on {server}, {cause}")));
+    if run.outcome.is_some() {
+        let duration = elapsed(run.last_event_at.duration_since(run.record.accepted));
+        heading = format!("{heading} after {duration}");
+    }
+
+    let mut lines = vec![heading];
+    if let Some(report) = drill::report(run) {
+        for (label, value) in drill::fields(&report) {
+            lines.push(format!("  {label:14}{value}"));
+        }
+    }
+    for (server, cause) in run.unresolved_causes() {
+        lines.push(format!("cause: on {server}, {cause}"));
+    }
+
     let Some(outcome) = &run.outcome else {
-        return [heading].into_iter().chain(report).collect();
+        return lines;
     };
-    let duration = elapsed(run.last_event_at.duration_since(run.record.accepted));
-    let mut lines = vec![format!("{heading} after {duration}")];
-    lines.extend(report);
     lines.extend(outcome.error().map(|error| format!("error: {error}")));
     if !outcome.is_complete() {
         let workloads = run.reported_workloads().into_iter();
@@ -218,10 +239,11 @@ pub fn result_lines(run: &Run) -> Vec<String> {
     for (server, reason) in &run.reverted {
         lines.push(format!("{server} stays in its pool: {reason}"));
     }
-    if run
+
+    let has_unconfirmed_risk = run
         .workload_results()
-        .any(|(it, actual)| it.reason.is_some() && actual.is_none())
-    {
+        .any(|(predicted, actual)| predicted.reason.is_some() && actual.is_none());
+    if has_unconfirmed_risk {
         lines.push(format!(
             "hint: once pods have settled, `pooldeck run show {}` compares them with the preview",
             run.id()

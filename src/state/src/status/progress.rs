@@ -9,6 +9,9 @@ use pooldeck_planner::plan::{Phase, Step, StepId, StepScope};
 use super::Health;
 use crate::run::{BlockedDrain, Direction, HeldStep, Outcome, Run, StepProgress, StepState};
 
+/// Keeps a step with a long timeout from dominating [`RunProgress::percent`].
+const MAX_STEP_WEIGHT_SECONDS: u32 = 600;
+
 /// The state of one server in one phase.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PhaseState {
@@ -70,7 +73,7 @@ impl PhaseState {
         }
     }
 
-    /// Of several states, the one with the highest priority is shown.
+    /// Ranks the states. Of several steps in one phase, the state with the highest rank is shown.
     pub const fn priority(self) -> u8 {
         match self {
             Self::Done => 0,
@@ -128,13 +131,16 @@ pub struct RunProgress {
 }
 
 impl RunProgress {
+    /// Builds the table as of `now`, or as of the end of a finished run.
     pub fn new(run: &Run, now: Timestamp) -> Self {
         let now = if run.is_open() {
             now
         } else {
             run.last_event_at
         };
-        let (phases, policy) = (run.plan().phases(), &run.plan().policy);
+        let phases = run.plan().phases();
+        let policy = &run.plan().policy;
+
         let mut by_server: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (step, progress) in run.progress() {
             by_server
@@ -147,38 +153,73 @@ impl RunProgress {
             let moves = policy.joining.contains(*name) || policy.leaving.contains(*name);
             (!moves, steps.first().map(|(step, _)| step.id))
         });
-        let blocked: BTreeMap<_, _> = run.blocked_drains().map(|it| (it.server, it)).collect();
+
+        let blocked: BTreeMap<_, _> = run
+            .blocked_drains()
+            .map(|drain| (drain.server, drain))
+            .collect();
         let held: Vec<_> = run.held_steps().collect();
-        let servers = rows.iter().map(|(name, steps)| {
-            let wait = run.waiting.get(*name).filter(|_| run.is_open()).cloned();
-            let wait = wait.or_else(|| Some(blocked_error(run, blocked.get(name)?)));
-            let is_running = |it: &&HeldStep<'_>| run.paused.is_none() && it.step.target == **name;
-            let wait = wait.or_else(|| Some(run.explain_hold(held.iter().find(is_running)?)));
-            ServerProgress::new(run, name, steps, wait, &phases, now)
-        });
-        let weight = |(step, _): (&Step, &StepProgress)| u64::from(step.timeout_s.min(600));
-        let total: u64 = run.progress().map(weight).sum();
-        let verified: u64 = run
-            .progress()
-            .filter(|(_, it)| it.state == StepState::Verified)
-            .map(weight)
-            .sum();
+        let mut servers = Vec::new();
+        for (name, steps) in rows {
+            let wait = wait_reason(run, name, blocked.get(name), &held);
+            servers.push(ServerProgress::new(run, name, &steps, wait, &phases, now));
+        }
+
         Self {
-            percent: match run.outcome {
-                Some(Outcome::Succeeded | Outcome::Degraded(_)) => 100,
-                _ => u8::try_from(verified * 100 / total.max(1)).map_or(99, |it| it.min(99)),
-            },
+            percent: percent_done(run),
             elapsed: now
                 .duration_since(run.record.accepted)
                 .max(SignedDuration::ZERO),
-            servers: servers.collect(),
+            servers,
             phases,
         }
     }
 }
 
+/// Returns why the next step of a server cannot proceed. `drain` is its blocked drain, and `held`
+/// has the held steps of the whole run.
+fn wait_reason(
+    run: &Run,
+    name: &ServerName,
+    drain: Option<&BlockedDrain<'_>>,
+    held: &[HeldStep<'_>],
+) -> Option<Diagnostic> {
+    if run.is_open()
+        && let Some(reason) = run.waiting.get(name)
+    {
+        return Some(reason.clone());
+    }
+    if let Some(drain) = drain {
+        return Some(blocked_error(run, drain));
+    }
+    if run.paused.is_some() {
+        return None;
+    }
+
+    let hold = held.iter().find(|hold| hold.step.target == *name)?;
+    Some(run.explain_hold(hold))
+}
+
+/// Computes [`RunProgress::percent`].
+fn percent_done(run: &Run) -> u8 {
+    if matches!(run.outcome, Some(Outcome::Succeeded | Outcome::Degraded(_))) {
+        return 100;
+    }
+
+    let mut total = 0;
+    let mut verified = 0;
+    for (step, progress) in run.progress() {
+        let weight = u64::from(step.timeout_s.min(MAX_STEP_WEIGHT_SECONDS));
+        total += weight;
+        if progress.state == StepState::Verified {
+            verified += weight;
+        }
+    }
+    u8::try_from(verified * 100 / total.max(1)).map_or(99, |percent| percent.min(99))
+}
+
 impl ServerProgress {
-    /// `wait` is the reason why the server's next step cannot proceed.
+    /// Builds the row of a server. `wait` is the reason why its next step cannot proceed.
     fn new(
         run: &Run,
         name: &ServerName,
@@ -192,39 +233,15 @@ impl ServerProgress {
             .iter()
             .map(|&(step, progress)| StepView::new(run, step, progress, forward))
             .collect();
-        let is_next =
-            |it: &&mut StepView<'_>| it.state.is_active() || it.state == PhaseState::Pending;
         if wait.is_some()
-            && let Some(next) = views.iter_mut().find(is_next)
+            && let Some(next) = views
+                .iter_mut()
+                .find(|view| view.state.is_active() || view.state == PhaseState::Pending)
         {
             next.state = PhaseState::Waiting;
         }
-        let cell = |phase: &Phase| {
-            let views = views.iter().filter(|it| it.step.action.phase() == *phase);
-            let state = views
-                .clone()
-                .map(|it| it.state)
-                .max_by_key(|it| it.priority())?;
-            let elapsed = views
-                .filter_map(|it| it.elapsed(now))
-                .reduce(SignedDuration::saturating_add);
-            let undone = matches!(state, PhaseState::Undoing | PhaseState::Undone);
-            Some(PhaseCell {
-                state,
-                elapsed: elapsed.filter(|_| !undone),
-            })
-        };
-        let relevant = views
-            .iter()
-            .filter(|it| it.state.is_active() || it.state == PhaseState::Failed)
-            // A failed undo is more urgent than the failure that caused it.
-            .max_by_key(|it| {
-                (
-                    it.state.priority(),
-                    matches!(it.progress.state, StepState::UndoFailed { .. }),
-                )
-            })
-            .or_else(|| views.iter().rfind(|it| it.progress.started_at.is_some()));
+
+        let relevant = most_relevant(&views);
         let mut error = wait
             .or_else(|| relevant?.error())
             .or_else(|| run.skipped.get(name).or(run.reverted.get(name)).cloned());
@@ -233,13 +250,72 @@ impl ServerProgress {
                 .hint
                 .get_or_insert_with(|| format!("see `pooldeck run logs {}`", run.id()).into());
         }
+
         Self {
             name: name.clone(),
-            cells: phases.iter().map(cell).collect(),
-            step: relevant.map(|it| it.step.id),
+            cells: phases
+                .iter()
+                .map(|phase| phase_cell(&views, *phase, now))
+                .collect(),
+            step: relevant.map(|view| view.step.id),
             error,
         }
     }
+}
+
+/// Combines a server's steps in one phase. Returns `None` if it has none.
+fn phase_cell(views: &[StepView<'_>], phase: Phase, now: Timestamp) -> Option<PhaseCell> {
+    let in_phase = views
+        .iter()
+        .filter(|view| view.step.action.phase() == phase);
+    let state = in_phase
+        .clone()
+        .map(|view| view.state)
+        .max_by_key(|state| state.priority())?;
+
+    let elapsed = match state {
+        PhaseState::Undoing | PhaseState::Undone => None,
+        _ => in_phase
+            .filter_map(|view| view.elapsed(now))
+            .reduce(SignedDuration::saturating_add),
+    };
+    Some(PhaseCell { state, elapsed })
+}
+
+/// Returns a failed step, else an active one, else the last one that has started.
+fn most_relevant<'a>(views: &'a [StepView<'a>]) -> Option<&'a StepView<'a>> {
+    let most_urgent = views
+        .iter()
+        .filter(|view| view.state.is_active() || view.state == PhaseState::Failed)
+        .max_by_key(|view| {
+            // A failed undo is more urgent than the failure that caused it.
+            let undo_failed = matches!(view.progress.state, StepState::UndoFailed { .. });
+            (view.state.priority(), undo_failed)
+        });
+    most_urgent.or_else(|| {
+        views
+            .iter()
+            .rfind(|view| view.progress.started_at.is_some())
+    })
+}
+
+/// Returns whether a pending step directly follows verified steps of the same server and phase.
+///
+/// The first check of a step is not journaled, and the phase must not look idle during it.
+fn continues_phase(run: &Run, step: &Step) -> bool {
+    if run.paused.is_some() || step.needs.is_empty() {
+        return false;
+    }
+
+    step.needs.iter().all(|&id| {
+        let is_same_cell = run.plan().step(id).is_some_and(|needed| {
+            needed.target == step.target && needed.action.phase() == step.action.phase()
+        });
+        is_same_cell
+            && run
+                .progress_of(id)
+                .is_some_and(|progress| progress.state == StepState::Verified)
+    })
 }
 
 /// A step and the state that is shown for it.
@@ -250,33 +326,27 @@ struct StepView<'a> {
 }
 
 impl<'a> StepView<'a> {
-    /// `forward` says whether the steps of the target are still applied.
+    /// Derives the state to show. `forward` says whether the steps of the target are still applied.
     fn new(run: &Run, step: &'a Step, progress: &'a StepProgress, forward: bool) -> Self {
-        let forward = forward || step.policy.scope == StepScope::Pool && run.rollback.is_none();
-        // The first check of a step is not journaled. The phase must not look idle during it.
-        let continues_phase = || {
-            let is_done = |id: &StepId| {
-                run.plan().step(*id).is_some_and(|it| {
-                    it.target == step.target && it.action.phase() == step.action.phase()
-                }) && run
-                    .progress_of(*id)
-                    .is_some_and(|it| it.state == StepState::Verified)
-            };
-            run.paused.is_none() && !step.needs.is_empty() && step.needs.iter().all(is_done)
-        };
+        // A step of the whole pool continues even if its target was skipped or reverted.
+        let forward = forward || (step.policy.scope == StepScope::Pool && run.rollback.is_none());
+
         let state = match progress.state {
             StepState::Failed { .. } | StepState::UndoFailed { .. } => PhaseState::Failed,
+            // A failure stays visible during and after the undo of its step.
             _ if progress.has_failed => PhaseState::Failed,
             StepState::Verified if run.force_times(step).next().is_some() => PhaseState::Forced,
             StepState::Verified => PhaseState::Done,
             StepState::Undone => PhaseState::Undone,
+            // The remaining states are unfinished, and stay so once the run has ended.
             _ if !run.is_open() => PhaseState::Skipped,
             StepState::Undoing | StepState::UndoRetrying { .. } => PhaseState::Undoing,
             StepState::Pending | StepState::Retrying { .. } if !forward => PhaseState::Skipped,
-            StepState::Pending if !continues_phase() => PhaseState::Pending,
+            StepState::Pending if !continues_phase(run, step) => PhaseState::Pending,
             _ if progress.last_error.is_some() => PhaseState::Retrying,
             _ => PhaseState::Running,
         };
+
         Self {
             step,
             progress,
@@ -287,15 +357,20 @@ impl<'a> StepView<'a> {
     fn elapsed(&self, now: Timestamp) -> Option<SignedDuration> {
         let progress = self.progress;
         // An undo overwrites the end time.
-        let start = progress
-            .started_at
-            .filter(|_| progress.undo_started_at.is_none())?;
-        let end = progress
-            .ended_at
-            .or(self.state.is_active().then_some(now))?;
+        if progress.undo_started_at.is_some() {
+            return None;
+        }
+
+        let start = progress.started_at?;
+        let end = match progress.ended_at {
+            Some(end) => end,
+            None if self.state.is_active() => now,
+            None => return None,
+        };
         Some(end.duration_since(start).max(SignedDuration::ZERO))
     }
 
+    /// Returns why the step or its undo has failed or is being retried, with a hint.
     fn error(&self) -> Option<Diagnostic> {
         let mut error = match (&self.progress.state, self.state) {
             (StepState::UndoFailed { reason } | StepState::UndoRetrying { reason, .. }, _) => {
@@ -304,6 +379,7 @@ impl<'a> StepView<'a> {
             (_, PhaseState::Failed | PhaseState::Retrying) => self.progress.last_error.clone()?,
             _ => return None,
         };
+
         error
             .hint
             .get_or_insert_with(|| self.step.action.spec().hint.into());

@@ -13,6 +13,7 @@ fn current_step(run: &Run) -> Option<StepId> {
     if let Some(blocked) = run.blocked_drains().next() {
         return Some(blocked.step);
     }
+
     let started = || {
         run.progress()
             .filter(|(_, progress)| progress.started_at.is_some())
@@ -38,6 +39,7 @@ pub fn run_health(run: &Run) -> Health {
     if let Some(outcome) = &run.outcome {
         return outcome_health(outcome);
     }
+
     match run.activity() {
         RunActivity::DrainBlocked(_) | RunActivity::Waiting(_) => Health::Degraded,
         RunActivity::Paused(_) => Health::Maintenance,
@@ -52,6 +54,7 @@ pub fn run_activity(snapshot: &Snapshot, run: &Run) -> String {
     if let Some(stop) = snapshot.stop_of(run) {
         return format!("stopped by {}", stop.by);
     }
+
     match run.activity() {
         RunActivity::DrainBlocked(drain) => drain.describe(),
         RunActivity::Paused(by) => format!("paused by {by}"),
@@ -60,6 +63,7 @@ pub fn run_activity(snapshot: &Snapshot, run: &Run) -> String {
             if let Some(held) = run.held_steps().next() {
                 return held.reason.to_owned();
             }
+
             let step = current_step(run).and_then(|id| run.plan().step(id));
             step.map_or_else(String::new, |step| {
                 format!("{} {}", step.action.phase().label(), step.target)

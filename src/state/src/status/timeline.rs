@@ -23,6 +23,7 @@ use crate::{
 
 /// The most servers with the same incident that are listed separately. A larger group shares one row.
 const MAX_UNFOLDED: usize = 5;
+
 /// Maximum time between the starts of the incidents that share a row.
 const FOLD_WINDOW: SignedDuration = SignedDuration::from_mins(2);
 
@@ -146,34 +147,55 @@ impl TimelineFilter {
         now: Timestamp,
         zone: &TimeZone,
     ) -> Result<Timestamp, Diagnostic> {
-        let duration = parse_duration(text).ok().filter(|it| !it.is_negative());
-        let since = duration.and_then(|it| now.checked_sub(it).ok());
+        if let Ok(duration) = parse_duration(text)
+            && !duration.is_negative()
+            && let Ok(since) = now.checked_sub(duration)
+        {
+            return Ok(since);
+        }
+
         // The next occurrence after this time yesterday is the latest one.
-        let time = || {
-            let yesterday = now.to_zoned(zone.clone()).yesterday().ok()?;
-            parse_time(text, yesterday.timestamp(), zone)
-        };
-        since.or_else(time).ok_or_else(|| {
-            Diagnostic::invalid_input(
-                format!("invalid duration or time `{}`", text.escape_debug()),
-                "use a duration such as 12h or 7d, or a time such as 18:00, '2026-11-21 18:00' or 2026-11-21T18:00:00Z",
-            )
-        })
+        if let Ok(yesterday) = now.to_zoned(zone.clone()).yesterday()
+            && let Some(since) = parse_time(text, yesterday.timestamp(), zone)
+        {
+            return Ok(since);
+        }
+
+        Err(Diagnostic::invalid_input(
+            format!("invalid duration or time `{}`", text.escape_debug()),
+            "use a duration such as 12h or 7d, or a time such as 18:00, '2026-11-21 18:00' or 2026-11-21T18:00:00Z",
+        ))
     }
 
     /// Returns the matching entries, newest first. The pool and server filters never exclude a
     /// period without a captain, because nothing was monitored then.
     pub fn select<'a>(&self, status: &'a FleetStatus) -> impl Iterator<Item = &'a TimelineEntry> {
-        status.timeline.iter().filter(move |entry| {
-            let involves = |server: &ServerName| match &entry.key {
-                TimelineKey::Run(id, _) => status.run(*id).is_some_and(|it| involves(it, server)),
-                _ => entry.server.as_ref() == Some(server),
-            };
-            let is_selected = (self.pool.is_none() || self.pool == entry.pool)
-                && self.server.as_ref().is_none_or(involves);
-            entry.ended_at.is_none_or(|end| self.since <= Some(end))
-                && (is_selected || entry.alert.as_ref().map(AlertId::kind) == Some(NO_CAPTAIN))
-        })
+        status
+            .timeline
+            .iter()
+            .filter(move |entry| self.matches(status, entry))
+    }
+
+    fn matches(&self, status: &FleetStatus, entry: &TimelineEntry) -> bool {
+        if let Some(since) = self.since
+            && entry.ended_at.is_some_and(|end| end < since)
+        {
+            return false;
+        }
+        if entry.alert.as_ref().map(AlertId::kind) == Some(NO_CAPTAIN) {
+            return true;
+        }
+        if self.pool.is_some() && self.pool != entry.pool {
+            return false;
+        }
+
+        let Some(server) = &self.server else {
+            return true;
+        };
+        match &entry.key {
+            TimelineKey::Run(id, _) => status.run(*id).is_some_and(|run| involves(run, server)),
+            _ => entry.server.as_ref() == Some(server),
+        }
     }
 }
 
@@ -182,7 +204,8 @@ pub(super) fn involves(run: &Run, server: &ServerName) -> bool {
     let plan = run.plan();
     // A pruned run has no steps; only its added and removed servers are known.
     let mut moved = plan.summary.incoming.iter().chain(&plan.summary.outgoing);
-    plan.steps.iter().any(|it| it.target == *server) || moved.any(|it| it.server == *server)
+    plan.steps.iter().any(|step| step.target == *server)
+        || moved.any(|member| member.server == *server)
 }
 
 /// Groups entries into rows, so that the failure of a rack does not fill a screen.
@@ -191,45 +214,51 @@ pub(super) fn involves(run: &Run, server: &ServerName) -> bool {
 /// two minutes. `entries` and the rows are newest first, and no row is empty.
 pub fn rows<'a>(entries: impl Iterator<Item = &'a TimelineEntry>) -> Vec<Vec<&'a TimelineEntry>> {
     let mut groups: Vec<Vec<&TimelineEntry>> = Vec::new();
-    let mut latest = BTreeMap::<_, usize>::new();
+    // For each class of incident, the index of the group that can still grow.
+    let mut open_groups = BTreeMap::<_, usize>::new();
     for entry in entries {
-        if entry.by.is_none() && entry.server.is_some() {
+        let is_server_incident = entry.by.is_none() && entry.server.is_some();
+        if is_server_incident {
             let alert = entry.alert.as_ref().map(AlertId::kind);
             let class = (entry.kind, &entry.pool, alert, entry.run);
-            let index = latest.entry(class).or_insert(groups.len());
-            match groups.get_mut(*index) {
-                Some(group) if group[0].at.duration_since(entry.at) <= FOLD_WINDOW => {
-                    group.push(entry);
-                    continue;
-                }
-                _ => *index = groups.len(),
+            if let Some(&index) = open_groups.get(&class)
+                && groups[index][0].at.duration_since(entry.at) <= FOLD_WINDOW
+            {
+                groups[index].push(entry);
+                continue;
             }
+            open_groups.insert(class, groups.len());
         }
         groups.push(vec![entry]);
     }
+
     let mut rows = Vec::new();
     for group in groups {
         if group.len() > MAX_UNFOLDED {
             rows.push(group);
         } else {
-            rows.extend(group.into_iter().map(|it| vec![it]));
+            rows.extend(group.into_iter().map(|entry| vec![entry]));
         }
     }
+
     rows.sort_by(|a, b| (b[0].at, &b[0].key).cmp(&(a[0].at, &a[0].key)));
     rows
 }
 
 /// Returns one entry that spans a row of [`rows`] and describes its most severe entry.
 pub fn summarize(row: &[&TimelineEntry]) -> Option<TimelineEntry> {
-    let (oldest, worst) = (*row.last()?, *row.iter().max_by_key(|it| it.health)?);
+    let oldest = *row.last()?;
+    let worst = *row.iter().max_by_key(|entry| entry.health)?;
     if row.len() == 1 {
         return Some(worst.clone());
     }
-    let ends: Option<Vec<_>> = row.iter().map(|it| it.ended_at).collect();
+
+    // The row is ongoing while any of its entries is.
+    let ends: Option<Vec<_>> = row.iter().map(|entry| entry.ended_at).collect();
     Some(TimelineEntry {
         key: oldest.key.clone(),
         at: oldest.at,
-        ended_at: ends.and_then(|it| it.into_iter().max()),
+        ended_at: ends.and_then(|ends| ends.into_iter().max()),
         description: format!("{} servers, such as {}", row.len(), worst.description),
         ..worst.clone()
     })
@@ -238,8 +267,12 @@ pub fn summarize(row: &[&TimelineEntry]) -> Option<TimelineEntry> {
 /// Returns the whole timeline, newest first.
 pub(super) fn entries(snapshot: &Snapshot) -> Vec<TimelineEntry> {
     let mut timeline: Vec<_> = snapshot.runs.values().flat_map(run_entries).collect();
-    timeline.extend((snapshot.audit_log.iter()).map(|(name, it)| audit_entry(name, it)));
-    timeline.extend((snapshot.incidents.iter()).map(|(name, it)| incident_entry(name, it)));
+    for (name, audit) in &snapshot.audit_log {
+        timeline.push(audit_entry(name, audit));
+    }
+    for (name, incident) in &snapshot.incidents {
+        timeline.push(incident_entry(name, incident));
+    }
     timeline.sort_by(|a, b| (b.at, &b.key).cmp(&(a.at, &a.key)));
     timeline
 }
@@ -258,13 +291,18 @@ fn incident_entry(name: &str, incident: &Incident) -> TimelineEntry {
         }
         (IncidentKind::Alert(id), _) => (EntryType::Alert, Some(id), None),
     };
-    let (target, message) = (&incident.target, &incident.message);
+
+    let target = &incident.target;
+    let message = &incident.message;
     let is_unmonitored = incident.ended_at.is_some() && !incident.cleared;
-    let description = match (incident.count, is_unmonitored) {
-        (_, true) => format!("{target} (monitoring ended): {message}"),
-        (..=1, _) => format!("{target}: {message}"),
-        (count, _) => format!("{target} ({count} times): {message}"),
+    let description = if is_unmonitored {
+        format!("{target} (monitoring ended): {message}")
+    } else if incident.count > 1 {
+        format!("{target} ({} times): {message}", incident.count)
+    } else {
+        format!("{target}: {message}")
     };
+
     let key = TimelineKey::Incident(name.to_owned());
     TimelineEntry {
         ended_at: incident.ended_at,
@@ -294,6 +332,7 @@ fn audit_entry(name: &str, audit: &AuditEntry) -> TimelineEntry {
             Some(Health::Maintenance),
         ),
     };
+
     let key = TimelineKey::Audit(name.to_owned());
     TimelineEntry {
         by: Some(audit.by.to_string()),
@@ -304,8 +343,11 @@ fn audit_entry(name: &str, audit: &AuditEntry) -> TimelineEntry {
     }
 }
 
+/// Returns the start of a run, each intervention in it, and its result.
 fn run_entries(run: &Run) -> Vec<TimelineEntry> {
-    let (record, title) = (&run.record, &run.plan().summary.title);
+    let record = &run.record;
+    let title = &run.plan().summary.title;
+
     let mut entries = Vec::new();
     let mut add = |at, by: String, event: &str, health| {
         let key = TimelineKey::Run(run.id(), entries.len());
@@ -318,10 +360,12 @@ fn run_entries(run: &Run) -> Vec<TimelineEntry> {
             ..TimelineEntry::event(key, EntryType::Run, at, format!("{event}: {title}"))
         });
     };
+
     add(record.accepted, record.by.to_string(), "confirmed", None);
     for action in &run.interventions {
         add(action.at, action.by.clone(), &action.description, None);
     }
+
     if let Some(outcome) = &run.outcome {
         let result = match outcome {
             Outcome::SucceededWithout(servers) => {
