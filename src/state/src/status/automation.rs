@@ -11,11 +11,12 @@ use crate::store::{
 
 /// Returns the captain's current decisions. Empty if no captain is running.
 pub fn decisions(snapshot: &Snapshot, now: Timestamp) -> &[Decision] {
-    let captain = snapshot
-        .captain
-        .as_ref()
-        .filter(|it| now.duration_since(it.at).abs() <= HEARTBEAT_TIMEOUT);
-    captain.map_or(&[], |it| &it.decisions)
+    match &snapshot.captain {
+        Some(captain) if now.duration_since(captain.at).abs() <= HEARTBEAT_TIMEOUT => {
+            &captain.decisions
+        }
+        _ => &[],
+    }
 }
 
 /// Returns the verdict's reason, with the time until it is due.
@@ -44,6 +45,7 @@ pub fn calendar_fields(pool: &Pool, now: Timestamp) -> Vec<(&'static str, String
             format!("{name}{state}: {}", schedule.describe()),
         ));
     }
+
     for (name, loan) in &pool.loans {
         fields.push((
             "Borrowed",
@@ -59,9 +61,9 @@ pub fn calendar_fields(pool: &Pool, now: Timestamp) -> Vec<(&'static str, String
 
 /// Returns labelled lines with the settings and decisions of a pool.
 pub fn fields(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Vec<(&'static str, String)> {
-    let mut fields = Vec::new();
-    let (settings, patching) = (&pool.automation, &pool.patching);
-    for (label, automation, text) in [
+    let settings = &pool.automation;
+    let patching = &pool.patching;
+    let automations = [
         ("Auto-heal", Automation::AutoHeal, settings.describe_heal()),
         (
             "Autoscale",
@@ -78,22 +80,22 @@ pub fn fields(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Vec<(&'static
             Automation::AutoPatch,
             patching.describe_auto_patch(),
         ),
-    ] {
+    ];
+
+    let mut fields = Vec::new();
+    for (label, automation, text) in automations {
         fields.push((label, text));
-        for decision in decisions(snapshot, now)
-            .iter()
-            .filter(|it| it.pool == pool.name && it.automation == automation)
-        {
+        for decision in decisions(snapshot, now) {
+            if decision.pool != pool.name || decision.automation != automation {
+                continue;
+            }
             fields.push(("  Decision", explain(&decision.verdict, now)));
-            fields.extend(
-                decision
-                    .verdict
-                    .hint
-                    .clone()
-                    .map(|hint| ("  Next step", hint.to_string())),
-            );
+            if let Some(hint) = &decision.verdict.hint {
+                fields.push(("  Next step", hint.to_string()));
+            }
         }
     }
+
     fields.push((
         "OS updates",
         super::upgrades::summarize_updates(snapshot, pool),

@@ -13,6 +13,9 @@ use super::{
 };
 use crate::store::snapshot::Snapshot;
 
+/// A smaller clock skew is not shown.
+const SHOWN_SKEW_SECONDS: f64 = 2.0;
+
 /// A label and its value.
 pub type Field = (&'static str, String);
 
@@ -20,109 +23,105 @@ fn or_dash(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
 
-/// Drops the fields that have no value.
-fn present(fields: impl IntoIterator<Item = (&'static str, Option<String>)>) -> Vec<Field> {
-    let fields = fields
-        .into_iter()
-        .filter_map(|(label, value)| Some((label, value?)));
-    fields.filter(|(_, value)| !value.is_empty()).collect()
+fn drop_empty(fields: &mut Vec<Field>) {
+    fields.retain(|(_, value)| !value.is_empty());
 }
 
 /// Describes a server's state, and how pooldeck reaches it.
 pub fn server_state(status: &FleetStatus, row: &ServerRow, now: Timestamp) -> Vec<Field> {
-    let (fleet, name) = (&status.snapshot.fleet, &row.name);
-    let (server, observed) = (
-        fleet.servers.get(name),
-        status.snapshot.observed.servers.get(name),
-    );
-    let usage = observed
-        .and_then(|observed| observed.usage)
-        .filter(|_| row.usage.memory.is_some());
-    let age = |at| exact_age(at, now);
-    present([
-        (
-            "Maintenance",
-            row.maintenance.as_ref().map(|window| {
-                let note = &window.note;
-                format!("until {}: {} ({})", note.until, note.reason, note.by)
-            }),
-        ),
-        (
-            "Quarantine",
-            fleet.quarantined.get(name).map(|quarantine| {
-                format!("for {}, {}", age(quarantine.since), quarantine.reason())
-            }),
-        ),
-        (
-            "Cleanup",
-            fleet.pending_cleanups.get(name).map(|cleanup| {
-                format!(
-                    "pending for {} after leaving {}: {}",
-                    age(cleanup.since),
-                    cleanup.pool,
-                    cleanup.reason
-                )
-            }),
-        ),
-        (
-            "Node",
-            row.pool
-                .is_some()
-                .then(|| describe_node(status, row, now).unwrap_or_else(|| "unknown".to_owned())),
-        ),
-        ("Warm for", row.describe_warm()),
-        (
-            "Sources",
-            status.source_report(row).and_then(|report| {
-                Some(format!(
-                    "{}; checked {} ago",
-                    report.summary()?,
-                    age(report.at)
-                ))
-            }),
-        ),
-        (
-            "Last pool",
-            fleet.previous_pools.get(name).map(ToString::to_string),
-        ),
-        (
-            "Restricted",
-            fleet
-                .tenancies
-                .get(name)
-                .map(|tenancy| tenancy.describe(name)),
-        ),
-        ("Zone", Some(or_dash(row.zone.as_ref()))),
-        ("SSH", server.map(describe_access)),
-        (
-            "Last seen",
-            Some(
-                row.last_seen
-                    .map_or("never".to_owned(), |at| format!("{} ago", age(at))),
-            ),
-        ),
-        ("BMC", describe_bmc(&status.snapshot, name, now)),
-        (
-            "Uptime",
-            usage.map(|usage| {
-                let uptime = SignedDuration::from_secs(usage.uptime.try_into().unwrap_or(i64::MAX));
-                format!("{}, load average {:.1}", format::age(uptime), usage.load)
-            }),
-        ),
-        (
-            "OS updates",
-            observed
-                .filter(|_| row.pool.is_some())
-                .and_then(|observed| describe_updates(observed, now)),
-        ),
-        ("Reboot", row.reboot_required.then(|| "required".to_owned())),
-        (
-            "Defined at",
-            server.map(|server| server.location.to_string()),
-        ),
-    ])
+    let name = &row.name;
+    let server = status.snapshot.fleet.servers.get(name);
+    let observed = status.snapshot.observed.servers.get(name);
+    let mut fields = availability_fields(status, row, now);
+
+    fields.push(("Zone", or_dash(row.zone.as_ref())));
+    if let Some(server) = server {
+        fields.push(("SSH", describe_access(server)));
+    }
+    let last_seen = match row.last_seen {
+        Some(at) => format!("{} ago", exact_age(at, now)),
+        None => "never".to_owned(),
+    };
+    fields.push(("Last seen", last_seen));
+    if let Some(bmc) = describe_bmc(&status.snapshot, name, now) {
+        fields.push(("BMC", bmc));
+    }
+
+    // The row's usage is unknown while the server is unreachable, and so is its uptime.
+    if row.usage.memory.is_some()
+        && let Some(usage) = observed.and_then(|observed| observed.usage)
+    {
+        let uptime = SignedDuration::from_secs(usage.uptime.try_into().unwrap_or(i64::MAX));
+        let text = format!("{}, load average {:.1}", format::age(uptime), usage.load);
+        fields.push(("Uptime", text));
+    }
+
+    if row.pool.is_some()
+        && let Some(updates) = observed.and_then(|observed| describe_updates(observed, now))
+    {
+        fields.push(("OS updates", updates));
+    }
+    if row.reboot_required {
+        fields.push(("Reboot", "required".to_owned()));
+    }
+    if let Some(server) = server {
+        fields.push(("Defined at", server.location.to_string()));
+    }
+
+    drop_empty(&mut fields);
+    fields
 }
 
+/// Describes what keeps a server out of service, the state of its Node, and which pools can use it.
+fn availability_fields(status: &FleetStatus, row: &ServerRow, now: Timestamp) -> Vec<Field> {
+    let fleet = &status.snapshot.fleet;
+    let name = &row.name;
+    let mut fields = Vec::new();
+
+    if let Some(window) = &row.maintenance {
+        let note = &window.note;
+        let text = format!("until {}: {} ({})", note.until, note.reason, note.by);
+        fields.push(("Maintenance", text));
+    }
+    if let Some(quarantine) = fleet.quarantined.get(name) {
+        let age = exact_age(quarantine.since, now);
+        fields.push(("Quarantine", format!("for {age}, {}", quarantine.reason())));
+    }
+    if let Some(cleanup) = fleet.pending_cleanups.get(name) {
+        let text = format!(
+            "pending for {} after leaving {}: {}",
+            exact_age(cleanup.since, now),
+            cleanup.pool,
+            cleanup.reason
+        );
+        fields.push(("Cleanup", text));
+    }
+
+    if row.pool.is_some() {
+        let node = describe_node(status, row, now).unwrap_or_else(|| "unknown".to_owned());
+        fields.push(("Node", node));
+    }
+
+    if let Some(pools) = row.describe_warm() {
+        fields.push(("Warm for", pools));
+    }
+    if let Some(report) = status.source_report(row)
+        && let Some(summary) = report.summary()
+    {
+        let age = exact_age(report.at, now);
+        fields.push(("Sources", format!("{summary}; checked {age} ago")));
+    }
+    if let Some(pool) = fleet.previous_pools.get(name) {
+        fields.push(("Last pool", pool.to_string()));
+    }
+    if let Some(tenancy) = fleet.tenancies.get(name) {
+        fields.push(("Restricted", tenancy.describe(name)));
+    }
+
+    fields
+}
+
+/// Formats the SSH settings: `ops@10.0.0.5:2222, with sudo`.
 fn describe_access(server: &Server) -> String {
     let access = &server.access;
     let user = access
@@ -140,25 +139,33 @@ fn describe_access(server: &Server) -> String {
         (true, false) => ", with sudo",
         (false, _) => "",
     };
+
     format!("{user}{}{port}{via}{sudo}", access.host)
 }
 
+/// Describes a member's Node as it was last reported, with the age of that report if it is stale.
 fn describe_node(status: &FleetStatus, row: &ServerRow, now: Timestamp) -> Option<String> {
     let cluster = status.snapshot.observed.pools.get(row.pool.as_ref()?)?;
     let node = cluster.nodes.get(row.name.as_str())?;
+
     let mut parts = vec![match (node.ready, node.not_ready_since) {
         (true, _) => "Ready".to_owned(),
         (false, Some(since)) => format!("NotReady for {}", exact_age(since, now)),
         (false, None) => "NotReady".to_owned(),
     }];
-    parts.extend(node.cordoned.then(|| "cordoned".to_owned()));
+    if node.cordoned {
+        parts.push("cordoned".to_owned());
+    }
     parts.extend(
         node.pressures
             .iter()
             .map(|pressure| pressure.kind.label().to_owned()),
     );
     parts.extend([count(node.pods as usize, "pod"), node.version.clone()]);
-    if let (None, Some(at)) = (status.node(row, now), cluster.last_seen) {
+
+    if status.node(row, now).is_none()
+        && let Some(at) = cluster.last_seen
+    {
         parts.push(format!("last reported {} ago", exact_age(at, now)));
     }
     Some(parts.join(", "))
@@ -166,11 +173,43 @@ fn describe_node(status: &FleetStatus, row: &ServerRow, now: Timestamp) -> Optio
 
 /// Describes a server's hardware and software, as its last probe found them.
 pub fn server_facts(server: Option<&Server>, facts: &Facts) -> Vec<Field> {
-    let (capacity, sockets) = (facts.capacity, count(facts.sockets as usize, "socket"));
-    let certificate = facts
-        .certificates
-        .iter()
-        .min_by_key(|certificate| certificate.expires);
+    let mut fields = Vec::new();
+
+    let capacity = facts.capacity;
+    if capacity.cores > 0 {
+        let sockets = count(facts.sockets as usize, "socket");
+        fields.push(("Cores", format!("{} in {sockets}", capacity.cores)));
+    }
+    if capacity.memory.0 > 0 {
+        fields.push(("Memory", capacity.memory.to_string()));
+    }
+    if facts.swap.0 > 0 {
+        fields.push(("Swap", facts.swap.to_string()));
+    }
+    if facts.disk_total.0 > 0 {
+        let disk = format!(
+            "{} free of {} in /var/lib",
+            facts.disk_free, facts.disk_total
+        );
+        fields.push(("Disk", disk));
+    }
+
+    let os = format!("{}, Linux {}, {}", facts.os, facts.kernel, facts.arch);
+    fields.push(("OS", os));
+    fields.push(("containerd", or_dash(facts.containerd.as_ref())));
+    fields.push(("kubelet", or_dash(facts.kubelet.as_ref())));
+    if let Some(earliest) = facts.certificates.iter().min_by_key(|file| file.expires) {
+        let date = earliest.expires.strftime("%F");
+        fields.push(("Certificate", format!("{} expires {date}", earliest.file)));
+    }
+
+    fields.push(("Addresses", facts.addresses.join(", ")));
+    fields.push(("Listeners", facts.listeners.join(", ")));
+    fields.push(("Kubernetes", facts.kubernetes.join(", ")));
+    if facts.clock_ahead.abs() > SHOWN_SKEW_SECONDS {
+        fields.push(("Clock skew", format!("{:+.0}s", facts.clock_ahead)));
+    }
+
     let claim = facts.claim.as_ref().map(|claim| {
         format!(
             "pool {}, run {} ({})",
@@ -179,54 +218,10 @@ pub fn server_facts(server: Option<&Server>, facts: &Facts) -> Vec<Field> {
             claim.describe()
         )
     });
-    let mut fields = present([
-        (
-            "Cores",
-            (capacity.cores > 0).then(|| format!("{} in {sockets}", capacity.cores)),
-        ),
-        (
-            "Memory",
-            (capacity.memory.0 > 0).then(|| capacity.memory.to_string()),
-        ),
-        ("Swap", (facts.swap.0 > 0).then(|| facts.swap.to_string())),
-        (
-            "Disk",
-            (facts.disk_total.0 > 0).then(|| {
-                format!(
-                    "{} free of {} in /var/lib",
-                    facts.disk_free, facts.disk_total
-                )
-            }),
-        ),
-        (
-            "OS",
-            Some(format!(
-                "{}, Linux {}, {}",
-                facts.os, facts.kernel, facts.arch
-            )),
-        ),
-        ("containerd", Some(or_dash(facts.containerd.as_ref()))),
-        ("kubelet", Some(or_dash(facts.kubelet.as_ref()))),
-        (
-            "Certificate",
-            certificate.map(|certificate| {
-                format!(
-                    "{} expires {}",
-                    certificate.file,
-                    certificate.expires.strftime("%F")
-                )
-            }),
-        ),
-        ("Addresses", Some(facts.addresses.join(", "))),
-        ("Listeners", Some(facts.listeners.join(", "))),
-        ("Kubernetes", Some(facts.kubernetes.join(", "))),
-        (
-            "Clock skew",
-            (facts.clock_ahead.abs() > 2.0).then(|| format!("{:+.0}s", facts.clock_ahead)),
-        ),
-        ("Machine ID", Some(or_dash(facts.machine.as_ref()))),
-        ("Claim", Some(or_dash(claim))),
-    ]);
+    fields.push(("Machine ID", or_dash(facts.machine.as_ref())));
+    fields.push(("Claim", or_dash(claim)));
+
+    drop_empty(&mut fields);
     fields.extend(hardware::server_fields(server, facts));
     fields
 }
@@ -240,24 +235,23 @@ pub fn pool_state(
     verbose: bool,
     now: Timestamp,
 ) -> Vec<Field> {
-    let pending = status
-        .cluster(&pool.name, now)
-        .filter(|cluster| cluster.pending > 0);
-    let mut fields = present([
-        ("GPUs", hardware::describe_gpus(row)),
-        ("Desired", Some(pool.desired.format_desired())),
-        (
-            "Pending pods",
-            pending.map(|cluster| PendingCauses::of(cluster).to_string()),
-        ),
-        ("Kubernetes", Some(row.version_label())),
-        ("etcd", Some(row.describe_etcd(pool))),
-        ("Survives", Some(row.describe_resilience())),
-        (
-            "Workers",
-            Some(status.describe_zones(pool.with_role(Role::Worker).map(|(name, _)| name))),
-        ),
-    ]);
+    let mut fields = Vec::new();
+    if let Some(gpus) = hardware::describe_gpus(row) {
+        fields.push(("GPUs", gpus));
+    }
+    fields.push(("Desired", pool.desired.format_desired()));
+    if let Some(cluster) = status.cluster(&pool.name, now)
+        && cluster.pending > 0
+    {
+        fields.push(("Pending pods", PendingCauses::of(cluster).to_string()));
+    }
+
+    let workers = pool.with_role(Role::Worker).map(|(name, _)| name);
+    fields.push(("Kubernetes", row.version_label()));
+    fields.push(("etcd", row.describe_etcd(pool)));
+    fields.push(("Survives", row.describe_resilience()));
+    fields.push(("Workers", status.describe_zones(workers)));
+
     fields.extend(automation::calendar_fields(pool, now));
     for row in addons::rows(&status.snapshot, pool, now) {
         fields.push((
@@ -265,32 +259,35 @@ pub fn pool_state(
             format!("{} {}: {}", row.name, row.installed.version, row.describe()),
         ));
     }
-    let error = backups::schedule(&status.snapshot, pool).and_then(|schedule| {
+
+    fields.push(("Last backup", describe_backup(&row.backup, verbose, now)));
+    if let Some(schedule) = backups::schedule(&status.snapshot, pool) {
         let failure = schedule.failure.as_ref().map(|failure| &failure.error);
-        Some(failure.or(schedule.loss.as_ref())?.summary())
-    });
-    let verification = backups::last_verification(status, pool).map(|test| {
-        let tested = exact_age(test.at(), now);
-        match test {
-            backups::RestoreTest::Ran(run, taken_at) => {
-                let (result, id) = (or_dash(run.result_label()), run.id());
-                let taken = exact_age(taken_at, now);
-                format!("{result} {tested} ago (run {id}), with the backup from {taken} ago")
-            }
-            backups::RestoreTest::Rejected(test) => {
-                format!("failed {tested} ago: {}", test.error.summary())
-            }
+        if let Some(error) = failure.or(schedule.loss.as_ref()) {
+            fields.push(("Backup error", error.summary()));
         }
-    });
-    fields.extend(present([
-        (
-            "Last backup",
-            Some(describe_backup(&row.backup, verbose, now)),
-        ),
-        ("Backup error", error),
-        ("Restore test", verification),
-    ]));
+    }
+    if let Some(test) = backups::last_verification(status, pool) {
+        fields.push(("Restore test", describe_restore_test(test, now)));
+    }
+
+    drop_empty(&mut fields);
     fields
+}
+
+fn describe_restore_test(test: backups::RestoreTest<'_>, now: Timestamp) -> String {
+    let tested = exact_age(test.at(), now);
+    match test {
+        backups::RestoreTest::Ran(run, taken_at) => {
+            let result = or_dash(run.result_label());
+            let id = run.id();
+            let taken = exact_age(taken_at, now);
+            format!("{result} {tested} ago (run {id}), with the backup from {taken} ago")
+        }
+        backups::RestoreTest::Rejected(test) => {
+            format!("failed {tested} ago: {}", test.error.summary())
+        }
+    }
 }
 
 fn describe_backup(backup: &BackupStatus, verbose: bool, now: Timestamp) -> String {
@@ -307,11 +304,6 @@ fn describe_backup(backup: &BackupStatus, verbose: bool, now: Timestamp) -> Stri
 
 /// Describes a pool's settings, and when its certificates expire.
 pub fn pool_settings(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Vec<Field> {
-    let adopted = if pool.external_etcd {
-        "yes, with external etcd"
-    } else {
-        "yes"
-    };
     let mut fields = vec![
         ("Environment", or_dash(pool.env.as_ref())),
         (
@@ -330,28 +322,30 @@ pub fn pool_settings(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Vec<Fi
         ("Usage label", pool.usage_label().to_owned()),
         ("Backups", BackupSettings::describe(pool.backups.as_ref())),
     ];
-    fields.extend(
-        pool.backups
-            .as_ref()
-            .map(|backups| ("Backup keys", backups.target.describe_keys())),
-    );
-    fields.extend(pool.adopted.then(|| ("Adopted", adopted.to_owned())));
+    if let Some(backups) = &pool.backups {
+        fields.push(("Backup keys", backups.target.describe_keys()));
+    }
+    if pool.adopted {
+        let adopted = if pool.external_etcd {
+            "yes, with external etcd"
+        } else {
+            "yes"
+        };
+        fields.push(("Adopted", adopted.to_owned()));
+    }
+
     fields.extend(hardware::scheduling_fields(pool));
     fields.extend(automation::fields(snapshot, pool, now));
+
     for (name, addon) in &pool.addons {
-        fields.extend(
-            addon
-                .settings
-                .iter()
-                .map(|(key, value)| ("Add-on", format!("{name}.{key}={value}"))),
-        );
+        for (key, value) in &addon.settings {
+            fields.push(("Add-on", format!("{name}.{key}={value}")));
+        }
     }
-    fields.extend(
-        pool.repos
-            .settings()
-            .into_iter()
-            .map(|(name, value)| ("Setting", format!("{name}: {value}"))),
-    );
+    for (name, value) in pool.repos.settings() {
+        fields.push(("Setting", format!("{name}: {value}")));
+    }
+
     for expiry in certificate_expiries(snapshot, pool) {
         let file = or_dash(
             expiry
@@ -373,15 +367,17 @@ impl FleetStatus {
         &self,
         names: impl IntoIterator<Item = &'a pooldeck_model::ServerName>,
     ) -> String {
+        const MAX_ZONES: usize = 12;
+        const MAX_WIDTH: usize = 100;
+
         let mut zones = Vec::from_iter(self.zones(names));
         zones.sort_by(|a, b| pooldeck_model::name::natural_cmp(&a.0, &b.0));
-        let describe = |(zone, count): (String, usize)| {
-            format!(
-                "{count} in {}",
-                if zone.is_empty() { "no zone" } else { &zone }
-            )
-        };
-        let zones: Vec<_> = zones.into_iter().map(describe).collect();
-        format::listed(&zones[..zones.len().min(12)], zones.len(), 100)
+
+        let mut shown = Vec::new();
+        for (zone, count) in zones.iter().take(MAX_ZONES) {
+            let zone = if zone.is_empty() { "no zone" } else { zone };
+            shown.push(format!("{count} in {zone}"));
+        }
+        format::listed(&shown, zones.len(), MAX_WIDTH)
     }
 }

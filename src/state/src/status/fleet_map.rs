@@ -36,27 +36,33 @@ impl FleetMap {
             .iter()
             .map(|row| row.name.to_string())
             .collect();
+
         let mut zones = BTreeMap::<String, Vec<MapServer>>::new();
-        for row in status
-            .servers
-            .iter()
-            .filter(|row| row.health != Health::Disabled)
-        {
-            zones
-                .entry(row.zone.clone().unwrap_or_default())
-                .or_default()
-                .push(MapServer {
-                    name: row.name.to_string(),
-                    health: row.health,
-                    pool: row.pool.as_ref().and_then(|name| {
-                        status.pools.binary_search_by(|it| it.name.cmp(name)).ok()
-                    }),
-                    control_plane: row.role == Some(Role::ControlPlane),
-                    cpu: row.usage.cpu.map(Ratio::percent),
-                });
+        for row in &status.servers {
+            if row.health == Health::Disabled {
+                continue;
+            }
+
+            let server = MapServer {
+                name: row.name.to_string(),
+                health: row.health,
+                pool: row.pool.as_ref().and_then(|name| {
+                    status
+                        .pools
+                        .binary_search_by(|pool| pool.name.cmp(name))
+                        .ok()
+                }),
+                control_plane: row.role == Some(Role::ControlPlane),
+                cpu: row.usage.cpu.map(Ratio::percent),
+            };
+            let zone = row.zone.clone().unwrap_or_default();
+            zones.entry(zone).or_default().push(server);
         }
+
+        // Each pool's control planes come first, and servers in no pool come last.
         for servers in zones.values_mut() {
-            servers.sort_by_key(|it| (it.pool.is_none(), it.pool, !it.control_plane));
+            servers
+                .sort_by_key(|server| (server.pool.is_none(), server.pool, !server.control_plane));
         }
         Self { pools, zones }
     }

@@ -46,9 +46,10 @@ pub fn clock(at: Timestamp, zone: &TimeZone) -> String {
     zone.to_datetime(at).strftime("%H:%M:%S").to_string()
 }
 
-/// `12:41` today, `12 Dec 12:41` on other days.
+/// Formats a time as `12:41` today, and as `12 Dec 12:41` on other days.
 pub fn moment(at: Timestamp, now: Timestamp, zone: &TimeZone) -> String {
-    let (then, today) = (zone.to_datetime(at), zone.to_datetime(now));
+    let then = zone.to_datetime(at);
+    let today = zone.to_datetime(now);
     let form = if then.date() == today.date() {
         "%H:%M"
     } else {
@@ -70,15 +71,18 @@ pub fn amount(value: u64, unit: u64) -> String {
 /// Joins as many `items` as fit in `width`, at least one, and counts the rest of `all`:
 /// `s01 in use, s02 foreign and 3 more`.
 pub fn listed(items: &[String], all: usize, width: usize) -> String {
-    let naming = |shown: usize| match all - shown {
+    let join_first = |shown: usize| match all - shown {
         0 => items.join(", "),
         more => format!("{} and {more} more", items[..shown].join(", ")),
     };
-    let fits = |line: &String| line.chars().count() <= width;
-    let mut lines = (2..=items.len()).rev().map(naming);
-    lines
-        .find(fits)
-        .unwrap_or_else(|| naming(items.len().min(1)))
+
+    for shown in (2..=items.len()).rev() {
+        let line = join_first(shown);
+        if line.chars().count() <= width {
+            return line;
+        }
+    }
+    join_first(items.len().min(1))
 }
 
 /// Truncates `text` to `width` characters, ending with `…`.
@@ -93,14 +97,16 @@ pub fn cut(text: &str, width: usize) -> String {
 
 /// Shortens a name in the middle, because similar names usually differ at the end.
 pub fn short(name: &str, width: usize) -> String {
-    let all = name.chars().count();
-    if all <= width {
+    let length = name.chars().count();
+    if length <= width {
         return name.to_owned();
     }
-    let end = width.saturating_sub(1) / 2;
-    let begin = name.chars().take(width.saturating_sub(1) - end);
-    let end = name.chars().skip(all - end);
-    begin.chain(['…']).chain(end).collect()
+
+    let kept = width.saturating_sub(1);
+    let tail_length = kept / 2;
+    let head = name.chars().take(kept - tail_length);
+    let tail = name.chars().skip(length - tail_length);
+    head.chain(['…']).chain(tail).collect()
 }
 
 pub fn first_line(text: &str) -> &str {

@@ -2,26 +2,26 @@
 
 use pooldeck_model::{Facts, Pool, Server};
 
-use super::{PoolRow, Total, details::Field};
+use super::{PoolRow, details::Field};
 
 const NO_SMART_DATA: &str = "unknown: no SMART data; install smartmontools 7 or newer";
 
 /// Describes a server's devices, labels and taints. Omits what it does not have.
 pub fn server_fields(server: Option<&Server>, facts: &Facts) -> Vec<Field> {
     let devices = &facts.devices;
-    let labels = server
+    let labels: Vec<_> = server
         .into_iter()
-        .flat_map(|it| it.node_labels(Some(facts)));
-    let labels: Vec<_> = labels
+        .flat_map(|server| server.node_labels(Some(facts)))
         .map(|(key, value)| format!("{key}={value}"))
         .collect();
     let taints: Vec<_> = server
         .into_iter()
-        .flat_map(|it| &it.taints)
+        .flat_map(|server| &server.taints)
         .map(ToString::to_string)
         .collect();
     let is_unmonitored =
         !devices.disks.is_empty() && !devices.is_virtual && !devices.has_smart_data;
+
     let mut fields = vec![
         ("CPU model", devices.cpu_model.clone().unwrap_or_default()),
         ("GPUs", devices.describe_gpus()),
@@ -40,12 +40,12 @@ pub fn server_fields(server: Option<&Server>, facts: &Facts) -> Vec<Field> {
 
 /// Formats a pool's requested, allocatable and total GPUs. `None` if it has none.
 pub fn describe_gpus(row: &PoolRow) -> Option<String> {
-    let number = |it: Option<Total>| it.map_or_else(|| "-".to_owned(), |it| it.value.to_string());
-    row.gpus.map(|it| {
-        let [requested, allocatable, capacity] =
-            [it.requested, it.allocatable, it.capacity].map(number);
-        format!("requested {requested}, allocatable {allocatable}, capacity {capacity}")
-    })
+    let gpus = row.gpus?;
+    let [requested, allocatable, capacity] = [gpus.requested, gpus.allocatable, gpus.capacity]
+        .map(|total| total.map_or_else(|| "-".to_owned(), |total| total.value.to_string()));
+    Some(format!(
+        "requested {requested}, allocatable {allocatable}, capacity {capacity}"
+    ))
 }
 
 /// Returns labelled lines with a pool's selectors and workload placement, omitting defaults.
@@ -56,10 +56,9 @@ pub fn scheduling_fields(pool: &Pool) -> Vec<Field> {
         ("CP selector", scheduling.control_plane_selector.to_string()),
     ];
     fields.retain(|(_, text)| !text.is_empty());
-    fields.extend(
-        scheduling
-            .schedule_on_control_planes
-            .then(|| ("Workloads", "also run on the control planes".to_owned())),
-    );
+
+    if scheduling.schedule_on_control_planes {
+        fields.push(("Workloads", "also run on the control planes".to_owned()));
+    }
     fields
 }

@@ -59,31 +59,39 @@ pub struct GroupRow {
 }
 
 impl UsageReport {
+    /// Builds a report with a fixed number of points, in which missing ones are gaps. `label` is the
+    /// pool's usage label; a sample that was taken with another one is ignored.
     pub fn new(usage: &PoolUsage, grouping: Grouping, label: &str, now: Timestamp) -> Self {
         let sample = usage.latest.clone().filter(|sample| {
             sample.label == label && now.duration_since(sample.at).abs() <= MAX_SAMPLE_AGE
         });
+
         // Ending at the sample avoids a gap while the newest point waits for its first one.
-        let last = point_index(usage.range, sample.as_ref().map_or(now, |it| it.at));
+        let last = point_index(usage.range, sample.as_ref().map_or(now, |sample| sample.at));
         let indexes = last + 1 - POINTS..=last;
         let points: Vec<_> = indexes
             .clone()
             .map(|index| {
-                let point = usage.points.iter().find(|it| it.index == index)?;
+                let point = usage.points.iter().find(|point| point.index == index)?;
                 point.averages(grouping, label)
             })
             .map(Option::unwrap_or_default)
             .collect();
-        let totals: Vec<Amounts> = points.iter().map(|it| it.values().copied().sum()).collect();
+        let totals: Vec<Amounts> = points
+            .iter()
+            .map(|point| point.values().copied().sum())
+            .collect();
 
-        let current = sample.as_ref().map(|it| it.groups(grouping));
+        let current = sample.as_ref().map(|sample| sample.groups(grouping));
         let row = |name: &str| GroupRow {
             name: name.to_owned(),
-            current: current.and_then(|it| it.get(name).copied()),
+            current: current.and_then(|groups| groups.get(name).copied()),
             history: (points.iter().zip(&totals))
                 .map(|(point, total)| amounts_of(name, point, total))
                 .collect(),
         };
+
+        // The current groups come first, and then those that only the history has.
         let mut past: BTreeSet<&str> = points.iter().flat_map(BTreeMap::keys).copied().collect();
         let mut groups = Vec::new();
         for (name, _) in current.map(largest_first).unwrap_or_default() {
@@ -97,10 +105,12 @@ impl UsageReport {
             grouping,
             label: label.to_owned(),
             range: usage.range,
-            times: indexes.map(|it| start(it).unwrap_or_default()).collect(),
+            times: indexes
+                .map(|index| start(index).unwrap_or_default())
+                .collect(),
             total: GroupRow {
                 name: TOTAL.to_owned(),
-                current: current.map(|it| it.values().copied().sum()),
+                current: current.map(|groups| groups.values().copied().sum()),
                 history: totals,
             },
             groups,
@@ -130,48 +140,59 @@ impl UsageReport {
                     .with_hint("check the captain and the API server with `pooldeck doctor`"),
             ];
         };
+
         let errors = sample.metrics_error.iter().chain(&sample.claims_error);
         errors.cloned().collect()
     }
 }
 
-/// A group that a point does not name had nothing, unless it may be a part of [`OTHER`].
+/// Returns the amounts of a group at one point of the history.
+///
+/// If the point does not name the group, they are zero for each metric that `total` knows. They are
+/// unknown if the group may be a part of [`OTHER`].
 fn amounts_of(name: &str, point: &BTreeMap<&str, Amounts>, total: &Amounts) -> Amounts {
     match point.get(name) {
         Some(amounts) => *amounts,
         None if point.contains_key(OTHER) => Amounts::default(),
-        None => Amounts(total.0.map(|it| it.map(|_| 0))),
+        None => Amounts(total.0.map(|amount| amount.map(|_| 0))),
     }
 }
 
 impl GroupRow {
     /// Returns the history of one metric, oldest first. `None` is a gap.
     pub fn series(&self, metric: Metric) -> Vec<Option<u64>> {
-        self.history.iter().map(|it| it.get(metric)).collect()
+        self.history
+            .iter()
+            .map(|amounts| amounts.get(metric))
+            .collect()
     }
 
     /// Returns the mean of the known points.
     pub fn average(&self, metric: Metric) -> Option<u64> {
-        let known = self.history.iter().filter_map(|it| it.get(metric));
+        let known = self
+            .history
+            .iter()
+            .filter_map(|amounts| amounts.get(metric));
         let sum: u128 = known.clone().map(u128::from).sum();
         sum.checked_div(known.count() as u128)?.try_into().ok()
     }
 
     /// Returns whether any GPU is requested now or was during the range.
     pub fn has_gpus(&self) -> bool {
-        let current = self.current.map(|it| it.amounts);
+        let current = self.current.map(|usage| usage.amounts);
         let mut all = self.history.iter().chain(&current);
-        all.any(|it| it.get(Metric::GpuRequested) > Some(0))
+        all.any(|amounts| amounts.get(Metric::GpuRequested) > Some(0))
     }
 
     /// Formats the current value in cores or GiB. `-` is unknown, and `≥` marks a lower bound.
     pub fn current_text(&self, metric: Metric) -> String {
-        let value = self.current.and_then(|it| it.amounts.get(metric));
-        let is_partial = self.current.is_some_and(|it| match metric {
-            Metric::CpuUsed | Metric::MemoryUsed => it.unmeasured_pods > 0,
-            Metric::StorageUsed => it.unmeasured_claims > 0,
+        let value = self.current.and_then(|usage| usage.amounts.get(metric));
+        let is_partial = self.current.is_some_and(|usage| match metric {
+            Metric::CpuUsed | Metric::MemoryUsed => usage.unmeasured_pods > 0,
+            Metric::StorageUsed => usage.unmeasured_claims > 0,
             _ => false,
         });
+
         let prefix = if is_partial && value.is_some() {
             "≥"
         } else {
@@ -189,7 +210,7 @@ pub fn amount_text(metric: Metric, value: Option<u64>) -> String {
         Some(value @ 1..) if value < unit * 99 / 100 => {
             format!("0.{:02}", ((value * 100 + unit / 2) / unit).max(1))
         }
-        // A claim may request more than the rounding can add to.
+        // A volume claim can be large enough to overflow the rounding.
         Some(value) => format::amount(value.min(u64::MAX - unit), unit),
     }
 }

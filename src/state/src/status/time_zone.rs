@@ -9,10 +9,13 @@ use jiff::tz::TimeZone;
 /// `TimeZone::system` scans the zone database for the zone's name, which took 10% of the
 /// dashboard's startup time.
 pub fn local() -> TimeZone {
-    let from_file = || TimeZone::tzif("here", &fs::read("/etc/localtime").ok()?).ok();
-    let has_tz = env::var_os("TZ").is_some();
-    let from_file = if has_tz { None } else { from_file() };
-    from_file.unwrap_or_else(TimeZone::system)
+    if env::var_os("TZ").is_none()
+        && let Ok(data) = fs::read("/etc/localtime")
+        && let Ok(zone) = TimeZone::tzif("here", &data)
+    {
+        return zone;
+    }
+    TimeZone::system()
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@ use super::{
 pub fn export(report: &UsageReport, section: UsageSection) -> io::Result<String> {
     let empty = UsageSample::default();
     let sample = report.sample.as_ref().unwrap_or(&empty);
+
     let mut csv = csv::Writer::from_writer(Vec::new());
     match section {
         UsageSection::Resources => {
@@ -41,23 +42,24 @@ pub fn export(report: &UsageReport, section: UsageSection) -> io::Result<String>
         }
         UsageSection::Images => {
             csv.write_record(["image", "pods", "namespaces"])?;
-            for it in &sample.images {
-                csv.serialize((defuse_formula(&it.image), it.pods, it.namespaces))?;
+            for image in &sample.images {
+                csv.serialize((defuse_formula(&image.image), image.pods, image.namespaces))?;
             }
         }
         UsageSection::Nodes => {
             csv.write_record(["node", "pods", "max_pods"])?;
-            for it in &sample.nodes {
-                csv.serialize((&it.node, it.pods, it.max_pods))?;
+            for node in &sample.nodes {
+                csv.serialize((&node.node, node.pods, node.max_pods))?;
             }
         }
         UsageSection::Startup => {
             csv.write_record(["min_seconds", "max_seconds", "pods"])?;
-            for it in sample.startup.iter().flat_map(|it| &it.buckets) {
-                csv.serialize((it.min_seconds, it.max_seconds, it.pods))?;
+            for bucket in sample.startup.iter().flat_map(|startup| &startup.buckets) {
+                csv.serialize((bucket.min_seconds, bucket.max_seconds, bucket.pods))?;
             }
         }
     }
+
     finish(csv)
 }
 
@@ -77,6 +79,8 @@ pub fn export_totals(totals: &UsageTotals) -> io::Result<String> {
         "gpu_requested_hours",
         "storage_used_gib_hours",
     ])?;
+
+    // The first row is the total.
     for row in totals.rows.iter().skip(1) {
         let time = |at: jiff::Timestamp| format!("{at:.0}");
         let keys = [
@@ -99,10 +103,11 @@ fn finish(csv: csv::Writer<Vec<u8>>) -> io::Result<String> {
 }
 
 fn optional(value: Option<impl Display>) -> String {
-    value.map(|it| it.to_string()).unwrap_or_default()
+    value.map(|value| value.to_string()).unwrap_or_default()
 }
 
-/// Kubernetes accepts any text as an image, and a spreadsheet would evaluate `=...`.
+/// Quotes text that a spreadsheet could evaluate as a formula, such as `=...`. Kubernetes accepts
+/// any text as an image.
 fn defuse_formula(text: &str) -> String {
     if text.starts_with(char::is_alphanumeric) {
         text.to_owned()

@@ -9,7 +9,7 @@ use std::{
 use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::{
     PoolName,
-    cluster::pool_usage::{Grouping, Metric, POINTS, PoolUsage, step},
+    cluster::pool_usage::{Amounts, Grouping, Metric, POINTS, PoolUsage, step},
     usage::HistoryRange,
 };
 
@@ -20,6 +20,9 @@ use super::{
 
 /// A pool with a smaller share of the period on record gets a warning.
 const MIN_RECORDED_PERCENT: i64 = 95;
+
+/// How long after a pool's latest sample its usage counts as recorded.
+const SAMPLE_VALIDITY: SignedDuration = SignedDuration::from_mins(2);
 
 /// The usage of all groups in a period.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,10 +46,9 @@ pub struct GroupTotal {
 impl UsageTotals {
     /// Returns the range with the finest history that reaches back to `from`, or else the longest.
     pub fn range_for(from: Timestamp, now: Timestamp) -> HistoryRange {
-        let reaches = |range: &HistoryRange| now.duration_since(from) <= Self::length(*range);
         HistoryRange::ALL
             .into_iter()
-            .find(reaches)
+            .find(|range| now.duration_since(from) <= Self::length(*range))
             .unwrap_or(HistoryRange::Month)
     }
 
@@ -62,37 +64,40 @@ impl UsageTotals {
         grouping: Grouping,
         time: Range<Timestamp>,
     ) -> Self {
-        let (mut groups, mut recorded) = (BTreeMap::<&str, GroupTotal>::new(), BTreeMap::new());
+        let mut groups = BTreeMap::<&str, GroupTotal>::new();
+        let mut recorded = BTreeMap::new();
+
         for (usage, label) in histories {
-            let (step, mut covered) = (step(usage.range).as_secs(), 0);
-            // The last point has no samples from after the last one.
-            let end = usage.latest.as_ref().map_or(time.end, |sample| {
-                time.end.min(sample.at + SignedDuration::from_mins(2))
-            });
+            // The newest point may extend beyond the latest sample. That part was not recorded.
+            let end = usage
+                .latest
+                .as_ref()
+                .map_or(time.end, |sample| time.end.min(sample.at + SAMPLE_VALIDITY));
+
+            let step = step(usage.range).as_secs();
+            let mut covered = 0;
             for point in &usage.points {
                 let start = point.index.saturating_mul(step);
                 let seconds = start.saturating_add(step).min(end.as_second())
                     - start.max(time.start.as_second());
-                let Some(averages) = point.averages(grouping, label).filter(|_| seconds > 0) else {
+                if seconds <= 0 {
+                    continue;
+                }
+                let Some(averages) = point.averages(grouping, label) else {
                     continue;
                 };
+
                 covered += seconds;
-                for (name, amounts) in averages
-                    .iter()
-                    .flat_map(|(name, amounts)| [(*name, amounts), (TOTAL, amounts)])
-                {
-                    let group = groups.entry(name).or_default();
-                    group.pools.insert(usage.pool.clone());
-                    for (sum, amount) in group.seconds.iter_mut().zip(amounts.0) {
-                        if let Some(amount) = amount {
-                            *sum.get_or_insert(0) +=
-                                u128::from(amount) * u128::from(seconds.unsigned_abs());
-                        }
+                for (name, amounts) in averages {
+                    for row_name in [name, TOTAL] {
+                        let group = groups.entry(row_name).or_default();
+                        group.add(&usage.pool, amounts, seconds.unsigned_abs());
                     }
                 }
             }
             recorded.insert(usage.pool.clone(), SignedDuration::from_secs(covered));
         }
+
         let mut rows: Vec<_> = groups
             .into_iter()
             .map(|(name, group)| GroupTotal {
@@ -106,6 +111,7 @@ impl UsageTotals {
                 Reverse(row.seconds[Metric::CpuRequested as usize]),
             )
         });
+
         Self {
             time,
             rows,
@@ -122,17 +128,29 @@ impl UsageTotals {
         let pools: Vec<_> = partial
             .map(|(pool, recorded)| format!("{pool} ({})", format::age(*recorded)))
             .collect();
-        (!pools.is_empty()).then(|| {
-            format!(
-                "the history of these {} is incomplete for {}",
-                format::age(length),
-                pooldeck_planner::plan::format::list(pools, 8)
-            )
-        })
+        if pools.is_empty() {
+            return None;
+        }
+
+        Some(format!(
+            "the history of these {} is incomplete for {}",
+            format::age(length),
+            pooldeck_planner::plan::format::list(pools, 8)
+        ))
     }
 }
 
 impl GroupTotal {
+    /// Adds the known `amounts` that the group had in `pool` for `seconds`.
+    fn add(&mut self, pool: &PoolName, amounts: Amounts, seconds: u64) {
+        self.pools.insert(pool.clone());
+        for (sum, amount) in self.seconds.iter_mut().zip(amounts.0) {
+            if let Some(amount) = amount {
+                *sum.get_or_insert(0) += u128::from(amount) * u128::from(seconds);
+            }
+        }
+    }
+
     /// Returns the core-hours, GiB-hours or GPU-hours, to three decimal places.
     #[expect(clippy::cast_precision_loss, reason = "a display value")]
     pub fn hours(&self, metric: Metric) -> Option<f64> {
