@@ -11,7 +11,7 @@ use pooldeck_model::{
         blocked_pod::BlockCause,
         cluster_health::BrokenWebhook,
         etcd::EtcdAlarm,
-        pods::{BudgetStatus, EvictablePods, NamedPod},
+        pods::{BudgetStatus, EvictablePods, NamedPod, Resources},
         scheduling::{PodTemplate, Selector, Taint, Toleration, Workload},
     },
     host::devices::GpuVendor,
@@ -28,6 +28,9 @@ const NODE_MONITOR_GRACE: SignedDuration = SignedDuration::from_secs(40);
 const NOT_READY_TOLERATION: SignedDuration = SignedDuration::from_mins(5);
 /// A running kubelet recreates its deleted Node after this long (measured on kubeadm 1.33).
 const REREGISTER_DELAY: SignedDuration = SignedDuration::from_secs(8);
+
+/// How long a scheduled pod takes to become Ready.
+const POD_STARTUP: SignedDuration = SignedDuration::from_millis(900);
 
 /// The size of a compacted etcd database.
 pub const ETCD_SIZE: Bytes = Bytes(40 << 20);
@@ -65,6 +68,29 @@ pub struct SimNode {
     pub control_plane: bool,
     /// Fault injection: why its pods get no network.
     pub network_problem: Option<String>,
+}
+
+impl SimNode {
+    /// Returns whether the node's state, taints and labels allow the pod, regardless of capacity.
+    fn accepts(&self, pod: &SimPod) -> bool {
+        if !self.ready || self.startup_taint || self.cordoned.is_some() || !self.taints.is_empty() {
+            return false;
+        }
+
+        // Only system pods tolerate the control-plane taint.
+        if self.control_plane && !self.runs_workloads && !pod.workload.starts_with("kube-system/") {
+            return false;
+        }
+
+        pod.node_selector
+            .is_none_or(|(key, value)| self.labels.get(key).is_some_and(|label| label == value))
+    }
+
+    /// Returns whether the pod's CPU and memory fit beside what is already `requested`.
+    fn has_room(&self, pod: &SimPod, requested: Resources) -> bool {
+        u64::from(self.allocatable.cores) * 1000 >= requested.millicores + pod.millicores
+            && self.allocatable.memory.0 >= requested.memory.0 + pod.memory.0
+    }
 }
 
 /// A pod's controller, which determines what an eviction does.
@@ -118,10 +144,19 @@ pub struct SimGate {
     pub run: String,
     pub step: String,
     pub opened_at: Timestamp,
-    /// The available pods now, and the most at any gate of the run, by `NAMESPACE/KIND/NAME`.
-    pub available: BTreeMap<String, (usize, usize)>,
+    /// By `NAMESPACE/KIND/NAME`.
+    pub available: BTreeMap<String, AvailablePods>,
     /// The step's result record.
     pub result: String,
+}
+
+/// The available pods of a workload, as a gate recorded them.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct AvailablePods {
+    /// When the latest gate opened.
+    pub latest: usize,
+    /// The most at any gate of the run.
+    pub most: usize,
 }
 
 /// The state of one cluster.
@@ -231,13 +266,15 @@ impl SimCluster {
         machines: &BTreeMap<ServerName, SimHost>,
         now: Timestamp,
     ) -> bool {
-        let voters = || self.etcd.iter().filter(|(_, votes)| **votes);
-        let alive = |name: &ServerName| {
-            let machine = machines.get(name);
-            machine.is_some_and(|it| it.disk.etcd && it.serves_in(id, now))
-        };
-        voters().filter(|(name, _)| alive(name)).count() * 2
-            > voters().count() + self.stale_members.len()
+        let voters = self.etcd.iter().filter(|(_, votes)| **votes);
+        let serving = voters
+            .clone()
+            .filter_map(|(name, _)| machines.get(name))
+            .filter(|host| host.disk.etcd && host.serves_in(id, now))
+            .count();
+
+        // Stale members never answer, but they raise the majority that is needed.
+        serving * 2 > voters.count() + self.stale_members.len()
     }
 
     /// Returns whether the node's kubelet reports that it has no network.
@@ -270,6 +307,7 @@ impl SimCluster {
             ready_at: Timestamp::MAX,
             terminates_at: None,
         });
+
         let last = self.pods.len() - 1;
         &mut self.pods[last]
     }
@@ -277,32 +315,36 @@ impl SimCluster {
     /// Registers a host's Node and its system pods.
     pub fn register(&mut self, machine: &SimHost, now: Timestamp) {
         let name = machine.hardware.name.to_string();
-        let (size, version) = (machine.hardware.capacity, &machine.disk.packages);
+        let size = machine.hardware.capacity;
+        let gpus = if machine.faults.broken_gpu_driver {
+            0
+        } else {
+            size.gpus
+        };
         let control_plane = self.etcd.contains_key(&machine.hardware.name);
+
         let node = SimNode {
             machine: machine.hardware.machine.to_string(),
             address: machine.hardware.address.to_string(),
-            version: version.clone().unwrap_or_default(),
-            allocatable: allocatable(size).with_gpus(if machine.faults.broken_gpu_driver {
-                0
-            } else {
-                size.gpus
-            }),
+            version: machine.disk.packages.clone().unwrap_or_default(),
+            allocatable: allocatable(size).with_gpus(gpus),
             last_heartbeat: now,
             startup_taint: machine
                 .disk
                 .kubernetes
                 .as_ref()
-                .is_some_and(|it| it.startup_taint),
+                .is_some_and(|kubeadm| kubeadm.startup_taint),
             control_plane,
             ..SimNode::default()
         };
         self.deleted.remove(&name);
         self.nodes.insert(name.clone(), node);
+
         let mut workloads = vec!["kube-system/kube-proxy"];
         if control_plane {
-            workloads.extend(["kube-system/etcd", "kube-system/kube-apiserver"]);
             workloads.extend([
+                "kube-system/etcd",
+                "kube-system/kube-apiserver",
                 "kube-system/kube-scheduler",
                 "kube-system/kube-controller-manager",
             ]);
@@ -310,7 +352,8 @@ impl SimCluster {
         for workload in workloads {
             let cpu = if workload.ends_with("proxy") { 0 } else { 150 };
             let pod = self.add_pod(workload, PodController::Node, cpu, Bytes(0));
-            (pod.node, pod.ready_at) = (Some(name.clone()), now);
+            pod.node = Some(name.clone());
+            pod.ready_at = now;
         }
     }
 
@@ -330,58 +373,80 @@ impl SimCluster {
 
     /// Advances heartbeats, pod termination and scheduling to `now`.
     pub fn advance(&mut self, id: u64, machines: &BTreeMap<ServerName, SimHost>, now: Timestamp) {
+        self.reregister_nodes(id, machines, now);
+        self.update_heartbeats(id, machines, now);
+
+        // Reaping comes first: it frees capacity and creates the replacements to schedule.
+        self.reap_pods(now);
+        self.schedule_pods(now);
+    }
+
+    /// Recreates the deleted Nodes whose kubelet is still running.
+    fn reregister_nodes(
+        &mut self,
+        id: u64,
+        machines: &BTreeMap<ServerName, SimHost>,
+        now: Timestamp,
+    ) {
         let reregistering: Vec<String> = self
             .deleted
             .iter()
             .filter(|(_, since)| now.duration_since(**since) >= REREGISTER_DELAY)
             .map(|(name, _)| name.clone())
             .collect();
+
         for name in reregistering {
             match machines.get(name.as_str()) {
                 Some(machine) if machine.is_alive_in(id, now) => self.register(machine, now),
                 _ => drop(self.deleted.remove(&name)),
             }
         }
+    }
+
+    /// Updates each Node's readiness from its host, and evicts CoreDNS from dead nodes.
+    fn update_heartbeats(
+        &mut self,
+        id: u64,
+        machines: &BTreeMap<ServerName, SimHost>,
+        now: Timestamp,
+    ) {
         for (name, node) in &mut self.nodes {
-            let machine = machines.get(name.as_str());
-            let alive = machine.filter(|machine| {
-                machine.is_alive_in(id, now) && !machine.faults.stops_api_server()
-            });
-            if let Some(machine) = alive {
+            if let Some(machine) = machines.get(name.as_str())
+                && machine.is_alive_in(id, now)
+                && !machine.faults.stops_api_server()
+            {
                 node.last_heartbeat = now;
                 node.ready = self.cni.is_some() && machine.faults.cni_at(now).is_none();
             } else if now.duration_since(node.last_heartbeat) > NODE_MONITOR_GRACE {
                 node.ready = false;
             }
+
             // Other pods stay, so that tests can observe what a dead node held.
             if now.duration_since(node.last_heartbeat) > NOT_READY_TOLERATION {
-                let dns = self.pods.iter_mut().filter(|pod| {
-                    pod.node.as_ref() == Some(name) && pod.workload == "kube-system/coredns"
-                });
-                dns.for_each(|pod| pod.terminates_at = Some(now));
+                for pod in &mut self.pods {
+                    if pod.node.as_ref() == Some(name) && pod.workload == "kube-system/coredns" {
+                        pod.terminates_at = Some(now);
+                    }
+                }
             }
         }
-        self.reap_pods(now);
-        self.schedule_pods(now);
     }
 
+    /// Removes the pods that have terminated, and replaces those of Deployments with pending ones.
     pub(crate) fn reap_pods(&mut self, now: Timestamp) {
-        let terminated = |pod: &SimPod| pod.terminates_at.is_some_and(|at| at <= now);
         let ended: Vec<SimPod> = self
             .pods
-            .iter()
-            .filter(|pod| terminated(pod))
-            .cloned()
+            .extract_if(.., |pod| pod.terminates_at.is_some_and(|at| at <= now))
             .collect();
-        self.pods.retain(|pod| !terminated(pod));
+
         for pod in ended
             .iter()
             .filter(|pod| pod.owner == PodController::Deployment)
         {
-            let next = self.add_pod(&pod.workload, pod.owner, pod.millicores, pod.memory);
-            next.local = pod.local;
-            next.gpus = pod.gpus;
-            next.node_selector = pod.node_selector;
+            let replacement = self.add_pod(&pod.workload, pod.owner, pod.millicores, pod.memory);
+            replacement.local = pod.local;
+            replacement.gpus = pod.gpus;
+            replacement.node_selector = pod.node_selector;
         }
     }
 
@@ -394,65 +459,65 @@ impl SimCluster {
         }
     }
 
+    /// Returns the GPUs that no pod has requested, for each node that advertises any.
+    fn free_gpus(&self) -> BTreeMap<String, u32> {
+        let mut free_gpus: BTreeMap<_, _> = self
+            .nodes
+            .iter()
+            .map(|(name, node)| (name.clone(), self.advertised_gpus(node)))
+            .filter(|(_, gpus)| *gpus > 0)
+            .collect();
+
+        for pod in &self.pods {
+            if let Some(free) = pod.node.as_ref().and_then(|node| free_gpus.get_mut(node)) {
+                *free = free.saturating_sub(pod.gpus);
+            }
+        }
+        free_gpus
+    }
+
+    /// Binds each pending pod to the suitable node with the smallest share of its CPU requested.
     pub(crate) fn schedule_pods(&mut self, now: Timestamp) {
         if self.pods.iter().all(|pod| pod.node.is_some()) {
             return;
         }
+
         let mut requested = self.requested();
-        let nodes = self
-            .nodes
-            .iter()
-            .map(|(name, node)| (name.clone(), self.advertised_gpus(node)));
-        let mut free_gpus: BTreeMap<_, _> = nodes.filter(|(_, gpus)| *gpus > 0).collect();
-        for pod in &self.pods {
-            if let Some(free) = pod.node.as_ref().and_then(|it| free_gpus.get_mut(it)) {
-                *free = free.saturating_sub(pod.gpus);
-            }
-        }
-        // The nodes only get fuller, so a pod like the one that just failed would fail too.
+        let mut free_gpus = self.free_gpus();
         let mut unschedulable: Option<SimPod> = None;
         for pod in self.pods.iter_mut().filter(|pod| pod.node.is_none()) {
-            if self.awaiting_volume.contains(&pod.workload.as_str())
-                || unschedulable
-                    .as_ref()
-                    .is_some_and(|other| other.has_same_template(pod))
+            if self.awaiting_volume.contains(&pod.workload.as_str()) {
+                continue;
+            }
+            // The nodes only get fuller, so a pod like the one that just failed would fail too.
+            if let Some(other) = &unschedulable
+                && other.has_same_template(pod)
             {
                 continue;
             }
-            let fits = |(name, node): &(&String, &SimNode)| {
-                let (cpu, memory) = requested.get(*name).copied().unwrap_or_default();
-                let has_capacity = u64::from(node.allocatable.cores) * 1000 >= cpu + pod.millicores
-                    && node.allocatable.memory.0 >= memory + pod.memory.0
-                    && pod.gpus <= free_gpus.get(*name).copied().unwrap_or(0);
-                // Only system pods tolerate the control-plane taint.
-                let tolerated = node.taints.is_empty()
-                    && (!node.control_plane
-                        || node.runs_workloads
-                        || pod.workload.starts_with("kube-system/"));
-                node.ready
-                    && !node.startup_taint
-                    && node.cordoned.is_none()
-                    && has_capacity
-                    && tolerated
-                    && pod.node_selector.is_none_or(|(key, value)| {
-                        node.labels.get(key).is_some_and(|it| it == value)
-                    })
-            };
-            let place = self.nodes.iter().filter(fits).min_by_key(|(name, node)| {
-                let (cpu, _) = requested.get(*name).copied().unwrap_or_default();
+
+            let candidates = self.nodes.iter().filter(|(name, node)| {
+                node.accepts(pod)
+                    && node.has_room(pod, requested.get(*name).copied().unwrap_or_default())
+                    && pod.gpus <= free_gpus.get(*name).copied().unwrap_or(0)
+            });
+            let emptiest = candidates.min_by_key(|(name, node)| {
+                let cpu = requested.get(*name).map_or(0, |sum| sum.millicores);
                 (cpu * 100 / u64::from(node.allocatable.cores.max(1)), *name)
             });
-            if let Some((name, _)) = place {
-                let sum = requested.entry(name.clone()).or_default();
-                *sum = (sum.0 + pod.millicores, sum.1 + pod.memory.0);
-                free_gpus
-                    .entry(name.clone())
-                    .and_modify(|it| *it -= pod.gpus);
-                pod.node = Some(name.clone());
-                pod.ready_at = now.checked_add(POD_STARTUP).unwrap_or(now);
-            } else {
+            let Some((name, _)) = emptiest else {
                 unschedulable = Some(pod.clone());
+                continue;
+            };
+
+            let sum = requested.entry(name.clone()).or_default();
+            sum.millicores += pod.millicores;
+            sum.memory.0 += pod.memory.0;
+            if let Some(free) = free_gpus.get_mut(name) {
+                *free -= pod.gpus;
             }
+            pod.node = Some(name.clone());
+            pod.ready_at = now.checked_add(POD_STARTUP).unwrap_or(now);
         }
     }
 
@@ -466,17 +531,20 @@ impl SimCluster {
         }
     }
 
-    /// Returns the requested `(millicores, bytes)` by node.
-    pub fn requested(&self) -> BTreeMap<String, (u64, u64)> {
-        let mut requested = BTreeMap::<String, (u64, u64)>::new();
+    /// Returns the sum of the pods' requests, by node.
+    pub fn requested(&self) -> BTreeMap<String, Resources> {
+        let mut requested = BTreeMap::<String, Resources>::new();
         for pod in &self.pods {
-            if let Some(node) = &pod.node {
-                if !requested.contains_key(node) {
-                    requested.insert(node.clone(), (0, 0));
-                }
-                if let Some(sum) = requested.get_mut(node) {
-                    *sum = (sum.0 + pod.millicores, sum.1 + pod.memory.0);
-                }
+            let Some(node) = &pod.node else {
+                continue;
+            };
+
+            // `entry` would clone the node's name for every pod.
+            if let Some(sum) = requested.get_mut(node) {
+                sum.millicores += pod.millicores;
+                sum.memory.0 += pod.memory.0;
+            } else {
+                requested.insert(node.clone(), Resources::from((pod.millicores, pod.memory)));
             }
         }
         requested
@@ -496,26 +564,35 @@ impl SimCluster {
         {
             return Err(workload);
         }
+
         self.pods[pod].terminates_at = Some(now.checked_add(ends_in).unwrap_or(now));
         Ok(())
     }
 
-    /// Returns the pods that a drain would evict, by node.
+    /// Returns, by node, the pods that a drain's preview names: those that would lose data, and
+    /// those whose PDB allows no eviction.
     pub fn evictable(&self, now: Timestamp) -> BTreeMap<&str, EvictablePods> {
-        let exhausted = self.budgets.iter();
-        let exhausted =
-            exhausted.filter(|(workload, min)| self.ready_count(workload, now).0 <= **min);
-        let exhausted: Vec<&String> = exhausted.map(|(workload, _)| workload).collect();
+        let exhausted: Vec<&String> = self
+            .budgets
+            .iter()
+            .filter(|(workload, min)| self.ready_count(workload, now).0 <= **min)
+            .map(|(workload, _)| workload)
+            .collect();
+
         let mut found: BTreeMap<&str, EvictablePods> = BTreeMap::new();
-        let moves = |pod: &&SimPod| pod.owner != PodController::Node && pod.terminates_at.is_none();
-        for pod in self.pods.iter().filter(moves) {
+        for pod in &self.pods {
+            if pod.owner == PodController::Node || pod.terminates_at.is_some() {
+                continue;
+            }
             let Some(node) = pod.node.as_deref() else {
                 continue;
             };
-            let blocking = exhausted
-                .iter()
-                .filter(|workload| ***workload == pod.workload);
-            let blocking: Vec<String> = blocking.map(|workload| (*workload).clone()).collect();
+
+            // A simulated PDB has the name of its workload.
+            let mut blocking = Vec::new();
+            if exhausted.contains(&&pod.workload) {
+                blocking.push(pod.workload.clone());
+            }
             if pod.local || pod.owner == PodController::None || !blocking.is_empty() {
                 let named = NamedPod {
                     blocked_by: blocking,
@@ -534,25 +611,29 @@ impl SimCluster {
         selectors: &'a [LabelSelector],
     ) -> impl Iterator<Item = &'a SimPod> {
         self.pods.iter().filter(|pod| {
-            let label = |key: &str| pod.workload.rsplit('/').next().filter(|_| key == "app");
-            pod.owner != PodController::Node && selectors.iter().any(|it| it.matches_with(label))
+            pod.owner != PodController::Node
+                && selectors
+                    .iter()
+                    .any(|selector| selector.matches_with(|key| pod.label(key)))
         })
     }
 
-    /// Returns the status of each PDB.
+    /// Returns the status of each PDB that requires and selects at least one pod.
     pub fn all_budgets(&self, now: Timestamp) -> BTreeMap<String, BudgetStatus> {
-        let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
-        let status = |(workload, min): (&String, &usize)| {
-            let (ready, all) = self.ready_count(workload, now);
-            let budget = BudgetStatus {
-                ready: count(ready),
-                required: count(*min),
-                total: count(all),
-            };
-            (workload.clone(), budget)
-        };
-        let wants = self.budgets.iter().filter(|(_, min)| **min > 0);
-        wants.map(status).filter(|(_, it)| it.total > 0).collect()
+        self.budgets
+            .iter()
+            .filter(|(_, min)| **min > 0)
+            .map(|(workload, min)| {
+                let (ready, total) = self.ready_count(workload, now);
+                let budget = BudgetStatus {
+                    ready: saturating_u32(ready),
+                    required: saturating_u32(*min),
+                    total: saturating_u32(total),
+                };
+                (workload.clone(), budget)
+            })
+            .filter(|(_, budget)| budget.total > 0)
+            .collect()
     }
 
     /// Returns whether the pod is bound to a node that cannot pull its image.
@@ -577,49 +658,56 @@ impl SimCluster {
 
 /// Returns the extended resources for a number of GPUs.
 pub(crate) fn gpu_resource(gpus: u32) -> BTreeMap<String, u64> {
-    let resource = (gpus > 0).then(|| (GpuVendor::Nvidia.resource().to_owned(), gpus.into()));
-    resource.into_iter().collect()
+    if gpus == 0 {
+        return BTreeMap::new();
+    }
+    BTreeMap::from([(GpuVendor::Nvidia.resource().to_owned(), gpus.into())])
+}
+
+pub(crate) fn saturating_u32(count: usize) -> u32 {
+    u32::try_from(count).unwrap_or(u32::MAX)
 }
 
 /// Subtracts the system and kubelet reservations.
 fn allocatable(size: Capacity) -> Capacity {
-    Capacity::new(
-        size.cores,
-        Bytes(
-            size.memory
-                .0
-                .saturating_sub(size.memory.0 / 20 + (600 << 20)),
-        ),
-    )
+    let reserved = size.memory.0 / 20 + (600 << 20);
+    Capacity::new(size.cores, Bytes(size.memory.0.saturating_sub(reserved)))
 }
-
-const POD_STARTUP: SignedDuration = SignedDuration::from_millis(900);
 
 impl SimPod {
     /// Returns whether both pods have the same [`Self::template`], without building it.
     pub(crate) fn has_same_template(&self, other: &Self) -> bool {
-        let key = |it: &Self| {
-            (
-                it.millicores,
-                it.memory,
-                it.owner,
-                it.local,
-                it.node_selector,
-                it.terminates_at.is_some(),
-            )
-        };
+        // A bare pod's template contains its own name.
+        if self.owner == PodController::None {
+            return false;
+        }
+
         self.workload == other.workload
-            && key(self) == key(other)
-            && self.owner != PodController::None
+            && self.millicores == other.millicores
+            && self.memory == other.memory
+            && self.owner == other.owner
+            && self.local == other.local
+            && self.node_selector == other.node_selector
+            && self.terminates_at.is_some() == other.terminates_at.is_some()
     }
 
+    fn label(&self, key: &str) -> Option<&str> {
+        match key {
+            "app" => self.workload.rsplit('/').next(),
+            _ => None,
+        }
+    }
+
+    /// Returns what scheduling predictions need to know about the pod.
     pub(crate) fn template(&self, cluster: &SimCluster) -> PodTemplate {
-        let is_system =
-            self.owner != PodController::Node && self.workload.starts_with("kube-system/");
-        let toleration = || Toleration {
-            key: Some(Taint::CONTROL_PLANE.to_owned()),
-            ..Toleration::default()
-        };
+        let mut tolerations = Vec::new();
+        if self.owner != PodController::Node && self.workload.starts_with("kube-system/") {
+            tolerations.push(Toleration {
+                key: Some(Taint::CONTROL_PLANE.to_owned()),
+                ..Toleration::default()
+            });
+        }
+
         PodTemplate {
             workload: match self.owner {
                 PodController::Deployment => Workload::new("Deployment", &self.workload),
@@ -629,7 +717,7 @@ impl SimPod {
             requests: (self.millicores, self.memory).into(),
             extended: gpu_resource(self.gpus),
             node_selector: Selector::equal(self.node_selector),
-            tolerations: is_system.then(toleration).into_iter().collect(),
+            tolerations,
             terminating: self.terminates_at.is_some(),
             budget: cluster
                 .budgets

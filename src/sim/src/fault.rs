@@ -136,8 +136,10 @@ impl HostFaults {
 
     /// Returns what keeps the CNI pod from running at `now`.
     pub fn cni_at(&self, now: Timestamp) -> Option<CniFault> {
-        self.cni
-            .filter(|it| !matches!(it, CniFault::SlowUntil(end) if *end <= now))
+        match self.cni {
+            Some(CniFault::SlowUntil(end)) if end <= now => None,
+            fault => fault,
+        }
     }
 
     /// Returns a command's latency and connection error. `busy` is the number of open sessions.
@@ -148,9 +150,14 @@ impl HostFaults {
         latency: Duration,
         busy: usize,
     ) -> (Duration, Option<ConnectErrorKind>) {
+        if self.connect_error.is_some() {
+            return (latency, self.connect_error);
+        }
+        if !up {
+            return (CONNECT_TIMEOUT, Some(ConnectErrorKind::Unreachable));
+        }
+
         match self.link {
-            _ if self.connect_error.is_some() => (latency, self.connect_error),
-            _ if !up => (CONNECT_TIMEOUT, Some(ConnectErrorKind::Unreachable)),
             Some(LinkFault::Hangs) => (KEEPALIVE_TIMEOUT, Some(ConnectErrorKind::Disconnected)),
             Some(LinkFault::Sessions(limit)) if limit <= busy => {
                 (SESSION_WAIT, Some(ConnectErrorKind::Disconnected))

@@ -276,10 +276,12 @@ impl SimHost {
         }
     }
 
+    /// Returns the number of open SSH sessions.
     pub fn sessions(&self) -> usize {
         Arc::strong_count(&self.session) - 1
     }
 
+    /// Returns whether the host has booted and is connected to the network.
     pub fn is_up(&self, now: Timestamp) -> bool {
         self.power && self.up_from <= now && !self.faults.partitioned
     }
@@ -295,7 +297,7 @@ impl SimHost {
 
     /// Returns whether the host's static pods for `cluster` have also had time to start.
     pub fn serves_in(&self, cluster: u64, now: Timestamp) -> bool {
-        let created = self.disk.kubernetes.as_ref().map(|it| it.since);
+        let created = self.disk.kubernetes.as_ref().map(|kubeadm| kubeadm.since);
         // kubeadm itself waits for the static pods that it creates.
         let created_this_boot = created.is_some_and(|since| self.boot.since <= since);
         self.is_alive_in(cluster, now)
@@ -307,47 +309,47 @@ impl SimHost {
 
     /// Returns the API URL in the host's kubelet configuration.
     pub fn api_url(&self) -> Option<String> {
-        let ours = self.disk.kubernetes.as_ref();
-        ours.map(|kubernetes| match &self.disk.endpoint {
+        let Some(kubernetes) = &self.disk.kubernetes else {
+            return self.foreign.cluster.clone();
+        };
+        Some(match &self.disk.endpoint {
             Some(endpoint) => format!("https://{endpoint}"),
             None => format!("https://{}.pooldeck.internal:6443", kubernetes.pool),
         })
-        .or_else(|| self.foreign.cluster.clone())
     }
 
     /// Lists what pooldeck or Kubernetes left on the host, like `list_leftovers` in cleanup-lib.sh.
     pub fn traces(&self) -> Vec<String> {
         let disk = &self.disk;
-        let found = [
-            (self.boot.kubelet, "kubelet is running"),
-            (
-                disk.kubernetes.is_some() || self.foreign.cluster.is_some(),
-                "`/etc/kubernetes/kubelet.conf` exists",
-            ),
-            (
-                disk.prepared.is_some(),
-                "`/etc/sysctl.d/90-pooldeck.conf` exists",
-            ),
-            (
-                disk.load_balancer.is_some(),
-                "`/etc/haproxy/pooldeck.cfg` exists",
-            ),
-            (disk.etcd, "/var/lib/etcd is not empty"),
-            (
-                disk.backed_up.is_some(),
-                "`/var/lib/pooldeck/backed-up` exists",
-            ),
-            (
-                disk.backup != BackupFiles::default(),
-                "`/var/lib/pooldeck/backup` exists",
-            ),
-            (
-                disk.manual.text().is_some(),
-                "`/var/lib/pooldeck/manual.sh` exists",
-            ),
-        ];
-        let left = found.into_iter().filter(|(present, _)| *present);
-        left.map(|(_, what)| what.to_owned()).collect()
+        let mut traces = Vec::new();
+
+        if self.boot.kubelet {
+            traces.push("kubelet is running");
+        }
+        if disk.kubernetes.is_some() || self.foreign.cluster.is_some() {
+            traces.push("`/etc/kubernetes/kubelet.conf` exists");
+        }
+        if disk.prepared.is_some() {
+            traces.push("`/etc/sysctl.d/90-pooldeck.conf` exists");
+        }
+        if disk.load_balancer.is_some() {
+            traces.push("`/etc/haproxy/pooldeck.cfg` exists");
+        }
+        if disk.etcd {
+            traces.push("/var/lib/etcd is not empty");
+        }
+
+        if disk.backed_up.is_some() {
+            traces.push("`/var/lib/pooldeck/backed-up` exists");
+        }
+        if disk.backup != BackupFiles::default() {
+            traces.push("`/var/lib/pooldeck/backup` exists");
+        }
+        if disk.manual.text().is_some() {
+            traces.push("`/var/lib/pooldeck/manual.sh` exists");
+        }
+
+        traces.into_iter().map(str::to_owned).collect()
     }
 }
 

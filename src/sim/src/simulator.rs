@@ -15,11 +15,14 @@ use crate::{
     clock::Clock,
     cluster::{PodController, SimCluster},
     fault::{ApiFault, Disconnect, LinkFault, ScheduledFault, ScriptFault},
-    host::{BootState, KubeadmState, SimHost},
+    host::{BootState, SimHost},
     prng::Prng,
     proxmox::SimProxmox,
     steps::{self, ScriptCall},
 };
+
+/// How long a host is unreachable after it is powered on or rebooted.
+const BOOT_SECONDS: i64 = 8;
 
 /// A handle to the simulated hosts and clusters. Clones share state.
 #[derive(Debug, Clone)]
@@ -49,6 +52,7 @@ impl Simulator {
         self.with(|world| world.machines.insert(name, machine));
     }
 
+    /// Cuts a host's power, which discards its per-boot state and ends its units.
     pub fn power_off(&self, server: &ServerName) {
         self.with(|world| {
             world.reboot(server, 0);
@@ -67,15 +71,16 @@ impl Simulator {
     /// Powers a host on. It is reachable after eight seconds.
     pub fn power_on(&self, server: &ServerName) {
         self.with(|world| {
-            world.reboot(server, 8);
+            world.reboot(server, BOOT_SECONDS);
             if let Some(machine) = world.machines.get_mut(server) {
-                (machine.power, machine.is_broken) = (true, false);
+                machine.power = true;
+                machine.is_broken = false;
             }
         });
     }
 
     pub fn reboot(&self, server: &ServerName) {
-        self.with(|world| world.reboot(server, 8));
+        self.with(|world| world.reboot(server, BOOT_SECONDS));
     }
 
     /// Fails every command to the server with `kind`. `None` clears the fault.
@@ -132,9 +137,14 @@ impl Simulator {
 
     /// Returns one `RUN STEP VERB` line for each apply and undo on the host.
     pub fn applied(&self, server: &ServerName) -> Vec<String> {
-        let step = |line: &String| line.rsplit_once(' ').map(|(step, _)| step.to_owned());
         self.machine(server, |machine| {
-            machine.disk.applied.iter().filter_map(step).collect()
+            machine
+                .disk
+                .applied
+                .iter()
+                .filter_map(|line| line.rsplit_once(' '))
+                .map(|(step, _fleet)| step.to_owned())
+                .collect()
         })
         .unwrap_or_default()
     }
@@ -199,9 +209,10 @@ impl Simulator {
         min_available: Option<usize>,
         requests: (u64, Bytes),
     ) {
+        let (millicores, memory) = requests;
         self.cluster(pool, |cluster| {
             for _ in 0..pods {
-                cluster.add_pod(workload, PodController::Deployment, requests.0, requests.1);
+                cluster.add_pod(workload, PodController::Deployment, millicores, memory);
             }
             if let Some(min_available) = min_available {
                 cluster.budgets.insert(workload.to_owned(), min_available);
@@ -211,16 +222,20 @@ impl Simulator {
 
     pub fn powered_off(&self) -> Vec<ServerName> {
         self.with(|world| {
-            let machines = world.machines.iter();
-            let powered_off = machines.filter(|(_, machine)| !machine.power);
-            powered_off.map(|(name, _)| name.clone()).collect()
+            world
+                .machines
+                .iter()
+                .filter(|(_, machine)| !machine.power)
+                .map(|(name, _)| name.clone())
+                .collect()
         })
     }
 
     pub fn claims(&self) -> BTreeMap<ServerName, Claim> {
         self.with(|world| {
-            let machines = world.machines.iter();
-            machines
+            world
+                .machines
+                .iter()
                 .filter_map(|(name, machine)| Some((name.clone(), machine.disk.claim.clone()?)))
                 .collect()
         })
@@ -303,11 +318,8 @@ impl SimState {
         self.clock.now()
     }
 
-    /// Counts a command unless it is a probe, and returns its scheduled disconnect.
-    pub(crate) fn next_disconnect(&mut self, counts: bool) -> Option<Disconnect> {
-        if !counts {
-            return None;
-        }
+    /// Counts a command, and returns its scheduled disconnect.
+    pub(crate) fn next_disconnect(&mut self) -> Option<Disconnect> {
         let disconnect = self.disconnects.remove(&self.commands);
         self.commands += 1;
         if let Some(disconnect) = disconnect {
@@ -344,7 +356,9 @@ impl SimState {
     /// Discards a host's per-boot state and makes it unreachable for `seconds`.
     pub fn reboot(&mut self, server: &ServerName, seconds: i64) {
         self.advance();
-        let (now, id) = (self.now(), BootId(self.prng.uuid()));
+
+        let now = self.now();
+        let id = BootId(self.prng.uuid());
         if let Some(machine) = self.machines.get_mut(server) {
             machine.boot = BootState::new(id, now);
             machine.boot.kubelet = machine.disk.kubelet && machine.disk.kubernetes.is_some();
@@ -356,24 +370,32 @@ impl SimState {
     /// Returns the cluster whose API is available on this server.
     pub fn api_on(&self, server: &ServerName) -> Option<u64> {
         let machine = self.machines.get(server)?;
-        let KubeadmState {
-            cluster,
-            role,
-            finished,
-            ..
-        } = machine.disk.kubernetes.as_ref()?;
-        let (it, now) = (self.clusters.get(cluster)?, self.now());
-        let unavailable = self.api_faults.get(&it.pool) == Some(&ApiFault::Unavailable);
-        let available = *role == Role::ControlPlane
-            && !unavailable
-            && !machine.faults.stops_api_server()
-            && *finished
-            && machine.disk.certificates.api_ready_at <= now
+        let kubeadm = machine.disk.kubernetes.as_ref()?;
+        let id = kubeadm.cluster;
+        let cluster = self.clusters.get(&id)?;
+        let now = self.now();
+
+        if kubeadm.role != Role::ControlPlane || !kubeadm.finished {
+            return None;
+        }
+        if self.api_faults.get(&cluster.pool) == Some(&ApiFault::Unavailable)
+            || machine.faults.stops_api_server()
+        {
+            return None;
+        }
+
+        let runs_static_pods = machine.disk.certificates.api_ready_at <= now
             && machine.disk.etcd
-            && machine.serves_in(*cluster, now)
-            && it.etcd.get(server) == Some(&true)
-            && it.has_quorum(*cluster, &self.machines, now);
-        available.then_some(*cluster)
+            && machine.serves_in(id, now);
+        if !runs_static_pods {
+            return None;
+        }
+
+        let is_voter = cluster.etcd.get(server) == Some(&true);
+        if !is_voter || !cluster.has_quorum(id, &self.machines, now) {
+            return None;
+        }
+        Some(id)
     }
 
     /// Like [`Self::api_on`], for the host with this address.
@@ -382,24 +404,26 @@ impl SimState {
         let host = self
             .machines
             .values()
-            .find(|it| it.hardware.address == address)?;
+            .find(|host| host.hardware.address == address)?;
         self.api_on(&host.hardware.name)
     }
 
     /// Returns the newest cluster of this pool with an available API.
     pub fn cluster_of(&self, pool: &str) -> Option<u64> {
-        let mut ids = self.clusters.iter().rev();
-        ids.find(|(id, cluster)| {
-            let mut members = cluster.etcd.keys();
-            cluster.pool == pool && members.any(|it| self.api_on(it) == Some(**id))
-        })
-        .map(|(id, _)| *id)
+        let mut newest_first = self.clusters.iter().rev();
+        newest_first
+            .find(|(id, cluster)| {
+                let mut members = cluster.etcd.keys();
+                cluster.pool == pool && members.any(|member| self.api_on(member) == Some(**id))
+            })
+            .map(|(id, _)| *id)
     }
 
     /// Creates a cluster with CoreDNS and returns its ID.
     pub fn create_cluster(&mut self, pool: &str, server: &ServerName) -> u64 {
         let id = self.clusters.keys().next_back().map_or(1, |last| last + 1);
         let mut cluster = SimCluster::new(pool.to_owned(), server.clone());
+
         for _ in 0..2 {
             cluster.add_pod(
                 "kube-system/coredns",
@@ -409,19 +433,26 @@ impl SimState {
             );
         }
         cluster.budgets.insert("kube-system/coredns".to_owned(), 1);
+
         self.clusters.insert(id, cluster);
         id
     }
 
-    /// Registers the host's Node if its kubelet is running and the Node is missing.
+    /// Registers the host's Node if its kubelet is running. An existing Node gets its machine ID.
     pub fn register(&mut self, server: &ServerName) {
         let now = self.now();
         let Some(machine) = self.machines.get(server) else {
             return;
         };
-        let Some(id) = machine.disk.kubernetes.as_ref().map(|it| it.cluster) else {
+        let Some(id) = machine
+            .disk
+            .kubernetes
+            .as_ref()
+            .map(|kubeadm| kubeadm.cluster)
+        else {
             return;
         };
+
         if let Some(cluster) = self.clusters.get_mut(&id)
             && machine.is_alive_in(id, now)
         {

@@ -17,7 +17,7 @@ use crate::{
     fault::Disconnect,
     host::SimUnit,
     inspection, probe,
-    simulator::Simulator,
+    simulator::{SimState, Simulator},
     steps::{self, ScriptCall},
 };
 
@@ -27,39 +27,82 @@ struct SimSession {
     _session: Option<Arc<()>>,
 }
 
+/// What a session is opened for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    /// Is counted, so that a test can schedule a disconnect for it.
+    Command,
+    /// A probe or a sample. It is not counted, because its timing varies.
+    Probe,
+}
+
+/// The outcome of connecting to a server, which the caller learns after `latency`.
+struct ConnectAttempt {
+    latency: Duration,
+    error: Option<ConnectErrorKind>,
+    /// Counts as open during the latency, even if the attempt fails.
+    session: SimSession,
+}
+
+fn attempt_connection(world: &mut SimState, server: &Server, purpose: Purpose) -> ConnectAttempt {
+    let disconnect = match purpose {
+        Purpose::Command => world.next_disconnect(),
+        Purpose::Probe => None,
+    };
+    let now = world.now();
+    let usual_latency = Duration::from_millis(world.prng.between(2, 30));
+
+    let Some(machine) = world.machines.get(&server.name) else {
+        return ConnectAttempt {
+            latency: usual_latency,
+            error: Some(ConnectErrorKind::Unreachable),
+            session: SimSession {
+                disconnect,
+                _session: None,
+            },
+        };
+    };
+
+    let (latency, mut error) = machine.faults.link(
+        machine.is_up(now),
+        purpose == Purpose::Probe,
+        usual_latency,
+        machine.sessions(),
+    );
+    if error.is_none()
+        && let Some(pinned) = &server.access.host_key
+        && *pinned != crate::proxmox::public_key(machine)
+    {
+        error = Some(ConnectErrorKind::HostKeyChanged);
+    }
+
+    ConnectAttempt {
+        latency,
+        error,
+        session: SimSession {
+            disconnect,
+            _session: Some(Arc::clone(&machine.session)),
+        },
+    }
+}
+
 impl Simulator {
     /// Opens a session, applying latency and connection faults.
-    async fn connect(&self, server: &Server, counts: bool) -> Result<SimSession, TransportError> {
-        let (disconnect, latency, error, session) = self.with(|world| {
-            let disconnect = world.next_disconnect(counts);
-            let (now, millis) = (world.now(), world.prng.between(2, 30));
-            let usual = Duration::from_millis(millis);
-            let Some(machine) = world.machines.get_mut(&server.name) else {
-                return (disconnect, usual, Some(ConnectErrorKind::Unreachable), None);
-            };
-            let up = machine.is_up(now);
-            let (latency, error) = machine.faults.link(up, !counts, usual, machine.sessions());
-            let pinned = server.access.host_key.as_ref();
-            let is_changed = pinned.is_some_and(|key| *key != crate::proxmox::public_key(machine));
-            let error = error.or(is_changed.then_some(ConnectErrorKind::HostKeyChanged));
-            (
-                disconnect,
-                latency,
-                error,
-                Some(Arc::clone(&machine.session)),
-            )
-        });
-        self.clock.sleep(latency).await;
-        match (error, disconnect) {
-            (Some(kind), _) => Err(transport_error(server, kind)),
-            (None, Some(Disconnect::Before)) => {
-                Err(transport_error(server, ConnectErrorKind::Disconnected))
-            }
-            (None, disconnect) => Ok(SimSession {
-                disconnect,
-                _session: session,
-            }),
+    async fn connect(
+        &self,
+        server: &Server,
+        purpose: Purpose,
+    ) -> Result<SimSession, TransportError> {
+        let attempt = self.with(|world| attempt_connection(world, server, purpose));
+        self.clock.sleep(attempt.latency).await;
+
+        if let Some(kind) = attempt.error {
+            return Err(transport_error(server, kind));
         }
+        if attempt.session.disconnect == Some(Disconnect::Before) {
+            return Err(transport_error(server, ConnectErrorKind::Disconnected));
+        }
+        Ok(attempt.session)
     }
 
     /// Returns `result` unless the session is scheduled to disconnect.
@@ -70,7 +113,8 @@ impl Simulator {
         }
     }
 
-    fn boot(&self, server: &ServerName) -> Option<BootId> {
+    /// Returns the boot ID of a host that has power. If it changes, a session to the host is lost.
+    fn boot_id(&self, server: &ServerName) -> Option<BootId> {
         self.machine(server, |machine| {
             machine.power.then(|| machine.boot.id.clone())
         })
@@ -108,10 +152,10 @@ impl Transport for Simulator {
         server: &Server,
         script: &Script,
     ) -> Result<ScriptOutput, TransportError> {
-        let session = self.connect(server, true).await?;
-        let boot = self.boot(&server.name);
+        let session = self.connect(server, Purpose::Command).await?;
+        let boot = self.boot_id(&server.name);
         let answer = steps::check(self, &ScriptCall::new(&server.name, script)).await;
-        if self.boot(&server.name) != boot {
+        if self.boot_id(&server.name) != boot {
             return Err(transport_error(server, ConnectErrorKind::Disconnected));
         }
         Self::respond(server, &session, answer)
@@ -122,7 +166,7 @@ impl Transport for Simulator {
         server: &Server,
         script: &Script,
     ) -> Result<SecretString, TransportError> {
-        let session = self.connect(server, true).await?;
+        let session = self.connect(server, Purpose::Command).await?;
         let secret = steps::fetch(self, &ScriptCall::new(&server.name, script)).await;
         let secret = Self::respond(server, &session, secret)?;
         secret
@@ -135,12 +179,14 @@ impl Transport for Simulator {
         script: &Script,
         mut stream: Stream<'_>,
     ) -> Result<ScriptOutput, TransportError> {
-        let session = self.connect(server, true).await?;
+        let session = self.connect(server, Purpose::Command).await?;
         let local_error = |_| transport_error(server, ConnectErrorKind::InvalidResponse);
+
         let mut received = Vec::new();
         if let Stream::Upload(source) = &mut stream {
             source.read_to_end(&mut received).map_err(local_error)?;
         }
+
         let sent = steps::transfer(self, &ScriptCall::new(&server.name, script), received).await;
         match (Self::respond(server, &session, sent)?, stream) {
             (Err(failure), _) => return Ok(failure),
@@ -149,42 +195,47 @@ impl Transport for Simulator {
             }
             (Ok(_), Stream::Upload(_)) => (),
         }
+
         Ok(ScriptOutput {
             code: exit::OK,
             output: String::new(),
         })
     }
 
+    /// Starts a unit unless it exists, so that a request repeated after a disconnect runs it once.
     async fn start(
         &self,
         server: &Server,
         unit: &UnitName,
         script: &Script,
     ) -> Result<(), TransportError> {
-        let session = self.connect(server, true).await?;
+        let session = self.connect(server, Purpose::Command).await?;
         let call = ScriptCall::new(&server.name, script);
         let limit = call.env("POOLDECK_LIMIT").parse().unwrap_or(60);
-        let until = self.clock.now() + Duration::from_secs(limit);
-        let fresh = self.machine(&server.name, |machine| {
-            let exists = machine.boot.units.contains_key(unit);
-            let new = || SimUnit::new(call.epoch(), call.env("POOLDECK_ON") == "target", until);
-            machine.boot.units.entry(unit.clone()).or_insert_with(new);
-            !exists
+        let deadline = self.clock.now() + Duration::from_secs(limit);
+
+        let is_new = self.machine(&server.name, |machine| {
+            if machine.boot.units.contains_key(unit) {
+                return false;
+            }
+            let new = SimUnit::new(call.epoch(), call.runs_on_target(), deadline);
+            machine.boot.units.insert(unit.clone(), new);
+            true
         });
-        if fresh == Some(true) {
+
+        if is_new == Some(true) {
             let task = tokio::spawn(steps::unit(self.clone(), unit.clone(), call));
             let handle = task.abort_handle();
             let registered = self.machine(&server.name, |machine| {
-                machine
-                    .boot
-                    .units
-                    .get_mut(unit)
-                    .map(|unit| unit.task = Some(handle))
+                machine.boot.units.get_mut(unit)?.task = Some(handle);
+                Some(())
             });
+            // The lock was released in between, so a reboot may have discarded the unit.
             if registered.flatten().is_none() {
                 task.abort();
             }
         }
+
         Self::respond(server, &session, ())
     }
 
@@ -195,17 +246,19 @@ impl Transport for Simulator {
         from: u64,
         line: &mut (dyn FnMut(String) + Send),
     ) -> Result<UnitState, TransportError> {
-        let session = self.connect(server, true).await?;
+        let session = self.connect(server, Purpose::Command).await?;
         let lost = || transport_error(server, ConnectErrorKind::Disconnected);
-        let boot = self.boot(&server.name);
+        let boot = self.boot_id(&server.name);
         let mut next = usize::try_from(from).unwrap_or(usize::MAX);
+
         loop {
-            if self.boot(&server.name) != boot {
+            if self.boot_id(&server.name) != boot {
                 return Err(lost());
             }
             let Some(mut update) = self.poll_unit(&server.name, unit, next) else {
                 return Self::respond(server, &session, UnitState::Absent);
             };
+
             next += update.lines.len();
             update.lines.into_iter().for_each(&mut *line);
             if let Some((code, boot)) = update.result {
@@ -214,6 +267,7 @@ impl Transport for Simulator {
             if session.disconnect == Some(Disconnect::During) {
                 return Err(lost());
             }
+
             // The channel closes when the unit disappears, which the next iteration handles.
             let _closed = update.more.changed().await;
         }
@@ -224,7 +278,7 @@ impl Transport for Simulator {
         server: &Server,
         units: &[UnitName],
     ) -> Result<(), TransportError> {
-        let session = self.connect(server, true).await?;
+        let session = self.connect(server, Purpose::Command).await?;
         self.machine(&server.name, |machine| {
             machine.boot.units.retain(|name, _| !units.contains(name));
         });
@@ -240,24 +294,27 @@ impl Transport for Simulator {
         let output = if [ControlPlaneStatus::SCRIPT, Evidence::SCRIPT].contains(&script.name) {
             self.with(|world| {
                 let host = world.machines.get(&server.name)?;
-                (host.is_up(world.now()) && host.faults.connect_error.is_none()).then(|| {
-                    ScriptOutput {
-                        code: exit::OK,
-                        output: match script.name {
-                            Evidence::SCRIPT => inspection::evidence(host),
-                            _ => inspection::output(world, &server.name, script),
-                        },
-                    }
+                if !host.is_up(world.now()) || host.faults.connect_error.is_some() {
+                    return None;
+                }
+
+                let output = match script.name {
+                    Evidence::SCRIPT => inspection::evidence(host),
+                    _ => inspection::output(world, &server.name, script),
+                };
+                Some(ScriptOutput {
+                    code: exit::OK,
+                    output,
                 })
             })
         } else {
-            self.machine(&server.name, |it| steps::preflight::output(it, script))
+            self.machine(&server.name, |host| steps::preflight::output(host, script))
         };
         output.ok_or_else(|| transport_error(server, ConnectErrorKind::Unreachable))
     }
 
     async fn sample(&self, server: &Server, _: bool) -> Result<String, TransportError> {
-        match self.connect(server, false).await {
+        match self.connect(server, Purpose::Probe).await {
             // A sample does not use sudo.
             Err(error) if error.kind != ConnectErrorKind::SudoRefused => Err(error),
             _ => Ok(self.with(|world| probe::sample(world, &server.name, self.clock.now()))),
@@ -265,7 +322,7 @@ impl Transport for Simulator {
     }
 
     async fn probe(&self, server: &Server) -> Result<ProbeOutput, TransportError> {
-        let session = self.connect(server, false).await?;
+        let session = self.connect(server, Purpose::Probe).await?;
         let text = self.with(|world| probe::text(world, &server.name, self.clock.now()));
         Self::respond(server, &session, text)
     }

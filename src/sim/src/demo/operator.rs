@@ -19,17 +19,18 @@ pub async fn operate(sim: Simulator, store: Arc<dyn Store>, seed: u64) {
 async fn submit_bursts(sim: &Simulator) {
     const WORKLOAD: &str = "ml/train";
     const MILLICORES: u64 = 2000;
+
     sim.clock.sleep(Duration::from_secs(8)).await;
     loop {
         sim.cluster("batch", |cluster| {
             let requested = cluster.requested();
             let workers = cluster.nodes.iter().filter(|(_, node)| !node.control_plane);
-            let free = workers.map(|(name, node)| {
-                (u64::from(node.allocatable.cores) * 1000)
-                    .saturating_sub(requested.get(name).map_or(0, |it| it.0))
-                    / MILLICORES
+            let free_slots = workers.map(|(name, node)| {
+                let allocatable = u64::from(node.allocatable.cores) * 1000;
+                let used = requested.get(name).map_or(0, |sum| sum.millicores);
+                allocatable.saturating_sub(used) / MILLICORES
             });
-            for _ in 0..free.sum::<u64>() + 5 {
+            for _ in 0..free_slots.sum::<u64>() + 5 {
                 cluster.add_pod(
                     WORKLOAD,
                     PodController::Deployment,
@@ -39,6 +40,7 @@ async fn submit_bursts(sim: &Simulator) {
             }
         });
         sim.clock.sleep(Duration::from_mins(2)).await;
+
         sim.cluster("batch", |cluster| {
             cluster.pods.retain(|pod| pod.workload != WORKLOAD);
         });
@@ -52,6 +54,7 @@ async fn power_cycle_spares(sim: &Simulator, store: &dyn Store, mut prng: Prng) 
         sim.clock
             .sleep(Duration::from_secs(prng.between(45, 100)))
             .await;
+
         let Ok(spare) = spare(sim, store) else {
             return;
         };
@@ -85,20 +88,22 @@ async fn vary_load(sim: &Simulator, mut prng: Prng) {
         sim.clock
             .sleep(Duration::from_secs(prng.between(6, 15)))
             .await;
-        let more = extra_pods == 0 || extra_pods < 3 && prng.chance(50);
-        extra_pods += if more { 1 } else { -1 };
+
+        let scales_up = extra_pods == 0 || extra_pods < 3 && prng.chance(50);
+        extra_pods += if scales_up { 1 } else { -1 };
+
         sim.cluster("web", |cluster| {
-            let each = cluster
+            let millicores = cluster
                 .pods
                 .iter()
                 .find(|pod| pod.workload == "shop/frontend")
                 .map(|pod| pod.millicores);
-            match each {
-                Some(each) if more => {
+            match millicores {
+                Some(millicores) if scales_up => {
                     cluster.add_pod(
                         "shop/frontend",
                         PodController::Deployment,
-                        each,
+                        millicores,
                         Bytes(1 << 30),
                     );
                 }

@@ -16,24 +16,29 @@ pub fn ca_certificate(cluster: u64) -> String {
     format!("CA of cluster {cluster}\n")
 }
 
-fn step_key(call: &ScriptCall) -> String {
+fn step_marker(call: &ScriptCall) -> String {
     format!("{} {}", call.env("POOLDECK_RUN"), call.env("POOLDECK_STEP"))
 }
 
 pub fn is_taken(machine: &SimHost, call: &ScriptCall) -> Result<(), ScriptExit> {
     ScriptExit::require(
-        machine.disk.backup.step == Some(step_key(call)),
+        machine.disk.backup.step == Some(step_marker(call)),
         "this step has not taken its backup",
     )
 }
 
+/// Records a backup that the captain has stored (`POOLDECK_STORED`), or else takes one and keeps it
+/// on the host.
 pub async fn apply(shell: &Shell) -> Result<(), ScriptExit> {
     shell.sleep(800).await;
-    let (call, stored) = (&shell.call, shell.env("POOLDECK_STORED"));
-    let kept = stored
-        .is_empty()
-        .then(|| shell.world(|world| create_archive(world, call)))
-        .transpose()?;
+    let call = &shell.call;
+    let stored = shell.env("POOLDECK_STORED");
+    let kept = if stored.is_empty() {
+        Some(shell.world(|world| create_archive(world, call))?)
+    } else {
+        None
+    };
+
     shell.machine(|machine| {
         let disk = &mut machine.disk;
         match kept {
@@ -41,8 +46,8 @@ pub async fn apply(shell: &Shell) -> Result<(), ScriptExit> {
             None if disk.etcd => disk.backed_up = Some(stored.to_owned()),
             None => (),
         }
-        if call.env("POOLDECK_SCHEDULED").is_empty() {
-            disk.backup.step = Some(step_key(call));
+        if !call.is_set("POOLDECK_SCHEDULED") {
+            disk.backup.step = Some(step_marker(call));
         }
     });
     Ok(())
@@ -52,23 +57,31 @@ pub async fn apply(shell: &Shell) -> Result<(), ScriptExit> {
 pub fn kept_archive(world: &SimState, call: &ScriptCall) -> Result<Vec<u8>, ScriptExit> {
     let machine = world.machines.get(&call.server);
     machine
-        .and_then(|it| it.disk.backup.latest.clone())
+        .and_then(|host| host.disk.backup.latest.clone())
         .ok_or_else(|| ScriptExit::fail("this server keeps no backup", "use another server"))
 }
 
+/// Takes a snapshot of the host's cluster, and returns an archive that refers to it.
 pub fn create_archive(world: &mut SimState, call: &ScriptCall) -> Result<Vec<u8>, ScriptExit> {
     let now = world.now();
-    let machine = world.machines.get(&call.server).filter(|it| it.disk.etcd);
-    let id = machine.and_then(|it| {
-        let id = it.disk.kubernetes.as_ref()?.cluster;
-        it.serves_in(id, now).then_some(id)
+    let machine = world
+        .machines
+        .get(&call.server)
+        .filter(|host| host.disk.etcd);
+    let id = machine.and_then(|host| {
+        let id = host.disk.kubernetes.as_ref()?.cluster;
+        host.serves_in(id, now).then_some(id)
     });
     let Some((id, cluster)) = id.and_then(|id| Some((id, world.clusters.get(&id)?))) else {
         return Err(ScriptExit::retry("etcd is not running on this server"));
     };
-    if !call.env("POOLDECK_SCHEDULED").is_empty() && !cluster.has_quorum(id, &world.machines, now) {
+
+    // Retention would replace good backups with those of a partitioned member. An operator may still
+    // back up a member without quorum, which can be the only copy left.
+    if call.is_set("POOLDECK_SCHEDULED") && !cluster.has_quorum(id, &world.machines, now) {
         return Err(ScriptExit::retry("cannot read from etcd"));
     }
+
     let files = [
         ("etcd.db", world.snapshots.len().to_string()),
         ("pki/ca.crt", ca_certificate(id)),
@@ -82,11 +95,13 @@ pub fn create_archive(world: &mut SimState, call: &ScriptCall) -> Result<Vec<u8>
     Ok(archive)
 }
 
+/// Returns a tar.gz archive of `files` and their `SHA256SUMS`.
 fn pack(directory: &str, files: &[(&str, String)]) -> io::Result<Vec<u8>> {
     let sums: Vec<String> = files
         .iter()
         .map(|(name, text)| format!("{}  ./{name}", sha256(text.as_bytes())))
         .collect();
+
     let mut archive = tar::Builder::new(GzEncoder::new(Vec::new(), Compression::none()));
     for (name, text) in files.iter().chain(&[("SHA256SUMS", sums.join("\n"))]) {
         let mut header = tar::Header::new_gnu();

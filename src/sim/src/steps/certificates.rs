@@ -28,22 +28,25 @@ fn peers_are_ready(world: &SimState, call: &ScriptCall) -> bool {
         .split_whitespace()
         .all(|address| {
             let mut hosts = world.machines.iter();
-            let peer = hosts.find(|(_, it)| it.hardware.address.to_string() == address);
+            let peer = hosts.find(|(_, host)| host.hardware.address.to_string() == address);
             peer.is_some_and(|(name, _)| world.api_on(name).is_some())
         })
 }
 
+/// Renews a control plane's certificates. That restarts its API server, so its peers must be ready.
 pub async fn renew(shell: &Shell) -> Result<(), ScriptExit> {
     let call = &shell.call;
     shell
         .machine(|machine| require_own_cluster(machine, call))
         .unwrap_or(Ok(()))?;
+
     if !wait_until(shell, 60, |world| peers_are_ready(world, call)).await {
         return Err(ScriptExit::fail(
             "refusing to restart a control plane: another API server is not ready",
             "repair it",
         ));
     }
+
     shell
         .print_slowly(3_000, &["renewed apiserver", "restarting kube-apiserver"])
         .await;
@@ -60,16 +63,16 @@ pub async fn renew(shell: &Shell) -> Result<(), ScriptExit> {
 }
 
 pub fn is_served(world: &SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
-    world
-        .machines
-        .get(&call.server)
-        .map_or(Ok(()), |it| is_renewed(it, call))?;
+    if let Some(host) = world.machines.get(&call.server) {
+        is_renewed(host, call)?;
+    }
     ScriptExit::require(
         world.api_on(&call.server).is_some(),
         "the API server is not ready",
     )
 }
 
+/// Waits for the restarted API server. The check that follows decides whether the step succeeded.
 pub async fn verify(shell: &Shell) -> Result<(), ScriptExit> {
     if wait_until(shell, 420, |world| is_served(world, &shell.call).is_ok()).await {
         Err(ScriptExit::in_progress("the control plane is ready"))
@@ -86,11 +89,13 @@ pub fn kubelet_is_current(machine: &SimHost) -> Result<(), ScriptExit> {
     ScriptExit::require(!expired, "the kubelet's client certificate has expired")
 }
 
+/// Replaces the kubelet's client certificate, which needs a valid bootstrap token.
 pub async fn renew_kubelet(shell: &Shell) -> Result<(), ScriptExit> {
     shell
         .machine(|machine| require_own_cluster(machine, &shell.call))
         .unwrap_or(Ok(()))?;
     shell.sleep(2_000).await;
+
     let token = shell.call.secret("token");
     let is_accepted = shell.world(|world| {
         let cluster = world.cluster_of(shell.env("POOLDECK_POOL"));
@@ -102,15 +107,15 @@ pub async fn renew_kubelet(shell: &Shell) -> Result<(), ScriptExit> {
             "the kubelet did not receive a new certificate",
         ));
     }
+
     shell.machine(|machine| {
-        (
-            machine.disk.certificates.kubelet_expired,
-            machine.boot.kubelet,
-        ) = (false, true);
+        machine.disk.certificates.kubelet_expired = false;
+        machine.boot.kubelet = true;
     });
     Ok(())
 }
 
+/// Polls `condition` every second. Returns `false` if it did not hold within `seconds`.
 async fn wait_until(shell: &Shell, seconds: u32, condition: impl Fn(&SimState) -> bool) -> bool {
     for _ in 0..seconds {
         if shell.world(|world| condition(world)) {

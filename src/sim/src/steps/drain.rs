@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use jiff::Timestamp;
 use pooldeck_model::{cluster::blocked_pod::PodLoss, script::script_output::RecordTag};
 use pooldeck_state::run::{BlockCause, BlockedPod};
 
@@ -11,7 +12,7 @@ use super::{
     node::{cluster, require_same_node, retryable},
 };
 use crate::{
-    cluster::{PodController, SimCluster, SimPod},
+    cluster::{PodController, SimCluster, SimPod, saturating_u32},
     simulator::SimState,
 };
 
@@ -27,11 +28,11 @@ const TERMINATION_TIME: Duration = Duration::from_millis(700);
 fn evictable(cluster: &SimCluster, name: &str) -> Vec<usize> {
     let pods = cluster.pods.iter().enumerate();
     pods.filter(|(_, pod)| pod.node.as_deref() == Some(name) && pod.owner != PodController::Node)
-        .map(|(n, _)| n)
+        .map(|(index, _)| index)
         .collect()
 }
 
-/// Evicted pods could be rescheduled onto an uncordoned node.
+/// Fails if the node is not cordoned, because evicted pods could be rescheduled onto it.
 fn require_cordon(cluster: &SimCluster, name: &str) -> Result<(), ScriptExit> {
     let node = cluster.nodes.get(name);
     if node.is_none_or(|node| node.cordoned.is_some()) {
@@ -50,30 +51,32 @@ pub fn is_drained(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptE
     ScriptExit::require(left == 0, &format!("{left} pods are on node `{name}`"))
 }
 
+/// Runs one attempt of a drain: evicts pods in rounds until the node is empty, the drain's deadline
+/// has passed, or no pod has left for a while.
 pub async fn drain(shell: &Shell) -> Result<(), ScriptExit> {
     let name = shell.env("POOLDECK_NODE").to_owned();
     let idle_timeout = shell.sim.clock.scaled(IDLE_TIMEOUT).max(MIN_IDLE_TIMEOUT);
-    let (mut before, mut idle_since) = (usize::MAX, shell.sim.clock.now());
+    let mut previously_left = usize::MAX;
+    let mut idle_since = shell.sim.clock.now();
     let mut reported = Vec::new();
+
     loop {
         let round = shell.world(|world| evict_round(world, &shell.call))?;
         let now = shell.sim.clock.now();
-        round.evicted.iter().for_each(|line| shell.print(line));
+        for line in &round.evicted {
+            shell.print(line);
+        }
         if round.left == 0 {
             shell.print(&format!("node {name} is drained"));
             return Ok(());
         }
-        if round.left != before {
-            (before, idle_since) = (round.left, now);
+        if round.left != previously_left {
+            previously_left = round.left;
+            idle_since = now;
         }
-        let print_blocked = || {
-            shell.print(&RecordTag::Pod.record(&format!("pods remaining: {}", round.left)));
-            for pod in &round.blocked {
-                shell.print(&pod.to_line());
-            }
-        };
+
         if round.timed_out {
-            print_blocked();
+            round.print_blocked(shell);
             let message = format!(
                 "the drain timed out after {} s",
                 shell.env("POOLDECK_DEADLINE")
@@ -83,94 +86,139 @@ pub async fn drain(shell: &Shell) -> Result<(), ScriptExit> {
                 "fix what holds the remaining pods",
             ));
         }
+
+        // The captain records the causes when an attempt ends, and then starts the next one.
         let idle = now.duration_since(idle_since).unsigned_abs();
         if idle >= idle_timeout {
-            print_blocked();
+            round.print_blocked(shell);
             let message = format!("node `{name}` is not drained yet");
             return Err(ScriptExit::in_progress(&message));
         }
+
         if idle >= shell.sim.clock.scaled(REPORT_DELAY) && round.blocked != reported {
-            print_blocked();
+            round.print_blocked(shell);
             reported = round.blocked;
         }
         shell.sim.clock.sleep(Duration::from_millis(300)).await;
     }
 }
 
+/// The result of one pass over a node's pods.
 struct EvictionRound {
+    /// The pods that have yet to leave, including those that are terminating.
     left: usize,
+    /// A line of output for each pod that this round evicted.
     evicted: Vec<String>,
     blocked: Vec<BlockedPod>,
     timed_out: bool,
 }
 
+impl EvictionRound {
+    fn print_blocked(&self, shell: &Shell) {
+        shell.print(&RecordTag::Pod.record(&format!("pods remaining: {}", self.left)));
+        for pod in &self.blocked {
+            shell.print(&pod.to_line());
+        }
+    }
+}
+
+/// Tries once to evict each pod that may leave the node now.
 fn evict_round(world: &mut SimState, call: &ScriptCall) -> Result<EvictionRound, ScriptExit> {
     let now = world.now();
     let cluster = cluster(world, call).map_err(retryable)?;
     let name = call.env("POOLDECK_NODE");
     require_same_node(cluster, call)?;
     require_cordon(cluster, name)?;
-    let (run, limit) = (
-        call.env("POOLDECK_RUN"),
-        call.env("POOLDECK_DEADLINE").parse().unwrap_or(600),
-    );
-    let since = cluster.nodes.get_mut(name).map_or(now, |node| {
-        let same = node.drain.clone().filter(|(by, _)| by == run);
-        node.drain
-            .insert(same.unwrap_or_else(|| (run.to_owned(), now)))
-            .1
-    });
+
+    let run = call.env("POOLDECK_RUN");
+    let limit = call.env("POOLDECK_DEADLINE").parse().unwrap_or(600);
+    let since = begin_drain(cluster, name, run, now);
     let pods = evictable(cluster, name);
-    let (mut evicted, mut blocked) = (Vec::new(), unconfirmed_losses(cluster, &pods, call));
+    let mut round = EvictionRound {
+        left: pods.len(),
+        evicted: Vec::new(),
+        blocked: unconfirmed_losses(cluster, &pods, call),
+        timed_out: now.duration_since(since).as_secs() >= limit,
+    };
+
+    // If any pod would lose data without the operator's consent, nothing is evicted.
+    if !round.blocked.is_empty() {
+        return Ok(round);
+    }
+
     let mut losses = Vec::new();
-    let unconfirmed = !blocked.is_empty();
-    // Pods that lose data are evicted last.
-    let loses_nothing = |pod: &SimPod| pod.terminates_at.is_none() && !pod.named().loses_data();
-    let any = pods.iter().any(|it| loses_nothing(&cluster.pods[*it]));
-    let evict_now = |it: &&usize| !unconfirmed && (!any || loses_nothing(&cluster.pods[**it]));
-    let first: Vec<usize> = pods.iter().filter(evict_now).copied().collect();
-    for number in &first {
-        let pod = cluster.pods[*number].clone();
+    for index in next_pods(cluster, pods) {
+        let pod = cluster.pods[index].clone();
         if pod.terminates_at.is_some() {
             continue;
         }
-        let cause = cluster.holds.get(&pod.workload).cloned().or_else(|| {
-            let name = cluster.evict(*number, TERMINATION_TIME, now).err()?;
-            let (ready, total) = cluster.ready_count(&name, now);
-            let [ready, total] = [ready, total].map(|n| u32::try_from(n).unwrap_or(u32::MAX));
-            Some(BlockCause::Pdb {
-                name,
-                ready,
-                total,
-                unhealthy: ready == 0,
-            })
-        });
-        match cause.map(|cause| held(&pod, cause)) {
-            None => {
+
+        match try_evict(cluster, index, now).map_err(|cause| held(&pod, cause)) {
+            Ok(()) => {
                 if pod.named().loses_data() && !is_forced(call, &data_loss(&pod)) {
-                    losses.push(pod.named());
+                    losses.push((run.to_owned(), pod.named().workload_key()));
                 }
-                evicted.push(RecordTag::Pod.record(&format!("{} evicted", pod.name)));
+                let line = format!("{} evicted", pod.name);
+                round.evicted.push(RecordTag::Pod.record(&line));
             }
-            Some(held) if is_forced(call, &held) => {
-                cluster.pods[*number].terminates_at =
+            Err(held) if is_forced(call, &held) => {
+                cluster.pods[index].terminates_at =
                     Some(now.checked_add(TERMINATION_TIME).unwrap_or(now));
-                evicted
-                    .push(RecordTag::Pod.record(&format!("{} forced by the operator", pod.name)));
+                let line = format!("{} forced by the operator", pod.name);
+                round.evicted.push(RecordTag::Pod.record(&line));
             }
-            Some(held) => blocked.push(held),
+            Err(held) => round.blocked.push(held),
         }
     }
-    let left = pods.len();
-    let losses = losses
-        .iter()
-        .map(|pod| (run.to_owned(), pod.workload_key()));
+
     world.data_losses.extend(losses);
-    Ok(EvictionRound {
-        left,
-        evicted,
-        blocked,
-        timed_out: now.duration_since(since).as_secs() >= limit,
+    Ok(round)
+}
+
+/// Returns when the run's first attempt began, from which the deadline counts. That time is stored on
+/// the Node, because a retry may use another control plane.
+fn begin_drain(cluster: &mut SimCluster, name: &str, run: &str, now: Timestamp) -> Timestamp {
+    let Some(node) = cluster.nodes.get_mut(name) else {
+        return now;
+    };
+    if let Some((by, since)) = &node.drain
+        && by == run
+    {
+        return *since;
+    }
+
+    node.drain = Some((run.to_owned(), now));
+    now
+}
+
+/// Selects the pods to evict in this round. Those that lose data go last, so that skipping a drain
+/// with refused evictions loses nothing.
+fn next_pods(cluster: &SimCluster, pods: Vec<usize>) -> Vec<usize> {
+    let lossless: Vec<usize> = pods
+        .iter()
+        .copied()
+        .filter(|index| {
+            let pod = &cluster.pods[*index];
+            pod.terminates_at.is_none() && !pod.named().loses_data()
+        })
+        .collect();
+    if lossless.is_empty() { pods } else { lossless }
+}
+
+/// Evicts the pod at `index`, unless an injected hold or its PDB prevents that.
+fn try_evict(cluster: &mut SimCluster, index: usize, now: Timestamp) -> Result<(), BlockCause> {
+    if let Some(cause) = cluster.holds.get(&cluster.pods[index].workload) {
+        return Err(cause.clone());
+    }
+
+    cluster.evict(index, TERMINATION_TIME, now).map_err(|name| {
+        let (ready, total) = cluster.ready_count(&name, now);
+        BlockCause::Pdb {
+            name,
+            ready: saturating_u32(ready),
+            total: saturating_u32(total),
+            unhealthy: ready == 0,
+        }
     })
 }
 
@@ -178,14 +226,16 @@ fn evict_round(world: &mut SimState, call: &ScriptCall) -> Result<EvictionRound,
 fn unconfirmed_losses(cluster: &SimCluster, pods: &[usize], call: &ScriptCall) -> Vec<BlockedPod> {
     let may_lose = call.env("POOLDECK_MAY_LOSE");
     let confirmed = |owner: &str| may_lose == "*" || may_lose.split(' ').any(|word| word == owner);
-    let pods = pods.iter().map(|number| &cluster.pods[*number]);
-    pods.filter(|pod| {
-        let named = pod.named();
-        pod.terminates_at.is_none() && named.loses_data() && !confirmed(&named.workload_key())
-    })
-    .map(data_loss)
-    .filter(|pod| !is_forced(call, pod))
-    .collect()
+
+    pods.iter()
+        .map(|index| &cluster.pods[*index])
+        .filter(|pod| {
+            let named = pod.named();
+            pod.terminates_at.is_none() && named.loses_data() && !confirmed(&named.workload_key())
+        })
+        .map(data_loss)
+        .filter(|pod| !is_forced(call, pod))
+        .collect()
 }
 
 fn data_loss(pod: &SimPod) -> BlockedPod {
@@ -205,7 +255,10 @@ fn held(pod: &SimPod, cause: BlockCause) -> BlockedPod {
     }
 }
 
+/// Returns whether the operator has overridden the cause that blocks the pod.
 fn is_forced(call: &ScriptCall, pod: &BlockedPod) -> bool {
     let key = pod.override_key();
-    call.env("POOLDECK_OVERRIDE").split(' ').any(|it| it == key)
+    call.env("POOLDECK_OVERRIDE")
+        .split(' ')
+        .any(|forced| forced == key)
 }

@@ -14,7 +14,7 @@ use super::{
     node::{cluster, retryable},
 };
 use crate::{
-    cluster::{PodController, SimCluster},
+    cluster::{PodController, SimCluster, saturating_u32},
     drill::SimDrill,
     simulator::{SimState, Simulator},
 };
@@ -34,8 +34,8 @@ fn drill<'a>(
 }
 
 pub fn is_started(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
-    let is_undone = call.env("POOLDECK_UNDONE") == "1";
-    let is_started = drill(world, call)?.is_some_and(|it| is_undone || it.is_started);
+    let is_started =
+        drill(world, call)?.is_some_and(|drill| call.verifies_undo() || drill.is_started);
     ScriptExit::require(is_started, "the service is not under load")
 }
 
@@ -43,18 +43,22 @@ fn rate(call: &ScriptCall) -> u32 {
     call.env("POOLDECK_RATE").parse().unwrap_or_default()
 }
 
+/// Checks that the node whose power was cut is Ready with a new boot ID, and that the control planes
+/// serve.
 pub fn has_rebooted(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
     let name = call.env("POOLDECK_NODE");
     let is_ready = cluster(world, call)?
         .nodes
         .get(name)
-        .is_some_and(|it| it.ready);
+        .is_some_and(|node| node.ready);
+
     // A Node stays Ready for a while after its host goes down.
     let host = world.machines.get(name).zip(world.api_on(&call.server));
     let has_booted = host.is_some_and(|(host, id)| {
         host.is_alive_in(id, world.now()) && host.boot.id.0 != call.env("POOLDECK_BOOT_ID")
     });
     ScriptExit::require(has_booted, "the node has not reported a new boot ID")?;
+
     let mut addresses = call.env("POOLDECK_ETCD").split_whitespace();
     let serves = addresses.all(|address| world.api_at(address).is_some());
     ScriptExit::require(is_ready && serves, "the node is NotReady")
@@ -76,7 +80,7 @@ pub async fn await_boot(shell: &Shell) -> Result<(), ScriptExit> {
 }
 
 pub fn is_measured(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
-    let is_measured = drill(world, call)?.is_some_and(|it| it.report.is_some());
+    let is_measured = drill(world, call)?.is_some_and(|drill| drill.report.is_some());
     ScriptExit::require(is_measured, "the results have not been collected")
 }
 
@@ -90,32 +94,39 @@ pub fn report_record(world: &mut SimState, call: &ScriptCall) -> Option<String> 
     Some(RecordTag::Result.record(&serde_json::to_string(&report).ok()?))
 }
 
+/// Starts the load generator, unless an earlier attempt has, and waits until the service is stable.
 pub async fn start(shell: &Shell) -> Result<(), ScriptExit> {
     let call = &shell.call;
     shell.print("starting the load generator");
     shell.sleep(3_000).await;
+
     shell.world(|world| {
-        let (id, now) = (world.api_on(&call.server), world.now());
+        let id = world.api_on(&call.server);
+        let now = world.now();
         let cluster = cluster(world, call).map_err(retryable)?;
-        if let Some(id) = id.filter(|_| !cluster.drills.contains_key(&namespace(call))) {
+        if let Some(id) = id
+            && !cluster.drills.contains_key(&namespace(call))
+        {
             deploy(cluster, call, now);
             tokio::spawn(generate_load(shell.sim.clone(), id, call.clone()));
         }
         Ok::<_, ScriptExit>(())
     })?;
+
     for _ in 0..90 {
         shell.sim.clock.sleep(Duration::from_secs(1)).await;
         let is_started = shell.world(|world| {
-            let drill = drill(world, call).map_err(retryable)?;
-            Ok::<_, ScriptExit>(drill.is_some_and(|it| {
-                it.is_started = is_stable(&it.failures);
-                it.is_started
-            }))
+            let Some(drill) = drill(world, call).map_err(retryable)? else {
+                return Ok(false);
+            };
+            drill.is_started = is_stable(&drill.failures);
+            Ok(drill.is_started)
         })?;
         if is_started {
             return Ok(());
         }
     }
+
     Err(ScriptExit::fail(
         "the service does not answer reliably",
         "check the service, cluster DNS, kube-proxy and NetworkPolicies; no server was interrupted",
@@ -147,6 +158,8 @@ pub async fn remove(shell: &Shell) -> Result<(), ScriptExit> {
     })
 }
 
+/// Creates the load generator's pod and, unless the operator gave a URL, a sample service with one
+/// replica on the node under test.
 fn deploy(cluster: &mut SimCluster, call: &ScriptCall, now: Timestamp) {
     let name = namespace(call);
     for (workload, owner, node) in [
@@ -154,11 +167,12 @@ fn deploy(cluster: &mut SimCluster, call: &ScriptCall, now: Timestamp) {
         ("sample", PodController::Deployment, "POOLDECK_NODE"),
         ("load", PodController::None, "POOLDECK_NODE"),
     ] {
-        if workload == "sample" && !call.env("POOLDECK_URL").is_empty() {
+        if workload == "sample" && call.is_set("POOLDECK_URL") {
             continue;
         }
         let pod = cluster.add_pod(&format!("{name}/{workload}"), owner, 50, Bytes(32 << 20));
-        (pod.node, pod.ready_at) = (Some(call.env(node).to_owned()), now);
+        pod.node = Some(call.env(node).to_owned());
+        pod.ready_at = now;
     }
     cluster.drills.insert(name, SimDrill::default());
 }
@@ -171,14 +185,13 @@ async fn generate_load(sim: Simulator, id: u64, call: ScriptCall) {
         }
         sim.clock.sleep(Duration::from_secs(1)).await;
     }
+
     sim.with(|world| {
-        let drill = world
-            .clusters
-            .get_mut(&id)?
-            .drills
-            .get_mut(&namespace(&call))?;
-        drill.has_stopped = true;
-        Some(())
+        if let Some(cluster) = world.clusters.get_mut(&id)
+            && let Some(drill) = cluster.drills.get_mut(&namespace(&call))
+        {
+            drill.has_stopped = true;
+        }
     });
 }
 
@@ -192,17 +205,19 @@ fn loaded_workload(call: &ScriptCall) -> String {
     format!("{}/{name}", labels.next().unwrap_or_default())
 }
 
-/// Requests go to every replica whose Node is Ready, and fail if its host is in fact down. A URL that
-/// names no workload is outside the cluster, and always answers.
+/// Sends one second's requests. Returns `None` if the generator's host is down or the drill is gone.
+///
+/// Requests go in turn to every replica whose Node is Ready, and fail if its host is in fact down. A
+/// URL that names no workload is outside the cluster, and always answers.
 fn send_window(world: &mut SimState, id: u64, call: &ScriptCall) -> Option<()> {
     world.advance();
-    let (now, name) = (world.now(), namespace(call));
-    let answers = |node: &str| {
-        let host = world.machines.get(node);
-        host.is_some_and(|it| it.is_up(now) && !it.faults.drops_pod_traffic)
-    };
-    let generator = world.machines.get(call.env("POOLDECK_NODE"));
-    generator.filter(|it| it.is_up(now))?;
+    let now = world.now();
+    let generator = world.machines.get(call.env("POOLDECK_NODE"))?;
+    if !generator.is_up(now) {
+        return None;
+    }
+
+    // For each endpoint of the service, whether it answers.
     let cluster = world.clusters.get_mut(&id)?;
     let workload = loaded_workload(call);
     let mut endpoints: Vec<bool> = cluster
@@ -212,15 +227,18 @@ fn send_window(world: &mut SimState, id: u64, call: &ScriptCall) -> Option<()> {
             pod.workload == workload && pod.terminates_at.is_none() && pod.ready_at <= now
         })
         .filter_map(|pod| pod.node.as_deref())
-        .filter(|node| cluster.nodes.get(*node).is_some_and(|it| it.ready))
-        .map(answers)
+        .filter(|node| cluster.nodes.get(*node).is_some_and(|node| node.ready))
+        .map(|node| {
+            let host = world.machines.get(node);
+            host.is_some_and(|host| host.is_up(now) && !host.faults.drops_pod_traffic)
+        })
         .collect();
-    if !call.env("POOLDECK_URL").is_empty()
-        && cluster.pods.iter().all(|pod| pod.workload != workload)
-    {
+    if call.is_set("POOLDECK_URL") && cluster.pods.iter().all(|pod| pod.workload != workload) {
         endpoints.push(true);
     }
-    let drill = cluster.drills.get_mut(&name)?;
+
+    // A request counts as failed until it is answered, so all fail if there is no endpoint.
+    let drill = cluster.drills.get_mut(&namespace(call))?;
     let mut failed = rate(call);
     let requests = endpoints.iter().cycle().take(failed as usize);
     for _ in requests.filter(|answers| **answers) {
@@ -240,17 +258,19 @@ fn is_stable(failures: &[u32]) -> bool {
 
 /// The model of `summarize` in measure-drill.sh.
 fn summarize(drill: &SimDrill, rate: u32) -> DrillReport {
-    let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
-    let (failures, mut latencies) = (&drill.failures, drill.latencies.clone());
+    let mut latencies = drill.latencies.clone();
     latencies.sort_unstable();
     let percentile = |percent: usize| latencies[(latencies.len() * percent).div_ceil(100) - 1];
+
+    let failures = &drill.failures;
     let first = failures.iter().position(|failed| *failed > 0);
     let last = failures.iter().rposition(|failed| *failed > 0);
     let outage = first.zip(last).map_or(0, |(first, last)| last - first + 1);
+
     DrillReport {
         complete: !drill.has_stopped,
-        load_seconds: count(failures.len()),
-        requests: count(failures.len()) * rate,
+        load_seconds: saturating_u32(failures.len()),
+        requests: saturating_u32(failures.len()) * rate,
         unsent_requests: 0,
         failed_requests: failures.iter().sum(),
         latency_ms: (!latencies.is_empty()).then(|| Latency {
@@ -259,7 +279,7 @@ fn summarize(drill: &SimDrill, rate: u32) -> DrillReport {
             max: percentile(100),
         }),
         service_recovery_seconds: (!drill.has_stopped && is_stable(failures))
-            .then(|| count(outage)),
+            .then(|| saturating_u32(outage)),
         node_recovery_seconds: None,
     }
 }

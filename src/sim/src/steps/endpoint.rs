@@ -16,19 +16,23 @@ fn words(call: &ScriptCall, name: &str) -> Vec<String> {
         .collect()
 }
 
+/// Returns the configuration that the step asks for. `None` if it has no virtual IP.
 fn desired_balancer(host: &SimHost, call: &ScriptCall) -> Option<LoadBalancer> {
     let mut addresses = words(call, "POOLDECK_VIP");
-    if !addresses.is_empty() && call.env("POOLDECK_RELEASE").is_empty() {
-        addresses.extend(
-            host.disk
-                .load_balancer
-                .iter()
-                .flat_map(|it| it.addresses.clone()),
-        );
+    if addresses.is_empty() {
+        return None;
+    }
+
+    // Earlier addresses stay until they are released, because nodes may still use them.
+    if !call.is_set("POOLDECK_RELEASE") {
+        if let Some(current) = &host.disk.load_balancer {
+            addresses.extend_from_slice(&current.addresses);
+        }
         addresses.sort();
         addresses.dedup();
     }
-    (!addresses.is_empty()).then(|| LoadBalancer {
+
+    Some(LoadBalancer {
         addresses,
         backends: words(call, "POOLDECK_ENDPOINT_IP"),
         router_id: call.env("POOLDECK_ROUTER_ID").to_owned(),
@@ -39,7 +43,7 @@ fn has_vip(host: &SimHost, address: &str) -> bool {
     host.disk
         .load_balancer
         .as_ref()
-        .is_some_and(|it| it.addresses.iter().any(|it| it == address))
+        .is_some_and(|balancer| balancer.addresses.iter().any(|vip| vip == address))
 }
 
 /// Changes the host, unless it is in another cluster.
@@ -56,30 +60,38 @@ pub fn is_balancing(host: &SimHost, call: &ScriptCall) -> Result<(), ScriptExit>
     )
 }
 
+/// Returns whether another host answers on a virtual IP that the script's host does not have yet.
+fn is_vip_taken(world: &SimState, call: &ScriptCall, vip: &str) -> bool {
+    if let Some(host) = world.machines.get(&call.server)
+        && has_vip(host, vip)
+    {
+        return false;
+    }
+
+    world.machines.values().any(|host| {
+        host.is_up(world.now()) && (has_vip(host, vip) || host.hardware.address.to_string() == vip)
+    })
+}
+
+/// Configures keepalived and HAProxy. An undo removes their configuration.
 pub async fn load_balancer(shell: &Shell) -> Result<(), ScriptExit> {
     let call = &shell.call;
-    let desired = shell
-        .machine(|host| desired_balancer(host, call))
-        .flatten()
-        .filter(|_| call.verb == ScriptVerb::Apply);
+    let desired = if call.verb == ScriptVerb::Apply {
+        shell.machine(|host| desired_balancer(host, call)).flatten()
+    } else {
+        None
+    };
     shell.sleep(1_500).await;
+
     let vip = call.env("POOLDECK_NEW_VIP");
-    let is_taken = shell.world(|world| {
-        let answers = |it: &SimHost| {
-            it.is_up(world.now()) && (has_vip(it, vip) || it.hardware.address.to_string() == vip)
-        };
-        !world
-            .machines
-            .get(&call.server)
-            .is_some_and(|it| has_vip(it, vip))
-            && world.machines.values().any(answers)
-    });
+    let is_taken = shell.world(|world| is_vip_taken(world, call, vip));
     if desired.is_some() && is_taken {
         return Err(ScriptExit::fail(
             &format!("{vip} is in use by another host"),
             "choose an unused address for `--vip`",
         ));
     }
+
     change(shell, |host| {
         host.disk.load_balancer = desired;
         host.boot.keepalived_stopped = false;
@@ -106,6 +118,7 @@ pub async fn issue_certificate(shell: &Shell) -> Result<(), ScriptExit> {
             .map(drop)
             .map_err(node::retryable)
     })?;
+
     change(shell, |host| {
         host.disk
             .certificate_names
@@ -113,22 +126,29 @@ pub async fn issue_certificate(shell: &Shell) -> Result<(), ScriptExit> {
     })
 }
 
+/// Checks that an API server can be reached through the step's endpoint.
 fn answers(world: &SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
     let name = call.env("POOLDECK_ENDPOINT");
-    let any_serves = |addresses: &[String]| addresses.iter().any(|it| world.api_at(it).is_some());
+    let any_serves = |addresses: &[String]| {
+        addresses
+            .iter()
+            .any(|address| world.api_at(address).is_some())
+    };
     let is_vip = name.parse::<std::net::Ipv4Addr>().is_ok()
         && call.env("POOLDECK_API") == format!("{name}:{VIP_PORT}");
+
     let answers = if is_vip {
         let holders = world
             .machines
             .values()
-            .filter(|it| it.is_up(world.now()) && has_vip(it, name));
+            .filter(|host| host.is_up(world.now()) && has_vip(host, name));
         holders
-            .filter_map(|it| it.disk.load_balancer.as_ref())
-            .any(|it| any_serves(&it.backends))
+            .filter_map(|host| host.disk.load_balancer.as_ref())
+            .any(|balancer| any_serves(&balancer.backends))
     } else {
         any_serves(&words(call, "POOLDECK_ENDPOINT_IP"))
     };
+
     ScriptExit::require(
         answers,
         &format!("{} does not answer", call.env("POOLDECK_API")),
@@ -151,16 +171,18 @@ pub fn is_configured(world: &SimState, call: &ScriptCall) -> Result<(), ScriptEx
             .disk
             .prepared
             .as_ref()
-            .is_none_or(|it| it.endpoint == hosts(call));
+            .is_none_or(|prepared| prepared.endpoint == hosts(call));
     ScriptExit::require(is_current, "the node uses another endpoint")?;
     answers(world, call)
 }
 
+/// Moves the node to the new endpoint, but only once that answers.
 pub async fn configure(shell: &Shell) -> Result<(), ScriptExit> {
     shell.sleep(800).await;
     shell
         .world(|world| answers(world, &shell.call))
         .map_err(node::retryable)?;
+
     change(shell, |host| {
         host.disk.endpoint = Some(shell.env("POOLDECK_API").to_owned());
         if let Some(prepared) = &mut host.disk.prepared {

@@ -7,6 +7,12 @@ use pooldeck_model::ServerName;
 use super::{ScriptCall, ScriptExit, Shell, node};
 use crate::simulator::SimState;
 
+/// An etcd member that belongs to a simulated host.
+struct Member {
+    address: String,
+    name: ServerName,
+}
+
 /// Returns the ID of the cluster whose API this control plane serves.
 fn cluster_id(world: &SimState, call: &ScriptCall) -> Result<u64, ScriptExit> {
     world
@@ -14,19 +20,21 @@ fn cluster_id(world: &SimState, call: &ScriptCall) -> Result<u64, ScriptExit> {
         .ok_or_else(|| ScriptExit::unknown("etcd has no quorum"))
 }
 
-/// Returns each member's address and name.
-fn members(world: &SimState, id: u64) -> Vec<(String, ServerName)> {
-    let names = world.clusters[&id].etcd.keys();
-    names
+/// Returns the voters and learners of a cluster.
+fn members(world: &SimState, id: u64) -> Vec<Member> {
+    world.clusters[&id]
+        .etcd
+        .keys()
         .filter_map(|name| {
-            Some((
-                world.machines.get(name)?.hardware.address.to_string(),
-                name.clone(),
-            ))
+            Some(Member {
+                address: world.machines.get(name)?.hardware.address.to_string(),
+                name: name.clone(),
+            })
         })
         .collect()
 }
 
+/// Checks that every member that the plan counts on serves.
 fn health(world: &SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
     for address in call.env("POOLDECK_ETCD").split_whitespace() {
         ScriptExit::require(
@@ -37,12 +45,17 @@ fn health(world: &SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
     Ok(())
 }
 
-fn unexpected(world: &SimState, call: &ScriptCall, id: u64) -> Vec<(String, ServerName)> {
+/// Returns the members that the plan neither requires nor allows.
+fn unexpected(world: &SimState, call: &ScriptCall, id: u64) -> Vec<Member> {
     let known = ["POOLDECK_ETCD", "POOLDECK_ETCD_OPTIONAL"]
-        .map(|it| call.env(it))
+        .map(|variable| call.env(variable))
         .join(" ");
     let mut members = members(world, id);
-    members.retain(|(address, _)| !known.split_whitespace().any(|it| it == address));
+    members.retain(|member| {
+        !known
+            .split_whitespace()
+            .any(|address| address == member.address)
+    });
     members
 }
 
@@ -51,9 +64,10 @@ pub fn accepts_writes(world: &SimState, call: &ScriptCall) -> Result<(), ScriptE
     let alarm = world
         .api_on(&call.server)
         .and_then(|id| world.clusters[&id].etcd_alarm);
-    alarm.map_or(Ok(()), |it| {
-        Err(ScriptExit::retry(&format!("etcd has the alarm {it}")))
-    })
+    match alarm {
+        Some(alarm) => Err(ScriptExit::retry(&format!("etcd has the alarm {alarm}"))),
+        None => Ok(()),
+    }
 }
 
 pub fn is_healthy(world: &SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
@@ -79,18 +93,24 @@ async fn await_health(shell: &Shell) {
     }
 }
 
+/// Fails unless it is safe to add or remove a member now, and returns the cluster's ID.
 fn require_healthy(world: &mut SimState, call: &ScriptCall) -> Result<u64, ScriptExit> {
     health(world, call).map_err(|error| {
         let message = format!("refusing to change etcd membership: {}", error.text);
         ScriptExit::fail(&message, "repair that control plane first")
     })?;
     let id = cluster_id(world, call).map_err(node::retryable)?;
-    if !call.env("POOLDECK_CLEANUP").is_empty() {
+
+    // The cleanup of a former control plane leaves all other members alone.
+    if call.is_set("POOLDECK_CLEANUP") {
         return Ok(id);
     }
-    for (address, name) in unexpected(world, call, id) {
+
+    // A failed undo can leave a member behind. It is removed only if the plan lists it as abandoned
+    // and it does not answer.
+    for Member { address, name } in unexpected(world, call, id) {
         let mut abandoned = call.env("POOLDECK_ETCD_ABANDONED").split_whitespace();
-        if world.api_on(&name).is_some() || !abandoned.any(|it| it == address) {
+        if world.api_on(&name).is_some() || !abandoned.any(|listed| listed == address) {
             let message = format!("etcd has a member at {address} that the plan does not expect");
             return Err(ScriptExit::fail(&message, "create a new plan"));
         }
@@ -112,11 +132,12 @@ pub async fn check(shell: &Shell) -> Result<(), ScriptExit> {
         .map(drop)
 }
 
+/// Returns the member that the step removes, if it still exists.
 fn target(world: &SimState, call: &ScriptCall, id: u64) -> Option<ServerName> {
-    let mut members = members(world, id).into_iter();
-    members
-        .find(|(address, _)| address == call.env("POOLDECK_NODE_IP"))
-        .map(|(_, name)| name)
+    members(world, id)
+        .into_iter()
+        .find(|member| member.address == call.env("POOLDECK_NODE_IP"))
+        .map(|member| member.name)
 }
 
 pub fn is_removed(world: &SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
@@ -134,18 +155,22 @@ pub async fn remove_member(shell: &Shell) -> Result<(), ScriptExit> {
             "no other control plane is available to remove this member",
         ));
     }
+
     shell.sleep(400).await;
     await_health(shell).await;
+
     shell.world(|world| {
-        if !call.env("POOLDECK_LOST").is_empty() {
+        // A member that was down at the preview is not drained, so it is kept if it has recovered.
+        if call.is_set("POOLDECK_LOST") {
             let cluster = node::cluster(world, call).map_err(node::retryable)?;
-            if node::node(cluster, call).is_some_and(|it| it.ready) {
+            if node::node(cluster, call).is_some_and(|node| node.ready) {
                 return Err(ScriptExit::fail(
                     "the node is Ready again",
                     "nothing needs to be replaced",
                 ));
             }
         }
+
         let id = require_healthy(world, call)?;
         if let Some(name) = target(world, call, id) {
             remove(world, id, &name);

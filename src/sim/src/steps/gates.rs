@@ -1,4 +1,9 @@
 //! Models of the scripts that hold back a batch: gate and await-pods.
+//!
+//! A gate waits until the workloads have recovered from the previous batch and the pool's own gates
+//! are open. It then records each workload's available pods for the next gate to compare with. The
+//! final check, after the last batch, waits for the most pods that any gate saw. If they do not
+//! return, it reports them instead of failing.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -9,14 +14,20 @@ use pooldeck_model::{
 };
 use pooldeck_planner::plan::procedures::gates::HOLD_MARGIN_SECONDS;
 
-use super::{ScriptCall, ScriptExit, Shell, node::cluster};
+use super::{
+    ScriptCall, ScriptExit, Shell,
+    node::{cluster, retryable},
+};
 use crate::{
-    cluster::{PodController, SimCluster, SimGate},
+    cluster::{AvailablePods, PodController, SimCluster, SimGate, saturating_u32},
     simulator::SimState,
 };
 
 /// How long an opened gate satisfies the check.
 const VALIDITY: SignedDuration = SignedDuration::from_mins(1);
+/// How long the final check waits for workloads whose pods keep failing.
+const FAILING_TIMEOUT_SECONDS: u32 = 60;
+const MAX_REPORTED_WORKLOADS: usize = 12;
 const POLL_SECONDS: u32 = 3;
 
 /// Returns the `(available, wanted)` pods of each Deployment.
@@ -25,7 +36,7 @@ pub(super) fn workloads(cluster: &SimCluster, now: Timestamp) -> BTreeMap<String
     for pod in cluster
         .pods
         .iter()
-        .filter(|it| it.owner == PodController::Deployment)
+        .filter(|pod| pod.owner == PodController::Deployment)
     {
         let name = pod.workload.replacen('/', "/Deployment/", 1);
         all.entry(name)
@@ -34,18 +45,21 @@ pub(super) fn workloads(cluster: &SimCluster, now: Timestamp) -> BTreeMap<String
     all
 }
 
+/// Returns the record of the gate that opened last, which may be from another run.
 fn stored<'a>(cluster: &'a SimCluster, call: &ScriptCall) -> Option<&'a SimGate> {
     cluster.gates.get(call.env("POOLDECK_GATE_STATE"))
 }
 
 pub fn is_open(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
-    if !call.env("POOLDECK_UNNEEDED").is_empty() {
+    if call.is_set("POOLDECK_UNNEEDED") {
         return Ok(());
     }
+
     let now = world.now();
-    let is_open = stored(cluster(world, call)?, call).is_some_and(|it| {
-        (&*it.run, &*it.step) == (call.env("POOLDECK_RUN"), call.env("POOLDECK_STEP"))
-            && now.duration_since(it.opened_at) < VALIDITY
+    let is_open = stored(cluster(world, call)?, call).is_some_and(|gate| {
+        gate.run == call.env("POOLDECK_RUN")
+            && gate.step == call.env("POOLDECK_STEP")
+            && now.duration_since(gate.opened_at) < VALIDITY
     });
     ScriptExit::require(is_open, "the gate has not opened")
 }
@@ -53,11 +67,14 @@ pub fn is_open(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit
 /// Returns the result record of the gate that has opened last.
 pub fn result_record(world: &mut SimState, call: &ScriptCall) -> Option<String> {
     let gate = stored(cluster(world, call).ok()?, call)?;
-    (call.env("POOLDECK_UNNEEDED").is_empty()).then(|| gate.result.clone())
+    if call.is_set("POOLDECK_UNNEEDED") {
+        return None;
+    }
+    Some(gate.result.clone())
 }
 
 fn is_final(call: &ScriptCall) -> bool {
-    !call.env("POOLDECK_FINAL").is_empty()
+    call.is_set("POOLDECK_FINAL")
 }
 
 /// Returns what the run's earlier gates have recorded for a workload. Without any record, the final
@@ -67,96 +84,148 @@ fn recorded(
     call: &ScriptCall,
     workload: &str,
     wanted: usize,
-) -> (usize, usize) {
+) -> AvailablePods {
     match stored(cluster, call).filter(|gate| gate.run == call.env("POOLDECK_RUN")) {
         Some(gate) => gate.available.get(workload).copied().unwrap_or_default(),
-        None if is_final(call) => (wanted, wanted),
-        None => (0, 0),
+        None if is_final(call) => AvailablePods {
+            latest: wanted,
+            most: wanted,
+        },
+        None => AvailablePods::default(),
     }
 }
 
-/// Returns the workloads that have lost pods during the run, each with the pods that this step requires.
-fn unavailable(
-    cluster: &SimCluster,
-    call: &ScriptCall,
-    now: Timestamp,
-) -> Vec<(UnavailableWorkload, u32)> {
-    let count = |pods: usize| u32::try_from(pods).unwrap_or(u32::MAX);
-    let assess = |(workload, (available, wanted)): (String, (usize, usize))| {
-        let (previous, most) = recorded(cluster, call, &workload, wanted);
-        let mut losses = call.env("POOLDECK_PREDICTED_LOSSES").split(' ');
-        let lost =
-            losses.find_map(|it| it.strip_prefix(&workload)?.strip_prefix('=')?.parse().ok());
-        let needed = most.min(wanted).saturating_sub(lost.unwrap_or(0));
-        if available >= needed {
-            return None;
-        }
-        let name = workload.replacen("/Deployment/", "/", 1);
-        let mut pods = cluster.pods.iter().filter(|pod| pod.workload == name);
-        let reason = pods.find_map(|pod| match &pod.node {
-            None => Some(format!("pod {} cannot be scheduled", pod.name)),
-            Some(node) => (cluster.is_failing(pod))
-                .then(|| format!("pod {} on {node} cannot pull its image", pod.name)),
-        });
-        let required = match call.env("POOLDECK_WORKLOAD_GATE") {
-            _ if is_final(call) => needed,
-            "1" => previous.min(needed),
-            _ => 0,
-        };
-        let workload = UnavailableWorkload {
-            workload,
-            available: count(available),
-            needed: count(needed),
-            failing: reason.is_some(),
-            reason: reason.unwrap_or_default(),
-        };
-        Some((workload, count(required)))
-    };
-    workloads(cluster, now)
-        .into_iter()
-        .filter_map(assess)
-        .collect()
+/// A workload that has lost pods during the run.
+struct Shortfall {
+    report: UnavailableWorkload,
+    /// The available pods that this step waits for.
+    required: u32,
 }
 
+/// Returns the workloads that have lost more pods during the run than the plan predicted.
+fn shortfalls(cluster: &SimCluster, call: &ScriptCall, now: Timestamp) -> Vec<Shortfall> {
+    let mut shortfalls = Vec::new();
+    for (workload, (available, wanted)) in workloads(cluster, now) {
+        let recorded = recorded(cluster, call, &workload, wanted);
+        let needed = recorded
+            .most
+            .min(wanted)
+            .saturating_sub(predicted_loss(call, &workload));
+        if available >= needed {
+            continue;
+        }
+
+        let required = if is_final(call) {
+            needed
+        } else if call.env("POOLDECK_WORKLOAD_GATE") == "1" {
+            recorded.latest.min(needed)
+        } else {
+            0
+        };
+
+        let reason = failure_reason(cluster, &workload);
+        shortfalls.push(Shortfall {
+            report: UnavailableWorkload {
+                workload,
+                available: saturating_u32(available),
+                needed: saturating_u32(needed),
+                failing: reason.is_some(),
+                reason: reason.unwrap_or_default(),
+            },
+            required: saturating_u32(required),
+        });
+    }
+    shortfalls
+}
+
+/// Returns how many pods the plan expects a workload to lose.
+fn predicted_loss(call: &ScriptCall, workload: &str) -> usize {
+    call.env("POOLDECK_PREDICTED_LOSSES")
+        .split(' ')
+        .find_map(|loss| loss.strip_prefix(workload)?.strip_prefix('=')?.parse().ok())
+        .unwrap_or(0)
+}
+
+/// Describes the first pod of a workload that cannot start.
+fn failure_reason(cluster: &SimCluster, workload: &str) -> Option<String> {
+    let name = workload.replacen("/Deployment/", "/", 1);
+    for pod in cluster.pods.iter().filter(|pod| pod.workload == name) {
+        let Some(node) = &pod.node else {
+            return Some(format!("pod {} cannot be scheduled", pod.name));
+        };
+        if cluster.is_failing(pod) {
+            return Some(format!("pod {} on {node} cannot pull its image", pod.name));
+        }
+    }
+    None
+}
+
+/// Returns the step's result record, which lists the workloads that have lost pods.
 fn result(cluster: &SimCluster, call: &ScriptCall, now: Timestamp) -> String {
-    let workloads = unavailable(cluster, call, now).into_iter().take(12);
-    let workloads: Vec<_> = workloads.map(|(workload, _)| workload).collect();
+    let workloads: Vec<_> = shortfalls(cluster, call, now)
+        .into_iter()
+        .take(MAX_REPORTED_WORKLOADS)
+        .map(|shortfall| shortfall.report)
+        .collect();
     RecordTag::Result.record(&serde_json::json!(workloads).to_string())
 }
 
+/// Returns the workloads and gates that the step still waits for, `held` seconds into this attempt.
 fn closed_gates(cluster: &SimCluster, call: &ScriptCall, held: u32, now: Timestamp) -> Vec<String> {
-    let unavailable = unavailable(cluster, call, now);
+    let shortfalls = shortfalls(cluster, call, now);
+
+    // The final check stops waiting for pods that keep failing. Its result names them.
     let seconds = |name| call.env(name).parse::<u32>().unwrap_or_default();
     let waited = seconds("POOLDECK_LIMIT").saturating_sub(seconds("POOLDECK_REMAINING")) + held;
-    if is_final(call) && waited >= 60 && unavailable.iter().all(|(it, _)| it.failing) {
+    if is_final(call)
+        && waited >= FAILING_TIMEOUT_SECONDS
+        && shortfalls.iter().all(|shortfall| shortfall.report.failing)
+    {
         return Vec::new();
     }
-    let disrupted = unavailable
-        .iter()
-        .filter(|(it, required)| it.available < *required);
-    let disrupted = disrupted.map(|(it, required)| {
-        let separator = if it.failing { "; " } else { "" };
-        let (name, available, reason) = (&it.workload, it.available, &it.reason);
-        format!("{name} ({available} of {required} pods available{separator}{reason})")
-    });
-    let gates = call
-        .env("POOLDECK_GATES")
-        .lines()
-        .filter(|_| !is_final(call));
-    let names = gates.filter_map(|it| it.split(' ').nth(2));
-    let closed = names.filter(|name| {
-        cluster.closed_gates.contains_key(*name) || cluster.missing_objects.contains(name)
-    });
-    disrupted.chain(closed.map(str::to_owned)).collect()
+
+    let mut closed = Vec::new();
+    for Shortfall { report, required } in shortfalls {
+        let UnavailableWorkload {
+            workload,
+            available,
+            failing,
+            reason,
+            ..
+        } = report;
+        if available < required {
+            let separator = if failing { "; " } else { "" };
+            closed.push(format!(
+                "{workload} ({available} of {required} pods available{separator}{reason})"
+            ));
+        }
+    }
+
+    // No batch follows the final check, so it ignores the pool's own gates.
+    if is_final(call) {
+        return closed;
+    }
+
+    for gate in call.env("POOLDECK_GATES").lines() {
+        if let Some(name) = gate.split(' ').nth(2)
+            && (cluster.closed_gates.contains_key(name) || cluster.missing_objects.contains(&name))
+        {
+            closed.push(name.to_owned());
+        }
+    }
+    closed
 }
 
+/// Waits for the gate to open, unless an operator has forced it, and records that it has.
 pub async fn gate(shell: &Shell) -> Result<(), ScriptExit> {
     let call = &shell.call;
-    let held = if call.env("POOLDECK_FORCED").is_empty() {
-        hold(shell, closed_gates).await
+    let held = if call.is_set("POOLDECK_FORCED") {
+        Ok(HoldEnd::Released)
     } else {
-        Ok(None)
+        hold(shell, closed_gates).await
     };
+
+    // The workloads are reported however the wait ended, so its error is returned only afterwards.
     let record = shell.world(|world| {
         let now = world.now();
         cluster(world, call).map(|cluster| result(cluster, call, now))
@@ -164,7 +233,12 @@ pub async fn gate(shell: &Shell) -> Result<(), ScriptExit> {
     if let Ok(record) = &record {
         shell.print(record);
     }
-    if let Some(waiting) = held?.filter(|_| !is_final(call) || record.is_err()) {
+
+    // The final check succeeds even after a timeout, provided that it could report the workloads.
+    let tolerates_timeout = is_final(call) && record.is_ok();
+    if let HoldEnd::TimedOut(waiting) = held?
+        && !tolerates_timeout
+    {
         let hint = "repair what the gate waits for, or correct the pool's gates";
         return Err(ScriptExit::time_out(
             &format!("timed out {waiting}"),
@@ -172,81 +246,117 @@ pub async fn gate(shell: &Shell) -> Result<(), ScriptExit> {
             hint,
         ));
     }
-    let result = record.map_err(super::node::retryable)?;
-    shell.world(|world| {
-        let now = world.now();
-        let cluster = cluster(world, call).map_err(super::node::retryable)?;
-        let counts = workloads(cluster, now)
-            .into_iter()
-            .map(|(name, (available, wanted))| {
-                let (_, most) = recorded(cluster, call, &name, wanted);
-                (name, (available, most.max(available)))
-            });
-        let gate = SimGate {
-            run: call.env("POOLDECK_RUN").to_owned(),
-            step: call.env("POOLDECK_STEP").to_owned(),
-            opened_at: now,
-            available: counts.collect(),
-            result,
-        };
-        cluster
-            .gates
-            .insert(call.env("POOLDECK_GATE_STATE").to_owned(), gate);
-        Ok(())
-    })
+
+    let result = record.map_err(retryable)?;
+    shell.world(|world| record_opening(world, call, result))
 }
 
+/// Stores each workload's available pods for the run's next gate, and the `result` for the check.
+fn record_opening(
+    world: &mut SimState,
+    call: &ScriptCall,
+    result: String,
+) -> Result<(), ScriptExit> {
+    let now = world.now();
+    let cluster = cluster(world, call).map_err(retryable)?;
+    let counts = workloads(cluster, now)
+        .into_iter()
+        .map(|(name, (available, wanted))| {
+            let pods = AvailablePods {
+                latest: available,
+                most: recorded(cluster, call, &name, wanted).most.max(available),
+            };
+            (name, pods)
+        });
+
+    let gate = SimGate {
+        run: call.env("POOLDECK_RUN").to_owned(),
+        step: call.env("POOLDECK_STEP").to_owned(),
+        opened_at: now,
+        available: counts.collect(),
+        result,
+    };
+    cluster
+        .gates
+        .insert(call.env("POOLDECK_GATE_STATE").to_owned(), gate);
+    Ok(())
+}
+
+/// Returns the node's pods that must finish before it is drained. Has the signature that [`hold`] needs.
 fn running_pods(cluster: &SimCluster, call: &ScriptCall, _: u32, _: Timestamp) -> Vec<String> {
-    let selectors = call.env("POOLDECK_WAIT_FOR").lines();
-    let selectors: Vec<LabelSelector> = selectors.filter_map(|it| it.parse().ok()).collect();
-    let pods = cluster.awaited_pods(&selectors);
-    let here = pods.filter(|it| it.node.as_deref() == Some(call.env("POOLDECK_NODE")));
-    here.map(|it| format!("pod {}", it.name)).collect()
+    let selectors: Vec<LabelSelector> = call
+        .env("POOLDECK_WAIT_FOR")
+        .lines()
+        .filter_map(|line| line.parse().ok())
+        .collect();
+    cluster
+        .awaited_pods(&selectors)
+        .filter(|pod| pod.node.as_deref() == Some(call.env("POOLDECK_NODE")))
+        .map(|pod| format!("pod {}", pod.name))
+        .collect()
 }
 
 pub fn have_pods_finished(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
     let now = world.now();
-    let is_over = !call.env("POOLDECK_FORCED").is_empty()
+    let is_over = call.is_set("POOLDECK_FORCED")
         || !has_time(call, 0)
         || running_pods(cluster(world, call)?, call, 0, now).is_empty();
     ScriptExit::require(is_over, "pods are still running")
 }
 
 pub async fn await_pods(shell: &Shell) -> Result<(), ScriptExit> {
-    let waiting = hold(shell, running_pods).await?;
-    waiting.map_or(Ok(()), |it| Err(ScriptExit::in_progress(&it)))
+    match hold(shell, running_pods).await? {
+        HoldEnd::Released => Ok(()),
+        // At the time limit, the check of the next attempt ends the step.
+        HoldEnd::TimedOut(waiting) => Err(ScriptExit::in_progress(&waiting)),
+    }
 }
 
+/// Returns whether the step may keep waiting, `held` seconds into this attempt.
 fn has_time(call: &ScriptCall, held: u32) -> bool {
     let remaining = call.env("POOLDECK_REMAINING").parse::<i64>();
-    remaining.is_ok_and(|it| i64::from(held + HOLD_MARGIN_SECONDS) < it)
+    remaining.is_ok_and(|remaining| i64::from(held + HOLD_MARGIN_SECONDS) < remaining)
 }
 
-/// Simulates `hold_until` from `rollout-lib.sh`. Returns the last progress message on timeout.
+/// How a wait ended.
+enum HoldEnd {
+    Released,
+    /// Contains the last progress message.
+    TimedOut(String),
+}
+
+/// Polls until `reasons` returns nothing to wait for, like `hold_until` in `rollout-lib.sh`.
 /// `reasons` also receives the seconds for which this attempt has waited.
+///
+/// # Errors
+/// An in-progress exit, when it is time to report what the step waits for.
 async fn hold(
     shell: &Shell,
     reasons: fn(&SimCluster, &ScriptCall, u32, Timestamp) -> Vec<String>,
-) -> Result<Option<String>, ScriptExit> {
-    let (call, started) = (&shell.call, shell.sim.clock.now());
+) -> Result<HoldEnd, ScriptExit> {
+    let call = &shell.call;
+    let started = shell.sim.clock.now();
     loop {
         let held = shell.sim.clock.now().duration_since(started).as_secs();
         let held = u32::try_from(held).unwrap_or_default();
         let reasons = shell.world(|world| {
             let now = world.now();
-            let found = cluster(world, call).map(|it| reasons(it, call, held, now));
+            let found = cluster(world, call).map(|cluster| reasons(cluster, call, held, now));
             found.unwrap_or_else(|_| vec!["the API server".to_owned()])
         });
         if reasons.is_empty() {
-            return Ok(None);
+            return Ok(HoldEnd::Released);
         }
+
         let waiting = format!(
             "waiting for {}",
             pooldeck_planner::plan::format::list(reasons, 3)
         );
         if !has_time(call, held) {
-            return Ok(Some(waiting));
+            return Ok(HoldEnd::TimedOut(waiting));
         }
+
+        // The captain records a message only when an attempt ends, so a new message ends it sooner.
         let report_after = match call.env("POOLDECK_REPORTED") {
             "" => 0,
             reported if reported == waiting => 300,
@@ -255,6 +365,7 @@ async fn hold(
         if held >= report_after {
             return Err(ScriptExit::in_progress(&waiting));
         }
+
         shell
             .sim
             .clock

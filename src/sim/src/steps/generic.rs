@@ -8,16 +8,19 @@ use pooldeck_planner::steps::{NodeEffect, RunsOn, StepSpec};
 use super::{ScriptCall, ScriptExit, Shell, node};
 use crate::simulator::SimState;
 
-/// A step is satisfied once it has been applied and, if it restarts its host, the node is back.
+/// Checks that the step has been applied and, if it reboots its host, that the node is back.
 pub fn check(world: &mut SimState, call: &ScriptCall, spec: &StepSpec) -> Result<(), ScriptExit> {
     if spec.runs_on == RunsOn::ControlPlane {
         node::cluster(world, call)?;
     }
-    if !call.env("POOLDECK_UNLESS_READY").is_empty() {
+
+    // The node was NotReady and is not drained, so it is left alone if it has recovered.
+    if call.is_set("POOLDECK_UNLESS_READY") {
         return ScriptExit::require(is_healthy(world, call), "the node is NotReady");
     }
+
     ScriptExit::require(
-        world.completed_steps.contains(&step_key(call)),
+        world.completed_steps.contains(&call.step_key()),
         "not applied yet",
     )?;
     ScriptExit::require(
@@ -33,13 +36,14 @@ pub async fn run(shell: &Shell, spec: &StepSpec) -> Result<(), ScriptExit> {
     if spec.effect == NodeEffect::Reboots {
         return reboot(shell).await;
     }
+
     shell.world(|world| {
         if spec.runs_on == RunsOn::ControlPlane {
             node::cluster(world, call).map_err(node::retryable)?;
         }
         match call.verb {
-            ScriptVerb::Undo => world.completed_steps.remove(&step_key(call)),
-            _ => world.completed_steps.insert(step_key(call)),
+            ScriptVerb::Undo => world.completed_steps.remove(&call.step_key()),
+            _ => world.completed_steps.insert(call.step_key()),
         };
         Ok(())
     })
@@ -47,15 +51,17 @@ pub async fn run(shell: &Shell, spec: &StepSpec) -> Result<(), ScriptExit> {
 
 /// The first attempt reboots the host. Later attempts only wait for it.
 async fn reboot(shell: &Shell) -> Result<(), ScriptExit> {
-    let key = step_key(&shell.call);
+    let key = shell.call.step_key();
     if shell.world(|world| world.completed_steps.contains(&key)) {
         return wait_until_healthy(shell, 300, "not Ready 5 min after the reboot").await;
     }
-    if !shell.env("POOLDECK_ETCD").is_empty() {
+    if shell.call.is_set("POOLDECK_ETCD") {
         wait_until_healthy(shell, 30, "refusing to reboot a control plane").await?;
     }
+
     // The shutdown terminates the script, which exits 75 shortly before the host goes down.
-    let (sim, server) = (shell.sim.clone(), shell.call.server.clone());
+    let sim = shell.sim.clone();
+    let server = shell.call.server.clone();
     tokio::spawn(async move {
         sim.clock.sleep(Duration::from_millis(500)).await;
         if sim.with(|world| world.completed_steps.insert(key)) {
@@ -81,21 +87,17 @@ async fn wait_until_healthy(shell: &Shell, seconds: u32, failure: &str) -> Resul
     ))
 }
 
-fn step_key(call: &ScriptCall) -> [String; 3] {
-    ["POOLDECK_FLEET", "POOLDECK_RUN", "POOLDECK_STEP"].map(|name| call.env(name).to_owned())
-}
-
 /// Returns whether the host is a Ready node.
 pub fn is_ready(world: &SimState, call: &ScriptCall) -> bool {
-    world
-        .cluster_of(call.env("POOLDECK_POOL"))
-        .is_some_and(|id| {
-            let node = world.clusters[&id].nodes.get(call.server.as_str());
-            // A Node stays Ready for a while after its kubelet stops, so check the host too.
-            let host = world.machines.get(&call.server);
-            host.is_some_and(|it| it.is_alive_in(id, world.now()))
-                && node.is_some_and(|it| it.ready)
-        })
+    let Some(id) = world.cluster_of(call.env("POOLDECK_POOL")) else {
+        return false;
+    };
+    let node = world.clusters[&id].nodes.get(call.server.as_str());
+
+    // A Node stays Ready for a while after its kubelet stops, so check the host too.
+    let host = world.machines.get(&call.server);
+    host.is_some_and(|host| host.is_alive_in(id, world.now()))
+        && node.is_some_and(|node| node.ready)
 }
 
 /// Returns whether the host is a Ready node and all control planes in `POOLDECK_ETCD` serve.

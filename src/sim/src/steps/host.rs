@@ -6,7 +6,7 @@ use pooldeck_external::ssh::UnitName;
 use pooldeck_model::{Bytes, Claim};
 use secrecy::ExposeSecret;
 
-use super::{ScriptCall, ScriptExit, Shell, claim as own_claim, shell};
+use super::{ScriptCall, ScriptExit, Shell, own_claim, shell};
 use crate::host::{ManualFile, Prepared, SimHost};
 
 pub fn is_claimed(machine: &SimHost, call: &ScriptCall) -> Result<(), ScriptExit> {
@@ -17,6 +17,7 @@ pub fn is_claimed(machine: &SimHost, call: &ScriptCall) -> Result<(), ScriptExit
         own_claim(machine, call).is_some(),
         "claimed by another fleet",
     )?;
+
     let expected = ["POOLDECK_POOL", "POOLDECK_ROLE", "POOLDECK_SERVER"].map(|key| call.env(key));
     ScriptExit::require(
         [&claim.pool, &claim.role, &claim.server].map(String::as_str) == expected,
@@ -27,30 +28,41 @@ pub fn is_claimed(machine: &SimHost, call: &ScriptCall) -> Result<(), ScriptExit
     )
 }
 
+/// Stores the state backup that the script receives on stdin.
 pub async fn store_backup(shell: &Shell) -> Result<(), ScriptExit> {
     shell.sleep(60).await;
-    let text = shell.call.secret.as_ref();
-    let text = text.map(|text| text.expose_secret().to_owned());
-    let of = format!(
+    let text = uploaded_text(&shell.call);
+    let revision = format!(
         "{} {}",
         shell.env("POOLDECK_FLEET"),
         shell.env("POOLDECK_REVISION")
     );
+
     if shell.machine(|machine| machine.disk.claim.is_none()) == Some(true) {
         return Err(ScriptExit::fail(
             "the claim was released during the upload",
             "no action is needed",
         ));
     }
-    shell.machine(|machine| (machine.disk.copy, machine.disk.copy_of) = (text, Some(of)));
+
+    shell.machine(|machine| {
+        machine.disk.copy = text;
+        machine.disk.copy_of = Some(revision);
+    });
     Ok(())
 }
 
+fn uploaded_text(call: &ScriptCall) -> Option<String> {
+    Some(call.secret.as_ref()?.expose_secret().to_owned())
+}
+
+/// Stores a manual procedure. An upload that arrives after the host was released is discarded, and so
+/// is one after it was cleaned, unless it is pending cleanup.
 pub async fn store_manual(shell: &Shell) -> Result<(), ScriptExit> {
     shell.sleep(60).await;
-    let text = shell.call.secret.as_ref();
-    let text = text.map(|text| text.expose_secret().to_owned());
-    let needs_cleanup = !shell.env("POOLDECK_NEEDS_CLEANUP").is_empty();
+    let text = uploaded_text(&shell.call);
+    let needs_cleanup = shell.call.is_set("POOLDECK_NEEDS_CLEANUP");
+
     shell.machine(|machine| {
         let disk = &mut machine.disk;
         if disk.claim.is_some() && (needs_cleanup || disk.manual != ManualFile::Refused) {
@@ -67,19 +79,18 @@ pub async fn remove_manual(shell: &Shell) -> Result<(), ScriptExit> {
 }
 
 fn remove_uploads(machine: &mut SimHost) {
-    (machine.disk.copy, machine.disk.manual) = (None, ManualFile::Absent);
+    machine.disk.copy = None;
+    machine.disk.manual = ManualFile::Absent;
 }
 
 pub async fn claim(shell: &Shell) -> Result<(), ScriptExit> {
     shell.sleep(60).await;
     let expected = shell.env("POOLDECK_POOL").to_owned();
+
     let taken = shell.machine(|machine| {
-        let other = machine
-            .disk
-            .claim
-            .as_ref()
-            .filter(|claim| claim.pool != expected);
-        if let Some(claim) = other {
+        if let Some(claim) = &machine.disk.claim
+            && claim.pool != expected
+        {
             return Err(ScriptExit::fail(
                 &format!(
                     "this server is in pool `{}` of this fleet (run {})",
@@ -92,6 +103,7 @@ pub async fn claim(shell: &Shell) -> Result<(), ScriptExit> {
         Ok(())
     });
     taken.unwrap_or(Ok(()))?;
+
     shell.print(&format!("claimed for pool {expected}"));
     Ok(())
 }
@@ -114,6 +126,7 @@ pub fn write_claim(machine: &mut SimHost, call: &ScriptCall, extra: BTreeMap<Str
     });
 }
 
+/// Undoes a claim, unless the host still has changes that need a cleanup.
 pub async fn unclaim(shell: &Shell) -> Result<(), ScriptExit> {
     shell.sleep(40).await;
     let undone = shell.machine(|machine| machine.disk.markers.is_empty());
@@ -123,6 +136,7 @@ pub async fn unclaim(shell: &Shell) -> Result<(), ScriptExit> {
             "if it stays pending cleanup, run `pooldeck server clean`",
         ));
     }
+
     shell.machine(|machine| {
         machine.disk.claim = None;
         remove_uploads(machine);
@@ -146,12 +160,14 @@ pub async fn release(shell: &Shell) -> Result<(), ScriptExit> {
     Ok(())
 }
 
+/// Checks that the host has recorded the caller's epoch and, if claimed, runs no older unit.
 pub fn is_fenced(machine: &SimHost, call: &ScriptCall) -> Result<(), ScriptExit> {
     let highest = shell::highest_epoch(machine, call);
     ScriptExit::require(
         highest >= call.epoch(),
         &format!("the highest known epoch is {highest}"),
     )?;
+
     if machine.disk.claim.is_none() {
         return Ok(());
     }
@@ -162,21 +178,30 @@ pub fn is_fenced(machine: &SimHost, call: &ScriptCall) -> Result<(), ScriptExit>
         claim.epoch >= call.epoch(),
         &format!("the claim has epoch {}", claim.epoch),
     )?;
-    let running: Vec<String> = older_units(machine, call, None);
+
+    let running: Vec<String> = older_units(machine, call, UnitFilter::All);
     ScriptExit::require(
         running.is_empty(),
         &format!("still running: {}", running.join(" ")),
     )
 }
 
+/// Which units of older captains to consider.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum UnitFilter {
+    All,
+    /// Those that use kubectl, and do not change the host.
+    Kubectl,
+}
+
 /// Returns this fleet's running units from older epochs.
-fn older_units(machine: &SimHost, call: &ScriptCall, on_target: Option<bool>) -> Vec<String> {
+fn older_units(machine: &SimHost, call: &ScriptCall, filter: UnitFilter) -> Vec<String> {
     let ours = format!("pooldeck-{}-", call.env("POOLDECK_FLEET"));
     let units = machine.boot.units.iter().filter(|(name, unit)| {
         name.0.starts_with(&ours)
             && unit.result.is_none()
             && unit.epoch < call.epoch()
-            && on_target.is_none_or(|on_target| unit.on_target == on_target)
+            && (filter == UnitFilter::All || !unit.on_target)
     });
     units.map(|(name, _)| name.0.clone()).collect()
 }
@@ -184,33 +209,36 @@ fn older_units(machine: &SimHost, call: &ScriptCall, on_target: Option<bool>) ->
 /// Stops an older captain's kubectl units, and waits for its host units until their deadline.
 pub async fn before_fence(shell: &Shell) -> Result<(), ScriptExit> {
     let clock = shell.sim.clock;
-    shell.machine(|machine| stop_older(machine, shell, Some(false)));
+    shell.machine(|machine| stop_older(machine, shell, UnitFilter::Kubectl));
+
+    // Interrupting apt or kubeadm is worse than waiting. One attempt waits for a minute.
     for _ in 0..300 {
-        let left = shell.machine(|machine| older_units(machine, &shell.call, None));
+        let left = shell.machine(|machine| older_units(machine, &shell.call, UnitFilter::All));
         if left.is_none_or(|left| left.is_empty()) {
             return Ok(());
         }
         clock.sleep(std::time::Duration::from_millis(200)).await;
     }
+
     let now = clock.now();
-    let left = shell.machine(|machine| {
-        let left = older_units(machine, &shell.call, None).into_iter();
-        let within_deadline =
-            |name: &String| machine.boot.units[&UnitName(name.clone())].deadline > now;
-        left.clone().find(within_deadline)
+    let within_deadline = shell.machine(|machine| {
+        older_units(machine, &shell.call, UnitFilter::All)
+            .into_iter()
+            .find(|name| machine.boot.units[&UnitName(name.clone())].deadline > now)
     });
-    if let Some(unit) = left.flatten() {
+    if let Some(unit) = within_deadline.flatten() {
         return Err(ScriptExit::retry(&format!(
             "{unit} of a previous captain is still running"
         )));
     }
-    shell.machine(|machine| stop_older(machine, shell, None));
+
+    shell.machine(|machine| stop_older(machine, shell, UnitFilter::All));
     Ok(())
 }
 
-/// A stopped unit leaves no result, so its step must be checked again.
-fn stop_older(machine: &mut SimHost, shell: &Shell, on_target: Option<bool>) {
-    for name in older_units(machine, &shell.call, on_target) {
+/// Stops units of older epochs. They leave no result, so their steps must be checked again.
+fn stop_older(machine: &mut SimHost, shell: &Shell, filter: UnitFilter) {
+    for name in older_units(machine, &shell.call, filter) {
         machine.boot.units.remove(&UnitName(name));
     }
 }
@@ -247,17 +275,20 @@ fn desired_install(call: &ScriptCall) -> Prepared {
 }
 
 pub fn is_prepared(machine: &SimHost, call: &ScriptCall) -> Result<(), ScriptExit> {
-    let (disk, desired) = (&machine.disk, desired_install(call));
+    let disk = &machine.disk;
+    let desired = desired_install(call);
     let prepared =
         disk.packages.as_ref() == Some(&desired.version) && disk.prepared == Some(desired);
     ScriptExit::require(prepared, "packages or images are missing")
 }
 
+/// Installs the packages and images that the host lacks, and configures it.
 pub async fn prepare(shell: &Shell) -> Result<(), ScriptExit> {
     let desired = desired_install(&shell.call);
     let installed = shell
         .machine(|machine| machine.disk.packages.clone())
         .flatten();
+
     if shell.machine(|machine| is_warm(machine, &shell.call)) == Some(true) {
         shell.sleep(400).await;
     } else if installed.as_ref() == Some(&desired.version) {
@@ -275,6 +306,7 @@ pub async fn prepare(shell: &Shell) -> Result<(), ScriptExit> {
             machine.disk.free = Bytes(machine.disk.free.0.saturating_sub(INSTALL_SIZE / 2));
         });
     }
+
     shell.machine(|machine| {
         machine.disk.packages = Some(desired.version.clone());
         machine.disk.prepared = Some(desired);
@@ -296,22 +328,24 @@ fn worker_images(call: &ScriptCall) -> Vec<String> {
     extra.map(str::to_owned).chain(kubeadm).collect()
 }
 
+/// Returns whether the host has all packages and images of a worker.
 fn is_warm(machine: &SimHost, call: &ScriptCall) -> bool {
     machine.disk.packages.as_deref() == Some(call.env("POOLDECK_VERSION"))
         && worker_images(call)
             .iter()
-            .all(|it| machine.disk.images.contains(it))
+            .all(|image| machine.disk.images.contains(image))
 }
 
 pub fn is_prewarmed(machine: &SimHost, call: &ScriptCall) -> Result<(), ScriptExit> {
     let restored = machine.disk.prepared.is_none();
-    if call.env("POOLDECK_UNDONE") == "1" {
+    if call.verifies_undo() {
         return ScriptExit::require(!restored, "the configuration is restored");
     }
     ScriptExit::require(restored, "the configuration is not restored")?;
     ScriptExit::require(is_warm(machine, call), "packages or images are missing")
 }
 
+/// Installs the packages and images, then restores the host's configuration.
 pub async fn prewarm(shell: &Shell) -> Result<(), ScriptExit> {
     prepare(shell).await?;
     shell.machine(|machine| machine.disk.images.extend(worker_images(&shell.call)));

@@ -22,22 +22,17 @@ pub fn require_own_cluster(machine: &SimHost, call: &ScriptCall) -> Result<(), S
         );
         return Err(ScriptExit::fail(&message, "create a new plan"));
     }
-    match machine.api_url() {
-        Some(here)
-            if machine
-                .disk
-                .kubernetes
-                .as_ref()
-                .is_none_or(|it| it.pool != pool) =>
-        {
-            let message = format!("the cluster on this server is `{here}`, not pool `{pool}`");
-            Err(ScriptExit::fail(
-                &message,
-                "choose another server, or reset this one manually",
-            ))
-        }
-        _ => Ok(()),
+
+    let kubeadm = machine.disk.kubernetes.as_ref();
+    let is_in_pool = kubeadm.is_some_and(|kubeadm| kubeadm.pool == pool);
+    if !is_in_pool && let Some(url) = machine.api_url() {
+        let message = format!("the cluster on this server is `{url}`, not pool `{pool}`");
+        return Err(ScriptExit::fail(
+            &message,
+            "choose another server, or reset this one manually",
+        ));
     }
+    Ok(())
 }
 
 pub fn is_initialized(
@@ -52,6 +47,7 @@ pub fn is_initialized(
     };
     let ours = kubernetes.finished && kubernetes.pool == call.env("POOLDECK_POOL");
     ScriptExit::require(ours, "the manifest of kube-apiserver is missing")?;
+
     if api_available {
         Ok(())
     } else {
@@ -59,18 +55,21 @@ pub fn is_initialized(
     }
 }
 
+/// Models `kubeadm init`. Each attempt creates a new cluster.
 pub async fn init(shell: &Shell) -> Result<(), ScriptExit> {
     let pool = shell.env("POOLDECK_POOL").to_owned();
     begin_kubeadm(shell)?;
+
     let id = shell.world(|world| {
         let id = world.create_cluster(&pool, &shell.call.server);
         if let Some(cluster) = world.clusters.get_mut(&id) {
             cluster.config = cluster_config(shell.env("POOLDECK_KUBEADM"));
             shell.env("POOLDECK_API").clone_into(&mut cluster.endpoint);
         }
-        kubeadm_files(world, shell, id, &pool, Role::ControlPlane);
+        write_kubeadm_files(world, shell, id, &pool, Role::ControlPlane);
         id
     });
+
     let lines = [
         "[preflight] Running pre-flight checks",
         "[kubelet-start] Starting the kubelet",
@@ -78,7 +77,7 @@ pub async fn init(shell: &Shell) -> Result<(), ScriptExit> {
         "[addons] Applied essential addon: CoreDNS",
     ];
     shell.print_slowly(7_000, &lines).await;
-    finish(shell, id, true);
+    finish(shell, id, "initialised");
     Ok(())
 }
 
@@ -95,15 +94,19 @@ pub fn is_joined(machine: &SimHost, call: &ScriptCall) -> Result<(), ScriptExit>
     ScriptExit::require(machine.boot.kubelet, "kubelet is not running")
 }
 
+/// Returns whether an init or a join has run to completion on the host.
+fn has_finished_kubeadm(machine: &SimHost) -> bool {
+    let kubeadm = machine.disk.kubernetes.as_ref();
+    kubeadm.is_some_and(|kubeadm| kubeadm.finished)
+}
+
+/// Models `kubeadm join` for a worker or, if `POOLDECK_ETCD` is set, for a control plane.
 pub async fn join(shell: &Shell) -> Result<(), ScriptExit> {
     let joined = shell.machine(|machine| {
-        let finished = machine
-            .disk
-            .kubernetes
-            .as_ref()
-            .is_some_and(|it| it.finished);
+        let finished = has_finished_kubeadm(machine);
         if finished {
-            (machine.boot.kubelet, machine.disk.kubelet) = (true, true);
+            machine.boot.kubelet = true;
+            machine.disk.kubelet = true;
         }
         finished
     });
@@ -111,8 +114,13 @@ pub async fn join(shell: &Shell) -> Result<(), ScriptExit> {
         shell.print("already joined; started kubelet");
         return Ok(());
     }
+
+    // An interrupted join may have added an etcd member. It must leave before the reset stops it,
+    // or a cluster of two members could lose quorum.
     leave_etcd(shell)?;
     begin_kubeadm(shell)?;
+
+    // Every node needs a bootstrap token, and only a control plane gets a certificate key.
     let role = match shell.env("POOLDECK_ETCD") {
         "" => Role::Worker,
         _ => Role::ControlPlane,
@@ -125,6 +133,7 @@ pub async fn join(shell: &Shell) -> Result<(), ScriptExit> {
             "report this bug",
         ));
     }
+
     shell
         .print_slowly(
             700,
@@ -137,13 +146,13 @@ pub async fn join(shell: &Shell) -> Result<(), ScriptExit> {
     let pool = shell.env("POOLDECK_POOL").to_owned();
     let cluster = shell.world(|world| {
         let now = world.now();
-        let id = world.cluster_of(&pool).filter(|id| {
-            world
-                .clusters
-                .get(id)
-                .is_some_and(|it| it.tokens.get(&token).is_some_and(|until| *until > now))
-        });
-        id.inspect(|id| kubeadm_files(world, shell, *id, &pool, role))
+        let id = world.cluster_of(&pool)?;
+        let token_expiry = *world.clusters.get(&id)?.tokens.get(&token)?;
+        if token_expiry <= now {
+            return None;
+        }
+        write_kubeadm_files(world, shell, id, &pool, role);
+        Some(id)
     });
     let Some(id) = cluster else {
         shell.print("error: couldn't validate the identity of the API Server");
@@ -152,19 +161,22 @@ pub async fn join(shell: &Shell) -> Result<(), ScriptExit> {
     shell
         .print_slowly(800, &["[kubelet-check] The kubelet is healthy"])
         .await;
+
     if role == Role::ControlPlane {
         let line = "[etcd] Waiting for the new etcd member to join the cluster";
         shell.print_slowly(5_000, &[line]).await;
         // Promoting a learner needs quorum.
         let is_promoted = shell.world(|world| {
-            let (now, it) = (world.now(), world.clusters.get(&id));
-            it.is_some_and(|it| it.has_quorum(id, &world.machines, now))
+            let now = world.now();
+            let cluster = world.clusters.get(&id);
+            cluster.is_some_and(|cluster| cluster.has_quorum(id, &world.machines, now))
         });
         if !is_promoted {
             return Err(ScriptExit::retry("kubeadm join failed"));
         }
     }
-    finish(shell, id, false);
+
+    finish(shell, id, "joined");
     Ok(())
 }
 
@@ -172,12 +184,7 @@ pub async fn join(shell: &Shell) -> Result<(), ScriptExit> {
 fn begin_kubeadm(shell: &Shell) -> Result<(), ScriptExit> {
     let result = shell.machine(|machine| {
         require_own_cluster(machine, &shell.call)?;
-        if machine
-            .disk
-            .kubernetes
-            .as_ref()
-            .is_some_and(|it| it.finished)
-        {
+        if has_finished_kubeadm(machine) {
             let hint = "check `journalctl -u kubelet` on this server";
             return Err(ScriptExit::fail(
                 "this control plane is already initialized but does not respond",
@@ -190,6 +197,7 @@ fn begin_kubeadm(shell: &Shell) -> Result<(), ScriptExit> {
                 "prepare this server first",
             ));
         }
+
         reset_files(machine);
         machine.disk.etcd = false;
         machine.disk.markers.insert("kubernetes");
@@ -200,48 +208,52 @@ fn begin_kubeadm(shell: &Shell) -> Result<(), ScriptExit> {
 
 /// Models a half-finished kubeadm: files written, kubelet running, and an etcd learner on a control
 /// plane.
-fn kubeadm_files(world: &mut SimState, shell: &Shell, cluster: u64, pool: &str, role: Role) {
+fn write_kubeadm_files(world: &mut SimState, shell: &Shell, id: u64, pool: &str, role: Role) {
     let since = world.now();
     if let Some(machine) = world.machines.get_mut(&shell.call.server) {
         machine.disk.kubernetes = Some(KubeadmState {
-            cluster,
+            cluster: id,
             pool: pool.to_owned(),
             role,
             finished: false,
             startup_taint: shell.env("POOLDECK_KUBEADM").contains(STARTUP_TAINT),
             since,
         });
-        machine.disk.endpoint = world.clusters.get(&cluster).map(|it| it.endpoint.clone());
+        machine.disk.endpoint = world
+            .clusters
+            .get(&id)
+            .map(|cluster| cluster.endpoint.clone());
         machine.disk.etcd = role == Role::ControlPlane;
-        (machine.disk.kubelet, machine.boot.kubelet) = (true, true);
+        machine.disk.kubelet = true;
+        machine.boot.kubelet = true;
     }
+
     if role == Role::Worker {
         world.register(&shell.call.server);
-    } else if let Some(it) = world.clusters.get_mut(&cluster) {
-        it.etcd.entry(shell.call.server.clone()).or_insert(false);
+    } else if let Some(cluster) = world.clusters.get_mut(&id) {
+        cluster
+            .etcd
+            .entry(shell.call.server.clone())
+            .or_insert(false);
     }
 }
 
-fn finish(shell: &Shell, cluster: u64, is_init: bool) {
+/// Completes an init or a join: sets `marker`, promotes an etcd learner and registers the Node.
+fn finish(shell: &Shell, cluster: u64, marker: &'static str) {
     shell.world(|world| {
         if let Some(machine) = world.machines.get_mut(&shell.call.server) {
-            if let Some(kubernetes) = machine
-                .disk
-                .kubernetes
-                .as_mut()
-                .filter(|it| it.cluster == cluster)
+            if let Some(kubernetes) = &mut machine.disk.kubernetes
+                && kubernetes.cluster == cluster
             {
                 kubernetes.finished = true;
             }
-            machine
-                .disk
-                .markers
-                .insert(if is_init { "initialised" } else { "joined" });
+            machine.disk.markers.insert(marker);
         }
+
         if let Some(votes) = world
             .clusters
             .get_mut(&cluster)
-            .and_then(|it| it.etcd.get_mut(&shell.call.server))
+            .and_then(|cluster| cluster.etcd.get_mut(&shell.call.server))
         {
             *votes = true;
         }
@@ -249,6 +261,7 @@ fn finish(shell: &Shell, cluster: u64, is_init: bool) {
     });
 }
 
+/// Creates a bootstrap token, with a certificate key for a control plane, and returns them as JSON.
 pub fn token(world: &mut SimState, call: &ScriptCall) -> Result<SecretString, ScriptExit> {
     let Some(id) = world.api_on(&call.server) else {
         return Err(ScriptExit::fail(
@@ -256,6 +269,7 @@ pub fn token(world: &mut SimState, call: &ScriptCall) -> Result<SecretString, Sc
             "use another server",
         ));
     };
+
     let seconds: i64 = call.env("POOLDECK_TTL").parse().unwrap_or(900);
     let now = world.now();
     let mut until = now
@@ -263,17 +277,20 @@ pub fn token(world: &mut SimState, call: &ScriptCall) -> Result<SecretString, Sc
         .unwrap_or(jiff::Timestamp::MAX);
     let mut prng = Prng::new(world.prng.draw());
     let token = format!("{}.{CANARY}{}", prng.hex(6), prng.hex(10));
+
     let Some(cluster) = world.clusters.get_mut(&id) else {
         return Err(ScriptExit::unknown("the API server is unreachable"));
     };
     if cluster.stale_tokens > 0 {
-        (cluster.stale_tokens, until) = (cluster.stale_tokens - 1, now);
+        cluster.stale_tokens -= 1;
+        until = now;
     }
     cluster.tokens.insert(token.clone(), until);
     let server = format!("https://{}", cluster.endpoint);
     if until == now {
         world.record_fault("join token expired".to_owned());
     }
+
     let mut secret = serde_json::json!({"token": token, "ca": "c2ltdWxhdGVk", "server": server});
     if call.env("POOLDECK_ROLE") == Role::ControlPlane.as_str() {
         secret["key"] = format!("{CANARY}{}", prng.hex(32)).into();
@@ -281,6 +298,7 @@ pub fn token(world: &mut SimState, call: &ScriptCall) -> Result<SecretString, Sc
     Ok(secret.to_string().into())
 }
 
+/// Returns a kubeconfig that names the cluster's ID, which a watch verifies.
 pub fn kubeconfig(world: &mut SimState, call: &ScriptCall) -> Result<SecretString, ScriptExit> {
     let Some(id) = world.api_on(&call.server) else {
         return Err(ScriptExit::fail(
@@ -300,7 +318,8 @@ pub fn is_stopped(machine: &SimHost) -> Result<(), ScriptExit> {
 pub async fn stop_kubelet(shell: &Shell) -> Result<(), ScriptExit> {
     shell.sleep(300).await;
     change_own_host(shell, |machine| {
-        (machine.boot.kubelet, machine.disk.kubelet) = (false, false);
+        machine.boot.kubelet = false;
+        machine.disk.kubelet = false;
     })?;
     shell.print("kubelet is stopped and disabled");
     Ok(())
@@ -319,20 +338,25 @@ pub fn leave_etcd(shell: &Shell) -> Result<(), ScriptExit> {
     if shell.env("POOLDECK_ETCD").is_empty() {
         return Ok(());
     }
+
     shell.world(|world| {
-        let (now, machine) = (world.now(), world.machines.get(server));
-        let id = machine.and_then(|it| Some(it.disk.kubernetes.as_ref()?.cluster));
+        let now = world.now();
+        let machine = world.machines.get(server);
+        let id = machine.and_then(|host| Some(host.disk.kubernetes.as_ref()?.cluster));
         let Some((id, cluster)) = id.and_then(|id| Some((id, world.clusters.get_mut(&id)?))) else {
             return Ok(());
         };
         let Some(votes) = cluster.etcd.get(server).copied() else {
             return Ok(());
         };
+
         let had_quorum = cluster.has_quorum(id, &world.machines, now);
         cluster.etcd.remove(server);
         if had_quorum && cluster.has_quorum(id, &world.machines, now) {
             return Ok(());
         }
+
+        // The removal is refused, so the member is put back.
         cluster.etcd.insert(server.clone(), votes);
         Err(ScriptExit::in_progress(
             "etcd member removal failed on all peers",
@@ -340,9 +364,11 @@ pub fn leave_etcd(shell: &Shell) -> Result<(), ScriptExit> {
     })
 }
 
+/// Models `kubeadm reset`, which is also the undo of init and join.
 pub async fn reset(shell: &Shell) -> Result<(), ScriptExit> {
-    change_own_host(shell, |_| ())?;
+    require_own_host(shell)?;
     leave_etcd(shell)?;
+
     shell
         .print_slowly(
             1_800,
@@ -357,25 +383,36 @@ pub async fn reset(shell: &Shell) -> Result<(), ScriptExit> {
         reset_files(machine);
         // An undo also deletes the etcd data, since the pool was never ready.
         if undo {
-            (machine.disk.etcd, machine.disk.backed_up) = (false, None);
+            machine.disk.etcd = false;
+            machine.disk.backed_up = None;
             machine.disk.backup = BackupFiles::default();
             machine.disk.markers.remove("kubernetes");
         }
     })?;
+
     shell.print("reset");
     Ok(())
 }
 
+/// Stops the kubelet and removes what kubeadm wrote, except for etcd's data.
 pub fn reset_files(machine: &mut SimHost) {
-    if machine.disk.kubernetes.take().is_some() && machine.disk.markers.contains(adopt::MARKER) {
+    let was_node = machine.disk.kubernetes.take().is_some();
+    if was_node && machine.disk.markers.contains(adopt::MARKER) {
         machine.foreign.cluster = None;
     }
+
     machine.disk.certificates = SimCertificates::default();
     machine.disk.endpoint = None;
     machine.disk.certificate_names.clear();
-    (machine.boot.kubelet, machine.disk.kubelet) = (false, false);
+    machine.boot.kubelet = false;
+    machine.disk.kubelet = false;
     machine.disk.markers.remove("joined");
     machine.disk.markers.remove("initialised");
+}
+
+/// Fails if the host is in another cluster.
+fn require_own_host(shell: &Shell) -> Result<(), ScriptExit> {
+    change_own_host(shell, |_| ())
 }
 
 /// Applies `change` unless the host is in another cluster.
@@ -395,18 +432,22 @@ pub fn is_cleaned(machine: &SimHost) -> Result<(), ScriptExit> {
 }
 
 pub async fn clean(shell: &Shell) -> Result<(), ScriptExit> {
-    change_own_host(shell, |_| ())?;
+    require_own_host(shell)?;
     shell.sleep(1_200).await;
+
     change_own_host(shell, |machine| {
         reset_files(machine);
         let disk = &mut machine.disk;
-        (disk.prepared, disk.etcd) = (None, false);
-        (disk.backed_up, disk.backup) = (None, BackupFiles::default());
+        disk.prepared = None;
+        disk.etcd = false;
+        disk.backed_up = None;
+        disk.backup = BackupFiles::default();
         disk.load_balancer = None;
         disk.images.clear();
         disk.markers.clear();
         disk.manual = ManualFile::Refused;
     })?;
+
     shell.print("cleaned");
     Ok(())
 }

@@ -2,6 +2,11 @@
 //!
 //! A model must reject everything that the real script rejects. A step needs a model only if it
 //! affects other steps; `generic.rs` handles the rest.
+//!
+//! [`evaluate`] selects the model of a `check`: a synchronous function, named like `is_joined`, that
+//! returns `Ok` if the step is satisfied. [`step`] selects the model of an `apply` or `undo`, which
+//! runs in a unit. It sleeps between its changes, so a reboot can leave it half done. Both read the
+//! same `POOLDECK_*` variables as the scripts.
 
 mod addons;
 mod adopt;
@@ -117,6 +122,27 @@ impl ScriptCall {
         self.env.get(key).map_or("", String::as_str)
     }
 
+    /// Returns whether a variable is set and not empty.
+    fn is_set(&self, key: &str) -> bool {
+        !self.env(key).is_empty()
+    }
+
+    /// Returns whether this check verifies an undo. It must then be satisfied for as long as any of
+    /// the step's changes remain.
+    fn verifies_undo(&self) -> bool {
+        self.env("POOLDECK_UNDONE") == "1"
+    }
+
+    /// Returns whether the script changes the host that it runs on, instead of using kubectl there.
+    pub fn runs_on_target(&self) -> bool {
+        self.env("POOLDECK_ON") == "target"
+    }
+
+    /// Returns the step's key in [`SimState::completed_steps`].
+    fn step_key(&self) -> [String; 3] {
+        ["POOLDECK_FLEET", "POOLDECK_RUN", "POOLDECK_STEP"].map(|name| self.env(name).to_owned())
+    }
+
     pub fn epoch(&self) -> u64 {
         self.env("POOLDECK_EPOCH").parse().unwrap_or_default()
     }
@@ -132,18 +158,23 @@ impl ScriptCall {
     }
 
     fn may_run_unclaimed(&self) -> bool {
-        matches!(
-            self.kind,
+        if self.env.contains_key("POOLDECK_OUTSIDE_POOL") {
+            return true;
+        }
+
+        match self.kind {
             ScriptKind::Step(
                 Action::Claim
-                    | Action::Adopt
-                    | Action::Release
-                    | Action::PowerOff
-                    | Action::PowerOn
-            ) | ScriptKind::Fence
-                | ScriptKind::DiscoverCluster
-        ) || self.kind == ScriptKind::Step(Action::Preflight) && self.verb == ScriptVerb::Fetch
-            || self.env.contains_key("POOLDECK_OUTSIDE_POOL")
+                | Action::Adopt
+                | Action::Release
+                | Action::PowerOff
+                | Action::PowerOn,
+            )
+            | ScriptKind::Fence
+            | ScriptKind::DiscoverCluster => true,
+            ScriptKind::Step(Action::Preflight) => self.verb == ScriptVerb::Fetch,
+            _ => false,
+        }
     }
 
     fn unsupported(&self) -> ScriptExit {
@@ -164,15 +195,18 @@ pub async fn check(sim: &Simulator, call: &ScriptCall) -> ScriptOutput {
     };
     sim.clock.sleep(Duration::from_millis(millis)).await;
     api_delay(sim, call).await;
+
     let fault = sim.with(|world| world.take_fault(&call.server, call.script, ScriptVerb::Check));
     let found = sim.with(|world| {
         world.advance();
         evaluate(world, call)
     });
-    let (code, output) = found.map_or_else(
-        |error| (error.code, error.text),
-        |()| (exit::OK, check_output(sim, call)),
-    );
+    let (code, output) = match found {
+        Ok(()) => (exit::OK, check_output(sim, call)),
+        Err(error) => (error.code, error.text),
+    };
+
+    // The check has been evaluated by now, so a slow one returns a result that may be outdated.
     match fault {
         Some(ScriptFault::Fails(code) | ScriptFault::FalseFailure(code)) => {
             ScriptOutput { code, output }
@@ -187,8 +221,10 @@ pub async fn check(sim: &Simulator, call: &ScriptCall) -> ScriptOutput {
         }
         Some(ScriptFault::Hangs) => {
             sim.clock.sleep(CHECK_TIMEOUT).await;
-            let (code, output) = (TIMED_OUT, String::new());
-            ScriptOutput { code, output }
+            ScriptOutput {
+                code: TIMED_OUT,
+                output: String::new(),
+            }
         }
         Some(ScriptFault::Reboots(_)) => std::future::pending().await,
         None => ScriptOutput { code, output },
@@ -295,12 +331,15 @@ fn begin_fetch(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit
     if fault.is_some() {
         return Err(ScriptExit::unknown("injected failure"));
     }
-    let machine = world.machines.get(&call.server);
-    let machine = machine.ok_or_else(|| ScriptExit::unknown("no such server"))?;
+
+    let Some(machine) = world.machines.get(&call.server) else {
+        return Err(ScriptExit::unknown("no such server"));
+    };
     shell::guard(machine, call)
 }
 
-fn claim<'a>(machine: &'a SimHost, call: &ScriptCall) -> Option<&'a Claim> {
+/// Returns the host's claim if it belongs to the caller's fleet.
+fn own_claim<'a>(machine: &'a SimHost, call: &ScriptCall) -> Option<&'a Claim> {
     machine
         .disk
         .claim
@@ -308,18 +347,20 @@ fn claim<'a>(machine: &'a SimHost, call: &ScriptCall) -> Option<&'a Claim> {
         .filter(|claim| claim.fleet == call.env("POOLDECK_FLEET"))
 }
 
+/// Runs the model of a script's `check`. Returns `Ok` if it is satisfied.
 fn evaluate(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
     let Some(machine) = world.machines.get(&call.server) else {
         return Err(ScriptExit::unknown("no such server"));
     };
     shell::check_machine_id(machine, call)?;
+
     let action = match call.kind {
         ScriptKind::Step(action) => action,
         ScriptKind::Fence => return host::is_fenced(machine, call),
         ScriptKind::HostHistory => return Ok(()),
         _ => return Err(call.unsupported()),
     };
-    let is_undone = call.env("POOLDECK_UNDONE") == "1";
+
     match action {
         Action::Claim => host::is_claimed(machine, call),
         Action::Release => host::is_released(machine),
@@ -351,8 +392,11 @@ fn evaluate(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
         Action::Reset => kubeadm::is_reset(machine),
         Action::Clean => kubeadm::is_cleaned(machine),
         Action::VerifyClean => kubeadm::has_no_traces(machine),
+
+        // A cluster that was wiped manually has no API to ask, and nothing left to undo or remove.
+        // These two arms must precede the ordinary checks of the same actions.
         Action::AwaitReady | Action::Cordon
-            if is_undone && node::pool_is_destroyed(world, call) =>
+            if call.verifies_undo() && node::pool_is_destroyed(world, call) =>
         {
             Err(ScriptExit::unsatisfied("the cluster no longer exists"))
         }
@@ -361,6 +405,7 @@ fn evaluate(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
         {
             Ok(())
         }
+
         Action::AwaitReady => node::is_ready(world, call),
         Action::AwaitGpus => node::has_gpus(world, call),
         Action::LabelNode => node::is_labelled(world, call),
@@ -373,6 +418,7 @@ fn evaluate(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
         Action::CordonPool => power::is_cordoned(world, call),
         Action::UncordonPool => power::is_uncordoned(world, call),
         Action::StopPods => ScriptExit::require(!machine.boot.kubelet, "the kubelet is running"),
+        // A host that answers is not off. The captain verifies this step through the BMC and SSH.
         Action::PowerOff => Err(ScriptExit::unsatisfied("the server is running")),
         Action::PowerOn => power::has_booted(world, call),
         Action::StartDrill => drill::is_started(world, call),
@@ -395,8 +441,10 @@ fn evaluate(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
     }
 }
 
+/// Runs the model of a script's `apply` or `undo`.
 async fn step(shell: &Shell) -> Result<(), ScriptExit> {
     use ScriptVerb::{Apply, Undo};
+
     let verb = shell.call.verb;
     let action = match (shell.call.kind, verb) {
         (ScriptKind::Step(action), Apply) => action,
@@ -411,9 +459,12 @@ async fn step(shell: &Shell) -> Result<(), ScriptExit> {
         (ScriptKind::UploadState, Apply) => return host::store_backup(shell).await,
         _ => return Err(shell.call.unsupported()),
     };
+
+    // These steps use kubectl, whose writes fail during an etcd alarm.
     if action.runs_on() == RunsOn::ControlPlane {
         shell.world(|world| etcd::accepts_writes(world, &shell.call))?;
     }
+
     match (action, verb) {
         (Action::Claim, Apply) => host::claim(shell).await,
         (Action::Claim, Undo) => host::unclaim(shell).await,

@@ -39,7 +39,7 @@ fn test_id(call: &ScriptCall) -> String {
 }
 
 pub fn is_tested(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
-    if !call.env("POOLDECK_FORCED").is_empty() {
+    if call.is_set("POOLDECK_FORCED") {
         return Ok(());
     }
     let node = node(cluster(world, call)?, call);
@@ -50,27 +50,35 @@ pub fn is_tested(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptEx
     )
 }
 
+/// Waits until a test pod on the node can reach other nodes, then removes the startup taint and
+/// annotates the Node. Only a node that is down gets another attempt.
 pub async fn smoke_test(shell: &Shell) -> Result<(), ScriptExit> {
-    let (call, name) = (&shell.call, shell.env("POOLDECK_NODE"));
-    let lacks_gpus = || shell.world(|world| super::node::has_gpus(world, call).is_err());
-    if !call.env("POOLDECK_GPUS").is_empty() && lacks_gpus() {
+    let call = &shell.call;
+    let name = shell.env("POOLDECK_NODE");
+    if call.is_set("POOLDECK_GPUS")
+        && shell.world(|world| super::node::has_gpus(world, call).is_err())
+    {
         super::node::await_gpus(shell).await?;
     }
+
     shell.print(&format!("starting a test pod on {name}"));
     let mut is_up = false;
     for _ in 0..SMOKE_TEST_SECONDS {
         shell.sim.clock.sleep(Duration::from_secs(1)).await;
         let passed = shell.world(|world| {
             let host = world.machines.get(name);
-            is_up = host.is_some_and(|it| it.is_up(world.now()) && it.boot.kubelet);
-            let works = is_up && host.is_some_and(|it| !it.faults.drops_pod_traffic);
+            is_up = host.is_some_and(|host| host.is_up(world.now()) && host.boot.kubelet);
+            let works = is_up && host.is_some_and(|host| !host.faults.drops_pod_traffic);
+
             let cluster = cluster(world, call).map_err(retryable)?;
             require_same_node(cluster, call)?;
-            let Some(node) = node(cluster, call)
-                .filter(|node| works && node.ready && node.network_problem.is_none())
-            else {
+            let Some(node) = node(cluster, call) else {
                 return Ok(false);
             };
+            if !works || !node.ready || node.network_problem.is_some() {
+                return Ok(false);
+            }
+
             node.startup_taint = false;
             node.annotations
                 .insert("pooldeck/smoke-tested", test_id(call));
@@ -81,6 +89,7 @@ pub async fn smoke_test(shell: &Shell) -> Result<(), ScriptExit> {
             return Ok(());
         }
     }
+
     Err(if is_up {
         ScriptExit::fail(
             "the test pod cannot reach a pod on another node",

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use pooldeck_model::ScriptVerb;
+use pooldeck_model::{ScriptVerb, script::exit};
 
 use super::{ScriptCall, ScriptExit, Shell};
 use crate::{
@@ -36,9 +36,9 @@ pub fn cluster<'a>(
 
 /// Returns whether the control planes of a pool being destroyed were already wiped manually.
 pub fn pool_is_destroyed(world: &SimState, call: &ScriptCall) -> bool {
-    let ends = !call.env("POOLDECK_ENDS").is_empty();
+    let ends = call.is_set("POOLDECK_ENDS");
     let machine = world.machines.get(&call.server);
-    let wiped = machine.is_some_and(|it| it.disk.kubernetes.is_none() && !it.disk.etcd);
+    let wiped = machine.is_some_and(|host| host.disk.kubernetes.is_none() && !host.disk.etcd);
     ends && wiped && world.cluster_of(call.env("POOLDECK_POOL")).is_none()
 }
 
@@ -52,25 +52,33 @@ pub fn retryable(error: ScriptExit) -> ScriptExit {
     ScriptExit::retry(&error.text)
 }
 
+/// Returns whether the pool has no pod network yet, so that its nodes cannot be Ready.
 fn awaits_cni(call: &ScriptCall) -> bool {
     call.env("POOLDECK_AWAITS_CNI") == "1"
 }
 
+/// Checks that the Node is the planned server, has been labelled and is Ready. If the step lists etcd
+/// members, etcd must have that many, all of them voters.
 pub fn is_ready(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
     let name = call.env("POOLDECK_NODE").to_owned();
     let cluster = cluster(world, call)?;
+
     let members = call.env("POOLDECK_ETCD").split_whitespace().count();
     let voters = cluster.etcd.values().filter(|votes| **votes).count();
-    let etcd_complete = members == 0 || [voters, cluster.etcd.len()] == [members; 2];
+    let etcd_complete = members == 0 || (voters == members && cluster.etcd.len() == members);
+
     let Some(node) = node(cluster, call) else {
         return Err(ScriptExit::unsatisfied(&format!(
             "node `{name}` has not registered"
         )));
     };
-    if call.env("POOLDECK_UNDONE") == "1" {
+
+    // The undo deletes the Node, so it is incomplete while this server's Node exists in any state.
+    if call.verifies_undo() {
         let own = node.machine == call.env("POOLDECK_MACHINE_ID");
         return ScriptExit::require(own, &format!("node `{name}` has a different machine ID"));
     }
+
     let found = [&node.machine, &node.address, &node.version].map(String::as_str);
     let keys = [
         "POOLDECK_MACHINE_ID",
@@ -97,7 +105,7 @@ pub fn is_ready(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExi
     )
 }
 
-fn wanted_marks(call: &ScriptCall) -> String {
+fn wanted_labels_and_taints(call: &ScriptCall) -> String {
     [call.env("POOLDECK_LABELS"), call.env("POOLDECK_TAINTS")]
         .join(" ")
         .trim()
@@ -105,30 +113,35 @@ fn wanted_marks(call: &ScriptCall) -> String {
 }
 
 fn has_labels(node: &SimNode, call: &ScriptCall) -> bool {
-    node.managed == wanted_marks(call)
-        && ["", if node.runs_workloads { "1" } else { "0" }]
-            .contains(&call.env("POOLDECK_SCHEDULABLE"))
+    let schedulable = if node.runs_workloads { "1" } else { "0" };
+    let wanted = call.env("POOLDECK_SCHEDULABLE");
+    node.managed == wanted_labels_and_taints(call) && (wanted.is_empty() || wanted == schedulable)
 }
 
+/// Returns the `KEY=VALUE` labels in a list of labels and taints. Only taints contain a colon.
+fn parse_labels(managed: &str) -> impl Iterator<Item = (&str, &str)> {
+    managed
+        .split(' ')
+        .filter(|word| !word.contains(':'))
+        .filter_map(|label| label.split_once('='))
+}
+
+/// Replaces the node's taints, and the labels that pooldeck has set. Other labels stay.
 fn set_labels(node: &mut SimNode, call: &ScriptCall) {
-    let pairs = |text: &str| -> Vec<(String, String)> {
-        let labels = text
-            .split(' ')
-            .filter(|it| !it.contains(':'))
-            .filter_map(|it| it.split_once('='));
-        labels
-            .map(|(key, value)| (key.to_owned(), value.to_owned()))
-            .collect()
-    };
-    for (key, _) in pairs(&std::mem::replace(&mut node.managed, wanted_marks(call))) {
-        node.labels.remove(&key);
+    for (key, _) in parse_labels(&node.managed) {
+        node.labels.remove(key);
     }
-    node.labels.extend(pairs(&node.managed));
+
+    node.managed = wanted_labels_and_taints(call);
+    for (key, value) in parse_labels(&node.managed) {
+        node.labels.insert(key.to_owned(), value.to_owned());
+    }
     node.taints = node
         .managed
         .split(' ')
-        .filter_map(|it| it.parse().ok())
+        .filter_map(|word| word.parse().ok())
         .collect();
+
     node.runs_workloads = match call.env("POOLDECK_SCHEDULABLE") {
         "" => node.runs_workloads,
         value => value == "1",
@@ -138,7 +151,7 @@ fn set_labels(node: &mut SimNode, call: &ScriptCall) {
 pub fn is_labelled(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
     let node = node(cluster(world, call)?, call);
     ScriptExit::require(
-        node.is_some_and(|it| has_labels(it, call)),
+        node.is_some_and(|node| has_labels(node, call)),
         "the labels or taints differ",
     )
 }
@@ -158,11 +171,11 @@ pub async fn label(shell: &Shell) -> Result<(), ScriptExit> {
 pub fn has_gpus(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
     let cluster = cluster(world, call)?;
     let node = cluster.nodes.get(call.env("POOLDECK_NODE"));
-    let advertised = node.map_or(0, |it| cluster.advertised_gpus(it));
+    let advertised = node.map_or(0, |node| cluster.advertised_gpus(node));
     ScriptExit::require(
         call.env("POOLDECK_GPUS")
             .parse()
-            .is_ok_and(|it: u32| it <= advertised),
+            .is_ok_and(|wanted: u32| wanted <= advertised),
         "the node does not advertise its GPUs",
     )
 }
@@ -170,46 +183,59 @@ pub fn has_gpus(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExi
 pub async fn await_gpus(shell: &Shell) -> Result<(), ScriptExit> {
     shell.sim.clock.sleep(STALLED_AFTER).await;
     let result = shell.world(|world| has_gpus(world, &shell.call));
-    result.map_err(|it| ScriptExit::time_out(&it.text, "", "check the GPU driver"))
+    result.map_err(|error| ScriptExit::time_out(&error.text, "", "check the GPU driver"))
 }
 
+/// Annotates and labels the Node if it has registered, and returns whether the wait for it is over.
+fn poll_new_node(world: &mut SimState, call: &ScriptCall) -> Result<bool, ScriptExit> {
+    let now = world.now();
+    let Some(node) = node(cluster(world, call).map_err(retryable)?, call) else {
+        return Ok(false);
+    };
+    if node.machine != call.env("POOLDECK_MACHINE_ID") {
+        let message = format!(
+            "node `{}` has a different machine ID ({})",
+            call.env("POOLDECK_NODE"),
+            node.machine
+        );
+        return Err(ScriptExit::fail(
+            &message,
+            "check for two servers with the same name",
+        ));
+    }
+
+    node.annotations
+        .insert("pooldeck/joined", "true".to_owned());
+    set_labels(node, call);
+    Ok((node.ready || awaits_cni(call)) && now >= node.last_heartbeat)
+}
+
+/// Waits for a new Node to become Ready, and times out after [`STALLED_AFTER`] without progress.
+///
+/// A CNI pod that is still starting counts as progress, so the step then asks for another attempt.
 pub async fn await_ready(shell: &Shell) -> Result<(), ScriptExit> {
-    let (call, name) = (&shell.call, shell.env("POOLDECK_NODE").to_owned());
-    shell.print(&format!("waiting for node {name}"));
-    let (poll, mut elapsed, mut idle) =
-        (Duration::from_millis(200), Duration::ZERO, Duration::ZERO);
+    const POLL: Duration = Duration::from_millis(200);
+
+    let name = shell.env("POOLDECK_NODE");
     let not_ready = format!("node `{name}` is not Ready");
+    shell.print(&format!("waiting for node {name}"));
+
+    let mut elapsed = Duration::ZERO;
+    let mut idle = Duration::ZERO;
     while idle < STALLED_AFTER {
-        let ready = shell.world(|world| {
-            let now = world.now();
-            let Some(node) = node(cluster(world, call).map_err(retryable)?, call) else {
-                return Ok(false);
-            };
-            if node.machine != call.env("POOLDECK_MACHINE_ID") {
-                let hint = "check for two servers with the same name";
-                return Err(ScriptExit::fail(
-                    &format!(
-                        "node `{name}` has a different machine ID ({})",
-                        node.machine
-                    ),
-                    hint,
-                ));
-            }
-            node.annotations
-                .insert("pooldeck/joined", "true".to_owned());
-            set_labels(node, call);
-            Ok((node.ready || awaits_cni(call)) && now >= node.last_heartbeat)
-        })?;
-        if ready {
+        if shell.world(|world| poll_new_node(world, &shell.call))? {
             return Ok(());
         }
-        shell.sim.clock.sleep(poll).await;
-        (elapsed, idle) = (elapsed + poll, idle + poll);
-        match shell.world(|world| running_host(world, &name)?.faults.cni_at(world.now())) {
+        shell.sim.clock.sleep(POLL).await;
+        elapsed += POLL;
+        idle += POLL;
+
+        match shell.world(|world| running_host(world, name)?.faults.cni_at(world.now())) {
             Some(CniFault::SlowUntil(_)) if elapsed >= ATTEMPT => {
                 return Err(ScriptExit::in_progress(STARTING));
             }
             Some(CniFault::SlowUntil(_)) => {
+                // The two are equal only until the first progress, so this prints once.
                 if idle == elapsed {
                     shell.print(STARTING);
                 }
@@ -225,17 +251,17 @@ pub async fn await_ready(shell: &Shell) -> Result<(), ScriptExit> {
             _ => (),
         }
     }
-    Err(
-        if shell.world(|world| running_host(world, &name).is_some()) {
-            ScriptExit::time_out(
-                &not_ready,
-                "cni plugin not initialized",
-                "check the CNI's DaemonSet",
-            )
-        } else {
-            ScriptExit::retry(&format!("node `{name}` stopped responding"))
-        },
-    )
+
+    if shell.world(|world| running_host(world, name).is_none()) {
+        return Err(ScriptExit::retry(&format!(
+            "node `{name}` stopped responding"
+        )));
+    }
+    Err(ScriptExit::time_out(
+        &not_ready,
+        "cni plugin not initialized",
+        "check the CNI's DaemonSet",
+    ))
 }
 
 /// Returns the host if its kubelet is running and connected to a cluster.
@@ -249,18 +275,27 @@ fn running_host<'a>(world: &'a SimState, name: &str) -> Option<&'a SimHost> {
 
 /// Describes a foreign cordon on a node that the step must cordon itself.
 fn cordon_conflict(node: &SimNode, call: &ScriptCall) -> Option<String> {
-    let (name, owner) = (call.env("POOLDECK_NODE"), node.cordoned.as_deref()?);
-    (call.env("POOLDECK_EXCLUSIVE") == "1" && owner != call.env("POOLDECK_RUN"))
-        .then(|| format!("node `{name}` is cordoned by an operator or another run"))
+    let owner = node.cordoned.as_deref()?;
+    if call.env("POOLDECK_EXCLUSIVE") != "1" || owner == call.env("POOLDECK_RUN") {
+        return None;
+    }
+
+    let name = call.env("POOLDECK_NODE");
+    Some(format!(
+        "node `{name}` is cordoned by an operator or another run"
+    ))
 }
 
 pub fn is_cordoned(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
-    let (name, run) = (call.env("POOLDECK_NODE"), call.env("POOLDECK_RUN"));
+    let name = call.env("POOLDECK_NODE");
+    let run = call.env("POOLDECK_RUN");
     let node = node(cluster(world, call)?, call);
-    if call.env("POOLDECK_UNDONE") == "1" {
+
+    if call.verifies_undo() {
         let ours = node.is_some_and(|node| node.cordoned.as_deref() == Some(run));
         return ScriptExit::require(ours, &format!("node `{name}` is not cordoned by this run"));
     }
+
     if let Some(conflict) = node.as_deref().and_then(|node| cordon_conflict(node, call)) {
         return Err(ScriptExit::unsatisfied(&conflict));
     }
@@ -284,11 +319,13 @@ pub fn require_same_node(cluster: &mut SimCluster, call: &ScriptCall) -> Result<
     }
 }
 
+/// Cordons the node. An existing cordon keeps its owner, so that an undo does not remove it.
 pub async fn cordon(shell: &Shell) -> Result<(), ScriptExit> {
     shell.sleep(150).await;
     shell.world(|world| {
         let cluster = cluster(world, &shell.call).map_err(retryable)?;
         require_same_node(cluster, &shell.call)?;
+
         if let Some(node) = node(cluster, &shell.call) {
             if let Some(conflict) = cordon_conflict(node, &shell.call) {
                 return Err(ScriptExit::fail(
@@ -309,13 +346,18 @@ pub async fn undo_cordon(shell: &Shell) -> Result<(), ScriptExit> {
         shell.print("the cluster no longer exists");
         return Ok(());
     }
+
     let run = shell.env("POOLDECK_RUN");
     let ours = shell.world(|world| {
         let found = node(cluster(world, &shell.call).map_err(retryable)?, &shell.call);
-        let ours = found.filter(|node| node.cordoned.as_deref() == Some(run));
-        Ok(ours
-            .map(|node| (node.cordoned, node.drain) = (None, None))
-            .is_some())
+        if let Some(node) = found
+            && node.cordoned.as_deref() == Some(run)
+        {
+            node.cordoned = None;
+            node.drain = None;
+            return Ok(true);
+        }
+        Ok(false)
     })?;
     if !ours {
         shell.print("not cordoned by this run; unchanged");
@@ -339,6 +381,7 @@ pub fn is_uncordoned(world: &mut SimState, call: &ScriptCall) -> Result<(), Scri
 pub async fn uncordon(shell: &Shell) -> Result<(), ScriptExit> {
     shell.sleep(150).await;
     let run = cordoning_run(&shell.call);
+
     shell.world(|world| {
         let cluster = cluster(world, &shell.call).map_err(retryable)?;
         require_same_node(cluster, &shell.call)?;
@@ -348,8 +391,12 @@ pub async fn uncordon(shell: &Shell) -> Result<(), ScriptExit> {
                 "check `journalctl -u kubelet` on that server",
             ));
         };
+
         match node.cordoned.as_deref() {
-            Some(by) if by == run => (node.cordoned, node.drain) = (None, None),
+            Some(by) if by == run => {
+                node.cordoned = None;
+                node.drain = None;
+            }
             Some(_) => {
                 let message = "the node is cordoned by an operator or another run";
                 return Err(ScriptExit::fail(
@@ -371,29 +418,34 @@ pub fn is_removed(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptE
     )
 }
 
+/// Deletes the Node. This is also the undo of await-ready.
 pub async fn remove(shell: &Shell) -> Result<(), ScriptExit> {
     shell.sleep(200).await;
     shell.world(|world| {
         if shell.call.verb == ScriptVerb::Undo && pool_is_destroyed(world, &shell.call) {
             return Ok(());
         }
+
         let now = world.now();
         let cluster = cluster(world, &shell.call).map_err(retryable)?;
         require_same_node(cluster, &shell.call)?;
+
+        // A dead node is removed without a drain, so the step fails if it may be running after all.
         let ready = node(cluster, &shell.call).is_some_and(|node| node.ready);
-        if !shell.env("POOLDECK_MAY_BE_RUNNING").is_empty() {
+        if shell.call.is_set("POOLDECK_MAY_BE_RUNNING") {
             return Err(ScriptExit::fail(
                 "the BMC no longer confirms that the server is powered off",
                 "power it off, then replace it again",
             ));
         }
-        if ready && !shell.env("POOLDECK_LOST").is_empty() {
+        if ready && shell.call.is_set("POOLDECK_LOST") {
             let message = format!("node `{}` is Ready again", shell.env("POOLDECK_NODE"));
             return Err(ScriptExit::fail(
                 &message,
                 "repeat the request; the node can now be drained",
             ));
         }
+
         cluster.remove(shell.env("POOLDECK_NODE"), now);
         Ok(())
     })
@@ -409,30 +461,36 @@ pub fn is_pool_healthy(world: &mut SimState, call: &ScriptCall) -> Result<(), Sc
     ScriptExit::require(dns || awaits_cni(call), "CoreDNS is not available")
 }
 
+/// Checks that the cluster's Nodes are the pool's members. Only those that the run added must be
+/// Ready and have the pool's version.
 fn has_expected_nodes(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
     let cluster = cluster(world, call)?;
     let list = |key| -> Vec<&str> { call.env(key).split_whitespace().collect() };
-    let (expected, ignored) = (list("POOLDECK_NODES"), list("POOLDECK_NODES_LOST"));
+    let expected = list("POOLDECK_NODES");
+    let lost = list("POOLDECK_NODES_LOST");
     let added = list("POOLDECK_ADDED");
+    let version = call.env("POOLDECK_VERSION");
+
     let mut problems = Vec::new();
-    let counts = |name: &&String| !ignored.contains(&name.as_str());
-    for (name, node) in cluster.nodes.iter().filter(|(name, _)| counts(name)) {
-        let version = call.env("POOLDECK_VERSION");
-        match () {
-            () if !expected.contains(&name.as_str()) => {
-                problems.push(format!("node `{name}` is not a member of this pool"));
-            }
-            () if !added.contains(&name.as_str()) => (),
-            () if !node.ready && !awaits_cni(call) => {
-                problems.push(format!("node `{name}` is not Ready"));
-            }
-            () if node.version != version => problems.push(format!(
+    for (name, node) in &cluster.nodes {
+        // A force-removed server may register again before it is cleaned.
+        if lost.contains(&name.as_str()) {
+            continue;
+        }
+
+        let is_added = added.contains(&name.as_str());
+        if !expected.contains(&name.as_str()) {
+            problems.push(format!("node `{name}` is not a member of this pool"));
+        } else if is_added && !node.ready && !awaits_cni(call) {
+            problems.push(format!("node `{name}` is not Ready"));
+        } else if is_added && node.version != version {
+            problems.push(format!(
                 "node `{name}` runs {}, expected {version}",
                 node.version
-            )),
-            () => (),
+            ));
         }
     }
+
     let missing = expected
         .iter()
         .filter(|name| !cluster.nodes.contains_key(**name));
@@ -448,18 +506,21 @@ pub fn verify_output(call: &ScriptCall) -> String {
     )
 }
 
+/// Waits up to two minutes for the pool's nodes and CoreDNS.
 pub async fn verify(shell: &Shell) -> Result<(), ScriptExit> {
     shell.print("waiting for the nodes and CoreDNS");
     for _ in 0..240 {
         match shell.world(|world| is_pool_healthy(world, &shell.call)) {
             // The check that follows decides the result.
             Ok(()) => return Err(ScriptExit::in_progress("verifying the result")),
-            Err(error) if error.code == 1 => {
+            Err(error) if error.code == exit::UNSATISFIED => {
                 shell.sim.clock.sleep(Duration::from_millis(500)).await;
             }
             Err(error) => return Err(retryable(error)),
         }
     }
+
+    // If the nodes are as expected, only CoreDNS can have held up the wait.
     shell.world(|world| has_expected_nodes(world, &shell.call).map_err(retryable))?;
     Err(ScriptExit::time_out(
         "CoreDNS is not available",

@@ -22,18 +22,24 @@ pub fn report(world: &SimState, call: &ScriptCall) -> Result<Vec<u8>, ScriptExit
 pub fn report_text(host: &SimHost, version: Option<&str>) -> String {
     let mut lines = Vec::new();
     if let Some(version) = version {
-        let version = pooldeck_model::pool::release::parse_version(version);
-        lines.extend(
-            version.map(|it| format!("kubeadm {}.{}.{}-1.1", it.major, it.minor, it.patch + 1)),
-        );
-        lines.extend(CONTAINERD_VERSIONS.map(|it| format!("containerd.io {it}")));
+        if let Ok(current) = pooldeck_model::pool::release::parse_version(version) {
+            lines.push(format!(
+                "kubeadm {}.{}.{}-1.1",
+                current.major,
+                current.minor,
+                current.patch + 1
+            ));
+        }
+        lines.extend(CONTAINERD_VERSIONS.map(|offered| format!("containerd.io {offered}")));
     }
+
     let keys = host
         .disk
         .findings
         .iter()
         .filter(|finding| finding.id == SIGNING_KEY);
     lines.extend(keys.map(|key| format!("signing-key {}\t{}", key.message, key.remedy)));
+
     let updates = &host.disk.os_updates;
     lines.push(format!("updates {} {}", updates.len(), updates.join(" ")));
     lines.join("\n")
@@ -50,7 +56,7 @@ fn selected(call: &ScriptCall) -> Result<&'static str, ScriptExit> {
     let wanted = call.env("POOLDECK_CONTAINERD");
     let mut offered = CONTAINERD_VERSIONS.into_iter();
     offered
-        .rfind(|it| wanted == "default" || it.starts_with(wanted))
+        .rfind(|version| wanted == "default" || version.starts_with(wanted))
         .ok_or_else(|| {
             let message = format!("the package repository has no containerd.io {wanted}");
             ScriptExit::fail(
@@ -66,7 +72,7 @@ pub async fn prepare_upgrade(shell: &Shell) -> Result<(), ScriptExit> {
 }
 
 pub fn has_containerd(host: &SimHost, call: &ScriptCall) -> Result<(), ScriptExit> {
-    let is_upgraded = selected(call).is_ok_and(|it| host.disk.containerd == Some(it));
+    let is_upgraded = selected(call).is_ok_and(|version| host.disk.containerd == Some(version));
     ScriptExit::require(is_upgraded, "containerd is not upgraded")
 }
 

@@ -10,14 +10,17 @@ use super::{
     node::{cluster, retryable},
     shell::{ScriptExit, Shell},
 };
-use crate::{cluster::SimGate, simulator::SimState};
+use crate::{
+    cluster::{AvailablePods, SimGate},
+    simulator::SimState,
+};
 
 /// Stands for the label with which a shutdown marks its cordons.
 const MARK: &str = "shutdown";
 
 pub fn is_cordoned(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
     let cluster = cluster(world, call)?;
-    if call.env("POOLDECK_UNDONE") == "1" {
+    if call.verifies_undo() {
         return ScriptExit::require(cluster.shutdown.is_some(), "the nodes are uncordoned");
     }
     ScriptExit::require(
@@ -26,14 +29,17 @@ pub fn is_cordoned(world: &mut SimState, call: &ScriptCall) -> Result<(), Script
     )
 }
 
+/// Cordons every node, and records the pods that each workload already lacks.
 pub async fn cordon(shell: &Shell) -> Result<(), ScriptExit> {
     shell.sleep(400).await;
     shell.world(|world| {
         let now = world.now();
         let cluster = cluster(world, &shell.call).map_err(retryable)?;
+
         let workloads = gates::workloads(cluster, now).into_iter();
         let missing = workloads.map(|(name, (available, wanted))| (name, wanted - available));
         cluster.shutdown.get_or_insert_with(|| missing.collect());
+
         for node in cluster.nodes.values_mut() {
             node.cordoned.get_or_insert_with(|| MARK.to_owned());
         }
@@ -51,6 +57,7 @@ pub fn is_uncordoned(world: &mut SimState, call: &ScriptCall) -> Result<(), Scri
     )
 }
 
+/// Removes the cordons of a shutdown, and tells the run's final check which pods to wait for.
 pub async fn uncordon(shell: &Shell) -> Result<(), ScriptExit> {
     shell.sleep(400).await;
     let call = &shell.call;
@@ -61,11 +68,19 @@ pub async fn uncordon(shell: &Shell) -> Result<(), ScriptExit> {
         for node in cluster.nodes.values_mut() {
             node.cordoned.take_if(|by| by == MARK);
         }
+
+        // All pods are expected back, except those that were missing before the shutdown.
         let expected = gates::workloads(cluster, now)
             .into_iter()
             .map(|(name, (_, wanted))| {
                 let pods = wanted.saturating_sub(missing.get(&name).copied().unwrap_or(0));
-                (name, (pods, pods))
+                (
+                    name,
+                    AvailablePods {
+                        latest: pods,
+                        most: pods,
+                    },
+                )
             });
         let gate = SimGate {
             run: call.env("POOLDECK_RUN").to_owned(),
@@ -74,6 +89,8 @@ pub async fn uncordon(shell: &Shell) -> Result<(), ScriptExit> {
             available: expected.collect(),
             result: String::new(),
         };
+
+        // A repeated attempt no longer knows what was missing, so it keeps the first one's record.
         let name = call.env("POOLDECK_GATE_STATE");
         if call.verb == ScriptVerb::Apply
             && cluster
@@ -95,22 +112,26 @@ pub async fn stop_pods(shell: &Shell) -> Result<(), ScriptExit> {
 
 pub async fn start_kubelet(shell: &Shell) -> Result<(), ScriptExit> {
     shell.sleep(200).await;
-    if shell.call.verb == ScriptVerb::Undo || !shell.env("POOLDECK_NODE").is_empty() {
+    if shell.call.verb == ScriptVerb::Undo || shell.call.is_set("POOLDECK_NODE") {
         shell.machine(|machine| machine.boot.kubelet = machine.disk.kubernetes.is_some());
     }
     Ok(())
 }
 
+/// Shuts the host down shortly after the script ends. `POOLDECK_GRACE` is unset if the plan expects a
+/// spare, so a claim then means that the plan is outdated.
 pub async fn power_off(shell: &Shell) -> Result<(), ScriptExit> {
     let is_claimed = shell.machine(|machine| machine.disk.claim.is_some()) == Some(true);
-    if is_claimed && shell.env("POOLDECK_GRACE").is_empty() {
+    if is_claimed && !shell.call.is_set("POOLDECK_GRACE") {
         return Err(ScriptExit::fail(
             "this server is claimed for a pool",
             "create a new plan",
         ));
     }
+
     shell.print("powering off");
-    let (sim, server) = (shell.sim.clone(), shell.call.server.clone());
+    let sim = shell.sim.clone();
+    let server = shell.call.server.clone();
     tokio::spawn(async move {
         sim.clock.sleep(Duration::from_secs(2)).await;
         sim.power_off(&server);
@@ -120,8 +141,7 @@ pub async fn power_off(shell: &Shell) -> Result<(), ScriptExit> {
 }
 
 pub fn has_booted(world: &SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
-    let needs_node =
-        !call.env("POOLDECK_NODE").is_empty() && call.env("POOLDECK_AWAITS_CNI").is_empty();
+    let needs_node = call.is_set("POOLDECK_NODE") && !call.is_set("POOLDECK_AWAITS_CNI");
     ScriptExit::require(
         !needs_node || generic::is_ready(world, call),
         "the node is NotReady",

@@ -14,8 +14,15 @@ use super::{
 };
 use crate::host::SimHost;
 
+/// Returns the host's injected findings, and its conflicts with other installations.
 fn findings(machine: &SimHost) -> Vec<PreflightFinding> {
     let mut found = machine.disk.findings.clone();
+
+    // What pooldeck has installed itself is not a conflict.
+    if machine.disk.markers.contains("kubernetes") {
+        return found;
+    }
+
     let conflicts = [
         (
             machine.api_url().is_some(),
@@ -34,7 +41,7 @@ fn findings(machine: &SimHost) -> Vec<PreflightFinding> {
         ),
     ];
     for (present, id, message) in conflicts {
-        if present && !machine.disk.markers.contains("kubernetes") {
+        if present {
             found.push(PreflightFinding::error(
                 id,
                 message,
@@ -45,17 +52,18 @@ fn findings(machine: &SimHost) -> Vec<PreflightFinding> {
     found
 }
 
+fn finding_line(finding: &PreflightFinding) -> String {
+    let PreflightFinding {
+        severity,
+        id,
+        message,
+        remedy,
+    } = finding;
+    format!("{severity}\t{id}\t{message}\t{remedy}")
+}
+
 fn records(findings: &[PreflightFinding]) -> String {
-    let line = |finding: &PreflightFinding| {
-        let PreflightFinding {
-            severity,
-            id,
-            message,
-            remedy,
-        } = finding;
-        format!("{severity}\t{id}\t{message}\t{remedy}")
-    };
-    let lines: Vec<_> = findings.iter().map(line).collect();
+    let lines: Vec<_> = findings.iter().map(finding_line).collect();
     RecordTag::Finding.record(&lines.join("\n"))
 }
 
@@ -67,16 +75,20 @@ pub(super) fn source_report(machine: &SimHost, call: &ScriptCall) -> Vec<u8> {
         format!("package kubelet {version}-1.1"),
         format!("package containerd.io {}", CONTAINERD_VERSIONS[0]),
     ];
-    let images = ["POOLDECK_KUBEADM_IMAGES", "POOLDECK_EXTRA_IMAGES"].map(|name| call.env(name));
-    let images = images.into_iter().flat_map(str::split_whitespace);
-    lines.extend(images.map(|image| format!("image {image}")));
+
+    for variable in ["POOLDECK_KUBEADM_IMAGES", "POOLDECK_EXTRA_IMAGES"] {
+        let images = call.env(variable).split_whitespace();
+        lines.extend(images.map(|image| format!("image {image}")));
+    }
     lines.join("\n").into_bytes()
 }
 
 /// Returns the result of `check` outside a run, with all its records.
 pub fn output(machine: &SimHost, script: &Script) -> ScriptOutput {
     let mut found = findings(machine);
-    found.retain(|it| it.id != SIGNING_KEY || script.env.contains_key("POOLDECK_CHECK_KEYS"));
+    found.retain(|finding| {
+        finding.id != SIGNING_KEY || script.env.contains_key("POOLDECK_CHECK_KEYS")
+    });
     ScriptOutput {
         output: records(&found),
         code: verdict(found).map_or_else(|failure| failure.code, |()| exit::OK),
@@ -87,9 +99,11 @@ pub(super) fn check(machine: &SimHost) -> Result<(), ScriptExit> {
     verdict([findings(machine), machine.disk.source_findings.clone()].concat())
 }
 
+/// Fails if any finding is an error.
 fn verdict(findings: Vec<PreflightFinding>) -> Result<(), ScriptExit> {
     let errors = findings.into_iter().filter(PreflightFinding::is_error);
-    let (messages, remedies): (Vec<_>, Vec<_>) = errors.map(|it| (it.message, it.remedy)).unzip();
+    let (messages, remedies): (Vec<_>, Vec<_>) =
+        errors.map(|error| (error.message, error.remedy)).unzip();
     if messages.is_empty() {
         return Ok(());
     }

@@ -23,20 +23,23 @@ fn own_cluster<'a>(world: &'a mut SimState, call: &ScriptCall) -> Option<&'a mut
     world.clusters.get_mut(&id)
 }
 
+/// Checks that the node is healthy and, with `POOLDECK_ALWAYS`, that this run has restarted it.
 pub fn is_up(world: &SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
     let host = world.machines.get(&call.server);
-    let has_restarted = host.is_some_and(|it| it.boot.restarted_in == call.env("POOLDECK_RUN"));
+    let has_restarted = host.is_some_and(|host| host.boot.restarted_in == call.env("POOLDECK_RUN"));
     ScriptExit::require(
-        has_restarted || call.env("POOLDECK_ALWAYS").is_empty(),
+        has_restarted || !call.is_set("POOLDECK_ALWAYS"),
         "this run has not restarted the services",
     )?;
-    let serves = call.env("POOLDECK_ETCD").is_empty() || world.api_on(&call.server).is_some();
+
+    let serves = !call.is_set("POOLDECK_ETCD") || world.api_on(&call.server).is_some();
     ScriptExit::require(
         serves && generic::is_ready(world, call),
         "the node is NotReady",
     )
 }
 
+/// Restarts the kubelet and waits for the node. A restart that does not help is recorded for the probe.
 pub async fn restart_kubelet(shell: &Shell) -> Result<(), ScriptExit> {
     let call = &shell.call;
     shell.sleep(1_500).await;
@@ -46,6 +49,7 @@ pub async fn restart_kubelet(shell: &Shell) -> Result<(), ScriptExit> {
             .clone_into(&mut host.boot.restarted_in);
     });
     shell.world(|world| world.register(&call.server));
+
     for _ in 0..60 {
         if shell.world(|world| is_up(world, call)).is_ok() {
             shell.machine(|host| host.boot.restart_failed = None);
@@ -53,6 +57,7 @@ pub async fn restart_kubelet(shell: &Shell) -> Result<(), ScriptExit> {
         }
         shell.sim.clock.sleep(Duration::from_secs(1)).await;
     }
+
     let now = shell.sim.clock.now();
     shell.machine(|host| host.boot.restart_failed = host.boot.kubelet.then_some(now));
     Err(ScriptExit::fail(
@@ -61,15 +66,18 @@ pub async fn restart_kubelet(shell: &Shell) -> Result<(), ScriptExit> {
     ))
 }
 
-/// Applies a step whose check only needs its completion.
+/// Restarts a node's network or repairs etcd. The default model then records the step as complete.
 pub async fn apply(shell: &Shell, action: Action) -> Result<(), ScriptExit> {
     let call = &shell.call;
     shell.world(|world| {
         let has_quorum = world.api_on(&call.server).is_some();
         let now = world.now();
-        let cluster =
-            own_cluster(world, call).filter(|_| has_quorum || action == Action::RestartNetwork);
-        let cluster = cluster.ok_or_else(|| ScriptExit::retry("etcd is down or has no quorum"))?;
+        let needs_quorum = action != Action::RestartNetwork;
+        let cluster = match own_cluster(world, call) {
+            Some(cluster) if has_quorum || !needs_quorum => cluster,
+            _ => return Err(ScriptExit::retry("etcd is down or has no quorum")),
+        };
+
         match action {
             Action::RestartNetwork => {
                 if let Some(node) = cluster.nodes.get_mut(call.server.as_str()) {
@@ -78,7 +86,9 @@ pub async fn apply(shell: &Shell, action: Action) -> Result<(), ScriptExit> {
             }
             Action::RemoveStaleMember => {
                 let id = call.env("POOLDECK_MEMBER");
-                cluster.stale_members.retain(|it, _| it.to_string() != id);
+                cluster
+                    .stale_members
+                    .retain(|member, _| member.to_string() != id);
             }
             Action::DefragmentEtcd => {
                 cluster.etcd_size = ETCD_SIZE;
@@ -86,15 +96,18 @@ pub async fn apply(shell: &Shell, action: Action) -> Result<(), ScriptExit> {
                     host.boot.restarting_until = now + Duration::from_millis(400);
                 }
             }
-            _ if cluster.etcd_alarm == Some(EtcdAlarm::Corrupt)
-                || cluster.etcd_size != ETCD_SIZE =>
-            {
-                return Err(ScriptExit::fail("etcd still rejects writes", "check etcd"));
+            // `ClearEtcdAlarms`, which helps only once the cause of the alarm is gone.
+            _ => {
+                if cluster.etcd_alarm == Some(EtcdAlarm::Corrupt) || cluster.etcd_size != ETCD_SIZE
+                {
+                    return Err(ScriptExit::fail("etcd still rejects writes", "check etcd"));
+                }
+                cluster.etcd_alarm = None;
             }
-            _ => cluster.etcd_alarm = None,
         }
         Ok(())
     })?;
+
     generic::run(shell, action.spec()).await
 }
 
@@ -107,9 +120,13 @@ pub async fn restore(shell: &Shell, action: Action) -> Result<(), ScriptExit> {
             "see `pooldeck pool show`",
         ));
     }
-    shell.machine(|host| match action {
-        Action::RebuildEtcdMember => host.faults.damaged_etcd = false,
-        _ => host.faults.edited_manifest &= shell.env("POOLDECK_FILES").is_empty(),
+
+    shell.machine(|host| {
+        if action == Action::RebuildEtcdMember {
+            host.faults.damaged_etcd = false;
+        } else if shell.call.is_set("POOLDECK_FILES") {
+            host.faults.edited_manifest = false;
+        }
     });
     generic::run(shell, action.spec()).await
 }

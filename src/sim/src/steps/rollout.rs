@@ -16,8 +16,12 @@ const REGENERATE: &str = "regenerate-manifests";
 /// Returns the version of the host's static pods, which starts as that of its packages.
 fn api_version(host: &SimHost) -> Option<&str> {
     let disk = &host.disk;
-    let upgraded = disk.kubernetes.as_ref().and(disk.static_pods.as_deref());
-    upgraded.or(disk.packages.as_deref())
+    if disk.kubernetes.is_some()
+        && let Some(upgraded) = &disk.static_pods
+    {
+        return Some(upgraded);
+    }
+    disk.packages.as_deref()
 }
 
 /// Returns the hosts in `POOLDECK_ETCD`.
@@ -27,17 +31,31 @@ fn control_planes<'a>(
 ) -> impl Iterator<Item = &'a SimHost> {
     world.machines.values().filter(|host| {
         let mut addresses = call.env("POOLDECK_ETCD").split_whitespace();
-        addresses.any(|it| it.parse() == Ok(host.hardware.address))
+        addresses.any(|address| address.parse() == Ok(host.hardware.address))
     })
 }
 
-/// Waits until the control planes are healthy, including the script's own if `own` is set.
-async fn await_control_planes(shell: &Shell, own: bool, failure: &str) -> Result<(), ScriptExit> {
+/// Which control planes must be healthy.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Required {
+    All,
+    /// All but the script's own host.
+    Peers,
+}
+
+/// Waits up to a minute until the `required` control planes are healthy.
+async fn await_control_planes(
+    shell: &Shell,
+    required: Required,
+    failure: &str,
+) -> Result<(), ScriptExit> {
     let call = &shell.call;
     for _ in 0..60 {
         let healthy = shell.world(|world| {
-            let mut names = control_planes(world, call).map(|host| &host.hardware.name);
-            names.all(|name| !own && *name == call.server || world.api_on(name).is_some())
+            control_planes(world, call)
+                .map(|host| &host.hardware.name)
+                .filter(|name| required == Required::All || **name != call.server)
+                .all(|name| world.api_on(name).is_some())
         });
         if healthy {
             return Ok(());
@@ -47,17 +65,24 @@ async fn await_control_planes(shell: &Shell, own: bool, failure: &str) -> Result
     Err(ScriptExit::fail(failure, "repair the control planes"))
 }
 
+/// Takes the host's etcd and API server down once its peers are healthy, and waits for their return.
 async fn restart_static_pods(shell: &Shell) -> Result<(), ScriptExit> {
-    await_control_planes(shell, false, "refusing to restart a control plane").await?;
+    await_control_planes(
+        shell,
+        Required::Peers,
+        "refusing to restart a control plane",
+    )
+    .await?;
+
     let now = shell.sim.clock.now();
     shell.machine(|host| host.boot.restarting_until = now + RESTART);
     shell.print("[upgrade/staticpods] Waiting for the kubelet to restart the component");
-    await_control_planes(shell, true, "the control plane is unhealthy").await
+    await_control_planes(shell, Required::All, "the control plane is unhealthy").await
 }
 
 pub async fn check_control_plane(shell: &Shell) -> Result<(), ScriptExit> {
-    await_control_planes(shell, true, "the control plane is unhealthy").await?;
-    if !shell.env("POOLDECK_PENDING").is_empty() {
+    await_control_planes(shell, Required::All, "the control plane is unhealthy").await?;
+    if shell.call.is_set("POOLDECK_PENDING") {
         shell.machine(|host| host.disk.markers.insert(REGENERATE));
     }
     generic::run(
@@ -101,21 +126,28 @@ pub fn is_kubelet_upgraded(world: &SimState, call: &ScriptCall) -> Result<(), Sc
     let cluster = world.cluster_of(call.env("POOLDECK_POOL"));
     let node = cluster.and_then(|id| world.clusters[&id].nodes.get(call.server.as_str()));
     ScriptExit::require(
-        node.is_some_and(|it| it.ready && it.version == call.env("POOLDECK_VERSION")),
+        node.is_some_and(|node| node.ready && node.version == call.env("POOLDECK_VERSION")),
         "the node is not Ready with the new version",
     )
 }
 
 pub async fn upgrade_kubelet(shell: &Shell) -> Result<(), ScriptExit> {
-    await_control_planes(shell, false, "refusing to restart a control plane").await?;
+    await_control_planes(
+        shell,
+        Required::Peers,
+        "refusing to restart a control plane",
+    )
+    .await?;
     shell
         .print_slowly(6_000, &["installing kubelet", "restarting the kubelet"])
         .await;
-    let (call, version) = (&shell.call, shell.env("POOLDECK_VERSION"));
+
+    let call = &shell.call;
+    let version = shell.env("POOLDECK_VERSION");
     shell.world(|world| {
         let id = world.cluster_of(call.env("POOLDECK_POOL"));
         let cluster = id.and_then(|id| world.clusters.get_mut(&id));
-        if let Some(node) = cluster.and_then(|it| node::node(it, call)) {
+        if let Some(node) = cluster.and_then(|cluster| node::node(cluster, call)) {
             version.clone_into(&mut node.version);
         }
     });
@@ -123,6 +155,8 @@ pub async fn upgrade_kubelet(shell: &Shell) -> Result<(), ScriptExit> {
         host.disk.packages = Some(version.to_owned());
         host.disk.static_pods = None;
     });
+
+    // The check that follows decides the result.
     Err(ScriptExit::in_progress("verifying the result"))
 }
 
@@ -135,15 +169,16 @@ pub fn is_rolled_out(world: &mut SimState, call: &ScriptCall) -> Result<(), Scri
             &format!("the API server on {name} does not run {version}"),
         )?;
     }
+
     let nodes = &node::cluster(world, call)?.nodes;
-    let mut names = call.env("POOLDECK_NODES").split_whitespace();
-    names.try_for_each(|name| {
+    for name in call.env("POOLDECK_NODES").split_whitespace() {
         let node = nodes.get(name);
         ScriptExit::require(
-            node.is_some_and(|it| it.ready && it.version == version),
+            node.is_some_and(|node| node.ready && node.version == version),
             &format!("node {name} is not Ready at {version}"),
-        )
-    })
+        )?;
+    }
+    Ok(())
 }
 
 pub async fn verify(shell: &Shell) -> Result<(), ScriptExit> {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use pooldeck_external::ssh::UnitName;
 use pooldeck_model::script::{exit, script_output::RecordTag};
 use pooldeck_planner::steps::Action;
+use tokio::sync::OwnedMutexGuard;
 
 use super::{ScriptCall, ScriptKind, api_delay, host, step};
 use crate::{
@@ -12,6 +13,11 @@ use crate::{
     host::SimHost,
     simulator::{SimState, Simulator, StartedUnit},
 };
+
+const LOCK_TIMEOUT: Duration = Duration::from_secs(20);
+const POWER_OFF_LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+/// With fewer free bytes, a host cannot append to its `applied` log.
+const MIN_FREE_DISK: u64 = 1 << 20;
 
 /// The context of a running script.
 #[derive(Debug)]
@@ -101,7 +107,7 @@ impl Shell {
         });
     }
 
-    /// Sleeps for `millis` ± 20%.
+    /// Sleeps for `millis` ± 20%. Unlike a sleep on the clock, this draws a random number.
     pub async fn sleep(&self, millis: u64) {
         let millis = self
             .sim
@@ -147,6 +153,7 @@ pub async fn unit(sim: Simulator, unit: UnitName, call: ScriptCall) {
             error.code
         }
     };
+
     shell.machine(|machine| {
         let boot = machine.boot.id.clone();
         if let Some(unit) = machine.boot.units.get_mut(&shell.unit) {
@@ -155,30 +162,42 @@ pub async fn unit(sim: Simulator, unit: UnitName, call: ScriptCall) {
     });
 }
 
-/// `main` of lib.sh for apply and undo: lock, fence, counter, then the step.
+/// Takes the host lock. Returns `None` if the script runs without it, as kubectl steps do.
+async fn take_lock(shell: &Shell) -> Result<Option<OwnedMutexGuard<()>>, ScriptExit> {
+    let call = &shell.call;
+    if !call.runs_on_target() {
+        return Ok(None);
+    }
+    let Some(lock) = shell.machine(|machine| machine.boot.lock.clone()) else {
+        return Ok(None);
+    };
+
+    // A unit of an older captain may hold the lock, so a fence deals with those first.
+    if call.kind == ScriptKind::Fence {
+        host::before_fence(shell).await?;
+    }
+
+    // A step that hangs must not keep a pool's member from being powered off.
+    if call.kind == ScriptKind::Step(Action::PowerOff) && call.is_set("POOLDECK_GRACE") {
+        let held = tokio::time::timeout(POWER_OFF_LOCK_TIMEOUT, lock.lock_owned()).await;
+        return Ok(held.ok());
+    }
+
+    match tokio::time::timeout(LOCK_TIMEOUT, lock.lock_owned()).await {
+        Ok(held) => Ok(Some(held)),
+        Err(_) => Err(ScriptExit::in_progress(
+            "another step holds the lock on this server",
+        )),
+    }
+}
+
+/// Models `main` of lib.sh for apply and undo: takes the lock, checks the claim and epoch, records
+/// the start and runs the step.
 async fn main(shell: &Shell) -> Result<(), ScriptExit> {
     let call = &shell.call;
-    let on_target = call.env("POOLDECK_ON") == "target";
-    let lock = shell.machine(|machine| machine.boot.lock.clone());
-    let _held = match lock.filter(|_| on_target) {
-        Some(lock) => {
-            if call.kind == ScriptKind::Fence {
-                host::before_fence(shell).await?;
-            }
-            let overrides = call.kind == ScriptKind::Step(Action::PowerOff)
-                && !call.env("POOLDECK_GRACE").is_empty();
-            let limit = Duration::from_secs(if overrides { 5 } else { 20 });
-            match tokio::time::timeout(limit, lock.lock_owned()).await {
-                Err(_) if !overrides => {
-                    return Err(ScriptExit::in_progress(
-                        "another step holds the lock on this server",
-                    ));
-                }
-                held => held.ok(),
-            }
-        }
-        None => None,
-    };
+    let _held = take_lock(shell).await?;
+
+    // The epoch is checked under the lock, because a fence may have raised it during the wait.
     shell
         .machine(|machine| record_start(machine, call))
         .unwrap_or(Ok(()))?;
@@ -197,10 +216,18 @@ async fn main(shell: &Shell) -> Result<(), ScriptExit> {
             at,
         });
     });
+
     api_delay(&shell.sim, call).await;
+    step_with_fault(shell).await
+}
+
+/// Runs the step, altered by the next fault that is scheduled for it, if any.
+async fn step_with_fault(shell: &Shell) -> Result<(), ScriptExit> {
+    let call = &shell.call;
     let fault = shell
         .sim
         .with(|world| world.take_fault(&call.server, call.script, call.verb));
+
     match fault {
         None => step(shell).await,
         Some(ScriptFault::Fails(code)) => Err(ScriptExit {
@@ -236,13 +263,14 @@ async fn main(shell: &Shell) -> Result<(), ScriptExit> {
 /// Checks the claim and appends to the host's `applied` log.
 fn record_start(machine: &mut SimHost, call: &ScriptCall) -> Result<(), ScriptExit> {
     guard(machine, call)?;
-    if machine.disk.free.0 < 1 << 20 {
+    if machine.disk.free.0 < MIN_FREE_DISK {
         let message = "cannot write /var/lib/pooldeck/applied";
         return Err(ScriptExit::fail(
             message,
             "free up disk space on this server",
         ));
     }
+
     let line = format!(
         "{} {} {} {}",
         call.env("POOLDECK_RUN"),
@@ -256,13 +284,12 @@ fn record_start(machine: &mut SimHost, call: &ScriptCall) -> Result<(), ScriptEx
 
 /// Rejects a host with an unexpected machine ID, since addresses can be reassigned.
 pub fn check_machine_id(machine: &SimHost, call: &ScriptCall) -> Result<(), ScriptExit> {
-    let (expected, found) = (
-        call.env("POOLDECK_HOST_MACHINE"),
-        &machine.hardware.machine.0,
-    );
+    let expected = call.env("POOLDECK_HOST_MACHINE");
+    let found = &machine.hardware.machine.0;
     if expected.is_empty() || expected == found {
         return Ok(());
     }
+
     Err(ScriptExit {
         code: exit::MACHINE_ID_MISMATCH,
         ..ScriptExit::fail(
@@ -275,7 +302,9 @@ pub fn check_machine_id(machine: &SimHost, call: &ScriptCall) -> Result<(), Scri
 /// Rejects a call if the host is claimed by another fleet or has seen a newer epoch.
 pub fn guard(machine: &SimHost, call: &ScriptCall) -> Result<(), ScriptExit> {
     check_machine_id(machine, call)?;
+
     let Some(claim) = &machine.disk.claim else {
+        // The epoch file outlives the claim, so a released host still rejects older captains.
         check_epoch(highest_epoch(machine, call), call)?;
         return if call.may_run_unclaimed() {
             Ok(())
@@ -286,6 +315,7 @@ pub fn guard(machine: &SimHost, call: &ScriptCall) -> Result<(), ScriptExit> {
             ))
         };
     };
+
     if claim.fleet != call.env("POOLDECK_FLEET") {
         return Err(ScriptExit {
             code: exit::FOREIGN_CLAIM,
@@ -302,6 +332,7 @@ fn check_epoch(epoch: u64, call: &ScriptCall) -> Result<(), ScriptExit> {
     if epoch <= call.epoch() {
         return Ok(());
     }
+
     let own = call.epoch();
     Err(ScriptExit {
         code: exit::FENCED,
