@@ -18,12 +18,41 @@ use crate::{
 /// Limited by the simulated address range.
 pub const MAX_SERVERS: usize = 10_000;
 
-/// Cores, nominal memory in GiB, sockets, disk in GB.
-const MODELS: [(u32, u64, u32, u64); 4] = [
-    (4, 16, 1, 240),
-    (16, 64, 1, 960),
-    (32, 128, 2, 1_920),
-    (24, 256, 2, 960),
+/// The nominal hardware of a kind of server.
+#[derive(Clone, Copy)]
+struct Model {
+    cores: u32,
+    memory_gib: u64,
+    sockets: u32,
+    disk_gb: u64,
+}
+
+const SMALL_MODEL: Model = Model {
+    cores: 4,
+    memory_gib: 16,
+    sockets: 1,
+    disk_gb: 240,
+};
+
+const LARGE_MODELS: [Model; 3] = [
+    Model {
+        cores: 16,
+        memory_gib: 64,
+        sockets: 1,
+        disk_gb: 960,
+    },
+    Model {
+        cores: 32,
+        memory_gib: 128,
+        sockets: 2,
+        disk_gb: 1_920,
+    },
+    Model {
+        cores: 24,
+        memory_gib: 256,
+        sockets: 2,
+        disk_gb: 960,
+    },
 ];
 
 /// Simulated servers and their inventory.
@@ -60,22 +89,23 @@ pub(crate) fn generate_racks(
         small: Vec::new(),
         large: Vec::new(),
     };
-    let mut kind = 1;
+
+    let small_every = if servers < 24 { 3 } else { 6 };
+    let mut large_model = LARGE_MODELS[0];
     for number in 0..servers {
-        let (rack, unit) = (number / per_rack + 1, number % per_rack + 1);
+        let rack = number / per_rack + 1;
+        let unit = number % per_rack + 1;
         let name: ServerName = format!("r{rack}-{unit:02}").parse()?;
+
         // Small servers are spread evenly; the others come in batches of four identical models.
-        let small = number % if servers < 24 { 3 } else { 6 } == 0;
+        let small = number % small_every == 0;
         if number % 4 == 0 {
-            kind = 1 + usize::try_from(prng.below(3)).unwrap_or(0);
+            let index = prng.below(LARGE_MODELS.len() as u64);
+            large_model = LARGE_MODELS[usize::try_from(index).unwrap_or(0)];
         }
-        let machine = machine(
-            &name,
-            if small { 0 } else { kind },
-            (rack, unit),
-            clock,
-            &mut prng,
-        );
+        let model = if small { SMALL_MODEL } else { large_model };
+
+        let machine = generate_host(&name, model, rack, unit, clock, &mut prng);
         let address = machine.hardware.address;
         fleet.sim.add(machine);
         if small {
@@ -87,33 +117,38 @@ pub(crate) fn generate_racks(
             .inventory
             .insert(name.clone(), inventory_entry(name, address, rack));
     }
+
     shuffle(&mut fleet.large, &mut prng);
     Ok(fleet)
 }
 
-fn machine(
+/// Generates a clean host with a random identity, uptime and slight clock skew.
+fn generate_host(
     name: &ServerName,
-    kind: usize,
-    (rack, unit): (usize, usize),
+    model: Model,
+    rack: usize,
+    unit: usize,
     clock: Clock,
     prng: &mut Prng,
 ) -> SimHost {
-    let (cores, memory, sockets, disk) = MODELS[kind];
     let byte = |number: usize| u8::try_from(number % 256).unwrap_or(0);
     let hardware = SimHardware {
         name: name.clone(),
         // Firmware and kernel reserve about 2%.
-        capacity: Capacity::new(cores, Bytes((memory << 30) / 100 * 98)),
-        sockets,
-        disk: Bytes(disk * 1_000_000_000),
+        capacity: Capacity::new(model.cores, Bytes((model.memory_gib << 30) / 100 * 98)),
+        sockets: model.sockets,
+        disk: Bytes(model.disk_gb * 1_000_000_000),
         // RFC 2544 reserves this range for tests, so it cannot reach a real host.
         address: Ipv4Addr::new(198, 18 + byte(rack / 250), byte(rack % 250), byte(unit)),
         machine: MachineId(prng.hex(32)),
         host_key: format!("SHA256:{}", prng.hex(43)),
         seed: prng.draw(),
     };
-    let hours = i64::try_from(prng.between(30, 9_000)).unwrap_or(30);
-    let since = clock.now().checked_sub(SignedDuration::from_hours(hours));
+
+    let uptime_hours = i64::try_from(prng.between(30, 9_000)).unwrap_or(30);
+    let since = clock
+        .now()
+        .checked_sub(SignedDuration::from_hours(uptime_hours));
     let mut machine = SimHost::new(hardware, BootId(prng.uuid()), since.unwrap_or(clock.now()));
     machine.clock_ahead = f64::from(u8::try_from(prng.below(80)).unwrap_or(0)) / 1000.0;
     machine
@@ -157,11 +192,18 @@ fn shuffle(names: &mut [ServerName], prng: &mut Prng) {
 /// Servers to make unavailable for pools.
 #[derive(Debug, Clone, Default)]
 pub struct Anomalies {
-    /// One entry per server: 0 runs a foreign service, 1 is in a foreign cluster, 2 is powered off,
-    /// 3 has clock skew.
+    /// One entry per server, such as [`Self::POWERED_OFF`].
     pub kinds: Vec<usize>,
     /// Number of servers not enabled in the inventory.
     pub disabled: usize,
+}
+
+impl Anomalies {
+    pub const FOREIGN_SERVICE: usize = 0;
+    pub const FOREIGN_CLUSTER: usize = 1;
+    pub const POWERED_OFF: usize = 2;
+    /// Any higher number has the same effect.
+    pub const CLOCK_SKEW: usize = 3;
 }
 
 /// Applies the anomalies to the next servers in `free`.
@@ -172,19 +214,20 @@ pub fn add_anomalies(
 ) {
     let names: Vec<ServerName> = free.take(anomalies.kinds.len()).collect();
     for (kind, name) in anomalies.kinds.iter().zip(&names) {
-        fleet.sim.machine(name, |machine| match kind {
-            0 => {
+        fleet.sim.machine(name, |machine| match *kind {
+            Anomalies::FOREIGN_SERVICE => {
                 machine.foreign.listeners =
                     vec!["tcp 389 slapd".to_owned(), "tcp 636 slapd".to_owned()];
             }
-            1 => {
+            Anomalies::FOREIGN_CLUSTER => {
                 machine.foreign.cluster = Some("https://k8s.staging.example:6443".to_owned());
                 machine.foreign.containers = 14;
             }
-            2 => machine.power = false,
+            Anomalies::POWERED_OFF => machine.power = false,
             _ => machine.clock_ahead = 412.0,
         });
     }
+
     let disabled: Vec<ServerName> = free.take(anomalies.disabled).collect();
     for name in disabled {
         if let Some(server) = fleet.inventory.get_mut(&name) {

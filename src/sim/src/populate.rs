@@ -24,12 +24,8 @@ use crate::{
     simulator::SimState,
 };
 
-/// Name, environment, protection, and workers as a percentage of the fleet.
-const POOLS: [(&str, Option<&str>, bool, usize); 3] = [
-    ("web", Some("PROD"), true, 21),
-    ("batch", None, true, 13),
-    ("lab", None, false, 8),
-];
+/// Leaves room to grow within the 256 node CIDRs of a pool.
+pub(crate) const MAX_WORKERS: usize = 200;
 
 /// A pool to generate.
 #[derive(Debug, Clone, Copy)]
@@ -45,18 +41,38 @@ pub struct PoolTemplate {
 /// Adds the default pools and anomalies. Pools already in the store take precedence.
 pub fn populate(sim_fleet: &mut SimFleet, store: &dyn Store) -> Result<Vec<Pool>, StoreError> {
     let total = sim_fleet.inventory.len();
-    let templates = POOLS.into_iter().enumerate();
-    let templates: Vec<PoolTemplate> = templates
-        .map(|(number, (name, env, protected, share))| PoolTemplate {
-            name,
-            env,
-            protected,
-            workers: (total * share / 100).clamp(if number == 2 { 1 } else { 2 }, 200),
+    let workers = |percent: usize, min| (total * percent / 100).clamp(min, MAX_WORKERS);
+    let templates = [
+        PoolTemplate {
+            name: "web",
+            env: Some("PROD"),
+            protected: true,
+            workers: workers(21, 2),
             addons: &[],
-        })
-        .collect();
+        },
+        PoolTemplate {
+            name: "batch",
+            env: None,
+            protected: true,
+            workers: workers(13, 2),
+            addons: &[],
+        },
+        PoolTemplate {
+            name: "lab",
+            env: None,
+            protected: false,
+            workers: workers(8, 1),
+            addons: &[],
+        },
+    ];
+
     let anomalies = Anomalies {
-        kinds: vec![0, 1, 2, 3],
+        kinds: vec![
+            Anomalies::FOREIGN_SERVICE,
+            Anomalies::FOREIGN_CLUSTER,
+            Anomalies::POWERED_OFF,
+            Anomalies::CLOCK_SKEW,
+        ],
         disabled: (total / 20).max(1),
     };
     populate_with(sim_fleet, store, &templates, &anomalies)
@@ -87,20 +103,32 @@ pub fn populate_with_workloads(
     deploy: fn(&mut SimCluster, &Pool),
 ) -> Result<Vec<Pool>, StoreError> {
     let before = Snapshot::read(store)?;
-    let (small, mut large) = (sim_fleet.small.clone(), sim_fleet.large.clone().into_iter());
+
+    // The pools take the large servers in order, and the anomalies take the next ones.
+    let mut large = sim_fleet.large.clone().into_iter();
     let mut pools = Vec::new();
     for (number, template) in templates.iter().enumerate() {
         let workers: Vec<ServerName> = large.by_ref().take(template.workers).collect();
-        let (Ok(name), Some(control_plane)) = (template.name.parse(), small.get(number)) else {
+        let Ok(name) = template.name.parse() else {
             continue;
         };
+        let Some(control_plane) = sim_fleet.small.get(number) else {
+            continue;
+        };
+
         let mut pool = pool(sim_fleet, name, number, control_plane, &workers);
-        (pool.env, pool.protected) = (template.env.map(str::to_owned), template.protected);
-        let addons = template.addons.iter().filter_map(|it| addon(&pool, *it));
+        pool.env = template.env.map(str::to_owned);
+        pool.protected = template.protected;
+        let addons = template
+            .addons
+            .iter()
+            .filter_map(|entry| addon(&pool, *entry));
         pool.addons = addons.collect();
         pools.push(pool);
     }
     add_anomalies(sim_fleet, &mut large, anomalies);
+
+    // A store that has been used keeps its pools, and the simulator is set up to match them.
     if before.fleet.pools.is_empty() && before.inventory.servers.is_empty() {
         store.commit(&commit(sim_fleet, &pools)?)?;
     } else {
@@ -112,6 +140,7 @@ pub fn populate_with_workloads(
     Ok(pools)
 }
 
+/// Builds the record of a pool with these members. `number` gives each pool its own CIDRs.
 fn pool(
     sim_fleet: &SimFleet,
     name: PoolName,
@@ -120,7 +149,8 @@ fn pool(
     workers: &[ServerName],
 ) -> Pool {
     let number = u8::try_from(number).unwrap_or(0);
-    let range = |second: u8| Ipv4Net::new_assert([10, second, 0, 0].into(), 16);
+    let cidr = |second: u8| Ipv4Net::new_assert([10, second, 0, 0].into(), 16);
+
     let all = std::iter::once((control_plane, Role::ControlPlane))
         .chain(workers.iter().map(|name| (name, Role::Worker)));
     let members: BTreeMap<ServerName, Member> = all
@@ -137,6 +167,7 @@ fn pool(
             Some((name.clone(), member))
         })
         .collect();
+
     let mut pool = Pool {
         name,
         desired: Capacity::default(),
@@ -145,8 +176,8 @@ fn pool(
         adopted: false,
         external_etcd: false,
         version: DEFAULT_VERSION.to_owned(),
-        pod_cidr: range(100 + number),
-        service_cidr: range(200 + number),
+        pod_cidr: cidr(100 + number),
+        service_cidr: cidr(200 + number),
         cni: Cni::Flannel,
         flannel: FlannelRelease::LATEST,
         addons: std::collections::BTreeMap::new(),
@@ -170,11 +201,14 @@ fn pool(
         generation: 1,
         members,
     };
+
+    // The desired size is the actual one, rounded down to whole GiB.
     let capacity = pool.capacity();
     pool.desired = Capacity::new(capacity.cores, Bytes(capacity.memory.0 >> 30 << 30));
     pool
 }
 
+/// Returns the record of a completely installed built-in add-on.
 fn addon(
     pool: &Pool,
     (name, setting): (&str, Option<(&str, &str)>),
@@ -184,6 +218,7 @@ fn addon(
     let rendered = AddonCatalog::default()
         .get(&name)?
         .render(pool, &settings.into_iter().collect());
+
     let installed = InstalledAddon {
         complete: true,
         ..rendered.ok()?.record
@@ -197,15 +232,14 @@ fn install(sim_fleet: &SimFleet, pool: &Pool, fleet: &FleetId, deploy: fn(&mut S
         let Some((control_plane, _)) = pool.with_role(Role::ControlPlane).next() else {
             return;
         };
-        let (control_plane, id) = (
-            control_plane.clone(),
-            world.create_cluster(pool.name.as_str(), control_plane),
-        );
+
+        let id = world.create_cluster(pool.name.as_str(), control_plane);
         let now = world.now();
         for (name, member) in &pool.members {
-            install_member(world, pool, fleet, id, (name, member), &control_plane);
+            install_member(world, pool, fleet, id, name, member, control_plane);
             world.register(name);
         }
+
         if let Some(cluster) = world.clusters.get_mut(&id) {
             cluster.config = [
                 ("kubernetesVersion", pool.version.clone()),
@@ -227,14 +261,13 @@ fn install(sim_fleet: &SimFleet, pool: &Pool, fleet: &FleetId, deploy: fn(&mut S
             }
             deploy(cluster, pool);
         }
+
+        // Schedule the pods, and skip their start-up time.
         world.advance();
-        for pod in world
-            .clusters
-            .get_mut(&id)
-            .into_iter()
-            .flat_map(|it| &mut it.pods)
-        {
-            pod.ready_at = now;
+        if let Some(cluster) = world.clusters.get_mut(&id) {
+            for pod in &mut cluster.pods {
+                pod.ready_at = now;
+            }
         }
     });
 }
@@ -242,42 +275,52 @@ fn install(sim_fleet: &SimFleet, pool: &Pool, fleet: &FleetId, deploy: fn(&mut S
 /// Adds every kind of pod that a drain treats differently.
 fn deploy_test_workloads(cluster: &mut SimCluster, pool: &Pool) {
     let workers = pool.with_role(Role::Worker).count();
-    let each = u64::from(pool.capacity().cores) * 1000 / (workers.max(1) as u64 * 10);
+    let millicores = u64::from(pool.capacity().cores) * 1000 / (workers.max(1) as u64 * 10);
+
+    // Pods that lose data when evicted: two with an emptyDir, and a bare one.
     for _ in 0..2 {
         let cache = cluster.add_pod("cache/redis", PodController::Deployment, 0, Bytes(64 << 20));
         cache.local = true;
     }
     cluster.add_pod("debug/shell", PodController::None, 0, Bytes(0));
-    for (workload, pods, budget) in [
+
+    for (workload, per_worker, has_budget) in [
         ("shop/frontend", 3, false),
         ("shop/api", 2, true),
         ("db/pg", 1, true),
     ] {
-        for _ in 0..pods * workers {
-            cluster.add_pod(workload, PodController::Deployment, each, Bytes(1 << 30));
+        for _ in 0..per_worker * workers {
+            cluster.add_pod(
+                workload,
+                PodController::Deployment,
+                millicores,
+                Bytes(1 << 30),
+            );
         }
-        if budget {
-            cluster
-                .budgets
-                .insert(workload.to_owned(), (pods * workers).saturating_sub(2));
+        if has_budget {
+            cluster.budgets.insert(
+                workload.to_owned(),
+                (per_worker * workers).saturating_sub(2),
+            );
         }
     }
 }
 
+/// Gives a host the state that the claim, prepare, and init or join steps leave.
 fn install_member(
     world: &mut SimState,
     pool: &Pool,
     fleet: &FleetId,
     cluster: u64,
-    (name, member): (&ServerName, &Member),
+    name: &ServerName,
+    member: &Member,
     control_plane: &ServerName,
 ) {
     let now = world.now();
     let Some(machine) = world.machines.get_mut(name) else {
         return;
     };
-    // Vary the age, so that the oldest pool's certificates expire within weeks.
-    let age = i64::try_from(cluster * 151 % 330).unwrap_or(0);
+
     let disk = &mut machine.disk;
     disk.claim = Some(Claim {
         fleet: fleet.0.clone(),
@@ -290,6 +333,7 @@ fn install_member(
         at: now.to_string(),
         ..Claim::default()
     });
+
     let address = pool
         .members
         .get(control_plane)
@@ -300,6 +344,9 @@ fn install_member(
         role: member.role.as_str().to_owned(),
     });
     disk.packages = Some(pool.version.clone());
+
+    // Vary the age, so that the oldest pool's certificates expire within weeks.
+    let age = i64::try_from(cluster * 151 % 330).unwrap_or(0);
     disk.kubernetes = Some(KubeadmState {
         cluster,
         pool: pool.name.to_string(),
@@ -312,11 +359,13 @@ fn install_member(
     if pool.env.is_some() && disk.etcd {
         disk.record_backup(now - SignedDuration::from_hours(3));
     }
+
     disk.markers.extend([
         "kubernetes",
         if disk.etcd { "initialised" } else { "joined" },
     ]);
-    (disk.kubelet, machine.boot.kubelet) = (true, true);
+    disk.kubelet = true;
+    machine.boot.kubelet = true;
 }
 
 /// Builds the store records for the pools and their members.
@@ -326,13 +375,14 @@ fn commit(sim_fleet: &SimFleet, pools: &[Pool]) -> Result<Commit, StoreError> {
         commit
             .writes
             .insert(key::pool(&pool.name), Some(json(pool)?));
+
         for (name, member) in &pool.members {
             let record = ServerRecord {
                 machine: Some(member.machine.clone()),
                 generation: 1,
                 hardware: sim_fleet
                     .sim
-                    .machine(name, |it| it.hardware.id())
+                    .machine(name, |host| host.hardware.id())
                     .unwrap_or_default(),
                 last_inventory_entry: sim_fleet.inventory.get(name).cloned(),
                 ..ServerRecord::default()
@@ -342,6 +392,8 @@ fn commit(sim_fleet: &SimFleet, pools: &[Pool]) -> Result<Commit, StoreError> {
                 .insert(key::server(name), Some(json(&record)?));
         }
     }
+
+    // Revision 0 makes the commit fail if any of these records exists.
     commit.reads = commit.writes.keys().map(|key| (key.clone(), 0)).collect();
     Ok(commit)
 }

@@ -20,6 +20,7 @@ pub fn build(
 ) -> Option<u64> {
     let id = world.create_cluster(UNMANAGED, control_planes.first()?);
     let since = world.now() - SignedDuration::from_hours(24 * 90);
+
     let cluster = world.clusters.get_mut(&id)?;
     cluster.cni = Some(SimCni::Other);
     cluster.is_hand_built = true;
@@ -35,6 +36,7 @@ pub fn build(
     ]
     .map(|(key, value)| (key, value.to_owned()))
     .into();
+
     for (names, role) in [
         (control_planes, Role::ControlPlane),
         (workers, Role::Worker),
@@ -54,10 +56,12 @@ pub fn build(
                 startup_taint: false,
                 since,
             });
-            (host.disk.kubelet, host.boot.kubelet) = (true, true);
+            host.disk.kubelet = true;
+            host.boot.kubelet = true;
             world.register(name);
         }
     }
+
     world.advance();
     Some(id)
 }

@@ -27,6 +27,8 @@ use tokio::{runtime::Runtime, task::JoinHandle};
 
 use crate::{clock::Clock, fleet::SimFleet};
 
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(200);
+
 /// Demo parameters, saved in the store so that the demo can be restarted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DemoOptions {
@@ -70,12 +72,14 @@ pub fn demo(options: DemoOptions, store: Option<&str>) -> Result<Demo, StoreErro
         Some(dir) => store_url(&dir.path().join(FILE_NAME)),
         None => store.unwrap_or_default().to_owned(),
     };
+
     let resolved = StoreLocation::resolve(Some(&location), &DefaultLocations::detect()?)?;
     let store = resolved
         .open_as(OpenMode::Create)?
         .ok_or_else(|| resolved.not_found())?;
     migrate::require_not_migrated(store.as_ref())?;
     let options = init_store(store.as_ref(), options)?;
+
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
@@ -86,6 +90,7 @@ pub fn demo(options: DemoOptions, store: Option<&str>) -> Result<Demo, StoreErro
         let clock = Clock::starting(Timestamp::now(), 1);
         let fleet = site::build(options, clock, store.as_ref())?;
         seed::seed(&fleet, store.as_ref())?;
+
         runtime.spawn(operator::operate(
             fleet.sim.clone(),
             Arc::clone(&store),
@@ -96,10 +101,12 @@ pub fn demo(options: DemoOptions, store: Option<&str>) -> Result<Demo, StoreErro
             runtime.spawn(run_captain(fleet, Arc::clone(&store))),
         )
     };
+
     // Without a heartbeat, the first frame would mark everything as stale.
     while !captain.is_finished() && store.read_cache(cache_key::CAPTAIN)?.is_empty() {
         std::thread::sleep(Duration::from_millis(10));
     }
+
     Ok(Demo {
         store,
         location,
@@ -118,7 +125,7 @@ impl Demo {
             return Ok(ExitReason::Terminated);
         };
         let ended = runtime.block_on(&mut self.captain);
-        runtime.shutdown_timeout(Duration::from_millis(200));
+        runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
         ended.unwrap_or_else(|error| Err(store_error(error)))
     }
 }
@@ -128,7 +135,7 @@ impl Drop for Demo {
         if let Some(runtime) = self.runtime.take() {
             self.captain.abort();
             // Lets the captain release its lease before the store is deleted.
-            runtime.shutdown_timeout(Duration::from_millis(200));
+            runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
         }
     }
 }
@@ -165,6 +172,7 @@ fn init_store(store: &dyn Store, options: DemoOptions) -> Result<DemoOptions, St
         ));
     }
     site::validate(options).map_err(StoreError::InvalidLocation)?;
+
     let mut commit = Commit::default();
     commit.reads.insert(key::DEMO.to_owned(), 0);
     let text = serde_json::to_string(&options).map_err(store_error)?;

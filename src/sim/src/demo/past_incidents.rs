@@ -19,7 +19,7 @@ pub const POWER_FAILURE: Range<SignedDuration> =
 pub fn failed_worker(fleet: &Fleet) -> Option<&ServerName> {
     // The smallest one was a spare at that time; see `past_runs`.
     let workers = fleet.pools.get("web")?.with_role(Role::Worker);
-    let largest = workers.max_by_key(|(_, it)| it.capacity.cores);
+    let largest = workers.max_by_key(|(_, member)| member.capacity.cores);
     largest.map(|(name, _)| name)
 }
 
@@ -31,10 +31,12 @@ pub fn record(fleet: &Fleet, now: Timestamp, commit: &mut Commit) -> Result<(), 
     let server = |name: &ServerName| AlertTarget::Server(name.clone());
     let worker = failed_worker(fleet).map(server);
     let batch = fleet.pools.get("batch");
-    let flapping = batch.and_then(|it| Some(server(it.with_role(Role::Worker).next()?.0)));
-    let batch = batch.map(|it| AlertTarget::Pool(it.name.clone()));
-    let (off, on) = (POWER_FAILURE.end.as_mins(), POWER_FAILURE.start.as_mins());
+    let flapping = batch.and_then(|pool| Some(server(pool.with_role(Role::Worker).next()?.0)));
+    let batch = batch.map(|pool| AlertTarget::Pool(pool.name.clone()));
+    let off = POWER_FAILURE.end.as_mins();
+    let on = POWER_FAILURE.start.as_mins();
     let pending = Alert(AlertId::new("batch", "pods-pending"));
+
     // Pool, target, kind, severity, message, minutes since the start and the end, and occurrences.
     #[rustfmt::skip]
     let incidents = [
@@ -44,11 +46,13 @@ pub fn record(fleet: &Fleet, now: Timestamp, commit: &mut Commit) -> Result<(), 
         ("web", &worker, Reboot(None), Warning, "rebooted outside a run", [on + 1, on + 1], 1),
         ("batch", &batch, pending, Warning, "6 pods are Pending", [36, 31], 1),
     ];
+
     for (pool, target, kind, severity, message, minutes, count) in incidents {
         let Some(target) = target.clone() else {
             continue;
         };
-        let [start, end] = minutes.map(|it| now - SignedDuration::from_mins(it));
+
+        let [start, end] = minutes.map(|ago| now - SignedDuration::from_mins(ago));
         let incident = Incident {
             kind,
             target,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use jiff::SignedDuration;
 use pooldeck_model::{
-    Bytes, Pool,
+    Bytes, NodeStatus, Pool,
     cluster::pool_usage::{HistoryPoint, POINTS, step},
     usage::HistoryRange,
 };
@@ -28,23 +28,14 @@ pub fn entries(
     let now = world.clock.start();
     let nodes = api::status(cluster, now).nodes;
     let merged = one_pod_per_workload(cluster);
-    let of_range = |range| {
-        let ages = (0..)
-            .take_while(|index| i64::from(*index) < POINTS)
-            .map(|index| step(range) * index);
-        let points = ages.filter(|age| !GAP.contains(age)).map(|age| {
-            let mut point = HistoryPoint::default();
-            point.record(
-                range,
-                &sample(world, pool, &as_it_was(&merged, age), &nodes, now - age),
-            );
-            pool_usage::point_entry(&pool.name, range, &point)
-        });
-        points.collect::<Vec<_>>()
-    };
+
     // This is the longest task before the demo's first frame.
     std::thread::scope(|scope| {
-        let threads = HistoryRange::ALL.map(|range| scope.spawn(move || of_range(range)));
+        let threads = HistoryRange::ALL.map(|range| {
+            let merged = &merged;
+            let nodes = &nodes;
+            scope.spawn(move || range_entries(world, pool, merged, nodes, range))
+        });
         threads
             .into_iter()
             .flat_map(|thread| {
@@ -56,7 +47,30 @@ pub fn entries(
     })
 }
 
-/// Keeps the cost of the history independent of the number of pods.
+/// Returns a cache entry for each point of `range` at which a captain was running.
+fn range_entries(
+    world: &SimState,
+    pool: &Pool,
+    cluster: &SimCluster,
+    nodes: &BTreeMap<String, NodeStatus>,
+    range: HistoryRange,
+) -> Vec<Result<(String, Option<String>), StoreError>> {
+    let now = world.clock.start();
+    let ages = (0..)
+        .take_while(|index| i64::from(*index) < POINTS)
+        .map(|index| step(range) * index)
+        .filter(|age| !GAP.contains(age));
+
+    ages.map(|age| {
+        let past = cluster_at_age(cluster, age);
+        let mut point = HistoryPoint::default();
+        point.record(range, &sample(world, pool, &past, nodes, now - age));
+        pool_usage::point_entry(&pool.name, range, &point)
+    })
+    .collect()
+}
+
+/// Merges each workload's scheduled pods, so that the cost of the history is independent of their number.
 fn one_pod_per_workload(cluster: &SimCluster) -> SimCluster {
     let mut pods = BTreeMap::<&str, SimPod>::new();
     for pod in cluster.pods.iter().filter(|pod| pod.node.is_some()) {
@@ -67,6 +81,7 @@ fn one_pod_per_workload(cluster: &SimCluster) -> SimCluster {
             })
             .or_insert_with(|| pod.clone());
     }
+
     SimCluster {
         pods: pods.into_values().collect(),
         nodes: BTreeMap::new(),
@@ -74,8 +89,9 @@ fn one_pod_per_workload(cluster: &SimCluster) -> SimCluster {
     }
 }
 
-/// Workloads have been scaled every few hours, and volume claims have grown every few days.
-fn as_it_was(cluster: &SimCluster, age: SignedDuration) -> SimCluster {
+/// Returns the cluster as it was `age` ago. Workloads have been scaled every few hours, and volume
+/// claims have grown every few days.
+fn cluster_at_age(cluster: &SimCluster, age: SignedDuration) -> SimCluster {
     let mut past = cluster.clone();
     let period = age.as_hours() / 5;
     if period > 0 {
@@ -85,6 +101,7 @@ fn as_it_was(cluster: &SimCluster, age: SignedDuration) -> SimCluster {
             pod.memory = Bytes(share(pod.memory.0, scale));
         }
     }
+
     let expansions = (age.as_hours() / 100).unsigned_abs();
     for (_, size) in &mut past.volume_claims {
         size.0 = size.0 * 10 / (10 + expansions);

@@ -5,7 +5,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use jiff::{SignedDuration, Timestamp};
-use pooldeck_model::{Epoch, Fleet, Observed, Role, RunId};
+use pooldeck_model::{Epoch, Fleet, Observed, PoolName, Role, RunId, ServerName};
 use pooldeck_planner::{
     ops::{Plan, Request, Resize, plan},
     plan::{Action, IfBlocked, Site, pods::ActualPods},
@@ -25,8 +25,11 @@ pub fn record(
     let mut id = RunId(0);
     // A fast and a slow pair of runs, so that live durations fall between them.
     for (pool, minutes_ago, percent) in [("batch", [8710, 5935], 80), ("web", [1570, 143], 140)] {
-        let plans = remove_and_add(&mut fleet, &mut observed, pool, now);
-        for (plan, minutes) in plans.into_iter().flatten().zip(minutes_ago) {
+        let Some(plans) = remove_and_add(&mut fleet, &mut observed, pool, now) else {
+            continue;
+        };
+
+        for (plan, minutes) in plans.into_iter().zip(minutes_ago) {
             id.0 += 1;
             let record = RunRecord {
                 id,
@@ -55,52 +58,61 @@ fn remove_and_add(
     let pool = fleet.pools.get(pool)?;
     let (worker, _) = pool
         .with_role(Role::Worker)
-        .min_by_key(|(_, it)| it.capacity.cores)?;
-    let (name, worker) = (pool.name.clone(), worker.clone());
-    let resize = |add, remove| {
-        Request::Resize(Resize {
-            fit: None,
-            keep_until: None,
-            scheduled: false,
-            pool: name.clone(),
-            cores: None,
-            memory: None,
-            gpus: None,
-            add,
-            remove,
-            shrink: true,
-            only: pooldeck_model::pool::labels::LabelSelector::default(),
-            accept_less: false,
-            if_blocked: IfBlocked::default(),
-        })
-    };
-    let request = resize(BTreeSet::new(), [worker.clone()].into());
+        .min_by_key(|(_, member)| member.capacity.cores)?;
+    let name = pool.name.clone();
+    let worker = worker.clone();
+
+    let request = resize(&name, BTreeSet::new(), [worker.clone()].into());
     let shrink = plan(fleet, observed, &request, now, &Site::default()).ok()?;
 
+    // Apply the effects of the first run, so that the planner sees the worker as a clean spare.
     let pool = fleet.pools.get_mut(&name)?;
     pool.members.remove(&worker);
     pool.desired = pool.capacity();
     observed.pools.get_mut(&name)?.nodes.remove(worker.as_str());
     let facts = observed.servers.get_mut(&worker)?.facts.as_mut()?;
-    (facts.claim, facts.cluster) = (None, None);
+    facts.claim = None;
+    facts.cluster = None;
     facts.kubernetes.clear();
     facts.marks.clear();
     facts.routes.clear();
-    let request = resize([worker].into(), BTreeSet::new());
-    Some([
-        shrink,
-        plan(fleet, observed, &request, now, &Site::default()).ok()?,
-    ])
+
+    let request = resize(&name, [worker].into(), BTreeSet::new());
+    let grow = plan(fleet, observed, &request, now, &Site::default()).ok()?;
+    Some([shrink, grow])
+}
+
+fn resize(pool: &PoolName, add: BTreeSet<ServerName>, remove: BTreeSet<ServerName>) -> Request {
+    Request::Resize(Resize {
+        fit: None,
+        keep_until: None,
+        scheduled: false,
+        pool: pool.clone(),
+        cores: None,
+        memory: None,
+        gpus: None,
+        add,
+        remove,
+        shrink: true,
+        only: pooldeck_model::pool::labels::LabelSelector::default(),
+        accept_less: false,
+        if_blocked: IfBlocked::default(),
+    })
+}
+
+fn event(at: Timestamp, kind: EventKind) -> Event {
+    Event {
+        at,
+        epoch: Epoch::default(),
+        kind,
+    }
 }
 
 /// Returns the events of a successful run whose steps took `percent` of their usual time.
 fn journal(record: &RunRecord, percent: i32) -> Vec<Event> {
-    let event = |at, kind| Event {
-        at,
-        epoch: Epoch::default(),
-        kind,
-    };
-    let (mut events, mut ends) = (Vec::new(), Vec::<Timestamp>::new());
+    // Each step starts when its last dependency ends. `ends` is indexed by step ID.
+    let mut events = Vec::new();
+    let mut ends = Vec::<Timestamp>::new();
     for step in &record.plan.steps {
         let dependencies = step.needs.iter().filter_map(|id| ends.get(id.0 as usize));
         let start = dependencies.max().copied().unwrap_or(record.accepted);
@@ -119,16 +131,22 @@ fn journal(record: &RunRecord, percent: i32) -> Vec<Event> {
         ends.push(end);
     }
     events.sort_by_key(|event| event.at);
-    let (end, outcome) = (ends.into_iter().max(), Outcome::Succeeded);
+
+    let end = ends.into_iter().max();
+    let outcome = Outcome::Succeeded;
     events.push(event(
         end.unwrap_or(record.accepted),
         EventKind::Ended { outcome },
     ));
-    if let (Some(end), Some(predicted)) = (end, record.plan.rescheduling()) {
-        let workloads = predicted.workloads.iter().map(|it| ActualPods {
-            scheduled: it.rescheduled() + it.uncertain,
+
+    // The evicted pods settle as the plan predicted.
+    if let Some(end) = end
+        && let Some(predicted) = record.plan.rescheduling()
+    {
+        let workloads = predicted.workloads.iter().map(|workload| ActualPods {
+            scheduled: workload.rescheduled() + workload.uncertain,
             unready: 0,
-            pending: it.unschedulable,
+            pending: workload.unschedulable,
         });
         events.push(event(
             end,

@@ -29,6 +29,7 @@ pub fn entries(world: &SimState, fleet: &Fleet) -> BTreeMap<String, Option<Strin
     let enabled = fleet.servers.values().filter(|server| server.enabled);
     let hosts = enabled.filter_map(|server| world.machines.get(&server.name));
     let mut entries = usage::entries(&UsageScope::Fleet, &history(hosts, now, None));
+
     for pool in fleet.pools.values() {
         let hosts = pool
             .with_role(Role::Worker)
@@ -38,6 +39,8 @@ pub fn entries(world: &SimState, fleet: &Fleet) -> BTreeMap<String, Option<Strin
             &history(hosts, now, None),
         ));
     }
+
+    // Hosts with the same curve and power state share one history.
     let mut by_curve = BTreeMap::new();
     for (name, host) in &world.machines {
         let history = by_curve
@@ -45,7 +48,10 @@ pub fn entries(world: &SimState, fleet: &Fleet) -> BTreeMap<String, Option<Strin
             .or_insert_with(|| history([host], now, None));
         entries.extend(usage::entries(&UsageScope::Server(name.clone()), history));
     }
-    if let Some((name, host)) = failed_worker(fleet).and_then(|it| world.machines.get_key_value(it))
+
+    // This worker's history has a gap, so it replaces the shared one.
+    if let Some((name, host)) =
+        failed_worker(fleet).and_then(|name| world.machines.get_key_value(name))
     {
         let history = history([host], now, Some(&POWER_FAILURE));
         entries.extend(usage::entries(&UsageScope::Server(name.clone()), &history));
@@ -59,6 +65,7 @@ fn history<'a>(
     now: Timestamp,
     outage: Option<&Range<SignedDuration>>,
 ) -> UsageHistory {
+    // Sum the capacities by curve and power state, so that no curve is evaluated once per host.
     let mut capacities = BTreeMap::<_, [u64; 3]>::new();
     for host in hosts {
         let [cpu, memory, disk] = capacities
@@ -68,11 +75,14 @@ fn history<'a>(
         *memory += host.hardware.capacity.memory.0;
         *disk += host.hardware.disk.0;
     }
+
     let mut history = UsageHistory::default();
     for (age, interval) in sample_ages() {
-        if outage.is_some_and(|it| it.contains(&age)) {
+        if outage.is_some_and(|outage| outage.contains(&age)) {
             continue;
         }
+
+        // A host that is off now was running until `OUTAGE_AGE` ago.
         let up = capacities
             .iter()
             .filter(|((_, power), _)| *power || OUTAGE_AGE < age);

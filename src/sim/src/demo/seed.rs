@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use jiff::SignedDuration;
 use pooldeck_external::ssh;
 use pooldeck_model::{
-    AutomationMode, AutomationSettings, Bytes, Capacity, ConnectErrorKind, Observed, Pool, Server,
-    ServerStatus, host::packages::PackageReport, name::ScheduleName, pool::schedule::Schedule,
+    AutomationMode, AutomationSettings, Bytes, Capacity, ConnectErrorKind, Fleet, Observed, Pool,
+    Server, ServerStatus, host::packages::PackageReport, name::ScheduleName,
+    pool::schedule::Schedule,
 };
 use pooldeck_state::store::{
     Commit, Store, StoreError, json,
@@ -30,10 +31,12 @@ pub fn seed(site: &SimFleet, store: &dyn Store) -> Result<(), StoreError> {
     if store.get(key::INVENTORY)?.is_some() {
         return Ok(());
     }
+
     let now = site.sim.clock.start();
     let mut fleet = Snapshot::read(store)?.fleet;
     fleet.servers.clone_from(&site.inventory);
-    let (mut commit, mut observed) = (Commit::default(), Observed::default());
+    let mut commit = Commit::default();
+
     // Without a memory target, lowering the cores is enough to shrink the pool.
     if let Some(web) = fleet.pools.get_mut("web") {
         web.desired.memory = Bytes(0);
@@ -41,50 +44,28 @@ pub fn seed(site: &SimFleet, store: &dyn Store) -> Result<(), StoreError> {
     for pool in fleet.pools.values_mut() {
         pool.automation = automation(pool);
         if pool.name.as_str() == "lab" {
-            pool.schedules.extend(class(pool, now));
+            pool.schedules.extend(class_schedule(pool, now));
         }
         commit
             .writes
             .insert(key::pool(&pool.name), Some(json(pool)?));
     }
+
     let mut cache = BTreeMap::new();
-    site.sim.with(|world| -> Result<(), StoreError> {
+    let mut observed = Observed::default();
+    site.sim.with(|world| {
         cache = past_usage::entries(world, &fleet);
-        for (name, server) in &fleet.servers {
-            let status = observe(world, server, fleet.pool_of(name)).unwrap_or_default();
-            // The captain would pin each machine ID in a commit of its own.
-            if !fleet.machines.contains_key(name) {
-                let machine = status.facts.as_ref().and_then(|it| it.machine.clone());
-                let record = ServerRecord {
-                    machine,
-                    hardware: status
-                        .facts
-                        .as_ref()
-                        .map(|it| it.hardware.clone())
-                        .unwrap_or_default(),
-                    ..ServerRecord::default()
-                };
-                commit
-                    .writes
-                    .insert(key::server(name), Some(json(&record)?));
-            }
-            cache.insert(cache_key::server(name), Some(json(&status)?));
-            observed.servers.insert(name.clone(), status);
-        }
-        for (name, pool) in &fleet.pools {
-            if let Some(id) = world.cluster_of(name.as_str()) {
-                cache.extend(past_pool_usage::entries(world, pool, &world.clusters[&id])?);
-                let mut status = api::status(&world.clusters[&id], world.now());
-                status.inspection = inspection::of(world, pool);
-                cache.insert(cache_key::pool(name), Some(json(&status)?));
-                observed.pools.insert(name.clone(), status);
-            }
-        }
-        Ok(())
+        observe_servers(world, &fleet, &mut observed, &mut cache, &mut commit)?;
+        observe_pools(world, &fleet, &mut observed, &mut cache)
     })?;
+
     let inventory = InventoryRecord {
         servers: site.inventory.clone(),
-        proxmox: (site.inventory.values().next()).map(|it| proxmox::settings(it).into()),
+        proxmox: site
+            .inventory
+            .values()
+            .next()
+            .map(|server| proxmox::settings(server).into()),
         path: "simulated".to_owned(),
         loaded_at: Some(now),
         ..InventoryRecord::default()
@@ -94,18 +75,74 @@ pub fn seed(site: &SimFleet, store: &dyn Store) -> Result<(), StoreError> {
         .insert(key::INVENTORY.to_owned(), Some(json(&inventory)?));
     past_incidents::record(&fleet, now, &mut commit)?;
     past_runs::record(fleet, observed, now, &mut commit)?;
+
     store.write_cache(&cache)?;
     store.commit(&commit)
 }
 
-/// Returns a weekday class that needs about two more workers. Its term starts in two days, so that the demo begins
-/// in the same state at any time.
-fn class(pool: &Pool, now: jiff::Timestamp) -> Option<(ScheduleName, Schedule)> {
+/// Adds each server's status to `observed` and `cache`, and pins new machine IDs in `commit`.
+fn observe_servers(
+    world: &mut SimState,
+    fleet: &Fleet,
+    observed: &mut Observed,
+    cache: &mut BTreeMap<String, Option<String>>,
+    commit: &mut Commit,
+) -> Result<(), StoreError> {
+    for (name, server) in &fleet.servers {
+        let status = observe(world, server, fleet.pool_of(name)).unwrap_or_default();
+
+        // The captain would pin each machine ID in a commit of its own.
+        if !fleet.machines.contains_key(name) {
+            let facts = status.facts.as_ref();
+            let record = ServerRecord {
+                machine: facts.and_then(|facts| facts.machine.clone()),
+                hardware: facts
+                    .map(|facts| facts.hardware.clone())
+                    .unwrap_or_default(),
+                ..ServerRecord::default()
+            };
+            commit
+                .writes
+                .insert(key::server(name), Some(json(&record)?));
+        }
+
+        cache.insert(cache_key::server(name), Some(json(&status)?));
+        observed.servers.insert(name.clone(), status);
+    }
+    Ok(())
+}
+
+/// Adds each running cluster's status to `observed` and `cache`, and its usage history to `cache`.
+fn observe_pools(
+    world: &SimState,
+    fleet: &Fleet,
+    observed: &mut Observed,
+    cache: &mut BTreeMap<String, Option<String>>,
+) -> Result<(), StoreError> {
+    for (name, pool) in &fleet.pools {
+        let Some(id) = world.cluster_of(name.as_str()) else {
+            continue;
+        };
+        let cluster = &world.clusters[&id];
+        cache.extend(past_pool_usage::entries(world, pool, cluster)?);
+
+        let mut status = api::status(cluster, world.now());
+        status.inspection = inspection::of(world, pool);
+        cache.insert(cache_key::pool(name), Some(json(&status)?));
+        observed.pools.insert(name.clone(), status);
+    }
+    Ok(())
+}
+
+/// Returns the schedule of a weekday class that needs about two more workers. Its term starts in two
+/// days, so that the demo begins in the same state at any time.
+fn class_schedule(pool: &Pool, now: jiff::Timestamp) -> Option<(ScheduleName, Schedule)> {
     let largest = pool
         .workload_nodes()
         .map(|(_, capacity)| capacity.cores)
         .max()?;
     let pods = (pool.capacity().cores + largest) / 10 * 10;
+
     let schedule = Schedule {
         during: Some("Mon-Fri 08:00-18:00 UTC".parse().ok()?),
         from: jiff::Timestamp::from_second((now.as_second() / 86_400 + 2) * 86_400).ok(),
@@ -115,9 +152,12 @@ fn class(pool: &Pool, now: jiff::Timestamp) -> Option<(ScheduleName, Schedule)> 
     Some(("class".parse().ok()?, schedule))
 }
 
-/// The delays are short enough to show a heal and a scale-up in the first minute.
+/// Returns a pool's automation settings. The delays are short enough to show a heal and a scale-up in
+/// the first minute.
 fn automation(pool: &Pool) -> AutomationSettings {
-    let (defaults, cores) = (AutomationSettings::default(), pool.capacity().cores);
+    let defaults = AutomationSettings::default();
+    let cores = pool.capacity().cores;
+
     match pool.name.as_str() {
         "lab" => AutomationSettings {
             auto_heal: AutomationMode::Auto,
@@ -140,20 +180,24 @@ fn automation(pool: &Pool) -> AutomationSettings {
 fn observe(world: &mut SimState, server: &Server, pool: Option<&Pool>) -> Option<ServerStatus> {
     let now = world.clock.start();
     let host = world.machines.get(&server.name)?;
-    let (curve, is_down) = (LoadCurve::of(host), !host.power);
+    let curve = LoadCurve::of(host);
+    let is_down = !host.power;
     let last_seen = if is_down { now - OUTAGE_AGE } else { now };
+
     let packages = pool.map(|pool| {
         let version = pool
             .is_control_plane(&server.name)
             .then_some(pool.version.as_str());
         PackageReport::parse(&packages::report_text(host, version), last_seen).into()
     });
+
     let output = probe::text(world, &server.name, last_seen);
     let (facts, mut usage) = ssh::probe::parse(&output.text, last_seen).ok()?;
     usage.cpu = Some(share(
         u64::from(facts.capacity.cores) * 1000,
         curve.at(last_seen, now).0,
     ));
+
     let error = || ssh::transport_error(server, ConnectErrorKind::Unreachable, "simulated");
     Some(ServerStatus {
         last_attempt: Some(now),

@@ -12,7 +12,7 @@ use crate::{
     fleet::{self, Anomalies, MAX_SERVERS, SimFleet},
     host::SimWorkloads,
     load::{LoadCurve, share},
-    populate::{self, PoolTemplate},
+    populate::{self, MAX_WORKERS, PoolTemplate},
     proxmox,
     simulator::SimState,
     unmanaged,
@@ -22,8 +22,7 @@ use crate::{
 const MIN_SERVERS: usize = 6;
 /// Smaller demos need all their spares for healing and autoscaling.
 const MIN_SERVERS_FOR_GPUS: usize = 24;
-/// Leaves room to grow within the 256 node CIDRs of a pool.
-const MAX_WORKERS: usize = 200;
+const MIN_SERVERS_FOR_LAB: usize = 10;
 /// How long before the demo a worker of `lab` lost power.
 pub const OUTAGE_AGE: SignedDuration = SignedDuration::from_mins(12);
 
@@ -111,36 +110,37 @@ pub fn build(
     let per_rack = servers.div_ceil(2).min(fleet::rack_size(servers));
     let mut fleet = fleet::generate_racks(servers, per_rack, options.seed, clock)
         .map_err(StoreError::InvalidLocation)?;
-    let pool = |name, percent: usize, min| PoolTemplate {
-        name,
-        env: (name == "web").then_some("PROD"),
-        protected: name != "lab",
-        workers: (servers * percent / 100).clamp(min, MAX_WORKERS),
-        addons: match name {
-            "web" => &WEB_ADDONS,
-            "batch" if servers >= MIN_SERVERS_FOR_GPUS => {
-                &[("metrics-server", None), (NVIDIA_ADDON, None)]
-            }
-            "batch" => &[("metrics-server", None)],
-            _ => &[],
-        },
-    };
-    let mut templates = vec![pool("web", 21, 2), pool("batch", 13, 1)];
-    templates.extend((servers >= 10).then(|| pool("lab", 8, 2)));
+
+    let mut templates = vec![
+        pool_template("web", servers, 21, 2),
+        pool_template("batch", servers, 13, 1),
+    ];
+    if servers >= MIN_SERVERS_FOR_LAB {
+        templates.push(pool_template("lab", servers, 8, 2));
+    }
+    let kinds = [
+        Anomalies::FOREIGN_SERVICE,
+        Anomalies::FOREIGN_CLUSTER,
+        Anomalies::CLOCK_SKEW,
+    ];
     let anomalies = Anomalies {
-        kinds: [0, 1, 3].into_iter().take(servers / 8).collect(),
+        kinds: kinds.into_iter().take(servers / 8).collect(),
         disabled: servers / 20,
     };
+
     if servers >= MIN_SERVERS_FOR_GPUS {
         // The pools take the large servers in order, so these are two workers of `batch` and a spare.
-        let batch = templates[0].workers;
-        for name in [batch, batch + 1, fleet.large.len() - 1]
-            .iter()
-            .filter_map(|it| fleet.large.get(*it))
-        {
-            fleet.sim.machine(name, |it| it.hardware.capacity.gpus = 4);
+        let first_of_batch = templates[0].workers;
+        for index in [first_of_batch, first_of_batch + 1, fleet.large.len() - 1] {
+            if let Some(name) = fleet.large.get(index) {
+                fleet
+                    .sim
+                    .machine(name, |host| host.hardware.capacity.gpus = 4);
+            }
         }
     }
+
+    // VMs of an earlier session may be members, so they must exist before the pools are installed.
     let stored = Snapshot::read(store)?;
     fleet.sim.with(|world| {
         for (name, vm) in &stored.vms {
@@ -149,49 +149,79 @@ pub fn build(
     });
     let pools =
         populate::populate_with_workloads(&mut fleet, store, &templates, &anomalies, deploy)?;
+
     fleet.sim.with(|world| {
-        for host in world.machines.values_mut() {
-            host.disk.free = Bytes(share(
-                host.hardware.disk.0,
-                1.0 - LoadCurve::of(host).disk(),
-            ));
-            if host.clock_ahead > 30.0 {
-                host.disk.findings = preflight_findings();
-            }
-            if host.disk.etcd
-                && host
-                    .disk
-                    .kubernetes
-                    .as_ref()
-                    .is_some_and(|it| it.pool == "batch")
-            {
-                host.disk
-                    .record_backup(clock.start() - SignedDuration::from_hours(50));
-            }
-        }
-        let web = pools.iter().filter(|pool| pool.name.as_str() == "web");
-        let members = web.flat_map(|pool| pool.with_role(Role::Worker));
-        for ((name, _), count) in members.zip([2, 5, 3]) {
-            if let Some(host) = world.machines.get_mut(name) {
-                host.disk.os_updates = OS_UPDATES[..count].to_vec();
-            }
-        }
+        fill_disks(world, &pools);
         build_unmanaged_cluster(world);
-        let lab = pools.iter().find(|pool| pool.name.as_str() == "lab");
-        lab.and_then(|pool| fail_worker(world, pool));
+        if let Some(lab) = pools.iter().find(|pool| pool.name.as_str() == "lab") {
+            fail_worker(world, lab);
+        }
     });
     Ok(fleet)
+}
+
+/// Returns a demo pool whose workers are `percent` of all `servers`.
+fn pool_template(
+    name: &'static str,
+    servers: usize,
+    percent: usize,
+    min_workers: usize,
+) -> PoolTemplate {
+    PoolTemplate {
+        name,
+        env: (name == "web").then_some("PROD"),
+        protected: name != "lab",
+        workers: (servers * percent / 100).clamp(min_workers, MAX_WORKERS),
+        addons: match name {
+            "web" => &WEB_ADDONS,
+            "batch" if servers >= MIN_SERVERS_FOR_GPUS => {
+                &[("metrics-server", None), (NVIDIA_ADDON, None)]
+            }
+            "batch" => &[("metrics-server", None)],
+            _ => &[],
+        },
+    }
+}
+
+/// Sets each host's disk usage, and gives some preflight findings, an old backup or pending updates.
+fn fill_disks(world: &mut SimState, pools: &[Pool]) {
+    for host in world.machines.values_mut() {
+        host.disk.free = Bytes(share(
+            host.hardware.disk.0,
+            1.0 - LoadCurve::of(host).disk(),
+        ));
+        if host.clock_ahead > 30.0 {
+            host.disk.findings = preflight_findings();
+        }
+        if host.disk.etcd
+            && let Some(kubeadm) = &host.disk.kubernetes
+            && kubeadm.pool == "batch"
+        {
+            host.disk
+                .record_backup(world.clock.start() - SignedDuration::from_hours(50));
+        }
+    }
+
+    let web = pools.iter().filter(|pool| pool.name.as_str() == "web");
+    let members = web.flat_map(|pool| pool.with_role(Role::Worker));
+    for ((name, _), count) in members.zip([2, 5, 3]) {
+        if let Some(host) = world.machines.get_mut(name) {
+            host.disk.os_updates = OS_UPDATES[..count].to_vec();
+        }
+    }
 }
 
 /// Makes the server of the foreign cluster its control plane, so that it can be adopted.
 fn build_unmanaged_cluster(world: &mut SimState) -> Option<u64> {
     let mut hosts = world.machines.iter_mut();
-    let (name, host) = hosts.find(|(_, it)| it.foreign.cluster.is_some())?;
+    let (name, host) = hosts.find(|(_, host)| host.foreign.cluster.is_some())?;
+
     // An earlier session with the same store has adopted it.
     if host.disk.claim.is_some() {
         host.foreign = SimWorkloads::default();
         return None;
     }
+
     let name = name.clone();
     unmanaged::build(world, &[name], &[])
 }
@@ -212,16 +242,22 @@ fn preflight_findings() -> Vec<PreflightFinding> {
     ]
 }
 
+/// Adds a demo pool's pods, Warning events and namespaces to its cluster.
 fn deploy(cluster: &mut SimCluster, pool: &Pool) {
-    for (capability, name) in CONSUMERS
-        .into_iter()
-        .filter(|_| pool.name.as_str() == "web")
-    {
-        let consumers = cluster.addons.consumers.entry(capability).or_default();
-        consumers.push(name.to_owned());
+    deploy_workloads(cluster, pool);
+    if pool.name.as_str() == "web" {
+        deploy_web_extras(cluster, pool);
     }
-    let (capacity, workers) = (pool.capacity(), pool.with_role(Role::Worker).count());
+    cluster.recurring_warnings = WARNINGS.to_vec();
+    add_namespaces(cluster, pool.name.as_str());
+}
+
+/// Adds the pool's [`WORKLOADS`], sized to its capacity, and pods for three quarters of its GPUs.
+fn deploy_workloads(cluster: &mut SimCluster, pool: &Pool) {
+    let capacity = pool.capacity();
+    let workers = pool.with_role(Role::Worker).count();
     let name = pool.name.as_str();
+
     // Even a small `web` must have room for the pods of one worker.
     let divisor = if name == "web" && workers < 4 {
         250
@@ -233,7 +269,12 @@ fn deploy(cluster: &mut SimCluster, pool: &Pool) {
         "batch" => Bytes::gib(4 * u64::from(capacity.cores)),
         _ => capacity.memory,
     };
-    for (_, workload, per_worker, cpu, memory) in WORKLOADS.into_iter().filter(|it| it.0 == name) {
+
+    for (pool_name, workload, per_worker, cpu, memory) in WORKLOADS {
+        if pool_name != name {
+            continue;
+        }
+
         let pods = per_worker * workers as u64;
         let request = |total: u64, percent: u64, unit| {
             (total * percent / divisor / pods).next_multiple_of(unit)
@@ -244,36 +285,50 @@ fn deploy(cluster: &mut SimCluster, pool: &Pool) {
             cluster.add_pod(workload, PodController::Deployment, millicores, memory);
         }
     }
+
     for _ in 0..capacity.gpus * 3 / 8 {
-        cluster
-            .add_pod(
-                "analytics/train",
-                PodController::Deployment,
-                100,
-                Bytes::gib(1),
-            )
-            .gpus = 2;
+        let pod = cluster.add_pod(
+            "analytics/train",
+            PodController::Deployment,
+            100,
+            Bytes::gib(1),
+        );
+        pod.gpus = 2;
     }
-    if name == "web" {
-        cluster.budgets.insert("shop/api".to_owned(), workers);
-        cluster
-            .add_pod("shop/cache", PodController::Deployment, 500, Bytes::gib(4))
-            .local = true;
-        // Only one worker can run the database, so removing it is predicted to cause an outage.
-        if let Some(node) = cluster
-            .nodes
-            .values_mut()
-            .filter(|it| !it.control_plane)
-            .nth(1)
-        {
-            node.labels.insert("disk".to_owned(), "ssd".to_owned());
+}
+
+/// Gives `web` the consumers of its add-ons, a PDB, a pod with local data and one with a node selector.
+fn deploy_web_extras(cluster: &mut SimCluster, pool: &Pool) {
+    for (capability, name) in CONSUMERS {
+        let consumers = cluster.addons.consumers.entry(capability).or_default();
+        consumers.push(name.to_owned());
+    }
+
+    let workers = pool.with_role(Role::Worker).count();
+    cluster.budgets.insert("shop/api".to_owned(), workers);
+    let cache = cluster.add_pod("shop/cache", PodController::Deployment, 500, Bytes::gib(4));
+    cache.local = true;
+
+    // Only one worker can run the database, so removing it is predicted to cause an outage.
+    if let Some(node) = cluster
+        .nodes
+        .values_mut()
+        .filter(|node| !node.control_plane)
+        .nth(1)
+    {
+        node.labels.insert("disk".to_owned(), "ssd".to_owned());
+    }
+    let database = cluster.add_pod("shop/db", PodController::Deployment, 500, Bytes::gib(2));
+    database.node_selector = Some(("disk", "ssd"));
+}
+
+/// Adds the labels and volume claims of the pool's [`NAMESPACES`].
+fn add_namespaces(cluster: &mut SimCluster, pool: &str) {
+    for (pool_name, namespace, team, claims) in NAMESPACES {
+        if pool_name != pool {
+            continue;
         }
-        cluster
-            .add_pod("shop/db", PodController::Deployment, 500, Bytes::gib(2))
-            .node_selector = Some(("disk", "ssd"));
-    }
-    cluster.recurring_warnings = WARNINGS.to_vec();
-    for (_, namespace, team, claims) in NAMESPACES.into_iter().filter(|it| it.0 == name) {
+
         let labels = [("team".to_owned(), team.to_owned())].into();
         cluster
             .namespace_labels
@@ -290,9 +345,11 @@ fn fail_worker(world: &mut SimState, pool: &Pool) -> Option<()> {
     let (name, _) = pool.with_role(Role::Worker).nth(1)?;
     let since = world.clock.start() - OUTAGE_AGE;
     world.machines.get_mut(name)?.power = false;
+
     let id = world.cluster_of(pool.name.as_str())?;
     let cluster = world.clusters.get_mut(&id)?;
     cluster.nodes.get_mut(name.as_str())?.last_heartbeat = since;
+
     // Kubernetes replaces the pods of an unreachable node after five minutes.
     for pod in &mut cluster.pods {
         if pod.owner == PodController::Deployment && pod.node.as_deref() == Some(name.as_str()) {
