@@ -19,8 +19,9 @@ use crate::{Simulator, cluster::SimCluster};
 pub struct SimAddon {
     /// The pool's record of it, as JSON.
     pub record: String,
-    /// The last run that installed it, and the last that found it ready.
+    /// The last run that installed it.
     pub installed: String,
+    /// The last run that found it ready.
     pub ready: String,
     /// When its pods are ready.
     pub ready_at: Timestamp,
@@ -62,7 +63,11 @@ impl SimCluster {
 
     /// Returns whether the pods of an add-on have started and have a worker to run on.
     pub fn is_addon_ready(&self, addon: &SimAddon, now: Timestamp) -> bool {
-        addon.ready_at <= now && self.nodes.values().any(|it| it.ready && !it.control_plane)
+        addon.ready_at <= now
+            && self
+                .nodes
+                .values()
+                .any(|node| node.ready && !node.control_plane)
     }
 
     /// Returns what a poll that started `at` finds.
@@ -70,7 +75,7 @@ impl SimCluster {
         let health = self.addons.installed.iter().map(|(name, addon)| {
             let record = serde_json::from_str::<InstalledAddon>(&addon.record);
             let mut health = AddonHealth {
-                configuration: record.ok().map(|it| it.configuration()),
+                configuration: record.ok().map(|record| record.configuration()),
                 ..AddonHealth::default()
             };
             if !self.is_addon_ready(addon, now) {
@@ -79,6 +84,7 @@ impl SimCluster {
             }
             (name.clone(), health)
         });
+
         let consumers = <Capability as strum::IntoEnumIterator>::iter().map(|capability| {
             let names = self
                 .addons
@@ -86,16 +92,17 @@ impl SimCluster {
                 .get(&capability)
                 .cloned()
                 .unwrap_or_default();
-            let group = Consumers {
-                class: None,
-                count: names.len(),
-                names,
-            };
-            (
-                capability,
-                Vec::from_iter((group.count > 0).then_some(group)),
-            )
+            let mut groups = Vec::new();
+            if !names.is_empty() {
+                groups.push(Consumers {
+                    class: None,
+                    count: names.len(),
+                    names,
+                });
+            }
+            (capability, groups)
         });
+
         AddonObservations {
             at,
             health: health.collect(),

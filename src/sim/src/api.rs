@@ -1,20 +1,23 @@
 //! Implements [`ClusterApi`] for simulated clusters.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
+use jiff::Timestamp;
 use pooldeck_external::k8s::{ClusterApi, WatchError};
 use pooldeck_model::{
     ClusterStatus, NodeStatus, Pool, STARTUP_TAINT, Server, ServerName,
     cluster::{
-        cluster_health::WarningEvent, pods::Resources, pool_usage::SAMPLE_INTERVAL,
+        cluster_health::WarningEvent,
+        pods::Resources,
+        pool_usage::{SAMPLE_INTERVAL, UsageSample},
         scheduling::Taint,
     },
 };
 use secrecy::{ExposeSecret, SecretString};
 
 use crate::{
-    cluster::{SimCluster, SimPod},
+    cluster::{SimCluster, SimNode, SimPod},
     fault::ApiFault,
     pool_usage,
     simulator::{SimState, Simulator},
@@ -23,8 +26,11 @@ use crate::{
 /// Time until a watch notices that the API server is gone.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(3);
 
+const MAX_SCHEDULING_WARNINGS: usize = 20;
+
 #[async_trait]
 impl ClusterApi for Simulator {
+    /// Polls the cluster and reports each change, until its API is unavailable on `control_plane`.
     async fn watch(
         &self,
         pool: &Pool,
@@ -32,7 +38,8 @@ impl ClusterApi for Simulator {
         kubeconfig: SecretString,
         on_update: &mut (dyn FnMut(ClusterStatus) + Send),
     ) -> WatchError {
-        let (mut last, mut next_sample) = (None, jiff::Timestamp::MIN);
+        let mut last_reported = None;
+        let mut next_sample = Timestamp::MIN;
         loop {
             let snapshot =
                 self.with(|world| snapshot(world, pool, &control_plane.name, &kubeconfig));
@@ -43,65 +50,83 @@ impl ClusterApi for Simulator {
                     pool.name, control_plane.name
                 ));
             };
+
             let fault = self.with(|world| world.api_faults.get(pool.name.as_str()).copied());
-            if last.as_ref() != Some(&snapshot) && fault != Some(ApiFault::StaleWatch) {
+            if last_reported.as_ref() != Some(&snapshot) && fault != Some(ApiFault::StaleWatch) {
                 if fault == Some(ApiFault::Slow) {
                     self.clock.sleep(ApiFault::DELAY).await;
                 }
-                let (mut update, now) = (snapshot.clone(), self.clock.now());
+
+                // Usage varies with time, so it stays out of the snapshot that is compared.
+                let mut update = snapshot.clone();
+                let now = self.clock.now();
                 if next_sample <= now {
                     next_sample = now + SAMPLE_INTERVAL;
-                    update.usage = self.with(|world| {
-                        let cluster = world.clusters.get(&world.api_on(&control_plane.name)?)?;
-                        Some(Box::new(pool_usage::sample(
-                            world,
-                            pool,
-                            cluster,
-                            &update.nodes,
-                            now,
-                        )))
-                    });
+                    update.usage =
+                        self.with(|world| usage(world, pool, &control_plane.name, &update, now));
                 }
                 on_update(update);
-                last = Some(snapshot);
+                last_reported = Some(snapshot);
             }
+
             tokio::time::sleep(self.with(|world| world.watch_interval)).await;
         }
     }
 }
 
-/// Returns `None` if the API is unavailable or rejects the kubeconfig.
+/// Samples the usage of the cluster whose API is available on `server`.
+fn usage(
+    world: &SimState,
+    pool: &Pool,
+    server: &ServerName,
+    status: &ClusterStatus,
+    now: Timestamp,
+) -> Option<Box<UsageSample>> {
+    let cluster = world.clusters.get(&world.api_on(server)?)?;
+    let sample = pool_usage::sample(world, pool, cluster, &status.nodes, now);
+    Some(Box::new(sample))
+}
+
+/// Returns the cluster's current status. `None` if the API is unavailable or rejects the kubeconfig.
 fn snapshot(
     world: &mut SimState,
     pool: &Pool,
     server: &ServerName,
     kubeconfig: &SecretString,
 ) -> Option<ClusterStatus> {
-    let (id, now) = (world.api_on(server)?, world.now());
+    let id = world.api_on(server)?;
+    let now = world.now();
     world
         .clusters
         .get_mut(&id)?
         .advance(id, &world.machines, now);
+
+    // A recreated pool has a new cluster ID, so it rejects its predecessor's kubeconfig.
     if !kubeconfig
         .expose_secret()
         .contains(&format!("cluster-{id}"))
     {
         return None;
     }
+
     let cluster = world.clusters.get(&id)?;
     let mut status = status(cluster, world.now());
     for pod in cluster.awaited_pods(&pool.patching.wait_for) {
-        let node = pod.node.as_ref().and_then(|it| status.nodes.get_mut(it));
-        if let Some(pods) = node.and_then(|it| it.evictable.as_mut()) {
+        let node = pod
+            .node
+            .as_ref()
+            .and_then(|name| status.nodes.get_mut(name));
+        if let Some(pods) = node.and_then(|node| node.evictable.as_mut()) {
             Arc::make_mut(pods).awaited.push(pod.name.clone());
         }
     }
     Some(status)
 }
 
-pub(crate) fn status(cluster: &SimCluster, now: jiff::Timestamp) -> ClusterStatus {
+/// Returns what a watch reports about the cluster, without usage and awaited pods.
+pub(crate) fn status(cluster: &SimCluster, now: Timestamp) -> ClusterStatus {
     // Round to the ten-second heartbeat, so that time alone does not change the snapshot.
-    let heartbeat = jiff::Timestamp::from_second(now.as_second() / 10 * 10).ok();
+    let heartbeat = Timestamp::from_second(now.as_second() / 10 * 10).ok();
     let mut status = ClusterStatus {
         last_seen: heartbeat,
         nodes: nodes(cluster, now),
@@ -114,27 +139,36 @@ pub(crate) fn status(cluster: &SimCluster, now: jiff::Timestamp) -> ClusterStatu
         )),
         ..ClusterStatus::default()
     };
+
+    add_pods(&mut status, cluster);
+    status
+}
+
+/// Counts each pod on its node or as pending. Similar pods share a template, and are counted under
+/// its index.
+fn add_pods(status: &mut ClusterStatus, cluster: &SimCluster) {
     let mut distinct: Vec<&SimPod> = Vec::new();
     for pod in &cluster.pods {
-        let id = distinct
+        let known = distinct
             .iter()
-            .rposition(|it| it.has_same_template(pod))
-            .unwrap_or_else(|| {
-                distinct.push(pod);
-                distinct.len() - 1
-            });
+            .rposition(|other| other.has_same_template(pod));
+        let template = known.unwrap_or(distinct.len());
+        if known.is_none() {
+            distinct.push(pod);
+        }
+
         if let Some(name) = &pod.node {
             if let Some(node) = status.nodes.get_mut(name) {
                 node.add_requests(requests(pod));
-                node.place(id);
+                node.place(template);
                 if cluster.is_failing(pod) {
-                    *status.unready_pods.entry(id).or_default() += 1;
+                    *status.unready_pods.entry(template).or_default() += 1;
                 }
             }
         } else {
             status.pending += 1;
             status.pending_requests = status.pending_requests.saturating_add(requests(pod));
-            let pending = status.pending_pods.entry(id).or_default();
+            let pending = status.pending_pods.entry(template).or_default();
             pending.count += 1;
             if cluster.awaiting_volume.contains(&pod.workload.as_str()) {
                 pending.awaiting_volume += 1;
@@ -143,8 +177,8 @@ pub(crate) fn status(cluster: &SimCluster, now: jiff::Timestamp) -> ClusterStatu
             }
         }
     }
-    status.templates = Arc::new(distinct.iter().map(|it| it.template(cluster)).collect());
-    status
+
+    status.templates = Arc::new(distinct.iter().map(|pod| pod.template(cluster)).collect());
 }
 
 fn requests(pod: &SimPod) -> Resources {
@@ -152,9 +186,13 @@ fn requests(pod: &SimPod) -> Resources {
 }
 
 /// Returns the scheduler's warning events for pending pods, then the recurring ones.
-fn warnings(cluster: &SimCluster, now: jiff::Timestamp) -> Vec<WarningEvent> {
-    let waiting = cluster.pods.iter().filter(|pod| pod.node.is_none());
-    let warning = |pod: &crate::cluster::SimPod| WarningEvent {
+fn warnings(cluster: &SimCluster, now: Timestamp) -> Vec<WarningEvent> {
+    let pending = cluster
+        .pods
+        .iter()
+        .filter(|pod| pod.node.is_none())
+        .take(MAX_SCHEDULING_WARNINGS);
+    let scheduling = pending.map(|pod| WarningEvent {
         reason: "FailedScheduling".to_owned(),
         object: format!("pod {}", pod.name),
         message: format!(
@@ -168,7 +206,8 @@ fn warnings(cluster: &SimCluster, now: jiff::Timestamp) -> Vec<WarningEvent> {
         ),
         count: 1,
         last: now,
-    };
+    });
+
     let recurring = cluster
         .recurring_warnings
         .iter()
@@ -179,23 +218,33 @@ fn warnings(cluster: &SimCluster, now: jiff::Timestamp) -> Vec<WarningEvent> {
                 object: format!("pod {}", pod.name),
                 message: message.to_owned(),
                 count: 12,
-                last: jiff::Timestamp::from_second(now.as_second() / 300 * 300).ok()?,
+                last: Timestamp::from_second(now.as_second() / 300 * 300).ok()?,
             })
         });
-    waiting.take(20).map(warning).chain(recurring).collect()
+
+    scheduling.chain(recurring).collect()
 }
 
-fn nodes(
-    cluster: &SimCluster,
-    now: jiff::Timestamp,
-) -> std::collections::BTreeMap<String, NodeStatus> {
-    let mut leaving = cluster.evictable(now);
+/// Returns the taints that follow from the node's state, then those that were set on it.
+fn taints(node: &SimNode) -> Vec<Taint> {
+    let mut taints = Vec::new();
+    if node.control_plane && !node.runs_workloads {
+        taints.push(Taint::no_schedule(Taint::CONTROL_PLANE));
+    }
+    if node.startup_taint {
+        taints.push(Taint::no_schedule(STARTUP_TAINT));
+    }
+    if node.cordoned.is_some() {
+        taints.push(Taint::no_schedule(Taint::UNSCHEDULABLE));
+    }
+    taints.extend(node.taints.iter().cloned());
+    taints
+}
+
+/// Returns the status of each Node, before [`add_pods`] has counted its pods.
+fn nodes(cluster: &SimCluster, now: Timestamp) -> BTreeMap<String, NodeStatus> {
+    let mut evictable = cluster.evictable(now);
     let status = cluster.nodes.iter().map(|(name, node)| {
-        let taints = [
-            (node.control_plane && !node.runs_workloads).then_some(Taint::CONTROL_PLANE),
-            node.startup_taint.then_some(STARTUP_TAINT),
-            node.cordoned.is_some().then_some(Taint::UNSCHEDULABLE),
-        ];
         let status = NodeStatus {
             ready: node.ready,
             cordoned: node.cordoned.is_some(),
@@ -206,13 +255,10 @@ fn nodes(
             // The simulated scheduler has no pod limit.
             max_pods: 0,
             labels: node.labels.clone(),
-            taints: taints
-                .into_iter()
-                .flatten()
-                .map(Taint::no_schedule)
-                .chain(node.taints.iter().cloned())
-                .collect(),
-            evictable: Some(Arc::new(leaving.remove(name.as_str()).unwrap_or_default())),
+            taints: taints(node),
+            evictable: Some(Arc::new(
+                evictable.remove(name.as_str()).unwrap_or_default(),
+            )),
             not_ready_since: (!node.ready && !cluster.lacks_cni(node, now))
                 .then_some(node.last_heartbeat),
             pressures: Vec::new(),

@@ -43,7 +43,8 @@ impl BmcConnector for Simulator {
                 .trim_start_matches("https://")
                 .trim_end_matches(DOMAIN)
                 .parse()?;
-            let hardware = self.machine(&server, |it| it.hardware.id());
+            let hardware = self.machine(&server, |host| host.hardware.id());
+
             let switch = Box::new(SimSwitch {
                 sim: self.clone(),
                 server,
@@ -61,14 +62,18 @@ impl PowerSwitch for SimSwitch {
     fn read(&self) -> BmcFuture<'_, PowerState> {
         Box::pin(async {
             tokio::time::sleep(LATENCY).await;
-            let power = self.sim.machine(&self.server, |it| {
-                (!it.faults.bmc_unreachable).then_some(it.power)
+            let power = self.sim.machine(&self.server, |host| {
+                if host.faults.bmc_unreachable {
+                    None
+                } else if host.power {
+                    Some(PowerState::On)
+                } else {
+                    Some(PowerState::Off)
+                }
             });
-            match power.flatten() {
-                Some(true) => Ok(PowerState::On),
-                Some(false) => Ok(PowerState::Off),
-                None => Err(Diagnostic::new(ErrorKind::Unavailable, "no route to host")),
-            }
+            power
+                .flatten()
+                .ok_or_else(|| Diagnostic::new(ErrorKind::Unavailable, "no route to host"))
         })
     }
 

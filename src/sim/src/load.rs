@@ -30,9 +30,10 @@ pub struct LoadCurve {
 }
 
 impl LoadCurve {
+    /// Selects a curve by the host's role and the name of its pool.
     pub fn of(host: &SimHost) -> Self {
         let node = host.disk.kubernetes.as_ref();
-        let workload = match node.map(|it| (it.role, it.pool.as_str())) {
+        let workload = match node.map(|kubeadm| (kubeadm.role, kubeadm.pool.as_str())) {
             Some((Role::Worker, "web")) => Workload::Service,
             Some((Role::Worker, "batch")) => Workload::Batch,
             None if host.foreign.containers == 0 => Workload::Idle,
@@ -67,8 +68,11 @@ impl LoadCurve {
     /// Returns the fractions of CPU and memory in use, in a simulation that began at `start`.
     pub fn at(self, at: Timestamp, start: Timestamp) -> (f64, f64) {
         let elapsed = at.as_second() - start.as_second();
+
+        // All hosts of a workload follow the `shared` noise, and differ by their `own`.
         let shared = |period| noise(self.workload as u64, elapsed, period);
         let own = |period| noise(mix(self.variant + 1), elapsed, period);
+
         let (cpu, memory) = match self.workload {
             Workload::Idle => (0.012 + 0.006 * own(20), 0.03),
             Workload::Light => {
@@ -78,8 +82,8 @@ impl LoadCurve {
             Workload::Service => {
                 // Peaks at 14:00 UTC.
                 let daily = (TAU * (phase(at.as_second(), DAY) - 14.0 / 24.0)).cos();
-                let demand = 0.11 * daily + 0.07 * shared(3 * DAY) + 0.12 * shared(330);
-                let demand = demand + 0.1 * own(5 * DAY);
+                let common = 0.11 * daily + 0.07 * shared(3 * DAY) + 0.12 * shared(330);
+                let demand = common + 0.1 * own(5 * DAY);
                 (
                     0.5 + demand + 0.03 * shared(70) + 0.05 * own(12),
                     0.42 + demand / 2.5,
@@ -89,11 +93,14 @@ impl LoadCurve {
                 let earlier = (0.5 + 2.0 * shared(2 * HOUR) + shared(2 * DAY)).clamp(0.0, 1.0);
                 let minutes = at.duration_since(start).as_secs_f64() / 60.0;
                 let ramp = |minutes: f64| (minutes / 6.0).clamp(0.0, 1.0);
+
+                // Earlier bursts end 70 minutes before the start. The last begins 28 minutes later.
                 let burst = earlier * ramp(-70.0 - minutes) + ramp(minutes + 42.0);
                 let cpu = 0.24 + 0.67 * burst + 0.03 * shared(150) + 0.03 * own(12);
                 (cpu, 0.3 + 0.42 * burst + 0.04 * own(600))
             }
         };
+
         (cpu.clamp(0.0, 1.0), memory.clamp(0.0, 1.0))
     }
 }
@@ -111,14 +118,21 @@ pub fn share(total: u64, fraction: f64) -> u64 {
 
 /// Value noise in `-1.0..1.0`: a smooth curve through one random value every `period` seconds.
 pub(crate) fn noise(seed: u64, seconds: i64, period: i32) -> f64 {
-    let value = |index: i64| {
-        let [byte, ..] =
-            mix(mix(seed ^ u64::from(period.unsigned_abs())) ^ index.cast_unsigned()).to_le_bytes();
-        f64::from(byte) / 128.0 - 1.0
-    };
-    let (index, phase) = (seconds.div_euclid(period.into()), phase(seconds, period));
+    let index = seconds.div_euclid(period.into());
+    let before = noise_point(seed, period, index);
+    let after = noise_point(seed, period, index + 1);
+
+    // Smoothstep interpolation.
+    let phase = phase(seconds, period);
     let weight = phase * phase * (3.0 - 2.0 * phase);
-    value(index) * (1.0 - weight) + value(index + 1) * weight
+    before * (1.0 - weight) + after * weight
+}
+
+/// Returns the value of [`noise`] at the start of the period with this `index`.
+fn noise_point(seed: u64, period: i32, index: i64) -> f64 {
+    let curve = mix(seed ^ u64::from(period.unsigned_abs()));
+    let [byte, ..] = mix(curve ^ index.cast_unsigned()).to_le_bytes();
+    f64::from(byte) / 128.0 - 1.0
 }
 
 /// Returns the position within a period, in `0.0..1.0`.

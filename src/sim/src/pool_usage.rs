@@ -32,11 +32,10 @@ pub(crate) fn sample(
     nodes: &BTreeMap<String, NodeStatus>,
     at: Timestamp,
 ) -> UsageSample {
-    let label_of = |namespace: &str| {
-        let labels = cluster.namespace_labels.get(namespace)?;
-        labels.get(pool.usage_label()).map(String::as_str)
-    };
-    let bound: Vec<_> = (cluster.pods.iter())
+    // A `PodRecord` borrows its images, so they are collected first.
+    let bound: Vec<_> = cluster
+        .pods
+        .iter()
         .filter_map(|pod| Some((pod, nodes.get(pod.node.as_ref()?)?)))
         .map(|(pod, node)| (pod, node, [image(pod, &pool.version)]))
         .collect();
@@ -44,7 +43,10 @@ pub(crate) fn sample(
     let pods = bound.iter().map(|(pod, node, images)| PodRecord {
         name: &pod.name,
         node: pod.node.as_deref().unwrap_or_default(),
-        label: pod.name.split_once('/').and_then(|(it, _)| label_of(it)),
+        label: pod
+            .name
+            .split_once('/')
+            .and_then(|(namespace, _)| usage_label(pool, cluster, namespace)),
         requests: (pod.millicores, pod.memory).into(),
         gpus: pod.gpus.into(),
         is_running: true,
@@ -52,13 +54,18 @@ pub(crate) fn sample(
         images,
         startup_seconds: (pod.owner != PodController::Node).then(|| startup_seconds(pod)),
     });
-    let claims = cluster.volume_claims.iter();
-    let claims = claims.map(|(namespace, requested)| ClaimRecord {
-        namespace: namespace.clone(),
-        label: label_of(namespace).map(str::to_owned),
-        requested: *requested,
-        used: Some(Bytes(requested.0 / 100 * (30 + hash(namespace) % 50))),
-    });
+
+    // Volumes are between 30% and 80% full.
+    let claims = cluster
+        .volume_claims
+        .iter()
+        .map(|(namespace, requested)| ClaimRecord {
+            namespace: namespace.clone(),
+            label: usage_label(pool, cluster, namespace).map(str::to_owned),
+            requested: *requested,
+            used: Some(Bytes(requested.0 / 100 * (30 + hash(namespace) % 50))),
+        });
+
     UsageSample {
         at,
         ..UsageSample::new(
@@ -71,17 +78,24 @@ pub(crate) fn sample(
     }
 }
 
+/// Returns a namespace's value of the label by which the pool groups its usage.
+fn usage_label<'a>(pool: &Pool, cluster: &'a SimCluster, namespace: &str) -> Option<&'a str> {
+    let labels = cluster.namespace_labels.get(namespace)?;
+    labels.get(pool.usage_label()).map(String::as_str)
+}
+
 /// Returns the fractions of their CPU and memory requests that pods use. They follow the load of the
 /// pool's servers.
 fn load_per_request(world: &SimState, pool: &Pool, at: Timestamp) -> (f64, f64) {
     let mut workers = pool.with_role(Role::Worker);
     let host = workers.find_map(|(name, _)| world.machines.get(name));
-    let (cpu, memory) = host.map_or((0.0, 0.0), |it| {
-        LoadCurve::of(it).at(at, world.clock.start())
+    let (cpu, memory) = host.map_or((0.0, 0.0), |host| {
+        LoadCurve::of(host).at(at, world.clock.start())
     });
     (cpu * 1.1, 0.25 + memory)
 }
 
+/// Returns what a pod uses: the given fractions of its requests, varied by workload.
 fn used(pod: &SimPod, (cpu, memory): (f64, f64), at: Timestamp) -> Resources {
     let own = |period| noise(hash(&pod.workload), at.as_second(), period);
     let variation = 1.0 + 0.2 * own(400) + 0.2 * own(5 * 3600);
@@ -99,14 +113,13 @@ fn image(pod: &SimPod, kubernetes_version: &str) -> String {
     format!("registry.example.com/{}:1.{minor}", pod.workload)
 }
 
-/// Each workload has its typical time, and one pod in five must pull its image first.
+/// Returns how long the pod took to start. Each workload has its typical time, and one pod in five
+/// must pull its image first.
 fn startup_seconds(pod: &SimPod) -> u32 {
-    let ([typical, ..], [own, pull, ..]) = (
-        hash(&pod.workload).to_le_bytes(),
-        hash(&pod.name).to_le_bytes(),
-    );
-    let pull = if pull % 5 == 0 { own % 60 } else { own % 2 };
-    u32::from(1 + typical % 6 + pull)
+    let [typical, ..] = hash(&pod.workload).to_le_bytes();
+    let [own, pull, ..] = hash(&pod.name).to_le_bytes();
+    let delay = if pull % 5 == 0 { own % 60 } else { own % 2 };
+    u32::from(1 + typical % 6 + delay)
 }
 
 pub(crate) fn hash(text: &str) -> u64 {

@@ -25,14 +25,19 @@ pub fn text(world: &mut SimState, server: &ServerName, now: Timestamp) -> ProbeO
             host_key: None,
         };
     };
+
     let mut lines = ProbeWriter(String::with_capacity(OUTPUT_CAPACITY));
     lines.0.push_str("pooldeck-probe-1\n");
     machine_lines(&mut lines, machine, now);
     usage_lines(&mut lines, machine, is_drained, now, world.clock.start());
     network_lines(&mut lines, machine);
+    package_lines(&mut lines, machine);
     workload_lines(&mut lines, machine);
+    cluster_lines(&mut lines, machine);
+    pooldeck_lines(&mut lines, machine);
     kubelet_lines(&mut lines, machine);
     lines.0.push_str("pooldeck-probe-end\n");
+
     ProbeOutput {
         text: lines.0,
         host_key: Some(machine.hardware.host_key.clone()),
@@ -45,11 +50,17 @@ pub fn sample(world: &mut SimState, server: &ServerName, now: Timestamp) -> Stri
     let Some(machine) = world.machines.get_mut(server) else {
         return String::new();
     };
+
     let mut lines = ProbeWriter(String::new());
     usage_lines(&mut lines, machine, is_drained, now, world.clock.start());
+
+    // The captain probes a server whose fingerprint has changed.
     let listeners = machine.foreign.listeners.iter();
-    let ports: Vec<_> = listeners.filter(|it| it.starts_with("tcp ")).collect();
-    let (kubelet, address) = (machine.boot.kubelet, machine.hardware.address);
+    let ports: Vec<_> = listeners
+        .filter(|listener| listener.starts_with("tcp "))
+        .collect();
+    let kubelet = machine.boot.kubelet;
+    let address = machine.hardware.address;
     let keepalived = machine.boot.keepalived_stopped;
     lines.out(
         "fingerprint",
@@ -58,6 +69,7 @@ pub fn sample(world: &mut SimState, server: &ServerName, now: Timestamp) -> Stri
     lines.0.replace('\n', ";")
 }
 
+/// Collects `KEY=VALUE` lines.
 struct ProbeWriter(String);
 
 impl ProbeWriter {
@@ -67,6 +79,7 @@ impl ProbeWriter {
     }
 }
 
+/// Reports the host's identity, hardware, operating system and clock.
 fn machine_lines(lines: &mut ProbeWriter, machine: &SimHost, now: Timestamp) {
     let hardware = &machine.hardware;
     lines.out("hostname", &hardware.name);
@@ -74,6 +87,7 @@ fn machine_lines(lines: &mut ProbeWriter, machine: &SimHost, now: Timestamp) {
     lines.out("product_serial", hardware.serial());
     lines.out("kernel", "6.1.0-31-amd64");
     lines.out("arch", "x86_64");
+
     lines.out("cores", hardware.capacity.cores);
     lines.out("sockets", hardware.sockets);
     lines.out("cpu_model", "Intel(R) Xeon(R) Silver 4314 CPU @ 2.40GHz");
@@ -81,6 +95,7 @@ fn machine_lines(lines: &mut ProbeWriter, machine: &SimHost, now: Timestamp) {
         lines.out("gpu", "nvidia nvidia 48305799168 NVIDIA L40S");
         lines.out("nvidia_toolkit", 1);
     }
+
     lines.out(
         "disk",
         format_args!("nvme0n1 nvme {}", hardware.disk.0 / 512),
@@ -95,6 +110,7 @@ fn machine_lines(lines: &mut ProbeWriter, machine: &SimHost, now: Timestamp) {
     lines.out("swap", 0);
     lines.out("disk_total", hardware.disk.0);
     lines.out("disk_free", machine.disk.free.0);
+
     lines.out("os", "debian12");
     let clock = now.as_millisecond() + millis(machine.clock_ahead);
     lines.out(
@@ -114,6 +130,7 @@ fn stamp(text: &str) -> Option<&str> {
     rest.split_once(')').map(|(stamp, _)| stamp)
 }
 
+/// Reports problems with the kubelet and keepalived.
 fn kubelet_lines(lines: &mut ProbeWriter, machine: &SimHost) {
     let disk = &machine.disk;
     if disk.claim.is_some() && disk.kubernetes.is_none() {
@@ -124,6 +141,7 @@ fn kubelet_lines(lines: &mut ProbeWriter, machine: &SimHost) {
             "20000101000000 kubelet-client-current.pem",
         );
     }
+
     if let Some(at) = machine.boot.restart_failed {
         lines.out("restart_failed", at);
     }
@@ -141,25 +159,38 @@ fn network_lines(lines: &mut ProbeWriter, machine: &SimHost) {
     lines.out("dns_self", "ok");
 }
 
-fn workload_lines(lines: &mut ProbeWriter, machine: &SimHost) {
+/// Reports the installed packages and, on an unclaimed host, the prewarmed images.
+fn package_lines(lines: &mut ProbeWriter, machine: &SimHost) {
     let disk = &machine.disk;
     let version = disk.packages.as_deref().unwrap_or_default();
     let containerd = disk
         .containerd
         .unwrap_or(crate::steps::packages::CONTAINERD_VERSIONS[0]);
-    if let Some((release, revision)) = containerd.split_once('-').filter(|_| !version.is_empty()) {
+    if !version.is_empty()
+        && let Some((release, revision)) = containerd.split_once('-')
+    {
         lines.out("containerd", release);
         lines.out("containerd_revision", revision);
     }
     lines.out("kubelet", version);
-    for image in disk.images.iter().filter(|_| disk.claim.is_none()) {
-        lines.out("image", image);
+
+    if disk.claim.is_none() {
+        for image in &disk.images {
+            lines.out("image", image);
+        }
     }
+}
+
+/// Reports the listeners, the unmanaged containers and the traces of any Kubernetes installation.
+fn workload_lines(lines: &mut ProbeWriter, machine: &SimHost) {
+    let disk = &machine.disk;
     for listener in &machine.foreign.listeners {
         lines.out("listener", listener);
     }
-    let pods = u32::from(disk.kubernetes.is_some() && disk.claim.is_none());
-    lines.out("container", machine.foreign.containers + pods * 4);
+    let is_unmanaged_node = disk.kubernetes.is_some() && disk.claim.is_none();
+    let pods = if is_unmanaged_node { 4 } else { 0 };
+    lines.out("container", machine.foreign.containers + pods);
+
     let joined = disk.kubernetes.is_some() || machine.foreign.cluster.is_some();
     let control_plane = disk.etcd && disk.kubernetes.is_some();
     for (present, trace) in [
@@ -178,17 +209,25 @@ fn workload_lines(lines: &mut ProbeWriter, machine: &SimHost) {
             lines.out("kubernetes", trace);
         }
     }
+}
+
+/// Reports the host's cluster and, on a control plane, its certificates and last backup.
+fn cluster_lines(lines: &mut ProbeWriter, machine: &SimHost) {
+    let disk = &machine.disk;
     if let Some(cluster) = machine.api_url() {
         lines.out("cluster", cluster);
     }
-    if let Some(kubernetes) = &disk.kubernetes {
-        let certificate = crate::steps::backup::ca_certificate(kubernetes.cluster);
-        lines.out(
-            "cluster_ca",
-            pooldeck_external::backup::archive::sha256(certificate.as_bytes()),
-        );
-    }
-    if let Some(kubernetes) = disk.kubernetes.as_ref().filter(|_| control_plane) {
+
+    let Some(kubernetes) = &disk.kubernetes else {
+        return;
+    };
+    let certificate = crate::steps::backup::ca_certificate(kubernetes.cluster);
+    lines.out(
+        "cluster_ca",
+        pooldeck_external::backup::archive::sha256(certificate.as_bytes()),
+    );
+
+    if disk.etcd {
         let expires = disk
             .certificates
             .expires
@@ -200,20 +239,23 @@ fn workload_lines(lines: &mut ProbeWriter, machine: &SimHost) {
         let never = || format!("never {}", kubernetes.since);
         lines.out("backup", disk.backed_up.clone().unwrap_or_else(never));
     }
-    for (present, mark) in [
-        (disk.prepared.is_some(), "hosts"),
-        (disk.prepared.is_some(), "containerd"),
-        (disk.prepared.is_some(), "sysctl"),
-        (disk.prepared.is_some(), "modules"),
-        (disk.claim.is_some(), "motd"),
-    ] {
-        if present {
+}
+
+/// Reports what pooldeck has put on the host: configuration, manual procedure, claim and units.
+fn pooldeck_lines(lines: &mut ProbeWriter, machine: &SimHost) {
+    let disk = &machine.disk;
+    if disk.prepared.is_some() {
+        for mark in ["hosts", "containerd", "sysctl", "modules"] {
             lines.out("mark", mark);
         }
+    }
+    if disk.claim.is_some() {
+        lines.out("mark", "motd");
     }
     if let Some(stamp) = disk.manual.text().and_then(stamp) {
         lines.out("manual_procedure", stamp);
     }
+
     if let Some(claim) = &disk.claim {
         for (key, value) in [
             ("fleet", &claim.fleet),
@@ -232,6 +274,7 @@ fn workload_lines(lines: &mut ProbeWriter, machine: &SimHost) {
             lines.out("claim", format!("{key}={value}"));
         }
     }
+
     for (name, unit) in &machine.boot.units {
         let state = if unit.result.is_some() {
             "active/exited"
@@ -246,7 +289,7 @@ fn workload_lines(lines: &mut ProbeWriter, machine: &SimHost) {
 fn is_drained(world: &SimState, server: &ServerName) -> bool {
     world.clusters.values().any(|cluster| {
         let node = cluster.nodes.get(server.as_str());
-        node.is_some_and(|it| it.cordoned.is_some() && !it.control_plane)
+        node.is_some_and(|node| node.cordoned.is_some() && !node.control_plane)
             && !cluster.pods.iter().any(|pod| {
                 pod.owner == crate::cluster::PodController::Deployment
                     && pod.node.as_deref() == Some(server.as_str())
@@ -262,15 +305,21 @@ fn usage_lines(
     now: Timestamp,
     start: Timestamp,
 ) {
-    let curve = LoadCurve::of(machine);
-    let (cpu, memory) = if is_drained { curve.idle() } else { curve }.at(now, start);
+    let mut curve = LoadCurve::of(machine);
+    if is_drained {
+        curve = curve.idle();
+    }
+    let (cpu, memory) = curve.at(now, start);
     let capacity = machine.hardware.capacity;
+
+    // The counters add up to the uptime at the previous reading.
     let uptime = u64::try_from(now.duration_since(machine.boot.since).as_millis()).unwrap_or(0);
     let times = &mut machine.boot.cpu_times;
     let elapsed = uptime.saturating_sub(times.busy + times.idle);
     let busy = share(elapsed, cpu);
     times.busy += busy;
     times.idle += elapsed - busy;
+
     lines.out(
         "cpu_times",
         format_args!("{} 0 0 {} 0 0 0 0 0 0", times.busy, times.idle),

@@ -26,6 +26,7 @@ use crate::{
 const LATENCY: Duration = Duration::from_millis(50);
 const CLONE_TIME: Duration = Duration::from_secs(6);
 const BOOT_TIME: Duration = Duration::from_secs(6);
+const TEMPLATE_VMID: u32 = 9000;
 const NODE_MEMORY: Bytes = Bytes::gib(256);
 
 /// Returns the settings for a simulated Proxmox VE cluster. `defaults` is the inventory entry that
@@ -107,7 +108,8 @@ pub(crate) fn restore(world: &mut SimState, vm: &Vm, machine: Option<&MachineId>
             host.hardware.machine = machine.clone();
         }
         world.machines.insert(vm.spec.name.clone(), host);
-        (restored.guest.running, restored.spec) = (true, Some(vm.spec.clone()));
+        restored.guest.running = true;
+        restored.spec = Some(vm.spec.clone());
     }
     world.proxmox.guests.insert(vm.vmid, restored);
 }
@@ -159,6 +161,22 @@ fn unreachable() -> Diagnostic {
 }
 
 impl SimProxmox {
+    /// Describes a node. Only running VMs take up its memory.
+    fn node(&self, name: &str) -> ProxmoxNode {
+        let used = self
+            .guests
+            .values()
+            .filter(|vm| vm.guest.running && vm.guest.node == name)
+            .filter_map(|vm| Some(vm.spec.as_ref()?.size.memory.0));
+        ProxmoxNode {
+            name: name.to_owned(),
+            online: true,
+            cores: Some(64),
+            memory: Some(NODE_MEMORY),
+            free_memory: Some(Bytes(used.fold(NODE_MEMORY.0, u64::saturating_sub))),
+        }
+    }
+
     fn get(&mut self, guest: &Guest) -> Result<&mut SimGuest, Diagnostic> {
         let found = self.guests.get_mut(&guest.vmid);
         found.ok_or_else(|| rejection("the VM does not exist"))
@@ -168,15 +186,16 @@ impl SimProxmox {
     /// positive, and decrements it.
     fn respond(&mut self, change: &str, vmid: u32) -> Result<(), Diagnostic> {
         self.changes.push(format!("{change} {vmid}"));
-        self.lost_responses = match self.lost_responses.checked_sub(1) {
-            Some(left) => left,
-            None => return Ok(()),
-        };
+        if self.lost_responses == 0 {
+            return Ok(());
+        }
+        self.lost_responses -= 1;
         Err(unreachable())
     }
 }
 
 impl Simulator {
+    /// Handles an API request, with latency in both directions.
     fn proxmox_call<'a, R: Send>(
         &'a self,
         handle: impl FnOnce(&mut SimState) -> Result<R, Diagnostic> + Send + 'a,
@@ -194,6 +213,7 @@ impl Simulator {
         })
     }
 
+    /// Reads from a VM through its guest agent, which answers once the VM has booted.
     fn agent_call<'a, R: Send + 'a>(
         &'a self,
         guest: &'a Guest,
@@ -201,10 +221,15 @@ impl Simulator {
     ) -> ProxmoxFuture<'a, R> {
         self.proxmox_call(move |world| {
             let spec = world.proxmox.get(guest)?.spec.clone();
-            let host = spec.and_then(|it| world.machines.get(&it.name));
-            host.filter(|it| it.power && it.up_from <= world.now() && !world.proxmox.no_agent)
-                .map(read)
-                .ok_or_else(|| rejection("QEMU guest agent is not running"))
+            if let Some(spec) = spec
+                && let Some(host) = world.machines.get(&spec.name)
+                && host.power
+                && host.up_from <= world.now()
+                && !world.proxmox.no_agent
+            {
+                return Ok(read(host));
+            }
+            Err(rejection("QEMU guest agent is not running"))
         })
     }
 }
@@ -218,22 +243,10 @@ impl ProxmoxConnector for Simulator {
 impl ProxmoxApi for Simulator {
     fn catalog(&self) -> ProxmoxFuture<'_, Catalog> {
         self.proxmox_call(|world| {
-            let node = |name: &str| {
-                let guests = world.proxmox.guests.values();
-                let running = guests.filter(|it| it.guest.running && it.guest.node == name);
-                let used = running.filter_map(|it| Some(it.spec.as_ref()?.size.memory.0));
-                ProxmoxNode {
-                    name: name.to_owned(),
-                    online: true,
-                    cores: Some(64),
-                    memory: Some(NODE_MEMORY),
-                    free_memory: Some(Bytes(used.fold(NODE_MEMORY.0, u64::saturating_sub))),
-                }
-            };
             Ok(Catalog {
-                nodes: vec![node("pve1"), node("pve2")],
+                nodes: vec![world.proxmox.node("pve1"), world.proxmox.node("pve2")],
                 templates: vec![Template {
-                    vmid: 9000,
+                    vmid: TEMPLATE_VMID,
                     name: "debian-13".to_owned(),
                     node: "pve1".to_owned(),
                 }],
@@ -243,7 +256,7 @@ impl ProxmoxApi for Simulator {
 
     fn next_vmid(&self) -> ProxmoxFuture<'_, u32> {
         self.proxmox_call(|world| {
-            let free = (100..9000).find(|it| !world.proxmox.guests.contains_key(it));
+            let free = (100..TEMPLATE_VMID).find(|vmid| !world.proxmox.guests.contains_key(vmid));
             free.ok_or_else(|| rejection("no VMID is free"))
         })
     }
@@ -254,10 +267,11 @@ impl ProxmoxApi for Simulator {
 
     fn guest(&self, vmid: u32) -> ProxmoxFuture<'_, Option<Guest>> {
         self.proxmox_call(move |world| {
-            Ok(world.proxmox.guests.get(&vmid).map(|it| {
-                let mut guest = it.guest.clone();
-                if world.now() < it.cloned_at {
-                    (guest.lock, guest.description) = (Some("clone".to_owned()), String::new());
+            Ok(world.proxmox.guests.get(&vmid).map(|vm| {
+                let mut guest = vm.guest.clone();
+                if world.now() < vm.cloned_at {
+                    guest.lock = Some("clone".to_owned());
+                    guest.description = String::new();
                 }
                 guest
             }))
@@ -275,10 +289,12 @@ impl ProxmoxApi for Simulator {
                 if proxmox.storage_full {
                     return Err(rejection("no space left on device"));
                 }
+
                 proxmox.guests.insert(vm.vmid, guest);
                 proxmox.respond("clone", vm.vmid)
             })
             .await?;
+
             self.clock.sleep(CLONE_TIME).await;
             Ok(())
         })
@@ -296,10 +312,12 @@ impl ProxmoxApi for Simulator {
         })
     }
 
+    /// Applies a change to a VM. Each start creates a new simulated host for it.
     fn change<'a>(&'a self, guest: &'a Guest, change: Change<'a>) -> ProxmoxFuture<'a, ()> {
         self.proxmox_call(move |world| {
             let current = world.proxmox.get(guest)?;
             let spec = current.spec.clone();
+
             let name = match (change, current.guest.running) {
                 (Change::Start | Change::Destroy, true) => return Err(rejection("it is running")),
                 (Change::Resize(disk, size), _) => {
@@ -317,7 +335,7 @@ impl ProxmoxApi for Simulator {
                 }
                 (Change::Stop, _) => {
                     current.guest.running = false;
-                    if let Some(host) = spec.and_then(|it| world.machines.get_mut(&it.name)) {
+                    if let Some(host) = spec.and_then(|spec| world.machines.get_mut(&spec.name)) {
                         host.power = false;
                     }
                     "stop"
@@ -330,6 +348,7 @@ impl ProxmoxApi for Simulator {
                     "destroy"
                 }
             };
+
             world.proxmox.respond(name, guest.vmid)
         })
     }
