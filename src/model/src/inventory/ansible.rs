@@ -5,7 +5,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io::{self, Write},
-    path::{self, Path},
+    path::{self, Path, PathBuf},
     process::{Command, Output, Stdio},
     sync::mpsc,
     thread,
@@ -27,10 +27,13 @@ use super::{
 use crate::{Diagnostic, ErrorKind};
 
 const DEFAULT_TIMEOUT_SECONDS: u64 = 60;
+/// How many words of Ansible's output an error quotes.
+const MAX_CAUSE_WORDS: usize = 80;
 /// Set for Ansible, because an inventory script may in turn call `pooldeck inventory export`.
 const NESTED: &str = "POOLDECK_CALLED_ANSIBLE";
 /// Precedes each result, so that parsing does not depend on Ansible's output format.
 const MARKER: &str = "pooldeck-result:";
+/// Environment variables that override the project's configuration on every call.
 const SETTINGS: [(&str, &str); 11] = [
     (NESTED, "1"),
     ("ANSIBLE_ASK_PASS", "0"),
@@ -61,34 +64,49 @@ pub(super) fn list(
     if let Some(file) = &extra {
         command.arg("-i").arg(file.path());
     }
+
     let output = run(command.arg("--list"), project)?;
-    let listing = serde_json::from_slice::<BTreeMap<String, Value>>(&output.stdout).ok();
-    let Some(mut groups) = listing.filter(|_| output.status.success()) else {
-        return Err(failed(
-            "ansible-inventory --list",
-            &String::from_utf8_lossy(&output.stderr),
-        ));
+    let mut groups: BTreeMap<String, Value> = match serde_json::from_slice(&output.stdout) {
+        Ok(groups) if output.status.success() => groups,
+        _ => {
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            return Err(failed("ansible-inventory --list", &stderr));
+        }
     };
+
+    // `_meta` holds the host variables, and every other key is a group.
     let meta = groups.remove("_meta").unwrap_or_default();
-    let names = |list: &Value| -> Vec<String> {
-        let items = list.as_array().into_iter().flatten();
-        items
-            .filter_map(|it| Some(to_node(it, at).as_str()?.to_owned()))
-            .collect()
-    };
-    let listed: BTreeSet<_> = groups.values().flat_map(|it| names(&it["hosts"])).collect();
-    let hosts = listed.into_iter().map(|name| {
-        let known = known.get(&name);
-        let at = known.map_or(at, |host| &host.at).clone();
-        let values = meta["hostvars"][&name].as_object().into_iter().flatten();
-        let entries = values.map(|(key, value)| {
-            let defined = known.and_then(|host| host.vars.get(key));
-            to_node(value, defined.map_or(&at, |node| &node.at)).named(key)
-        });
-        let vars = Vars::parse(&entries.collect::<Vec<_>>());
-        (name, Host { at, vars })
-    });
-    Ok(hosts.collect())
+    let names: BTreeSet<_> = groups
+        .values()
+        .filter_map(|group| group["hosts"].as_array())
+        .flatten()
+        .filter_map(|name| to_node(name, at).as_str().map(str::to_owned))
+        .collect();
+
+    let mut hosts = Hosts::new();
+    for name in names {
+        let host = to_host(&meta["hostvars"][&name], known.get(&name), at);
+        hosts.insert(name, host);
+    }
+    Ok(hosts)
+}
+
+/// Converts a host's variables from Ansible's listing. Positions come from `known`, the same host
+/// in the static files, or else are `fallback`.
+fn to_host(hostvars: &Value, known: Option<&Host>, fallback: &Position) -> Host {
+    let at = known.map_or(fallback, |host| &host.at).clone();
+
+    let mut entries = Vec::new();
+    for (key, value) in hostvars.as_object().into_iter().flatten() {
+        let definition = known.and_then(|host| host.vars.get(key));
+        let position = definition.map_or(&at, |node| &node.at);
+        entries.push(to_node(value, position).named(key));
+    }
+
+    Host {
+        at,
+        vars: Vars::parse(&entries),
+    }
 }
 
 /// The values of the requested variables, in order, by host.
@@ -102,6 +120,7 @@ pub(super) fn evaluate(
     let mut command = command("ansible", project)?;
     let limit = temporary_file(&wanted.keys().copied().collect::<Vec<_>>().join("\n"))?;
     let vars = temporary_file(&json!({ "pooldeck_wanted": wanted }).to_string())?;
+
     let result = "[inventory_hostname, query('vars', *pooldeck_wanted[inventory_hostname])]";
     command
         .args(["all", "-m", "ansible.builtin.debug", "-a"])
@@ -110,34 +129,59 @@ pub(super) fn evaluate(
         ))
         .arg(format!("--limit=@{}", limit.path().display()))
         .arg(format!("--extra-vars=@{}", vars.path().display()));
+
     let output = run(&mut command, project)?;
-    let [stdout, stderr] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
-    let decode = |text: &str| -> Option<(String, Vec<Value>)> {
-        let encoded = text.split(['"', '\n']).next()?;
-        serde_json::from_slice(&BASE64_STANDARD.decode(encoded).ok()?).ok()
-    };
-    let mut values: BTreeMap<_, _> = stdout.split(MARKER).filter_map(decode).collect();
-    let results = wanted.keys().map(|&host| {
-        let result = values.remove(host).ok_or_else(|| {
-            let heading = format!("{host} |");
-            let mut report = stdout.lines().skip_while(|it| !it.starts_with(&heading));
-            let cause = report.find_map(|line| line.trim().strip_prefix("\"msg\": "));
-            let error = failed(
-                "ansible HOST -m debug -a var=NAME",
-                cause.unwrap_or(&stderr),
-            );
-            // Ansible quotes a value that it cannot evaluate, and stderr covers every host.
-            let mut quoted = wanted.iter().filter(|it| cause.is_none() || *it.0 == host);
-            if quoted.any(|(_, keys)| keys.iter().any(|it| sudo_password::LITERAL.contains(it))) {
-                return error
-                    .with_cause("Ansible's message is not shown, because it may contain the sudo password")
-                    .with_hint("check the vault password; tag a password that contains `{{` or `{%` with `!unsafe`, or use `pooldeck_become_password_file`");
-            }
-            error
-        });
-        (host.to_owned(), result)
-    });
-    Ok(results.collect())
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let stderr = String::from_utf8_lossy(&output.stderr);
+
+    // Each host succeeds or fails by itself, so the exit status is not checked.
+    let mut values: BTreeMap<_, _> = stdout.split(MARKER).filter_map(decode_result).collect();
+    let mut results = Evaluated::new();
+    for &host in wanted.keys() {
+        let result = values
+            .remove(host)
+            .ok_or_else(|| evaluation_error(host, wanted, &stdout, &stderr));
+        results.insert(host.to_owned(), result);
+    }
+    Ok(results)
+}
+
+/// Decodes the host name and values from the text that follows a [`MARKER`].
+fn decode_result(text: &str) -> Option<(String, Vec<Value>)> {
+    let encoded = text.split(['"', '\n']).next()?;
+    serde_json::from_slice(&BASE64_STANDARD.decode(encoded).ok()?).ok()
+}
+
+/// Explains why Ansible printed no result for `host`, without revealing a sudo password.
+fn evaluation_error(
+    host: &str,
+    wanted: &BTreeMap<&str, Vec<&str>>,
+    stdout: &str,
+    stderr: &str,
+) -> Diagnostic {
+    let heading = format!("{host} |");
+    let host_message = stdout
+        .lines()
+        .skip_while(|line| !line.starts_with(&heading))
+        .find_map(|line| line.trim().strip_prefix("\"msg\": "));
+    let error = failed(
+        "ansible HOST -m debug -a var=NAME",
+        host_message.unwrap_or(stderr),
+    );
+
+    // Ansible quotes a value that it cannot evaluate, and stderr covers every host.
+    let may_quote_password = wanted
+        .iter()
+        .filter(|(name, _)| host_message.is_none() || **name == host)
+        .flat_map(|(_, keys)| keys)
+        .any(|key| sudo_password::LITERAL.contains(key));
+    if !may_quote_password {
+        return error;
+    }
+
+    error
+        .with_cause("Ansible's message is not shown, because it may contain the sudo password")
+        .with_hint("check the vault password; tag a password that contains `{{` or `{%` with `!unsafe`, or use `pooldeck_become_password_file`")
 }
 
 /// Converts a value from Ansible's JSON output.
@@ -146,7 +190,9 @@ pub(super) fn to_node(value: &Value, at: &Position) -> YamlNode {
         Value::Null => return YamlNode::null(at),
         Value::String(text) => return YamlNode::string(at, text),
         Value::Bool(_) | Value::Number(_) => return YamlNode::plain(at, value.to_string()),
-        Value::Array(items) => YamlValue::List(items.iter().map(|it| to_node(it, at)).collect()),
+        Value::Array(items) => {
+            YamlValue::List(items.iter().map(|item| to_node(item, at)).collect())
+        }
         Value::Object(map) if map.contains_key("__ansible_vault") => {
             YamlValue::Tagged("!vault".to_owned())
         }
@@ -154,7 +200,7 @@ pub(super) fn to_node(value: &Value, at: &Position) -> YamlNode {
             Some(text) => YamlValue::untemplated(text),
             None => YamlValue::Map(
                 map.iter()
-                    .map(|(key, it)| to_node(it, at).named(key))
+                    .map(|(key, field)| to_node(field, at).named(key))
                     .collect(),
             ),
         },
@@ -165,6 +211,7 @@ pub(super) fn to_node(value: &Value, at: &Position) -> YamlNode {
     }
 }
 
+/// Prepares the Ansible program `name` to run with the project's sources and configuration.
 fn command(name: &str, project: &Project<'_>) -> Result<Command, Diagnostic> {
     let env = project.config.env;
     if env.get(NESTED).is_some() {
@@ -173,11 +220,12 @@ fn command(name: &str, project: &Project<'_>) -> Result<Command, Diagnostic> {
             "move the script out of pooldeck's inventory",
         ));
     }
+
     let program = env.find_program(name).ok_or_else(|| {
         Diagnostic::new(ErrorKind::NotFound, format!("`{name}` is not installed"))
             .with_hint("install ansible-core, and add it to the PATH of the CLI and the captain")
     })?;
-    let absolute = |path: &Path| path::absolute(path).map_err(io_error);
+
     // A new session has no terminal to prompt on, and can be killed as a whole.
     let mut command = Command::new("setsid");
     command
@@ -192,6 +240,8 @@ fn command(name: &str, project: &Project<'_>) -> Result<Command, Diagnostic> {
             "ANSIBLE_INVENTORY_IGNORE",
             project.config.ignored_suffixes(),
         );
+
+    // Ansible runs in the project's directory, where a relative path would name another file.
     if let Some(file) = &project.config.file {
         command.env("ANSIBLE_CONFIG", absolute(file)?);
     }
@@ -204,6 +254,11 @@ fn command(name: &str, project: &Project<'_>) -> Result<Command, Diagnostic> {
     Ok(command)
 }
 
+fn absolute(path: &Path) -> Result<PathBuf, Diagnostic> {
+    path::absolute(path).map_err(io_error)
+}
+
+/// Runs `command` and captures its output. On a timeout, kills its whole process group.
 fn run(command: &mut Command, project: &Project<'_>) -> Result<Output, Diagnostic> {
     let seconds = match project.config.env.get("POOLDECK_ANSIBLE_TIMEOUT") {
         None => DEFAULT_TIMEOUT_SECONDS,
@@ -214,12 +269,15 @@ fn run(command: &mut Command, project: &Project<'_>) -> Result<Output, Diagnosti
             )
         })?,
     };
+
     command
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());
     let child = command.spawn().map_err(io_error)?;
     let group = Pid::from_child(&child);
+
+    // `wait_with_output` has no timeout, so another thread waits.
     let (sender, receiver) = mpsc::channel();
     thread::spawn(move || drop(sender.send(child.wait_with_output())));
     let Ok(output) = receiver.recv_timeout(Duration::from_secs(seconds)) else {
@@ -245,8 +303,9 @@ fn io_error(error: io::Error) -> Diagnostic {
         .with_hint("check that `setsid ansible --version` works and TMPDIR is writable")
 }
 
+/// Builds an error that quotes `output` and suggests `command` for reproducing the failure.
 fn failed(command: &str, output: &str) -> Diagnostic {
-    let words: Vec<_> = output.split_whitespace().take(80).collect();
+    let words: Vec<_> = output.split_whitespace().take(MAX_CAUSE_WORDS).collect();
     let hint = format!(
         "`{command}` must work without a prompt; for a vault, set `vault_password_file` in ansible.cfg"
     );

@@ -76,7 +76,11 @@ impl<'e> AnsibleConfig<'e> {
             return Ok(Self { file, env, values });
         };
         let text = files::read_text(&path)?;
-        let (mut section, mut key, mut key_indent) = ("", String::new(), usize::MAX);
+
+        let mut section = "";
+        // The latest key in this section. A line that is indented further continues its value.
+        let mut key = String::new();
+        let mut key_indent = usize::MAX;
         for (number, line) in (1..).zip(text.lines()) {
             let indent = line.len() - line.trim_start().len();
             let comment = line.find(" ;").or(line.find("\t;"));
@@ -84,12 +88,17 @@ impl<'e> AnsibleConfig<'e> {
             if line.is_empty() || line.starts_with(['#', ';']) {
                 continue;
             }
+
             let at = Position::line(&path, number);
-            if let Some((value, _)) = values.get_mut(&key).filter(|_| indent > key_indent) {
-                value.extend([" ", line]);
-            } else if let Some((name, _)) = line.strip_prefix('[').and_then(|it| it.split_once(']'))
+            if indent > key_indent
+                && let Some((value, _)) = values.get_mut(&key)
             {
-                (section, key_indent) = (name, usize::MAX);
+                value.extend([" ", line]);
+            } else if let Some(header) = line.strip_prefix('[')
+                && let Some((name, _)) = header.split_once(']')
+            {
+                section = name;
+                key_indent = usize::MAX;
             } else if let Some((name, value)) = line.split_once(['=', ':']) {
                 key = format!("{section}.{}", name.trim().to_lowercase());
                 key_indent = indent;
@@ -99,6 +108,7 @@ impl<'e> AnsibleConfig<'e> {
                 return Err(InventoryError::new(&at, "invalid configuration line", hint));
             }
         }
+
         Ok(Self { file, env, values })
     }
 
@@ -113,6 +123,7 @@ impl<'e> AnsibleConfig<'e> {
         }
     }
 
+    /// Returns the file's value for `key`, without surrounding quotes.
     fn in_file(&self, key: &str) -> Option<(&str, Position)> {
         let (value, at) = self.values.get(key)?;
         let value = value.trim();
@@ -134,8 +145,10 @@ impl<'e> AnsibleConfig<'e> {
         let Some((list, at)) = self.in_file("defaults.inventory") else {
             return Vec::new();
         };
-        let sources = list.split(',').filter(|it| !it.trim().is_empty());
-        sources.map(|source| self.path(source, &at)).collect()
+        list.split(',')
+            .filter(|source| !source.trim().is_empty())
+            .map(|source| self.path(source, &at))
+            .collect()
     }
 
     pub(super) fn playbook_dir(&self) -> Option<PathBuf> {
@@ -158,39 +171,56 @@ impl<'e> AnsibleConfig<'e> {
     /// Returns whether to skip the entry `name` in an inventory directory.
     pub(super) fn ignores(&self, name: &str) -> bool {
         fn items(list: &str) -> impl Iterator<Item = &str> {
-            list.split(',').map(str::trim).filter(|it| !it.is_empty())
+            list.split(',')
+                .map(str::trim)
+                .filter(|item| !item.is_empty())
         }
+
         matches!(name, "group_vars" | "host_vars" | "vars_plugins")
             || items(self.ignored_suffixes()).any(|suffix| name.ends_with(suffix))
-            || items(self.ignored_patterns().map_or("", |it| it.0)).any(|it| name.contains(it))
+            || self
+                .ignored_patterns()
+                .is_some_and(|(patterns, _)| items(patterns).any(|pattern| name.contains(pattern)))
     }
 
-    /// Returns a setting that only Ansible itself can apply.
+    /// Returns the position of a setting that only Ansible itself can apply.
     pub(super) fn custom_loader(&self) -> Option<Position> {
-        let is_regex = |c: char| !c.is_alphanumeric() && !"-_, ".contains(c);
-        let patterns = self.ignored_patterns().filter(|it| it.0.contains(is_regex));
-        let changed = LOADER_SETTINGS.iter().find_map(|(key, variable, default)| {
-            self.get(key, variable)
-                .filter(|(value, _)| value != default)
-        });
-        changed.or(patterns).map(|(_, at)| at)
+        for (key, variable, default) in LOADER_SETTINGS {
+            if let Some((value, at)) = self.get(key, variable)
+                && value != default
+            {
+                return Some(at);
+            }
+        }
+
+        // `ignores` matches patterns as substrings, which is wrong if they use regex syntax.
+        let (patterns, at) = self.ignored_patterns()?;
+        let is_regex = patterns.contains(|c: char| !c.is_alphanumeric() && !"-_, ".contains(c));
+        is_regex.then_some(at)
     }
 
     /// Returns the connection settings as inventory variables.
     pub(super) fn defaults(&self) -> Vars {
-        let entries = CONNECTION_SETTINGS
-            .iter()
-            .filter_map(|(key, variable, name)| {
-                let (value, at) = self.get(key, variable).filter(|it| !it.0.is_empty())?;
-                let mut value = value.to_owned();
-                if *name == "private_key_file" && !value.starts_with(['~', '{']) {
-                    value = path::absolute(self.path(&value, &at))
-                        .ok()?
-                        .display()
-                        .to_string();
-                }
-                Some(YamlNode::string(&at, value).named(format!("ansible_{name}")))
-            });
-        Vars::parse(&entries.collect::<Vec<_>>())
+        let mut entries = Vec::new();
+        for (key, variable, name) in CONNECTION_SETTINGS {
+            let Some((value, at)) = self.get(key, variable) else {
+                continue;
+            };
+            if value.is_empty() {
+                continue;
+            }
+
+            // A key's path starts at the configuration file. `~` and templates are expanded later.
+            let mut value = value.to_owned();
+            if name == "private_key_file" && !value.starts_with(['~', '{']) {
+                let Ok(file) = path::absolute(self.path(&value, &at)) else {
+                    continue;
+                };
+                value = file.display().to_string();
+            }
+
+            entries.push(YamlNode::string(&at, value).named(format!("ansible_{name}")));
+        }
+        Vars::parse(&entries)
     }
 }

@@ -39,30 +39,33 @@ pub(super) fn access(
     warnings: &mut Errors,
 ) -> SshAccess {
     settings.get("ansible_connection", errors, require_ssh);
-    let mut access = SshAccess::default();
-    let mut apply_args = |key, access: &mut SshAccess, errors: &mut Errors| {
-        if let Some((text, at)) = settings
-            .get(key, errors, value::text)
-            .zip(settings.position(key))
-        {
-            errors.extend(ssh_args::apply(&text, at, &project.dir, access, warnings).err());
-        }
-    };
-    // This is the order of Ansible's command line, on which ssh uses the first value.
-    apply_args("ansible_ssh_args", &mut access, errors);
-    access.port = access.port.or(settings.any(PORT, errors, value::number));
-    access.user = access
-        .user
-        .or(settings.any(USER, errors, value::ssh_argument));
-    apply_args("ansible_ssh_common_args", &mut access, errors);
-    apply_args("ansible_ssh_extra_args", &mut access, errors);
 
+    // This is the order of Ansible's command line, on which ssh uses the first value.
+    let mut access = SshAccess::default();
+    apply_args(
+        "ansible_ssh_args",
+        settings,
+        project,
+        &mut access,
+        errors,
+        warnings,
+    );
+    let port = settings.any(PORT, errors, value::number);
+    let user = settings.any(USER, errors, value::ssh_argument);
+    access.port = access.port.or(port);
+    access.user = access.user.or(user);
+    for key in ["ansible_ssh_common_args", "ansible_ssh_extra_args"] {
+        apply_args(key, settings, project, &mut access, errors, warnings);
+    }
+
+    // The address defaults to the inventory name. A user in `USER@HOST` has the lowest precedence.
     let destination = settings
         .any(HOST, errors, value::destination)
         .or_else(|| value::destination("ansible_host", &YamlNode::string(at, name), errors));
     let (user, host) = destination.unwrap_or_default();
     access.host = host;
     access.user = access.user.or(user);
+
     let key_file = settings.any(KEY_FILE, errors, value::text);
     access.key_file = key_file.map(|file| {
         if file.starts_with('$') {
@@ -74,17 +77,36 @@ pub(super) fn access(
     access.sudo = settings
         .get("ansible_become", errors, value::boolean)
         .unwrap_or(false);
+
+    // Report a host or user that is unsafe in a proxy command now, instead of when connecting.
     if let Err(error) = access.option_arguments(None) {
         errors.push(InventoryError::from_diagnostic(at, error));
     }
     access
 }
 
+/// Adds the SSH arguments in the variable `key` to `access`, if it is set.
+fn apply_args(
+    key: &str,
+    settings: &Settings,
+    project: &Project<'_>,
+    access: &mut SshAccess,
+    errors: &mut Errors,
+    warnings: &mut Errors,
+) {
+    if let Some(text) = settings.get(key, errors, value::text)
+        && let Some(at) = settings.position(key)
+        && let Err(error) = ssh_args::apply(&text, at, &project.dir, access, warnings)
+    {
+        errors.push(error);
+    }
+}
+
 /// Rejects other connection plugins, for which the address may name a different machine.
 fn require_ssh(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<()> {
     let plugin = value::text(key, node, errors)?;
-    if !["ssh", "smart", "paramiko", "paramiko_ssh", "libssh"].contains(&plugin.rsplit('.').next()?)
-    {
+    let short_name = plugin.rsplit('.').next()?;
+    if !["ssh", "smart", "paramiko", "paramiko_ssh", "libssh"].contains(&short_name) {
         errors.push(InventoryError::new(
             &node.at,
             format!("the connection type `{plugin}` is not supported"),
@@ -102,8 +124,9 @@ pub(super) fn unsupported(key: &str, node: &YamlNode) -> Option<InventoryError> 
     if node.is_unset() || Settings::keys().any(|aliases| aliases.contains(&key)) {
         return None;
     }
+
     let flag = value::boolean(key, node, &mut Vec::new());
-    let has_prefix = |prefixes: &[&str]| prefixes.iter().any(|it| name.starts_with(it));
+    let has_prefix = |prefixes: &[&str]| prefixes.iter().any(|prefix| name.starts_with(prefix));
     let hint = match (name, node.as_str().unwrap_or_default()) {
         // These match what pooldeck does, or only affect how Ansible copies its modules.
         ("become_method" | "become_exe", "sudo" | "ansible.builtin.sudo")
@@ -120,6 +143,7 @@ pub(super) fn unsupported(key: &str, node: &YamlNode) -> Option<InventoryError> 
             "pooldeck manages connection sharing, timeouts and retries itself"
         }
         ("become_password_file" | "become_ask_pass", _) => sudo_password::HINT,
+        // The prefixes come last, because they also match settings that have their own hint.
         _ if has_prefix(&["become_", "sudo", "su_", "doas_"]) => {
             "log in as root, or set `ansible_become: true` to use sudo"
         }
@@ -128,6 +152,7 @@ pub(super) fn unsupported(key: &str, node: &YamlNode) -> Option<InventoryError> 
         }
         _ => return None,
     };
+
     Some(InventoryError::new(
         &node.at,
         format!("ignoring the connection setting `{key}`"),

@@ -54,45 +54,47 @@ pub fn generate(
         })?;
         hosts.push(server.inventory_name());
     }
+
+    // Use the first file that is absent or still as generated, so that no edit is overwritten.
     let project = Project::open(root, env)?;
     let mut edited_file = None;
     for file in file_names(&project.sources[0]) {
-        let previous = match fs::read_to_string(&file) {
-            Ok(text) => Some(text),
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
-            Err(error) => {
-                return Err(Diagnostic::new(
-                    ErrorKind::Io,
-                    format!("failed to read `{}`", file.display()),
-                )
-                .with_cause(error));
-            }
-        };
-        let Some(enabled) = previous
-            .as_deref()
-            .map_or(Some(BTreeSet::new()), parse_generated)
-        else {
-            edited_file = Some(file);
-            continue;
-        };
+        let previous = read_if_exists(&file)?;
+        let mut already_enabled = BTreeSet::new();
+        if let Some(text) = &previous {
+            let Some(listed) = parse_generated(text) else {
+                edited_file = Some(file);
+                continue;
+            };
+            already_enabled = listed;
+        }
+
+        hosts.extend(already_enabled.iter().map(String::as_str));
         let generated = EnableFile {
-            text: render(
-                hosts
-                    .iter()
-                    .copied()
-                    .chain(enabled.iter().map(String::as_str)),
-            ),
+            text: render(hosts),
             file,
             previous,
             edited_file,
         };
         return validate(root, env, names, generated);
     }
+
     Err(Diagnostic::new(
         ErrorKind::FailedPrecondition,
         format!("too many edited {FILE_STEM} files for `{}`", root.display()),
     )
     .with_hint("merge them into your host files"))
+}
+
+fn read_if_exists(file: &Path) -> Result<Option<String>, Diagnostic> {
+    match fs::read_to_string(file) {
+        Ok(text) => Ok(Some(text)),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+        Err(error) => {
+            let message = format!("failed to read `{}`", file.display());
+            Err(Diagnostic::new(ErrorKind::Io, message).with_cause(error))
+        }
+    }
 }
 
 /// Yields the possible generated files of an inventory source.
@@ -104,6 +106,7 @@ pub(super) fn file_names(source: &Path) -> impl Iterator<Item = PathBuf> {
     } else {
         source.with_added_extension(FILE_STEM)
     };
+
     (1..=MAX_FILES).map(move |number| {
         let mut file = stem.clone().into_os_string();
         if number > 1 {
@@ -116,44 +119,44 @@ pub(super) fn file_names(source: &Path) -> impl Iterator<Item = PathBuf> {
 
 /// Renders a file that enables the hosts with these inventory names.
 pub fn render<'n>(names: impl IntoIterator<Item = &'n str>) -> String {
-    let line = |name: &str| {
-        // A word with a leading letter and a digit is never a YAML number, boolean or null.
-        let plain = name.starts_with(|c: char| c.is_ascii_alphabetic())
-            && name.contains(|c: char| c.is_ascii_digit())
-            && name
-                .chars()
-                .all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
-        if plain {
-            format!("    {name}: {{ pooldeck_use: true }}\n")
-        } else {
-            format!(
-                "    {}: {{ pooldeck_use: true }}\n",
-                serde_json::json!(name)
-            )
-        }
-    };
     let names: BTreeSet<&str> = names.into_iter().collect();
-    names
-        .into_iter()
-        .fold(HEADER.to_owned(), |text, name| text + &line(name))
+    let mut text = HEADER.to_owned();
+    text.extend(names.into_iter().map(host_line));
+    text
+}
+
+/// Renders the entry that enables one host, and quotes its name if YAML could misread it.
+fn host_line(name: &str) -> String {
+    // A word with a leading letter and a digit is never a YAML number, boolean or null.
+    let is_plain = name.starts_with(|c: char| c.is_ascii_alphabetic())
+        && name.contains(|c: char| c.is_ascii_digit())
+        && name
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
+
+    if is_plain {
+        format!("    {name}: {{ pooldeck_use: true }}\n")
+    } else {
+        format!(
+            "    {}: {{ pooldeck_use: true }}\n",
+            serde_json::json!(name)
+        )
+    }
 }
 
 /// Returns the hosts in a generated file, or `None` if it has been edited.
 fn parse_generated(previous: &str) -> Option<BTreeSet<String>> {
-    let name = |line: &str| {
-        Some(
-            line.trim()
-                .rsplit_once(": {")?
-                .0
-                .trim_matches('"')
-                .to_owned(),
-        )
-    };
-    let lines = previous.strip_prefix(HEADER)?.lines();
-    let names: BTreeSet<String> = lines.map(name).collect::<Option<_>>()?;
-    (render(names.iter().map(String::as_str)) == previous).then_some(names)
+    let mut names = BTreeSet::new();
+    for line in previous.strip_prefix(HEADER)?.lines() {
+        let (name, _) = line.trim().rsplit_once(": {")?;
+        names.insert(name.trim_matches('"').to_owned());
+    }
+
+    let is_unedited = render(names.iter().map(String::as_str)) == previous;
+    is_unedited.then_some(names)
 }
 
+/// Combines inventory errors into one diagnostic.
 fn describe(errors: Vec<InventoryError>) -> Diagnostic {
     let causes: Vec<String> = errors
         .into_iter()
@@ -175,15 +178,20 @@ fn validate(
 ) -> Result<EnableFile, Diagnostic> {
     let updated =
         read_with(root, env, Some((&generated.file, &generated.text))).map_err(describe)?;
-    let still_disabled = names.iter().find(|name| {
-        let server = updated.servers.get(*name);
-        !server.is_some_and(|server| server.enabled)
-    });
-    still_disabled.map_or(Ok(generated), |name| {
-        Err(Diagnostic::new(
-            ErrorKind::FailedPrecondition,
-            format!("server `{name}` is disabled in host_vars"),
-        )
-        .with_hint("set `pooldeck_use: true` there"))
-    })
+
+    // The generated file sets inline host variables, which `host_vars` overrides.
+    for name in names {
+        let is_enabled = updated
+            .servers
+            .get(name)
+            .is_some_and(|server| server.enabled);
+        if !is_enabled {
+            return Err(Diagnostic::new(
+                ErrorKind::FailedPrecondition,
+                format!("server `{name}` is disabled in host_vars"),
+            )
+            .with_hint("set `pooldeck_use: true` there"));
+        }
+    }
+    Ok(generated)
 }

@@ -29,13 +29,17 @@ impl Environment {
     /// Expands `~`, `$NAME` and `${NAME}` where they form a whole component of `path`.
     pub(super) fn expand(&self, path: &str) -> PathBuf {
         let parts = path.split('/').map(|part| {
-            let name = part.strip_prefix('$').or((part == "~").then_some("HOME"));
+            let name = match part {
+                "~" => Some("HOME"),
+                _ => part.strip_prefix('$'),
+            };
             name.and_then(|name| self.get(name.trim_matches(['{', '}'])))
                 .unwrap_or(part)
         });
         parts.collect::<Vec<_>>().join("/").into()
     }
 
+    /// Searches the absolute directories of `PATH` for the file `name`.
     pub(super) fn find_program(&self, name: &str) -> Option<PathBuf> {
         env::split_paths(self.get("PATH")?)
             .map(|dir| dir.join(name))

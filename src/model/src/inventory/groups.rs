@@ -9,6 +9,9 @@ use super::{
     yaml::{Position, YamlKey, YamlNode, YamlValue, implicit_type},
 };
 
+/// The default of `ansible_group_priority`.
+const DEFAULT_PRIORITY: i64 = 1;
+
 /// Hosts by inventory name.
 pub(super) type Hosts = BTreeMap<String, Host>;
 
@@ -66,7 +69,7 @@ impl GroupTree {
         parent: Option<&str>,
         report: &mut Report,
     ) {
-        for ((key, node), _) in last_definitions(groups, report) {
+        for Definition { key, node, .. } in last_definitions(groups, report) {
             report.errors.extend(invalid_name(key, "group"));
             if let Some(parent) = parent.and_then(|parent| self.groups.get_mut(parent)) {
                 parent.children.insert(key.text.clone());
@@ -75,6 +78,7 @@ impl GroupTree {
         }
     }
 
+    /// Creates a group, or merges another definition into it.
     fn add_group(&mut self, key: &YamlKey, node: &YamlNode, report: &mut Report) {
         self.groups
             .entry(key.text.clone())
@@ -82,14 +86,19 @@ impl GroupTree {
                 at: key.at.clone(),
                 vars: Vars::default(),
                 children: BTreeSet::new(),
-                priority: 1,
+                priority: DEFAULT_PRIORITY,
             });
+
         let mut malformed = Vec::new();
         let sections = value::entries(&key.text, node, &mut malformed).unwrap_or_default();
         for error in malformed {
             report.add(error, has_pooldeck_key(key, node));
         }
-        for ((section, node), _) in last_definitions(sections, report) {
+
+        for Definition {
+            key: section, node, ..
+        } in last_definitions(sections, report)
+        {
             match section.text.as_str() {
                 "vars" => self.add_vars(&key.text, node, &mut report.errors),
                 "children" => {
@@ -98,8 +107,8 @@ impl GroupTree {
                 }
                 "hosts" => {
                     let hosts = section_entries("hosts", node, &mut report.errors);
-                    for (entry, is_duplicate) in last_definitions(&hosts, report) {
-                        self.add_hosts(entry, is_duplicate, &key.text, report);
+                    for definition in last_definitions(&hosts, report) {
+                        self.add_hosts(&definition, &key.text, report);
                     }
                 }
                 _ => report.add(unknown_section(section), has_pooldeck_key(section, node)),
@@ -111,46 +120,50 @@ impl GroupTree {
         let Some(entries) = value::entries("vars", node, errors) else {
             return;
         };
+
         let vars = Vars::parse(entries);
         let key = "ansible_group_priority";
         let priority = vars
             .get(key)
             .and_then(|node| value::signed(key, node, errors));
+
         if let Some(group) = self.groups.get_mut(group) {
             group.vars.overlay(&vars);
             group.priority = priority.unwrap_or(group.priority);
         }
     }
 
-    fn add_hosts(
-        &mut self,
-        (pattern, node): &(YamlKey, YamlNode),
-        is_duplicate: bool,
-        group: &str,
-        report: &mut Report,
-    ) {
+    /// Adds the hosts of one pattern, such as `node[01:20]:2222`, to `group`.
+    fn add_hosts(&mut self, definition: &Definition<'_>, group: &str, report: &mut Report) {
+        let pattern = definition.key;
         let at = &pattern.at;
+
         let mut faults = Vec::from_iter(invalid_name(pattern, "server"));
-        // A mistyped name would point an enabled server at another machine.
-        faults.extend(is_duplicate.then(|| duplicate_key(pattern)));
-        let mut vars =
-            Vars::parse(value::entries(&pattern.text, node, &mut faults).unwrap_or_default());
+        // A duplicate may be a mistyped name, which points an enabled server at another machine.
+        if definition.is_duplicate {
+            faults.push(duplicate_key(pattern));
+        }
+        let entries = value::entries(&pattern.text, definition.node, &mut faults);
+        let mut vars = Vars::parse(entries.unwrap_or_default());
         if !faults.is_empty() {
             vars.overlay(&Vars::faulty(faults));
         }
+
         let (names, port) = match host_pattern::expand(&pattern.text) {
             Ok(expanded) => expanded,
             Err(reason) => {
                 let hint = "write ranges as `node[01:20]` or `node[a:d]`";
-                return report.errors.push(InventoryError::new(at, reason, hint));
+                report.errors.push(InventoryError::new(at, reason, hint));
+                return;
             }
         };
         let port = port.map(|port| {
             Vars::parse(&[YamlNode::string(at, port.to_string()).named("ansible_port")])
         });
+
         for name in names {
             if self.hosts.len() >= host_pattern::MAX_HOSTS && !self.hosts.contains_key(&name) {
-                return report.errors.push(InventoryError::new(
+                report.errors.push(InventoryError::new(
                     at,
                     format!(
                         "the inventory has more than {} servers",
@@ -158,56 +171,88 @@ impl GroupTree {
                     ),
                     "check the host ranges, or split the fleet across several stores",
                 ));
+                return;
             }
+
             let host = self.hosts.entry(name.clone()).or_insert_with(|| HostEntry {
                 at: at.clone(),
                 // Ansible applies `host:port` only where the host first appears.
                 vars: port.clone().unwrap_or_default(),
                 groups: BTreeSet::new(),
             });
-            for (key, first, second) in port
-                .iter()
-                .chain([&vars])
-                .flat_map(|it| host.vars.conflicts(it))
-            {
-                let conflict = InventoryError::new(
-                    &second.at,
-                    format!("server `{name}` has conflicting values for `{key}`"),
-                    format!("first set at {}; remove one of them", first.at.location()),
-                );
-                report.add(conflict, key == "pooldeck_use");
+            if let Some(port) = &port {
+                report_conflicts(&name, &host.vars, port, report);
             }
+            report_conflicts(&name, &host.vars, &vars, report);
+
             host.vars.overlay(&vars);
             host.groups.insert(group.to_owned());
         }
     }
 }
 
-/// Reports duplicate keys and, like Ansible, keeps the last definition of each. The flag is set if
-/// it replaced another.
+/// Reports the settings on which two definitions of the host `name` disagree.
+fn report_conflicts(name: &str, earlier: &Vars, later: &Vars, report: &mut Report) {
+    for (key, first, second) in earlier.conflicts(later) {
+        let conflict = InventoryError::new(
+            &second.at,
+            format!("server `{name}` has conflicting values for `{key}`"),
+            format!("first set at {}; remove one of them", first.at.location()),
+        );
+
+        // The order of the definitions must not decide whether a server may be changed.
+        let is_error = key == "pooldeck_use";
+        report.add(conflict, is_error);
+    }
+}
+
+/// The effective entry for one key of a mapping.
+struct Definition<'e> {
+    key: &'e YamlKey,
+    node: &'e YamlNode,
+    /// It replaced an earlier entry with the same key.
+    is_duplicate: bool,
+}
+
+/// Reports duplicate keys and, like Ansible, keeps the last definition of each.
 fn last_definitions<'e>(
     entries: &'e [(YamlKey, YamlNode)],
     report: &mut Report,
-) -> Vec<(&'e (YamlKey, YamlNode), bool)> {
-    let (mut kept, mut indexes) = (Vec::new(), BTreeMap::new());
-    for entry in entries {
-        let index = *indexes.entry(&entry.0.text).or_insert(kept.len());
-        if index == kept.len() {
-            kept.push((entry, false));
+) -> Vec<Definition<'e>> {
+    let mut kept = Vec::new();
+    let mut indexes = BTreeMap::new();
+    for (key, node) in entries {
+        let index = *indexes.entry(&key.text).or_insert(kept.len());
+        let is_duplicate = index < kept.len();
+        let definition = Definition {
+            key,
+            node,
+            is_duplicate,
+        };
+
+        if is_duplicate {
+            let replaced = std::mem::replace(&mut kept[index], definition);
+            report.add(
+                duplicate_key(key),
+                has_pooldeck_key(replaced.key, replaced.node),
+            );
         } else {
-            let ((key, node), _) = std::mem::replace(&mut kept[index], (entry, true));
-            report.add(duplicate_key(&entry.0), has_pooldeck_key(key, node));
+            kept.push(definition);
         }
     }
     kept
 }
 
-/// Ansible skips misplaced entries with a warning. Skipping a `pooldeck_*` variable is an error
-/// instead, because it may be what keeps a server disabled.
+/// Returns whether an entry is or contains a `pooldeck_*` variable.
+///
+/// Ansible skips misplaced entries with a warning. Skipping such a variable is an error instead,
+/// because it may be what keeps a server disabled.
 fn has_pooldeck_key(key: &YamlKey, node: &YamlNode) -> bool {
     key.text.starts_with("pooldeck_")
         || match &node.value {
-            YamlValue::Map(entries) => entries.iter().any(|(key, it)| has_pooldeck_key(key, it)),
+            YamlValue::Map(entries) => entries
+                .iter()
+                .any(|(key, value)| has_pooldeck_key(key, value)),
             YamlValue::List(items) => items.iter().any(|item| has_pooldeck_key(key, item)),
             _ => false,
         }
@@ -215,7 +260,8 @@ fn has_pooldeck_key(key: &YamlKey, node: &YamlNode) -> bool {
 
 /// Rejects a name that YAML 1.1 does not read as a string.
 fn invalid_name(key: &YamlKey, kind: &str) -> Option<InventoryError> {
-    let (name, yaml_type) = (&key.text, implicit_type(key)?);
+    let yaml_type = implicit_type(key)?;
+    let name = &key.text;
     Some(InventoryError::new(
         &key.at,
         format!("invalid {kind} name `{name}`: Ansible reads it as a YAML {yaml_type}"),
@@ -285,6 +331,7 @@ impl<'t> VarResolver<'t> {
                 parents.entry(child).or_default().push(name);
             }
         }
+
         let mut resolver = Self {
             tree,
             depth: BTreeMap::new(),
@@ -292,6 +339,7 @@ impl<'t> VarResolver<'t> {
             group_vars,
             cache: BTreeMap::new(),
         };
+
         for (name, group) in &tree.groups {
             if resolver.depth_of(name, &mut Vec::new()).is_none() {
                 errors.push(InventoryError::new(
@@ -312,12 +360,15 @@ impl<'t> VarResolver<'t> {
         if path.contains(&name) {
             return None;
         }
+
         path.push(name);
+        // A group without a parent is implicitly a child of `all`.
         let mut depth = usize::from(name != "all");
         for parent in self.parents.get(name).cloned().unwrap_or_default() {
             depth = depth.max(self.depth_of(parent, path)? + 1);
         }
         path.pop();
+
         self.depth.insert(name, depth);
         Some(depth)
     }
@@ -336,14 +387,19 @@ impl<'t> VarResolver<'t> {
         hosts.collect()
     }
 
+    /// Returns the variables that a host gets from its groups.
     fn inherited(&mut self, host: &'t HostEntry) -> Vars {
         let groups: BTreeSet<&str> = host.groups.iter().map(String::as_str).collect();
-        let cached = self.cache.get(&groups).cloned();
-        let vars = cached.unwrap_or_else(|| self.merge_groups(&groups));
-        self.cache.entry(groups).or_insert_with(|| vars.clone());
+        if let Some(cached) = self.cache.get(&groups) {
+            return cached.clone();
+        }
+
+        let vars = self.merge_groups(&groups);
+        self.cache.insert(groups, vars.clone());
         vars
     }
 
+    /// Merges the variables of the `direct` groups and all their ancestors.
     fn merge_groups(&self, direct: &BTreeSet<&'t str>) -> Vars {
         let mut groups = BTreeSet::new();
         let mut pending: Vec<&str> = direct.iter().copied().collect();
@@ -352,19 +408,21 @@ impl<'t> VarResolver<'t> {
                 pending.extend(self.parents.get(name).into_iter().flatten());
             }
         }
+
         // In Ansible, `ungrouped` contains exactly the hosts that are in no other group.
         groups.remove("all");
         groups.remove("ungrouped");
         if groups.is_empty() {
             groups.insert("ungrouped");
         }
+
         let mut order: Vec<&str> = groups.into_iter().collect();
         order.sort_by_key(|name| {
             let priority = self
                 .tree
                 .groups
                 .get(*name)
-                .map_or(1, |group| group.priority);
+                .map_or(DEFAULT_PRIORITY, |group| group.priority);
             (self.depth.get(name).copied().unwrap_or(1), priority, *name)
         });
         order.insert(0, "all");
@@ -377,7 +435,10 @@ impl<'t> VarResolver<'t> {
         for group in order.iter().filter_map(|name| self.tree.groups.get(*name)) {
             vars.overlay(&group.vars);
         }
-        for names in [&order[..1], &order[1..]] {
+
+        // `group_vars/all` in any directory ranks below the files of all other groups.
+        let (all, others) = order.split_at(1);
+        for names in [all, others] {
             for dir in self.group_vars {
                 for file in names.iter().filter_map(|name| dir.get(*name)) {
                     vars.overlay(file);

@@ -10,12 +10,15 @@ const LETTERS: &str = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
 /// Returns the pattern's host names and optional port, or a description of the syntax error.
 pub(super) fn expand(pattern: &str) -> Result<(Vec<String>, Option<u16>), String> {
     let (pattern, port) = split_port(pattern)?;
-    let bracketed = pattern
-        .strip_prefix('[')
-        .and_then(|it| it.strip_suffix(']'));
-    if let Some(address) = bracketed.filter(|it| it.parse::<IpAddr>().is_ok()) {
+
+    // `[fd00::1]` is an address, not a range.
+    if let Some(rest) = pattern.strip_prefix('[')
+        && let Some(address) = rest.strip_suffix(']')
+        && address.parse::<IpAddr>().is_ok()
+    {
         return Ok((vec![address.to_owned()], port));
     }
+
     let mut names = Vec::new();
     expand_into(pattern, &mut names)?;
     Ok((names, port))
@@ -23,17 +26,21 @@ pub(super) fn expand(pattern: &str) -> Result<(Vec<String>, Option<u16>), String
 
 /// Splits off a `:2222` suffix, ignoring colons inside a range or an IPv6 address.
 fn split_port(pattern: &str) -> Result<(&str, Option<u16>), String> {
-    let is_number = |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
-    let has_colon = |name: &str| name.split(['[', ']']).step_by(2).any(|it| it.contains(':'));
-    match pattern.rsplit_once(':') {
-        Some((name, port)) if is_number(port) && !has_colon(name) && !name.is_empty() => port
-            .parse()
-            .map(|port| (name, Some(port)))
-            .map_err(|_| format!("invalid port `{port}`")),
-        _ => Ok((pattern, None)),
+    let Some((name, port)) = pattern.rsplit_once(':') else {
+        return Ok((pattern, None));
+    };
+
+    let is_number = !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());
+    let mut outside_brackets = name.split(['[', ']']).step_by(2);
+    if !is_number || name.is_empty() || outside_brackets.any(|part| part.contains(':')) {
+        return Ok((pattern, None));
     }
+
+    let port = port.parse().map_err(|_| format!("invalid port `{port}`"))?;
+    Ok((name, Some(port)))
 }
 
+/// Expands the first range of `pattern`, and recurses for the others.
 fn expand_into(pattern: &str, names: &mut Vec<String>) -> Result<(), String> {
     let Some((head, rest)) = pattern.split_once('[') else {
         if names.len() >= MAX_HOSTS {
@@ -42,6 +49,7 @@ fn expand_into(pattern: &str, names: &mut Vec<String>) -> Result<(), String> {
         names.push(pattern.to_owned());
         return Ok(());
     };
+
     let (range, tail) = rest
         .split_once(']')
         .ok_or_else(|| "range is missing a closing `]`".to_owned())?;
@@ -68,9 +76,12 @@ fn expand_range(range: &str) -> Result<Vec<String>, String> {
             ));
         }
     };
+
     let first = if first.is_empty() { "0" } else { first };
-    let values = match (letter(first), letter(last)) {
-        (Some(a), Some(b)) if a <= b => LETTERS[a..=b].chars().map(String::from).collect(),
+    let values = match (letter_index(first), letter_index(last)) {
+        (Some(from), Some(to)) if from <= to => {
+            LETTERS[from..=to].chars().map(String::from).collect()
+        }
         (None, None) => numbers(first, last)?,
         _ => {
             return Err(format!(
@@ -81,16 +92,24 @@ fn expand_range(range: &str) -> Result<Vec<String>, String> {
     Ok(values.into_iter().step_by(step).collect())
 }
 
-fn letter(text: &str) -> Option<usize> {
-    LETTERS.find(text).filter(|_| text.len() == 1)
+/// Returns the position of a single letter in [`LETTERS`].
+fn letter_index(text: &str) -> Option<usize> {
+    if text.len() != 1 {
+        return None;
+    }
+    LETTERS.find(text)
 }
 
+fn parse_bound(text: &str) -> Result<usize, String> {
+    text.parse()
+        .map_err(|_| format!("range bound `{text}` is not a number or a letter"))
+}
+
+/// Expands an inclusive numeric range. A leading zero in `first` pads all numbers to its width.
 fn numbers(first: &str, last: &str) -> Result<Vec<String>, String> {
-    let number = |text: &str| {
-        text.parse::<usize>()
-            .map_err(|_| format!("range bound `{text}` is not a number or a letter"))
-    };
-    let (from, to) = (number(first)?, number(last)?);
+    let from = parse_bound(first)?;
+    let to = parse_bound(last)?;
+
     let width = if first.len() > 1 && first.starts_with('0') {
         first.len()
     } else {
@@ -101,12 +120,14 @@ fn numbers(first: &str, last: &str) -> Result<Vec<String>, String> {
             "zero-padded range bounds `{first}` and `{last}` differ in length"
         ));
     }
+
     if from > to {
         return Err(format!("range `[{first}:{last}]` is descending"));
     }
     if to - from >= MAX_HOSTS {
         return Err(format!("range expands to more than {MAX_HOSTS} hosts"));
     }
+
     Ok((from..=to).map(|n| format!("{n:0width$}")).collect())
 }
 

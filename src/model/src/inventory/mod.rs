@@ -2,6 +2,16 @@
 //!
 //! Loading is all or nothing, and reports every error with its position. Static INI and YAML files
 //! are read directly; Ansible is run for everything else. The inventory is never modified.
+//!
+//! A load has four stages:
+//!
+//! 1. `project` finds the sources and the `ansible.cfg` that applies to them.
+//! 2. `files` reads them, and `groups` merges each host's variables by Ansible's precedence.
+//! 3. `servers` evaluates and validates the variables that pooldeck uses, and no others.
+//! 4. `proxmox` does the same for the `all` group, from which VMs inherit.
+//!
+//! A problem that concerns only some hosts is called a fault. It is an error if the host is enabled
+//! and otherwise a warning, because an inventory also lists machines that pooldeck does not manage.
 
 mod ansible;
 mod bmc;
@@ -168,6 +178,8 @@ fn read_with(
     let (hosts, all, mut report) = Loader::load(&project, extra);
     let servers = servers::resolve(&hosts, &project, &mut report);
     let proxmox = proxmox::resolve(&all, hosts, &project, &mut report);
+
+    // Each host of a group reports the findings in that group's variables.
     for findings in [&mut report.errors, &mut report.warnings] {
         findings.sort();
         findings.dedup();
@@ -175,6 +187,7 @@ fn read_with(
     if !report.errors.is_empty() {
         return Err(report.errors);
     }
+
     for (access, password) in report.sudo_passwords {
         password.register(&access);
     }
@@ -194,6 +207,7 @@ pub fn nearest<'a>(text: &str, candidates: impl IntoIterator<Item = &'a str>) ->
     candidates
         .into_iter()
         .map(|candidate| (strsim::levenshtein(text, candidate), candidate))
+        // Allow one edit for every three characters, and at least one.
         .filter(|(edits, candidate)| *edits <= candidate.len().max(3) / 3)
         .min_by_key(|(edits, _)| *edits)
         .map(|(_, candidate)| candidate)

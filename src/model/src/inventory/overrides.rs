@@ -20,8 +20,9 @@ static FIELDS: LazyLock<Value> = LazyLock::new(|| {
         .expect("the embedded field list is valid")
 });
 
-/// Fields and `extraArgs` that pooldeck's steps depend on, each with the hint for the operator.
-fn managed(path: &str) -> Option<&'static str> {
+/// Returns the hint for the operator if pooldeck's steps depend on the field or `extraArgs` entry
+/// at `path`, which therefore must not be overridden.
+fn managed_hint(path: &str) -> Option<&'static str> {
     let (_document, field) = path.split_once('.')?;
     Some(match field {
         "kubernetesVersion" => "set `version` in `pooldeck_kubernetes` instead",
@@ -66,7 +67,7 @@ fn managed(path: &str) -> Option<&'static str> {
     })
 }
 
-/// `key` is the setting's name, such as `kubelet_configuration`.
+/// Reads the overrides in the setting `key`, such as `kubelet_configuration`.
 pub(super) fn parse_overrides(key: &str, node: &YamlNode, errors: &mut Errors) -> Overrides {
     Overrides(convert(key, &FIELDS[key], node, errors).unwrap_or_default())
 }
@@ -78,13 +79,7 @@ fn convert(path: &str, schema: &Value, node: &YamlNode, errors: &mut Errors) -> 
             mapping(path, schema, node, errors)
         }
         (Value::Array(_), _) | (Value::Null, YamlValue::List(_)) => {
-            let values = items(path, node, errors).iter().filter_map(|item| {
-                let value = convert(path, &schema[0], item, errors)?;
-                let name = value["name"].as_str().unwrap_or_default();
-                errors.extend(managed_error(&format!("{path}.{name}"), item));
-                Some(value)
-            });
-            Some(values.collect())
+            Some(list(path, &schema[0], node, errors))
         }
         (Value::Null, YamlValue::Scalar { plain: true, .. }) => {
             let text = text(path, node, errors)?;
@@ -107,14 +102,34 @@ fn convert(path: &str, schema: &Value, node: &YamlNode, errors: &mut Errors) -> 
     }
 }
 
+/// Converts the items of a list, and reports those that pooldeck manages.
+fn list(path: &str, item_schema: &Value, node: &YamlNode, errors: &mut Errors) -> Value {
+    let mut values = Vec::new();
+    for item in items(path, node, errors) {
+        let Some(value) = convert(path, item_schema, item, errors) else {
+            continue;
+        };
+
+        // An item of `extraArgs` is identified by its `name`.
+        let name = value["name"].as_str().unwrap_or_default();
+        errors.extend(managed_error(&format!("{path}.{name}"), item));
+        values.push(value);
+    }
+    Value::Array(values)
+}
+
+/// Converts a mapping, and reports managed and unknown fields. `*` in `schema` matches any key.
 fn mapping(path: &str, schema: &Value, node: &YamlNode, errors: &mut Errors) -> Option<Value> {
     let mut fields = Map::new();
     for (key, node) in unique_entries(path, node, errors)? {
         let path = format!("{path}.{}", key.text);
         let field = schema.get(&key.text).or_else(|| schema.get("*"));
+
         if let Some(error) = managed_error(&path, node) {
             errors.push(error);
-        } else if let (None, Some(known)) = (field, schema.as_object()) {
+        } else if field.is_none()
+            && let Some(known) = schema.as_object()
+        {
             let hint = match nearest(&key.text, known.keys().map(String::as_str)) {
                 Some(suggestion) => format!("did you mean `{suggestion}`?"),
                 None => "see https://kubernetes.io/docs/reference/config-api/".to_owned(),
@@ -132,7 +147,7 @@ fn mapping(path: &str, schema: &Value, node: &YamlNode, errors: &mut Errors) -> 
 }
 
 fn managed_error(path: &str, node: &YamlNode) -> Option<InventoryError> {
-    let hint = managed(path)?;
+    let hint = managed_hint(path)?;
     Some(InventoryError::new(
         &node.at,
         format!("`{path}` is managed by pooldeck"),

@@ -12,50 +12,91 @@ use super::{Environment, InventoryError, config::AnsibleConfig, enable, value::E
 
 const CONFIG_FILE: &str = "ansible.cfg";
 const VARS_DIRS: [&str; 2] = ["group_vars", "host_vars"];
+const ROOT_UID: u32 = 0;
+const WRITABLE_BY_OTHERS: u32 = 0o002;
 
 /// Locates the inventory, in the order given in `docs/reference/configuration.md`.
 ///
 /// The result may be an Ansible configuration file, which stands for the sources that it lists. An
 /// explicit path is returned even if it does not exist.
 pub fn find(flag: Option<&Path>, env: &Environment, cwd: &Path) -> Option<PathBuf> {
-    find_selected(flag, env, cwd).or_else(|| {
-        let variable = |name| env.get(name).map(|path| env.expand(path));
-        let global = global_config(env).filter(|_| local_config(cwd, env).is_none());
-        let xdg = variable("XDG_CONFIG_HOME").or_else(|| Some(variable("HOME")?.join(".config")));
-        xdg.map(|dir| dir.join("pooldeck/inventory"))
-            .filter(|path| path.exists())
-            .or_else(|| global.filter(|file| lists_inventory(file, env)))
-    })
+    if let Some(selected) = find_selected(flag, env, cwd) {
+        return Some(selected);
+    }
+
+    let config_home = path_variable(env, "XDG_CONFIG_HOME")
+        .or_else(|| path_variable(env, "HOME").map(|home| home.join(".config")));
+    if let Some(dir) = config_home {
+        let inventory = dir.join("pooldeck/inventory");
+        if inventory.exists() {
+            return Some(inventory);
+        }
+    }
+
+    // Ansible reads only one configuration file, so a local one hides the global one even if it
+    // lists no inventory.
+    if local_config(cwd, env).is_some() {
+        return None;
+    }
+    global_config(env).filter(|file| lists_inventory(file, env))
 }
 
 /// Like [`find`], without the per-user and system-wide defaults.
 pub fn find_selected(flag: Option<&Path>, env: &Environment, cwd: &Path) -> Option<PathBuf> {
-    let variable = |name| env.get(name).map(|path| env.expand(path));
-    flag.map(Path::to_owned)
-        .or_else(|| variable("POOLDECK_INVENTORY"))
-        .or_else(|| variable("ANSIBLE_INVENTORY"))
-        .or_else(|| local_config(cwd, env).filter(|file| lists_inventory(file, env)))
-        .or_else(|| Some(cwd.join("inventory")).filter(|path| path.exists()))
+    if let Some(path) = flag {
+        return Some(path.to_owned());
+    }
+
+    for name in ["POOLDECK_INVENTORY", "ANSIBLE_INVENTORY"] {
+        if let Some(path) = path_variable(env, name) {
+            return Some(path);
+        }
+    }
+
+    if let Some(config) = local_config(cwd, env)
+        && lists_inventory(&config, env)
+    {
+        return Some(config);
+    }
+
+    let inventory = cwd.join("inventory");
+    inventory.exists().then_some(inventory)
+}
+
+/// Returns the expanded path in the environment variable `name`.
+fn path_variable(env: &Environment, name: &str) -> Option<PathBuf> {
+    env.get(name).map(|path| env.expand(path))
 }
 
 fn lists_inventory(config: &Path, env: &Environment) -> bool {
-    AnsibleConfig::read(Some(config.to_owned()), env).is_ok_and(|it| !it.inventory().is_empty())
+    AnsibleConfig::read(Some(config.to_owned()), env)
+        .is_ok_and(|config| !config.inventory().is_empty())
 }
 
 /// Returns whether two paths lead to the same inventory, or one of them to a part of the other.
 /// Follows symbolic links and `ansible.cfg`, and reads no inventory file.
 pub fn is_same(one: &Path, other: &Path, env: &Environment) -> bool {
-    let sources = |root: &Path| -> Vec<PathBuf> {
-        let sources =
-            Project::open(root, env).map_or_else(|_| vec![root.to_owned()], |it| it.sources);
-        sources.iter().map(|it| canonical(it)).collect()
-    };
-    let is_within = |part: &[PathBuf], whole: &[PathBuf]| {
-        part.iter()
-            .all(|it| whole.iter().any(|source| it.starts_with(source)))
-    };
-    let (one, other) = (sources(one), sources(other));
+    let one = canonical_sources(one, env);
+    let other = canonical_sources(other, env);
     is_within(&one, &other) || is_within(&other, &one)
+}
+
+/// Resolves the sources that `root` stands for, or `root` itself if it cannot be opened.
+fn canonical_sources(root: &Path, env: &Environment) -> Vec<PathBuf> {
+    let Ok(project) = Project::open(root, env) else {
+        return vec![canonical(root)];
+    };
+    project
+        .sources
+        .iter()
+        .map(|source| canonical(source))
+        .collect()
+}
+
+/// Returns whether every path of `part` is at or below a path of `whole`.
+fn is_within(part: &[PathBuf], whole: &[PathBuf]) -> bool {
+    part.iter()
+        .all(|path| whole.iter().any(|source| path.starts_with(source)))
 }
 
 /// Returns the files and directories whose changes can affect the inventory at `root`.
@@ -63,8 +104,11 @@ pub fn watched_paths(root: &Path, env: &Environment) -> Vec<PathBuf> {
     let Ok(project) = Project::open(root, env) else {
         return vec![root.to_owned()];
     };
-    let dirs = project.vars_dirs().into_iter();
-    dirs.flat_map(|dir| VARS_DIRS.map(|name| dir.join(name)))
+
+    project
+        .vars_dirs()
+        .into_iter()
+        .flat_map(|dir| VARS_DIRS.map(|name| dir.join(name)))
         .chain(project.sources)
         .chain(project.config.file)
         .collect()
@@ -75,6 +119,7 @@ pub fn unused_files(root: &Path, env: &Environment, cwd: &Path) -> Vec<Inventory
     let Ok(project) = Project::open(root, env) else {
         return Vec::new();
     };
+
     let mut warnings = Vec::new();
     let config = cwd.join(CONFIG_FILE);
     if config.is_file()
@@ -88,7 +133,12 @@ pub fn unused_files(root: &Path, env: &Environment, cwd: &Path) -> Vec<Inventory
             "to use it, set ANSIBLE_CONFIG for both the CLI and the captain",
         ));
     }
-    let used: Vec<_> = project.vars_dirs().iter().map(|it| canonical(it)).collect();
+
+    let used: Vec<_> = project
+        .vars_dirs()
+        .iter()
+        .map(|dir| canonical(dir))
+        .collect();
     for dir in [cwd, &project.dir.join("playbooks")] {
         if has_vars(dir) && !used.contains(&canonical(dir)) {
             warnings.push(InventoryError::in_file(
@@ -98,6 +148,7 @@ pub fn unused_files(root: &Path, env: &Environment, cwd: &Path) -> Vec<Inventory
             ));
         }
     }
+
     warnings
 }
 
@@ -114,17 +165,15 @@ pub(super) struct Project<'e> {
 }
 
 impl<'e> Project<'e> {
+    /// Opens the project of `root`, which is an inventory source or a configuration that lists some.
     pub(super) fn open(root: &Path, env: &'e Environment) -> Result<Self, InventoryError> {
         let base = canonical(directory_of(root));
-        // Some inventories are called `hosts.cfg`, so the name alone does not decide.
-        let as_config = (root.extension())
-            .filter(|extension| *extension == "cfg" || *extension == "ini")
-            .and_then(|_| AnsibleConfig::read(Some(root.to_owned()), env).ok())
-            .filter(|config| !config.inventory().is_empty());
+
         let mut warnings = Vec::new();
-        let (dir, mut sources, config) = if let Some(config) = as_config {
+        let (dir, mut sources, config) = if let Some(config) = read_as_config(root, env) {
             (base, config.inventory(), config)
         } else if root.ends_with(CONFIG_FILE) {
+            // Report a read or syntax error in preference to the missing setting.
             AnsibleConfig::read(Some(root.to_owned()), env)?;
             let hint = "set `inventory` under `[defaults]`";
             return Err(InventoryError::in_file(
@@ -137,10 +186,13 @@ impl<'e> Project<'e> {
             let file = local_config(&dir, env).or_else(|| global_config(env));
             (dir, vec![root.to_owned()], AnsibleConfig::read(file, env)?)
         };
+
+        // A directory contains the files that enable servers. Those of a single file lie beside it.
         if sources[0].is_file() {
             let generated = enable::file_names(&sources[0]).filter(|file| file.exists());
             sources.extend(generated.collect::<Vec<_>>());
         }
+
         Ok(Self {
             playbook_dir: canonical(config.playbook_dir().as_ref().unwrap_or(&dir)),
             dir,
@@ -163,13 +215,36 @@ impl<'e> Project<'e> {
     }
 }
 
+/// Reads `root` if it is an Ansible configuration that lists inventory sources.
+fn read_as_config<'e>(root: &Path, env: &'e Environment) -> Option<AnsibleConfig<'e>> {
+    let extension = root.extension()?;
+    if extension != "cfg" && extension != "ini" {
+        return None;
+    }
+
+    // Some inventories are called `hosts.cfg`, so the name alone does not decide.
+    let config = AnsibleConfig::read(Some(root.to_owned()), env).ok()?;
+    if config.inventory().is_empty() {
+        return None;
+    }
+    Some(config)
+}
+
 /// Finds the project of the inventory in the absolute directory `base`.
+///
+/// The first trusted candidate wins: an ancestor with `ansible.cfg`, the parent of a nearby
+/// `inventory` or `inventories`, then a nearby ancestor with variables. The default is `base`.
 fn project_dir<'p>(base: &'p Path, warnings: &mut Errors) -> &'p Path {
-    let configured = base.ancestors().filter(|it| it.join(CONFIG_FILE).is_file());
-    let conventional = (base.ancestors().take(3))
+    let configured = base
+        .ancestors()
+        .filter(|dir| dir.join(CONFIG_FILE).is_file());
+    let conventional = base
+        .ancestors()
+        .take(3)
         .filter(|dir| dir.ends_with("inventory") || dir.ends_with("inventories"))
         .filter_map(Path::parent);
     let with_vars = base.ancestors().skip(1).take(2).filter(|dir| has_vars(dir));
+
     for dir in configured.chain(conventional).chain(with_vars) {
         // Templates can run commands, so the search trusts only root and the inventory's owner.
         let (message, hint) = if is_world_writable(dir) {
@@ -177,7 +252,7 @@ fn project_dir<'p>(base: &'p Path, warnings: &mut Errors) -> &'p Path {
                 "ignoring the Ansible configuration in this world-writable directory",
                 "run `chmod o-w` on the directory",
             )
-        } else if owner(dir) != Some(0) && owner(dir) != owner(base) {
+        } else if owner(dir) != Some(ROOT_UID) && owner(dir) != owner(base) {
             (
                 "ignoring the Ansible configuration in this directory: another user owns it",
                 "give it the same owner as the inventory, or pass its ansible.cfg as `--inventory`",
@@ -185,26 +260,36 @@ fn project_dir<'p>(base: &'p Path, warnings: &mut Errors) -> &'p Path {
         } else {
             return dir;
         };
+
         if dir.join(CONFIG_FILE).exists() || has_vars(dir) {
             warnings.push(InventoryError::in_file(dir, message, hint));
         }
     }
+
     base
 }
 
-/// The first half of Ansible's search order (`find_ini_config_file` in `config/manager.py`).
+/// Finds the configuration that `ANSIBLE_CONFIG` names, or else the one in `dir`.
+///
+/// This is the first half of Ansible's search (`find_ini_config_file` in `config/manager.py`).
 fn local_config(dir: &Path, env: &Environment) -> Option<PathBuf> {
-    let explicit = env.get("ANSIBLE_CONFIG").map(|path| env.expand(path));
-    let explicit = explicit
-        .into_iter()
-        .flat_map(|it| [it.join(CONFIG_FILE), it]);
-    explicit
-        .chain((!is_world_writable(dir)).then(|| dir.join(CONFIG_FILE)))
-        .find(|file| file.is_file())
+    let mut candidates = Vec::new();
+    if let Some(path) = path_variable(env, "ANSIBLE_CONFIG") {
+        // The variable may name the file or its directory.
+        candidates.extend([path.join(CONFIG_FILE), path]);
+    }
+    if !is_world_writable(dir) {
+        candidates.push(dir.join(CONFIG_FILE));
+    }
+
+    candidates.into_iter().find(|file| file.is_file())
 }
 
+/// Finds the user's configuration, or else the system's.
 fn global_config(env: &Environment) -> Option<PathBuf> {
-    let home = env.get("HOME").map(|it| Path::new(it).join(".ansible.cfg"));
+    let home = env
+        .get("HOME")
+        .map(|home| Path::new(home).join(".ansible.cfg"));
     let mut files = home.into_iter().chain(env.system_config.clone());
     files.find(|file| file.is_file())
 }
@@ -219,15 +304,15 @@ fn owner(path: &Path) -> Option<u32> {
 
 fn is_world_writable(dir: &Path) -> bool {
     dir.metadata()
-        .is_ok_and(|it| it.permissions().mode() & 0o002 != 0)
+        .is_ok_and(|metadata| metadata.permissions().mode() & WRITABLE_BY_OTHERS != 0)
 }
 
 /// Returns a directory itself, or the parent of a file.
 pub(super) fn directory_of(source: &Path) -> &Path {
-    source
-        .parent()
-        .filter(|_| !source.is_dir())
-        .unwrap_or(source)
+    match source.parent() {
+        Some(parent) if !source.is_dir() => parent,
+        _ => source,
+    }
 }
 
 /// Resolves a path if it exists. The empty path is the working directory.

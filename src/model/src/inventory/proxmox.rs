@@ -55,33 +55,65 @@ pub(super) fn resolve(
     let errors = &mut report.errors;
     let at = all.get(KEY).map(|node| node.at.clone());
     for node in hosts.values().filter_map(|host| host.vars.get(KEY)) {
-        // Ansible does not say where the variables of a dynamic host are set.
-        if at
-            .as_ref()
-            .is_none_or(|at| *at != node.at && !report.needs_ansible)
-        {
+        let is_misplaced = match &at {
+            None => true,
+            // Ansible does not say where the variables of a dynamic host are set.
+            Some(at) => *at != node.at && !report.needs_ansible,
+        };
+        if is_misplaced {
             let message = format!("`{KEY}` applies to the whole fleet");
             let hint = "set it once, for the `all` group, in a file that is not encrypted";
             errors.push(InventoryError::new(&node.at, message, hint));
         }
     }
+
     let at = at?;
     errors.extend(all.faults());
+
+    // Templates are evaluated for a host, so add one that is only in `all`.
     let host = Host {
         at: at.clone(),
         vars: all.clone(),
     };
     hosts.insert(ANY_VM.to_owned(), host);
-    let (mut settings, config) = (Settings::default(), project.config.defaults());
-    for key in Settings::keys()
-        .flatten()
+    let settings = inherited_settings(all, &hosts, project, errors);
+
+    let name = ProxmoxSettings::placeholder_name();
+    // Discard the warnings, which are the same as for any other host in `all`.
+    let access = connection::access(
+        name.as_str(),
+        &at,
+        &settings,
+        project,
+        errors,
+        &mut Vec::new(),
+    );
+    let defaults = settings.to_server(name, access, at.location(), errors);
+
+    let node = settings.get(KEY, errors, |_, node, _| Some(node.clone()))?;
+    parse(&node, defaults, errors).map(Arc::new)
+}
+
+/// Evaluates the settings that VMs inherit from `all` and `ansible.cfg`. `hosts` must contain
+/// [`ANY_VM`].
+fn inherited_settings(
+    all: &Vars,
+    hosts: &Hosts,
+    project: &Project<'_>,
+    errors: &mut Errors,
+) -> Settings {
+    let config = project.config.defaults();
+    let mut settings = Settings::default();
+    for key in Settings::keys().flatten() {
         // cloud-init grants the user of a VM passwordless sudo.
-        .filter(|it| !NOT_INHERITED.contains(it) && !sudo_password::is_key(it))
-    {
+        if NOT_INHERITED.contains(key) || sudo_password::is_key(key) {
+            continue;
+        }
         let Some(node) = all.get(key).or(config.get(key)) else {
             continue;
         };
-        let problem = match template::render(node, ANY_VM, &hosts, project) {
+
+        let problem = match template::render(node, ANY_VM, hosts, project) {
             Ok(value) if value.is_null() => continue,
             Ok(value) => {
                 settings.insert(key, value);
@@ -96,47 +128,44 @@ pub(super) fn resolve(
         let hint = "use a literal value in the `all` group, or move it to another group";
         errors.push(InventoryError::new(&node.at, message, hint));
     }
-    let name = ProxmoxSettings::placeholder_name();
-    // Discard the warnings, which are the same as for any other host in `all`.
-    let access = connection::access(
-        name.as_str(),
-        &at,
-        &settings,
-        project,
-        errors,
-        &mut Vec::new(),
-    );
-    let defaults = settings.to_server(name, access, at.location(), errors);
-    let node = settings.get(KEY, errors, |_, node, _| Some(node.clone()))?;
-    parse(&node, defaults, errors).map(Arc::new)
+    settings
 }
 
+/// Reads the `pooldeck_proxmox` mapping. `defaults` holds the settings that VMs inherit.
+///
+/// Each field is validated by itself first. Only if all are valid are the missing ones reported.
 fn parse(node: &YamlNode, defaults: Server, errors: &mut Errors) -> Option<ProxmoxSettings> {
     let errors_before = errors.len();
     let mut fields = Fields::new(KEY, node, errors)?;
+
     let url = fields.get("url", url);
     let ca_file = fields.get("ca_file", path);
     let token_id = fields.get("token_id", token_id);
     let token_file = fields.get("token_file", path).map(PasswordSource::File);
     let token_env = fields.get("token_env", variable_name);
+
     let template = fields.get("template", identifier);
     let nodes = fields.get("nodes", |key, node, errors| {
-        let names = items(key, node, errors).iter();
-        names.filter_map(|it| identifier(key, it, errors)).collect()
+        items(key, node, errors)
+            .iter()
+            .filter_map(|item| identifier(key, item, errors))
+            .collect()
     });
     let storage = fields.get("storage", identifier);
     let resource_pool = fields.get("resource_pool", identifier);
-    let usual = VmSize::default();
+    let default_size = VmSize::default();
     let size = VmSize {
-        cores: fields.get("cores", number).unwrap_or(usual.cores),
-        memory: fields.get("memory", bytes).unwrap_or(usual.memory),
-        disk: fields.get("disk", bytes).unwrap_or(usual.disk),
+        cores: fields.get("cores", number).unwrap_or(default_size.cores),
+        memory: fields.get("memory", bytes).unwrap_or(default_size.memory),
+        disk: fields.get("disk", bytes).unwrap_or(default_size.disk),
     };
+
     let range = fields.get("addresses", address_range);
     let gateway = fields.get("gateway", gateway);
     let user = fields.get("user", ssh_argument);
     let ssh_public_keys = fields.get("ssh_public_keys", public_keys);
     let max_automatic_vms = fields.get("max_automatic_vms", limit).unwrap_or(0);
+
     fields.reject_unknown();
     if let Err(error) = size.validate() {
         errors.push(InventoryError::from_diagnostic(&node.at, error));
@@ -148,11 +177,8 @@ fn parse(node: &YamlNode, defaults: Server, errors: &mut Errors) -> Option<Proxm
 
     let mut require = |is_met: bool, what: &str, hint: &str| {
         if !is_met {
-            errors.push(InventoryError::new(
-                &node.at,
-                format!("`{KEY}` needs {what}"),
-                hint,
-            ));
+            let message = format!("`{KEY}` needs {what}");
+            errors.push(InventoryError::new(&node.at, message, hint));
         }
     };
     let user = user.or(defaults.access.user.clone());
@@ -178,14 +204,19 @@ fn parse(node: &YamlNode, defaults: Server, errors: &mut Errors) -> Option<Proxm
         "a `template` for automatic VMs",
         "set `template` to a name or VMID",
     );
+
+    let is_network_valid = match (range, gateway) {
+        (Some((subnet, _)), Some(gateway)) => subnet.contains(&gateway),
+        (None, None) => true,
+        _ => false,
+    };
     require(
-        match (range, gateway) {
-            (Some((first, _)), Some(gateway)) => first.contains(&gateway),
-            (range, gateway) => range.is_none() && gateway.is_none(),
-        },
+        is_network_valid,
         "both a range of `addresses` and a `gateway` in their subnet, or neither",
         RANGE_HINT,
     );
+
+    // Each value that is missing here has been reported above.
     Some(ProxmoxSettings {
         login: ProxmoxLogin {
             url: url?,
@@ -219,7 +250,8 @@ const RANGE_HINT: &str =
 
 /// Reads a string and converts it. An invalid value may be a secret, so it is not echoed.
 fn convert<T>(
-    (key, node): (&str, &YamlNode),
+    key: &str,
+    node: &YamlNode,
     errors: &mut Errors,
     hint: &str,
     parse: impl FnOnce(&str) -> Option<T>,
@@ -231,7 +263,7 @@ fn convert<T>(
 /// Reads an HTTPS URL and returns its origin. The path `/api2/json` is optional, as in other
 /// Proxmox clients.
 fn url(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<String> {
-    convert((key, node), errors, URL_HINT, |text| {
+    convert(key, node, errors, URL_HINT, |text| {
         let url = Url::parse(text).ok()?;
         let is_valid = url.scheme() == "https"
             && ["", "/api2/json"].contains(&url.path().trim_end_matches('/'))
@@ -240,17 +272,20 @@ fn url(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<String> {
     })
 }
 
+/// Reads `USER@REALM!NAME`.
 fn token_id(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<String> {
-    convert((key, node), errors, TOKEN_ID_HINT, |text| {
+    convert(key, node, errors, TOKEN_ID_HINT, |text| {
         let (user, name) = text.split_once('!')?;
         (user.contains('@') && is_word(user, "-_.@") && is_word(name, "-_."))
             .then(|| text.to_owned())
     })
 }
 
+/// Reads the name of a template, node, storage or resource pool.
 fn identifier(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<String> {
     convert(
-        (key, node),
+        key,
+        node,
         errors,
         "use the name that Proxmox shows",
         |text| is_word(text, "-_./").then(|| text.to_owned()),
@@ -258,13 +293,13 @@ fn identifier(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<String>
 }
 
 fn limit(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<u32> {
-    convert((key, node), errors, "use 0 or a positive integer", |text| {
+    convert(key, node, errors, "use 0 or a positive integer", |text| {
         text.parse().ok()
     })
 }
 
 fn gateway(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<Ipv4Addr> {
-    convert((key, node), errors, RANGE_HINT, |text| text.parse().ok())
+    convert(key, node, errors, RANGE_HINT, |text| text.parse().ok())
 }
 
 /// Reads `FIRST-LAST/PREFIX`. Returns `None` for `dhcp`.
@@ -272,44 +307,53 @@ fn address_range(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<(Ipv
     if node.as_str() == Some("dhcp") {
         return None;
     }
-    convert((key, node), errors, RANGE_HINT, |text| {
+
+    convert(key, node, errors, RANGE_HINT, |text| {
         let (first, last) = text.split_once('-')?;
         let last: Ipv4Net = last.trim().parse().ok()?;
         let first = Ipv4Net::new(first.trim().parse().ok()?, last.prefix_len()).ok()?;
-        (first.addr() <= last.addr() && first.trunc() == last.trunc()).then(|| (first, last.addr()))
+        let is_valid = first.addr() <= last.addr() && first.trunc() == last.trunc();
+        is_valid.then(|| (first, last.addr()))
     })
 }
 
 /// Reads inline keys, and files with one key per line.
 fn public_keys(key: &str, node: &YamlNode, errors: &mut Errors) -> Vec<String> {
-    let read = |item: &YamlNode, errors: &mut Errors| -> Option<Vec<String>> {
-        let value = text(key, item, errors)?;
-        // Anything else with a space may be a private key, which an error about a path would quote.
-        let contents = if value.contains(' ') {
-            value
-        } else {
-            let file = path(key, item, errors)?;
-            match read_text(&file) {
-                Ok(contents) => contents,
-                Err(error) => {
-                    let message = format!("{}: {}", file.display(), error.message);
-                    return reject(item, errors, message, "check the path and its permissions");
-                }
-            }
-        };
-        let lines = contents.lines().map(str::trim);
-        let lines = lines.filter(|it| !it.is_empty() && !it.starts_with('#'));
-        lines
-            .map(parse_public_key)
-            .collect::<Option<_>>()
-            .or_else(|| {
-                let message = format!("`{key}` has an entry that is not an SSH public key");
-                reject(item, errors, message, "give a `.pub` file or its contents")
-            })
-    };
-    let entries = items(key, node, errors).iter();
-    entries
-        .filter_map(|it| read(it, errors))
+    items(key, node, errors)
+        .iter()
+        .filter_map(|item| public_key_entry(key, item, errors))
         .flatten()
         .collect()
+}
+
+/// Reads one item of `ssh_public_keys`, which is either keys or the path of a file with keys.
+fn public_key_entry(key: &str, item: &YamlNode, errors: &mut Errors) -> Option<Vec<String>> {
+    let value = text(key, item, errors)?;
+
+    // A value with a space is never taken for a path. It may be a private key, which an error about
+    // the path would quote.
+    let contents = if value.contains(' ') {
+        value
+    } else {
+        let file = path(key, item, errors)?;
+        match read_text(&file) {
+            Ok(contents) => contents,
+            Err(error) => {
+                let message = format!("{}: {}", file.display(), error.message);
+                return reject(item, errors, message, "check the path and its permissions");
+            }
+        }
+    };
+
+    let keys: Option<Vec<_>> = contents
+        .lines()
+        .map(str::trim)
+        .filter(|line| !line.is_empty() && !line.starts_with('#'))
+        .map(parse_public_key)
+        .collect();
+    if keys.is_none() {
+        let message = format!("`{key}` has an entry that is not an SSH public key");
+        return reject(item, errors, message, "give a `.pub` file or its contents");
+    }
+    keys
 }

@@ -38,13 +38,16 @@ const PLACEHOLDERS: [&str; 6] = [
 ];
 /// Certificates reach the scripts in one environment variable, which Linux limits to 128 KiB.
 const MAX_CERTIFICATE_BYTES: u16 = 32 << 10;
+/// How much of a PEM file is read.
+const MAX_PEM_FILE_BYTES: u64 = 1 << 20;
 const PEM_BEGIN: &str = "-----BEGIN CERTIFICATE-----";
 const PEM_END: &str = "-----END CERTIFICATE-----";
 
-/// Returns `None` if the value is null or not a mapping.
+/// Reads `pooldeck_kubernetes`. Returns `None` if the value is null or not a mapping.
 pub(super) fn parse_repos(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<Repos> {
     let errors_before = errors.len();
     let mut fields = Fields::new(key, node, errors)?;
+
     let repos = Repos {
         version: fields.get("version", version),
         releases: fields.get("releases", releases),
@@ -81,6 +84,7 @@ pub(super) fn parse_repos(key: &str, node: &YamlNode, errors: &mut Errors) -> Op
         oidc: fields.get("oidc", oidc),
     };
     fields.reject_unknown();
+
     // A key that is invalid would otherwise be reported as missing too.
     if errors.len() == errors_before
         && let Err(error) = repos.check_signing()
@@ -88,6 +92,13 @@ pub(super) fn parse_repos(key: &str, node: &YamlNode, errors: &mut Errors) -> Op
         errors.push(InventoryError::from_diagnostic(&node.at, error));
     }
     Some(repos)
+}
+
+/// Whether a mapping must have credentials.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Presence {
+    Required,
+    Optional,
 }
 
 /// A mapping whose valid keys are those that are read from it.
@@ -111,6 +122,7 @@ impl<'a> Fields<'a> {
         })
     }
 
+    /// Marks `key` as valid and converts its value with `read`. A missing key gives the default.
     pub(super) fn get<T: Default>(
         &mut self,
         key: &'static str,
@@ -121,14 +133,16 @@ impl<'a> Fields<'a> {
         entry.map_or_else(T::default, |(_, node)| read(key, node, self.errors))
     }
 
-    pub(super) fn credentials(&mut self, required: bool) -> Option<Credentials> {
+    /// Reads `username` together with exactly one of `password_file` and `password_env`.
+    pub(super) fn credentials(&mut self, presence: Presence) -> Option<Credentials> {
         let username = self.get("username", text);
         let file = self.get("password_file", path).map(PasswordSource::File);
         let variable = self
             .get("password_env", variable_name)
             .map(PasswordSource::Env);
+
         match (username, file, variable) {
-            (None, None, None) if !required => None,
+            (None, None, None) if presence == Presence::Optional => None,
             (Some(username), Some(password), None) | (Some(username), None, Some(password)) => {
                 Some(Credentials { username, password })
             }
@@ -141,22 +155,25 @@ impl<'a> Fields<'a> {
         }
     }
 
+    /// Reports each key that has not been read.
     pub(super) fn reject_unknown(self) {
         for (key, _) in self.entries {
             let name = key.text.as_str();
             if self.known.contains(&name) {
                 continue;
             }
-            let hint = match nearest(name, self.known.iter().copied()) {
-                _ if name == "password" => {
-                    "inventory values are stored; use `password_file` or `password_env`".to_owned()
-                }
-                _ if name.starts_with("token") && self.known.contains(&"token_file") => {
-                    "use `token_id`, and `token_file` or `token_env` for the secret".to_owned()
-                }
-                Some(suggestion) => format!("did you mean `{suggestion}`?"),
-                None => format!("valid keys are `{}`", self.known.join("`, `")),
+
+            // An inline secret is not a typo, so its hint comes before the spelling suggestions.
+            let hint = if name == "password" {
+                "inventory values are stored; use `password_file` or `password_env`".to_owned()
+            } else if name.starts_with("token") && self.known.contains(&"token_file") {
+                "use `token_id`, and `token_file` or `token_env` for the secret".to_owned()
+            } else if let Some(suggestion) = nearest(name, self.known.iter().copied()) {
+                format!("did you mean `{suggestion}`?")
+            } else {
+                format!("valid keys are `{}`", self.known.join("`, `"))
             };
+
             let message = format!("unknown key `{name}` in `{}`", self.name);
             self.errors
                 .push(InventoryError::new(&key.at, message, hint));
@@ -172,7 +189,10 @@ pub(super) fn unique_entries<'n>(
 ) -> Option<&'n [(YamlKey, YamlNode)]> {
     let entries = entries(key, node, errors)?;
     for (index, (key, _)) in entries.iter().enumerate() {
-        if entries[..index].iter().any(|(it, _)| it.text == key.text) {
+        if entries[..index]
+            .iter()
+            .any(|(earlier, _)| earlier.text == key.text)
+        {
             errors.push(duplicate_key(key));
         }
     }
@@ -191,6 +211,7 @@ pub(super) fn items<'n>(key: &str, node: &'n YamlNode, errors: &mut Errors) -> &
     }
 }
 
+/// Records an error at `node` and returns `None`.
 pub(super) fn reject<T>(
     node: &YamlNode,
     errors: &mut Errors,
@@ -209,53 +230,80 @@ pub(super) fn is_word(text: &str, punctuation: &str) -> bool {
 
 /// Normalizes a version to `v1.37.3`.
 fn version(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<String> {
-    release::parse_version(&text(key, node, errors)?)
-        .map(|version| format!("v{version}"))
-        .map_err(|error| errors.push(InventoryError::from_diagnostic(&node.at, error)))
-        .ok()
+    match release::parse_version(&text(key, node, errors)?) {
+        Ok(version) => Some(format!("v{version}")),
+        Err(error) => {
+            errors.push(InventoryError::from_diagnostic(&node.at, error));
+            None
+        }
+    }
 }
 
 /// Reads a site's additions to the release table.
 fn releases(key: &str, node: &YamlNode, errors: &mut Errors) -> Releases {
-    let read = |item: &YamlNode, errors: &mut Errors| {
-        let mut fields = Fields::new(key, item, errors)?;
-        let [version, end_of_life, containerd, series] =
-            ["version", "end_of_life", "containerd", "containerd_series"]
-                .map(|it| fields.get(it, text));
-        fields.reject_unknown();
-        let semver =
-            |text: Option<String>| semver::Version::parse(text?.trim_start_matches('v')).ok();
-        let parse = || {
-            let version = semver(version).filter(|it| it.major == 1 && it.pre.is_empty())?;
-            let containerd = semver(containerd).filter(|it| it.major >= 2)?;
-            let series = match series {
-                Some(series) => semver(Some(format!("{series}.0"))).map(|_| series)?,
-                None => containerd.major.to_string(),
-            };
-            Some(Release {
-                version,
-                end_of_life: end_of_life?.parse().ok()?,
-                containerd_series: series,
-                containerd,
-                images: Vec::new(),
-            })
-        };
-        parse().or_else(|| {
-            let hint =
-                "write each as `{version: 1.38.0, end_of_life: 2028-02-28, containerd: 2.3.0}`";
-            reject(
-                item,
-                errors,
-                format!("`{key}` has an invalid release"),
-                hint,
-            )
-        })
-    };
-    let all = items(key, node, errors).iter();
-    Releases(all.filter_map(|it| read(it, errors)).collect())
+    let releases = items(key, node, errors)
+        .iter()
+        .filter_map(|item| release_entry(key, item, errors))
+        .collect();
+    Releases(releases)
 }
 
-/// `gpg --fingerprint` prints the digits in groups of four.
+fn release_entry(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<Release> {
+    let mut fields = Fields::new(key, node, errors)?;
+    let raw = RawRelease {
+        version: fields.get("version", text),
+        end_of_life: fields.get("end_of_life", text),
+        containerd: fields.get("containerd", text),
+        containerd_series: fields.get("containerd_series", text),
+    };
+    fields.reject_unknown();
+
+    raw.parse().or_else(|| {
+        let message = format!("`{key}` has an invalid release");
+        let hint = "write each as `{version: 1.38.0, end_of_life: 2028-02-28, containerd: 2.3.0}`";
+        reject(node, errors, message, hint)
+    })
+}
+
+/// An item of `releases`, as it is written.
+struct RawRelease {
+    version: Option<String>,
+    end_of_life: Option<String>,
+    containerd: Option<String>,
+    containerd_series: Option<String>,
+}
+
+impl RawRelease {
+    /// Returns `None` unless this is a final Kubernetes 1.x release with containerd 2 or later.
+    fn parse(self) -> Option<Release> {
+        let version = parse_semver(&self.version?)?;
+        let containerd = parse_semver(&self.containerd?)?;
+        if version.major != 1 || !version.pre.is_empty() || containerd.major < 2 {
+            return None;
+        }
+
+        let containerd_series = match self.containerd_series {
+            // An explicit series is `MAJOR.MINOR`.
+            Some(series) if parse_semver(&format!("{series}.0")).is_some() => series,
+            Some(_) => return None,
+            None => containerd.major.to_string(),
+        };
+
+        Some(Release {
+            version,
+            end_of_life: self.end_of_life?.parse().ok()?,
+            containerd_series,
+            containerd,
+            images: Vec::new(),
+        })
+    }
+}
+
+fn parse_semver(text: &str) -> Option<semver::Version> {
+    semver::Version::parse(text.trim_start_matches('v')).ok()
+}
+
+/// Reads a key fingerprint, without the spaces that `gpg --fingerprint` prints.
 fn fingerprint(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<String> {
     text(key, node, errors).map(|hex| hex.replace(' ', "").to_ascii_uppercase())
 }
@@ -263,6 +311,8 @@ fn fingerprint(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<String
 /// Reads a URL or image reference that has no user information.
 fn address(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<String> {
     let value = text(key, node, errors)?;
+
+    // The `@` of an image digest does not introduce a host.
     if value.replace("@sha256:", "").contains('@') {
         let hint = "this value is stored and displayed; use `username` and `password_file` under `proxy` or `registry_credentials`, or /etc/apt/auth.conf.d on the servers";
         return reject(
@@ -278,9 +328,11 @@ fn address(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<String> {
 /// Reads an HTTP or HTTPS URL in which each of `extras` may also appear.
 fn url(key: &str, node: &YamlNode, errors: &mut Errors, extras: &[&str]) -> Option<String> {
     let value = address(key, node, errors)?;
+
+    // Validate a copy in which a letter stands in for each extra.
     let plain = extras
         .iter()
-        .fold(value.clone(), |url, it| url.replace(it, "x"));
+        .fold(value.clone(), |url, extra| url.replace(extra, "x"));
     match plain.split_once("://") {
         Some(("http" | "https", rest)) if is_word(rest, "-._~:/?[]$&+,=%") => Some(value),
         _ if plain.contains('{') && !extras.is_empty() => {
@@ -317,27 +369,33 @@ fn repository(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<String>
 }
 
 fn networks(key: &str, node: &YamlNode, errors: &mut Errors) -> Vec<Ipv4Net> {
-    let networks = items(key, node, errors).iter().filter_map(|item| {
-        let network = text(key, item, errors)?.parse::<Ipv4Net>().ok();
-        network.map(|it| it.trunc()).or_else(|| {
-            let message = format!("`{key}` has an invalid IPv4 CIDR");
-            reject(
-                item,
-                errors,
-                message,
+    let mut networks = Vec::new();
+    for item in items(key, node, errors) {
+        let Some(cidr) = text(key, item, errors) else {
+            continue;
+        };
+
+        match cidr.parse::<Ipv4Net>() {
+            Ok(network) => networks.push(network.trunc()),
+            Err(_) => errors.push(InventoryError::new(
+                &item.at,
+                format!("`{key}` has an invalid IPv4 CIDR"),
                 "write networks such as `10.0.0.0/24`",
-            )
-        })
-    });
-    networks.collect()
+            )),
+        }
+    }
+    networks
 }
 
 fn mirrors(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<Vec<String>> {
-    let urls = items(key, node, errors).iter();
-    let urls: Vec<_> = urls.filter_map(|it| url(key, it, errors, &[])).collect();
+    let urls: Vec<_> = items(key, node, errors)
+        .iter()
+        .filter_map(|item| url(key, item, errors, &[]))
+        .collect();
     (!urls.is_empty()).then_some(urls)
 }
 
+/// Reads an image or a prefix of images, as `HOST[:PORT]/PATH`.
 fn image(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<String> {
     let value = address(key, node, errors)?;
     if value.contains("//") || !is_word(&value, "-._:/@") {
@@ -352,7 +410,7 @@ fn image(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<String> {
     Some(value.trim_end_matches('/').to_owned())
 }
 
-/// containerd does not expand short names such as `busybox`.
+/// Reads an image with its registry and tag. containerd does not expand names such as `busybox`.
 fn image_reference(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<String> {
     let value = image(key, node, errors)?;
     let is_full = value.split_once('/').is_some_and(|(registry, path)| {
@@ -361,6 +419,7 @@ fn image_reference(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<St
     if is_full {
         return Some(value);
     }
+
     let hint = "include the registry and the tag, as in `docker.io/library/busybox:1.36`";
     reject(
         node,
@@ -370,6 +429,7 @@ fn image_reference(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<St
     )
 }
 
+/// Reads a mapping from registry hosts to values that `read` converts.
 fn by_registry<T>(
     key: &str,
     node: &YamlNode,
@@ -380,7 +440,9 @@ fn by_registry<T>(
     for (host, node) in unique_entries(key, node, errors).unwrap_or_default() {
         // The host becomes a directory name on the servers.
         if is_word(&host.text, "-._:") && !host.text.starts_with(['.', '-']) {
-            values.extend(read(&host.text, node, errors).map(|it| (host.text.clone(), it)));
+            if let Some(value) = read(&host.text, node, errors) {
+                values.insert(host.text.clone(), value);
+            }
         } else {
             errors.push(InventoryError::new(
                 &host.at,
@@ -394,7 +456,7 @@ fn by_registry<T>(
 
 fn registry_credentials(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<Credentials> {
     let mut fields = Fields::new(key, node, errors)?;
-    let credentials = fields.credentials(true);
+    let credentials = fields.credentials(Presence::Required);
     fields.reject_unknown();
     credentials
 }
@@ -404,12 +466,15 @@ fn proxy(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<Proxy> {
     let mut fields = Fields::new(key, node, errors)?;
     let url = fields.get("url", |key, node, errors| url(key, node, errors, &[]));
     let no_proxy = fields.get("no_proxy", no_proxy);
-    let credentials = fields.credentials(false);
+    let credentials = fields.credentials(Presence::Optional);
     fields.reject_unknown();
+
+    // An invalid URL has already been reported, and is not also missing.
     if url.is_none() && errors.len() == errors_before {
         let hint = "add `url: http://HOST:PORT`";
         return reject(node, errors, format!("`{key}` has no `url`"), hint);
     }
+
     Some(Proxy {
         url: url?,
         no_proxy,
@@ -420,36 +485,26 @@ fn proxy(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<Proxy> {
 fn oidc(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<OidcProvider> {
     let errors_before = errors.len();
     let mut fields = Fields::new(key, node, errors)?;
-    let issuer = fields.get("issuer", |key, node, errors| {
-        let issuer = url(key, node, errors, &[])?;
-        if issuer.starts_with("https://") && !issuer.contains('?') {
-            return Some(issuer);
-        }
-        let hint = "copy `issuer` from the provider's /.well-known/openid-configuration";
-        reject(
-            node,
-            errors,
-            format!("`{key}` must be an HTTPS URL without a query"),
-            hint,
-        )
-    });
+    let issuer = fields.get("issuer", oidc_issuer);
     let client_id = fields.get("client_id", oidc_name);
     let username_claim = fields.get("username_claim", oidc_name);
     let groups_claim = fields.get("groups_claim", oidc_name);
     let scopes = fields.get("scopes", |key, node, errors| {
-        let scopes = items(key, node, errors).iter();
-        Some(
-            scopes
-                .filter_map(|item| oidc_name(key, item, errors))
-                .collect(),
-        )
+        let scopes = items(key, node, errors)
+            .iter()
+            .filter_map(|item| oidc_name(key, item, errors))
+            .collect();
+        Some(scopes)
     });
     let ca_certificates = fields.get("ca_certificates", certificates);
     fields.reject_unknown();
+
+    // An invalid value has already been reported, and is not also missing.
     if (issuer.is_none() || client_id.is_none()) && errors.len() == errors_before {
         let hint = "add `issuer: https://HOST/PATH` and `client_id: NAME`";
         return reject(node, errors, format!("`{key}` is incomplete"), hint);
     }
+
     Some(OidcProvider {
         issuer: issuer?,
         client_id: client_id?,
@@ -460,12 +515,24 @@ fn oidc(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<OidcProvider>
     })
 }
 
+fn oidc_issuer(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<String> {
+    let issuer = url(key, node, errors, &[])?;
+    if issuer.starts_with("https://") && !issuer.contains('?') {
+        return Some(issuer);
+    }
+
+    let message = format!("`{key}` must be an HTTPS URL without a query");
+    let hint = "copy `issuer` from the provider's /.well-known/openid-configuration";
+    reject(node, errors, message, hint)
+}
+
 /// Reads a client ID, a claim or a scope.
 fn oidc_name(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<String> {
     let name = text(key, node, errors)?;
     if is_word(&name.replace(POOL_PLACEHOLDER, "x"), "-._:/@") {
         return Some(name);
     }
+
     reject(
         node,
         errors,
@@ -474,6 +541,7 @@ fn oidc_name(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<String> 
     )
 }
 
+/// Reads the hosts that bypass the proxy. An item may be a comma-separated list itself.
 fn no_proxy(key: &str, node: &YamlNode, errors: &mut Errors) -> Vec<String> {
     let hosts = items(key, node, errors).iter().filter_map(|item| {
         let host = text(key, item, errors)?.replace(", ", ",");
@@ -486,11 +554,13 @@ fn no_proxy(key: &str, node: &YamlNode, errors: &mut Errors) -> Vec<String> {
     hosts.collect()
 }
 
+/// Reads the name of an environment variable.
 pub(super) fn variable_name(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<String> {
     let name = text(key, node, errors)?;
     if is_word(&name, "_") {
         return Some(name);
     }
+
     let hint = "use a name such as `REGISTRY_PASSWORD`, without `$`";
     reject(
         node,
@@ -512,11 +582,12 @@ pub(super) fn path(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<Pa
 
 /// Reads PEM files or inline PEM text, and returns one block per certificate.
 fn certificates(key: &str, node: &YamlNode, errors: &mut Errors) -> Vec<String> {
-    let items = items(key, node, errors).iter();
-    let blocks: Vec<_> = items
-        .filter_map(|it| pem_blocks(key, it, errors))
+    let blocks: Vec<_> = items(key, node, errors)
+        .iter()
+        .filter_map(|item| pem_blocks(key, item, errors))
         .flatten()
         .collect();
+
     if blocks.concat().len() > MAX_CERTIFICATE_BYTES.into() {
         let message = format!("`{key}` exceeds {} KiB", MAX_CERTIFICATE_BYTES >> 10);
         let hint = "list only your own CAs, not the system's bundle";
@@ -525,19 +596,22 @@ fn certificates(key: &str, node: &YamlNode, errors: &mut Errors) -> Vec<String> 
     blocks
 }
 
-/// Keeps only certificates, so that a private key in the same file is never stored.
+/// Reads inline PEM text or a PEM file. Keeps only the certificates, so that a private key in the
+/// same file is never stored.
 fn pem_blocks(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<Vec<String>> {
     let hint = "use a PEM file; a relative path starts at this file's directory";
     let mut pem = text(key, node, errors)?;
     if !pem.contains("-----") {
         let path = path(key, node, errors)?;
-        match File::open(path).and_then(|file| io::read_to_string(file.take(1 << 20))) {
+        match File::open(path).and_then(|file| io::read_to_string(file.take(MAX_PEM_FILE_BYTES))) {
             Ok(content) => pem = content,
             Err(error) => return reject(node, errors, format!("cannot read {pem}: {error}"), hint),
         }
     }
+
     let blocks = pem.split(PEM_BEGIN).skip(1).map(|rest| {
-        let lines: Vec<_> = rest.split_once(PEM_END)?.0.split_whitespace().collect();
+        let (body, _) = rest.split_once(PEM_END)?;
+        let lines: Vec<_> = body.split_whitespace().collect();
         BASE64_STANDARD.decode(lines.concat()).ok()?;
         Some(format!("{PEM_BEGIN}\n{}\n{PEM_END}", lines.join("\n")))
     });

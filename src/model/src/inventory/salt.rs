@@ -11,9 +11,10 @@ use crate::{Fleet, Server, SshAccess, SshOption};
 
 /// Returns each server's roster entry, by inventory name.
 pub fn roster(fleet: &Fleet) -> BTreeMap<&str, BTreeMap<&'static str, Value>> {
-    let servers = fleet.servers.values();
-    servers
-        .map(|it| (it.inventory_name(), entry(fleet, it)))
+    fleet
+        .servers
+        .values()
+        .map(|server| (server.inventory_name(), entry(fleet, server)))
         .collect()
 }
 
@@ -32,18 +33,23 @@ pub fn yaml(fleet: &Fleet) -> String {
 }
 
 fn entry(fleet: &Fleet, server: &Server) -> BTreeMap<&'static str, Value> {
-    let (access, pool) = (&server.access, fleet.pool_of(&server.name));
+    let access = &server.access;
+    let pool = fleet.pool_of(&server.name);
+
     // This value makes ssh use its default keys and the agent. An empty one would turn off host key
     // checking.
-    let key = access.key_file.as_deref();
-    let key = key.unwrap_or(Path::new("agent-forwarding"));
+    let key = access
+        .key_file
+        .as_deref()
+        .unwrap_or(Path::new("agent-forwarding"));
     let grains = json!({"pooldeck": {
-        "pool": pool.map(|it| &it.name),
-        "role": pool.map(|it| it.members[&server.name].role),
+        "pool": pool.map(|pool| &pool.name),
+        "role": pool.map(|pool| pool.members[&server.name].role),
         "enabled": server.enabled,
         "zone": server.zone,
         "labels": server.labels,
     }});
+
     BTreeMap::from([
         ("host", json!(access.host)),
         // Null leaves these to the SSH configuration. If they were omitted, Salt would pass 22 and root.
@@ -63,11 +69,13 @@ fn ssh_options(access: &SshAccess) -> Vec<String> {
     if access.option_arguments(None).is_err() {
         return items;
     }
+
     let quote = |text: &str| shlex::try_quote(text).map(String::from).unwrap_or_default();
     for option in &access.options {
         let Ok([flag, value]) = option.arguments() else {
             continue;
         };
+
         if flag == SshOption::CONFIG_FILE {
             // The roster has no key for a configuration file, so it follows another option.
             let file = match option.working_dir() {

@@ -1,4 +1,8 @@
 //! Turns hosts into servers. A fault is an error if its host is enabled, and otherwise a warning.
+//!
+//! Each host first becomes a [`Draft`], whose variables are evaluated without Ansible where
+//! possible. Validating the values makes it a [`Candidate`]. Finally the candidates are compared,
+//! so that no machine is managed under two names.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +16,9 @@ use super::{
     vars::{Settings, Vars},
     yaml::Position,
 };
-use crate::{Diagnostic, FileLocation, Server, ServerName, SudoPassword};
+use crate::{Diagnostic, FileLocation, Server, ServerName, SshOption, SudoPassword};
+
+const DEFAULT_SSH_PORT: u16 = 22;
 
 /// A host whose variables are being evaluated.
 struct Draft<'h> {
@@ -21,6 +27,7 @@ struct Draft<'h> {
     settings: Settings,
     /// Variables that only Ansible can evaluate.
     deferred: Vec<(&'static str, Position)>,
+    /// Variables that could not be evaluated.
     failed: Vec<(&'static str, InventoryError)>,
 }
 
@@ -32,38 +39,57 @@ struct Candidate {
     opted_out: bool,
     /// Its connection settings have no faults. Otherwise only its opt-out counts.
     is_usable: bool,
-    /// The SSH address and explicit node IP, each with the place that sets it.
-    addresses: Vec<(String, FileLocation)>,
+    /// The SSH address and explicit node IP.
+    addresses: Vec<Address>,
 }
 
+/// An address that identifies a machine, and the place that sets it.
+struct Address {
+    /// `HOST:PORT` for SSH, or a node IP.
+    text: String,
+    location: FileLocation,
+}
+
+/// Evaluates and validates all hosts, and returns the usable ones.
 pub(super) fn resolve(
     hosts: &Hosts,
     project: &Project<'_>,
     report: &mut Report,
 ) -> BTreeMap<ServerName, Server> {
     let defaults = project.config.defaults();
-    let mut drafts: Vec<_> = (hosts.iter())
+    let mut drafts: Vec<_> = hosts
+        .iter()
         .map(|(name, host)| Draft::new(name, host, hosts, &defaults, project))
         .collect();
-    let wanted: BTreeMap<_, Vec<_>> = (drafts.iter())
+
+    // One run of Ansible evaluates the remaining variables of all hosts.
+    let wanted: BTreeMap<_, Vec<_>> = drafts
+        .iter()
         .filter(|draft| !draft.deferred.is_empty())
-        .map(|draft| (draft.name, draft.deferred.iter().map(|it| it.0).collect()))
+        .map(|draft| {
+            (
+                draft.name,
+                draft.deferred.iter().map(|(key, _)| *key).collect(),
+            )
+        })
         .collect();
     if !wanted.is_empty() {
         report.needs_ansible = true;
         let results = ansible::evaluate(project, &wanted);
-        for draft in drafts.iter_mut().filter(|it| !it.deferred.is_empty()) {
+        for draft in drafts.iter_mut().filter(|draft| !draft.deferred.is_empty()) {
             let name = draft.name;
             draft.complete(results.as_ref().and_then(|all| all[name].as_deref()));
         }
     }
+
     let candidates = drafts
         .into_iter()
-        .map(|it| it.finish(&defaults, project, report));
+        .map(|draft| draft.finish(&defaults, project, report));
     reject_duplicates(candidates.collect(), report)
 }
 
 impl<'h> Draft<'h> {
+    /// Evaluates the host's settings as far as is possible without Ansible.
     fn new(
         name: &'h str,
         host: &'h Host,
@@ -71,9 +97,13 @@ impl<'h> Draft<'h> {
         defaults: &Vars,
         project: &Project<'_>,
     ) -> Self {
-        let (mut settings, mut deferred, mut failed) =
-            (Settings::default(), Vec::new(), Vec::new());
+        let mut settings = Settings::default();
+        let mut deferred = Vec::new();
+        let mut failed = Vec::new();
+
         for aliases in Settings::keys() {
+            // The password is the last key, so the settings that can make it unnecessary are known.
+            // Skipping it avoids decrypting a vault for nothing.
             let is_literal_password = aliases == sudo_password::LITERAL;
             if is_literal_password {
                 let is_become_known = deferred.iter().all(|(key, _)| *key != "ansible_become");
@@ -81,6 +111,9 @@ impl<'h> Draft<'h> {
                     continue;
                 }
             }
+
+            // The first definition that is not null wins. Any alias in the inventory takes
+            // precedence over the `defaults` from `ansible.cfg`.
             let definitions = [&host.vars, defaults].into_iter().flat_map(|vars| {
                 aliases
                     .iter()
@@ -106,6 +139,7 @@ impl<'h> Draft<'h> {
                 break;
             }
         }
+
         Self {
             name,
             host,
@@ -133,7 +167,7 @@ impl<'h> Draft<'h> {
         }
     }
 
-    /// Reports the host's faults.
+    /// Validates the settings, reports the host's faults and builds its server.
     fn finish(self, defaults: &Vars, project: &Project<'_>, report: &mut Report) -> Candidate {
         let Self {
             name,
@@ -142,10 +176,14 @@ impl<'h> Draft<'h> {
             failed,
             ..
         } = self;
-        let (mut faults, mut connection_faults) = (host.vars.faults(), Errors::new());
+
         // An unreadable `pooldeck_use` is always an error, since the host may be enabled.
         let enabled = settings.get("pooldeck_use", &mut report.errors, value::boolean);
         report.errors.extend(host.vars.use_typos().cloned());
+
+        // Connection faults are kept apart, because they also leave a disabled host out.
+        let mut faults = host.vars.faults();
+        let mut connection_faults = Errors::new();
         for (key, error) in failed {
             match key {
                 "pooldeck_use" => report.errors.push(error),
@@ -156,6 +194,7 @@ impl<'h> Draft<'h> {
         report
             .warnings
             .extend(host.vars.warnings().chain(defaults.warnings()).cloned());
+
         let mut access = connection::access(
             name,
             &host.at,
@@ -164,46 +203,35 @@ impl<'h> Draft<'h> {
             &mut connection_faults,
             &mut report.warnings,
         );
-        let sudo_password = (access.needs_sudo())
-            .then(|| sudo_password::parse(&settings, &mut connection_faults))
-            .flatten();
+        let sudo_password = if access.needs_sudo() {
+            sudo_password::parse(&settings, &mut connection_faults)
+        } else {
+            None
+        };
         access.sudo_password = sudo_password.is_some();
+
         let mut server = settings.to_server(
             ServerName::derive(name),
             access,
             host.at.location(),
             &mut faults,
         );
-        server.inventory_name = (server.name.as_str() != name).then(|| name.to_owned());
+        if server.name.as_str() != name {
+            server.inventory_name = Some(name.to_owned());
+        }
+
         let is_usable = connection_faults.is_empty();
+        faults.extend(connection_faults);
         if server.enabled {
-            report
-                .errors
-                .extend(faults.into_iter().chain(connection_faults));
+            report.errors.extend(faults);
         } else {
-            report
-                .warnings
-                .extend(faults.into_iter().chain(connection_faults));
+            report.warnings.extend(faults);
         }
         if !is_usable {
             report.skipped.push(name.to_owned());
         }
-        let location = |keys: &[&str]| {
-            let at = keys.iter().find_map(|key| settings.position(key));
-            at.unwrap_or(&host.at).location()
-        };
-        let access = &server.access;
-        let ssh = format!(
-            "{}:{}",
-            access.host.to_lowercase(),
-            access.port.unwrap_or(22)
-        );
-        let mut addresses = vec![(ssh, location(connection::HOST))];
-        addresses.extend(
-            server
-                .node_address
-                .map(|ip| (ip.to_string(), location(&["pooldeck_address"]))),
-        );
+
+        let addresses = addresses_of(&server, &settings, &host.at);
         Candidate {
             server,
             sudo_password,
@@ -214,85 +242,158 @@ impl<'h> Draft<'h> {
     }
 }
 
+/// Returns a server's SSH address and explicit node IP. `at` is where its host is defined.
+fn addresses_of(server: &Server, settings: &Settings, at: &Position) -> Vec<Address> {
+    let host = server.access.host.to_lowercase();
+    let port = server.access.port.unwrap_or(DEFAULT_SSH_PORT);
+    let host_at = connection::HOST
+        .iter()
+        .find_map(|key| settings.position(key));
+    let mut addresses = vec![Address {
+        text: format!("{host}:{port}"),
+        location: host_at.unwrap_or(at).location(),
+    }];
+
+    if let Some(ip) = server.node_address {
+        addresses.push(Address {
+            text: ip.to_string(),
+            location: settings
+                .position("pooldeck_address")
+                .unwrap_or(at)
+                .location(),
+        });
+    }
+    addresses
+}
+
 /// Reports servers that share a node name or an address. An enabled server displaces the others.
 fn reject_duplicates(
     mut candidates: Vec<Candidate>,
     report: &mut Report,
 ) -> BTreeMap<ServerName, Server> {
-    candidates.sort_by_cached_key(|it| (!it.server.enabled, it.server.inventory_name.is_some()));
-    let mut servers = BTreeMap::<ServerName, Server>::new();
-    let mut owners = BTreeMap::<(String, _), (ServerName, FileLocation)>::new();
-    'candidates: for Candidate {
-        server,
-        sudo_password,
-        opted_out,
-        is_usable,
-        addresses,
-    } in candidates
-    {
-        let name = server.inventory_name();
-        let conflict = |other: &Server, shared: String, location, hint| InventoryError {
-            location,
-            message: format!(
-                "servers `{}` and `{name}` have the same {shared}",
-                other.inventory_name()
-            ),
-            hint,
-            ansible_output: None,
-        };
-        if !is_usable {
-            for (address, location) in addresses.iter().filter(|_| opted_out) {
-                // The fault may hide its bastion, so the address matches behind any.
-                let owner = owners
-                    .iter()
-                    .find(|((it, _), (other, _))| it == address && servers[other].enabled);
-                if let Some((_, (other, first))) = owner {
-                    let hint = format!("first used at {first}; list each machine only once");
-                    let shared = format!("address `{address}`");
-                    report
-                        .errors
-                        .push(conflict(&servers[other], shared, location.clone(), hint));
-                }
-            }
-            continue;
+    // The first candidate keeps a contested name or address. Enabled servers go first, and then
+    // those whose inventory name is already a valid node name.
+    candidates.sort_by_cached_key(|Candidate { server, .. }| {
+        (!server.enabled, server.inventory_name.is_some())
+    });
+
+    let mut accepted = Accepted::default();
+    for candidate in candidates {
+        if candidate.is_usable {
+            accepted.add(candidate, report);
+        } else if candidate.opted_out {
+            accepted.check_unusable_opt_out(&candidate, report);
         }
-        if let Some(other) = servers.get(&server.name) {
-            let shared = format!("node name `{}`", server.name);
-            let hint = format!("first used at {}; rename one of them", other.location);
-            report.add(
-                conflict(other, shared, server.location.clone(), hint),
-                server.enabled,
-            );
-            report.skipped.push(name.to_owned());
-            continue;
+    }
+    accepted.servers
+}
+
+/// The servers that have passed the duplicate check so far.
+#[derive(Default)]
+struct Accepted {
+    servers: BTreeMap<ServerName, Server>,
+    /// By address and bastion. Networks behind different bastions may use the same addresses.
+    owners: BTreeMap<(String, Option<SshOption>), AddressOwner>,
+}
+
+/// The server that has an address, and the place that sets it.
+struct AddressOwner {
+    name: ServerName,
+    location: FileLocation,
+}
+
+impl Accepted {
+    /// Adds a usable candidate, unless its node name is taken or an enabled server has its address.
+    fn add(&mut self, candidate: Candidate, report: &mut Report) {
+        let server = candidate.server;
+        if let Some(other) = self.servers.get(&server.name) {
+            report.add(name_conflict(other, &server), server.enabled);
+            report.skipped.push(server.inventory_name().to_owned());
+            return;
         }
-        // Networks behind different bastions may use the same addresses.
-        let key = |address: &str| (address.to_owned(), server.access.proxy().cloned());
-        for (address, location) in &addresses {
-            let Some((other, first)) = owners.get(&key(address)) else {
+
+        let bastion = server.access.proxy();
+        for address in &candidate.addresses {
+            let Some(owner) = self.owners.get(&(address.text.clone(), bastion.cloned())) else {
                 continue;
             };
-            let other = &servers[other];
-            let hint = format!("first used at {first}; list each machine only once");
-            let error = conflict(
-                other,
-                format!("address `{address}`"),
-                location.clone(),
-                hint,
-            );
+            let other = &self.servers[&owner.name];
+
             // A machine that opts out under one name must not be changed under another.
-            report.add(error, server.enabled || opted_out && other.enabled);
+            let is_error = server.enabled || (candidate.opted_out && other.enabled);
+            report.add(self.address_conflict(owner, &server, address), is_error);
+
+            // Two disabled servers can both stay, since pooldeck changes neither.
             if other.enabled {
-                report.skipped.push(name.to_owned());
-                continue 'candidates;
+                report.skipped.push(server.inventory_name().to_owned());
+                return;
             }
         }
-        for (address, location) in addresses {
-            owners.insert(key(&address), (server.name.clone(), location));
+
+        for address in candidate.addresses {
+            let owner = AddressOwner {
+                name: server.name.clone(),
+                location: address.location,
+            };
+            self.owners.insert((address.text, bastion.cloned()), owner);
         }
-        let password = sudo_password.map(|it| (server.access.clone(), it));
-        report.sudo_passwords.extend(password);
-        servers.insert(server.name.clone(), server);
+        if let Some(password) = candidate.sudo_password {
+            report
+                .sudo_passwords
+                .push((server.access.clone(), password));
+        }
+        self.servers.insert(server.name.clone(), server);
     }
-    servers
+
+    /// Reports an error if a host that opts out, but has a connection fault, shares an address with
+    /// an enabled server.
+    fn check_unusable_opt_out(&self, candidate: &Candidate, report: &mut Report) {
+        for address in &candidate.addresses {
+            // The fault may hide the host's bastion, so the address matches behind any bastion.
+            let enabled_owner = self.owners.iter().find(|((text, _), owner)| {
+                *text == address.text && self.servers[&owner.name].enabled
+            });
+            if let Some((_, owner)) = enabled_owner {
+                report
+                    .errors
+                    .push(self.address_conflict(owner, &candidate.server, address));
+            }
+        }
+    }
+
+    fn address_conflict(
+        &self,
+        owner: &AddressOwner,
+        server: &Server,
+        address: &Address,
+    ) -> InventoryError {
+        InventoryError {
+            location: address.location.clone(),
+            message: format!(
+                "servers `{}` and `{}` have the same address `{}`",
+                self.servers[&owner.name].inventory_name(),
+                server.inventory_name(),
+                address.text
+            ),
+            hint: format!(
+                "first used at {}; list each machine only once",
+                owner.location
+            ),
+            ansible_output: None,
+        }
+    }
+}
+
+fn name_conflict(first: &Server, second: &Server) -> InventoryError {
+    InventoryError {
+        location: second.location.clone(),
+        message: format!(
+            "servers `{}` and `{}` have the same node name `{}`",
+            first.inventory_name(),
+            second.inventory_name(),
+            second.name
+        ),
+        hint: format!("first used at {}; rename one of them", first.location),
+        ansible_output: None,
+    }
 }

@@ -50,13 +50,18 @@ pub(super) fn apply(
     let options = parse(text).ok_or_else(|| {
         invalid("write options such as `-o ProxyJump=HOST`, and quote values that contain spaces")
     })?;
-    let (mut managed, mut insecure) = (Vec::new(), Vec::new());
+
+    let mut managed = Vec::new();
+    let mut insecure = Vec::new();
     for (name, value) in options {
+        // This comes first, so that no arm below accepts `UserKnownHostsFile=/dev/null`.
+        if weakens_host_keys(&name, &value) {
+            insecure.push(name);
+            continue;
+        }
+
         let value = match name.to_ascii_lowercase().as_str() {
-            _ if weakens_host_keys(&name, &value) => {
-                insecure.push(name);
-                continue;
-            }
+            // Only `yes` gets here, and host keys are always verified anyway.
             "stricthostkeychecking" => continue,
             "user" if value.starts_with('-') || value.contains(char::is_whitespace) => {
                 return Err(invalid(
@@ -68,8 +73,9 @@ pub(super) fn apply(
                 continue;
             }
             "port" => {
-                let port = value.parse().ok().filter(|port| *port != 0);
-                let port = port.ok_or_else(|| invalid("use a port from 1 to 65535"))?;
+                let Ok(port @ 1..) = value.parse::<u16>() else {
+                    return Err(invalid("use a port from 1 to 65535"));
+                };
                 access.port.get_or_insert(port);
                 continue;
             }
@@ -77,8 +83,12 @@ pub(super) fn apply(
             "identityfile" | "certificatefile" | "userknownhostsfile" => {
                 resolve_path(&value, dir).display().to_string()
             }
+            // Flags are case-sensitive, and `-F` is the only one that is passed on as a flag.
             _ if name == SshOption::CONFIG_FILE => value,
-            lower if lower.starts_with('-') || MANAGED.iter().any(|it| lower.starts_with(it)) => {
+            lower
+                if lower.starts_with('-')
+                    || MANAGED.iter().any(|prefix| lower.starts_with(prefix)) =>
+            {
                 managed.push(name);
                 continue;
             }
@@ -88,6 +98,7 @@ pub(super) fn apply(
             .options
             .push(SshOption::from_inventory(&name, &value, dir));
     }
+
     let managed_hint =
         "pooldeck manages connection sharing, timeouts, terminals and forwarding itself";
     for (names, hint) in [(managed, managed_hint), (insecure, HOST_KEY_HINT)] {
@@ -111,10 +122,12 @@ pub(super) fn resolve_path(path: &str, dir: &Path) -> PathBuf {
 fn parse(text: &str) -> Option<Vec<(String, String)>> {
     let mut words = shlex::split(text)?
         .into_iter()
-        .filter(|it| !it.trim().is_empty());
+        .filter(|word| !word.trim().is_empty());
+
     let mut options = Vec::new();
     while let Some(word) = words.next() {
         let mut flags = word.trim().strip_prefix('-')?.chars();
+        // Flags can be combined, as in `-4p22`. A value is the rest of the word, or the next word.
         while let Some(flag) = flags.next() {
             let mut value = String::new();
             if FLAGS_WITH_VALUE.contains(flag) {
@@ -123,7 +136,9 @@ fn parse(text: &str) -> Option<Vec<(String, String)>> {
                     value = words.next()?;
                 }
             }
-            let (other, value) = (format!("-{flag}"), value.trim());
+
+            let flag_name = format!("-{flag}");
+            let value = value.trim();
             let (name, value) = match flag {
                 'o' => split_option(value)?,
                 '4' => ("AddressFamily", "inet"),
@@ -138,7 +153,7 @@ fn parse(text: &str) -> Option<Vec<(String, String)>> {
                 'l' => ("User", value),
                 'm' => ("MACs", value),
                 'p' => ("Port", value),
-                _ => (other.as_str(), value),
+                _ => (flag_name.as_str(), value),
             };
             options.push((name.to_owned(), value.to_owned()));
         }
@@ -155,6 +170,7 @@ fn split_option(option: &str) -> Option<(&str, &str)> {
     (is_name && !value.is_empty()).then_some((name, value))
 }
 
+/// Returns whether an option skips or relaxes the verification of host keys.
 fn weakens_host_keys(name: &str, value: &str) -> bool {
     let value = value.trim_matches(['"', '\'']).to_ascii_lowercase();
     match name.to_ascii_lowercase().as_str() {
@@ -170,20 +186,19 @@ fn weakens_host_keys(name: &str, value: &str) -> bool {
 
 /// Removes the options that skip the bastion's host key, and adds their names to `insecure`.
 ///
-/// The rest is kept verbatim, because a shell interprets it. An error is a hint.
+/// The rest is kept verbatim, because a shell interprets it. An error holds the operator's hint.
 fn proxy_command(command: &str, insecure: &mut Vec<String>) -> Result<String, &'static str> {
     if command.contains("sshpass -p") {
         return Err("`sshpass -p` exposes the password to other users; use a key for the bastion");
     }
+
+    // With combined flags separated, each unquoted option follows ` -o`.
     let words: Vec<_> = command.split(' ').map(separate_option_flag).collect();
     let separated = words.join(" ");
     let mut parts = separated.split(" -o");
     let mut kept = parts.next().unwrap_or_default().to_owned();
     for part in parts {
-        let start = part.trim_start();
-        let quoted = |quote: char| start.strip_prefix(quote)?.split_once(quote);
-        let bare = start.split_at(start.find(' ').unwrap_or(start.len()));
-        let (option, rest) = quoted('"').or(quoted('\'')).unwrap_or(bare);
+        let (option, rest) = split_first_word(part.trim_start());
         match split_option(option) {
             Some((name, value)) if weakens_host_keys(name, value) => {
                 insecure.push(format!("{name} in ProxyCommand"));
@@ -192,19 +207,38 @@ fn proxy_command(command: &str, insecure: &mut Vec<String>) -> Result<String, &'
             _ => kept.extend([" -o", part]),
         }
     }
-    // A shell accepts many more spellings than can be removed safely.
-    let unquoted = kept.replace(['"', '\'', '\\'], "").replace('=', " ");
-    let words: Vec<_> = unquoted.split_whitespace().collect();
-    if words.windows(2).any(|pair| {
-        let name = split_option_flag(pair[0]).map_or(pair[0], |(_, name)| name);
-        weakens_host_keys(name, pair[1])
-    }) {
+
+    // A shell accepts many more spellings than can be removed safely, so the others are rejected.
+    if mentions_insecure_option(&kept) {
         return Err("remove the options that skip host key verification from ProxyCommand");
     }
-    Ok(if kept == separated {
-        command.to_owned()
-    } else {
-        kept
+
+    // If nothing was removed, the flags need not be separated either.
+    if kept == separated {
+        return Ok(command.to_owned());
+    }
+    Ok(kept)
+}
+
+/// Splits `text` into its first word, without surrounding quotes, and the rest.
+fn split_first_word(text: &str) -> (&str, &str) {
+    for quote in ['"', '\''] {
+        if let Some(quoted) = text.strip_prefix(quote)
+            && let Some(parts) = quoted.split_once(quote)
+        {
+            return parts;
+        }
+    }
+    text.split_at(text.find(' ').unwrap_or(text.len()))
+}
+
+/// Returns whether a command, with its quoting removed, has an option that weakens host key checks.
+fn mentions_insecure_option(command: &str) -> bool {
+    let unquoted = command.replace(['"', '\'', '\\'], "").replace('=', " ");
+    let words: Vec<_> = unquoted.split_whitespace().collect();
+    words.windows(2).any(|pair| {
+        let name = split_option_flag(pair[0]).map_or(pair[0], |(_, name)| name);
+        weakens_host_keys(name, pair[1])
     })
 }
 

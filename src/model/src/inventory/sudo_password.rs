@@ -33,7 +33,7 @@ pub(super) fn is_key(key: &str) -> bool {
 /// assumed to use sudo.
 pub(super) fn ignores_literal(settings: &Settings, is_become_known: bool) -> bool {
     let uses_sudo = settings.get("ansible_become", &mut Errors::new(), value::boolean);
-    has_source(settings) || is_become_known && uses_sudo != Some(true)
+    has_source(settings) || (is_become_known && uses_sudo != Some(true))
 }
 
 /// Parses a host's sudo password, or its location, from the inventory variables.
@@ -44,12 +44,20 @@ pub(super) fn parse(settings: &Settings, errors: &mut Errors) -> Option<SudoPass
     if !has_source(settings) {
         return settings.any(LITERAL, errors, literal);
     }
+
     let file = settings.get(FILE, errors, |key, node, errors| {
-        (!node.is_unset()).then(|| path(key, node, errors))?
+        if node.is_unset() {
+            return None;
+        }
+        path(key, node, errors)
     });
     let variable = settings.get(ENV, errors, |key, node, errors| {
-        (!node.is_unset()).then(|| variable_name(key, node, errors))?
+        if node.is_unset() {
+            return None;
+        }
+        variable_name(key, node, errors)
     });
+
     if file.is_some() && variable.is_some() {
         errors.push(InventoryError::new(
             settings.position(ENV)?,
@@ -57,27 +65,30 @@ pub(super) fn parse(settings: &Settings, errors: &mut Errors) -> Option<SudoPass
             "remove one of them, or set it to \"\" for this server",
         ));
     }
-    let source = file.map(PasswordSource::File);
-    source
+
+    file.map(PasswordSource::File)
         .or(variable.map(PasswordSource::Env))
         .map(SudoPassword::Source)
 }
 
+/// Returns whether a password file or environment variable is set, even to an empty string.
 fn has_source(settings: &Settings) -> bool {
     settings.position(FILE).or(settings.position(ENV)).is_some()
 }
 
 fn literal(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<SudoPassword> {
     // Ansible would send another spelling of an unquoted `010` or `yes`.
-    let Some(text) = node.as_str().filter(|_| !node.is_respelled()) else {
+    let Some(text) = node.as_verbatim_str() else {
         let hint = format!("quote the password, or use `{FILE}`");
         return reject(node, errors, format!("`{key}` must be a string"), &hint);
     };
+
     // `echo PASSWORD | ansible-vault encrypt_string` keeps the newline.
     let text = text.trim_end_matches(['\r', '\n']);
     if let Err(error) = SudoPassword::validate(text) {
         errors.push(InventoryError::from_diagnostic(&node.at, error));
         return None;
     }
+
     (!text.is_empty()).then(|| SudoPassword::Literal(text.into()))
 }

@@ -21,6 +21,7 @@ pub(super) enum Unresolved {
     /// The value is encrypted, or uses other Jinja2 features.
     NeedsAnsible,
 }
+
 use Unresolved::{NeedsAnsible, Undefined};
 
 type Evaluation = Result<YamlNode, Unresolved>;
@@ -42,6 +43,8 @@ pub(super) fn render(
     evaluator.value(node, host)
 }
 
+/// A recursive-descent parser that evaluates as it reads. Its methods advance `rest`, the unread
+/// part of the template.
 struct Evaluator<'a> {
     hosts: &'a Hosts,
     project: &'a Project<'a>,
@@ -51,6 +54,8 @@ struct Evaluator<'a> {
 }
 
 impl Evaluator<'_> {
+    /// Runs `evaluate` one level deeper and charges `cost` bytes. Beyond either limit, the value is
+    /// left to Ansible.
     fn nested(
         &mut self,
         cost: usize,
@@ -60,12 +65,14 @@ impl Evaluator<'_> {
             return Err(NeedsAnsible);
         }
         self.budget = self.budget.checked_sub(cost + 1).ok_or(NeedsAnsible)?;
+
         self.depth += 1;
         let result = evaluate(self);
         self.depth -= 1;
         result
     }
 
+    /// Evaluates every template within `node`.
     fn value(&mut self, node: &YamlNode, host: &str) -> Evaluation {
         self.nested(node.as_str().map_or(0, str::len), |this| {
             let value = match &node.value {
@@ -78,9 +85,9 @@ impl Evaluator<'_> {
                     YamlValue::List(items.collect::<Result<_, _>>()?)
                 }
                 YamlValue::Map(entries) => {
-                    let entries = entries
-                        .iter()
-                        .map(|(key, it)| this.value(it, host).map(|it| (key.clone(), it)));
+                    let entries = entries.iter().map(|(key, node)| {
+                        this.value(node, host).map(|value| (key.clone(), value))
+                    });
                     YamlValue::Map(entries.collect::<Result<_, _>>()?)
                 }
                 other => other.clone(),
@@ -92,22 +99,27 @@ impl Evaluator<'_> {
         })
     }
 
+    /// Substitutes each `{{ expression }}` in a string.
     fn template(&mut self, mut rest: &str, host: &str) -> Evaluation {
         if rest.contains("{%") || rest.contains("{#") {
             return Err(NeedsAnsible);
         }
+
         let mut output = String::new();
         while let Some((before, after)) = rest.split_once("{{") {
             output.push_str(before);
             rest = after;
             let value = self.expression(&mut rest, host);
+            // Check the syntax before the value: an unsupported rest may handle an undefined value.
             expect(&mut rest, "}}")?;
+
             if output.is_empty() && rest.is_empty() {
                 // A lone expression keeps its type.
                 return value;
             }
             output.push_str(&text(value)?);
         }
+
         Ok(YamlNode::string(self.at, output + rest))
     }
 
@@ -119,6 +131,7 @@ impl Evaluator<'_> {
             while let Some(key) = this.subscript(rest, host)? {
                 value = value.and_then(|value| select(value, key));
             }
+
             while eat(rest, "|") {
                 value = match word(rest) {
                     "default" | "d" => {
@@ -127,11 +140,16 @@ impl Evaluator<'_> {
                         expect(rest, ")")?;
                         supported(value)?.or(fallback)
                     }
-                    "lower" => text(value).map(|it| YamlNode::string(this.at, it.to_lowercase())),
-                    "upper" => text(value).map(|it| YamlNode::string(this.at, it.to_uppercase())),
+                    "lower" => {
+                        text(value).map(|text| YamlNode::string(this.at, text.to_lowercase()))
+                    }
+                    "upper" => {
+                        text(value).map(|text| YamlNode::string(this.at, text.to_uppercase()))
+                    }
                     _ => return Err(NeedsAnsible),
                 };
             }
+
             if eat(rest, "~") {
                 let right = supported(this.expression(rest, host))?;
                 return Ok(YamlNode::string(this.at, text(value)? + &text(right)?));
@@ -140,10 +158,12 @@ impl Evaluator<'_> {
         })
     }
 
+    /// Consumes a literal, a variable, `hostvars[HOST][NAME]` or `lookup('env', NAME)`.
     fn operand(&mut self, rest: &mut &str, host: &str) -> Evaluation {
         if let Some(literal) = quoted(rest) {
             return Ok(YamlNode::string(self.at, literal));
         }
+
         match word(rest) {
             "" => Err(NeedsAnsible),
             number if number.parse::<u64>().is_ok() => Ok(YamlNode::plain(self.at, number)),
@@ -161,11 +181,8 @@ impl Evaluator<'_> {
                     return Err(NeedsAnsible);
                 }
                 expect(rest, ",")?;
-                let value = self
-                    .project
-                    .config
-                    .env
-                    .get(quoted(rest).ok_or(NeedsAnsible)?);
+                let name = quoted(rest).ok_or(NeedsAnsible)?;
+                let value = self.project.config.env.get(name);
                 expect(rest, ")")?;
                 Ok(YamlNode::string(self.at, value.unwrap_or_default()))
             }
@@ -181,16 +198,19 @@ impl Evaluator<'_> {
         if !eat(rest, "[") {
             return Ok(None);
         }
+
         let key = text(self.expression(rest, host)).map_err(|_| NeedsAnsible)?;
         expect(rest, "]")?;
         Ok(Some(key))
     }
 
+    /// Evaluates a variable of `host`, or one of the special variables that need no Ansible.
     fn variable(&mut self, name: &str, host: &str) -> Evaluation {
         let entry = self.hosts.get(host).ok_or(NeedsAnsible)?;
         if let Some(node) = entry.vars.get(name) {
             return self.value(node, host);
         }
+
         let value = match name {
             "inventory_hostname" => host.to_owned(),
             "inventory_hostname_short" if host.parse::<std::net::IpAddr>().is_err() => {
@@ -214,7 +234,7 @@ impl Evaluator<'_> {
     }
 }
 
-/// Fails only if the value needs Ansible.
+/// Fails only if the value needs Ansible, so that `?` keeps an undefined value for `default`.
 fn supported(value: Evaluation) -> Result<Evaluation, Unresolved> {
     match value {
         Err(NeedsAnsible) => Err(NeedsAnsible),
@@ -222,12 +242,13 @@ fn supported(value: Evaluation) -> Result<Evaluation, Unresolved> {
     }
 }
 
+/// Looks up a key in a mapping, where the last duplicate wins, or an index in a list.
 fn select(node: YamlNode, key: String) -> Evaluation {
     let found = match node.value {
         YamlValue::Map(entries) => entries
             .into_iter()
-            .rfind(|it| it.0.text == key)
-            .map(|it| it.1),
+            .rfind(|(name, _)| name.text == key)
+            .map(|(_, value)| value),
         YamlValue::List(items) => key.parse().ok().and_then(|n| items.into_iter().nth(n)),
         _ => return Err(NeedsAnsible),
     };
@@ -237,20 +258,28 @@ fn select(node: YamlNode, key: String) -> Evaluation {
 /// Converts to a string, unless YAML 1.1 would change the spelling, as for `010` or `yes`.
 fn text(value: Evaluation) -> Result<String, Unresolved> {
     let node = value?;
-    let text = node.as_str().filter(|_| !node.is_respelled());
-    text.map(str::to_owned).ok_or(NeedsAnsible)
+    node.as_verbatim_str()
+        .map(str::to_owned)
+        .ok_or(NeedsAnsible)
 }
 
+/// Consumes `token` if it is next, and returns whether it was.
 fn eat(rest: &mut &str, token: &str) -> bool {
     let after = rest.trim_start().strip_prefix(token);
     *rest = after.unwrap_or(rest);
     after.is_some()
 }
 
+/// Consumes `token`. Anything else is syntax that only Ansible supports.
 fn expect(rest: &mut &str, token: &str) -> Result<(), Unresolved> {
-    eat(rest, token).then_some(()).ok_or(NeedsAnsible)
+    if eat(rest, token) {
+        Ok(())
+    } else {
+        Err(NeedsAnsible)
+    }
 }
 
+/// Consumes an identifier or number. The result is empty if neither is next.
 fn word<'t>(rest: &mut &'t str) -> &'t str {
     let start = rest.trim_start();
     *rest = start.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || c == '_');
@@ -261,9 +290,11 @@ fn word<'t>(rest: &mut &'t str) -> &'t str {
 fn quoted<'t>(rest: &mut &'t str) -> Option<&'t str> {
     let start = rest.trim_start();
     let split = |quote: char| start.strip_prefix(quote)?.split_once(quote);
-    let (literal, after) = split('\'')
-        .or(split('"'))
-        .filter(|it| !it.0.contains('\\'))?;
+    let (literal, after) = split('\'').or(split('"'))?;
+    if literal.contains('\\') {
+        return None;
+    }
+
     *rest = after;
     Some(literal)
 }

@@ -58,8 +58,8 @@ pub(super) fn text(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<St
 /// option.
 pub(super) fn ssh_argument(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<String> {
     let text = text(key, node, errors)?;
-    let bad = |c: char| c.is_whitespace() || c.is_control();
-    if text.is_empty() || text.starts_with('-') || text.contains(bad) {
+    let has_invalid_char = text.contains(|c: char| c.is_whitespace() || c.is_control());
+    if text.is_empty() || text.starts_with('-') || has_invalid_char {
         errors.push(InventoryError::new(
             &node.at,
             format!("invalid value `{text}` for `{key}`"),
@@ -77,15 +77,10 @@ pub(super) fn destination(
     errors: &mut Errors,
 ) -> Option<(Option<String>, String)> {
     let whole = text(key, node, errors)?;
-    let (user, host) = whole.trim().rsplit_once('@').unzip();
-    let text = host.unwrap_or(whole.trim());
-    let is_word = |word: &str| {
-        let bad = |c: char| c.is_whitespace() || c.is_control() || ":,".contains(c);
-        !word.is_empty() && !word.starts_with('-') && !word.contains(bad)
-    };
-    let (address, zone) = text.split_once('%').unzip();
-    let is_ip = address.unwrap_or(text).parse::<IpAddr>().is_ok() && zone.is_none_or(is_word);
-    if !(user.is_none_or(is_word) && (is_ip || is_word(text))) {
+    let (user, host) = split_user(whole.trim());
+
+    let is_valid_host = is_ip_address(host) || is_destination_word(host);
+    if !is_valid_host || !user.is_none_or(is_destination_word) {
         errors.push(InventoryError::new(
             &node.at,
             format!("`{key}` must be a hostname or IP address"),
@@ -93,17 +88,43 @@ pub(super) fn destination(
         ));
         return None;
     }
+
+    // A mistyped address such as `10.0.0.256` would otherwise pass as a hostname.
     let looks_like_ipv4 =
-        text.contains('.') && text.chars().all(|c| c == '.' || c.is_ascii_digit());
-    if looks_like_ipv4 && text.parse::<IpAddr>().is_err() {
+        host.contains('.') && host.chars().all(|c| c == '.' || c.is_ascii_digit());
+    if looks_like_ipv4 && host.parse::<IpAddr>().is_err() {
         errors.push(InventoryError::new(
             &node.at,
-            format!("invalid IP address `{text}` for `{key}`"),
+            format!("invalid IP address `{host}` for `{key}`"),
             "use a hostname or an address such as `10.0.0.5`",
         ));
         return None;
     }
-    Some((user.map(str::to_owned), text.to_owned()))
+
+    Some((user.map(str::to_owned), host.to_owned()))
+}
+
+/// Splits `[USER@]HOST` at its last `@`.
+pub(super) fn split_user(destination: &str) -> (Option<&str>, &str) {
+    match destination.rsplit_once('@') {
+        Some((user, host)) => (Some(user), host),
+        None => (None, destination),
+    }
+}
+
+/// Returns whether `host` is an IP address with an optional zone, such as `fe80::1%eth0`.
+fn is_ip_address(host: &str) -> bool {
+    match host.split_once('%') {
+        Some((address, zone)) => address.parse::<IpAddr>().is_ok() && is_destination_word(zone),
+        None => host.parse::<IpAddr>().is_ok(),
+    }
+}
+
+/// Returns whether `word` is a single user or host name that ssh cannot take for an option.
+fn is_destination_word(word: &str) -> bool {
+    !word.is_empty()
+        && !word.starts_with('-')
+        && !word.contains(|c: char| c.is_whitespace() || c.is_control() || ":,".contains(c))
 }
 
 /// Reads a boolean in any spelling that Ansible accepts, quoted or not.
@@ -130,6 +151,7 @@ where
     T: FromStr + Default + PartialEq,
 {
     let text = text(key, node, errors)?;
+
     // Leading zeros are ambiguous: YAML 1.1 reads `022` as octal.
     match text.parse::<T>() {
         Ok(number) if !text.starts_with(['0', '+']) && number != T::default() => Some(number),
@@ -159,12 +181,16 @@ pub(super) fn signed(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<
 
 /// Reads a size with a unit, such as `128GB`.
 pub(super) fn bytes(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<Bytes> {
-    text(key, node, errors)?
-        .parse()
-        .map_err(|error| errors.push(InventoryError::from_diagnostic(&node.at, error)))
-        .ok()
+    match text(key, node, errors)?.parse() {
+        Ok(size) => Some(size),
+        Err(error) => {
+            errors.push(InventoryError::from_diagnostic(&node.at, error));
+            None
+        }
+    }
 }
 
+/// Reads an IP address.
 pub(super) fn address(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<IpAddr> {
     let text = text(key, node, errors)?;
     let address = text.parse().ok();
@@ -187,6 +213,7 @@ pub(super) fn entries<'n>(
     match &node.value {
         YamlValue::Map(entries) => Some(entries),
         YamlValue::Tagged(_) => {
+            // `text` reports the unsupported tag.
             drop(text(key, node, errors));
             None
         }
@@ -214,9 +241,11 @@ pub(super) fn labels(
         "kubernetes.io/os",
         "kubernetes.io/arch",
     ];
+
     let mut labels = BTreeMap::new();
     for (label, node) in entries(key, node, errors)? {
         let value = text(&label.text, node, errors).unwrap_or_default();
+
         if label.text.starts_with(labels::PREFIX) {
             let message = format!("the label prefix `{}` is reserved", labels::PREFIX);
             errors.push(InventoryError::new(
@@ -246,17 +275,22 @@ pub(super) fn labels(
 pub(super) fn taints(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<Vec<Taint>> {
     let mut taints: Vec<Taint> = Vec::new();
     for item in super::repos::items(key, node, errors) {
-        match text(key, item, errors)?.parse::<Taint>() {
-            Err(error) => errors.push(InventoryError::from_diagnostic(&item.at, error)),
-            Ok(taint)
-                if taints
-                    .iter()
-                    .any(|it| (&it.key, &it.effect) == (&taint.key, &taint.effect)) =>
-            {
-                let message = format!("duplicate taint `{}:{}`", taint.key, taint.effect);
-                errors.push(InventoryError::new(&item.at, message, "remove one of them"));
+        let taint = match text(key, item, errors)?.parse::<Taint>() {
+            Ok(taint) => taint,
+            Err(error) => {
+                errors.push(InventoryError::from_diagnostic(&item.at, error));
+                continue;
             }
-            Ok(taint) => taints.push(taint),
+        };
+
+        let is_duplicate = taints
+            .iter()
+            .any(|other| other.key == taint.key && other.effect == taint.effect);
+        if is_duplicate {
+            let message = format!("duplicate taint `{}:{}`", taint.key, taint.effect);
+            errors.push(InventoryError::new(&item.at, message, "remove one of them"));
+        } else {
+            taints.push(taint);
         }
     }
     Some(taints)
@@ -264,15 +298,16 @@ pub(super) fn taints(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<
 
 /// Reads a list of process names, `PORT/tcp` and `PORT/udp`.
 pub(super) fn services(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<Vec<String>> {
-    let items = super::repos::items(key, node, errors);
-    let service = |item: &YamlNode| {
+    let mut services = Vec::new();
+    for item in super::repos::items(key, node, errors) {
         let service = text(key, item, errors)?;
         let is_valid = match service.split_once('/') {
             Some((port, protocol)) => {
                 port.parse::<u16>().is_ok() && ["tcp", "udp"].contains(&protocol)
             }
-            None => !service.contains(',') && !service.bytes().all(|it| it.is_ascii_digit()),
+            None => !service.contains(',') && !service.bytes().all(|byte| byte.is_ascii_digit()),
         };
+
         if !is_valid {
             errors.push(InventoryError::new(
                 &item.at,
@@ -280,28 +315,30 @@ pub(super) fn services(key: &str, node: &YamlNode, errors: &mut Errors) -> Optio
                 "use a list of process names and ports, such as `[nginx, 9443/tcp]`",
             ));
         }
-        Some(service)
-    };
-    items.iter().map(service).collect()
+        services.push(service);
+    }
+    Some(services)
 }
 
 /// Reads a zone, which must be a valid label value.
 pub(super) fn zone(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<String> {
     let zone = text(key, node, errors)?;
-    let error = bad_label_value(&zone, node);
-    let valid = error.is_none() && !zone.is_empty();
-    errors.extend(error);
-    valid.then_some(zone)
+    if let Some(error) = bad_label_value(&zone, node) {
+        errors.push(error);
+        return None;
+    }
+    (!zone.is_empty()).then_some(zone)
 }
 
 fn bad_label_value(value: &str, node: &YamlNode) -> Option<InventoryError> {
-    (!is_label_value(value)).then(|| {
-        InventoryError::new(
-            &node.at,
-            format!("invalid Kubernetes label value `{value}`"),
-            "use at most 63 letters, digits, `-`, `_`, `.`, with a letter or digit at both ends",
-        )
-    })
+    if is_label_value(value) {
+        return None;
+    }
+    Some(InventoryError::new(
+        &node.at,
+        format!("invalid Kubernetes label value `{value}`"),
+        "use at most 63 letters, digits, `-`, `_`, `.`, with a letter or digit at both ends",
+    ))
 }
 
 pub(super) fn duplicate_key(key: &YamlKey) -> InventoryError {

@@ -39,9 +39,11 @@ pub(super) struct Vars(Vec<Rc<Layer>>);
 #[derive(Debug, Default)]
 struct Layer {
     values: BTreeMap<String, YamlNode>,
+    /// Problems that are errors for an enabled host, and warnings for any other.
     faults: Errors,
     warnings: Errors,
-    /// Misspellings of `pooldeck_use`.
+    /// Misspellings of `pooldeck_use`. They are always errors, since they hide whether the host is
+    /// meant to be enabled.
     use_typos: Errors,
     /// Set for an encrypted file, whose values are unknown.
     vault: Option<Position>,
@@ -57,14 +59,15 @@ impl Vars {
                 .values
                 .insert(key.text.clone(), node.clone())
                 .is_some();
+
             if POOLDECK_KEYS.contains(&name) {
-                layer
-                    .faults
-                    .extend(is_duplicate.then(|| duplicate_key(key)));
+                if is_duplicate {
+                    layer.faults.push(duplicate_key(key));
+                }
             } else if name.starts_with("ansible_") {
-                layer
-                    .warnings
-                    .extend(is_duplicate.then(|| duplicate_key(key)));
+                if is_duplicate {
+                    layer.warnings.push(duplicate_key(key));
+                }
                 layer.warnings.extend(connection::unsupported(name, node));
             } else if has_pooldeck_prefix(name) {
                 match nearest(name, POOLDECK_KEYS) {
@@ -84,6 +87,7 @@ impl Vars {
         })])
     }
 
+    /// Returns a layer that stands for a vault file, which only Ansible can read.
     pub(super) fn encrypted(file: Position) -> Self {
         Self(vec![Rc::new(Layer {
             vault: Some(file),
@@ -126,7 +130,8 @@ impl Vars {
         other: &'a Self,
     ) -> impl Iterator<Item = (&'static str, &'a YamlNode, &'a YamlNode)> {
         Settings::keys().flatten().filter_map(|key| {
-            let (ours, theirs) = (self.get(key)?, other.get(key)?);
+            let ours = self.get(key)?;
+            let theirs = other.get(key)?;
             (!is_same(&ours.value, &theirs.value)).then_some((*key, ours, theirs))
         })
     }
@@ -146,7 +151,8 @@ impl Settings {
             .chain([sudo_password::LITERAL])
     }
 
-    /// As in Ansible, an empty connection setting other than the address is left to ssh.
+    /// Sets a value. As in Ansible, an empty connection setting other than the address is dropped,
+    /// which leaves it to ssh.
     pub(super) fn insert(&mut self, key: &'static str, node: YamlNode) {
         if !node.is_unset() || POOLDECK_KEYS.contains(&key) || connection::HOST.contains(&key) {
             self.0.insert(key, node);
@@ -157,6 +163,7 @@ impl Settings {
         self.0.get(key).map(|node| &node.at)
     }
 
+    /// Builds a server from the `pooldeck_*` variables, and adds invalid values to `errors`.
     pub(super) fn to_server(
         &self,
         name: ServerName,
@@ -206,6 +213,7 @@ impl Settings {
         aliases.iter().find_map(|key| self.get(key, errors, read))
     }
 
+    /// Converts the value of `key` with `read`, if it is set.
     pub(super) fn get<T>(
         &self,
         key: &str,
@@ -216,7 +224,7 @@ impl Settings {
     }
 }
 
-/// Compares values, ignoring position and quoting.
+/// Compares values, ignoring position, quoting and the ASCII case of scalars.
 fn is_same(left: &YamlValue, other: &YamlValue) -> bool {
     match (left, other) {
         (YamlValue::Scalar { text, .. }, YamlValue::Scalar { text: other, .. }) => {
@@ -228,21 +236,30 @@ fn is_same(left: &YamlValue, other: &YamlValue) -> bool {
                 && pairs.all(|(left, other)| is_same(&left.value, &other.value))
         }
         (YamlValue::Map(left), YamlValue::Map(other)) => {
-            let in_other = |(key, node): &(YamlKey, YamlNode)| {
-                let mut others = other.iter().filter(|(it, _)| it.text == key.text);
-                others.all(|(_, it)| is_same(&node.value, &it.value))
-                    && other.iter().any(|(it, _)| it.text == key.text)
-            };
-            left.len() == other.len() && left.iter().all(in_other)
+            left.len() == other.len()
+                && left
+                    .iter()
+                    .all(|(key, node)| has_same_entry(other, key, node))
         }
         (left, other) => left == other,
     }
 }
 
+/// Returns whether `entries` defines `key`, each time with the same value as `node`.
+fn has_same_entry(entries: &[(YamlKey, YamlNode)], key: &YamlKey, node: &YamlNode) -> bool {
+    let mut definitions = entries
+        .iter()
+        .filter(|(other, _)| other.text == key.text)
+        .peekable();
+    definitions.peek().is_some() && definitions.all(|(_, other)| is_same(&node.value, &other.value))
+}
+
 /// Returns whether the key starts with `pooldeck_` or a likely typo of it.
 fn has_pooldeck_prefix(key: &str) -> bool {
-    let prefix = key.split_once('_').map(|(prefix, _)| prefix);
-    prefix.is_some_and(|prefix| strsim::levenshtein(prefix, "pooldeck") <= 2)
+    const MAX_EDITS: usize = 2;
+
+    key.split_once('_')
+        .is_some_and(|(prefix, _)| strsim::levenshtein(prefix, "pooldeck") <= MAX_EDITS)
 }
 
 fn unknown_variable(key: &YamlKey) -> InventoryError {

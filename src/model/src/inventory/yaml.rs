@@ -13,6 +13,8 @@ use crate::FileLocation;
 const ALIAS_BUDGET: usize = 1_000_000;
 /// Nesting limit, including expanded aliases.
 const MAX_DEPTH: usize = 256;
+/// The parser's anchor ID for a node that has no anchor.
+const NO_ANCHOR: usize = 0;
 const BOOLEANS: [&str; 6] = ["yes", "no", "on", "off", "true", "false"];
 
 /// A [`FileLocation`] that is cheap to clone.
@@ -127,10 +129,27 @@ impl YamlNode {
         self.is_null() || self.as_str() == Some("")
     }
 
+    /// Like [`Self::as_str`], unless Ansible may change the spelling, as for `010` or `yes`.
+    pub(super) fn as_verbatim_str(&self) -> Option<&str> {
+        if self.is_respelled() {
+            return None;
+        }
+        self.as_str()
+    }
+
     /// Returns whether Ansible may print this scalar differently from how it is written.
-    pub(crate) fn is_respelled(&self) -> bool {
-        matches!(&self.value, YamlValue::Scalar { text, plain: true }
-            if plain_type(text).is_some() && !text.parse::<i64>().is_ok_and(|n| n.to_string() == *text))
+    fn is_respelled(&self) -> bool {
+        let YamlValue::Scalar { text, plain: true } = &self.value else {
+            return false;
+        };
+        if plain_type(text).is_none() {
+            return false;
+        }
+
+        let is_canonical_integer = text
+            .parse::<i64>()
+            .is_ok_and(|number| number.to_string() == *text);
+        !is_canonical_integer
     }
 }
 
@@ -206,10 +225,13 @@ pub fn parse(file: &Arc<Path>, text: &str) -> Result<Option<YamlNode>, Inventory
     Ok(builder.root.filter(|root| !root.is_null()))
 }
 
+/// Assembles the parser's events into a tree.
 #[derive(Default)]
 struct TreeBuilder {
+    /// The collections around the current event, outermost first.
     open: Vec<OpenCollection>,
     anchors: HashMap<usize, YamlNode>,
+    /// How many nodes the aliases have created so far.
     alias_nodes: usize,
     root: Option<YamlNode>,
 }
@@ -225,7 +247,10 @@ impl TreeBuilder {
             Event::Scalar(text, style, anchor, tag) => {
                 let value = match custom_tag(tag.as_deref()) {
                     Some(tag) => YamlValue::Tagged(tag),
-                    None if tag.as_deref().is_some_and(|it| it.original() == "!unsafe") => {
+                    None if tag
+                        .as_deref()
+                        .is_some_and(|tag| tag.original() == "!unsafe") =>
+                    {
                         YamlValue::untemplated(&text)
                     }
                     None => YamlValue::Scalar {
@@ -255,6 +280,7 @@ impl TreeBuilder {
         if self.open.len() >= MAX_DEPTH {
             return Err(too_deep(&at));
         }
+
         self.open.push(OpenCollection {
             at,
             anchor,
@@ -269,6 +295,7 @@ impl TreeBuilder {
         let Some(open) = self.open.pop() else {
             return Ok(());
         };
+
         let value = match (open.tag, open.map) {
             (Some(tag), _) => YamlValue::Tagged(tag),
             (None, Some(map)) => YamlValue::Map(resolve_merge_keys(map.entries)),
@@ -277,7 +304,9 @@ impl TreeBuilder {
         self.put(YamlNode { at: open.at, value }, open.anchor)
     }
 
+    /// Inserts a copy of an anchored node, within the limits on size and depth.
     fn alias(&mut self, anchor: usize, at: &Position) -> Result<(), InventoryError> {
+        // An anchor is recorded when its node is complete, so an alias inside that node finds none.
         let Some(node) = self.anchors.get(&anchor).cloned() else {
             return Err(InventoryError::new(
                 at,
@@ -285,51 +314,55 @@ impl TreeBuilder {
                 "replace the alias with literal values",
             ));
         };
+
         let (count, depth) = measure(&node);
         self.alias_nodes += count;
         if self.alias_nodes > ALIAS_BUDGET || self.open.len() + depth > MAX_DEPTH {
             return Err(too_deep(at));
         }
+
         self.put(
             YamlNode {
                 at: at.clone(),
                 ..node
             },
-            0,
+            NO_ANCHOR,
         )
     }
 
     /// Adds a completed node to the innermost open collection.
     fn put(&mut self, node: YamlNode, anchor: usize) -> Result<(), InventoryError> {
-        if anchor != 0 {
+        if anchor != NO_ANCHOR {
             self.anchors.insert(anchor, node.clone());
         }
+
         let Some(open) = self.open.last_mut() else {
             self.root = Some(node);
             return Ok(());
         };
-        match &mut open.map {
-            None => open.items.push(node),
-            Some(OpenMap { entries, key }) => match key.take() {
-                Some(key) => entries.push((key, node)),
-                None => match node.value {
-                    YamlValue::Scalar { text, plain } => {
-                        *key = Some(YamlKey {
-                            at: node.at,
-                            text,
-                            plain,
-                        });
-                    }
-                    _ => {
-                        return Err(InventoryError::new(
-                            &node.at,
-                            "a mapping key must be a scalar",
-                            "use a plain name as the key",
-                        ));
-                    }
-                },
-            },
+        let Some(map) = &mut open.map else {
+            open.items.push(node);
+            return Ok(());
+        };
+
+        // The nodes of a mapping alternate between keys and values.
+        if let Some(key) = map.key.take() {
+            map.entries.push((key, node));
+            return Ok(());
         }
+
+        let YamlValue::Scalar { text, plain } = node.value else {
+            return Err(InventoryError::new(
+                &node.at,
+                "a mapping key must be a scalar",
+                "use a plain name as the key",
+            ));
+        };
+        map.key = Some(YamlKey {
+            at: node.at,
+            text,
+            plain,
+        });
         Ok(())
     }
 }
@@ -356,9 +389,14 @@ fn measure(node: &YamlNode) -> (usize, usize) {
         YamlValue::Map(entries) => &mut entries.iter().map(|(_, node)| node),
         YamlValue::Scalar { .. } | YamlValue::Tagged(_) => return (1, 1),
     };
-    children.map(measure).fold((1, 1), |(count, depth), child| {
-        (count + child.0, depth.max(child.1 + 1))
-    })
+
+    let mut count = 1;
+    let mut depth = 1;
+    for (child_count, child_depth) in children.map(measure) {
+        count += child_count;
+        depth = depth.max(child_depth + 1);
+    }
+    (count, depth)
 }
 
 /// Resolves `<<` as Ansible does: explicit keys win, then later `<<` entries, then earlier items
@@ -368,6 +406,7 @@ fn resolve_merge_keys(entries: Vec<(YamlKey, YamlNode)>) -> Vec<(YamlKey, YamlNo
     if !entries.iter().any(|(key, _)| is_merge(key)) {
         return entries;
     }
+
     let (merges, mut resolved): (Vec<_>, Vec<_>) =
         entries.into_iter().partition(|(key, _)| is_merge(key));
     let sources = merges
@@ -377,6 +416,7 @@ fn resolve_merge_keys(entries: Vec<(YamlKey, YamlNode)>) -> Vec<(YamlKey, YamlNo
             YamlValue::List(items) => items,
             _ => vec![node],
         });
+
     for source in sources {
         if let YamlValue::Map(inherited) = source.value {
             for (key, node) in inherited {
@@ -400,9 +440,13 @@ pub(crate) enum ImplicitType {
 
 /// Returns the type that YAML 1.1, which Ansible uses, gives this key, unless it is a string.
 pub(crate) fn implicit_type(key: &YamlKey) -> Option<ImplicitType> {
-    plain_type(&key.text).filter(|_| key.plain)
+    if !key.plain {
+        return None;
+    }
+    plain_type(&key.text)
 }
 
+/// Returns the type that YAML 1.1 may give an unquoted scalar, unless it is a string.
 fn plain_type(text: &str) -> Option<ImplicitType> {
     let lower = text.to_ascii_lowercase();
     if BOOLEANS.contains(&lower.as_str()) {
@@ -411,15 +455,17 @@ fn plain_type(text: &str) -> Option<ImplicitType> {
     if matches!(lower.as_str(), "" | "~" | "null") {
         return Some(ImplicitType::Null);
     }
+
     let number = lower.trim_start_matches(['-', '+']);
-    let radix = number.starts_with("0x") && number[2..].bytes().all(|b| b.is_ascii_hexdigit());
-    let digits = number.starts_with(|c: char| c.is_ascii_digit())
+    let is_hex = number.starts_with("0x") && number[2..].bytes().all(|b| b.is_ascii_hexdigit());
+    // This includes `1_000` and the base-60 `12:30`, but not `10.0.0.5` or `2001::1`.
+    let is_numeric = number.starts_with(|c: char| c.is_ascii_digit())
         && number
             .bytes()
             .all(|b| b.is_ascii_digit() || b"_.:".contains(&b))
         && !number.contains("::")
         && number.bytes().filter(|b| *b == b'.').count() < 2;
-    (radix || digits).then_some(ImplicitType::Number)
+    (is_hex || is_numeric).then_some(ImplicitType::Number)
 }
 
 #[cfg(test)]
