@@ -45,6 +45,7 @@ impl Claim {
             let Some((key, value)) = line.split_once('=') else {
                 continue;
             };
+
             let value = value.to_owned();
             match key {
                 "fleet" => claim.fleet = value,
@@ -56,7 +57,9 @@ impl Claim {
                 "run" => claim.run = value,
                 "server" => claim.server = value,
                 "at" => claim.at = value,
-                _ => drop(claim.extra.insert(key.to_owned(), value)),
+                _ => {
+                    claim.extra.insert(key.to_owned(), value);
+                }
             }
         }
         claim
@@ -68,7 +71,9 @@ impl Claim {
 
     /// Returns whether the server was already a node when `pool adopt` claimed it.
     pub fn is_adopted(&self) -> bool {
-        self.extra.get("origin").is_some_and(|it| it == "adopted")
+        self.extra
+            .get("origin")
+            .is_some_and(|origin| origin == "adopted")
     }
 
     /// Returns whether a run newer than `run` claimed the server. Always false for run 0, which
@@ -89,6 +94,7 @@ impl Claim {
         } else {
             &self.holder
         };
+        // `HH:MM` of `YYYY-MM-DDTHH:MM:SS`.
         let time = self.at.get(11..16).unwrap_or("time unknown");
         format!("claimed by fleet {fleet}, {holder}, {time}")
     }

@@ -59,6 +59,7 @@ impl ConnectError {
     /// Returns how far the last attempt got, and a short label for the failure.
     pub fn stage(&self) -> (ConnectStage, &'static str) {
         use ConnectErrorKind as Kind;
+
         let stage = match self.kind {
             Kind::Unreachable => {
                 return unreachable_stage(self.diagnostic.cause.as_deref().unwrap_or_default());
@@ -188,7 +189,9 @@ pub enum ConnectStage {
 /// Interprets an error from OpenSSH 8.4 to 10 or connect(2). The first match wins.
 fn unreachable_stage(stderr: &str) -> (ConnectStage, &'static str) {
     use ConnectStage::{NoResponse, Port};
-    [
+
+    let patterns = [
+        // This message also contains `timed out`, so it must come before that pattern.
         ("banner exchange", Port, "no banner"),
         ("Could not resolve hostname", NoResponse, "DNS failure"),
         ("No route to host", NoResponse, "no route"),
@@ -196,12 +199,14 @@ fn unreachable_stage(stderr: &str) -> (ConnectStage, &'static str) {
         ("Connection reset", Port, "closed"),
         ("Connection closed", Port, "closed"),
         ("timed out", NoResponse, "timeout"),
-    ]
-    .into_iter()
-    .find(|(pattern, ..)| stderr.contains(pattern))
-    .map_or((NoResponse, "no response"), |(_, stage, label)| {
-        (stage, label)
-    })
+    ];
+
+    for (pattern, stage, label) in patterns {
+        if stderr.contains(pattern) {
+            return (stage, label);
+        }
+    }
+    (NoResponse, "no response")
 }
 
 #[cfg(test)]

@@ -84,10 +84,10 @@ impl GpuVendor {
 /// Sums the GPUs among extended resources, including NVIDIA's MIG instances and shared GPUs.
 pub fn count_gpus<'a>(resources: impl IntoIterator<Item = (&'a String, &'a u64)>) -> u64 {
     let prefixes = ["nvidia.com/gpu", "nvidia.com/mig-", "amd.com/gpu"];
-    let gpus = resources
+    resources
         .into_iter()
-        .filter(|(name, _)| prefixes.iter().any(|it| name.starts_with(it)));
-    gpus.fold(0, |sum, (_, count)| sum.saturating_add(*count))
+        .filter(|(name, _)| prefixes.iter().any(|prefix| name.starts_with(prefix)))
+        .fold(0, |sum, (_, count)| sum.saturating_add(*count))
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -133,7 +133,7 @@ pub struct Disk {
 impl Devices {
     /// Returns the model of the first GPU, even if that has disappeared.
     pub fn gpu_model(&self) -> Option<&str> {
-        let current = self.gpus.first().map(|it| &it.model);
+        let current = self.gpus.first().map(|gpu| &gpu.model);
         current
             .or(self.previous_gpu_model.as_ref())
             .map(String::as_str)
@@ -142,7 +142,7 @@ impl Devices {
     /// Lists the GPUs by model: `2 × NVIDIA A100 (80 GiB)`. Empty if there are none.
     pub fn describe_gpus(&self) -> String {
         let groups = self.gpus.chunk_by(|a, b| a.model == b.model).map(|same| {
-            let memory = same[0].memory.map(|it| format!(" ({it})"));
+            let memory = same[0].memory.map(|memory| format!(" ({memory})"));
             format!(
                 "{} × {}{}",
                 same.len(),
@@ -157,9 +157,8 @@ impl Devices {
     pub fn describe_disks(&self) -> String {
         let groups = self
             .disks
-            .chunk_by(|a, b| (a.kind, a.size) == (b.kind, b.size));
-        let groups =
-            groups.map(|same| format!("{} × {} {}", same.len(), same[0].size, same[0].kind));
+            .chunk_by(|a, b| a.kind == b.kind && a.size == b.size)
+            .map(|same| format!("{} × {} {}", same.len(), same[0].size, same[0].kind));
         groups.collect::<Vec<_>>().join(", ")
     }
 
@@ -170,28 +169,29 @@ impl Devices {
 
     /// Returns the fault for which the server should be replaced, if it has one.
     pub fn serious_fault(&self) -> Option<&PreflightFinding> {
-        self.faults.iter().find(|it| it.is_error())
+        self.faults.iter().find(|fault| fault.is_error())
     }
 
     /// Checks the software that pods need to use the GPUs. pooldeck does not install it.
     pub(crate) fn check_gpu_software(&self) -> Option<PreflightFinding> {
         const ALTERNATIVE: &str =
             "or set `pooldeck_use_gpus: false` to use the server without its GPUs";
-        if let Some(gpu) = self.gpus.iter().find(|it| !it.has_driver) {
+
+        if let Some(gpu) = self.gpus.iter().find(|gpu| !gpu.has_driver) {
             let message = format!("the GPU {} has no driver", gpu.model);
             let remedy = format!("install the vendor's driver, {ALTERNATIVE}");
             return Some(PreflightFinding::error("gpu-driver", &message, &remedy));
         }
-        let needs_toolkit = self.gpus.iter().any(|it| it.vendor == GpuVendor::Nvidia);
-        (needs_toolkit && !self.nvidia_toolkit).then(|| {
+
+        let needs_toolkit = self.gpus.iter().any(|gpu| gpu.vendor == GpuVendor::Nvidia);
+        if needs_toolkit && !self.nvidia_toolkit {
             let remedy =
                 format!("install the package nvidia-container-toolkit-base, {ALTERNATIVE}");
-            PreflightFinding::error(
-                "gpu-toolkit",
-                "the NVIDIA Container Toolkit is missing",
-                &remedy,
-            )
-        })
+            let message = "the NVIDIA Container Toolkit is missing";
+            return Some(PreflightFinding::error("gpu-toolkit", message, &remedy));
+        }
+
+        None
     }
 }
 
@@ -210,38 +210,31 @@ impl Facts {
         if self.machine != earlier.machine || now.cores == 0 || now.memory.0 == 0 {
             return;
         }
+
+        // Compare with the largest capacity seen, or the fault would vanish at the next probe.
         let before = earlier
             .capacity
             .max(earlier.devices.previous_capacity.unwrap_or_default());
-        let has_less_memory = |than: Bytes| now.memory.0 < than.0 / 100 * MIN_MEMORY_PERCENT;
-        let is_fewer =
-            |now, before, expected: Option<u32>| now < before && expected.is_none_or(|it| now < it);
-        let (message, variable) = if is_fewer(now.gpus, before.gpus, expected.gpus) {
-            (
-                format!(
-                    "has {} instead of {}",
-                    count(now.gpus as usize, "GPU"),
-                    before.gpus
-                ),
-                "gpus",
-            )
-        } else if is_fewer(now.cores, before.cores, expected.cores) {
-            (
-                format!("has {} instead of {}", now.cpus(), before.cores),
-                "cores",
-            )
         // A balloon driver changes the memory of a virtual machine.
-        } else if !self.devices.is_virtual
-            && has_less_memory(before.memory)
-            && expected.memory.is_none_or(has_less_memory)
-        {
-            (
-                format!("has {} of memory instead of {}", now.memory, before.memory),
-                "memory",
-            )
+        let lacks_memory = !self.devices.is_virtual
+            && is_less_memory(now.memory, before.memory)
+            && expected
+                .memory
+                .is_none_or(|expected| is_less_memory(now.memory, expected));
+
+        let (message, variable) = if is_count_short(now.gpus, before.gpus, expected.gpus) {
+            let gpus = count(now.gpus as usize, "GPU");
+            (format!("has {gpus} instead of {}", before.gpus), "gpus")
+        } else if is_count_short(now.cores, before.cores, expected.cores) {
+            let message = format!("has {} instead of {}", now.cpus(), before.cores);
+            (message, "cores")
+        } else if lacks_memory {
+            let message = format!("has {} of memory instead of {}", now.memory, before.memory);
+            (message, "memory")
         } else {
             return;
         };
+
         let remedy = format!(
             "check the hardware; if this is intended, set `pooldeck_expect_{variable}` in the inventory"
         );
@@ -252,4 +245,14 @@ impl Facts {
         self.devices.previous_capacity = Some(before);
         self.devices.previous_gpu_model = earlier.devices.gpu_model().map(str::to_owned);
     }
+}
+
+/// Returns whether a count has dropped, and is also below any value that the inventory expects.
+fn is_count_short(now: u32, before: u32, expected: Option<u32>) -> bool {
+    now < before && expected.is_none_or(|expected| now < expected)
+}
+
+/// Returns whether `memory` is below `reference` by more than the firmware and kernel may reserve.
+fn is_less_memory(memory: Bytes, reference: Bytes) -> bool {
+    memory.0 < reference.0 / 100 * MIN_MEMORY_PERCENT
 }

@@ -1,4 +1,4 @@
-//! What `assets/steps/diagnose-node.sh` finds on a node. The output is untrusted, so it is bounded.
+//! What `assets/steps/standalone/diagnose-node.sh` finds on a node. The output is untrusted, so it is bounded.
 
 use std::{collections::BTreeSet, fmt, net::Ipv4Addr};
 
@@ -25,6 +25,7 @@ pub const NETWORK_CONTAINERS: [&str; 6] = [
 
 const MAX_LINES: usize = 120;
 const MAX_TEXT_CHARS: usize = 400;
+const MAX_NAME_BYTES: usize = 200;
 const MANIFESTS: &str = "/etc/kubernetes/manifests/";
 
 /// The state of a node's services, system containers, configuration and network at one moment.
@@ -121,64 +122,56 @@ impl Evidence {
     /// Parses the script's output, and passes each quoted text through `redact`. Returns `None` if the
     /// output is incomplete.
     pub fn parse(output: &str, redact: impl Fn(&str) -> String) -> Option<Self> {
-        output.lines().find(|line| *line == "end")?;
-        let quote = |text: &str| -> String {
-            let printable = text.trim().chars().filter(|c| !c.is_control());
-            // A secret that is cut off might no longer match a pattern.
-            let redacted = redact(&printable.take(4 * MAX_TEXT_CHARS).collect::<String>());
-            redacted.chars().take(MAX_TEXT_CHARS).collect()
-        };
+        if !output.lines().any(|line| line == "end") {
+            return None;
+        }
+
         let mut evidence = Self::default();
         for line in output.lines().take(MAX_LINES) {
-            evidence.add(line, &quote);
+            evidence.add(line, &|text| sanitize(text, &redact));
         }
         Some(evidence)
     }
 
-    /// Adds one line of the output. An invalid line is ignored.
+    /// Adds one line of the form `KEY [SUBJECT] [TEXT]`, passing free text through `quote`. Returns
+    /// `None` for an invalid line, which is ignored.
     fn add(&mut self, line: &str, quote: &impl Fn(&str) -> String) -> Option<()> {
         let (key, rest) = line.split_once(' ').unwrap_or((line, ""));
         let (subject, text) = rest.split_once(' ').unwrap_or((rest, ""));
-        let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-~+".contains(c);
-        let name =
-            || (subject.len() <= 200 && subject.chars().all(is_plain)).then(|| subject.to_owned());
-        let file = |change| {
-            name().map(|path| ChangedFile {
-                path,
-                change,
-                diff: Vec::new(),
-            })
-        };
+
         match key {
             "unit" | "container" => {
                 let (state, error) = text.split_once(' ').unwrap_or((text, ""));
                 self.failures.push(Failure {
-                    component: name()?,
+                    component: plain_name(subject)?,
                     state: FailureState::parse(state)?,
                     error: quote(error),
                 });
             }
             "log" => {
-                // The newest error of a service is the one with which it exited.
-                let mut failures = self.failures.iter_mut();
-                let failure = failures.find(|it| it.component == subject && it.has_crashed());
-                if let Some(failure) = failure.filter(|it| it.error.is_empty()) {
+                // Errors arrive newest first, and a service exited with its newest error.
+                let crash = self
+                    .failures
+                    .iter_mut()
+                    .find(|failure| failure.component == subject && failure.has_crashed());
+                if let Some(failure) = crash
+                    && failure.error.is_empty()
+                {
                     failure.error = quote(text);
                 }
-                self.errors.push((name()?, quote(text)));
+                self.errors.push((plain_name(subject)?, quote(text)));
             }
+
             "untracked" => self.is_untracked = true,
-            "changed" => self.files.push(file(FileChange::Changed)?),
-            "missing" => self.files.push(file(FileChange::Missing)?),
-            "added" => self.files.push(file(FileChange::Added)?),
-            "diff" => (self.files.iter_mut().find(|it| it.path == subject)?.diff).push(quote(text)),
-            "obstacle" => self.obstacles.push((name()?, quote(text))),
-            "swap" => drop(self.host.insert(HostChange::Swap)),
-            "module" => drop(self.host.insert(HostChange::Module(name()?))),
-            "hostname" => drop(self.host.insert(HostChange::Hostname(name()?))),
-            "hosts" => drop(self.host.insert(HostChange::Hosts)),
-            "separate-etcd" => drop(self.host.insert(HostChange::SeparateEtcd)),
-            "no-etcd-data" => drop(self.host.insert(HostChange::NoEtcdData)),
+            "changed" => self.add_file(subject, FileChange::Changed)?,
+            "missing" => self.add_file(subject, FileChange::Missing)?,
+            "added" => self.add_file(subject, FileChange::Added)?,
+            "diff" => {
+                let file = self.files.iter_mut().find(|file| file.path == subject)?;
+                file.diff.push(quote(text));
+            }
+
+            "obstacle" => self.obstacles.push((plain_name(subject)?, quote(text))),
             "no-cri" => {
                 self.lacks_cri = true;
                 let text = match quote(rest).as_str() {
@@ -187,27 +180,46 @@ impl Evidence {
                 };
                 self.obstacles.push(("kubelet".to_owned(), text));
             }
+
             "api" => self.api_error = Some(quote(rest)),
-            "unrouted" => drop(self.unrouted.insert(subject.parse().ok()?)),
-            "silent" => drop(self.silent.insert(subject.parse().ok()?)),
+            "unrouted" => {
+                self.unrouted.insert(subject.parse().ok()?);
+            }
+            "silent" => {
+                self.silent.insert(subject.parse().ok()?);
+            }
             "firewall" => self.firewall.push(quote(rest)),
-            _ => (),
+
+            _ => {
+                self.host.insert(HostChange::parse(key, subject)?);
+            }
         }
         Some(())
     }
 
+    fn add_file(&mut self, path: &str, change: FileChange) -> Option<()> {
+        self.files.push(ChangedFile {
+            path: plain_name(path)?,
+            change,
+            diff: Vec::new(),
+        });
+        Some(())
+    }
+
     pub fn failure(&self, component: &str) -> Option<&Failure> {
-        self.failures.iter().find(|it| it.component == component)
+        self.failures
+            .iter()
+            .find(|failure| failure.component == component)
     }
 
     /// Returns the crashed component on which the other crashed ones depend.
     pub fn first_crash(&self) -> Option<&Failure> {
-        let services = ["containerd", "kubelet"].into_iter();
-        let components = services
+        ["containerd", "kubelet"]
+            .into_iter()
             .chain(CONTROL_PLANE_COMPONENTS)
-            .chain(NETWORK_CONTAINERS);
-        let mut failures = components.filter_map(|component| self.failure(component));
-        failures.find(|failure| failure.has_crashed())
+            .chain(NETWORK_CONTAINERS)
+            .filter_map(|component| self.failure(component))
+            .find(|failure| failure.has_crashed())
     }
 
     /// Returns what keeps `component` from starting.
@@ -218,13 +230,10 @@ impl Evidence {
 
     /// Returns the changed files that configure `component`.
     pub fn files_of(&self, component: &str) -> Vec<&ChangedFile> {
-        let configures = |file: &&ChangedFile| match file.path.strip_prefix(MANIFESTS) {
-            // The kubelet also reads a copy such as `etcd.yaml.bak`.
-            Some(name) => name.starts_with(component),
-            None if file.path.contains("containerd") => component == "containerd",
-            None => component == "kubelet",
-        };
-        self.files.iter().filter(configures).collect()
+        self.files
+            .iter()
+            .filter(|file| file.configures(component))
+            .collect()
     }
 
     /// Lists everything that was found, one item per line.
@@ -233,13 +242,49 @@ impl Evidence {
         lines.extend(self.obstacles.iter().map(|(_, text)| text.clone()));
         lines.extend(self.host.iter().map(ToString::to_string));
         lines.extend(self.files.iter().flat_map(ChangedFile::lines));
-        lines.extend(
-            (self.api_error.iter()).map(|error| format!("request to the API server: {error}")),
-        );
-        lines.extend(
-            (self.errors.iter()).map(|(service, text)| format!("{service} logged: {text}")),
-        );
+
+        if let Some(error) = &self.api_error {
+            lines.push(format!("request to the API server: {error}"));
+        }
+        for (service, text) in &self.errors {
+            lines.push(format!("{service} logged: {text}"));
+        }
         lines
+    }
+}
+
+/// Removes control characters and secrets from `text`, and limits its length.
+fn sanitize(text: &str, redact: &impl Fn(&str) -> String) -> String {
+    // Redact more than is kept: a secret that is cut off might no longer match a pattern.
+    let printable: String = text
+        .trim()
+        .chars()
+        .filter(|c| !c.is_control())
+        .take(4 * MAX_TEXT_CHARS)
+        .collect();
+    redact(&printable).chars().take(MAX_TEXT_CHARS).collect()
+}
+
+/// Returns a name or path, unless it is too long or has unusual characters.
+fn plain_name(name: &str) -> Option<String> {
+    let is_plain = name.len() <= MAX_NAME_BYTES
+        && name
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "/._-~+".contains(c));
+    is_plain.then(|| name.to_owned())
+}
+
+impl HostChange {
+    fn parse(key: &str, subject: &str) -> Option<Self> {
+        match key {
+            "swap" => Some(Self::Swap),
+            "module" => plain_name(subject).map(Self::Module),
+            "hostname" => plain_name(subject).map(Self::Hostname),
+            "hosts" => Some(Self::Hosts),
+            "separate-etcd" => Some(Self::SeparateEtcd),
+            "no-etcd-data" => Some(Self::NoEtcdData),
+            _ => None,
+        }
     }
 }
 
@@ -274,6 +319,7 @@ impl fmt::Display for Failure {
             FailureState::Masked => f.write_str("is masked in systemd")?,
             FailureState::Hung => f.write_str("is running, but does not respond")?,
         }
+
         match self.error.as_str() {
             "" => Ok(()),
             error => write!(f, ": `{error}`"),
@@ -282,6 +328,15 @@ impl fmt::Display for Failure {
 }
 
 impl ChangedFile {
+    fn configures(&self, component: &str) -> bool {
+        match self.path.strip_prefix(MANIFESTS) {
+            // The kubelet also reads a copy such as `etcd.yaml.bak`.
+            Some(name) => name.starts_with(component),
+            None if self.path.contains("containerd") => component == "containerd",
+            None => component == "kubelet",
+        }
+    }
+
     /// Describes the change, followed by the lines that differ.
     pub fn lines(&self) -> Vec<String> {
         [self.to_string()]

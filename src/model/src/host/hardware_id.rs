@@ -47,29 +47,20 @@ pub enum Ownership {
 }
 
 impl HardwareId {
+    /// Normalizes both values, and drops those that are malformed or placeholders.
+    ///
     /// `uuid` is 16 hexadecimal bytes, optionally separated by dashes or whitespace.
     pub fn new(uuid: &str, serial: &str) -> Self {
-        let digits: String = uuid.split(['-', ' ', '\n']).collect();
-        let uuid = u128::from_str_radix(&digits, 16)
-            .ok()
-            .filter(|_| digits.len() == 32 && !is_uniform(&digits));
-        let uuid = uuid
-            .map(canonical)
-            .filter(|it| !PLACEHOLDER_UUIDS.map(canonical).contains(it));
-        let serial = serial.trim().to_ascii_uppercase();
-        let is_real = (4..=64).contains(&serial.len())
-            && !is_uniform(&serial)
-            && !PLACEHOLDER_SERIALS.iter().any(|it| serial.contains(it));
         Self {
-            uuid: uuid.map(|it| format!("{it:032x}")),
-            serial: is_real.then_some(serial),
+            uuid: parse_uuid(uuid),
+            serial: parse_serial(serial),
         }
     }
 
     /// Returns whether the UUID or the serial number is known and equal.
     pub fn overlaps(&self, other: &Self) -> bool {
-        self.uuid.is_some() && self.uuid == other.uuid
-            || self.serial.is_some() && self.serial == other.serial
+        (self.uuid.is_some() && self.uuid == other.uuid)
+            || (self.serial.is_some() && self.serial == other.serial)
     }
 
     pub fn without_uuid(self) -> Self {
@@ -82,30 +73,73 @@ impl HardwareId {
     /// value that several servers have proves nothing.
     pub fn ownership(&self, server: &ServerName, fleet: &[(&ServerName, &Self)]) -> Ownership {
         let fields: [fn(&Self) -> Option<&String>; 2] =
-            [|it| it.uuid.as_ref(), |it| it.serial.as_ref()];
+            [|id| id.uuid.as_ref(), |id| id.serial.as_ref()];
         let own = fleet.iter().find(|(name, _)| *name == server);
+
         for field in fields {
             let Some(reported) = field(self) else {
                 continue;
             };
-            let owners = |value| -> Vec<&ServerName> {
-                let matching = fleet.iter().filter(|(_, id)| field(id) == Some(value));
-                matching.map(|(name, _)| *name).collect()
-            };
-            let own = own.and_then(|(_, id)| field(id));
-            match owners(reported)[..] {
-                [owner] if owner == server => return Ownership::Verified,
-                [owner] => return Ownership::Mismatch(Some(owner.clone())),
-                _ if own.is_some_and(|it| owners(it).len() == 1) => {
-                    return Ownership::Mismatch(None);
+
+            if let Some(owner) = sole_owner(fleet, field, reported) {
+                if owner == server {
+                    return Ownership::Verified;
                 }
-                _ => (),
+                return Ownership::Mismatch(Some(owner.clone()));
+            }
+
+            // The BMC identifies no server. If this one has a unique value, its own BMC would have
+            // reported that.
+            if let Some((_, id)) = own
+                && let Some(expected) = field(id)
+                && sole_owner(fleet, field, expected).is_some()
+            {
+                return Ownership::Mismatch(None);
             }
         }
+
         Ownership::Unverified
     }
 }
 
+/// Returns the server whose `field` has `value`, if there is exactly one.
+fn sole_owner<'a>(
+    fleet: &[(&'a ServerName, &HardwareId)],
+    field: fn(&HardwareId) -> Option<&String>,
+    value: &String,
+) -> Option<&'a ServerName> {
+    let mut owners = fleet.iter().filter(|(_, id)| field(id) == Some(value));
+    let (owner, _) = owners.next()?;
+    if owners.next().is_some() {
+        return None;
+    }
+    Some(owner)
+}
+
+fn parse_uuid(text: &str) -> Option<String> {
+    let digits: String = text.split(['-', ' ', '\n']).collect();
+    if digits.len() != 32 || is_uniform(&digits) {
+        return None;
+    }
+
+    let uuid = canonical(u128::from_str_radix(&digits, 16).ok()?);
+    if PLACEHOLDER_UUIDS.map(canonical).contains(&uuid) {
+        return None;
+    }
+    Some(format!("{uuid:032x}"))
+}
+
+fn parse_serial(text: &str) -> Option<String> {
+    let serial = text.trim().to_ascii_uppercase();
+    let is_real = (4..=64).contains(&serial.len())
+        && !is_uniform(&serial)
+        && !PLACEHOLDER_SERIALS
+            .iter()
+            .any(|placeholder| serial.contains(placeholder));
+    is_real.then_some(serial)
+}
+
+/// Returns whether `text` repeats one character, as in `0000` or `FFFF`.
 fn is_uniform(text: &str) -> bool {
     text.as_bytes().windows(2).all(|pair| pair[0] == pair[1])
 }
@@ -165,7 +199,7 @@ mod tests {
     #[test]
     fn ownership_needs_a_unique_match() {
         use Ownership::{Mismatch, Unverified, Verified};
-        let [s1, s2]: [ServerName; 2] = ["s1", "s2"].map(|it| it.parse().unwrap());
+        let [s1, s2]: [ServerName; 2] = ["s1", "s2"].map(|name| name.parse().unwrap());
         // The BMC of s1, the DMI of s1, and the DMI of s2.
         for (ids, expected) in [
             ([(A, "BOARD7"), (A, "SN01"), (B, "SN02")], Verified),

@@ -1,4 +1,4 @@
-//! What a member's package repositories offer, as reported by `assets/steps/check-packages.sh`.
+//! What a member's package repositories offer, as reported by `assets/steps/standalone/check-packages.sh`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,6 +18,9 @@ use crate::{Diagnostic, PreflightFinding};
 const NAMED_UPDATES: usize = 8;
 /// How many versions of a component are stored.
 const MAX_OFFERS: usize = 40;
+/// One for each of the pool's repositories: Kubernetes and containerd.
+const MAX_SIGNING_KEYS: usize = 2;
+const MAX_TEXT_CHARS: usize = 200;
 /// Age at which a report's updates count as unknown, for example because the server is unreachable.
 const MAX_AGE: SignedDuration = SignedDuration::from_hours(48);
 /// The distribution's packages that `pool upgrade` can upgrade.
@@ -82,34 +85,41 @@ impl PackageReport {
             repository_error: None,
             ..Self::failed(at, "the check gave no result")
         };
-        for (key, value) in output.lines().filter_map(|it| it.split_once(' ')) {
+
+        for (key, value) in output.lines().filter_map(|line| line.split_once(' ')) {
             let words: Vec<_> = value.split(' ').collect();
             match (key, &words[..]) {
                 ("updates", [count, names @ ..]) => {
-                    let names = names.iter().filter(|it| !it.is_empty()).take(NAMED_UPDATES);
-                    let names = names.map(|it| short(it)).collect();
+                    let names = names
+                        .iter()
+                        .filter(|name| !name.is_empty())
+                        .take(NAMED_UPDATES)
+                        .map(|name| short(name))
+                        .collect();
                     let updates = count.parse().map(|count| OsUpdates { count, names });
                     report.updates = updates.map_err(|_| "invalid count".to_owned());
                 }
                 ("updates-error", _) => report.updates = Err(short(value)),
                 ("repository-error", _) => report.repository_error = Some(short(value)),
-                ("signing-key", _) if report.signing_keys.len() < 2 => {
+                ("signing-key", _) if report.signing_keys.len() < MAX_SIGNING_KEYS => {
                     let (message, remedy) = value.split_once('\t').unwrap_or((value, ""));
                     let finding = PreflightFinding::warning(SIGNING_KEY, message, remedy);
                     report.signing_keys.push(finding);
                 }
                 ("key-expires", [name @ ("packages" | "containerd_packages"), second]) => {
-                    let second = second.parse().ok().filter(|second| *second > 0);
-                    let at = second.and_then(|second| Timestamp::from_second(second).ok());
-                    report
-                        .key_expiries
-                        .extend(at.map(|at| ((*name).to_owned(), at)));
+                    if let Ok(second @ 1..) = second.parse::<i64>()
+                        && let Ok(expiry) = Timestamp::from_second(second)
+                    {
+                        report.key_expiries.insert((*name).to_owned(), expiry);
+                    }
                 }
                 ("installed", [name, version, candidate])
                     if DISTRIBUTION_PACKAGES.contains(name) =>
                 {
-                    let (version, candidate) = (short(version), short(candidate));
-                    let package = InstalledPackage { version, candidate };
+                    let package = InstalledPackage {
+                        version: short(version),
+                        candidate: short(candidate),
+                    };
                     report.installed.insert((*name).to_owned(), package);
                 }
                 ("kubeadm", [version]) => report.kubernetes.extend(leading_version(version)),
@@ -117,6 +127,7 @@ impl PackageReport {
                 _ => (),
             }
         }
+
         keep_newest(&mut report.kubernetes);
         keep_newest(&mut report.containerd);
         report
@@ -124,7 +135,11 @@ impl PackageReport {
 
     /// Returns a copy whose updates are unknown, if the report lists updates and is over two days old.
     pub fn expired(&self, now: Timestamp) -> Option<Self> {
-        (self.updates.is_ok() && now.duration_since(self.at) > MAX_AGE).then(|| Self {
+        if self.updates.is_err() || now.duration_since(self.at) <= MAX_AGE {
+            return None;
+        }
+
+        Some(Self {
             updates: Err("not checked for two days".to_owned()),
             ..self.clone()
         })
@@ -132,7 +147,7 @@ impl PackageReport {
 
     /// Returns whether the check found OS updates.
     pub fn has_updates(&self) -> bool {
-        self.updates.as_ref().is_ok_and(|it| it.count > 0)
+        self.updates.as_ref().is_ok_and(|updates| updates.count > 0)
     }
 
     /// Returns since when the server has needed updates or a reboot. That is still `previous` if it needs
@@ -144,8 +159,10 @@ impl PackageReport {
     ) -> Option<Timestamp> {
         if self.has_updates() || reboot_required {
             previous.or(Some(self.at))
+        } else if self.updates.is_err() {
+            previous
         } else {
-            previous.filter(|_| self.updates.is_err())
+            None
         }
     }
 }
@@ -156,18 +173,21 @@ fn keep_newest<T: Ord>(versions: &mut BTreeSet<T>) {
     }
 }
 
+/// Removes control characters from a server's text, and limits its length for the store.
 pub(crate) fn short(text: &str) -> String {
     text.chars()
-        .filter(|it| !it.is_control())
-        .take(200)
+        .filter(|c| !c.is_control())
+        .take(MAX_TEXT_CHARS)
         .collect()
 }
 
 /// Parses the `X.Y.Z` at the start of a package's or runtime's version, such as `v2.3.7~ds1-1`.
 pub fn leading_version(text: &str) -> Option<Version> {
     let text = text.strip_prefix('v').unwrap_or(text);
-    let numbers = text.split(|it: char| it != '.' && !it.is_ascii_digit());
-    Version::parse(numbers.into_iter().next()?).ok()
+    let numbers = text
+        .split(|c: char| c != '.' && !c.is_ascii_digit())
+        .next()?;
+    Version::parse(numbers).ok()
 }
 
 /// A containerd release and the revision of its package: `2.3.7-2`. A new revision of containerd.io
@@ -180,26 +200,30 @@ pub struct ContainerdVersion {
     pub revision: Option<u32>,
 }
 
+impl ContainerdVersion {
+    fn parse(text: &str) -> Option<Self> {
+        let (release, revision) = match text.split_once('-') {
+            Some((release, suffix)) => {
+                let revision = suffix.split(['~', '.']).next()?.parse().ok()?;
+                (release, Some(revision))
+            }
+            None => (text, None),
+        };
+
+        let release = Version::parse(release.trim_start_matches('v')).ok()?;
+        if !release.build.is_empty() {
+            return None;
+        }
+        Some(Self { release, revision })
+    }
+}
+
 impl FromStr for ContainerdVersion {
     type Err = Diagnostic;
 
     /// Parses `X.Y.Z[-REVISION]`, ignoring a suffix as in `2.3.7-1~debian.12` or `2.3.7-1.el9`.
     fn from_str(text: &str) -> Result<Self, Diagnostic> {
-        let parse = || {
-            let (release, revision) = text
-                .split_once('-')
-                .map_or((text, None), |it| (it.0, Some(it.1)));
-            Some(Self {
-                release: Version::parse(release.trim_start_matches('v'))
-                    .ok()
-                    .filter(|it| it.build.is_empty())?,
-                revision: match revision {
-                    Some(text) => Some(text.split(['~', '.']).next()?.parse().ok()?),
-                    None => None,
-                },
-            })
-        };
-        parse().ok_or_else(|| {
+        Self::parse(text).ok_or_else(|| {
             Diagnostic::invalid_input(
                 format!("invalid containerd version `{}`", text.escape_debug()),
                 "use a version such as 2.3.7, or 2.3.7-2 with the package's revision",
@@ -225,7 +249,10 @@ impl From<ContainerdVersion> for String {
 impl fmt::Display for ContainerdVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.release)?;
-        self.revision.map_or(Ok(()), |it| write!(f, "-{it}"))
+        if let Some(revision) = self.revision {
+            write!(f, "-{revision}")?;
+        }
+        Ok(())
     }
 }
 

@@ -126,8 +126,8 @@ impl Fleet {
 
     /// Returns when the last member of a pool that is shut down was powered off.
     pub fn shut_down_since(&self, pool: &Pool) -> Option<Timestamp> {
-        let records = self.powered_off.iter();
-        records
+        self.powered_off
+            .iter()
             .filter(|(name, off)| {
                 off.reason == OffReason::Shutdown && pool.members.contains_key(*name)
             })
@@ -157,6 +157,7 @@ pub fn require_verified_bmc(
     {
         return Err("it has no BMC");
     }
+
     match BmcStatus::of(fleet, observed, server).map(|status| &status.reading) {
         Some(Ok(reading)) if reading.ownership == Ownership::Verified => Ok(()),
         Some(Ok(_)) => Err("its BMC is not verified"),
@@ -200,17 +201,19 @@ impl BmcStatus {
     ) -> Result<&BmcReading, Diagnostic> {
         let reading = self.reading.as_ref().map_err(Clone::clone)?;
         let address = &self.address;
+
         match &reading.ownership {
             Ownership::Mismatch(owner) => {
                 let owner = owner.as_ref().map_or("another machine", ServerName::as_str);
-                Err(Diagnostic::new(ErrorKind::Conflict, format!("BMC {address} belongs to {owner}, not to {server}"))
+                let message = format!("BMC {address} belongs to {owner}, not to {server}");
+                Err(Diagnostic::new(ErrorKind::Conflict, message)
                     .with_hint("correct `pooldeck_bmc` in the inventory"))
             }
-            Ownership::Unverified if action.cuts_power() => Err(Diagnostic::new(
-                ErrorKind::FailedPrecondition,
-                format!("cannot verify that BMC {address} belongs to {server}"),
-            )
-            .with_hint("the BMC and a probe as root must report the same unique system UUID or serial number")),
+            Ownership::Unverified if action.cuts_power() => {
+                let message = format!("cannot verify that BMC {address} belongs to {server}");
+                let hint = "the BMC and a probe as root must report the same unique system UUID or serial number";
+                Err(Diagnostic::new(ErrorKind::FailedPrecondition, message).with_hint(hint))
+            }
             _ => Ok(reading),
         }
     }
@@ -225,15 +228,21 @@ pub enum Fencing {
     Unavailable(String),
 }
 
-/// Judges a server by a reading, at most 30 seconds old, from a BMC that is verified to be its own.
+/// Determines whether a server has stopped running. This needs a reading, at most 30 seconds old,
+/// from a BMC that is verified to be its own.
 pub fn fencing(fleet: &Fleet, observed: &Observed, server: &ServerName, now: Timestamp) -> Fencing {
     let unavailable = |reason: &str| Fencing::Unavailable(reason.to_owned());
-    if fleet.servers.get(server).is_none_or(|it| it.bmc.is_none()) {
+    if fleet
+        .servers
+        .get(server)
+        .is_none_or(|listed| listed.bmc.is_none())
+    {
         return unavailable("no BMC is configured");
     }
     let Some(status) = BmcStatus::of(fleet, observed, server) else {
         return unavailable("the BMC has not been read yet");
     };
+
     let reading = match &status.reading {
         Ok(reading) => reading,
         Err(error) if error.kind == ErrorKind::PermissionDenied => {
@@ -241,19 +250,30 @@ pub fn fencing(fleet: &Fleet, observed: &Observed, server: &ServerName, now: Tim
         }
         Err(_) => return unavailable("the BMC is unreachable"),
     };
-    let is_fresh =
-        (SignedDuration::ZERO..=MAX_READING_AGE).contains(&now.duration_since(status.at));
+
+    // The power state means nothing unless it is this machine's, and current.
+    match reading.ownership {
+        Ownership::Mismatch(_) => return unavailable("the BMC belongs to another machine"),
+        Ownership::Unverified => return unavailable("the BMC is not verified"),
+        Ownership::Verified => (),
+    }
+    let age = now.duration_since(status.at);
+    if age.is_negative() || age > MAX_READING_AGE {
+        return unavailable("the BMC has not been read recently");
+    }
+
+    // SSH must agree: a server that has answered since the reading may have been powered on again.
     let is_offline = observed.servers.get(server).is_some_and(|ssh| {
         ssh.last_seen <= Some(status.at)
-            && ssh.error.as_ref().is_some_and(|it| it.kind.is_offline())
+            && ssh
+                .error
+                .as_ref()
+                .is_some_and(|error| error.kind.is_offline())
     });
-    match (&reading.ownership, reading.power) {
-        (Ownership::Mismatch(_), _) => unavailable("the BMC belongs to another machine"),
-        (Ownership::Unverified, _) => unavailable("the BMC is not verified"),
-        _ if !is_fresh => unavailable("the BMC has not been read recently"),
-        (_, PowerState::On) => Fencing::On,
-        (_, PowerState::Off) if is_offline => Fencing::Off,
-        (_, PowerState::Off) => unavailable("the BMC reports off, but SSH still responds"),
-        (_, PowerState::Unknown) => unavailable("the power state is unknown"),
+    match reading.power {
+        PowerState::On => Fencing::On,
+        PowerState::Off if is_offline => Fencing::Off,
+        PowerState::Off => unavailable("the BMC reports off, but SSH still responds"),
+        PowerState::Unknown => unavailable("the power state is unknown"),
     }
 }

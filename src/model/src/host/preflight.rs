@@ -1,6 +1,6 @@
 //! Preflight findings: what keeps a server from becoming a working node.
 //!
-//! Requirements on the probe's facts are checked here, all others in `assets/steps/preflight.sh`.
+//! Requirements on the probe's facts are checked here, all others in `assets/steps/provision/preflight.sh`.
 
 use std::{collections::BTreeSet, fmt};
 
@@ -77,14 +77,16 @@ pub struct PreflightFinding {
     pub remedy: String,
 }
 
+/// Removes control characters from a field of a finding, and limits its length.
+fn clean(text: &str) -> String {
+    text.chars()
+        .filter(|c| !c.is_control())
+        .take(MAX_FIELD_CHARS)
+        .collect()
+}
+
 impl PreflightFinding {
     pub fn error(id: &str, message: &str, remedy: &str) -> Self {
-        let clean = |text: &str| {
-            text.chars()
-                .filter(|c| !c.is_control())
-                .take(MAX_FIELD_CHARS)
-                .collect()
-        };
         Self {
             severity: FindingSeverity::Error,
             id: clean(id),
@@ -125,11 +127,16 @@ impl fmt::Display for PreflightFinding {
 pub fn expiring_keys<'a>(fleet: &Fleet, observed: &'a Observed) -> BTreeSet<&'a PreflightFinding> {
     let mut found = BTreeSet::new();
     for (name, status) in &observed.servers {
-        let reports = status.preflight.iter().filter(|_| status.error.is_none());
-        let findings = reports.flat_map(|it| &it.findings);
-        found.extend(findings.filter(|it| {
-            it.id == SIGNING_KEY
-                && fleet.servers.get(name).is_some_and(|it| it.enabled)
+        if status.error.is_some() {
+            continue;
+        }
+        let Some(report) = &status.preflight else {
+            continue;
+        };
+
+        found.extend(report.findings.iter().filter(|finding| {
+            finding.id == SIGNING_KEY
+                && fleet.servers.get(name).is_some_and(|server| server.enabled)
                 && fleet.pool_of(name).is_none()
         }));
     }
@@ -138,12 +145,12 @@ pub fn expiring_keys<'a>(fleet: &Fleet, observed: &'a Observed) -> BTreeSet<&'a 
 
 /// Returns the distinct [`SIGNING_KEY`] findings of a pool's members, which concern its own repositories.
 pub fn pool_keys<'a>(pool: &Pool, observed: &'a Observed) -> BTreeSet<&'a PreflightFinding> {
-    let statuses = pool
-        .members
+    pool.members
         .keys()
-        .filter_map(|name| observed.servers.get(name));
-    let reports = statuses.filter_map(|status| status.packages.as_deref());
-    reports.flat_map(|report| &report.signing_keys).collect()
+        .filter_map(|name| observed.servers.get(name))
+        .filter_map(|status| status.packages.as_deref())
+        .flat_map(|report| &report.signing_keys)
+        .collect()
 }
 
 /// The result of running `preflight.sh` outside a run.
@@ -157,12 +164,13 @@ pub struct PreflightReport {
 impl PreflightReport {
     /// Parses the exit code and output of `check`. A script that did not finish never passes.
     pub fn parse(code: i32, output: &str, at: Timestamp) -> Self {
-        let records = script_output::records(output, RecordTag::Finding);
-        let findings = records
+        let findings = script_output::records(output, RecordTag::Finding)
             .filter_map(PreflightFinding::parse)
             .take(MAX_FINDINGS)
             .collect();
         let report = Self { at, findings };
+
+        // A failure that no finding explains means that the script stopped early.
         if code == exit::OK || report.first_error().is_some() {
             return report;
         }
@@ -181,7 +189,7 @@ impl PreflightReport {
     }
 
     pub fn first_error(&self) -> Option<&PreflightFinding> {
-        self.findings.iter().find(|it| it.is_error())
+        self.findings.iter().find(|finding| finding.is_error())
     }
 }
 
@@ -189,6 +197,7 @@ impl PreflightReport {
 pub fn check_facts(facts: &Facts) -> Vec<PreflightFinding> {
     let error = PreflightFinding::error;
     let mut found = Vec::new();
+
     if !facts.root {
         found.push(error(
             "root",
@@ -210,9 +219,11 @@ pub fn check_facts(facts: &Facts) -> Vec<PreflightFinding> {
             "check that /proc and /sys are mounted",
         ));
     }
+
     found.extend(facts.devices.faults.iter().cloned());
     found.extend(facts.devices.check_gpu_software());
     found.extend(check_os(&facts.os));
+
     let ahead = facts.clock_ahead;
     if ahead.abs() > MAX_CLOCK_SKEW_SECS {
         let direction = if ahead > 0.0 { "ahead" } else { "behind" };
@@ -223,6 +234,8 @@ pub fn check_facts(facts: &Facts) -> Vec<PreflightFinding> {
             "enable NTP with `timedatectl set-ntp true`",
         ));
     }
+
+    // A total of zero means that the size is unknown.
     if facts.disk_total.0 > 0 && facts.disk_free < MIN_DISK {
         let message = format!("/var/lib has {} free, {MIN_DISK} required", facts.disk_free);
         found.push(error(
@@ -231,6 +244,7 @@ pub fn check_facts(facts: &Facts) -> Vec<PreflightFinding> {
             "free up space or enlarge the file system",
         ));
     }
+
     if facts.foreign_listeners().next().is_some() {
         let message = format!("other services are running: {}", facts.listeners.join(", "));
         found.push(error(
@@ -239,12 +253,16 @@ pub fn check_facts(facts: &Facts) -> Vec<PreflightFinding> {
             "stop them, or list them in `pooldeck_allowed_services`",
         ));
     }
+
     found
 }
 
+/// Checks an OS such as `rocky9.4`. An unknown distribution is an error, and an unknown release of
+/// a supported one is a warning.
 fn check_os(os: &str) -> Option<PreflightFinding> {
     const REMEDY: &str =
         "install Debian 12 or 13, Ubuntu LTS, or release 9 or 10 of the RHEL family";
+
     let (id, version) = os.split_at(os.find(|c: char| c.is_ascii_digit()).unwrap_or(os.len()));
     let Some((_, versions)) = SUPPORTED_SYSTEMS.iter().find(|(name, _)| *name == id) else {
         let os = if os.is_empty() { "unknown" } else { os };
@@ -254,10 +272,17 @@ fn check_os(os: &str) -> Option<PreflightFinding> {
             REMEDY,
         ));
     };
+
     let major = version.split('.').next().unwrap_or_default();
-    let is_supported = versions.iter().any(|it| *it == version || *it == major);
-    (!is_supported)
-        .then(|| PreflightFinding::warning("os", &format!("unsupported OS release `{os}`"), REMEDY))
+    let is_supported = versions
+        .iter()
+        .any(|supported| *supported == version || *supported == major);
+    if is_supported {
+        return None;
+    }
+
+    let message = format!("unsupported OS release `{os}`");
+    Some(PreflightFinding::warning("os", &message, REMEDY))
 }
 
 #[cfg(test)]
@@ -275,7 +300,11 @@ mod tests {
             ("alpine3.20 olive9 arch", Some(FindingSeverity::Error)),
         ] {
             for os in systems.split(' ') {
-                assert_eq!(check_os(os).map(|it| it.severity), expected, "{os}");
+                assert_eq!(
+                    check_os(os).map(|finding| finding.severity),
+                    expected,
+                    "{os}"
+                );
             }
         }
     }

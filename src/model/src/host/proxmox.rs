@@ -86,7 +86,7 @@ impl StaticRange {
     /// Yields the range without the gateway, network and broadcast addresses.
     pub fn addresses(self) -> impl Iterator<Item = Ipv4Addr> {
         let reserved = [self.gateway, self.first.network(), self.first.broadcast()];
-        (self.first.addr()..=self.last).filter(move |it| !reserved.contains(it))
+        (self.first.addr()..=self.last).filter(move |address| !reserved.contains(address))
     }
 }
 

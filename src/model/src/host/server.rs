@@ -125,7 +125,7 @@ impl SshAccess {
     pub fn proxy(&self) -> Option<&SshOption> {
         self.options
             .iter()
-            .find(|it| it.is("ProxyJump") || it.is("ProxyCommand"))
+            .find(|option| option.is("ProxyJump") || option.is("ProxyCommand"))
     }
 
     /// Returns the value of `ProxyJump`, if the connection uses it.
@@ -140,20 +140,22 @@ impl SshAccess {
     /// # Errors
     /// If they could run a command that this process has not read from an inventory.
     pub fn option_arguments(&self, config: Option<&Path>) -> Result<Vec<String>, Diagnostic> {
-        let may_run_shell =
-            self.proxy().is_some() || self.options.iter().any(|it| it.is(SshOption::CONFIG_FILE));
-        if may_run_shell
-            && !self
-                .user
+        // ssh substitutes the host and user into a proxy command, which a configuration file can
+        // also define.
+        let may_run_shell = self.proxy().is_some()
+            || self
+                .options
                 .iter()
-                .chain([&self.host])
-                .all(|it| is_shell_safe(it))
-        {
+                .any(|option| option.is(SshOption::CONFIG_FILE));
+        let is_destination_safe =
+            is_shell_safe(&self.host) && self.user.as_deref().is_none_or(is_shell_safe);
+        if may_run_shell && !is_destination_safe {
             return Err(Diagnostic::invalid_input(
                 "the SSH host or user contains characters that are unsafe in a proxy command",
                 "set them in your SSH configuration instead",
             ));
         }
+
         let mut arguments = Vec::new();
         for option in &self.options {
             if config.is_none() || !option.is(SshOption::CONFIG_FILE) {
@@ -165,10 +167,10 @@ impl SshAccess {
 
     /// Returns `options` quoted for a shell, or `None` if there are none or they are unavailable.
     pub fn option_line(&self) -> Option<String> {
-        let arguments = self
-            .option_arguments(None)
-            .ok()
-            .filter(|it| !it.is_empty())?;
+        let arguments = self.option_arguments(None).ok()?;
+        if arguments.is_empty() {
+            return None;
+        }
         shlex::try_join(arguments.iter().map(String::as_str)).ok()
     }
 

@@ -43,15 +43,18 @@ pub struct SourceReport {
 impl SourceReport {
     /// Parses the script's output. The size of the result is bounded, whatever the server sends.
     pub fn parse(output: &str, repos: &Repos, at: Timestamp) -> Self {
-        let findings = script_output::records(output, RecordTag::Finding);
-        let findings = findings.filter_map(PreflightFinding::parse);
+        let findings = script_output::records(output, RecordTag::Finding)
+            .filter_map(PreflightFinding::parse)
+            .take(MAX_FINDINGS)
+            .collect();
         let mut report = Self {
             at,
             settings: repos.digest(),
             packages: BTreeMap::new(),
             images: BTreeSet::new(),
-            findings: findings.take(MAX_FINDINGS).collect(),
+            findings,
         };
+
         for line in output.lines() {
             match line.splitn(4, ' ').collect::<Vec<_>>()[..] {
                 ["package", name, version] if PACKAGES.contains(&name) => {
@@ -63,6 +66,8 @@ impl SourceReport {
                 _ => (),
             }
         }
+
+        // A partial result must not pass as a success, so it needs a finding that explains it.
         let has = |name| report.packages.contains_key(name);
         let is_complete = has("kubelet")
             && (has("containerd.io") || has("containerd"))
@@ -94,15 +99,23 @@ impl SourceReport {
     /// Lists what was found: `Kubernetes 1.37.3-1.1, containerd.io 2.4.3-1, 10 images`. Returns `None`
     /// if nothing was.
     pub fn summary(&self) -> Option<String> {
-        let version = |name| self.packages.get(name);
-        let parts = [
-            version("kubelet").map(|version| format!("Kubernetes {version}")),
-            version("kubernetes-cni").map(|version| format!("CNI plugins {version}")),
-            version("containerd.io").map(|version| format!("containerd.io {version}")),
-            version("containerd").map(|version| format!("containerd {version} (installed)")),
-            (!self.images.is_empty()).then(|| count(self.images.len(), "image")),
-        ];
-        let parts: Vec<_> = parts.into_iter().flatten().collect();
+        let mut parts = Vec::new();
+        if let Some(version) = self.packages.get("kubelet") {
+            parts.push(format!("Kubernetes {version}"));
+        }
+        if let Some(version) = self.packages.get("kubernetes-cni") {
+            parts.push(format!("CNI plugins {version}"));
+        }
+        if let Some(version) = self.packages.get("containerd.io") {
+            parts.push(format!("containerd.io {version}"));
+        }
+        if let Some(version) = self.packages.get("containerd") {
+            parts.push(format!("containerd {version} (installed)"));
+        }
+        if !self.images.is_empty() {
+            parts.push(count(self.images.len(), "image"));
+        }
+
         (!parts.is_empty()).then(|| parts.join(", "))
     }
 }

@@ -34,7 +34,14 @@ const STORABLE: [&str; 13] = [
 ];
 
 /// The value and working directory of each other option that this process has read.
-static LOCAL: Mutex<BTreeMap<SshOption, (String, PathBuf)>> = Mutex::new(BTreeMap::new());
+static LOCAL: Mutex<BTreeMap<SshOption, LocalValue>> = Mutex::new(BTreeMap::new());
+
+/// What the digest of an option stands for.
+#[derive(Clone)]
+struct LocalValue {
+    value: String,
+    working_dir: PathBuf,
+}
 
 /// One `-o NAME=VALUE` or `-F FILE` argument of ssh.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -56,10 +63,17 @@ impl SshOption {
             name: name.to_owned(),
             value: value.to_owned(),
         };
+
         if !option.is_storable() {
             option.value = format!("#{}", BASE64_STANDARD.encode(Sha256::digest(value)));
             let mut local = LOCAL.lock().unwrap_or_else(PoisonError::into_inner);
-            local.insert(option.clone(), (value.to_owned(), dir.to_owned()));
+            local.insert(
+                option.clone(),
+                LocalValue {
+                    value: value.to_owned(),
+                    working_dir: dir.to_owned(),
+                },
+            );
         }
         option
     }
@@ -80,8 +94,12 @@ impl SshOption {
     /// If the option is stored as a digest and this process has not read it from an inventory.
     pub fn arguments(&self) -> Result<[String; 2], Diagnostic> {
         let name = &self.name;
-        let value = self.public_value().map(str::to_owned);
-        match value.or_else(|| Some(self.local()?.0)) {
+        let value = match self.public_value() {
+            Some(value) => Some(value.to_owned()),
+            None => self.local().map(|local| local.value),
+        };
+
+        match value {
             Some(file) if name == Self::CONFIG_FILE => Ok([name.clone(), file]),
             Some(value) => Ok(["-o".to_owned(), format!("{name}={value}")]),
             None => Err(Diagnostic::new(
@@ -96,10 +114,10 @@ impl SshOption {
 
     /// Returns the directory that ssh must run in, if the option may depend on it.
     pub fn working_dir(&self) -> Option<PathBuf> {
-        Some(self.local()?.1)
+        self.local().map(|local| local.working_dir)
     }
 
-    fn local(&self) -> Option<(String, PathBuf)> {
+    fn local(&self) -> Option<LocalValue> {
         let local = LOCAL.lock().unwrap_or_else(PoisonError::into_inner);
         local.get(self).cloned()
     }

@@ -15,15 +15,15 @@ use crate::{Diagnostic, ErrorKind, SshAccess, SshOption, auth::credentials::Pass
 /// sudo 1.9.13 reads at most 255 bytes, including the newline (`SUDO_CONV_REPL_MAX`).
 const MAX_BYTES: usize = 254;
 
-/// The settings that decide which machine and account a login reaches: host, port, user, options
-/// and pinned host key.
-type Destination = (
-    String,
-    Option<u16>,
-    Option<String>,
-    Vec<SshOption>,
-    Option<String>,
-);
+/// The settings that decide which machine and account a login reaches.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Destination {
+    host: String,
+    port: Option<u16>,
+    user: Option<String>,
+    options: Vec<SshOption>,
+    host_key: Option<String>,
+}
 
 static LOCAL: Mutex<BTreeMap<Destination, SudoPassword>> = Mutex::new(BTreeMap::new());
 
@@ -75,12 +75,11 @@ impl SudoPassword {
 }
 
 fn destination(access: &SshAccess) -> Destination {
-    let access = access.clone();
-    (
-        access.host,
-        access.port,
-        access.user,
-        access.options,
-        access.host_key,
-    )
+    Destination {
+        host: access.host.clone(),
+        port: access.port,
+        user: access.user.clone(),
+        options: access.options.clone(),
+        host_key: access.host_key.clone(),
+    }
 }

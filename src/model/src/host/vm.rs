@@ -148,7 +148,7 @@ impl VmSpec {
 
     /// Returns the static address.
     pub fn address(&self) -> Option<Ipv4Addr> {
-        self.network.map(|it| it.address.addr())
+        self.network.map(|network| network.address.addr())
     }
 }
 
@@ -186,7 +186,7 @@ pub struct Vm {
     pub vmid: u32,
     /// A unique word in the VM's description. It proves ownership, because VMIDs are reused.
     pub marker: String,
-    /// The operator or [`Automation::actor`] that asked for it.
+    /// The operator or automation that asked for it.
     pub by: crate::Actor,
     /// See [`VmRequest::pool`].
     pub pool: Option<PoolName>,
@@ -217,7 +217,10 @@ impl Vm {
 
     /// Returns the verified address, or else the planned static one.
     pub fn address(&self) -> Option<Ipv4Addr> {
-        let verified = self.connection.as_ref().map(|it| it.address);
+        let verified = self
+            .connection
+            .as_ref()
+            .map(|connection| connection.address);
         verified.or(self.spec.address())
     }
 
@@ -231,7 +234,9 @@ impl Vm {
 
     /// Returns whether a VM with this description is the recorded one.
     pub fn is_marked_in(&self, description: &str) -> bool {
-        description.split_whitespace().any(|it| it == self.marker)
+        description
+            .split_whitespace()
+            .any(|word| word == self.marker)
     }
 
     /// Returns a copy of the record that starts `phase` at `now`, without an error.
@@ -248,15 +253,20 @@ impl Vm {
 /// Returns `TYPE BASE64` of a line in the format of an OpenSSH `.pub` file.
 pub fn parse_public_key(line: &str) -> Option<String> {
     let mut fields = line.split_whitespace();
-    let (kind, key) = (fields.next()?, fields.next()?);
-    let has_only = |text: &str, others: &str| {
-        text.chars()
-            .all(|c| c.is_ascii_alphanumeric() || others.contains(c))
-    };
+    let kind = fields.next()?;
+    let key = fields.next()?;
+
     let is_known = ["ssh-", "ecdsa-", "sk-"]
         .iter()
-        .any(|it| kind.starts_with(it));
+        .any(|prefix| kind.starts_with(prefix));
     // A key starts with the 32-bit length of its type name (RFC 4253, section 6.6).
-    (is_known && has_only(kind, "-@.") && key.starts_with("AAAA") && has_only(key, "+/="))
-        .then(|| format!("{kind} {key}"))
+    let is_valid =
+        is_known && has_only(kind, "-@.") && key.starts_with("AAAA") && has_only(key, "+/=");
+    is_valid.then(|| format!("{kind} {key}"))
+}
+
+/// Returns whether `text` consists of ASCII letters, digits and `punctuation`.
+fn has_only(text: &str, punctuation: &str) -> bool {
+    text.chars()
+        .all(|c| c.is_ascii_alphanumeric() || punctuation.contains(c))
 }
