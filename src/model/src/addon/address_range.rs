@@ -7,6 +7,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::Diagnostic;
 
+/// "This network", loopback, and multicast with everything above it (RFC 6890).
+const SPECIAL_NETWORKS: [Ipv4Net; 3] = [
+    Ipv4Net::new_assert(Ipv4Addr::UNSPECIFIED, 8),
+    Ipv4Net::new_assert(Ipv4Addr::new(127, 0, 0, 0), 8),
+    Ipv4Net::new_assert(Ipv4Addr::new(224, 0, 0, 0), 3),
+];
+
 /// An inclusive range. Parses `10.0.0.200-10.0.0.220`, `10.0.0.192/28` or a single address, and
 /// always displays in the first form.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -24,6 +31,28 @@ impl AddressRange {
     pub fn overlaps(&self, other: &Self) -> bool {
         self.first <= other.last && other.first <= self.last
     }
+
+    /// Parses any of the three notations, without validating the addresses.
+    fn parse_notation(text: &str) -> Option<Self> {
+        // `10.0.0.200/24` is more likely an interface address than a request for the subnet.
+        if let Ok(network) = text.parse::<Ipv4Net>()
+            && network == network.trunc()
+        {
+            return Some(network.into());
+        }
+
+        let (first, last) = text.split_once('-').unwrap_or((text, text));
+        Some(Self {
+            first: first.parse().ok()?,
+            last: last.parse().ok()?,
+        })
+    }
+
+    fn has_special_addresses(self) -> bool {
+        SPECIAL_NETWORKS
+            .into_iter()
+            .any(|network| self.overlaps(&network.into()))
+    }
 }
 
 impl From<Ipv4Net> for AddressRange {
@@ -39,24 +68,13 @@ impl FromStr for AddressRange {
     type Err = Diagnostic;
 
     fn from_str(text: &str) -> Result<Self, Diagnostic> {
-        let (first, last) = text.split_once('-').unwrap_or((text, text));
-        let range = match (text.parse::<Ipv4Net>(), first.parse(), last.parse()) {
-            // `10.0.0.200/24` is more likely an interface address than a request for the subnet.
-            (Ok(network), ..) if network == network.trunc() => Some(network.into()),
-            (_, Ok(first), Ok(last)) => Some(Self { first, last }),
-            _ => None,
-        };
-        // "This network", loopback, and multicast with everything above it (RFC 6890).
-        let special = [([0, 0, 0, 0], 8), ([127, 0, 0, 0], 8), ([224, 0, 0, 0], 3)]
-            .map(|(address, prefix)| Self::from(Ipv4Net::new_assert(address.into(), prefix)));
-        range
-            .filter(|it| it.first <= it.last && !special.iter().any(|other| it.overlaps(other)))
-            .ok_or_else(|| {
-                Diagnostic::invalid_input(
-                    format!("invalid address range `{text}`"),
-                    "write unicast IPv4 addresses as 10.0.0.200-10.0.0.220 or 10.0.0.192/28",
-                )
-            })
+        match Self::parse_notation(text) {
+            Some(range) if range.first <= range.last && !range.has_special_addresses() => Ok(range),
+            _ => Err(Diagnostic::invalid_input(
+                format!("invalid address range `{text}`"),
+                "write unicast IPv4 addresses as 10.0.0.200-10.0.0.220 or 10.0.0.192/28",
+            )),
+        }
     }
 }
 

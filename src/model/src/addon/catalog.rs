@@ -30,7 +30,8 @@ static BUILT_IN: LazyLock<Vec<AddonDefinition>> = LazyLock::new(|| {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AddonCatalog {
-    /// One of these hides a built-in add-on that a later release of pooldeck gives the same name.
+    /// The operator's definitions. Each hides a built-in add-on of the same name, which a later
+    /// release of pooldeck may introduce.
     pub custom: BTreeMap<AddonName, AddonDefinition>,
     /// The add-ons that new pools get.
     pub defaults: Vec<AddonName>,
@@ -41,13 +42,14 @@ pub struct AddonCatalog {
 impl AddonCatalog {
     /// Returns the built-in definitions, then the custom ones.
     pub fn all(&self) -> impl Iterator<Item = &AddonDefinition> {
-        let built_in = BUILT_IN.iter();
-        let visible = built_in.filter(|it| !self.custom.contains_key(&it.name));
-        visible.chain(self.custom.values())
+        BUILT_IN
+            .iter()
+            .filter(|addon| !self.custom.contains_key(&addon.name))
+            .chain(self.custom.values())
     }
 
     pub fn get(&self, name: &AddonName) -> Option<&AddonDefinition> {
-        self.all().find(|it| it.name == *name)
+        self.all().find(|addon| addon.name == *name)
     }
 
     /// Like [`Self::get`], with an error that suggests a name.
@@ -64,11 +66,15 @@ impl AddonCatalog {
 
     /// Returns the add-ons that have this name or provide this capability, the preferred one first.
     pub fn providers<'a>(&'a self, requirement: &'a str) -> impl Iterator<Item = &'a AddonName> {
-        let meets = move |it: &&AddonDefinition| {
-            it.name.as_str() == requirement
-                || it.provides.iter().any(|it| it.to_string() == requirement)
-        };
-        self.all().filter(meets).map(|it| &it.name)
+        self.all()
+            .filter(move |addon| {
+                addon.name.as_str() == requirement
+                    || addon
+                        .provides
+                        .iter()
+                        .any(|capability| capability.to_string() == requirement)
+            })
+            .map(|addon| &addon.name)
     }
 
     /// Returns `verified`, `unverified` or `custom`.

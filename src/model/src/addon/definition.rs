@@ -100,7 +100,7 @@ pub struct Chart {
     pub repository: Option<String>,
     /// An exact version, which the chart must have.
     pub version: String,
-    /// Of the chart's archive.
+    /// The checksum of the chart's archive.
     #[serde(default, skip_serializing_if = "is_default")]
     pub sha256: Option<String>,
 }
@@ -119,9 +119,10 @@ impl Chart {
 
     /// Says where the chart comes from.
     pub fn describe(&self) -> String {
-        let repository = self.repository.as_ref();
-        let from = repository.map_or_else(String::new, |url| format!(" from {url}"));
-        format!("{} {}{from}", self.name, self.version)
+        match &self.repository {
+            Some(url) => format!("{} {} from {url}", self.name, self.version),
+            None => format!("{} {}", self.name, self.version),
+        }
     }
 }
 
@@ -143,11 +144,11 @@ pub struct NodeRequirements {
 
 impl<'a> FromIterator<&'a Self> for NodeRequirements {
     fn from_iter<I: IntoIterator<Item = &'a Self>>(all: I) -> Self {
-        all.into_iter().fold(Self::default(), |sum, it| Self {
-            ports: &sum.ports | &it.ports,
-            deb_packages: &sum.deb_packages | &it.deb_packages,
-            rpm_packages: &sum.rpm_packages | &it.rpm_packages,
-            serving_certificates: sum.serving_certificates || it.serving_certificates,
+        all.into_iter().fold(Self::default(), |sum, next| Self {
+            ports: &sum.ports | &next.ports,
+            deb_packages: &sum.deb_packages | &next.deb_packages,
+            rpm_packages: &sum.rpm_packages | &next.rpm_packages,
+            serving_certificates: sum.serving_certificates || next.serving_certificates,
         })
     }
 }
@@ -183,13 +184,17 @@ impl AddonDefinition {
         checksum::sha256(json!(self).to_string())[..16].to_owned()
     }
 
+    /// Checks what does not depend on a pool's settings, and returns the first problem.
     fn validate(&self) -> Result<(), Diagnostic> {
         let has_objects = !self.manifests.is_empty() || !self.template.is_empty();
+        let has_one_source = has_objects != self.helm.is_some();
+        let has_stray_patches = !has_objects && !self.patches.is_empty();
         require(
-            has_objects != self.helm.is_some() && (has_objects || self.patches.is_empty()),
+            has_one_source && !has_stray_patches,
             "the definition needs either `helm`, or `manifests` and `template`",
             "put objects that accompany a chart into `configure`",
         )?;
+
         require(
             is_word(&self.version, ".+-_"),
             "`version` is invalid",
@@ -200,6 +205,7 @@ impl AddonDefinition {
             "`timeout_seconds` is 0",
             "remove it to wait for ten minutes",
         )?;
+
         for manifest in &self.manifests {
             require_url("manifests", &manifest.url)?;
             require_checksum("manifests", &manifest.sha256)?;
@@ -210,6 +216,7 @@ impl AddonDefinition {
         for image in &self.images {
             render::require_pinned(image)?;
         }
+
         for (key, setting) in &self.settings {
             require(
                 is_word(key, "_"),
@@ -218,10 +225,12 @@ impl AddonDefinition {
             )?;
             setting.regex().map_err(|error| error.context(key))?;
             if let Some(default) = &setting.default {
-                let parsed = setting.parse(default);
-                parsed.map_err(|error| error.context(format!("default of `{key}`")))?;
+                setting
+                    .parse(default)
+                    .map_err(|error| error.context(format!("default of `{key}`")))?;
             }
         }
+
         for wait in &self.wait {
             require(
                 is_word(&wait.resource, "./-:") && wait.namespace.as_deref().is_none_or(is_label),
@@ -232,6 +241,7 @@ impl AddonDefinition {
                 "write the resource as TYPE/NAME",
             )?;
         }
+
         self.nodes.validate()?;
         render::check_syntax(self)
     }
@@ -255,11 +265,14 @@ impl Helm {
             "`helm.chart.name` is invalid",
             "use a chart name or an oci:// reference without credentials",
         )?;
+
         if let Some(url) = &chart.repository {
             require_url("helm.chart.repository", url)?;
         }
-        let mut checksums = chart.sha256.iter();
-        checksums.try_for_each(|it| require_checksum("helm.chart", it))
+        if let Some(sha256) = &chart.sha256 {
+            require_checksum("helm.chart", sha256)?;
+        }
+        Ok(())
     }
 }
 
@@ -268,7 +281,7 @@ impl NodeRequirements {
         for port in &self.ports {
             let is_valid = port.split_once('/').is_some_and(|(number, protocol)| {
                 is_word(number, "")
-                    && number.parse::<u16>().is_ok_and(|it| it > 0)
+                    && number.parse::<u16>().is_ok_and(|number| number > 0)
                     && ["tcp", "udp"].contains(&protocol)
             });
             require(
@@ -277,15 +290,16 @@ impl NodeRequirements {
                 "write it as 7946/tcp or 7946/udp",
             )?;
         }
-        let mut packages = self.deb_packages.iter().chain(&self.rpm_packages);
-        packages.try_for_each(|name| {
+
+        for name in self.deb_packages.iter().chain(&self.rpm_packages) {
             require(
                 // To apt, a final hyphen means "remove".
                 is_word(name, ".+-_") && !name.ends_with('-'),
                 &format!("`nodes` has the invalid package name `{name}`"),
                 "list one name per item, without a version",
-            )
-        })
+            )?;
+        }
+        Ok(())
     }
 }
 
@@ -297,11 +311,11 @@ fn require(is_valid: bool, message: &str, hint: &str) -> Result<(), Diagnostic> 
     }
 }
 
-/// The URL is not quoted in the error, because it may contain a password.
+/// Checks an HTTP or HTTPS URL. The error does not quote it, because it may contain a password.
 fn require_url(field: &str, url: &str) -> Result<(), Diagnostic> {
     let rest = url.strip_prefix("https://").or(url.strip_prefix("http://"));
     require(
-        rest.is_some_and(|it| is_word(it, "./:-_+~%") && !it.contains("..")),
+        rest.is_some_and(|rest| is_word(rest, "./:-_+~%") && !rest.contains("..")),
         &format!("`{field}` has an invalid URL"),
         "use an http or https URL without credentials or a query",
     )
@@ -312,7 +326,7 @@ fn require_checksum(field: &str, hex: &str) -> Result<(), Diagnostic> {
         hex.len() == 64
             && hex
                 .bytes()
-                .all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f')),
+                .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f')),
         &format!("`{field}` has the invalid sha256 `{hex}`"),
         "compute it with `sha256sum FILE`",
     )
@@ -320,8 +334,8 @@ fn require_checksum(field: &str, hex: &str) -> Result<(), Diagnostic> {
 
 /// Returns whether `text` starts with an ASCII letter or digit, and has only those and `others`.
 pub(super) fn is_word(text: &str, others: &str) -> bool {
-    text.starts_with(|it: char| it.is_ascii_alphanumeric())
+    text.starts_with(|c: char| c.is_ascii_alphanumeric())
         && text
             .chars()
-            .all(|it| it.is_ascii_alphanumeric() || others.contains(it))
+            .all(|c| c.is_ascii_alphanumeric() || others.contains(c))
 }

@@ -110,7 +110,9 @@ impl InstalledAddon {
     pub fn replacing(&self, old: &Self) -> Self {
         let former = old.reserved_addresses().copied();
         Self {
-            former_addresses: former.filter(|it| !self.addresses.contains(it)).collect(),
+            former_addresses: former
+                .filter(|range| !self.addresses.contains(range))
+                .collect(),
             local_data: self.local_data || old.local_data,
             ..self.clone()
         }
@@ -118,7 +120,11 @@ impl InstalledAddon {
 
     /// Returns whether this add-on, called `name`, meets a requirement of another.
     pub fn meets(&self, name: &AddonName, requirement: &str) -> bool {
-        name.as_str() == requirement || self.provides.iter().any(|it| it.to_string() == requirement)
+        name.as_str() == requirement
+            || self
+                .provides
+                .iter()
+                .any(|capability| capability.to_string() == requirement)
     }
 }
 
@@ -127,19 +133,14 @@ impl InstalledAddon {
 /// Node requirements install packages and open ports on every server that joins, so they are taken
 /// from `catalog`. An add-on that is not in it is marked incomplete until it is enabled again.
 pub fn from_untrusted(addons: &Addons, catalog: &AddonCatalog) -> Addons {
-    let sanitize = |name: &AddonName, addon: &InstalledAddon| match catalog.get(name) {
-        Some(definition) => InstalledAddon {
-            nodes: definition.nodes.clone(),
-            ..addon.clone()
-        },
-        None => InstalledAddon {
-            nodes: NodeRequirements::default(),
-            complete: false,
-            ..addon.clone()
-        },
-    };
-    addons
-        .iter()
-        .map(|(name, addon)| (name.clone(), sanitize(name, addon)))
-        .collect()
+    let mut sanitized = addons.clone();
+    for (name, addon) in &mut sanitized {
+        if let Some(definition) = catalog.get(name) {
+            addon.nodes = definition.nodes.clone();
+        } else {
+            addon.nodes = NodeRequirements::default();
+            addon.complete = false;
+        }
+    }
+    sanitized
 }

@@ -1,6 +1,9 @@
 //! Fills in an add-on's templates with a pool's settings, and checks the result.
 
-use std::{collections::BTreeMap, net::Ipv4Addr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::Ipv4Addr,
+};
 
 use minijinja::{Environment, UndefinedBehavior, value::Serde};
 use serde::Deserialize;
@@ -38,22 +41,23 @@ impl AddonDefinition {
         pool: &Pool,
         settings: &BTreeMap<String, String>,
     ) -> Result<RenderedAddon, Diagnostic> {
-        let texts = self.complete(settings)?;
-        let (mut values, mut addresses, mut fixed_addresses) =
-            (BTreeMap::new(), Vec::new(), Vec::new());
-        for (key, text) in texts {
+        let mut values = BTreeMap::new();
+        let mut addresses = Vec::new();
+        let mut fixed_addresses = Vec::new();
+        for (key, text) in self.settings_with_defaults(settings)? {
             let spec = &self.settings[key];
-            let value = spec.parse(text);
-            values.insert(
-                key,
-                value.map_err(|it| it.context(format!("{}.{key}", self.name)))?,
-            );
+            let value = spec
+                .parse(text)
+                .map_err(|error| error.context(format!("{}.{key}", self.name)))?;
+            values.insert(key, value);
+
             match spec.kind {
                 SettingType::AddressRanges => addresses.extend(setting::ranges(text)?),
                 SettingType::Address => fixed_addresses.extend(text.parse::<Ipv4Addr>()),
                 _ => (),
             }
         }
+
         let context = self.context(
             &values,
             &json!({
@@ -62,12 +66,15 @@ impl AddonDefinition {
                 "service_cidr": pool.service_cidr,
             }),
         );
-        let mut settings = settings.clone();
-        settings.retain(|key, value| self.settings[key].default.as_ref() != Some(value));
         let mut rendered = self
             .render_templates(&context)
             .map_err(|error| error.context(format!("add-on {}", self.name)))?;
-        (rendered.record.settings, rendered.record.addresses) = (settings, addresses);
+
+        // The record keeps only the settings that differ from their defaults.
+        let mut changed = settings.clone();
+        changed.retain(|key, value| self.settings[key].default.as_ref() != Some(value));
+        rendered.record.settings = changed;
+        rendered.record.addresses = addresses;
         rendered.fixed_addresses = fixed_addresses;
         Ok(rendered)
     }
@@ -77,110 +84,154 @@ impl AddonDefinition {
     /// # Errors
     /// If a template fails or gives invalid objects.
     pub fn check_templates(&self) -> Result<(), Diagnostic> {
-        let values = self.settings.iter();
-        let values = values.map(|(key, spec)| Ok((key.as_str(), spec.example()?)));
-        let values = values.collect::<Result<_, Diagnostic>>()?;
+        let mut values = BTreeMap::new();
+        for (key, spec) in &self.settings {
+            values.insert(key.as_str(), spec.example()?);
+        }
         let pool =
             json!({"name": "example", "pod_cidr": "10.244.0.0/16", "service_cidr": "10.96.0.0/16"});
+
         // Arbitrary values do not make a valid export.
         let without_export = Self {
             nfs_export: None,
             ..self.clone()
         };
-        let rendered = without_export.render_templates(&self.context(&values, &pool));
-        rendered.map(drop)
+        without_export.render_templates(&self.context(&values, &pool))?;
+        Ok(())
     }
 
+    /// Returns the variables that templates can use.
     fn context(&self, settings: &BTreeMap<&str, Value>, pool: &Value) -> Value {
         json!({"settings": settings, "digest": self.digest(), "pool": pool})
     }
 
-    /// Returns the text of every setting.
-    fn complete<'a>(
+    /// Returns the text of every setting. Fails if one is unknown, or is missing and has no default.
+    fn settings_with_defaults<'a>(
         &'a self,
         settings: &'a BTreeMap<String, String>,
     ) -> Result<BTreeMap<&'a str, &'a str>, Diagnostic> {
         let name = &self.name;
-        if let Some(key) = settings.keys().find(|it| !self.settings.contains_key(*it)) {
+        if let Some(key) = settings
+            .keys()
+            .find(|key| !self.settings.contains_key(*key))
+        {
             return Err(Diagnostic::invalid_input(
                 format!("add-on {name} has no setting `{key}`"),
                 format!("list its settings with `pooldeck addon show {name}`"),
             ));
         }
-        let all = self.settings.iter().map(|(key, spec)| {
+
+        let mut texts = BTreeMap::new();
+        for (key, spec) in &self.settings {
             let text = settings.get(key).or(spec.default.as_ref()).ok_or_else(|| {
                 Diagnostic::invalid_input(
                     format!("add-on {name} needs the setting `{key}`"),
                     format!("pass `--set {name}.{key}=VALUE`: {}", spec.description),
                 )
             })?;
-            Ok((key.as_str(), text.as_str()))
-        });
-        all.collect()
+            texts.insert(key.as_str(), text.as_str());
+        }
+        Ok(texts)
     }
 
+    /// Renders and checks every template. The caller fills in the settings and addresses.
     fn render_templates(&self, context: &Value) -> Result<RenderedAddon, Diagnostic> {
-        let environment = environment();
-        let render = |field: &str, source: &str| {
-            let text = environment.render_named_str(field, source, Serde(context));
-            let text = text.map_err(|error| template_error(&error))?;
-            if text.len() > MAX_RENDERED_BYTES {
-                return Err(Diagnostic::invalid_input(
-                    format!("`{field}` is larger than {MAX_RENDERED_BYTES} bytes"),
-                    "list large files under `manifests`",
-                ));
-            }
-            Ok(text)
+        let renderer = Renderer {
+            environment: environment(),
+            context,
         };
-        let objects = |field, source| {
-            let text = render(field, source)?;
-            documents(field, &text)?.iter().try_for_each(check_object)?;
-            Ok::<_, Diagnostic>(text)
-        };
-        let values = render(
-            "helm.values",
-            self.helm.as_ref().map_or("", |it| &it.values),
-        )?;
+
+        // Helm's values are passed on as text, and parsed here only to check their syntax.
+        let values_source = self.helm.as_ref().map_or("", |helm| &helm.values);
+        let values = renderer.text("helm.values", values_source)?;
         documents("helm.values", &values)?;
-        let patches = match documents("patches", &render("patches", &self.patches)?)?.pop() {
+
+        let patches = match documents("patches", &renderer.text("patches", &self.patches)?)?.pop() {
             None => Vec::new(),
             Some(Value::Array(patches)) => patches,
             Some(_) => return Err(invalid("`patches` is not a list")),
         };
-        let requires = self.requires.iter().map(|it| render("requires", it));
-        let requires: Vec<String> = requires.collect::<Result<_, _>>()?;
-        let wait = self.wait.iter().map(|it| {
-            let condition = render("wait", &it.condition)?;
-            Ok(WaitCondition {
-                condition,
-                ..it.clone()
-            })
-        });
-        let nfs_export = self.nfs_export.as_ref().map(|it| render("nfs_export", it));
-        let template = objects("template", &self.template)?;
+
+        // A requirement is made conditional by a template that renders as empty.
+        let mut requires = BTreeSet::new();
+        for source in &self.requires {
+            let requirement = renderer.text("requires", source)?;
+            if !requirement.is_empty() {
+                requires.insert(requirement);
+            }
+        }
+
+        let template = renderer.objects("template", &self.template)?;
+        let local_data = documents("template", &template)?.iter().any(has_local_data);
+        let configure = renderer.objects("configure", &self.configure)?;
+
+        let mut wait = self.wait.clone();
+        for entry in &mut wait {
+            entry.condition = renderer.text("wait", &entry.condition)?;
+        }
+
+        let nfs_export = match &self.nfs_export {
+            Some(source) => Some(check_export(renderer.text("nfs_export", source)?)?),
+            None => None,
+        };
+
         Ok(RenderedAddon {
             record: InstalledAddon {
                 version: self.version.clone(),
                 definition: self.digest(),
                 provides: self.provides.clone(),
-                requires: requires.into_iter().filter(|it| !it.is_empty()).collect(),
+                requires,
                 class: self.class.clone(),
                 nodes: self.nodes.clone(),
-                local_data: documents("template", &template)?.iter().any(has_local_data),
+                local_data,
                 uses_helm: self.helm.is_some(),
                 ..InstalledAddon::default()
             },
             template,
             patches,
             values,
-            configure: objects("configure", &self.configure)?,
-            wait: wait.collect::<Result<_, Diagnostic>>()?,
-            nfs_export: nfs_export.transpose()?.map(check_export).transpose()?,
+            configure,
+            wait,
+            nfs_export,
             fixed_addresses: Vec::new(),
         })
     }
 }
 
+/// Renders the fields of a definition with one set of variables.
+struct Renderer<'a> {
+    environment: Environment<'a>,
+    context: &'a Value,
+}
+
+impl Renderer<'_> {
+    /// Renders `source` and checks its size. Errors name the template as `field`.
+    fn text(&self, field: &str, source: &str) -> Result<String, Diagnostic> {
+        let text = self
+            .environment
+            .render_named_str(field, source, Serde(self.context))
+            .map_err(|error| template_error(&error))?;
+
+        if text.len() > MAX_RENDERED_BYTES {
+            return Err(Diagnostic::invalid_input(
+                format!("`{field}` is larger than {MAX_RENDERED_BYTES} bytes"),
+                "list large files under `manifests`",
+            ));
+        }
+        Ok(text)
+    }
+
+    /// Like [`Self::text`], and checks each Kubernetes object in the result.
+    fn objects(&self, field: &str, source: &str) -> Result<String, Diagnostic> {
+        let text = self.text(field, source)?;
+        for object in documents(field, &text)? {
+            check_object(&object)?;
+        }
+        Ok(text)
+    }
+}
+
+/// Creates a template engine that rejects undefined variables, escapes nothing and has `fail()`.
 fn environment<'a>() -> Environment<'a> {
     let mut environment = Environment::new();
     environment.set_undefined_behavior(UndefinedBehavior::Strict);
@@ -198,24 +249,28 @@ fn invalid(message: impl Into<String>) -> Diagnostic {
 
 /// Returns the message of a template's `fail()`, or else an error with the field and line.
 fn template_error(error: &minijinja::Error) -> Diagnostic {
-    let rejection = std::error::Error::source(error).and_then(|it| it.downcast_ref());
-    rejection.map_or_else(
-        || invalid("invalid template").with_cause(error),
-        Diagnostic::clone,
-    )
+    if let Some(source) = std::error::Error::source(error)
+        && let Some(rejection) = source.downcast_ref::<Diagnostic>()
+    {
+        return rejection.clone();
+    }
+    invalid("invalid template").with_cause(error)
 }
 
+/// Compiles the templates of objects, patches and Helm values, without rendering them.
 pub(super) fn check_syntax(definition: &AddonDefinition) -> Result<(), Diagnostic> {
-    let values = definition.helm.as_ref().map_or("", |it| &it.values);
+    let values = definition.helm.as_ref().map_or("", |helm| &helm.values);
     let environment = environment();
+
     for (field, source) in [
         ("template", definition.template.as_str()),
         ("patches", &definition.patches),
         ("configure", &definition.configure),
         ("helm.values", values),
     ] {
-        let compiled = environment.template_from_named_str(field, source);
-        compiled.map_err(|error| template_error(&error))?;
+        environment
+            .template_from_named_str(field, source)
+            .map_err(|error| template_error(&error))?;
     }
     Ok(())
 }
@@ -224,15 +279,16 @@ pub(super) fn check_syntax(definition: &AddonDefinition) -> Result<(), Diagnosti
 fn documents(field: &str, yaml: &str) -> Result<Vec<Value>, Diagnostic> {
     let mut all = Vec::new();
     for document in serde_yaml::Deserializer::from_str(yaml) {
-        let value = Value::deserialize(document);
-        all.push(
-            value.map_err(|it| invalid(format!("`{field}` is not valid YAML")).with_cause(it))?,
-        );
+        let value = Value::deserialize(document)
+            .map_err(|error| invalid(format!("`{field}` is not valid YAML")).with_cause(error))?;
+        if !value.is_null() {
+            all.push(value);
+        }
     }
-    all.retain(|it| !it.is_null());
     Ok(all)
 }
 
+/// Checks that an object has a type and a name, holds no secret data and runs only pinned images.
 fn check_object(object: &Value) -> Result<(), Diagnostic> {
     let (Some(_), Some(kind), Some(name)) = (
         object["apiVersion"].as_str(),
@@ -241,20 +297,26 @@ fn check_object(object: &Value) -> Result<(), Diagnostic> {
     ) else {
         return Err(invalid("an object lacks apiVersion, kind or metadata.name"));
     };
+
     if kind == "Secret" && !(object["data"].is_null() && object["stringData"].is_null()) {
         return Err(Diagnostic::invalid_input(
             format!("the Secret {name} has data, which pooldeck would store"),
             "create the Secret with kubectl, and refer to it by name",
         ));
     }
+
     images(object).into_iter().try_for_each(require_pinned)
 }
 
+/// Returns whether a pod, or a workload's pod template, has an `emptyDir` volume on disk.
 fn has_local_data(object: &Value) -> bool {
     let specs = [&object["spec"], &object["spec"]["template"]["spec"]];
-    let volumes = specs.into_iter().filter_map(|it| it["volumes"].as_array());
-    let mut directories = volumes.flatten().map(|it| &it["emptyDir"]);
-    directories.any(|it| it.is_object() && it["medium"] != "Memory")
+    specs
+        .into_iter()
+        .filter_map(|spec| spec["volumes"].as_array())
+        .flatten()
+        .map(|volume| &volume["emptyDir"])
+        .any(|empty_dir| empty_dir.is_object() && empty_dir["medium"] != "Memory")
 }
 
 /// Returns the images of all containers in `value`.
@@ -262,14 +324,19 @@ fn images(value: &Value) -> Vec<&str> {
     let Value::Object(fields) = value else {
         return Vec::new();
     };
-    let containers = ["containers", "initContainers"].map(|key| value[key].as_array());
-    let own = containers.into_iter().flatten().flatten();
-    own.filter_map(|it| it["image"].as_str())
+
+    ["containers", "initContainers"]
+        .into_iter()
+        .filter_map(|key| value[key].as_array())
+        .flatten()
+        .filter_map(|container| container["image"].as_str())
         .chain(fields.values().flat_map(images))
         .collect()
 }
 
+/// Fails unless the image has a digest or a tag other than `latest`.
 pub(super) fn require_pinned(image: &str) -> Result<(), Diagnostic> {
+    // A colon before the last slash belongs to the registry's port.
     let name = image.rsplit('/').next().unwrap_or_default();
     match name.split_once(':') {
         Some((_, tag)) if tag != "latest" && is_word(image, "./:@-_") => Ok(()),
@@ -280,6 +347,7 @@ pub(super) fn require_pinned(image: &str) -> Result<(), Diagnostic> {
     }
 }
 
+/// Returns `export` if it has the form `SERVER:/PATH`.
 fn check_export(export: String) -> Result<String, Diagnostic> {
     let is_valid = export
         .split_once(":/")
@@ -287,6 +355,7 @@ fn check_export(export: String) -> Result<String, Diagnostic> {
     if is_valid {
         return Ok(export);
     }
+
     Err(Diagnostic::invalid_input(
         format!("invalid NFS export `{export}`"),
         "use a host name or IPv4 address, and an absolute path without spaces",

@@ -62,13 +62,18 @@ fn scalar<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, 
 }
 
 impl SettingSpec {
+    /// Compiles `pattern`, anchored so that it must match the whole value.
     pub(super) fn regex(&self) -> Result<Option<Regex>, Diagnostic> {
-        let pattern = self.pattern.as_ref();
-        let regex = pattern.map(|it| Regex::new(&format!("^(?:{it})$")));
-        regex.transpose().map_err(|error| {
-            Diagnostic::invalid_input("invalid `pattern`", "write classes as [0-9] or [a-z]")
-                .with_cause(error)
-        })
+        let Some(pattern) = &self.pattern else {
+            return Ok(None);
+        };
+
+        Regex::new(&format!("^(?:{pattern})$"))
+            .map(Some)
+            .map_err(|error| {
+                Diagnostic::invalid_input("invalid `pattern`", "write classes as [0-9] or [a-z]")
+                    .with_cause(error)
+            })
     }
 
     /// Returns the default as templates see it, or else an arbitrary value of the setting's type.
@@ -76,6 +81,7 @@ impl SettingSpec {
         if let Some(text) = self.default.as_ref().or(self.choices.first()) {
             return self.parse(text);
         }
+
         Ok(match self.kind {
             // With a tag, in case it is used as an image.
             SettingType::String => json!("example:1"),
@@ -93,20 +99,23 @@ impl SettingSpec {
     pub fn parse(&self, text: &str) -> Result<Value, Diagnostic> {
         let invalid =
             |hint: &str| Diagnostic::invalid_input(format!("invalid value `{text}`"), hint);
-        if !self.choices.is_empty() && !self.choices.iter().any(|it| it == text) {
+        if !self.choices.is_empty() && !self.choices.iter().any(|choice| choice == text) {
             return Err(invalid(&format!("use one of {}", self.choices.join(", "))));
         }
-        if self.regex()?.is_some_and(|it| !it.is_match(text)) {
+        if self.regex()?.is_some_and(|regex| !regex.is_match(text)) {
             return Err(invalid(&format!("expected: {}", self.description)));
         }
+
         match self.kind {
             SettingType::String => Ok(json!(text)),
-            SettingType::Integer => {
-                (text.parse::<u32>().map(Value::from)).map_err(|_| invalid("use a whole number"))
-            }
-            SettingType::Boolean => {
-                (text.parse().map(Value::Bool)).map_err(|_| invalid("use true or false"))
-            }
+            SettingType::Integer => text
+                .parse::<u32>()
+                .map(Value::from)
+                .map_err(|_| invalid("use a whole number")),
+            SettingType::Boolean => text
+                .parse()
+                .map(Value::Bool)
+                .map_err(|_| invalid("use true or false")),
             SettingType::Address if text.is_empty() || text.parse::<Ipv4Addr>().is_ok() => {
                 Ok(json!(text))
             }
@@ -116,9 +125,13 @@ impl SettingSpec {
     }
 }
 
+/// Parses comma-separated address ranges.
 pub(super) fn ranges(text: &str) -> Result<Vec<AddressRange>, Diagnostic> {
-    let parts = text.split(',').map(str::trim).filter(|it| !it.is_empty());
-    parts.map(str::parse).collect()
+    text.split(',')
+        .map(str::trim)
+        .filter(|part| !part.is_empty())
+        .map(str::parse)
+        .collect()
 }
 
 /// `[ADDON.]KEY=VALUE`. An empty value restores the default.
@@ -135,15 +148,16 @@ impl FromStr for Assignment {
     type Err = Diagnostic;
 
     fn from_str(text: &str) -> Result<Self, Diagnostic> {
-        let (name, value) = text
-            .split_once('=')
-            .filter(|_| !text.contains(char::is_control))
-            .ok_or_else(|| {
-                Diagnostic::invalid_input(
+        let (name, value) = match text.split_once('=') {
+            Some(parts) if !text.contains(char::is_control) => parts,
+            _ => {
+                return Err(Diagnostic::invalid_input(
                     format!("invalid setting `{}`", text.escape_debug()),
                     "write ADDON.KEY=VALUE on one line, such as traefik.replicas=3",
-                )
-            })?;
+                ));
+            }
+        };
+
         let (addon, key) = match name.split_once('.') {
             Some((addon, key)) => (Some(addon.parse()?), key),
             None => (None, name),
