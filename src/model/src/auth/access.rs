@@ -1,4 +1,4 @@
-//! Personal, expiring and revocable access to a pool's cluster. `assets/steps/access.sh` implements it.
+//! Personal, expiring and revocable access to a pool's cluster. `assets/steps/standalone/access.sh` implements it.
 
 use std::{fmt, str::FromStr};
 
@@ -85,15 +85,18 @@ impl AccessRequest {
                 format!("use up to {MAX_USER_LENGTH} lowercase letters, digits, `-` and `.`"),
             ));
         }
+
         if let Some(namespace) = namespace {
             check_namespace(namespace, role)?;
         }
+
         if !(MIN_TTL..=MAX_TTL).contains(&ttl) {
             return Err(Diagnostic::invalid_input(
                 format!("the lifetime {ttl:#} is out of range"),
                 format!("use {MIN_TTL:#} to {MAX_TTL:#}"),
             ));
         }
+
         Ok(Self {
             user: user.to_owned(),
             role,
@@ -114,6 +117,8 @@ impl AccessRequest {
             .filter(|word| !word.is_empty());
         let mut user = words.collect::<Vec<_>>().join("-").to_ascii_lowercase();
         user.truncate(MAX_USER_LENGTH);
+
+        // Truncation can leave a final dash, which a user name must not have.
         match user.trim_end_matches('-') {
             "" => "unknown".to_owned(),
             user => user.to_owned(),
@@ -142,6 +147,7 @@ impl AccessRequest {
             (None, AccessRole::View | AccessRole::ClusterAdmin) => "all",
             (None, _) => "all that exist now, except kube-*, pooldeck-* and add-ons'",
         };
+
         [
             ("User", self.user.clone()),
             ("Role", format!("{} ({rights})", self.role)),
@@ -157,7 +163,9 @@ impl AccessRequest {
             format!("--role={}", self.role),
             format!("--ttl={}s", self.ttl.as_secs()),
         ];
-        arguments.extend(self.namespace.iter().map(|it| format!("--namespace={it}")));
+        if let Some(namespace) = &self.namespace {
+            arguments.push(format!("--namespace={namespace}"));
+        }
         arguments
     }
 }
@@ -170,18 +178,24 @@ pub(crate) fn check_namespace(namespace: &str, role: AccessRole) -> Result<(), D
             "use the role `view`, `edit` or `admin`",
         ));
     }
+
     if !is_label(namespace) {
         return Err(Diagnostic::invalid_input(
             format!("invalid namespace `{namespace}`"),
             "use a name from `kubectl get namespaces`",
         ));
     }
-    if role != AccessRole::View && SYSTEM_PREFIXES.iter().any(|it| namespace.starts_with(it)) {
+
+    let is_system = SYSTEM_PREFIXES
+        .iter()
+        .any(|prefix| namespace.starts_with(prefix));
+    if is_system && role != AccessRole::View {
         return Err(Diagnostic::invalid_input(
             format!("`{role}` in {namespace} could act as more privileged ServiceAccounts"),
             "use the role `view` or `cluster-admin`, or another namespace",
         ));
     }
+
     Ok(())
 }
 
@@ -190,14 +204,13 @@ pub(crate) fn check_namespace(namespace: &str, role: AccessRole) -> Result<(), D
 /// # Errors
 /// If `text` can be neither.
 pub fn parse_subject(text: &str) -> Result<String, Diagnostic> {
-    let invalid = || {
-        Diagnostic::invalid_input(
+    if text.len() > MAX_ID_LENGTH || !text.split('.').all(is_label) {
+        return Err(Diagnostic::invalid_input(
             format!("invalid user or grant `{text}`"),
             "list the grants with `pooldeck pool list-grants NAME`",
-        )
-    };
-    let is_valid = text.len() <= MAX_ID_LENGTH && text.split('.').all(is_label);
-    is_valid.then(|| text.to_owned()).ok_or_else(invalid)
+        ));
+    }
+    Ok(text.to_owned())
 }
 
 /// The store's record of a grant. It is written before the grant exists, so that a revocation cannot miss one.
@@ -243,26 +256,33 @@ impl Grant {
         let [id, user, role, namespaces, expires] = line.split(' ').collect::<Vec<_>>()[..] else {
             return None;
         };
+
         Some(Self {
             id: parse_subject(id).ok()?,
             user: parse_subject(user).ok()?,
             role: role.parse().ok()?,
-            namespaces: (namespaces != "*")
-                .then(|| namespaces.split(',').map(str::to_owned).collect()),
+            namespaces: match namespaces {
+                "*" => None,
+                list => Some(list.split(',').map(str::to_owned).collect()),
+            },
             expires: expires.parse().ok()?,
         })
     }
 
     /// Lists the namespaces for display.
     pub fn scope(&self) -> String {
-        let namespaces = self.namespaces.as_ref();
-        namespaces.map_or_else(|| "all namespaces".to_owned(), |it| it.join(", "))
+        match &self.namespaces {
+            Some(namespaces) => namespaces.join(", "),
+            None => "all namespaces".to_owned(),
+        }
     }
 }
 
 impl fmt::Display for Grant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (id, role, expires) = (&self.id, self.role, self.expires);
+        let Self {
+            id, role, expires, ..
+        } = self;
         write!(f, "{id} until {expires}: {role} in {}", self.scope())
     }
 }

@@ -20,12 +20,14 @@ pub struct Scope(BTreeSet<PoolPattern>);
 impl Scope {
     /// Returns `None` for a token that cannot become root, or that covers the whole fleet.
     pub fn of(token: &Token) -> Option<Self> {
-        (token.role == TokenRole::Operator && !token.pools.is_empty())
-            .then(|| Self(token.pools.iter().cloned().collect()))
+        if token.role != TokenRole::Operator || token.pools.is_empty() {
+            return None;
+        }
+        Some(Self(token.pools.iter().cloned().collect()))
     }
 
     pub fn covers(&self, pool: &PoolName) -> bool {
-        self.0.iter().any(|it| it.matches(pool.as_str()))
+        self.0.iter().any(|pattern| pattern.matches(pool.as_str()))
     }
 }
 
@@ -65,21 +67,25 @@ impl Tenancy {
         if !self.allows(pool) {
             return Some(self.describe(server));
         }
+
         // Selection relies on the report, so a false one could take a pool past its quota.
         let min_memory = self.capacity.memory.0 / 100 * (100 - MEMORY_TOLERANCE_PERCENT);
-        (capacity.cores < self.capacity.cores
+        let reports_less = capacity.cores < self.capacity.cores
             || capacity.gpus < self.capacity.gpus
-            || capacity.memory.0 < min_memory)
-            .then(|| {
-                format!(
-                    "it reports less hardware than before {}",
-                    self.describe(server)
-                )
-            })
+            || capacity.memory.0 < min_memory;
+        if reports_less {
+            return Some(format!(
+                "it reports less hardware than before {}",
+                self.describe(server)
+            ));
+        }
+
+        None
     }
 
+    /// Returns whether every scope that has had root on the server covers `pool`.
     pub fn allows(&self, pool: &PoolName) -> bool {
-        self.scopes.iter().all(|it| it.covers(pool))
+        self.scopes.iter().all(|scope| scope.covers(pool))
     }
 }
 
@@ -87,11 +93,18 @@ impl Fleet {
     /// Returns the scopes that have root on the pool's servers: those of the current tokens, and
     /// those of revoked ones that its members have recorded. The pool need not exist.
     pub fn scopes_of(&self, pool: &PoolName) -> BTreeSet<&Scope> {
-        let members = self.pools.get(pool).into_iter();
-        let members = members.flat_map(|it| it.members.keys());
-        let recorded = members.filter_map(|name| self.tenancies.get(name));
-        let all = recorded.flat_map(|it| &it.scopes).chain(&self.scopes);
-        all.filter(|it| it.covers(pool)).collect()
+        let recorded = self
+            .pools
+            .get(pool)
+            .into_iter()
+            .flat_map(|pool| pool.members.keys())
+            .filter_map(|name| self.tenancies.get(name))
+            .flat_map(|tenancy| &tenancy.scopes);
+
+        recorded
+            .chain(&self.scopes)
+            .filter(|scope| scope.covers(pool))
+            .collect()
     }
 
     /// Returns each member whose [`Tenancy`] lacks a scope of its pool, with the updated record.
@@ -101,15 +114,20 @@ impl Fleet {
             let scopes = self.scopes_of(&pool.name);
             for (name, member) in &pool.members {
                 let old = self.tenancies.get(name);
-                let is_recorded = |it: &&Scope| old.is_some_and(|old| old.scopes.contains(*it));
-                if !scopes.iter().all(is_recorded) {
-                    let all = old.into_iter().flat_map(|it| &it.scopes);
-                    let tenancy = Tenancy {
-                        scopes: all.chain(scopes.iter().copied()).cloned().collect(),
-                        capacity: old.map_or(member.capacity, |it| it.capacity),
-                    };
-                    updates.push((name.clone(), tenancy));
+                let is_up_to_date = scopes
+                    .iter()
+                    .all(|scope| old.is_some_and(|old| old.scopes.contains(*scope)));
+                if is_up_to_date {
+                    continue;
                 }
+
+                // An existing record keeps its capacity, since root can falsify later reports.
+                let mut tenancy = old.cloned().unwrap_or(Tenancy {
+                    scopes: BTreeSet::new(),
+                    capacity: member.capacity,
+                });
+                tenancy.scopes.extend(scopes.iter().copied().cloned());
+                updates.push((name.clone(), tenancy));
             }
         }
         updates
@@ -117,34 +135,40 @@ impl Fleet {
 
     /// Returns a scope that has had root on every one of `servers`.
     pub fn common_scope(&self, servers: &[&ServerName]) -> Option<&Scope> {
-        let scopes = |name: &ServerName| self.tenancies.get(name).map(|it| &it.scopes);
-        scopes(servers.first()?)?.iter().find(|scope| {
-            let is_exposed =
-                |name: &&ServerName| scopes(name).is_some_and(|it| it.contains(*scope));
-            servers.iter().all(is_exposed)
-        })
+        let first = self.tenancies.get(*servers.first()?)?;
+        first
+            .scopes
+            .iter()
+            .find(|scope| servers.iter().all(|name| self.has_had_root(scope, name)))
+    }
+
+    /// Returns whether the server's [`Tenancy`] records `scope`.
+    pub(super) fn has_had_root(&self, scope: &Scope, server: &ServerName) -> bool {
+        self.tenancies
+            .get(server)
+            .is_some_and(|tenancy| tenancy.scopes.contains(scope))
     }
 
     /// Names the pool and the scopes whose administrators have had root on `server`. Empty for a server
     /// that only the fleet's own operators control.
     pub fn owners(&self, server: &ServerName) -> BTreeSet<String> {
-        let scopes = self
-            .tenancies
-            .get(server)
-            .into_iter()
-            .flat_map(|tenancy| &tenancy.scopes);
-        let pool = self.pool_of(server).map(|pool| &pool.name);
-        let pool = pool.or_else(|| Some(&self.pending_cleanups.get(server)?.pool));
-        let scopes = scopes.map(|scope| format!("scope {scope}"));
-        scopes
-            .chain(pool.map(|name| format!("pool {name}")))
-            .collect()
+        let mut owners = BTreeSet::new();
+        if let Some(tenancy) = self.tenancies.get(server) {
+            owners.extend(tenancy.scopes.iter().map(|scope| format!("scope {scope}")));
+        }
+
+        if let Some(pool) = self.pool_of(server) {
+            owners.insert(format!("pool {}", pool.name));
+        } else if let Some(cleanup) = self.pending_cleanups.get(server) {
+            owners.insert(format!("pool {}", cleanup.pool));
+        }
+        owners
     }
 
     /// Returns whether `servers` are all in one pool or within one scope.
     pub fn is_confined(&self, servers: &[&ServerName]) -> bool {
         let pool = servers.first().and_then(|name| self.pool_of(name));
-        pool.is_some_and(|pool| servers.iter().all(|it| pool.members.contains_key(*it)))
+        pool.is_some_and(|pool| servers.iter().all(|name| pool.members.contains_key(*name)))
             || self.common_scope(servers).is_some()
     }
 
@@ -152,6 +176,6 @@ impl Fleet {
     pub fn charged_capacity(&self, server: &ServerName, capacity: Capacity) -> Capacity {
         self.tenancies
             .get(server)
-            .map_or(capacity, |it| capacity.max(it.capacity))
+            .map_or(capacity, |tenancy| capacity.max(tenancy.capacity))
     }
 }

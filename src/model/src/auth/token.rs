@@ -67,6 +67,7 @@ impl FromStr for PoolPattern {
     type Err = Diagnostic;
 
     fn from_str(text: &str) -> Result<Self, Diagnostic> {
+        // A prefix such as `shop-` is not a valid name itself, so check a name that it matches.
         let example = match text.strip_suffix('*') {
             Some(prefix) => format!("{prefix}a"),
             None => text.to_owned(),
@@ -74,6 +75,7 @@ impl FromStr for PoolPattern {
         if is_label(&example) {
             return Ok(Self(text.to_owned()));
         }
+
         Err(Diagnostic::invalid_input(
             format!("invalid pool pattern `{}`", text.escape_debug()),
             "use a pool name, or a prefix and a star, such as 'shop-*'",
@@ -183,7 +185,7 @@ impl Token {
 
     /// Returns whether the pool is in scope. It need not exist.
     pub fn covers(&self, pool: &str) -> bool {
-        self.pools.is_empty() || self.pools.iter().any(|it| it.matches(pool))
+        self.pools.is_empty() || self.pools.iter().any(|pattern| pattern.matches(pool))
     }
 
     /// Formats the scope: `web, shop-*` or `all`.
@@ -191,7 +193,11 @@ impl Token {
         if self.pools.is_empty() {
             return "all".to_owned();
         }
-        let patterns: Vec<&str> = self.pools.iter().map(|it| it.0.as_str()).collect();
+        let patterns: Vec<&str> = self
+            .pools
+            .iter()
+            .map(|pattern| pattern.0.as_str())
+            .collect();
         patterns.join(", ")
     }
 
@@ -208,6 +214,7 @@ impl Token {
         if self.role >= role {
             return Ok(());
         }
+
         let message = format!("token \"{}\" may not {action}", self.name);
         Err(Diagnostic::new(ErrorKind::PermissionDenied, message)
             .with_cause(format!("this needs the {role} role, not {}", self.role))
@@ -219,6 +226,7 @@ impl Token {
         if self.covers(pool.as_str()) {
             return Ok(());
         }
+
         let message = format!(
             "pool \"{pool}\" is outside the scope of token \"{}\"",
             self.name
@@ -251,51 +259,60 @@ impl Token {
         planned: impl IntoIterator<Item = &'a Pool>,
     ) -> Result<(), Diagnostic> {
         let planned: Vec<_> = planned.into_iter().collect();
-        planned
-            .iter()
-            .try_for_each(|pool| self.check_addresses(fleet, pool))?;
+        for pool in &planned {
+            self.check_addresses(fleet, pool)?;
+        }
+
+        // Current and planned members both count, so a server that the plan removes frees nothing.
         let before = self.charges(fleet, fleet.pools.values());
         let during = self.charges(fleet, fleet.pools.values().chain(planned));
         let added: Vec<_> = during
             .keys()
-            .filter(|it| !before.contains_key(*it))
+            .filter(|name| !before.contains_key(*name))
             .collect();
-        let is_own = |name: &ServerName| self.has_restricted(fleet, name);
-        let takes_shared = added.iter().any(|it| !is_own(it));
-        let idle = fleet.tenancies.iter().filter(|(name, _)| {
-            takes_shared
-                && is_own(name)
-                && !during.contains_key(name)
-                && fleet.servers.contains_key(*name)
-        });
-        let total = during
-            .values()
-            .copied()
-            .chain(idle.clone().map(|(_, it)| it.capacity))
-            .sum();
-        if added.is_empty() || self.ceiling().covers(total) {
+        if added.is_empty() {
             return Ok(());
         }
-        let hint = match idle
-            .map(|(name, _)| name.as_str())
-            .collect::<Vec<_>>()
-            .join(", ")
-        {
-            names if names.is_empty() => {
-                "request less, shrink another pool, or ask for a larger quota".to_owned()
-            }
-            names => format!(
+
+        let takes_shared_spare = added.iter().any(|name| !self.has_restricted(fleet, name));
+        let mut charged_spares = BTreeMap::new();
+        if takes_shared_spare {
+            charged_spares = self.restricted_servers(fleet);
+            charged_spares.retain(|name, _| !during.contains_key(name));
+        }
+
+        let total = during
+            .values()
+            .chain(charged_spares.values())
+            .copied()
+            .sum();
+        if self.ceiling().covers(total) {
+            return Ok(());
+        }
+
+        let spare_names: Vec<_> = charged_spares.keys().map(|name| name.as_str()).collect();
+        Err(self.quota_error(total, &spare_names))
+    }
+
+    /// Explains that `total`, which includes the restricted `spares`, exceeds the quota.
+    fn quota_error(&self, total: Capacity, spares: &[&str]) -> Diagnostic {
+        let hint = if spares.is_empty() {
+            "request less, shrink another pool, or ask for a larger quota".to_owned()
+        } else {
+            let names = spares.join(", ");
+            format!(
                 "spares that its pools have used count too; use {names} first, or ask an admin to release them"
-            ),
+            )
         };
+
         let message = format!("the plan exceeds the quota of token \"{}\"", self.name);
-        Err(Diagnostic::new(ErrorKind::PermissionDenied, message)
+        Diagnostic::new(ErrorKind::PermissionDenied, message)
             .with_cause(format!(
                 "its pools would have {}, including control planes; the quota is {}",
                 total.format_nonzero().unwrap_or_default(),
                 self.limit()
             ))
-            .with_hint(hint))
+            .with_hint(hint)
     }
 
     /// Returns whether the quota is already exceeded, counting the spares that are restricted to this
@@ -309,13 +326,12 @@ impl Token {
         joining: impl IntoIterator<Item = &'a ServerName>,
     ) -> bool {
         let mut charges = self.charges(fleet, fleet.pools.values());
-        for (name, tenancy) in &fleet.tenancies {
-            if self.has_restricted(fleet, name) && fleet.servers.contains_key(name) {
-                charges.entry(name).or_insert(tenancy.capacity);
-            }
+        for (name, capacity) in self.restricted_servers(fleet) {
+            charges.entry(name).or_insert(capacity);
         }
-        joining.into_iter().any(|name| !charges.contains_key(name))
-            && !self.ceiling().covers(charges.into_values().sum())
+
+        let takes_shared_spare = joining.into_iter().any(|name| !charges.contains_key(name));
+        takes_shared_spare && !self.ceiling().covers(charges.into_values().sum())
     }
 
     /// Fails with `PermissionDenied` if the `planned` pool takes address space that other pools may need.
@@ -323,59 +339,87 @@ impl Token {
     /// A scoped token's pod and service CIDRs must be in its networks, or no larger than the default. Its
     /// virtual IPs and load-balancer addresses must be in its networks or, if it has none, be few.
     fn check_addresses(&self, fleet: &Fleet, planned: &Pool) -> Result<(), Diagnostic> {
+        if Scope::of(self).is_none() {
+            return Ok(());
+        }
+
+        // Only what the plan adds is checked, so that a pool can keep the addresses that it has.
         let stored = fleet.pools.get(&planned.name);
-        let is_assigned = |range: AddressRange| {
-            self.networks
-                .iter()
-                .any(|net| net.contains(&range.first) && net.contains(&range.last))
-        };
-        let large = [planned.pod_cidr, planned.service_cidr]
-            .into_iter()
-            .find(|net| {
-                stored.is_none()
-                    && net.prefix_len() < UNASSIGNED_PREFIX
-                    && !is_assigned((*net).into())
-            });
-        let others = fleet
+        if stored.is_none() {
+            for cidr in [planned.pod_cidr, planned.service_cidr] {
+                if cidr.prefix_len() < UNASSIGNED_PREFIX && !self.is_assigned(cidr.into()) {
+                    return Err(self.unassigned_error(&cidr));
+                }
+            }
+        }
+
+        if self.networks.is_empty()
+            && self.count_service_addresses(fleet, planned) <= MAX_UNASSIGNED_ADDRESSES
+        {
+            return Ok(());
+        }
+
+        for range in service_addresses(planned) {
+            let is_stored =
+                stored.is_some_and(|pool| service_addresses(pool).any(|old| old == range));
+            if !is_stored && !self.is_assigned(range) {
+                return Err(self.unassigned_error(&range));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether one of the token's networks contains all of `range`.
+    fn is_assigned(&self, range: AddressRange) -> bool {
+        self.networks
+            .iter()
+            .any(|network| network.contains(&range.first) && network.contains(&range.last))
+    }
+
+    /// Counts the virtual IPs and load-balancer addresses of `planned` and the other pools in scope.
+    fn count_service_addresses(&self, fleet: &Fleet, planned: &Pool) -> u64 {
+        fleet
             .pools
             .values()
-            .filter(|pool| pool.name != planned.name && self.covers(pool.name.as_str()));
-        let all = others.chain([planned]).flat_map(service_addresses);
-        let count: u64 = all
+            .filter(|pool| pool.name != planned.name && self.covers(pool.name.as_str()))
+            .chain([planned])
+            .flat_map(service_addresses)
             .map(|range| u64::from(range.last.to_bits().saturating_sub(range.first.to_bits())) + 1)
-            .sum();
-        let unassigned = service_addresses(planned).find(|range| {
-            let is_new = stored
-                .into_iter()
-                .flat_map(service_addresses)
-                .all(|old| old != *range);
-            is_new
-                && !is_assigned(*range)
-                && (!self.networks.is_empty() || count > MAX_UNASSIGNED_ADDRESSES)
-        });
-        let refused = large
-            .map(|net| net.to_string())
-            .or(unassigned.map(|range| range.to_string()));
-        let Some(refused) = refused.filter(|_| Scope::of(self).is_some()) else {
-            return Ok(());
-        };
-        let message = format!("{refused} is not assigned to token \"{}\"", self.name);
-        let networks: Vec<_> = self.networks.iter().map(Ipv4Net::to_string).collect();
-        let cause = match &*networks.join(", ") {
-            "" => format!(
+            .sum()
+    }
+
+    /// Explains that the token may not use `addresses`.
+    fn unassigned_error(&self, addresses: &dyn fmt::Display) -> Diagnostic {
+        let cause = if self.networks.is_empty() {
+            format!(
                 "without networks, it may use CIDRs up to /{UNASSIGNED_PREFIX} and {MAX_UNASSIGNED_ADDRESSES} load-balancer addresses"
-            ),
-            networks => format!("its networks are {networks}"),
+            )
+        } else {
+            let networks: Vec<_> = self.networks.iter().map(Ipv4Net::to_string).collect();
+            format!("its networks are {}", networks.join(", "))
         };
-        Err(Diagnostic::new(ErrorKind::PermissionDenied, message)
+
+        let message = format!("{addresses} is not assigned to token \"{}\"", self.name);
+        Diagnostic::new(ErrorKind::PermissionDenied, message)
             .with_cause(cause)
-            .with_hint("choose other addresses, or ask an admin for a token with `--network`"))
+            .with_hint("choose other addresses, or ask an admin for a token with `--network`")
+    }
+
+    /// Returns the recorded capacity of each server in the fleet that is restricted to this scope.
+    fn restricted_servers<'a>(&self, fleet: &'a Fleet) -> BTreeMap<&'a ServerName, Capacity> {
+        fleet
+            .tenancies
+            .iter()
+            .filter(|(name, _)| {
+                self.has_restricted(fleet, name) && fleet.servers.contains_key(*name)
+            })
+            .map(|(name, tenancy)| (name, tenancy.capacity))
+            .collect()
     }
 
     /// Returns whether the server is restricted to this token's scope.
     fn has_restricted(&self, fleet: &Fleet, server: &ServerName) -> bool {
-        let tenancy = fleet.tenancies.get(server).zip(Scope::of(self));
-        tenancy.is_some_and(|(tenancy, scope)| tenancy.scopes.contains(&scope))
+        Scope::of(self).is_some_and(|scope| fleet.has_had_root(&scope, server))
     }
 
     /// Returns what each member of `pools` and each pending cleanup counts for, if it is in scope.
@@ -388,10 +432,16 @@ impl Token {
             .filter(|pool| self.covers(pool.name.as_str()))
             .flat_map(|pool| &pool.members)
             .map(|(name, member)| (name, member.capacity));
-        let cleanups = fleet.pending_cleanups.iter();
-        cleanups
+
+        // A pending cleanup has no member record, so it counts for what its tenancy recorded.
+        let cleanups = fleet
+            .pending_cleanups
+            .iter()
             .filter(|(_, cleanup)| self.covers(cleanup.pool.as_str()))
-            .map(|(name, _)| (name, Capacity::default()))
+            .map(|(name, _)| (name, Capacity::default()));
+
+        // Of several entries for one server, the last wins.
+        cleanups
             .chain(members)
             .map(|(name, reported)| (name, fleet.charged_capacity(name, reported)))
             .collect()
