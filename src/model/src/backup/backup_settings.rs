@@ -35,39 +35,51 @@ impl BackupLocation {
 
     /// Like [`FromStr`], but resolves a relative path against the working directory.
     pub fn from_argument(text: &str) -> Result<Self, Diagnostic> {
-        let absolute = std::path::absolute(text).ok();
         // As in scp, a colon before the first slash means that it is not a local path.
         let is_local = !text.split('/').next().unwrap_or_default().contains(':');
-        match absolute.filter(|_| is_local) {
-            Some(path) => path.to_string_lossy().parse(),
-            None => text.parse(),
+        if is_local && let Ok(path) = std::path::absolute(text) {
+            return path.to_string_lossy().parse();
         }
+        text.parse()
     }
+
+    /// Parses the `BUCKET[/KEY]` that follows `s3://`.
+    fn parse_s3(path: &str) -> Option<Self> {
+        let path = path.trim_end_matches('/');
+        if !path.split('/').all(is_s3_segment) {
+            return None;
+        }
+
+        let (bucket, key) = path.split_once('/').unwrap_or((path, ""));
+        Some(Self::S3 {
+            bucket: bucket.to_owned(),
+            key: key.to_owned(),
+        })
+    }
+}
+
+/// Returns whether `segment` is allowed as a bucket, or between two slashes of a key.
+fn is_s3_segment(segment: &str) -> bool {
+    !matches!(segment, "" | "." | "..")
+        && segment
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "-_.=@+".contains(c))
 }
 
 impl FromStr for BackupLocation {
     type Err = Diagnostic;
 
     fn from_str(text: &str) -> Result<Self, Diagnostic> {
-        let is_segment = |it: &str| {
-            !matches!(it, "" | "." | "..")
-                && it
-                    .chars()
-                    .all(|c| c.is_ascii_alphanumeric() || "-_.=@+".contains(c))
-        };
-        let parsed = if let Some(rest) = text.strip_prefix("s3://") {
-            let rest = rest.trim_end_matches('/');
-            let (bucket, key) = rest.split_once('/').unwrap_or((rest, ""));
-            rest.split('/').all(is_segment).then(|| Self::S3 {
-                bucket: bucket.to_owned(),
-                key: key.to_owned(),
-            })
+        let parsed = if let Some(path) = text.strip_prefix("s3://") {
+            Self::parse_s3(path)
         } else if let Some(name) = text.strip_prefix("server:") {
             name.parse().ok().map(Self::Server)
+        } else if text.starts_with('/') && !text.contains(char::is_control) {
+            Some(Self::Path(PathBuf::from(text).components().collect()))
         } else {
-            (text.starts_with('/') && !text.contains(char::is_control))
-                .then(|| Self::Path(PathBuf::from(text).components().collect()))
+            None
         };
+
         parsed.ok_or_else(|| {
             Diagnostic::invalid_input(
                 format!("invalid backup location `{}`", text.escape_debug()),
@@ -115,19 +127,17 @@ impl Recipient {
     /// Parses the key. The error does not quote it, because it may be a private key.
     #[expect(deprecated, reason = "`age-keygen` creates X25519 keys by default")]
     pub fn key(&self) -> Result<Box<dyn age::Recipient>, Diagnostic> {
-        fn parse<K: age::Recipient + FromStr + 'static>(
-            text: &str,
-        ) -> Option<Box<dyn age::Recipient>> {
-            Some(Box::new(text.parse::<K>().ok()?))
+        if let Ok(key) = self.0.parse::<age::x25519::Recipient>() {
+            return Ok(Box::new(key));
         }
-        let key = parse::<age::x25519::Recipient>(&self.0);
-        key.or_else(|| parse::<age::pq::Recipient>(&self.0))
-            .ok_or_else(|| {
-                Diagnostic::invalid_input(
-                    "invalid age public key",
-                    "use the `age1...` key that `pooldeck pool create-backup-key FILE` prints",
-                )
-            })
+        if let Ok(key) = self.0.parse::<age::pq::Recipient>() {
+            return Ok(Box::new(key));
+        }
+
+        Err(Diagnostic::invalid_input(
+            "invalid age public key",
+            "use the `age1...` key that `pooldeck pool create-backup-key FILE` prints",
+        ))
     }
 }
 
@@ -136,7 +146,8 @@ impl FromStr for Recipient {
 
     fn from_str(text: &str) -> Result<Self, Diagnostic> {
         let recipient = Self(text.to_ascii_lowercase());
-        recipient.key().map(|_| recipient)
+        recipient.key()?;
+        Ok(recipient)
     }
 }
 
@@ -163,7 +174,8 @@ impl BackupTarget {
         keys.collect::<Vec<_>>().join(", ")
     }
 
-    /// Fails unless the destination is a directory or S3 prefix and there is a recipient.
+    /// Fails unless the destination is a directory or S3 prefix, and there are recipients of exactly
+    /// one kind.
     pub fn validate(&self) -> Result<(), Diagnostic> {
         if matches!(self.destination, BackupLocation::Server(_)) {
             return Err(Diagnostic::invalid_input(
@@ -171,22 +183,25 @@ impl BackupTarget {
                 "use a directory or s3://BUCKET/PREFIX",
             ));
         }
+
         if self.recipients.is_empty() {
             return Err(Diagnostic::invalid_input(
                 "backups are encrypted, so they need a recipient",
                 "create a key with `pooldeck pool create-backup-key FILE`, and pass its `age1...` public key",
             ));
         }
-        if self
+
+        let mixes_kinds = self
             .recipients
             .windows(2)
-            .any(|it| it[0].is_post_quantum() != it[1].is_post_quantum())
-        {
+            .any(|pair| pair[0].is_post_quantum() != pair[1].is_post_quantum());
+        if mixes_kinds {
             return Err(Diagnostic::invalid_input(
                 "age cannot encrypt to both post-quantum and X25519 keys",
                 "use keys of one kind",
             ));
         }
+
         Ok(())
     }
 }
@@ -203,6 +218,7 @@ pub struct BackupSettings {
 
 impl BackupSettings {
     pub const DEFAULT_INTERVAL: SignedDuration = SignedDuration::from_hours(6);
+
     /// A week at the default interval.
     pub const DEFAULT_KEEP: u32 = 28;
 
@@ -223,24 +239,28 @@ impl BackupSettings {
                 "use between 1m and 744h",
             ));
         }
+
         if self.keep == 0 {
             return Err(Diagnostic::invalid_input(
                 "at least one backup must be kept",
                 "keep 1 or more",
             ));
         }
+
         self.target.validate()
     }
 
     /// Describes a pool's schedule: `every 6h to s3://backups/web, keeping 28`, or `off`.
     pub fn describe(settings: Option<&Self>) -> String {
-        settings.map_or_else(
-            || "off".to_owned(),
-            |it| {
-                let (every, to, keep) = (it.every, &it.target.destination, it.keep);
-                format!("every {every:#} to {to}, keeping {keep}")
-            },
-        )
+        let Some(Self {
+            target,
+            every,
+            keep,
+        }) = settings
+        else {
+            return "off".to_owned();
+        };
+        format!("every {every:#} to {}, keeping {keep}", target.destination)
     }
 }
 

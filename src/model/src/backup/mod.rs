@@ -40,22 +40,24 @@ impl BackupStatus {
 
     /// Parses the probe's value: `TIME SIZE SHA256` or `never POOL_CREATION_TIME`.
     pub fn parse(line: &str) -> Self {
+        Self::try_parse(line).unwrap_or(Self::Unknown)
+    }
+
+    fn try_parse(line: &str) -> Option<Self> {
+        const SHA256_HEX_DIGITS: usize = 64;
+
         let fields: Vec<&str> = line.split(' ').collect();
-        let parsed = match fields[..] {
-            ["never", since] => since.parse().ok().map(|since| Self::Never { since }),
-            [at, size, sha256] if sha256.len() == 64 => {
-                at.parse()
-                    .ok()
-                    .zip(size.parse().ok())
-                    .map(|(at, size)| Self::Taken {
-                        at,
-                        size,
-                        sha256: sha256.to_owned(),
-                    })
-            }
+        match fields[..] {
+            ["never", since] => Some(Self::Never {
+                since: since.parse().ok()?,
+            }),
+            [at, size, sha256] if sha256.len() == SHA256_HEX_DIGITS => Some(Self::Taken {
+                at: at.parse().ok()?,
+                size: size.parse().ok()?,
+                sha256: sha256.to_owned(),
+            }),
             _ => None,
-        };
-        parsed.unwrap_or_default()
+        }
     }
 }
 
