@@ -100,7 +100,7 @@ impl Diagnostic {
         self
     }
 
-    /// Appends `further` to the hint, if there is one.
+    /// Appends `further` to the hint, or makes it the hint if there is none.
     #[must_use]
     pub fn with_further_hint(mut self, further: Hint) -> Self {
         self.hint = Some(match self.hint {

@@ -14,8 +14,10 @@ pub const PROGRAM: &str = "pooldeck";
 /// Returns a [`Hint`] that consists of one command of the registry. The arguments are a format string.
 ///
 /// `suggest!("server return", "{name}")` reads `` `pooldeck server return s03` ``. A word in capitals, such as
-/// `BACKUP`, is a placeholder for a value that the operator must supply. One key opens a hint's first suggestion,
-/// so write a last resort, such as cancelling a run that only waits, as plain text.
+/// `BACKUP`, is a placeholder for a value that the operator must supply.
+///
+/// The dashboard opens a hint's first suggestion with a single key press. Write a last resort, such
+/// as cancelling a run that only waits, as plain text instead.
 #[macro_export]
 macro_rules! suggest {
     ($command:literal) => {
@@ -59,9 +61,10 @@ impl SuggestedCommand {
 impl fmt::Display for SuggestedCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.command)?;
-        self.arguments
-            .iter()
-            .try_for_each(|argument| write!(f, " {argument}"))
+        for argument in &self.arguments {
+            write!(f, " {argument}")?;
+        }
+        Ok(())
     }
 }
 
@@ -185,7 +188,6 @@ impl fmt::Display for Hint {
 
 #[cfg(test)]
 mod tests {
-
     use crate::Diagnostic;
 
     #[test]

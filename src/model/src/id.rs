@@ -5,6 +5,7 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+/// Defines an identifier that wraps a string without validating it.
 macro_rules! text_id {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*
@@ -24,14 +25,17 @@ text_id!(
     /// 16 hex digits, generated when the store is created and written into every claim.
     FleetId
 );
+
 text_id!(
     /// Contents of `/etc/machine-id`. Pool membership is tied to this ID, not to the server name.
     MachineId
 );
+
 text_id!(
     /// Contents of `/proc/sys/kernel/random/boot_id`, which changes on every boot.
     BootId
 );
+
 text_id!(
     /// Hex hash of a plan's request, its summary and the generations of the objects it affects.
     PlanId

@@ -1,6 +1,49 @@
-//! Domain types: the desired state ([`Fleet`]), the observed state ([`Observed`]) and their parts.
+//! pooldeck's domain model: servers, pools, what is observed about them, and what follows from that.
 //!
-//! This module performs no I/O and never reads the clock.
+//! Every other crate of the workspace builds on these types. The rules that they must agree on live
+//! here too, such as whether a server is a spare, whether etcd would keep its quorum, and what is
+//! wrong with a node.
+//!
+//! Only [`inventory`] performs I/O: it reads files and the environment, and runs Ansible. The rest
+//! computes on values. Nothing there reads the clock; a function that needs the time takes `now`.
+//!
+//! # Main types
+//!
+//! - [`Fleet`] is the desired state: each [`Server`] of the inventory, and each [`Pool`] of the
+//!   store. A pool is one kubeadm cluster, and a [`Member`] is a server's place in it.
+//! - [`Observed`] is the observed state: a [`ServerStatus`] with the [`Facts`] of each server's last
+//!   probe, and a [`ClusterStatus`] from each pool's Kubernetes watches.
+//! - [`ServerState`] and [`health::Fault`] are derived from both.
+//! - [`Script`] is a script to run on a server, with its variables.
+//! - [`Diagnostic`] is the error that operators see, and its [`Hint`] is their next action.
+//!
+//! # Folders
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | [`inventory`] | Reads servers from an Ansible inventory. No other module here imports it. |
+//! | [`fleet`] | The fleet, its settings, and which servers are available |
+//! | [`pool`] | A pool, its members and its settings |
+//! | [`host`] | One server: how to reach it, its hardware, and what its probes report |
+//! | [`cluster`] | What Kubernetes and etcd report about a pool |
+//! | [`health`] | The faults of pools and nodes, with their causes and remedies |
+//! | [`usage`] | The utilization of servers, and its history |
+//! | [`addon`] | Software that pooldeck installs into a cluster |
+//! | [`auth`] | Actors, API tokens, cluster access and credentials |
+//! | [`backup`] | The settings and metadata of etcd backups |
+//! | [`script`] | Script invocations, their exit codes and their output |
+//! | [`units`], [`text`] | Quantities, durations and formatting |
+//!
+//! # From the inventory to a fault
+//!
+//! 1. [`inventory::read`] turns a host of the inventory into a [`Server`], which becomes an entry
+//!    of [`Fleet::servers`].
+//! 2. The captain, pooldeck's daemon, probes it and records its [`Facts`] in [`Observed::servers`].
+//! 3. [`server_state()`] finds it enabled, clean and eligible, and returns [`ServerState::Spare`].
+//! 4. The planner selects it, and a run joins it to a cluster. It is now in [`Pool::members`].
+//! 5. Later its kubelet stops, and its [`NodeStatus`] is no longer Ready.
+//!    [`health::PoolHealth::node_fault`] returns a fault whose remedy is a restart. Alerts show that
+//!    fault's hint, and auto-heal proposes or applies the same remedy.
 
 // First, so that its macros are in scope everywhere.
 #[macro_use]

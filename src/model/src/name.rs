@@ -9,15 +9,28 @@ use sha2::{Digest, Sha256};
 
 use crate::Diagnostic;
 
+/// Maximum length of one label of a DNS name.
+pub(crate) const MAX_DNS_LABEL_LEN: usize = 63;
+
+/// Maximum length of a DNS name, including its dots.
+pub(crate) const MAX_DNS_NAME_LEN: usize = 253;
+
+/// Helm's limit for the name of a release.
+const MAX_ADDON_NAME_LEN: usize = 53;
+
+/// The length of the `-` and eight hex digits that [`ServerName::derive`] may append.
+const HASH_SUFFIX_LEN: usize = 9;
+
 /// Returns whether `text` is an RFC 1123 DNS label.
 pub fn is_label(text: &str) -> bool {
     let allowed = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-';
-    (1..=63).contains(&text.len())
+    (1..=MAX_DNS_LABEL_LEN).contains(&text.len())
         && text.bytes().all(allowed)
         && !text.starts_with('-')
         && !text.ends_with('-')
 }
 
+/// Defines a string type that is validated by `$check` whenever it is parsed or deserialized.
 macro_rules! name {
     ($(#[$doc:meta])* $name:ident, $check:expr) => {
         $(#[$doc])*
@@ -47,6 +60,7 @@ macro_rules! name {
 
         impl FromStr for $name {
             type Err = Diagnostic;
+
             fn from_str(text: &str) -> Result<Self, Diagnostic> {
                 $check(text)?;
                 Ok(Self(text.to_owned()))
@@ -55,6 +69,7 @@ macro_rules! name {
 
         impl TryFrom<String> for $name {
             type Error = Diagnostic;
+
             fn try_from(text: String) -> Result<Self, Diagnostic> {
                 text.parse()
             }
@@ -85,11 +100,13 @@ name!(
     ServerName,
     validate_server_name
 );
+
 name!(
     /// A pool's name, also used as the first label of its API endpoint.
     PoolName,
     validate_pool_name
 );
+
 name!(
     /// An add-on's name, also used for its Helm release and in the labels of its objects.
     AddonName,
@@ -119,16 +136,17 @@ impl ServerName {
             .replace(|c: char| !c.is_ascii_alphanumeric() && c != '.', "-");
         let labels = replaced.split('.').map(|label| label.trim_matches('-'));
         let mut name = labels
-            .filter(|it| !it.is_empty())
+            .filter(|label| !label.is_empty())
             .collect::<Vec<_>>()
             .join(".");
-        if host.is_ascii() && (1..=63).contains(&name.len()) {
+        if host.is_ascii() && (1..=MAX_DNS_LABEL_LEN).contains(&name.len()) {
             return Self(name);
         }
+
         // A hash keeps names distinct when letters are lost.
         let hash = Sha256::digest(host);
         let hash = u32::from_be_bytes([hash[0], hash[1], hash[2], hash[3]]);
-        name.truncate(54);
+        name.truncate(MAX_DNS_LABEL_LEN - HASH_SUFFIX_LEN);
         match name.trim_end_matches(['-', '.']) {
             "" => Self(format!("host-{hash:08x}")),
             stem => Self(format!("{stem}-{hash:08x}")),
@@ -152,7 +170,7 @@ impl clap::builder::ValueParserFactory for ServerName {
 
 /// Accepts dot-separated labels of up to 253 characters in total.
 fn validate_server_name(text: &str) -> Result<(), Diagnostic> {
-    if text.len() <= 253 && text.split('.').all(is_label) {
+    if text.len() <= MAX_DNS_NAME_LEN && text.split('.').all(is_label) {
         Ok(())
     } else {
         Err(invalid_name(text))
@@ -179,9 +197,8 @@ fn validate_label(text: &str) -> Result<(), Diagnostic> {
     }
 }
 
-/// Helm limits the name of a release to 53 characters.
 fn validate_addon_name(text: &str) -> Result<(), Diagnostic> {
-    if is_label(text) && text.len() <= 53 && text != "none" {
+    if is_label(text) && text.len() <= MAX_ADDON_NAME_LEN && text != "none" {
         return Ok(());
     }
     Err(Diagnostic::invalid_input(
@@ -199,24 +216,26 @@ fn invalid_name(text: &str) -> Diagnostic {
 
 /// Compares two names with their digits as numbers, so that `r2` comes before `r10`.
 pub fn natural_cmp(a: &str, b: &str) -> Ordering {
-    fn key(text: &str) -> impl Iterator<Item = (usize, &[u8])> {
-        let parts = text
-            .as_bytes()
-            .chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit());
-        parts.map(|part| {
-            let zeros = part.iter().take_while(|it| **it == b'0').count();
-            let is_number = part.iter().all(u8::is_ascii_digit);
-            (
-                if is_number {
-                    part.len() - zeros
-                } else {
-                    usize::MAX
-                },
-                &part[zeros..],
-            )
+    // Names that differ only in leading zeros have equal keys.
+    natural_key(a).cmp(natural_key(b)).then_with(|| a.cmp(b))
+}
+
+/// Splits `text` into runs of digits and of other characters, and returns a sort key for each.
+///
+/// A number sorts by the count of its significant digits and then by those digits, so it can have
+/// any size. Other text sorts after all numbers.
+fn natural_key(text: &str) -> impl Iterator<Item = (usize, &[u8])> {
+    text.as_bytes()
+        .chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit())
+        .map(|part| {
+            if !part.iter().all(u8::is_ascii_digit) {
+                return (usize::MAX, part);
+            }
+
+            let zeros = part.iter().take_while(|digit| **digit == b'0').count();
+            let significant = &part[zeros..];
+            (significant.len(), significant)
         })
-    }
-    key(a).cmp(key(b)).then_with(|| a.cmp(b))
 }
 
 #[cfg(test)]

@@ -1,4 +1,8 @@
-//! Script invocations and the exit codes that scripts return.
+//! The interface between pooldeck and the shell scripts that it runs on servers.
+//!
+//! A [`Script`] names a file under `assets/steps`, the function to call and its variables. The
+//! script answers with one of the codes in [`exit`], and with the tagged lines that
+//! [`script_output`] parses. Other crates embed the scripts and run them.
 
 pub mod script_output;
 

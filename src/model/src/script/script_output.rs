@@ -1,6 +1,6 @@
 //! Machine-readable records in the output of step scripts.
 //!
-//! A record is a line of the form `::TAG:: TEXT`, printed by `report` in `assets/steps/lib.sh`.
+//! A record is a line of the form `::TAG:: TEXT`, printed by `report` in `assets/steps/lib/lib.sh`.
 //! Every other line is free-form log output. The exit code says whether a failure is temporary.
 
 use crate::{
@@ -46,10 +46,13 @@ pub fn parse(line: &str) -> Option<(RecordTag, &str)> {
     Some((tag.parse().ok()?, text))
 }
 
-/// The text of every record in `output` that has this tag.
+/// Returns the text of every record in `output` that has this tag.
 pub fn records(output: &str, tag: RecordTag) -> impl Iterator<Item = &str> {
-    let all = output.lines().filter_map(parse);
-    all.filter_map(move |(found, text)| (found == tag).then_some(text))
+    output
+        .lines()
+        .filter_map(parse)
+        .filter(move |(found, _)| *found == tag)
+        .map(|(_, text)| text)
 }
 
 /// Formats an output line for a step's log. Returns `None` for a record that is not displayed.
@@ -57,8 +60,10 @@ pub fn display(line: &str) -> Option<String> {
     match parse(line) {
         None => Some(line.to_owned()),
         Some((RecordTag::Pod | RecordTag::Progress, text)) => Some(text.to_owned()),
-        Some((RecordTag::Blocked, text)) => BlockedPod::parse(text).map(|it| it.to_string()),
-        Some((RecordTag::Finding, text)) => PreflightFinding::parse(text).map(|it| it.to_string()),
+        Some((RecordTag::Blocked, text)) => BlockedPod::parse(text).map(|pod| pod.to_string()),
+        Some((RecordTag::Finding, text)) => {
+            PreflightFinding::parse(text).map(|finding| finding.to_string())
+        }
         Some((RecordTag::Result, _)) => None,
         Some((tag, text)) => Some(format!("{tag}: {text}")),
     }
@@ -70,14 +75,21 @@ pub fn display(line: &str) -> Option<String> {
 /// lines. A script that died without an error record (`set -e`) is described by its last line.
 /// The result is [truncated](Diagnostic::truncate).
 pub fn diagnose(output: &str) -> Diagnostic {
-    let (mut log, mut error, mut hint) = (Vec::new(), Vec::new(), None);
-    let (mut in_error, mut kind) = (false, ErrorKind::StepFailed);
+    let mut log = Vec::new();
+    let mut error = Vec::new();
+    let mut hint = None;
+    let mut kind = ErrorKind::StepFailed;
+    let mut in_error = false;
+
     for line in output.lines().filter(|line| !line.trim().is_empty()) {
         let record = parse(line);
         match record {
+            // Consecutive records are the lines of one error.
             Some((RecordTag::Error, text)) if in_error => error.push(text.to_owned()),
+            // A later error replaces the earlier one, together with its hint.
             Some((tag @ (RecordTag::Error | RecordTag::Timeout), text)) => {
-                (error, hint) = (vec![text.to_owned()], None);
+                error = vec![text.to_owned()];
+                hint = None;
                 kind = match tag {
                     RecordTag::Timeout => ErrorKind::Timeout,
                     _ => ErrorKind::StepFailed,
@@ -90,16 +102,22 @@ pub fn diagnose(output: &str) -> Diagnostic {
         in_error = matches!(record, Some((RecordTag::Error | RecordTag::Timeout, _)));
     }
     log.dedup();
+
+    // A script that ends with a progress record and reported no error only needs more time.
+    let last_record = output.lines().last().and_then(parse);
+    if error.is_empty() && matches!(last_record, Some((RecordTag::Progress, _))) {
+        kind = ErrorKind::InProgress;
+    }
+
+    // A log line that becomes the message is removed, so that the cause does not repeat it.
     let message = error.first().cloned().or_else(|| log.pop());
     let cause = match &error[..] {
         [_, details @ ..] if !details.is_empty() => details,
         _ => &log[log.len().saturating_sub(CAUSE_LINES)..],
     };
+
     let mut diagnostic = Diagnostic {
-        kind: match output.lines().last().and_then(parse) {
-            Some((RecordTag::Progress, _)) if error.is_empty() => ErrorKind::InProgress,
-            _ => kind,
-        },
+        kind,
         message: message.unwrap_or_else(|| "the script produced no output".to_owned()),
         cause: (!cause.is_empty()).then(|| cause.join("\n")),
         hint: hint.map(Into::into),
@@ -181,8 +199,8 @@ mod tests {
             error.cause.unwrap(),
             error.hint.unwrap().to_string(),
         ];
-        assert!(parts.iter().all(|it| it.ends_with("é…")));
-        assert_eq!(parts.map(|it| it.len()), [1023, 4095, 1023]);
+        assert!(parts.iter().all(|part| part.ends_with("é…")));
+        assert_eq!(parts.map(|part| part.len()), [1023, 4095, 1023]);
     }
 
     #[test]

@@ -6,10 +6,10 @@ use sha2::{Digest, Sha256};
 
 /// Returns the SHA-256 of `data` as 64 lowercase hex digits.
 pub fn sha256(data: impl AsRef<[u8]>) -> String {
-    let hash = Sha256::digest(data);
-    hash.iter().fold(String::new(), |mut hex, byte| {
+    let mut hex = String::new();
+    for byte in Sha256::digest(data) {
         // Writing to a string cannot fail.
         write!(hex, "{byte:02x}").ok();
-        hex
-    })
+    }
+    hex
 }

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::{Diagnostic, cluster::scheduling::is_default, text::plural::count_formatted};
 
 const GIB: u64 = 1 << 30;
+
 const UNITS: [(&str, u64); 8] = [
     ("KiB", 1 << 10),
     ("MiB", 1 << 20),
@@ -17,6 +18,9 @@ const UNITS: [(&str, u64); 8] = [
     ("GB", 1_000_000_000),
     ("TB", 1_000_000_000_000),
 ];
+
+/// The most decimal places that an amount of bytes may be written with.
+const MAX_DECIMALS: usize = 6;
 
 /// Hardware capacity of one server or a group of servers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -79,19 +83,23 @@ impl Capacity {
     /// Returns `, 2 GPUs` for the end of a list of sizes, or an empty string without GPUs.
     pub fn gpu_suffix(self) -> String {
         self.format_gpus()
-            .map(|it| format!(", {it}"))
+            .map(|gpus| format!(", {gpus}"))
             .unwrap_or_default()
     }
 
     /// Formats the dimensions that are not zero: `8 cores and 2 GPUs`. `None` if all are zero.
     pub fn format_nonzero(self) -> Option<String> {
-        let (cores, memory) = self.constraints();
-        let parts = [
-            cores.map(|_| self.cpus()),
-            memory.map(|it| it.to_string()),
-            self.format_gpus(),
-        ];
-        let mut parts: Vec<_> = parts.into_iter().flatten().collect();
+        let mut parts = Vec::new();
+        if self.cores > 0 {
+            parts.push(self.cpus());
+        }
+        if self.memory.0 > 0 {
+            parts.push(self.memory.to_string());
+        }
+        if let Some(gpus) = self.format_gpus() {
+            parts.push(gpus);
+        }
+
         let last = parts.pop()?;
         Some(if parts.is_empty() {
             last
@@ -112,8 +120,9 @@ impl Capacity {
 
     /// Interprets this as a desired size, in which zero means unconstrained (`None`).
     pub fn constraints(self) -> (Option<u32>, Option<Bytes>) {
-        let cores = Some(self.cores).filter(|cores| *cores > 0);
-        (cores, Some(self.memory).filter(|memory| memory.0 > 0))
+        let cores = (self.cores > 0).then_some(self.cores);
+        let memory = (self.memory.0 > 0).then_some(self.memory);
+        (cores, memory)
     }
 
     /// Formats a desired size: `24 cores, any memory`.
@@ -135,6 +144,7 @@ impl Capacity {
 
 impl Add for Capacity {
     type Output = Self;
+
     fn add(self, other: Self) -> Self {
         Self {
             cores: self.cores.saturating_add(other.cores),
@@ -213,13 +223,8 @@ impl FromStr for Bytes {
         let end = text
             .find(|c: char| !c.is_ascii_digit() && c != '.')
             .unwrap_or(text.len());
-        let malformed = || {
-            Diagnostic::invalid_input(
-                format!("invalid quantity `{text}`"),
-                "use a number and a unit, such as `48GiB` or `48GB`",
-            )
-        };
         let (number, unit) = text.split_at(end);
+
         let factor: u64 = match unit.trim() {
             "Ki" | "KiB" => 1 << 10,
             "Mi" | "MiB" => 1 << 20,
@@ -229,7 +234,7 @@ impl FromStr for Bytes {
             "M" | "MB" => 1_000_000,
             "G" | "GB" => 1_000_000_000,
             "T" | "TB" => 1_000_000_000_000,
-            _ if number.is_empty() => return Err(malformed()),
+            _ if number.is_empty() => return Err(malformed_quantity(text)),
             _ => {
                 return Err(Diagnostic::invalid_input(
                     format!("missing or unknown unit in `{text}`"),
@@ -237,28 +242,37 @@ impl FromStr for Bytes {
                 ));
             }
         };
-        scale_decimal(number, factor)
-            .ok_or_else(|| {
-                if number.bytes().filter(|b| *b == b'.').count() > 1 || number.starts_with('.') {
-                    malformed()
-                } else {
-                    Diagnostic::invalid_input(
-                        format!("quantity `{text}` is out of range"),
-                        "use less than 8 EiB and at most six decimals",
-                    )
-                }
-            })
-            .map(Self)
+
+        if let Some(bytes) = scale_decimal(number, factor) {
+            return Ok(Self(bytes));
+        }
+
+        // `scale_decimal` does not say why it failed.
+        if number.matches('.').count() > 1 || number.starts_with('.') {
+            return Err(malformed_quantity(text));
+        }
+        Err(Diagnostic::invalid_input(
+            format!("quantity `{text}` is out of range"),
+            "use less than 8 EiB and at most six decimals",
+        ))
     }
+}
+
+fn malformed_quantity(text: &str) -> Diagnostic {
+    Diagnostic::invalid_input(
+        format!("invalid quantity `{text}`"),
+        "use a number and a unit, such as `48GiB` or `48GB`",
+    )
 }
 
 /// Computes `number` × `factor` in integer arithmetic. Returns `None` if `number` is malformed or
 /// the result exceeds `i64::MAX`.
 fn scale_decimal(number: &str, factor: u64) -> Option<u64> {
     let (integer, fraction) = number.split_once('.').unwrap_or((number, ""));
-    if fraction.len() > 6 || fraction.contains('.') {
+    if fraction.len() > MAX_DECIMALS || fraction.contains('.') {
         return None;
     }
+
     let integer = integer.parse::<u64>().ok()?.checked_mul(factor)?;
     let scale = 10_u64.pow(u32::try_from(fraction.len()).ok()?);
     let fraction = if fraction.is_empty() {
@@ -267,6 +281,7 @@ fn scale_decimal(number: &str, factor: u64) -> Option<u64> {
         fraction.parse::<u64>().ok()?
     };
     let part = u128::from(fraction) * u128::from(factor) / u128::from(scale);
+
     let total = integer.checked_add(u64::try_from(part).ok()?)?;
     i64::try_from(total).ok()?;
     Some(total)

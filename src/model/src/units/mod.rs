@@ -1,4 +1,8 @@
-//! Durations and amounts of memory that keep their units in flags, the pools file and stored commands.
+//! Amounts of CPU, memory and time, and how they are parsed and formatted.
+//!
+//! [`capacity`] has the sizes of servers and pools, and [`quantity`] parses Kubernetes' notation.
+//! [`Memory`] and [`Interval`] wrap a value so that it keeps its unit in flags, the pools file and
+//! stored commands.
 
 pub mod capacity;
 pub mod quantity;
@@ -75,4 +79,9 @@ impl Serialize for Interval {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_str(&format!("{:#}", self.0))
     }
+}
+
+/// Returns the duration that an update sets, or `old` if it sets none.
+pub(crate) fn duration_or(new: Option<Interval>, old: SignedDuration) -> SignedDuration {
+    new.map_or(old, |interval| interval.0)
 }

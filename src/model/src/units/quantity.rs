@@ -1,5 +1,14 @@
 //! Parses Kubernetes quantities such as `250m`, `1.5`, `128Mi` and `12e6`.
 
+/// Maximum length of the number before the suffix. Its digits always fit in a `u128`.
+const MAX_NUMBER_LEN: usize = 30;
+
+/// Digits beyond this decimal place only affect rounding.
+const MAX_DECIMALS: usize = 18;
+
+/// The largest exponent after `e`, in either direction.
+const MAX_EXPONENT: i32 = 18;
+
 /// Returns the quantity in thousandths, rounded up like the scheduler does. Returns `None` if it is
 /// invalid, negative or at least 2⁹⁶.
 ///
@@ -10,28 +19,34 @@ pub fn parse_milli(text: &str) -> Option<u128> {
     let (number, suffix) = text.split_at(end.unwrap_or(text.len()));
     let (integer, fraction) = number.split_once('.').unwrap_or((number, ""));
     let mut fraction = fraction.trim_end_matches('0').to_owned();
-    if integer.is_empty() && fraction.is_empty() && !number.contains('0') || number.len() > 30 {
+
+    let has_digits = !integer.is_empty() || !fraction.is_empty() || number.contains('0');
+    if !has_digits || number.len() > MAX_NUMBER_LEN {
         return None;
     }
-    // Digits beyond the 18th decimal place only affect rounding.
-    let truncated = fraction.len() > 18;
-    fraction.truncate(18);
+
+    // Represent the number as `digits / 10^decimals`, rounded up if it has too many decimals.
+    let truncated = fraction.len() > MAX_DECIMALS;
+    fraction.truncate(MAX_DECIMALS);
     let digits: u128 = format!("0{integer}{fraction}").parse().ok()?;
     let digits = digits + u128::from(truncated);
     let decimals = u32::try_from(fraction.len()).ok()?;
+
+    // Multiply first and divide once, so that no further precision is lost.
     let (factor, exponent) = unit(suffix)?;
     let milli_exponent = exponent + 3;
     let scaled = digits.checked_mul(factor)?;
-    if milli_exponent >= 0 {
+    let amount = if milli_exponent >= 0 {
         let scaled = scaled.checked_mul(10_u128.checked_pow(milli_exponent.unsigned_abs())?)?;
-        Some(scaled.div_ceil(10_u128.pow(decimals)))
+        scaled.div_ceil(10_u128.pow(decimals))
     } else {
-        Some(scaled.div_ceil(10_u128.checked_pow(decimals + milli_exponent.unsigned_abs())?))
-    }
-    .filter(|amount| *amount < 1 << 96)
+        scaled.div_ceil(10_u128.checked_pow(decimals + milli_exponent.unsigned_abs())?)
+    };
+
+    (amount < 1 << 96).then_some(amount)
 }
 
-/// The multiplier of a suffix, as a factor and a power of ten.
+/// Returns the multiplier of a suffix, as a factor and a power of ten.
 fn unit(suffix: &str) -> Option<(u128, i32)> {
     Some(match suffix {
         "" => (1, 0),
@@ -52,7 +67,10 @@ fn unit(suffix: &str) -> Option<(u128, i32)> {
         "Ei" => (1 << 60, 0),
         _ => {
             let exponent: i32 = suffix.strip_prefix(['e', 'E'])?.parse().ok()?;
-            (1, Some(exponent).filter(|exponent| exponent.abs() <= 18)?)
+            if exponent.abs() > MAX_EXPONENT {
+                return None;
+            }
+            (1, exponent)
         }
     })
 }

@@ -21,6 +21,7 @@ impl CpuTimes {
         for value in &mut ticks {
             *value = columns.next()?.parse().ok()?;
         }
+
         let [user, nice, system, idle, iowait, irq, softirq, steal] = ticks;
         let busy = [nice, system, irq, softirq, steal]
             .into_iter()

@@ -1,4 +1,8 @@
 //! Fixed-size usage history at three resolutions.
+//!
+//! Each [`HistoryRange`] has its own tier of points, and every sample is added to all three. A point
+//! is the average of the samples within one time step. Points have no timestamps: the newest one
+//! contains the last sample, and each of the others is one step older than the next.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use jiff::{SignedDuration, Timestamp};
@@ -7,8 +11,10 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
 use super::{Ratio, Resource, Utilization};
 
 const POINTS: usize = HistoryRange::POINTS as usize;
+
 /// Stored in place of a percentage that is unknown.
 const GAP: u8 = u8::MAX;
+
 /// Allows for a slow probe and for the delay until a sample is written to the store.
 const GRACE_SECONDS: i64 = 60;
 
@@ -26,6 +32,7 @@ pub enum HistoryRange {
 
 impl HistoryRange {
     pub const ALL: [Self; 3] = [Self::Hour, Self::Day, Self::Month];
+
     /// The number of points in every range.
     pub const POINTS: u8 = 120;
 
@@ -74,8 +81,9 @@ impl UsageHistory {
         let sample = Sample {
             at: at.as_second(),
             valid_for: interval.as_secs() * 2 + GRACE_SECONDS,
-            point: Resource::ALL.map(|it| usage.get(it).map_or(GAP, Ratio::percent)),
+            point: Resource::ALL.map(|resource| usage.get(resource).map_or(GAP, Ratio::percent)),
         };
+
         for range in HistoryRange::ALL {
             self.tiers[range as usize].record(range, sample);
         }
@@ -90,12 +98,14 @@ impl UsageHistory {
         now: Timestamp,
     ) -> Vec<Option<u8>> {
         let mut tier = self.tiers[range as usize].clone();
-        let (last, now) = (tier.last, now.as_second());
+        let last = tier.last;
+        let now = now.as_second();
+
+        // Extend the copy to `now`. The last sample holds until the next one is overdue.
         let is_current = now.saturating_sub(last.at) <= last.valid_for;
-        tier.shift(
-            range.steps_between(last.at, now),
-            if is_current { last.point } else { [GAP; 3] },
-        );
+        let fill = if is_current { last.point } else { [GAP; 3] };
+        tier.shift(range.steps_between(last.at, now), fill);
+
         let mut series = vec![None; POINTS.saturating_sub(tier.points.len())];
         let percents = tier.points.iter().map(|point| point[resource as usize]);
         series.extend(percents.map(|percent| (percent <= 100).then_some(percent)));
@@ -134,9 +144,12 @@ pub struct Tier {
 }
 
 impl Tier {
+    /// Adds a sample to the point of its time step, and starts that point if necessary.
     fn record(&mut self, range: HistoryRange, sample: Sample) {
         let last = std::mem::replace(&mut self.last, sample);
         let steps = range.steps_between(last.at, sample.at);
+
+        // If the clock was set back, `steps` is negative and `shift` removes the later points.
         if steps != 0 || self.points.is_empty() {
             let on_time = sample.at.saturating_sub(last.at) <= last.valid_for.max(sample.valid_for);
             // CPU usage is the average since the previous probe, so it applies to skipped points.
@@ -147,12 +160,19 @@ impl Tier {
                     GAP
                 }
             });
+
             if !self.points.is_empty() {
                 self.shift(steps - 1, skipped);
             }
             self.shift(1, [GAP; 3]);
             self.sums = Default::default();
         }
+
+        self.add_to_newest(sample);
+    }
+
+    /// Includes the sample's known values in the rounded averages of the newest point.
+    fn add_to_newest(&mut self, sample: Sample) {
         let newest = self.points.len() - 1;
         for (index, (sum, count)) in self.sums.iter_mut().enumerate() {
             if sample.point[index] != GAP {
@@ -166,7 +186,7 @@ impl Tier {
 
     /// Appends `steps` copies of `fill`, or removes the newest points if `steps` is negative.
     fn shift(&mut self, steps: i64, fill: Point) {
-        let count = usize::try_from(steps.unsigned_abs()).map_or(POINTS, |it| it.min(POINTS));
+        let count = usize::try_from(steps.unsigned_abs()).map_or(POINTS, |count| count.min(POINTS));
         let length = self.points.len();
         if steps < 0 {
             self.points.truncate(length.saturating_sub(count));
@@ -177,6 +197,7 @@ impl Tier {
     }
 }
 
+/// Serializes the points as base64, which is shorter than a JSON array of numbers.
 fn encode<S: Serializer>(points: &[Point], serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_str(&STANDARD.encode(points.as_flattened()))
 }
@@ -204,7 +225,10 @@ mod tests {
     fn recorded(interval: i64, samples: impl IntoIterator<Item = (i64, i64)>) -> UsageHistory {
         let mut history = UsageHistory::default();
         for (seconds, percent) in samples {
-            let cpu = percent.try_into().ok().and_then(|it| Ratio::new(it, 100));
+            let cpu = percent
+                .try_into()
+                .ok()
+                .and_then(|used| Ratio::new(used, 100));
             let usage = Utilization {
                 cpu,
                 ..Utilization::default()
@@ -220,7 +244,7 @@ mod tests {
         assert_eq!(series.len(), POINTS);
         let points = series.into_iter().skip_while(Option::is_none);
         points
-            .map(|it| it.map_or("-".to_owned(), |it| it.to_string()))
+            .map(|point| point.map_or("-".to_owned(), |value| value.to_string()))
             .collect::<Vec<_>>()
             .join(" ")
     }
@@ -229,7 +253,7 @@ mod tests {
     fn points_average_their_samples() {
         let history = recorded(15, [(0, 10), (15, 20), (30, 90)]);
         assert_eq!(
-            HistoryRange::ALL.map(|it| chart(&history, it, 31)),
+            HistoryRange::ALL.map(|range| chart(&history, range, 31)),
             ["15 90", "40", "40"]
         );
         assert_eq!(history.series(Resource::Disk, Hour, at(31)), [None; POINTS]);

@@ -83,10 +83,12 @@ impl Ratio {
 
     /// Returns the rounded percentage, at most 100.
     pub fn percent(self) -> u8 {
-        let (used, total) = (u128::from(self.used), u128::from(self.total.max(1)));
+        let used = u128::from(self.used);
+        let total = u128::from(self.total.max(1));
         u8::try_from((used * 100 + total / 2) / total).map_or(100, |percent| percent.min(100))
     }
 
+    /// Adds two ratios. The sum is partial if one of them is unknown.
     fn combine(left: Option<Self>, right: Option<Self>) -> Option<Self> {
         match (left, right) {
             (Some(left), Some(right)) => Some(Self {
@@ -119,20 +121,20 @@ impl Utilization {
         let is_recent = status
             .last_seen
             .is_some_and(|at| now.duration_since(at) < MAX_AGE);
-        match (&status.facts, &status.usage, &status.error) {
-            (Some(facts), Some(usage), None) if is_recent => {
-                let (capacity, disk) = (facts.capacity, facts.disk_total.0);
-                Self {
-                    cpu: usage
-                        .cpu
-                        .and_then(|used| Ratio::new(used, u64::from(capacity.cores) * 1000)),
-                    memory: usage
-                        .memory
-                        .and_then(|used| Ratio::new(used.0, capacity.memory.0)),
-                    disk: Ratio::new(disk.saturating_sub(facts.disk_free.0), disk),
-                }
-            }
-            _ => Self::default(),
+        if !is_recent || status.error.is_some() {
+            return Self::default();
+        }
+        let (Some(facts), Some(usage)) = (&status.facts, &status.usage) else {
+            return Self::default();
+        };
+
+        let millicores = u64::from(facts.capacity.cores) * 1000;
+        let memory = facts.capacity.memory.0;
+        let disk = facts.disk_total.0;
+        Self {
+            cpu: usage.cpu.and_then(|used| Ratio::new(used, millicores)),
+            memory: usage.memory.and_then(|used| Ratio::new(used.0, memory)),
+            disk: Ratio::new(disk.saturating_sub(facts.disk_free.0), disk),
         }
     }
 
@@ -144,7 +146,7 @@ impl Utilization {
     ) -> Self {
         names
             .map(|name| observed.servers.get(name))
-            .map(|status| status.map_or_else(Self::default, |it| Self::of_server(it, now)))
+            .map(|status| status.map_or_else(Self::default, |status| Self::of_server(status, now)))
             .sum()
     }
 
@@ -158,8 +160,8 @@ impl Utilization {
         let counted = fleet
             .servers
             .values()
-            .filter(|it| it.enabled && !fleet.duplicates.contains_key(&it.name));
-        Self::of_servers(counted.map(|it| &it.name), observed, now)
+            .filter(|server| server.enabled && !fleet.duplicates.contains_key(&server.name));
+        Self::of_servers(counted.map(|server| &server.name), observed, now)
     }
 
     pub const fn get(&self, resource: Resource) -> Option<Ratio> {
@@ -173,12 +175,14 @@ impl Utilization {
 
 impl std::iter::Sum for Utilization {
     fn sum<I: Iterator<Item = Self>>(parts: I) -> Self {
-        let combine = |left: Self, right: Self| Self {
-            cpu: Ratio::combine(left.cpu, right.cpu),
-            memory: Ratio::combine(left.memory, right.memory),
-            disk: Ratio::combine(left.disk, right.disk),
-        };
-        parts.reduce(combine).unwrap_or_default()
+        // Starting from the default, which is unknown, would mark every sum as partial.
+        parts
+            .reduce(|left, right| Self {
+                cpu: Ratio::combine(left.cpu, right.cpu),
+                memory: Ratio::combine(left.memory, right.memory),
+                disk: Ratio::combine(left.disk, right.disk),
+            })
+            .unwrap_or_default()
     }
 }
 
