@@ -1,4 +1,4 @@
-//! Why a pod is still on a node that is being drained, as reported by `assets/steps/drain.sh`.
+//! Why a pod is still on a node that is being drained, as reported by `assets/steps/node/drain.sh`.
 
 use std::fmt;
 
@@ -82,7 +82,7 @@ impl BlockCause {
         self.into()
     }
 
-    /// Completes `blocked by`.
+    /// Names the cause with a phrase that can follow `blocked by`.
     pub fn label(&self) -> String {
         match self {
             Self::Pdb { name, .. } => format!("PDB {name}"),
@@ -120,6 +120,7 @@ impl BlockCause {
 impl fmt::Display for BlockCause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let label = self.label();
+
         match self {
             Self::Pdb {
                 ready,
@@ -139,15 +140,14 @@ impl fmt::Display for BlockCause {
             Self::StuckTerminating => f.write_str("still terminating after its grace period"),
             Self::KubeletDown => f.write_str("terminating, but the kubelet is not responding"),
             Self::Webhook { message, .. } => write!(f, "{label}: {message}"),
-            Self::DataLoss { loss } => write!(
-                f,
-                "{label}: {}",
-                match loss {
+            Self::DataLoss { loss } => {
+                let reason = match loss {
                     PodLoss::Volume => "it uses a node-local PersistentVolume",
                     PodLoss::Bare => "it has no controller and would not be recreated",
                     PodLoss::Local => "it has local data (emptyDir, ephemeral or hostPath)",
-                }
-            ),
+                };
+                write!(f, "{label}: {reason}")
+            }
             Self::Recreated => {
                 f.write_str("recreated on the cordoned node (nodeName or a toleration)")
             }
@@ -177,8 +177,11 @@ impl BlockedPod {
     /// and 1 of the PDB's 2 pods is Ready. A final `unhealthy` would mean that `db/pg-1` is not.
     pub fn parse(record: &str) -> Option<Self> {
         let mut words = record.split_whitespace().map(str::to_owned);
-        let (pod, owner, kind) = (words.next()?, words.next()?, words.next()?);
+        let pod = words.next()?;
+        let owner = words.next()?;
+        let kind = words.next()?;
         let details: Vec<_> = words.collect();
+
         let cause = match (kind.as_str(), &details[..]) {
             ("pdb", [name, ready, total, flags @ ..]) => BlockCause::Pdb {
                 name: name.clone(),
@@ -209,6 +212,7 @@ impl BlockedPod {
             },
             _ => return None,
         };
+
         Some(Self {
             pod,
             owner: owner.replacen('/', " ", 1),
@@ -241,6 +245,7 @@ impl BlockedPod {
                 String::new()
             }
         };
+
         let owner = self.owner.replacen(' ', "/", 1);
         RecordTag::Blocked.record(&format!(
             "{} {owner} {} {details}",
@@ -264,10 +269,14 @@ impl BlockedPod {
 
     /// Returns whether `object` (for example `pod db/pg-0`) is another pod of the same controller.
     pub fn has_same_owner(&self, object: &str) -> bool {
-        let owner = self.owner.split_once(' ');
-        owner.is_some_and(|(_, name)| {
-            object.starts_with(&format!("pod {}/{name}-", self.namespace()))
-        }) && object.strip_prefix("pod ") != Some(&self.pod)
+        let Some((_, owner_name)) = self.owner.split_once(' ') else {
+            return false;
+        };
+
+        // Controllers name their pods `OWNER-SUFFIX`.
+        let prefix = format!("pod {}/{owner_name}-", self.namespace());
+        let is_this_pod = object.strip_prefix("pod ") == Some(&self.pod);
+        object.starts_with(&prefix) && !is_this_pod
     }
 
     fn namespace(&self) -> &str {

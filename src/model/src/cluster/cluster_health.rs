@@ -102,7 +102,7 @@ impl KubeletCertificate {
         match text {
             "no-kubeconfig" => Some(Self::NoKubeconfig),
             "missing" => Some(Self::Missing),
-            _ => Certificate::parse(text).map(|it| Self::Expires(it.expires)),
+            _ => Certificate::parse(text).map(|certificate| Self::Expires(certificate.expires)),
         }
     }
 }
@@ -151,6 +151,7 @@ impl Certificate {
         if expires.len() != 14 || !expires.bytes().all(|c| c.is_ascii_digit()) {
             return None;
         }
+
         let time = jiff::civil::DateTime::strptime("%Y%m%d%H%M%S", expires).ok()?;
         let expires = time.to_zoned(jiff::tz::TimeZone::UTC).ok()?.timestamp();
         Some(Self {

@@ -1,6 +1,7 @@
 //! The state of a pool's etcd, API servers, API endpoint and overlay network, as seen from one control plane.
 //!
-//! `assets/steps/inspect-control-plane.sh` reports it. The output is untrusted, so it is bounded.
+//! `assets/steps/standalone/inspect-control-plane.sh` reports it. The output is untrusted, so it is
+//! bounded.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,13 +23,22 @@ use crate::{
 
 /// etcd's default for `--quota-backend-bytes`.
 pub const DEFAULT_ETCD_QUOTA: Bytes = Bytes(2 << 30);
+
 /// Maximum length of the untrusted member list. etcd recommends at most seven.
 const MAX_MEMBERS: usize = 16;
+
 /// How many workloads one inspection counts the pods of.
 pub const MAX_WORKLOADS: usize = 16;
+
 /// The length of a namespace, a kind and a name together.
 const MAX_WORKLOAD_BYTES: usize = 340;
+
+/// Maximum length of [`OverlayStatus::unreachable`].
+const MAX_UNREACHABLE_NODES: usize = 200;
+
+/// Maximum length of a name or error that is taken from the output.
 const MAX_TEXT_CHARS: usize = 200;
+
 const NO_RESPONSE: &str = "no response";
 
 /// The latest inspection of a pool's control plane.
@@ -77,11 +87,12 @@ pub struct OverlayStatus {
 }
 
 impl OverlayStatus {
+    /// Parses `OBSERVER UNREACHABLE...`, up to the first word that is not an address.
     fn parse(text: &str) -> Option<Self> {
-        let mut addresses = text.split(' ').map_while(|it| it.parse().ok());
+        let mut addresses = text.split(' ').map_while(|word| word.parse().ok());
         Some(Self {
             observer: addresses.next()?,
-            unreachable: addresses.take(200).collect(),
+            unreachable: addresses.take(MAX_UNREACHABLE_NODES).collect(),
         })
     }
 }
@@ -93,10 +104,11 @@ impl ControlPlaneStatus {
     pub fn script(pool: &Pool) -> Script {
         let control_planes = pool.with_role(Role::ControlPlane);
         let addresses: Vec<_> = control_planes
-            .map(|(_, it)| it.address.to_string())
+            .map(|(_, member)| member.address.to_string())
             .collect();
         let endpoint = has_load_balancer(pool).then(|| pool.api().to_string());
         let gates: Vec<_> = pool.patching.gates.iter().map(Gate::record).collect();
+
         Script::new(Self::SCRIPT, ScriptVerb::Check)
             .with("POOLDECK_GATES", &gates.join("\n"))
             .with("POOLDECK_POOL", &pool.name)
@@ -114,6 +126,7 @@ impl ControlPlaneStatus {
                 &crate::script::script_output::diagnose(output).message,
             ));
         }
+
         let responses = Responses(output);
         let api_servers = pool.with_role(Role::ControlPlane).map(|(name, member)| {
             let response = responses.get(&format!("api/{}", member.address));
@@ -123,22 +136,27 @@ impl ControlPlaneStatus {
             let response = responses.get(&format!("gate/{index}")).map(sanitize);
             (gate.to_string(), GateState::parse(response))
         });
+
+        let endpoint_error = if has_load_balancer(pool) {
+            responses.get("endpoint").err()
+        } else {
+            None
+        };
+
         Ok(Self {
             gates: gates.collect(),
             workloads: responses.workloads(),
             etcd: (!pool.external_etcd).then(|| responses.etcd()),
             api_servers: api_servers.collect(),
-            endpoint_error: responses
-                .get("endpoint")
-                .err()
-                .filter(|_| has_load_balancer(pool)),
+            endpoint_error,
             overlay: responses.get("overlay").ok().and_then(OverlayStatus::parse),
         })
     }
 
+    /// Returns a status in which every component works and the first control plane leads etcd.
     fn healthy(pool: &Pool) -> Self {
-        let control_planes = || pool.with_role(Role::ControlPlane);
-        let members = control_planes()
+        let members = pool
+            .with_role(Role::ControlPlane)
             .zip(1..)
             .map(|((name, member), id)| EtcdMember {
                 id,
@@ -151,13 +169,16 @@ impl ControlPlaneStatus {
                     quota: DEFAULT_ETCD_QUOTA,
                 }),
             });
+
         let etcd = EtcdStatus {
             members: members.collect(),
             alarms: Some(BTreeSet::new()),
         };
+
         Self {
             etcd: (!pool.external_etcd).then_some(Ok(etcd)),
-            api_servers: control_planes()
+            api_servers: pool
+                .with_role(Role::ControlPlane)
                 .map(|(name, _)| (name.clone(), Ok(())))
                 .collect(),
             endpoint_error: None,
@@ -194,8 +215,12 @@ impl ControlPlaneStatus {
 
     /// Counts the etcd members, API servers and endpoint that work.
     pub fn working(&self) -> usize {
-        self.etcd().map_or(0, |it| it.voters().healthy)
-            + self.api_servers.values().filter(|it| it.is_ok()).count()
+        self.etcd().map_or(0, |etcd| etcd.voters().healthy)
+            + self
+                .api_servers
+                .values()
+                .filter(|readiness| readiness.is_ok())
+                .count()
             + usize::from(self.endpoint_error.is_none())
     }
 
@@ -206,6 +231,8 @@ impl ControlPlaneStatus {
             Some(Ok(etcd)) => etcd.voters().total,
             Some(Err(_)) => return false,
         };
+
+        // The endpoint counts as one component.
         self.working() == voters + self.api_servers.len() + 1
     }
 }
@@ -218,9 +245,11 @@ const fn has_load_balancer(pool: &Pool) -> bool {
 struct Responses<'a>(&'a str);
 
 impl Responses<'_> {
+    /// Returns the text of the line `SUBJECT ok TEXT`, or else why that check failed.
     fn get(&self, subject: &str) -> Result<&str, String> {
         let mut lines = self.0.lines();
         let line = lines.find_map(|line| line.strip_prefix(subject)?.strip_prefix(' '));
+
         match line.map(|line| line.split_once(' ').unwrap_or((line, ""))) {
             Some(("ok", text)) => Ok(text),
             Some((_, text)) if !text.trim().is_empty() => Err(sanitize(text)),
@@ -233,36 +262,30 @@ impl Responses<'_> {
             .map_err(|error| sanitize(&format!("invalid response: {error}")))
     }
 
-    /// Reads the lines `workload/NAME ok WANTED AVAILABLE`. A deleted workload has no numbers.
+    /// Returns the pod counts of the first [`MAX_WORKLOADS`] workloads.
     fn workloads(&self) -> BTreeMap<String, Replicas> {
-        let parse = |line: &str| {
-            let words: Vec<_> = line.strip_prefix("workload/")?.split_whitespace().collect();
-            let (name, replicas) = match words[..] {
-                [name, "ok"] => (name, Replicas::default()),
-                [name, "ok", wanted, available] => {
-                    let (wanted, available) = (wanted.parse().ok()?, available.parse().ok()?);
-                    (name, Replicas { wanted, available })
-                }
-                _ => return None,
-            };
-            (name.len() <= MAX_WORKLOAD_BYTES).then(|| (name.to_owned(), replicas))
-        };
         self.0
             .lines()
-            .filter_map(parse)
+            .filter_map(parse_workload)
             .take(MAX_WORKLOADS)
             .collect()
     }
 
+    /// Combines etcd's member list with its alarms and the status of each member.
     fn etcd(&self) -> Result<EtcdStatus, String> {
         let list: MemberList = self.json("members")?;
         if !(1..=MAX_MEMBERS).contains(&list.members.len()) {
             return Err(format!("etcd lists {} members", list.members.len()));
         }
+
         let alarms = self.json::<AlarmList>("alarms").ok();
         Ok(EtcdStatus {
-            members: list.members.iter().map(|it| self.member(it)).collect(),
-            alarms: alarms.map(|list| list.alarms.iter().map(|it| it.alarm).collect()),
+            members: list
+                .members
+                .iter()
+                .map(|entry| self.member(entry))
+                .collect(),
+            alarms: alarms.map(|list| list.alarms.iter().map(|entry| entry.alarm).collect()),
         })
     }
 
@@ -272,34 +295,65 @@ impl Responses<'_> {
         let host = authority
             .rsplit_once(':')
             .map_or(authority, |(host, _)| host);
-        // Before 3.6, etcd does not report its quota.
-        let flag = self.get("quota").ok().and_then(|it| it.trim().parse().ok());
-        let status = self.json::<StatusResponse>(&format!("member/{host}"));
-        let status = status.and_then(|response| {
-            let quotas = [response.db_size_quota.0, flag.unwrap_or(0)];
-            let status = MemberStatus {
-                leader: Some(response.leader.0).filter(|id| *id != 0),
-                size: Bytes(response.db_size.0),
-                quota: quotas
-                    .into_iter()
-                    .find(|it| *it > 0)
-                    .map_or(DEFAULT_ETCD_QUOTA, Bytes),
-            };
-            let is_same = response.header.member_id.0 == entry.id.0;
-            is_same
-                .then_some(status)
-                .ok_or_else(|| "another member has its address".to_owned())
-        });
+
         EtcdMember {
             id: entry.id.0,
             name: sanitize(&entry.name),
             host: sanitize(host),
             is_learner: entry.is_learner,
-            status,
+            status: self.member_status(entry.id.0, host),
         }
+    }
+
+    /// Returns the status that `host` reported, provided that it runs the member `id`.
+    fn member_status(&self, id: u64, host: &str) -> Result<MemberStatus, String> {
+        let response: StatusResponse = self.json(&format!("member/{host}"))?;
+
+        // A stale member can have the address of its successor, and must not count as healthy.
+        if response.header.member_id.0 != id {
+            return Err("another member has its address".to_owned());
+        }
+
+        let quota = match response.db_size_quota.0 {
+            // Before 3.6, etcd does not report its quota.
+            0 => self.configured_quota().unwrap_or(DEFAULT_ETCD_QUOTA),
+            reported => Bytes(reported),
+        };
+
+        Ok(MemberStatus {
+            leader: (response.leader.0 != 0).then_some(response.leader.0),
+            size: Bytes(response.db_size.0),
+            quota,
+        })
+    }
+
+    /// Returns the value of etcd's `--quota-backend-bytes` flag, unless it is unset or zero.
+    fn configured_quota(&self) -> Option<Bytes> {
+        let bytes: u64 = self.get("quota").ok()?.trim().parse().ok()?;
+        (bytes > 0).then_some(Bytes(bytes))
     }
 }
 
+/// Parses the line `workload/NAME ok WANTED AVAILABLE`. A deleted workload has no numbers.
+fn parse_workload(line: &str) -> Option<(String, Replicas)> {
+    let words: Vec<_> = line.strip_prefix("workload/")?.split_whitespace().collect();
+    let (name, replicas) = match words[..] {
+        [name, "ok"] => (name, Replicas::default()),
+        [name, "ok", wanted, available] => {
+            let wanted = wanted.parse().ok()?;
+            let available = available.parse().ok()?;
+            (name, Replicas { wanted, available })
+        }
+        _ => return None,
+    };
+
+    if name.len() > MAX_WORKLOAD_BYTES {
+        return None;
+    }
+    Some((name.to_owned(), replicas))
+}
+
+/// Truncates untrusted text and removes its control characters.
 fn sanitize(text: &str) -> String {
     let printable = text.trim().chars().filter(|c| !c.is_control());
     printable.take(MAX_TEXT_CHARS).collect()

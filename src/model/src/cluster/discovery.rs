@@ -1,7 +1,7 @@
 //! What a control plane outside the fleet's pools reports about its cluster, for `pool adopt`.
 //!
-//! The report comes from `assets/steps/discover-cluster.sh` and is untrusted. The planner matches it
-//! against its own probes, and each host confirms the CA before it is claimed.
+//! The report comes from `assets/steps/standalone/discover-cluster.sh` and is untrusted. The planner
+//! matches it against its own probes, and each host confirms the CA before it is claimed.
 
 use std::{collections::BTreeMap, net::IpAddr};
 
@@ -89,38 +89,47 @@ impl DiscoveredCluster {
                     hash.clone_into(&mut cluster.ca);
                 }
                 ["node", ref rest @ ..] => {
-                    let invalid = || format!("invalid node entry `{}`", clean(line));
-                    cluster.nodes.push(parse_node(rest).ok_or_else(invalid)?);
+                    let Some(node) = parse_node(rest) else {
+                        return Err(format!("invalid node entry `{}`", clean(line)));
+                    };
+                    cluster.nodes.push(node);
                 }
                 ["untainted", node] => cluster.untainted.push(clean(node)),
                 ["kube-apiserver", node, address] => {
                     cluster.api_servers.insert(clean(node), clean(address));
                 }
-                ["etcd", node, url] => drop(cluster.etcd_members.insert(clean(node), clean(url))),
+                ["etcd", node, url] => {
+                    cluster.etcd_members.insert(clean(node), clean(url));
+                }
                 ["DaemonSet", name] => cluster.daemon_sets.push(clean(name)),
                 ["Deployment", "kube-system/coredns"] => cluster.has_coredns = true,
                 ["manifest", file] => cluster.manifests.push(clean(file)),
+                // Only the last line proves that the output was not cut off.
                 ["end"] if !cluster.ca.is_empty() && !cluster.settings.version.is_empty() => {
                     return Ok(cluster);
                 }
                 _ => (),
             }
         }
+
         Err("the description of the cluster is incomplete".to_owned())
     }
 }
 
 impl ClusterSettings {
+    /// Extracts the settings from a `ClusterConfiguration` in base64-encoded YAML.
     fn parse(encoded: &str) -> Result<Self, String> {
         let bytes = STANDARD.decode(encoded).unwrap_or_default();
         // The parser's message could quote a secret.
         let config: Value = serde_yaml::from_slice(&bytes)
             .map_err(|_| "the ConfigMap `kubeadm-config` is not valid YAML")?;
+
         let text = |value: &Value| clean(value.as_str().unwrap_or_default());
         let volumes = ["apiServer", "controllerManager", "scheduler"]
             .into_iter()
             .filter_map(|component| config[component]["extraVolumes"].as_array())
             .flatten();
+
         Ok(Self {
             version: text(&config["kubernetesVersion"]),
             endpoint: text(&config["controlPlaneEndpoint"]),
@@ -130,24 +139,26 @@ impl ClusterSettings {
             certificates_dir: text(&config["certificatesDir"]),
             etcd_data_dir: text(&config["etcd"]["local"]["dataDir"]),
             external_etcd: config["etcd"]["external"].is_object(),
-            host_paths: volumes.map(|it| text(&it["hostPath"])).collect(),
+            host_paths: volumes.map(|volume| text(&volume["hostPath"])).collect(),
         })
     }
 }
 
+/// Parses the fields `NAME MACHINE ROLE VERSION RUNTIME ADDRESS...`.
 fn parse_node(fields: &[&str]) -> Option<DiscoveredNode> {
     let [name, machine, role, version, runtime, addresses @ ..] = fields else {
         return None;
     };
+
     Some(DiscoveredNode {
         name: clean(name),
         machine: MachineId(clean(machine)),
         role: [Role::ControlPlane, Role::Worker]
             .into_iter()
-            .find(|it| it.as_str() == *role)?,
+            .find(|known| known.as_str() == *role)?,
         version: clean(version),
         runtime: clean(runtime),
-        address: addresses.first().and_then(|it| it.parse().ok()),
+        address: addresses.first().and_then(|address| address.parse().ok()),
     })
 }
 

@@ -78,13 +78,15 @@ impl fmt::Display for Voters {
 impl EtcdMember {
     /// Returns whether the member responds and follows a leader.
     pub fn is_healthy(&self) -> bool {
-        self.status.as_ref().is_ok_and(|it| it.leader.is_some())
+        self.status
+            .as_ref()
+            .is_ok_and(|status| status.leader.is_some())
     }
 
     pub fn is_leader(&self) -> bool {
         self.status
             .as_ref()
-            .is_ok_and(|it| it.leader == Some(self.id))
+            .is_ok_and(|status| status.leader == Some(self.id))
     }
 
     /// Returns the control plane of `pool` that runs this member.
@@ -92,11 +94,16 @@ impl EtcdMember {
     /// kubeadm names a member after its node. The name identifies a member whose peer URL has another
     /// address than its node, as in some adopted clusters.
     pub fn server<'a>(&self, pool: &'a Pool) -> Option<&'a ServerName> {
-        let control_planes = || pool.with_role(Role::ControlPlane);
         let host = self.host.parse().ok();
-        let by_address = control_planes().find(|(_, it)| Some(it.address) == host);
-        let by_name = || control_planes().find(|(name, _)| name.as_str() == self.name);
-        by_address.or_else(by_name).map(|(name, _)| name)
+        for (name, member) in pool.with_role(Role::ControlPlane) {
+            if Some(member.address) == host {
+                return Some(name);
+            }
+        }
+
+        pool.with_role(Role::ControlPlane)
+            .map(|(name, _)| name)
+            .find(|name| name.as_str() == self.name)
     }
 }
 
@@ -108,6 +115,7 @@ impl fmt::Display for EtcdMember {
 }
 
 impl EtcdStatus {
+    /// Counts the voting members, and those of them that are healthy now.
     pub fn voters(&self) -> Voters {
         self.count(|_| true)
     }
@@ -116,15 +124,20 @@ impl EtcdStatus {
     ///
     /// This is the quorum check of every preview, step and power command that stops a control plane.
     pub fn voters_without(&self, pool: &Pool, stopped: &[&ServerName]) -> Voters {
-        self.count(|member| member.server(pool).is_none_or(|it| !stopped.contains(&it)))
+        self.count(|member| {
+            member
+                .server(pool)
+                .is_none_or(|name| !stopped.contains(&name))
+        })
     }
 
+    /// Counts the voters. One that fails `is_running` is unhealthy, but still part of the total.
     fn count(&self, is_running: impl Fn(&EtcdMember) -> bool) -> Voters {
-        let voters = self.members.iter().filter(|it| !it.is_learner);
+        let voters = self.members.iter().filter(|member| !member.is_learner);
         Voters {
             total: voters.clone().count(),
             healthy: voters
-                .filter(|it| it.is_healthy() && is_running(it))
+                .filter(|member| member.is_healthy() && is_running(member))
                 .count(),
         }
     }
@@ -132,17 +145,17 @@ impl EtcdStatus {
     /// Returns the member that a control plane runs. If several have its address or name, the
     /// others are stale.
     pub fn member_on(&self, pool: &Pool, server: &ServerName) -> Option<&EtcdMember> {
-        let (members, address) = (
-            self.members.iter(),
-            pool.members.get(server).map(|it| it.address),
-        );
-        members
-            .filter(|it| it.server(pool) == Some(server))
-            .min_by_key(|it| {
+        let address = pool.members.get(server).map(|member| member.address);
+
+        // Prefer a member that responds, then one with the server's address, then one with its name.
+        self.members
+            .iter()
+            .filter(|member| member.server(pool) == Some(server))
+            .min_by_key(|member| {
                 (
-                    it.status.is_err(),
-                    it.host.parse().ok() != address,
-                    it.name != server.as_str(),
+                    member.status.is_err(),
+                    member.host.parse().ok() != address,
+                    member.name != server.as_str(),
                 )
             })
     }
@@ -150,19 +163,26 @@ impl EtcdStatus {
     /// Returns the members that are not those of the pool's control planes.
     pub fn extra_members<'a>(&'a self, pool: &'a Pool) -> impl Iterator<Item = &'a EtcdMember> {
         self.members.iter().filter(|member| {
-            let own = member.server(pool).and_then(|it| self.member_on(pool, it));
-            own.is_none_or(|it| it.id != member.id)
+            let own = member
+                .server(pool)
+                .and_then(|server| self.member_on(pool, server));
+            own.is_none_or(|own| own.id != member.id)
         })
     }
 
     /// Returns the status of the member whose database is closest to its quota.
     pub fn fullest(&self) -> Option<MemberStatus> {
-        let statuses = self.members.iter().filter_map(|it| it.status.clone().ok());
+        let statuses = self
+            .members
+            .iter()
+            .filter_map(|member| member.status.clone().ok());
         statuses.max_by_key(MemberStatus::percent_of_quota)
     }
 
     pub fn has_alarm(&self, alarm: EtcdAlarm) -> bool {
-        self.alarms.as_ref().is_some_and(|it| it.contains(&alarm))
+        self.alarms
+            .as_ref()
+            .is_some_and(|alarms| alarms.contains(&alarm))
     }
 
     /// Names the voters that are not healthy, for an error message.
@@ -170,28 +190,39 @@ impl EtcdStatus {
         let unhealthy = self
             .members
             .iter()
-            .filter(|it| !it.is_learner && !it.is_healthy());
-        let server = |member: &EtcdMember| {
-            let is_extra = self.extra_members(pool).any(|it| it.id == member.id);
-            member.server(pool).filter(|_| !is_extra)
-        };
-        let each = unhealthy.map(|member| match (server(member), &member.status) {
+            .filter(|member| !member.is_learner && !member.is_healthy());
+        let descriptions: Vec<_> = unhealthy
+            .map(|member| self.describe_unhealthy_member(pool, member))
+            .collect();
+        descriptions.join("; ")
+    }
+
+    fn describe_unhealthy_member(&self, pool: &Pool, member: &EtcdMember) -> String {
+        // A stale member can have the name or address of a control plane whose own member works.
+        let is_extra = self.extra_members(pool).any(|extra| extra.id == member.id);
+        let server = if is_extra { None } else { member.server(pool) };
+
+        match (server, &member.status) {
             (None, _) => format!("member {member} is not a control plane of the pool and is down"),
             (Some(server), Ok(_)) => format!("etcd on {server} has no leader"),
             (Some(server), Err(_)) => format!("etcd on {server} is down"),
-        });
-        each.collect::<Vec<_>>().join("; ")
+        }
     }
 
     /// Returns what makes the unhealthy voters healthy, or removes them.
     pub fn quorum_hint(&self, pool: &Pool) -> Hint {
         let name = &pool.name;
+
+        // Removing a member is a write, so quorum has to come back first.
         if !self.voters().has_quorum() {
             hint!(
                 "start the members that are down, or run {}",
                 suggest!("pool restore", "{name} --from BACKUP")
             )
-        } else if self.extra_members(pool).any(|it| it.status.is_err()) {
+        } else if self
+            .extra_members(pool)
+            .any(|member| member.status.is_err())
+        {
             hint!(
                 "remove the stale member with {}",
                 suggest!("pool repair", "{name}")

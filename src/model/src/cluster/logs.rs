@@ -5,7 +5,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Diagnostic, PoolName, ServerName, pool::automation::parse_duration, text::plural::count,
+    Diagnostic, PoolName, ServerName, name::MAX_DNS_NAME_LEN, pool::automation::parse_duration,
+    text::plural::count,
 };
 
 /// What `pool logs` collects.
@@ -55,13 +56,16 @@ impl LogRequest {
                 "use a duration from 1s to 168h",
             ));
         }
-        let (min, max) = (Self::MIN_SOURCE_BYTES, Self::MAX_SOURCE_BYTES);
+
+        let min = Self::MIN_SOURCE_BYTES;
+        let max = Self::MAX_SOURCE_BYTES;
         if !(min..=max).contains(&self.limit_bytes) {
             return Err(Diagnostic::invalid_input(
                 format!("invalid size limit: {}", self.limit_bytes),
                 format!("use a number of bytes from {min} to {max}"),
             ));
         }
+
         Ok(())
     }
 }
@@ -107,6 +111,7 @@ pub enum LogSource {
 impl LogSource {
     /// The logs of every server that can be followed.
     pub const JOURNALS: [Self; 3] = [Self::Kubelet, Self::Containerd, Self::Kernel];
+
     /// The static pods of a control plane.
     pub const COMPONENTS: [Self; 4] = [
         Self::KubeApiserver,
@@ -155,6 +160,7 @@ impl Default for LogQuery {
 
 impl LogQuery {
     pub const MAX_LINES: usize = 2000;
+
     /// The pause between two reads of a log that is followed.
     pub const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_secs(2);
 
@@ -165,52 +171,62 @@ impl LogQuery {
 
     /// Checks every field, because the server uses them in paths and in arithmetic.
     pub fn validate(&self) -> Result<(), Diagnostic> {
-        let consists_of = |text: &str, symbols: &str| {
-            (1..=253).contains(&text.len())
-                && text.starts_with(|first: char| first.is_ascii_alphanumeric())
-                && text.chars().all(|character| {
-                    character.is_ascii_alphanumeric() || symbols.contains(character)
-                })
-        };
-        let is_pod = |pod: &String| {
-            pod.split_once('/').is_some_and(|(namespace, name)| {
-                consists_of(namespace, "-") && consists_of(name, "-.")
-            })
-        };
-        let is_cursor = |cursor: &String| match cursor.rsplit_once(':') {
-            Some((file, offset)) => {
-                consists_of(file, "-.")
-                    && offset
-                        .parse::<u32>()
-                        .is_ok_and(|number| number.to_string() == offset)
-            }
-            None => consists_of(cursor, "=;") && !self.is_container_log(),
-        };
-        let (message, hint) = if !self.pod.iter().all(is_pod) {
-            ("invalid pod", "give it as NAMESPACE/NAME")
-        } else if !self.container.iter().all(|name| consists_of(name, "-")) {
-            ("invalid container name", "use letters, digits and `-`")
-        } else if !self.cursor.iter().all(is_cursor) {
-            (
+        let invalid = |message: &str, hint: &str| Err(Diagnostic::invalid_input(message, hint));
+
+        if let Some(pod) = &self.pod
+            && !is_pod_name(pod)
+        {
+            return invalid("invalid pod", "give it as NAMESPACE/NAME");
+        }
+        if let Some(container) = &self.container
+            && !is_safe_word(container, "-")
+        {
+            return invalid("invalid container name", "use letters, digits and `-`");
+        }
+        if let Some(cursor) = &self.cursor
+            && !self.is_valid_cursor(cursor)
+        {
+            return invalid(
                 "invalid cursor",
                 "use the cursor of the previous response, or none",
-            )
-        } else if !(1..=Self::MAX_LINES).contains(&self.tail) {
-            ("invalid number of lines", "use 1 to 2000")
-        } else if !self.is_container_log() && !LogSource::JOURNALS.contains(&self.source) {
-            (
+            );
+        }
+        if !(1..=Self::MAX_LINES).contains(&self.tail) {
+            return invalid("invalid number of lines", "use 1 to 2000");
+        }
+
+        if self.is_container_log() {
+            return Ok(());
+        }
+
+        // Any other log is read from the journal.
+        if !LogSource::JOURNALS.contains(&self.source) {
+            return invalid(
                 "this log cannot be followed",
                 "collect it with `pooldeck pool logs`",
-            )
-        } else if self.previous && !self.is_container_log() {
-            (
+            );
+        }
+        if self.previous {
+            return invalid(
                 "only a container has a previous log",
                 "name a control-plane component or a pod",
-            )
-        } else {
-            return Ok(());
+            );
+        }
+
+        Ok(())
+    }
+
+    /// Returns whether `cursor` is `FILE:OFFSET` or, for the journal only, a cursor of journalctl.
+    fn is_valid_cursor(&self, cursor: &str) -> bool {
+        let Some((file, offset)) = cursor.rsplit_once(':') else {
+            return is_safe_word(cursor, "=;") && !self.is_container_log();
         };
-        Err(Diagnostic::invalid_input(message, hint))
+
+        // The offset is used in shell arithmetic, where a leading zero would mean octal.
+        let is_canonical = offset
+            .parse::<u32>()
+            .is_ok_and(|number| number.to_string() == offset);
+        is_safe_word(file, "-.") && is_canonical
     }
 
     /// Makes the query continue after `tail`.
@@ -219,6 +235,22 @@ impl LogQuery {
         self.cursor.clone_from(&tail.cursor);
         self.container.clone_from(&tail.container);
     }
+}
+
+/// Returns whether `pod` has the form `NAMESPACE/NAME`.
+fn is_pod_name(pod: &str) -> bool {
+    pod.split_once('/')
+        .is_some_and(|(namespace, name)| is_safe_word(namespace, "-") && is_safe_word(name, "-."))
+}
+
+/// Returns whether `text` is a letter or digit followed by letters, digits and `symbols`, and is no
+/// longer than the name of a Kubernetes object.
+fn is_safe_word(text: &str, symbols: &str) -> bool {
+    (1..=MAX_DNS_NAME_LEN).contains(&text.len())
+        && text.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && text
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || symbols.contains(c))
 }
 
 /// The end of a log, without credentials and control characters. Output of `server logs`.
@@ -300,8 +332,8 @@ impl LogManifest {
 
     /// Counts the logs: `12 logs, 1 truncated, 2 missing`.
     pub fn summary(&self) -> String {
-        let truncated = self.files.iter().filter(|it| it.truncated).count();
-        let missing: usize = self.missing.iter().map(|it| it.sources.len()).sum();
+        let truncated = self.files.iter().filter(|file| file.truncated).count();
+        let missing: usize = self.missing.iter().map(|log| log.sources.len()).sum();
         let logs = count(self.files.len(), "log");
         format!("{logs}, {truncated} truncated, {missing} missing")
     }

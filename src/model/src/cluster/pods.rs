@@ -134,9 +134,10 @@ impl NamedPod {
         self.local_data || self.local_volume || self.owner.is_none()
     }
 
+    /// Returns the pod's controller, or the pod itself if it has none.
     pub fn workload(&self) -> Workload {
         let pod = Workload::new("Pod", &self.name);
-        match self.owner.as_ref().and_then(|it| it.split_once(' ')) {
+        match self.owner.as_ref().and_then(|owner| owner.split_once(' ')) {
             Some((kind, name)) => Workload {
                 kind: kind.to_owned(),
                 name: name.to_owned(),

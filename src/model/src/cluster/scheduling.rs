@@ -3,7 +3,7 @@
 //! Pods that are equal in these respects share one [`PodTemplate`]. A template has no images,
 //! commands, environment variables or annotations, so it cannot carry a secret into the store.
 
-use std::{collections::BTreeMap, fmt};
+use std::{cmp::Ordering, collections::BTreeMap, fmt};
 
 use serde::{Deserialize, Serialize};
 
@@ -26,7 +26,7 @@ pub struct Workload {
 }
 
 impl Workload {
-    /// `path` is `NAMESPACE/NAME`.
+    /// Creates a workload from its kind and its `NAMESPACE/NAME`.
     pub fn new(kind: &str, path: &str) -> Self {
         let (namespace, name) = path.split_once('/').unwrap_or(("", path));
         Self {
@@ -118,34 +118,40 @@ impl PodTemplate {
     pub fn tolerates(&self, taint: &Taint) -> bool {
         self.tolerations
             .iter()
-            .any(|it| it.matches(&taint.key, &taint.value, &taint.effect))
+            .any(|toleration| toleration.matches(&taint.key, &taint.value, &taint.effect))
     }
 
     /// Returns whether the pod can be scheduled on a cordoned node.
     pub fn tolerates_cordon(&self) -> bool {
         self.tolerations
             .iter()
-            .any(|it| it.matches(Taint::UNSCHEDULABLE, "", "NoSchedule"))
+            .any(|toleration| toleration.matches(Taint::UNSCHEDULABLE, "", "NoSchedule"))
     }
 
     /// Returns whether the pod is never evicted from a node that stops responding.
     pub fn tolerates_unreachable(&self) -> bool {
         self.tolerations
             .iter()
-            .any(|it| it.matches("node.kubernetes.io/unreachable", "", "NoExecute"))
+            .any(|toleration| toleration.matches("node.kubernetes.io/unreachable", "", "NoExecute"))
     }
 
     /// Returns whether a node satisfies the node selector and the node affinity.
     pub fn selects_node(&self, name: &str, labels: &Labels) -> bool {
         self.node_selector.matches(labels)
-            && self.node_affinity.iter().all(|it| it.matches(name, labels))
+            && self
+                .node_affinity
+                .iter()
+                .all(|affinity| affinity.matches(name, labels))
     }
 
+    /// Returns the topology keys of the affinity, anti-affinity and spread constraints.
     pub fn topology_keys(&self) -> impl Iterator<Item = &str> {
         let terms = self.affinity.iter().chain(&self.anti_affinity);
-        terms
-            .map(|it| it.topology_key.as_str())
-            .chain(self.spread.iter().map(|it| it.topology_key.as_str()))
+        terms.map(|term| term.topology_key.as_str()).chain(
+            self.spread
+                .iter()
+                .map(|spread| spread.topology_key.as_str()),
+        )
     }
 
     /// Returns the keys of the node labels that the constraints refer to.
@@ -154,9 +160,9 @@ impl PodTemplate {
             .node_affinity
             .iter()
             .chain(&self.volume_affinity)
-            .flat_map(|it| &it.0);
+            .flat_map(|affinity| &affinity.0);
         terms
-            .flat_map(|it| it.labels.keys())
+            .flat_map(|term| term.labels.keys())
             .chain(self.node_selector.keys())
             .chain(self.topology_keys())
     }
@@ -167,9 +173,9 @@ impl PodTemplate {
             .affinity
             .iter()
             .chain(&self.anti_affinity)
-            .map(|it| &it.selector);
+            .map(|term| &term.selector);
         terms
-            .chain(self.spread.iter().map(|it| &it.selector))
+            .chain(self.spread.iter().map(|spread| &spread.selector))
             .flatten()
             .flat_map(Selector::keys)
     }
@@ -211,12 +217,12 @@ pub struct Selector(pub Vec<Requirement>);
 impl Selector {
     /// Requires each of the given `(key, value)` labels.
     pub fn equal<K: AsRef<str>>(labels: impl IntoIterator<Item = (K, K)>) -> Self {
-        let requirement = |(key, value): (K, K)| Requirement {
+        let requirements = labels.into_iter().map(|(key, value)| Requirement {
             key: key.as_ref().to_owned(),
             operator: Operator::In,
             values: vec![value.as_ref().to_owned()],
-        };
-        Self(labels.into_iter().map(requirement).collect())
+        });
+        Self(requirements.collect())
     }
 
     pub fn matches(&self, labels: &Labels) -> bool {
@@ -225,14 +231,17 @@ impl Selector {
 
     /// Like [`Self::matches`], with a function that looks up a label.
     pub fn matches_with<'a>(&self, value: impl Fn(&str) -> Option<&'a str>) -> bool {
-        self.0.iter().all(|it| it.matches(value(&it.key)))
+        self.0
+            .iter()
+            .all(|requirement| requirement.matches(value(&requirement.key)))
     }
 
     fn keys(&self) -> impl Iterator<Item = &str> {
-        self.0.iter().map(|it| it.key.as_str())
+        self.0.iter().map(|requirement| requirement.key.as_str())
     }
 }
 
+/// A condition on the value of one label.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Requirement {
     pub key: String,
@@ -251,22 +260,29 @@ pub enum Operator {
 }
 
 impl Requirement {
+    /// Returns whether the label's `value` meets the requirement. `None` means that it is not set.
     fn matches(&self, value: Option<&str>) -> bool {
-        let is_listed = || self.values.iter().any(|it| Some(it.as_str()) == value);
-        let numbers = || {
-            value?
-                .parse::<i64>()
-                .ok()
-                .zip(self.values.first()?.parse::<i64>().ok())
-        };
         match self.operator {
-            Operator::In => is_listed(),
-            Operator::NotIn => !is_listed(),
+            Operator::In => self.lists(value),
+            Operator::NotIn => !self.lists(value),
             Operator::Exists => value.is_some(),
             Operator::DoesNotExist => value.is_none(),
-            Operator::Gt => numbers().is_some_and(|(value, limit)| value > limit),
-            Operator::Lt => numbers().is_some_and(|(value, limit)| value < limit),
+            Operator::Gt => self.compare_to_limit(value) == Some(Ordering::Greater),
+            Operator::Lt => self.compare_to_limit(value) == Some(Ordering::Less),
         }
+    }
+
+    fn lists(&self, value: Option<&str>) -> bool {
+        self.values
+            .iter()
+            .any(|listed| Some(listed.as_str()) == value)
+    }
+
+    /// Compares `value` with the operand of `Gt` or `Lt`. Returns `None` unless both are integers.
+    fn compare_to_limit(&self, value: Option<&str>) -> Option<Ordering> {
+        let value: i64 = value?.parse().ok()?;
+        let limit: i64 = self.values.first()?.parse().ok()?;
+        Some(value.cmp(&limit))
     }
 }
 
@@ -285,7 +301,7 @@ impl NodeAffinity {
     pub fn matches(&self, name: &str, labels: &Labels) -> bool {
         self.0
             .iter()
-            .any(|it| it.labels.matches(labels) && it.name.matches_with(|_| Some(name)))
+            .any(|term| term.labels.matches(labels) && term.name.matches_with(|_| Some(name)))
     }
 }
 
@@ -299,6 +315,7 @@ pub struct Taint {
 
 impl Taint {
     pub const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
+
     /// The key of the taint that the node controller keeps on a cordoned node.
     pub const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
 
@@ -311,7 +328,7 @@ impl Taint {
     }
 }
 
-/// A field that is `None` matches any taint.
+/// A pod's toleration of taints. A field that is `None` matches any taint.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Toleration {
@@ -325,13 +342,9 @@ pub struct Toleration {
 
 impl Toleration {
     fn matches(&self, key: &str, value: &str, effect: &str) -> bool {
-        [
-            (&self.key, key),
-            (&self.value, value),
-            (&self.effect, effect),
-        ]
-        .into_iter()
-        .all(|(wanted, found)| wanted.as_ref().is_none_or(|it| it == found))
+        self.key.as_ref().is_none_or(|own| own == key)
+            && self.value.as_ref().is_none_or(|own| own == value)
+            && self.effect.as_ref().is_none_or(|own| own == effect)
     }
 }
 
@@ -347,6 +360,8 @@ pub struct AffinityTerm {
 }
 
 impl AffinityTerm {
+    /// Returns whether the term selects `pod`.
+    ///
     /// Returns `None` if the result depends on namespace labels, which are not watched.
     pub fn matches(&self, pod: &PodTemplate) -> Option<bool> {
         let in_scope = if self.namespaces.contains(&pod.workload.namespace) {
@@ -354,15 +369,14 @@ impl AffinityTerm {
         } else {
             self.other_namespaces
         };
-        if in_scope != Some(false)
-            && self
-                .selector
-                .as_ref()
-                .is_some_and(|it| it.matches(&pod.labels))
-        {
-            in_scope
-        } else {
-            Some(false)
+        if in_scope == Some(false) {
+            return Some(false);
+        }
+
+        // If the labels do not match, the answer is known even though the scope may not be.
+        match &self.selector {
+            Some(selector) if selector.matches(&pod.labels) => in_scope,
+            _ => Some(false),
         }
     }
 }
@@ -381,6 +395,7 @@ pub struct SpreadConstraint {
     pub honors_taints: bool,
 }
 
+/// A port that a pod binds on its node.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct HostPort {
     pub port: i32,
@@ -397,7 +412,7 @@ impl HostPort {
     }
 }
 
-/// For `skip_serializing_if`.
+/// Returns whether `value` is the default of its type, for `skip_serializing_if`.
 pub fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }

@@ -34,19 +34,37 @@ impl ServingRequest {
     /// Returns why the request must not be approved, or `None` if a member of `pool` asks for a
     /// certificate with only its own name and address.
     pub fn rejection(&self, pool: &Pool) -> Option<String> {
-        let member = self.node().and_then(|it| pool.members.get_key_value(it));
+        let member = self
+            .node()
+            .and_then(|node| pool.members.get_key_value(node));
         let Some((name, member)) = member else {
             return Some(format!("{} is not a member of the pool", self.requester));
         };
+
         if self.dns_names.is_empty() && self.addresses.is_empty() {
             return Some("it has no subject alternative name".to_owned());
         }
-        let foreign_name = self.dns_names.iter().find(|it| *it != name.as_str());
-        let foreign_address = self.addresses.iter().find(|it| **it != member.address);
-        let foreign = foreign_name
-            .cloned()
-            .or(foreign_address.map(IpAddr::to_string));
-        let mismatch = foreign.map(|it| format!("{} does not belong to {name}", it.escape_debug()));
-        self.defect.clone().or(mismatch)
+        if let Some(defect) = &self.defect {
+            return Some(defect.clone());
+        }
+
+        // With any other name or address, the node could impersonate another server.
+        let foreign_name = self
+            .dns_names
+            .iter()
+            .find(|dns_name| *dns_name != name.as_str());
+        let foreign_address = self
+            .addresses
+            .iter()
+            .find(|address| **address != member.address);
+        let foreign = match (foreign_name, foreign_address) {
+            (Some(dns_name), _) => dns_name.clone(),
+            (None, Some(address)) => address.to_string(),
+            (None, None) => return None,
+        };
+        Some(format!(
+            "{} does not belong to {name}",
+            foreign.escape_debug()
+        ))
     }
 }

@@ -1,4 +1,4 @@
-//! Workloads that have lost available pods during a run, as `assets/steps/gate.sh` reports them.
+//! Workloads that have lost available pods during a run, as `assets/steps/node/gate.sh` reports them.
 
 use std::fmt;
 
@@ -39,14 +39,13 @@ impl UnavailableWorkload {
     /// Removes control characters from the reason. Returns `None` if the name is not that of a
     /// Kubernetes object. A node reports both, and the name is later passed to kubectl.
     pub fn sanitized(mut self) -> Option<Self> {
-        let is_name = |part: &str| {
-            part.starts_with(|c: char| c.is_ascii_alphanumeric())
-                && (part.chars()).all(|c| c.is_ascii_alphanumeric() || ".-".contains(c))
-        };
         let parts: Vec<_> = self.workload.split('/').collect();
-        let is_valid = parts.len() == 3 && parts.into_iter().all(is_name);
+        if parts.len() != 3 || !parts.into_iter().all(is_name) {
+            return None;
+        }
+
         self.reason.retain(|c| !c.is_control());
-        is_valid.then_some(self)
+        Some(self)
     }
 
     /// Returns whether the workload has its pods back, or no longer wants them.
@@ -64,11 +63,22 @@ impl UnavailableWorkload {
     }
 }
 
+/// Returns whether `part` could be a namespace, kind or name. It cannot be mistaken for a flag.
+fn is_name(part: &str) -> bool {
+    part.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && part
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || ".-".contains(c))
+}
+
 /// Formats as `shop/Deployment/page has 0 of 2 pods available: REASON`.
 impl fmt::Display for UnavailableWorkload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (workload, available, needed) = (&self.workload, self.available, self.needed);
-        write!(f, "{workload} has {available} of {needed} pods available")?;
+        write!(
+            f,
+            "{} has {} of {} pods available",
+            self.workload, self.available, self.needed
+        )?;
         match self.reason.as_str() {
             "" => Ok(()),
             reason => write!(f, ": {reason}"),

@@ -6,8 +6,10 @@ use serde::{Deserialize, Serialize};
 
 /// How many groups are stored by name, for each grouping.
 pub const MAX_GROUPS: usize = 20;
+
 /// The sum of the groups beyond [`MAX_GROUPS`]. No namespace or label value has parentheses.
 pub const OTHER: &str = "(other)";
+
 /// The group of pods and claims without the label.
 pub const UNLABELLED: &str = "(none)";
 
@@ -105,16 +107,26 @@ pub type Groups = BTreeMap<String, GroupUsage>;
 
 /// Orders the groups by their largest share of any metric, with [`OTHER`] last.
 pub fn largest_first(groups: &Groups) -> Vec<(&String, &GroupUsage)> {
-    let total: Amounts = groups.values().map(|it| it.amounts).sum();
-    let share = |group: &GroupUsage| {
-        let shares = Metric::ALL.into_iter().filter_map(|metric| {
-            (u128::from(group.amounts.get(metric)?) << 32).checked_div(total.get(metric)?.into())
-        });
-        shares.max()
-    };
+    let total: Amounts = groups.values().map(|group| group.amounts).sum();
+
     let mut sorted: Vec<_> = groups.iter().collect();
-    sorted.sort_by_cached_key(|(name, group)| (*name == OTHER, Reverse(share(group))));
+    sorted.sort_by_cached_key(|(name, group)| {
+        (*name == OTHER, Reverse(largest_share(group, &total)))
+    });
     sorted
+}
+
+/// Returns the group's largest share of any metric, as a fixed-point number in which 2³² is all of
+/// `total`. Metrics that are unknown or have a total of zero do not count.
+fn largest_share(group: &GroupUsage, total: &Amounts) -> Option<u128> {
+    Metric::ALL
+        .into_iter()
+        .filter_map(|metric| {
+            let part = u128::from(group.amounts.get(metric)?);
+            let whole = u128::from(total.get(metric)?);
+            (part << 32).checked_div(whole)
+        })
+        .max()
 }
 
 /// Offers the groups to `keep`, largest first, and sums those that it rejects as [`OTHER`].

@@ -46,8 +46,10 @@ impl HistoryPoint {
             };
         }
         if self.label != sample.label {
-            (self.label, self.labels) = (sample.label.clone(), GroupSums::default());
+            self.label.clone_from(&sample.label);
+            self.labels = GroupSums::default();
         }
+
         self.namespaces.add(&sample.namespaces);
         self.labels.add(&sample.labels);
     }
@@ -56,14 +58,19 @@ impl HistoryPoint {
     pub fn averages(&self, grouping: Grouping, label: &str) -> Option<BTreeMap<&str, Amounts>> {
         let all = match grouping {
             Grouping::Namespace => &self.namespaces,
-            Grouping::Label => (self.label == label).then_some(&self.labels)?,
+            Grouping::Label if self.label == label => &self.labels,
+            Grouping::Label => return None,
         };
-        let groups = all.groups.iter();
-        let averages = groups.map(|(name, sums)| (name.as_str(), sums.average(all.samples)));
+
+        let averages = all
+            .groups
+            .iter()
+            .map(|(name, sums)| (name.as_str(), sums.average(all.samples)));
         Some(averages.collect())
     }
 }
 
+/// The running totals of one grouping within a time step.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct GroupSums {
     samples: u64,
@@ -71,6 +78,8 @@ struct GroupSums {
 }
 
 impl GroupSums {
+    /// Adds one sample. New groups get the free slots, largest first.
+    ///
     /// A group keeps its slot for the whole point, so its average never lacks a part that was
     /// counted as [`OTHER`].
     fn add(&mut self, groups: &Groups) {
@@ -78,6 +87,7 @@ impl GroupSums {
         let limited = group::limit(groups, |name| {
             name != OTHER && (self.groups.contains_key(name) || free_slots.next().is_some())
         });
+
         self.samples += 1;
         for (name, group) in limited {
             self.groups.entry(name).or_default().add(group.amounts);
@@ -96,11 +106,14 @@ impl Sums {
         *present += 1;
         for ((sum, known), amount) in metrics.iter_mut().zip(amounts.0) {
             if let Some(amount) = amount {
-                (*sum, *known) = (sum.saturating_add(amount), *known + 1);
+                *sum = sum.saturating_add(amount);
+                *known += 1;
             }
         }
     }
 
+    /// Returns the average of each metric over all `samples` of the time step.
+    ///
     /// Samples without the group count as zero, and unknown values do not count.
     fn average(self, samples: u64) -> Amounts {
         let Self(present, metrics) = self;

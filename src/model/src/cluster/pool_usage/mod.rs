@@ -50,12 +50,13 @@ pub struct PoolUsage {
 /// Validates a label key, `[PREFIX/]NAME`. See "Labels and Selectors" in the Kubernetes
 /// documentation.
 pub fn parse_label_key(key: &str) -> Result<String, Diagnostic> {
-    is_label_key(key).then(|| key.to_owned()).ok_or_else(|| {
-        Diagnostic::invalid_input(
+    if !is_label_key(key) {
+        return Err(Diagnostic::invalid_input(
             format!("invalid label key `{key}`"),
             "use a key such as team or example.com/owner",
-        )
-    })
+        ));
+    }
+    Ok(key.to_owned())
 }
 
 #[cfg(test)]

@@ -14,10 +14,15 @@ use crate::{Bytes, Diagnostic, ErrorKind, NodeStatus, PoolName, cluster::pods::R
 
 /// Limits the total length of the pod names in a sample, so that long names cannot make it large.
 const MAX_POD_NAME_BYTES: usize = 200_000;
+
 const MAX_PODS: usize = 2000;
 const MAX_IMAGES: usize = 200;
+
 /// Kubernetes does not limit the length of an image reference.
 const MAX_IMAGE_CHARS: usize = 300;
+
+/// The memory that weighs as much as a millicore when pods are ranked: about 4 GiB per core.
+const BYTES_PER_MILLICORE: u64 = 4 << 20;
 
 /// A pod that is bound to a node and has not finished.
 #[derive(Debug, Clone, Copy)]
@@ -53,15 +58,18 @@ pub struct PodUsage {
 impl PodUsage {
     /// Returns the key of the pod's group in [`UsageSample::groups`], before any limit.
     pub fn group(&self, grouping: Grouping) -> &str {
-        let namespace = self.name.split_once('/').map_or("", |(it, _)| it);
+        let namespace = self
+            .name
+            .split_once('/')
+            .map_or("", |(namespace, _)| namespace);
         group_name(grouping, namespace, self.label.as_deref())
     }
 
     /// Returns millicores or bytes, or `None` if the value is unknown or is not CPU or memory.
     pub fn amount(&self, metric: Metric) -> Option<u64> {
         match metric {
-            Metric::CpuUsed => self.used.map(|it| it.millicores),
-            Metric::MemoryUsed => self.used.map(|it| it.memory.0),
+            Metric::CpuUsed => self.used.map(|used| used.millicores),
+            Metric::MemoryUsed => self.used.map(|used| used.memory.0),
             Metric::CpuRequested => Some(self.requests.millicores),
             Metric::MemoryRequested => Some(self.requests.memory.0),
             Metric::GpuRequested | Metric::StorageRequested | Metric::StorageUsed => None,
@@ -132,16 +140,13 @@ impl UsageSample {
         claims: Result<Vec<ClaimRecord>, Diagnostic>,
         nodes: &BTreeMap<String, NodeStatus>,
     ) -> Self {
-        let sum = |grouping| {
-            sum(
-                grouping,
-                pods,
-                metrics_error.is_none(),
-                claims.as_deref().ok(),
-            )
-        };
-        let (namespaces, labels) = (sum(Grouping::Namespace), sum(Grouping::Label));
+        let has_metrics = metrics_error.is_none();
+        let known_claims = claims.as_deref().ok();
+        let namespaces = sum_by_group(Grouping::Namespace, pods, has_metrics, known_claims);
+        let labels = sum_by_group(Grouping::Label, pods, has_metrics, known_claims);
+
         let (images, image_count) = images(pods);
+
         let mut nodes: Vec<_> = nodes
             .iter()
             .map(|(name, node)| NodePods {
@@ -150,10 +155,12 @@ impl UsageSample {
                 max_pods: (node.max_pods > 0).then_some(node.max_pods),
             })
             .collect();
-        nodes.sort_by_key(|it| Reverse(it.pods));
+        nodes.sort_by_key(|node| Reverse(node.pods));
+
         let started = pods
             .iter()
             .filter_map(|pod| Some((pod.name, pod.startup_seconds?)));
+
         Self {
             at: Timestamp::default(),
             label: label.to_owned(),
@@ -199,7 +206,9 @@ pub fn metrics_not_installed(pool: &PoolName) -> Diagnostic {
 }
 
 fn namespace<'a>(pod: &PodRecord<'a>) -> &'a str {
-    pod.name.split_once('/').map_or("", |(it, _)| it)
+    pod.name
+        .split_once('/')
+        .map_or("", |(namespace, _)| namespace)
 }
 
 fn group_name<'a>(grouping: Grouping, namespace: &'a str, label: Option<&'a str>) -> &'a str {
@@ -210,19 +219,25 @@ fn group_name<'a>(grouping: Grouping, namespace: &'a str, label: Option<&'a str>
     }
 }
 
-fn sum(
+/// Sums what the pods and claims of each group request and use.
+///
+/// `has_metrics` says whether the metrics API answered, and `claims` is `None` if they could not be
+/// listed. Both are needed to tell an amount of zero from an unknown one.
+fn sum_by_group(
     grouping: Grouping,
     pods: &[PodRecord<'_>],
     has_metrics: bool,
     claims: Option<&[ClaimRecord]>,
 ) -> Groups {
     let mut groups = BTreeMap::<&str, GroupUsage>::new();
+
     for pod in pods {
         let group = groups
             .entry(group_name(grouping, namespace(pod), pod.label))
             .or_default();
         group.pods += 1;
         group.unmeasured_pods += u32::from(pod.is_running && pod.used.is_none());
+
         let amounts = &mut group.amounts;
         amounts.add(Metric::CpuRequested, pod.requests.millicores);
         amounts.add(Metric::MemoryRequested, pod.requests.memory.0);
@@ -232,20 +247,19 @@ fn sum(
             amounts.add(Metric::MemoryUsed, used.memory.0);
         }
     }
+
     for claim in claims.unwrap_or_default() {
-        let group = groups.entry(group_name(
-            grouping,
-            &claim.namespace,
-            claim.label.as_deref(),
-        ));
-        let group = group.or_default();
+        let name = group_name(grouping, &claim.namespace, claim.label.as_deref());
+        let group = groups.entry(name).or_default();
         group.unmeasured_claims += u32::from(claim.used.is_none());
+
         let amounts = &mut group.amounts;
         amounts.add(Metric::StorageRequested, claim.requested.0);
         if let Some(used) = claim.used {
             amounts.add(Metric::StorageUsed, used.0);
         }
     }
+
     // A group that contributed nothing to a metric has zero, provided that its source is complete.
     for group in groups.values_mut() {
         for metric in Metric::ALL {
@@ -260,46 +274,73 @@ fn sum(
             }
         }
     }
-    let owned = groups.into_iter().map(|(name, it)| (name.to_owned(), it));
-    owned.collect()
+
+    groups
+        .into_iter()
+        .map(|(name, group)| (name.to_owned(), group))
+        .collect()
 }
 
-/// Returns the pods that use or request the most, counting 4 GiB of memory like one core.
+/// Returns the larger of CPU and memory, in millicores.
+fn weight(resources: Resources) -> u64 {
+    resources
+        .millicores
+        .max(resources.memory.0 / BYTES_PER_MILLICORE)
+}
+
+/// Returns the pods that use or request the most, as many as the size limits of a sample allow.
 fn largest_pods(pods: &[PodRecord<'_>]) -> Vec<PodUsage> {
-    let size = |it: Resources| it.millicores.max(it.memory.0 >> 22);
     let mut pods: Vec<_> = pods.iter().collect();
-    pods.sort_by_key(|pod| Reverse(size(pod.requests).max(pod.used.map_or(0, size))));
-    let mut bytes = 0;
-    let listed = pods.into_iter().take(MAX_PODS).take_while(|pod| {
-        bytes += pod.name.len() + pod.node.len() + pod.label.map_or(0, str::len);
-        bytes <= MAX_POD_NAME_BYTES
-    });
-    let listed = listed.map(|pod| PodUsage {
-        name: pod.name.to_owned(),
-        node: pod.node.to_owned(),
-        label: pod.label.map(str::to_owned),
-        requests: pod.requests,
-        used: pod.used,
-    });
-    listed.collect()
+    pods.sort_by_key(|pod| Reverse(weight(pod.requests).max(pod.used.map_or(0, weight))));
+
+    let mut listed = Vec::new();
+    let mut name_bytes = 0;
+    for pod in pods.into_iter().take(MAX_PODS) {
+        name_bytes += pod.name.len() + pod.node.len() + pod.label.map_or(0, str::len);
+        if name_bytes > MAX_POD_NAME_BYTES {
+            break;
+        }
+
+        listed.push(PodUsage {
+            name: pod.name.to_owned(),
+            node: pod.node.to_owned(),
+            label: pod.label.map(str::to_owned),
+            requests: pod.requests,
+            used: pod.used,
+        });
+    }
+    listed
 }
 
-/// Returns the most used images, and the number of all.
+/// The pods that run one image.
+#[derive(Default)]
+struct ImageUsers<'a> {
+    pods: u32,
+    namespaces: BTreeSet<&'a str>,
+}
+
+/// Returns the most used images, and the number of distinct images.
 fn images(pods: &[PodRecord<'_>]) -> (Vec<ImageUse>, usize) {
-    let mut users = BTreeMap::<&str, (u32, BTreeSet<&str>)>::new();
+    let mut by_image = BTreeMap::<&str, ImageUsers<'_>>::new();
     for pod in pods {
         for image in pod.images {
-            let (count, namespaces) = users.entry(image).or_default();
-            *count += 1;
-            namespaces.insert(namespace(pod));
+            let users = by_image.entry(image).or_default();
+            users.pods += 1;
+            users.namespaces.insert(namespace(pod));
         }
     }
-    let mut users: Vec<_> = users.into_iter().collect();
-    users.sort_by_key(|(_, (pods, _))| Reverse(*pods));
-    let listed = users.iter().map(|(image, (pods, namespaces))| ImageUse {
-        image: image.chars().take(MAX_IMAGE_CHARS).collect(),
-        pods: *pods,
-        namespaces: namespaces.len(),
-    });
-    (listed.take(MAX_IMAGES).collect(), users.len())
+
+    let mut ranked: Vec<_> = by_image.into_iter().collect();
+    ranked.sort_by_key(|(_, users)| Reverse(users.pods));
+
+    let listed = ranked
+        .iter()
+        .take(MAX_IMAGES)
+        .map(|(image, users)| ImageUse {
+            image: image.chars().take(MAX_IMAGE_CHARS).collect(),
+            pods: users.pods,
+            namespaces: users.namespaces.len(),
+        })
+        .collect();
+    (listed, ranked.len())
 }
