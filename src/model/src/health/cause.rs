@@ -20,7 +20,7 @@ struct Cause<'a> {
     files: Vec<&'a ChangedFile>,
 }
 
-impl Cause<'_> {
+impl<'a> Cause<'a> {
     fn new(text: impl std::fmt::Display, remedy: Remedy) -> Self {
         Self {
             text: text.to_string(),
@@ -28,16 +28,31 @@ impl Cause<'_> {
             files: Vec::new(),
         }
     }
+
+    /// Blames `symptom` on changed `files`, which a repair restores. `None` if there are none.
+    fn from_changed_files(
+        symptom: impl std::fmt::Display,
+        files: Vec<&'a ChangedFile>,
+    ) -> Option<Self> {
+        let first = files.first()?;
+        Some(Self {
+            text: format!("{symptom}; {first}"),
+            remedy: Remedy::Node(NodeRemedy::RestoreConfiguration),
+            files,
+        })
+    }
 }
 
 impl NodeCheck<'_> {
     /// Puts the cause of `fault` before its symptom, or notes that the evidence shows none.
     pub(super) fn explain(&self, fault: &mut Fault) {
-        let evidence = self.health.evidence(self.name);
-        let Some(evidence) = evidence.filter(|it| it.is_thorough && fault.kind.needs_evidence())
-        else {
+        let Some(evidence) = self.health.evidence(self.name) else {
             return;
         };
+        if !evidence.is_thorough || !fault.kind.needs_evidence() {
+            return;
+        }
+
         let Some(cause) = self.first_failure(evidence, fault.kind) else {
             if self.is_guess(fault, evidence) {
                 fault.explanation = Explanation::Unknown;
@@ -51,6 +66,7 @@ impl NodeCheck<'_> {
             }
             return;
         };
+
         let symptom = match fault.kind {
             FaultKind::NotReady => "; the node is NotReady",
             FaultKind::NodeMissing => "; its Node is missing",
@@ -65,50 +81,68 @@ impl NodeCheck<'_> {
 
     /// Returns whether the fault's remedy is a restart or reboot that no observation calls for.
     fn is_guess(&self, fault: &Fault, evidence: &Evidence) -> bool {
-        let is_stopped = ["containerd", "kubelet"].map(|unit| evidence.failure(unit).is_some());
-        matches!(
+        let is_restart = matches!(
             fault.remedy,
             Remedy::Node(NodeRemedy::Restart | NodeRemedy::Reboot)
-        ) && is_stopped == [false; 2]
+        );
+        is_restart
+            && service_failure(evidence).is_none()
             && self.facts.is_some_and(Facts::runs_kubelet)
     }
 
+    /// Returns the first failure in the order of dependencies that can explain a fault of this `kind`.
     fn first_failure<'e>(&self, evidence: &'e Evidence, kind: FaultKind) -> Option<Cause<'e>> {
+        // An obstacle on the host keeps every component from starting.
         if let Some(obstacle) = evidence.obstacle("host") {
             return Some(Cause::new(
                 obstacle,
                 self.fix_first("fix that", NodeRemedy::Restart),
             ));
         }
-        if let Some(failure) = (evidence.failure("containerd")).or(evidence.failure("kubelet")) {
+
+        if let Some(failure) = service_failure(evidence) {
             return self.service(evidence, failure);
         }
-        // The kubelet exits without CRI only while it starts.
-        if let Some(obstacle) = evidence.obstacle("kubelet").filter(|_| evidence.lacks_cri) {
-            let files = evidence.files_of("containerd");
-            return Some(match files.first() {
-                Some(first) => Cause {
-                    text: format!("{obstacle}; {first}"),
-                    remedy: Remedy::Node(NodeRemedy::RestoreConfiguration),
-                    files,
-                },
-                None => Cause::new(obstacle, self.fix_first("fix that", NodeRemedy::Restart)),
-            });
+
+        // A kubelet exits for lack of CRI only while it starts, so a running one shows no failure.
+        if evidence.lacks_cri
+            && let Some(obstacle) = evidence.obstacle("kubelet")
+        {
+            if let Some(cause) =
+                Cause::from_changed_files(obstacle, evidence.files_of("containerd"))
+            {
+                return Some(cause);
+            }
+            let remedy = self.fix_first("fix that", NodeRemedy::Restart);
+            return Some(Cause::new(obstacle, remedy));
         }
+
         if kind == FaultKind::PodNetwork {
             return network(evidence);
         }
+
         if self.is_control_plane() {
             if let Some(cause) = self.static_pod(evidence) {
                 return Some(cause);
             }
-            // Its kubelet uses the local API server, which has a fault of its own.
+
+            // The remaining checks explain only a NotReady control plane whose API server works.
+            // Its kubelet uses the local API server, so a failure of that is a fault of its own.
             if kind != FaultKind::NotReady || !self.has_api_server() {
                 return None;
             }
         }
-        let lacks_cni = self.node.is_some_and(|node| node.lacks_cni);
-        (self.connection(evidence)).or_else(|| network(evidence).filter(|_| lacks_cni))
+
+        if let Some(cause) = self.connection(evidence) {
+            return Some(cause);
+        }
+
+        // The network pods explain the node's state only if its kubelet reports a missing CNI.
+        if self.node?.lacks_cni {
+            network(evidence)
+        } else {
+            None
+        }
     }
 
     /// Returns a remedy that starts with the operator's `action` on this server.
@@ -119,11 +153,12 @@ impl NodeCheck<'_> {
     /// Explains a failure of containerd or the kubelet. `None` if it was only stopped, which the
     /// symptom already says.
     fn service<'e>(&self, evidence: &'e Evidence, failure: &Failure) -> Option<Cause<'e>> {
-        let restore = Remedy::Node(NodeRemedy::RestoreConfiguration);
         Some(match failure.state {
             FailureState::NotRunning => return None,
             FailureState::Hung => {
-                let has_tried = self.facts.is_some_and(|it| it.restart_failed.is_some());
+                let has_tried = self
+                    .facts
+                    .is_some_and(|facts| facts.restart_failed.is_some());
                 let remedy = if has_tried {
                     NodeRemedy::Reboot
                 } else {
@@ -135,21 +170,27 @@ impl NodeCheck<'_> {
                 let action = format!("run `systemctl unmask {}`", failure.component);
                 Cause::new(failure, self.fix_first(&action, NodeRemedy::Restart))
             }
-            _ if failure.component == "kubelet"
-                && evidence.host.contains(&HostChange::Swap)
-                && evidence.files_of("kubelet").is_empty() =>
-            {
-                Cause::new(format!("{failure}; {}", HostChange::Swap), restore)
-            }
-            _ => self
-                .with_configuration(evidence, failure)
-                .unwrap_or_else(|| {
-                    Cause::new(
-                        failure,
-                        self.fix_first("fix that error", NodeRemedy::Restart),
-                    )
-                }),
+            _ => self.failed_start(evidence, failure),
         })
+    }
+
+    /// Explains why containerd or the kubelet does not stay running.
+    fn failed_start<'e>(&self, evidence: &'e Evidence, failure: &Failure) -> Cause<'e> {
+        // By default, the kubelet refuses to start with swap on.
+        if failure.component == "kubelet"
+            && evidence.host.contains(&HostChange::Swap)
+            && evidence.files_of("kubelet").is_empty()
+        {
+            let remedy = Remedy::Node(NodeRemedy::RestoreConfiguration);
+            return Cause::new(format!("{failure}; {}", HostChange::Swap), remedy);
+        }
+
+        if let Some(cause) = self.with_configuration(evidence, failure) {
+            return cause;
+        }
+
+        let remedy = self.fix_first("fix that error", NodeRemedy::Restart);
+        Cause::new(failure, remedy)
     }
 
     /// Explains a failure by the component's changed files, or else by an obstacle to its start.
@@ -163,15 +204,10 @@ impl NodeCheck<'_> {
         if files.is_empty() && failure.component == "kubelet" && evidence.lacks_cri {
             files = evidence.files_of("containerd");
         }
-        if let Some(first) = files.first() {
-            let remedy = Remedy::Node(NodeRemedy::RestoreConfiguration);
-            let text = format!("{failure}; {first}");
-            return Some(Cause {
-                text,
-                remedy,
-                files,
-            });
+        if let Some(cause) = Cause::from_changed_files(failure, files) {
+            return Some(cause);
         }
+
         let obstacle = evidence.obstacle(&failure.component)?;
         let remedy = self.fix_first("fix that", NodeRemedy::Restart);
         Some(Cause::new(format!("{failure}; {obstacle}"), remedy))
@@ -185,59 +221,74 @@ impl NodeCheck<'_> {
         if evidence.host.contains(&HostChange::NoEtcdData) && evidence.files_of("etcd").is_empty() {
             return Some(Cause::new(HostChange::NoEtcdData, self.etcd_remedy()));
         }
-        let member = self
-            .etcd()
-            .map(|etcd| etcd.member_on(self.health.pool, self.name));
+
         for component in CONTROL_PLANE_COMPONENTS {
-            let is_down = match component {
-                "etcd" => {
-                    member.is_some_and(|it| it.is_none_or(|it| !it.is_healthy() || it.is_learner))
+            if let Some(failure) = evidence.failure(component) {
+                if let Some(cause) = self.with_configuration(evidence, failure) {
+                    return Some(cause);
                 }
-                "kube-apiserver" => !self.has_api_server(),
-                _ => false,
-            };
-            let Some(failure) = evidence.failure(component) else {
-                if !is_down {
-                    continue;
-                }
-                // It runs, but an edit can make it unreachable.
-                let files = evidence.files_of(component);
-                let text = format!("{component} runs but does not work; {}", files.first()?);
-                let remedy = Remedy::Node(NodeRemedy::RestoreConfiguration);
-                return Some(Cause {
-                    text,
-                    remedy,
-                    files,
-                });
-            };
-            // etcd exits with 0 once it learns that it was removed.
-            let has_lost_data = component == "etcd"
-                && (matches!(failure.state, FailureState::Exited(_)) || member == Some(None));
-            return self.with_configuration(evidence, failure).or_else(|| {
-                let remedy = if has_lost_data {
-                    match self.etcd_remedy() {
-                        Remedy::Node(remedy) if evidence.is_untracked => {
-                            self.fix_first("rule out a mistake in etcd's manifest", remedy)
-                        }
-                        remedy => remedy,
-                    }
-                } else if failure.error.is_empty() && !failure.has_crashed() {
-                    // Observed: while its API server hangs, a new kubelet takes that long.
-                    let wait = "give its kubelet two minutes to start it".to_owned();
-                    Remedy::After(wait.into(), NodeRemedy::Restart)
-                } else {
-                    self.fix_first("fix that error", NodeRemedy::Restart)
-                };
-                Some(Cause::new(failure, remedy))
-            });
+                let remedy = self.static_pod_remedy(evidence, failure);
+                return Some(Cause::new(failure, remedy));
+            }
+
+            // It runs, but an edit can make it unreachable. The search ends here even without an
+            // edit, because the later components depend on this one.
+            if self.is_component_down(component) {
+                let symptom = format!("{component} runs but does not work");
+                return Cause::from_changed_files(symptom, evidence.files_of(component));
+            }
         }
+
         None
     }
 
+    /// Returns whether the last inspection found that this node's etcd or API server does not work.
+    fn is_component_down(&self, component: &str) -> bool {
+        match component {
+            "etcd" => self.etcd().is_some_and(|etcd| {
+                let member = etcd.member_on(self.health.pool, self.name);
+                member.is_none_or(|member| !member.is_healthy() || member.is_learner)
+            }),
+            "kube-apiserver" => !self.has_api_server(),
+            _ => false,
+        }
+    }
+
+    /// Returns the remedy for a failed static pod that has no changed file and no obstacle.
+    fn static_pod_remedy(&self, evidence: &Evidence, failure: &Failure) -> Remedy {
+        if failure.component == "etcd" && self.has_lost_etcd_data(failure) {
+            return match self.etcd_remedy() {
+                // Without copies to compare the files with, an edited manifest goes unnoticed.
+                Remedy::Node(remedy) if evidence.is_untracked => {
+                    self.fix_first("rule out a mistake in etcd's manifest", remedy)
+                }
+                remedy => remedy,
+            };
+        }
+
+        if failure.error.is_empty() && !failure.has_crashed() {
+            // A restarted kubelet has been seen to take that long while its API server hangs.
+            let wait = "give its kubelet two minutes to start it";
+            return Remedy::After(wait.into(), NodeRemedy::Restart);
+        }
+
+        self.fix_first("fix that error", NodeRemedy::Restart)
+    }
+
+    /// Returns whether this `failure` of etcd suggests that the member's data cannot be used.
+    fn has_lost_etcd_data(&self, failure: &Failure) -> bool {
+        // etcd exits with 0 once it learns that it was removed, so the member list counts too.
+        let was_removed = self
+            .etcd()
+            .is_some_and(|etcd| etcd.member_on(self.health.pool, self.name).is_none());
+        matches!(failure.state, FailureState::Exited(_)) || was_removed
+    }
+
+    /// Returns whether this node's API server is ready, or at least not known to have failed.
     fn has_api_server(&self) -> bool {
         let status = self.health.control_plane().ok();
         status
-            .and_then(|it| it.api_servers.get(self.name))
+            .and_then(|status| status.api_servers.get(self.name))
             .is_none_or(Result::is_ok)
     }
 
@@ -246,6 +297,7 @@ impl NodeCheck<'_> {
         if self.health.etcd_majority_without(self.name).is_some() {
             return Remedy::Node(NodeRemedy::RebuildEtcd);
         }
+
         Remedy::Manual(hint!(
             "only a majority in which all other members are healthy can rebuild it; fix that error, or run {}",
             suggest!("pool restore", "{} --from BACKUP", self.health.pool.name)
@@ -258,18 +310,21 @@ impl NodeCheck<'_> {
         if self.pool_remedy().is_some() {
             return None;
         }
+
         let mut changes = evidence.host.iter();
-        if let Some(change) = changes.find(|it| matches!(it, HostChange::Hostname(_))) {
+        if let Some(change) = changes.find(|change| matches!(change, HostChange::Hostname(_))) {
             let action = format!("run `hostnamectl set-hostname {}`", self.name);
             return Some(Cause::new(
                 change,
                 self.fix_first(&action, NodeRemedy::Restart),
             ));
         }
+
         let Some(error) = &evidence.api_error else {
             return self.hung_connection(evidence);
         };
         let text = format!("its kubelet cannot use the API server: `{error}`");
+
         let port = self.health.pool.api().port.to_string();
         if let Some(rule) = evidence
             .firewall
@@ -282,27 +337,44 @@ impl NodeCheck<'_> {
                 remedy,
             ));
         }
-        Some(if evidence.host.contains(&HostChange::Hosts) {
-            // The kubelet's unit puts the entries back.
+
+        if evidence.host.contains(&HostChange::Hosts) {
+            // A restart is enough, because the kubelet's unit puts the entries back.
             let text = format!("{text}; {}", HostChange::Hosts);
-            Cause::new(text, Remedy::Node(NodeRemedy::Restart))
-        } else {
-            Cause::new(text, self.fix_first("fix that error", NodeRemedy::Restart))
-        })
+            return Some(Cause::new(text, Remedy::Node(NodeRemedy::Restart)));
+        }
+
+        let remedy = self.fix_first("fix that error", NodeRemedy::Restart);
+        Some(Cause::new(text, remedy))
     }
 
     /// Explains a kubelet that logs errors although a new connection works. HAProxy keeps a
     /// connection that it accepted while no API server was ready.
     fn hung_connection<'e>(&self, evidence: &Evidence) -> Option<Cause<'e>> {
-        self.health.pool.endpoint.vip()?;
+        // Only the workers of a pool with a virtual IP connect through HAProxy.
+        if self.health.pool.endpoint.vip().is_none() || self.is_control_plane() {
+            return None;
+        }
+
         let mut api_servers = self.health.control_plane().ok()?.api_servers.iter();
         let (failed, _) = api_servers.find(|(_, state)| state.is_err())?;
-        let (_, error) = (evidence.errors.iter()).find(|(service, _)| service == "kubelet")?;
+        let (_, error) = evidence
+            .errors
+            .iter()
+            .find(|(service, _)| service == "kubelet")?;
+
         let text = format!(
             "its kubelet is probably still connected to the failed API server of {failed}: `{error}`"
         );
-        (!self.is_control_plane()).then(|| Cause::new(text, Remedy::Node(NodeRemedy::Restart)))
+        Some(Cause::new(text, Remedy::Node(NodeRemedy::Restart)))
     }
+}
+
+/// Returns the failure of containerd, or else that of the kubelet, which depends on it.
+fn service_failure(evidence: &Evidence) -> Option<&Failure> {
+    evidence
+        .failure("containerd")
+        .or(evidence.failure("kubelet"))
 }
 
 /// Explains a failure of the CNI's or kube-proxy's pod.
@@ -310,11 +382,13 @@ fn network<'e>(evidence: &Evidence) -> Option<Cause<'e>> {
     let failure = NETWORK_CONTAINERS
         .iter()
         .find_map(|name| evidence.failure(name))?;
+
     let mut changes = evidence.host.iter();
     if let Some(module) = changes.find(|change| matches!(change, HostChange::Module(_))) {
         let remedy = Remedy::Node(NodeRemedy::RestoreConfiguration);
         return Some(Cause::new(format!("{failure}; {module}"), remedy));
     }
+
     let remedy = Remedy::After("fix that error".into(), NodeRemedy::RestartNetwork);
     Some(Cause::new(failure, remedy))
 }

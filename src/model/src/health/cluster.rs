@@ -5,57 +5,65 @@ use std::net::IpAddr;
 use super::{Diagnosis, ETCD_SIZE_WARNING_PERCENT, Fault, FaultKind, PoolHealth, Remedy};
 use crate::{
     ClusterStatus, Cni, Role,
-    cluster::{
-        control_plane::ControlPlaneStatus,
-        etcd::{EtcdAlarm, EtcdStatus},
-    },
+    cluster::etcd::{EtcdAlarm, EtcdStatus},
 };
 
 impl PoolHealth<'_> {
     /// Returns the faults that concern no single server, most severe first.
     pub fn pool_faults(&self) -> Vec<Fault> {
         let etcd = self.etcd().ok().flatten();
-        let control_plane = self.control_plane().ok();
-        // Without a CNI, no pod can run yet.
-        let cluster = self
-            .cluster()
-            .filter(|_| !self.observed.awaits_cni(self.pool));
-        let found = [
-            etcd.and_then(|it| self.no_quorum(it)),
-            etcd.and_then(|it| self.alarm(it)),
-            (control_plane.and_then(|it| self.endpoint(it))).or_else(|| self.vip_failover()),
-            etcd.and_then(|it| self.extra_members(it)),
-            etcd.and_then(size),
-            self.vip_conflict(),
-            cluster.and_then(|it| self.missing_cni(it)),
-            cluster.and_then(|it| self.missing_kube_proxy(it)),
-            cluster.and_then(|it| self.dns(it)),
-            cluster.and_then(webhooks),
-            cluster.and_then(disruptions),
-            self.unknown(),
-        ];
-        let found = found.into_iter().flatten();
+        let mut found = Vec::new();
+
+        // Faults that stop the whole cluster from accepting changes.
+        if let Some(etcd) = etcd {
+            found.extend(self.no_quorum(etcd));
+            found.extend(self.alarm(etcd));
+        }
+        // A virtual IP that cannot move has the same remedy as one that is down, so one is enough.
+        found.extend(self.endpoint().or_else(|| self.vip_failover()));
+
+        // Faults that put the control plane at risk.
+        if let Some(etcd) = etcd {
+            found.extend(self.extra_members(etcd));
+            found.extend(database_size(etcd));
+        }
+        found.extend(self.vip_conflict());
+
+        // Faults of pods. None can run until the operator has installed a CNI.
+        if let Some(cluster) = self.cluster()
+            && !self.observed.awaits_cni(self.pool)
+        {
+            found.extend(self.missing_cni(cluster));
+            found.extend(self.missing_kube_proxy(cluster));
+            found.extend(self.dns(cluster));
+            found.extend(webhooks(cluster));
+            found.extend(disruptions(cluster));
+        }
+
+        found.extend(self.failed_check());
+
         found
-            .map(|(kind, cause, remedy)| self.fault(kind, None, cause, remedy))
+            .into_iter()
+            .map(|diagnosis| self.fault(None, diagnosis))
             .collect()
     }
 
     /// Returns whether every check could run.
     pub fn is_fully_checked(&self) -> bool {
-        self.cluster().is_some() && self.unknown().is_none()
+        self.cluster().is_some() && self.failed_check().is_none()
     }
 
     fn no_quorum(&self, etcd: &EtcdStatus) -> Option<Diagnosis> {
-        (!etcd.voters().has_quorum()).then(|| {
-            let cause = format!("etcd has no quorum: {}", etcd.describe_unhealthy(self.pool));
-            (
-                FaultKind::EtcdQuorum,
-                cause,
-                Remedy::Manual(etcd.quorum_hint(self.pool)),
-            )
-        })
+        if etcd.voters().has_quorum() {
+            return None;
+        }
+
+        let cause = format!("etcd has no quorum: {}", etcd.describe_unhealthy(self.pool));
+        let remedy = Remedy::Manual(etcd.quorum_hint(self.pool));
+        Some(Diagnosis::new(FaultKind::EtcdQuorum, cause, remedy))
     }
 
+    /// Reports etcd's most severe alarm, which is the last in the order of [`EtcdAlarm`].
     fn alarm(&self, etcd: &EtcdStatus) -> Option<Diagnosis> {
         let (cause, remedy) = match etcd.alarms.as_ref()?.last()? {
             EtcdAlarm::NoSpace => (
@@ -70,12 +78,15 @@ impl PoolHealth<'_> {
                 )),
             ),
         };
-        Some((FaultKind::EtcdAlarm, cause.to_owned(), remedy))
+
+        Some(Diagnosis::new(FaultKind::EtcdAlarm, cause, remedy))
     }
 
+    /// Reports etcd members outside the pool. The remedy is for one that is down, if there is one.
     fn extra_members(&self, etcd: &EtcdStatus) -> Option<Diagnosis> {
         let extra: Vec<_> = etcd.extra_members(self.pool).collect();
-        let first = extra.iter().min_by_key(|it| it.status.is_ok())?;
+        let first = extra.iter().min_by_key(|member| member.status.is_ok())?;
+
         let names: Vec<_> = extra.iter().map(ToString::to_string).collect();
         let cause = format!(
             "etcd has {} outside the pool's control planes: {}; {} are healthy",
@@ -87,31 +98,46 @@ impl PoolHealth<'_> {
             names.join(", "),
             etcd.voters()
         );
-        let remedy = match self.former_control_plane(first) {
-            _ if !etcd.voters().has_quorum() => Remedy::Manual(etcd.quorum_hint(self.pool)),
-            _ if first.status.is_err() => Remedy::Pool("remove the stale member"),
-            Some(server) => Remedy::Manual(hint!("run {}", suggest!("server clean", "{server}"))),
-            None => Remedy::Manual(format!(
+
+        let remedy = if !etcd.voters().has_quorum() {
+            // etcd cannot remove a member without quorum.
+            Remedy::Manual(etcd.quorum_hint(self.pool))
+        } else if first.status.is_err() {
+            Remedy::Pool("remove the stale member")
+        } else if let Some(server) = self.former_control_plane(first) {
+            Remedy::Manual(hint!("run {}", suggest!("server clean", "{server}")))
+        } else {
+            let hint = format!(
                 "it is running; find out who added it, and remove it with `kubeadm reset` on {}",
                 first.host
-            ).into()),
+            );
+            Remedy::Manual(hint.into())
         };
-        Some((FaultKind::EtcdExtraMember, cause, remedy))
+        Some(Diagnosis::new(FaultKind::EtcdExtraMember, cause, remedy))
     }
 
-    fn endpoint(&self, status: &ControlPlaneStatus) -> Option<Diagnosis> {
+    /// Reports a virtual IP or external load balancer that does not lead to an API server.
+    fn endpoint(&self) -> Option<Diagnosis> {
+        let status = self.control_plane().ok()?;
+        let error = status.endpoint_error.as_ref()?;
+
         // Without a ready API server, the endpoint is not the cause.
-        let is_served = status.api_servers.values().any(Result::is_ok);
-        let error = status.endpoint_error.as_ref().filter(|_| is_served)?;
-        let (endpoint, label) = (self.pool.api(), self.pool.endpoint.label());
+        if !status.api_servers.values().any(Result::is_ok) {
+            return None;
+        }
+
+        let endpoint = self.pool.api();
+        let label = self.pool.endpoint.label();
         let cause = format!("the {label} {endpoint} does not lead to an API server: {error}");
+
         let remedy = match self.pool.endpoint.vip() {
             Some(_) => Remedy::Pool("restore keepalived and HAProxy"),
             None => Remedy::Manual("check the load balancer and its DNS name".into()),
         };
-        Some((FaultKind::ApiEndpoint, cause, remedy))
+        Some(Diagnosis::new(FaultKind::ApiEndpoint, cause, remedy))
     }
 
+    /// Reports a control plane outside maintenance whose keepalived or HAProxy is stopped.
     fn vip_failover(&self) -> Option<Diagnosis> {
         let vip = self.pool.endpoint.vip()?;
         let control_planes = self.pool.with_role(Role::ControlPlane);
@@ -119,60 +145,62 @@ impl PoolHealth<'_> {
             control_planes.filter(|(name, _)| self.fleet.maintenance(name, self.now).is_none());
         let (name, unit) = in_service.find_map(|(name, _)| {
             let mut stopped = self.observed.current_facts(name)?.stopped_services.iter();
-            Some((name, stopped.find(|it| it.starts_with("kube-api-"))?))
+            Some((name, stopped.find(|unit| unit.starts_with("kube-api-"))?))
         })?;
-        Some((
+
+        Some(Diagnosis::new(
             FaultKind::VipFailover,
             format!("{unit} is not running on {name}, so the virtual IP {vip} cannot move there"),
             Remedy::Pool("restore keepalived and HAProxy"),
         ))
     }
 
+    /// Reports a virtual IP that is on the interfaces of several control planes.
     fn vip_conflict(&self) -> Option<Diagnosis> {
         let vip = IpAddr::V4(self.pool.endpoint.vip()?);
-        let control_planes = self
-            .pool
-            .with_role(Role::ControlPlane)
-            .map(|(name, _)| name);
-        let holders = control_planes.filter(|name| {
-            let facts = self.observed.current_facts(name);
-            facts.is_some_and(|it| it.interface_addresses().any(|address| address == vip))
-        });
-        let holders: Vec<_> = holders.map(ToString::to_string).collect();
-        (holders.len() > 1).then(|| {
-            let cause = format!(
-                "several servers hold the virtual IP {vip}: {}",
-                holders.join(", ")
-            );
-            let hint = "allow VRRP (IP protocol 112 to 224.0.0.18) between the control planes";
-            (FaultKind::VipConflict, cause, Remedy::Manual(hint.into()))
-        })
+
+        let mut holders = Vec::new();
+        for (name, _) in self.pool.with_role(Role::ControlPlane) {
+            if let Some(facts) = self.observed.current_facts(name)
+                && facts.interface_addresses().any(|address| address == vip)
+            {
+                holders.push(name.as_str());
+            }
+        }
+        if holders.len() <= 1 {
+            return None;
+        }
+
+        let cause = format!(
+            "several servers hold the virtual IP {vip}: {}",
+            holders.join(", ")
+        );
+        let hint = "allow VRRP (IP protocol 112 to 224.0.0.18) between the control planes";
+        Some(Diagnosis::manual(FaultKind::VipConflict, cause, hint))
     }
 
     fn missing_cni(&self, cluster: &ClusterStatus) -> Option<Diagnosis> {
-        (cluster.lacks_cni_daemon_set && self.pool.cni == Cni::Flannel).then(|| {
-            let cause = "Flannel's DaemonSet does not exist".to_owned();
-            (
-                FaultKind::CniMissing,
-                cause,
-                Remedy::Pool("install Flannel again"),
-            )
-        })
+        if !cluster.lacks_cni_daemon_set || self.pool.cni != Cni::Flannel {
+            return None;
+        }
+
+        let cause = "Flannel's DaemonSet does not exist";
+        let remedy = Remedy::Pool("install Flannel again");
+        Some(Diagnosis::new(FaultKind::CniMissing, cause, remedy))
     }
 
-    /// Reports it only with Flannel, because other CNIs can replace kube-proxy.
+    /// Reports a missing kube-proxy, but only with Flannel, because other CNIs can replace it.
     fn missing_kube_proxy(&self, cluster: &ClusterStatus) -> Option<Diagnosis> {
-        (cluster.lacks_kube_proxy && self.pool.cni == Cni::Flannel).then(|| {
-            let cause = "kube-proxy's DaemonSet does not exist, so Services are not updated";
-            let hint = "run `kubeadm upgrade node phase addon kube-proxy` on a control plane";
-            (
-                FaultKind::KubeProxyMissing,
-                cause.to_owned(),
-                Remedy::Manual(hint.into()),
-            )
-        })
+        if !cluster.lacks_kube_proxy || self.pool.cni != Cni::Flannel {
+            return None;
+        }
+
+        let cause = "kube-proxy's DaemonSet does not exist, so Services are not updated";
+        let hint = "run `kubeadm upgrade node phase addon kube-proxy` on a control plane";
+        Some(Diagnosis::manual(FaultKind::KubeProxyMissing, cause, hint))
     }
 
+    /// Reports that CoreDNS does not work, with its error if the evidence from its node has one.
     fn dns(&self, cluster: &ClusterStatus) -> Option<Diagnosis> {
         let symptom = cluster.dns_problem.as_ref()?;
         let node = cluster.dns_problem_node.as_deref();
@@ -180,6 +208,7 @@ impl PoolHealth<'_> {
             let (server, _) = self.pool.members.get_key_value(node)?;
             Some((server, self.evidence(server)?.failure("coredns")?))
         });
+
         let (cause, hint) = match crash {
             Some((server, failure)) => (
                 format!("on {server}, {failure}; {symptom}"),
@@ -190,23 +219,27 @@ impl PoolHealth<'_> {
                 "see `kubectl -n kube-system logs deployment/coredns`, and check its replicas and ConfigMap; `kubeadm upgrade node phase addon coredns` on a control plane recreates its Service",
             ),
         };
-        Some((FaultKind::CoreDns, cause, Remedy::Manual(hint.into())))
+        Some(Diagnosis::manual(FaultKind::CoreDns, cause, hint))
     }
 
-    /// An unreachable API server is reported separately, and explains every check that cannot run.
-    fn unknown(&self) -> Option<Diagnosis> {
+    /// Reports the first health check that could not run.
+    fn failed_check(&self) -> Option<Diagnosis> {
+        // An unreachable API server is reported separately, and explains every check that cannot run.
         let cluster = self.cluster()?;
+
         let ssh = hint!(
             "check SSH and sudo on the control planes with {}",
             suggest!("server check")
         );
         let etcd = "check the etcd pods, and /etc/kubernetes/pki/etcd/healthcheck-client.crt";
+
         let (cause, hint) = match (self.control_plane(), self.etcd()) {
             (Err(error), _) => (
                 format!("cannot check etcd and the API servers: {error}"),
                 ssh,
             ),
             (_, Err(error)) => (format!("cannot check etcd: {error}"), etcd.into()),
+            // Reading the alarms needs quorum, whose loss is a fault of its own.
             (_, Ok(Some(status))) if status.alarms.is_none() && status.voters().has_quorum() => {
                 ("cannot read etcd's alarms".to_owned(), etcd.into())
             }
@@ -216,48 +249,49 @@ impl PoolHealth<'_> {
             ),
             _ => return None,
         };
-        Some((FaultKind::HealthUnknown, cause, Remedy::Manual(hint)))
+        Some(Diagnosis::manual(FaultKind::HealthUnknown, cause, hint))
     }
 }
 
-fn size(etcd: &EtcdStatus) -> Option<Diagnosis> {
-    let fullest = etcd
-        .fullest()
-        .filter(|_| !etcd.has_alarm(EtcdAlarm::NoSpace))?;
+/// Reports an etcd database that is close to its quota.
+fn database_size(etcd: &EtcdStatus) -> Option<Diagnosis> {
+    // A full database is already reported as an alarm.
+    if etcd.has_alarm(EtcdAlarm::NoSpace) {
+        return None;
+    }
+
+    let fullest = etcd.fullest()?;
     let percent = fullest.percent_of_quota();
-    (percent >= ETCD_SIZE_WARNING_PERCENT).then(|| {
-        let cause = format!(
-            "etcd's database uses {percent}% of its quota of {}",
-            fullest.quota
-        );
-        (
-            FaultKind::EtcdSize,
-            cause,
-            Remedy::Pool("compact and defragment etcd"),
-        )
-    })
+    if percent < ETCD_SIZE_WARNING_PERCENT {
+        return None;
+    }
+
+    let cause = format!(
+        "etcd's database uses {percent}% of its quota of {}",
+        fullest.quota
+    );
+    let remedy = Remedy::Pool("compact and defragment etcd");
+    Some(Diagnosis::new(FaultKind::EtcdSize, cause, remedy))
 }
 
+/// Reports the workloads that have not recovered from a run, and names one of the newest run.
 fn disruptions(cluster: &ClusterStatus) -> Option<Diagnosis> {
     let [first, others @ ..] = &cluster.disruptions[..] else {
         return None;
     };
-    let more = match others.len() {
-        0 => String::new(),
-        count => format!(" (and {count} more)"),
-    };
+
+    let more = and_more(others.len());
     let cause = format!("since run {}, {}{more}", first.run, first.workload);
     let remedy = Remedy::Manual(first.workload.hint().into());
-    Some((FaultKind::Workload, cause, remedy))
+    Some(Diagnosis::new(FaultKind::Workload, cause, remedy))
 }
 
+/// Reports broken admission webhooks, and names one that rejects pods if there is one.
 fn webhooks(cluster: &ClusterStatus) -> Option<Diagnosis> {
     let broken = cluster.broken_webhooks.as_ref()?;
-    let webhook = broken.iter().min_by_key(|it| !it.rejects_pods)?;
-    let more = match broken.len() - 1 {
-        0 => String::new(),
-        count => format!(" (and {count} more)"),
-    };
+    let webhook = broken.iter().min_by_key(|webhook| !webhook.rejects_pods)?;
+
+    let more = and_more(broken.len() - 1);
     let cause = format!(
         "admission webhook {}{more} rejects {}: {}",
         webhook.name,
@@ -268,9 +302,19 @@ fn webhooks(cluster: &ClusterStatus) -> Option<Diagnosis> {
         },
         webhook.problem
     );
+
     let hint = format!(
         "repair its backend, or run `kubectl delete {}` if it is no longer used",
         webhook.configuration
     );
-    Some((FaultKind::Webhook, cause, Remedy::Manual(hint.into())))
+    Some(Diagnosis::manual(FaultKind::Webhook, cause, hint))
+}
+
+/// Returns the suffix that counts the items that a cause does not name.
+fn and_more(count: usize) -> String {
+    if count == 0 {
+        String::new()
+    } else {
+        format!(" (and {count} more)")
+    }
 }

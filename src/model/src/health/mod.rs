@@ -2,6 +2,13 @@
 //!
 //! Status, alerts, previews, repairs and auto-heal all read these faults, so they agree on what is
 //! wrong and on its remedy.
+//!
+//! [`PoolHealth`] is the entry point. A pool can have several faults at once (`cluster.rs`), but a
+//! node has at most one: the first of an ordered list of checks (`node.rs`). If that fault is only
+//! a symptom, the evidence from the host replaces its cause and remedy (`cause.rs`).
+//!
+//! Faults are derived again on every call. Only the time at which each began is stored, as a
+//! [`FaultOnset`], so that a brief one is not [reported](Fault::is_persistent).
 
 mod cause;
 mod cluster;
@@ -13,9 +20,8 @@ use jiff::{SignedDuration, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::Hint;
 use crate::{
-    ClusterStatus, Fleet, Observed, Pool, PoolName, Role, ServerName,
+    ClusterStatus, Fleet, Hint, Observed, Pool, PoolName, Role, ServerName,
     cluster::{
         control_plane::ControlPlaneStatus,
         etcd::{EtcdMember, EtcdStatus, Voters},
@@ -28,8 +34,10 @@ use crate::{
 
 /// How often the captain inspects a healthy control plane.
 pub const INSPECTION_INTERVAL: SignedDuration = SignedDuration::from_secs(30);
+
 /// The share of its quota at which etcd's size is a fault. It leaves time for a repair.
 pub const ETCD_SIZE_WARNING_PERCENT: u64 = 80;
+
 /// Age at which an inspection counts as unknown. It allows for two missed ones.
 const MAX_INSPECTION_AGE: SignedDuration = SignedDuration::from_mins(2);
 
@@ -291,6 +299,7 @@ impl Fault {
     /// Returns the operator's next action.
     pub fn hint(&self) -> Hint {
         match (&self.remedy, &self.server) {
+            // These two special cases must precede the general arm for `Remedy::Node`.
             (Remedy::Node(_), Some(server)) if self.explanation == Explanation::Unknown => {
                 hint!(
                     "see the evidence in `pooldeck server show {server}` and `pooldeck server logs {server}`, or try {}",
@@ -390,21 +399,30 @@ impl<'a> PoolHealth<'a> {
 
     /// Returns the value of [`ClusterStatus::onsets`] that includes the current faults.
     pub fn onsets(&self) -> Vec<FaultOnset> {
-        let onset = |fault: Fault| FaultOnset {
-            kind: fault.kind,
-            server: fault.server,
-            since: fault.since.unwrap_or(self.now),
-        };
-        let mut onsets: Vec<_> = self.faults().into_iter().map(onset).collect();
+        let mut onsets: Vec<_> = self
+            .faults()
+            .into_iter()
+            .map(|fault| FaultOnset {
+                kind: fault.kind,
+                server: fault.server,
+                since: fault.since.unwrap_or(self.now),
+            })
+            .collect();
+
+        // While the API server is unreachable, keep the onsets of the faults that only it can show.
         // Otherwise each reconnection would hide a lasting fault for its grace period.
-        if let (None, Some(status)) = (self.cluster(), self.observed.pools.get(&self.pool.name)) {
+        if self.cluster().is_none()
+            && let Some(status) = self.observed.pools.get(&self.pool.name)
+        {
             let hidden: Vec<_> = status
                 .onsets
                 .iter()
-                .filter(|it| !onsets.contains(it) && it.kind.needs_api())
+                .filter(|onset| !onsets.contains(onset) && onset.kind.needs_api())
+                .cloned()
                 .collect();
-            onsets.extend(hidden.into_iter().cloned());
+            onsets.extend(hidden);
         }
+
         onsets
     }
 
@@ -425,8 +443,8 @@ impl<'a> PoolHealth<'a> {
     fn recent_inspection(&self) -> Option<&'a Result<ControlPlaneStatus, String>> {
         let cluster = self.observed.pools.get(&self.pool.name)?;
         let inspection = cluster.inspection.as_deref()?;
-        (self.now.duration_since(inspection.at).abs() < MAX_INSPECTION_AGE)
-            .then_some(&inspection.result)
+        let age = self.now.duration_since(inspection.at).abs();
+        (age < MAX_INSPECTION_AGE).then_some(&inspection.result)
     }
 
     /// Returns the observed state of etcd, or `None` if it is external.
@@ -437,9 +455,12 @@ impl<'a> PoolHealth<'a> {
         if self.pool.external_etcd {
             return Ok(None);
         }
-        let etcd = self.control_plane()?.etcd.as_ref();
-        etcd.map(|it| it.as_ref().map_err(String::as_str))
-            .transpose()
+
+        match &self.control_plane()?.etcd {
+            Some(Ok(etcd)) => Ok(Some(etcd)),
+            Some(Err(error)) => Err(error),
+            None => Ok(None),
+        }
     }
 
     /// Counts the voters that remain if the control plane `server` loses power, while those in
@@ -456,100 +477,132 @@ impl<'a> PoolHealth<'a> {
         if !self.pool.is_control_plane(server) {
             return Ok(None);
         }
-        let is_off = |name: &&ServerName| {
-            let seen = self.observed.servers.get(*name).and_then(|it| it.last_seen);
-            let bmc =
-                BmcStatus::of(self.fleet, self.observed, name).filter(|it| seen <= Some(it.at));
-            bmc.is_some_and(|it| {
-                it.reading
-                    .as_ref()
-                    .is_ok_and(|it| it.power == PowerState::Off)
-            })
+        let Some(etcd) = self.etcd()? else {
+            return Ok(None);
         };
-        let control_planes = self
+        if !etcd.voters().has_quorum() {
+            return Ok(None);
+        }
+
+        // The last inspection may still show a member as healthy that has since lost power.
+        let mut down: Vec<_> = self
             .pool
             .with_role(Role::ControlPlane)
-            .map(|(name, _)| name);
-        let down: Vec<_> = control_planes
-            .filter(is_off)
-            .chain(also_down.iter().copied())
-            .chain([server])
+            .map(|(name, _)| name)
+            .filter(|name| self.is_reported_off(name))
             .collect();
-        let etcd = self.etcd()?.filter(|it| it.voters().has_quorum());
-        Ok(etcd.map(|it| it.voters_without(self.pool, &down)))
+        down.extend(also_down);
+        down.push(server);
+
+        Ok(Some(etcd.voters_without(self.pool, &down)))
+    }
+
+    /// Returns whether the server's BMC reported it off, and it has not answered over SSH since.
+    fn is_reported_off(&self, server: &ServerName) -> bool {
+        let Some(bmc) = BmcStatus::of(self.fleet, self.observed, server) else {
+            return false;
+        };
+        let Ok(reading) = &bmc.reading else {
+            return false;
+        };
+
+        let status = self.observed.servers.get(server);
+        let last_seen = status.and_then(|status| status.last_seen);
+        reading.power == PowerState::Off && last_seen <= Some(bmc.at)
     }
 
     /// Returns the server that left the pool without cleanup and has this member's address. Its
     /// cleanup removes the member.
     pub fn former_control_plane(&self, member: &EtcdMember) -> Option<&'a ServerName> {
         let host: std::net::IpAddr = member.host.parse().ok()?;
-        let cleanups = self.fleet.pending_cleanups.iter();
-        let mut former = cleanups
-            .filter(|(_, it)| it.pool == self.pool.name)
-            .map(|(name, _)| name);
-        former.find(|name| {
-            let facts = self
-                .observed
-                .servers
-                .get(*name)
-                .and_then(|it| it.facts.as_ref());
-            facts.is_some_and(|it| it.interface_addresses().any(|address| address == host))
-        })
+
+        for (name, cleanup) in &self.fleet.pending_cleanups {
+            if cleanup.pool == self.pool.name
+                && let Some(facts) = self.observed.facts(name)
+                && facts.interface_addresses().any(|address| address == host)
+            {
+                return Some(name);
+            }
+        }
+        None
     }
 
     /// Returns the recent evidence from a reachable server.
     pub fn evidence(&self, server: &ServerName) -> Option<&'a Evidence> {
         let status = self.observed.servers.get(server)?;
-        let evidence = status
-            .evidence
-            .as_deref()
-            .filter(|_| status.error.is_none())?;
-        (self.now.duration_since(evidence.at).abs() < MAX_EVIDENCE_AGE).then_some(evidence)
+        if status.error.is_some() {
+            return None;
+        }
+
+        let evidence = status.evidence.as_deref()?;
+        let age = self.now.duration_since(evidence.at).abs();
+        (age < MAX_EVIDENCE_AGE).then_some(evidence)
     }
 
     /// Returns the other members to which `server` must have Flannel routes, with their pod CIDRs.
     /// It omits those that have a problem of their own.
     pub fn overlay_peers(&self, server: &ServerName) -> Vec<(&'a ServerName, ipnet::Ipv4Net)> {
-        let cluster = self
-            .cluster()
-            .filter(|_| self.pool.cni == crate::Cni::Flannel);
-        let peer = |name: &'a ServerName| {
-            self.observed.current_facts(name)?;
-            let node = cluster?.nodes.get(name.as_str())?;
-            let works = node.ready && !node.startup_taint && node.network_problem.is_none();
-            Some((name, node.pod_cidr.filter(|_| works && name != server)?))
+        if self.pool.cni != crate::Cni::Flannel {
+            return Vec::new();
+        }
+        let Some(cluster) = self.cluster() else {
+            return Vec::new();
         };
-        self.pool.members.keys().filter_map(peer).collect()
+
+        let mut peers = Vec::new();
+        for name in self.pool.members.keys() {
+            if name == server || self.observed.current_facts(name).is_none() {
+                continue;
+            }
+            let Some(node) = cluster.nodes.get(name.as_str()) else {
+                continue;
+            };
+
+            let works = node.ready && !node.startup_taint && node.network_problem.is_none();
+            if works && let Some(pod_cidr) = node.pod_cidr {
+                peers.push((name, pod_cidr));
+            }
+        }
+        peers
     }
 
     /// Returns the addresses of the other control planes if their etcd members are all healthy and
     /// a majority. Only then do they have every committed write, and does etcd accept a new member.
     pub fn etcd_majority_without(&self, server: &ServerName) -> Option<Vec<std::net::IpAddr>> {
         let etcd = self.etcd().ok()??;
-        let control_planes = || self.pool.with_role(Role::ControlPlane);
-        let healthy = control_planes().filter(|(name, _)| {
+
+        let mut addresses = Vec::new();
+        for (name, control_plane) in self.pool.with_role(Role::ControlPlane) {
             let member = etcd.member_on(self.pool, name);
-            *name != server && member.is_some_and(|it| it.is_healthy() && !it.is_learner)
-        });
-        let addresses: Vec<_> = healthy.map(|(_, member)| member.address).collect();
-        let count = control_planes().count();
-        (addresses.len() > count / 2 && addresses.len() + 1 == count).then_some(addresses)
+            let is_voting = member.is_some_and(|member| member.is_healthy() && !member.is_learner);
+            if name != server && is_voting {
+                addresses.push(control_plane.address);
+            }
+        }
+
+        let total = self.pool.with_role(Role::ControlPlane).count();
+        let is_majority = addresses.len() > total / 2;
+        let has_all_others = addresses.len() + 1 == total;
+        (is_majority && has_all_others).then_some(addresses)
     }
 
+    /// Returns the cluster's status, unless its API server is unreachable.
     fn cluster(&self) -> Option<&'a ClusterStatus> {
         self.observed.reachable_cluster(&self.pool.name)
     }
 
-    fn fault(
-        &self,
-        kind: FaultKind,
-        server: Option<&ServerName>,
-        cause: String,
-        remedy: Remedy,
-    ) -> Fault {
+    /// Turns a diagnosis into a fault of `server`, or of the pool, with its recorded onset.
+    fn fault(&self, server: Option<&ServerName>, diagnosis: Diagnosis) -> Fault {
+        let Diagnosis {
+            kind,
+            cause,
+            remedy,
+        } = diagnosis;
+
         let cluster = self.observed.pools.get(&self.pool.name);
-        let mut onsets = cluster.into_iter().flat_map(|it| &it.onsets);
-        let onset = onsets.find(|it| it.kind == kind && it.server.as_ref() == server);
+        let mut onsets = cluster.into_iter().flat_map(|cluster| &cluster.onsets);
+        let onset = onsets.find(|onset| onset.kind == kind && onset.server.as_ref() == server);
+
         Fault {
             kind,
             pool: self.pool.name.clone(),
@@ -559,10 +612,29 @@ impl<'a> PoolHealth<'a> {
             explanation: Explanation::None,
             evidence: Vec::new(),
             changed_files: Vec::new(),
-            since: onset.map(|it| it.since),
+            since: onset.map(|onset| onset.since),
         }
     }
 }
 
-/// A fault's kind, cause and remedy.
-type Diagnosis = (FaultKind, String, Remedy);
+/// What a single check has found.
+struct Diagnosis {
+    kind: FaultKind,
+    cause: String,
+    remedy: Remedy,
+}
+
+impl Diagnosis {
+    fn new(kind: FaultKind, cause: impl Into<String>, remedy: Remedy) -> Self {
+        Self {
+            kind,
+            cause: cause.into(),
+            remedy,
+        }
+    }
+
+    /// Creates a diagnosis that the operator must fix by following `hint`.
+    fn manual(kind: FaultKind, cause: impl Into<String>, hint: impl Into<Hint>) -> Self {
+        Self::new(kind, cause, Remedy::Manual(hint.into()))
+    }
+}

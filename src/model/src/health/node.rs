@@ -1,14 +1,18 @@
 //! Faults of one node: its kubelet, address, control-plane components and pod network.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use super::{Diagnosis, EtcdStatus, Fault, FaultKind, NodeRemedy, PoolHealth, Remedy};
 use crate::{
     Bytes, Cni, Facts, NodeStatus, Role, ServerName, cluster::cluster_health::KubeletCertificate,
+    host::evidence::Failure,
 };
 
 /// Free disk space that the kubelet and containerd need to write their state.
 const FULL_DISK: Bytes = Bytes(100 << 20);
+
+/// How long a restart that did not help a static pod is not proposed again.
+const RESTART_RETRY_HOURS: i64 = 1;
 
 impl PoolHealth<'_> {
     /// Returns the fault of a member that explains its others, if it has any.
@@ -18,29 +22,18 @@ impl PoolHealth<'_> {
             name,
             address: self.pool.members.get(name)?.address,
             facts: self.observed.current_facts(name),
-            node: self.cluster().and_then(|it| it.nodes.get(name.as_str())),
+            node: self
+                .cluster()
+                .and_then(|cluster| cluster.nodes.get(name.as_str())),
         };
-        let (kind, cause, remedy) = (check.not_joined())
-            .or_else(|| check.certificate())
-            .or_else(|| check.address())
-            .or_else(|| check.etcd_partition())
-            .or_else(|| check.readiness())
-            .or_else(|| check.kubelet())
-            .or_else(|| check.etcd_member())
-            .or_else(|| check.control_plane())
-            .or_else(|| check.startup_taint())
-            .or_else(|| check.pod_network())
-            .or_else(|| check.routes())
-            .or_else(|| check.overlay())
-            .or_else(|| check.silent_peer())
-            .or_else(|| check.hardware())
-            .or_else(|| check.gpus())?;
-        let mut fault = self.fault(kind, Some(name), cause, remedy);
+
+        let mut fault = self.fault(Some(name), check.first_diagnosis()?);
         check.explain(&mut fault);
         Some(fault)
     }
 }
 
+/// The observations of one member, with a method for each fault that it can have.
 pub(super) struct NodeCheck<'a> {
     pub health: &'a PoolHealth<'a>,
     pub name: &'a ServerName,
@@ -53,14 +46,43 @@ pub(super) struct NodeCheck<'a> {
 }
 
 impl NodeCheck<'_> {
+    /// Runs the checks until one finds a fault. Causes come before their symptoms.
+    fn first_diagnosis(&self) -> Option<Diagnosis> {
+        let checks: &[fn(&Self) -> Option<Diagnosis>] = &[
+            // These can make the node NotReady, and have more specific remedies.
+            Self::not_joined,
+            Self::certificate,
+            Self::address,
+            Self::etcd_partition,
+            // The kubelet, which runs all the pods below.
+            Self::readiness,
+            Self::kubelet,
+            // The API server depends on etcd.
+            Self::etcd_member,
+            Self::control_plane,
+            // A Ready node whose pods cannot start or communicate.
+            Self::startup_taint,
+            Self::pod_network,
+            Self::routes,
+            Self::overlay,
+            Self::silent_peer,
+            // A node that works otherwise.
+            Self::hardware,
+            Self::gpus,
+        ];
+        checks.iter().find_map(|check| check(self))
+    }
+
     pub(super) fn is_control_plane(&self) -> bool {
         self.health.pool.is_control_plane(self.name)
     }
 
     /// Returns the state of etcd if this node should be a member.
     pub(super) fn etcd(&self) -> Option<&EtcdStatus> {
-        self.is_control_plane()
-            .then(|| self.health.etcd().ok().flatten())?
+        if !self.is_control_plane() {
+            return None;
+        }
+        self.health.etcd().ok().flatten()
     }
 
     fn hardware(&self) -> Option<Diagnosis> {
@@ -70,48 +92,50 @@ impl NodeCheck<'_> {
             fault.remedy.clone(),
             suggest!("server replace", "{}", self.name)
         );
-        Some((
-            FaultKind::Hardware,
-            fault.message.clone(),
-            Remedy::Manual(hint),
-        ))
+        Some(Diagnosis::manual(FaultKind::Hardware, &fault.message, hint))
     }
 
+    /// Reports GPUs that pods cannot use although the pool has a device plugin.
     fn gpus(&self) -> Option<Diagnosis> {
         let PoolHealth { pool, observed, .. } = *self.health;
-        let member = pool
-            .members
-            .get(self.name)
-            .filter(|it| pool.runs_workloads(it.role))?;
+        let member = pool.members.get(self.name)?;
+        if !pool.runs_workloads(member.role) {
+            return None;
+        }
+
         let gpus = member.capacity.format_gpus()?;
-        (self.node?.allocatable_gpus() == 0 && observed.has_device_plugin(pool)).then(|| {
-            let hint = "check the GPU driver, and the log of the device plugin's pod on the node";
-            (
-                FaultKind::Gpu,
-                format!("has {gpus}, but its Node advertises none"),
-                Remedy::Manual(hint.into()),
-            )
-        })
+        if self.node?.allocatable_gpus() > 0 || !observed.has_device_plugin(pool) {
+            return None;
+        }
+
+        let cause = format!("has {gpus}, but its Node advertises none");
+        let hint = "check the GPU driver, and the log of the device plugin's pod on the node";
+        Some(Diagnosis::manual(FaultKind::Gpu, cause, hint))
     }
 
     fn not_joined(&self) -> Option<Diagnosis> {
-        (self.facts?.kubelet_certificate == Some(KubeletCertificate::NoKubeconfig)).then(|| {
-            let replace =
-                || Remedy::Manual(hint!("run {}", suggest!("server replace", "{}", self.name)));
-            let remedy = self.rejoin().unwrap_or_else(replace);
-            let cause = "/etc/kubernetes/kubelet.conf is missing, as after `kubeadm reset`";
-            (FaultKind::NotJoined, cause.to_owned(), remedy)
-        })
+        if self.facts?.kubelet_certificate != Some(KubeletCertificate::NoKubeconfig) {
+            return None;
+        }
+
+        let cause = "/etc/kubernetes/kubelet.conf is missing, as after `kubeadm reset`";
+        let remedy = if self.can_rejoin() {
+            Remedy::Node(NodeRemedy::Rejoin)
+        } else {
+            Remedy::Manual(hint!("run {}", suggest!("server replace", "{}", self.name)))
+        };
+        Some(Diagnosis::new(FaultKind::NotJoined, cause, remedy))
     }
 
-    /// Returns the remedy that joins the node again, unless pooldeck did not install it or it has the
-    /// only copy of etcd's data.
-    fn rejoin(&self) -> Option<Remedy> {
+    /// Returns whether the node may be reset and joined again. It may not if pooldeck did not install
+    /// it, or if it has the only copy of etcd's data.
+    fn can_rejoin(&self) -> bool {
         let pool = self.health.pool;
         let is_alone = self.is_control_plane() && pool.with_role(Role::ControlPlane).count() == 1;
-        (!pool.adopted && !is_alone).then_some(Remedy::Node(NodeRemedy::Rejoin))
+        !pool.adopted && !is_alone
     }
 
+    /// Reports a kubelet whose client certificate is missing or has expired.
     fn certificate(&self) -> Option<Diagnosis> {
         let cause = match self.facts?.kubelet_certificate? {
             KubeletCertificate::Missing => {
@@ -123,122 +147,156 @@ impl NodeCheck<'_> {
             ),
             _ => return None,
         };
-        // A kubelet gets its certificate from the API server.
+
+        // A kubelet gets its certificate from the API server, so that must be renewed first.
         let remedy = self
             .expired_control_plane()
             .unwrap_or(Remedy::Node(NodeRemedy::RenewCertificate));
-        Some((FaultKind::KubeletCertificate, cause, remedy))
+        Some(Diagnosis::new(FaultKind::KubeletCertificate, cause, remedy))
     }
 
     /// Returns the remedy if the certificates of a control plane have expired.
     pub(super) fn expired_control_plane(&self) -> Option<Remedy> {
-        let PoolHealth {
-            observed,
-            pool,
-            now,
-            ..
-        } = *self.health;
-        let mut deadlines = pool
+        let PoolHealth { observed, pool, .. } = *self.health;
+        let has_expired = pool
             .members
             .keys()
-            .filter_map(|it| observed.renewal_deadline(pool, it));
-        deadlines.any(|at| at <= now).then(|| {
-            Remedy::Manual(hint!(
-                "the control plane's certificates have expired; run {}",
-                suggest!("pool renew-certs", "{}", pool.name)
-            ))
-        })
-    }
-
-    /// A node with another address looks healthy, but pods on other nodes cannot reach it.
-    fn address(&self) -> Option<Diagnosis> {
-        let (name, address) = (self.name, self.address);
-        let is_lost = self.facts.is_some_and(|facts| {
-            !facts.addresses.is_empty() && facts.interface_addresses().all(|it| it != address)
-        });
-        let (cause, fix) = match self.node.and_then(|it| it.internal_ip) {
-            _ if is_lost => (
-                format!("no longer has its node address {address}"),
-                "assign that address statically".to_owned(),
-            ),
-            Some(reported) if reported != address && reported.is_ipv4() == address.is_ipv4() => (
-                format!("its Node has the address {reported} instead of {address}"),
-                format!("start the kubelet with `--node-ip={address}`"),
-            ),
-            _ => return None,
-        };
-        let hint = hint!("{fix}, or run {}", suggest!("server replace", "{name}"));
-        let remedy = (self.rejoin().filter(|_| is_lost)).unwrap_or(Remedy::Manual(hint));
-        Some((FaultKind::NodeAddress, cause, remedy))
-    }
-
-    fn readiness(&self) -> Option<Diagnosis> {
-        self.health.cluster()?;
-        let Some(node) = self.node else {
-            let cause = "Node object is missing".to_owned();
-            return Some((
-                FaultKind::NodeMissing,
-                cause,
-                Remedy::Node(NodeRemedy::Register),
-            ));
-        };
-        if node.ready || node.lacks_cni && self.health.observed.awaits_cni(self.health.pool) {
+            .filter_map(|name| observed.renewal_deadline(pool, name))
+            .any(|deadline| deadline <= self.health.now);
+        if !has_expired {
             return None;
         }
-        let name = self.name;
-        let restart = Remedy::Node(NodeRemedy::Restart);
-        let (symptom, remedy) = match self.facts {
-            None => ("and SSH fails", Remedy::Manual("restore SSH access".into())),
-            Some(facts) if facts.disk_total.0 > 0 && facts.disk_free < FULL_DISK => (
-                "and its disk is full",
-                Remedy::Manual(hint!(
-                    "free space in /var/lib, then run {}",
-                    suggest!("server repair", "{name}")
-                )),
-            ),
-            Some(facts)
-                if facts.restart_failed.is_some()
-                    && facts.restart_failed >= node.not_ready_since =>
-            {
-                (
-                    "even after a restart of its kubelet",
-                    Remedy::Node(NodeRemedy::Reboot),
-                )
-            }
-            Some(facts) if facts.stopped_services.iter().any(|it| it == "containerd") => {
-                ("because containerd is not running", restart)
-            }
-            Some(facts) if !facts.runs_kubelet() => ("and its kubelet is not running", restart),
-            Some(_) if node.lacks_cni => (
-                "because it has no CNI configuration",
-                Remedy::Node(NodeRemedy::RestartNetwork),
-            ),
-            Some(_) => ("although its kubelet is running", restart),
-        };
-        let remedy = self.pool_remedy().unwrap_or(remedy);
-        Some((FaultKind::NotReady, format!("NotReady {symptom}"), remedy))
+
+        Some(Remedy::Manual(hint!(
+            "the control plane's certificates have expired; run {}",
+            suggest!("pool renew-certs", "{}", pool.name)
+        )))
     }
 
+    /// Reports a server or Node that no longer has the address with which it joined.
+    ///
+    /// A node with another address looks healthy, but pods on other nodes cannot reach it.
+    fn address(&self) -> Option<Diagnosis> {
+        let Self { name, address, .. } = *self;
+        let is_lost = self.facts.is_some_and(|facts| {
+            !facts.addresses.is_empty() && facts.interface_addresses().all(|own| own != address)
+        });
+
+        let (cause, fix) = if is_lost {
+            (
+                format!("no longer has its node address {address}"),
+                "assign that address statically".to_owned(),
+            )
+        } else {
+            // A dual-stack Node may list an address of the other family first.
+            let reported = self.node?.internal_ip?;
+            if reported == address || reported.is_ipv4() != address.is_ipv4() {
+                return None;
+            }
+            (
+                format!("its Node has the address {reported} instead of {address}"),
+                format!("start the kubelet with `--node-ip={address}`"),
+            )
+        };
+
+        let hint = hint!("{fix}, or run {}", suggest!("server replace", "{name}"));
+        let remedy = if is_lost && self.can_rejoin() {
+            Remedy::Node(NodeRemedy::Rejoin)
+        } else {
+            Remedy::Manual(hint)
+        };
+        Some(Diagnosis::new(FaultKind::NodeAddress, cause, remedy))
+    }
+
+    /// Reports a Node that is missing or NotReady.
+    fn readiness(&self) -> Option<Diagnosis> {
+        // Without the API server, every Node would look missing.
+        self.health.cluster()?;
+        let Some(node) = self.node else {
+            let cause = "Node object is missing";
+            let remedy = Remedy::Node(NodeRemedy::Register);
+            return Some(Diagnosis::new(FaultKind::NodeMissing, cause, remedy));
+        };
+
+        // NotReady is expected until the operator has installed the pool's CNI.
+        if node.ready || (node.lacks_cni && self.health.observed.awaits_cni(self.health.pool)) {
+            return None;
+        }
+
+        let (symptom, own_remedy) = self.not_ready_symptom(node);
+        let cause = format!("NotReady {symptom}");
+        let remedy = self.pool_remedy().unwrap_or(own_remedy);
+        Some(Diagnosis::new(FaultKind::NotReady, cause, remedy))
+    }
+
+    /// Returns what the probe shows about a NotReady node, as the end of a sentence, and the remedy.
+    fn not_ready_symptom(&self, node: &NodeStatus) -> (&'static str, Remedy) {
+        let name = self.name;
+        let Some(facts) = self.facts else {
+            return ("and SSH fails", Remedy::Manual("restore SSH access".into()));
+        };
+
+        // No restart helps while the disk is full. A total of zero means that its size is unknown.
+        if facts.disk_total.0 > 0 && facts.disk_free < FULL_DISK {
+            let hint = hint!(
+                "free space in /var/lib, then run {}",
+                suggest!("server repair", "{name}")
+            );
+            return ("and its disk is full", Remedy::Manual(hint));
+        }
+
+        // All remaining remedies are restarts, so escalate if one has failed during this outage.
+        if facts.restart_failed.is_some() && facts.restart_failed >= node.not_ready_since {
+            let reboot = Remedy::Node(NodeRemedy::Reboot);
+            return ("even after a restart of its kubelet", reboot);
+        }
+
+        let restart = Remedy::Node(NodeRemedy::Restart);
+        if facts
+            .stopped_services
+            .iter()
+            .any(|unit| unit == "containerd")
+        {
+            ("because containerd is not running", restart)
+        } else if !facts.runs_kubelet() {
+            ("and its kubelet is not running", restart)
+        } else if node.lacks_cni {
+            let restart_network = Remedy::Node(NodeRemedy::RestartNetwork);
+            ("because it has no CNI configuration", restart_network)
+        } else {
+            ("although its kubelet is running", restart)
+        }
+    }
+
+    /// Reports a kubelet that keeps exiting while its Node stays Ready.
     fn kubelet(&self) -> Option<Diagnosis> {
-        // A probe can find the kubelet running between two exits.
+        if !self.node?.ready {
+            return None;
+        }
+
+        // A probe can find the kubelet running between two exits, so the evidence counts too.
         let evidence = self.health.evidence(self.name);
         let failure = evidence.and_then(|evidence| evidence.failure("kubelet"));
-        let has_crashed = failure.is_some_and(crate::host::evidence::Failure::has_crashed);
-        (self.node?.ready && (has_crashed || self.facts?.restarts_kubelet())).then(|| {
-            let cause = "its kubelet keeps exiting".to_owned();
-            (FaultKind::Kubelet, cause, Remedy::Node(NodeRemedy::Restart))
-        })
+        let has_crashed = failure.is_some_and(Failure::has_crashed);
+        if !has_crashed && !self.facts?.restarts_kubelet() {
+            return None;
+        }
+
+        let cause = "its kubelet keeps exiting";
+        let remedy = Remedy::Node(NodeRemedy::Restart);
+        Some(Diagnosis::new(FaultKind::Kubelet, cause, remedy))
     }
 
     /// Returns the remedy of a pool fault that makes nodes fail. Repairing a node cannot help then.
     pub(super) fn pool_remedy(&self) -> Option<Remedy> {
-        let mut faults = self.health.pool_faults().into_iter();
-        let fault = faults.find(|it| {
-            // A failed control plane can be the reason why the endpoint does not work.
-            it.kind.affects_nodes()
-                && !(it.kind == FaultKind::ApiEndpoint
-                    && self.is_control_plane()
-                    && self.health.pool.endpoint.vip().is_none())
+        // A failed control plane can be the reason why the endpoint does not work.
+        let may_break_endpoint =
+            self.is_control_plane() && self.health.pool.endpoint.vip().is_none();
+
+        let faults = self.health.pool_faults();
+        let fault = faults.iter().find(|fault| match fault.kind {
+            FaultKind::ApiEndpoint if may_break_endpoint => false,
+            kind => kind.affects_nodes(),
         })?;
         Some(Remedy::Manual(hint!("{}; {}", &fault.cause, fault.hint())))
     }
@@ -248,48 +306,59 @@ impl NodeCheck<'_> {
     fn etcd_partition(&self) -> Option<Diagnosis> {
         let etcd = self.etcd()?;
         let member = etcd.member_on(self.health.pool, self.name)?;
+
+        // Without quorum no member has a leader, which is a fault of the pool.
         let is_cut_off = member.status.is_ok() && !member.is_learner && !member.is_healthy();
-        (is_cut_off && etcd.voters().has_quorum()).then(|| {
-            let hint =
-                "check that TCP port 2380 passes between the control planes, and see etcd's log";
-            let cause = "its etcd member cannot reach the leader";
-            (
-                FaultKind::EtcdMember,
-                cause.to_owned(),
-                Remedy::Manual(hint.into()),
-            )
-        })
+        if !is_cut_off || !etcd.voters().has_quorum() {
+            return None;
+        }
+
+        let hint = "check that TCP port 2380 passes between the control planes, and see etcd's log";
+        let cause = "its etcd member cannot reach the leader";
+        Some(Diagnosis::manual(FaultKind::EtcdMember, cause, hint))
     }
 
+    /// Reports a control plane whose etcd member is missing, down or a learner.
     fn etcd_member(&self) -> Option<Diagnosis> {
-        let (pool, name) = (self.health.pool, self.name);
-        let etcd = self.etcd()?;
-        let replace = hint!(
-            "stop its kubelet, then run {}",
-            suggest!("server replace", "{name}")
-        );
-        let (cause, remedy) = match etcd.member_on(pool, name).map(|it| (it, &it.status)) {
-            None => ("it is not a member of etcd".to_owned(), self.etcd_remedy()),
-            Some((_, Err(error))) => (format!("etcd is down: {error}"), self.component_remedy()),
-            Some((member, _)) if member.is_learner => (
-                "its etcd member is a learner, which does not vote".to_owned(),
-                Remedy::Manual(hint!(
-                    "run `etcdctl member promote {}`, or {}",
-                    format!("{:x}", member.id),
-                    replace
-                )),
-            ),
-            Some(_) => return None,
+        let name = self.name;
+        let kind = FaultKind::EtcdMember;
+
+        let Some(member) = self.etcd()?.member_on(self.health.pool, name) else {
+            let cause = "it is not a member of etcd";
+            return Some(Diagnosis::new(kind, cause, self.etcd_remedy()));
         };
-        Some((FaultKind::EtcdMember, cause, remedy))
+
+        if let Err(error) = &member.status {
+            let cause = format!("etcd is down: {error}");
+            return Some(Diagnosis::new(kind, cause, self.component_remedy()));
+        }
+
+        if member.is_learner {
+            let cause = "its etcd member is a learner, which does not vote";
+            let replace = hint!(
+                "stop its kubelet, then run {}",
+                suggest!("server replace", "{name}")
+            );
+            let hint = hint!(
+                "run `etcdctl member promote {}`, or {}",
+                format!("{:x}", member.id),
+                replace
+            );
+            return Some(Diagnosis::manual(kind, cause, hint));
+        }
+
+        None
     }
 
+    /// Reports a failed API server, or else a failed scheduler or controller manager, unless a
+    /// fault of the pool explains it.
     fn control_plane(&self) -> Option<Diagnosis> {
         if !self.is_control_plane() || self.pool_remedy().is_some() {
             return None;
         }
+
         let status = self.health.control_plane().ok();
-        let (kind, cause) = match status.and_then(|it| it.api_servers.get(self.name)) {
+        let (kind, cause) = match status.and_then(|status| status.api_servers.get(self.name)) {
             Some(Err(error)) => (
                 FaultKind::ApiServer,
                 format!("its API server is not ready: {error}"),
@@ -299,64 +368,86 @@ impl NodeCheck<'_> {
                 self.node?.control_plane_problem.clone()?,
             ),
         };
-        Some((kind, cause, self.component_remedy()))
+        Some(Diagnosis::new(kind, cause, self.component_remedy()))
     }
 
     /// Returns the remedy for a static pod that does not work. A restart of the kubelet ends the
     /// pod's restart backoff, and reads its manifest again.
     fn component_remedy(&self) -> Remedy {
+        if let Some(remedy) = self.expired_control_plane() {
+            return remedy;
+        }
+
+        if let Some(facts) = self.facts {
+            let failed_recently = facts.restart_failed.is_some_and(|at| {
+                self.health.now.duration_since(at).as_hours() < RESTART_RETRY_HOURS
+            });
+            if !failed_recently {
+                return Remedy::Node(NodeRemedy::Restart);
+            }
+        }
+
         let name = self.name;
-        let is_old = |at| self.health.now.duration_since(at).as_hours() >= 1;
-        self.expired_control_plane().unwrap_or_else(|| match self.facts {
-            Some(facts) if facts.restart_failed.is_none_or(is_old) => Remedy::Node(NodeRemedy::Restart),
-            _ => Remedy::Manual(hint!("check /etc/kubernetes/manifests and /var/log/pods on {name}, or stop its kubelet and run {}", suggest!("server replace", "{name}"))),
-        })
+        Remedy::Manual(hint!(
+            "check /etc/kubernetes/manifests and /var/log/pods on {name}, or stop its kubelet and run {}",
+            suggest!("server replace", "{name}")
+        ))
     }
 
     fn startup_taint(&self) -> Option<Diagnosis> {
-        (self.node?.startup_taint && self.node?.ready).then(|| {
-            let cause = "takes no pods because it has the startup taint".to_owned();
-            (
-                FaultKind::Untested,
-                cause,
-                Remedy::Node(NodeRemedy::Register),
-            )
-        })
+        let node = self.node?;
+        if !node.startup_taint || !node.ready {
+            return None;
+        }
+
+        let cause = "takes no pods because it has the startup taint";
+        let remedy = Remedy::Node(NodeRemedy::Register);
+        Some(Diagnosis::new(FaultKind::Untested, cause, remedy))
     }
 
+    /// Reports a Ready node whose own configuration or network pods leave its pods without a network.
     fn pod_network(&self) -> Option<Diagnosis> {
-        let node = self.node.filter(|it| it.ready)?;
-        let cause = self
-            .stale_pod_cidr(node)
-            .or_else(|| {
-                let cause = "IP forwarding is disabled (net.ipv4.ip_forward)";
-                self.facts?.forwarding_disabled.then(|| cause.to_owned())
-            })
-            .or_else(|| node.network_problem.clone())?;
+        let node = self.node.filter(|node| node.ready)?;
+        let cause = if let Some(cause) = self.stale_pod_cidr(node) {
+            cause
+        } else if self.facts.is_some_and(|facts| facts.forwarding_disabled) {
+            "IP forwarding is disabled (net.ipv4.ip_forward)".to_owned()
+        } else {
+            node.network_problem.clone()?
+        };
+
         let remedy = self
             .pool_remedy()
             .unwrap_or(Remedy::Node(NodeRemedy::RestartNetwork));
-        Some((FaultKind::PodNetwork, cause, remedy))
+        Some(Diagnosis::new(FaultKind::PodNetwork, cause, remedy))
     }
 
     /// Reports routes that Flannel has lost, as after a restart of the host's network. If other nodes
     /// lack the same route, the cause is on the node that it leads to.
     fn routes(&self) -> Option<Diagnosis> {
         let unrouted = &self.health.evidence(self.name)?.unrouted;
-        self.node
-            .filter(|node| node.ready && !unrouted.is_empty())?;
+        if !self.node?.ready || unrouted.is_empty() {
+            return None;
+        }
+
         let peers = self.health.overlay_peers(self.name);
-        let is_routed_elsewhere = |cidr| {
-            let mut others = peers
-                .iter()
-                .filter_map(|(name, _)| self.health.evidence(name));
-            others.all(|other| !other.unrouted.contains(cidr))
-        };
         let missing: Vec<_> = peers
             .iter()
             .filter(|(_, cidr)| unrouted.contains(cidr))
             .collect();
-        let (first, _) = missing.first()?;
+        let (first, first_cidr) = missing.first()?;
+
+        // Several missing routes always count as this node's fault.
+        if missing.len() == 1 {
+            let is_missing_elsewhere = peers
+                .iter()
+                .filter_map(|(name, _)| self.health.evidence(name))
+                .any(|other| other.unrouted.contains(first_cidr));
+            if is_missing_elsewhere {
+                return None;
+            }
+        }
+
         let cause = match missing.len() {
             1 => format!("its route to the pods of {first} is missing"),
             count if count == peers.len() => {
@@ -367,35 +458,43 @@ impl NodeCheck<'_> {
                 count - 1
             ),
         };
-        let is_own = missing.len() > 1 || missing.iter().any(|(_, cidr)| is_routed_elsewhere(cidr));
-        is_own.then_some((
-            FaultKind::PodNetwork,
-            cause,
-            Remedy::Node(NodeRemedy::RestartNetwork),
-        ))
+        let remedy = Remedy::Node(NodeRemedy::RestartNetwork);
+        Some(Diagnosis::new(FaultKind::PodNetwork, cause, remedy))
     }
 
     /// Reports a peer that does not answer this node, although the inspecting control plane reaches both.
     fn silent_peer(&self) -> Option<Diagnosis> {
         let silent = &self.health.evidence(self.name)?.silent;
-        self.node.filter(|node| node.ready && !silent.is_empty())?;
+        if !self.node?.ready || silent.is_empty() {
+            return None;
+        }
+
         let overlay = self.health.control_plane().ok()?.overlay.as_ref()?;
-        let own = self.node?.pod_cidr?;
-        let peers = self.health.overlay_peers(self.name);
-        let (peer, _) = peers.into_iter().find(|(name, cidr)| {
+        let own_cidr = self.node?.pod_cidr?;
+
+        for (peer, cidr) in self.health.overlay_peers(self.name) {
             let address = cidr.network();
-            silent.contains(&address)
-                && address != overlay.observer
-                && !overlay.unreachable.contains(&address)
-                && self
-                    .health
-                    .evidence(name)
-                    .is_none_or(|it| !it.unrouted.contains(&own))
-        })?;
-        Some(self.lost_traffic(
-            format!("pod traffic between it and {peer} is lost"),
-            Some(peer),
-        ))
+            if !silent.contains(&address) {
+                continue;
+            }
+
+            // `overlay` covers the inspecting control plane and the nodes that it cannot reach.
+            if address == overlay.observer || overlay.unreachable.contains(&address) {
+                continue;
+            }
+
+            // A peer without a route back cannot answer, which `routes` covers.
+            if let Some(evidence) = self.health.evidence(peer)
+                && evidence.unrouted.contains(&own_cidr)
+            {
+                continue;
+            }
+
+            let symptom = format!("pod traffic between it and {peer} is lost");
+            return Some(self.lost_traffic(symptom, Some(peer)));
+        }
+
+        None
     }
 
     /// Adds the firewall rules of this node or `peer` to `symptom`, or says that they show no cause.
@@ -407,13 +506,15 @@ impl NodeCheck<'_> {
         } else {
             ""
         };
+
         let mut ends = [self.name].into_iter().chain(peer);
         let rule =
             ends.find_map(|name| Some((name, self.health.evidence(name)?.firewall.first()?)));
         let is_inspected = self
             .health
             .evidence(self.name)
-            .is_some_and(|it| it.is_thorough);
+            .is_some_and(|evidence| evidence.is_thorough);
+
         let check = format!("check that UDP port {port}{direct} passes between the nodes");
         let (cause, hint) = match rule {
             Some((server, rule)) => (
@@ -432,55 +533,83 @@ impl NodeCheck<'_> {
             ),
             None => (symptom, check.into()),
         };
+
         // Flannel also writes its neighbour and forwarding entries again when it starts.
-        (
-            FaultKind::PodNetwork,
-            cause,
-            Remedy::After(hint, NodeRemedy::RestartNetwork),
-        )
+        let remedy = Remedy::After(hint, NodeRemedy::RestartNetwork);
+        Diagnosis::new(FaultKind::PodNetwork, cause, remedy)
     }
 
     /// Reports a running node that the inspecting control plane cannot reach through Flannel. If
     /// that control plane reaches none of several nodes, the fault is its own.
     fn overlay(&self) -> Option<Diagnosis> {
+        // This runs for every node and `covers` visits every member, so it is checked last.
         let status = self.health.recent_inspection()?.as_ref().ok()?;
-        let overlay = (status.overlay.as_ref())
-            .filter(|it| !it.unreachable.is_empty() && status.covers(self.health.pool))?;
-        let address = |node: &NodeStatus| Some(node.pod_cidr.filter(|_| node.ready)?.network());
-        // A node stays Ready for most of a minute after it goes down, but SSH fails at once.
-        let own = self.facts.and(self.node).and_then(address)?;
-        if own != overlay.observer && !overlay.unreachable.contains(&own) {
+        let overlay = status.overlay.as_ref()?;
+        if overlay.unreachable.is_empty() || !status.covers(self.health.pool) {
             return None;
         }
+
+        // A node stays Ready for most of a minute after it goes down, but SSH fails at once.
+        self.facts?;
+        let own_address = overlay_address(self.node?)?;
+        let is_observer = own_address == overlay.observer;
+        if !is_observer && !overlay.unreachable.contains(&own_address) {
+            return None;
+        }
+
+        // Only running nodes can show whether the observer itself is cut off.
         let nodes = &self.health.cluster()?.nodes;
-        let running = self.health.pool.members.keys();
-        let running = running.filter(|it| self.health.observed.current_facts(it).is_some());
-        let peers = running.filter_map(|name| Some((name, address(nodes.get(name.as_str())?)?)));
-        let (observer, peers): (Vec<_>, Vec<_>) = peers.partition(|it| it.1 == overlay.observer);
-        let is_isolated =
-            peers.len() > 1 && peers.iter().all(|it| overlay.unreachable.contains(&it.1));
-        let (observer, _) = *observer.first()?;
-        match (own == overlay.observer, is_isolated) {
-            (true, true) => {
-                Some(self.lost_traffic("its pod traffic reaches no other node".to_owned(), None))
-            }
-            (false, false) => {
-                let symptom = format!("pod traffic between it and {observer} is lost");
-                Some(self.lost_traffic(symptom, Some(observer)))
-            }
-            _ => None,
+        let (observers, peers): (Vec<_>, Vec<_>) = self
+            .health
+            .pool
+            .members
+            .keys()
+            .filter(|name| self.health.observed.current_facts(name).is_some())
+            .filter_map(|name| Some((name, overlay_address(nodes.get(name.as_str())?)?)))
+            .partition(|(_, address)| *address == overlay.observer);
+        let (observer, _) = *observers.first()?;
+        let is_observer_isolated = peers.len() > 1
+            && peers
+                .iter()
+                .all(|(_, address)| overlay.unreachable.contains(address));
+
+        if is_observer && is_observer_isolated {
+            Some(self.lost_traffic("its pod traffic reaches no other node".to_owned(), None))
+        } else if !is_observer && !is_observer_isolated {
+            let symptom = format!("pod traffic between it and {observer} is lost");
+            Some(self.lost_traffic(symptom, Some(observer)))
+        } else {
+            // The fault is reported for the other end.
+            None
         }
     }
 
+    /// Describes an interface address that is in the pool's pod CIDR, but not in the node's.
+    ///
     /// A Node that registers again may get another pod CIDR, which Flannel's bridge plugin rejects.
     fn stale_pod_cidr(&self, node: &NodeStatus) -> Option<String> {
         let pool = self.health.pool;
-        let assigned = node.pod_cidr.filter(|_| pool.cni == Cni::Flannel)?;
-        let stale = self.facts?.interface_addresses().find(|address| {
-            matches!(address, IpAddr::V4(it) if pool.pod_cidr.contains(it) && !assigned.contains(it))
+        if pool.cni != Cni::Flannel {
+            return None;
+        }
+
+        let assigned = node.pod_cidr?;
+        let mut addresses = self.facts?.interface_addresses();
+        let stale = addresses.find(|address| match address {
+            IpAddr::V4(address) => pool.pod_cidr.contains(address) && !assigned.contains(address),
+            IpAddr::V6(_) => false,
         })?;
+
         Some(format!(
             "its pod network still uses {stale}, but its pod CIDR is {assigned}"
         ))
     }
+}
+
+/// Returns a Ready node's address in Flannel's overlay, which is the first of its pod CIDR.
+fn overlay_address(node: &NodeStatus) -> Option<Ipv4Addr> {
+    if !node.ready {
+        return None;
+    }
+    Some(node.pod_cidr?.network())
 }
