@@ -1,4 +1,8 @@
 //! Observed state: timestamped results of SSH probes and Kubernetes watches.
+//!
+//! A failed attempt records its error next to the last good result. Choose the accessor
+//! accordingly: [`Observed::facts`] returns the last known facts, while [`Observed::current_facts`]
+//! and [`Observed::reachable_cluster`] return nothing while the source is unreachable.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -44,7 +48,17 @@ use crate::{
 /// Pods are routinely Pending for a short time during a rollout or drain.
 const PENDING_GRACE: SignedDuration = SignedDuration::from_mins(1);
 
-/// Process names are truncated to 15 characters by the kernel.
+/// The length to which the kernel truncates process names.
+const MAX_PROCESS_NAME_LEN: usize = 15;
+
+/// Parts of workload names that identify a GPU device plugin, or what installs one.
+const DEVICE_PLUGIN_NAMES: [&str; 3] = [
+    "nvidia-device-plugin",
+    "amdgpu-device-plugin",
+    "gpu-operator",
+];
+
+/// The processes of a node, with their names truncated to [`MAX_PROCESS_NAME_LEN`].
 const KUBERNETES_PROCESSES: [&str; 6] = [
     "etcd",
     "kube-apiserver",
@@ -74,8 +88,8 @@ impl Observed {
         let status = self.servers.get(server);
         let error = status.and_then(|status| status.error.as_ref());
         error.is_some_and(|error| error.kind.is_gone())
-            && self.reachable_cluster(pool).is_some_and(|it| {
-                let node = it.nodes.get(server.as_str());
+            && self.reachable_cluster(pool).is_some_and(|cluster| {
+                let node = cluster.nodes.get(server.as_str());
                 node.is_none_or(|node| !node.is_kubelet_up())
             })
     }
@@ -83,76 +97,91 @@ impl Observed {
     /// Returns whether a member is reachable over SSH but not Ready. Its pods cannot terminate
     /// without a working kubelet.
     pub fn is_kubelet_down(&self, pool: &PoolName, server: &ServerName) -> bool {
-        let reachable =
-            |status: &ServerStatus| status.error.is_none() && status.last_seen.is_some();
-        self.servers.get(server).is_some_and(reachable)
-            && self.reachable_cluster(pool).is_some_and(|it| {
-                let node = it.nodes.get(server.as_str());
+        let is_reachable = self
+            .servers
+            .get(server)
+            .is_some_and(|status| status.error.is_none() && status.last_seen.is_some());
+
+        is_reachable
+            && self.reachable_cluster(pool).is_some_and(|cluster| {
+                let node = cluster.nodes.get(server.as_str());
                 node.is_some_and(|node| !node.is_kubelet_up())
             })
     }
 
     /// Returns whether the operator has yet to install the CNI of a pool created without one.
     pub fn awaits_cni(&self, pool: &Pool) -> bool {
-        pool.cni == Cni::None
-            && self.pools.get(&pool.name).is_some_and(|cluster| {
-                let nodes = || cluster.nodes.values();
-                nodes().all(|node| !node.ready) && nodes().any(|node| node.lacks_cni)
-            })
+        if pool.cni != Cni::None {
+            return false;
+        }
+        let Some(cluster) = self.pools.get(&pool.name) else {
+            return false;
+        };
+
+        // A single Ready node shows that a CNI has been installed.
+        cluster.nodes.values().all(|node| !node.ready)
+            && cluster.nodes.values().any(|node| node.lacks_cni)
     }
 
     /// Returns whether a GPU server that joins the pool would get a device plugin.
     pub fn has_device_plugin(&self, pool: &Pool) -> bool {
-        // An operator's own plugin has no pod while the pool has no GPU node.
-        let is_plugin = |it: &PodTemplate| {
-            [
-                "nvidia-device-plugin",
-                "amdgpu-device-plugin",
-                "gpu-operator",
-            ]
-            .iter()
-            .any(|name| it.workload.name.contains(name))
-        };
-        pool.addons
+        let has_addon = pool
+            .addons
             .values()
-            .any(|it| it.provides.contains(&Capability::Gpu))
-            || self.pools.get(&pool.name).is_some_and(|cluster| {
-                cluster.nodes.values().any(|it| it.allocatable_gpus() > 0)
-                    || cluster.templates.iter().any(is_plugin)
-            })
+            .any(|addon| addon.provides.contains(&Capability::Gpu));
+        if has_addon {
+            return true;
+        }
+
+        let Some(cluster) = self.pools.get(&pool.name) else {
+            return false;
+        };
+        if cluster
+            .nodes
+            .values()
+            .any(|node| node.allocatable_gpus() > 0)
+        {
+            return true;
+        }
+
+        // An operator's own plugin has no pod while the pool has no GPU node, so look for its name.
+        cluster.templates.iter().any(|template| {
+            DEVICE_PLUGIN_NAMES
+                .iter()
+                .any(|name| template.workload.name.contains(name))
+        })
     }
 
     /// Returns the newest backup recorded on any of the pool's control planes.
     pub fn last_backup(&self, pool: &Pool) -> BackupStatus {
-        let backup_of = |name| {
-            let status = self.servers.get(name);
-            let facts = status.and_then(|status| status.facts.as_ref());
-            facts.map_or(BackupStatus::Unknown, |facts| facts.backup.clone())
-        };
-        let control_planes = pool.with_role(Role::ControlPlane);
-        BackupStatus::newest(control_planes.map(|(name, _)| backup_of(name)).collect())
+        let backups = pool
+            .with_role(Role::ControlPlane)
+            .map(|(name, _)| match self.facts(name) {
+                Some(facts) => facts.backup.clone(),
+                None => BackupStatus::Unknown,
+            });
+        BackupStatus::newest(backups.collect())
     }
 
     /// Returns the certificates that the last successful probe found on a control plane.
     pub fn certificates(&self, server: &ServerName) -> &[Certificate] {
-        let facts = self.servers.get(server).and_then(|it| it.facts.as_ref());
-        facts.map_or(&[], |it| &it.certificates)
+        self.facts(server).map_or(&[], |facts| &facts.certificates)
     }
 
     /// Returns when the first of a control plane's renewable certificates expires.
     pub fn renewal_deadline(&self, pool: &Pool, server: &ServerName) -> Option<Timestamp> {
-        let certificates = self.certificates(server).iter();
-        let renewable = certificates.filter(|it| it.is_renewable(pool.external_etcd));
-        renewable.map(|it| it.expires).min()
+        self.certificates(server)
+            .iter()
+            .filter(|certificate| certificate.is_renewable(pool.external_etcd))
+            .map(|certificate| certificate.expires)
+            .min()
     }
 
     /// Returns a control plane that lacks the key of one of the pool's CAs.
     pub fn external_ca<'a>(&self, pool: &'a Pool) -> Option<&'a ServerName> {
-        let mut names = pool.with_role(Role::ControlPlane).map(|(name, _)| name);
-        names.find(|name| {
-            let facts = self.servers.get(*name).and_then(|it| it.facts.as_ref());
-            facts.is_some_and(|it| it.external_ca)
-        })
+        pool.with_role(Role::ControlPlane)
+            .map(|(name, _)| name)
+            .find(|name| self.facts(name).is_some_and(|facts| facts.external_ca))
     }
 
     /// Returns the facts of the server's last successful probe, however old it is.
@@ -162,28 +191,33 @@ impl Observed {
 
     /// Returns the facts of a server whose last probe succeeded.
     pub fn current_facts(&self, server: &ServerName) -> Option<&Facts> {
-        let status = self.servers.get(server).filter(|it| it.error.is_none());
-        status?.facts.as_ref()
+        let status = self.servers.get(server)?;
+        if status.error.is_some() {
+            return None;
+        }
+        status.facts.as_ref()
     }
 
     /// Returns a member's containerd version: the installed one, unless its Node still reports an older one.
     pub fn containerd(&self, pool: &Pool, server: &ServerName) -> Option<ContainerdVersion> {
         let facts = self.facts(server)?;
         let release = leading_version(facts.containerd.as_ref()?)?;
+
         let node = self
             .pools
             .get(&pool.name)
-            .and_then(|it| it.nodes.get(server.as_str()));
-        let (release, revision) = match node.and_then(|it| it.containerd.clone()) {
+            .and_then(|cluster| cluster.nodes.get(server.as_str()));
+        let (release, revision) = match node.and_then(|node| node.containerd.clone()) {
             Some(running) if running < release => (running, None),
             _ => (release, facts.containerd_revision),
         };
         Some(ContainerdVersion { release, revision })
     }
 
+    /// Returns the status of a pool whose API server has responded and has no current error.
     pub fn reachable_cluster(&self, pool: &PoolName) -> Option<&ClusterStatus> {
         let cluster = self.pools.get(pool);
-        cluster.filter(|it| it.error.is_none() && it.last_seen.is_some())
+        cluster.filter(|cluster| cluster.error.is_none() && cluster.last_seen.is_some())
     }
 }
 
@@ -243,8 +277,13 @@ impl ServerStatus {
     /// Returns all preflight findings, errors first. They do not apply to a pool member.
     pub fn findings(&self) -> Vec<PreflightFinding> {
         let mut findings = self.facts.as_ref().map(check_facts).unwrap_or_default();
-        findings.extend(self.preflight.iter().flat_map(|it| &it.findings).cloned());
-        findings.sort_by_key(|it| it.severity);
+        findings.extend(
+            self.preflight
+                .iter()
+                .flat_map(|report| &report.findings)
+                .cloned(),
+        );
+        findings.sort_by_key(|finding| finding.severity);
         findings
     }
 
@@ -253,11 +292,11 @@ impl ServerStatus {
         self.error.is_none()
             && self
                 .usage
-                .is_some_and(|it| it.cpu.is_none() && it.cpu_times.is_some())
+                .is_some_and(|usage| usage.cpu.is_none() && usage.cpu_times.is_some())
     }
 }
 
-/// Host properties reported by `assets/steps/probe.sh`.
+/// Host properties reported by `assets/steps/standalone/probe.sh`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 #[expect(
@@ -358,23 +397,21 @@ pub struct Facts {
 impl Facts {
     /// Drops the listeners that match a process name, `PORT/tcp` or `PORT/udp` in `allowed`.
     pub fn ignore_services(&mut self, allowed: &[String]) {
-        self.listeners.retain(|listener| {
-            !allowed.iter().any(|entry| match entry.split_once('/') {
-                Some((port, protocol)) => listener.starts_with(&format!("{protocol} {port} ")),
-                // The kernel truncates process names.
-                None => process_name(listener) == entry.get(..15).unwrap_or(entry),
-            })
-        });
+        self.listeners
+            .retain(|listener| !allowed.iter().any(|service| is_service(listener, service)));
     }
 
     /// Removes what cleaning up a member of `pool` removes, to predict the facts of the spare.
     pub fn forget_membership(&mut self, pool: &Pool) {
-        (self.claim, self.cluster) = (None, None);
+        self.claim = None;
+        self.cluster = None;
         self.kubernetes.clear();
         self.ignore_services(&KUBERNETES_PROCESSES.map(str::to_owned));
+
         for networks in [&mut self.addresses, &mut self.routes] {
-            networks.retain(|it| {
-                !it.parse::<ipnet::Ipv4Net>()
+            networks.retain(|network| {
+                !network
+                    .parse::<ipnet::Ipv4Net>()
                     .is_ok_and(|net| pool.pod_cidr.contains(&net))
             });
         }
@@ -382,8 +419,9 @@ impl Facts {
 
     /// Returns [`Self::addresses`] without their prefix lengths.
     pub fn interface_addresses(&self) -> impl Iterator<Item = IpAddr> {
-        let addresses = self.addresses.iter();
-        addresses.filter_map(|cidr| cidr.split('/').next()?.parse().ok())
+        self.addresses
+            .iter()
+            .filter_map(|cidr| cidr.split('/').next()?.parse().ok())
     }
 
     pub fn has_admin_kubeconfig(&self) -> bool {
@@ -396,7 +434,9 @@ impl Facts {
 
     /// Returns whether the kubelet has exited and systemd is about to start it again.
     pub fn restarts_kubelet(&self) -> bool {
-        (self.kubernetes.iter()).any(|mark| mark == "kubelet-restarting")
+        self.kubernetes
+            .iter()
+            .any(|mark| mark == "kubelet-restarting")
     }
 
     /// Names the workloads that do not belong to a pool's node. A check that could not run counts
@@ -404,18 +444,19 @@ impl Facts {
     ///
     /// On a claimed server, the probe already excludes the pool's own pods.
     pub fn foreign_workloads(&self) -> BTreeSet<String> {
-        let containers = (self.containers > 0).then_some("containers");
-        let unchecked = self
-            .failed_check
-            .as_ref()
-            .map(|check| format!("not checked: {check}"));
-        let found = self.foreign_listeners().chain(containers);
-        found.map(str::to_owned).chain(unchecked).collect()
+        let mut workloads: BTreeSet<_> = self.foreign_listeners().map(str::to_owned).collect();
+        if self.containers > 0 {
+            workloads.insert("containers".to_owned());
+        }
+        if let Some(check) = &self.failed_check {
+            workloads.insert(format!("not checked: {check}"));
+        }
+        workloads
     }
 
     /// Names the listening processes that are not Kubernetes components.
     pub fn foreign_listeners(&self) -> impl Iterator<Item = &str> {
-        let names = self.listeners.iter().map(|it| process_name(it));
+        let names = self.listeners.iter().map(|listener| process_name(listener));
         names.filter(|name| !KUBERNETES_PROCESSES.contains(name))
     }
 }
@@ -441,9 +482,11 @@ impl Usage {
         let Some((times, earlier)) = self.cpu_times.zip(previous.cpu_times) else {
             return;
         };
+
         if self.uptime == previous.uptime {
             // Less than a second has passed, so a new value would mostly measure the probe itself.
-            (self.cpu, self.cpu_times) = (previous.cpu, previous.cpu_times);
+            self.cpu = previous.cpu;
+            self.cpu_times = previous.cpu_times;
         } else {
             self.cpu = times.millicores_since(earlier, cores);
         }
@@ -513,10 +556,13 @@ pub struct ClusterStatus {
 impl ClusterStatus {
     /// Returns the GPUs that the pods on `node` request.
     pub fn requested_gpus(&self, node: &NodeStatus) -> u64 {
-        let pods = node.placed.iter().filter_map(|(id, count)| {
-            Some(count_gpus(&self.templates.get(*id)?.extended).saturating_mul((*count).into()))
-        });
-        pods.fold(0, u64::saturating_add)
+        node.placed
+            .iter()
+            .filter_map(|&(id, pods)| {
+                let gpus_per_pod = count_gpus(&self.templates.get(id)?.extended);
+                Some(gpus_per_pod.saturating_mul(pods.into()))
+            })
+            .fold(0, u64::saturating_add)
     }
 
     /// Returns the templates of the pods on `node`, with a count for each.
@@ -650,7 +696,17 @@ impl NodeStatus {
     /// is ignored because most pods tolerate it.
     pub fn is_schedulable(&self) -> bool {
         let mut pressures = self.pressures.iter();
-        self.ready && !self.cordoned && pressures.all(|it| it.kind == PressureKind::Memory)
+        self.ready
+            && !self.cordoned
+            && pressures.all(|pressure| pressure.kind == PressureKind::Memory)
+    }
+}
+
+/// Returns whether `listener` belongs to `service`: a process name, `PORT/tcp` or `PORT/udp`.
+fn is_service(listener: &str, service: &str) -> bool {
+    match service.split_once('/') {
+        Some((port, protocol)) => listener.starts_with(&format!("{protocol} {port} ")),
+        None => process_name(listener) == service.get(..MAX_PROCESS_NAME_LEN).unwrap_or(service),
     }
 }
 
@@ -683,7 +739,7 @@ mod tests {
     #[test]
     fn foreign_workloads_exclude_kubernetes_components() {
         let foreign_workloads = |listeners: &[&str], containers| {
-            let listeners = listeners.iter().map(|it| (*it).to_owned()).collect();
+            let listeners = listeners.iter().map(|text| (*text).to_owned()).collect();
             let facts = Facts {
                 listeners,
                 containers,

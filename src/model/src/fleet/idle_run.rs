@@ -32,20 +32,29 @@ impl Fleet {
         &'a self,
         pool: &'a PoolName,
     ) -> impl Iterator<Item = (RunId, &'a IdleRun)> {
-        let runs = self.idle_runs.iter().map(|(id, run)| (*id, run));
-        runs.filter(move |(_, run)| run.pools.contains(pool))
+        self.idle_runs
+            .iter()
+            .filter(move |(_, run)| run.pools.contains(pool))
+            .map(|(id, run)| (*id, run))
     }
 
     /// Returns the idle run that is adding or removing `server`.
     pub fn moved_by(&self, server: &ServerName) -> Option<RunId> {
-        let mut runs = self.idle_runs.iter();
-        runs.find_map(|(id, run)| run.moving.contains(server).then_some(*id))
+        self.idle_runs
+            .iter()
+            .find(|(_, run)| run.moving.contains(server))
+            .map(|(id, _)| *id)
     }
 
     /// Returns the run that has reserved `server`, unless urgent work can take the server from it.
     pub fn changed_by(&self, server: &ServerName) -> Option<RunId> {
-        let reserved = self.busy.get(server).copied();
-        let active = reserved.filter(|run| !self.idle_runs.contains_key(run));
-        active.or_else(|| self.moved_by(server))
+        if let Some(run) = self.busy.get(server)
+            && !self.idle_runs.contains_key(run)
+        {
+            return Some(*run);
+        }
+
+        // An idle run keeps only the servers that it is adding or removing.
+        self.moved_by(server)
     }
 }

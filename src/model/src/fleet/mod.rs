@@ -1,4 +1,12 @@
 //! The desired state of all servers and pools.
+//!
+//! [`Fleet`] joins the inventory's servers with the store's records. The submodules define the
+//! records that belong to no single pool, and what follows from them:
+//!
+//! - [`server_state`] decides whether a server is a spare and, if not, why.
+//! - [`note`] and [`quarantine`] record why a server is out of service.
+//! - [`idle_run`] describes the open runs that urgent work may pass.
+//! - [`settings`] has the fleet-wide settings.
 
 pub mod idle_run;
 pub mod note;
@@ -21,6 +29,7 @@ use crate::{
 
 /// Fleet-wide rate limit: 1,000 servers are each sampled every 20 seconds.
 const SAMPLES_PER_SECOND: i64 = 50;
+
 /// Long enough for a normal reboot.
 const MIN_STALE_AGE: SignedDuration = SignedDuration::from_mins(3);
 
@@ -84,11 +93,10 @@ impl Fleet {
     /// Returns the inventory's `pooldeck_kubernetes` for a pool, which is that of its first enabled
     /// control plane. Without one, returns the pool's own settings.
     pub fn inventory_repos<'a>(&'a self, pool: &'a Pool) -> &'a Repos {
-        let control_planes = pool.with_role(Role::ControlPlane);
-        let mut servers = control_planes.filter_map(|(name, _)| self.servers.get(name));
-        servers
-            .find(|it| it.enabled)
-            .map_or(&pool.repos, |it| &it.repos)
+        pool.with_role(Role::ControlPlane)
+            .filter_map(|(name, _)| self.servers.get(name))
+            .find(|server| server.enabled)
+            .map_or(&pool.repos, |server| &server.repos)
     }
 
     pub fn empty(id: FleetId) -> Self {
@@ -134,27 +142,34 @@ impl Fleet {
     /// The primary name is the one in a pool, in a run or pending cleanup, otherwise the first
     /// alphabetically.
     pub fn find_duplicates(&mut self) {
-        let mut names: BTreeMap<&MachineId, Vec<&ServerName>> = BTreeMap::new();
+        let mut names_by_machine: BTreeMap<&MachineId, Vec<&ServerName>> = BTreeMap::new();
         for (name, machine) in &self.machines {
             if self.servers.contains_key(name) {
-                names.entry(machine).or_default().push(name);
+                names_by_machine.entry(machine).or_default().push(name);
             }
         }
+
         let members: BTreeSet<&ServerName> = self
             .pools
             .values()
             .flat_map(|pool| pool.members.keys())
             .collect();
-        let in_use = |name: &ServerName| {
-            members.contains(name)
-                || self.pending_cleanups.contains_key(name)
-                || self.busy.contains_key(name)
-        };
+
         let mut duplicates = BTreeMap::new();
-        for names in names.values().filter(|names| names.len() > 1) {
-            let primary = names.iter().find(|name| in_use(name)).unwrap_or(&names[0]);
-            let others = names.iter().filter(|name| *name != primary);
-            duplicates.extend(others.map(|name| ((*name).clone(), (*primary).clone())));
+        for names in names_by_machine.values().filter(|names| names.len() > 1) {
+            // Duplicates are never acted on, so a name that is in use must stay the primary one.
+            let in_use = names.iter().copied().find(|&name| {
+                members.contains(name)
+                    || self.pending_cleanups.contains_key(name)
+                    || self.busy.contains_key(name)
+            });
+            let primary = in_use.unwrap_or(names[0]);
+
+            for &name in names {
+                if name != primary {
+                    duplicates.insert(name.clone(), primary.clone());
+                }
+            }
         }
         self.duplicates = duplicates;
     }

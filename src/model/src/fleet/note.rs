@@ -13,10 +13,13 @@ use crate::{Diagnostic, RunId};
 
 /// A reason must fit in one table row.
 pub const MAX_REASON_CHARS: usize = 100;
+
 /// Allows for the time a command spends in the queue.
 const QUEUE_GRACE: SignedDuration = SignedDuration::from_mins(2);
+
 /// The longest a note can stay active.
 pub const MAX_DURATION: SignedDuration = SignedDuration::from_hours(90 * 24);
+
 /// Accepted expiry formats, for help text.
 pub const EXPIRY_EXAMPLES: &str = "2h, 30m, 3d, 18:30 or 2026-11-23 08:00";
 
@@ -71,12 +74,14 @@ impl Note {
                 format!("use one line of at most {MAX_REASON_CHARS} characters"),
             ));
         }
+
         if until <= at {
             return Err(ExpiryError::Past(until.to_string()).into());
         }
         if MAX_DURATION + QUEUE_GRACE < until.duration_since(at) {
             return Err(ExpiryError::TooFar(until.to_string()).into());
         }
+
         Ok(Self {
             by: by.to_owned(),
             at,
@@ -121,13 +126,16 @@ impl From<ExpiryError> for Diagnostic {
 pub fn parse_expiry(text: &str, now: Timestamp, zone: &TimeZone) -> Result<Timestamp, ExpiryError> {
     let text = text.trim();
     let malformed = || ExpiryError::Malformed(text.to_owned());
+
     let at = match parse_duration(text) {
         Some(span) if MAX_DURATION < span => return Err(ExpiryError::TooFar(text.to_owned())),
         Some(span) => now.checked_add(span).map_err(|_| malformed())?,
         None => parse_future_time(text, now, zone).ok_or_else(malformed)?,
     };
+
     // Truncate to seconds so that the value survives formatting and parsing.
     let at = Timestamp::from_second(at.as_second()).map_err(|_| malformed())?;
+
     match at.duration_since(now) {
         ahead if ahead <= SignedDuration::ZERO => Err(ExpiryError::Past(text.to_owned())),
         ahead if MAX_DURATION < ahead => Err(ExpiryError::TooFar(text.to_owned())),
@@ -137,58 +145,79 @@ pub fn parse_expiry(text: &str, now: Timestamp, zone: &TimeZone) -> Result<Times
 
 /// Parses `2h`, `1h30m` or `3d`.
 fn parse_duration(text: &str) -> Option<SignedDuration> {
+    /// Five digits cover two months in minutes and cannot overflow.
+    const MAX_DIGITS: usize = 5;
+
+    if text.is_empty() {
+        return None;
+    }
+
     let mut minutes = 0;
     let mut rest = text;
     while !rest.is_empty() {
         let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
-        // Five digits cover two months in minutes and cannot overflow.
-        let number: i64 = (digits <= 5).then(|| rest[..digits].parse().ok())??;
-        minutes += number
-            * match rest[digits..].chars().next()? {
-                'm' => 1,
-                'h' => 60,
-                'd' => 24 * 60,
-                _ => return None,
-            };
+        if digits > MAX_DIGITS {
+            return None;
+        }
+
+        let number: i64 = rest[..digits].parse().ok()?;
+        let minutes_per_unit = match rest[digits..].chars().next()? {
+            'm' => 1,
+            'h' => 60,
+            'd' => 24 * 60,
+            _ => return None,
+        };
+        minutes += number * minutes_per_unit;
         rest = &rest[digits + 1..];
     }
-    (!text.is_empty()).then(|| SignedDuration::from_mins(minutes))
+
+    Some(SignedDuration::from_mins(minutes))
 }
 
 /// Parses what [`parse_time`] does, or `Mon 08:00` as its next occurrence. A weekday alone means its midnight.
 fn parse_future_time(text: &str, now: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
-    let on_weekday = || {
-        let (day, time) = text.split_once(' ').unwrap_or((text, "00:00"));
-        let weekday = ["%A", "%a"]
-            .iter()
-            .find_map(|format| strtime::parse(format, day).ok()?.weekday())?;
-        let time = Time::strptime("%H:%M", time).ok()?;
-        let dates = zone.to_datetime(now).date().series(1.day()).take(8);
-        dates
-            .filter(|date| date.weekday() == weekday)
-            .filter_map(|date| zone.to_timestamp(date.to_datetime(time)).ok())
-            .find(|at| now < *at)
-    };
-    parse_time(text, now, zone).or_else(on_weekday)
+    if let Some(at) = parse_time(text, now, zone) {
+        return Some(at);
+    }
+
+    let (day, time) = text.split_once(' ').unwrap_or((text, "00:00"));
+    let weekday = ["%A", "%a"]
+        .iter()
+        .find_map(|format| strtime::parse(format, day).ok()?.weekday())?;
+    let time = Time::strptime("%H:%M", time).ok()?;
+
+    // Eight days, because the weekday may be today's and the time may have passed.
+    let dates = zone.to_datetime(now).date().series(1.day()).take(8);
+    dates
+        .filter(|date| date.weekday() == weekday)
+        .filter_map(|date| zone.to_timestamp(date.to_datetime(time)).ok())
+        .find(|at| now < *at)
 }
 
 /// Parses an RFC 3339 time, `2026-11-21 18:00` in `zone`, or `18:00` as its next occurrence after `now`.
 pub fn parse_time(text: &str, now: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
-    let at = |civil: DateTime| civil.to_zoned(zone.clone()).ok().map(|it| it.timestamp());
     if let Ok(exact) = text.parse() {
         return Some(exact);
     }
+
     if text.contains('-') {
         // This also accepts `2026-11-21T18:00`, and a date alone as its midnight.
-        return text.parse().ok().and_then(at);
+        return to_timestamp(text.parse().ok()?, zone);
     }
+
     let time = Time::strptime("%H:%M", text).ok()?;
     let today = zone.to_datetime(now).date();
-    let first = at(today.to_datetime(time))?;
-    if now < first {
-        return Some(first);
+    let at = to_timestamp(today.to_datetime(time), zone)?;
+    if now < at {
+        return Some(at);
     }
-    at(today.checked_add(1.day()).ok()?.to_datetime(time))
+
+    let tomorrow = today.checked_add(1.day()).ok()?;
+    to_timestamp(tomorrow.to_datetime(time), zone)
+}
+
+fn to_timestamp(local: DateTime, zone: &TimeZone) -> Option<Timestamp> {
+    Some(local.to_zoned(zone.clone()).ok()?.timestamp())
 }
 
 /// Parses a time that is not limited to the next 90 days: a duration from `now`, or what [`parse_expiry`] accepts.
@@ -197,10 +226,11 @@ pub fn parse_time(text: &str, now: Timestamp, zone: &TimeZone) -> Option<Timesta
 /// If the text is malformed.
 pub fn parse_moment(text: &str, now: Timestamp, zone: &TimeZone) -> Result<Timestamp, Diagnostic> {
     let text = text.trim();
-    let at = parse_duration(text).map_or_else(
-        || parse_future_time(text, now, zone),
-        |span| now.checked_add(span).ok(),
-    );
+    let at = match parse_duration(text) {
+        Some(span) => now.checked_add(span).ok(),
+        None => parse_future_time(text, now, zone),
+    };
+
     at.and_then(|at| Timestamp::from_second(at.as_second()).ok())
         .ok_or_else(|| {
             Diagnostic::invalid_input(

@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Facts, Fleet, MachineId, Note, PoolName, PreflightFinding, RunId, ServerName, ServerStatus,
-    host::claim::Claim,
 };
 
 /// Whether a server is available to pools. String payloads are reasons for display.
@@ -108,16 +107,22 @@ pub fn server_state(
     server: &ServerName,
     now: Timestamp,
 ) -> ServerState {
-    let is_managed = || {
-        fleet.pending_cleanups.contains_key(server)
-            || fleet.busy.contains_key(server)
-            || fleet.pool_of(server).is_some()
-    };
-    let listed = fleet.servers.get(server);
-    if !listed.is_some_and(|server| server.enabled) && !is_managed() {
+    let is_enabled = fleet
+        .servers
+        .get(server)
+        .is_some_and(|listed| listed.enabled);
+    if !is_enabled && !is_managed(fleet, server) {
         return ServerState::Disabled;
     }
+
     state_if_enabled(fleet, status, server, now)
+}
+
+/// Returns whether pooldeck is still responsible for `server`, whatever the inventory says.
+fn is_managed(fleet: &Fleet, server: &ServerName) -> bool {
+    fleet.pending_cleanups.contains_key(server)
+        || fleet.busy.contains_key(server)
+        || fleet.pool_of(server).is_some()
 }
 
 /// Like [`server_state`], but assumes the server is enabled. For display only; never use it to
@@ -128,12 +133,15 @@ pub fn state_if_enabled(
     server: &ServerName,
     now: Timestamp,
 ) -> ServerState {
+    // The fleet's records come first, because they hold whether or not the server responds.
     if let Some(run) = fleet.busy.get(server) {
         return ServerState::Busy(*run);
     }
     if let Some(pool) = fleet.pool_of(server) {
         return ServerState::Member(pool.name.clone());
     }
+
+    // Each of these records keeps a server that is in no pool from joining one.
     if let Some(window) = fleet.maintenance(server, now) {
         return ServerState::Maintenance(window.note.clone());
     }
@@ -149,19 +157,29 @@ pub fn state_if_enabled(
     if let Some(quarantine) = fleet.quarantined.get(server) {
         return ServerState::Quarantined(quarantine.reason());
     }
-    if fleet.is_in_standby(server) {
-        // Nothing can have changed on it since its last probe.
-        let last = status.and_then(|status| Some((status, status.facts.as_ref()?)));
-        let pinned = fleet.machines.get(server);
-        if last.is_some_and(|(status, facts)| {
-            state_from_facts(fleet, pinned, facts, status) == ServerState::Spare
-        }) {
-            return ServerState::Standby;
-        }
+
+    // Nothing can have changed on a server in standby, so its last probe counts however old it is.
+    if fleet.is_in_standby(server)
+        && let Some(status) = status
+        && let Some(facts) = &status.facts
+        && state_from_facts(fleet, fleet.machines.get(server), facts, status) == ServerState::Spare
+    {
+        return ServerState::Standby;
     }
     if fleet.powered_off.contains_key(server) {
         return ServerState::ShutDown;
     }
+
+    state_from_probe(fleet, status, server, now)
+}
+
+/// Classifies a free server by its last probe, or as unknown if that probe cannot be relied on.
+fn state_from_probe(
+    fleet: &Fleet,
+    status: Option<&ServerStatus>,
+    server: &ServerName,
+    now: Timestamp,
+) -> ServerState {
     let Some(status) = status else {
         return ServerState::Unknown("never probed".to_owned());
     };
@@ -171,20 +189,21 @@ pub fn state_if_enabled(
     let (Some(facts), Some(seen_at)) = (&status.facts, status.last_seen) else {
         return ServerState::Unknown("never probed".to_owned());
     };
+
+    // Facts from before the end of a run do not show what the run changed.
     // Ignore a release time in the future: the clock was wrong when it was written.
-    let released_at = fleet
-        .released_at
-        .get(server)
-        .filter(|released_at| **released_at <= now);
-    if released_at.is_some_and(|released_at| status.facts_at <= Some(*released_at)) {
+    if let Some(&released_at) = fleet.released_at.get(server)
+        && released_at <= now
+        && status.facts_at <= Some(released_at)
+    {
         return ServerState::Unknown("pending probe".to_owned());
     }
-    if now.duration_since(seen_at) > fleet.stale_after() {
-        return ServerState::Unknown(format!(
-            "last probed {} min ago",
-            now.duration_since(seen_at).as_mins()
-        ));
+
+    let age = now.duration_since(seen_at);
+    if age > fleet.stale_after() {
+        return ServerState::Unknown(format!("last probed {} min ago", age.as_mins()));
     }
+
     state_from_facts(fleet, fleet.machines.get(server), facts, status)
 }
 
@@ -195,17 +214,21 @@ fn foreign_workloads_suffix(facts: Option<&Facts>) -> String {
     if workloads.is_empty() {
         return String::new();
     }
+
     let names: Vec<String> = workloads.into_iter().collect();
     format!("; now in use ({})", names.join(", "))
 }
 
 /// Classifies an enabled server that the store considers free.
+///
+/// `pinned` is the machine ID that was first observed under the server's name.
 pub fn state_from_facts(
     fleet: &Fleet,
     pinned: Option<&MachineId>,
     facts: &Facts,
     status: &ServerStatus,
 ) -> ServerState {
+    // A claim names the owner of whatever the later checks would find.
     if let Some(claim) = &facts.claim {
         return if claim.belongs_to(&fleet.id) {
             let reason = format!("still claimed by pool {}", claim.pool);
@@ -214,9 +237,12 @@ pub fn state_from_facts(
             ServerState::Foreign(claim.describe())
         };
     }
+
     if pinned.is_some() && pinned != facts.machine.as_ref() {
         return ServerState::Unknown("machine ID changed".to_owned());
     }
+
+    // A Kubernetes node also has containers and listeners, so it must be recognized before them.
     if let Some(cluster) = &facts.cluster {
         return ServerState::Foreign(format!("node of the cluster at {cluster}"));
     }
@@ -226,6 +252,7 @@ pub fn state_from_facts(
             facts.kubernetes.join(", ")
         ));
     }
+
     if facts.containers > 0 {
         return ServerState::InUse(format!("running containers: {}", facts.containers));
     }
@@ -237,14 +264,18 @@ pub fn state_from_facts(
             format!("{first} and {more} more")
         });
     }
+
+    // Finding no workload proves nothing if one of the checks could not run.
     if let Some(check) = &facts.failed_check {
         return ServerState::Unknown(format!("failed to check {check}"));
     }
-    let errors = status
+
+    let errors: Vec<String> = status
         .findings()
         .into_iter()
-        .filter(PreflightFinding::is_error);
-    let errors: Vec<String> = errors.map(|it| it.message).collect();
+        .filter(PreflightFinding::is_error)
+        .map(|finding| finding.message)
+        .collect();
     if errors.is_empty() {
         ServerState::Spare
     } else {
@@ -271,7 +302,10 @@ impl PendingCleanup {
     ///
     /// In a recovered or restored store, this record can predate the server's current membership.
     pub fn may_be_obsolete(&self, facts: &Facts) -> bool {
-        let later = |claim: &Claim| claim.is_later_than(self.run);
-        facts.claim.as_ref().is_some_and(later) && facts.runs_kubelet()
+        let is_claimed_again = facts
+            .claim
+            .as_ref()
+            .is_some_and(|claim| claim.is_later_than(self.run));
+        is_claimed_again && facts.runs_kubelet()
     }
 }

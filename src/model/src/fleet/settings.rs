@@ -101,6 +101,7 @@ pub struct FleetSettingsUpdate {
 }
 
 impl FleetSettingsUpdate {
+    /// Returns `old` with the given fields applied. A `standby_after` of zero turns standby off.
     pub fn applied_to(self, old: FleetSettings) -> FleetSettings {
         FleetSettings {
             warm_spares: self.warm_spares.unwrap_or(old.warm_spares),
@@ -119,19 +120,23 @@ impl FleetSettingsUpdate {
 
 impl fmt::Display for FleetSettingsUpdate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let values = [
-            ("warm-spares", self.warm_spares),
-            ("reserve-spares", self.reserve_spares),
-            ("max-repairs-per-hour", self.max_repairs_per_hour),
-        ];
-        let changed = values
-            .into_iter()
-            .filter_map(|(name, value)| Some(format!("{name}={}", value?)))
-            .chain(self.ready_timeout.map(|it| format!("ready-timeout={it}")))
-            .chain(
-                self.standby_after
-                    .map(|after| format!("standby-after={:#}", after.0)),
-            );
-        f.write_str(&changed.collect::<Vec<_>>().join(" "))
+        let mut changes = Vec::new();
+        if let Some(count) = self.warm_spares {
+            changes.push(format!("warm-spares={count}"));
+        }
+        if let Some(count) = self.reserve_spares {
+            changes.push(format!("reserve-spares={count}"));
+        }
+        if let Some(count) = self.max_repairs_per_hour {
+            changes.push(format!("max-repairs-per-hour={count}"));
+        }
+        if let Some(timeout) = self.ready_timeout {
+            changes.push(format!("ready-timeout={timeout}"));
+        }
+        if let Some(Interval(after)) = self.standby_after {
+            changes.push(format!("standby-after={after:#}"));
+        }
+
+        f.write_str(&changes.join(" "))
     }
 }
