@@ -68,6 +68,8 @@ impl FromStr for AutomationMode {
     }
 }
 
+/// A pool's settings for auto-heal, autoscaling and certificate renewal.
+///
 /// The scale-down names and defaults are those of the Cluster Autoscaler FAQ.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AutomationSettings {
@@ -131,7 +133,8 @@ impl AutomationSettings {
     /// # Errors
     /// Names the first invalid setting.
     pub fn validate(&self) -> Result<(), Diagnostic> {
-        let (min, max) = (self.min, self.upper_limit());
+        let min = self.min;
+        let max = self.upper_limit();
         if !max.covers(min) {
             let message = if min.cores > max.cores {
                 format!("min-cores {} is above max-cores {}", min.cores, max.cores)
@@ -148,6 +151,7 @@ impl AutomationSettings {
                 "lower the minimum, or raise the maximum (0 is unlimited)",
             ));
         }
+
         for (name, value, limit) in [
             ("headroom", self.headroom, 80),
             ("scale-down-utilization", self.scale_down_utilization, 100),
@@ -159,6 +163,7 @@ impl AutomationSettings {
                 ));
             }
         }
+
         for (name, value) in [
             ("heal-after", self.heal_after),
             ("scale-down-unneeded-time", self.scale_down_unneeded_time),
@@ -174,6 +179,7 @@ impl AutomationSettings {
                 ));
             }
         }
+
         Ok(())
     }
 
@@ -200,12 +206,17 @@ impl AutomationSettings {
 
     /// Formats the settings of autoscaling.
     pub fn describe_autoscale(&self) -> String {
-        let limit =
-            |name: &str, capacity: Capacity| Some(format!("{name} {}", capacity.format_nonzero()?));
         let mut parts = vec![self.autoscale.to_string()];
-        parts.extend(limit("min", self.min));
-        parts.extend(limit("max", self.max));
-        parts.extend((self.headroom > 0).then(|| format!("headroom {}%", self.headroom)));
+
+        if let Some(min) = self.min.format_nonzero() {
+            parts.push(format!("min {min}"));
+        }
+        if let Some(max) = self.max.format_nonzero() {
+            parts.push(format!("max {max}"));
+        }
+        if self.headroom > 0 {
+            parts.push(format!("headroom {}%", self.headroom));
+        }
         if self.autoscale != AutomationMode::Off {
             parts.push(format!(
                 "shrink below {}% for {:#}, cooldown {:#}",
@@ -214,6 +225,7 @@ impl AutomationSettings {
                 self.scale_down_delay_after_add
             ));
         }
+
         parts.join(", ")
     }
 
@@ -231,12 +243,12 @@ impl AutomationSettings {
 
 /// Parses a duration such as `90s`, `1h30m` or `7d`. A day has 24 hours.
 pub fn parse_duration(text: &str) -> Result<SignedDuration, Diagnostic> {
-    let span = text.parse::<jiff::Span>();
-    let duration = span.and_then(|it| it.to_duration(jiff::SpanRelativeTo::days_are_24_hours()));
-    duration.map_err(|_| {
-        Diagnostic::invalid_input(
-            format!("invalid duration `{text}`"),
-            "use a number and a unit, such as 90s, 5m or 2h",
-        )
-    })
+    text.parse::<jiff::Span>()
+        .and_then(|span| span.to_duration(jiff::SpanRelativeTo::days_are_24_hours()))
+        .map_err(|_| {
+            Diagnostic::invalid_input(
+                format!("invalid duration `{text}`"),
+                "use a number and a unit, such as 90s, 5m or 2h",
+            )
+        })
 }

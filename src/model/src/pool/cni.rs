@@ -81,7 +81,9 @@ impl FlannelRelease {
 impl Cni {
     /// Returns the add-on that installs this CNI, if one does.
     pub fn addon(self) -> Option<AddonName> {
-        let is_addon = matches!(self, Self::Calico | Self::Cilium);
-        self.to_string().parse().ok().filter(|_| is_addon)
+        match self {
+            Self::Calico | Self::Cilium => self.to_string().parse().ok(),
+            Self::Flannel | Self::None => None,
+        }
     }
 }

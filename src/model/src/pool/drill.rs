@@ -37,7 +37,9 @@ pub struct Latency {
 impl DrillReport {
     /// Returns the share of failed requests, from 0 to 100. `None` if there were no requests.
     pub fn error_percent(&self) -> Option<f64> {
-        (self.requests > 0)
-            .then(|| f64::from(self.failed_requests) * 100.0 / f64::from(self.requests))
+        if self.requests == 0 {
+            return None;
+        }
+        Some(f64::from(self.failed_requests) * 100.0 / f64::from(self.requests))
     }
 }

@@ -8,7 +8,10 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use crate::Diagnostic;
+use crate::{
+    Diagnostic,
+    name::{MAX_DNS_NAME_LEN, is_label},
+};
 
 /// The port of kube-apiserver on every control plane.
 pub const API_PORT: u16 = 6443;
@@ -76,34 +79,30 @@ impl FromStr for HostPort {
     type Err = Diagnostic;
 
     fn from_str(text: &str) -> Result<Self, Diagnostic> {
-        let is_label = |label: &str| {
-            (1..=63).contains(&label.len())
-                && !label.starts_with('-')
-                && !label.ends_with('-')
-                && label.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
-        };
-        let is_host = |host: &str| {
-            if host.chars().all(|c| c.is_ascii_digit() || c == '.') {
-                host.parse::<Ipv4Addr>().is_ok()
-            } else {
-                host.len() <= 253 && host.split('.').all(is_label)
-            }
-        };
-        text.split_once(':')
-            .filter(|(host, _)| is_host(host))
-            .and_then(|(host, port)| {
-                Some(Self {
-                    host: host.to_ascii_lowercase(),
-                    port: port.parse().ok().filter(|port| *port != 0)?,
-                })
-            })
-            .ok_or_else(|| {
-                Diagnostic::invalid_input(
-                    format!("invalid endpoint `{text}`"),
-                    "use HOST:PORT, such as api.example.com:6443",
-                )
-            })
+        if let Some((host, port)) = text.split_once(':')
+            && is_host(host)
+            && let Ok(port) = port.parse()
+            && port != 0
+        {
+            let host = host.to_ascii_lowercase();
+            return Ok(Self { host, port });
+        }
+
+        Err(Diagnostic::invalid_input(
+            format!("invalid endpoint `{text}`"),
+            "use HOST:PORT, such as api.example.com:6443",
+        ))
     }
+}
+
+/// Returns whether `host` is an IPv4 address, or a DNS name in any case.
+fn is_host(host: &str) -> bool {
+    // A mistyped address, such as `10.0.0.300`, would otherwise pass as a name.
+    if host.chars().all(|c| c.is_ascii_digit() || c == '.') {
+        return host.parse::<Ipv4Addr>().is_ok();
+    }
+
+    host.len() <= MAX_DNS_NAME_LEN && host.to_ascii_lowercase().split('.').all(is_label)
 }
 
 impl TryFrom<String> for HostPort {

@@ -62,6 +62,7 @@ impl Fit {
         }
     }
 
+    /// Formats the CPU request of one pod in cores, without trailing zeros: `0.25`.
     fn cores(self) -> String {
         let text = format!(
             "{}.{:03}",
@@ -83,41 +84,43 @@ impl FromStr for Fit {
                 "write PODSxCPU,MEMORY[,Ngpu], such as 60x1,4GiB, 200x250m,512MiB or 8x4,32GiB,1gpu",
             )
         };
+
         let (pods, requests) = text
             .split_once('x')
             .ok_or_else(|| invalid("the number of pods is missing"))?;
-        let pods = pods
-            .parse()
-            .ok()
-            .filter(|pods| (1..=MAX_PODS).contains(pods));
         let (cpu, memory, gpus) = match requests.split(',').collect::<Vec<_>>()[..] {
             [cpu, memory] => (cpu, memory, Some(0)),
-            [cpu, memory, gpus] => (
-                cpu,
-                memory,
-                gpus.to_lowercase()
-                    .trim_end_matches('s')
-                    .strip_suffix("gpu")
-                    .and_then(|gpus| gpus.parse().ok()),
-            ),
+            [cpu, memory, gpus] => (cpu, memory, parse_gpus(gpus)),
             _ => return Err(invalid("expected the CPU and memory of one pod")),
         };
-        let millicores = parse_milli(cpu).and_then(|millicores| u32::try_from(millicores).ok());
+
         let memory: Bytes = memory
             .parse()
             .map_err(|error: Diagnostic| invalid(&error.message))?;
+        let Ok(pods @ 1..=MAX_PODS) = pods.parse() else {
+            return Err(invalid("the number of pods must be from 1 to 150000"));
+        };
+        let millicores = parse_milli(cpu)
+            .and_then(|millicores| u32::try_from(millicores).ok())
+            .ok_or_else(|| invalid("the CPU request is malformed"))?;
+        let gpus = gpus.ok_or_else(|| invalid("the number of GPUs is malformed"))?;
+
         Ok(Self {
-            pods: pods.ok_or_else(|| invalid("the number of pods must be from 1 to 150000"))?,
+            pods,
             requests: Resources {
-                millicores: millicores
-                    .ok_or_else(|| invalid("the CPU request is malformed"))?
-                    .into(),
+                millicores: millicores.into(),
                 memory,
             },
-            gpus: gpus.ok_or_else(|| invalid("the number of GPUs is malformed"))?,
+            gpus,
             survive: 0,
         })
     }
+}
+
+/// Parses `1gpu` or `2GPUs`.
+fn parse_gpus(text: &str) -> Option<u32> {
+    let text = text.to_lowercase();
+    text.trim_end_matches('s').strip_suffix("gpu")?.parse().ok()
 }
 
 /// Formats the value of `--fit`, which does not include [`Fit::survive`].

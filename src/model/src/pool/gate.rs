@@ -40,12 +40,13 @@ pub enum GateState {
 }
 
 impl GateState {
-    /// Parses `STATE TEXT`, as `assets/steps/inspect-control-plane.sh` prints it.
+    /// Parses `STATE TEXT`, as `assets/steps/standalone/inspect-control-plane.sh` prints it.
     pub fn parse(response: Result<String, String>) -> Self {
         let line = match response {
             Ok(line) => line,
             Err(error) => return Self::Unknown(error),
         };
+
         match line.split_once(' ') {
             Some(("open", text)) => Self::Open(text.to_owned()),
             Some(("closed", text)) => Self::Closed(text.to_owned()),
@@ -78,73 +79,108 @@ impl Gate {
         )
     }
 
-    /// Returns the line that `assets/steps/gate.sh` reads, with `-` for an omitted field:
+    /// Returns the line that `assets/steps/node/gate.sh` reads, with `-` for an omitted field:
     /// `is|not NAMESPACE NAME TYPE SELECTOR JSONPATH VALUE`, or `job NAMESPACE CRONJOB`.
     pub fn record(&self) -> &str {
         &self.record
     }
 }
 
+/// Returns whether `text` could name a Kubernetes type or object. It cannot be mistaken for a flag.
 fn is_name(text: &str) -> bool {
-    text.starts_with(|it: char| it.is_ascii_alphanumeric())
+    text.starts_with(|c: char| c.is_ascii_alphanumeric())
         && text
             .chars()
-            .all(|it| it.is_ascii_alphanumeric() || ".-_:".contains(it))
+            .all(|c| c.is_ascii_alphanumeric() || ".-_:".contains(c))
 }
 
 /// Removes one pair of enclosing quotes, which a command copied from a shell may have.
 fn unquote(text: &str) -> &str {
-    let strip = |quote| text.strip_prefix(quote)?.strip_suffix(quote);
-    strip('\'').or_else(|| strip('"')).unwrap_or(text)
+    QUOTES
+        .into_iter()
+        .find_map(|quote| text.strip_prefix(quote)?.strip_suffix(quote))
+        .unwrap_or(text)
 }
 
-/// Converts the value of `--for` to a comparison, a path and a value.
-fn parse_condition(text: &str) -> Option<(&'static str, String, &str)> {
-    if let Some(condition) = text.strip_prefix("condition=") {
-        let (kind, status) = condition.split_once('=').unwrap_or((condition, "True"));
-        let status = ["True", "False"]
+/// The value of `--for`: a comparison of one field with a value.
+struct Condition<'a> {
+    /// `is` or `not`.
+    comparison: &'static str,
+    /// The field, in the syntax of kubectl's `-o jsonpath`.
+    path: String,
+    value: &'a str,
+}
+
+impl<'a> Condition<'a> {
+    fn parse(text: &'a str) -> Option<Self> {
+        match text.split_once('=')? {
+            ("condition", rest) => Self::parse_status(rest),
+            ("jsonpath", rest) => Self::parse_jsonpath(rest),
+            _ => None,
+        }
+    }
+
+    /// Parses `TYPE[=STATUS]`, which refers to an entry of `status.conditions`.
+    fn parse_status(text: &str) -> Option<Self> {
+        let (kind, status) = text.split_once('=').unwrap_or((text, "True"));
+        let value = ["True", "False"]
             .into_iter()
-            .find(|it| it.eq_ignore_ascii_case(status))?;
-        let mut kind = kind.split('/').all(is_name).then(|| kind.to_owned())?;
+            .find(|known| known.eq_ignore_ascii_case(status))?;
+        if !kind.split('/').all(is_name) {
+            return None;
+        }
+
         // kubectl ignores case, and a condition type without a domain starts with a capital.
+        let mut kind = kind.to_owned();
         if !kind.contains('/') {
             kind[..1].make_ascii_uppercase();
         }
-        let path = format!("{{.status.conditions[?(@.type==\"{kind}\")].status}}");
-        return Some(("is", path, status));
+
+        Some(Self {
+            comparison: "is",
+            path: format!("{{.status.conditions[?(@.type==\"{kind}\")].status}}"),
+            value,
+        })
     }
-    let text = text.strip_prefix("jsonpath=")?.trim_start_matches(QUOTES);
-    let (path, rest) = text.strip_prefix("{.")?.split_once('}')?;
-    let rest = rest.trim_start_matches(QUOTES);
-    let (comparison, value) = match rest.strip_prefix("!=") {
-        Some(value) => ("not", unquote(value)),
-        None => ("is", unquote(rest.strip_prefix('=')?)),
-    };
-    // With a stray quote, `!=` would match every value.
-    (!path.is_empty() && !path.contains('{') && !value.is_empty() && !value.contains(QUOTES))
-        .then(|| (comparison, format!("{{.{path}}}"), value))
+
+    /// Parses `{.PATH}=VALUE` or `{.PATH}!=VALUE`. Either side may be quoted.
+    fn parse_jsonpath(text: &'a str) -> Option<Self> {
+        let text = text.trim_start_matches(QUOTES);
+        let (path, rest) = text.strip_prefix("{.")?.split_once('}')?;
+        if path.is_empty() || path.contains('{') {
+            return None;
+        }
+
+        let rest = rest.trim_start_matches(QUOTES);
+        let (comparison, value) = match rest.strip_prefix("!=") {
+            Some(value) => ("not", unquote(value)),
+            None => ("is", unquote(rest.strip_prefix('=')?)),
+        };
+        // With a stray quote, `!=` would match every value.
+        if value.is_empty() || value.contains(QUOTES) {
+            return None;
+        }
+
+        Some(Self {
+            comparison,
+            path: format!("{{.{path}}}"),
+            value,
+        })
+    }
 }
 
-/// Returns the [record](Gate::record) of a gate, or the reason why it is invalid.
-fn parse(words: &[&str]) -> Result<String, &'static str> {
-    // All namespaces are the default.
-    let words = words
-        .iter()
-        .copied()
-        .filter(|it| !["-A", "--all-namespaces", "--all"].contains(it));
-    let words: Vec<_> = words.collect();
-    let (resource, mut rest) = match &words[..] {
-        [kind, name, rest @ ..] if !name.starts_with('-') => (format!("{kind}/{name}"), rest),
-        [resource, rest @ ..] => ((*resource).to_owned(), rest),
-        [] => return Err("it is empty"),
-    };
-    let mut options = BTreeMap::new();
-    while let [word, tail @ ..] = rest {
-        let (flag, value);
-        (flag, value, rest) = match (word.split_once('='), tail) {
-            (Some((flag, value)), _) => (flag, value, tail),
-            (None, [value, tail @ ..]) => (*word, *value, tail),
-            (None, []) => return Err("an option lacks its value"),
+/// The values of a gate's options, by the shortest spelling of their flag.
+type Options<'a> = BTreeMap<&'a str, &'a str>;
+
+/// Parses options that are written as `FLAG VALUE` or `FLAG=VALUE`.
+fn parse_options<'a>(words: &[&'a str]) -> Result<Options<'a>, &'static str> {
+    let mut options = Options::new();
+    let mut words = words.iter().copied();
+
+    while let Some(word) = words.next() {
+        let (flag, value) = match word.split_once('=') {
+            Some(pair) => pair,
+            None => (word, words.next().ok_or("an option lacks its value")?),
         };
         let flag = match flag {
             "-n" | "--namespace" => "-n",
@@ -152,36 +188,89 @@ fn parse(words: &[&str]) -> Result<String, &'static str> {
             "--for" | "--from" => flag,
             _ => return Err("the options are -n, -l, --for and --from"),
         };
+
         if options.insert(flag, unquote(value)).is_some() {
             return Err("an option is repeated");
         }
     }
+
+    Ok(options)
+}
+
+/// Returns the [record](Gate::record) of a gate, or the reason why it is invalid.
+fn parse(words: &[&str]) -> Result<String, &'static str> {
+    // These flags of kubectl change nothing, because all namespaces and objects are the default.
+    let words: Vec<_> = words
+        .iter()
+        .copied()
+        .filter(|word| !["-A", "--all-namespaces", "--all"].contains(word))
+        .collect();
+
+    // As in kubectl, `TYPE NAME` means `TYPE/NAME`.
+    let (resource, rest) = match &words[..] {
+        [kind, name, rest @ ..] if !name.starts_with('-') => (format!("{kind}/{name}"), rest),
+        [resource, rest @ ..] => ((*resource).to_owned(), rest),
+        [] => return Err("it is empty"),
+    };
+
+    let mut options = parse_options(rest)?;
     let namespace = options.remove("-n");
     if !namespace.is_none_or(is_label) {
         return Err("the namespace is invalid");
     }
-    if let Some(from) = options.remove("--from") {
-        let name = from.strip_prefix("cronjob/").filter(|it| is_name(it));
-        let job = (name.zip(namespace)).filter(|_| resource == "job" && options.is_empty());
-        let (name, namespace) = job.ok_or("write `job --from cronjob/NAME -n NAMESPACE`")?;
+
+    let Some(from) = options.remove("--from") else {
+        return wait_record(&resource, namespace, &options);
+    };
+
+    if resource == "job"
+        && options.is_empty()
+        && let Some(namespace) = namespace
+        && let Some(name) = from.strip_prefix("cronjob/")
+        && is_name(name)
+    {
         return Ok(format!("job {namespace} {name}"));
     }
-    let (kind, name) =
-        (resource.split_once('/')).map_or((&*resource, None), |it| (it.0, Some(it.1)));
+    Err("write `job --from cronjob/NAME -n NAMESPACE`")
+}
+
+/// Returns the record of a gate that waits for a condition on `resource`, which is `TYPE[/NAME]`.
+fn wait_record(
+    resource: &str,
+    namespace: Option<&str>,
+    options: &Options<'_>,
+) -> Result<String, &'static str> {
+    let (kind, name) = match resource.split_once('/') {
+        Some((kind, name)) => (kind, Some(name)),
+        None => (resource, None),
+    };
     if !is_name(kind) || !name.is_none_or(is_name) {
         return Err("it must start with TYPE or TYPE/NAME");
     }
-    let singular = kind.split('.').next().unwrap_or_default().to_lowercase();
-    if singular.trim_end_matches('s') == "secret" {
+
+    // kubectl accepts a type in any case, in the plural, and with a version or group after a dot.
+    let bare_kind = kind.split('.').next().unwrap_or_default().to_lowercase();
+    if bare_kind.trim_end_matches('s') == "secret" {
         return Err("the run would store and display the Secret's value");
     }
-    let selector = options.remove("-l");
-    if selector.is_some_and(|it| it.is_empty() || it.parse::<LabelSelector>().is_err()) {
+
+    let selector = options.get("-l").copied();
+    if selector.is_some_and(|text| text.is_empty() || text.parse::<LabelSelector>().is_err()) {
         return Err("the label selector is invalid");
     }
-    let (comparison, path, value) = (options.remove("--for").and_then(parse_condition))
+
+    let Condition {
+        comparison,
+        path,
+        value,
+    } = options
+        .get("--for")
+        .and_then(|text| Condition::parse(text))
         .ok_or("it needs `--for condition=TYPE[=False]` or `--for jsonpath={.PATH}=VALUE`")?;
-    let [namespace, name, selector] = [namespace, name, selector].map(|it| it.unwrap_or("-"));
+
+    let namespace = namespace.unwrap_or("-");
+    let name = name.unwrap_or("-");
+    let selector = selector.unwrap_or("-");
     Ok(format!(
         "{comparison} {namespace} {name} {kind} {selector} {path} {value}"
     ))
@@ -193,6 +282,7 @@ impl FromStr for Gate {
     fn from_str(text: &str) -> Result<Self, Diagnostic> {
         let words: Vec<_> = text.split_whitespace().collect();
         let text = words.join(" ");
+
         let record = if text.len() > MAX_LENGTH || text.contains(char::is_control) {
             Err("it is too long, or has control characters")
         } else {
@@ -204,6 +294,7 @@ impl FromStr for Gate {
                 "write it like the arguments of `kubectl wait`, such as 'deployment/db -n shop --for condition=Available'",
             )
         })?;
+
         Ok(Self { text, record })
     }
 }

@@ -11,14 +11,18 @@ use crate::{
     cluster::scheduling::{
         HOSTNAME_LABEL, Labels, Operator, Requirement, Selector, Taint, is_default,
     },
-    host::devices::DiskKind,
+    host::devices::{Devices, DiskKind},
+    name::{MAX_DNS_NAME_LEN, is_label},
 };
 
 /// The prefix of the labels that describe hardware. The inventory cannot use it.
 pub const PREFIX: &str = "pooldeck/";
+
 /// The Node annotation that lists the labels (`KEY`) and taints (`KEY:EFFECT`) that pooldeck has set.
 pub const MANAGED_ANNOTATION: &str = "pooldeck/managed";
+
 const MAX_VALUE_LEN: usize = 63;
+
 /// A parsed selector takes about 30 times its length in memory, and is copied into every plan.
 const MAX_SELECTOR_BYTES: usize = 1024;
 
@@ -82,14 +86,18 @@ impl LabelSelector {
         if self.is_empty() {
             return None;
         }
+
         let labels = server.all_labels(facts);
-        let value = |key: &str| {
-            labels
-                .get(key)
-                .or(server.zone.as_ref().filter(|_| key == "zone"))
-        };
-        (!self.matches_with(|key| value(key).map(String::as_str)))
-            .then(|| format!("does not match `{}`", self.text))
+        let is_match = self.matches_with(|key| match labels.get(key) {
+            Some(value) => Some(value.as_str()),
+            None if key == "zone" => server.zone.as_deref(),
+            None => None,
+        });
+        if is_match {
+            return None;
+        }
+
+        Some(format!("does not match `{}`", self.text))
     }
 
     /// Warns if `--only` with this selector leaves out no server, as a misspelled exclusion does, or if it
@@ -100,26 +108,34 @@ impl LabelSelector {
         observed: &Observed,
         named: impl IntoIterator<Item = &'a ServerName>,
     ) -> Option<String> {
-        let is_excluded = |server: &&Server| {
-            self.mismatch_reason(server, observed.facts(&server.name))
-                .is_some()
-        };
         if self.is_empty() {
             return None;
         }
-        if !fleet.servers.values().any(|server| is_excluded(&server)) {
+
+        let excludes_any = fleet
+            .servers
+            .values()
+            .any(|server| self.excludes(server, observed));
+        if !excludes_any {
             return Some(format!(
                 "`{self}` excludes no server; check its spelling against `pooldeck server show`"
             ));
         }
+
         let server = named
             .into_iter()
             .filter_map(|name| fleet.servers.get(name))
-            .find(is_excluded)?;
+            .find(|server| self.excludes(server, observed))?;
         Some(format!(
             "{} does not match `{self}`, but is used because it is named",
             server.name
         ))
+    }
+
+    /// Returns whether `--only` with this selector leaves out `server`.
+    fn excludes(&self, server: &Server, observed: &Observed) -> bool {
+        self.mismatch_reason(server, observed.facts(&server.name))
+            .is_some()
     }
 
     /// Like [`Selector::matches_with`].
@@ -129,10 +145,13 @@ impl LabelSelector {
 
     /// Fails if the selector matches no enabled server, in a pool or not.
     pub fn require_match(&self, fleet: &Fleet, observed: &Observed) -> Result<(), Diagnostic> {
-        let mut servers = fleet.servers.values().filter(|it| it.enabled);
-        if self.is_empty() || servers.any(|it| self.matches(it, observed.facts(&it.name))) {
+        let mut servers = fleet.servers.values().filter(|server| server.enabled);
+        if self.is_empty()
+            || servers.any(|server| self.matches(server, observed.facts(&server.name)))
+        {
             return Ok(());
         }
+
         let message = format!("no enabled server matches the selector `{self}`");
         let hint = "see a server's labels with `pooldeck server show NAME`, and add some with `pooldeck_labels`";
         Err(Diagnostic::new(ErrorKind::FailedPrecondition, message).with_hint(hint))
@@ -143,60 +162,72 @@ impl FromStr for LabelSelector {
     type Err = Diagnostic;
 
     fn from_str(text: &str) -> Result<Self, Diagnostic> {
-        let (text, mut in_set) = (text.trim(), false);
+        let text = text.trim();
+        if text.is_empty() {
+            return Ok(Self::default());
+        }
         if text.len() > MAX_SELECTOR_BYTES {
             return Err(Diagnostic::invalid_input(
                 format!("the label selector exceeds {MAX_SELECTOR_BYTES} bytes"),
                 "give the servers or pods a common label, and select that",
             ));
         }
-        let parts = text.split(|c| {
-            in_set = c == '(' || in_set && c != ')';
-            c == ',' && !in_set
-        });
-        let requirements = parts.filter(|_| !text.is_empty()).map(|part| {
-            parse_requirement(part.trim()).ok_or_else(|| {
-                Diagnostic::invalid_input(
-                    format!("invalid requirement `{}` in the label selector", part.trim().escape_debug()),
+
+        let mut requirements = Vec::new();
+        for part in split_requirements(text) {
+            let Some(requirement) = parse_requirement(part) else {
+                return Err(Diagnostic::invalid_input(
+                    format!(
+                        "invalid requirement `{}` in the label selector",
+                        part.escape_debug()
+                    ),
                     "use KEY=VALUE, KEY!=VALUE, KEY in (A,B), KEY notin (A,B), KEY, !KEY, KEY>N or KEY<N, separated by commas",
-                )
-            })
-        });
+                ));
+            };
+            requirements.push(requirement);
+        }
+
         Ok(Self {
-            selector: Selector(requirements.collect::<Result<_, _>>()?),
+            selector: Selector(requirements),
             text: text.to_owned(),
         })
     }
 }
 
+/// Splits a selector at its commas, except those within a set such as `(a,b)`.
+fn split_requirements(text: &str) -> impl Iterator<Item = &str> {
+    let mut in_set = false;
+    text.split(move |c| {
+        match c {
+            '(' => in_set = true,
+            ')' => in_set = false,
+            _ => (),
+        }
+        c == ',' && !in_set
+    })
+    .map(str::trim)
+}
+
+/// Parses one requirement, such as `!gpu`, `gpu`, `rack in (a,b)` or `rack=a`.
 fn parse_requirement(text: &str) -> Option<Requirement> {
-    let requirement = |key: &str, operator, values: &[&str]| {
-        let values: Vec<_> = values
-            .iter()
-            .map(|it| it.trim_matches(' ').to_owned())
-            .collect();
-        (is_label_key(key) && values.iter().all(|it| is_label_value(it))).then(|| Requirement {
-            key: key.to_owned(),
-            operator,
-            values,
-        })
-    };
     if let Some(key) = text.strip_prefix('!') {
         return requirement(key.trim_matches(' '), Operator::DoesNotExist, &[]);
     }
-    let (key, rest) = text.split_at(text.find([' ', '=', '!', '<', '>']).unwrap_or(text.len()));
+
+    let key_end = text.find([' ', '=', '!', '<', '>']).unwrap_or(text.len());
+    let (key, rest) = text.split_at(key_end);
     let rest = rest.trim_start_matches(' ');
-    let set = |word| {
-        rest.strip_prefix(word)?
-            .trim_start_matches(' ')
-            .strip_prefix('(')?
-            .strip_suffix(')')
-    };
+    if rest.is_empty() {
+        return requirement(key, Operator::Exists, &[]);
+    }
+
     for (word, operator) in [("in", Operator::In), ("notin", Operator::NotIn)] {
-        if let Some(values) = set(word).filter(|it| !it.trim().is_empty()) {
-            return requirement(key, operator, &values.split(',').collect::<Vec<_>>());
+        if let Some(values) = rest.strip_prefix(word).and_then(parse_set) {
+            return requirement(key, operator, &values);
         }
     }
+
+    // `==` must be tried before its prefix `=`.
     let symbols = [
         ("==", Operator::In),
         ("=", Operator::In),
@@ -204,14 +235,44 @@ fn parse_requirement(text: &str) -> Option<Requirement> {
         (">", Operator::Gt),
         ("<", Operator::Lt),
     ];
-    match symbols
-        .iter()
-        .find_map(|(symbol, it)| Some((*it, rest.strip_prefix(symbol)?)))
-    {
-        Some((Operator::Gt | Operator::Lt, value)) if value.trim().parse::<i64>().is_err() => None,
-        Some((operator, value)) => requirement(key, operator, &[value]),
-        None => requirement(key, Operator::Exists, &[]).filter(|_| rest.is_empty()),
+    let (operator, value) = symbols
+        .into_iter()
+        .find_map(|(symbol, operator)| Some((operator, rest.strip_prefix(symbol)?)))?;
+
+    let needs_number = matches!(operator, Operator::Gt | Operator::Lt);
+    if needs_number && value.trim().parse::<i64>().is_err() {
+        return None;
     }
+    requirement(key, operator, &[value])
+}
+
+/// Returns the values of a set such as `(a,b)`, or `None` if it is malformed or empty.
+fn parse_set(text: &str) -> Option<Vec<&str>> {
+    let values = text
+        .trim_start_matches(' ')
+        .strip_prefix('(')?
+        .strip_suffix(')')?;
+    if values.trim().is_empty() {
+        return None;
+    }
+    Some(values.split(',').collect())
+}
+
+/// Builds a requirement, or returns `None` if the key or a value is invalid.
+fn requirement(key: &str, operator: Operator, values: &[&str]) -> Option<Requirement> {
+    let values: Vec<_> = values
+        .iter()
+        .map(|value| value.trim_matches(' ').to_owned())
+        .collect();
+    if !is_label_key(key) || !values.iter().all(|value| is_label_value(value)) {
+        return None;
+    }
+
+    Some(Requirement {
+        key: key.to_owned(),
+        operator,
+        values,
+    })
 }
 
 impl TryFrom<String> for LabelSelector {
@@ -246,18 +307,16 @@ pub fn is_label_value(text: &str) -> bool {
 
 /// Returns whether `text` is a valid label or taint key: a name with an optional DNS prefix.
 pub fn is_label_key(text: &str) -> bool {
-    let is_prefix = |prefix: &str| {
-        let is_part = |it: &str| {
-            !it.is_empty()
-                && is_label_value(it)
-                && !it.contains(|c: char| c == '_' || c.is_ascii_uppercase())
-        };
-        prefix.len() <= 253 && prefix.split('.').all(is_part)
+    let name = match text.split_once('/') {
+        Some((prefix, name)) if is_dns_name(prefix) => name,
+        Some(_) => return false,
+        None => text,
     };
-    let (prefix, name) = text
-        .split_once('/')
-        .map_or((None, text), |(prefix, name)| (Some(prefix), name));
-    !name.is_empty() && is_label_value(name) && prefix.is_none_or(is_prefix)
+    !name.is_empty() && is_label_value(name)
+}
+
+fn is_dns_name(text: &str) -> bool {
+    text.len() <= MAX_DNS_NAME_LEN && text.split('.').all(is_label)
 }
 
 /// Converts a product name to a label value: `Intel(R) Xeon(R) Gold 6230` to `Intel-Xeon-Gold-6230`.
@@ -265,7 +324,7 @@ fn to_label_value(name: &str) -> String {
     let name = name.replace("(R)", "").replace("(TM)", "");
     let words = name.split(|c: char| !c.is_ascii_alphanumeric() && c != '.');
     let mut value = words
-        .filter(|it| !it.is_empty())
+        .filter(|word| !word.is_empty())
         .collect::<Vec<_>>()
         .join("-");
     value.truncate(MAX_VALUE_LEN);
@@ -277,41 +336,12 @@ impl Server {
     /// and its hardware.
     pub fn node_labels(&self, facts: Option<&Facts>) -> Labels {
         let mut labels = self.labels.clone();
-        labels.extend(
-            self.zone
-                .clone()
-                .map(|it| ("topology.kubernetes.io/zone".to_owned(), it)),
-        );
-        let Some(Facts { devices, .. }) = facts else {
-            return labels;
-        };
-        let gpu = devices.gpus.first();
-        let number = |it: usize| (it > 0).then(|| it.to_string());
-        let disks =
-            |kind: DiskKind| number(devices.disks.iter().filter(|it| it.kind == kind).count());
-        let hardware = [
-            (
-                "cpu-model",
-                devices.cpu_model.as_deref().map(to_label_value),
-            ),
-            ("gpu-vendor", gpu.map(|it| it.vendor.to_string())),
-            ("gpu-model", gpu.map(|it| to_label_value(&it.model))),
-            ("gpu-count", number(devices.gpus.len())),
-            (
-                "gpu-memory",
-                gpu.and_then(|it| it.memory)
-                    .map(|it| (it.0 >> 20).to_string()),
-            ),
-            ("nvme-count", disks(DiskKind::Nvme)),
-            ("ssd-count", disks(DiskKind::Ssd)),
-            ("hdd-count", disks(DiskKind::Hdd)),
-            ("link-speed", devices.link_speed.map(|it| it.to_string())),
-        ];
-        labels.extend(
-            hardware
-                .into_iter()
-                .filter_map(|(name, value)| Some((format!("{PREFIX}{name}"), value?))),
-        );
+        if let Some(zone) = &self.zone {
+            labels.insert("topology.kubernetes.io/zone".to_owned(), zone.clone());
+        }
+        if let Some(facts) = facts {
+            add_hardware_labels(&mut labels, &facts.devices);
+        }
         labels
     }
 
@@ -323,24 +353,64 @@ impl Server {
     }
 }
 
+/// Adds the labels under [`PREFIX`]. Hardware that is absent or unknown gets no label.
+fn add_hardware_labels(labels: &mut Labels, devices: &Devices) {
+    let mut set = |name: &str, value: String| labels.insert(format!("{PREFIX}{name}"), value);
+
+    if let Some(model) = &devices.cpu_model {
+        set("cpu-model", to_label_value(model));
+    }
+
+    // A label has one value, so the first GPU stands for all of them.
+    if let Some(gpu) = devices.gpus.first() {
+        set("gpu-vendor", gpu.vendor.to_string());
+        set("gpu-model", to_label_value(&gpu.model));
+        set("gpu-count", devices.gpus.len().to_string());
+        if let Some(memory) = gpu.memory {
+            let mib = memory.0 >> 20;
+            set("gpu-memory", mib.to_string());
+        }
+    }
+
+    for (name, kind) in [
+        ("nvme-count", DiskKind::Nvme),
+        ("ssd-count", DiskKind::Ssd),
+        ("hdd-count", DiskKind::Hdd),
+    ] {
+        let count = devices
+            .disks
+            .iter()
+            .filter(|disk| disk.kind == kind)
+            .count();
+        if count > 0 {
+            set(name, count.to_string());
+        }
+    }
+
+    if let Some(speed) = devices.link_speed {
+        set("link-speed", speed.to_string());
+    }
+}
+
 /// Returns the labels with which a kubelet registers its Node.
 pub fn kubelet_labels(name: &str, facts: Option<&Facts>) -> Labels {
-    let arch = facts.map(|it| match it.arch.as_str() {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
-    });
-    let labels = [
-        (HOSTNAME_LABEL, Some(name)),
-        ("kubernetes.io/os", Some("linux")),
-        ("beta.kubernetes.io/os", Some("linux")),
-        ("kubernetes.io/arch", arch),
-        ("beta.kubernetes.io/arch", arch),
-    ];
+    let mut labels = Labels::new();
+    labels.insert(HOSTNAME_LABEL.to_owned(), name.to_owned());
+    labels.insert("kubernetes.io/os".to_owned(), "linux".to_owned());
+    labels.insert("beta.kubernetes.io/os".to_owned(), "linux".to_owned());
+
+    if let Some(facts) = facts {
+        // Kubernetes uses Go's names, not those of `uname -m`.
+        let arch = match facts.arch.as_str() {
+            "x86_64" => "amd64",
+            "aarch64" => "arm64",
+            other => other,
+        };
+        labels.insert("kubernetes.io/arch".to_owned(), arch.to_owned());
+        labels.insert("beta.kubernetes.io/arch".to_owned(), arch.to_owned());
+    }
+
     labels
-        .into_iter()
-        .filter_map(|(key, value)| Some((key.to_owned(), value?.to_owned())))
-        .collect()
 }
 
 /// Parses `KEY=VALUE:EFFECT` or `KEY:EFFECT`, as `kubectl taint` does.
@@ -359,8 +429,12 @@ impl FromStr for Taint {
                 "use KEY=VALUE:EFFECT or KEY:EFFECT, where EFFECT is NoSchedule, PreferNoSchedule or NoExecute",
             ));
         }
-        let [key, value, effect] = [key, value, effect].map(str::to_owned);
-        Ok(Self { key, value, effect })
+
+        Ok(Self {
+            key: key.to_owned(),
+            value: value.to_owned(),
+            effect: effect.to_owned(),
+        })
     }
 }
 

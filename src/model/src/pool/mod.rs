@@ -1,4 +1,14 @@
 //! Pools and their members. A pool is one kubeadm cluster with a desired size.
+//!
+//! [`Pool`] is the stored record, with a [`Member`] for each of its servers. The submodules define
+//! its settings, with their syntax and validation:
+//!
+//! - How the cluster is built: [`release`], [`repos`], [`overrides`], [`cni`], [`endpoint`] and
+//!   [`security`].
+//! - Which servers it gets, and when: [`labels`], [`fit`], [`schedule`] and [`automation`].
+//! - When its nodes may be disrupted: [`patching`], [`gate`] and [`window`].
+//!
+//! [`pool_update`] changes the settings that need no run, and [`drill`] has the result of a drill.
 
 pub mod automation;
 pub mod cni;
@@ -160,8 +170,8 @@ impl Pool {
 
     /// Returns whether the environment tag starts with `prod`, in any case.
     pub fn is_production(&self) -> bool {
-        let prefix = self.env.as_ref().and_then(|it| it.get(..4));
-        prefix.is_some_and(|it| it.eq_ignore_ascii_case("prod"))
+        let prefix = self.env.as_ref().and_then(|tag| tag.get(..4));
+        prefix.is_some_and(|prefix| prefix.eq_ignore_ascii_case("prod"))
     }
 
     /// Returns the host name of [`Endpoint::Hosts`]: `web.pooldeck.internal`.
@@ -196,8 +206,10 @@ impl Pool {
     /// Returns the member whose own address is the endpoint. Only an adopted cluster can have one.
     pub fn endpoint_owner(&self) -> Option<&ServerName> {
         let address: IpAddr = self.api().host.parse().ok()?;
-        let mut members = self.members.iter();
-        members.find_map(|(name, it)| (it.address == address).then_some(name))
+        self.members
+            .iter()
+            .find(|(_, member)| member.address == address)
+            .map(|(name, _)| name)
     }
 
     /// Returns a name that is in the certificate of each API server, whatever the endpoint.
@@ -214,8 +226,8 @@ impl Pool {
     /// an unfinished run has added more.
     pub fn intended_control_planes(&self) -> u8 {
         let present = u8::try_from(self.with_role(Role::ControlPlane).count()).unwrap_or(u8::MAX);
-        self.control_planes
-            .max(present.saturating_sub(1) / 2 * 2 + 1)
+        let rounded_down_to_odd = present.saturating_sub(1) / 2 * 2 + 1;
+        self.control_planes.max(rounded_down_to_odd)
     }
 
     /// Returns whether automation, a schedule, a loan or the renewal of the kubelets' serving
@@ -227,12 +239,15 @@ impl Pool {
             || !self.schedules.is_empty()
             || self.resized_by_schedule
             || !self.loans.is_empty()
-            || self.addons.values().any(|it| it.nodes.serving_certificates)
+            || self
+                .addons
+                .values()
+                .any(|addon| addon.nodes.serving_certificates)
     }
 
     /// Returns what the pool's add-ons together need on every node.
     pub fn node_requirements(&self) -> NodeRequirements {
-        self.addons.values().map(|it| &it.nodes).collect()
+        self.addons.values().map(|addon| &addon.nodes).collect()
     }
 
     /// Returns the key of the label by which `pool usage` groups pods and volume claims.
@@ -243,14 +258,17 @@ impl Pool {
     pub fn is_control_plane(&self, name: &ServerName) -> bool {
         self.members
             .get(name)
-            .is_some_and(|it| it.role == Role::ControlPlane)
+            .is_some_and(|member| member.role == Role::ControlPlane)
     }
 
     /// Returns the control-plane addresses in the order `member` tries them. A control plane starts
     /// with itself; workers are spread by address.
     pub fn api_addresses(&self, member: &Member) -> Vec<IpAddr> {
         let control_planes = self.with_role(Role::ControlPlane);
-        let mut addresses: Vec<IpAddr> = control_planes.map(|(_, it)| it.address).collect();
+        let mut addresses: Vec<IpAddr> = control_planes
+            .map(|(_, control_plane)| control_plane.address)
+            .collect();
+
         let own_index = addresses
             .iter()
             .position(|address| *address == member.address);
@@ -259,10 +277,12 @@ impl Pool {
             IpAddr::V6(address) => address.octets()[15],
         };
         let first = own_index.unwrap_or_else(|| usize::from(last_octet) % addresses.len().max(1));
+
         addresses.rotate_left(first);
         addresses
     }
 
+    /// Returns the members that have `role`, ordered by name.
     pub fn with_role(&self, role: Role) -> impl Iterator<Item = (&ServerName, &Member)> {
         self.members
             .iter()
@@ -276,11 +296,10 @@ impl Pool {
 
     /// Returns the members that run workloads, with the capacity that each contributes.
     pub fn workload_nodes(&self) -> impl Iterator<Item = (&ServerName, Capacity)> {
-        let members = self
-            .members
+        self.members
             .iter()
-            .filter(|(_, it)| self.runs_workloads(it.role));
-        members.map(|(name, it)| (name, it.role.usable(it.capacity)))
+            .filter(|(_, member)| self.runs_workloads(member.role))
+            .map(|(name, member)| (name, member.role.usable(member.capacity)))
     }
 
     /// Returns the total capacity for workloads.

@@ -18,6 +18,7 @@ impl Overrides {
     }
 }
 
+/// Merges `overrides` into `base`, as [`Overrides::apply`] describes. A null changes nothing.
 fn merge(base: &mut Value, overrides: &Value) {
     match (base, overrides) {
         (_, Value::Null) => (),
@@ -27,7 +28,7 @@ fn merge(base: &mut Value, overrides: &Value) {
             }
         }
         (Value::Array(base), Value::Array(overrides)) => {
-            base.retain(|item| overrides.iter().all(|it| identity(it) != identity(item)));
+            base.retain(|item| overrides.iter().all(|new| identity(new) != identity(item)));
             base.extend_from_slice(overrides);
         }
         (base, _) => base.clone_from(overrides),

@@ -8,7 +8,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{gate::Gate, labels::LabelSelector, window::Window};
-use crate::{AutomationMode, Diagnostic, units::Interval};
+use crate::{
+    AutomationMode, Diagnostic,
+    units::{Interval, duration_or},
+};
 
 /// Maximum number of `--gate` values per pool, and likewise of `--wait-for` selectors. It bounds the
 /// size of stored plans, which contain both lists.
@@ -54,34 +57,37 @@ impl PatchingSettings {
 
     /// Returns whether a pod matches a `wait_for` selector. `value` returns the pod's label for a key.
     pub fn awaits_pod<'a>(&self, value: impl Fn(&str) -> Option<&'a str>) -> bool {
-        self.wait_for.iter().any(|it| it.matches_with(&value))
+        self.wait_for
+            .iter()
+            .any(|selector| selector.matches_with(&value))
     }
 
     /// Formats the gates: `workloads available again; at most 15m`.
     pub fn describe_gates(&self) -> String {
-        let workloads = self
-            .workload_gate
-            .then(|| "workloads available again".to_owned());
-        let all = workloads
-            .into_iter()
-            .chain(self.gates.iter().map(Gate::to_string));
-        with_limit(all, self.gate_timeout)
+        let mut gates = Vec::new();
+        if self.workload_gate {
+            gates.push("workloads available again".to_owned());
+        }
+        gates.extend(self.gates.iter().map(Gate::to_string));
+
+        with_limit(&gates, self.gate_timeout)
     }
 
     /// Formats the selectors of the pods that drains wait for, and the limit.
     pub fn describe_wait(&self) -> String {
-        with_limit(
-            self.wait_for.iter().map(ToString::to_string),
-            self.wait_limit,
-        )
+        let selectors: Vec<_> = self.wait_for.iter().map(ToString::to_string).collect();
+        with_limit(&selectors, self.wait_limit)
     }
 
     /// Formats the mode and the window: `auto, Sun 02:00-06:00 UTC`.
     pub fn describe_auto_patch(&self) -> String {
-        let window = self.window.as_ref().map(|it| format!(", {it}"));
-        format!("{}{}", self.auto_patch, window.unwrap_or_default())
+        match &self.window {
+            Some(window) => format!("{}, {window}", self.auto_patch),
+            None => self.auto_patch.to_string(),
+        }
     }
 
+    /// Checks the ranges of the values, and that automatic patching has a window.
     fn validate(&self) -> Result<(), Diagnostic> {
         for (name, value, days) in [
             ("gate-timeout", self.gate_timeout, 1),
@@ -96,28 +102,33 @@ impl PatchingSettings {
                 ));
             }
         }
+
         if self.gates.len().max(self.wait_for.len()) > MAX_ITEMS {
             return Err(Diagnostic::invalid_input(
                 "too many gates or selectors",
                 format!("use at most {MAX_ITEMS} of each"),
             ));
         }
+
         if self.auto_patch == AutomationMode::Auto && self.window.is_none() {
             return Err(Diagnostic::invalid_input(
                 "auto-patch `auto` needs a maintenance window",
                 "set a window, such as 'Sun 02:00-06:00 Europe/Berlin'",
             ));
         }
+
         Ok(())
     }
 
     /// Fails if one awaited pod could use up every maintenance window.
     fn validate_wait_limit(&self) -> Result<(), Diagnostic> {
         let is_unattended = self.auto_patch == AutomationMode::Auto && !self.wait_for.is_empty();
-        let window = self.window.as_ref().filter(|_| is_unattended);
-        if let Some(length) = window
-            .map(Window::length)
-            .filter(|length| *length <= self.wait_limit)
+        if !is_unattended {
+            return Ok(());
+        }
+
+        if let Some(length) = self.window.as_ref().map(Window::length)
+            && length <= self.wait_limit
         {
             return Err(Diagnostic::invalid_input(
                 format!(
@@ -127,12 +138,14 @@ impl PatchingSettings {
                 "lower `--wait-limit`, or widen `--window`",
             ));
         }
+
         Ok(())
     }
 }
 
-fn with_limit(items: impl Iterator<Item = String>, limit: SignedDuration) -> String {
-    match items.collect::<Vec<_>>().join("; ") {
+/// Formats what a run waits for and for how long, or `none`.
+fn with_limit(items: &[String], limit: SignedDuration) -> String {
+    match items.join("; ") {
         text if text.is_empty() => "none".to_owned(),
         text => format!("{text}; at most {limit:#}"),
     }
@@ -196,15 +209,15 @@ impl PatchingUpdate {
     /// # Errors
     /// If a value or the resulting combination is invalid.
     pub fn apply(&self, old: &PatchingSettings) -> Result<PatchingSettings, Diagnostic> {
-        let time = |new: Option<Interval>, old| new.map_or(old, |it| it.0);
         let mut new = PatchingSettings {
             workload_gate: self.workload_gate.unwrap_or(old.workload_gate),
-            gate_timeout: time(self.gate_timeout, old.gate_timeout),
-            wait_limit: time(self.wait_limit, old.wait_limit),
+            gate_timeout: duration_or(self.gate_timeout, old.gate_timeout),
+            wait_limit: duration_or(self.wait_limit, old.wait_limit),
             auto_patch: self.auto_patch.unwrap_or(old.auto_patch),
-            patch_within: time(self.patch_within, old.patch_within),
+            patch_within: duration_or(self.patch_within, old.patch_within),
             ..old.clone()
         };
+
         if let Some(gates) = &self.gates {
             new.gates = parse_all(gates)?;
         }
@@ -212,23 +225,37 @@ impl PatchingUpdate {
             new.wait_for = parse_all(selectors)?;
         }
         if let Some(text) = &self.window {
-            new.window = parse_all::<Window>(std::slice::from_ref(text))?.pop();
-            if let Some(window) = &new.window {
-                window.next(Timestamp::UNIX_EPOCH)?;
-            }
+            new.window = parse_window(text)?;
         }
+
         // Settings that predate this rule must not block other changes.
         if old.validate_wait_limit().is_ok() {
             new.validate_wait_limit()?;
         }
-        new.validate().map(|()| new)
+        new.validate()?;
+        Ok(new)
     }
+}
+
+/// Parses a window in a time zone that this host knows. Blank text means no window.
+fn parse_window(text: &str) -> Result<Option<Window>, Diagnostic> {
+    if text.trim().is_empty() {
+        return Ok(None);
+    }
+
+    // Parsing does not resolve the time zone, but asking for any occurrence does.
+    let window: Window = text.parse()?;
+    window.next(Timestamp::UNIX_EPOCH)?;
+    Ok(Some(window))
 }
 
 /// Parses each string, skipping blank ones.
 fn parse_all<T: FromStr<Err = Diagnostic>>(texts: &[String]) -> Result<Vec<T>, Diagnostic> {
-    let texts = texts.iter().filter(|it| !it.trim().is_empty());
-    texts.map(|it| it.parse()).collect()
+    texts
+        .iter()
+        .filter(|text| !text.trim().is_empty())
+        .map(|text| text.parse())
+        .collect()
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ use crate::{
     Diagnostic, Pool, PoolName, Recipient, Role,
     cluster::pool_usage::parse_label_key,
     name::ScheduleName,
-    units::{Interval, Memory},
+    units::{Interval, Memory, duration_or},
 };
 
 /// A change to some of a pool's settings.
@@ -91,17 +91,14 @@ impl PoolUpdate {
     /// If the resulting settings are invalid.
     pub fn applied_to(&self, mut pool: Pool) -> Result<Pool, Diagnostic> {
         // An update from a remote client has not passed through the argument parsers.
-        let invalid = |cause: String| {
-            Diagnostic::new(crate::ErrorKind::InvalidInput, "invalid pool setting")
-                .with_cause(cause)
-        };
         if let Some(tag) = &self.env {
-            let tag = Pool::parse_env(tag).map_err(|it| invalid(it.to_owned()))?;
+            let tag = Pool::parse_env(tag).map_err(invalid_setting)?;
             pool.env = (!tag.is_empty()).then_some(tag);
         }
         if let Some(label) = &self.usage_label {
-            pool.usage_label = Some(parse_label_key(label).map_err(|it| invalid(it.to_string()))?);
+            pool.usage_label = Some(parse_label_key(label).map_err(invalid_setting)?);
         }
+
         if let Some(selector) = &self.selector {
             pool.scheduling.selector = selector.clone();
         }
@@ -109,13 +106,16 @@ impl PoolUpdate {
             pool.scheduling.control_plane_selector = selector.clone();
         }
         pool.protected = (pool.protected || self.protected) && !self.unprotected;
+
         pool.automation = self.automation.apply(pool.automation);
         pool.automation.validate()?;
         pool.patching = self.patching.apply(&pool.patching)?;
+
         pool.backups = self.backups.apply(pool.backups)?;
         if pool.backups.is_some() {
             pool.require_stacked_etcd()?;
         }
+
         for (name, schedule) in &self.schedules {
             pool.schedules.remove(name);
             if let Some(schedule) = schedule {
@@ -123,18 +123,20 @@ impl PoolUpdate {
                 pool.schedules.insert(name.clone(), schedule.clone());
             }
         }
+
         Ok(pool)
     }
 
     /// Returns why the pool's name must be typed if the update changes the pool.
     pub fn risk(&self) -> Option<String> {
-        let unprotected =
-            "removing less than a quarter of the pool will no longer require its name";
-        let risks = [
-            (self.unprotected, unprotected),
-            (self.backups.no_backups, "scheduled backups stop"),
-        ];
-        let risks: Vec<_> = risks.iter().filter(|it| it.0).map(|it| it.1).collect();
+        let mut risks = Vec::new();
+        if self.unprotected {
+            risks.push("removing less than a quarter of the pool will no longer require its name");
+        }
+        if self.backups.no_backups {
+            risks.push("scheduled backups stop");
+        }
+
         (!risks.is_empty()).then(|| risks.join("; "))
     }
 
@@ -143,46 +145,52 @@ impl PoolUpdate {
     /// It warns if the update sets auto-heal, autoscaling or auto-patch to `auto`, changes the
     /// backup keys, or lowers the backup retention.
     pub fn warnings(&self, current: &Pool) -> Vec<String> {
-        let turns_on = |new, old| new == Some(AutomationMode::Auto) && old != AutomationMode::Auto;
-        let heal = turns_on(self.automation.auto_heal, current.automation.auto_heal);
-        let scale = turns_on(self.automation.autoscale, current.automation.autoscale);
-        let patch = turns_on(self.patching.auto_patch, current.patching.auto_patch);
-        let risks = [
-            (
-                heal,
-                "auto-heal may reboot, replace and power off NotReady workers, and replace control planes, without confirmation",
-            ),
-            (
-                scale,
-                "autoscaling may add spares, and drain and remove underused workers, without confirmation",
-            ),
-            (
-                patch,
-                "auto-patch may drain, update and reboot servers in the maintenance window, without confirmation",
-            ),
-            (
-                heal,
+        let heal = becomes_auto(self.automation.auto_heal, current.automation.auto_heal);
+        let scale = becomes_auto(self.automation.autoscale, current.automation.autoscale);
+        let patch = becomes_auto(self.patching.auto_patch, current.patching.auto_patch);
+
+        // What the captain may then do by itself.
+        let mut risks = Vec::new();
+        if heal {
+            risks.push("auto-heal may reboot, replace and power off NotReady workers, and replace control planes, without confirmation");
+        }
+        if scale {
+            risks.push("autoscaling may add spares, and drain and remove underused workers, without confirmation");
+        }
+        if patch {
+            risks.push("auto-patch may drain, update and reboot servers in the maintenance window, without confirmation");
+        }
+
+        // What those actions can cost.
+        if heal {
+            risks.push(
                 "a replaced worker loses its emptyDir data and its pods without a controller",
-            ),
-            (
-                patch,
-                "automatic drains delete emptyDir data and pods without a controller; a PodDisruptionBudget or the wait-for setting protects them",
-            ),
-            (
-                patch && current.with_role(Role::ControlPlane).count() < 3,
-                "the Kubernetes API is down while a control plane of this pool reboots",
-            ),
-        ];
-        let risks = risks.into_iter().filter(|it| it.0);
-        let of_backups = current
-            .backups
-            .iter()
-            .flat_map(|old| self.backups.warnings(old));
-        risks
-            .map(|(_, warning)| warning.to_owned())
-            .chain(of_backups)
-            .collect()
+            );
+        }
+        if patch {
+            risks.push("automatic drains delete emptyDir data and pods without a controller; a PodDisruptionBudget or the wait-for setting protects them");
+
+            // etcd needs three members to keep its quorum while one is down.
+            if current.with_role(Role::ControlPlane).count() < 3 {
+                risks.push("the Kubernetes API is down while a control plane of this pool reboots");
+            }
+        }
+
+        let mut warnings: Vec<_> = risks.into_iter().map(str::to_owned).collect();
+        if let Some(old) = &current.backups {
+            warnings.extend(self.backups.warnings(old));
+        }
+        warnings
     }
+}
+
+/// Returns whether an update switches a mode to `auto` that was not `auto` before.
+fn becomes_auto(new: Option<AutomationMode>, old: AutomationMode) -> bool {
+    new == Some(AutomationMode::Auto) && old != AutomationMode::Auto
+}
+
+fn invalid_setting(cause: impl std::fmt::Display) -> Diagnostic {
+    Diagnostic::new(crate::ErrorKind::InvalidInput, "invalid pool setting").with_cause(cause)
 }
 
 impl Pool {
@@ -194,17 +202,20 @@ impl Pool {
         } else {
             "not protected"
         };
-        let label = self.usage_label.as_ref();
-        let label = label.map_or_else(String::new, |it| format!("; usage label {it}"));
-        let patching = Some(&self.patching).filter(|it| **it != PatchingSettings::default());
-        let patching = patching.map_or_else(String::new, |it| {
-            let (mode, gates, wait) = (
-                it.describe_auto_patch(),
-                it.describe_gates(),
-                it.describe_wait(),
-            );
+
+        let label = match &self.usage_label {
+            Some(label) => format!("; usage label {label}"),
+            None => String::new(),
+        };
+        let patching = if self.patching == PatchingSettings::default() {
+            String::new()
+        } else {
+            let mode = self.patching.describe_auto_patch();
+            let gates = self.patching.describe_gates();
+            let wait = self.patching.describe_wait();
             format!("; auto-patch {mode}; gates: {gates}; drains wait for: {wait}")
-        });
+        };
+
         format!(
             "{}: {env}, {protection}; {}; backups {}{label}{patching}",
             self.name,
@@ -292,9 +303,10 @@ impl AutomationUpdate {
     pub fn between(old: Option<AutomationSettings>, new: AutomationSettings) -> Self {
         macro_rules! changed {
             ($($field:ident).+) => {
-                old.is_none_or(|it| it.$($field).+ != new.$($field).+).then_some(new.$($field).+)
+                old.is_none_or(|old| old.$($field).+ != new.$($field).+).then_some(new.$($field).+)
             };
         }
+
         Self {
             auto_heal: changed!(auto_heal),
             heal_after: changed!(heal_after).map(Interval),
@@ -316,30 +328,29 @@ impl AutomationUpdate {
 
     /// Returns `old` with the given fields applied. The result is not validated.
     pub fn apply(&self, old: AutomationSettings) -> AutomationSettings {
-        let time = |new: Option<Interval>, old| new.map_or(old, |it| it.0);
         AutomationSettings {
             auto_heal: self.auto_heal.unwrap_or(old.auto_heal),
-            heal_after: time(self.heal_after, old.heal_after),
+            heal_after: duration_or(self.heal_after, old.heal_after),
             autoscale: self.autoscale.unwrap_or(old.autoscale),
             min: Capacity::new(
                 self.min_cores.unwrap_or(old.min.cores),
-                self.min_memory.map_or(old.min.memory, |it| it.0),
+                self.min_memory.map_or(old.min.memory, |memory| memory.0),
             )
             .with_gpus(self.min_gpus.unwrap_or(old.min.gpus)),
             max: Capacity::new(
                 self.max_cores.unwrap_or(old.max.cores),
-                self.max_memory.map_or(old.max.memory, |it| it.0),
+                self.max_memory.map_or(old.max.memory, |memory| memory.0),
             )
             .with_gpus(self.max_gpus.unwrap_or(old.max.gpus)),
             headroom: self.headroom.unwrap_or(old.headroom),
             scale_down_utilization: self
                 .scale_down_utilization
                 .unwrap_or(old.scale_down_utilization),
-            scale_down_unneeded_time: time(
+            scale_down_unneeded_time: duration_or(
                 self.scale_down_unneeded_time,
                 old.scale_down_unneeded_time,
             ),
-            scale_down_delay_after_add: time(
+            scale_down_delay_after_add: duration_or(
                 self.scale_down_delay_after_add,
                 old.scale_down_delay_after_add,
             ),
@@ -375,15 +386,23 @@ pub struct BackupUpdate {
 impl BackupUpdate {
     /// Returns the update that replaces the whole schedule. `None` turns it off.
     pub fn to(settings: Option<BackupSettings>) -> Self {
+        let Some(settings) = settings else {
+            return Self {
+                no_backups: true,
+                ..Self::default()
+            };
+        };
+
         Self {
-            no_backups: settings.is_none(),
-            backup_every: settings.as_ref().map(|it| it.every),
-            backup_keep: settings.as_ref().map(|it| it.keep),
-            backup_to: settings.as_ref().map(|it| it.target.destination.clone()),
-            backup_recipient: settings.map(|it| it.target.recipients).unwrap_or_default(),
+            no_backups: false,
+            backup_every: Some(settings.every),
+            backup_keep: Some(settings.keep),
+            backup_to: Some(settings.target.destination),
+            backup_recipient: settings.target.recipients,
         }
     }
 
+    /// Warns about the changes that affect existing backups: other keys and a lower retention.
     fn warnings(&self, old: &BackupSettings) -> Vec<String> {
         let mut warnings = Vec::new();
         if !self.backup_recipient.is_empty() && self.backup_recipient != old.target.recipients {
@@ -392,20 +411,27 @@ impl BackupUpdate {
                 old.target.describe_keys()
             ));
         }
+
         if let Some(keep) = self.backup_keep.filter(|keep| *keep < old.keep) {
             warnings.push(format!(
                 "the next backup deletes all but the newest {keep} of each kind"
             ));
         }
+
         warnings
     }
 
+    /// Returns the validated schedule that results from this update, or `None` if backups are off.
     fn apply(&self, old: Option<BackupSettings>) -> Result<Option<BackupSettings>, Diagnostic> {
+        if self.no_backups {
+            return Ok(None);
+        }
+
+        // Only a destination starts a schedule. The other options adjust one.
         let needs_schedule = !self.backup_recipient.is_empty()
             || self.backup_every.is_some()
             || self.backup_keep.is_some();
         let mut settings = match (old, &self.backup_to) {
-            _ if self.no_backups => return Ok(None),
             (Some(old), _) => old,
             (None, Some(destination)) => BackupSettings::new(BackupTarget {
                 destination: destination.clone(),
@@ -419,6 +445,7 @@ impl BackupUpdate {
             }
             (None, None) => return Ok(None),
         };
+
         if let Some(destination) = &self.backup_to {
             settings.target.destination = destination.clone();
         }
@@ -430,6 +457,7 @@ impl BackupUpdate {
         }
         settings.every = self.backup_every.unwrap_or(settings.every);
         settings.keep = self.backup_keep.unwrap_or(settings.keep);
+
         settings.validate()?;
         Ok(Some(settings))
     }

@@ -34,6 +34,7 @@ pub struct Release {
 }
 
 impl Release {
+    /// Returns whether `version` is a patch release of this minor version.
     fn includes(&self, version: &Version) -> bool {
         (self.version.major, self.version.minor) == (version.major, version.minor)
     }
@@ -45,56 +46,69 @@ impl Release {
 pub struct Releases(pub Vec<Release>);
 
 impl Releases {
+    /// Returns the built-in releases, then those of the site. A site cannot replace a built-in one.
     fn all(&self) -> impl Iterator<Item = &Release> {
-        let is_new = |own: &&Release| !BUILT_IN.iter().any(|it| it.includes(&own.version));
-        BUILT_IN.iter().chain(self.0.iter().filter(is_new))
+        let added = self.0.iter().filter(|own| {
+            !BUILT_IN
+                .iter()
+                .any(|release| release.includes(&own.version))
+        });
+        BUILT_IN.iter().chain(added)
     }
 
     /// Returns the release that `version` belongs to, if it is supported.
     pub fn of(&self, version: &Version) -> Option<&Release> {
-        self.all().find(|it| it.includes(version))
+        self.all().find(|release| release.includes(version))
     }
 
     /// Like [`Self::of`], but falls back to the closest release, because an existing pool can run
     /// any version.
     pub fn nearest(&self, version: &Version) -> &Release {
-        let older = self.all().filter(|it| it.version.minor <= version.minor);
+        let older = self
+            .all()
+            .filter(|release| release.version.minor <= version.minor);
         older
-            .max_by_key(|it| it.version.minor)
+            .max_by_key(|release| release.version.minor)
             .unwrap_or(&BUILT_IN[0])
     }
 
     /// Parses `v1.37.3`, `1.37.3` or a supported minor version such as `1.37`.
     pub fn parse(&self, text: &str) -> Result<Version, Diagnostic> {
         let bare = text.strip_prefix('v').unwrap_or(text);
+
+        // A minor version stands for its default patch release.
         if let Ok(first_patch) = Version::parse(&format!("{bare}.0"))
             && bare.split('.').count() == 2
         {
             return Ok(self.require(&first_patch)?.version.clone());
         }
+
         Version::parse(bare).map_err(|_| self.error(format!("invalid Kubernetes version `{text}`")))
     }
 
     /// Fails unless a pool can be created at `version` or upgraded to it.
     pub fn require(&self, version: &Version) -> Result<&Release, Diagnostic> {
-        self.of(version).ok_or_else(|| {
-            let mut error = self.error(format!("Kubernetes {} is not supported", minor(version)));
-            if let Some(hint) = error
-                .hint
-                .as_mut()
-                .filter(|_| *version > BUILT_IN[0].version)
-            {
-                *hint = hint!(
-                    "{}, or add it to `releases` in `pooldeck_kubernetes`",
-                    &*hint
-                );
-            }
-            error
-        })
+        if let Some(release) = self.of(version) {
+            return Ok(release);
+        }
+
+        let mut error = self.error(format!("Kubernetes {} is not supported", minor(version)));
+
+        // A release older than the whole table is past its end of life, so do not suggest adding it.
+        if *version > BUILT_IN[0].version
+            && let Some(hint) = &mut error.hint
+        {
+            *hint = hint!(
+                "{}, or add it to `releases` in `pooldeck_kubernetes`",
+                &*hint
+            );
+        }
+        Err(error)
     }
 
+    /// Returns an error whose hint lists the supported minor versions.
     fn error(&self, message: String) -> Diagnostic {
-        let minors: Vec<_> = self.all().map(|it| minor(&it.version)).collect();
+        let minors: Vec<_> = self.all().map(|release| minor(&release.version)).collect();
         let minors = minors.join(", ");
         let hint =
             format!("use {minors} or one of their patch releases, such as {DEFAULT_VERSION}");
@@ -115,11 +129,15 @@ impl Releases {
             return (*version < BUILT_IN[0].version)
                 .then(|| format!("Kubernetes {minor} is past its end of life"));
         };
+
         let date = release.end_of_life;
         let days_left = (date - Offset::UTC.to_datetime(now).date()).get_days();
+        if days_left >= notice_days {
+            return None;
+        }
+
         let verb = if days_left < 0 { "reached" } else { "reaches" };
-        (days_left < notice_days)
-            .then(|| format!("Kubernetes {minor} {verb} end of life on {date}"))
+        Some(format!("Kubernetes {minor} {verb} end of life on {date}"))
     }
 }
 

@@ -6,10 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use sha2::{Digest, Sha256};
 
 use super::{overrides::Overrides, release::Releases};
-use crate::{Diagnostic, auth::credentials::Credentials};
+use crate::{
+    Diagnostic, auth::credentials::Credentials, cluster::scheduling::is_default,
+    text::checksum::sha256,
+};
 
 /// A pool's sources and overrides. Serializes to the inventory's syntax, without defaults.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -93,10 +95,6 @@ pub struct Repos {
     pub oidc: Option<super::security::OidcProvider>,
 }
 
-fn is_default<T: Default + PartialEq>(value: &T) -> bool {
-    *value == T::default()
-}
-
 impl Repos {
     /// Returns `flannel_port`, or else the Linux kernel's default port for VXLAN.
     pub fn vxlan_port(&self) -> u16 {
@@ -148,6 +146,7 @@ impl Repos {
             ca_certificates: self.ca_certificates.iter().map(digest).collect(),
             ..self.clone()
         };
+
         let mut settings = BTreeMap::new();
         flatten(&[], &json!(shown), &mut settings);
         settings
@@ -155,23 +154,28 @@ impl Repos {
 
     /// Describes each setting that differs in `new`.
     pub fn changes(&self, new: &Self) -> Vec<String> {
-        let (old, new) = (self.settings(), new.settings());
-        let names: BTreeSet<_> = old.keys().chain(new.keys()).collect();
-        let changes = names.into_iter().filter_map(|name| {
-            let [old, new] =
-                [&old, &new].map(|it| it.get(name).map_or("the default", String::as_str));
-            (old != new).then(|| format!("`{name}` changes from {old} to {new}"))
-        });
-        changes.collect()
+        let old_settings = self.settings();
+        let new_settings = new.settings();
+        let names: BTreeSet<_> = old_settings.keys().chain(new_settings.keys()).collect();
+
+        let mut changes = Vec::new();
+        for name in names {
+            let old = old_settings.get(name).map_or("the default", String::as_str);
+            let new = new_settings.get(name).map_or("the default", String::as_str);
+            if old != new {
+                changes.push(format!("`{name}` changes from {old} to {new}"));
+            }
+        }
+        changes
     }
 }
 
+/// Returns the first 16 hex digits of the SHA-256 of `text`.
 fn short_digest(text: &str) -> String {
-    let hash = Sha256::digest(text);
-    let digits: Vec<_> = hash[..8].iter().map(|byte| format!("{byte:02x}")).collect();
-    digits.concat()
+    sha256(text)[..16].to_owned()
 }
 
+/// Adds each leaf of `value` to `settings` under its dotted path. A list counts as one leaf.
 fn flatten(path: &[&str], value: &Value, settings: &mut BTreeMap<String, String>) {
     if let Value::Object(fields) = value {
         for (name, value) in fields {
@@ -213,9 +217,11 @@ impl PackageRepo<'_> {
         self.url.is_some() && self.key.is_none()
     }
 
+    /// Applies the rules of [`Repos::check_signing`] to this repository.
     fn check_signing(&self, allow_unsigned: bool) -> Result<(), Diagnostic> {
         let name = self.setting;
         let is_valid = |hex: &str| hex.len() == 40 && hex.bytes().all(|c| c.is_ascii_hexdigit());
+
         let (message, hint) = match self.fingerprint {
             Some(hex) if !is_valid(hex) => (
                 format!("`{name}_key_fingerprint` must be 40 hex digits"),
@@ -231,6 +237,7 @@ impl PackageRepo<'_> {
                     "in `pooldeck_kubernetes`, set `{name}_key`, or `allow_unsigned_packages: true` to skip verification"
                 ),
             ),
+            // A key that is fetched without HTTPS could be replaced on the way, unless it is pinned.
             // The default repositories have built-in fingerprints.
             None if self.url.is_some()
                 && self.key.is_some_and(|url| !url.starts_with("https://")) =>
@@ -242,6 +249,7 @@ impl PackageRepo<'_> {
             }
             _ => return Ok(()),
         };
+
         Err(Diagnostic::invalid_input(message, hint))
     }
 }

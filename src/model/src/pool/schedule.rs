@@ -15,9 +15,12 @@ use crate::{
 
 /// Each scan of the autoscaler evaluates every schedule, and operator tokens can add them.
 const MAX_SCHEDULES: usize = 32;
+
 const MAX_LEAD: SignedDuration = SignedDuration::from_hours(24);
+
 /// The start of the year 2200. A forecast adds to a schedule's times, which must not overflow.
 const LATEST_TIME: Timestamp = Timestamp::constant(7_258_118_400, 0);
+
 /// Weekly windows in different time zones can meet in only some weeks of a year, as daylight saving shifts them.
 const OVERLAP_HORIZON: SignedDuration = SignedDuration::from_hours(366 * 24);
 
@@ -58,43 +61,42 @@ impl Schedule {
 
     /// Returns whether `name` is that of a schedule that `--keep-until` has added.
     pub fn is_kept_resize(name: &str) -> bool {
-        name.strip_prefix(Self::KEPT_RESIZE).is_some_and(|suffix| {
-            suffix.is_empty()
-                || suffix
-                    .strip_prefix('-')
-                    .is_some_and(|number| number.parse::<u8>().is_ok())
-        })
+        match name.strip_prefix(Self::KEPT_RESIZE) {
+            None => false,
+            Some("") => true,
+            Some(suffix) => suffix
+                .strip_prefix('-')
+                .is_some_and(|number| number.parse::<u8>().is_ok()),
+        }
     }
 
     /// Returns the schedule that keeps automation from reversing a resize from `before` to `after`.
     pub fn for_resize(before: Capacity, after: Capacity, until: Timestamp) -> Self {
-        // Servers of one model differ by a few MiB, and a worker may be replaced meanwhile.
-        let rounded = |gib| Capacity {
-            memory: Bytes::gib(gib),
-            ..after
-        };
-        let (min, max) = if after.cores < before.cores {
-            (
-                Capacity::default(),
-                rounded(after.memory.0.div_ceil(1 << 30)),
-            )
-        } else {
-            (rounded(after.memory.0 >> 30), Capacity::default())
-        };
-        Self {
+        const GIB: u64 = Bytes::gib(1).0;
+
+        let mut schedule = Self {
             until: Some(until),
-            min,
-            max,
             ..Self::default()
+        };
+
+        // The limit on memory is loosened to a whole GiB, because servers of one model differ by a
+        // few MiB, and a worker may be replaced meanwhile.
+        if after.cores < before.cores {
+            let memory = Bytes::gib(after.memory.0.div_ceil(GIB));
+            schedule.max = Capacity { memory, ..after };
+        } else {
+            let memory = Bytes::gib(after.memory.0 / GIB);
+            schedule.min = Capacity { memory, ..after };
         }
+        schedule
     }
 
     /// Returns the schedule with limits that `size` meets, for a resize that has fallen short of its plan.
     pub fn relaxed_to(&self, size: Capacity) -> Self {
-        let max = if self.max == Capacity::default() {
-            self.max
-        } else {
+        let max = if self.has_maximum() {
             self.max.max(size)
+        } else {
+            self.max
         };
         Self {
             min: self.min.min(size),
@@ -106,16 +108,18 @@ impl Schedule {
     /// Returns the period that contains `now`, or else the next one. `None` if the schedule has ended, or this
     /// host does not know its time zone.
     pub fn next(&self, now: Timestamp) -> Option<Range<Timestamp>> {
-        let (from, until) = (
-            self.from.unwrap_or(Timestamp::UNIX_EPOCH),
-            self.until.unwrap_or(Timestamp::MAX),
-        );
+        let from = self.from.unwrap_or(Timestamp::UNIX_EPOCH);
+        let until = self.until.unwrap_or(Timestamp::MAX);
         let period = match &self.during {
             Some(window) => window.next(now.max(from)).ok()?,
             None => from..until,
         };
-        Some(period.start.max(from)..period.end.min(until))
-            .filter(|period| now < period.end && !period.is_empty())
+
+        let clamped = period.start.max(from)..period.end.min(until);
+        if clamped.end <= now || clamped.is_empty() {
+            return None;
+        }
+        Some(clamped)
     }
 
     /// Returns the periods that overlap `range`, in order.
@@ -129,6 +133,15 @@ impl Schedule {
         self.min != Capacity::default() || self.fit.is_some()
     }
 
+    fn has_maximum(&self) -> bool {
+        self.max != Capacity::default()
+    }
+
+    /// Returns whether `size` is within the schedule's maximum.
+    fn allows(&self, size: Capacity) -> bool {
+        self.max.or_unlimited().covers(size)
+    }
+
     /// Returns a lower bound of the hardware that the minimum needs.
     fn lower_bound(&self) -> Capacity {
         self.fit
@@ -137,30 +150,41 @@ impl Schedule {
 
     /// Formats the limits: `at least 128 cores`.
     pub fn describe_limits(&self) -> String {
-        let parts = [
-            self.fit.map(|fit| format!("room for {}", fit.describe())),
-            self.min
-                .format_nonzero()
-                .map(|min| format!("at least {min}")),
-            self.max
-                .format_nonzero()
-                .map(|max| format!("at most {max}")),
-        ];
-        parts.into_iter().flatten().collect::<Vec<_>>().join("; ")
+        let mut parts = Vec::new();
+        if let Some(fit) = self.fit {
+            parts.push(format!("room for {}", fit.describe()));
+        }
+        if let Some(min) = self.min.format_nonzero() {
+            parts.push(format!("at least {min}"));
+        }
+        if let Some(max) = self.max.format_nonzero() {
+            parts.push(format!("at most {max}"));
+        }
+        parts.join("; ")
     }
 
     /// Formats the limits and the times on one line.
     pub fn describe(&self) -> String {
-        let time = |word, at: Timestamp| format!("{word} {}", at.strftime("%F %R UTC"));
+        const TIME_FORMAT: &str = "%F %R UTC";
+
+        let mut parts = vec![self.describe_limits()];
+        if let Some(window) = &self.during {
+            parts.push(window.to_string());
+        }
+        if let Some(from) = self.from {
+            parts.push(format!("from {}", from.strftime(TIME_FORMAT)));
+        }
+        if let Some(until) = self.until {
+            parts.push(format!("until {}", until.strftime(TIME_FORMAT)));
+        }
+
+        // The lead time affects only a minimum that has a start.
         let starts_later = self.during.is_some() || self.from.is_some();
-        let parts = [
-            Some(self.describe_limits()),
-            self.during.as_ref().map(ToString::to_string),
-            self.from.map(|at| time("from", at)),
-            self.until.map(|at| time("until", at)),
-            (self.has_minimum() && starts_later).then(|| format!("lead {:#}", self.lead)),
-        ];
-        parts.into_iter().flatten().collect::<Vec<_>>().join("; ")
+        if self.has_minimum() && starts_later {
+            parts.push(format!("lead {:#}", self.lead));
+        }
+
+        parts.join("; ")
     }
 
     /// Checks the schedule by itself.
@@ -168,11 +192,13 @@ impl Schedule {
     /// # Errors
     /// If it has no limit, no times, or values that contradict each other.
     pub fn validate(&self) -> Result<(), Diagnostic> {
+        // Check the time zone first, or an unknown one would be reported as "never applies".
         let start = self.from.unwrap_or(Timestamp::UNIX_EPOCH);
         if let Some(window) = &self.during {
             window.next(start)?;
         }
-        let (message, hint) = if !self.has_minimum() && self.max == Capacity::default() {
+
+        let (message, hint) = if !self.has_minimum() && !self.has_maximum() {
             (
                 "the schedule has no limit",
                 "give a minimum, a maximum or the pods that must fit",
@@ -194,7 +220,7 @@ impl Schedule {
                 "the lead time is out of range",
                 "use a duration from 0s to 24h",
             )
-        } else if !self.max.or_unlimited().covers(self.lower_bound()) {
+        } else if !self.allows(self.lower_bound()) {
             (
                 "the schedule's minimum is above its maximum",
                 "lower the minimum, or raise the maximum",
@@ -202,18 +228,18 @@ impl Schedule {
         } else {
             return Ok(());
         };
+
         Err(Diagnostic::invalid_input(message, hint))
     }
 
     /// Returns whether both schedules apply at some time after `now`.
     fn overlaps(&self, other: &Self, now: Timestamp) -> bool {
-        let start = [self.from, other.from]
-            .into_iter()
-            .flatten()
-            .fold(now, Timestamp::max);
-        let mut periods =
-            self.periods(start..start.saturating_add(OVERLAP_HORIZON).unwrap_or(start));
-        periods.any(|period| {
+        let start = now
+            .max(self.from.unwrap_or(now))
+            .max(other.from.unwrap_or(now));
+        let end = start.saturating_add(OVERLAP_HORIZON).unwrap_or(start);
+
+        self.periods(start..end).any(|period| {
             other
                 .next(period.start.max(start))
                 .is_some_and(|theirs| theirs.start < period.end)
@@ -248,8 +274,9 @@ pub struct ScheduleSpec {
 
 impl From<&Schedule> for ScheduleSpec {
     fn from(schedule: &Schedule) -> Self {
-        let ((min_cores, min_memory), (max_cores, max_memory)) =
-            (schedule.min.constraints(), schedule.max.constraints());
+        let (min_cores, min_memory) = schedule.min.constraints();
+        let (max_cores, max_memory) = schedule.max.constraints();
+
         Self {
             during: schedule.during.clone(),
             from: schedule.from,
@@ -271,13 +298,6 @@ impl TryFrom<&ScheduleSpec> for Schedule {
     type Error = Diagnostic;
 
     fn try_from(spec: &ScheduleSpec) -> Result<Self, Diagnostic> {
-        let size = |cores: Option<u32>, memory: Option<Memory>, gpus: Option<u32>| {
-            Capacity::new(
-                cores.unwrap_or(0),
-                memory.map(|memory| memory.0).unwrap_or_default(),
-            )
-            .with_gpus(gpus.unwrap_or(0))
-        };
         let fit = spec.fit.as_deref().map(str::parse::<Fit>).transpose()?;
         if fit.is_none() && spec.survive.is_some() {
             return Err(Diagnostic::invalid_input(
@@ -285,16 +305,27 @@ impl TryFrom<&ScheduleSpec> for Schedule {
                 "set `fit` too",
             ));
         }
+
         let schedule = Self {
             during: spec.during.clone(),
             from: spec.from,
             until: spec.until,
             lead: spec.lead.map_or(Self::default().lead, |lead| lead.0),
-            min: size(spec.min_cores, spec.min_memory, spec.min_gpus),
-            max: size(spec.max_cores, spec.max_memory, spec.max_gpus),
+            min: to_limit(spec.min_cores, spec.min_memory, spec.min_gpus),
+            max: to_limit(spec.max_cores, spec.max_memory, spec.max_gpus),
             fit: fit.map(|fit| fit.surviving(spec.survive.unwrap_or(0))),
         };
-        schedule.validate().map(|()| schedule)
+        schedule.validate()?;
+        Ok(schedule)
+    }
+}
+
+/// Builds a minimum or maximum, with zero for each dimension that has no limit.
+fn to_limit(cores: Option<u32>, memory: Option<Memory>, gpus: Option<u32>) -> Capacity {
+    Capacity {
+        cores: cores.unwrap_or(0),
+        memory: memory.map_or(Bytes(0), |memory| memory.0),
+        gpus: gpus.unwrap_or(0),
     }
 }
 
@@ -330,37 +361,43 @@ impl Pool {
             raised_by: Vec::new(),
             lowered_by: Vec::new(),
         };
-        let upcoming = self
+
+        // Each schedule that has not ended, with its current or next period.
+        let upcoming: Vec<_> = self
             .schedules
             .iter()
-            .filter_map(|(name, schedule)| Some((name, schedule, schedule.next(now)?)));
-        let upcoming: Vec<_> = upcoming.collect();
-        let mut preparing = Vec::new();
-        for (name, schedule, period) in upcoming
-            .iter()
-            .filter(|(_, schedule, _)| schedule.has_minimum())
-        {
-            if period.start.duration_since(now) <= schedule.lead {
+            .filter_map(|(name, schedule)| Some((name, schedule, schedule.next(now)?)))
+            .collect();
+
+        // A minimum applies from its lead time on, so that the servers have joined by the start.
+        let mut minimums = Vec::new();
+        for (name, schedule, period) in &upcoming {
+            if schedule.has_minimum() && period.start.duration_since(now) <= schedule.lead {
                 limits.min = limits.min.max(schedule.min);
                 limits.fits.extend(schedule.fit);
                 limits.raised_by.push(name);
-                preparing.push((schedule, period.start));
+                minimums.push((schedule, period.start));
             }
         }
-        for (name, schedule, period) in upcoming
-            .iter()
-            .filter(|(_, schedule, _)| schedule.max != Capacity::default())
-        {
+
+        // A maximum applies only within its period.
+        for (name, schedule, period) in &upcoming {
+            if !schedule.has_maximum() || now < period.start {
+                continue;
+            }
+
+            // It is lifted early if it could keep the pool from growing for a minimum that follows
+            // it. A maximum until 08:00 must not use up the lead time of a minimum from 08:00.
             let max = schedule.max.or_unlimited();
-            // A night's maximum that ends as a class starts must not use up the class's lead time.
-            let yields = preparing.iter().any(|(other, start)| {
+            let blocks_lead_time = minimums.iter().any(|(other, start)| {
                 period.end <= *start && (other.fit.is_some() || !max.covers(other.min))
             });
-            if period.start <= now && !yields {
+            if !blocks_lead_time {
                 limits.max = limits.max.min(max);
                 limits.lowered_by.push(name);
             }
         }
+
         limits
     }
 
@@ -421,12 +458,12 @@ impl Pool {
 
     /// Removes and returns the schedules of earlier kept resizes whose limits contradict those of `schedule`.
     pub fn remove_contradicted(&mut self, schedule: &Schedule) -> Vec<(ScheduleName, Schedule)> {
-        let is_contradicted = |name: &ScheduleName, other: &mut Schedule| {
-            Schedule::is_kept_resize(name.as_str())
-                && !(schedule.max.or_unlimited().covers(other.min)
-                    && other.max.or_unlimited().covers(schedule.min))
-        };
-        self.schedules.extract_if(.., is_contradicted).collect()
+        self.schedules
+            .extract_if(.., |name, other| {
+                let is_compatible = schedule.allows(other.min) && other.allows(schedule.min);
+                Schedule::is_kept_resize(name.as_str()) && !is_compatible
+            })
+            .collect()
     }
 
     /// Checks that no minimum is above a maximum at any time after `now`.
@@ -440,38 +477,42 @@ impl Pool {
                 "remove one first",
             ));
         }
-        let conflict = |min: &str, max: &str| {
-            Err(Diagnostic::invalid_input(
-                format!("the minimum of {min} is above the maximum of {max}"),
-                "change one of them, or their times",
-            ))
-        };
-        let settings =
-            Some(&self.automation).filter(|settings| settings.autoscale != AutomationMode::Off);
-        for (name, schedule) in self
-            .schedules
-            .iter()
-            .filter(|(_, schedule)| schedule.next(now).is_some())
-        {
+
+        for (name, schedule) in &self.schedules {
+            if schedule.next(now).is_none() {
+                continue;
+            }
             let own = format!("schedule {name}");
-            if settings
-                .is_some_and(|settings| !settings.upper_limit().covers(schedule.lower_bound()))
-            {
-                return conflict(&own, "autoscaling");
+            let needed = schedule.lower_bound();
+
+            // The limits of autoscaling apply at all times.
+            if self.automation.autoscale != AutomationMode::Off {
+                if !self.automation.upper_limit().covers(needed) {
+                    return Err(limit_conflict(&own, "autoscaling"));
+                }
+                if !schedule.allows(self.automation.min) {
+                    return Err(limit_conflict("autoscaling", &own));
+                }
             }
-            if settings.is_some_and(|settings| !schedule.max.or_unlimited().covers(settings.min)) {
-                return conflict("autoscaling", &own);
-            }
-            let mut lower = self
-                .schedules
-                .iter()
-                .filter(|(_, other)| !other.max.or_unlimited().covers(schedule.lower_bound()));
-            if let Some((other, _)) = lower.find(|(_, other)| schedule.overlaps(other, now)) {
-                return conflict(&own, &format!("schedule {other}"));
+
+            // Compare the sizes first, because `overlaps` may visit a year of periods.
+            for (other_name, other) in &self.schedules {
+                if !other.allows(needed) && schedule.overlaps(other, now) {
+                    return Err(limit_conflict(&own, &format!("schedule {other_name}")));
+                }
             }
         }
+
         Ok(())
     }
+}
+
+/// Reports that the minimum of the setting named `min` is above the maximum of the one named `max`.
+fn limit_conflict(min: &str, max: &str) -> Diagnostic {
+    Diagnostic::invalid_input(
+        format!("the minimum of {min} is above the maximum of {max}"),
+        "change one of them, or their times",
+    )
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ use crate::{
 
 /// The placeholder in a client ID for the name of the pool.
 pub const POOL_PLACEHOLDER: &str = "{pool}";
+
 const MAX_GROUPS: usize = 64;
 const MAX_GROUP_BYTES: usize = 256;
 
@@ -81,7 +82,7 @@ impl FromStr for GroupBinding {
     type Err = Diagnostic;
 
     fn from_str(text: &str) -> Result<Self, Diagnostic> {
-        // An LDAP group's name can contain `=` and `@`.
+        // Split at the last `=`, because an LDAP group's name can contain `=` and `@`.
         let parts = text.rsplit_once('=').filter(|(group, _)| {
             (1..=MAX_GROUP_BYTES).contains(&group.len()) && !group.contains(char::is_control)
         });
@@ -91,22 +92,20 @@ impl FromStr for GroupBinding {
                 "write it as GROUP=ROLE or GROUP=ROLE@NAMESPACE, such as developers=edit@shop",
             )
         })?;
-        let has_role = |part: &str| {
-            let value = part
-                .rsplit_once('=')
-                .and_then(|(_, value)| value.split('@').next());
-            value.is_some_and(|role| role.parse::<AccessRole>().is_ok() && role != "admin")
-        };
-        // `admin` is also a common value in an LDAP name.
-        if group.split(',').rev().skip(1).any(has_role) || group.starts_with("oidc:") {
+
+        // Several bindings that are joined by commas would otherwise pass as one long group name.
+        let is_list = group.split(',').rev().skip(1).any(looks_like_binding);
+        if is_list || group.starts_with("oidc:") {
             return Err(Diagnostic::invalid_input(
                 format!("invalid group `{group}`"),
                 "give one group at a time, named as at the provider and without `oidc:`",
             ));
         }
-        let (role, namespace) = rights
-            .split_once('@')
-            .map_or((rights, None), |(role, name)| (role, Some(name)));
+
+        let (role, namespace) = match rights.split_once('@') {
+            Some((role, namespace)) => (role, Some(namespace)),
+            None => (rights, None),
+        };
         let role = role.parse()?;
         match (role, namespace) {
             (_, Some(namespace)) => check_namespace(namespace, role)?,
@@ -120,6 +119,7 @@ impl FromStr for GroupBinding {
             }
             (AccessRole::View | AccessRole::ClusterAdmin, None) => (),
         }
+
         Ok(Self {
             group: group.to_owned(),
             role,
@@ -128,12 +128,24 @@ impl FromStr for GroupBinding {
     }
 }
 
+/// Returns whether `part` reads as `GROUP=ROLE[@NAMESPACE]` and not as a part of an LDAP name.
+fn looks_like_binding(part: &str) -> bool {
+    let Some((_, rights)) = part.rsplit_once('=') else {
+        return false;
+    };
+    let role = rights.split_once('@').map_or(rights, |(role, _)| role);
+
+    // `admin` is also a common value in an LDAP name.
+    role.parse::<AccessRole>().is_ok() && role != "admin"
+}
+
 impl fmt::Display for GroupBinding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}={}", self.group, self.role)?;
-        self.namespace
-            .iter()
-            .try_for_each(|namespace| write!(f, "@{namespace}"))
+        if let Some(namespace) = &self.namespace {
+            write!(f, "@{namespace}")?;
+        }
+        Ok(())
     }
 }
 
@@ -181,8 +193,10 @@ impl SecurityRequest {
                 hint,
             ));
         }
-        let texts = texts.iter().filter(|text| !text.is_empty());
+
         texts
+            .iter()
+            .filter(|text| !text.is_empty())
             .map(|text| text.parse())
             .collect::<Result<_, _>>()
             .map(Some)
@@ -222,12 +236,12 @@ impl PoolSecurity {
         if self.is_unverified {
             return "unknown".to_owned();
         }
+        let Some(oidc) = &self.oidc else {
+            return "off".to_owned();
+        };
+
         let groups: Vec<_> = self.groups().map(GroupBinding::to_string).collect();
-        let describe =
-            |oidc: &SingleSignOn| format!("{}: {}", oidc.provider.issuer, groups.join(", "));
-        self.oidc
-            .as_ref()
-            .map_or_else(|| "off".to_owned(), describe)
+        format!("{}: {}", oidc.provider.issuer, groups.join(", "))
     }
 }
 

@@ -45,10 +45,12 @@ impl Window {
             )
         })?;
         let today = zone.to_datetime(now).date();
+
+        // Start with yesterday, whose occurrence may last past midnight.
         // Daylight saving can skip one whole occurrence, so the next may be two weeks away.
         let days = (-1..=14).filter_map(|offset| today.checked_add(offset.days()).ok());
         days.filter_map(|day| self.on(day, &zone))
-            .find(|it| now < it.end && !it.is_empty())
+            .find(|occurrence| now < occurrence.end && !occurrence.is_empty())
             .ok_or_else(|| invalid(&self.text, "it never opens"))
     }
 
@@ -61,20 +63,28 @@ impl Window {
     /// Returns the occurrence that starts on `day`, if there is one.
     fn on(&self, day: Date, zone: &TimeZone) -> Option<Range<Timestamp>> {
         let index = usize::try_from(day.weekday().to_monday_zero_offset()).ok()?;
+        if !self.days[index] {
+            return None;
+        }
+
         let last_day = if self.end <= self.start {
             day.tomorrow().ok()?
         } else {
             day
         };
-        let instant = |day: Date, time| {
-            let local = zone.to_ambiguous_timestamp(day.to_datetime(time));
-            let earlier = local.earlier().ok()?;
-            match local.offset() {
-                AmbiguousOffset::Gap { .. } => Some(zone.following(earlier).next()?.timestamp()),
-                _ => Some(earlier),
-            }
-        };
-        Some(instant(day, self.start)?..instant(last_day, self.end)?).filter(|_| self.days[index])
+        let start = resolve_local_time(day, self.start, zone)?;
+        let end = resolve_local_time(last_day, self.end, zone)?;
+        Some(start..end)
+    }
+}
+
+/// Converts a local time to a timestamp, with the rules for daylight saving that [`Window`] gives.
+fn resolve_local_time(day: Date, time: Time, zone: &TimeZone) -> Option<Timestamp> {
+    let local = zone.to_ambiguous_timestamp(day.to_datetime(time));
+    let earlier = local.earlier().ok()?;
+    match local.offset() {
+        AmbiguousOffset::Gap { .. } => Some(zone.following(earlier).next()?.timestamp()),
+        _ => Some(earlier),
     }
 }
 
@@ -87,14 +97,31 @@ fn invalid(text: &str, reason: &str) -> Diagnostic {
 
 /// Parses days and ranges of days, separated by commas. A range can wrap around the weekend.
 fn parse_days(text: &str) -> Option<[bool; 7]> {
-    let index = |name: &str| DAYS.iter().position(|it| it.eq_ignore_ascii_case(name));
     let mut days = [false; 7];
     for part in text.split(',') {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
-        let (first, last) = (index(first)?, index(last)?);
-        (0..=(last + 7 - first) % 7).for_each(|offset| days[(first + offset) % 7] = true);
+        let first = parse_day(first)?;
+        let last = parse_day(last)?;
+
+        let distance = (last + DAYS.len() - first) % DAYS.len();
+        for offset in 0..=distance {
+            days[(first + offset) % DAYS.len()] = true;
+        }
     }
     Some(days)
+}
+
+/// Returns the index of a weekday in [`DAYS`].
+fn parse_day(name: &str) -> Option<usize> {
+    DAYS.iter().position(|day| day.eq_ignore_ascii_case(name))
+}
+
+/// Parses `HH:MM-HH:MM`.
+fn parse_times(text: &str) -> Option<(Time, Time)> {
+    let (start, end) = text.split_once('-')?;
+    let start = Time::strptime("%H:%M", start).ok()?;
+    let end = Time::strptime("%H:%M", end).ok()?;
+    Some((start, end))
 }
 
 impl FromStr for Window {
@@ -104,17 +131,18 @@ impl FromStr for Window {
         if text.len() > MAX_BYTES {
             return Err(invalid("", "it is too long"));
         }
+
         let words: Vec<_> = text.split_whitespace().collect();
         let [days, times, zone] = words[..] else {
             return Err(invalid(text, "expected days, times and a time zone"));
         };
-        let time = |text| Time::strptime("%H:%M", text).ok();
-        let (start, end) = (times.split_once('-'))
-            .and_then(|(start, end)| time(start).zip(time(end)))
+
+        let (start, end) = parse_times(times)
             .ok_or_else(|| invalid(text, "the times must be from 00:00 to 23:59"))?;
         if start == end {
             return Err(invalid(text, "it starts and ends at the same time"));
         }
+
         Ok(Self {
             text: words.join(" "),
             days: parse_days(days).ok_or_else(|| invalid(text, "unknown day"))?,
@@ -152,7 +180,7 @@ mod tests {
     fn next(window: &str, now: &str) -> String {
         let window: Window = window.parse().unwrap();
         let found = window.next(now.parse().unwrap()).unwrap();
-        let [start, end] = [found.start, found.end].map(|it| it.strftime("%m-%d %H:%M"));
+        let [start, end] = [found.start, found.end].map(|at| at.strftime("%m-%d %H:%M"));
         format!("{start} to {end}")
     }
 
@@ -196,7 +224,7 @@ mod tests {
         ] {
             let next = text
                 .parse::<Window>()
-                .and_then(|it| it.next(Timestamp::UNIX_EPOCH));
+                .and_then(|window| window.next(Timestamp::UNIX_EPOCH));
             assert!(next.is_err(), "{text}");
         }
     }
