@@ -28,6 +28,9 @@ const EXIT_CODES: &str = "Exit codes:
   3    The run needs operator action
   130  Cancelled";
 
+/// The position in a help listing of the registry's first command, after those defined in this module.
+const REGISTRY_DISPLAY_ORDER: usize = 100;
+
 /// A parsed command line.
 #[derive(Debug)]
 pub struct Cli {
@@ -43,18 +46,21 @@ pub struct Cli {
 impl Cli {
     /// Returns the definition of all commands.
     pub fn command() -> clap::Command {
-        let commands = registry().iter().zip(100..);
-        let root = commands.fold(RootArgs::command(), |root, (spec, order)| {
-            let command = (spec.command().args(flags::named(spec.flags)))
-                .after_help(example(
-                    format!("{} {}", spec.path, spec.example).trim_end(),
-                ))
+        let mut root = RootArgs::command();
+        for (spec, order) in registry().iter().zip(REGISTRY_DISPLAY_ORDER..) {
+            let usage = format!("{} {}", spec.path, spec.example);
+            let command = spec
+                .command()
+                .args(flags::named(spec.flags))
+                .after_help(example(usage.trim_end()))
                 .display_order(order);
-            match spec.path.split_once(' ') {
-                Some((group, _)) => root.mut_subcommand(group, |it| it.subcommand(command)),
+
+            root = match spec.path.split_once(' ') {
+                Some((group, _)) => root.mut_subcommand(group, |parent| parent.subcommand(command)),
                 None => root.subcommand(command),
-            }
-        });
+            };
+        }
+
         help::grouped(root)
     }
 
@@ -63,55 +69,46 @@ impl Cli {
         args: impl IntoIterator<Item = impl Into<OsString>>,
     ) -> Result<Self, clap::Error> {
         let args: Vec<OsString> = args.into_iter().map(Into::into).collect();
+
         // clap would quote the key in its error.
         if args
             .iter()
-            .any(|it| it.to_string_lossy().contains("AGE-SECRET-KEY-"))
+            .any(|arg| arg.to_string_lossy().contains("AGE-SECRET-KEY-"))
         {
             return Err(Self::command().error(
                 clap::error::ErrorKind::InvalidValue,
                 "an argument contains an age private key; a recipient is the public key (`age1...`), and `--identity` takes a file",
             ));
         }
+
         let matches = Self::command()
             .try_get_matches_from(&args)
             .map_err(|error| help::suggest(&Self::command(), &args, error))?;
-        let change = find_change(&matches)
-            .map(|(spec, it)| Ok::<_, clap::Error>((spec, spec.arguments(it)?)));
-        let change = change.transpose()?;
-        let command = match (&change, matches.subcommand()) {
-            (None, Some(_)) => Some(CliCommand::from_arg_matches(&matches)?),
-            _ => None,
-        };
+
+        // A subcommand belongs either to the registry or to `CliCommand`.
+        let mut change = None;
+        let mut command = None;
+        if let Some((spec, own_matches)) = find_change(&matches) {
+            change = Some((spec, spec.arguments(own_matches)?));
+        } else if matches.subcommand().is_some() {
+            command = Some(CliCommand::from_arg_matches(&matches)?);
+        }
+
         let display = DisplayFlags::from_arg_matches(&matches)?;
-        let mut global = GlobalFlags::from_arg_matches(&matches)?;
-        let is_flag = |id| matches.value_source(id) == Some(ValueSource::CommandLine);
-        // The environment names the real fleet, which a demo must not fill and a flag overrides.
-        let is_demo = matches!(command, Some(CliCommand::Demo(_)));
-        if !is_flag("store") && (is_demo || is_flag("api")) {
-            global.store = None;
-        }
-        if is_demo || !is_flag("api") && (is_flag("store") || is_flag("inventory")) {
-            global.api = None;
-        }
+        let global = global_flags(&matches, command.as_ref())?;
+
         if matches.subcommand().is_some() && display != DisplayFlags::default() {
-            return Err(Self::command().error(
-                clap::error::ErrorKind::ArgumentConflict,
-                "dashboard options cannot precede a command",
-            ));
+            return Err(conflict("dashboard options cannot precede a command"));
         }
         if global.api.is_some() && (global.store.is_some() || global.inventory.is_some()) {
-            return Err(Self::command().error(
-                clap::error::ErrorKind::ArgumentConflict,
+            return Err(conflict(
                 "`--api` (or POOLDECK_API) cannot be used with `--store` or `--inventory`",
             ));
         }
         if flags::has_unused_output(&matches) {
-            return Err(Self::command().error(
-                clap::error::ErrorKind::ArgumentConflict,
-                "this command does not support `--output`",
-            ));
+            return Err(conflict("this command does not support `--output`"));
         }
+
         Ok(Self {
             command,
             change,
@@ -120,6 +117,33 @@ impl Cli {
             flags: CommandFlags::from_matches(&matches),
         })
     }
+}
+
+/// Returns the global flags, without the values from the environment that must not apply.
+///
+/// The environment names the real fleet. A demo must not write to that, and a flag that selects a
+/// fleet in another way takes precedence over it.
+fn global_flags(
+    matches: &ArgMatches,
+    command: Option<&CliCommand>,
+) -> Result<GlobalFlags, clap::Error> {
+    let mut global = GlobalFlags::from_arg_matches(matches)?;
+    let is_flag = |id| matches.value_source(id) == Some(ValueSource::CommandLine);
+    let is_demo = matches!(command, Some(CliCommand::Demo(_)));
+
+    if !is_flag("store") && (is_demo || is_flag("api")) {
+        global.store = None;
+    }
+
+    let selects_local_fleet = !is_flag("api") && (is_flag("store") || is_flag("inventory"));
+    if is_demo || selects_local_fleet {
+        global.api = None;
+    }
+    Ok(global)
+}
+
+fn conflict(message: &str) -> clap::Error {
+    Cli::command().error(clap::error::ErrorKind::ArgumentConflict, message)
 }
 
 /// Returns the registry's command that the matches select, with its own matches.
@@ -144,6 +168,7 @@ struct RootArgs {
     global: GlobalFlags,
 }
 
+/// Formats the example at the end of a command's help.
 pub(super) fn example(args: &str) -> String {
     format!("Example:\n  pooldeck {args}")
 }

@@ -7,15 +7,23 @@ use super::{CliContext, CliError, CliResult, flags::shell_word};
 
 /// Obtains the confirmation that `plan` requires. Returns the name, if the operator gave one.
 pub fn plan(ctx: &mut CliContext<'_>, plan: &Plan) -> CliResult<Option<String>> {
-    match (&plan.summary.confirm, ctx.flags.confirm.clone()) {
-        (Confirmation::TypeName { name, reason }, _) => self::name(ctx, name, reason).map(Some),
-        // The pool name is the stronger confirmation, so it also counts as yes.
-        (Confirmation::Yes, Some(given)) if !ctx.flags.yes => match plan.request.pool() {
-            Some(pool) if given == pool.as_str() => Ok(Some(given)),
-            _ => Err(mismatch(&given)),
-        },
-        (Confirmation::Yes, _) => yes(ctx, "apply this plan").map(|()| None),
+    match &plan.summary.confirm {
+        Confirmation::TypeName { name, reason } => return self::name(ctx, name, reason).map(Some),
+        Confirmation::Yes => (),
     }
+
+    // The pool name is the stronger confirmation, so it also counts as yes.
+    if let Some(given) = &ctx.flags.confirm
+        && !ctx.flags.yes
+    {
+        return match plan.request.pool() {
+            Some(pool) if given == pool.as_str() => Ok(Some(given.clone())),
+            _ => Err(mismatch(given)),
+        };
+    }
+
+    yes(ctx, "apply this plan")?;
+    Ok(None)
 }
 
 /// Asks a yes/no question. `action` is an imperative phrase such as `cancel run 3`.
@@ -28,11 +36,9 @@ pub fn yes(ctx: &mut CliContext<'_>, action: &str) -> CliResult<()> {
             .with_hint(format!("add `--yes` to {action}"))
             .into());
     }
-    match ctx
-        .prompt(&format!("{action}? [y/N]"))?
-        .to_lowercase()
-        .as_str()
-    {
+
+    let answer = ctx.prompt(&format!("{action}? [y/N]"))?;
+    match answer.to_lowercase().as_str() {
         "y" | "yes" => Ok(()),
         _ => {
             Err(Diagnostic::new(ErrorKind::Cancelled, "not confirmed; nothing was changed").into())
@@ -53,6 +59,7 @@ pub fn name(ctx: &mut CliContext<'_>, name: &str, reason: &str) -> CliResult<Str
             return Err(required().with_cause(reason).with_hint(hint).into());
         }
     };
+
     if given == name {
         Ok(given)
     } else {
@@ -60,6 +67,7 @@ pub fn name(ctx: &mut CliContext<'_>, name: &str, reason: &str) -> CliResult<Str
     }
 }
 
+/// Returns the error for a confirmation that is missing and cannot be prompted for.
 pub fn required() -> Diagnostic {
     Diagnostic::new(
         ErrorKind::FailedPrecondition,

@@ -32,6 +32,11 @@ pub enum CliExit {
 }
 
 impl CliExit {
+    /// Returns [`Self::Failure`] if `failed`, and otherwise [`Self::Success`].
+    pub(super) const fn failure_if(failed: bool) -> Self {
+        if failed { Self::Failure } else { Self::Success }
+    }
+
     pub const fn code(self) -> u8 {
         match self {
             Self::Success => 0,
@@ -78,7 +83,8 @@ impl CliError {
         Self::Usage(Diagnostic::new(ErrorKind::InvalidInput, message).with_hint(hint))
     }
 
-    /// `noun` is the command that lists such objects: `pool`, `server` or `alert`.
+    /// Reports an unknown object. `noun` is the command that lists such objects: `pool`, `server` or
+    /// `alert`.
     pub(super) fn not_found(noun: &str, name: impl Display) -> Self {
         Diagnostic::not_found(noun, name).into()
     }
@@ -109,6 +115,12 @@ impl CliContext<'_> {
         self.flags.wait.unwrap_or(self.interactive)
     }
 
+    /// Returns whether to print a preview to stderr before a change. With JSON output, only an
+    /// operator at a terminal gets one.
+    pub(super) fn shows_preview(&self) -> bool {
+        !self.flags.json || self.interactive
+    }
+
     /// Fails under `--read-only`.
     pub fn require_writable(&self) -> CliResult<()> {
         if self.global.read_only {
@@ -137,18 +149,18 @@ impl CliContext<'_> {
 
     /// Prints the result of a successful command as JSON.
     pub fn print_json(&mut self, document: &impl Serialize) -> CliResult {
+        let json = serde_json::to_string_pretty(document).map_err(io::Error::from)?;
+
         // JSON does not require escaping above U+001F, but terminals interpret some of those too.
         let mut text = String::new();
-        for c in serde_json::to_string_pretty(document)
-            .map_err(io::Error::from)?
-            .chars()
-        {
+        for c in json.chars() {
             if is_terminal_control(c) {
                 text.extend(format!("\\u{:04x}", u32::from(c)).chars());
             } else {
                 text.push(c);
             }
         }
+
         writeln!(self.stdout, "{text}")?;
         Ok(CliExit::Success)
     }
@@ -168,6 +180,17 @@ impl CliContext<'_> {
         self.write_stderr(format!("{line}\n").as_bytes())
     }
 
+    /// Prints each of `lines` to stderr.
+    pub(super) fn note_all(
+        &mut self,
+        lines: impl IntoIterator<Item = impl Display>,
+    ) -> CliResult<()> {
+        for line in lines {
+            self.note(line)?;
+        }
+        Ok(())
+    }
+
     /// Prints styled lines to stdout.
     pub(super) fn print_styled(&mut self, lines: &[StyledLine]) -> CliResult<()> {
         let text = self.paint(OutputStyle::detect(&io::stdout()), lines);
@@ -182,13 +205,13 @@ impl CliContext<'_> {
 
     /// Sanitizes, styles and joins `lines`.
     pub(super) fn paint(&self, style: OutputStyle, lines: &[StyledLine]) -> String {
-        let paint = |line: &StyledLine| {
+        let painted = lines.iter().map(|line| {
             let spans = line
                 .iter()
                 .map(|(tone, text)| style.paint(*tone, &self.render(text)));
             spans.collect::<String>().trim_end().to_owned()
-        };
-        lines.iter().map(paint).collect::<Vec<_>>().join("\n")
+        });
+        painted.collect::<Vec<_>>().join("\n")
     }
 
     /// Returns this context with stderr redirected to `buffer`.
@@ -215,6 +238,16 @@ impl CliContext<'_> {
         self.note(format!("warning: {warning}"))
     }
 
+    pub(super) fn warn_all(
+        &mut self,
+        warnings: impl IntoIterator<Item = impl Display>,
+    ) -> CliResult<()> {
+        for warning in warnings {
+            self.warn(warning)?;
+        }
+        Ok(())
+    }
+
     pub fn hint(&mut self, hint: impl Display) -> CliResult<()> {
         self.note(format!("hint: {hint}"))
     }
@@ -223,6 +256,7 @@ impl CliContext<'_> {
     pub fn prompt(&mut self, question: &str) -> CliResult<String> {
         write!(self.stderr, "{} ", sanitize(question))?;
         self.stderr.flush()?;
+
         let mut line = String::new();
         self.stdin.read_line(&mut line)?;
         Ok(line.trim().to_owned())
@@ -243,6 +277,7 @@ impl CliContext<'_> {
                 (CliExit::Failure, vec![error])
             }
         };
+
         // A failure to print an error cannot be reported anywhere.
         for error in &errors {
             drop(self.note(format!("error: {error}")));
@@ -268,7 +303,7 @@ fn is_terminal_control(c: char) -> bool {
     // Bidirectional marks, embeddings, overrides and isolates (Unicode UAX #9).
     let is_bidi =
         matches!(c, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-    is_bidi || c.is_control() && c != '\n' && c != '\t'
+    is_bidi || (c.is_control() && c != '\n' && c != '\t')
 }
 
 #[cfg(test)]

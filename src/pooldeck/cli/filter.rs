@@ -22,7 +22,7 @@ impl StateFilter {
             || self
                 .state
                 .iter()
-                .any(|it| normalize(it) == normalize(state))
+                .any(|wanted| normalize(wanted) == normalize(state))
     }
 }
 
@@ -45,22 +45,33 @@ pub struct ServerFilter {
 impl ServerFilter {
     /// Returns the selected servers in natural order. Fails if the pool does not exist.
     pub fn select<'s>(&self, status: &'s FleetStatus) -> CliResult<Vec<&'s ServerRow>> {
-        let (fleet, observed) = (&status.snapshot.fleet, &status.snapshot.observed);
         if let Some(name) = &self.pool {
-            pool::find(fleet, name)?;
+            pool::find(&status.snapshot.fleet, name)?;
         }
-        let has_labels = |row: &ServerRow| {
-            let both = self.selector.as_ref().zip(fleet.servers.get(&row.name));
-            both.is_none_or(|(selector, it)| selector.matches(it, observed.facts(&row.name)))
-        };
-        let is_selected = |row: &&ServerRow| {
-            (self.pool.is_none() || row.pool == self.pool)
-                && self.state.matches(row.state_label())
-                && (self.zone.is_empty() || row.zone.iter().any(|it| self.zone.contains(it)))
-                && has_labels(row)
-        };
-        let mut rows: Vec<_> = status.servers.iter().filter(is_selected).collect();
+
+        let mut rows: Vec<_> = status
+            .servers
+            .iter()
+            .filter(|row| self.matches(status, row))
+            .collect();
         rows.sort_by(|a, b| natural_cmp(a.name.as_str(), b.name.as_str()));
         Ok(rows)
+    }
+
+    fn matches(&self, status: &FleetStatus, row: &ServerRow) -> bool {
+        (self.pool.is_none() || row.pool == self.pool)
+            && self.state.matches(row.state_label())
+            && (self.zone.is_empty() || row.zone.iter().any(|zone| self.zone.contains(zone)))
+            && self.matches_labels(status, row)
+    }
+
+    fn matches_labels(&self, status: &FleetStatus, row: &ServerRow) -> bool {
+        let Some(selector) = &self.selector else {
+            return true;
+        };
+        let Some(server) = status.snapshot.fleet.servers.get(&row.name) else {
+            return true;
+        };
+        selector.matches(server, status.snapshot.observed.facts(&row.name))
     }
 }

@@ -10,6 +10,9 @@ use pooldeck_planner::plan::command::{PROGRAM, quoted};
 
 const STORE_VARIABLE: &str = "POOLDECK_STORE";
 
+/// The fewest characters to which a plan ID or a fleet ID can be abbreviated.
+pub(super) const MIN_ID_PREFIX: usize = 4;
+
 /// Flags that select the fleet. They may appear before or after the subcommand.
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Global options")]
@@ -40,8 +43,12 @@ impl GlobalFlags {
     /// Returns the arguments that make another `pooldeck` process use the same fleet.
     pub fn fleet_args(&self) -> Vec<OsString> {
         let mut args = Vec::new();
+
+        // A store that comes from the environment needs no flag: the other process inherits it.
         let inherited = std::env::var(STORE_VARIABLE).ok();
-        if let Some(store) = self.store.as_ref().filter(|_| self.store != inherited) {
+        if let Some(store) = &self.store
+            && self.store != inherited
+        {
             args.extend(["--store".into(), store.into()]);
         }
         if let Some(api) = &self.api {
@@ -115,6 +122,15 @@ impl CommandFlags {
         let matches = leaf(root);
         let is_set = |id| matches!(matches.try_get_one::<bool>(id), Ok(Some(true)));
         let value = |id| matches.try_get_one::<String>(id).ok().flatten().cloned();
+
+        let wait = if is_set("wait") {
+            Some(true)
+        } else if is_set("no-wait") {
+            Some(false)
+        } else {
+            None
+        };
+
         Self {
             json: explicit_output(matches).or(explicit_output(root)) == Some("json"),
             csv: explicit_output(matches) == Some("csv"),
@@ -123,16 +139,20 @@ impl CommandFlags {
             verbose: is_set("verbose"),
             yes: is_set("yes"),
             confirm: value("confirm"),
-            wait: (is_set("wait") || is_set("no-wait")).then(|| is_set("wait")),
+            wait,
         }
     }
 }
 
 /// Returns the matches of the innermost subcommand.
 fn leaf(matches: &ArgMatches) -> &ArgMatches {
-    matches.subcommand().map_or(matches, |(_, it)| leaf(it))
+    matches
+        .subcommand()
+        .map_or(matches, |(_, inner)| leaf(inner))
 }
 
+/// Returns the value of `--output`, which may be its default, or `None` if the command lacks the
+/// flag.
 fn output_format(matches: &ArgMatches) -> Option<&str> {
     matches
         .try_get_one::<String>("output")
@@ -140,9 +160,14 @@ fn output_format(matches: &ArgMatches) -> Option<&str> {
         .map(String::as_str)
 }
 
+/// Returns the value of `--output` if it was given on the command line.
 fn explicit_output(matches: &ArgMatches) -> Option<&str> {
-    output_format(matches)
-        .filter(|_| matches.value_source("output") == Some(ValueSource::CommandLine))
+    let format = output_format(matches)?;
+    if matches.value_source("output") == Some(ValueSource::CommandLine) {
+        Some(format)
+    } else {
+        None
+    }
 }
 
 /// Returns whether a leading `--output` is not followed by a command that has this flag.
@@ -153,12 +178,13 @@ pub(super) fn has_unused_output(root: &ArgMatches) -> bool {
 
 /// Returns `--output` and the flags in `names`, which are separated by spaces.
 pub(super) fn named(names: &str) -> Vec<Arg> {
-    let has = |name: &str| names.split(' ').any(|it| it == name);
+    let has = |name: &str| names.split(' ').any(|listed| listed == name);
     let no_wait = if has("wait") {
         no_wait()
     } else {
         arg!(--"no-wait" "Return once the captain has accepted the change")
     };
+
     let all = [
         plan_only(),
         plan(),
@@ -168,7 +194,7 @@ pub(super) fn named(names: &str) -> Vec<Arg> {
         no_wait,
         verbose(),
     ];
-    let named = all.into_iter().filter(|it| has(it.get_id().as_str()));
+    let named = all.into_iter().filter(|flag| has(flag.get_id().as_str()));
     named.chain([output()]).collect()
 }
 
@@ -185,7 +211,7 @@ pub(super) fn plan_only() -> Arg {
 fn plan() -> Arg {
     arg!(--plan <ID> "Proceed only if the plan still has this ID (at least 4 characters)")
         .value_parser(|id: &str| match id.len() {
-            ..4 => Err("give at least 4 characters of the plan ID"),
+            ..MIN_ID_PREFIX => Err("give at least 4 characters of the plan ID"),
             _ => Ok(id.to_owned()),
         })
 }

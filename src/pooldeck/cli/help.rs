@@ -68,24 +68,29 @@ const SYNONYMS: &[(&[&str], &[&str])] = &[
 ///
 /// clap has headings only for options, so the list becomes part of the help template.
 pub(super) fn grouped(root: Command) -> Command {
-    let (header, literal) = (
-        root.get_styles().get_header(),
-        root.get_styles().get_literal(),
-    );
-    let names = root.get_subcommands().map(|it| it.get_name().len());
+    let header = root.get_styles().get_header();
+    let literal = root.get_styles().get_literal();
+    let names = root
+        .get_subcommands()
+        .map(|command| command.get_name().len());
     let width = names.max().unwrap_or(0);
+
     let mut lines = vec!["{about-with-newline}\n{usage-heading} {usage}".to_owned()];
     for (heading, names) in GROUPS {
         lines.push(format!("\n{header}{heading}:{header:#}"));
-        for command in names.iter().filter_map(|it| root.find_subcommand(it)) {
-            let (name, about) = (command.get_name(), command.get_about());
-            let about = about.map(ToString::to_string).unwrap_or_default();
+        for command in names.iter().filter_map(|name| root.find_subcommand(name)) {
+            let name = command.get_name();
+            let about = command
+                .get_about()
+                .map(ToString::to_string)
+                .unwrap_or_default();
             lines.push(format!("  {literal}{name:width$}{literal:#}  {about}"));
         }
     }
     lines.push(format!(
         "\n{header}Options:{header:#}\n{{options}}{{after-help}}"
     ));
+
     root.help_template(lines.join("\n"))
 }
 
@@ -93,20 +98,25 @@ pub(super) fn grouped(root: Command) -> Command {
 ///
 /// They replace clap's own suggestions, which are only similar in spelling. Of those, it keeps the ones for a typo.
 pub(super) fn suggest(root: &Command, args: &[OsString], mut error: clap::Error) -> clap::Error {
-    let (ErrorKind::InvalidSubcommand, Some(ContextValue::String(word))) =
-        (error.kind(), error.get(ContextKind::InvalidSubcommand))
-    else {
+    if error.kind() != ErrorKind::InvalidSubcommand {
+        return error;
+    }
+    let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidSubcommand) else {
         return error;
     };
-    let mut before = args.iter().skip(1).take_while(|it| *it != word.as_str());
-    let parent = before.find_map(|it| root.find_subcommand(it));
+
+    // The parent is the command group that precedes the unknown word, such as `pool`.
+    let mut before = args.iter().skip(1).take_while(|arg| *arg != word.as_str());
+    let parent = before.find_map(|arg| root.find_subcommand(arg));
     let mut commands = alternatives(parent, word);
     if commands.is_empty() && parent.is_none() {
+        // The group may have been left out, as in `resize` for `pool resize`.
         let groups = root
             .get_subcommands()
             .filter(|group| group.find_subcommand(word).is_some());
         commands.extend(groups.map(|group| format!("{} {word}", group.get_name())));
     }
+
     let misspelled: Vec<_> = match error.get(ContextKind::SuggestedSubcommand) {
         Some(ContextValue::Strings(names)) => names
             .iter()
@@ -115,11 +125,12 @@ pub(super) fn suggest(root: &Command, args: &[OsString], mut error: clap::Error)
             .collect(),
         _ => Vec::new(),
     };
+
     error.remove(ContextKind::SuggestedSubcommand);
     if !commands.is_empty() {
         let tips = commands
             .iter()
-            .map(|it| format!("use `{PROGRAM} {it}`").into());
+            .map(|command| format!("use `{PROGRAM} {command}`").into());
         error.insert(
             ContextKind::Suggested,
             ContextValue::StyledStrs(tips.collect()),
@@ -141,16 +152,24 @@ fn is_typo(word: &str, name: &str) -> bool {
 
 /// Returns the commands to use instead of the subcommand `word` of `parent`, or of the program.
 fn alternatives(parent: Option<&Command>, word: &str) -> Vec<String> {
-    let prefix = parent.map_or_else(String::new, |it| format!("{} ", it.get_name()));
+    let prefix = parent.map_or_else(String::new, |parent| format!("{} ", parent.get_name()));
     let guess = format!("{prefix}{word}");
-    if let Some((_, commands)) = GUESSES.iter().find(|it| it.0.contains(&guess.as_str())) {
-        return commands.iter().map(|it| (*it).to_owned()).collect();
+    if let Some((_, commands)) = GUESSES
+        .iter()
+        .find(|(guesses, _)| guesses.contains(&guess.as_str()))
+    {
+        return commands
+            .iter()
+            .map(|command| (*command).to_owned())
+            .collect();
     }
-    let synonyms = SYNONYMS.iter().filter(|it| it.0.contains(&word));
-    synonyms
-        .flat_map(|it| it.1)
-        .filter(|it| parent.is_some_and(|parent| parent.find_subcommand(it).is_some()))
-        .map(|it| format!("{prefix}{it}"))
+
+    SYNONYMS
+        .iter()
+        .filter(|(words, _)| words.contains(&word))
+        .flat_map(|(_, names)| *names)
+        .filter(|name| parent.is_some_and(|parent| parent.find_subcommand(name).is_some()))
+        .map(|name| format!("{prefix}{name}"))
         .collect()
 }
 
@@ -163,7 +182,11 @@ mod tests {
     fn every_command_is_in_one_group() {
         let root = Cli::command();
         let mut commands: Vec<_> = root.get_subcommands().map(Command::get_name).collect();
-        let mut grouped: Vec<_> = GROUPS.iter().flat_map(|it| it.1).copied().collect();
+        let mut grouped: Vec<_> = GROUPS
+            .iter()
+            .flat_map(|(_, names)| *names)
+            .copied()
+            .collect();
         commands.sort_unstable();
         grouped.sort_unstable();
         assert_eq!(grouped, commands);

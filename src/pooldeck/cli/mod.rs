@@ -1,4 +1,11 @@
 //! The command-line interface: argument parsing, confirmation prompts, tables and JSON output.
+//!
+//! Commands come from two places. Most of those that change the fleet are defined in the registry
+//! of `pooldeck_state::commands`, and run through [`execute`]. The other commands on a fleet are
+//! the variants of [`FleetCommand`], and run through [`dispatch`].
+//!
+//! Every command prints through a [`CliContext`]. Its result goes to stdout. Progress, warnings,
+//! prompts and the preview before a prompt go to stderr, so that the result can be piped.
 
 mod access;
 mod addon;

@@ -26,6 +26,7 @@ pub fn reference() -> String {
     sections.join("\n")
 }
 
+/// Appends the help of `command` and, recursively, that of its subcommands.
 fn add_sections(command: &Command, parents: &[&str], sections: &mut Vec<String>) {
     let path = [parents, &[command.get_name()]].concat();
     let name = path.join(" ");
@@ -37,12 +38,14 @@ fn add_sections(command: &Command, parents: &[&str], sections: &mut Vec<String>)
         .term_width(100)
         .render_long_help()
         .to_string();
+
     let lines: Vec<&str> = help.trim_end().lines().map(str::trim_end).collect();
     let level = "#".repeat(path.len().max(2));
     sections.push(format!(
         "{level} {name}\n\n```text\n{}\n```\n",
         lines.join("\n")
     ));
+
     for subcommand in command.get_subcommands() {
         add_sections(subcommand, &path, sections);
     }

@@ -29,6 +29,7 @@ pub fn schema<WallFeed: JsonSchema>() -> Schema {
     let mut generator = SchemaSettings::draft2020_12()
         .for_serialize()
         .into_generator();
+
     let documents = [
         generator.subschema_for::<StatusJson>(),
         generator.subschema_for::<PoolListJson>(),
@@ -83,6 +84,7 @@ pub fn schema<WallFeed: JsonSchema>() -> Schema {
         generator.subschema_for::<ErrorsJson>(),
         generator.subschema_for::<WallFeed>(),
     ];
+
     json_schema!({
         "$schema": generator.settings().meta_schema,
         "title": "pooldeck output",

@@ -5,6 +5,9 @@ use std::{env, io::IsTerminal, os::fd::AsFd};
 use crossterm::style::Stylize;
 use pooldeck_state::status::Health;
 
+/// The columns and rows of a terminal that does not report its size.
+const DEFAULT_SIZE: (usize, usize) = (80, 24);
+
 /// How a piece of text is emphasized. The meaning never depends on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Tone {
@@ -33,24 +36,29 @@ impl OutputStyle {
         let var = |name: &str| env::var(name).ok().filter(|value| !value.is_empty());
         let locale = ["LC_ALL", "LC_CTYPE", "LANG"].into_iter().find_map(var);
         let is_terminal = stream.is_terminal() && var("TERM").is_some_and(|term| term != "dumb");
-        // Serial consoles report a size of zero.
-        let size = rustix::termios::tcgetwinsize(stream)
-            .ok()
-            .filter(|it| it.ws_col > 0);
+
+        let size = match rustix::termios::tcgetwinsize(stream) {
+            // Serial consoles report a size of zero.
+            Ok(window) if window.ws_col > 0 => (window.ws_col.into(), window.ws_row.into()),
+            _ => DEFAULT_SIZE,
+        };
+
         Self {
             colour: is_terminal && var("NO_COLOR").is_none(),
-            ascii: !locale.is_some_and(|it| it.to_lowercase().replace('-', "").contains("utf8")),
-            size: is_terminal
-                .then(|| size.map_or((80, 24), |it| (it.ws_col.into(), it.ws_row.into()))),
+            ascii: !locale
+                .is_some_and(|locale| locale.to_lowercase().replace('-', "").contains("utf8")),
+            size: is_terminal.then_some(size),
         }
     }
 
     /// Wraps `text` to leave `indent` columns free. Redirected output and text that quotes a
     /// command stay on one line, so that they can be searched and copied.
     pub fn wrap(self, text: &str, indent: usize) -> Vec<String> {
-        let Some((width, _)) = self.size.filter(|_| !text.contains("`pooldeck ")) else {
-            return vec![text.to_owned()];
+        let width = match self.size {
+            Some((width, _)) if !text.contains("`pooldeck ") => width,
+            _ => return vec![text.to_owned()],
         };
+
         let options = textwrap::Options::new(width.saturating_sub(indent))
             .break_words(false)
             .word_splitter(textwrap::WordSplitter::NoHyphenation);
@@ -66,8 +74,11 @@ impl OutputStyle {
             .chars()
             .map(|c| if self.ascii { to_ascii(c) } else { c })
             .collect();
+        if !self.colour {
+            return text;
+        }
+
         match tone {
-            _ if !self.colour => text,
             Tone::Plain => text,
             Tone::Bold => text.bold().to_string(),
             Tone::Dim | Tone::Health(Health::Disabled) => text.dim().to_string(),
