@@ -1,5 +1,9 @@
 //! `pooldeck apply`: previews every change that a pools file needs, then makes them one at a time.
 //!
+//! The preview plans each run on a projection of the fleet in which the earlier runs have succeeded.
+//! The real outcome can differ, so each run is planned again just before it starts, and compared
+//! with the plan that the operator confirmed.
+//!
 //! The sequence is not stored. If the command is interrupted, the open run continues, and repeating
 //! the command makes the remaining changes.
 
@@ -17,14 +21,14 @@ use pooldeck_client::{
     declarative::{self, Change, Effect, PoolDiff, PoolFile, Projection},
     stale_for_preview,
 };
-use pooldeck_model::{Diagnostic, ErrorKind, PoolName, RunId, text::plural::count};
+use pooldeck_model::{Diagnostic, ErrorKind, PoolName, RunId, ServerName, text::plural::count};
 use pooldeck_planner::{
     ops::{Plan, Request},
     plan::{Confirmation, compare},
 };
 use pooldeck_state::{
     commands::Authorizer,
-    run::StepTimings,
+    run::{Run, StepTimings},
     status::review::PlanReview,
     store::{
         command::{CommandKind, Submission},
@@ -70,12 +74,25 @@ struct PlannedChange {
 impl PlannedChange {
     /// Returns why the pool name must be typed, if it must.
     fn typed_reason(&self) -> Option<String> {
-        match self.plan.as_ref().map(|it| &it.summary.confirm) {
-            Some(Confirmation::TypeName { reason, .. }) => Some(reason.clone()),
-            _ => match &self.change.effect {
-                Effect::Update(update) => update.risk(),
-                Effect::Run(_) => None,
-            },
+        if let Some(plan) = &self.plan
+            && let Confirmation::TypeName { reason, .. } = &plan.summary.confirm
+        {
+            return Some(reason.clone());
+        }
+
+        match &self.change.effect {
+            Effect::Update(update) => update.risk(),
+            Effect::Run(_) => None,
+        }
+    }
+
+    fn to_json(&self, runs: &BTreeMap<RunId, Run>) -> AppliedChangeJson {
+        AppliedChangeJson {
+            pool: self.pool.to_string(),
+            change: (&self.change).into(),
+            plan: self.plan.as_ref().map(Into::into),
+            run: self.run.and_then(|id| runs.get(&id)).map(Into::into),
+            done: self.done,
         }
     }
 }
@@ -86,12 +103,16 @@ pub fn apply(ctx: &mut CliContext<'_>, args: &ApplyArgs) -> CliResult {
     if !ctx.flags.plan_only {
         ctx.require_writable()?;
     }
+
     let (file, opened) = args.source.load(ctx)?;
-    let is_listed = |name: &&String| file.pools.contains_key(name.as_str());
-    if let Some(name) = args.confirm.iter().find(|it| !is_listed(it)) {
-        let message = format!("confirmation \"{name}\" does not match; nothing was changed");
-        return Err(CliError::usage(message, "name a pool of the file"));
+
+    for name in &args.confirm {
+        if !file.pools.contains_key(name.as_str()) {
+            let message = format!("confirmation \"{name}\" does not match; nothing was changed");
+            return Err(CliError::usage(message, "name a pool of the file"));
+        }
     }
+
     // The global flag holds only the first `--confirm` name; `args` has all of them.
     ctx.flags.confirm = None;
     let apply = Apply {
@@ -101,12 +122,16 @@ pub fn apply(ctx: &mut CliContext<'_>, args: &ApplyArgs) -> CliResult {
     };
 
     let (mut diffs, mut changes) = apply.preview(ctx)?;
-    let (mut exit, mut error) = (CliExit::Success, None);
+
+    let mut exit = CliExit::Success;
+    let mut error = None;
     if !ctx.flags.plan_only && !changes.is_empty() {
         apply.confirm(ctx, &changes)?;
+
         let interrupted = follow::interrupt_flag()?;
         for change in &mut changes {
             exit = match apply.execute(ctx, change, &interrupted) {
+                // Do not return yet: the operator needs to see which changes remain.
                 Err(CliError::Failed(failure)) => {
                     ctx.note(format!("error: {failure}"))?;
                     error = Some(failure);
@@ -119,13 +144,15 @@ pub fn apply(ctx: &mut CliContext<'_>, args: &ApplyArgs) -> CliResult {
                 break;
             }
         }
+
         diffs = declarative::diff(&apply.file, &apply.opened.status()?);
         if !ctx.flags.json {
             ctx.print_styled(&diff::lines(&diffs))?;
         }
     }
+
     if exit != CliExit::Success {
-        let done = changes.iter().filter(|it| it.done).count();
+        let done = changes.iter().filter(|change| change.done).count();
         ctx.hint(format!(
             "stopped after {done} of {}; repeat the command to make the rest",
             count(changes.len(), "change")
@@ -136,17 +163,11 @@ pub fn apply(ctx: &mut CliContext<'_>, args: &ApplyArgs) -> CliResult {
             ctx.note("nothing to do")?;
         }
     }
+
     if ctx.flags.json {
         let runs = apply.opened.snapshot()?.runs;
-        let describe = |it: &PlannedChange| AppliedChangeJson {
-            pool: it.pool.to_string(),
-            change: (&it.change).into(),
-            plan: it.plan.as_ref().map(Into::into),
-            run: it.run.and_then(|id| runs.get(&id)).map(Into::into),
-            done: it.done,
-        };
         ctx.print_json(&ApplyJson {
-            changes: changes.iter().map(describe).collect(),
+            changes: changes.iter().map(|change| change.to_json(&runs)).collect(),
             error,
             result: DiffJson::new(&diffs),
         })?;
@@ -154,6 +175,7 @@ pub fn apply(ctx: &mut CliContext<'_>, args: &ApplyArgs) -> CliResult {
     Ok(exit)
 }
 
+/// The inputs that all stages of `pooldeck apply` share.
 struct Apply<'a> {
     file: PoolFile,
     opened: OpenStore,
@@ -168,23 +190,13 @@ impl Apply<'_> {
         if let Some(error) = status.snapshot.inventory.blocking_error() {
             return Err(CliError::Usage(error));
         }
+
         let mut diffs = declarative::diff(&self.file, &status);
         let mut changes = self.plan_all(ctx, &status.snapshot, &diffs);
-        let plans: Vec<_> = match &changes {
-            Ok(all) => all
-                .iter()
-                .filter_map(|it| it.plan.as_ref())
-                .map(Some)
-                .collect(),
-            Err(_) => vec![None],
-        };
-        let stale: BTreeSet<_> = plans
-            .into_iter()
-            .flat_map(|plan| {
-                let request = plan.map(|it| &it.request);
-                stale_for_preview(&status.snapshot, request, plan, MAX_FACTS_AGE, ctx.now())
-            })
-            .collect();
+
+        // Fresh facts can change a plan or resolve a planning error, so the error is returned only
+        // after the probe.
+        let stale = stale_servers(ctx, &status.snapshot, changes.as_deref().ok());
         if operation::check_servers(ctx, &self.opened, stale.into_iter().collect())? {
             status = self.opened.status()?;
             diffs = declarative::diff(&self.file, &status);
@@ -192,26 +204,7 @@ impl Apply<'_> {
         }
         let changes = changes?;
 
-        let is_result = ctx.flags.plan_only || changes.is_empty();
-        let style = if is_result {
-            OutputStyle::detect(&io::stdout())
-        } else {
-            OutputStyle::detect(&io::stderr())
-        };
-        let mut lines = diff::lines(&diffs);
-        for plan in changes.iter().filter_map(|it| it.plan.as_ref()) {
-            lines.extend(plan_lines(ctx, &status.snapshot, plan, style));
-        }
-        if is_result && !ctx.flags.json {
-            ctx.print_styled(&lines)?;
-        } else if !is_result && (!ctx.flags.json || ctx.interactive) {
-            ctx.note_styled(&lines)?;
-        }
-        for PlannedChange { pool, risks, .. } in &changes {
-            risks
-                .iter()
-                .try_for_each(|it| ctx.warn(format!("{pool}: {it}")))?;
-        }
+        print_preview(ctx, &status.snapshot, &diffs, &changes)?;
         Ok((diffs, changes))
     }
 
@@ -228,32 +221,21 @@ impl Apply<'_> {
             observed: snapshot.observed.clone(),
             site: site.unwrap_or_default(),
         };
-        let mut changes = Vec::new();
+
+        let mut changes: Vec<PlannedChange> = Vec::new();
         for diff in diffs {
             if let Some(error) = diff.errors.first() {
                 return Err(error.clone().into());
             }
+
             for change in &diff.changes {
                 self.authorize(snapshot, &diff.pool, change)?;
+
                 let plan = match &change.effect {
                     Effect::Run(request) => {
-                        let quota = self
-                            .opened
-                            .rights(snapshot)
-                            .map(|it| (it, projection.fleet.clone()));
-                        let is_first = changes.iter().all(|it: &PlannedChange| it.plan.is_none());
-                        let plan = match self.opened.store.remote() {
-                            // Only the captain knows all pools, but not the effect of earlier runs.
-                            Some(remote) if is_first => (remote.plan(request))
-                                .inspect(|it| projection.assume_success(it, ctx.now())),
-                            _ => projection.plan(request, ctx.now()).map_err(Into::into),
-                        };
-                        let plan = plan.and_then(|plan| match quota {
-                            Some((token, fleet)) => {
-                                token.check_quota(&fleet, plan.pools()).map(|()| plan)
-                            }
-                            None => Ok(plan),
-                        });
+                        let is_first_run = changes.iter().all(|earlier| earlier.plan.is_none());
+                        let plan =
+                            self.plan_run(ctx, snapshot, &mut projection, request, is_first_run);
                         Some(self.require_steps(&diff.pool, change, plan)?)
                     }
                     Effect::Update(_) => None,
@@ -262,6 +244,7 @@ impl Apply<'_> {
                     (Effect::Update(update), Some(pool)) => update.warnings(pool),
                     _ => Vec::new(),
                 };
+
                 changes.push(PlannedChange {
                     risks,
                     pool: diff.pool.clone(),
@@ -275,23 +258,59 @@ impl Apply<'_> {
         Ok(changes)
     }
 
+    /// Plans one run, adds its result to `projection`, and checks the quota of this client's token.
+    fn plan_run(
+        &self,
+        ctx: &CliContext<'_>,
+        snapshot: &Snapshot,
+        projection: &mut Projection,
+        request: &Request,
+        is_first_run: bool,
+    ) -> Result<Plan, Diagnostic> {
+        // The quota check needs the fleet as it is before this run.
+        let quota = self
+            .opened
+            .rights(snapshot)
+            .map(|token| (token, projection.fleet.clone()));
+
+        let plan = match self.opened.store.remote() {
+            // With `--api`, only the captain sees all pools. It does not know the effect of
+            // earlier runs, however, so it can plan only the first one.
+            Some(remote) if is_first_run => {
+                let plan = remote.plan(request)?;
+                projection.assume_success(&plan, ctx.now());
+                plan
+            }
+            _ => projection.plan(request, ctx.now())?,
+        };
+
+        if let Some((token, fleet_before)) = quota {
+            token.check_quota(&fleet_before, plan.pools())?;
+        }
+        Ok(plan)
+    }
+
     /// Fails if the captain would refuse the change for this client's token, so that the changes
     /// before it are not made either.
     fn authorize(&self, snapshot: &Snapshot, pool: &PoolName, change: &Change) -> CliResult<()> {
         let Some(token) = self.opened.rights(snapshot) else {
             return Ok(());
         };
+
         let authorizer = Authorizer { token, snapshot };
         let verdict = match &change.effect {
             Effect::Run(request) => authorizer.request(request),
-            Effect::Update(it) => authorizer.command(&CommandKind::SetPool(it.clone())),
+            Effect::Update(update) => authorizer.command(&CommandKind::SetPool(update.clone())),
         };
         Ok(verdict.map_err(|error| self.locate(pool, change, error))?)
     }
 
     /// Prefixes `error` with the position in the file of the change's first field.
     fn locate(&self, pool: &PoolName, change: &Change, error: Diagnostic) -> Diagnostic {
-        let field = change.differences.first().map_or("", |it| &it.field);
+        let field = change
+            .differences
+            .first()
+            .map_or("", |difference| &difference.field);
         self.file.pools[pool].locate(field, error.context(pool))
     }
 
@@ -316,17 +335,19 @@ impl Apply<'_> {
 
     /// Asks for the name of each pool with a destructive change, and once for all other changes.
     fn confirm(&self, ctx: &mut CliContext<'_>, changes: &[PlannedChange]) -> CliResult<()> {
-        let is_confirmed = |pool: &PoolName| self.confirmed.iter().any(|it| it == pool.as_str());
+        let is_confirmed =
+            |pool: &PoolName| self.confirmed.iter().any(|name| name == pool.as_str());
         let mut reasons: BTreeMap<&PoolName, Vec<String>> = BTreeMap::new();
-        for change in changes.iter().filter(|it| !is_confirmed(&it.pool)) {
+        for change in changes.iter().filter(|change| !is_confirmed(&change.pool)) {
             if let Some(reason) = change.typed_reason() {
                 reasons.entry(&change.pool).or_default().push(reason);
             }
         }
+
         let explain = |pool: &PoolName| format!("{pool}: {}", reasons[pool].join("; "));
         if !ctx.interactive && !reasons.is_empty() {
-            let causes: Vec<_> = reasons.keys().map(|it| explain(it)).collect();
-            let names: Vec<_> = reasons.keys().map(|it| it.as_str()).collect();
+            let causes: Vec<_> = reasons.keys().map(|pool| explain(pool)).collect();
+            let names: Vec<_> = reasons.keys().map(|pool| pool.as_str()).collect();
             let hint = format!(
                 "add `--confirm {}`; `--yes` is not sufficient",
                 names.join(",")
@@ -334,12 +355,16 @@ impl Apply<'_> {
             let error = confirm::required().with_cause(causes.join("\n"));
             return Err(error.with_hint(hint).into());
         }
+
         for pool in reasons.keys() {
             confirm::name(ctx, pool.as_str(), &explain(pool))?;
         }
-        let is_named =
-            |it: &PlannedChange| is_confirmed(&it.pool) || reasons.contains_key(&it.pool);
-        if changes.iter().all(is_named) {
+
+        // A pool's name also confirms its other changes.
+        let all_named = changes
+            .iter()
+            .all(|change| is_confirmed(&change.pool) || reasons.contains_key(&change.pool));
+        if all_named {
             return Ok(());
         }
         confirm::yes(ctx, &format!("apply {}", count(changes.len(), "change")))
@@ -357,43 +382,57 @@ impl Apply<'_> {
             return Ok(CliExit::Success);
         };
         planned.change = change;
+
         let pool = planned.pool.clone();
         let command = match planned.change.effect.clone() {
             Effect::Run(request) => self.replan(ctx, &mut reader, planned, &request)?,
             Effect::Update(update) => {
+                // A risky update must carry the pool name. The operator is not asked again.
                 let typed = update.risk().map(|_| pool.to_string());
                 CommandKind::SetPool(update).typed(typed)
             }
         };
+
+        // Planning can wait for probes, so check for Ctrl-C just before submitting.
         if interrupted.load(Ordering::Relaxed) {
             return Ok(CliExit::Cancelled);
         }
         let id = match session::submit(ctx, &self.opened, command)? {
             Accepted::Run(id) => id,
-            Accepted::Done(message) => return ctx.note(message).map(|()| CliExit::Success),
+            Accepted::Done(message) => {
+                ctx.note(message)?;
+                return Ok(CliExit::Success);
+            }
         };
+
         planned.run = Some(id);
-        let title = planned.plan.as_ref().map_or("", |it| &it.summary.title);
+        let title = planned.plan.as_ref().map_or("", |plan| &plan.summary.title);
         ctx.note(format!("run {id} started: {title}"))?;
-        let exit = if ctx.flags.json {
-            // The command prints a single document at its end.
-            let mut sink = io::sink();
-            let quiet = &mut CliContext {
-                global: ctx.global.clone(),
-                flags: ctx.flags.clone(),
-                stdout: &mut sink,
-                stderr: &mut *ctx.stderr,
-                stdin: &mut *ctx.stdin,
-                interactive: false,
-            };
-            follow::follow(quiet, &self.opened, id, None)?
-        } else {
-            follow::follow(ctx, &self.opened, id, None)?
-        };
+
+        let exit = self.follow_run(ctx, id)?;
         if exit == CliExit::Success {
+            // The next plan and the final comparison depend on what the captain observes.
             self.await_result(&mut reader, planned, interrupted)?;
         }
         Ok(exit)
+    }
+
+    /// Follows a run without printing it as JSON, because the command prints one document at its end.
+    fn follow_run(&self, ctx: &mut CliContext<'_>, id: RunId) -> CliResult {
+        if !ctx.flags.json {
+            return follow::follow(ctx, &self.opened, id, None);
+        }
+
+        let mut sink = io::sink();
+        let quiet = &mut CliContext {
+            global: ctx.global.clone(),
+            flags: ctx.flags.clone(),
+            stdout: &mut sink,
+            stderr: &mut *ctx.stderr,
+            stdin: &mut *ctx.stdin,
+            interactive: false,
+        };
+        follow::follow(quiet, &self.opened, id, None)
     }
 
     /// Returns the current form of a planned change, or `None` if the pool no longer needs it.
@@ -403,8 +442,9 @@ impl Apply<'_> {
         if let Some(error) = diff.errors.into_iter().next() {
             return Err(error.into());
         }
+
         let mut changes = diff.changes.into_iter();
-        Ok(changes.find(|it| it.kind == planned.change.kind))
+        Ok(changes.find(|change| change.kind == planned.change.kind))
     }
 
     /// Plans a run again, and asks again or stops if the result is worse than the confirmed preview.
@@ -417,6 +457,7 @@ impl Apply<'_> {
     ) -> CliResult<Submission> {
         let plan = operation::current_plan(ctx, &self.opened, reader, request)?;
         let plan = self.require_steps(&planned.pool, &planned.change, plan)?;
+
         let previewed = planned.plan.replace(plan.clone());
         let regressions = previewed.map_or_else(Vec::new, |previewed| {
             // The earlier runs of this command have changed the generations.
@@ -426,6 +467,7 @@ impl Apply<'_> {
             };
             compare::regressions(&previewed, &plan)
         });
+
         if !regressions.is_empty() {
             let changed = regressions.join("; ");
             let message = format!("changed since the preview: {changed}");
@@ -434,11 +476,13 @@ impl Apply<'_> {
                 let hint = "the earlier changes are applied; review the rest with `pooldeck diff`, and apply it again";
                 return Err(CliError::failed(ErrorKind::Conflict, message, hint));
             }
+
             ctx.warn(message)?;
             let style = OutputStyle::detect(&io::stderr());
             ctx.note_styled(&plan_lines(ctx, reader.snapshot(), &plan, style))?;
             self.confirm(ctx, std::slice::from_ref(planned))?;
         }
+
         let typed = planned.typed_reason().map(|_| planned.pool.to_string());
         Ok(CommandKind::Confirm(Box::new(plan)).typed(typed))
     }
@@ -455,15 +499,7 @@ impl Apply<'_> {
         while started.elapsed() < OBSERVATION_TIMEOUT && !interrupted.load(Ordering::Relaxed) {
             reader.refresh(&*self.opened.store)?;
             let snapshot = reader.snapshot();
-            let cluster = snapshot.observed.reachable_cluster(&planned.pool);
-            let is_observed = cluster.is_some_and(|cluster| {
-                let mut joined = planned.plan.iter().flat_map(|it| &it.policy.joining);
-                joined.all(|name| {
-                    let node = cluster.nodes.get(name.as_str());
-                    node.is_some_and(|it| it.ready || it.lacks_cni)
-                })
-            });
-            if is_observed && self.pending(snapshot, planned)?.is_none() {
+            if are_nodes_observed(snapshot, planned) && self.pending(snapshot, planned)?.is_none() {
                 break;
             }
             thread::sleep(POLL_INTERVAL);
@@ -472,6 +508,74 @@ impl Apply<'_> {
     }
 }
 
+/// Returns whether the pool's cluster is reachable and has a working node for each joined server.
+fn are_nodes_observed(snapshot: &Snapshot, planned: &PlannedChange) -> bool {
+    let Some(cluster) = snapshot.observed.reachable_cluster(&planned.pool) else {
+        return false;
+    };
+
+    let mut joined = planned.plan.iter().flat_map(|plan| &plan.policy.joining);
+    joined.all(|name| {
+        let node = cluster.nodes.get(name.as_str());
+        node.is_some_and(|node| node.ready || node.lacks_cni)
+    })
+}
+
+/// Returns the servers to probe before the preview. `changes` is `None` if planning failed.
+fn stale_servers(
+    ctx: &CliContext<'_>,
+    snapshot: &Snapshot,
+    changes: Option<&[PlannedChange]>,
+) -> BTreeSet<ServerName> {
+    let Some(changes) = changes else {
+        return stale_for_preview(snapshot, None, None, MAX_FACTS_AGE, ctx.now());
+    };
+
+    changes
+        .iter()
+        .filter_map(|change| change.plan.as_ref())
+        .flat_map(|plan| {
+            let request = Some(&plan.request);
+            stale_for_preview(snapshot, request, Some(plan), MAX_FACTS_AGE, ctx.now())
+        })
+        .collect()
+}
+
+/// Prints the differences, the plan of each run and the warnings.
+fn print_preview(
+    ctx: &mut CliContext<'_>,
+    snapshot: &Snapshot,
+    diffs: &[PoolDiff],
+    changes: &[PlannedChange],
+) -> CliResult<()> {
+    // If nothing will be changed, the preview is the command's result and belongs on stdout.
+    let is_result = ctx.flags.plan_only || changes.is_empty();
+    let style = if is_result {
+        OutputStyle::detect(&io::stdout())
+    } else {
+        OutputStyle::detect(&io::stderr())
+    };
+
+    let mut lines = diff::lines(diffs);
+    for plan in changes.iter().filter_map(|change| change.plan.as_ref()) {
+        lines.extend(plan_lines(ctx, snapshot, plan, style));
+    }
+
+    if is_result && !ctx.flags.json {
+        ctx.print_styled(&lines)?;
+    } else if !is_result && ctx.shows_preview() {
+        ctx.note_styled(&lines)?;
+    }
+
+    for PlannedChange { pool, risks, .. } in changes {
+        for risk in risks {
+            ctx.warn(format!("{pool}: {risk}"))?;
+        }
+    }
+    Ok(())
+}
+
+/// Renders a plan's preview, preceded by an empty line.
 fn plan_lines(
     ctx: &CliContext<'_>,
     snapshot: &Snapshot,

@@ -18,94 +18,125 @@ use super::{
     vm,
 };
 
+/// Runs a command of the registry. Its arguments resolve either to a request, which is planned and
+/// becomes a run, or to a command for the captain or the store.
 pub fn execute(ctx: &mut CliContext<'_>, spec: &Spec, arguments: &dyn Arguments) -> CliResult {
-    // Settings are previewed from the stored records, which needs no captain.
-    let has_preview = spec.flags.contains("plan-only") && spec.path != "pool set";
     if matches!(spec.path, "stop" | "resume") {
         return stop(ctx, arguments);
     }
-    // These are harmless to another fleet, so a mismatch of the inventory only warns.
-    let is_harmless = matches!(spec.path, "server check" | "run pause") && !ctx.global.read_only;
-    // A power status can be read from the store.
-    let opened = if ctx.flags.plan_only
-        || is_harmless
-        || ctx.global.read_only && spec.path == "server power"
-    {
-        session::open(ctx)?
-    } else {
-        session::open_writable(ctx)?
-    };
+
+    let opened = open_for(ctx, spec)?;
+
+    // Settings are previewed from the stored records, which needs no captain.
+    let has_preview = spec.flags.contains("plan-only") && spec.path != "pool set";
     let mut reader = if has_preview {
         session::current_state(ctx, &opened)?
     } else {
         SnapshotReader::new(&*opened.store)?
     };
     if spec.path.starts_with("vm ") {
-        vm::prepare(ctx, &opened, spec.path == "vm create")?;
+        vm::require_access(&opened)?;
+        if spec.path == "vm create" {
+            vm::refresh_catalog(ctx, &opened)?;
+        }
         reader.refresh(&*opened.store)?;
     }
+
     let state = State {
         snapshot: reader.snapshot(),
         now: ctx.now(),
         zone: &time_zone::local(),
     };
-    let kind = match arguments.resolve(&state).map_err(classify)? {
-        Intent::Run(request) => return operation::run(ctx, &opened, reader, &request),
-        Intent::Command(kind) => kind,
+    match arguments.resolve(&state).map_err(classify)? {
+        Intent::Run(request) => operation::run(ctx, &opened, reader, &request),
+        Intent::Command(kind) => dispatch(ctx, &opened, reader, kind),
+    }
+}
+
+/// Opens the store. Unless the command is harmless, this fails under `--read-only` or with the
+/// inventory of another fleet.
+fn open_for(ctx: &mut CliContext<'_>, spec: &Spec) -> CliResult<OpenStore> {
+    let is_harmless = match spec.path {
+        // These are harmless to another fleet, so a mismatch of the inventory only warns.
+        "server check" | "run pause" => !ctx.global.read_only,
+        // A power status can be read from the store.
+        "server power" => ctx.global.read_only,
+        _ => false,
     };
+
+    if ctx.flags.plan_only || is_harmless {
+        session::open(ctx)
+    } else {
+        session::open_writable(ctx)
+    }
+}
+
+/// Passes a resolved command to the function that previews it and prints its result.
+fn dispatch(
+    ctx: &mut CliContext<'_>,
+    opened: &OpenStore,
+    mut reader: SnapshotReader,
+    kind: CommandKind,
+) -> CliResult {
     match &kind {
-        CommandKind::ReadBackups(_) => match session::submit_for_result(ctx, &opened, kind)? {
+        // A restore can be planned only after the captain has inspected its archive.
+        CommandKind::ReadBackups(_) => match session::submit_for_result(ctx, opened, kind)? {
             CommandResult::Inspected(request) => {
                 reader.refresh(&*opened.store)?;
-                operation::run(ctx, &opened, reader, &(*request).into())
+                operation::run(ctx, opened, reader, &(*request).into())
             }
             _ => Err(session::unexpected_result()),
         },
+
         CommandKind::CheckSources(names) | CommandKind::RetrySudo(names) => {
             server::check(ctx, names, &kind)
         }
-        CommandKind::CheckPackages(name) => pool::list_upgrades(ctx, &opened, name),
-        CommandKind::Power { server, action } => power::power(ctx, &opened, server, *action),
-        CommandKind::Vm(command) => vm::change(ctx, &opened, command),
+        CommandKind::CheckPackages(name) => pool::list_upgrades(ctx, opened, name),
+        CommandKind::Power { server, action } => power::power(ctx, opened, server, *action),
+        CommandKind::Vm(command) => vm::change(ctx, opened, command),
         CommandKind::ShutdownFleet(_) | CommandKind::StartFleet(_) => {
-            fleet::switch_power(ctx, &opened, &kind)
+            fleet::switch_power(ctx, opened, &kind)
         }
+
         CommandKind::Pause(id)
         | CommandKind::PauseAfterServer(id)
         | CommandKind::Resume(id)
         | CommandKind::Cancel(id)
-        | CommandKind::Rollback(id) => run::control(ctx, &opened, *id, &kind),
-        CommandKind::Decide(answer) => run::control(ctx, &opened, answer.run, &kind),
+        | CommandKind::Rollback(id) => run::control(ctx, opened, *id, &kind),
+        CommandKind::Decide(answer) => run::control(ctx, opened, answer.run, &kind),
+
+        // These two arms keep `--plan-only` from reaching the last one, which submits.
         CommandKind::SetPool(update) if ctx.flags.plan_only => {
-            let preview = authorized_preview(ctx, &opened, &kind)?;
+            let preview = authorized_preview(ctx, opened, &kind)?;
             let exit = pool::preview_settings(ctx, reader.snapshot(), update, preview.warnings)?;
-            preview.details.iter().try_for_each(|line| ctx.note(line))?;
+            ctx.note_all(&preview.details)?;
             Ok(exit)
         }
         _ if ctx.flags.plan_only => {
             ctx.done("no plan needed: this would only update the server's record")
         }
         _ => {
-            let accepted = submit(ctx, &opened, &kind)?;
-            if let CommandKind::SetPool(update) = &kind {
-                pool::explain_settings(ctx, &opened, &update.pool)?;
-            }
-            let has_revocations = || -> CliResult<bool> {
-                Ok(opened
-                    .snapshot()?
-                    .grants
-                    .values()
-                    .any(|grant| grant.revoked.is_some()))
-            };
-            if matches!(kind, CommandKind::RevokeToken(_))
-                && has_revocations()?
-                && !session::try_ensure_captain(ctx, &opened)?
-            {
-                ctx.warn("its grants stay valid until a captain runs")?;
-            }
+            let accepted = submit(ctx, opened, &kind)?;
+            follow_up(ctx, opened, &kind)?;
             ctx.done(accepted.to_string())
         }
     }
+}
+
+/// Starts a captain, or warns, if an accepted command does not take full effect by itself.
+fn follow_up(ctx: &mut CliContext<'_>, opened: &OpenStore, kind: &CommandKind) -> CliResult<()> {
+    match kind {
+        CommandKind::SetPool(update) => pool::explain_settings(ctx, opened, &update.pool)?,
+        CommandKind::RevokeToken(_) => {
+            let grants = opened.snapshot()?.grants;
+            let has_revocations = grants.values().any(|grant| grant.revoked.is_some());
+            if has_revocations && !session::try_ensure_captain(ctx, opened)? {
+                ctx.warn("its grants stay valid until a captain runs")?;
+            }
+        }
+        _ => (),
+    }
+    Ok(())
 }
 
 /// Previews the command if the caller may submit it. Starts a captain if the command needs one.
@@ -119,6 +150,7 @@ pub fn authorized_preview(
         let snapshot = &snapshot;
         commands::Authorizer { token, snapshot }.command(kind)?;
     }
+
     if !kind.is_direct() {
         session::ensure_captain(ctx, opened)?;
     }
@@ -132,10 +164,12 @@ pub fn submit(
     kind: &CommandKind,
 ) -> CliResult<Accepted> {
     let preview = authorized_preview(ctx, opened, kind)?;
+
     if preview.confirm.is_some() {
-        preview.details.iter().try_for_each(|it| ctx.note(it))?;
+        ctx.note_all(&preview.details)?;
     }
-    preview.warnings.iter().try_for_each(|it| ctx.warn(it))?;
+    ctx.warn_all(&preview.warnings)?;
+
     confirm_and_submit(ctx, opened, kind, &preview)
 }
 
@@ -184,6 +218,7 @@ fn stop(ctx: &mut CliContext<'_>, arguments: &dyn Arguments) -> CliResult {
         OpenStore::read_only(ctx.global.store.as_deref())?;
     }
     let opened = session::open(ctx)?;
+
     let state = State {
         snapshot: &Snapshot::empty(&*opened.store),
         now: ctx.now(),
@@ -194,22 +229,28 @@ fn stop(ctx: &mut CliContext<'_>, arguments: &dyn Arguments) -> CliResult {
     };
     let accepted = session::submit(ctx, &opened, kind)?;
     ctx.done(accepted.to_string())?;
+
     let snapshot = opened.snapshot()?;
     // Only a captain copies the stop to the state backups, but it would also continue open runs.
     if !snapshot.fleet.pools.is_empty() && !snapshot.runs.values().any(Run::is_open) {
         drop(session::try_ensure_captain(ctx, &opened));
     }
-    let runs = snapshot.runs.values();
-    for run in
-        runs.filter(|it| it.is_open() && it.rollback.is_none() && it.record.by.is_automatic())
-    {
-        let (id, title) = (run.id(), &run.plan().summary.title);
+
+    for run in snapshot.runs.values() {
+        let is_affected = run.is_open() && run.rollback.is_none() && run.record.by.is_automatic();
+        if !is_affected {
+            continue;
+        }
+
+        let id = run.id();
+        let title = &run.plan().summary.title;
         ctx.note(if snapshot.stop.is_some() {
             format!("run {id} is halted: {title}; to undo it, run `pooldeck run cancel {id}`")
         } else {
             format!("run {id} continues: {title}")
         })?;
     }
+
     if snapshot.stop.is_some() {
         ctx.hint("clear it with `pooldeck resume`")?;
     }

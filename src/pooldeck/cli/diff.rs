@@ -43,24 +43,31 @@ impl FileArgs {
             CliError::Usage(error.with_hint("`pooldeck pool export` prints a pools file"))
         })?;
         let mut file = PoolFile::parse(path, &text).map_err(CliError::Inventory)?;
-        if let Some(name) = self.pool.iter().find(|it| !file.pools.contains_key(*it)) {
+
+        if let Some(name) = self
+            .pool
+            .iter()
+            .find(|name| !file.pools.contains_key(*name))
+        {
             let message = format!("pool \"{name}\" is not in {}", path.display());
             return Err(CliError::usage(message, "check the name after `--pool`"));
         }
         if !self.pool.is_empty() {
             file.pools.retain(|name, _| self.pool.contains(name));
         }
+
         let opened = session::open(ctx)?;
         let snapshot = opened.snapshot()?;
         let mut errors = file.check_addons(&snapshot.fleet.addons);
         // A pool that is hidden from the token would look like one to create.
         if let Some(token) = opened.rights(&snapshot) {
-            errors.extend(
-                file.pools.iter().filter_map(|(name, spec)| {
-                    Some(spec.locate("", token.require_pool(name).err()?))
-                }),
-            );
+            for (name, spec) in &file.pools {
+                if let Err(error) = token.require_pool(name) {
+                    errors.push(spec.locate("", error));
+                }
+            }
         }
+
         if !errors.is_empty() {
             return Err(CliError::Inventory(errors));
         }
@@ -84,6 +91,7 @@ pub fn diff(ctx: &mut CliContext<'_>, args: &FileArgs) -> CliResult {
     if !pooldeck_client::has_captain(&*opened.store)? {
         ctx.warn("no captain is running; this information may be out of date")?;
     }
+
     if ctx.flags.json {
         ctx.print_json(&DiffJson::new(&diffs))?;
     } else {
@@ -105,31 +113,37 @@ pub(super) fn lines(diffs: &[PoolDiff]) -> Vec<StyledLine> {
     if diffs.is_empty() {
         return vec![vec![(Tone::Plain, "the file lists no pools".to_owned())]];
     }
+
     let mut lines = Vec::new();
     for diff in diffs {
-        let (health, state) = match diff.is_in_sync() {
-            true => (Health::Ok, "in sync"),
-            false if diff.changes.is_empty() && diff.errors.is_empty() => {
-                (Health::Degraded, "not verified")
-            }
-            false => (Health::Degraded, "differs"),
+        let (health, state) = if diff.is_in_sync() {
+            (Health::Ok, "in sync")
+        } else if diff.changes.is_empty() && diff.errors.is_empty() {
+            (Health::Degraded, "not verified")
+        } else {
+            (Health::Degraded, "differs")
         };
         lines.push(vec![
             (Tone::Bold, format!("{}: ", diff.pool)),
             (Tone::Health(health), state.to_owned()),
         ]);
-        let differences = diff.changes.iter().flat_map(|it| &it.differences);
-        lines.extend(differences.map(|it| vec![(Tone::Plain, describe(it))]));
+
+        let differences = diff.changes.iter().flat_map(|change| &change.differences);
+        for difference in differences {
+            lines.push(vec![(Tone::Plain, describe(difference))]);
+        }
         for problem in diff.errors.iter().chain(&diff.problems) {
             let text = format!("  ! {problem}").replace('\n', "\n    ");
             lines.push(vec![(Tone::Health(Health::Degraded), text)]);
         }
-        let notes = diff.notes.iter();
-        lines.extend(notes.map(|it| vec![(Tone::Dim, format!("    {it}"))]));
+        for note in &diff.notes {
+            lines.push(vec![(Tone::Dim, format!("    {note}"))]);
+        }
     }
     lines
 }
 
+/// Formats a field as changed (`~`), removed (`-`) or added (`+`).
 pub(super) fn describe(difference: &Difference) -> String {
     let field = &difference.field;
     match (&difference.current, difference.desired.as_deref()) {
@@ -142,14 +156,17 @@ pub(super) fn describe(difference: &Difference) -> String {
 /// Prints the named pools, or all of them, as a pools file.
 pub fn export(ctx: &mut CliContext<'_>, names: &[PoolName]) -> CliResult {
     let status = session::status(ctx)?;
-    let (fleet, observed) = (&status.snapshot.fleet, &status.snapshot.observed);
+    let fleet = &status.snapshot.fleet;
     for name in names {
         pool::find(fleet, name)?;
     }
-    let mut file = PoolFile::export(fleet, observed);
+
+    let mut file = PoolFile::export(fleet, &status.snapshot.observed);
     if !names.is_empty() {
         file.pools.retain(|name, _| names.contains(name));
     }
+
+    // Warn about each pool that `pooldeck diff` would not find in sync with its own export.
     for diff in declarative::diff(&file, &status) {
         if !diff.is_in_sync() {
             let name = &diff.pool;
@@ -158,6 +175,7 @@ pub fn export(ctx: &mut CliContext<'_>, names: &[PoolName]) -> CliResult {
             ))?;
         }
     }
+
     if ctx.flags.json {
         return ctx.print_json(&file.to_value()?);
     }

@@ -47,6 +47,7 @@ pub fn detach(
             run: (&run).into(),
         });
     }
+
     ctx.print(format!("run {id} {status}"))?;
     ctx.hint(if run.paused.is_some() {
         format!("continue with `pooldeck run resume {id}`")
@@ -64,41 +65,49 @@ pub fn follow(
     plan: Option<PlanJson>,
 ) -> CliResult {
     let interrupted = interrupt_flag()?;
-    if let Some(RunUpdate { run, stopped, .. }) = &watch(ctx, opened, id, &interrupted)? {
-        if let Some(next) = run.next {
-            for line in events::result_lines(run) {
-                ctx.note(line)?;
-            }
-            return follow(ctx, opened, next, plan);
-        }
-        if run.is_open() {
-            ctx.note(format!("run {id} needs operator action"))?;
-            ctx.hint(if *stopped {
-                "clear the emergency stop with `pooldeck resume`".to_owned()
-            } else if run.has_timed_out() {
-                run.resume_hint().to_string()
-            } else {
-                format!("see `pooldeck run show {id}`")
-            })?;
-        }
-        if ctx.flags.json {
-            ctx.print_json(&OperationJson {
-                plan,
-                run: run.into(),
-            })?;
-        } else if run.outcome.is_some() {
-            ctx.print_all(events::result_lines(run))?;
-        }
-        if let Some(hint) = events::support_hint(run) {
-            ctx.hint(hint)?;
-        }
-        return Ok(run.outcome.as_ref().map_or(CliExit::NeedsOperator, exit));
+    let Some(RunUpdate { run, stopped, .. }) = &watch(ctx, opened, id, &interrupted)? else {
+        return report_interrupt(ctx, opened, id);
+    };
+
+    // A plan that spans two pools continues in a second run, whose result is the command's.
+    if let Some(next) = run.next {
+        ctx.note_all(events::result_lines(run))?;
+        return follow(ctx, opened, next, plan);
     }
+
+    if run.is_open() {
+        ctx.note(format!("run {id} needs operator action"))?;
+        ctx.hint(if *stopped {
+            "clear the emergency stop with `pooldeck resume`".to_owned()
+        } else if run.has_timed_out() {
+            run.resume_hint().to_string()
+        } else {
+            format!("see `pooldeck run show {id}`")
+        })?;
+    }
+
+    if ctx.flags.json {
+        ctx.print_json(&OperationJson {
+            plan,
+            run: run.into(),
+        })?;
+    } else if run.outcome.is_some() {
+        ctx.print_all(events::result_lines(run))?;
+    }
+    if let Some(hint) = events::support_hint(run) {
+        ctx.hint(hint)?;
+    }
+    Ok(run.outcome.as_ref().map_or(CliExit::NeedsOperator, exit))
+}
+
+/// Tells the operator what becomes of the run after Ctrl-C.
+fn report_interrupt(ctx: &mut CliContext<'_>, opened: &OpenStore, id: RunId) -> CliResult {
     let snapshot = opened.snapshot()?;
     let status = snapshot
         .runs
         .get(&id)
         .map_or("has ended", |run| snapshot.detached_status(run));
+
     ctx.note(format!("\nrun {id} {status}"))?;
     ctx.hint(format!(
         "use `pooldeck run show {id}` or `pooldeck run cancel {id}`"
@@ -114,12 +123,15 @@ pub fn follow_all(
     opened: &OpenStore,
     runs: &[RunId],
 ) -> CliResult<Option<CliExit>> {
-    let (interrupted, mut failure) = (interrupt_flag()?, None);
+    let interrupted = interrupt_flag()?;
+    let mut failure = None;
+
     for &id in runs {
         let Some(RunUpdate { run, .. }) = &watch(ctx, opened, id, &interrupted)? else {
             ctx.note("\nthe runs continue; see `pooldeck run list`")?;
             return Ok(Some(CliExit::Cancelled));
         };
+
         if run.is_open() {
             ctx.note(format!(
                 "run {id} needs operator action; see `pooldeck run show {id}`"
@@ -127,8 +139,11 @@ pub fn follow_all(
         } else if !ctx.flags.json {
             ctx.print_all(events::result_lines(run))?;
         }
+
         let status = run.outcome.as_ref().map_or(CliExit::NeedsOperator, exit);
-        failure = failure.or((status != CliExit::Success).then_some(status));
+        if failure.is_none() && status != CliExit::Success {
+            failure = Some(status);
+        }
     }
     Ok(failure)
 }
@@ -141,17 +156,21 @@ fn watch(
     interrupted: &AtomicBool,
 ) -> CliResult<Option<RunUpdate>> {
     let live = if !ctx.flags.json && LiveProgress::is_supported() {
-        Some(LiveProgress::new(StepTimings::from_runs(
-            &opened.snapshot()?.runs,
-            Some(id),
-        ))?)
+        let timings = StepTimings::from_runs(&opened.snapshot()?.runs, Some(id));
+        Some(LiveProgress::new(timings)?)
     } else {
         None
     };
-    let mut log = BriefLog::new(live.is_none());
+
+    // The live lines already show the phase of each server.
+    let logs_phases = live.is_none();
+    let mut log = BriefLog::new(logs_phases);
     let mut follower = RunFollower::new(id);
-    let (mut latest, mut had_captain) = (None, true);
-    let (mut slow_steps, mut sampled) = (SlowSteps::default(), Instant::now());
+    let mut latest = None;
+    let mut had_captain = true;
+    let mut slow_steps = SlowSteps::default();
+    let mut sampled = Instant::now();
+
     while !interrupted.load(Ordering::Relaxed) {
         // Buffered, so that the live lines are hidden only if there is something to print.
         let mut messages = Vec::new();
@@ -161,8 +180,10 @@ fn watch(
                 print_update(buffered, &mut log, latest.insert(update))?;
                 POLL_INTERVAL
             }
+            // No news may mean that the captain has died.
             None => check_captain(buffered, opened, &mut had_captain)?,
         };
+
         if let Some(RunUpdate { run, .. }) = &latest
             && sampled.elapsed() >= SAMPLE_INTERVAL
         {
@@ -172,10 +193,12 @@ fn watch(
                 buffered.note(format!("{time}  {notice}"))?;
             }
         }
+
         match &live {
             Some(live) if !messages.is_empty() => live.suspend(|| ctx.write_stderr(&messages))?,
             _ => ctx.write_stderr(&messages)?,
         }
+
         if let Some(RunUpdate { run, stopped, .. }) = &latest {
             // A script would wait forever for a run that is stopped or needs an operator.
             if !run.is_open() || *stopped || run.needs_operator() {
@@ -190,6 +213,7 @@ fn watch(
         }
         thread::sleep(delay);
     }
+
     if let Some(live) = live {
         live.abandon();
     }
@@ -218,11 +242,13 @@ fn check_captain(
     }
 }
 
+/// Prints a run's new events and, with `--verbose`, the new output of its scripts.
 fn print_update(ctx: &mut CliContext<'_>, log: &mut BriefLog, update: &RunUpdate) -> CliResult<()> {
     let RunUpdate {
         run, new_events, ..
     } = update;
     let verbose = ctx.flags.verbose;
+
     for event in new_events {
         let line = if verbose {
             events::line(run, event)
@@ -237,20 +263,23 @@ fn print_update(ctx: &mut CliContext<'_>, log: &mut BriefLog, update: &RunUpdate
             ctx.note_styled(&[vec![(tone, line)]])?;
         }
     }
+
     if new_events
         .iter()
         .any(|event| matches!(event.kind, EventKind::Blocked { .. }))
     {
-        for line in events::blocked_drain_lines(run) {
-            ctx.note(line)?;
-        }
+        ctx.note_all(events::blocked_drain_lines(run))?;
     }
-    for (server, line) in update.new_output.iter().filter(|_| verbose) {
-        ctx.note(format!("{:10}{server}  {}", "", line.text))?;
+
+    if verbose {
+        for (server, line) in &update.new_output {
+            ctx.note(format!("{:10}{server}  {}", "", line.text))?;
+        }
     }
     Ok(())
 }
 
+/// Returns the exit status for a run that has ended.
 pub const fn exit(outcome: &Outcome) -> CliExit {
     match outcome {
         Outcome::Succeeded => CliExit::Success,
@@ -267,6 +296,7 @@ pub const fn exit(outcome: &Outcome) -> CliExit {
 pub fn interrupt_flag() -> io::Result<Arc<AtomicBool>> {
     let interrupted = Arc::new(AtomicBool::new(false));
     let flag = Arc::clone(&interrupted);
+
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;

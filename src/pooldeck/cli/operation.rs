@@ -31,6 +31,7 @@ pub fn run(
     let plan = current_plan(ctx, opened, &mut reader, request)??;
     let snapshot = reader.snapshot();
     check_plan_id(ctx, &plan)?;
+
     let timings = StepTimings::from_runs(&snapshot.runs, None);
     let review = PlanReview::new(&plan, &timings);
     let document = PlanJson::from(&plan);
@@ -48,11 +49,12 @@ pub fn run(
         return Ok(CliExit::Success);
     }
 
-    if !ctx.flags.json || ctx.interactive {
+    if ctx.shows_preview() {
         let style = OutputStyle::detect(&io::stderr());
         ctx.note_styled(&preview::lines(ctx, &plan, &review, style))?;
     }
     let typed = confirm::plan(ctx, &plan)?;
+
     let plan = Box::new(plan);
     let id = match session::submit(ctx, opened, CommandKind::Confirm(plan).typed(typed))? {
         Accepted::Run(id) => id,
@@ -61,6 +63,7 @@ pub fn run(
             return Err(error.with_cause(message).into());
         }
     };
+
     if ctx.waits() {
         ctx.note(format!("run {id} started"))?;
         return follow::follow(ctx, opened, id, Some(document));
@@ -69,6 +72,9 @@ pub fn run(
 }
 
 /// Plans `request` with fresh facts. The inner error is the planner's.
+///
+/// The plan determines which servers matter, and their facts determine the plan. So this alternates
+/// between probing and planning, until the plan depends on no stale server that is still unprobed.
 pub fn current_plan(
     ctx: &mut CliContext<'_>,
     opened: &OpenStore,
@@ -79,14 +85,25 @@ pub fn current_plan(
     if let Some(error) = snapshot.inventory.blocking_error() {
         return Err(CliError::Usage(error));
     }
+
     // Probe first, because simulating drains is slow on a large cluster.
     let is_probed_first = !ctx.global.read_only && opened.store.remote().is_none();
-    let mut plan = (!is_probed_first)
-        .then(|| pooldeck_client::plan(&*opened.store, snapshot, request, ctx.now()));
+    let mut plan = if is_probed_first {
+        None
+    } else {
+        Some(pooldeck_client::plan(
+            &*opened.store,
+            snapshot,
+            request,
+            ctx.now(),
+        ))
+    };
+
     let mut checked = BTreeSet::new();
     for _ in 0..MAX_PROBE_ROUNDS {
         let snapshot = reader.snapshot();
         let stale = match (request.inspects(), &plan) {
+            // Adoption reads the existing cluster from this server, however fresh its facts are.
             (Some(server), _) => BTreeSet::from([server.clone()]),
             (None, None) => pooldeck_client::stale_before_preview(snapshot, request, ctx.now()),
             (None, Some(plan)) => pooldeck_client::stale_for_preview(
@@ -97,6 +114,8 @@ pub fn current_plan(
                 ctx.now(),
             ),
         };
+
+        // Each server is probed only once, even if it is still stale afterwards.
         let due = stale
             .difference(&checked)
             .filter(|name| snapshot.fleet.servers.contains_key(*name));
@@ -104,8 +123,10 @@ pub fn current_plan(
             checked.extend(stale);
             reader.refresh(&*opened.store)?;
         } else if plan.is_some() {
+            // Nothing was probed, so planning again would use the same facts.
             break;
         }
+
         plan = Some(pooldeck_client::plan(
             &*opened.store,
             reader.snapshot(),
@@ -113,6 +134,7 @@ pub fn current_plan(
             ctx.now(),
         ));
     }
+
     Ok(plan.unwrap_or_else(|| {
         pooldeck_client::plan(&*opened.store, reader.snapshot(), request, ctx.now())
     }))
@@ -127,6 +149,7 @@ pub fn check_servers(
     if servers.is_empty() || ctx.global.read_only {
         return Ok(false);
     }
+
     // A preview must work on a full disk, and the captain checks again on confirmation.
     match session::submit(ctx, opened, CommandKind::Check(servers)) {
         // A viewer's preview uses the last report.

@@ -14,7 +14,17 @@ use pooldeck_state::status::{
 use super::{
     CliContext,
     style::{OutputStyle, StyledLine, Tone},
+    table::or_dash,
 };
+
+/// Without `--verbose`, workloads that have no problem are listed only up to this row.
+const MAX_WORKLOAD_ROWS: usize = 8;
+
+/// The columns for the symbol in front of an item.
+const SYMBOL_WIDTH: usize = 2;
+
+/// The columns for a figure's new value, if a remark follows it.
+const VALUE_WIDTH: usize = 11;
 
 /// Renders the preview, risks first. `--verbose` adds the details.
 pub fn lines(
@@ -49,6 +59,7 @@ pub fn plan_lines(
         ),
     ]];
     lines.extend(body(ctx, plan, review, style));
+
     for (next, review) in review.following(plan) {
         lines.push(vec![(Tone::Bold, next.summary.title.clone())]);
         lines.extend(body(ctx, next, review, style));
@@ -56,14 +67,18 @@ pub fn plan_lines(
     lines
 }
 
+/// Renders everything below a plan's title: risks, changes, affected workloads, checks and steps.
 fn body(
     ctx: &CliContext<'_>,
     plan: &Plan,
     review: &PlanReview,
     style: OutputStyle,
 ) -> Vec<StyledLine> {
-    let (summary, mut lines) = (&plan.summary, Vec::new());
+    let summary = &plan.summary;
+    let mut lines = Vec::new();
     let note = |text: &str| item(style, Tone::Dim, "", text);
+
+    // These are shown even for an empty plan, because they may explain why it is empty.
     for risk in &review.risks {
         let symbol = match risk.health {
             Health::Down => "✕",
@@ -82,6 +97,7 @@ fn body(
     if plan.is_empty() {
         return lines;
     }
+
     for (symbol, changes) in [("+", &summary.incoming), ("-", &summary.outgoing)] {
         for text in members(changes) {
             lines.extend(item(style, Tone::Plain, symbol, &text));
@@ -91,51 +107,60 @@ fn body(
         lines.extend(item(style, Tone::Plain, "", effect));
     }
     lines.extend(figures(review));
+
     lines.extend(workloads(&review.workloads, ctx.flags.verbose, style));
     if let Some(server) = &summary.pods.safer_removal {
         lines.extend(note(&format!(
             "Removing {server} instead would harm no pod"
         )));
     }
+
+    // The checks are laid out in two columns.
     for pair in review.checks.chunks(2) {
-        let texts: Vec<_> = pair.iter().map(|it| format!("✓ {:34}", it.text)).collect();
+        let texts: Vec<_> = pair
+            .iter()
+            .map(|check| format!("✓ {:34}", check.text))
+            .collect();
         lines.push(vec![(
             Tone::Health(Health::Ok),
             texts.join(" ").trim_end().to_owned(),
         )]);
     }
+
     let phases: Vec<_> = review.phases.iter().map(|phase| phase.label()).collect();
-    let time = review
-        .estimate
-        .map_or_else(String::new, |it| format!(" ({})", it.describe()));
+    let time = review.estimate.map_or_else(String::new, |estimate| {
+        format!(" ({})", estimate.describe())
+    });
     lines.extend(item(
         style,
         Tone::Plain,
         "",
         &format!("Steps{time}: {}", phases.join(" → ")),
     ));
-    let details = review.details.iter().filter(|_| ctx.flags.verbose);
-    lines.extend(
-        review
-            .rollback
-            .iter()
-            .chain(details)
-            .flat_map(|text| note(text)),
-    );
+
+    for text in &review.rollback {
+        lines.extend(note(text));
+    }
+    if ctx.flags.verbose {
+        for text in &review.details {
+            lines.extend(note(text));
+        }
+    }
 
     lines
 }
 
 /// Renders every workload with a problem and, unless `verbose`, only the first few others.
 pub fn workloads(table: &WorkloadTable, verbose: bool, style: OutputStyle) -> Vec<StyledLine> {
-    const ROWS: usize = 8;
-    let mut lines = Vec::from_iter(table.heading().map(|it| vec![(Tone::Dim, it)]));
+    let mut lines = Vec::from_iter(table.heading().map(|heading| vec![(Tone::Dim, heading)]));
     for (index, row) in table.rows.iter().enumerate() {
-        if !verbose && index >= ROWS && row.health == Health::Ok {
+        if !verbose && index >= MAX_WORKLOAD_ROWS && row.health == Health::Ok {
             let rest = count(table.rows.len() - index, "more workload");
             lines.push(vec![(Tone::Dim, format!("✓ {rest} (list them with -v)"))]);
             break;
         }
+
+        // Only the first line has the prefix. The others are indented by its width.
         let mut prefix = table.prefix(row);
         let width = prefix.chars().count();
         for text in style.wrap(&row.result, width) {
@@ -150,70 +175,78 @@ pub fn workloads(table: &WorkloadTable, verbose: bool, style: OutputStyle) -> Ve
 }
 
 /// Wraps `text` beside a symbol.
-pub fn item(style: OutputStyle, tone: Tone, mut symbol: &str, text: &str) -> Vec<StyledLine> {
-    let line = |text| vec![(tone, format!("{:2}{text}", std::mem::take(&mut symbol)))];
-    style.wrap(text, 2).into_iter().map(line).collect()
+pub fn item(style: OutputStyle, tone: Tone, symbol: &str, text: &str) -> Vec<StyledLine> {
+    let mut lines = Vec::new();
+    for line in style.wrap(text, SYMBOL_WIDTH) {
+        let prefix = if lines.is_empty() { symbol } else { "" };
+        lines.push(vec![(tone, format!("{prefix:SYMBOL_WIDTH$}{line}"))]);
+    }
+    lines
 }
 
 /// Describes servers, grouping those with the same role, size and previous pool.
 fn members(changes: &[MemberChange]) -> Vec<String> {
     let mut groups: Vec<(String, Vec<&str>)> = Vec::new();
-    for it in changes {
-        let cores = count(it.capacity.cores as usize, "core");
+    for change in changes {
+        let cores = count(change.capacity.cores as usize, "core");
         let kind = format!(
             "{}, {cores}, {}{}{}",
-            it.role,
-            it.capacity.memory,
-            it.capacity.gpu_suffix(),
-            it.origin_suffix()
+            change.role,
+            change.capacity.memory,
+            change.capacity.gpu_suffix(),
+            change.origin_suffix()
         );
         match groups.iter_mut().find(|(other, _)| *other == kind) {
-            Some((_, names)) => names.push(it.server.as_str()),
-            None => groups.push((kind, vec![it.server.as_str()])),
+            Some((_, names)) => names.push(change.server.as_str()),
+            None => groups.push((kind, vec![change.server.as_str()])),
         }
     }
+
     groups
         .iter()
         .map(|(kind, names)| format!("{}  {kind}", names.join(" ")))
         .collect()
 }
 
+/// Renders the pool's figures before and after the plan, including the share that pods request.
 fn figures(review: &PlanReview) -> Vec<StyledLine> {
-    let percent = |value: Option<u64>| value.map_or_else(|| "-".to_owned(), |it| format!("{it}%"));
-    let requested = review
-        .requested
+    let mut changes = review.changes.clone();
+    if let Some(requested) = review.requested {
+        let percent = |value: Option<u64>| or_dash(value.map(|value| format!("{value}%")));
+        let labels = ["CPU requested", "Memory requested"];
+        for ((before, after), label) in requested.into_iter().zip(labels) {
+            changes.push(Change {
+                label,
+                before: percent(before),
+                after: percent(after),
+                delta: String::new(),
+            });
+        }
+    }
+
+    changes
         .into_iter()
-        .flatten()
-        .zip(["CPU requested", "Memory requested"]);
-    let requested = requested.map(|((before, after), label)| Change {
-        label,
-        before: percent(before),
-        after: percent(after),
-        delta: String::new(),
-    });
-    let line = |Change {
-                    label,
-                    before,
-                    after,
-                    delta,
-                }| {
-        let remark = if review.temporary {
-            "at worst, during the run".to_owned()
-        } else {
-            delta
-        };
-        let width = if remark.is_empty() { 0 } else { 11 };
-        vec![
-            (Tone::Plain, format!("  {label:16}{before:>6} → ")),
-            (Tone::Bold, format!("{after:width$}")),
-            (Tone::Dim, remark),
-        ]
-    };
-    review
-        .changes
-        .iter()
-        .cloned()
-        .chain(requested)
-        .map(line)
+        .map(|change| figure_line(review, change))
         .collect()
+}
+
+fn figure_line(review: &PlanReview, change: Change) -> StyledLine {
+    let Change {
+        label,
+        before,
+        after,
+        delta,
+    } = change;
+    let remark = if review.temporary {
+        "at worst, during the run".to_owned()
+    } else {
+        delta
+    };
+
+    let width = if remark.is_empty() { 0 } else { VALUE_WIDTH };
+    vec![
+        (Tone::Plain, format!("  {label:16}{before:>6} → ")),
+        (Tone::Bold, format!("{after:width$}")),
+        (Tone::Dim, remark),
+    ]
 }

@@ -21,6 +21,12 @@ use super::{
 /// The most live lines for servers, however tall the terminal is.
 const MAX_SERVER_LINES: usize = 16;
 
+/// Room for one server, and for the line that counts the others.
+const MIN_SERVER_LINES: usize = 2;
+
+/// The rows of the terminal that are not used for servers.
+const RESERVED_ROWS: usize = 3;
+
 /// One line per server and an overall bar, redrawn in place on stderr.
 pub struct LiveProgress {
     bar: ProgressBar,
@@ -49,19 +55,23 @@ impl LiveProgress {
     /// Redraws if anything has changed.
     pub fn draw(&self, ctx: &CliContext<'_>, run: &Run) {
         // Detected each time, because the terminal can be resized.
-        let (style, now) = (OutputStyle::detect(&io::stderr()), ctx.now());
+        let style = OutputStyle::detect(&io::stderr());
+        let now = ctx.now();
         let progress = RunProgress::new(run, now);
+
         let limit = style
             .size
-            .map_or(0, |(_, rows)| rows.saturating_sub(3))
-            .clamp(2, MAX_SERVER_LINES);
+            .map_or(0, |(_, rows)| rows.saturating_sub(RESERVED_ROWS))
+            .clamp(MIN_SERVER_LINES, MAX_SERVER_LINES);
         let servers = ctx.paint(style, &server_lines(&progress, limit));
+
         let prediction = match self.timings.clone().with_run(run).remaining(run, now) {
             Some(left) => format!(", about {} left", left.describe()),
             None if run.activity() == RunActivity::Running => String::new(),
             None => format!(", {}", events::state(run)),
         };
         let time = format!("{} elapsed{prediction}", elapsed(progress.elapsed));
+
         if servers != self.bar.message() || time != self.bar.prefix() {
             self.bar.set_message(servers);
             self.bar.set_prefix(time);
@@ -90,23 +100,42 @@ impl LiveProgress {
     }
 }
 
+/// A server with the phase that its line describes.
+struct CurrentPhase<'a> {
+    server: &'a ServerProgress,
+    phase: Phase,
+    cell: PhaseCell,
+}
+
 /// Renders at most `limit` lines. If not all servers fit, failed and active ones come first.
 fn server_lines(progress: &RunProgress, limit: usize) -> Vec<StyledLine> {
-    let current = |server| Some((server, current_phase(progress, server)?));
-    let mut rows: Vec<_> = progress.servers.iter().filter_map(current).collect();
+    let mut rows: Vec<_> = progress
+        .servers
+        .iter()
+        .filter_map(|server| current_phase(progress, server))
+        .collect();
+
     let mut hidden = Vec::new();
     if rows.len() > limit {
-        rows.sort_by_key(|(_, (_, cell))| Reverse(cell.state.priority()));
+        rows.sort_by_key(|row| Reverse(row.cell.state.priority()));
+        // The last line counts the hidden servers.
         hidden = rows.split_off(limit - 1);
     }
+
     let width = name_width(progress);
     let mut lines = Vec::new();
-    for (server, (phase, cell)) in rows {
+    for CurrentPhase {
+        server,
+        phase,
+        cell,
+    } in rows
+    {
         let mut line = vec![(Tone::Plain, format!("{:width$}  ", server.name.as_str()))];
         line.extend(server.cells.iter().map(|cell| match cell {
             Some(cell) => (tone(*cell), format!("{} ", cell.state.symbol())),
             None => (Tone::Plain, "  ".to_owned()),
         }));
+
         let status = match cell.state {
             PhaseState::Done | PhaseState::Forced | PhaseState::Undone | PhaseState::Skipped => {
                 format!(" {}", cell.state.label())
@@ -116,8 +145,9 @@ fn server_lines(progress: &RunProgress, limit: usize) -> Vec<StyledLine> {
         line.push((tone(cell), status));
         lines.push(line);
     }
+
     if !hidden.is_empty() {
-        let states: Vec<_> = hidden.iter().map(|(_, (_, cell))| cell.state).collect();
+        let states: Vec<_> = hidden.iter().map(|row| row.cell.state).collect();
         let groups: Vec<_> = states
             .chunk_by(PartialEq::eq)
             .map(|same| format!("{} {}", same.len(), same[0].label()))
@@ -133,42 +163,40 @@ fn server_lines(progress: &RunProgress, limit: usize) -> Vec<StyledLine> {
 }
 
 /// Returns the first of the phases whose state has the highest priority.
-fn current_phase(progress: &RunProgress, server: &ServerProgress) -> Option<(Phase, PhaseCell)> {
-    let cells = progress.phases.iter().zip(&server.cells);
-    cells
+fn current_phase<'a>(
+    progress: &RunProgress,
+    server: &'a ServerProgress,
+) -> Option<CurrentPhase<'a>> {
+    // `max_by_key` would return the last of several equal phases.
+    let (phase, cell) = progress
+        .phases
+        .iter()
+        .zip(&server.cells)
         .filter_map(|(phase, cell)| Some((*phase, (*cell)?)))
-        .min_by_key(|(_, cell)| Reverse(cell.state.priority()))
+        .min_by_key(|(_, cell)| Reverse(cell.state.priority()))?;
+    Some(CurrentPhase {
+        server,
+        phase,
+        cell,
+    })
 }
 
 /// Renders a row per server and a column per phase.
 pub fn table(progress: &RunProgress) -> Vec<StyledLine> {
-    let cell = |cell: &Option<PhaseCell>| match *cell {
-        None => (Tone::Plain, String::new()),
-        Some(cell) if matches!(cell.state, PhaseState::Pending | PhaseState::Skipped) => {
-            (tone(cell), cell.state.symbol().to_owned())
-        }
-        Some(cell) => (
-            tone(cell),
-            format!("{} {}", cell.state.symbol(), describe(cell)),
-        ),
-    };
-    let headings = ["server"]
-        .into_iter()
-        .chain(progress.phases.iter().map(|it| it.label()));
-    let mut rows: Vec<StyledLine> = vec![
-        headings
-            .map(|it| (Tone::Plain, it.to_uppercase()))
-            .collect(),
-    ];
-    for server in &progress.servers {
-        let name = (Tone::Plain, server.name.to_string());
-        rows.push(
-            [name]
-                .into_iter()
-                .chain(server.cells.iter().map(cell))
-                .collect(),
-        );
+    let mut heading = vec![(Tone::Plain, "SERVER".to_owned())];
+    for phase in &progress.phases {
+        heading.push((Tone::Plain, phase.label().to_uppercase()));
     }
+
+    let mut rows = vec![heading];
+    for server in &progress.servers {
+        let mut row = vec![(Tone::Plain, server.name.to_string())];
+        row.extend(server.cells.iter().copied().map(table_cell));
+        rows.push(row);
+    }
+
+    // Pad every column but the last. With the names, there is one more column than there are
+    // phases.
     for column in 0..progress.phases.len() {
         let width = rows
             .iter()
@@ -182,11 +210,24 @@ pub fn table(progress: &RunProgress) -> Vec<StyledLine> {
     rows
 }
 
+fn table_cell(cell: Option<PhaseCell>) -> (Tone, String) {
+    match cell {
+        None => (Tone::Plain, String::new()),
+        Some(cell) if matches!(cell.state, PhaseState::Pending | PhaseState::Skipped) => {
+            (tone(cell), cell.state.symbol().to_owned())
+        }
+        Some(cell) => (
+            tone(cell),
+            format!("{} {}", cell.state.symbol(), describe(cell)),
+        ),
+    }
+}
+
 fn name_width(progress: &RunProgress) -> usize {
     progress
         .servers
         .iter()
-        .map(|it| it.name.as_str().len())
+        .map(|server| server.name.as_str().len())
         .max()
         .unwrap_or(0)
 }

@@ -29,6 +29,9 @@ use super::{
 };
 use crate::json::{LogLineJson, RunDetailJson, RunListJson, RunLogsJson};
 
+/// How many runs `pool show` and `server show` list.
+const RECENT_RUNS: usize = 5;
+
 pub fn dispatch(ctx: &mut CliContext<'_>, command: &RunCommand) -> CliResult {
     match *command {
         RunCommand::List {
@@ -47,6 +50,7 @@ fn list(ctx: &mut CliContext<'_>, pool: Option<&PoolName>, states: &StateFilter)
     if snapshot.runs.values().any(Run::is_open) {
         start_captain_or_warn(ctx, &opened)?;
     }
+
     let runs = snapshot.runs.values().rev().filter(|run| {
         (pool.is_none() || run.plan().request.pool() == pool)
             && states.matches(state(&snapshot, run))
@@ -80,40 +84,51 @@ pub fn run_table<'r>(
         ("AGE", Right),
         ("USER", Left),
     ];
-    let cells = |run: &Run| {
-        let (verified, total) = run.step_counts();
-        let end = if run.is_open() {
-            now
-        } else {
-            run.last_event_at
-        };
-        [
-            run.id().to_string(),
-            run.plan().summary.title.clone(),
-            state(snapshot, run).to_owned(),
-            or_dash((!run.is_pruned()).then(|| format!("{verified}/{total}"))),
-            elapsed(end.duration_since(run.record.accepted)),
-            exact_age(run.record.accepted, now),
-            run.record.by.to_string(),
-        ]
-    };
-    table(heading, &runs.map(cells).collect::<Vec<_>>())
+    let rows: Vec<_> = runs.map(|run| run_cells(snapshot, run, now)).collect();
+    table(heading, &rows)
 }
 
-/// Formats the first five of `runs` for `pool show` and `server show`.
+fn run_cells(snapshot: &Snapshot, run: &Run, now: Timestamp) -> [String; 7] {
+    let (verified, total) = run.step_counts();
+    let steps = if run.is_pruned() {
+        "-".to_owned()
+    } else {
+        format!("{verified}/{total}")
+    };
+    let end = if run.is_open() {
+        now
+    } else {
+        run.last_event_at
+    };
+
+    [
+        run.id().to_string(),
+        run.plan().summary.title.clone(),
+        state(snapshot, run).to_owned(),
+        steps,
+        elapsed(end.duration_since(run.record.accepted)),
+        exact_age(run.record.accepted, now),
+        run.record.by.to_string(),
+    ]
+}
+
+/// Formats the first few of `runs` for `pool show` and `server show`.
 pub fn recent<'r>(runs: impl Iterator<Item = &'r Run>, now: Timestamp) -> Vec<String> {
-    let line = |run: &Run| {
-        let (title, state) = (&run.plan().summary.title, events::state(run));
-        let age = exact_age(run.record.accepted, now);
-        field(
-            &format!("Run {}", run.id()),
-            format!("{title} ({state}, {age} ago)"),
-        )
-    };
-    runs.take(5).map(line).collect()
+    runs.take(RECENT_RUNS)
+        .map(|run| {
+            let title = &run.plan().summary.title;
+            let state = events::state(run);
+            let age = exact_age(run.record.accepted, now);
+            field(
+                &format!("Run {}", run.id()),
+                format!("{title} ({state}, {age} ago)"),
+            )
+        })
+        .collect()
 }
 
-/// An open run needs a captain, but must be viewable even if none can start (on a full disk).
+/// Starts a captain for an open run. A failure only warns, because the run must be viewable even if
+/// no captain can start, as on a full disk.
 fn start_captain_or_warn(ctx: &mut CliContext<'_>, opened: &OpenStore) -> CliResult<()> {
     match session::try_ensure_captain(ctx, opened) {
         Err(CliError::Failed(error)) => ctx.warn(error),
@@ -121,12 +136,14 @@ fn start_captain_or_warn(ctx: &mut CliContext<'_>, opened: &OpenStore) -> CliRes
     }
 }
 
+/// Prints a run. With `--wait`, follows it and exits with the status of its outcome.
 fn show(ctx: &mut CliContext<'_>, id: RunId) -> CliResult {
     let opened = session::open(ctx)?;
     let (run, _) = pooldeck_client::read_run(&*opened.store, id)?;
     if run.is_open() {
         start_captain_or_warn(ctx, &opened)?;
     }
+
     // With `--wait`, the JSON shape and exit code must not depend on whether the run already ended.
     let wait = ctx.flags.wait == Some(true);
     if wait && (run.is_open() || ctx.flags.json) {
@@ -135,31 +152,36 @@ fn show(ctx: &mut CliContext<'_>, id: RunId) -> CliResult {
     if ctx.flags.json {
         return ctx.print_json(&RunDetailJson::from(&run));
     }
+
     let progress = RunProgress::new(&run, ctx.now());
     ctx.print_all(detail_lines(&opened.snapshot()?, &run, &progress))?;
     if !run.is_pruned() {
         ctx.print("")?;
         ctx.print_styled(&progress::table(&progress))?;
+
         let workloads = WorkloadTable::compared(&run, ctx.now());
         if !workloads.rows.is_empty() {
             let style = OutputStyle::detect(&std::io::stdout());
             ctx.print("")?;
             ctx.print_styled(&preview::workloads(&workloads, ctx.flags.verbose, style))?;
         }
+
         if ctx.flags.verbose {
             ctx.print("")?;
             ctx.print_all(step_table(&run))?;
         }
     }
-    Ok(run
-        .outcome
-        .as_ref()
-        .filter(|_| wait)
-        .map_or(CliExit::Success, follow::exit))
+
+    match &run.outcome {
+        Some(outcome) if wait => Ok(follow::exit(outcome)),
+        _ => Ok(CliExit::Success),
+    }
 }
 
+/// Formats the text above the tables of `run show`: the result, what holds the run up, and hints.
 fn detail_lines(snapshot: &Snapshot, run: &Run, progress: &RunProgress) -> Vec<String> {
-    let (id, plan) = (run.id(), run.plan());
+    let id = run.id();
+    let plan = run.plan();
     let mut lines = events::result_lines(run);
     lines.push(format!(
         "started by {}, plan {}: {}",
@@ -167,33 +189,35 @@ fn detail_lines(snapshot: &Snapshot, run: &Run, progress: &RunProgress) -> Vec<S
         plan.id.short(),
         plan.request
     ));
+
     if run.is_open() {
         if let Some((by, reason)) = &run.paused {
             lines.push(format!("paused by {by}: {reason}"));
             lines.push(format!("hint: {}", run.resume_hint()));
         }
-        let captain = snapshot.captain.as_ref();
-        if let Some(reason) = captain.and_then(|captain| captain.blocked_reason.as_ref()) {
+        if let Some(captain) = &snapshot.captain
+            && let Some(reason) = &captain.blocked_reason
+        {
             lines.push(format!(
                 "new steps are suspended until this clears: {reason}"
             ));
         }
     }
+
     for (server, reason) in &run.waiting {
         lines.push(format!("{server} is waiting: {reason}"));
     }
     lines.extend(other_errors(run, progress));
     lines.extend(events::blocked_drain_lines(run));
-    if let Some(cluster) = plan
-        .request
-        .pool()
-        .and_then(|pool| snapshot.observed.pools.get(pool))
+    if let Some(pool) = plan.request.pool()
+        && let Some(cluster) = snapshot.observed.pools.get(pool)
     {
         lines.extend(
             run.blocked_drains()
                 .filter_map(|drain| drain.unschedulable_replacement(cluster)),
         );
     }
+
     if run.is_pruned() {
         lines.push(PRUNED.to_owned());
         return lines;
@@ -212,13 +236,16 @@ fn other_errors(run: &Run, progress: &RunProgress) -> Vec<String> {
         let name = &server.name;
         let undo_failed = run
             .steps_on(name)
-            .any(|(_, it)| matches!(it.state, StepState::UndoFailed { .. }));
+            .any(|(_, step)| matches!(step.state, StepState::UndoFailed { .. }));
         let is_shown = if run.is_open() {
             run.waiting.contains_key(name) || run.blocked_drain(name).is_some()
         } else {
             !undo_failed && (run.skipped.contains_key(name) || run.reverted.contains_key(name))
         };
-        if let Some(error) = server.error.as_ref().filter(|_| !is_shown) {
+
+        if let Some(error) = &server.error
+            && !is_shown
+        {
             lines.push(format!("{name}: {error}"));
         }
     }
@@ -238,6 +265,7 @@ fn step_table(run: &Run) -> Vec<String> {
         ("DURATION", Right),
         ("DETAILS", Left),
     ];
+
     let rows = run.progress().map(|(step, progress)| {
         let error = events::step_error(&progress.state).or(progress.last_error.as_ref());
         [
@@ -252,26 +280,33 @@ fn step_table(run: &Run) -> Vec<String> {
     table(heading, &rows.collect::<Vec<_>>())
 }
 
+/// Prints a run's events and the output of its steps, merged by time.
 fn logs(ctx: &mut CliContext<'_>, id: RunId) -> CliResult {
     let opened = session::open(ctx)?;
     let (run, journal) = pooldeck_client::read_run(&*opened.store, id)?;
+
     let mut lines = Vec::new();
     for event in &journal {
         lines.extend(events::line(&run, event).map(|text| LogLineJson { at: event.at, text }));
     }
     for step in &run.plan().steps {
         for line in pooldeck_client::step_output(&*opened.store, id, step.id)? {
-            let (time, action) = (events::clock(line.at), step.action.name());
+            let time = events::clock(line.at);
+            let action = step.action.name();
             let text = format!("{time}  {}  {action}: {}", step.target, line.text);
             lines.push(LogLineJson { at: line.at, text });
         }
     }
     lines.sort_by_key(|line| line.at);
+
     if ctx.flags.json {
         return ctx.print_json(&RunLogsJson { run: id.0, lines });
     }
-    let pruned = run.is_pruned().then_some(PRUNED);
-    ctx.print_all(lines.iter().map(|line| line.text.as_str()).chain(pruned))
+    ctx.print_all(lines.iter().map(|line| &line.text))?;
+    if run.is_pruned() {
+        ctx.print(PRUNED)?;
+    }
+    Ok(CliExit::Success)
 }
 
 /// Submits a command that controls run `id`, and follows the run if the flags ask for that.
@@ -286,28 +321,38 @@ pub fn control(
         commands::preview(&opened.snapshot()?, kind, ctx.now())?;
         session::current_state(ctx, opened)?;
     }
+
+    // An unreadable run cannot be shown or followed. Look it up first, because cancelling discards
+    // it.
     let is_unreadable = opened.snapshot()?.unreadable_runs.contains_key(&id);
     let accepted = command::submit(ctx, opened, kind)?;
     if is_unreadable {
         return ctx.done(accepted.to_string());
     }
-    let (status, follows) = match kind {
-        CommandKind::Pause(_) => ("paused; steps in progress will finish".to_owned(), false),
-        CommandKind::PauseAfterServer(_) => (
-            "pauses once its current servers are finished".to_owned(),
-            false,
+
+    let status = match kind {
+        CommandKind::Pause(_) => "paused; steps in progress will finish".to_owned(),
+        CommandKind::PauseAfterServer(_) => {
+            "pauses once its current servers are finished".to_owned()
+        }
+        CommandKind::Resume(_) => "resumed".to_owned(),
+        CommandKind::Decide(answer) => format!(
+            "resolved for {} ({})",
+            answer.server,
+            answer.reply.describe()
         ),
-        CommandKind::Resume(_) => ("resumed".to_owned(), ctx.flags.wait == Some(true)),
-        CommandKind::Decide(it) => (
-            format!("resolved for {} ({})", it.server, it.reply.describe()),
-            false,
-        ),
-        CommandKind::Rollback(_) => ("is rolling back".to_owned(), ctx.waits()),
-        _ => ("is being cancelled".to_owned(), ctx.waits()),
+        CommandKind::Rollback(_) => "is rolling back".to_owned(),
+        _ => "is being cancelled".to_owned(),
+    };
+    let follows = match kind {
+        CommandKind::Pause(_) | CommandKind::PauseAfterServer(_) | CommandKind::Decide(_) => false,
+        CommandKind::Resume(_) => ctx.flags.wait == Some(true),
+        _ => ctx.waits(),
     };
     if !follows {
         return follow::detach(ctx, opened, id, None, &status);
     }
+
     let exit = follow::follow(ctx, opened, id, None)?;
     let (run, _) = pooldeck_client::read_run(&*opened.store, id)?;
     // A rolled-back run normally counts as failed, but here it is the requested result.

@@ -1,8 +1,18 @@
 //! Connects a command to the store, inventory and captain that the global flags select.
+//!
+//! A command opens the store with the function that matches what it does:
+//!
+//! - `open` is for reading. The inventory of another fleet causes only a warning.
+//! - `open_writable` is for changes. It rejects such an inventory, and `--read-only`.
+//! - `open_for_ssh` is for connecting to servers. It also rejects `--api` and demos.
+//! - `open_for_planning` is like `open`, but waits for a captain and current observations.
+//!
+//! If a command needs a captain and none is running, it starts a temporary one, which exits when
+//! idle. That needs a local inventory, and never happens with `--read-only` or an etcd store.
 
 use std::{
     env,
-    path::{Path, PathBuf},
+    path::PathBuf,
     time::{Duration, Instant},
 };
 
@@ -37,6 +47,7 @@ pub fn open(ctx: &mut CliContext<'_>) -> CliResult<OpenStore> {
     register_reader(ctx, opened)
 }
 
+/// Records that a client is active, and warns if the observations are on another host.
 fn register_reader(ctx: &mut CliContext<'_>, opened: OpenStore) -> CliResult<OpenStore> {
     if let Err(error) = pooldeck_client::require_observations(&*opened.store) {
         ctx.warn(error)?;
@@ -44,6 +55,7 @@ fn register_reader(ctx: &mut CliContext<'_>, opened: OpenStore) -> CliResult<Ope
     if ctx.global.read_only {
         return Ok(opened);
     }
+
     // All commands share one record, because none of them removes it on exit.
     match pooldeck_client::write_reader_heartbeat(&*opened.store, "command", Some(ctx.now())) {
         // Inspecting the fleet must work on a full disk and without write permission.
@@ -93,6 +105,7 @@ pub fn open_or_create(ctx: &mut CliContext<'_>) -> CliResult<OpenStore> {
     if !uses_etcd(ctx) {
         return open(ctx);
     }
+
     let location = location(ctx)?;
     if location
         .open_as(OpenMode::Create)?
@@ -106,7 +119,7 @@ pub fn open_or_create(ctx: &mut CliContext<'_>) -> CliResult<OpenStore> {
     Ok(OpenStore::writable(location)?)
 }
 
-/// Such a store is served only by permanent captains.
+/// Returns whether the store is in etcd. Such a store is served only by permanent captains.
 fn uses_etcd(ctx: &CliContext<'_>) -> bool {
     ctx.global
         .store
@@ -135,22 +148,28 @@ pub(super) fn open_for_ssh(ctx: &mut CliContext<'_>) -> CliResult<OpenStore> {
             "`tests/lab/try` creates real servers on one machine",
         ));
     }
+
     load_ssh_options(ctx, &opened.snapshot()?.fleet)?;
     Ok(opened)
 }
 
+/// Returns whether `access` needs SSH options or a sudo password that this process has not loaded.
+fn is_incomplete(access: &SshAccess) -> bool {
+    access.option_arguments(None).is_err()
+        || (access.sudo_password && SudoPassword::of(access).is_err())
+}
+
 /// Reads the operator's inventory if `fleet` has SSH options or sudo passwords, which are not kept in the store.
 pub(super) fn load_ssh_options(ctx: &mut CliContext<'_>, fleet: &Fleet) -> CliResult<()> {
-    let is_incomplete = |access: &SshAccess| {
-        access.option_arguments(None).is_err()
-            || access.sudo_password && SudoPassword::of(access).is_err()
-    };
     let mut servers = fleet.servers.values();
-    // Not fatal: the servers that this command needs may have no such options.
-    if servers.any(|it| is_incomplete(&it.access))
-        && let Err(CliError::Inventory(errors)) = inventory(ctx)
-    {
-        errors.iter().try_for_each(|error| ctx.warn(error))?;
+    if !servers.any(|server| is_incomplete(&server.access)) {
+        return Ok(());
+    }
+
+    // Reading the inventory makes them available to this process. An error is not fatal: the
+    // servers that this command needs may have no such options.
+    if let Err(CliError::Inventory(errors)) = inventory(ctx) {
+        ctx.warn_all(&errors)?;
     }
     Ok(())
 }
@@ -186,21 +205,24 @@ pub(super) fn await_observations(
     })
 }
 
-/// Prints what a command is waiting for: after three seconds, and then every ten.
+/// Prints what a command is waiting for, after a delay and then at intervals.
 struct WaitNotice {
     due: Instant,
 }
 
 impl WaitNotice {
+    const DELAY: Duration = Duration::from_secs(3);
+    const INTERVAL: Duration = Duration::from_secs(10);
+
     fn new() -> Self {
         Self {
-            due: Instant::now() + Duration::from_secs(3),
+            due: Instant::now() + Self::DELAY,
         }
     }
 
     fn print(&mut self, ctx: &mut CliContext<'_>, subject: &str) {
         if self.due <= Instant::now() {
-            self.due = Instant::now() + Duration::from_secs(10);
+            self.due = Instant::now() + Self::INTERVAL;
             // A closed stderr must not abort the command.
             ctx.note(format!("waiting for {subject}")).ok();
         }
@@ -221,6 +243,7 @@ pub fn open_for_dashboard(
             return Ok(None);
         }
     }
+
     let opened = open_store(ctx)?;
     if !ctx.global.read_only {
         wrong_fleet::refuse(ctx, &opened)?;
@@ -228,28 +251,32 @@ pub fn open_for_dashboard(
         ctx.warn(mismatch)?;
     }
     pooldeck_client::require_observations(&*opened.store)?;
-    let launcher = (can_start_captain(ctx) && wrong_fleet::may_start_captain(ctx, &opened)?)
-        .then(|| launcher(ctx, &opened))
-        .transpose()?;
-    if let Some(launcher) = &launcher
-        && !pooldeck_client::has_captain(&*opened.store)?
-    {
+
+    if !can_start_captain(ctx) || !wrong_fleet::may_start_captain(ctx, &opened)? {
+        return Ok(Some((opened, None)));
+    }
+
+    let launcher = launcher(ctx, &opened)?;
+    if !pooldeck_client::has_captain(&*opened.store)? {
         let log = launcher.log().display();
         ctx.note(format!(
             "starting a captain; it exits when idle (log: {log})"
         ))?;
     }
-    Ok(Some((opened, launcher)))
+    Ok(Some((opened, Some(launcher))))
 }
 
 /// Returns whether there is an inventory or a store to open.
 pub(super) fn has_fleet(ctx: &CliContext<'_>) -> bool {
     let url = ctx.global.store.as_deref();
-    let location = DefaultLocations::detect().and_then(|it| StoreLocation::resolve(url, &it));
-    let is_new = location.is_ok_and(|it| it.file().is_some_and(|file| !file.exists()));
+    let location =
+        DefaultLocations::detect().and_then(|defaults| StoreLocation::resolve(url, &defaults));
+    let is_new = location.is_ok_and(|location| location.file().is_some_and(|file| !file.exists()));
     ctx.global.api.is_some() || !is_new || inventory_path(ctx).is_some()
 }
 
+/// Opens the store that the flags select. Creates a missing SQLite file only if there is an
+/// inventory.
 fn open_store(ctx: &mut CliContext<'_>) -> CliResult<OpenStore> {
     if let Some(urls) = &ctx.global.api {
         return Ok(OpenStore::remote(urls)?);
@@ -258,12 +285,14 @@ fn open_store(ctx: &mut CliContext<'_>) -> CliResult<OpenStore> {
     if ctx.global.read_only {
         return Ok(OpenStore::read_only(url)?);
     }
+
     let location = location(ctx)?;
     // An empty store looks like a lost fleet, so never create one needlessly or silently.
     let new_file = location.file().filter(|file| !file.exists());
     if new_file.is_some() && inventory_path(ctx).is_none() {
         return Err(no_inventory());
     }
+
     let opened = OpenStore::writable(location)?;
     if let Some(file) = new_file {
         ctx.note(format!("created a new store at {}", file.display()))?;
@@ -276,10 +305,14 @@ fn open_store(ctx: &mut CliContext<'_>) -> CliResult<OpenStore> {
 /// Without a captain, returns the stored status with a warning.
 pub(super) fn status(ctx: &mut CliContext<'_>) -> CliResult<FleetStatus> {
     let opened = open(ctx)?;
+
     if can_start_captain(ctx) && wrong_fleet::may_start_captain(ctx, &opened)? {
         match ensure_captain(ctx, &opened) {
             Ok(None) => (),
-            Ok(started) => drop(await_observations(ctx, &opened, started)?),
+            Ok(started) => {
+                await_observations(ctx, &opened, started)?;
+            }
+            // An earlier captain has loaded the inventory, so there is a stored status to show.
             Err(CliError::Failed(error)) if opened.snapshot()?.inventory.loaded_at.is_some() => {
                 ctx.warn(error)?;
             }
@@ -289,6 +322,7 @@ pub(super) fn status(ctx: &mut CliContext<'_>) -> CliResult<FleetStatus> {
     if !pooldeck_client::has_captain(&*opened.store)? {
         ctx.warn("no captain is running; this information may be out of date")?;
     }
+
     let status = opened.status()?;
     let inventory = &status.snapshot.inventory;
     if let Some(error) = inventory.blocking_error() {
@@ -328,15 +362,19 @@ pub(super) fn inventory_errors(ctx: &CliContext<'_>, status: &FleetStatus) -> Ve
     }
 }
 
+/// Reads the operator's inventory. Fails under `--api`.
 pub(super) fn inventory(ctx: &CliContext<'_>) -> CliResult<Inventory> {
     require_local(ctx)?;
-    let path = inventory_path(ctx).ok_or_else(no_inventory)?;
+    let mut path = inventory_path(ctx).ok_or_else(no_inventory)?;
+
     // Prefer a relative path, because it appears in every error message.
-    let path = env::current_dir()
-        .ok()
-        .and_then(|cwd| path.strip_prefix(cwd).ok().map(Path::to_owned))
-        .filter(|relative| !relative.as_os_str().is_empty())
-        .unwrap_or(path);
+    if let Ok(cwd) = env::current_dir()
+        && let Ok(relative) = path.strip_prefix(cwd)
+        && !relative.as_os_str().is_empty()
+    {
+        path = relative.to_owned();
+    }
+
     inventory::read_in(&path, &Environment::current())
         .map_err(|errors| CliError::Inventory(errors.into_iter().map(Into::into).collect()))
 }
@@ -373,13 +411,16 @@ pub(super) fn ensure_captain(
             "a standby takes over within 15 s; if `pooldeck store status` lists none, start the captain's service",
         ));
     }
+
     ctx.require_writable()?;
     // The new captain would replace the fleet's servers with those of this inventory.
     wrong_fleet::refuse(ctx, opened)?;
+
     let started = ctx.now();
     let launcher = launcher(ctx, opened)?;
     let child = launcher.spawn()?;
-    let (pid, log) = (child.id(), launcher.log().display());
+    let pid = child.id();
+    let log = launcher.log().display();
     ctx.note(format!(
         "started a captain, process {pid}; it exits when idle (log: {log})"
     ))?;
@@ -414,7 +455,8 @@ pub(super) fn submit_for_result(
 ) -> CliResult<CommandResult> {
     ctx.require_writable()?;
     let submission = submission.into();
-    // These are harmless to another fleet, and the last two may be urgent.
+
+    // These are harmless to another fleet, and a pause or a stop may be urgent.
     if !matches!(
         submission.kind,
         CommandKind::Check(_)
@@ -425,7 +467,23 @@ pub(super) fn submit_for_result(
     ) {
         wrong_fleet::refuse(ctx, opened)?;
     }
-    let subject = match submission.kind {
+
+    let subject = wait_subject(&submission.kind);
+    let mut notice = WaitNotice::new();
+    let result = pooldeck_client::submit(&*opened.store, &actor(), submission, || {
+        notice.print(ctx, subject);
+        ensure_captain(ctx, opened).map(drop)
+    })?;
+
+    match result {
+        CommandResult::Rejected(error) => Err(error.into()),
+        result => Ok(result),
+    }
+}
+
+/// Returns the words after "waiting for" in the notice about a slow command.
+fn wait_subject(kind: &CommandKind) -> &'static str {
+    match kind {
         CommandKind::Check(_) => "probes and preflight checks",
         CommandKind::CheckSources(_) | CommandKind::RetrySudo(_) => {
             "preflight checks, repositories and registries"
@@ -438,14 +496,6 @@ pub(super) fn submit_for_result(
         CommandKind::ReadBackups(_) => "the captain to read the backups",
         CommandKind::CollectLogs(_) => "the captain to collect the logs",
         _ => "the captain",
-    };
-    let mut notice = WaitNotice::new();
-    match pooldeck_client::submit(&*opened.store, &actor(), submission, || {
-        notice.print(ctx, subject);
-        ensure_captain(ctx, opened).map(drop)
-    })? {
-        CommandResult::Rejected(error) => Err(error.into()),
-        result => Ok(result),
     }
 }
 

@@ -11,13 +11,23 @@ use pooldeck_state::{
 
 /// A step is slow if it is in progress at two consecutive samples.
 pub const SAMPLE_INTERVAL: Duration = Duration::from_secs(20);
+
 /// An unchanged notice is repeated after this many samples.
 const REPEAT_SAMPLES: u32 = 3;
+
+/// The most notices that one sample prints.
 const MAX_NOTICES: usize = 5;
 
-/// The steps in progress at the last sample, each with its sample count and last notice.
+/// The steps that were in progress at the last sample.
 #[derive(Default)]
-pub struct SlowSteps(BTreeMap<StepId, (u32, String)>);
+pub struct SlowSteps(BTreeMap<StepId, SampledStep>);
+
+#[derive(Default)]
+struct SampledStep {
+    /// How many consecutive samples have found the step in progress.
+    samples: u32,
+    last_notice: String,
+}
 
 impl SlowSteps {
     /// Returns the notices to print. `last_line` gives a step's latest output.
@@ -28,6 +38,7 @@ impl SlowSteps {
     ) -> Vec<String> {
         let mut previous = std::mem::take(&mut self.0);
         let mut notices = Vec::new();
+
         for (step, progress) in run.progress() {
             let line = last_line(step.id);
             match run.step_status(step, progress) {
@@ -39,17 +50,21 @@ impl SlowSteps {
                 StepStatus::Pending if line.is_some() => (),
                 _ => continue,
             }
-            let (samples, mut printed) = previous.remove(&step.id).unwrap_or_default();
+
+            let mut sampled = previous.remove(&step.id).unwrap_or_default();
             let activity = activity(step.action.spec().label, progress.undo_started_at, line);
             let notice = format!("{}  {}: {activity}", step.target, step.action.name());
-            if samples > 0
-                && (notice != printed || samples.is_multiple_of(REPEAT_SAMPLES))
-                && notices.len() < MAX_NOTICES
-            {
-                printed.clone_from(&notice);
+
+            let is_slow = sampled.samples > 0;
+            let is_due =
+                notice != sampled.last_notice || sampled.samples.is_multiple_of(REPEAT_SAMPLES);
+            if is_slow && is_due && notices.len() < MAX_NOTICES {
+                sampled.last_notice.clone_from(&notice);
                 notices.push(notice);
             }
-            self.0.insert(step.id, (samples + 1, printed));
+
+            sampled.samples += 1;
+            self.0.insert(step.id, sampled);
         }
         notices
     }
