@@ -17,7 +17,7 @@ use pooldeck_state::{
 use super::{
     CliContext, CliExit, CliResult, session,
     store::StoreStatusJson,
-    table::{field, or_dash},
+    table::{BYTES_PER_GIB, BYTES_PER_MIB, field, or_dash},
 };
 use crate::json::{DoctorJson, DoctorOverviewJson};
 
@@ -25,60 +25,73 @@ use crate::json::{DoctorJson, DoctorOverviewJson};
 pub fn doctor(ctx: &mut CliContext<'_>) -> CliResult {
     // Failing to probe leaves the stored facts, and the checks below report a broken store or captain.
     drop(probe_servers(ctx));
+
     let now = ctx.now();
-    let (findings, inspected, standbys) = match inspect(ctx, now) {
-        Ok(it) => (it.findings, Some((it.status, it.checks)), it.standbys),
+    let (inspection, findings) = match inspect(ctx, now) {
+        Ok((inspection, findings)) => (Some(inspection), findings),
         // An unreadable store is a finding, not a failure of this command.
-        Err(error) => (vec![doctor::unreadable(&error.into())], None, None),
+        Err(error) => (None, vec![doctor::unreadable(&error.into())]),
     };
     let healthy = findings.is_empty();
+
     if ctx.flags.json {
         ctx.print_json(&DoctorJson {
             healthy,
             at: now,
             findings: findings.iter().map(Into::into).collect(),
-            overview: inspected.map(|(status, checks)| DoctorOverviewJson::new(&status, &checks)),
+            overview: inspection.map(|found| DoctorOverviewJson::new(&found.status, &found.checks)),
         })?;
     } else {
-        if let Some((status, checks)) = &inspected {
-            let [store, disk, backup] = store_lines(status, checks, now);
-            // A replicated store is not on this host's disk.
-            let disk = standbys.is_none().then_some(disk);
-            ctx.print_all([Some(store), disk, Some(backup)].into_iter().flatten())?;
-            ctx.print_all(fleet_lines(status, now))?;
-            ctx.print_all(standbys.map(|hosts| field("Standbys", hosts)))?;
-        }
-        for finding in &findings {
-            let severity = finding.severity().as_str();
-            ctx.print(format!(
-                "{severity:9}{}: {}",
-                finding.subject, finding.message
-            ))?;
-            ctx.print(format!("{:9}hint: {}", "", finding.hint))?;
-        }
-        match inspected.map(|(status, _)| status.alert_counts().1) {
-            Some(0) if healthy => ctx.print("all checks passed")?,
-            Some(acknowledged) if healthy => {
-                ctx.print(format!(
-                    "no findings besides {}",
-                    count(acknowledged, "acknowledged alert")
-                ))?;
-            }
-            _ => (),
-        }
+        print_report(ctx, inspection.as_ref(), &findings, now)?;
     }
-    Ok(if healthy {
-        CliExit::Success
-    } else {
-        CliExit::Failure
-    })
+    Ok(CliExit::failure_if(!healthy))
 }
 
+/// Prints the overview and the findings as text. `inspection` is `None` if the store is unreadable.
+fn print_report(
+    ctx: &mut CliContext<'_>,
+    inspection: Option<&Inspection>,
+    findings: &[Alert],
+    now: Timestamp,
+) -> CliResult<()> {
+    if let Some(inspection) = inspection {
+        ctx.print_all(store_lines(inspection, now))?;
+        ctx.print_all(fleet_lines(&inspection.status, now))?;
+        if let Some(hosts) = &inspection.standbys {
+            ctx.print(field("Standbys", hosts))?;
+        }
+    }
+
+    for finding in findings {
+        let severity = finding.severity().as_str();
+        ctx.print(format!(
+            "{severity:9}{}: {}",
+            finding.subject, finding.message
+        ))?;
+        ctx.print(format!("{:9}hint: {}", "", finding.hint))?;
+    }
+
+    if let Some(inspection) = inspection
+        && findings.is_empty()
+    {
+        let (_, acknowledged) = inspection.status.alert_counts();
+        if acknowledged == 0 {
+            ctx.print("all checks passed")?;
+        } else {
+            ctx.print(format!(
+                "no findings besides {}",
+                count(acknowledged, "acknowledged alert")
+            ))?;
+        }
+    }
+    Ok(())
+}
+
+/// The state that the overview shows.
 struct Inspection {
     status: FleetStatus,
     checks: LocalChecks,
-    findings: Vec<Alert>,
-    /// `None` unless the store is replicated.
+    /// The hosts of the standby captains. `None` unless the store is replicated.
     standbys: Option<String>,
 }
 
@@ -93,12 +106,17 @@ pub(super) fn open(ctx: &CliContext<'_>) -> Result<OpenStore, StoreError> {
 /// Asks a running captain to probe the managed servers, starting with those that have an alert.
 fn probe_servers(ctx: &mut CliContext<'_>) -> CliResult<()> {
     ctx.require_writable()?;
-    let (status, now) = (open(ctx)?.status()?, ctx.now());
+    let status = open(ctx)?.status()?;
+    let now = ctx.now();
     let snapshot = &status.snapshot;
-    let alerting = status.alerts.iter().filter_map(|it| match &it.target {
-        AlertTarget::Server(name) => Some(name),
-        _ => None,
-    });
+
+    let alerting = status
+        .alerts
+        .iter()
+        .filter_map(|alert| match &alert.target {
+            AlertTarget::Server(name) => Some(name),
+            _ => None,
+        });
     let managed = status
         .servers
         .iter()
@@ -109,15 +127,19 @@ fn probe_servers(ctx: &mut CliContext<'_>) -> CliResult<()> {
     if stale.is_empty() || status.no_captain_since(now).is_some() {
         return Ok(());
     }
+
+    // Unlike `session::submit`, this does not start a captain while it waits.
     let check = CommandKind::Check(stale.into_iter().collect());
     let store = session::open(ctx)?.store;
     pooldeck_client::submit(&*store, &actor(), check, || Ok(())).map(drop)
 }
 
-fn inspect(ctx: &CliContext<'_>, now: Timestamp) -> Result<Inspection, StoreError> {
+/// Runs all checks, and returns the state that they examined and their findings.
+fn inspect(ctx: &CliContext<'_>, now: Timestamp) -> Result<(Inspection, Vec<Alert>), StoreError> {
     let opened = open(ctx)?;
     let store = &*opened.store;
     migrate::require_not_migrated(store)?;
+
     let integrity_errors = store
         .check_integrity()
         .unwrap_or_else(|error| vec![error.to_string()]);
@@ -134,98 +156,125 @@ fn inspect(ctx: &CliContext<'_>, now: Timestamp) -> Result<Inspection, StoreErro
             errors.iter().map(ToString::to_string).collect()
         },
     };
+
     let mut findings = match pooldeck_client::require_observations(store) {
         Ok(()) => {
             let mut findings = doctor::findings(&status, &checks, now);
             // The captain's summary of these is replaced with the current details below.
-            findings.retain(|it| it.kind != AlertKind::Failover);
+            findings.retain(|finding| finding.kind != AlertKind::Failover);
             findings
         }
         Err(error) => vec![doctor::not_observed(&error.into())],
     };
+
     let mut standbys = None;
     if store.replicated().is_some() {
         let failover = StoreStatusJson::read(store, &status.snapshot)?;
         findings.extend(failover.findings(&status.snapshot));
-        standbys = Some(or_dash(
-            Some(failover.standbys().join(", ")).filter(|it| !it.is_empty()),
-        ));
+        standbys = Some(failover.standbys().join(", "));
     }
-    Ok(Inspection {
+
+    let inspection = Inspection {
         status,
         checks,
-        findings,
         standbys,
-    })
+    };
+    Ok((inspection, findings))
 }
 
-fn store_lines(status: &FleetStatus, checks: &LocalChecks, now: Timestamp) -> [String; 3] {
-    let snapshot = &status.snapshot;
-    let (fleet, revision) = (snapshot.fleet.id.short(), snapshot.revision);
+fn store_lines(inspection: &Inspection, now: Timestamp) -> Vec<String> {
+    let snapshot = &inspection.status.snapshot;
+    let fleet = snapshot.fleet.id.short();
+    let revision = snapshot.revision;
+    let store = format!("{}, fleet {fleet}, revision {revision}", snapshot.location);
+    let mut lines = vec![field("Store", store)];
+
+    // A replicated store is not on this host's disk.
+    if inspection.standbys.is_none() {
+        lines.push(field("Disk", describe_disk(&inspection.checks)));
+    }
+
+    let backup = describe_state_backup(inspection, now);
+    lines.push(field("State backup", or_dash(backup)));
+    lines
+}
+
+fn describe_disk(checks: &LocalChecks) -> String {
     let wal_files = checks.files.iter().filter(|file| file.is_wal());
-    let wal = amount(wal_files.map(|file| file.bytes).sum(), 1 << 20);
-    let free = or_dash(checks.free_bytes.map(|bytes| amount(bytes, 1 << 30)));
+    let wal = amount(wal_files.map(|file| file.bytes).sum(), BYTES_PER_MIB);
+    let free = or_dash(checks.free_bytes.map(|bytes| amount(bytes, BYTES_PER_GIB)));
     let integrity = if checks.integrity_errors.is_empty() {
         "ok"
     } else {
         "failed"
     };
-    let backup = checks.backups.as_ref().and_then(|backup| {
-        // A server deletes its copy when it leaves its pool.
-        let holders = backup.servers.iter().filter(|name| {
-            snapshot
-                .fleet
-                .pools
-                .values()
-                .any(|pool| pool.members.contains_key(*name))
-        });
-        let servers: Vec<_> = holders.map(ServerName::as_str).collect();
-        let (revision, age) = (backup.revision, exact_age(backup.at, now));
-        (!servers.is_empty())
-            .then(|| format!("revision {revision} on {}, {age} ago", servers.join(", ")))
-    });
-    [
-        field(
-            "Store",
-            format!("{}, fleet {fleet}, revision {revision}", snapshot.location),
-        ),
-        field(
-            "Disk",
-            format!("{free} GiB free, WAL {wal} MiB, integrity {integrity}"),
-        ),
-        field("State backup", or_dash(backup)),
-    ]
+    format!("{free} GiB free, WAL {wal} MiB, integrity {integrity}")
 }
 
+/// Describes the latest state backup, or returns `None` if no server has a copy of it.
+fn describe_state_backup(inspection: &Inspection, now: Timestamp) -> Option<String> {
+    let backup = inspection.checks.backups.as_ref()?;
+    let pools = &inspection.status.snapshot.fleet.pools;
+
+    // A server deletes its copy when it leaves its pool.
+    let servers: Vec<_> = backup
+        .servers
+        .iter()
+        .filter(|name| pools.values().any(|pool| pool.members.contains_key(*name)))
+        .map(ServerName::as_str)
+        .collect();
+    if servers.is_empty() {
+        return None;
+    }
+
+    let revision = backup.revision;
+    let age = exact_age(backup.at, now);
+    Some(format!(
+        "revision {revision} on {}, {age} ago",
+        servers.join(", ")
+    ))
+}
+
+/// Formats the captain, how much of the fleet it has observed, and the numbers of runs and alerts.
 fn fleet_lines(status: &FleetStatus, now: Timestamp) -> [String; 4] {
     let snapshot = &status.snapshot;
-    let (fleet, observed) = (&snapshot.fleet, &snapshot.observed);
+    let fleet = &snapshot.fleet;
+    let observed = &snapshot.observed;
     let ago = |at: Option<Timestamp>| or_dash(at.map(|at| format!("{} ago", exact_age(at, now))));
+
     let lease = snapshot
         .lease
         .as_ref()
         .filter(|lease| !lease.holder.is_empty());
     let heartbeat = ago(snapshot.captain.as_ref().map(|captain| captain.at));
-    let captain =
-        lease.map(|it| format!("{}, epoch {}, heartbeat {heartbeat}", it.holder, it.epoch));
+    let captain = lease.map(|lease| {
+        format!(
+            "{}, epoch {}, heartbeat {heartbeat}",
+            lease.holder, lease.epoch
+        )
+    });
+
+    let seen_servers = observed
+        .servers
+        .values()
+        .filter(|server| server.last_seen.is_some())
+        .count();
+    let seen_pools = fleet
+        .pools
+        .keys()
+        .filter(|name| observed.pools.contains_key(*name))
+        .count();
     let coverage = format!(
-        "{}/{} servers, {}/{} pools, oldest data {}",
-        observed
-            .servers
-            .values()
-            .filter(|it| it.last_seen.is_some())
-            .count(),
+        "{seen_servers}/{} servers, {seen_pools}/{} pools, oldest data {}",
         fleet.servers.len(),
-        fleet
-            .pools
-            .keys()
-            .filter(|name| observed.pools.contains_key(*name))
-            .count(),
         fleet.pools.len(),
-        ago(status.oldest),
+        ago(status.oldest)
     );
-    let (open, runs) = (status.open_runs().count(), snapshot.runs.len());
-    let (alerts, acknowledged) = (status.alerts.len(), status.alert_counts().1);
+
+    let open = status.open_runs().count();
+    let runs = snapshot.runs.len();
+    let alerts = status.alerts.len();
+    let (_, acknowledged) = status.alert_counts();
     [
         field("Captain", or_dash(captain)),
         field("Observed", coverage),

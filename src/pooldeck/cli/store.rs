@@ -3,6 +3,7 @@
 use std::{fs, path::PathBuf};
 
 use clap::Subcommand;
+use jiff::Timestamp;
 use pooldeck_client::OpenStore;
 use pooldeck_model::{Diagnostic, ErrorKind, text::plural::count};
 use pooldeck_state::{
@@ -29,7 +30,7 @@ use super::{
     CliContext, CliError, CliResult,
     args::example,
     confirm, flags, session,
-    table::{Align::Left, field, or_dash, table},
+    table::{BYTES_PER_MIB, field, left_aligned, or_dash, table},
 };
 
 #[derive(Debug, Subcommand)]
@@ -94,24 +95,28 @@ pub struct StoreStatusJson {
 impl StoreStatusJson {
     pub(super) fn read(store: &dyn Store, snapshot: &Snapshot) -> Result<Self, StoreError> {
         let (captains, endpoints) = match store.replicated() {
-            Some(it) => (
-                failover::captains(snapshot, &it.captains()?),
-                it.endpoints(),
+            Some(replicated) => (
+                failover::captains(snapshot, &replicated.captains()?),
+                replicated.endpoints(),
             ),
             None => Default::default(),
         };
+
         let lease = snapshot.lease.as_ref();
         let servers = snapshot.fleet.servers.keys();
         let reserved = servers.filter(|name| snapshot.host_role(name).is_some());
+
         Ok(Self {
             store: snapshot.location.clone(),
             fleet: snapshot.fleet.id.to_string(),
             revision: snapshot.revision,
-            recovery_key: store.local_file(RECOVERY_KEY_FILE).filter(|it| it.exists()),
+            recovery_key: store
+                .local_file(RECOVERY_KEY_FILE)
+                .filter(|file| file.exists()),
             epoch: lease.map(|lease| lease.epoch.0),
             lease_holder: lease
-                .filter(|it| it.age <= LEASE_TTL)
-                .map(|it| it.holder.clone()),
+                .filter(|lease| lease.age <= LEASE_TTL)
+                .map(|lease| lease.holder.clone()),
             captains,
             endpoints,
             reserved_servers: reserved.map(ToString::to_string).collect(),
@@ -125,14 +130,15 @@ impl StoreStatusJson {
 
     /// Returns the hosts of the standby captains.
     pub(super) fn standbys(&self) -> Vec<&str> {
-        let standbys = self
-            .captains
+        self.captains
             .iter()
-            .filter(|it| it.role == CaptainRole::Standby);
-        standbys.map(|it| it.host.as_str()).collect()
+            .filter(|row| row.role == CaptainRole::Standby)
+            .map(|row| row.host.as_str())
+            .collect()
     }
 }
 
+/// Prints the store and its active captain. For etcd, also lists all captains and endpoints.
 fn status(ctx: &mut CliContext<'_>) -> CliResult {
     let opened = OpenStore::read_only(ctx.global.store.as_deref())?;
     migrate::require_not_migrated(&*opened.store)?;
@@ -141,8 +147,8 @@ fn status(ctx: &mut CliContext<'_>) -> CliResult {
     if ctx.flags.json {
         return ctx.print_json(&status);
     }
+
     let active = status.lease_holder.as_ref().zip(status.epoch);
-    let reserved = Some(status.reserved_servers.join(", ")).filter(|it| !it.is_empty());
     let mut lines = vec![
         field("Store", &status.store),
         field(
@@ -153,62 +159,72 @@ fn status(ctx: &mut CliContext<'_>) -> CliResult {
             "Captain",
             or_dash(active.map(|(holder, epoch)| format!("{holder}, epoch {epoch}"))),
         ),
-        field("Reserved", or_dash(reserved)),
+        field("Reserved", status.reserved_servers.join(", ")),
     ];
-    lines.extend(status.recovery_key.iter().map(|file| {
-        field(
+    if let Some(file) = &status.recovery_key {
+        lines.push(field(
             "Recovery",
             format!("keep a copy of {} on another host", file.display()),
-        )
-    }));
+        ));
+    }
+
     if opened.store.replicated().is_some() {
         let now = ctx.now();
-        let captain = |row: &CaptainRow| {
-            let check = row.check.as_ref().map(|check| {
-                let result = match (check.problems.len(), check.unreachable.len()) {
-                    (0, 0) => "ready".to_owned(),
-                    (0, servers) => format!("{} unreachable", count(servers, "server")),
-                    (problems, _) => count(problems, "problem"),
-                };
-                format!("{result}, {} ago", exact_age(check.at, now))
-            });
-            [
-                row.host.clone(),
-                row.role.to_string(),
-                or_dash(row.pid),
-                or_dash(check),
-            ]
-        };
-        let endpoint = |it: &EndpointStatus| {
-            let health = match (&it.error, it.leader) {
-                (Some(_), _) => "unhealthy",
-                (None, Some(true)) => "healthy, leader",
-                (None, _) => "healthy",
-            };
-            let size = it
-                .size_bytes
-                .map(|bytes| format!("{} MiB", amount(bytes, 1 << 20)));
-            [it.endpoint.clone(), health.to_owned(), or_dash(size)]
-        };
-        let captains: Vec<_> = status.captains.iter().map(captain).collect();
-        let endpoints: Vec<_> = status.endpoints.iter().map(endpoint).collect();
+        let captains: Vec<_> = status
+            .captains
+            .iter()
+            .map(|row| captain_cells(row, now))
+            .collect();
         lines.push(String::new());
         lines.extend(table(
-            ["HOST", "ROLE", "PID", "CHECK"].map(|it| (it, Left)),
+            left_aligned(["HOST", "ROLE", "PID", "CHECK"]),
             &captains,
         ));
+
+        let endpoints: Vec<_> = status.endpoints.iter().map(endpoint_cells).collect();
         lines.push(String::new());
         lines.extend(table(
-            ["ENDPOINT", "HEALTH", "SIZE"].map(|it| (it, Left)),
+            left_aligned(["ENDPOINT", "HEALTH", "SIZE"]),
             &endpoints,
         ));
     }
+
     let exit = ctx.print_all(lines)?;
     for finding in status.findings(&snapshot) {
         ctx.warn(&finding.message)?;
         ctx.hint(&finding.hint)?;
     }
     Ok(exit)
+}
+
+fn captain_cells(row: &CaptainRow, now: Timestamp) -> [String; 4] {
+    let check = row.check.as_ref().map(|check| {
+        let result = match (check.problems.len(), check.unreachable.len()) {
+            (0, 0) => "ready".to_owned(),
+            (0, servers) => format!("{} unreachable", count(servers, "server")),
+            (problems, _) => count(problems, "problem"),
+        };
+        format!("{result}, {} ago", exact_age(check.at, now))
+    });
+
+    [
+        row.host.clone(),
+        row.role.to_string(),
+        or_dash(row.pid),
+        or_dash(check),
+    ]
+}
+
+fn endpoint_cells(status: &EndpointStatus) -> [String; 3] {
+    let health = match (&status.error, status.leader) {
+        (Some(_), _) => "unhealthy",
+        (None, Some(true)) => "healthy, leader",
+        (None, _) => "healthy",
+    };
+    let size = status
+        .size_bytes
+        .map(|bytes| format!("{} MiB", amount(bytes, BYTES_PER_MIB)));
+    [status.endpoint.clone(), health.to_owned(), or_dash(size)]
 }
 
 /// Output of `pooldeck store migrate`.
@@ -227,6 +243,24 @@ pub struct MigrationJson {
     migrated: bool,
 }
 
+impl MigrationJson {
+    fn preview_lines(&self, snapshot: &Snapshot) -> Vec<String> {
+        let pools = count(self.pools, "pool");
+        let runs = count(self.runs, "run");
+        vec![
+            format!("Migrate fleet {}", snapshot.fleet.id.short()),
+            field("From", &self.from),
+            field("To", &self.to),
+            field(
+                "Contents",
+                format!("{pools}, {runs} ({} open)", self.open_runs),
+            ),
+            "No server is changed. The old store can no longer be used afterwards.".to_owned(),
+        ]
+    }
+}
+
+/// Previews the move of the fleet to the store at the URL `to`, and performs it after confirmation.
 fn migrate(ctx: &mut CliContext<'_>, to: &str) -> CliResult {
     ctx.require_writable()?;
     let defaults = DefaultLocations::detect()?;
@@ -239,10 +273,14 @@ fn migrate(ctx: &mut CliContext<'_>, to: &str) -> CliResult {
             hint,
         ));
     }
+
+    // The target is only read until the operator has confirmed, so that a preview does not create
+    // it.
     let source = from
         .open_as(OpenMode::Existing)?
         .ok_or_else(|| from.not_found())?;
     migrate::check(&*source, to.open_as(OpenMode::ReadOnly)?.as_deref())?;
+
     let snapshot = Snapshot::read(&*source)?;
     let mut output = MigrationJson {
         from: source.location(),
@@ -255,57 +293,70 @@ fn migrate(ctx: &mut CliContext<'_>, to: &str) -> CliResult {
         epoch: None,
         migrated: false,
     };
-    let (pools, runs) = (count(output.pools, "pool"), count(output.runs, "run"));
-    let mut lines = vec![
-        format!("Migrate fleet {}", snapshot.fleet.id.short()),
-        field("From", &output.from),
-        field("To", &output.to),
-        field(
-            "Contents",
-            format!("{pools}, {runs} ({} open)", output.open_runs),
-        ),
-        "No server is changed. The old store can no longer be used afterwards.".to_owned(),
-    ];
-    if !ctx.flags.plan_only {
-        if !ctx.flags.json || ctx.interactive {
-            lines.iter().try_for_each(|line| ctx.note(line))?;
+
+    let preview = output.preview_lines(&snapshot);
+    if ctx.flags.plan_only {
+        if ctx.flags.json {
+            return ctx.print_json(&output);
         }
-        confirm::yes(ctx, "migrate the store")?;
-        let target = to
-            .open_as(OpenMode::Create)?
-            .ok_or_else(|| to.not_found())?;
-        let epoch = migrate::migrate(&*source, &*target, &format!("a migration by {}", actor()))?;
-        (output.epoch, output.migrated) = (Some(epoch.0), true);
-        lines = vec![format!(
-            "Copied and verified {}.",
-            count(output.records, "record")
-        )];
-        if let Err(error) = migrate::copy_cache(&*source, &*target) {
-            ctx.warn(format!(
-                "the usage history and step logs were not copied: {error}"
-            ))?;
-        }
-        for name in [NOTIFICATIONS_FILE, RECOVERY_KEY_FILE] {
-            match copy_local_file(&*source, &*target, name) {
-                Ok(None) => (),
-                Ok(Some(file)) => lines.push(format!("Copied {name} to {}.", file.display())),
-                Err(error) => ctx.warn(error)?,
-            }
-        }
-        let scheme = if target.replicated().is_some() {
-            ""
-        } else {
-            "sqlite:"
-        };
-        lines.push(format!(
-            "Start each captain with the store {scheme}{}.",
-            output.to
-        ));
+        return ctx.print_all(preview);
     }
+    if ctx.shows_preview() {
+        ctx.note_all(&preview)?;
+    }
+    confirm::yes(ctx, "migrate the store")?;
+
+    let target = to
+        .open_as(OpenMode::Create)?
+        .ok_or_else(|| to.not_found())?;
+    let epoch = migrate::migrate(&*source, &*target, &format!("a migration by {}", actor()))?;
+    output.epoch = Some(epoch.0);
+    output.migrated = true;
+
+    let mut lines = vec![format!(
+        "Copied and verified {}.",
+        count(output.records, "record")
+    )];
+    lines.extend(copy_local_data(ctx, &*source, &*target)?);
+    let scheme = if target.replicated().is_some() {
+        ""
+    } else {
+        "sqlite:"
+    };
+    lines.push(format!(
+        "Start each captain with the store {scheme}{}.",
+        output.to
+    ));
+
     if ctx.flags.json {
         return ctx.print_json(&output);
     }
     ctx.print_all(lines)
+}
+
+/// Copies the cache and the files next to the store, and returns a line for each copied file.
+///
+/// The fleet has already moved, so a failure to copy is only a warning.
+fn copy_local_data(
+    ctx: &mut CliContext<'_>,
+    source: &dyn Store,
+    target: &dyn Store,
+) -> CliResult<Vec<String>> {
+    if let Err(error) = migrate::copy_cache(source, target) {
+        ctx.warn(format!(
+            "the usage history and step logs were not copied: {error}"
+        ))?;
+    }
+
+    let mut lines = Vec::new();
+    for name in [NOTIFICATIONS_FILE, RECOVERY_KEY_FILE] {
+        match copy_local_file(source, target, name) {
+            Ok(None) => (),
+            Ok(Some(file)) => lines.push(format!("Copied {name} to {}.", file.display())),
+            Err(error) => ctx.warn(error)?,
+        }
+    }
+    Ok(lines)
 }
 
 /// Copies the file `name` to the target store's directory and returns the path of the copy.
@@ -315,10 +366,13 @@ fn copy_local_file(
     target: &dyn Store,
     name: &str,
 ) -> Result<Option<PathBuf>, Diagnostic> {
-    let files = source.local_file(name).zip(target.local_file(name));
-    let Some((from, to)) = files.filter(|(from, to)| from.exists() && !to.exists()) else {
+    let (Some(from), Some(to)) = (source.local_file(name), target.local_file(name)) else {
         return Ok(None);
     };
+    if !from.exists() || to.exists() {
+        return Ok(None);
+    }
+
     fs::copy(&from, &to).map_err(|error| {
         Diagnostic::new(
             ErrorKind::Io,
@@ -342,6 +396,8 @@ pub struct StoreUpgradeJson {
     backup: Option<PathBuf>,
 }
 
+/// Converts the store to the current format, after confirmation. `--plan-only` only checks that it
+/// can.
 fn upgrade(ctx: &mut CliContext<'_>) -> CliResult {
     let mode = if ctx.flags.plan_only {
         OpenMode::ReadOnly
@@ -350,9 +406,14 @@ fn upgrade(ctx: &mut CliContext<'_>) -> CliResult {
         OpenMode::Existing
     };
     let location = session::location(ctx)?;
-    let store = (location.open_for_upgrade(mode)?).ok_or_else(|| location.not_found())?;
+    let store = location
+        .open_for_upgrade(mode)?
+        .ok_or_else(|| location.not_found())?;
     let upgrade = Upgrade::prepare(&*store)?;
-    let (name, from, mut backup) = (store.location(), upgrade.from, None);
+
+    let name = store.location();
+    let from = upgrade.from;
+    let mut backup = None;
     let line = if !upgrade.is_needed() {
         format!("{name} has the current format, {FORMAT}.")
     } else if ctx.flags.plan_only {
@@ -365,6 +426,7 @@ fn upgrade(ctx: &mut CliContext<'_>) -> CliResult {
         let file = backup.insert(upgrade.apply(&*store)?).display();
         format!("Upgraded {name} from format {from} to {FORMAT}. Its backup is {file}.")
     };
+
     if ctx.flags.json {
         return ctx.print_json(&StoreUpgradeJson {
             store: name,
@@ -376,11 +438,17 @@ fn upgrade(ctx: &mut CliContext<'_>) -> CliResult {
     ctx.print_all([line])
 }
 
+/// Forgets a retired captain or etcd member, so that pools can use its host.
 fn forget(ctx: &mut CliContext<'_>, host: &str) -> CliResult {
     let opened = session::open_writable(ctx)?;
+
     let mut members = None;
     if let Some(replicated) = opened.store.replicated() {
-        if replicated.captains()?.iter().any(|it| it.host.name == host) {
+        if replicated
+            .captains()?
+            .iter()
+            .any(|captain| captain.host.name == host)
+        {
             let message = format!("a captain is running on {host}");
             return Err(CliError::failed(
                 ErrorKind::Conflict,
@@ -390,6 +458,7 @@ fn forget(ctx: &mut CliContext<'_>, host: &str) -> CliResult {
         }
         members = Some(replicated.member_addresses()?);
     }
+
     let host = host.to_owned();
     let accepted =
         super::command::submit(ctx, &opened, &CommandKind::ForgetHost { host, members })?;

@@ -21,18 +21,19 @@ pub fn secrets(
 ) -> KnownSecrets {
     let mut secrets = KnownSecrets::default();
     secrets.add_environment();
+
     for server in &settings.servers {
         secrets.add_server(server);
     }
     for proxmox in &settings.proxmox {
         secrets.add_source(&proxmox.login.token);
     }
-    for pool in status
-        .iter()
-        .flat_map(|status| status.snapshot.fleet.pools.values())
-    {
-        secrets.add_sources(&pool.repos);
+    if let Some(status) = status {
+        for pool in status.snapshot.fleet.pools.values() {
+            secrets.add_sources(&pool.repos);
+        }
     }
+
     if let Some(file) = store.and_then(|store| store.local_file(RECOVERY_KEY_FILE)) {
         secrets.add_source(&PasswordSource::File(file));
     }
@@ -49,6 +50,9 @@ pub fn mask_names(
     status: Option<&FleetStatus>,
 ) -> CliResult<String> {
     let mut names = Pseudonyms::new().map_err(io::Error::other)?;
+
+    // A name keeps the kind under which it is first added. Servers come first, because a server's
+    // name is often its host name too.
     for server in &settings.servers {
         names.add(NameKind::Server, server.name.as_str());
     }
@@ -62,6 +66,7 @@ pub fn mask_names(
     for text in bundle.files.values() {
         names.add_url_hosts(text);
     }
+
     let files = std::mem::take(&mut bundle.files).into_iter();
     bundle.files = files
         .map(|(path, text)| (names.mask(&path), names.mask(&text)))
@@ -69,15 +74,17 @@ pub fn mask_names(
     Ok(names.legend())
 }
 
+/// Adds the pools, servers, hosts and users that the store mentions.
 fn add_fleet_names(names: &mut Pseudonyms, status: &FleetStatus) {
     let snapshot = &status.snapshot;
+
     // Runs also name pools and servers that no longer exist.
-    let plans = snapshot.runs.values().map(Run::plan);
-    for pool in plans
-        .clone()
-        .filter_map(|plan| plan.pool.as_ref())
-        .chain(snapshot.fleet.pools.values())
-    {
+    let planned_pools = snapshot
+        .runs
+        .values()
+        .map(Run::plan)
+        .filter_map(|plan| plan.pool.as_ref());
+    for pool in planned_pools.chain(snapshot.fleet.pools.values()) {
         names.add(NameKind::Pool, pool.name.as_str());
         for member in pool.members.keys() {
             names.add(NameKind::Server, member.as_str());
@@ -92,10 +99,12 @@ fn add_fleet_names(names: &mut Pseudonyms, status: &FleetStatus) {
     {
         names.add(NameKind::Pool, pool.as_str());
     }
+
     let statuses = snapshot.observed.servers.values();
     for facts in statuses.filter_map(|status| status.facts.as_ref()) {
         names.add_host(&facts.hostname);
     }
+
     let starters = snapshot.runs.values().map(|run| &run.record.by);
     for actor in starters.chain(snapshot.audit_log.values().map(|entry| &entry.by)) {
         add_operator(names, actor);
@@ -105,6 +114,7 @@ fn add_fleet_names(names: &mut Pseudonyms, status: &FleetStatus) {
     }
 }
 
+/// Adds the hosts, users and zone in a server's inventory settings.
 fn add_server_names(names: &mut Pseudonyms, server: &Server) {
     names.add_host(server.inventory_name());
     names.add_host(&server.access.host);
@@ -113,6 +123,7 @@ fn add_server_names(names: &mut Pseudonyms, server: &Server) {
         server.access.user.as_deref().unwrap_or_default(),
     );
     names.add(NameKind::Zone, server.zone.as_deref().unwrap_or_default());
+
     let jump_hosts = server
         .access
         .proxy()
@@ -120,13 +131,20 @@ fn add_server_names(names: &mut Pseudonyms, server: &Server) {
     for login in jump_hosts.into_iter().flat_map(|hosts| hosts.split(',')) {
         add_login(names, login);
     }
+
     if let Some(bmc) = &server.bmc {
-        names.add_host(bmc.address.split('/').nth(2).unwrap_or_default());
+        names.add_host(url_authority(&bmc.address).unwrap_or_default());
         names.add(NameKind::User, &bmc.credentials.username);
     }
     add_source_names(names, &server.repos);
 }
 
+/// Returns the part of `SCHEME://AUTHORITY/PATH` that names the host.
+fn url_authority(url: &str) -> Option<&str> {
+    url.split('/').nth(2)
+}
+
+/// Adds the hosts and users of registries, package repositories, mirrors and the proxy.
 fn add_source_names(names: &mut Pseudonyms, repos: &Repos) {
     let images = [
         &repos.images,
@@ -139,26 +157,33 @@ fn add_source_names(names: &mut Pseudonyms, repos: &Repos) {
         .into_iter()
         .flatten()
         .filter_map(|image| image.split('/').next());
-    let urls = [&repos.packages, &repos.containerd_packages]
-        .into_iter()
-        .flatten();
-    let urls = urls.chain(repos.registry_mirrors.values().flatten());
-    let urls = urls.chain(repos.proxy.as_ref().map(|proxy| &proxy.url));
-    let keys = repos
-        .registry_mirrors
-        .keys()
-        .chain(repos.registry_credentials.keys());
-    let direct = repos.proxy.iter().flat_map(|proxy| &proxy.no_proxy);
-    let direct = direct
-        .flat_map(|hosts| hosts.split(','))
-        .filter(|host| !host.contains('/'));
-    for host in registries
-        .chain(urls.filter_map(|url| url.split('/').nth(2)))
-        .chain(keys.map(String::as_str))
-        .chain(direct.map(|host| host.trim_start_matches(['*', '.'])))
-    {
+    for registry in registries {
+        names.add_host(registry);
+    }
+
+    let urls = repos
+        .packages
+        .iter()
+        .chain(&repos.containerd_packages)
+        .chain(repos.registry_mirrors.values().flatten())
+        .chain(repos.proxy.as_ref().map(|proxy| &proxy.url));
+    for host in urls.filter_map(|url| url_authority(url)) {
         names.add_host(host);
     }
+
+    let mirrored = repos.registry_mirrors.keys();
+    for registry in mirrored.chain(repos.registry_credentials.keys()) {
+        names.add_host(registry);
+    }
+
+    let no_proxy = repos.proxy.iter().flat_map(|proxy| &proxy.no_proxy);
+    for host in no_proxy.flat_map(|hosts| hosts.split(',')) {
+        let is_cidr = host.contains('/');
+        if !is_cidr {
+            names.add_host(host.trim_start_matches(['*', '.']));
+        }
+    }
+
     let proxy = repos.proxy.iter().flat_map(|proxy| &proxy.credentials);
     for credentials in proxy.chain(repos.registry_credentials.values()) {
         names.add(NameKind::User, &credentials.username);

@@ -39,7 +39,8 @@ use self::{
     server_logs::{add_server_logs, log_request, require_managed},
 };
 use super::{
-    Cli, CliCommand, CliContext, CliError, CliExit, CliResult, GlobalFlags, doctor, session,
+    Cli, CliCommand, CliContext, CliError, CliExit, CliResult, GlobalFlags, doctor,
+    pool_logs::require_new_file, session,
 };
 use crate::json::{PoolDetailJson, ServerDetailJson};
 
@@ -90,9 +91,12 @@ struct Bundle {
 }
 
 impl Bundle {
+    /// Adds a file, or records it as missing if `text` is an error.
     fn add(&mut self, path: impl Into<String>, text: CliResult<String>) {
         match text {
-            Ok(text) => drop(self.files.insert(path.into(), text)),
+            Ok(text) => {
+                self.files.insert(path.into(), text);
+            }
             Err(error) => self.add_missing(path, error),
         }
     }
@@ -124,10 +128,12 @@ struct Settings {
     proxmox: Vec<ProxmoxSettings>,
 }
 
+/// Collects the bundle, masks its secrets and optionally its names, and writes the archive.
 pub fn support_bundle(ctx: &mut CliContext<'_>, args: &SupportBundleArgs) -> CliResult {
     log_request(None, Vec::new(), args)
         .validate()
         .map_err(CliError::Usage)?;
+
     let now = ctx.now();
     let name = format!("pooldeck-support-{}", now.strftime("%Y%m%dT%H%M%SZ"));
     let file = args
@@ -137,46 +143,19 @@ pub fn support_bundle(ctx: &mut CliContext<'_>, args: &SupportBundleArgs) -> Cli
     let legend_file = args
         .mask_names
         .then(|| file.with_added_extension("names.txt"));
-    for path in [&file].into_iter().chain(&legend_file) {
-        super::pool_logs::require_new_file(path)?;
+    require_new_file(&file)?;
+    if let Some(path) = &legend_file {
+        require_new_file(path)?;
     }
 
-    let (mut bundle, mut settings) = (Bundle::default(), Settings::default());
+    let mut bundle = Bundle::default();
+    let mut settings = Settings::default();
     bundle.add("versions.txt", Ok(versions()));
-    // Reading the inventory also makes its SSH options and sudo passwords usable.
-    match session::inventory_path(ctx).map(|_| session::inventory(ctx)) {
-        Some(Ok(inventory)) => {
-            bundle.add_json(
-                "inventory.json",
-                &describe_servers(inventory.servers.values()),
-            );
-            settings.servers.extend(inventory.servers.into_values());
-            settings
-                .proxmox
-                .extend(inventory.proxmox.as_deref().cloned());
-        }
-        Some(Err(error)) => bundle.add_missing("the current inventory", error),
-        None => (),
-    }
-    let opened = doctor::open(ctx).and_then(|opened| Ok((opened.status()?, opened)));
-    let status = match opened {
-        Ok((status, opened)) => {
-            require_managed(&status, &args.servers)?;
-            add_fleet(ctx, &mut bundle, &status);
-            add_server_logs(ctx, &mut bundle, (&opened, &status), args)?;
-            settings
-                .servers
-                .extend(status.snapshot.fleet.servers.values().cloned());
-            settings
-                .proxmox
-                .extend(status.snapshot.inventory.proxmox.as_deref().cloned());
-            Some(status)
-        }
-        Err(error) => {
-            bundle.add_missing("the store", error.into());
-            None
-        }
-    };
+    // The inventory comes first: reading it makes its SSH options and sudo passwords usable for
+    // collecting the servers' logs.
+    add_inventory(ctx, &mut bundle, &mut settings);
+    let status = add_store(ctx, &mut bundle, &mut settings, args)?;
+
     bundle.add("doctor.txt", output_of(ctx, "doctor"));
     let store = local_store(ctx);
     if status.is_none() && args.mask_names {
@@ -187,8 +166,9 @@ pub fn support_bundle(ctx: &mut CliContext<'_>, args: &SupportBundleArgs) -> Cli
         add_captain_logs(&mut bundle, store.as_ref(), now - args.since);
     }
 
-    let redactor = Redactor::new(secrets(&settings, status.as_ref(), store.as_ref()));
-    let redactor = redactor.map_err(io::Error::other)?;
+    let known_secrets = secrets(&settings, status.as_ref(), store.as_ref());
+    let redactor = Redactor::new(known_secrets).map_err(io::Error::other)?;
+    // The manifest quotes errors, so it is added before the redaction.
     bundle.add_json(
         "manifest.json",
         &json!({
@@ -201,20 +181,22 @@ pub fn support_bundle(ctx: &mut CliContext<'_>, args: &SupportBundleArgs) -> Cli
     for text in bundle.files.values_mut() {
         *text = redactor.redact(text);
     }
+
+    // Names are masked last. A secret that contains a name would no longer be recognized
+    // afterwards.
     let mut legend = None;
     if let Some(path) = &legend_file {
         let names = mask_names(&mut bundle, &settings, status.as_ref())?;
-        legend = Some(
-            pooldeck_client::write_private(path, names.as_bytes())?
-                .display()
-                .to_string(),
-        );
+        let written = pooldeck_client::write_private(path, names.as_bytes())?;
+        legend = Some(written.display().to_string());
     }
+
     let mut archive = Tarball::new(name, now);
     for (path, text) in &bundle.files {
         archive.append(path, text.as_bytes())?;
     }
     let file = pooldeck_client::write_private(&file, &archive.finish()?)?;
+
     let result = SupportBundleJson {
         file: file.display().to_string(),
         legend,
@@ -224,15 +206,70 @@ pub fn support_bundle(ctx: &mut CliContext<'_>, args: &SupportBundleArgs) -> Cli
     print_result(ctx, result)
 }
 
+/// Adds the operator's inventory, if there is one, to `bundle` and `settings`.
+fn add_inventory(ctx: &CliContext<'_>, bundle: &mut Bundle, settings: &mut Settings) {
+    if session::inventory_path(ctx).is_none() {
+        return;
+    }
+
+    match session::inventory(ctx) {
+        Ok(inventory) => {
+            bundle.add_json(
+                "inventory.json",
+                &describe_servers(inventory.servers.values()),
+            );
+            settings.servers.extend(inventory.servers.into_values());
+            settings
+                .proxmox
+                .extend(inventory.proxmox.as_deref().cloned());
+        }
+        Err(error) => bundle.add_missing("the current inventory", error),
+    }
+}
+
+/// Adds everything that needs the store, including the servers' logs.
+///
+/// Returns the fleet's status, or `None` if the store cannot be read.
+fn add_store(
+    ctx: &mut CliContext<'_>,
+    bundle: &mut Bundle,
+    settings: &mut Settings,
+    args: &SupportBundleArgs,
+) -> CliResult<Option<FleetStatus>> {
+    let result = doctor::open(ctx).and_then(|opened| Ok((opened.status()?, opened)));
+    let (status, opened) = match result {
+        Ok(read) => read,
+        Err(error) => {
+            bundle.add_missing("the store", error.into());
+            return Ok(None);
+        }
+    };
+
+    require_managed(&status, &args.servers)?;
+    add_fleet(ctx, bundle, &status);
+    add_server_logs(ctx, bundle, &opened, &status, args)?;
+
+    settings
+        .servers
+        .extend(status.snapshot.fleet.servers.values().cloned());
+    settings
+        .proxmox
+        .extend(status.snapshot.inventory.proxmox.as_deref().cloned());
+    Ok(Some(status))
+}
+
 fn print_result(ctx: &mut CliContext<'_>, result: SupportBundleJson) -> CliResult {
     if ctx.flags.json {
         return ctx.print_json(&result);
     }
-    let (files, missing) = (count(result.files, "file"), result.missing.len());
+
+    let files = count(result.files, "file");
+    let missing = result.missing.len();
     for MissingPart { part, error } in result.missing {
         ctx.warn(format!("missing {part}: {}", error.summary()))?;
     }
     ctx.print(format!("wrote {}: {files}, {missing} missing", result.file))?;
+
     ctx.hint(match result.legend {
         Some(legend) => {
             format!("look through it before you share it, and keep {legend} to yourself")
@@ -244,22 +281,25 @@ fn print_result(ctx: &mut CliContext<'_>, result: SupportBundleJson) -> CliResul
     Ok(CliExit::Success)
 }
 
+/// Describes the versions of pooldeck and of this host's operating system, kernel and ssh.
 fn versions() -> String {
     let features = if cfg!(feature = "etcd") {
         "with"
     } else {
         "without"
     };
+
     let release = fs::read_to_string("/etc/os-release").unwrap_or_default();
     let release = release
         .lines()
         .find_map(|line| line.strip_prefix("PRETTY_NAME="));
     let kernel = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
-    let ssh = Command::new("ssh").arg("-V").output();
-    let ssh = ssh.map_or_else(
-        |error| format!("ssh: {error}"),
-        |output| String::from_utf8_lossy(&output.stderr).trim().to_owned(),
-    );
+
+    let ssh = match Command::new("ssh").arg("-V").output() {
+        Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
+        Err(error) => format!("ssh: {error}"),
+    };
+
     format!(
         "pooldeck {} for {ARCH} {OS}, {features} the etcd store, store format {FORMAT}\n{}, kernel {}\n{ssh}\n",
         env!("CARGO_PKG_VERSION"),
@@ -270,21 +310,23 @@ fn versions() -> String {
 
 /// Returns the settings that pooldeck has read for each server. No other Ansible variable is included.
 fn describe_servers<'a>(servers: impl Iterator<Item = &'a Server>) -> Vec<Value> {
-    let describe = |server: &Server| {
-        let mut settings = json!(server);
-        // This form has digests in place of the CA certificates, which name the site.
-        settings["repos"] = json!(server.repos.settings());
-        settings["repos"]["version"] = json!(server.repos.version);
-        settings["repos"]["releases"] = json!(server.repos.releases);
-        settings
-    };
-    servers.map(describe).collect()
+    servers
+        .map(|server| {
+            let mut settings = json!(server);
+            // This form has digests in place of the CA certificates, which name the site.
+            settings["repos"] = json!(server.repos.settings());
+            settings["repos"]["version"] = json!(server.repos.version);
+            settings["repos"]["releases"] = json!(server.repos.releases);
+            settings
+        })
+        .collect()
 }
 
 /// Runs a command of pooldeck in this process, read-only, and returns what it prints.
 fn output_of(ctx: &CliContext<'_>, arguments: &str) -> CliResult<String> {
-    let cli = Cli::try_parse_from([PROGRAM].into_iter().chain(arguments.split(' ')));
-    let cli = cli.map_err(io::Error::other)?;
+    let words = [PROGRAM].into_iter().chain(arguments.split(' '));
+    let cli = Cli::try_parse_from(words).map_err(io::Error::other)?;
+
     let mut output = Vec::new();
     let mut nested = CliContext {
         global: GlobalFlags {
@@ -297,17 +339,22 @@ fn output_of(ctx: &CliContext<'_>, arguments: &str) -> CliResult<String> {
         stdin: &mut io::empty(),
         interactive: false,
     };
+
     if let Some(CliCommand::Fleet(command)) = &cli.command {
         super::dispatch(&mut nested, command)?;
     }
     Ok(String::from_utf8_lossy(&output).into_owned())
 }
 
+/// Adds the output of the status commands, the recent runs, and the details of all servers and
+/// pools.
 fn add_fleet(ctx: &CliContext<'_>, bundle: &mut Bundle, status: &FleetStatus) {
     let fleet = &status.snapshot.fleet;
+    // If the inventory files could not be read, fall back on the servers in the store.
     if !bundle.files.contains_key("inventory.json") {
         bundle.add_json("inventory.json", &describe_servers(fleet.servers.values()));
     }
+
     for (path, arguments) in [
         ("status.txt", "status"),
         ("alerts.json", "alert list -o json"),
@@ -317,6 +364,7 @@ fn add_fleet(ctx: &CliContext<'_>, bundle: &mut Bundle, status: &FleetStatus) {
     ] {
         bundle.add(path, output_of(ctx, arguments));
     }
+
     for id in recent_runs(status).map(Run::id) {
         bundle.add(
             format!("runs/{id}.txt"),
@@ -328,18 +376,16 @@ fn add_fleet(ctx: &CliContext<'_>, bundle: &mut Bundle, status: &FleetStatus) {
             log.map(|log| tail(log.as_bytes())),
         );
     }
+
     let servers = status
         .servers
         .iter()
         .map(|row| ServerDetailJson::new(status, row));
     bundle.add_json("servers.json", &servers.collect::<Vec<_>>());
+
     let pools = status.pools.iter().filter_map(|row| {
-        Some(PoolDetailJson::new(
-            status,
-            fleet.pools.get(&row.name)?,
-            row,
-            ctx.now(),
-        ))
+        let pool = fleet.pools.get(&row.name)?;
+        Some(PoolDetailJson::new(status, pool, row, ctx.now()))
     });
     bundle.add_json("pools.json", &pools.collect::<Vec<_>>());
 }
@@ -363,9 +409,12 @@ fn local_store(ctx: &CliContext<'_>) -> Option<StoreLocation> {
 /// Adds the logs of a temporary captain and of the service, if there are any.
 fn add_captain_logs(bundle: &mut Bundle, store: Option<&StoreLocation>, since: Timestamp) {
     let file = store.and_then(|store| Some(store.file()?.with_file_name("captain.log")));
-    if let Some(file) = file.filter(|file| file.exists()) {
+    if let Some(file) = file
+        && file.exists()
+    {
         bundle.add("captain.log", read_tail(&file).map_err(Into::into));
     }
+
     let journal = Command::new("journalctl")
         .args(["--unit", PROGRAM, "--lines", "3000", "--since"])
         .arg(format!("@{}", since.as_second()))
@@ -376,6 +425,7 @@ fn add_captain_logs(bundle: &mut Bundle, store: Option<&StoreLocation>, since: T
         Ok(output) if !output.stdout.is_empty() => {
             bundle.add("captain-journal.log", Ok(tail(&output.stdout)));
         }
+        // Either of the two logs is enough.
         _ if bundle.files.contains_key("captain.log") => (),
         _ => {
             let hint = "run this command on the captain's host, as a user who can read the journal";
@@ -385,13 +435,17 @@ fn add_captain_logs(bundle: &mut Bundle, store: Option<&StoreLocation>, since: T
     }
 }
 
+/// Reads the last lines of a file, up to [`MAX_LOG_BYTES`].
 fn read_tail(path: &Path) -> io::Result<String> {
-    let (mut file, mut text) = (File::open(path)?, Vec::new());
+    let mut file = File::open(path)?;
+
     // The extra byte shows `tail` that the first line is incomplete.
     let start = file
         .metadata()?
         .len()
         .saturating_sub(MAX_LOG_BYTES as u64 + 1);
+
+    let mut text = Vec::new();
     file.seek(SeekFrom::Start(start))?;
     file.read_to_end(&mut text)?;
     Ok(tail(&text))

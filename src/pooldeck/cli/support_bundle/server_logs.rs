@@ -20,6 +20,7 @@ use pooldeck_state::{
     run::Outcome,
     status::{AlertTarget, FleetStatus, progress::RunProgress},
     store::{
+        Store,
         actor::actor,
         command::{CommandKind, CommandResult},
     },
@@ -63,6 +64,7 @@ fn select_servers(
         .flat_map(|run| RunProgress::new(run, now).servers)
         .filter(|server| server.error.is_some())
         .map(|server| server.name);
+
     let alerting = status
         .alerts
         .iter()
@@ -70,6 +72,7 @@ fn select_servers(
             AlertTarget::Server(name) => Some(name.clone()),
             _ => None,
         });
+
     let members = [Role::ControlPlane, Role::Worker]
         .into_iter()
         .flat_map(|role| {
@@ -79,6 +82,7 @@ fn select_servers(
                 .filter(move |row| row.role == Some(role));
             rows.map(|row| row.name.clone())
         });
+
     let mut selected = BTreeSet::new();
     for name in failed
         .chain(alerting)
@@ -89,6 +93,8 @@ fn select_servers(
             selected.insert(name);
         }
     }
+
+    // The named servers do not count towards the limit.
     selected.extend(args.servers.iter().cloned());
     selected
 }
@@ -111,7 +117,8 @@ pub fn log_request(
 pub fn add_server_logs(
     ctx: &mut CliContext<'_>,
     bundle: &mut Bundle,
-    (opened, status): (&OpenStore, &FleetStatus),
+    opened: &OpenStore,
+    status: &FleetStatus,
     args: &SupportBundleArgs,
 ) -> CliResult<()> {
     let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
@@ -122,6 +129,7 @@ pub fn add_server_logs(
             .or_default()
             .push(name);
     }
+
     for (pool, servers) in groups {
         let directory = pool.as_ref().map_or("logs/spares".to_owned(), |pool| {
             format!("logs/pools/{pool}")
@@ -130,19 +138,15 @@ pub fn add_server_logs(
             "collecting the logs of {} into {directory}",
             count(servers.len(), "server")
         ))?;
+
         let request = log_request(pool, servers, args);
-        let collected = collect_through_captain(ctx, &request).or_else(|error| {
-            if ctx.global.api.is_some() || opened.is_demo()? {
-                return Err(error);
-            }
-            collect_directly(status, &request, ctx.now())
-        });
+        let collected = collect(ctx, opened, status, &request);
+
         match collected.and_then(|(manifest, archive)| Ok((manifest, unpack(&archive)?))) {
             Ok((manifest, files)) => {
-                let files = files
-                    .into_iter()
-                    .map(|(path, text)| (format!("{directory}/{path}"), text));
-                bundle.files.extend(files);
+                for (path, text) in files {
+                    bundle.files.insert(format!("{directory}/{path}"), text);
+                }
                 for missing in manifest.missing {
                     bundle.add_missing(missing.subject(), missing.error.into());
                 }
@@ -153,27 +157,49 @@ pub fn add_server_logs(
     Ok(())
 }
 
+/// Returns the manifest and the archive of the requested logs, from the captain or else over SSH.
+fn collect(
+    ctx: &mut CliContext<'_>,
+    opened: &OpenStore,
+    status: &FleetStatus,
+    request: &LogRequest,
+) -> CliResult<(LogManifest, Vec<u8>)> {
+    let error = match collect_through_captain(ctx, request) {
+        Ok(collected) => return Ok(collected),
+        Err(error) => error,
+    };
+
+    // An API client never connects to servers, and a demo's addresses might belong to real machines.
+    if ctx.global.api.is_some() || opened.is_demo()? {
+        return Err(error);
+    }
+    collect_directly(status, request, ctx.now())
+}
+
+fn require_captain(store: &dyn Store) -> CliResult<()> {
+    if pooldeck_client::has_captain(store)? {
+        return Ok(());
+    }
+
+    let hint = "start the captain, or run this command on its host";
+    Err(CliError::failed(
+        ErrorKind::Unavailable,
+        "no captain is running",
+        hint,
+    ))
+}
+
 /// Asks a running captain, which may be the only user with SSH access to the servers.
 fn collect_through_captain(
     ctx: &mut CliContext<'_>,
     request: &LogRequest,
 ) -> CliResult<(LogManifest, Vec<u8>)> {
     let store = session::open_writable(ctx)?.store;
-    let require_captain = || {
-        if pooldeck_client::has_captain(&*store)? {
-            return Ok(());
-        }
-        let hint = "start the captain, or run this command on its host";
-        Err(CliError::failed(
-            ErrorKind::Unavailable,
-            "no captain is running",
-            hint,
-        ))
-    };
-    require_captain()?;
+    require_captain(&*store)?;
     pooldeck_client::require_observations(&*store)?;
+
     let command = CommandKind::CollectLogs(request.clone());
-    match pooldeck_client::submit(&*store, &actor(), command, require_captain)? {
+    match pooldeck_client::submit(&*store, &actor(), command, || require_captain(&*store))? {
         CommandResult::Logs(key) => Ok(pooldeck_client::take_logs(&*store, &key)?),
         CommandResult::Rejected(error) => Err(error.into()),
         _ => Err(session::unexpected_result()),
@@ -189,6 +215,7 @@ fn collect_directly(
     let snapshot = &status.snapshot;
     let epoch = snapshot.lease.as_ref().map(|lease| lease.epoch);
     let collection = Collection::new(&snapshot.fleet, epoch.unwrap_or_default(), request, now)?;
+
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
