@@ -1,7 +1,7 @@
 //! `pooldeck pool kubeconfig`, `list-grants` and `revoke-grant`: manage access to a pool's cluster.
 
 use clap::{Args, builder::NonEmptyStringValueParser};
-use jiff::SignedDuration;
+use jiff::{SignedDuration, Timestamp};
 use pooldeck_client::access::{GrantListJson, KubeconfigJson, PoolAccess, merge::UserKubeconfig};
 use pooldeck_model::{
     Diagnostic, PoolName,
@@ -18,7 +18,7 @@ use serde_json::json;
 
 use super::{
     CliContext, CliError, CliResult, confirm, pool, session,
-    table::{Align::Left, field, table},
+    table::{field, left_aligned, or_dash, table},
 };
 use crate::json::AccessPreviewJson;
 
@@ -53,6 +53,7 @@ pub struct KubeconfigArgs {
     context: Option<String>,
 }
 
+/// Runs `pool kubeconfig`: obtains a kubeconfig, and prints it or merges it into the user's file.
 #[expect(
     clippy::redundant_closure_for_method_calls,
     reason = "the method is not generic over the lifetime"
@@ -63,12 +64,11 @@ pub fn kubeconfig(ctx: &mut CliContext<'_>, args: &KubeconfigArgs) -> CliResult 
         .user
         .clone()
         .unwrap_or_else(|| AccessRequest::user_for(&login()));
-    let (role, ttl) = (
-        args.role.unwrap_or(AccessRole::ClusterAdmin),
-        args.ttl.unwrap_or(AccessRequest::DEFAULT_TTL),
-    );
+    let role = args.role.unwrap_or(AccessRole::ClusterAdmin);
+    let ttl = args.ttl.unwrap_or(AccessRequest::DEFAULT_TTL);
     let request =
         AccessRequest::new(&user, role, args.namespace.as_deref(), ttl).map_err(CliError::Usage)?;
+
     if ctx.flags.plan_only {
         if args.admin || args.oidc {
             return Err(CliError::usage(
@@ -78,46 +78,62 @@ pub fn kubeconfig(ctx: &mut CliContext<'_>, args: &KubeconfigArgs) -> CliResult 
         }
         return preview(ctx, name, &request);
     }
-    let file = args.merge.then(UserKubeconfig::from_env).transpose()?;
+
+    // Locate the file first, so that no credential is issued if that fails.
+    let file = if args.merge {
+        Some(UserKubeconfig::from_env()?)
+    } else {
+        None
+    };
+
     let issued = if args.admin {
         download_admin(ctx, name)?
     } else if args.oidc {
-        perform(
-            ctx,
-            name,
-            (Method::GET, "oidc-kubeconfig", None),
-            |access| access.single_sign_on(),
-        )?
+        let call = ApiCall {
+            method: Method::GET,
+            path: "oidc-kubeconfig",
+            body: None,
+        };
+        perform(ctx, name, &call, |access| access.single_sign_on())?
     } else {
-        let body = json!({"user": args.user, "role": role, "namespace": args.namespace, "ttl_seconds": ttl.as_secs()});
-        perform(ctx, name, (Method::POST, "grants", Some(body)), |access| {
-            access.issue(&request)
-        })?
+        let body = json!({
+            "user": args.user,
+            "role": role,
+            "namespace": args.namespace,
+            "ttl_seconds": ttl.as_secs(),
+        });
+        let call = ApiCall {
+            method: Method::POST,
+            path: "grants",
+            body: Some(body),
+        };
+        perform(ctx, name, &call, |access| access.issue(&request))?
     };
+
     if let Some(grant) = &issued.grant {
         ctx.note(format!("issued {grant}"))?;
     }
-    issued
-        .warnings
-        .iter()
-        .try_for_each(|warning| ctx.warn(warning))?;
+    ctx.warn_all(&issued.warnings)?;
+
     let Some(file) = file else {
         if ctx.flags.json {
             return ctx.print_json(&issued);
         }
         return ctx.print_all([issued.kubeconfig.trim_end()]);
     };
-    let cluster = args.context.as_deref().unwrap_or(name.as_str());
-    // Only one's own full access gets the pool's plain name.
-    let owner = match (&issued.grant, args.admin) {
-        (None, true) => Some("kubernetes-admin"),
-        (None, false) => Some("oidc"),
-        (Some(grant), _) => {
-            Some(&*grant.user).filter(|_| args.user.is_some() || role != AccessRole::ClusterAdmin)
-        }
+
+    // The context is named OWNER@CLUSTER. Only one's own full access gets the plain cluster name.
+    let owner = match &issued.grant {
+        None if args.admin => Some("kubernetes-admin"),
+        None => Some("oidc"),
+        Some(_) if args.user.is_none() && role == AccessRole::ClusterAdmin => None,
+        Some(grant) => Some(&*grant.user),
     };
+    let cluster = args.context.as_deref().unwrap_or(name.as_str());
     let context = file.merge(&issued.kubeconfig, cluster, owner)?;
-    let (name, path) = (&context.name, file.path().display());
+
+    let name = &context.name;
+    let path = file.path().display();
     let exit = ctx.done(format!("merged context \"{name}\" into {path}"))?;
     if !context.is_current {
         ctx.hint(format!(
@@ -136,17 +152,27 @@ fn preview(ctx: &mut CliContext<'_>, name: &PoolName, request: &AccessRequest) -
     ctx.print_all(request.preview().map(|(label, value)| field(label, value)))
 }
 
+/// The API request that is equivalent to a method of [`PoolAccess`].
+struct ApiCall<'a> {
+    method: Method,
+    /// Relative to the pool's URL.
+    path: &'a str,
+    body: Option<serde_json::Value>,
+}
+
 /// Runs `local` over the operator's SSH login or, with `--api`, has the captain do the same.
 fn perform<T: DeserializeOwned>(
     ctx: &mut CliContext<'_>,
     name: &PoolName,
-    (method, path, body): (Method, &str, Option<serde_json::Value>),
+    call: &ApiCall<'_>,
     local: impl FnOnce(&PoolAccess<'_>) -> Result<T, Diagnostic>,
 ) -> CliResult<T> {
     if let Some(api) = session::api(ctx)? {
         ctx.require_writable()?;
-        return Ok(api.call(&method, &format!("v1/pools/{name}/{path}"), body.as_ref())?);
+        let path = format!("v1/pools/{name}/{}", call.path);
+        return Ok(api.call(&call.method, &path, call.body.as_ref())?);
     }
+
     let opened = session::open_for_ssh(ctx)?;
     let snapshot = opened.snapshot()?;
     Ok(local(&PoolAccess {
@@ -166,57 +192,62 @@ fn download_admin(ctx: &mut CliContext<'_>, name: &PoolName) -> CliResult<Kubeco
         .required_name()
         .map(|(name, reason)| confirm::name(ctx, name, reason))
         .transpose()?;
-    let call = (
-        Method::POST,
-        "admin-kubeconfig",
-        Some(json!({"confirm": typed})),
-    );
-    perform(ctx, name, call, |access| access.admin(typed))
+
+    let call = ApiCall {
+        method: Method::POST,
+        path: "admin-kubeconfig",
+        body: Some(json!({"confirm": typed})),
+    };
+    perform(ctx, name, &call, |access| access.admin(typed))
 }
 
 /// Prints the grants of `subject`, or all if it is empty.
 pub fn list(ctx: &mut CliContext<'_>, name: &PoolName, subject: &str) -> CliResult {
     let path = format!("grants/{subject}");
-    let call = (Method::GET, path.trim_end_matches('/'), None);
-    let found: GrantListJson = perform(ctx, name, call, |access| access.list(subject))?;
+    let call = ApiCall {
+        method: Method::GET,
+        path: path.trim_end_matches('/'),
+        body: None,
+    };
+    let found: GrantListJson = perform(ctx, name, &call, |access| access.list(subject))?;
     if ctx.flags.json {
         return ctx.print_json(&found);
     }
+
     let now = ctx.now();
-    let cells = |it: &Grant| {
-        let expires = if it.expires <= now {
-            "expired".to_owned()
-        } else if found.pending_revocations.contains(&it.id) {
-            "revocation pending".to_owned()
-        } else {
-            it.expires.to_string()
-        };
-        [
-            it.id.clone(),
-            it.user.clone(),
-            it.role.to_string(),
-            expires,
-            found
-                .issuers
-                .get(&it.id)
-                .map_or("-", String::as_str)
-                .to_owned(),
-            it.scope(),
-        ]
-    };
-    let heading = [
+    let heading = left_aligned([
         "GRANT",
         "USER",
         "ROLE",
         "EXPIRES",
         "ISSUED BY",
         "NAMESPACES",
+    ]);
+    let rows: Vec<_> = found
+        .grants
+        .iter()
+        .map(|grant| grant_cells(&found, grant, now))
+        .collect();
+    ctx.print_all(table(heading, &rows))
+}
+
+fn grant_cells(found: &GrantListJson, grant: &Grant, now: Timestamp) -> [String; 6] {
+    let expires = if grant.expires <= now {
+        "expired".to_owned()
+    } else if found.pending_revocations.contains(&grant.id) {
+        "revocation pending".to_owned()
+    } else {
+        grant.expires.to_string()
+    };
+
+    [
+        grant.id.clone(),
+        grant.user.clone(),
+        grant.role.to_string(),
+        expires,
+        or_dash(found.issuers.get(&grant.id)),
+        grant.scope(),
     ]
-    .map(|title| (title, Left));
-    ctx.print_all(table(
-        heading,
-        &found.grants.iter().map(cells).collect::<Vec<_>>(),
-    ))
 }
 
 /// Revokes the grants of `subject`. With `--plan-only`, lists them instead.
@@ -224,8 +255,14 @@ pub fn revoke(ctx: &mut CliContext<'_>, name: &PoolName, subject: &str) -> CliRe
     if ctx.flags.plan_only {
         return list(ctx, name, subject);
     }
-    let call = (Method::DELETE, &*format!("grants/{subject}"), None);
-    let revoked: GrantListJson = perform(ctx, name, call, |access| access.revoke(subject))?;
+
+    let call = ApiCall {
+        method: Method::DELETE,
+        path: &format!("grants/{subject}"),
+        body: None,
+    };
+    let revoked: GrantListJson = perform(ctx, name, &call, |access| access.revoke(subject))?;
+
     if revoked
         .grants
         .iter()
@@ -233,9 +270,14 @@ pub fn revoke(ctx: &mut CliContext<'_>, name: &PoolName, subject: &str) -> CliRe
     {
         ctx.warn("whatever the user has created stays, including other credentials; see \"After a leak\" in the security guide")?;
     }
+
     if ctx.flags.json {
         return ctx.print_json(&revoked);
     }
-    let ids: Vec<&str> = revoked.grants.iter().map(|it| it.id.as_str()).collect();
+    let ids: Vec<&str> = revoked
+        .grants
+        .iter()
+        .map(|grant| grant.id.as_str())
+        .collect();
     ctx.print_all([format!("revoked {}", ids.join(", "))])
 }

@@ -19,7 +19,7 @@ use super::{
     CliContext, CliError, CliResult,
     args::example,
     command, flags, pool, session,
-    table::{Align::Left, field, or_dash, table},
+    table::{field, left_aligned, or_dash, table},
 };
 use crate::json::{AddonJson, AddonListJson, EnabledAddonJson, SourceListJson};
 
@@ -68,7 +68,7 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &AddonCommand) -> CliResult {
     }
 }
 
-/// The built-in add-ons can be read before there is a fleet.
+/// Returns the fleet's add-ons, or only the built-in ones if there is no fleet yet.
 fn catalog(ctx: &mut CliContext<'_>) -> CliResult<Arc<AddonCatalog>> {
     if !session::has_fleet(ctx) {
         return Ok(Arc::default());
@@ -76,20 +76,28 @@ fn catalog(ctx: &mut CliContext<'_>) -> CliResult<Arc<AddonCatalog>> {
     Ok(session::open(ctx)?.snapshot()?.fleet.addons)
 }
 
+/// Lists the available add-ons, and those enabled in the pool `only` or in every pool.
 fn list(ctx: &mut CliContext<'_>, only: Option<&PoolName>) -> CliResult {
-    let has_fleet = only.is_some() || session::has_fleet(ctx);
-    let status = has_fleet.then(|| session::status(ctx)).transpose()?;
-    let (snapshot, now) = (status.as_ref().map(|it| &it.snapshot), ctx.now());
+    // The built-in add-ons can be listed before there is a fleet.
+    let status = if only.is_some() || session::has_fleet(ctx) {
+        Some(session::status(ctx)?)
+    } else {
+        None
+    };
+    let snapshot = status.as_ref().map(|status| &status.snapshot);
+    let now = ctx.now();
     let catalog = snapshot
-        .map(|it| Arc::clone(&it.fleet.addons))
+        .map(|snapshot| Arc::clone(&snapshot.fleet.addons))
         .unwrap_or_default();
+
     let mut pools: Vec<(_, &Pool)> = Vec::new();
     if let Some(snapshot) = snapshot {
         match only {
             Some(name) => pools.push((snapshot, pool::find(&snapshot.fleet, name)?)),
-            None => pools.extend(snapshot.fleet.pools.values().map(|it| (snapshot, it))),
+            None => pools.extend(snapshot.fleet.pools.values().map(|pool| (snapshot, pool))),
         }
     }
+
     if ctx.flags.json {
         let enabled = pools.iter().map(|(snapshot, pool)| {
             let addons = EnabledAddonJson::of_pool(snapshot, pool, now);
@@ -98,23 +106,12 @@ fn list(ctx: &mut CliContext<'_>, only: Option<&PoolName>) -> CliResult {
         return ctx.print_json(&AddonListJson {
             available: catalog
                 .all()
-                .map(|it| AddonJson::new(&catalog, it))
+                .map(|addon| AddonJson::new(&catalog, addon))
                 .collect(),
             enabled: enabled.collect(),
         });
     }
-    let available = catalog.all().map(|it| {
-        let is_default = catalog.defaults.contains(&it.name);
-        [
-            it.name.to_string(),
-            it.version.clone(),
-            catalog.support(it).to_owned(),
-            if is_default { "yes" } else { "no" }.to_owned(),
-            it.description.clone(),
-        ]
-    });
-    let heading = ["ADDON", "VERSION", "SUPPORT", "DEFAULT", "DESCRIPTION"];
-    let mut lines = table(heading.map(|it| (it, Left)), &available.collect::<Vec<_>>());
+
     let enabled = pools.iter().flat_map(|(snapshot, pool)| {
         addons::rows(snapshot, pool, now).into_iter().map(|row| {
             [
@@ -127,19 +124,38 @@ fn list(ctx: &mut CliContext<'_>, only: Option<&PoolName>) -> CliResult {
         })
     });
     let enabled: Vec<_> = enabled.collect();
+
+    let mut lines = catalog_table(&catalog);
     lines.push(String::new());
     if enabled.is_empty() {
         lines.push("No add-on is enabled.".to_owned());
     } else {
         let heading = ["POOL", "ADDON", "VERSION", "UPGRADE", "STATE"];
-        lines.extend(table(heading.map(|it| (it, Left)), &enabled));
+        lines.extend(table(left_aligned(heading), &enabled));
     }
     ctx.print_all(lines)
+}
+
+fn catalog_table(catalog: &AddonCatalog) -> Vec<String> {
+    let available = catalog.all().map(|addon| {
+        let is_default = catalog.defaults.contains(&addon.name);
+        [
+            addon.name.to_string(),
+            addon.version.clone(),
+            catalog.support(addon).to_owned(),
+            if is_default { "yes" } else { "no" }.to_owned(),
+            addon.description.clone(),
+        ]
+    });
+
+    let heading = ["ADDON", "VERSION", "SUPPORT", "DEFAULT", "DESCRIPTION"];
+    table(left_aligned(heading), &available.collect::<Vec<_>>())
 }
 
 fn show(ctx: &mut CliContext<'_>, name: &AddonName, as_yaml: bool) -> CliResult {
     let catalog = catalog(ctx)?;
     let definition = catalog.find(name)?;
+
     if as_yaml {
         let yaml = serde_yaml::to_string(definition).map_err(io::Error::other)?;
         return ctx.print_all(yaml.lines());
@@ -147,6 +163,7 @@ fn show(ctx: &mut CliContext<'_>, name: &AddonName, as_yaml: bool) -> CliResult 
     if ctx.flags.json {
         return ctx.print_json(&AddonJson::new(&catalog, definition));
     }
+
     let provides: Vec<_> = definition
         .provides
         .iter()
@@ -158,9 +175,21 @@ fn show(ctx: &mut CliContext<'_>, name: &AddonName, as_yaml: bool) -> CliResult 
         field("Support", catalog.support(definition)),
         field("Provides", provides.join(", ")),
     ];
-    let defaults = catalog.default_settings.iter();
-    let defaults = defaults.filter(|it| it.addon.as_ref() == Some(name));
-    lines.extend(defaults.map(|it| field("For new pools", format!("{}={}", it.key, it.value))));
+    for setting in &catalog.default_settings {
+        if setting.addon.as_ref() == Some(name) {
+            let assignment = format!("{}={}", setting.key, setting.value);
+            lines.push(field("For new pools", assignment));
+        }
+    }
+
+    if !definition.settings.is_empty() {
+        lines.push(String::new());
+        lines.extend(settings_table(definition));
+    }
+    ctx.print_all(lines)
+}
+
+fn settings_table(definition: &AddonDefinition) -> Vec<String> {
     let settings = definition.settings.iter().map(|(key, spec)| {
         let choices = match &spec.choices[..] {
             [] => String::new(),
@@ -174,14 +203,12 @@ fn show(ctx: &mut CliContext<'_>, name: &AddonName, as_yaml: bool) -> CliResult 
             format!("{}{choices}", spec.description),
         ]
     });
-    if !definition.settings.is_empty() {
-        let heading = ["SETTING", "DEFAULT", "DESCRIPTION"].map(|it| (it, Left));
-        lines.push(String::new());
-        lines.extend(table(heading, &settings.collect::<Vec<_>>()));
-    }
-    ctx.print_all(lines)
+
+    let heading = left_aligned(["SETTING", "DEFAULT", "DESCRIPTION"]);
+    table(heading, &settings.collect::<Vec<_>>())
 }
 
+/// Lists what a pool of `version` and the named add-ons download. No names means all add-ons.
 fn list_sources(ctx: &mut CliContext<'_>, names: &[AddonName], version: &str) -> CliResult {
     let catalog = catalog(ctx)?;
     let mut sources = sources::of_pool(version).map_err(Diagnostic::from)?;
@@ -191,29 +218,41 @@ fn list_sources(ctx: &mut CliContext<'_>, names: &[AddonName], version: &str) ->
     for name in names {
         sources.extend(sources::of_addon(catalog.find(name)?));
     }
+
     if ctx.flags.json {
         return ctx.print_json(&SourceListJson { sources });
     }
-    let rows = sources.into_iter().map(|it| {
-        let (kind, sha256) = (it.kind.to_string(), it.sha256.unwrap_or_default());
-        [it.used_by, kind, it.source, sha256]
+
+    let rows = sources.into_iter().map(|entry| {
+        [
+            entry.used_by,
+            entry.kind.to_string(),
+            entry.source,
+            entry.sha256.unwrap_or_default(),
+        ]
     });
-    let heading = ["USED BY", "KIND", "SOURCE", "SHA256"].map(|it| (it, Left));
+    let heading = left_aligned(["USED BY", "KIND", "SOURCE", "SHA256"]);
     ctx.print_all(table(heading, &rows.collect::<Vec<_>>()))
 }
 
+fn unreadable(path: &Path, error: io::Error) -> Diagnostic {
+    Diagnostic::new(
+        ErrorKind::InvalidInput,
+        format!("cannot read {}", path.display()),
+    )
+    .with_cause(error)
+}
+
+/// Parses an add-on definition, and makes the path of a local chart absolute.
 fn read_definition(file: &Path) -> Result<AddonDefinition, Diagnostic> {
-    let unreadable = |path: &Path, error| {
-        Diagnostic::new(
-            ErrorKind::InvalidInput,
-            format!("cannot read {}", path.display()),
-        )
-        .with_cause(error)
-    };
     let text = fs::read_to_string(file).map_err(|error| unreadable(file, error))?;
-    let mut definition = AddonDefinition::parse(&text).map_err(|it| it.context(file.display()))?;
+    let mut definition =
+        AddonDefinition::parse(&text).map_err(|error| error.context(file.display()))?;
+
     // The captain has another working directory.
-    if let Some(helm) = definition.helm.as_mut().filter(|it| it.chart.is_local()) {
+    if let Some(helm) = &mut definition.helm
+        && helm.chart.is_local()
+    {
         let path = file.with_file_name(&helm.chart.name);
         let absolute = fs::canonicalize(&path).map_err(|error| {
             unreadable(&path, error)
@@ -226,8 +265,10 @@ fn read_definition(file: &Path) -> Result<AddonDefinition, Diagnostic> {
 
 fn add(ctx: &mut CliContext<'_>, file: &Path) -> CliResult {
     let definition = read_definition(file).map_err(CliError::Usage)?;
-    let checked = definition.check_templates();
-    checked.map_err(|error| CliError::Usage(error.context(file.display())))?;
+    definition
+        .check_templates()
+        .map_err(|error| CliError::Usage(error.context(file.display())))?;
+
     let opened = session::open_writable(ctx)?;
     let accepted = command::submit(
         ctx,

@@ -6,7 +6,6 @@ use clap::Args;
 use jiff::Timestamp;
 use pooldeck_model::{Diagnostic, PoolName};
 use pooldeck_state::{
-    run::Run,
     status::{
         Alert, AlertKind, AlertTarget, FleetStatus,
         format::{exact_age, first_line, local_time},
@@ -22,6 +21,11 @@ use super::{
     },
 };
 use crate::json::AlertListJson;
+
+const NAGIOS_OK: u8 = 0;
+const NAGIOS_WARNING: u8 = 1;
+const NAGIOS_CRITICAL: u8 = 2;
+const NAGIOS_UNKNOWN: u8 = 3;
 
 const HEADING: [(&str, Align); 4] = [
     ("SEVERITY", Left),
@@ -46,10 +50,16 @@ pub fn list(ctx: &mut CliContext<'_>, args: &AlertListArgs) -> CliResult {
     check_exit(ctx, result, args.check)
 }
 
-/// Returns the Nagios exit code in `result` if `is_check` is set, where an error is `unknown`.
+/// Converts `result`, which holds a Nagios exit code, into the result of the command.
+///
+/// With `is_check`, an error becomes the Nagios state "unknown". Without it, alerts do not affect
+/// the exit status.
 pub fn check_exit(ctx: &mut CliContext<'_>, result: CliResult, is_check: bool) -> CliResult {
+    if !is_check {
+        return result.map(|_| CliExit::Success);
+    }
+
     match result {
-        result if !is_check => result.map(|_| CliExit::Success),
         Err(CliError::Failed(error) | CliError::Usage(error)) => report_unknown(ctx, error),
         result => result,
     }
@@ -64,7 +74,7 @@ fn report_unknown(ctx: &mut CliContext<'_>, error: Diagnostic) -> CliResult {
     } else {
         ctx.print(format!("unknown: {error}"))?;
     }
-    Ok(CliExit::Check(3))
+    Ok(CliExit::Check(NAGIOS_UNKNOWN))
 }
 
 /// Returns the alerts of a pool, of its members and of its runs.
@@ -73,8 +83,8 @@ pub fn of_pool<'s>(status: &'s FleetStatus, pool: &'s PoolName) -> impl Iterator
         let owner = match &alert.target {
             AlertTarget::Fleet => None,
             AlertTarget::Pool(name) => Some(name),
-            AlertTarget::Server(name) => status.server(name).and_then(|it| it.pool.as_ref()),
-            AlertTarget::Run(id) => status.run(*id).and_then(|it| it.plan().request.pool()),
+            AlertTarget::Server(name) => status.server(name).and_then(|row| row.pool.as_ref()),
+            AlertTarget::Run(id) => status.run(*id).and_then(|run| run.plan().request.pool()),
         };
         owner == Some(pool)
     })
@@ -82,17 +92,18 @@ pub fn of_pool<'s>(status: &'s FleetStatus, pool: &'s PoolName) -> impl Iterator
 
 /// Renders alerts without their hints.
 pub fn summary_table<'a>(alerts: impl Iterator<Item = &'a Alert>, now: Timestamp) -> Vec<String> {
-    let row = |alert: &Alert| {
+    let rows = alerts.map(|alert| {
         let [severity, id, age, _] = cells(alert, now);
         [severity, id, age, first_line(&alert.message).to_owned()]
-    };
-    table(HEADING, &alerts.map(row).collect::<Vec<_>>())
+    });
+    table(HEADING, &rows.collect::<Vec<_>>())
 }
 
 /// Prints the alerts, and returns the Nagios result for them.
 fn print(ctx: &mut CliContext<'_>, pool: Option<&PoolName>) -> CliResult {
     let opened = session::open(ctx)?;
     let status = opened.status()?;
+
     let mut alerts = match pool {
         Some(name) => {
             pool::find(&status.snapshot.fleet, name)?;
@@ -100,7 +111,10 @@ fn print(ctx: &mut CliContext<'_>, pool: Option<&PoolName>) -> CliResult {
         }
         None => status.alerts.clone(),
     };
-    alerts.splice(..0, no_captain(&opened, &status)?);
+    if let Some(alert) = no_captain(&opened, &status)? {
+        alerts.insert(0, alert);
+    }
+
     if ctx.flags.json {
         ctx.print_json(&AlertListJson {
             alerts: Some(alerts.iter().map(Into::into).collect()),
@@ -111,18 +125,15 @@ fn print(ctx: &mut CliContext<'_>, pool: Option<&PoolName>) -> CliResult {
     } else {
         let rows: Vec<_> = alerts.iter().map(|alert| cells(alert, ctx.now())).collect();
         ctx.print_all(table(HEADING, &rows))?;
-        for id in status
-            .snapshot
-            .runs
-            .values()
-            .filter(|run| run.is_stuck())
-            .map(Run::id)
-        {
-            if alerts.iter().any(|it| it.target == AlertTarget::Run(id)) {
-                ctx.hint(run::manual_hint(id))?;
+
+        for run in status.snapshot.runs.values() {
+            let target = AlertTarget::Run(run.id());
+            if run.is_stuck() && alerts.iter().any(|alert| alert.target == target) {
+                ctx.hint(run::manual_hint(run.id()))?;
             }
         }
     }
+
     Ok(nagios_result(&alerts))
 }
 
@@ -134,6 +145,7 @@ pub fn no_captain(
     if pooldeck_client::has_captain(&*opened.store)? {
         return Ok(None);
     }
+
     let alert = Alert::new(
         AlertTarget::Fleet,
         AlertKind::NoCaptain,
@@ -146,18 +158,21 @@ pub fn no_captain(
 
 /// Returns the exit code of a Nagios check for the most severe unacknowledged alert.
 pub fn nagios_result<'a>(alerts: impl IntoIterator<Item = &'a Alert>) -> CliExit {
-    let active = alerts.into_iter().filter(|it| it.acknowledged.is_none());
+    let active = alerts
+        .into_iter()
+        .filter(|alert| alert.acknowledged.is_none());
     CliExit::Check(match active.map(Alert::severity).max() {
-        None => 0,
-        Some(Severity::Warning) => 1,
-        Some(Severity::Critical) => 2,
+        None => NAGIOS_OK,
+        Some(Severity::Warning) => NAGIOS_WARNING,
+        Some(Severity::Critical) => NAGIOS_CRITICAL,
     })
 }
 
 fn cells(alert: &Alert, now: Timestamp) -> [String; 4] {
     let (severity, suffix) = match &alert.acknowledged {
         Some(ack) => {
-            let (user, until) = (ack.user(), local_time(ack.until));
+            let user = ack.user();
+            let until = local_time(ack.until);
             (
                 "acknowledged",
                 format!("  (by {user} until {until}: {})", ack.reason),
@@ -165,6 +180,7 @@ fn cells(alert: &Alert, now: Timestamp) -> [String; 4] {
         }
         None => (alert.severity().as_str(), String::new()),
     };
+
     [
         severity.to_owned(),
         alert.id.to_string(),

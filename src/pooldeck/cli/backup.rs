@@ -32,7 +32,7 @@ pub fn list(ctx: &mut CliContext<'_>, pool: &PoolName, from: Option<&BackupLocat
         location.clone()
     } else {
         let stored = opened.snapshot()?.fleet.pools.remove(pool);
-        let settings = stored.and_then(|it| it.backups).ok_or_else(|| {
+        let settings = stored.and_then(|pool| pool.backups).ok_or_else(|| {
             CliError::usage(
                 format!("pool \"{pool}\" has no backup destination"),
                 "pass `--from` with a directory or s3://BUCKET/PREFIX",
@@ -40,6 +40,7 @@ pub fn list(ctx: &mut CliContext<'_>, pool: &PoolName, from: Option<&BackupLocat
         })?;
         settings.target.destination
     };
+
     let query = BackupQuery::List {
         pool: pool.clone(),
         location,
@@ -49,15 +50,21 @@ pub fn list(ctx: &mut CliContext<'_>, pool: &PoolName, from: Option<&BackupLocat
     else {
         return Err(session::unexpected_result());
     };
+
     if ctx.flags.json {
         return ctx.print_json(&BackupListJson { backups });
     }
+
     let now = ctx.now();
     let rows: Vec<_> = backups
         .iter()
-        .map(|it| {
-            let (size, location) = (it.size_bytes.to_string(), it.location.to_string());
-            [exact_age(it.at, now), size, it.cluster.clone(), location]
+        .map(|backup| {
+            [
+                exact_age(backup.at, now),
+                backup.size_bytes.to_string(),
+                backup.cluster.clone(),
+                backup.location.to_string(),
+            ]
         })
         .collect();
     let heading = [

@@ -18,6 +18,7 @@ pub fn list(ctx: &mut CliContext<'_>) -> CliResult {
     if ctx.flags.json {
         return ctx.print_json(&DeadlineListJson::new(all, now));
     }
+
     let heading = [
         ("DATE", Left),
         ("LEFT", Right),
@@ -27,11 +28,11 @@ pub fn list(ctx: &mut CliContext<'_>) -> CliResult {
     ];
     let rows: Vec<_> = all.iter().map(|deadline| deadline.cells(now)).collect();
     let exit = ctx.print_all(table(heading, &rows))?;
-    for due in all
-        .iter()
-        .filter(|deadline| matches!(deadline.health(now), Health::Degraded | Health::Down))
-    {
-        ctx.warn(format!("{}; {}", due.message, due.hint))?;
+
+    for deadline in &all {
+        if matches!(deadline.health(now), Health::Degraded | Health::Down) {
+            ctx.warn(format!("{}; {}", deadline.message, deadline.hint))?;
+        }
     }
     Ok(exit)
 }

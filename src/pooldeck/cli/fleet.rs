@@ -21,6 +21,7 @@ pub fn show(ctx: &mut CliContext<'_>) -> CliResult {
     if ctx.flags.json {
         return ctx.print_json(&settings);
     }
+
     let spares = || status.servers.iter().filter(|row| row.is_spare());
     let warm = spares()
         .filter(|row| row.condition == ServerCondition::Warm)
@@ -28,6 +29,7 @@ pub fn show(ctx: &mut CliContext<'_>) -> CliResult {
     let standby = spares()
         .filter(|row| row.condition == ServerCondition::Standby)
         .count();
+
     ctx.print_all([
         format!(
             "warm-spares           {} ({warm} warm now)",
@@ -56,6 +58,7 @@ pub fn capacity(ctx: &mut CliContext<'_>) -> CliResult {
     if ctx.flags.json {
         return ctx.print_json(&CapacityWeekJson::from(week));
     }
+
     let zone = time_zone::local();
     let rows = week.entries.iter().map(|entry| {
         let (own, free) = week
@@ -70,6 +73,7 @@ pub fn capacity(ctx: &mut CliContext<'_>) -> CliResult {
             entry.text.clone(),
         ]
     });
+
     let heading = [
         ("TIME", Left),
         ("POOL", Left),
@@ -78,6 +82,7 @@ pub fn capacity(ctx: &mut CliContext<'_>) -> CliResult {
         ("WHAT", Left),
     ];
     let exit = ctx.print_all(table(heading, &rows.collect::<Vec<_>>()))?;
+
     if week.entries.is_empty() {
         ctx.hint(
             "nothing is planned for the next seven days; see `pooldeck pool schedule --help`",
@@ -95,49 +100,45 @@ pub fn switch_power(ctx: &mut CliContext<'_>, opened: &OpenStore, kind: &Command
         runs: Vec::new(),
         failures: Vec::new(),
     };
+
+    // If there is nothing to confirm, the preview is the result.
     if ctx.flags.plan_only || preview.confirm.is_none() {
         if ctx.flags.json {
             return ctx.print_json(&document);
         }
-        preview
-            .warnings
-            .iter()
-            .try_for_each(|warning| ctx.warn(warning))?;
+        ctx.warn_all(&preview.warnings)?;
         return ctx.print_all(preview.details);
     }
-    preview.details.iter().try_for_each(|line| ctx.note(line))?;
-    preview
-        .warnings
-        .iter()
-        .try_for_each(|warning| ctx.warn(warning))?;
+
+    ctx.note_all(&preview.details)?;
+    ctx.warn_all(&preview.warnings)?;
     let confirmed = command::confirm(ctx, kind, &preview)?;
     let (started, failures) = match session::submit_for_result(ctx, opened, confirmed)? {
         CommandResult::Runs { started, failures } => (started, failures),
         CommandResult::Done(message) => return ctx.done(message),
         _ => return Err(session::unexpected_result()),
     };
-    let mut exit = if failures.is_empty() {
-        CliExit::Success
-    } else {
-        CliExit::Failure
-    };
+
     for id in &started {
         let (run, _) = pooldeck_client::read_run(&*opened.store, *id)?;
         ctx.note(format!("run {id} started: {}", run.plan().summary.title))?;
     }
+
+    // A run that does not succeed decides the exit status. Otherwise any failure to start one does.
+    let mut exit = CliExit::failure_if(!failures.is_empty());
     if ctx.waits() {
         exit = follow::follow_all(ctx, opened, &started)?.unwrap_or(exit);
     } else {
         ctx.hint("follow them with `pooldeck run list`")?;
     }
-    failures
-        .iter()
-        .try_for_each(|error| ctx.warn(error.summary()))?;
+    for error in &failures {
+        ctx.warn(error.summary())?;
+    }
+
     if ctx.flags.json {
         for id in started {
-            document
-                .runs
-                .push((&pooldeck_client::read_run(&*opened.store, id)?.0).into());
+            let (run, _) = pooldeck_client::read_run(&*opened.store, id)?;
+            document.runs.push((&run).into());
         }
         document.failures = failures;
         ctx.print_json(&document)?;

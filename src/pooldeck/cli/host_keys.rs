@@ -18,6 +18,7 @@ use pooldeck_state::store::command::CommandKind;
 use super::{CliContext, CliError, CliExit, CliResult, confirm, session};
 
 const FORMAT_HINT: &str = "pass a file in the format of ~/.ssh/known_hosts";
+const DEFAULT_SSH_PORT: u16 = 22;
 
 /// Fetches, displays and, after confirmation, trusts the host key of each server.
 ///
@@ -28,15 +29,19 @@ pub fn trust(ctx: &mut CliContext<'_>, names: &[ServerName]) -> CliResult {
     if started.is_some() {
         session::await_observations(ctx, &opened, started)?;
     }
+
     let fleet = opened.snapshot()?.fleet;
     session::load_ssh_options(ctx, &fleet)?;
-    let find = |name| {
-        fleet
-            .servers
-            .get(name)
-            .ok_or_else(|| CliError::not_found("server", name))
-    };
-    let servers: Vec<_> = names.iter().map(find).collect::<Result<_, _>>()?;
+
+    // Reject an unknown name before any key is trusted.
+    let mut servers = Vec::new();
+    for name in names {
+        let Some(server) = fleet.servers.get(name) else {
+            return Err(CliError::not_found("server", name));
+        };
+        servers.push(server);
+    }
+
     let mut failures = Vec::new();
     for server in servers {
         match trust_server(ctx, &opened, server) {
@@ -44,10 +49,13 @@ pub fn trust(ctx: &mut CliContext<'_>, names: &[ServerName]) -> CliResult {
             result => result?,
         }
     }
+
     let Some((_, first)) = failures.first() else {
         let names: Vec<&str> = names.iter().map(ServerName::as_str).collect();
         return ctx.done(format!("trusted: {}", names.join(", ")));
     };
+
+    // The combined error keeps the kind and the hint of the first one.
     let causes: Vec<_> = failures
         .iter()
         .map(|(name, error)| format!("{name}: {}", error.summary()))
@@ -63,8 +71,11 @@ pub fn trust(ctx: &mut CliContext<'_>, names: &[ServerName]) -> CliResult {
     }))
 }
 
+/// Trusts the current host key of one server, after confirmation.
 fn trust_server(ctx: &mut CliContext<'_>, opened: &OpenStore, server: &Server) -> CliResult<()> {
     let name = &server.name;
+
+    // A VM that pooldeck created has a pinned key, which is used instead of known_hosts.
     if server.access.host_key.is_some() {
         confirm::yes(
             ctx,
@@ -75,6 +86,7 @@ fn trust_server(ctx: &mut CliContext<'_>, opened: &OpenStore, server: &Server) -
         ctx.note(accepted)?;
         return Ok(());
     }
+
     let host_key = host_keys::scan(server, SshOptions::from_env().config.as_deref())
         .map_err(Diagnostic::from)?;
     let HostKey {
@@ -84,6 +96,7 @@ fn trust_server(ctx: &mut CliContext<'_>, opened: &OpenStore, server: &Server) -
     ctx.note(format!("host key of {name} ({host}): {kind} {fingerprint}"))?;
     ctx.hint("compare the fingerprint on the server's console")?;
     confirm::yes(ctx, &format!("trust this key for {name}"))?;
+
     let added = host_key.trust()?;
     // Use the name as ssh wrote it, which is `[HOST]:PORT` for a non-default port.
     let entry = added
@@ -91,6 +104,7 @@ fn trust_server(ctx: &mut CliContext<'_>, opened: &OpenStore, server: &Server) -
         .first()
         .and_then(|names| names.split(',').next());
     reject_conflicts(&added, entry.unwrap_or(host), &host_key.file)?;
+
     session::submit(ctx, opened, CommandKind::Trust(name.clone()))?;
     let keys = count(added.added, "key");
     ctx.note(format!(
@@ -105,7 +119,9 @@ fn reject_conflicts(added: &KeyImport, host: &str, file: &Path) -> Result<(), Cl
     if added.conflicts.is_empty() {
         return Ok(());
     }
-    let (file, hosts) = (file.display(), added.conflicts.join(", "));
+
+    let file = file.display();
+    let hosts = added.conflicts.join(", ");
     Err(CliError::failed(
         ErrorKind::Conflict,
         format!("{file} has a different host key for {hosts}"),
@@ -121,15 +137,15 @@ pub fn import(ctx: &mut CliContext<'_>, file: &Path) -> CliResult {
         let message = format!("failed to read {}", file.display());
         CliError::Usage(Diagnostic::invalid_input(message, FORMAT_HINT).with_cause(error))
     })?;
+
     let inventory_hosts: BTreeSet<String> = inventory
         .servers
         .values()
         .flat_map(|server| [known_hosts_name(&server.access), server.name.to_string()])
         .collect();
-    let is_relevant = |line: &&str| applies_to(line, &inventory_hosts);
     let keys: String = text
         .lines()
-        .filter(is_relevant)
+        .filter(|line| applies_to(line, &inventory_hosts))
         .flat_map(|line| [line, "\n"])
         .collect();
     if keys.is_empty() {
@@ -142,22 +158,27 @@ pub fn import(ctx: &mut CliContext<'_>, file: &Path) -> CliResult {
             "entries must match a server's name or its `ansible_host`",
         ));
     }
+
     for line in fingerprints(&keys)? {
         ctx.note(format!("  {line}"))?;
     }
     confirm::yes(ctx, "add these host keys to your known_hosts file")?;
+
+    // The SSH configuration of the first server decides which file is written.
     let Some(server) = inventory.servers.values().next() else {
         return Ok(CliExit::Success);
     };
     let destination =
         host_keys::known_hosts_file(server, SshOptions::from_env().config.as_deref())?;
     let added = known_hosts::add(&keys, &destination)?;
+
     let text = format!(
         "{} added to {}",
         count(added.added, "key"),
         destination.display()
     );
     if !added.conflicts.is_empty() {
+        // The command is about to fail, but the other keys have been added.
         ctx.note(&text)?;
     }
     reject_conflicts(&added, "HOST", &destination)?;
@@ -169,26 +190,30 @@ pub fn import(ctx: &mut CliContext<'_>, file: &Path) -> CliResult {
 fn applies_to(line: &str, inventory_hosts: &BTreeSet<String>) -> bool {
     let mut fields = line.split_whitespace();
     let first = fields.next().unwrap_or_default();
-    let marker = first.starts_with('@');
-    let hosts = if marker {
-        fields.next().unwrap_or_default()
-    } else {
-        first
-    };
-    if marker {
-        let has_match = |host: &str, sign| {
-            let mut patterns = hosts.split(',').filter_map(|it| match sign {
-                "" => Some(it).filter(|it| !it.starts_with('!')),
-                sign => it.strip_prefix(sign),
-            });
-            patterns.any(|pattern| matches(pattern.as_bytes(), host.as_bytes()))
-        };
+
+    // After a marker such as `@cert-authority`, the hosts are matched as patterns.
+    if first.starts_with('@') {
+        let patterns = fields.next().unwrap_or_default();
         return inventory_hosts
             .iter()
-            .any(|host| has_match(host, "") && !has_match(host, "!"));
+            .any(|host| matches_pattern_list(patterns, host));
     }
+
     // Hashed names are imported without matching; ssh resolves them.
-    hosts.starts_with("|1|") || hosts.split(',').any(|host| inventory_hosts.contains(host))
+    first.starts_with("|1|") || first.split(',').any(|host| inventory_hosts.contains(host))
+}
+
+/// Returns whether `host` matches one of the comma-separated `patterns`, and none that `!` negates.
+fn matches_pattern_list(patterns: &str, host: &str) -> bool {
+    let mut included = patterns
+        .split(',')
+        .filter(|pattern| !pattern.starts_with('!'));
+    let mut excluded = patterns
+        .split(',')
+        .filter_map(|pattern| pattern.strip_prefix('!'));
+
+    let matches_host = |pattern: &str| matches(pattern.as_bytes(), host.as_bytes());
+    included.any(matches_host) && !excluded.any(matches_host)
 }
 
 /// Matches a pattern with the wildcards `*` and `?`.
@@ -206,7 +231,9 @@ fn matches(pattern: &[u8], text: &[u8]) -> bool {
 /// marked lines.
 fn fingerprints(keys: &str) -> Result<Vec<String>, CliError> {
     let mut file = tempfile::NamedTempFile::new()?;
-    let (mut prefixes, mut bare) = (Vec::new(), String::new());
+
+    let mut prefixes = Vec::new();
+    let mut bare = String::new();
     for line in keys.lines() {
         let marked = line.trim_start().strip_prefix('@');
         let (marker, rest) = marked
@@ -219,6 +246,7 @@ fn fingerprints(keys: &str) -> Result<Vec<String>, CliError> {
         });
         bare.extend([rest, "\n"]);
     }
+
     file.write_all(bare.as_bytes())?;
     let output = Command::new("ssh-keygen")
         .arg("-lf")
@@ -229,6 +257,8 @@ fn fingerprints(keys: &str) -> Result<Vec<String>, CliError> {
             .with_cause(String::from_utf8_lossy(&output.stderr).trim())
             .into());
     }
+
+    // A line without a fingerprint would be imported unseen, and would shift the prefixes.
     let text = String::from_utf8_lossy(&output.stdout);
     let listed: Vec<&str> = text.lines().collect();
     if listed.len() != prefixes.len() {
@@ -239,6 +269,7 @@ fn fingerprints(keys: &str) -> Result<Vec<String>, CliError> {
             "remove the lines that are not host keys",
         ));
     }
+
     let lines = prefixes.into_iter().zip(listed);
     Ok(lines
         .map(|(marker, line)| format!("{marker}{line}"))
@@ -248,7 +279,9 @@ fn fingerprints(keys: &str) -> Result<Vec<String>, CliError> {
 /// Returns the host as written in known_hosts: `[host]:2222` for a non-default port.
 fn known_hosts_name(access: &SshAccess) -> String {
     match access.port {
-        Some(port) if port != 22 => format!("[{}]:{port}", access.host.to_lowercase()),
+        Some(port) if port != DEFAULT_SSH_PORT => {
+            format!("[{}]:{port}", access.host.to_lowercase())
+        }
         _ => access.host.to_lowercase(),
     }
 }

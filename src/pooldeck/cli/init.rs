@@ -8,12 +8,14 @@ use pooldeck_state::store::atomic_write::{self, WriteOptions};
 use super::{CliContext, CliError, CliExit, CliResult, session};
 use crate::json::InventoryJson;
 
+/// Writes an inventory of `hosts`, and prints the next steps. `enable` lets pools use the servers.
 pub fn init(ctx: &mut CliContext<'_>, hosts: &[String], enable: bool) -> CliResult {
     ctx.require_writable()?;
     let text = inventory::init::render(hosts, enable).map_err(CliError::Usage)?;
     session::require_local(ctx)?;
+
     let root = session::inventory_path(ctx).unwrap_or_else(|| "inventory".into());
-    if root.exists() && !root.read_dir().is_ok_and(|mut it| it.next().is_none()) {
+    if root.exists() && !is_empty_directory(&root) {
         return Err(CliError::failed(
             ErrorKind::Conflict,
             format!("an inventory already exists at {}", root.display()),
@@ -21,9 +23,10 @@ pub fn init(ctx: &mut CliContext<'_>, hosts: &[String], enable: bool) -> CliResu
         ));
     }
     validate(&text)?;
+
     let is_file = root
         .extension()
-        .is_some_and(|it| it == "yaml" || it == "yml");
+        .is_some_and(|extension| extension == "yaml" || extension == "yml");
     let file = if is_file {
         root
     } else {
@@ -33,13 +36,16 @@ pub fn init(ctx: &mut CliContext<'_>, hosts: &[String], enable: bool) -> CliResu
         Diagnostic::new(ErrorKind::Io, format!("failed to write {}", file.display()))
             .with_cause(error)
     })?;
+
     let loaded = session::inventory(ctx)?;
     if ctx.flags.json {
         return ctx.print_json(&InventoryJson::from(&loaded));
     }
+
     let servers = count(loaded.servers.len(), "server");
     let state = if enable { "enabled" } else { "not enabled" };
     ctx.print(format!("wrote {}: {servers}, {state}", file.display()))?;
+
     let names: Vec<_> = loaded.servers.keys().map(ServerName::as_str).collect();
     ctx.hint(format!(
         "if ssh does not know their host keys, run `pooldeck server trust {}`",
@@ -52,13 +58,22 @@ pub fn init(ctx: &mut CliContext<'_>, hosts: &[String], enable: bool) -> CliResu
     Ok(CliExit::Success)
 }
 
+fn is_empty_directory(path: &Path) -> bool {
+    path.read_dir()
+        .is_ok_and(|mut entries| entries.next().is_none())
+}
+
 /// Rejects hosts that share a node name or an address.
 fn validate(text: &str) -> CliResult<()> {
     let dir = tempfile::tempdir()?;
     let file = dir.path().join("hosts.yaml");
     fs::write(&file, text)?;
-    let faults = inventory::read(&file).map_or_else(|errors| errors, |it| it.warnings);
-    match faults.into_iter().find(|it| it.location.file == file) {
+
+    let faults = match inventory::read(&file) {
+        Ok(loaded) => loaded.warnings,
+        Err(errors) => errors,
+    };
+    match faults.into_iter().find(|fault| fault.location.file == file) {
         Some(fault) => Err(CliError::usage(
             fault.message,
             "give each server its own name and address",
@@ -68,7 +83,10 @@ fn validate(text: &str) -> CliResult<()> {
 }
 
 fn write(file: &Path, text: &str) -> io::Result<()> {
-    file.parent().map_or(Ok(()), fs::create_dir_all)?;
+    if let Some(directory) = file.parent() {
+        fs::create_dir_all(directory)?;
+    }
+
     let options = WriteOptions {
         mode: 0o644,
         group: None,

@@ -9,7 +9,7 @@ use pooldeck_model::{
     text::plural::count,
 };
 use pooldeck_state::{
-    status::{OnboardingRow, Readiness, onboarding_rows},
+    status::{Readiness, onboarding_rows},
     store::snapshot::Snapshot,
 };
 
@@ -44,6 +44,7 @@ fn check(ctx: &mut CliContext<'_>) -> CliResult {
         &env::current_dir()?,
     );
     loaded.warnings.extend(unused);
+
     for warning in &loaded.warnings {
         ctx.warn(Diagnostic::from(warning.clone()))?;
     }
@@ -53,10 +54,16 @@ fn check(ctx: &mut CliContext<'_>) -> CliResult {
             loaded.skipped.join(", ")
         ))?;
     }
+
     if ctx.flags.json {
         return ctx.print_json(&InventoryJson::from(&loaded));
     }
-    let enabled = loaded.servers.values().filter(|it| it.enabled).count();
+
+    let enabled = loaded
+        .servers
+        .values()
+        .filter(|server| server.enabled)
+        .count();
     ctx.print(format!(
         "{} is valid: {} ({enabled} enabled) in {}",
         loaded.origin.display(),
@@ -68,18 +75,21 @@ fn check(ctx: &mut CliContext<'_>) -> CliResult {
             ctx.print(format!("{host} has the node name {name}"))?;
         }
     }
+
     if enabled == 0 {
         ctx.hint("set `pooldeck_use: true` on the servers that pools may use")?;
     }
     Ok(CliExit::Success)
 }
 
+/// Lists each server with what keeps it from being enabled, if anything.
 fn list_candidates(ctx: &mut CliContext<'_>) -> CliResult {
     let rows = onboarding_rows(&session::status(ctx)?, ctx.now());
     if ctx.flags.json {
         let servers = rows.iter().map(Into::into).collect();
         return ctx.print_json(&CandidateListJson { servers });
     }
+
     let heading = [
         ("SERVER", Left),
         ("CORES", Right),
@@ -89,7 +99,7 @@ fn list_candidates(ctx: &mut CliContext<'_>) -> CliResult {
         ("STATUS", Left),
         ("FINDINGS", Left),
     ];
-    let cells = |row: &OnboardingRow| {
+    let cells = rows.iter().map(|row| {
         [
             row.name.to_string(),
             or_dash(row.capacity.map(|capacity| capacity.cores)),
@@ -99,13 +109,15 @@ fn list_candidates(ctx: &mut CliContext<'_>) -> CliResult {
             row.readiness.label().to_owned(),
             row.findings.clone(),
         ]
-    };
-    ctx.print_all(table(heading, &rows.iter().map(cells).collect::<Vec<_>>()))
+    });
+    ctx.print_all(table(heading, &cells.collect::<Vec<_>>()))
 }
 
+/// Prints the inventory YAML that enables `names`. Fails if one of them is not ready for that.
 fn print_enable_yaml(ctx: &mut CliContext<'_>, names: &[ServerName]) -> CliResult {
     let status = session::status(ctx)?;
     let rows = onboarding_rows(&status, ctx.now());
+
     for name in names {
         let row = rows
             .iter()
@@ -122,6 +134,7 @@ fn print_enable_yaml(ctx: &mut CliContext<'_>, names: &[ServerName]) -> CliResul
             return Err(error.into());
         }
     }
+
     let names: BTreeSet<_> = names.iter().cloned().collect();
     if let Some(path) = session::inventory_path(ctx) {
         // Fails if the existing inventory would override the new file.
@@ -129,6 +142,7 @@ fn print_enable_yaml(ctx: &mut CliContext<'_>, names: &[ServerName]) -> CliResul
         ctx.hint(format!("save this as {}", generated.file.display()))?;
         return ctx.print_all([generated.text.trim_end()]);
     }
+
     let servers = names
         .iter()
         .filter_map(|name| status.snapshot.fleet.servers.get(name));
@@ -146,6 +160,9 @@ pub(super) fn mention_warnings(ctx: &mut CliContext<'_>, snapshot: &Snapshot) ->
     }
 }
 
+/// Prints the fleet as an Ansible inventory or a salt-ssh roster.
+///
+/// `list` and `host` are the two queries that Ansible sends to a dynamic inventory script.
 fn export_fleet(
     ctx: &mut CliContext<'_>,
     format: ExportFormat,
@@ -158,6 +175,7 @@ fn export_fleet(
             "for a roster in JSON, use `-o json`",
         ));
     }
+
     let Snapshot {
         mut fleet,
         observed,
@@ -167,29 +185,37 @@ fn export_fleet(
         // No captain has loaded the inventory yet.
         fleet.servers = session::inventory(ctx)?.servers;
     }
+
     session::load_ssh_options(ctx, &fleet)?;
     for (name, server) in &fleet.servers {
         if let Err(error) = server.access.option_arguments(None) {
             ctx.warn(error.context(format!("exporting {name} without its SSH options")))?;
         }
     }
+
     if format == ExportFormat::SaltRoster {
         if ctx.flags.json {
             return ctx.print_json(&salt::roster(&fleet));
         }
         return ctx.print_all([salt::yaml(&fleet)]);
     }
+
     if let Some(name) = host {
         // Ansible also asks about hosts from other inventories and expects an empty object.
         return ctx.print_json(
             &export::host(&fleet, name).unwrap_or_else(|| serde_json::Map::new().into()),
         );
     }
+
     let now = ctx.now();
-    let is_spare = |name: &&ServerName| {
-        server_state(&fleet, observed.servers.get(*name), name, now) == ServerState::Spare
-    };
-    let spare = fleet.servers.keys().filter(is_spare).cloned().collect();
+    let spare = fleet
+        .servers
+        .keys()
+        .filter(|name| {
+            server_state(&fleet, observed.servers.get(*name), name, now) == ServerState::Spare
+        })
+        .cloned()
+        .collect();
     if list || ctx.flags.json {
         return ctx.print_json(&export::list(&fleet, &spare));
     }

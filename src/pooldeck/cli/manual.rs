@@ -10,6 +10,7 @@ pub fn manual(ctx: &mut CliContext<'_>, id: RunId, script: bool) -> CliResult {
     let (run, _) = pooldeck_client::read_run(opened.store.as_ref(), id)?;
     let snapshot = opened.snapshot()?;
     let procedure = ManualProcedure::new(&run, &snapshot.fleet);
+
     if script {
         // `print` would rewrite commands and control characters inside the scripts.
         ctx.stdout.write_all(procedure.script().as_bytes())?;

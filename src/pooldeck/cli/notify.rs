@@ -11,6 +11,7 @@ use super::{
 };
 use crate::json::{NotifyTestJson, ReceiverJson};
 
+/// Sends a test message to the named receivers, or to all. `--plan-only` only validates the file.
 pub fn dispatch(ctx: &mut CliContext<'_>, command: &NotifyCommand) -> CliResult {
     let NotifyCommand::Test { receivers: names } = command;
     let sends = !ctx.flags.plan_only;
@@ -18,6 +19,7 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &NotifyCommand) -> CliResult 
         ctx.require_writable()?;
     }
     session::require_local(ctx)?;
+
     let opened = session::open(ctx)?;
     let path = opened
         .store
@@ -29,18 +31,16 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &NotifyCommand) -> CliResult 
             )
         })?;
     let file = path.display().to_string();
-    let text = Config::read(&path).map_err(CliError::Usage)?;
-    let config = text
-        .map(|it| Config::parse(&path, &it))
-        .transpose()
-        .map_err(CliError::Usage)?;
-    let Some(mut receivers) = config.map(|it| it.receivers).filter(|it| !it.is_empty()) else {
-        return Err(CliError::usage(
-            "no receivers are configured",
-            format!("add one to {file}; see docs/guides/notifications.md"),
-        ));
+    let Some(text) = Config::read(&path).map_err(CliError::Usage)? else {
+        return Err(no_receivers(&file));
     };
-    if let Some(name) = names.iter().find(|it| !receivers.contains_key(*it)) {
+    let config = Config::parse(&path, &text).map_err(CliError::Usage)?;
+    let mut receivers = config.receivers;
+    if receivers.is_empty() {
+        return Err(no_receivers(&file));
+    }
+
+    if let Some(name) = names.iter().find(|name| !receivers.contains_key(*name)) {
         return Err(CliError::usage(
             format!("receiver \"{name}\" not found in {file}"),
             "list receivers with `pooldeck notify test --plan-only`",
@@ -63,10 +63,12 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &NotifyCommand) -> CliResult 
         }
     });
     let receivers = tokio::runtime::Runtime::new()?.block_on(join_all(attempts));
-    let failed = receivers.iter().any(|it| it.error.is_some());
+
+    let failed = receivers.iter().any(|receiver| receiver.error.is_some());
     if !pooldeck_client::has_captain(&*opened.store)? {
         ctx.warn("no captain is running, so alerts are not being sent")?;
     }
+
     if ctx.flags.json {
         ctx.print_json(&NotifyTestJson { file, receivers })?;
     } else {
@@ -77,11 +79,14 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &NotifyCommand) -> CliResult 
             &rows,
         ))?;
     }
-    Ok(if failed {
-        CliExit::Failure
-    } else {
-        CliExit::Success
-    })
+    Ok(CliExit::failure_if(failed))
+}
+
+fn no_receivers(file: &str) -> CliError {
+    CliError::usage(
+        "no receivers are configured",
+        format!("add one to {file}; see docs/guides/notifications.md"),
+    )
 }
 
 fn row(receiver: ReceiverJson) -> [String; 3] {

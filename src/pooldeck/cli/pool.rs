@@ -24,14 +24,20 @@ use super::{
     pool_logs, pool_usage, run, server, session,
     table::{
         Align::{self, Left, Right},
-        field, or_dash, percent, table,
+        BYTES_PER_GIB, MILLICORES_PER_CORE, field, optional_title, or_dash, percent, table,
     },
 };
 use crate::json::{PoolDetailJson, PoolListJson, SettingsPreviewJson};
 
-const MILLICORES_PER_CORE: u64 = 1000;
-const BYTES_PER_GIB: u64 = 1 << 30;
+/// The number of columns in the table of pools, including the hidden ones.
 const COLUMNS: usize = 17;
+
+// The positions in `heading` of the columns that the row of spares fills.
+const NAME_COLUMN: usize = 0;
+const STATE_COLUMN: usize = 2;
+const CORES_COLUMN: usize = 5;
+const MEMORY_COLUMN: usize = 10;
+const GPUS_COLUMN: usize = 15;
 
 pub fn dispatch(ctx: &mut CliContext<'_>, command: &PoolCommand) -> CliResult {
     match command {
@@ -64,17 +70,20 @@ pub fn explain_settings(
 ) -> CliResult<()> {
     let snapshot = &opened.snapshot()?;
     let pool = find(&snapshot.fleet, name)?;
-    let runs = snapshot
-        .runs
-        .values()
-        .filter(|it| it.is_open() && it.automation().is_some());
-    for run in runs.filter(|it| it.plan().request.pool() == Some(name)) {
-        let (id, title) = (run.id(), &run.plan().summary.title);
+
+    let automatic_runs = snapshot.runs.values().filter(|run| {
+        run.is_open() && run.automation().is_some() && run.plan().request.pool() == Some(name)
+    });
+    for run in automatic_runs {
+        let id = run.id();
+        let title = &run.plan().summary.title;
         ctx.warn(format!("automatic run {id} continues with the old settings: {title}; to stop it, run `pooldeck run cancel {id}`"))?;
     }
+
     if !pool.needs_captain() {
         return Ok(());
     }
+
     let settings = &pool.automation;
     let without_bmc = pool
         .with_role(Role::Worker)
@@ -83,7 +92,7 @@ pub fn explain_settings(
                 .fleet
                 .servers
                 .get(*name)
-                .is_none_or(|it| it.bmc.is_none())
+                .is_none_or(|server| server.bmc.is_none())
         })
         .count();
     if settings.auto_heal == AutomationMode::Auto && without_bmc > 0 {
@@ -92,6 +101,7 @@ pub fn explain_settings(
     if !settings.upper_limit().covers(pool.capacity()) {
         ctx.warn("the pool is above its maximum; autoscaling removes only underused workers")?;
     }
+
     session::ensure_captain(ctx, opened).map(drop)
 }
 
@@ -110,10 +120,11 @@ pub fn preview_settings(
             warnings,
         });
     }
+
     let changes = count(differences.len(), "setting");
     ctx.print(format!("Change {changes} of {}", pool.name))?;
     let exit = ctx.print_all(differences.iter().map(diff::describe))?;
-    warnings.iter().try_for_each(|it| ctx.warn(it))?;
+    ctx.warn_all(&warnings)?;
     Ok(exit)
 }
 
@@ -127,12 +138,15 @@ fn sorted(status: &FleetStatus) -> Vec<&PoolRow> {
 fn list(ctx: &mut CliContext<'_>, states: &StateFilter) -> CliResult {
     let status = session::status(ctx)?;
     let mut rows = sorted(&status);
-    rows.retain(|it| states.matches(it.state.label()));
+    rows.retain(|row| states.matches(row.state.label()));
     if ctx.flags.json {
         return ctx.print_json(&PoolListJson::new(&status, rows.into_iter()));
     }
+
     let mut rows: Vec<_> = rows.into_iter().map(pool_cells).collect();
-    rows.extend(states.matches("spare").then(|| spare_cells(&status)));
+    if states.matches("spare") {
+        rows.push(spare_cells(&status));
+    }
     ctx.print_all(table(heading(&status, ctx.flags.verbose), &rows))
 }
 
@@ -144,7 +158,7 @@ pub fn summary_table(status: &FleetStatus) -> Vec<String> {
 }
 
 fn heading(status: &FleetStatus, verbose: bool) -> [(&'static str, Align); COLUMNS] {
-    let number = |title, is_shown| (if is_shown { title } else { "" }, Right);
+    let number = |title, is_shown| (optional_title(title, is_shown), Right);
     [
         ("POOL", Left),
         ("ENV", Left),
@@ -171,11 +185,13 @@ pub fn list_upgrades(ctx: &mut CliContext<'_>, opened: &OpenStore, name: &PoolNa
     if !ctx.global.read_only && !ctx.flags.plan_only {
         session::submit(ctx, opened, CommandKind::CheckPackages(name.clone()))?;
     }
+
     let snapshot = opened.snapshot()?;
     let upgrades = AvailableUpgrades::new(&snapshot, find(&snapshot.fleet, name)?);
     if ctx.flags.json {
         return ctx.print_json(&upgrades);
     }
+
     match (&upgrades.error, upgrades.checked_at) {
         (Some(error), _) => ctx.warn(format!("failed to read a repository: {error}"))?,
         (None, Some(at)) => ctx.note(format!(
@@ -184,42 +200,45 @@ pub fn list_upgrades(ctx: &mut CliContext<'_>, opened: &OpenStore, name: &PoolNa
         ))?,
         (None, None) => ctx.warn("the repositories have not been checked")?,
     }
-    let cells = |it: &ComponentUpgrades| {
-        let labels = |all: &Vec<UpgradeChoice>| {
-            all.iter()
-                .map(UpgradeChoice::label)
-                .collect::<Vec<_>>()
-                .join(", ")
-        };
-        let available = it
-            .available
-            .as_ref()
-            .map_or_else(|| "unknown".to_owned(), labels);
-        [it.name.to_owned(), it.installed.join(", "), available]
-    };
+
     let heading = [
         ("COMPONENT", Left),
         ("INSTALLED", Left),
         ("AVAILABLE", Left),
     ];
-    let rows: Vec<_> = upgrades.components.iter().map(cells).collect();
+    let rows: Vec<_> = upgrades.components.iter().map(upgrade_cells).collect();
     let exit = ctx.print_all(table(heading, &rows))?;
+
     for newest in upgrades
         .components
         .iter()
-        .filter_map(|it| it.available.as_ref()?.last())
+        .filter_map(|component| component.available.as_ref()?.last())
     {
         ctx.hint(format!("`{}`", Request::from(newest.request.clone())))?;
     }
     Ok(exit)
 }
 
+fn upgrade_cells(component: &ComponentUpgrades) -> [String; 3] {
+    let available = match &component.available {
+        Some(choices) => {
+            let labels: Vec<_> = choices.iter().map(UpgradeChoice::label).collect();
+            labels.join(", ")
+        }
+        None => "unknown".to_owned(),
+    };
+    [
+        component.name.to_owned(),
+        component.installed.join(", "),
+        available,
+    ]
+}
+
 fn pool_cells(row: &PoolRow) -> [String; COLUMNS] {
-    let [cpu_used, cpu_requested, cpu_allocatable, cpu_capacity] =
-        totals(row.usage.cpu, &row.cpus, MILLICORES_PER_CORE);
-    let [used, requested, allocatable, capacity] =
-        totals(row.usage.memory, &row.memory, BYTES_PER_GIB);
-    let [_, gpus_requested, _, gpus] = totals(None, &row.gpus.unwrap_or_default(), 1);
+    let cpu = ResourceCells::new(row.usage.cpu, &row.cpus, MILLICORES_PER_CORE);
+    let memory = ResourceCells::new(row.usage.memory, &row.memory, BYTES_PER_GIB);
+    let gpus = ResourceCells::new(None, &row.gpus.unwrap_or_default(), 1);
+
     [
         row.name.to_string(),
         or_dash(row.env.as_ref()),
@@ -230,25 +249,27 @@ fn pool_cells(row: &PoolRow) -> [String; COLUMNS] {
             row.control_planes
         ),
         format!("{}/{}", or_dash(row.workers_ready), row.workers),
-        cpu_capacity,
+        cpu.capacity,
         percent(row.usage.cpu),
-        cpu_used,
-        cpu_requested,
-        cpu_allocatable,
-        capacity,
+        cpu.used,
+        cpu.requested,
+        cpu.allocatable,
+        memory.capacity,
         percent(row.usage.memory),
-        used,
-        requested,
-        allocatable,
-        gpus,
-        gpus_requested,
+        memory.used,
+        memory.requested,
+        memory.allocatable,
+        gpus.capacity,
+        gpus.requested,
     ]
 }
 
+/// Returns the row that sums up the spare servers.
 fn spare_cells(status: &FleetStatus) -> [String; COLUMNS] {
     let spares: Vec<_> = status.spares().map(|row| row.name.clone()).collect();
     let capacity = status.capacity(&spares);
     let servers = count(spares.len(), "server");
+
     // Servers in an unknown state may be spare too, which makes the sums lower bounds.
     let unknown = status.unknown_count();
     let sum = |value: String| match unknown {
@@ -256,32 +277,46 @@ fn spare_cells(status: &FleetStatus) -> [String; COLUMNS] {
         _ if spares.is_empty() => String::new(),
         _ => format!("≥{value}"),
     };
+
     std::array::from_fn(|column| match column {
-        0 => "spare".to_owned(),
-        2 if unknown > 0 => format!("{servers}, {unknown} unknown"),
-        2 => servers.clone(),
-        5 => sum(capacity.cores.to_string()),
-        10 => sum(amount(capacity.memory.0, BYTES_PER_GIB)),
-        15 => sum(capacity.gpus.to_string()),
+        NAME_COLUMN => "spare".to_owned(),
+        STATE_COLUMN if unknown > 0 => format!("{servers}, {unknown} unknown"),
+        STATE_COLUMN => servers.clone(),
+        CORES_COLUMN => sum(capacity.cores.to_string()),
+        MEMORY_COLUMN => sum(amount(capacity.memory.0, BYTES_PER_GIB)),
+        GPUS_COLUMN => sum(capacity.gpus.to_string()),
         _ => String::new(),
     })
 }
 
-/// Formats used, requested, allocatable and capacity. `≥` marks a sum with unknown parts.
-fn totals(usage: Option<Ratio>, totals: &ResourceTotals, unit: u64) -> [String; 4] {
-    let format = |total: Total| {
-        let prefix = if total.partial { "≥" } else { "" };
-        format!("{prefix}{}", amount(total.value, unit))
-    };
-    [
-        usage.map(Total::used),
-        totals.requested,
-        totals.allocatable,
-        totals.capacity,
-    ]
-    .map(|total| or_dash(total.map(format)))
+/// The formatted totals of one resource.
+struct ResourceCells {
+    used: String,
+    requested: String,
+    allocatable: String,
+    capacity: String,
 }
 
+impl ResourceCells {
+    fn new(usage: Option<Ratio>, totals: &ResourceTotals, unit: u64) -> Self {
+        let cell = |total: Option<Total>| or_dash(total.map(|total| format_total(total, unit)));
+        Self {
+            used: cell(usage.map(Total::used)),
+            requested: cell(totals.requested),
+            allocatable: cell(totals.allocatable),
+            capacity: cell(totals.capacity),
+        }
+    }
+}
+
+/// Formats a total in multiples of `unit`. `≥` marks a sum with unknown parts.
+fn format_total(total: Total, unit: u64) -> String {
+    let prefix = if total.partial { "≥" } else { "" };
+    format!("{prefix}{}", amount(total.value, unit))
+}
+
+/// Prints a pool's faults, capacity, runs, members and alerts. `--verbose` adds its settings, past
+/// runs and warning events.
 fn show(ctx: &mut CliContext<'_>, name: &PoolName) -> CliResult {
     let status = session::status(ctx)?;
     let pool = find(&status.snapshot.fleet, name)?;
@@ -291,7 +326,9 @@ fn show(ctx: &mut CliContext<'_>, name: &PoolName) -> CliResult {
     if ctx.flags.json {
         return ctx.print_json(&PoolDetailJson::new(&status, pool, row, ctx.now()));
     }
-    let (now, verbose) = (ctx.now(), ctx.flags.verbose);
+
+    let now = ctx.now();
+    let verbose = ctx.flags.verbose;
     let mut lines = vec![format!("{name}  {}", row.label())];
     for fault in status.faults_of(row) {
         lines.push(field("Fault", fault));
@@ -299,36 +336,35 @@ fn show(ctx: &mut CliContext<'_>, name: &PoolName) -> CliResult {
         lines.push(field("Remedy", fault.hint()));
     }
     lines.extend(capacity_lines(row));
-    let format = |(label, value): details::Field| field(label, value);
-    lines.extend(
-        details::pool_state(&status, pool, row, verbose, now)
-            .into_iter()
-            .map(format),
-    );
+    for (label, value) in details::pool_state(&status, pool, row, verbose, now) {
+        lines.push(field(label, value));
+    }
+
     if verbose {
         lines.extend(run::recent(status.runs_of(name), now));
         lines.extend([String::new(), "Settings".to_owned()]);
-        lines.extend(
-            details::pool_settings(&status.snapshot, pool, now)
-                .into_iter()
-                .map(format),
-        );
+        for (label, value) in details::pool_settings(&status.snapshot, pool, now) {
+            lines.push(field(label, value));
+        }
     } else {
         lines.extend(decision_lines(&status.snapshot, name, now));
         lines.extend(run::recent(status.open_run_of(name).into_iter(), now));
     }
+
     lines.push(String::new());
     let members = status
         .servers
         .iter()
         .filter(|row| row.pool.as_ref() == Some(name));
     lines.extend(server::server_table(members, now));
+
     lines.push(String::new());
     if alert::of_pool(&status, name).next().is_some() {
         lines.extend(alert::summary_table(alert::of_pool(&status, name), now));
         lines.push(String::new());
     }
     lines.extend(warning_lines(&status, name, verbose, now));
+
     let exit = ctx.print_all(lines)?;
     if !verbose && ctx.interactive {
         ctx.hint("add `-v` for settings, certificates, past runs and events")?;
@@ -336,14 +372,18 @@ fn show(ctx: &mut CliContext<'_>, name: &PoolName) -> CliResult {
     Ok(exit)
 }
 
+fn describe_usage(ratio: Option<Ratio>, totals: &ResourceTotals, unit: u64) -> String {
+    let ResourceCells {
+        used,
+        requested,
+        allocatable,
+        capacity,
+    } = ResourceCells::new(ratio, totals, unit);
+    let used = format!("{used} ({})", percent(ratio));
+    format!("used {used}, requested {requested}, allocatable {allocatable}, capacity {capacity}")
+}
+
 fn capacity_lines(row: &PoolRow) -> Vec<String> {
-    let usage = |ratio, resource, unit| {
-        let [used, requested, allocatable, capacity] = totals(ratio, resource, unit);
-        let used = format!("{used} ({})", percent(ratio));
-        format!(
-            "used {used}, requested {requested}, allocatable {allocatable}, capacity {capacity}"
-        )
-    };
     let nodes = format!(
         "{}/{} control planes, {}/{} workers",
         or_dash(row.control_planes_ready),
@@ -351,15 +391,16 @@ fn capacity_lines(row: &PoolRow) -> Vec<String> {
         or_dash(row.workers_ready),
         row.workers
     );
+
     vec![
         field("Ready nodes", nodes),
         field(
             "Cores",
-            usage(row.usage.cpu, &row.cpus, MILLICORES_PER_CORE),
+            describe_usage(row.usage.cpu, &row.cpus, MILLICORES_PER_CORE),
         ),
         field(
             "Memory (GiB)",
-            usage(row.usage.memory, &row.memory, BYTES_PER_GIB),
+            describe_usage(row.usage.memory, &row.memory, BYTES_PER_GIB),
         ),
     ]
 }
@@ -367,22 +408,20 @@ fn capacity_lines(row: &PoolRow) -> Vec<String> {
 /// Formats the current decisions of the pool's automation.
 fn decision_lines(snapshot: &Snapshot, name: &PoolName, now: Timestamp) -> Vec<String> {
     let mut lines = Vec::new();
-    for it in automation::decisions(snapshot, now)
+    for decision in automation::decisions(snapshot, now)
         .iter()
-        .filter(|it| it.pool == *name)
+        .filter(|decision| decision.pool == *name)
     {
-        let label = sentence(&it.automation.to_string());
-        lines.push(field(&label, automation::explain(&it.verdict, now)));
-        lines.extend(
-            it.verdict
-                .hint
-                .iter()
-                .map(|hint| field("  Next step", hint)),
-        );
+        let label = sentence(&decision.automation.to_string());
+        lines.push(field(&label, automation::explain(&decision.verdict, now)));
+        if let Some(hint) = &decision.verdict.hint {
+            lines.push(field("  Next step", hint));
+        }
     }
     lines
 }
 
+/// Counts the cluster's warning events and, if `verbose`, lists them.
 fn warning_lines(
     status: &FleetStatus,
     name: &PoolName,
@@ -393,11 +432,16 @@ fn warning_lines(
     let events = cluster
         .filter(|cluster| cluster.error.is_none())
         .and_then(|cluster| cluster.warnings.as_ref());
+
     let mut lines = vec![format!(
         "Warning events in the last hour: {}",
         or_dash(events.map(Vec::len))
     )];
-    for event in events.filter(|_| verbose).into_iter().flatten() {
+    if !verbose {
+        return lines;
+    }
+
+    for event in events.into_iter().flatten() {
         let age = exact_age(event.last, now);
         lines.push(format!(
             "  {} {}x {age} ago  {}  {}",

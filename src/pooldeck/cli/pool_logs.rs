@@ -40,13 +40,18 @@ pub(super) fn require_new_file(file: &Path) -> CliResult<()> {
     Ok(())
 }
 
+/// Has the captain collect the logs, and saves the archive. Exits with 1 if no log could be read.
 pub fn logs(ctx: &mut CliContext<'_>, args: &PoolLogsArgs) -> CliResult {
     args.request.validate().map_err(CliError::Usage)?;
-    args.file.as_deref().map_or(Ok(()), require_new_file)?;
+    if let Some(file) = &args.file {
+        require_new_file(file)?;
+    }
+
     let opened = session::open_writable(ctx)?;
     if let Some(name) = &args.request.pool {
         pool::find(&opened.snapshot()?.fleet, name)?;
     }
+
     // The archive arrives through the active captain's cache.
     pooldeck_client::require_observations(&*opened.store)?;
     let command = CommandKind::CollectLogs(args.request.clone());
@@ -54,23 +59,23 @@ pub fn logs(ctx: &mut CliContext<'_>, args: &PoolLogsArgs) -> CliResult {
         return Err(session::unexpected_result());
     };
     let (file, manifest) = pooldeck_client::save_logs(&*opened.store, &key, args.file.as_deref())?;
-    let exit = if manifest.files.is_empty() {
-        CliExit::Failure
-    } else {
-        CliExit::Success
-    };
+
+    let exit = CliExit::failure_if(manifest.files.is_empty());
     let file = file.display().to_string();
     if ctx.flags.json {
         ctx.print_json(&PoolLogsJson { file, manifest })?;
         return Ok(exit);
     }
+
     for missing in &manifest.missing {
         let subject = format!("missing {}", missing.subject());
         ctx.warn(missing.error.clone().context(subject))?;
     }
-    for log in manifest.files.iter().filter(|it| it.truncated) {
-        let (path, bytes) = (&log.path, log.bytes);
-        ctx.warn(format!("{path} is truncated to its last {bytes} bytes"))?;
+    for log in manifest.files.iter().filter(|log| log.truncated) {
+        ctx.warn(format!(
+            "{} is truncated to its last {} bytes",
+            log.path, log.bytes
+        ))?;
     }
     ctx.print(format!("wrote {file}: {}", manifest.summary()))?;
     Ok(exit)

@@ -1,11 +1,13 @@
 //! `pooldeck pool usage`: what the workloads of a pool request and use.
 
 use std::{
+    ops::Range,
     thread,
     time::{Duration, Instant},
 };
 
 use clap::{Args, ValueEnum};
+use jiff::Timestamp;
 use pooldeck_model::{
     PoolName,
     cluster::pool_usage::{Grouping, Metric, UsageSample},
@@ -25,15 +27,33 @@ use super::{
     pool, session,
     table::{
         Align::{Left, Right},
-        or_dash, table,
+        optional_title, or_dash, table,
     },
 };
 use crate::json::{PoolUsageJson, UsageTotalsJson};
 
 /// A new watch needs this long for its first sample if the metrics API does not respond.
 const FIRST_SAMPLE_TIMEOUT: Duration = Duration::from_secs(15);
-/// Rows of resources, and of each other table, when all sections are shown.
-const SUMMARY_ROWS: (usize, usize) = (25, 5);
+
+/// The most rows to print in each table.
+#[derive(Clone, Copy)]
+struct RowLimits {
+    resources: usize,
+    others: usize,
+}
+
+impl RowLimits {
+    /// For the summary of all sections.
+    const SUMMARY: Self = Self {
+        resources: 25,
+        others: 5,
+    };
+
+    const UNLIMITED: Self = Self {
+        resources: usize::MAX,
+        others: usize::MAX,
+    };
+}
 
 #[derive(Debug, Args)]
 pub struct PoolUsageArgs {
@@ -56,14 +76,18 @@ pub struct PoolUsageArgs {
     show: Option<UsageSection>,
 }
 
+/// Prints the report of one pool or, without a pool or with `--from`, the totals of a period.
 pub fn usage(ctx: &mut CliContext<'_>, args: &PoolUsageArgs) -> CliResult {
-    let Some(name) = args.name.as_ref().filter(|_| args.from.is_none()) else {
-        return totals(ctx, args);
+    let name = match &args.name {
+        Some(name) if args.from.is_none() => name,
+        _ => return totals(ctx, args),
     };
+
     let report = await_report(ctx, name, args)?;
     if ctx.flags.json {
         return ctx.print_json(&PoolUsageJson::new(name, &report));
     }
+
     for problem in report.problems() {
         ctx.warn(problem)?;
     }
@@ -72,33 +96,44 @@ pub fn usage(ctx: &mut CliContext<'_>, args: &PoolUsageArgs) -> CliResult {
         return ctx.print_all(usage_csv::export(&report, section)?.lines());
     }
     if let Some(section) = args.show {
-        return ctx.print_all(section_lines(&report, section, (usize::MAX, usize::MAX)));
+        return ctx.print_all(section_lines(&report, section, RowLimits::UNLIMITED));
     }
+
     let sections = UsageSection::value_variants()
         .iter()
-        .map(|section| section_lines(&report, *section, SUMMARY_ROWS).join("\n"))
+        .map(|section| section_lines(&report, *section, RowLimits::SUMMARY).join("\n"))
         .filter(|text| !text.is_empty());
     ctx.print_all([sections.collect::<Vec<_>>().join("\n\n")])
 }
 
-/// Prints the resource-hours of each group, summed over the pools.
-fn totals(ctx: &mut CliContext<'_>, args: &PoolUsageArgs) -> CliResult {
-    let (now, zone) = (ctx.now(), time_zone::local());
-    let parse = |text: &Option<String>| {
-        text.as_deref()
-            .map(|text| TimelineFilter::parse_since(text, now, &zone))
-            .transpose()
-            .map_err(CliError::Usage)
+/// Returns the period that the flags select. It ends at `now` at the latest.
+fn period(args: &PoolUsageArgs, now: Timestamp) -> CliResult<Range<Timestamp>> {
+    let zone = time_zone::local();
+    let parse = |text| TimelineFilter::parse_since(text, now, &zone).map_err(CliError::Usage);
+
+    let from = match &args.from {
+        Some(text) => parse(text)?,
+        None => now - UsageTotals::length(args.range.unwrap_or(HistoryRange::Month)),
     };
-    let from = parse(&args.from)?
-        .unwrap_or(now - UsageTotals::length(args.range.unwrap_or(HistoryRange::Month)));
-    let time = from..parse(&args.until)?.unwrap_or(now).min(now);
-    if time.is_empty() {
+    let until = match &args.until {
+        Some(text) => parse(text)?.min(now),
+        None => now,
+    };
+
+    if from >= until {
         return Err(CliError::usage(
             "the period is empty",
             "give a `--from` that is in the past and before `--until`",
         ));
     }
+    Ok(from..until)
+}
+
+/// Prints the resource-hours of each group, summed over the pools.
+fn totals(ctx: &mut CliContext<'_>, args: &PoolUsageArgs) -> CliResult {
+    let now = ctx.now();
+    let time = period(args, now)?;
+
     let opened = session::open(ctx)?;
     let fleet = opened.snapshot()?.fleet;
     let named = args
@@ -116,16 +151,20 @@ fn totals(ctx: &mut CliContext<'_>, args: &PoolUsageArgs) -> CliResult {
         Grouping::Label
     });
     let totals = pooldeck_client::usage_totals(&*opened.store, pools, grouping, time, now)?;
+
     if ctx.flags.json {
         return ctx.print_json(&UsageTotalsJson::from(&totals));
     }
-    totals
-        .gaps()
-        .into_iter()
-        .try_for_each(|gaps| ctx.warn(gaps))?;
+    if let Some(gaps) = totals.gaps() {
+        ctx.warn(gaps)?;
+    }
     if ctx.flags.csv {
         return ctx.print_all(usage_csv::export_totals(&totals)?.lines());
     }
+    ctx.print_all(totals_table(&totals))
+}
+
+fn totals_table(totals: &UsageTotals) -> Vec<String> {
     let rows = totals.rows.iter().map(|row| {
         [
             row.name.clone(),
@@ -137,6 +176,7 @@ fn totals(ctx: &mut CliContext<'_>, args: &PoolUsageArgs) -> CliResult {
             row.pool_names(),
         ]
     });
+
     let heading = [
         ("GROUP", Left),
         ("CORE-H REQ", Right),
@@ -146,7 +186,7 @@ fn totals(ctx: &mut CliContext<'_>, args: &PoolUsageArgs) -> CliResult {
         ("GPU-H", Right),
         ("POOLS", Left),
     ];
-    ctx.print_all(table(heading, &rows.collect::<Vec<_>>()))
+    table(heading, &rows.collect::<Vec<_>>())
 }
 
 /// Waits for a sample if the captain has just started watching the pool.
@@ -158,7 +198,9 @@ fn await_report(
     let status = session::status(ctx)?;
     let label = pool::find(&status.snapshot.fleet, name)?.usage_label();
     let is_reachable = status.cluster(name, ctx.now()).is_some();
-    let (opened, started) = (session::open(ctx)?, Instant::now());
+    let opened = session::open(ctx)?;
+    let started = Instant::now();
+
     loop {
         let usage =
             pooldeck_client::pool_usage(&*opened.store, name, args.range.unwrap_or_default())?;
@@ -168,6 +210,7 @@ fn await_report(
             label,
             ctx.now(),
         );
+
         if report.sample.is_some()
             || !is_reachable
             || started.elapsed() > FIRST_SAMPLE_TIMEOUT
@@ -179,59 +222,67 @@ fn await_report(
     }
 }
 
-fn section_lines(
-    report: &UsageReport,
-    section: UsageSection,
-    (max_groups, max_rows): (usize, usize),
-) -> Vec<String> {
+/// Renders one section. All but the resources need a current sample, and are empty without one.
+fn section_lines(report: &UsageReport, section: UsageSection, limits: RowLimits) -> Vec<String> {
     match (section, &report.sample) {
-        (UsageSection::Resources, _) => resources(report, max_groups),
+        (UsageSection::Resources, _) => resources(report, limits.resources),
         (_, None) => Vec::new(),
-        (UsageSection::Images, Some(sample)) => {
-            let rows = sample.images.iter().take(max_rows).map(|it| {
-                [
-                    it.pods.to_string(),
-                    it.namespaces.to_string(),
-                    it.image.clone(),
-                ]
-            });
-            let heading = [("PODS", Right), ("NAMESPACES", Right), ("IMAGE", Left)];
-            with_remainder(
-                table(heading, &rows.collect::<Vec<_>>()),
-                sample.image_count,
-            )
-        }
-        (UsageSection::Nodes, Some(sample)) => {
-            let nodes = sample.nodes.iter().take(max_rows);
-            let rows = nodes.map(|it| [it.node.clone(), it.pods.to_string(), or_dash(it.max_pods)]);
-            let heading = [("NODE", Left), ("PODS", Right), ("LIMIT", Right)];
-            with_remainder(
-                table(heading, &rows.collect::<Vec<_>>()),
-                sample.nodes.len(),
-            )
-        }
-        (UsageSection::Startup, Some(sample)) => startup(sample, max_rows),
+        (UsageSection::Images, Some(sample)) => images(sample, limits.others),
+        (UsageSection::Nodes, Some(sample)) => nodes(sample, limits.others),
+        (UsageSection::Startup, Some(sample)) => startup(sample, limits.others),
     }
 }
 
-fn resources(report: &UsageReport, max_groups: usize) -> Vec<String> {
-    let cells = |row: &GroupRow| {
-        let average = |metric| amount_text(metric, row.average(metric));
+fn images(sample: &UsageSample, max_rows: usize) -> Vec<String> {
+    let rows = sample.images.iter().take(max_rows).map(|usage| {
         [
-            row.name.clone(),
-            or_dash(row.current.map(|it| it.pods)),
-            row.current_text(Metric::CpuUsed),
-            average(Metric::CpuUsed),
-            row.current_text(Metric::CpuRequested),
-            row.current_text(Metric::MemoryUsed),
-            average(Metric::MemoryUsed),
-            row.current_text(Metric::MemoryRequested),
-            row.current_text(Metric::StorageUsed),
-            row.current_text(Metric::StorageRequested),
-            row.current_text(Metric::GpuRequested),
-            average(Metric::GpuRequested),
+            usage.pods.to_string(),
+            usage.namespaces.to_string(),
+            usage.image.clone(),
         ]
-    };
+    });
+    let heading = [("PODS", Right), ("NAMESPACES", Right), ("IMAGE", Left)];
+    with_remainder(
+        table(heading, &rows.collect::<Vec<_>>()),
+        sample.image_count,
+    )
+}
+
+fn nodes(sample: &UsageSample, max_rows: usize) -> Vec<String> {
+    let nodes = sample.nodes.iter().take(max_rows);
+    let rows = nodes.map(|usage| {
+        [
+            usage.node.clone(),
+            usage.pods.to_string(),
+            or_dash(usage.max_pods),
+        ]
+    });
+    let heading = [("NODE", Left), ("PODS", Right), ("LIMIT", Right)];
+    with_remainder(
+        table(heading, &rows.collect::<Vec<_>>()),
+        sample.nodes.len(),
+    )
+}
+
+fn group_cells(row: &GroupRow) -> [String; 12] {
+    let average = |metric| amount_text(metric, row.average(metric));
+    [
+        row.name.clone(),
+        or_dash(row.current.map(|current| current.pods)),
+        row.current_text(Metric::CpuUsed),
+        average(Metric::CpuUsed),
+        row.current_text(Metric::CpuRequested),
+        row.current_text(Metric::MemoryUsed),
+        average(Metric::MemoryUsed),
+        row.current_text(Metric::MemoryRequested),
+        row.current_text(Metric::StorageUsed),
+        row.current_text(Metric::StorageRequested),
+        row.current_text(Metric::GpuRequested),
+        average(Metric::GpuRequested),
+    ]
+}
+
+fn resources(report: &UsageReport, max_groups: usize) -> Vec<String> {
     let has_gpus = report.total.has_gpus();
     let name = report.heading().to_uppercase();
     let average = format!("AVG {}", report.range.label());
@@ -246,10 +297,11 @@ fn resources(report: &UsageReport, max_groups: usize) -> Vec<String> {
         ("REQ", Right),
         ("PVC USED", Right),
         ("REQ", Right),
-        (if has_gpus { "GPUs" } else { "" }, Right),
-        (if has_gpus { &average } else { "" }, Right),
+        (optional_title("GPUs", has_gpus), Right),
+        (optional_title(&average, has_gpus), Right),
     ];
-    let rows: Vec<_> = report.rows().take(max_groups).map(cells).collect();
+
+    let rows: Vec<_> = report.rows().take(max_groups).map(group_cells).collect();
     with_remainder(table(heading, &rows), report.rows().count())
 }
 
@@ -257,9 +309,12 @@ fn startup(sample: &UsageSample, max_rows: usize) -> Vec<String> {
     let Some(times) = &sample.startup else {
         return vec!["Pod start-up: unknown".to_owned()];
     };
-    let buckets = times.buckets.iter().filter(|it| it.pods > 0);
-    let buckets: Vec<_> = buckets
-        .map(|it| format!("{} in {}", it.pods, bucket_label(it)))
+
+    let buckets: Vec<_> = times
+        .buckets
+        .iter()
+        .filter(|bucket| bucket.pods > 0)
+        .map(|bucket| format!("{} in {}", bucket.pods, bucket_label(bucket)))
         .collect();
     let mut lines = vec![
         format!(
@@ -268,9 +323,10 @@ fn startup(sample: &UsageSample, max_rows: usize) -> Vec<String> {
         ),
         format!("Pods: {}", buckets.join(", ")),
     ];
+
     let slowest = times.slowest.iter().take(max_rows);
     let rows: Vec<_> = slowest
-        .map(|it| [format!("{}s", it.seconds), it.pod.clone()])
+        .map(|startup| [format!("{}s", startup.seconds), startup.pod.clone()])
         .collect();
     lines.extend(table([("START-UP", Right), ("POD", Left)], &rows));
     lines
@@ -278,7 +334,10 @@ fn startup(sample: &UsageSample, max_rows: usize) -> Vec<String> {
 
 /// Adds a line that counts the rows that a table omits.
 fn with_remainder(mut table: Vec<String>, all_rows: usize) -> Vec<String> {
+    // The first line of the table is its heading.
     let omitted = (all_rows + 1).saturating_sub(table.len());
-    table.extend((omitted > 0).then(|| format!("and {omitted} more")));
+    if omitted > 0 {
+        table.push(format!("and {omitted} more"));
+    }
     table
 }

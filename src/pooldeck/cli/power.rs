@@ -14,6 +14,8 @@ use pooldeck_state::{
 use super::{CliContext, CliResult, command, session, table::field};
 use crate::json::PowerJson;
 
+/// Shows the state of a server's BMC and, after confirmation, performs `action`. A status query and
+/// `--plan-only` change nothing.
 pub fn power(
     ctx: &mut CliContext<'_>,
     opened: &OpenStore,
@@ -25,11 +27,16 @@ pub fn power(
     if changes {
         ctx.require_writable()?;
     }
+
     let command = |action| CommandKind::Power {
         server: name.clone(),
         action,
     };
+
+    // Reject an impossible action before waiting for the BMC.
     commands::preview(&opened.snapshot()?, &command(action), ctx.now())?;
+
+    // Have the captain read the BMC, so that the checks and the preview use its current state.
     if !ctx.global.read_only {
         session::submit(ctx, opened, command(PowerAction::Status))?;
     }
@@ -37,25 +44,33 @@ pub fn power(
     if let Some(bmc) = BmcStatus::of(&snapshot.fleet, &snapshot.observed, name) {
         bmc.permit(name, action)?;
     }
+
     let preview = PowerPreview::new(snapshot, name, action, ctx.now())?;
     let mut lines = vec![if is_status {
         name.to_string()
     } else {
         preview.title.clone()
     }];
-    lines.extend(describe_bmc(snapshot, name, ctx.now()).map(|it| field("BMC", it)));
-    lines.extend(preview.warnings.iter().map(|it| field("Warning", it)));
+    lines.extend(describe_bmc(snapshot, name, ctx.now()).map(|state| field("BMC", state)));
+    lines.extend(
+        preview
+            .warnings
+            .iter()
+            .map(|warning| field("Warning", warning)),
+    );
+
     if changes {
-        lines.iter().try_for_each(|line| ctx.note(line))?;
+        ctx.note_all(&lines)?;
         let mut confirmation = commands::preview(snapshot, &command(action), ctx.now())?;
         // A typed name is the stronger confirmation, so it also counts as yes.
         if preview.risk.is_none() && ctx.flags.confirm.is_some() {
             confirmation.require_name(name, &preview.title);
         }
-        lines = vec![
-            command::confirm_and_submit(ctx, opened, &command(action), &confirmation)?.to_string(),
-        ];
+
+        let accepted = command::confirm_and_submit(ctx, opened, &command(action), &confirmation)?;
+        lines = vec![accepted.to_string()];
     }
+
     if ctx.flags.json {
         return ctx.print_json(&PowerJson::new(
             &opened.snapshot()?,

@@ -16,10 +16,13 @@ use super::{
     host_keys, run, session,
     table::{
         Align::{Left, Right},
-        field, gib, or_dash, percent, table,
+        field, gib, optional_title, or_dash, percent, table,
     },
 };
 use crate::json::{ServerCheckJson, ServerDetailJson, ServerListJson};
+
+/// How many servers `server check` names for each set of available packages.
+const MAX_LISTED_SERVERS: usize = 6;
 
 pub fn dispatch(ctx: &mut CliContext<'_>, command: &ServerCommand) -> CliResult {
     match command {
@@ -52,11 +55,14 @@ fn print_list<'r>(
     ctx.print_all(server_table(rows, ctx.now()))
 }
 
+/// Renders servers in natural order. The columns for GPUs and updates appear only if they have
+/// values.
 pub fn server_table<'r>(rows: impl Iterator<Item = &'r ServerRow>, now: Timestamp) -> Vec<String> {
     let mut rows: Vec<_> = rows.collect();
     rows.sort_by(|a, b| natural_cmp(a.name.as_str(), b.name.as_str()));
-    let has_gpus = rows.iter().any(|it| it.gpus().is_some());
-    let has_updates = rows.iter().any(|it| it.updates_label().is_some());
+
+    let has_gpus = rows.iter().any(|row| row.gpus().is_some());
+    let has_updates = rows.iter().any(|row| row.updates_label().is_some());
     let heading = [
         ("SERVER", Left),
         ("POOL", Left),
@@ -66,30 +72,33 @@ pub fn server_table<'r>(rows: impl Iterator<Item = &'r ServerRow>, now: Timestam
         ("CPU%", Right),
         ("GiB", Right),
         ("MEM%", Right),
-        (if has_gpus { "GPUs" } else { "" }, Right),
+        (optional_title("GPUs", has_gpus), Right),
         ("ZONE", Left),
         ("OS", Left),
-        (if has_updates { "UPDATES" } else { "" }, Left),
+        (optional_title("UPDATES", has_updates), Left),
         ("LAST SEEN", Right),
     ];
-    let cells = |row: &ServerRow| {
-        [
-            row.name.to_string(),
-            or_dash(row.pool.as_ref()),
-            or_dash(row.role),
-            row.state_label().to_owned(),
-            or_dash(row.capacity.map(|capacity| capacity.cores)),
-            percent(row.usage.cpu),
-            or_dash(row.capacity.map(|capacity| gib(capacity.memory))),
-            percent(row.usage.memory),
-            or_dash(row.gpus()),
-            or_dash(row.zone.as_ref()),
-            row.os.clone(),
-            or_dash(row.updates_label()),
-            or_dash(row.last_seen.map(|at| exact_age(at, now))),
-        ]
-    };
-    table(heading, &rows.into_iter().map(cells).collect::<Vec<_>>())
+
+    let cells: Vec<_> = rows.iter().map(|row| server_cells(row, now)).collect();
+    table(heading, &cells)
+}
+
+fn server_cells(row: &ServerRow, now: Timestamp) -> [String; 13] {
+    [
+        row.name.to_string(),
+        or_dash(row.pool.as_ref()),
+        or_dash(row.role),
+        row.state_label().to_owned(),
+        or_dash(row.capacity.map(|capacity| capacity.cores)),
+        percent(row.usage.cpu),
+        or_dash(row.capacity.map(|capacity| gib(capacity.memory))),
+        percent(row.usage.memory),
+        or_dash(row.gpus()),
+        or_dash(row.zone.as_ref()),
+        row.os.clone(),
+        or_dash(row.updates_label()),
+        or_dash(row.last_seen.map(|at| exact_age(at, now))),
+    ]
 }
 
 /// Formats the evidence for a fault as one labelled block.
@@ -100,12 +109,14 @@ pub fn evidence_lines(fault: &pooldeck_model::health::Fault) -> impl Iterator<It
         .map(|(label, line)| field(label, line))
 }
 
+/// Prints a server's problems, state, preflight findings, recent runs and hardware, in that order.
 fn show(ctx: &mut CliContext<'_>, name: &ServerName) -> CliResult {
     let status = session::status(ctx)?;
     let row = find(&status, name)?;
     if ctx.flags.json {
         return ctx.print_json(&ServerDetailJson::new(&status, row));
     }
+
     let now = ctx.now();
     let fleet = &status.snapshot.fleet;
     let observed = status.snapshot.observed.servers.get(name);
@@ -113,10 +124,9 @@ fn show(ctx: &mut CliContext<'_>, name: &ServerName) -> CliResult {
 
     let mut lines = vec![format!("{name}  {}", row.state)];
     if let Some(error) = observed.and_then(|observed| observed.error.as_ref()) {
-        lines.push(field(
-            "Connection",
-            format!("{} for {}", error.stage().1, exact_age(error.since, now)),
-        ));
+        let (_, failure) = error.stage();
+        let age = exact_age(error.since, now);
+        lines.push(field("Connection", format!("{failure} for {age}")));
         lines.push(field("Error", error.message()));
         lines.extend(error.hint().map(|hint| field("Hint", hint)));
     }
@@ -124,18 +134,19 @@ fn show(ctx: &mut CliContext<'_>, name: &ServerName) -> CliResult {
         lines.push(field("Fault", &fault.cause));
         lines.extend(evidence_lines(fault));
     }
-    lines.extend(
-        details::server_state(&status, row, now)
-            .into_iter()
-            .map(|(label, value)| field(label, value)),
-    );
+
+    for (label, value) in details::server_state(&status, row, now) {
+        lines.push(field(label, value));
+    }
     let [cpu, memory, disk] = [row.usage.cpu, row.usage.memory, row.usage.disk].map(percent);
     lines.push(field(
         "Usage",
         format!("CPU {cpu}, memory {memory}, disk {disk}"),
     ));
+
     let findings = status.findings(row);
-    if findings.is_empty() && row.is_spare() && observed.is_some_and(|it| it.preflight.is_some()) {
+    let preflight_ran = observed.is_some_and(|observed| observed.preflight.is_some());
+    if findings.is_empty() && row.is_spare() && preflight_ran {
         lines.push(field("Preflight", "passed"));
     }
     for finding in &findings {
@@ -144,12 +155,12 @@ fn show(ctx: &mut CliContext<'_>, name: &ServerName) -> CliResult {
             field("Remedy", &finding.remedy),
         ]);
     }
-    lines.extend(
-        runbook::for_server(&status, name)
-            .iter()
-            .map(|step| field("Next step", step)),
-    );
+
+    for step in runbook::for_server(&status, name) {
+        lines.push(field("Next step", step));
+    }
     lines.extend(run::recent(status.runs_on(name), now));
+
     match facts {
         Some(facts) => lines.extend(
             details::server_facts(fleet.servers.get(name), facts)
@@ -175,29 +186,36 @@ fn source_lines<'r>(
             groups.entry(summary).or_default().push(&row.name);
         }
     }
-    let describe = |(summary, names): (String, Vec<_>)| {
-        [
+
+    let mut lines = Vec::new();
+    for (summary, names) in groups {
+        lines.extend([
             String::new(),
-            format!("Available to {}:", format::list(&names, 6)),
+            format!("Available to {}:", format::list(&names, MAX_LISTED_SERVERS)),
             format!("  {summary}"),
-        ]
-    };
-    groups.into_iter().flat_map(describe).collect()
+        ]);
+    }
+    lines
 }
 
 /// Submits `command`, which probes `names`, and prints the results.
+///
+/// No names means all servers. Exits with 1 if a server is unreachable or fails its preflight
+/// checks.
 pub fn check(ctx: &mut CliContext<'_>, names: &[ServerName], command: &CommandKind) -> CliResult {
     let opened = session::open_for_planning(ctx)?;
     let status = opened.status()?;
+
     // The captain would check the settings of the last valid inventory.
     let errors = session::inventory_errors(ctx, &status);
     if !errors.is_empty() && !opened.is_demo()? {
-        return Err(super::context::CliError::Inventory(errors));
+        return Err(CliError::Inventory(errors));
     }
     super::inventory::mention_warnings(ctx, &status.snapshot)?;
     for name in names {
         find(&status, name)?;
     }
+
     let since = ctx.now();
     let accepted = session::submit(ctx, &opened, command.clone())?;
     ctx.note(accepted)?;
@@ -207,21 +225,26 @@ pub fn check(ctx: &mut CliContext<'_>, names: &[ServerName], command: &CommandKi
     let rows = status.servers.iter().filter(|row| is_selected(&row.name));
     let mut lines = server_table(rows.clone(), ctx.now());
     lines.extend(source_lines(&status, rows.clone()));
+
+    let are_named = !names.is_empty();
     let mut failed = false;
-    // Unless the operator named them, these are allowed to be down.
-    let is_exempt = |row: &ServerRow| {
-        names.is_empty() && (row.in_maintenance() || row.state == ServerState::Disabled)
-    };
-    for row in rows.clone().filter(|row| !is_exempt(row)) {
+    for row in rows.clone() {
+        // Unless the operator named them, these are allowed to be down.
+        if !are_named && (row.in_maintenance() || row.state == ServerState::Disabled) {
+            continue;
+        }
+
         let observed = status.snapshot.observed.servers.get(&row.name);
-        let error = observed.and_then(|it| it.error.as_ref());
+        let error = observed.and_then(|observed| observed.error.as_ref());
         let findings = status.findings(row);
+
         // Likewise, a server is allowed to be used for something else.
-        let must_pass = !names.is_empty()
-            || matches!(row.state, ServerState::Ineligible(_) | ServerState::Spare);
-        failed |= error.is_some()
-            || observed.is_none_or(|it| it.last_seen.is_none())
-            || must_pass && findings.iter().any(PreflightFinding::is_error);
+        let must_pass =
+            are_named || matches!(row.state, ServerState::Ineligible(_) | ServerState::Spare);
+        let never_seen = observed.is_none_or(|observed| observed.last_seen.is_none());
+        let fails_preflight = must_pass && findings.iter().any(PreflightFinding::is_error);
+        failed |= error.is_some() || never_seen || fails_preflight;
+
         if error.is_some() || !findings.is_empty() {
             lines.extend([String::new(), format!("{}:", row.name)]);
         }
@@ -236,14 +259,11 @@ pub fn check(ctx: &mut CliContext<'_>, names: &[ServerName], command: &CommandKi
             ]);
         }
     }
+
     if ctx.flags.json {
         ctx.print_json(&ServerCheckJson::new(&status, rows))?;
     } else {
         ctx.print_all(lines)?;
     }
-    Ok(if failed {
-        CliExit::Failure
-    } else {
-        CliExit::Success
-    })
+    Ok(CliExit::failure_if(failed))
 }

@@ -30,6 +30,7 @@ pub struct ServerLogsArgs {
     follow: bool,
 }
 
+/// Prints the end of a log. With `--follow`, polls for new lines until the process is interrupted.
 pub fn logs(ctx: &mut CliContext<'_>, args: &ServerLogsArgs) -> CliResult {
     args.query.validate().map_err(CliError::Usage)?;
     ctx.require_writable()?;
@@ -38,11 +39,16 @@ pub fn logs(ctx: &mut CliContext<'_>, args: &ServerLogsArgs) -> CliResult {
     } else {
         session::open_for_ssh(ctx)?
     };
-    let (reader, zone, mut query) = (log_reader(ctx)?, time_zone::local(), args.query.clone());
+
+    let reader = log_reader(ctx)?;
+    let zone = time_zone::local();
+    let mut query = args.query.clone();
     loop {
         let tail = reader.read(&opened.snapshot()?, &args.name, &query)?;
         if !ctx.flags.json {
-            tail.gap.iter().try_for_each(|gap| ctx.warn(gap))?;
+            if let Some(gap) = &tail.gap {
+                ctx.warn(gap)?;
+            }
             for line in &tail.lines {
                 let time = line
                     .at
@@ -52,6 +58,7 @@ pub fn logs(ctx: &mut CliContext<'_>, args: &ServerLogsArgs) -> CliResult {
         } else if !tail.lines.is_empty() || !args.follow {
             ctx.print_json(&tail)?;
         }
+
         if !args.follow {
             return Ok(CliExit::Success);
         }
@@ -74,11 +81,17 @@ pub fn log_reader(ctx: &CliContext<'_>) -> CliResult<Arc<dyn LogReader>> {
 /// Sets up SSH at the first read, so that the dashboard's first frame does not wait for the inventory.
 struct OperatorLogReader {
     global: GlobalFlags,
-    ssh: OnceLock<CliResult<(SshLogReader, Runtime)>>,
+    ssh: OnceLock<CliResult<Connection>>,
+}
+
+struct Connection {
+    reader: SshLogReader,
+    /// Keeps the runtime alive, because the reader has only a handle to it.
+    _runtime: Runtime,
 }
 
 impl OperatorLogReader {
-    fn connect(&self, snapshot: &Snapshot) -> CliResult<(SshLogReader, Runtime)> {
+    fn connect(&self, snapshot: &Snapshot) -> CliResult<Connection> {
         let silent = &mut CliContext {
             global: self.global.clone(),
             flags: CommandFlags::default(),
@@ -88,18 +101,20 @@ impl OperatorLogReader {
             interactive: false,
         };
         session::load_ssh_options(silent, &snapshot.fleet)?;
+
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
             .build()?;
         let transport = Arc::new(runtime.block_on(async { OpenSsh::new(SshOptions::from_env()) })?);
-        Ok((
-            SshLogReader {
-                transport,
-                runtime: runtime.handle().clone(),
-            },
-            runtime,
-        ))
+        let reader = SshLogReader {
+            transport,
+            runtime: runtime.handle().clone(),
+        };
+        Ok(Connection {
+            reader,
+            _runtime: runtime,
+        })
     }
 }
 
@@ -111,7 +126,7 @@ impl LogReader for OperatorLogReader {
         query: &LogQuery,
     ) -> Result<LogTail, Diagnostic> {
         match self.ssh.get_or_init(|| self.connect(snapshot)) {
-            Ok((reader, _)) => reader.read(snapshot, server, query),
+            Ok(connection) => connection.reader.read(snapshot, server, query),
             Err(error) => {
                 Err(Diagnostic::new(ErrorKind::Io, "failed to initialize SSH").with_cause(error))
             }

@@ -28,8 +28,10 @@ pub fn ssh(ctx: &mut CliContext<'_>, args: &ServerSshArgs) -> CliExit {
 /// Waits for ssh and returns its status. This process must outlive it, because it holds the file of a pinned host key.
 fn run(ctx: &mut CliContext<'_>, args: &ServerSshArgs) -> CliResult<u8> {
     let snapshot = session::open_for_ssh(ctx)?.snapshot()?;
-    let server = snapshot.fleet.servers.get(&args.name);
-    let server = server.ok_or_else(|| CliError::not_found("server", &args.name))?;
+    let Some(server) = snapshot.fleet.servers.get(&args.name) else {
+        return Err(CliError::not_found("server", &args.name));
+    };
+
     let status = ssh::interactive_command(&server.access)?
         .args(&args.command)
         .status()
@@ -38,6 +40,7 @@ fn run(ctx: &mut CliContext<'_>, args: &ServerSshArgs) -> CliResult<u8> {
                 .with_cause(error)
                 .with_hint("install the OpenSSH client")
         })?;
+
     Ok(status
         .code()
         .and_then(|code| code.try_into().ok())

@@ -17,11 +17,13 @@ pub fn status(ctx: &mut CliContext<'_>, is_check: bool) -> CliResult {
     let result = if is_check {
         check(ctx)
     } else {
-        session::status(ctx).and_then(|it| print(ctx, &it))
+        session::status(ctx).and_then(|status| print(ctx, &status))
     };
     alert::check_exit(ctx, result, is_check)
 }
 
+/// Prints the status for a monitoring check, which reports a missing captain instead of starting
+/// one.
 fn check(ctx: &mut CliContext<'_>) -> CliResult {
     let opened = session::open(ctx)?;
     let status = opened.status()?;
@@ -33,51 +35,70 @@ fn check(ctx: &mut CliContext<'_>) -> CliResult {
 }
 
 fn print(ctx: &mut CliContext<'_>, status: &FleetStatus) -> CliResult {
-    let (snapshot, now) = (&status.snapshot, ctx.now());
+    let snapshot = &status.snapshot;
+    let now = ctx.now();
     if ctx.flags.json {
         return ctx.print_json(&StatusJson::new(status, now));
     }
+
     let captain = match (&snapshot.captain, status.no_captain_since(now)) {
-        (Some(it), None) if it.until_idle => format!("{} (exits when idle)", it.holder),
-        (Some(it), None) => it.holder.clone(),
-        (Some(it), Some(_)) => format!("not running; last seen {} ago", exact_age(it.at, now)),
+        (Some(captain), None) if captain.until_idle => {
+            format!("{} (exits when idle)", captain.holder)
+        }
+        (Some(captain), None) => captain.holder.clone(),
+        (Some(captain), Some(_)) => {
+            format!("not running; last seen {} ago", exact_age(captain.at, now))
+        }
         (None, _) => "not running".to_owned(),
     };
     let mut lines = vec![
         format!("Fleet {}", snapshot.fleet.label()),
         field("Captain", captain),
     ];
-    lines.extend(snapshot.stop.as_ref().map(|it| {
-        let (by, at) = (&it.by, local_time(it.at));
-        field(
+    if let Some(stop) = &snapshot.stop {
+        let by = &stop.by;
+        let at = local_time(stop.at);
+        lines.push(field(
             "Stopped",
             format!("by {by} at {at}; clear it with `pooldeck resume`"),
-        )
-    }));
+        ));
+    }
     lines.extend([field("Servers", describe_servers(status)), String::new()]);
     lines.extend(pool::summary_table(status));
 
     let table = run::run_table(snapshot, status.open_runs(), now);
     lines.extend(section("open run", table, "run list"));
-    let alerts = status.alerts.iter().filter(|it| it.acknowledged.is_none());
+
+    let alerts = status
+        .alerts
+        .iter()
+        .filter(|alert| alert.acknowledged.is_none());
     lines.extend(section(
         "alert",
         alert::summary_table(alerts, now),
         "alert list",
     ));
-    match status.alert_counts() {
-        (_, 0) => (),
-        (_, all) => lines.push(format!("{}.", count(all, "acknowledged alert"))),
+    let (_, acknowledged) = status.alert_counts();
+    if acknowledged > 0 {
+        lines.push(format!("{}.", count(acknowledged, "acknowledged alert")));
     }
+
     ctx.print_all(lines)
 }
 
 /// Formats the number of servers by use: `24 (12 in pools, 7 spare, 4 unavailable, 1 disabled)`.
 fn describe_servers(status: &FleetStatus) -> String {
-    let (all, spare) = (status.servers.len(), status.spare.0);
-    let members = status.servers.iter().filter(|it| it.pool.is_some()).count();
-    let free = status.servers.iter().filter(|it| it.is_free()).count();
-    let (unavailable, disabled) = (free.saturating_sub(spare), all - members - free);
+    let all = status.servers.len();
+    let (spare, _) = status.spare;
+    let members = status
+        .servers
+        .iter()
+        .filter(|row| row.pool.is_some())
+        .count();
+    let free = status.servers.iter().filter(|row| row.is_free()).count();
+    let unavailable = free.saturating_sub(spare);
+    let disabled = all - members - free;
+
     format!(
         "{all} ({members} in pools, {spare} spare, {unavailable} unavailable, {disabled} disabled)"
     )
@@ -85,6 +106,7 @@ fn describe_servers(status: &FleetStatus) -> String {
 
 /// Shortens `table`, whose rows are each a `noun`, and names the command that lists the rest.
 fn section(noun: &str, mut table: Vec<String>, command: &str) -> Vec<String> {
+    // The first line of the table is its heading.
     match table.len().saturating_sub(1) {
         0 => table = vec![format!("No {noun}s.")],
         1..=MAX_ROWS => (),

@@ -30,32 +30,42 @@ pub struct TimelineArgs {
     server: Option<ServerName>,
 }
 
+/// Prints the entries that the flags select. Fails for a pool or server of which there is no
+/// record.
 pub fn timeline(ctx: &mut CliContext<'_>, args: &TimelineArgs) -> CliResult {
-    let since = args.since.as_deref();
-    let since = since.map(|it| TimelineFilter::parse_since(it, ctx.now(), &time_zone::local()));
+    let since = args
+        .since
+        .as_deref()
+        .map(|text| TimelineFilter::parse_since(text, ctx.now(), &time_zone::local()));
     let filter = TimelineFilter {
         since: since.transpose()?,
         pool: args.pool.clone(),
         server: args.server.clone(),
     };
     let status = session::open(ctx)?.status()?;
+
     // A pool or server that no longer exists still has its entries.
     if let Some(name) = &args.pool
         && status.pool(name).is_none()
-        && !status.timeline.iter().any(|it| it.pool == args.pool)
+        && !status.timeline.iter().any(|entry| entry.pool == args.pool)
     {
         return Err(CliError::not_found("pool", name));
     }
     if let Some(name) = &args.server
         && status.server(name).is_none()
         && status.runs_on(name).next().is_none()
-        && !status.timeline.iter().any(|it| it.server == args.server)
+        && !status
+            .timeline
+            .iter()
+            .any(|entry| entry.server == args.server)
     {
         return Err(CliError::not_found("server", name));
     }
+
     if ctx.flags.json {
         return ctx.print_json(&TimelineJson::new(filter.select(&status)));
     }
+
     let heading = [
         ("TIME", Right),
         ("LASTED", Right),
@@ -64,17 +74,21 @@ pub fn timeline(ctx: &mut CliContext<'_>, args: &TimelineArgs) -> CliResult {
         ("SOURCE", Left),
         ("EVENT", Left),
     ];
-    let cells = |entry: TimelineEntry| {
-        [
-            format::local_time(entry.at),
-            entry.lasted(),
-            or_dash(entry.pool.as_ref()),
-            or_dash(entry.run),
-            entry.source().to_owned(),
-            entry.description,
-        ]
-    };
-    let rows = timeline::rows(filter.select(&status));
-    let rows = rows.iter().filter_map(|row| timeline::summarize(row));
-    ctx.print_all(table(heading, &rows.map(cells).collect::<Vec<_>>()))
+    let rows: Vec<_> = timeline::rows(filter.select(&status))
+        .iter()
+        .filter_map(|row| timeline::summarize(row))
+        .map(entry_cells)
+        .collect();
+    ctx.print_all(table(heading, &rows))
+}
+
+fn entry_cells(entry: TimelineEntry) -> [String; 6] {
+    [
+        format::local_time(entry.at),
+        entry.lasted(),
+        or_dash(entry.pool.as_ref()),
+        or_dash(entry.run),
+        entry.source().to_owned(),
+        entry.description,
+    ]
 }

@@ -20,11 +20,14 @@ use super::{
     CliContext, CliError, CliResult,
     args::example,
     flags, session,
-    table::{Align::Left, field, table},
+    table::{field, left_aligned, table},
 };
 use crate::json::{NewTokenJson, TokenJson, TokenListJson};
 
 const MAX_TTL: SignedDuration = SignedDuration::from_hours(24 * 3650);
+
+/// How many of the pools in a token's scope are named.
+const MAX_LISTED_POOLS: usize = 5;
 
 #[derive(Debug, Subcommand)]
 pub enum TokenCommand {
@@ -74,6 +77,7 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &TokenCommand) -> CliResult {
     }
 }
 
+/// Creates a token and prints its secret. The store receives only the secret's digest.
 fn create(ctx: &mut CliContext<'_>, args: &CreateTokenArgs) -> CliResult {
     if !args.ttl.is_positive() || args.ttl > MAX_TTL {
         return Err(CliError::usage(
@@ -81,10 +85,12 @@ fn create(ctx: &mut CliContext<'_>, args: &CreateTokenArgs) -> CliResult {
             "use 1s to 3650d",
         ));
     }
+    // A quota of zero is how a token records that there is none.
     if args.quota_memory == Some(Bytes(0)) {
         let hint = "omit it for unlimited memory";
         return Err(CliError::usage("`--quota-memory` must not be 0", hint));
     }
+
     let secret = Token::secret(&args.name, host::random()?);
     let token = Token {
         name: args.name.clone(),
@@ -100,6 +106,7 @@ fn create(ctx: &mut CliContext<'_>, args: &CreateTokenArgs) -> CliResult {
         expires: ctx.now() + args.ttl,
         sha256: Token::digest(&secret),
     };
+
     token.validate().map_err(CliError::Usage)?;
     if Scope::of(&token).is_some() && !token.has_quota() && !args.no_quota {
         return Err(CliError::usage(
@@ -107,37 +114,45 @@ fn create(ctx: &mut CliContext<'_>, args: &CreateTokenArgs) -> CliResult {
             "pass `--quota-cores` or `--quota-memory`, or `--no-quota` to let it take every spare",
         ));
     }
+
     let opened = session::open(ctx)?;
     let fleet = opened.snapshot()?.fleet;
-    let secret = (!ctx.flags.plan_only).then_some(secret);
-    if secret.is_some() {
+    let secret = if ctx.flags.plan_only {
+        None
+    } else {
         ctx.require_writable()?;
         session::submit(ctx, &opened, CommandKind::CreateToken(token.clone()))?;
-    }
+        Some(secret)
+    };
+
     if ctx.flags.json {
         let token = TokenJson::new(&token, &fleet);
         return ctx.print_json(&NewTokenJson { token, secret });
     }
-    let mut lines = describe(&token, &fleet).into_iter();
+    let lines = describe(&token, &fleet);
     let Some(secret) = secret else {
         return ctx.print_all(lines);
     };
-    lines.try_for_each(|line| ctx.note(line))?;
+
+    // Only the secret goes to stdout, so that a script can capture it.
+    ctx.note_all(lines)?;
     ctx.note("store the secret now; it cannot be shown again")?;
     ctx.print_all([secret])
 }
 
+/// Formats a token's settings, and what they allow its holder to do.
 fn describe(token: &Token, fleet: &Fleet) -> Vec<String> {
     let pools = fleet.pools.keys().map(PoolName::as_str);
-    let existing: Vec<&str> = pools.filter(|it| token.covers(it)).collect();
+    let existing: Vec<&str> = pools.filter(|pool| token.covers(pool)).collect();
     let existing = match &existing[..] {
         [] => "none".to_owned(),
         names => format!(
             "{} ({})",
-            pooldeck_planner::plan::format::list(names, 5),
+            pooldeck_planner::plan::format::list(names, MAX_LISTED_POOLS),
             used(token, fleet)
         ),
     };
+
     let mut lines = vec![
         field("Token", &token.name),
         field("Role", token.role),
@@ -152,6 +167,7 @@ fn describe(token: &Token, fleet: &Fleet) -> Vec<String> {
             pooldeck_planner::plan::format::list(&token.networks, usize::MAX),
         ));
     }
+
     if token.role >= TokenRole::Operator {
         let text = "cluster-admin in these pools, and therefore root on their servers";
         lines.push(field("Can become", text));
@@ -163,6 +179,7 @@ fn describe(token: &Token, fleet: &Fleet) -> Vec<String> {
     lines
 }
 
+/// Formats the cores and memory that count against the token's quota.
 fn used(token: &Token, fleet: &Fleet) -> String {
     let used = token.usage(fleet);
     format!("{}, {}", used.cpus(), used.memory)
@@ -170,20 +187,29 @@ fn used(token: &Token, fleet: &Fleet) -> String {
 
 fn list(ctx: &mut CliContext<'_>) -> CliResult {
     let snapshot = session::open(ctx)?.snapshot()?;
-    let (tokens, fleet, now) = (snapshot.tokens.values(), &snapshot.fleet, ctx.now());
+    let tokens = snapshot.tokens.values();
+    let fleet = &snapshot.fleet;
+    let now = ctx.now();
     if ctx.flags.json {
-        let tokens = tokens.map(|it| TokenJson::new(it, fleet)).collect();
+        let tokens = tokens.map(|token| TokenJson::new(token, fleet)).collect();
         return ctx.print_json(&TokenListJson { tokens });
     }
-    let rows = tokens.map(|it| {
-        let expires = if it.expires <= now {
+
+    let rows = tokens.map(|token| {
+        let expires = if token.expires <= now {
             "expired".to_owned()
         } else {
-            local_time(it.expires)
+            local_time(token.expires)
         };
-        let (name, role) = (it.name.to_string(), it.role.to_string());
-        [name, role, it.scope(), it.limit(), used(it, fleet), expires]
+        [
+            token.name.to_string(),
+            token.role.to_string(),
+            token.scope(),
+            token.limit(),
+            used(token, fleet),
+            expires,
+        ]
     });
-    let heading = ["NAME", "ROLE", "POOLS", "QUOTA", "USED", "EXPIRES"].map(|it| (it, Left));
+    let heading = left_aligned(["NAME", "ROLE", "POOLS", "QUOTA", "USED", "EXPIRES"]);
     ctx.print_all(table(heading, &rows.collect::<Vec<_>>()))
 }

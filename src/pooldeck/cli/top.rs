@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use pooldeck_model::usage::{Resource, UsageScope, Utilization};
+use pooldeck_model::usage::{Ratio, Resource, UsageScope, Utilization};
 use pooldeck_state::status::{FleetStatus, format::amount};
 
 use super::{
@@ -14,16 +14,18 @@ use super::{
     session,
     table::{
         Align::{Left, Right},
-        or_dash, percent, table,
+        BYTES_PER_GIB, MILLICORES_PER_CORE, or_dash, percent, table,
     },
 };
 use crate::json::UsageReportJson;
 
 /// A new captain needs a second probe before it knows the CPU usage.
 const SECOND_PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Keeps the table within 80 columns.
 const POINTS_PER_CELL: usize = 4;
 
+/// Prints the current, average and peak usage of each resource, with a sparkline of its history.
 pub fn top(ctx: &mut CliContext<'_>, args: &TopArgs) -> CliResult {
     let scope = match (&args.pool, &args.server) {
         (Some(pool), _) => UsageScope::Pool(pool.clone()),
@@ -32,6 +34,8 @@ pub fn top(ctx: &mut CliContext<'_>, args: &TopArgs) -> CliResult {
     };
     let mut usage = current(&session::status(ctx)?, &scope)?;
     let opened = session::open(ctx)?;
+
+    // Memory usage without CPU usage suggests that the captain has probed only once.
     let started = Instant::now();
     while usage.cpu.is_none()
         && usage.memory.is_some()
@@ -41,6 +45,7 @@ pub fn top(ctx: &mut CliContext<'_>, args: &TopArgs) -> CliResult {
         thread::sleep(pooldeck_client::POLL_INTERVAL);
         usage = current(&opened.status()?, &scope)?;
     }
+
     let history = pooldeck_client::usage_history(&*opened.store, &scope)?;
     let now = ctx.now();
     if ctx.flags.json {
@@ -48,30 +53,16 @@ pub fn top(ctx: &mut CliContext<'_>, args: &TopArgs) -> CliResult {
             &scope, usage, &history, args.range, now,
         ));
     }
-    let rows =
-        [
-            (Resource::Cpu, "CPU cores", 1000),
-            (Resource::Memory, "Memory GiB", 1 << 30),
-            (Resource::Disk, "Disk GiB", 1 << 30),
-        ]
-        .map(|(resource, label, unit)| {
-            let (ratio, series) = (
-                usage.get(resource),
-                history.series(resource, args.range, now),
-            );
-            [
-                label.to_owned(),
-                or_dash(ratio.map(|it| amount(it.used, unit))),
-                or_dash(ratio.map(|it| amount(it.total, unit))),
-                percent(ratio),
-                or_dash(mean(&series).map(|it| format!("{it}%"))),
-                // The points are averages, and the newest one may not include the current value.
-                or_dash(series.iter().flatten().max().map(|peak| {
-                    format!("{}%", ratio.map_or(*peak, |now| now.percent().max(*peak)))
-                })),
-                sparkline(&series),
-            ]
-        });
+
+    let resources = [
+        (Resource::Cpu, "CPU cores", MILLICORES_PER_CORE),
+        (Resource::Memory, "Memory GiB", BYTES_PER_GIB),
+        (Resource::Disk, "Disk GiB", BYTES_PER_GIB),
+    ];
+    let rows = resources.map(|(resource, label, unit)| {
+        let series = history.series(resource, args.range, now);
+        resource_cells(label, unit, usage.get(resource), &series)
+    });
     let range = format!("LAST {}", args.range.label());
     let heading = [
         ("RESOURCE", Left),
@@ -82,14 +73,39 @@ pub fn top(ctx: &mut CliContext<'_>, args: &TopArgs) -> CliResult {
         ("MAX", Right),
         (range.as_str(), Left),
     ];
+
     if Resource::ALL
         .into_iter()
-        .filter_map(|it| usage.get(it))
-        .any(|it| it.partial)
+        .filter_map(|resource| usage.get(resource))
+        .any(|ratio| ratio.partial)
     {
         ctx.warn("servers that did not report are excluded")?;
     }
     ctx.print_all(table(heading, &rows))
+}
+
+/// Formats the row of a resource, from its current `ratio` and its past percentages in `series`.
+fn resource_cells(
+    label: &str,
+    unit: u64,
+    ratio: Option<Ratio>,
+    series: &[Option<u8>],
+) -> [String; 7] {
+    // The points are averages, and the newest one may not include the current value.
+    let peak = series.iter().flatten().max().map(|&peak| match ratio {
+        Some(current) => peak.max(current.percent()),
+        None => peak,
+    });
+
+    [
+        label.to_owned(),
+        or_dash(ratio.map(|ratio| amount(ratio.used, unit))),
+        or_dash(ratio.map(|ratio| amount(ratio.total, unit))),
+        percent(ratio),
+        or_dash(mean(series).map(|mean| format!("{mean}%"))),
+        or_dash(peak.map(|peak| format!("{peak}%"))),
+        sparkline(series),
+    ]
 }
 
 fn current(status: &FleetStatus, scope: &UsageScope) -> CliResult<Utilization> {
@@ -108,7 +124,7 @@ fn current(status: &FleetStatus, scope: &UsageScope) -> CliResult<Utilization> {
 
 /// Returns the rounded mean of the known points.
 fn mean(points: &[Option<u8>]) -> Option<usize> {
-    let known = points.iter().flatten().map(|it| usize::from(*it));
+    let known = points.iter().flatten().map(|point| usize::from(*point));
     let count = known.clone().count();
     (known.sum::<usize>() + count / 2).checked_div(count)
 }
@@ -116,6 +132,8 @@ fn mean(points: &[Option<u8>]) -> Option<usize> {
 /// Draws percentages on a scale from 0 to 100, with `·` for a gap.
 fn sparkline(series: &[Option<u8>]) -> String {
     const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
+
+    // There are 101 percentages, so 100 selects the last bar.
     let cell = |points| mean(points).map_or('·', |percent| BARS[percent * BARS.len() / 101]);
     series.chunks(POINTS_PER_CELL).map(cell).collect()
 }
