@@ -31,6 +31,10 @@ pub const TABS: [(Command, &str); 5] = [
     (Command::History, "History"),
 ];
 
+/// Narrower terminals omit the captain's host from the header.
+const MIN_WIDTH_FOR_HOST: u16 = 120;
+/// Narrower terminals omit the clock from the header.
+const MIN_WIDTH_FOR_CLOCK: u16 = 72;
 const MAX_NOTICE_LINES: usize = 7;
 
 /// Explains that the terminal is smaller than [`MIN_SIZE`].
@@ -65,26 +69,32 @@ pub fn header(ctx: &Context, tab: usize, path: &[String], width: u16) -> Header 
     let theme = ctx.theme();
     let right = indicators(ctx, width);
     let space = usize::from(width).saturating_sub(right.width());
+
     let fleet = &ctx.status.snapshot.fleet;
     let name = fleet.name.as_deref().unwrap_or("fleet");
-    let name = theme.bold(format!(
+    let name_and_id = theme.bold(format!(
         " {} {} ",
         format::short(name, 16),
         fleet.id.short()
     ));
-    let short = theme.bold(format!(" {} ", fleet.id.short()));
-    let rest = space.saturating_sub(short.width());
+    let id_only = theme.bold(format!(" {} ", fleet.id.short()));
+
+    // The navigation is laid out first. The fleet's name is shown only if there is room left.
+    let rest = space.saturating_sub(id_only.width());
     let (mut line, tabs) = if path.is_empty() {
         tab_bar(ctx, tab, rest)
     } else {
         (breadcrumb(ctx, tab, path, rest), Vec::new())
     };
-    let fits = line.width() + name.width() <= space;
-    line.spans.insert(0, if fits { name } else { short });
+    let name_fits = line.width() + name_and_id.width() <= space;
+    line.spans
+        .insert(0, if name_fits { name_and_id } else { id_only });
     let left = line.spans[0].width();
+
     let mut line = truncate(line, space);
     line.push_span(" ".repeat(space - line.width()));
     line.extend(right);
+
     let banner = banner(ctx).map(|(health, text)| {
         truncate(format!(" {text}").into(), width.into()).style(theme.health(health).reversed())
     });
@@ -99,27 +109,48 @@ pub fn header(ctx: &Context, tab: usize, path: &[String], width: u16) -> Header 
 
 /// Returns the tab bar and the columns of each tab. Omits the labels of inactive tabs if they do not fit.
 fn tab_bar(ctx: &Context, active: usize, space: usize) -> (Line<'static>, Vec<Range<usize>>) {
+    let (line, tabs) = layout_tabs(ctx, active, TabLabels::All);
+    if line.width() <= space {
+        return (line, tabs);
+    }
+    layout_tabs(ctx, active, TabLabels::ActiveOnly)
+}
+
+/// Which tabs have a label after their key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TabLabels {
+    All,
+    ActiveOnly,
+}
+
+fn layout_tabs(
+    ctx: &Context,
+    active: usize,
+    labels: TabLabels,
+) -> (Line<'static>, Vec<Range<usize>>) {
     let theme = ctx.theme();
-    let bar = |labels: bool| {
-        let (mut line, mut tabs) = (Line::default(), Vec::new());
-        for (index, (command, label)) in TABS.into_iter().enumerate() {
-            let (key, start) = (ctx.key(command), line.width());
-            if index == active {
-                line.push_span(Span::styled(format!(" {key} {label} "), theme.cursor));
-            } else {
-                line.push_span(theme.muted(format!(" {key} ")));
-                line.extend(labels.then(|| Span::raw(format!("{label} "))));
+    let mut line = Line::default();
+    let mut tabs = Vec::new();
+
+    for (index, (command, label)) in TABS.into_iter().enumerate() {
+        let key = ctx.key(command);
+        let start = line.width();
+
+        if index == active {
+            line.push_span(Span::styled(format!(" {key} {label} "), theme.cursor));
+        } else {
+            line.push_span(theme.muted(format!(" {key} ")));
+            if labels == TabLabels::All {
+                line.push_span(format!("{label} "));
             }
-            if command == Command::Alerts {
-                line.extend(alert_counts(ctx));
-            }
-            tabs.push(start..line.width());
         }
-        (line, tabs)
-    };
-    Some(bar(true))
-        .filter(|(line, _)| line.width() <= space)
-        .unwrap_or_else(|| bar(false))
+        if command == Command::Alerts {
+            line.extend(alert_counts(ctx));
+        }
+
+        tabs.push(start..line.width());
+    }
+    (line, tabs)
 }
 
 /// Counts the unacknowledged alerts: the critical ones, and then the others.
@@ -128,12 +159,16 @@ fn alert_counts(ctx: &Context) -> impl Iterator<Item = Span<'static>> {
         .status
         .alerts
         .iter()
-        .filter(|it| it.acknowledged.is_none());
-    let critical = open.clone().filter(|it| it.health == Health::Down).count();
+        .filter(|alert| alert.acknowledged.is_none());
+    let critical = open
+        .clone()
+        .filter(|alert| alert.health == Health::Down)
+        .count();
     let counts = [
         (Health::Down, critical),
         (Health::Degraded, open.count() - critical),
     ];
+
     let shown = counts.into_iter().filter(|(_, count)| *count > 0);
     shown.map(|(health, count)| {
         Span::styled(
@@ -143,6 +178,7 @@ fn alert_counts(ctx: &Context) -> impl Iterator<Item = Span<'static>> {
     })
 }
 
+/// Returns the tab's name followed by `path`, shortened from the left to fit in `space` columns.
 fn breadcrumb(ctx: &Context, tab: usize, path: &[String], space: usize) -> Line<'static> {
     let theme = ctx.theme();
     let mut line = Line::from(theme.muted(format!(" {}", TABS[tab].1)));
@@ -154,6 +190,7 @@ fn breadcrumb(ctx: &Context, tab: usize, path: &[String], space: usize) -> Line<
         };
         line.extend([theme.muted(" › "), Span::styled(title.clone(), style)]);
     }
+
     while line.width() > space && line.spans.len() > 2 {
         line.spans.remove(0);
     }
@@ -163,25 +200,26 @@ fn breadcrumb(ctx: &Context, tab: usize, path: &[String], space: usize) -> Line<
 /// Returns the mode badges, the captain's status and the clock.
 fn indicators(ctx: &Context, width: u16) -> Line<'static> {
     let theme = ctx.theme();
-    let badges = [
-        (ctx.settings.read_only, "READ-ONLY ", theme.degraded),
-        (ctx.settings.demo, "DEMO ", theme.memory),
-        (ctx.slow_link, "SLOW ", theme.dim),
-    ];
-    let badges = badges.into_iter().filter(|(shown, ..)| *shown);
-    let mut line: Line = badges
-        .map(|(_, text, style)| Span::styled(text, style))
-        .collect();
-    if let Some(captain) = ctx
-        .status
-        .snapshot
-        .captain
-        .as_ref()
-        .filter(|_| width >= 120 && !ctx.is_stale())
+    let mut line = Line::default();
+
+    if ctx.settings.read_only {
+        line.push_span(Span::styled("READ-ONLY ", theme.degraded));
+    }
+    if ctx.settings.demo {
+        line.push_span(Span::styled("DEMO ", theme.memory));
+    }
+    if ctx.slow_link {
+        line.push_span(Span::styled("SLOW ", theme.dim));
+    }
+
+    if let Some(captain) = &ctx.status.snapshot.captain
+        && width >= MIN_WIDTH_FOR_HOST
+        && !ctx.is_stale()
     {
         line.push_span(theme.muted(format!(" captain on {} ", format::short(&captain.host, 20))));
     }
-    if width >= 72 {
+
+    if width >= MIN_WIDTH_FOR_CLOCK {
         let health = if ctx.is_stale() {
             Health::Down
         } else {
@@ -195,7 +233,9 @@ fn indicators(ctx: &Context, width: u16) -> Line<'static> {
     line
 }
 
+/// Returns the warning below the tab bar, if the store fails or no captain is running.
 fn banner(ctx: &Context) -> Option<(Health, String)> {
+    // This comes first: the captain's heartbeat is read from the store, so it looks stale too.
     if let Some(error) = &ctx.read_error {
         return Some((
             Health::Down,
@@ -208,25 +248,28 @@ fn banner(ctx: &Context) -> Option<(Health, String)> {
             format!("Cannot write to the store: {}", error.summary()),
         ));
     }
-    Some(match ctx.status.no_captain_since(ctx.now)? {
-        _ if ctx.is_captain_starting() => (Health::Changing, "Starting the captain…".to_owned()),
-        since => {
-            let since = since.map_or_else(String::new, |at| format!(" since {}", ctx.time(at)));
-            (
-                Health::Down,
-                format!("STALE: no captain{since}. Start one with `pooldeck captain`."),
-            )
-        }
-    })
+
+    let last_heartbeat = ctx.status.no_captain_since(ctx.now)?;
+    if ctx.is_captain_starting() {
+        return Some((Health::Changing, "Starting the captain…".to_owned()));
+    }
+
+    let since = last_heartbeat.map_or_else(String::new, |at| format!(" since {}", ctx.time(at)));
+    Some((
+        Health::Down,
+        format!("STALE: no captain{since}. Start one with `pooldeck captain`."),
+    ))
 }
 
-/// Returns the screen's key hints without those that this dashboard refuses, after the one for a remedy.
+/// Returns the screen's key hints, preceded by "fix" if there is a remedy. Omits the keys that a
+/// read-only or remote dashboard refuses.
 pub fn available_hints(ctx: &Context, screen: &dyn Screen) -> Vec<KeyHint> {
     let mut hints = screen.hints(ctx);
     let has_remedy = !ctx.notice_remedies.is_empty() || !screen.remedies(ctx).is_empty();
     if has_remedy && hints.iter().all(|(command, _)| *command != Command::Fix) {
         hints.insert(0, (Command::Fix, "fix"));
     }
+
     let settings = &ctx.settings;
     hints.retain(|(command, _)| match command {
         Command::Shell => !settings.read_only && !settings.remote,
@@ -237,17 +280,13 @@ pub fn available_hints(ctx: &Context, screen: &dyn Screen) -> Vec<KeyHint> {
     hints
 }
 
-/// Returns the notice, the filter and the key hints. Nothing ever replaces the hints.
-pub fn footer(
-    ctx: &Context,
-    screen: &mut dyn Screen,
-    is_tab: bool,
-    width: u16,
-) -> Vec<Line<'static>> {
+/// Returns the notice, or else the state of the pending change.
+fn notice_lines(ctx: &Context, width: u16) -> Vec<Line<'static>> {
     let theme = ctx.theme();
     let mut text = Paragraphs::new(theme, width.saturating_sub(2));
+
     match (&ctx.notice, &ctx.pending) {
-        // No tick: a completed command, such as a probe, can report bad news.
+        // No check mark: a completed command, such as a probe, can report a problem.
         (Some((Health::Ok, notice)), _) => text.styled(notice, theme.changing),
         (Some((health, notice)), _) => text.finding(*health, notice),
         (None, Some(Pending::Command { .. })) => {
@@ -256,30 +295,52 @@ pub fn footer(
         (None, Some(Pending::Task)) => text.finding(Health::Changing, "Working…"),
         (None, None) => (),
     }
-    let mut lines = text.limit(MAX_NOTICE_LINES);
+    text.limit(MAX_NOTICE_LINES)
+}
+
+/// Returns the notice, the filter and the key hints. Nothing ever replaces the hints.
+pub fn footer(
+    ctx: &Context,
+    screen: &mut dyn Screen,
+    is_tab: bool,
+    width: u16,
+) -> Vec<Line<'static>> {
+    let theme = ctx.theme();
+    let mut lines = notice_lines(ctx, width);
     let is_popup = screen.kind() == ScreenKind::Popup;
+
+    // The pinned hints say how to leave the screen, and are kept at any width.
     let mut hints = available_hints(ctx, screen);
     let mut pinned = match screen.kind() {
         _ if is_tab => vec![(Command::Help, "help"), (Command::Close, "quit")],
         ScreenKind::Page => vec![(Command::Help, "help"), (Command::Back, "back")],
         ScreenKind::Form | ScreenKind::Popup => vec![(Command::Back, "back")],
     };
-    if let Some(filter) = screen.filter().filter(|it| it.is_active() && !is_popup) {
+
+    if let Some(filter) = screen.filter()
+        && filter.is_active()
+        && !is_popup
+    {
         let mut line = Line::from(Span::styled("Filter ", theme.degraded));
         line.extend(filter.input.line(theme, 30, filter.editing, ""));
         lines.push(line);
+
         pinned = vec![(Command::Back, "clear filter")];
         if filter.editing {
             hints = vec![(Command::Open, "keep filter")];
         }
     }
+
+    // The screen's own keys are ignored while a change is pending.
     if let Some(pending) = &ctx.pending {
         hints.clear();
-        hints.extend(
-            matches!(pending, Pending::Command { .. }).then_some((Command::Back, "withdraw")),
-        );
+        if matches!(pending, Pending::Command { .. }) {
+            hints.push((Command::Back, "withdraw"));
+        }
         pinned = vec![(Command::Quit, "quit")];
     }
+
+    // The hints are ordered by importance, so drop them from the end until the line fits.
     loop {
         let line = key_hints(ctx, &[&hints[..], &pinned].concat());
         if line.width() < width.into() || hints.pop().is_none() {
@@ -287,6 +348,7 @@ pub fn footer(
             break;
         }
     }
+
     for line in &mut lines {
         line.spans.insert(0, " ".into());
     }
@@ -304,6 +366,8 @@ pub fn key_hints(ctx: &Context, hints: &[KeyHint]) -> Line<'static> {
             line.extend([format!(" {label}").into(), "  ".into()]);
         }
     }
+
+    // Remove the separator after the last hint.
     line.spans.pop();
     line
 }

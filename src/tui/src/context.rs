@@ -84,6 +84,7 @@ pub enum Pending {
     Task,
 }
 
+/// The data that screens display, and the navigation and effects that they have requested.
 pub struct Context {
     pub settings: Settings,
     pub status: Arc<FleetStatus>,
@@ -105,6 +106,7 @@ pub struct Context {
     pub pending: Option<Pending>,
     pub read_error: Option<Diagnostic>,
     pub write_error: Option<Diagnostic>,
+    /// When this dashboard last tried to start a captain. Cleared once one runs or the attempt fails.
     pub captain_started: Option<Timestamp>,
     pub slow_link: bool,
     /// False while a stalled terminal delays the latest frame.
@@ -113,6 +115,7 @@ pub struct Context {
     pub urgent: bool,
     pub effects: Vec<Effect>,
     pub navigation: Vec<Navigation>,
+    /// When the current [`INPUT_GUARD`] period began.
     guard_started: Timestamp,
     last_ticket: u64,
 }
@@ -173,7 +176,9 @@ impl Context {
     /// Returns percentages for the current range; empty until the history has been read.
     pub fn series(&self, scope: &UsageScope, resource: Resource) -> Vec<Option<u8>> {
         let history = self.history.get(scope);
-        history.map_or_else(Vec::new, |it| it.series(resource, self.range, self.now))
+        history.map_or_else(Vec::new, |history| {
+            history.series(resource, self.range, self.now)
+        })
     }
 
     pub fn is_captain_starting(&self) -> bool {
@@ -198,6 +203,7 @@ impl Context {
         self.navigation.push(Navigation::Pop);
     }
 
+    /// Replaces the notice above the key hints.
     pub fn notify(&mut self, health: Health, text: &str) {
         self.notice = Some((health, self.hint(text)));
         self.notice_remedies.clear();
@@ -214,6 +220,7 @@ impl Context {
         self.notify(Health::Degraded, text);
     }
 
+    /// Shows `error` as the notice, and offers its remedies on the fix key.
     pub fn report(&mut self, error: &Diagnostic) {
         self.notify(Health::Down, &error.to_string());
         self.notice_remedies = error.remedies().to_vec();
@@ -235,7 +242,7 @@ impl Context {
         true
     }
 
-    /// Call when content that can be confirmed has changed. See [`INPUT_GUARD`].
+    /// Refuses confirmations for [`INPUT_GUARD`]. Call when content that can be confirmed has changed.
     pub const fn restart_guard(&mut self) {
         self.guard_started = self.now;
         self.urgent = true;
@@ -243,18 +250,22 @@ impl Context {
 
     /// Starts a change that the user has confirmed, provided that they can have seen it.
     pub fn confirm(&mut self, effect: Effect) {
-        if !self.display_current || self.now.duration_since(self.guard_started).abs() < INPUT_GUARD
-        {
-            return self
-                .warn("Not confirmed: the screen had just changed. Review it and try again.");
+        // With the absolute value, a clock that was set back does not block confirmations.
+        let shown_for = self.now.duration_since(self.guard_started).abs();
+        if !self.display_current || shown_for < INPUT_GUARD {
+            self.warn("Not confirmed: the screen had just changed. Review it and try again.");
+            return;
         }
+
+        // This process commits a direct command itself, so it does not wait for the captain.
         let pending = match &effect {
-            Effect::Submit(it) if !it.kind.is_direct() => Pending::Command {
+            Effect::Submit(submission) if !submission.kind.is_direct() => Pending::Command {
                 key: None,
                 since: self.now,
             },
             _ => Pending::Task,
         };
-        self.pending = self.emit(effect).then_some(pending);
+        let is_started = self.emit(effect);
+        self.pending = is_started.then_some(pending);
     }
 }

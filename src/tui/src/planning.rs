@@ -54,8 +54,15 @@ impl Query for Failure {
 
 /// Drops intermediate requests, so that fast typing builds no backlog.
 pub struct Planning<Q = Request> {
+    /// The latest request.
     wanted: Option<Q>,
-    running: Option<(u64, Q)>,
+    running: Option<Running<Q>>,
+}
+
+/// A request whose result has not arrived yet.
+struct Running<Q> {
+    ticket: u64,
+    request: Q,
 }
 
 impl<Q> Default for Planning<Q> {
@@ -79,19 +86,27 @@ impl<Q: Query> Planning<Q> {
     /// Returns the result in `msg` if it answers the latest request.
     pub fn receive(&mut self, ctx: &mut Context, msg: &Msg) -> Option<PlanResult<Q::Output>> {
         let (ticket, result) = Q::result(msg)?;
-        let (_, request) = self.running.take_if(|(running, _)| *running == ticket)?;
-        if self.wanted == Some(request) {
+        let finished = self.running.take_if(|running| running.ticket == ticket)?;
+        if self.wanted == Some(finished.request) {
             return Some(result.clone());
         }
+
+        // The request changed in the meantime, so this result is obsolete.
         self.start(ctx);
         None
     }
 
+    /// Starts the latest request, unless one is still running.
     fn start(&mut self, ctx: &mut Context) {
-        if let (None, Some(request)) = (&self.running, &self.wanted) {
+        if self.running.is_none()
+            && let Some(request) = &self.wanted
+        {
             let ticket = ctx.ticket();
             ctx.emit(request.clone().effect(ticket));
-            self.running = Some((ticket, request.clone()));
+            self.running = Some(Running {
+                ticket,
+                request: request.clone(),
+            });
         }
     }
 }
