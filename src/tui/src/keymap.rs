@@ -4,6 +4,7 @@ use std::fmt;
 
 use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 
+/// Defines [`Command`] from rows of a variant, its default keys and its help text.
 macro_rules! commands {
     ($($command:ident $keys:literal $help:literal,)*) => {
         /// What a key does. `keys.yaml` refers to it by its name in kebab case.
@@ -101,6 +102,7 @@ pub struct Key {
     pub ctrl: bool,
 }
 
+/// The name in `keys.yaml`, the label on screen and the code of each special key.
 const NAMED_KEYS: [(&str, &str, KeyCode); 14] = [
     ("enter", "Enter", KeyCode::Enter),
     ("esc", "Esc", KeyCode::Esc),
@@ -123,6 +125,7 @@ impl Key {
     pub fn named(name: &str) -> Option<Self> {
         let lower = name.to_ascii_lowercase();
         let ctrl = lower.strip_prefix("ctrl-");
+
         let code = if let Some(letter) = ctrl {
             KeyCode::Char(letter.parse().ok().filter(char::is_ascii_lowercase)?)
         } else if let Ok(character) = name.parse() {
@@ -130,14 +133,13 @@ impl Key {
         } else if let Some((.., code)) = NAMED_KEYS.iter().find(|(known, ..)| *known == lower) {
             *code
         } else {
-            KeyCode::F(
-                lower
-                    .strip_prefix('f')?
-                    .parse()
-                    .ok()
-                    .filter(|n| (1..=12).contains(n))?,
-            )
+            let number = lower.strip_prefix('f')?.parse().ok()?;
+            if !(1..=12).contains(&number) {
+                return None;
+            }
+            KeyCode::F(number)
         };
+
         Some(Self {
             code,
             ctrl: ctrl.is_some(),

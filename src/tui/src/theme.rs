@@ -80,8 +80,10 @@ impl Theme {
         }
     }
 
+    /// Like [`Self::new`], with indexes into the 256-colour palette.
     const fn indexed(indexes: [u8; 6], dim: Style) -> Self {
-        let (mut colours, mut i) = ([Color::Reset; 6], 0);
+        let mut colours = [Color::Reset; 6];
+        let mut i = 0;
         while i < colours.len() {
             colours[i] = Color::Indexed(indexes[i]);
             i += 1;
@@ -99,9 +101,10 @@ impl Theme {
 
     /// Resolves a `--theme` value. Returns `None` if it looks like a file path.
     pub fn from_flag(value: &str) -> Result<Option<Self>, Diagnostic> {
-        (!value.contains(['/', '.']))
-            .then(|| Self::named(value))
-            .transpose()
+        if value.contains(['/', '.']) {
+            return Ok(None);
+        }
+        Self::named(value).map(Some)
     }
 
     /// Returns every style with its key in `theme.yaml`.
@@ -181,15 +184,22 @@ impl Appearance {
     /// and selects ASCII unless the locale is UTF-8.
     pub fn detect(environment: impl Fn(&str) -> Option<String>) -> Self {
         let var = |name: &str| environment(name).filter(|value| !value.is_empty());
-        let locale = ["LC_ALL", "LC_CTYPE", "LANG"].into_iter().find_map(var);
-        let locale = locale.unwrap_or_default().to_ascii_lowercase();
+        let locale = ["LC_ALL", "LC_CTYPE", "LANG"]
+            .into_iter()
+            .find_map(var)
+            .unwrap_or_default()
+            .to_ascii_lowercase();
+
         let theme = if var("NO_COLOR").is_some() {
             Theme::MONO
-        } else if var("COLORFGBG").is_some_and(|it| it.ends_with(";15") || it.ends_with(";7")) {
+        } else if var("COLORFGBG")
+            .is_some_and(|colours| colours.ends_with(";15") || colours.ends_with(";7"))
+        {
             Theme::LIGHT
         } else {
             Theme::PALETTE
         };
+
         Self {
             theme,
             ascii: !locale.contains("utf-8") && !locale.contains("utf8"),

@@ -16,10 +16,13 @@ const RESERVED: [Command; 4] = [Command::Back, Command::Close, Command::Open, Co
 pub fn parse_keys(text: &str) -> Result<KeyMap, Diagnostic> {
     let mut map = KeyMap::default();
     let commands = || Command::ALL.iter().copied();
+
     for (name, keys) in parse_settings(text)? {
         let command = commands()
             .find(|command| command.name() == name)
             .ok_or_else(|| unknown("command", &name, commands().map(Command::name)))?;
+
+        // The user's keys replace the defaults, or are added to those of a reserved command.
         map.0
             .retain(|(_, bound)| *bound != command || RESERVED.contains(bound));
         for key in keys {
@@ -27,6 +30,8 @@ pub fn parse_keys(text: &str) -> Result<KeyMap, Diagnostic> {
             map.0.push((key, command));
         }
     }
+
+    // Conflicts are checked after all overrides, so that two commands can swap their keys.
     for &(key, command) in &map.0 {
         if let Some(other) = map.command(key).filter(|other| *other != command) {
             let message = format!(
@@ -40,6 +45,7 @@ pub fn parse_keys(text: &str) -> Result<KeyMap, Diagnostic> {
     Ok(map)
 }
 
+/// Parses a key name, and checks that it is safe to bind to `command`.
 fn parse_key(command: Command, name: &str) -> Result<Key, Diagnostic> {
     let key = Key::named(name).ok_or_else(|| {
         Diagnostic::invalid_input(
@@ -47,6 +53,7 @@ fn parse_key(command: Command, name: &str) -> Result<Key, Diagnostic> {
             "examples: k, K, ctrl-r, space, pgup, f5",
         )
     })?;
+
     // Typed confirmations are lower case, so typing one cannot press this key.
     if command == Command::Confirm && !matches!(key.code, KeyCode::Char('A'..='Z')) {
         return Err(Diagnostic::invalid_input(

@@ -42,31 +42,53 @@ impl UserConfig {
             .map(PathBuf::from)
             .filter(|path| path.is_absolute())
             .or_else(|| var("HOME").map(|home| Path::new(&home).join(".config")));
-        let existing = |name: &str| {
-            let path = dir.as_ref()?.join("pooldeck").join(name);
-            path.exists().then_some(path)
-        };
-        let load_theme = |path: PathBuf| load_file(&path, |text| parse_theme(text, default));
-        let theme = match selected
+
+        let load_theme = |path: &Path| load_file(path, |text| parse_theme(text, default));
+        let selected = selected
             .map(str::to_owned)
-            .or_else(|| var("POOLDECK_THEME"))
+            .or_else(|| var("POOLDECK_THEME"));
+        let theme = if let Some(name) = selected {
+            match Theme::from_flag(&name) {
+                Ok(Some(built_in)) => Ok(built_in),
+                Ok(None) => load_theme(Path::new(&name)),
+                Err(error) => Err(error),
+            }
+        } else if default != Theme::MONO
+            && let Some(path) = existing_file(dir.as_deref(), "theme.yaml")
         {
-            Some(name) => Theme::from_flag(&name)
-                .and_then(|built_in| built_in.map_or_else(|| load_theme(name.into()), Ok)),
-            None if default == Theme::MONO => Ok(default),
-            None => existing("theme.yaml").map_or(Ok(default), load_theme),
+            load_theme(&path)
+        } else {
+            Ok(default)
         };
-        let keys = existing("keys.yaml")
-            .map_or(Ok(KeyMap::default()), |path| load_file(&path, parse_keys));
-        let errors = [theme.as_ref().err(), keys.as_ref().err()];
+
+        let keys = match existing_file(dir.as_deref(), "keys.yaml") {
+            Some(path) => load_file(&path, parse_keys),
+            None => Ok(KeyMap::default()),
+        };
+
+        let mut errors = Vec::new();
+        if let Err(error) = &theme {
+            errors.push(error.clone());
+        }
+        if let Err(error) = &keys {
+            errors.push(error.clone());
+        }
+
         Self {
-            errors: errors.into_iter().flatten().cloned().collect(),
+            errors,
             theme: theme.unwrap_or(default),
             keys: keys.unwrap_or_default(),
         }
     }
 }
 
+/// Returns the path of one of pooldeck's configuration files, if it exists.
+fn existing_file(config_home: Option<&Path>, name: &str) -> Option<PathBuf> {
+    let path = config_home?.join("pooldeck").join(name);
+    path.exists().then_some(path)
+}
+
+/// Reads and parses a file, and names it in any error.
 fn load_file<T>(
     path: &Path,
     parse: impl Fn(&str) -> Result<T, Diagnostic>,
@@ -75,11 +97,12 @@ fn load_file<T>(
         Diagnostic::new(ErrorKind::Io, format!("failed to read {}", path.display()))
             .with_cause(error)
     })?;
+
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     parse(&text).map_err(|error| error.context(name))
 }
 
-/// Rejects special files, since reading a FIFO would block forever.
+/// Reads a file of at most [`MAX_FILE_BYTES`]. Rejects special files, since a FIFO would block forever.
 fn read_small_file(path: &Path) -> io::Result<String> {
     let metadata = fs::metadata(path)?;
     if !metadata.is_file() || MAX_FILE_BYTES < metadata.len() {
@@ -91,13 +114,10 @@ fn read_small_file(path: &Path) -> io::Result<String> {
 /// Parses `NAME: VALUE` and `NAME: [VALUE, ...]` entries, each with at least one value.
 fn parse_settings(text: &str) -> Result<Vec<(String, Vec<String>)>, Diagnostic> {
     const HINT: &str = "write `NAME: VALUE` or `NAME: [VALUE, VALUE]`, and quote values with `#`";
-    let scalar = |value: &Value| match value {
-        Value::String(text) => Some(text.clone()),
-        Value::Number(number) => Some(number.to_string()),
-        _ => None,
-    };
+
     let mapping: Option<Mapping> = serde_yaml::from_str(text)
         .map_err(|error| Diagnostic::invalid_input("invalid YAML", HINT).with_cause(error))?;
+
     let mut settings = Vec::new();
     for (name, value) in mapping.unwrap_or_default() {
         let name = scalar(&name).unwrap_or_default();
@@ -110,6 +130,15 @@ fn parse_settings(text: &str) -> Result<Vec<(String, Vec<String>)>, Diagnostic> 
         settings.push((name, values));
     }
     Ok(settings)
+}
+
+/// Returns the text of a YAML string or number.
+fn scalar(value: &Value) -> Option<String> {
+    match value {
+        Value::String(text) => Some(text.clone()),
+        Value::Number(number) => Some(number.to_string()),
+        _ => None,
+    }
 }
 
 /// Reports an unknown `name` and suggests the closest of `known`.
@@ -139,7 +168,7 @@ mod tests {
             fs::write(dir.join(name), text).unwrap();
         }
         let vars = [vars, &[("XDG_CONFIG_HOME", home.path().to_str().unwrap())]].concat();
-        let env = |name: &str| Some(vars.iter().find(|it| it.0 == name)?.1.to_owned());
+        let env = |name: &str| Some(vars.iter().find(|var| var.0 == name)?.1.to_owned());
         UserConfig::load(Appearance::detect(env).theme, selected, env)
     }
 

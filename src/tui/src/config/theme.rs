@@ -25,6 +25,7 @@ const COLOURS: [(&str, Color); 17] = [
     ("bright-cyan", Color::LightCyan),
     ("bright-white", Color::White),
 ];
+
 const ATTRIBUTES: [(&str, Modifier); 6] = [
     ("plain", Modifier::empty()),
     ("bold", Modifier::BOLD),
@@ -41,7 +42,10 @@ const ATTRIBUTES: [(&str, Modifier); 6] = [
 pub fn parse_theme(text: &str, default: Theme) -> Result<Theme, Diagnostic> {
     reject_unquoted_colours(text)?;
     let mut settings = parse_settings(text)?;
+
+    // `base` replaces the whole theme, so it must be applied before the overrides.
     settings.sort_by_key(|(name, _)| name != "base");
+
     let mut theme = default;
     for (name, values) in settings {
         let value = values.join(" ");
@@ -49,14 +53,16 @@ pub fn parse_theme(text: &str, default: Theme) -> Result<Theme, Diagnostic> {
             theme = Theme::named(&value)?;
             continue;
         }
+
         let known = theme.roles().map(|(role, _)| role);
         let (_, style) = theme
             .roles()
             .into_iter()
             .find(|(role, _)| *role == name)
             .ok_or_else(|| unknown("role", &name, known))?;
-        *style = parse_style(&value).map_err(|it| it.context(&name))?;
+        *style = parse_style(&value).map_err(|error| error.context(&name))?;
     }
+
     if !has_distinct_cursor(theme) {
         return Err(Diagnostic::invalid_input(
             "the cursor row would not stand out",
@@ -70,22 +76,25 @@ pub fn parse_theme(text: &str, default: Theme) -> Result<Theme, Diagnostic> {
 fn parse_style(text: &str) -> Result<Style, Diagnostic> {
     let mut style = Style::new();
     let mut background = false;
+
     for word in text.split_whitespace() {
-        let attribute = ATTRIBUTES.iter().find(|(name, _)| *name == word);
-        match (attribute, parse_colour(word)) {
-            _ if word == "on" => background = true,
-            (Some((_, modifier)), _) => style = style.add_modifier(*modifier),
-            (_, Some(colour)) if background => style = style.bg(colour),
-            (_, Some(colour)) => style = style.fg(colour),
-            (None, None) => {
-                let known = COLOURS
-                    .iter()
-                    .map(|it| it.0)
-                    .chain(ATTRIBUTES.map(|it| it.0));
-                return Err(unknown("style", word, known));
-            }
+        if word == "on" {
+            background = true;
+        } else if let Some((_, modifier)) = ATTRIBUTES.iter().find(|(name, _)| *name == word) {
+            style = style.add_modifier(*modifier);
+        } else if let Some(colour) = parse_colour(word) {
+            style = if background {
+                style.bg(colour)
+            } else {
+                style.fg(colour)
+            };
+        } else {
+            let colours = COLOURS.iter().map(|(name, _)| *name);
+            let attributes = ATTRIBUTES.map(|(name, _)| name);
+            return Err(unknown("style", word, colours.chain(attributes)));
         }
     }
+
     if style.fg.is_some() && style.fg == style.bg {
         let message = "text and background have the same colour";
         return Err(Diagnostic::invalid_input(message, "change one of them"));
@@ -98,14 +107,17 @@ fn parse_colour(word: &str) -> Option<Color> {
     if let Some(hex) = word.strip_prefix('#').filter(|hex| hex.len() == 6) {
         return u32::from_str_radix(hex, 16).ok().map(Color::from_u32);
     }
-    let named = COLOURS.iter().find(|it| it.0 == word).map(|it| it.1);
-    named.or_else(|| word.parse().ok().map(Color::Indexed))
+    if let Some((_, colour)) = COLOURS.iter().find(|(name, _)| *name == word) {
+        return Some(*colour);
+    }
+    word.parse().ok().map(Color::Indexed)
 }
 
-/// Keys act on the cursor row, so it must be legible and differ from every other style.
+/// Returns whether the cursor row is legible and differs from every other style. Keys act on that
+/// row, so the user must be able to find it.
 fn has_distinct_cursor(mut theme: Theme) -> bool {
     let cursor = theme.cursor;
-    let is_set = |colour: Option<Color>| colour.is_some_and(|it| it != Color::Reset);
+    let is_set = |colour: Option<Color>| colour.is_some_and(|colour| colour != Color::Reset);
     let visible = if is_set(cursor.bg) {
         is_set(cursor.fg)
     } else {
@@ -113,19 +125,18 @@ fn has_distinct_cursor(mut theme: Theme) -> bool {
             .add_modifier
             .intersects(Modifier::REVERSED | Modifier::UNDERLINED)
     };
-    visible
-        && theme
-            .roles()
-            .iter()
-            .filter(|(_, style)| **style == cursor)
-            .count()
-            == 1
+
+    // The cursor is itself one of the roles.
+    let roles = theme.roles();
+    let is_unique = roles.iter().filter(|(_, style)| **style == cursor).count() == 1;
+    visible && is_unique
 }
 
-/// YAML reads an unquoted `#rrggbb` as a comment, which would silently drop the colour.
+/// Rejects an unquoted `#rrggbb`. YAML reads it as a comment, which would silently drop the colour.
 fn reject_unquoted_colours(text: &str) -> Result<(), Diagnostic> {
     let unquoted = text.lines().filter(|line| !line.contains(['"', '\'']));
-    let mut comments = unquoted.filter_map(|line| line.split(' ').find(|it| it.starts_with('#')));
+    let mut comments =
+        unquoted.filter_map(|line| line.split(' ').find(|word| word.starts_with('#')));
     match comments.find(|word| parse_colour(word).is_some()) {
         Some(word) => Err(Diagnostic::invalid_input(
             format!("`{word}` starts a YAML comment"),
