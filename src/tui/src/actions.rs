@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use pooldeck_model::{
-    ConnectErrorKind, Hint, PoolName, PoolUpdate, Role, RunId, ServerName, ServerState,
+    ConnectErrorKind, Hint, Pool, PoolName, PoolUpdate, Role, RunId, ServerName, ServerState,
     addon::AddonName, host::power::PowerAction, suggest,
 };
 use pooldeck_planner::ops::{
@@ -37,6 +37,7 @@ use crate::{
         pool_usage::PoolUsagePage,
         review::Review,
         run::RunPage,
+        what_if::WhatIfPage,
     },
 };
 
@@ -67,7 +68,7 @@ impl Group {
 
     /// Puts each of `actions` in this group.
     fn of(self, actions: impl IntoIterator<Item = Action>) -> impl Iterator<Item = Action> {
-        actions.into_iter().map(move |it| it.group(self))
+        actions.into_iter().map(move |action| action.group(self))
     }
 }
 
@@ -104,6 +105,7 @@ impl Action {
         }
     }
 
+    /// Does what choosing the action stands for, such as opening its screen.
     pub fn activate(self, ctx: &mut Context) {
         match self.activation {
             Activation::Lazy(build) => build(ctx).activate(ctx),
@@ -118,6 +120,7 @@ impl Action {
         if !ctx.settings.demo {
             return self;
         }
+
         Self {
             label: format!("{} (not in the demo)", self.label),
             activation: Activation::Refusal(
@@ -127,6 +130,7 @@ impl Action {
         }
     }
 
+    /// Returns an action that opens `dialog` and is labelled with its title.
     pub(crate) fn dialog(dialog: Dialog) -> Self {
         Self::new(dialog.title.clone(), dialog)
     }
@@ -199,6 +203,7 @@ impl Target {
         }
     }
 
+    /// Returns the text that the copy key copies. Unlike [`Self::name`], it lists every server.
     pub fn clipboard_text(&self, ctx: &Context) -> String {
         match self {
             Self::Servers(servers) => servers
@@ -207,13 +212,13 @@ impl Target {
                 .collect::<Vec<_>>()
                 .join(" "),
             Self::Pool(_, Some(server)) => server.to_string(),
-            Self::Alert(id) => {
-                let alert = ctx.status.alert(id);
-                alert.map_or_else(
-                    || self.name(),
-                    |it| format!("{}: {}; {}", it.subject, it.message, ctx.hint(&it.hint)),
-                )
-            }
+            Self::Alert(id) => match ctx.status.alert(id) {
+                Some(alert) => {
+                    let hint = ctx.hint(&alert.hint);
+                    format!("{}: {}; {hint}", alert.subject, alert.message)
+                }
+                None => self.name(),
+            },
             _ => self.name(),
         }
     }
@@ -227,13 +232,16 @@ impl Target {
                 let mut pools = servers
                     .iter()
                     .map(|name| status.server(name)?.pool.as_ref());
-                pools
-                    .next()?
-                    .filter(|first| pools.all(|it| it == Some(first)))?
+                let first = pools.next().flatten()?;
+                if pools.any(|pool| pool != Some(first)) {
+                    return None;
+                }
+                first
             }
             Self::Run(id, _) => status.run(*id)?.plan().request.pool()?,
             Self::Alert(id) => return Self::from(status.alert(id)?).pool(status),
         };
+
         status.pool(name).map(|row| row.name.clone())
     }
 
@@ -245,15 +253,20 @@ impl Target {
         actions.extend(self.own_actions(ctx));
         actions.extend(Group::Inspect.of(crate::logs::for_target(ctx, self)));
         actions.push(forms::all_commands(ctx, self).group(Group::Fleet));
-        actions.sort_by_key(|it| it.group);
+
+        // The sort is stable, so each group keeps the order in which its actions were added.
+        actions.sort_by_key(|action| action.group);
         actions
     }
 
+    /// Returns the actions other than remedies, logs and "All commands". An alert inherits these
+    /// from its subject.
     fn own_actions(&self, ctx: &Context) -> Vec<Action> {
         let status = &ctx.status;
         let mut actions: Vec<_> = Group::Respond
             .of(automation::proposals(ctx, self))
             .collect();
+
         match self {
             Self::Fleet => (),
             Self::Addon(pool, name) => {
@@ -263,81 +276,33 @@ impl Target {
             }
             Self::Pool(name, server) => {
                 actions.extend(for_pool(ctx, name));
-                let of_server =
-                    |it: &ServerName| for_servers(ctx, &[it.clone()].into(), Some(name));
-                actions.extend(Group::Node.of(server.iter().flat_map(of_server)));
+                if let Some(server) = server {
+                    let selected = BTreeSet::from([server.clone()]);
+                    actions.extend(Group::Node.of(for_servers(ctx, &selected, Some(name))));
+                }
             }
             Self::Servers(servers) => {
                 actions.extend(for_servers(ctx, servers, self.pool(status).as_ref()));
             }
             Self::Run(id, server) => {
-                let of_run = status
-                    .run(*id)
-                    .map(|run| for_run(ctx, run, server.as_ref()));
-                actions.extend(Group::Respond.of(of_run.unwrap_or_default()));
+                if let Some(run) = status.run(*id) {
+                    actions.extend(Group::Respond.of(for_run(ctx, run, server.as_ref())));
+                }
             }
             Self::Alert(id) => {
                 if let Some(alert) = status.alert(id) {
-                    let action = acknowledgement(ctx, alert).map(|it| it.key(Command::Acknowledge));
-                    actions.extend(Group::Respond.of(action));
+                    if let Some(action) = acknowledgement(ctx, alert) {
+                        actions.push(action.key(Command::Acknowledge).group(Group::Respond));
+                    }
                     actions.extend(Self::from(alert).own_actions(ctx));
                 }
             }
         }
-        let new_pool = Action::new("New pool", Picker::create(Vec::new()));
-        let new_pool = new_pool.key(Command::NewPool).group(Group::Fleet);
-        let general = self.pool(status).map(|name| resize(status, &name));
-        for action in general.into_iter().chain([new_pool]) {
-            if actions.iter().all(|it| it.shortcut != action.shortcut) {
-                actions.push(action);
-            }
-        }
-        if actions
-            .iter()
-            .all(|it| it.shortcut != Some(Command::WhatIf))
-        {
-            let failed = match self {
-                Self::Servers(servers) => servers.iter().cloned().collect(),
-                _ => Vec::new(),
-            };
-            let page = crate::screens::what_if::WhatIfPage::new(failed);
-            actions.push(
-                Action::new("What if a zone or server fails", page)
-                    .key(Command::WhatIf)
-                    .group(Group::Inspect),
-            );
-        }
+
+        self.add_default_shortcuts(status, &mut actions);
+
         if matches!(self, Self::Fleet | Self::Pool(_, None)) {
-            let fields = ["pool", "fit", "survive", "control_planes", "vip"];
-            actions.extend(Group::Fleet.of(forms::named(
-                ctx,
-                "New pool to fit pods".to_owned(),
-                "pool create",
-                &[],
-                &fields,
-            )));
-            let settings = forms::named(ctx, "Fleet settings".to_owned(), "fleet set", &[], &[]);
-            actions.extend(Group::Fleet.of(settings));
-            for (label, path) in [
-                ("Shut down the fleet", "fleet shutdown"),
-                ("Start the fleet", "fleet start"),
-            ] {
-                actions.extend(Group::Fleet.of(forms::named(
-                    ctx,
-                    label.to_owned(),
-                    path,
-                    &[],
-                    &[],
-                )));
-            }
-            // Its lower half has the usage of all pools.
-            let shortcut = matches!(self, Self::Fleet).then_some(Command::Usage);
-            actions.push(Action {
-                shortcut,
-                ..crate::capacity::action().group(Group::Fleet)
-            });
-            actions.push(crate::deadlines::action().group(Group::Fleet));
-            actions.extend(Group::Fleet.of(crate::tokens::actions(ctx)));
+            actions.extend(Group::Fleet.of(self.fleet_actions(ctx)));
         }
         if matches!(self, Self::Fleet | Self::Pool(_, None) | Self::Run(..)) {
             actions.push(crate::logs::support_bundle().group(Group::Fleet));
@@ -345,12 +310,75 @@ impl Target {
         actions.extend(crate::vms::actions(ctx, self));
         actions
     }
+
+    /// Adds "Resize", "New pool" and "What if", unless another action already has that key.
+    fn add_default_shortcuts(&self, status: &FleetStatus, actions: &mut Vec<Action>) {
+        if let Some(pool) = self.pool(status)
+            && !has_shortcut(actions, Command::Resize)
+        {
+            actions.push(resize(status, &pool));
+        }
+
+        if !has_shortcut(actions, Command::NewPool) {
+            let new_pool = Action::new("New pool", Picker::create(Vec::new()));
+            actions.push(new_pool.key(Command::NewPool).group(Group::Fleet));
+        }
+
+        if !has_shortcut(actions, Command::WhatIf) {
+            let failed = match self {
+                Self::Servers(servers) => servers.iter().cloned().collect(),
+                _ => Vec::new(),
+            };
+            let what_if = Action::new("What if a zone or server fails", WhatIfPage::new(failed));
+            actions.push(what_if.key(Command::WhatIf).group(Group::Inspect));
+        }
+    }
+
+    /// Returns the actions on the fleet as a whole.
+    fn fleet_actions(&self, ctx: &Context) -> Vec<Action> {
+        let mut actions = Vec::new();
+
+        let label = "New pool to fit pods".to_owned();
+        let fields = ["pool", "fit", "survive", "control_planes", "vip"];
+        actions.extend(forms::named(ctx, label, "pool create", &[], &fields));
+
+        for (label, path) in [
+            ("Fleet settings", "fleet set"),
+            ("Shut down the fleet", "fleet shutdown"),
+            ("Start the fleet", "fleet start"),
+        ] {
+            actions.extend(forms::named(ctx, label.to_owned(), path, &[], &[]));
+        }
+
+        // With no pool selected, the usage key opens this page, which has the usage of all pools.
+        let mut capacity = crate::capacity::action();
+        if matches!(self, Self::Fleet) {
+            capacity = capacity.key(Command::Usage);
+        }
+        actions.push(capacity);
+
+        actions.push(crate::deadlines::action());
+        actions.extend(crate::tokens::actions(ctx));
+        actions
+    }
+}
+
+fn has_shortcut(actions: &[Action], shortcut: Command) -> bool {
+    actions
+        .iter()
+        .any(|action| action.shortcut == Some(shortcut))
 }
 
 /// Lists a few servers and counts the rest.
 pub fn names<'a>(servers: impl IntoIterator<Item = &'a ServerName>) -> String {
+    const MAX_LISTED: usize = 5;
+
     let mut servers = servers.into_iter();
-    let listed: Vec<&str> = servers.by_ref().take(5).map(ServerName::as_str).collect();
+    let listed: Vec<&str> = servers
+        .by_ref()
+        .take(MAX_LISTED)
+        .map(ServerName::as_str)
+        .collect();
     match servers.count() {
         0 => listed.join(", "),
         more => format!("{} and {more} more", listed.join(", ")),
@@ -375,50 +403,58 @@ fn patch(ctx: &Context, subject: &str, reboot: &Hint) -> Option<Action> {
     })
 }
 
+/// Returns the actions on a pool, or none if it does not exist.
 fn for_pool(ctx: &Context, name: &PoolName) -> Vec<Action> {
     let status = &ctx.status;
     let Some(pool) = status.snapshot.fleet.pools.get(name) else {
         return Vec::new();
     };
     let mut actions = Vec::new();
-    actions.extend(status.open_run_of(name).map(|run| {
-        Action::new(format!("Follow run {}", run.id()), RunPage::new(run.id()))
-            .group(Group::Respond)
-    }));
+
+    if let Some(run) = status.open_run_of(name) {
+        let follow = Action::new(format!("Follow run {}", run.id()), RunPage::new(run.id()));
+        actions.push(follow.group(Group::Respond));
+    }
     actions.push(resize(status, name));
     actions.extend(forms::for_pool(pool));
+
     let addons = Action::new(format!("Add-ons of {name}"), AddonsPage::new(name.clone()));
     actions.extend(Group::Software.of([
         crate::upgrades::action(ctx, pool),
         addons.key(Command::Addons),
     ]));
-    actions.extend(Group::Software.of(patch(
-        ctx,
-        name.as_str(),
-        &suggest!("pool reboot", "{name} --update-os --if-needed"),
-    )));
-    actions.extend(pool.backups.as_ref().and_then(|backups| {
-        let from = backups.target.destination.to_string();
-        let fixed = [
-            ("pool", name.to_string()),
-            ("from", from),
-            ("verify_only", String::new()),
-        ];
-        let label = format!("Test the latest backup of {name}");
-        forms::named(ctx, label, "pool restore", &fixed, &["identity"])
-            .map(|it| it.group(Group::Backups))
-    }));
-    let (label, fixed) = (
-        format!("Change control planes of {name}"),
-        [("pool", name.to_string())],
-    );
-    actions.extend(Group::Size.of(forms::named(
-        ctx,
-        label,
-        "pool resize",
-        &fixed,
-        &["control_planes"],
-    )));
+    let reboot = suggest!("pool reboot", "{name} --update-os --if-needed");
+    actions.extend(Group::Software.of(patch(ctx, name.as_str(), &reboot)));
+
+    actions.extend(Group::Backups.of(test_backup(ctx, pool)));
+    actions.extend(Group::Size.of(size_forms(ctx, name)));
+    actions.extend(Group::Inspect.of(inspect_pool(name)));
+    actions.extend(Group::Access.of(access::actions(ctx, name)));
+    actions.push(toggle_protection(ctx, pool).group(Group::Settings));
+    actions
+}
+
+/// Returns the form that verifies the latest backup, if the pool has a backup schedule.
+fn test_backup(ctx: &Context, pool: &Pool) -> Option<Action> {
+    let backups = pool.backups.as_ref()?;
+    let fixed = [
+        ("pool", pool.name.to_string()),
+        ("from", backups.target.destination.to_string()),
+        ("verify_only", String::new()),
+    ];
+    let label = format!("Test the latest backup of {}", pool.name);
+    forms::named(ctx, label, "pool restore", &fixed, &["identity"])
+}
+
+/// Returns the forms that change a pool's size without the server picker.
+fn size_forms(ctx: &Context, name: &PoolName) -> Vec<Action> {
+    let fixed = [("pool", name.to_string())];
+    let mut actions = Vec::new();
+
+    let label = format!("Change control planes of {name}");
+    let shown = ["control_planes"];
+    actions.extend(forms::named(ctx, label, "pool resize", &fixed, &shown));
+
     for (label, shown) in [
         (
             format!("Resize {name} to fit pods"),
@@ -429,17 +465,22 @@ fn for_pool(ctx: &Context, name: &PoolName) -> Vec<Action> {
             ["cores", "memory", "gpus", "keep_until"],
         ),
     ] {
-        actions.extend(Group::Size.of(forms::named(ctx, label, "pool resize", &fixed, &shown)));
+        actions.extend(forms::named(ctx, label, "pool resize", &fixed, &shown));
     }
-    if status.pools.len() > 1 {
+
+    if ctx.status.pools.len() > 1 {
         let label = format!("Lend workers of {name} until a date");
-        actions.extend(Group::Size.of(forms::named(ctx, label, "server move", &fixed, &[])));
+        actions.extend(forms::named(ctx, label, "server move", &fixed, &[]));
     }
-    let (details, usage) = (
-        pool::details_page(name.clone()),
-        PoolUsagePage::new(name.clone()),
-    );
-    actions.extend(Group::Inspect.of([
+    actions
+}
+
+/// Returns the actions that show a pool's details, usage and pods, and collect its logs.
+fn inspect_pool(name: &PoolName) -> [Action; 4] {
+    let details = pool::details_page(name.clone());
+    let usage = PoolUsagePage::new(name.clone());
+
+    [
         Action::new(format!("Show details and settings of {name}"), details).key(Command::Details),
         Action::new(format!("Show usage of {name}"), usage).key(Command::Usage),
         Action::new(
@@ -447,8 +488,11 @@ fn for_pool(ctx: &Context, name: &PoolName) -> Vec<Action> {
             PodsPage::new(name.clone(), PodScope::All),
         ),
         crate::logs::action(name),
-    ]));
-    actions.extend(Group::Access.of(access::actions(ctx, name)));
+    ]
+}
+
+fn toggle_protection(ctx: &Context, pool: &Pool) -> Action {
+    let name = &pool.name;
     let (verb, text) = if pool.protected {
         ("Unprotect", "")
     } else {
@@ -457,20 +501,13 @@ fn for_pool(ctx: &Context, name: &PoolName) -> Vec<Action> {
             "Removing any server will require typing the pool's name.",
         )
     };
+
     let update = Box::new(PoolUpdate::protect(name.clone(), !pool.protected));
-    actions.push(
-        Action::command(
-            ctx,
-            format!("{verb} {name}"),
-            text,
-            CommandKind::SetPool(update),
-        )
-        .group(Group::Settings),
-    );
-    actions
+    let command = CommandKind::SetPool(update);
+    Action::command(ctx, format!("{verb} {name}"), text, command)
 }
 
-/// `pool` is the pool that all of `servers` belong to.
+/// Returns the actions on the selected servers. `pool` is the pool that all of them belong to.
 fn for_servers(
     ctx: &Context,
     servers: &BTreeSet<ServerName>,
@@ -484,76 +521,57 @@ fn for_servers(
     if rows.is_empty() {
         return Vec::new();
     }
-    let (subject, list) = (names(servers), servers.iter().cloned().collect::<Vec<_>>());
+
+    let subject = names(servers);
+    let list: Vec<_> = servers.iter().cloned().collect();
     let mut actions: Vec<_> = Group::Respond.of(onboarding(ctx, &rows)).collect();
     actions.extend(Group::Size.of(membership(status, &rows, pool)));
     let mut upkeep = Vec::new();
+
+    // These actions take exactly one server.
     if let [row] = rows[..] {
         actions.extend(Group::Respond.of(adopt(ctx, row)));
         upkeep.extend(maintenance(ctx, row));
         upkeep.extend(automation::for_server(ctx, row));
         upkeep.extend(repairs(ctx, row));
-        let all = [
-            PowerAction::Status,
-            PowerAction::On,
-            PowerAction::Cycle,
-            PowerAction::Off,
-        ];
-        actions.extend(Group::Power.of(all.into_iter().filter_map(|action| {
-            let server = row.name.clone();
-            Action::if_allowed(
-                ctx,
-                format!("Power {action} {server}"),
-                CommandKind::Power { server, action },
-            )
-        })));
-        actions.extend(Group::Inspect.of(pool.map(|pool| {
+        actions.extend(Group::Power.of(bmc_power(ctx, &row.name)));
+
+        if let Some(pool) = pool {
             let pods = PodsPage::new(pool.clone(), PodScope::Node(row.name.to_string()));
-            Action::new(format!("Show pods on {subject}"), pods)
-        })));
+            actions
+                .push(Action::new(format!("Show pods on {subject}"), pods).group(Group::Inspect));
+        }
     }
+
+    // These take any number of members of one pool.
     if let Some(pool) = pool {
         let names: Vec<_> = list.iter().map(ServerName::as_str).collect();
         let fixed = [("pool", pool.to_string()), ("servers", names.join(" "))];
         if status.pools.len() > 1 && rows.iter().all(|row| row.role == Some(Role::Worker)) {
-            actions.extend(Group::Size.of(forms::named(
-                ctx,
-                format!("Lend {subject} until a date"),
-                "server move",
-                &fixed,
-                &[],
-            )));
+            let label = format!("Lend {subject} until a date");
+            actions.extend(Group::Size.of(forms::named(ctx, label, "server move", &fixed, &[])));
         }
-        upkeep.extend(patch(
-            ctx,
-            &subject,
-            &suggest!(
-                "pool reboot",
-                "{pool} --update-os --server {}",
-                names.join(" --server ")
-            ),
-        ));
-        upkeep.extend(forms::named(
-            ctx,
-            format!("Reboot {subject}"),
+
+        let reboot = suggest!(
             "pool reboot",
-            &fixed,
-            &[],
-        ));
+            "{pool} --update-os --server {}",
+            names.join(" --server ")
+        );
+        upkeep.extend(patch(ctx, &subject, &reboot));
+
+        let label = format!("Reboot {subject}");
+        upkeep.extend(forms::named(ctx, label, "pool reboot", &fixed, &[]));
     }
+
     actions.extend(Group::Power.of(spare_power(&rows)));
     if rows.iter().all(|row| row.is_spare()) {
-        let pools = status.pools.iter().map(|row| Some(row.name.clone()));
-        upkeep.extend(pools.chain([None]).map(|pool| {
-            let label = format!(
-                "Prewarm {subject} for {}",
-                pool.as_ref().map_or("a new pool", PoolName::as_str)
-            );
-            let servers = list.clone();
-            Action::new(label, Review::new(Prewarm { servers, pool }))
-        }));
+        for pool in &status.pools {
+            upkeep.push(prewarm(&list, Some(pool.name.clone())));
+        }
+        upkeep.push(prewarm(&list, None));
     }
     actions.extend(Group::Maintain.of(upkeep));
+
     actions.push(
         Action::command(
             ctx,
@@ -566,10 +584,36 @@ fn for_servers(
     actions
 }
 
+/// Returns the action that prewarms spares for `pool`, or for a new pool if that is `None`.
+fn prewarm(servers: &[ServerName], pool: Option<PoolName>) -> Action {
+    let destination = pool.as_ref().map_or("a new pool", PoolName::as_str);
+    let label = format!("Prewarm {} for {destination}", names(servers));
+    let servers = servers.to_vec();
+    Action::new(label, Review::new(Prewarm { servers, pool }))
+}
+
+/// Returns the BMC power actions that are allowed on `server` now.
+fn bmc_power(ctx: &Context, server: &ServerName) -> Vec<Action> {
+    [
+        PowerAction::Status,
+        PowerAction::On,
+        PowerAction::Cycle,
+        PowerAction::Off,
+    ]
+    .into_iter()
+    .filter_map(|action| {
+        let label = format!("Power {action} {server}");
+        let server = server.clone();
+        Action::if_allowed(ctx, label, CommandKind::Power { server, action })
+    })
+    .collect()
+}
+
 /// Returns the actions that power servers outside pools off and on.
 fn spare_power(rows: &[&ServerRow]) -> Vec<Action> {
     let servers: Vec<_> = rows.iter().map(|row| row.name.clone()).collect();
     let subject = names(&servers);
+
     if rows
         .iter()
         .all(|row| matches!(row.state, ServerState::Standby | ServerState::ShutDown))
@@ -583,41 +627,42 @@ fn spare_power(rows: &[&ServerRow]) -> Vec<Action> {
             Review::new(request),
         )];
     }
+
     if rows.iter().any(|row| row.state != ServerState::Spare) {
         return Vec::new();
     }
-    let action = |label, standby| {
-        Action::new(
-            label,
-            Review::new(ShutdownSpares {
-                servers: servers.clone(),
-                standby,
-                deadline: None,
-            }),
-        )
+
+    let shutdown = ShutdownSpares {
+        servers,
+        standby: false,
+        deadline: None,
+    };
+    let standby = ShutdownSpares {
+        standby: true,
+        ..shutdown.clone()
     };
     vec![
-        action(format!("Shut down {subject}"), false),
-        action(format!("Put {subject} into standby"), true),
+        Action::new(format!("Shut down {subject}"), Review::new(shutdown)),
+        Action::new(format!("Put {subject} into standby"), Review::new(standby)),
     ]
 }
 
 /// Returns the actions that remove or move workers of `pool`, or add spares to a pool.
 fn membership(status: &FleetStatus, rows: &[&ServerRow], pool: Option<&PoolName>) -> Vec<Action> {
     let list: Vec<_> = rows.iter().map(|row| row.name.clone()).collect();
-    let (subject, mut actions) = (names(&list), Vec::new());
-    let resize =
-        |label, pool: &PoolName| Action::new(label, Picker::resize(status, pool, list.clone()));
+    let subject = names(&list);
+    let mut actions = Vec::new();
+
     if let Some(pool) = pool
         && rows.iter().all(|row| row.role == Some(Role::Worker))
     {
-        actions.push(resize(format!("Remove {subject} from {pool}"), pool).key(Command::Remove));
-        for to in status
-            .pools
-            .iter()
-            .map(|row| &row.name)
-            .filter(|to| *to != pool)
-        {
+        let picker = Picker::resize(status, pool, list.clone());
+        actions.push(
+            Action::new(format!("Remove {subject} from {pool}"), picker).key(Command::Remove),
+        );
+
+        let pools = status.pools.iter().map(|row| &row.name);
+        for to in pools.filter(|to| *to != pool) {
             let servers = list
                 .iter()
                 .map(|server| (server.clone(), pool.clone()))
@@ -632,32 +677,31 @@ fn membership(status: &FleetStatus, rows: &[&ServerRow], pool: Option<&PoolName>
             ));
         }
     }
+
     if rows.iter().all(|row| row.is_spare()) {
         let create = Action::new(
             format!("New pool with {subject}"),
             Picker::create(list.clone()),
         );
         actions.push(create.key(Command::NewPool));
-        let pools = status.pools.iter().map(|row| &row.name);
-        actions.extend(pools.map(|pool| resize(format!("Add {subject} to {pool}"), pool)));
+
+        for pool in status.pools.iter().map(|row| &row.name) {
+            let picker = Picker::resize(status, pool, list.clone());
+            actions.push(Action::new(format!("Add {subject} to {pool}"), picker));
+        }
     }
     actions
 }
 
 /// Offers to adopt the cluster of an unclaimed control plane.
 fn adopt(ctx: &Context, row: &ServerRow) -> Option<Action> {
-    let facts = ctx
-        .status
-        .snapshot
-        .observed
-        .servers
-        .get(&row.name)?
-        .facts
-        .as_ref()?;
+    let observed = ctx.status.snapshot.observed.servers.get(&row.name)?;
+    let facts = observed.facts.as_ref()?;
     let is_foreign = matches!(row.state, ServerState::Foreign(_));
     if !is_foreign || facts.claim.is_some() || !facts.has_admin_kubeconfig() {
         return None;
     }
+
     let label = format!("Adopt the cluster of {}", row.name);
     forms::named(
         ctx,
@@ -668,16 +712,19 @@ fn adopt(ctx: &Context, row: &ServerRow) -> Option<Action> {
     )
 }
 
+/// Returns the actions that enable the disabled servers among `rows`, or show what prevents that.
 fn onboarding(ctx: &Context, rows: &[&ServerRow]) -> Vec<Action> {
     let disabled = rows.iter().filter(|row| row.state == ServerState::Disabled);
     let checks = disabled.map(|row| onboarding_row(&ctx.status, row, ctx.now));
-    let (ready, others): (Vec<_>, Vec<_>) = checks.partition(|it| it.readiness == Readiness::Ready);
+    let (ready, others): (Vec<_>, Vec<_>) =
+        checks.partition(|check| check.readiness == Readiness::Ready);
+
     let mut actions = Vec::new();
     if !ready.is_empty() {
-        let ready: BTreeSet<ServerName> = ready.into_iter().map(|it| it.name).collect();
+        let ready: BTreeSet<ServerName> = ready.into_iter().map(|check| check.name).collect();
         let left_out = others
             .iter()
-            .map(|it| format!("{} is left out: {}", it.name, it.readiness.label()))
+            .map(|check| format!("{} is left out: {}", check.name, check.readiness.label()))
             .collect();
         actions.push(
             Action::new(
@@ -687,7 +734,9 @@ fn onboarding(ctx: &Context, rows: &[&ServerRow]) -> Vec<Action> {
             .key(Command::Enable),
         );
     }
-    if others.iter().any(|it| it.readiness.needs_setup()) {
+
+    if others.iter().any(|check| check.readiness.needs_setup()) {
+        // If no server can be enabled, the key shows why.
         let shortcut = actions.is_empty().then_some(Command::Enable);
         actions.push(Action {
             shortcut,
@@ -701,22 +750,15 @@ fn onboarding(ctx: &Context, rows: &[&ServerRow]) -> Vec<Action> {
 /// and leave maintenance; servers outside pools do not.
 fn maintenance(ctx: &Context, row: &ServerRow) -> Vec<Action> {
     let name = &row.name;
-    let window = |verb| {
-        let label = format!("{verb} maintenance of {name}");
-        forms::named(
-            ctx,
-            label,
-            "server maintain",
-            &[("server", name.to_string())],
-            &[],
-        )
-    };
     if row.active_run().is_some() || !(row.is_free() || row.role.is_some()) {
         return Vec::new();
     }
+
     if row.maintenance.is_none() {
-        return Vec::from_iter(window("Start").map(|it| it.key(Command::Maintenance)));
+        let start = maintenance_form(ctx, "Start", name);
+        return Vec::from_iter(start.map(|action| action.key(Command::Maintenance)));
     }
+
     let label = format!("End maintenance of {name}");
     let end = match row.pool.clone() {
         Some(pool) => Action::new(
@@ -733,15 +775,24 @@ fn maintenance(ctx: &Context, row: &ServerRow) -> Vec<Action> {
             CommandKind::UpdateMetadata(MetadataUpdate::EndMaintenance(name.clone())),
         ),
     };
-    [end.key(Command::Maintenance)]
-        .into_iter()
-        .chain(window("Extend"))
-        .collect()
+
+    let mut actions = vec![end.key(Command::Maintenance)];
+    actions.extend(maintenance_form(ctx, "Extend", name));
+    actions
 }
 
+/// Returns the form of `server maintain`, which both starts and extends maintenance.
+fn maintenance_form(ctx: &Context, verb: &str, name: &ServerName) -> Option<Action> {
+    let label = format!("{verb} maintenance of {name}");
+    let fixed = [("server", name.to_string())];
+    forms::named(ctx, label, "server maintain", &fixed, &[])
+}
+
+/// Returns the actions that release or clean a server, or resolve an error about its identity.
 fn repairs(ctx: &Context, row: &ServerRow) -> Vec<Action> {
-    let (status, name) = (&ctx.status, &row.name);
+    let name = &row.name;
     let mut actions = Vec::new();
+
     actions.extend(Action::if_allowed(
         ctx,
         format!("Release {name}"),
@@ -753,13 +804,10 @@ fn repairs(ctx: &Context, row: &ServerRow) -> Vec<Action> {
             Review::new(Clean::new(name.clone())),
         ));
     }
-    match status
-        .snapshot
-        .observed
-        .servers
-        .get(name)
-        .and_then(|it| Some(it.error.as_ref()?.kind))
-    {
+
+    let observed = ctx.status.snapshot.observed.servers.get(name);
+    let connect_error = observed.and_then(|server| server.error.as_ref());
+    match connect_error.map(|error| error.kind) {
         Some(ConnectErrorKind::HostKeyUnknown) => actions.push(Action::command(
             ctx,
             format!("Reconnect to {name}"),
@@ -777,6 +825,7 @@ fn repairs(ctx: &Context, row: &ServerRow) -> Vec<Action> {
     actions
 }
 
+/// Returns the action that acknowledges the alert, or undoes that if it is already acknowledged.
 fn acknowledgement(ctx: &Context, alert: &Alert) -> Option<Action> {
     let id = &alert.id;
     if alert.acknowledged.is_none() {
@@ -788,6 +837,7 @@ fn acknowledgement(ctx: &Context, alert: &Alert) -> Option<Action> {
             &[],
         );
     }
+
     let command = CommandKind::UpdateMetadata(MetadataUpdate::Unacknowledge(id.clone()));
     Some(Action::command(
         ctx,
@@ -799,48 +849,49 @@ fn acknowledgement(ctx: &Context, alert: &Alert) -> Option<Action> {
 
 /// Returns the actions on an open run, starting with those for `server` or the first blocked one.
 pub fn for_run(ctx: &Context, run: &Run, server: Option<&ServerName>) -> Vec<Action> {
-    let (id, mut actions) = (run.id(), Vec::new());
     if !run.is_open() {
-        return actions;
-    }
-    let action = |label, command| Action::command(ctx, label, "", command);
-    let server = server.or_else(|| {
-        run.blocked_drains()
-            .map(|it| it.server)
-            .chain(run.waiting.keys())
-            .chain(run.held_steps().map(|it| &it.step.target))
-            .next()
-    });
-    if let Some(drain) = server.and_then(|it| run.blocked_drain(it)) {
-        actions.extend(for_blocked_drain(ctx, run, &drain));
-    }
-    if let Some(held) = server.and_then(|it| run.held_step(it)) {
-        let label = pooldeck_state::status::format::sentence(&held.describe_force());
-        let label = label.trim_end_matches('.').to_owned();
-        actions.push(answer(ctx, run, &held.step.target, label, held.force()).key(Command::Force));
+        return Vec::new();
     }
 
-    if run.paused.is_some() || run.waiting.keys().any(|it| run.blocked_drain(it).is_none()) {
-        let verb = if run.has_timed_out() {
-            "Keep waiting in"
-        } else if run.paused.is_some() && run.failure.is_none() {
-            "Resume"
-        } else {
-            "Retry"
-        };
-        actions
-            .push(action(format!("{verb} run {id}"), CommandKind::Resume(id)).key(Command::Retry));
+    let id = run.id();
+    let action = |label, command| Action::command(ctx, label, "", command);
+    let server = server.or_else(|| first_blocked_server(run));
+    let mut actions = Vec::new();
+
+    if let Some(server) = server {
+        if let Some(drain) = run.blocked_drain(server) {
+            actions.extend(for_blocked_drain(ctx, run, &drain));
+        }
+        if let Some(held) = run.held_step(server) {
+            let sentence = pooldeck_state::status::format::sentence(&held.describe_force());
+            let label = sentence.trim_end_matches('.').to_owned();
+            let force = answer(ctx, run, &held.step.target, label, held.force());
+            actions.push(force.key(Command::Force));
+        }
     }
-    if let Some(server) = server.filter(|name| {
-        run.can_skip(name) || run.can_skip_member(name) && run.blocked_drain(name).is_none()
-    }) {
-        actions.push(
-            answer(ctx, run, server, format!("Skip {server}"), Reply::Skip).key(Command::Skip),
-        );
+
+    // A blocked drain has its own replies, so it is no reason to offer a retry.
+    let has_other_wait = run
+        .waiting
+        .keys()
+        .any(|server| run.blocked_drain(server).is_none());
+    if run.paused.is_some() || has_other_wait {
+        let label = format!("{} run {id}", resume_verb(run));
+        actions.push(action(label, CommandKind::Resume(id)).key(Command::Retry));
     }
+
+    if let Some(server) = server
+        && (run.can_skip(server)
+            || (run.can_skip_member(server) && run.blocked_drain(server).is_none()))
+    {
+        let skip = answer(ctx, run, server, format!("Skip {server}"), Reply::Skip);
+        actions.push(skip.key(Command::Skip));
+    }
+
     if run.paused.is_none() {
         actions.push(action(format!("Pause run {id}"), CommandKind::Pause(id)).key(Command::Pause));
     }
+
     let current = run.current_servers();
     if run.rollback.is_none() && run.pause_requested.is_none() && !current.is_empty() {
         let label = format!(
@@ -849,27 +900,50 @@ pub fn for_run(ctx: &Context, run: &Run, server: Option<&ServerName>) -> Vec<Act
         );
         actions.push(action(label, CommandKind::PauseAfterServer(id)));
     }
+
     if run.rollback.is_none() {
-        actions
-            .push(action(format!("Cancel run {id}"), CommandKind::Cancel(id)).key(Command::Cancel));
+        let cancel = action(format!("Cancel run {id}"), CommandKind::Cancel(id));
+        actions.push(cancel.key(Command::Cancel));
     }
     actions
 }
 
-fn answer(ctx: &Context, run: &Run, server: &ServerName, label: String, reply: Reply) -> Action {
-    let (run, server) = (run.id(), server.clone());
-    Action::command(
-        ctx,
-        label,
-        "",
-        CommandKind::Decide(AnswerRequest { run, server, reply }),
-    )
+/// Returns the first server with a blocked drain, or else one that is waiting or has a held step.
+fn first_blocked_server(run: &Run) -> Option<&ServerName> {
+    run.blocked_drains()
+        .map(|drain| drain.server)
+        .chain(run.waiting.keys())
+        .chain(run.held_steps().map(|held| &held.step.target))
+        .next()
 }
 
+/// Returns the words for what resuming `run` means in its current state.
+fn resume_verb(run: &Run) -> &'static str {
+    if run.has_timed_out() {
+        "Keep waiting in"
+    } else if run.paused.is_some() && run.failure.is_none() {
+        "Resume"
+    } else {
+        "Retry"
+    }
+}
+
+/// Returns the action that sends the operator's `reply` about one server of a run.
+fn answer(ctx: &Context, run: &Run, server: &ServerName, label: String, reply: Reply) -> Action {
+    let request = AnswerRequest {
+        run: run.id(),
+        server: server.clone(),
+        reply,
+    };
+    Action::command(ctx, label, "", CommandKind::Decide(request))
+}
+
+/// Returns the replies to a blocked drain: wait, skip the server, or force the drain.
 fn for_blocked_drain(ctx: &Context, run: &Run, drain: &BlockedDrain<'_>) -> Vec<Action> {
     let server = drain.server;
     let reply = |label, reply| answer(ctx, run, server, label, reply);
     let mut actions = vec![reply(format!("Wait for {server}"), Reply::Wait).key(Command::Wait)];
+
     if run.can_revert(server) {
         actions.push(reply(format!("Skip {server}"), Reply::Skip).key(Command::Skip));
         if run.can_suggest_another() {
@@ -879,13 +953,19 @@ fn for_blocked_drain(ctx: &Context, run: &Run, drain: &BlockedDrain<'_>) -> Vec<
             ));
         }
     }
-    let all = drain.overrides();
-    actions.push(reply(format!("Force {server}"), Reply::Force(all.clone())).key(Command::Force));
-    if all.len() > 1 {
-        actions.extend(all.iter().filter_map(|key| {
-            let label = format!("Force only PDB {}", key.strip_prefix("pdb:")?);
-            Some(reply(label, Reply::Force([key.clone()].into())))
-        }));
+
+    let blockers = drain.overrides();
+    let force_all = Reply::Force(blockers.clone());
+    actions.push(reply(format!("Force {server}"), force_all).key(Command::Force));
+
+    // With a single blocker, forcing only that one would repeat the action above.
+    if blockers.len() > 1 {
+        for key in &blockers {
+            if let Some(pdb) = key.strip_prefix("pdb:") {
+                let label = format!("Force only PDB {pdb}");
+                actions.push(reply(label, Reply::Force([key.clone()].into())));
+            }
+        }
     }
     actions
 }

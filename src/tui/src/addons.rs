@@ -18,20 +18,28 @@ use crate::{
     widgets::{choice::Choice, field::Field},
 };
 
+/// Returns the action that enables the add-on or, if the pool has it, those that change or disable it.
 pub fn actions(ctx: &Context, pool: &PoolName, name: &AddonName) -> Vec<Action> {
     let snapshot = &ctx.status.snapshot;
-    let (rows, definition) = (enabled(ctx, pool), snapshot.fleet.addons.get(name));
-    let (pool, addons) = (pool.clone(), vec![name.clone()]);
+    let rows = enabled(ctx, pool);
+    let definition = snapshot.fleet.addons.get(name);
+    let pool = pool.clone();
+    let addons = vec![name.clone()];
     let enable = EnableAddons {
         pool: pool.clone(),
         addons: addons.clone(),
         set: Vec::new(),
         reinstall: false,
     };
-    let Some(row) = rows.iter().find(|it| it.name == name) else {
+
+    let Some(row) = rows.iter().find(|row| row.name == name) else {
+        let Some(definition) = definition else {
+            return Vec::new();
+        };
         let label = format!("Enable {name} in {pool}");
-        return Vec::from_iter(definition.map(|it| configure(ctx, label, it, None, enable)));
+        return vec![configure(ctx, label, definition, None, enable)];
     };
+
     let mut actions = Vec::new();
     if let Some(version) = row.upgrade(snapshot) {
         let upgrade = UpgradeAddons {
@@ -54,6 +62,7 @@ pub fn actions(ctx: &Context, pool: &PoolName, name: &AddonName) -> Vec<Action> 
                 enable.clone(),
             ));
         }
+
         let reinstall = EnableAddons {
             reinstall: true,
             ..enable
@@ -63,6 +72,7 @@ pub fn actions(ctx: &Context, pool: &PoolName, name: &AddonName) -> Vec<Action> 
             Review::new(reinstall),
         ));
     }
+
     let label = format!("Disable {name} in {pool}");
     actions.push(Action::new(
         label,
@@ -82,19 +92,25 @@ fn configure(
     if definition.settings.is_empty() {
         return Action::new(label, Review::new(request));
     }
+
     let pool = ctx.status.snapshot.fleet.pools.get(&request.pool);
     let subnet = servers::subnet(
         &ctx.status,
-        pool.into_iter().flat_map(|it| it.members.keys()),
+        pool.into_iter().flat_map(|pool| pool.members.keys()),
     );
-    let fields = definition.settings.iter().map(|(key, spec)| {
-        let current = installed.and_then(|it| it.settings.get(key));
-        setting_field(key, spec, current.map(String::as_str), subnet.as_deref())
-    });
-    let fields: Vec<_> = fields.collect();
+    let fields: Vec<_> = definition
+        .settings
+        .iter()
+        .map(|(key, spec)| {
+            let current = installed.and_then(|addon| addon.settings.get(key));
+            setting_field(key, spec, current.map(String::as_str), subnet.as_deref())
+        })
+        .collect();
+
+    // The request sets only what the operator has edited.
     let before: Vec<_> = fields
         .iter()
-        .map(|it| (it.label.clone(), it.value()))
+        .map(|field| (field.label.clone(), field.value()))
         .collect();
     let dialog = Dialog::new(label, &definition.description, move |_, values| {
         let changed = before
@@ -108,6 +124,7 @@ fn configure(
         };
         Ok(Outcome::Review(Box::new(request.into())))
     });
+
     Action::dialog(fields.into_iter().fold(dialog, Dialog::field))
 }
 
@@ -126,19 +143,25 @@ pub fn setting_field(
         }
         _ => spec.choices.clone(),
     };
+
     let field = if options.is_empty() {
         Field::text(key, default.unwrap_or("required")).with_value(value.unwrap_or_default())
     } else {
-        let none = default.is_none_or(str::is_empty).then(String::new);
-        let choice = Choice::one(none.into_iter().chain(options));
+        // Without a default, the first choice is an empty one, which is shown as "not set".
+        let not_set = default.is_none_or(str::is_empty).then(String::new);
+        let choice = Choice::one(not_set.into_iter().chain(options));
         Field::choice(key, "not set", choice).with_value(value.or(default).unwrap_or_default())
     };
-    let is_address = matches!(spec.kind, SettingType::Address | SettingType::AddressRanges);
-    let subnet = subnet.filter(|_| is_address).unwrap_or_default();
+
+    let subnet = match spec.kind {
+        SettingType::Address | SettingType::AddressRanges => subnet.unwrap_or_default(),
+        _ => "",
+    };
     let help = format!(
         "{}. {subnet}",
         pooldeck_state::status::format::sentence(&spec.description)
     );
+
     let spec = spec.clone();
     field
         .with_help(help)

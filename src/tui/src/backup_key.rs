@@ -21,9 +21,11 @@ pub fn dialog_if_missing(pool: &Pool, values: &Values) -> Option<Dialog> {
     if pool.backups.is_some() || !values.contains_key("backup_to") || values.contains_key(FIELD) {
         return None;
     }
+
     let default = format!("{}-backup.key", pool.name);
     let field = Field::text("File", &default);
     let text = "Backups are encrypted. This writes a new private key to a file, and enters its public key in the form. No backup can be restored without that file, so keep a copy on another host, but not with the backups.";
+
     let dialog = Dialog::new("Create a backup key".to_owned(), text, move |_, values| {
         let file = if values[0].is_empty() {
             &default

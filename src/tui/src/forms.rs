@@ -1,7 +1,15 @@
 //! The forms that the command registry defines.
+//!
+//! Each option of a command ([`Field`]) becomes an input of a dialog ([`field::Field`]). On
+//! submission, the command's [`Spec`] parses the inputs and resolves them to an [`Intent`]: a run,
+//! which opens the review of its plan, or a command that needs no plan.
+//!
+//! A *fixed* value, such as the selected pool, is sent without being shown. An *initial* value
+//! prefills an input that the operator can edit.
 
 use std::collections::BTreeMap;
 
+use jiff::{Timestamp, tz::TimeZone};
 use pooldeck_model::{
     Diagnostic, ErrorKind, Pool, Role, SuggestedCommand,
     fleet::note::{parse_expiry, parse_moment},
@@ -13,11 +21,12 @@ use pooldeck_planner::plan::procedures::control_planes::CONTROL_PLANES;
 use pooldeck_state::{
     commands::{Field, FieldKind, Intent, InvalidField, Spec, State, Values, find, registry},
     status::{format, upgrades::AvailableUpgrades},
+    store::command::CommandKind,
 };
 use serde_json::{Value, json};
 
 use crate::{
-    actions::{Action, Group, Target},
+    actions::{Action, Activation, Group, Target},
     backup_key,
     context::Context,
     keymap::Command,
@@ -34,30 +43,37 @@ use crate::{
 
 /// Returns the pool's entries of the action menu. A command has one for each section of its options.
 pub fn for_pool(pool: &Pool) -> Vec<Action> {
-    let mut actions = Vec::new();
-    for (spec, verb) in registry().iter().filter_map(|it| Some((it, it.menu?))) {
-        let (fields, name) = (spec.fields(), &pool.name);
-        for section in fields
-            .chunk_by(|a, b| a.section == b.section)
-            .map(|it| &it[0].section)
-        {
-            let label = match section {
+    let name = &pool.name;
+    let mut actions: Vec<Action> = Vec::new();
+
+    for spec in registry() {
+        let Some(verb) = spec.menu else {
+            continue;
+        };
+
+        for fields in spec.fields().chunk_by(|a, b| a.section == b.section) {
+            let section = fields[0].section.clone();
+            let label = match &section {
                 Some(section) => format!("{verb} {} of {name}", section.to_lowercase()),
                 None => format!("{verb} {name}"),
             };
-            if actions.iter().all(|it: &Action| it.label != label) {
-                let fixed = [("pool", name.to_string())];
-                let (group, shortcut) = placement(spec, section.as_deref());
-                let (title, section) = (label.clone(), section.clone());
-                let build = move |ctx: &Context| {
-                    action(ctx, title, spec, &fixed, |field| field.section == section)
-                };
-                let action = Action::with(label, crate::actions::Activation::Lazy(Box::new(build)));
-                actions.push(Action {
-                    shortcut,
-                    ..action.group(group)
-                });
+            // A section whose fields are not adjacent has several chunks.
+            if actions.iter().any(|action| action.label == label) {
+                continue;
             }
+
+            let (group, shortcut) = placement(spec, section.as_deref());
+            let fixed = [("pool", name.to_string())];
+            let title = label.clone();
+            let activation = Activation::Lazy(Box::new(move |ctx| {
+                action(ctx, title, spec, &fixed, |field| field.section == section)
+            }));
+            actions.push(Action {
+                label,
+                shortcut,
+                group: Some(group),
+                activation,
+            });
         }
     }
     actions
@@ -87,7 +103,7 @@ pub fn named(
     fixed: &[(&str, String)],
     shown: &[&str],
 ) -> Option<Action> {
-    let is_shown = |it: &Field| shown.is_empty() || shown.contains(&it.id.as_str());
+    let is_shown = |field: &Field| shown.is_empty() || shown.contains(&field.id.as_str());
     Some(action(ctx, label, find(path)?, fixed, is_shown))
 }
 
@@ -106,8 +122,9 @@ pub fn dialog(
 
 /// Returns the action that opens the review of `command`. If the command lacks a value, it opens a form for that.
 pub fn suggested(ctx: &Context, command: &SuggestedCommand) -> Option<Action> {
-    let (spec, label) = (find(&command.command)?, command.to_string());
-    let (open, given): (Values, Values) = spec
+    let spec = find(&command.command)?;
+    let label = command.to_string();
+    let (placeholders, given): (Values, Values) = spec
         .values(&command.arguments)
         .ok()?
         .into_iter()
@@ -116,9 +133,11 @@ pub fn suggested(ctx: &Context, command: &SuggestedCommand) -> Option<Action> {
                 .iter()
                 .any(|word| SuggestedCommand::is_placeholder(word))
         });
+
     let mut fields = spec.fields();
     fields.retain(|field| field.id != "list" && !given.contains_key(&field.id));
-    let is_missing = |field: &Field| field.required || open.contains_key(&field.id);
+    let is_missing = |field: &Field| field.required || placeholders.contains_key(&field.id);
+
     if fields.iter().any(is_missing) {
         fields.retain(is_missing);
     } else {
@@ -127,6 +146,7 @@ pub fn suggested(ctx: &Context, command: &SuggestedCommand) -> Option<Action> {
             Ok(Intent::Command(kind)) => {
                 return Some(Action::command(ctx, label, spec.summary(), kind));
             }
+            // The arguments are valid, so a form for more of them would not help.
             Err(InvalidField { error, .. })
                 if spec.parse(&given).is_ok() && error.kind != ErrorKind::InvalidInput =>
             {
@@ -136,50 +156,57 @@ pub fn suggested(ctx: &Context, command: &SuggestedCommand) -> Option<Action> {
             Err(_) => (),
         }
     }
+
     Some(Action::dialog(form(ctx, label, spec, given, &fields, &[])))
 }
 
 /// Returns a menu of every command with all of its options, prefilled from the selection.
 pub fn all_commands(ctx: &Context, target: &Target) -> Action {
-    let pool = target.pool(&ctx.status).map(|it| ("pool", it.to_string()));
-    let subject = match target {
-        Target::Servers(names) => {
-            let names = names
-                .iter()
-                .map(ToString::to_string)
-                .collect::<Vec<_>>()
-                .join(" ");
-            vec![("server", names.clone()), ("servers", names)]
-        }
-        Target::Run(id, _) => vec![("run", id.to_string())],
-        Target::Alert(id) => vec![("alert", id.to_string())],
-        _ => Vec::new(),
-    };
-    let initial: Vec<_> = pool.into_iter().chain(subject).collect();
+    let selection = selection_values(ctx, target);
+
     let menu = Menu::lazy("All commands", move |ctx| {
-        let forms = registry().iter().map(|spec| {
-            let initial = initial
-                .iter()
-                .filter(|it| !names_new_pool(spec) || it.0 != "pool");
-            let initial: Vec<_> = initial.cloned().collect();
-            Action::dialog(form(
-                ctx,
-                spec.path.to_owned(),
-                spec,
-                Values::new(),
-                &spec.fields(),
-                &initial,
-            ))
-        });
-        forms.collect()
+        let mut actions = Vec::new();
+        for spec in registry() {
+            let mut initial = selection.clone();
+            if names_new_pool(spec) {
+                initial.retain(|(id, _)| *id != "pool");
+            }
+
+            let title = spec.path.to_owned();
+            let dialog = form(ctx, title, spec, Values::new(), &spec.fields(), &initial);
+            actions.push(Action::dialog(dialog));
+        }
+        actions
     });
     Action::new("All commands", menu)
 }
 
+/// Returns the ID and the text of each field that the selection can prefill.
+fn selection_values(ctx: &Context, target: &Target) -> Vec<(&'static str, String)> {
+    let mut values = Vec::new();
+    if let Some(pool) = target.pool(&ctx.status) {
+        values.push(("pool", pool.to_string()));
+    }
+
+    match target {
+        Target::Servers(servers) => {
+            let names: Vec<_> = servers.iter().map(ToString::to_string).collect();
+            values.push(("server", names.join(" ")));
+            values.push(("servers", names.join(" ")));
+        }
+        Target::Run(id, _) => values.push(("run", id.to_string())),
+        Target::Alert(id) => values.push(("alert", id.to_string())),
+        _ => (),
+    }
+    values
+}
+
+/// Returns whether the command's `pool` argument names a pool that does not exist yet.
 fn names_new_pool(spec: &Spec) -> bool {
     matches!(spec.path, "pool create" | "pool adopt")
 }
 
+/// Returns the action that opens the command's form, or the review if a run needs no input.
 fn action(
     ctx: &Context,
     label: String,
@@ -189,15 +216,20 @@ fn action(
 ) -> Action {
     let mut fields = spec.fields();
     // The menu has its own entry for listing upgrades.
-    fields.retain(|it| it.id != "list" && is_shown(it) && fixed.iter().all(|(id, _)| it.id != *id));
+    fields.retain(|field| {
+        field.id != "list" && is_shown(field) && fixed.iter().all(|(id, _)| field.id != *id)
+    });
+
     if fields.is_empty()
         && let Ok(Intent::Run(request)) = resolve(ctx, spec, &fixed_values(fixed))
     {
         return Action::new(label, Review::new(request));
     }
+
     Action::dialog(form(ctx, label, spec, fixed_values(fixed), &fields, &[]))
 }
 
+/// Builds the dialog that asks for `fields`, prefilled from `initial`, and submits them with `fixed`.
 fn form(
     ctx: &Context,
     title: String,
@@ -211,67 +243,37 @@ fn form(
     if spec.fields().iter().all(|field| field.id != "pool") {
         fixed.remove("pool");
     }
-    let now = spec
-        .current
-        .zip(pool)
-        .map(|(describe, pool)| format!("\nNow: {}.", describe(pool)));
-    let text = format!("{}.{}", spec.summary(), now.unwrap_or_default());
-    let (shown, next_title) = (fields.to_vec(), title.clone());
-    let settings = pool.filter(|_| spec.path == "pool set");
-    let settings = settings.map(current_settings).unwrap_or_default();
-    let current = |field: &Field| settings.get(&field.id).cloned();
-    let unchanged: Vec<_> = fields.iter().map(current).collect();
-    let mut dialog = Dialog::new(title, &text, move |ctx, texts| {
-        // Sending only the changes keeps a concurrent change of another setting.
-        let texts = texts.iter().zip(&unchanged);
-        let texts = texts.map(|(text, old)| {
-            if old.as_deref() == Some(*text) {
-                ""
-            } else {
-                *text
-            }
-        });
-        let values = read(fixed.clone(), shown.iter().zip(texts));
-        if let Ok(values) = &values
-            && shown.iter().any(|field| field.id == backup_key::FIELD)
-            && let Some(dialog) = selected_pool(ctx, values)
-                .and_then(|pool| backup_key::dialog_if_missing(pool, values))
-        {
-            return Ok(Outcome::Confirm(Box::new(dialog)));
-        }
-        let intent = values.and_then(|values| resolve(ctx, spec, &values));
-        Ok(match intent {
-            Err(InvalidField { id, error }) => Outcome::Invalid(
-                shown.iter().position(|it| Some(&it.id) == id.as_ref()),
-                error,
-            ),
-            Ok(Intent::Run(request)) => Outcome::Review(Box::new(request)),
-            Ok(Intent::Command(kind)) => {
-                match pooldeck_state::commands::preview(&ctx.status.snapshot, &kind, ctx.now)? {
-                    preview if preview.confirm.is_none() && preview.warnings.is_empty() => {
-                        kind.into()
-                    }
-                    _ => Outcome::Confirm(Box::new(Dialog::command(
-                        ctx,
-                        kind.describe()
-                            .map_or_else(|| next_title.clone(), |it| format::sentence(&it)),
-                        "",
-                        kind,
-                    ))),
-                }
-            }
-        })
-    });
+
+    let text = match spec.current.zip(pool) {
+        Some((describe, pool)) => format!("{}.\nNow: {}.", spec.summary(), describe(pool)),
+        None => format!("{}.", spec.summary()),
+    };
+    let settings = match pool {
+        Some(pool) if spec.path == "pool set" => current_settings(pool),
+        _ => BTreeMap::new(),
+    };
+
+    let handler = FormHandler {
+        spec,
+        title: title.clone(),
+        fixed,
+        fields: fields.to_vec(),
+        settings: settings.clone(),
+    };
+    let mut dialog = Dialog::new(title, &text, move |ctx, texts| handler.submit(ctx, texts));
+
     for field in fields {
         let options = options(ctx, spec, field, pool);
         let creates_key =
             field.id == backup_key::FIELD && pool.is_some_and(|pool| pool.backups.is_none());
-        let placeholder = current(field)
-            .or_else(|| creates_key.then(|| "leave empty to create a key".to_owned()));
-        let mut input = input(ctx, field, options, placeholder.as_deref());
-        if (spec.path, field.id.as_str()) == ("pool upgrade", "version")
-            && input.as_choice().is_none()
-        {
+        let placeholder = match settings.get(&field.id) {
+            Some(current) => Some(current.as_str()),
+            None if creates_key => Some("leave empty to create a key"),
+            None => None,
+        };
+
+        let mut input = input(ctx, field, options, placeholder);
+        if spec.path == "pool upgrade" && field.id == "version" && input.as_choice().is_none() {
             input.help += ". No newer one is known; \"Available upgrades\" in the menu checks.";
         }
         if let Some((_, value)) = initial.iter().find(|(id, _)| *id == field.id) {
@@ -279,6 +281,8 @@ fn form(
         }
         dialog = dialog.field(input);
     }
+
+    // Messages name options by their CLI flags or IDs, which the dialog replaces with its labels.
     let names = fields.iter().flat_map(|field| {
         let names = field.flag.iter().chain([&field.id]);
         names.map(|name| (name, label(&field.id)))
@@ -286,12 +290,86 @@ fn form(
     dialog.naming(FieldNames::new(names))
 }
 
+/// Turns the inputs of a completed form into a command.
+struct FormHandler {
+    spec: &'static Spec,
+    title: String,
+    fixed: Values,
+    /// The fields that the dialog shows, in order.
+    fields: Vec<Field>,
+    /// The pool's settings when the form was built, by field ID. Empty except for `pool set`.
+    settings: BTreeMap<String, String>,
+}
+
+impl FormHandler {
+    /// Returns what submitting the form leads to. `texts` has one entry for each field.
+    fn submit(&self, ctx: &Context, texts: &[&str]) -> Result<Outcome, Diagnostic> {
+        let values = match self.values(texts) {
+            Ok(values) => values,
+            Err(invalid) => return Ok(self.reject(invalid)),
+        };
+
+        // A first backup schedule needs a key. Its dialog fills in the field and returns to this form.
+        if self
+            .fields
+            .iter()
+            .any(|field| field.id == backup_key::FIELD)
+            && let Some(pool) = selected_pool(ctx, &values)
+            && let Some(dialog) = backup_key::dialog_if_missing(pool, &values)
+        {
+            return Ok(Outcome::Confirm(Box::new(dialog)));
+        }
+
+        match resolve(ctx, self.spec, &values) {
+            Ok(Intent::Run(request)) => Ok(Outcome::Review(Box::new(request))),
+            Ok(Intent::Command(kind)) => self.apply_or_confirm(ctx, kind),
+            Err(invalid) => Ok(self.reject(invalid)),
+        }
+    }
+
+    /// Returns the fixed values, and those of the fields that were filled in or changed.
+    fn values(&self, texts: &[&str]) -> Result<Values, InvalidField> {
+        let mut values = self.fixed.clone();
+        for (field, &text) in self.fields.iter().zip(texts) {
+            // Sending an unchanged setting would overwrite a concurrent change to it.
+            if self.settings.get(&field.id).is_some_and(|old| old == text) {
+                continue;
+            }
+
+            let id = Some(field.id.clone());
+            if let Some(words) = words(field, text).map_err(|error| InvalidField { id, error })? {
+                values.insert(field.id.clone(), words);
+            }
+        }
+        Ok(values)
+    }
+
+    /// Shows the error at its field, or below the form if that field is not shown.
+    fn reject(&self, InvalidField { id, error }: InvalidField) -> Outcome {
+        let index = id.and_then(|id| self.fields.iter().position(|field| field.id == id));
+        Outcome::Invalid(index, error)
+    }
+
+    /// Submits the command, unless its preview has a warning or requires a confirmation.
+    fn apply_or_confirm(&self, ctx: &Context, kind: CommandKind) -> Result<Outcome, Diagnostic> {
+        let preview = pooldeck_state::commands::preview(&ctx.status.snapshot, &kind, ctx.now)?;
+        if preview.confirm.is_none() && preview.warnings.is_empty() {
+            return Ok(kind.into());
+        }
+
+        let title = match kind.describe() {
+            Some(description) => format::sentence(&description),
+            None => self.title.clone(),
+        };
+        let dialog = Dialog::command(ctx, title, "", kind);
+        Ok(Outcome::Confirm(Box::new(dialog)))
+    }
+}
+
+/// Returns the existing pool that the `pool` value names.
 fn selected_pool<'a>(ctx: &'a Context, values: &Values) -> Option<&'a Pool> {
-    ctx.status
-        .snapshot
-        .fleet
-        .pools
-        .get(values.get("pool")?.first()?.as_str())
+    let name = values.get("pool")?.first()?;
+    ctx.status.snapshot.fleet.pools.get(name.as_str())
 }
 
 /// Returns the pool's value for each field of `pool set` that has one, by field ID.
@@ -304,6 +382,8 @@ fn current_settings(pool: &Pool) -> BTreeMap<String, String> {
             other => other.to_string(),
         }
     }
+
+    // The keys of these JSON objects are the IDs of the command's fields.
     let backups = pool.backups.as_ref();
     let sections = [
         json!(AutomationUpdate::between(None, pool.automation)),
@@ -313,30 +393,47 @@ fn current_settings(pool: &Pool) -> BTreeMap<String, String> {
             "usage_label": pool.usage_label,
             "selector": pool.scheduling.selector.to_string(),
             "control_plane_selector": pool.scheduling.control_plane_selector.to_string(),
-            "backup_to": backups.map(|it| it.target.destination.to_string()),
-            "backup_every": backups.map(|it| Interval(it.every)),
-            "backup_keep": backups.map(|it| it.keep),
+            "backup_to": backups.map(|backups| backups.target.destination.to_string()),
+            "backup_every": backups.map(|backups| Interval(backups.every)),
+            "backup_keep": backups.map(|backups| backups.keep),
         }),
     ];
+
     let fields = sections.iter().filter_map(Value::as_object).flatten();
     let values = fields.map(|(id, value)| (id.clone(), text(value)));
     values.filter(|(_, text)| !text.is_empty()).collect()
 }
 
+/// Returns `names` in natural order, in which `s2` precedes `s10`.
+fn sorted(names: impl Iterator<Item = impl ToString>) -> Vec<String> {
+    let mut names: Vec<_> = names.map(|name| name.to_string()).collect();
+    names.sort_by(|a, b| natural_cmp(a, b));
+    names
+}
+
+/// Returns the known versions to which the pool's component `name` can be upgraded.
+fn upgrade_versions(ctx: &Context, pool: Option<&Pool>, name: &str) -> Vec<String> {
+    let Some(pool) = pool else {
+        return Vec::new();
+    };
+
+    AvailableUpgrades::new(&ctx.status.snapshot, pool)
+        .components
+        .into_iter()
+        .find(|component| component.name == name)
+        .and_then(|component| component.available)
+        .unwrap_or_default()
+        .into_iter()
+        .map(|upgrade| upgrade.version)
+        .collect()
+}
+
 /// Returns the values that a field offers, or none if it takes text. `pool` is the form's subject.
 fn options(ctx: &Context, spec: &Spec, field: &Field, pool: Option<&Pool>) -> Vec<String> {
-    fn sorted(names: impl Iterator<Item = impl ToString>) -> Vec<String> {
-        let mut names: Vec<_> = names.map(|it| it.to_string()).collect();
-        names.sort_by(|a, b| natural_cmp(a, b));
-        names
-    }
-    let (status, snapshot) = (&ctx.status, &ctx.status.snapshot);
-    let versions = |component: &str| {
-        let all = pool.map(|it| AvailableUpgrades::new(snapshot, it).components);
-        let found = all.into_iter().flatten().find(|it| it.name == component);
-        let available = found.and_then(|it| it.available).unwrap_or_default();
-        available.into_iter().map(|it| it.version).collect()
-    };
+    let snapshot = &ctx.status.snapshot;
+    let spares = ctx.status.spares().map(|row| &row.name);
+
+    // An arm for one command must precede the arm for the same field of any command.
     match (spec.path, field.id.as_str()) {
         // A restore can recreate a pool that the store does not have.
         (path, "pool") if names_new_pool(spec) || path == "pool restore" => Vec::new(),
@@ -348,34 +445,26 @@ fn options(ctx: &Context, spec: &Spec, field: &Field, pool: Option<&Pool>) -> Ve
                 .keys()
                 .filter(|name| pool.is_none_or(|source| source.name != **name)),
         ),
-        ("server move", "servers") if pool.is_some() => sorted(
-            pool.into_iter()
-                .flat_map(|pool| pool.with_role(Role::Worker))
-                .map(|(name, _)| name),
-        ),
+        ("server move", "servers") if let Some(pool) = pool => {
+            sorted(pool.with_role(Role::Worker).map(|(name, _)| name))
+        }
         ("vm delete", "server") => sorted(snapshot.vms.keys()),
         ("token revoke", "token") => sorted(snapshot.tokens.keys()),
-        ("pool upgrade", "version") => versions("Kubernetes"),
-        ("pool upgrade", "containerd") => versions("containerd"),
+        ("pool upgrade", "version") => upgrade_versions(ctx, pool, "Kubernetes"),
+        ("pool upgrade", "containerd") => upgrade_versions(ctx, pool, "containerd"),
         (_, "add" | "with")
-        | ("pool create" | "server prewarm", "servers" | "control_plane_servers") => {
-            sorted(status.spares().map(|it| &it.name))
-        }
+        | ("pool create" | "server prewarm", "servers" | "control_plane_servers") => sorted(spares),
         (_, "server" | "servers" | "remove") => match pool {
             Some(pool) => sorted(pool.members.keys()),
             None => sorted(snapshot.fleet.servers.keys()),
         },
-        (_, "control_plane_servers") => {
-            let members = pool.into_iter().flat_map(|it| it.members.keys());
-            let spares = status
-                .spares()
-                .map(|it| &it.name)
-                .filter(|_| pool.is_some());
-            sorted(members.chain(spares))
-        }
+        (_, "control_plane_servers") => match pool {
+            Some(pool) => sorted(pool.members.keys().chain(spares)),
+            None => Vec::new(),
+        },
         ("pool adopt", "from") => sorted(snapshot.fleet.servers.keys()),
         (_, "control_planes") => sorted(CONTROL_PLANES.iter()),
-        (_, "addon" | "addons") => sorted(snapshot.fleet.addons.all().map(|it| &it.name)),
+        (_, "addon" | "addons") => sorted(snapshot.fleet.addons.all().map(|addon| &addon.name)),
         _ => field.choices.clone(),
     }
 }
@@ -390,45 +479,63 @@ fn input(
     options: Vec<String>,
     current: Option<&str>,
 ) -> field::Field {
-    let (label, default) = (label(&field.id), current.or(field.default.as_deref()));
-    let empty = |optional| if field.required { "required" } else { optional };
+    let label = label(&field.id);
+    let default = current.or(field.default.as_deref());
+
     let input = match field.kind {
         FieldKind::Flag => field::Field::choice(&label, "", Choice::one(["no", "yes"])),
-        _ if options.is_empty() => field::Field::text(&label, default.unwrap_or(empty(""))),
-        FieldKind::List => field::Field::choice(&label, empty("not set"), Choice::many(options)),
+        _ if options.is_empty() => {
+            let placeholder = if field.required { "required" } else { "" };
+            field::Field::text(&label, default.unwrap_or(placeholder))
+        }
+        FieldKind::List => {
+            let placeholder = if field.required {
+                "required"
+            } else {
+                "not set"
+            };
+            field::Field::choice(&label, placeholder, Choice::many(options))
+        }
         FieldKind::Value => {
-            let none = default.is_none().then(String::new);
-            let choice = Choice::one(none.into_iter().chain(options));
-            field::Field::choice(
-                &label,
-                if field.required {
-                    "not chosen"
-                } else {
-                    "not set"
-                },
-                choice,
-            )
-            .with_value(default.unwrap_or_default())
+            let placeholder = if field.required {
+                "not chosen"
+            } else {
+                "not set"
+            };
+            let not_set = default.is_none().then(String::new);
+            let choice = Choice::one(not_set.into_iter().chain(options));
+            field::Field::choice(&label, placeholder, choice)
+                .with_value(default.unwrap_or_default())
         }
     };
-    let input = input.with_help(&field.help).required(field.required);
-    let (field, now, zone) = (field.clone(), ctx.now, ctx.settings.zone.clone());
-    input.checked(move |text| {
-        if matches!(field.id.as_str(), "until" | "keep_until") && !text.is_empty() {
-            // The command reads a time only when it knows the time zone, after parsing.
-            if field.required {
-                parse_expiry(text, now, &zone)?;
-            } else {
-                parse_moment(text, now, &zone)?;
-            }
-        }
-        words(&field, text)?
-            .into_iter()
-            .flatten()
-            .try_for_each(|it| field.check(&it))
-    })
+
+    let field = field.clone();
+    let now = ctx.now;
+    let zone = ctx.settings.zone.clone();
+    input
+        .with_help(&field.help)
+        .required(field.required)
+        .checked(move |text| validate(&field, text, now, &zone))
 }
 
+/// Checks the text of one field, independently of the others.
+fn validate(field: &Field, text: &str, now: Timestamp, zone: &TimeZone) -> Result<(), Diagnostic> {
+    // The command's parser does not check times, because it does not know the time zone.
+    if matches!(field.id.as_str(), "until" | "keep_until") && !text.is_empty() {
+        if field.required {
+            parse_expiry(text, now, zone)?;
+        } else {
+            parse_moment(text, now, zone)?;
+        }
+    }
+
+    for word in words(field, text)?.unwrap_or_default() {
+        field.check(&word)?;
+    }
+    Ok(())
+}
+
+/// Splits each fixed text into words. An empty text gives no words, which sets a flag.
 fn fixed_values(fixed: &[(&str, String)]) -> Values {
     let words = |text: &str| text.split_whitespace().map(str::to_owned).collect();
     fixed
@@ -451,19 +558,7 @@ fn words(field: &Field, text: &str) -> Result<Option<Vec<String>>, Diagnostic> {
     })
 }
 
-/// Adds the text of each filled field to `values`.
-fn read<'a>(
-    mut values: Values,
-    texts: impl Iterator<Item = (&'a Field, &'a str)>,
-) -> Result<Values, InvalidField> {
-    for (field, text) in texts {
-        let id = Some(field.id.clone());
-        let words = words(field, text).map_err(|error| InvalidField { id, error })?;
-        values.extend(words.map(|it| (field.id.clone(), it)));
-    }
-    Ok(values)
-}
-
+/// Parses `values` as the command's arguments, and resolves them against the current status.
 fn resolve(ctx: &Context, spec: &Spec, values: &Values) -> Result<Intent, InvalidField> {
     let state = State {
         snapshot: &ctx.status.snapshot,
@@ -479,12 +574,14 @@ pub fn label(id: &str) -> String {
     if id == "auto_heal" || id == "auto_patch" {
         return format::sentence(&id.replace('_', "-"));
     }
+
     let words = id.split('_').map(|word| match word {
         "cidr" | "cni" | "id" | "os" | "pdb" | "url" | "vip" | "vrrp" => word.to_uppercase(),
         "apis" => "APIs".to_owned(),
         _ => word.to_owned(),
     });
     let text = words.collect::<Vec<_>>().join(" ");
+
     let (first, rest) = text.split_at(1);
     first.to_uppercase() + rest
 }

@@ -1,9 +1,9 @@
 //! Opens the commands that hints suggest, with their arguments filled in.
 
-use pooldeck_model::{Diagnostic, Hint, PoolName, RunId, ServerName, SuggestedCommand, suggest};
+use pooldeck_model::{Hint, PoolName, RunId, ServerName, SuggestedCommand, suggest};
 use pooldeck_state::{
-    run::{Outcome, Run},
-    status::{Alert, AlertTarget, runbook},
+    run::Outcome,
+    status::{Alert, AlertKind, AlertTarget, format, runbook},
 };
 
 use crate::{
@@ -16,6 +16,8 @@ use crate::{
 
 /// How many remedies the action menu lists.
 const MAX_LISTED: usize = 4;
+/// The length at which a command is cut in the menu.
+const MAX_COMMAND_WIDTH: usize = 55;
 
 /// Returns the commands that the alerts and errors of `target` suggest, most urgent first and each once.
 pub fn for_target(ctx: &Context, target: &Target) -> Vec<SuggestedCommand> {
@@ -29,6 +31,7 @@ pub fn for_target(ctx: &Context, target: &Target) -> Vec<SuggestedCommand> {
     remedies
 }
 
+/// Returns the hints of the alerts and errors that concern `target`, the most specific first.
 fn hints(ctx: &Context, target: &Target) -> Vec<Hint> {
     match target {
         Target::Alert(id) => match ctx.status.alert(id) {
@@ -36,21 +39,20 @@ fn hints(ctx: &Context, target: &Target) -> Vec<Hint> {
             Some(alert) if alert.is_symptom() => {
                 [vec![alert.hint.clone()], hints(ctx, &alert.into())].concat()
             }
-            alert => alert.map(|alert| alert.hint.clone()).into_iter().collect(),
+            Some(alert) => vec![alert.hint.clone()],
+            None => Vec::new(),
         },
         Target::Fleet => alert_hints(ctx, |alert| alert.target == AlertTarget::Fleet),
-        Target::Servers(names) => names
-            .iter()
-            .filter(|_| names.len() == 1)
-            .flat_map(|name| server_hints(ctx, name))
-            .collect(),
+        Target::Servers(names) => match names.first() {
+            Some(name) if names.len() == 1 => server_hints(ctx, name),
+            _ => Vec::new(),
+        },
         Target::Pool(name, server) => {
             let of_server = server.iter().flat_map(|server| server_hints(ctx, server));
             of_server.chain(pool_hints(ctx, name)).collect()
         }
         Target::Addon(pool, name) => alert_hints(ctx, |alert| {
-            alert.subject == pool.as_str()
-                && alert.kind == pooldeck_state::status::AlertKind::Addon(name.clone())
+            alert.subject == pool.as_str() && alert.kind == AlertKind::Addon(name.clone())
         }),
         Target::Run(id, _) => run_hints(ctx, *id),
     }
@@ -70,55 +72,61 @@ fn server_hints(ctx: &Context, name: &ServerName) -> Vec<Hint> {
     .concat()
 }
 
+/// Returns the hints of the unacknowledged alerts about a pool, its members and its runs.
 fn pool_hints(ctx: &Context, name: &PoolName) -> Vec<Hint> {
     alert_hints(ctx, |alert| {
         alert.acknowledged.is_none() && Target::from(alert).pool(&ctx.status).as_ref() == Some(name)
     })
 }
 
+/// Returns the hints of a run's errors, of the emergency stop that holds it, and of its follow-up and alerts.
 fn run_hints(ctx: &Context, id: RunId) -> Vec<Hint> {
-    let run = ctx.status.run(id);
-    let error = run.and_then(|run| match run.outcome.as_ref()? {
-        Outcome::Failed(error) | Outcome::Stuck(error) | Outcome::Degraded(error) => Some(error),
-        _ => None,
-    });
-    let errors = error
-        .into_iter()
-        .chain(run.and_then(|run| run.proposed.as_ref()));
-    let is_stopped =
-        run.is_some_and(|run| run.is_open() && ctx.status.snapshot.stop_of(run).is_some());
-    errors
-        .filter_map(|error: &Diagnostic| error.hint.clone())
-        .chain(is_stopped.then(|| suggest!("resume")))
-        .chain(run.and_then(Run::follow_up))
-        .chain(alert_hints(ctx, |alert| {
-            alert.target == AlertTarget::Run(id)
-        }))
-        .collect()
+    let mut hints = Vec::new();
+
+    if let Some(run) = ctx.status.run(id) {
+        if let Some(Outcome::Failed(error) | Outcome::Stuck(error) | Outcome::Degraded(error)) =
+            &run.outcome
+        {
+            hints.extend(error.hint.clone());
+        }
+        if let Some(proposed) = &run.proposed {
+            hints.extend(proposed.hint.clone());
+        }
+        if run.is_open() && ctx.status.snapshot.stop_of(run).is_some() {
+            hints.push(suggest!("resume"));
+        }
+        hints.extend(run.follow_up());
+    }
+
+    let target = AlertTarget::Run(id);
+    hints.extend(alert_hints(ctx, |alert| alert.target == target));
+    hints
 }
 
 /// Returns the menu entries for the remedies of `target`. The first has the key.
 pub fn actions(ctx: &Context, target: &Target) -> Vec<Action> {
-    let remedies = for_target(ctx, target)
-        .into_iter()
-        .filter(|_| !ctx.settings.read_only);
-    let actions = remedies
-        .filter_map(|remedy| action(ctx, &remedy))
-        .take(MAX_LISTED);
-    let label = |(index, action): (usize, Action)| Action {
-        label: format!(
-            "Fix: {}",
-            pooldeck_state::status::format::cut(&action.label, 55)
-        ),
-        shortcut: (index == 0).then_some(Command::Fix),
-        ..action
-    };
-    actions.enumerate().map(label).collect()
+    if ctx.settings.read_only {
+        return Vec::new();
+    }
+
+    for_target(ctx, target)
+        .iter()
+        .filter_map(|remedy| action(ctx, remedy))
+        .take(MAX_LISTED)
+        .enumerate()
+        .map(|(index, action)| Action {
+            label: format!("Fix: {}", format::cut(&action.label, MAX_COMMAND_WIDTH)),
+            shortcut: (index == 0).then_some(Command::Fix),
+            ..action
+        })
+        .collect()
 }
 
 /// Returns the action that opens the command's review, or its form if a value is missing.
 pub fn action(ctx: &Context, command: &SuggestedCommand) -> Option<Action> {
-    if let ("pool resize", [name]) = (command.command.as_str(), &command.arguments[..])
+    // A resize that names only the pool leaves the size open, so it starts in the picker.
+    if command.command == "pool resize"
+        && let [name] = &command.arguments[..]
         && let Some((name, _)) = ctx.status.snapshot.fleet.pools.get_key_value(name.as_str())
     {
         return Some(Action::new(
@@ -126,5 +134,6 @@ pub fn action(ctx: &Context, command: &SuggestedCommand) -> Option<Action> {
             Picker::resize(&ctx.status, name, Vec::new()),
         ));
     }
+
     forms::suggested(ctx, command)
 }

@@ -8,23 +8,18 @@ pub fn actions(ctx: &Context) -> Vec<Action> {
     if ctx.status.snapshot.tokens.is_empty() {
         return Vec::new();
     }
-    let revoke = forms::named(
-        ctx,
-        "Revoke an API token".to_owned(),
-        "token revoke",
-        &[],
-        &[],
-    );
-    [Action::new("Show API tokens and quotas", page())]
-        .into_iter()
-        .chain(revoke)
-        .collect()
+
+    let mut actions = vec![Action::new("Show API tokens and quotas", page())];
+    let label = "Revoke an API token".to_owned();
+    actions.extend(forms::named(ctx, label, "token revoke", &[], &[]));
+    actions
 }
 
 fn page() -> TextPage {
     TextPage::new("API tokens", |ctx, text, _| {
         let snapshot = &ctx.status.snapshot;
         let mut sections = Vec::new();
+
         for token in snapshot.tokens.values() {
             let used = token.usage(&snapshot.fleet);
             text.field("Role", &token.role.to_string());

@@ -16,14 +16,17 @@ use crate::{
 pub fn action(ctx: &Context, pool: &Pool) -> Action {
     let upgrades = AvailableUpgrades::new(&ctx.status.snapshot, pool);
     let mut choices = Vec::new();
+
     for component in upgrades.components {
-        let (name, installed) = (component.name, component.installed.join(", "));
+        let name = component.name;
+        let installed = component.installed.join(", ");
         let newest_first = component.available.into_iter().flatten().rev();
-        choices.extend(newest_first.map(|it| {
-            let label = format!("{name} {installed} → {}", it.label());
-            Action::new(label, Review::new(it.request))
+        choices.extend(newest_first.map(|upgrade| {
+            let label = format!("{name} {installed} → {}", upgrade.label());
+            Action::new(label, Review::new(upgrade.request))
         }));
     }
+
     let checked = match (upgrades.error, upgrades.checked_at) {
         (Some(_), _) => "the last check failed".to_owned(),
         (None, Some(at)) => format!("checked {} ago", exact_age(at, ctx.now)),
@@ -35,6 +38,7 @@ pub fn action(ctx: &Context, pool: &Pool) -> Action {
         "The members read their package lists. Open this menu again when they have finished.",
         CommandKind::CheckPackages(pool.name.clone()),
     ));
+
     let title = format!("Available upgrades for {}", pool.name);
     Action::new(title.clone(), Menu::new(title.into(), choices))
 }

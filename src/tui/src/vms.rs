@@ -1,6 +1,6 @@
 //! The menu actions that show, create and delete Proxmox VMs.
 
-use pooldeck_model::host::vm::VmCommand;
+use pooldeck_model::host::{proxmox::ProxmoxNode, vm::VmCommand};
 use pooldeck_state::{status::vms, store::command::CommandKind};
 
 use crate::{
@@ -8,7 +8,10 @@ use crate::{
     context::Context,
     forms,
     screens::text_page::TextPage,
-    widgets::text::{Paragraphs, Section},
+    widgets::{
+        input::Filter,
+        text::{Paragraphs, Section},
+    },
 };
 
 /// Returns the actions for `target`. There are none unless Proxmox is configured.
@@ -20,7 +23,7 @@ pub fn actions(ctx: &Context, target: &Target) -> Vec<Action> {
             create
                 .into_iter()
                 .chain([Action::new("Show VMs", page())])
-                .map(|it| it.group(Group::Fleet))
+                .map(|action| action.group(Group::Fleet))
                 .collect()
         }
         Target::Servers(names) if names.len() == 1 => {
@@ -31,7 +34,9 @@ pub fn actions(ctx: &Context, target: &Target) -> Vec<Action> {
                 };
                 Action::if_allowed(ctx, format!("Delete VM {name}"), CommandKind::Vm(command))
             });
-            deletions.map(|it| it.group(Group::Delete)).collect()
+            deletions
+                .map(|action| action.group(Group::Delete))
+                .collect()
         }
         _ => Vec::new(),
     }
@@ -41,39 +46,67 @@ pub fn actions(ctx: &Context, target: &Target) -> Vec<Action> {
 /// VMs, which are not in the server list until they are ready.
 fn page() -> TextPage {
     TextPage::new("VMs", |ctx, text, filter| {
-        let snapshot = &ctx.status.snapshot;
-        let section = |text: &mut Paragraphs, title: &str, lines: Vec<String>| -> Section {
-            for line in lines.iter().filter(|it| filter.matches(&[it])) {
-                text.plain(&ctx.hint(line));
-            }
-            text.section(title.to_owned())
-        };
-        let vms = snapshot.vms.iter().map(|(name, vm)| {
-            let state = vms::describe(&ctx.status, vm, ctx.now);
-            let error = vm.error.as_ref().map(|it| format!(": {}", it.summary()));
-            let (vmid, node, error) = (vm.vmid, &vm.spec.node, error.unwrap_or_default());
-            format!("{name} ({vmid} on {node})  {state}{error}")
-        });
-        let none = snapshot.vms.is_empty().then(|| "None yet.".to_owned());
-        let mut sections = vec![section(text, "VMs", vms.chain(none).collect())];
-        match snapshot.catalog() {
-            Err(error) => sections.push(section(text, "Proxmox", vec![error.to_string()])),
+        let mut sections = vec![section(ctx, text, filter, "VMs", describe_vms(ctx))];
+
+        match ctx.status.snapshot.catalog() {
+            Err(error) => sections.push(section(ctx, text, filter, "Proxmox", [error.to_string()])),
             Ok(catalog) => {
-                let nodes = catalog
-                    .nodes
-                    .iter()
-                    .map(|it| match (it.online, it.free_memory) {
-                        (false, _) => format!("{}  offline", it.name),
-                        (true, None) => format!("{}  online", it.name),
-                        (true, Some(free)) => format!("{}  online, {free} free", it.name),
-                    });
-                sections.push(section(text, "Proxmox nodes", nodes.collect()));
-                let templates = catalog.templates.iter();
-                let templates =
-                    templates.map(|it| format!("{} ({} on {})", it.name, it.vmid, it.node));
-                sections.push(section(text, "Templates", templates.collect()));
+                let nodes = catalog.nodes.iter().map(describe_node);
+                sections.push(section(ctx, text, filter, "Proxmox nodes", nodes));
+
+                let templates = catalog.templates.iter().map(|template| {
+                    format!("{} ({} on {})", template.name, template.vmid, template.node)
+                });
+                sections.push(section(ctx, text, filter, "Templates", templates));
             }
         }
         sections
     })
+}
+
+/// Returns a section with the `lines` that match the filter.
+fn section(
+    ctx: &Context,
+    text: &mut Paragraphs,
+    filter: &Filter,
+    title: &str,
+    lines: impl IntoIterator<Item = String>,
+) -> Section {
+    for line in lines {
+        if filter.matches(&[&line]) {
+            text.plain(&ctx.hint(&line));
+        }
+    }
+    text.section(title.to_owned())
+}
+
+/// Returns a line for each VM, with its location, state and error.
+fn describe_vms(ctx: &Context) -> Vec<String> {
+    let snapshot = &ctx.status.snapshot;
+    if snapshot.vms.is_empty() {
+        return vec!["None yet.".to_owned()];
+    }
+
+    snapshot
+        .vms
+        .iter()
+        .map(|(name, vm)| {
+            let state = vms::describe(&ctx.status, vm, ctx.now);
+            let error = match &vm.error {
+                Some(error) => format!(": {}", error.summary()),
+                None => String::new(),
+            };
+            format!("{name} ({} on {})  {state}{error}", vm.vmid, vm.spec.node)
+        })
+        .collect()
+}
+
+fn describe_node(node: &ProxmoxNode) -> String {
+    if !node.online {
+        return format!("{}  offline", node.name);
+    }
+    match node.free_memory {
+        Some(free) => format!("{}  online, {free} free", node.name),
+        None => format!("{}  online", node.name),
+    }
 }

@@ -1,4 +1,4 @@
-//! Matches a search with actions, by the words of their labels, of the CLI and of everyday speech.
+//! Matches a search against actions: by their labels, by CLI verbs and by common synonyms.
 
 use pooldeck_model::SuggestedCommand;
 use pooldeck_state::{
@@ -53,22 +53,28 @@ pub enum Match {
 pub fn matches(label: &str, query: &str) -> Option<Match> {
     let label = label.to_lowercase();
     let has_several_words = query.split_whitespace().nth(1).is_some();
+
     let mut worst = Match::StartOfWord;
     for word in query.split_whitespace() {
         let mut parts = label.split([' ', '-']).chain(label.split(' '));
-        // The CLI has these before its verbs.
+        // CLI commands start with these nouns, as in "pool resize", but most labels omit them.
         let is_noun = has_several_words && matches!(word, "pool" | "server");
-        worst = worst.max(if parts.any(|part| part.starts_with(word)) {
+
+        let quality = if parts.any(|part| part.starts_with(word)) {
             Match::StartOfWord
         } else if is_noun || meanings(word).any(|phrase| label.contains(phrase)) {
             Match::Synonym
+        } else if label.contains(word) {
+            Match::InsideWord
         } else {
-            label.contains(word).then_some(Match::InsideWord)?
-        });
+            return None;
+        };
+        worst = worst.max(quality);
     }
     Some(worst)
 }
 
+/// Returns whether `word` is a prefix of one of `words`, or of a part of a hyphenated one.
 fn starts_a_word(word: &str, words: &str) -> bool {
     word.len() >= MIN_PREFIX
         && words
@@ -77,6 +83,7 @@ fn starts_a_word(word: &str, words: &str) -> bool {
             .any(|other| other.starts_with(word))
 }
 
+/// Returns the parts of labels that `word` is a synonym for.
 fn meanings(word: &str) -> impl Iterator<Item = &'static str> {
     let entries = SYNONYMS
         .iter()
@@ -86,25 +93,36 @@ fn meanings(word: &str) -> impl Iterator<Item = &'static str> {
 
 /// Returns the commands of the CLI whose verb is in `query`, with the pool or server that it names.
 pub fn commands(status: &FleetStatus, query: &str) -> Vec<SuggestedCommand> {
-    let (fleet, words) = (&status.snapshot.fleet, || query.split_whitespace());
-    let has_verb = |spec: &&Spec| {
-        words().any(|word| starts_a_word(word, spec.path.rsplit(' ').next().unwrap_or_default()))
-    };
-    let with_subject = |spec: &Spec| {
-        let subject = words().find(|word| match spec.path.split(' ').next() {
-            Some("pool" | "addon") => fleet.pools.contains_key(*word),
-            Some("server") => fleet.servers.contains_key(*word),
-            Some("run") => word.parse::<u64>().is_ok(),
-            _ => false,
-        });
-        SuggestedCommand {
-            command: spec.path.to_owned(),
-            arguments: subject.map(str::to_owned).into_iter().collect(),
-        }
-    };
     registry()
         .iter()
-        .filter(has_verb)
-        .map(with_subject)
+        .filter(|spec| mentions_verb(spec, query))
+        .map(|spec| SuggestedCommand {
+            command: spec.path.to_owned(),
+            arguments: Vec::from_iter(find_subject(status, spec, query)),
+        })
         .collect()
+}
+
+/// Returns whether `query` has the start of the command's last word.
+fn mentions_verb(spec: &Spec, query: &str) -> bool {
+    let verb = spec.path.rsplit(' ').next().unwrap_or_default();
+    query
+        .split_whitespace()
+        .any(|word| starts_a_word(word, verb))
+}
+
+/// Returns the first word of `query` that names a pool, server or run that the command can take.
+fn find_subject(status: &FleetStatus, spec: &Spec, query: &str) -> Option<String> {
+    let fleet = &status.snapshot.fleet;
+    let noun = spec.path.split(' ').next()?;
+
+    query
+        .split_whitespace()
+        .find(|word| match noun {
+            "pool" | "addon" => fleet.pools.contains_key(*word),
+            "server" => fleet.servers.contains_key(*word),
+            "run" => word.parse::<u64>().is_ok(),
+            _ => false,
+        })
+        .map(str::to_owned)
 }
