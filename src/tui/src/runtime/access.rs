@@ -26,27 +26,31 @@ pub fn issue(
         .write(true)
         .create_new(true)
         .mode(0o600)
-        .open(path);
-    let file = file.map_err(|error| {
-        Diagnostic::new(
-            ErrorKind::Io,
-            format!("failed to create {}", path.display()),
-        )
-        .with_cause(error)
-        .with_hint("go back and choose another file")
-    })?;
+        .open(path)
+        .map_err(|error| {
+            Diagnostic::new(
+                ErrorKind::Io,
+                format!("failed to create {}", path.display()),
+            )
+            .with_cause(error)
+            .with_hint("go back and choose another file")
+        })?;
+
+    // Remove the file on failure, because it would block a retry with the same path.
     let flags = request.map(AccessRequest::arguments).unwrap_or_default();
-    let notes = run(command, "kubeconfig", pool, &flags, file.into());
-    let notes = notes.inspect_err(|_| drop(fs::remove_file(path)))?;
+    let notes = run(command, "kubeconfig", pool, &flags, file.into())
+        .inspect_err(|_| drop(fs::remove_file(path)))?;
     Ok(format!("Wrote {}.\n{notes}", path.display()))
 }
 
 /// Replaces a leading `~/` with the home directory.
 pub fn expand_home(path: &Path) -> std::path::PathBuf {
-    let relative = path.strip_prefix("~").ok();
-    relative
-        .and_then(|relative| Some(std::env::home_dir()?.join(relative)))
-        .unwrap_or_else(|| path.to_owned())
+    if let Ok(relative) = path.strip_prefix("~")
+        && let Some(home) = std::env::home_dir()
+    {
+        return home.join(relative);
+    }
+    path.to_owned()
 }
 
 /// Revokes the grants of a user, or one grant, and returns a message for the operator.
@@ -61,7 +65,7 @@ pub fn revoke(command: &[OsString], pool: &PoolName, subject: &str) -> Result<St
     Ok(format!("Revoked the access of {subject} to {pool}."))
 }
 
-/// Returns what the command printed to stderr.
+/// Runs a subcommand of `command` on `pool`, and returns what it printed to stderr.
 fn run(
     command: &[OsString],
     subcommand: &str,
@@ -71,6 +75,7 @@ fn run(
 ) -> Result<String, Diagnostic> {
     let failed = || Diagnostic::new(ErrorKind::Io, format!("`pool {subcommand}` failed"));
     let (program, args) = command.split_first().ok_or_else(failed)?;
+
     let output = Command::new(program)
         .args(args)
         .args([subcommand, pool.as_str()])
@@ -82,6 +87,7 @@ fn run(
                 .with_cause(error)
                 .with_hint("restart the dashboard")
         })?;
+
     let notes = String::from_utf8_lossy(&output.stderr).trim().to_owned();
     if output.status.success() {
         Ok(notes)
@@ -94,8 +100,9 @@ fn run(
 mod tests {
     use std::os::unix::fs::PermissionsExt;
 
-    use super::*;
     use pooldeck_model::auth::access::AccessRole;
+
+    use super::*;
 
     #[test]
     fn file_is_private_never_overwritten_and_removed_on_failure() {

@@ -9,6 +9,10 @@ use ratatui::{
 };
 use unicode_width::UnicodeWidthStr;
 
+/// The SGR codes of black text and a black background. Other colours are offsets from these.
+const FOREGROUND_BASE: u8 = 30;
+const BACKGROUND_BASE: u8 = 40;
+
 const VISIBLE_ON_BLANKS: Modifier = Modifier::REVERSED
     .union(Modifier::UNDERLINED)
     .union(Modifier::CROSSED_OUT);
@@ -45,30 +49,42 @@ impl CellStyle {
         }
     }
 
+    /// Returns whether a space in this style looks like an unstyled one.
     fn is_invisible_on_blanks(self) -> bool {
         self.bg == Color::Reset && !self.modifier.intersects(VISIBLE_ON_BLANKS)
+    }
+
+    /// Returns whether switching from `old` removes no attribute or colour.
+    fn extends(self, old: Self) -> bool {
+        self.modifier.contains(old.modifier)
+            && (self.fg != Color::Reset || old.fg == Color::Reset)
+            && (self.bg != Color::Reset || old.bg == Color::Reset)
     }
 
     /// Returns the SGR parameters that switch from `before`, resetting only if something must be
     /// removed.
     fn sgr_from(self, before: Option<Self>) -> String {
-        let keeps = |old: Self| {
-            self.modifier.contains(old.modifier)
-                && (self.fg != Color::Reset || old.fg == Color::Reset)
-                && (self.bg != Color::Reset || old.bg == Color::Reset)
+        let mut codes = Vec::new();
+        let old = match before {
+            Some(old) if self.extends(old) => old,
+            _ => {
+                codes.push("0".to_owned());
+                Self::PLAIN
+            }
         };
-        let kept = before.filter(|old| keeps(*old));
-        let old = kept.unwrap_or(Self::PLAIN);
-        let reset = kept.is_none().then(|| "0".to_owned());
+
         let added = self.modifier.difference(old.modifier);
-        let attributes = ATTRIBUTES.iter().filter(|(it, _)| added.contains(*it));
-        let mut codes: Vec<String> = reset.into_iter().collect();
-        codes.extend(attributes.map(|(_, code)| (*code).to_owned()));
+        for (attribute, code) in ATTRIBUTES {
+            if added.contains(attribute) {
+                codes.push(code.to_owned());
+            }
+        }
+
         if self.fg != old.fg {
-            codes.push(colour(self.fg, 30));
+            codes.push(colour(self.fg, FOREGROUND_BASE));
         }
         if self.bg != old.bg {
-            codes.push(colour(self.bg, 40));
+            codes.push(colour(self.bg, BACKGROUND_BASE));
         }
         codes.join(";")
     }
@@ -106,8 +122,11 @@ pub fn encode<'a>(cells: impl Iterator<Item = (u16, u16, &'a Cell)>, width: u16)
     let mut out = String::new();
     let mut cursor = None;
     let mut style = None;
+
     for (x, y, cell) in cells {
         move_cursor(&mut out, cursor, (x, y));
+
+        // A space needs no change of style if it looks the same in both.
         let wanted = CellStyle::of(cell);
         let blank = cell.symbol() == " " && wanted.is_invisible_on_blanks();
         let same =
@@ -116,6 +135,7 @@ pub fn encode<'a>(cells: impl Iterator<Item = (u16, u16, &'a Cell)>, width: u16)
             out.extend(["\x1b[", &wanted.sgr_from(style), "m"]);
             style = Some(wanted);
         }
+
         out.push_str(cell.symbol());
         // The cursor position is terminal-dependent after the last column or a wide character.
         cursor = (cell.symbol().width() == 1 && x + 1 < width).then_some((x + 1, y));
@@ -124,23 +144,27 @@ pub fn encode<'a>(cells: impl Iterator<Item = (u16, u16, &'a Cell)>, width: u16)
 }
 
 /// Appends the shorter of a relative and an absolute cursor move.
-fn move_cursor(out: &mut String, from: Option<(u16, u16)>, to: (u16, u16)) {
-    let right = |n: u16| match n {
-        0 => String::new(),
-        1 => "\x1b[C".to_owned(),
-        n => format!("\x1b[{n}C"),
-    };
-    let absolute = format!("\x1b[{};{}H", to.1 + 1, to.0 + 1);
+fn move_cursor(out: &mut String, from: Option<(u16, u16)>, (to_x, to_y): (u16, u16)) {
+    let absolute = format!("\x1b[{};{}H", to_y + 1, to_x + 1);
     let relative = match from {
-        Some((x, y)) if y == to.1 && x <= to.0 => Some(right(to.0 - x)),
-        Some((_, y)) if y + 1 == to.1 => Some(format!("\r\n{}", right(to.0))),
+        Some((x, y)) if y == to_y && x <= to_x => Some(move_right(to_x - x)),
+        Some((_, y)) if y + 1 == to_y => Some(format!("\r\n{}", move_right(to_x))),
         _ => None,
     };
-    out.push_str(
-        &relative
-            .filter(|relative| relative.len() < absolute.len())
-            .unwrap_or(absolute),
-    );
+
+    match relative {
+        Some(relative) if relative.len() < absolute.len() => out.push_str(&relative),
+        _ => out.push_str(&absolute),
+    }
+}
+
+/// Returns the shortest sequence that moves the cursor right by `columns`.
+fn move_right(columns: u16) -> String {
+    match columns {
+        0 => String::new(),
+        1 => "\x1b[C".to_owned(),
+        _ => format!("\x1b[{columns}C"),
+    }
 }
 
 #[cfg(test)]

@@ -41,15 +41,16 @@ impl CaptainStarter {
         due
     }
 
-    /// Reports only failures; success shows up as a heartbeat in the store.
+    /// Makes an attempt on a new thread. Reports only failures; success shows up as a heartbeat in the store.
     fn spawn(&self) {
-        let (autostart, events) = (AutostartFn::clone(&self.autostart), self.events.clone());
-        let task = move || {
+        let autostart = AutostartFn::clone(&self.autostart);
+        let events = self.events.clone();
+
+        let builder = thread::Builder::new().name("tui-autostart".to_owned());
+        drop(builder.spawn(move || {
             if let Err(reason) = autostart() {
                 drop(events.send(UiEvent::Msg(Msg::CaptainStartFailed(reason))));
             }
-        };
-        let builder = thread::Builder::new().name("tui-autostart".to_owned());
-        drop(builder.spawn(task));
+        }));
     }
 }

@@ -29,6 +29,7 @@ fn save_in(dir: &Path, text: &str) -> io::Result<PathBuf> {
         .recursive(true)
         .mode(0o700)
         .create(dir)?;
+
     // Always create a new file: the existing one could be a symlink or belong to another user.
     let mut file = tempfile::Builder::new()
         .permissions(fs::Permissions::from_mode(0o600))

@@ -1,7 +1,7 @@
 //! Writes the inventory fragment that enables servers. Files edited by the operator are never
 //! modified.
 
-use std::{collections::BTreeSet, io, path::Path};
+use std::{collections::BTreeSet, path::Path};
 
 use pooldeck_model::{
     Diagnostic, ErrorKind, ServerName,
@@ -27,12 +27,7 @@ pub fn write(
         let message = "the inventory changed since the preview: nothing was written";
         return Err(Diagnostic::new(ErrorKind::Conflict, message).with_hint("preview it again"));
     }
-    let write_error = |error: io::Error| {
-        let message = format!("failed to write `{}`", fragment.file.display());
-        Diagnostic::new(ErrorKind::Io, message)
-            .with_cause(error)
-            .with_hint("`pooldeck inventory enable NAME` prints the lines to add manually")
-    };
+
     let options = WriteOptions {
         // The captain may run as another user, and the file holds no secrets.
         mode: 0o644,
@@ -40,7 +35,12 @@ pub fn write(
         overwrite: fragment.previous.is_some(),
         sync: true,
     };
-    atomic_write::write(&fragment.file, fragment.text.as_bytes(), options).map_err(write_error)?;
+    atomic_write::write(&fragment.file, fragment.text.as_bytes(), options).map_err(|error| {
+        let message = format!("failed to write `{}`", fragment.file.display());
+        Diagnostic::new(ErrorKind::Io, message)
+            .with_cause(error)
+            .with_hint("`pooldeck inventory enable NAME` prints the lines to add manually")
+    })?;
     Ok(fragment)
 }
 
@@ -48,8 +48,9 @@ pub fn write(
 mod tests {
     use std::{fs, path::PathBuf};
 
-    use super::*;
     use pooldeck_model::inventory;
+
+    use super::*;
 
     const HOSTS: &str =
         "all:\n  hosts:\n    s01: { ansible_host: 10.0.0.1 }\n    s02:\n    \"7\":\n";
@@ -72,8 +73,8 @@ mod tests {
 
     fn enabled(path: &Path) -> Vec<String> {
         let read = inventory::read(path).unwrap();
-        let enabled = read.servers.values().filter(|it| it.enabled);
-        enabled.map(|it| it.name.to_string()).collect()
+        let enabled = read.servers.values().filter(|server| server.enabled);
+        enabled.map(|server| server.name.to_string()).collect()
     }
 
     #[test]

@@ -5,22 +5,28 @@ use std::{
     env,
     ffi::{OsStr, OsString},
     fs, io,
-    io::Write,
+    io::{Read, Write},
     os::unix::fs::PermissionsExt,
     path::PathBuf,
-    process::{Command, Stdio},
+    process::{ChildStderr, Command, Stdio},
     sync::{
         Arc, Mutex, PoisonError,
         atomic::{AtomicBool, Ordering},
-        mpsc::Sender,
+        mpsc::{Sender, channel},
     },
     thread,
+    time::Duration,
 };
 
 use pooldeck_model::{Diagnostic, ErrorKind, PoolName, ServerName, fleet::note::is_unprintable};
 
 use super::{UiEvent, terminal};
 use crate::Msg;
+
+/// How long to wait for the rest of ssh's error output after it exits.
+const STDERR_TIMEOUT: Duration = Duration::from_millis(500);
+/// How many lines of ssh's error output an error quotes.
+const MAX_CAUSE_LINES: usize = 3;
 
 static RUNNING: AtomicBool = AtomicBool::new(false);
 static HAS_RUN: AtomicBool = AtomicBool::new(false);
@@ -54,12 +60,14 @@ pub fn start(
 ) -> io::Result<()> {
     HAS_RUN.store(true, Ordering::SeqCst);
     RUNNING.store(true, Ordering::SeqCst);
+
     thread::Builder::new()
         .name("tui-tool".to_owned())
         .spawn(move || {
             let modes = terminal::SavedModes::save();
             let message = job();
             modes.restore();
+
             remove_kubeconfig();
             RUNNING.store(false, Ordering::SeqCst);
             drop(events.send(UiEvent::ToolExited(message)));
@@ -75,6 +83,7 @@ pub fn support_bundle(command: &[OsString], masks_names: bool) -> Result<String,
             .with_hint("run `pooldeck support-bundle` in a writable directory")
     };
     let (program, args) = command.split_first().ok_or_else(failed)?;
+
     let output = Command::new(program)
         .args(args)
         .args(masks_names.then_some("--mask-names"))
@@ -84,6 +93,7 @@ pub fn support_bundle(command: &[OsString], masks_names: bool) -> Result<String,
     if !output.status.success() {
         return Err(failed().with_cause(output.status));
     }
+
     let result = String::from_utf8_lossy(&output.stdout);
     Ok(pooldeck_state::status::format::sentence(result.trim()))
 }
@@ -95,6 +105,7 @@ pub fn support_bundle(command: &[OsString], masks_names: bool) -> Result<String,
 pub fn shell(command: &[OsString], server: &ServerName) -> Result<(), Diagnostic> {
     /// ssh(1), EXIT STATUS. Any other status is that of the remote shell's last command.
     const SSH_ERROR: i32 = 255;
+
     let failed = || {
         Diagnostic::new(
             ErrorKind::Unavailable,
@@ -102,52 +113,75 @@ pub fn shell(command: &[OsString], server: &ServerName) -> Result<(), Diagnostic
         )
     };
     let (program, args) = command.split_first().ok_or_else(failed)?;
+
     let mut out = terminal::open().map_err(|error| failed().with_cause(error))?;
     drop(writeln!(
         out,
         "ssh to {server}; exit to return to the dashboard"
     ));
-    let child = Command::new(program)
+
+    let mut child = Command::new(program)
         .args(args)
         .args(["ssh", server.as_str()])
         .stderr(Stdio::piped())
-        .spawn();
-    let mut child = child.map_err(|error| failed().with_cause(error))?;
-    let (stderr, kept) = (child.stderr.take(), Arc::new(Mutex::new(Vec::new())));
-    let (output, (finished, wait)) = (Arc::clone(&kept), std::sync::mpsc::channel::<()>());
-    // The dashboard would cover ssh's messages at once, so their end is also kept. The thread is not joined, because
-    // a control master can keep the pipe open.
+        .spawn()
+        .map_err(|error| failed().with_cause(error))?;
+
+    // The dashboard covers ssh's messages as soon as it exits, so their end is also kept.
+    let stderr = child.stderr.take();
+    let tail = Arc::new(Mutex::new(Vec::new()));
+    let relay_tail = Arc::clone(&tail);
+    let (relay_running, relay_finished) = channel::<()>();
     thread::spawn(move || {
-        let (mut stderr, mut buffer, _finished) = (stderr?, [0; 1024], finished);
-        while let Ok(length @ 1..) = io::Read::read(&mut stderr, &mut buffer) {
-            if is_running() {
-                drop(out.write_all(&buffer[..length]));
-            }
-            let mut kept = kept.lock().ok()?;
-            let excess = kept.len().saturating_sub(buffer.len());
-            kept.drain(..excess);
-            kept.extend(&buffer[..length]);
+        if let Some(stderr) = stderr {
+            relay_stderr(stderr, out, &relay_tail);
         }
-        Some(())
+        drop(relay_running);
     });
+
     let status = child.wait().map_err(|error| failed().with_cause(error))?;
-    _ = wait.recv_timeout(std::time::Duration::from_millis(500));
+    // The thread is not joined, because a control master can keep the pipe open.
+    _ = relay_finished.recv_timeout(STDERR_TIMEOUT);
     if status.code().is_some_and(|code| code != SSH_ERROR) {
         return Ok(());
     }
-    let output = output.lock().unwrap_or_else(PoisonError::into_inner);
-    let output = String::from_utf8_lossy(&output);
-    let lines: Vec<_> = output
+
+    let tail = tail.lock().unwrap_or_else(PoisonError::into_inner);
+    let cause = last_lines(&tail).unwrap_or_else(|| status.to_string());
+    Err(failed().with_cause(cause))
+}
+
+/// Copies `stderr` to the terminal until it closes, and keeps up to 2 KiB of its end in `tail`.
+fn relay_stderr(mut stderr: ChildStderr, mut terminal: fs::File, tail: &Mutex<Vec<u8>>) {
+    let mut buffer = [0; 1024];
+    while let Ok(length @ 1..) = stderr.read(&mut buffer) {
+        // Output that arrives after the session would be drawn over the dashboard.
+        if is_running() {
+            drop(terminal.write_all(&buffer[..length]));
+        }
+
+        let Ok(mut tail) = tail.lock() else {
+            return;
+        };
+        let excess = tail.len().saturating_sub(buffer.len());
+        tail.drain(..excess);
+        tail.extend(&buffer[..length]);
+    }
+}
+
+/// Returns the last non-empty lines of `output` without unprintable characters, if there are any.
+fn last_lines(output: &[u8]) -> Option<String> {
+    let lines: Vec<_> = String::from_utf8_lossy(output)
         .lines()
         .map(|line| line.trim().replace(is_unprintable, ""))
         .filter(|line| !line.is_empty())
         .collect();
-    Err(
-        failed().with_cause(match &lines[lines.len().saturating_sub(3)..] {
-            [] => status.to_string(),
-            last => last.join("\n"),
-        }),
-    )
+    if lines.is_empty() {
+        return None;
+    }
+
+    let first = lines.len().saturating_sub(MAX_CAUSE_LINES);
+    Some(lines[first..].join("\n"))
 }
 
 /// Runs k9s or a shell. `fetch` is `pooldeck pool` without a subcommand.
@@ -166,15 +200,20 @@ pub fn run_tool(pool: &PoolName, fetch: &[OsString]) -> Result<(), String> {
                 .to_owned(),
         );
     };
+
     // The caller of the dashboard may hold the `io::stdout` lock.
     let mut out = terminal::open().map_err(|error| error.to_string())?;
     drop(writeln!(
         out,
         "{tool} on pool {pool}; exit to return to the dashboard"
     ));
+
     let path = fetch_kubeconfig(pool, fetch)?;
-    let status = command.env("KUBECONFIG", &path).status();
-    let status = status.map_err(|error| format!("failed to start {tool}: {error}"))?;
+    let status = command
+        .env("KUBECONFIG", &path)
+        .status()
+        .map_err(|error| format!("failed to start {tool}: {error}"))?;
+
     // A shell exits with the status of its last command, which is not an error here.
     if tool == "k9s" && !status.success() {
         return Err(format!("k9s failed: {status}"));
@@ -188,6 +227,7 @@ fn fetch_kubeconfig(pool: &PoolName, fetch: &[OsString]) -> Result<PathBuf, Stri
     let [program, args @ ..] = fetch else {
         return Err("no kubeconfig command is configured".to_owned());
     };
+
     let output = Command::new(program)
         .args(args)
         .args(["kubeconfig", pool.as_str()])
@@ -197,12 +237,15 @@ fn fetch_kubeconfig(pool: &PoolName, fetch: &[OsString]) -> Result<PathBuf, Stri
     if !output.status.success() {
         return Err(String::from_utf8_lossy(&output.stderr).trim().to_owned());
     }
+
     let dir = env::var_os("XDG_RUNTIME_DIR").map_or_else(env::temp_dir, PathBuf::from);
     let mut file = tempfile::Builder::new()
         .prefix("pooldeck-kubeconfig-")
         .permissions(fs::Permissions::from_mode(0o600))
         .tempfile_in(dir)
         .map_err(failed)?;
+
+    // Record the path before writing the secret, so that an exit on a signal removes the file.
     *KUBECONFIG_PATH
         .lock()
         .unwrap_or_else(PoisonError::into_inner) = Some(file.path().to_path_buf());
@@ -212,10 +255,12 @@ fn fetch_kubeconfig(pool: &PoolName, fetch: &[OsString]) -> Result<PathBuf, Stri
         .map_err(|error| failed(error.error))
 }
 
+/// Returns whether a directory in `PATH` has an executable with this name.
 fn on_path(name: &str) -> bool {
-    let executable = |dir: PathBuf| {
-        let file = fs::metadata(dir.join(OsStr::new(name)));
-        file.is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
+    let Some(path) = env::var_os("PATH") else {
+        return false;
     };
-    env::var_os("PATH").is_some_and(|path| env::split_paths(&path).any(executable))
+    env::split_paths(&path)
+        .filter_map(|dir| fs::metadata(dir.join(OsStr::new(name))).ok())
+        .any(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
 }

@@ -41,33 +41,39 @@ impl InputThread {
         events: Sender<UiEvent<M>>,
     ) -> std::io::Result<Self> {
         let input = Self::default();
-        let gate = input.clone();
+        let reader = input.clone();
         thread::Builder::new()
             .name("tui-input".to_owned())
-            .spawn(move || {
-                let mut timeout = ACTIVE_POLL;
-                loop {
-                    gate.wait_while_paused();
-                    let ready = event::poll(timeout);
-                    timeout = if matches!(ready, Ok(false)) {
-                        IDLE_POLL
-                    } else {
-                        ACTIVE_POLL
-                    };
-                    let sent = match ready {
-                        Ok(false) => Ok(()),
-                        Ok(true) => event::read().map_or_else(
-                            |_| events.send(UiEvent::Hangup),
-                            |it| forward(&events, it),
-                        ),
-                        Err(_) => events.send(UiEvent::Hangup),
-                    };
-                    if sent.is_err() {
-                        return;
-                    }
-                }
-            })?;
+            .spawn(move || reader.read_events(&events))?;
         Ok(input)
+    }
+
+    /// Forwards terminal input until the UI thread is gone. A terminal error counts as a hangup.
+    ///
+    /// It polls with a timeout, so that it notices a request to pause.
+    fn read_events<M: From<Msg>>(&self, events: &Sender<UiEvent<M>>) {
+        let mut timeout = ACTIVE_POLL;
+        loop {
+            self.wait_while_paused();
+
+            let input = match event::poll(timeout) {
+                Ok(false) => {
+                    timeout = IDLE_POLL;
+                    continue;
+                }
+                Ok(true) => event::read(),
+                Err(error) => Err(error),
+            };
+            timeout = ACTIVE_POLL;
+
+            let sent = match input {
+                Ok(event) => forward(events, event),
+                Err(_) => events.send(UiEvent::Hangup),
+            };
+            if sent.is_err() {
+                return;
+            }
+        }
     }
 
     /// Stops reading input. Returns false if already paused or if the thread does not respond in
@@ -78,10 +84,13 @@ impl InputThread {
         if *state != InputState::Reading {
             return false;
         }
+
         *state = InputState::PauseRequested;
         let (mut state, wait) = changed
             .wait_timeout_while(state, PAUSE_TIMEOUT, |state| *state != InputState::Paused)
             .unwrap_or_else(PoisonError::into_inner);
+
+        // Withdraw the request, or the thread would pause later and never be resumed.
         if wait.timed_out() {
             *state = InputState::Reading;
         }
@@ -94,6 +103,7 @@ impl InputThread {
         changed.notify_all();
     }
 
+    /// Acknowledges a request to pause, and then blocks until [`Self::resume`] is called.
     fn wait_while_paused(&self) {
         let (state, changed) = &*self.0;
         let mut state = state.lock().unwrap_or_else(PoisonError::into_inner);
@@ -105,6 +115,7 @@ impl InputThread {
     }
 }
 
+/// Sends key presses, pastes, left clicks and wheel movements to the UI thread. Ignores other events.
 fn forward<M: From<Msg>>(
     events: &Sender<UiEvent<M>>,
     event: event::Event,

@@ -35,9 +35,11 @@ pub fn start(
         .name("tui-log".to_owned())
         .spawn(move || {
             while let Ok(mut read) = requests.recv() {
+                // Wait for the delay. A request that arrives meanwhile replaces this one.
                 while let Ok(later) = requests.recv_timeout(read.delay) {
                     read = later;
                 }
+
                 let result = match &reader {
                     Some(reader) => reader.read(&read.status.snapshot, &read.server, &read.query),
                     None => Err(Diagnostic::new(

@@ -2,6 +2,13 @@
 //!
 //! Store reads, planning, input and terminal writes each have a thread, so a stalled terminal and a
 //! slow store cannot block each other.
+//!
+//! These threads send [`UiEvent`]s over one channel to the UI thread, which owns the [`App`]. It
+//! handles all queued events, hands the resulting effects to the other threads, and then draws at
+//! most one frame. While the terminal is busy, frames are skipped, not queued.
+//!
+//! An external tool such as ssh takes over the terminal. The loop keeps processing data meanwhile,
+//! but neither reads input nor draws.
 
 mod access;
 mod ansi;
@@ -35,12 +42,12 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use color_eyre::eyre::{Result, eyre};
 use jiff::Timestamp;
 use pooldeck_model::{
-    Diagnostic, ErrorKind, PoolName,
+    Diagnostic, ErrorKind, PoolName, ServerName,
     inventory::{Environment, enable},
 };
 use pooldeck_state::{
-    status::{FleetStatus, time_zone},
-    store::Store,
+    status::{FleetStatus, time_zone, what_if::WhatIf},
+    store::{Store, command::Submission},
 };
 
 use self::{
@@ -146,9 +153,12 @@ pub fn dashboard(store: Arc<dyn Store>, options: DashboardOptions) -> Result<()>
             "use `pooldeck pool list` or `pooldeck server list` instead"
         )));
     }
+
     terminal::install_panic_hook();
     let mut reader = pooldeck_client::StatusReader::default();
     let status = reader.read(&*store, options.now)?;
+
+    // The panic hook recognizes the thread by this name; see `terminal::UI_THREADS`.
     let ui = thread::Builder::new()
         .name("tui-ui".to_owned())
         .spawn(move || {
@@ -158,8 +168,11 @@ pub fn dashboard(store: Arc<dyn Store>, options: DashboardOptions) -> Result<()>
             result
         })?;
     let result = ui.join();
+
+    // Clean up on this thread, so that it also happens after an error or a panic.
     external_tool::remove_kubeconfig();
     terminal::restore();
+
     result.unwrap_or_else(|_| {
         let error = Diagnostic::new(
             ErrorKind::Internal,
@@ -193,7 +206,9 @@ struct EventLoop {
 }
 
 impl EventLoop {
-    /// Draws the first frame before starting the input and store threads.
+    /// Loads the user's configuration, takes over the terminal and starts the other threads.
+    ///
+    /// The first frame is drawn before the input and store threads start.
     fn open(
         store: Arc<dyn Store>,
         reader: pooldeck_client::StatusReader,
@@ -206,7 +221,9 @@ impl EventLoop {
             options.theme.as_deref(),
             |name| std::env::var(name).ok(),
         );
-        (settings.appearance.theme, settings.keys) = (config.theme, config.keys);
+        settings.appearance.theme = config.theme;
+        settings.keys = config.keys;
+
         let (sender, events) = channel();
         let (watcher, requests) = channel();
         let mut this = Self {
@@ -227,6 +244,8 @@ impl EventLoop {
             quit: false,
             options,
         };
+
+        // Prepare the first frame. It has room for only one notice.
         this.tick()?;
         if this.options.autostart.is_some() {
             this.dispatch(Msg::CaptainStarting)?;
@@ -234,9 +253,12 @@ impl EventLoop {
         if let Some(error) = config.errors.into_iter().next() {
             this.dispatch(Msg::Notice(Err(error)))?;
         }
+
+        // Install the handlers before entering raw mode, so that a signal restores the terminal.
         signals::start(sender.clone(), this.worker.pending.clone())?;
         this.reclaim_terminal()?;
         terminal::restore_on_kill();
+
         this.input = InputThread::start(sender.clone())?;
         store_watcher::start(
             store,
@@ -246,31 +268,20 @@ impl EventLoop {
             requests,
             sender.clone(),
         )?;
-        this.starter = this
-            .options
-            .autostart
-            .take()
-            .map(|autostart| CaptainStarter::new(autostart, sender));
+        if let Some(autostart) = this.options.autostart.take() {
+            this.starter = Some(CaptainStarter::new(autostart, sender));
+        }
         Ok(this)
     }
 
+    /// Handles events and draws frames until the user quits.
     fn run(&mut self) -> Result<()> {
         loop {
-            let next_frame = self
-                .pacer
-                .wait(Instant::now())
-                .filter(|_| !self.screen.is_busy() && !external_tool::is_running());
-            let elapsed = Duration::from_nanos(
-                (self.options.now)()
-                    .subsec_nanosecond()
-                    .unsigned_abs()
-                    .into(),
-            );
-            let timeout = Duration::from_secs(1)
-                .saturating_sub(elapsed)
-                .min(next_frame.unwrap_or(Duration::MAX));
-            let mut next = self.events.recv_timeout(timeout.max(MIN_WAIT)).ok();
+            let mut next = self.events.recv_timeout(self.until_next_wakeup()).ok();
+            // Update the time first, because the input guard and the timeouts depend on it.
             self.tick()?;
+
+            // Empty the queue, so that a burst of events costs one frame.
             while let Some(event) = next {
                 self.handle(event)?;
                 if self.quit {
@@ -278,19 +289,39 @@ impl EventLoop {
                 }
                 next = self.events.try_recv().ok();
             }
+
             self.draw()?;
         }
     }
 
+    /// Returns the time until the clock's next second or the next frame, whichever is first.
+    fn until_next_wakeup(&self) -> Duration {
+        let next_frame = self.pacer.wait(Instant::now());
+        // While no frame can be drawn, `FrameWritten` or `ToolExited` will wake the loop.
+        let can_draw = !self.screen.is_busy() && !external_tool::is_running();
+
+        let nanos = (self.options.now)().subsec_nanosecond().unsigned_abs();
+        let mut timeout = Duration::from_secs(1).saturating_sub(Duration::from_nanos(nanos.into()));
+        if can_draw && let Some(next_frame) = next_frame {
+            timeout = timeout.min(next_frame);
+        }
+        timeout.max(MIN_WAIT)
+    }
+
+    /// Sends the time to the app. Once a second, also requests a frame and checks the link and the captain.
     fn tick(&mut self) -> Result<()> {
         let now = (self.options.now)();
         self.dispatch(Msg::Time(now))?;
-        if std::mem::replace(&mut self.second, now.as_second()) == now.as_second() {
+
+        if self.second == now.as_second() {
             return Ok(());
         }
+        self.second = now.as_second();
+
         self.pacer.request(RedrawCause::Background);
         let slow = self.pacer.is_slow(Instant::now());
         self.dispatch(Msg::SlowLink(slow))?;
+
         if self.app.status().no_captain_since(now).is_some()
             && self.starter.as_mut().is_some_and(CaptainStarter::retry)
         {
@@ -299,6 +330,7 @@ impl EventLoop {
         Ok(())
     }
 
+    /// Handles one event from another thread.
     fn handle(&mut self, event: UiEvent) -> Result<()> {
         match event {
             // While an external tool has the terminal, queued input is obsolete and SIGCONT must
@@ -307,11 +339,14 @@ impl EventLoop {
             | UiEvent::Continued
                 if external_tool::is_running() => {}
             UiEvent::Msg(msg @ (Msg::Key(_) | Msg::Paste(_) | Msg::Wheel(_) | Msg::Click(_))) => {
+                // The app must know of a stalled display before it gets a key that confirms.
                 self.check_lag()?;
                 self.pacer.request(RedrawCause::Input);
                 self.dispatch(msg)?;
             }
             UiEvent::Msg(msg) => {
+                // Keep the replaced status alive and let the watcher drop it, because freeing a
+                // large fleet on this thread would delay a frame.
                 let previous = matches!(msg, Msg::Status(_)).then(|| Arc::clone(self.app.status()));
                 self.pacer.request(RedrawCause::Background);
                 self.dispatch(msg)?;
@@ -319,6 +354,7 @@ impl EventLoop {
                     drop(self.watcher.send(WatcherRequest::Free(previous)));
                 }
             }
+
             UiEvent::Resized => {
                 self.screen.resize()?;
                 self.pacer.request(RedrawCause::Input);
@@ -337,11 +373,12 @@ impl EventLoop {
                     self.dispatch(msg)?;
                 }
             }
-            UiEvent::Hangup => signals::exit(129, &self.worker.pending),
+            UiEvent::Hangup => signals::exit(signals::HANGUP_EXIT_CODE, &self.worker.pending),
         }
         Ok(())
     }
 
+    /// Passes a message to the app, and performs the effects that it returns.
     fn dispatch(&mut self, msg: Msg) -> Result<()> {
         let effects = self.app.update(msg);
         if self.app.needs_prompt_redraw() {
@@ -352,38 +389,32 @@ impl EventLoop {
             .try_for_each(|effect| self.perform(effect))
     }
 
+    /// Performs an effect. Slow work goes to another thread, which sends the result as a message.
     fn perform(&mut self, effect: Effect) -> Result<()> {
-        let (store, status, now) = (
-            Arc::clone(&self.store),
-            Arc::clone(self.app.status()),
-            (self.options.now)(),
-        );
+        let store = Arc::clone(&self.store);
+        let status = Arc::clone(self.app.status());
+        let now = (self.options.now)();
+
         let inventory = PathBuf::from(&status.snapshot.inventory.path);
         // The path comes from the store, so it must not be able to select a script to run.
+        // Only the inventory that the operator selected gets an environment that runs Ansible.
         let env = if self.options.inventory.as_ref() == Some(&inventory) {
             Environment::current
         } else {
             Environment::default
         };
+
         match effect {
+            // Terminal control, on this thread.
             Effect::Quit => self.quit = true,
             Effect::Repaint => self.screen.clear()?,
-            Effect::Suspend => {
-                terminal::restore();
-                rustix::process::kill_current_process_group(rustix::process::Signal::TSTP)?;
-                // The signal may be delivered to another thread. Write nothing until it takes
-                // effect.
-                thread::sleep(SUSPEND_DELAY);
-                self.reclaim_terminal()?;
-            }
+            Effect::Suspend => self.suspend()?,
             Effect::Copy(text) => self.copy(&text)?,
-            Effect::Mouse(on) => {
-                self.mouse = on;
-                self.screen.write(if on {
-                    terminal::MOUSE
-                } else {
-                    terminal::NO_MOUSE
-                })?;
+            Effect::Mouse(on) => self.set_mouse(on)?,
+
+            // Reads that have their own threads.
+            Effect::Subscribe(subscription) => {
+                drop(self.watcher.send(WatcherRequest::Subscribe(subscription)));
             }
             Effect::ReadLog {
                 ticket,
@@ -399,14 +430,9 @@ impl EventLoop {
                     status,
                 }));
             }
-            Effect::Shell(server) => {
-                let command = self.options.server_command.clone();
-                self.run_in_foreground(move || {
-                    Some(Msg::Notice(Err(
-                        external_tool::shell(&command, &server).err()?
-                    )))
-                })?;
-            }
+
+            // Programs that take over the terminal.
+            Effect::Shell(server) => self.open_shell(server)?,
             Effect::LaunchTool(pool) => self.launch_tool(pool)?,
             Effect::IssueKubeconfig(pool, request, file) => self.change_access(move |command| {
                 access::issue(command, &pool, request.as_ref(), &file).map(Msg::Issued)
@@ -417,15 +443,12 @@ impl EventLoop {
             Effect::SupportBundle { masks_names } => {
                 let command = self.options.bundle_command.clone();
                 self.run_in_foreground(move || {
-                    Some(Msg::Finished(external_tool::support_bundle(
-                        &command,
-                        masks_names,
-                    )))
+                    let result = external_tool::support_bundle(&command, masks_names);
+                    Some(Msg::Finished(result))
                 })?;
             }
-            Effect::Subscribe(subscription) => {
-                drop(self.watcher.send(WatcherRequest::Subscribe(subscription)));
-            }
+
+            // Previews, on the worker thread.
             Effect::Plan(ticket, request) => {
                 let options = &self.options;
                 let operator = (!options.settings.read_only).then(|| options.operator.clone());
@@ -436,23 +459,15 @@ impl EventLoop {
             }
             Effect::WhatIf(ticket, failure) => self.worker.run(
                 move |result| Msg::Predicted(ticket, result),
-                move || {
-                    pooldeck_state::status::what_if::WhatIf::new(&status, &failure, now)
-                        .map(Arc::new)
-                },
+                move || WhatIf::new(&status, &failure, now).map(Arc::new),
             ),
-            Effect::Submit(command) => {
-                let operator = self.options.operator.clone();
-                let report = if command.kind.is_direct() {
-                    Msg::Finished
-                } else {
-                    Msg::Submitted
-                };
-                self.worker.write(report, move || {
-                    pooldeck_client::send(&*store, &operator, command, now)
-                });
-                drop(self.watcher.send(WatcherRequest::PollFast));
-            }
+            Effect::PreviewEnable(ticket, names) => self.worker.run(
+                move |result| Msg::EnablePreviewed(ticket, result),
+                move || enable::generate(&inventory, &env(), &names).map(Box::new),
+            ),
+
+            // Writes, on the worker thread. The process waits for them before it exits.
+            Effect::Submit(command) => self.submit(command, now),
             Effect::Withdraw(key) => self.worker.write(Msg::Withdrawn, move || {
                 pooldeck_client::withdraw(&*store, &key)
             }),
@@ -465,16 +480,49 @@ impl EventLoop {
                 pooldeck_client::create_backup_key(&file)
                     .map(|recipient| (std::path::absolute(&file).unwrap_or(file), recipient))
             }),
-            Effect::PreviewEnable(ticket, names) => self.worker.run(
-                move |result| Msg::EnablePreviewed(ticket, result),
-                move || enable::generate(&inventory, &env(), &names).map(Box::new),
-            ),
             Effect::Enable(names, previewed) => self.worker.write(Msg::Finished, move || {
                 enable_servers::write(&inventory, &env(), &names, &previewed)?;
                 Ok(format!("Wrote {}.", previewed.file.display()))
             }),
         }
         Ok(())
+    }
+
+    /// Suspends the process, as Ctrl-Z does in a shell, and returns once it is continued.
+    fn suspend(&mut self) -> Result<()> {
+        terminal::restore();
+        rustix::process::kill_current_process_group(rustix::process::Signal::TSTP)?;
+
+        // The signal may be delivered to another thread. Write nothing until it takes effect.
+        thread::sleep(SUSPEND_DELAY);
+        self.reclaim_terminal()
+    }
+
+    fn set_mouse(&mut self, on: bool) -> Result<()> {
+        self.mouse = on;
+        self.screen.write(if on {
+            terminal::MOUSE
+        } else {
+            terminal::NO_MOUSE
+        })
+    }
+
+    /// Sends a command from the worker thread, and polls the store faster for its result.
+    fn submit(&self, command: Submission, now: Timestamp) {
+        let store = Arc::clone(&self.store);
+        let operator = self.options.operator.clone();
+
+        // A direct command is complete once it is committed. Others are queued for the captain.
+        let report = if command.kind.is_direct() {
+            Msg::Finished
+        } else {
+            Msg::Submitted
+        };
+        self.worker.write(report, move || {
+            pooldeck_client::send(&*store, &operator, command, now)
+        });
+
+        drop(self.watcher.send(WatcherRequest::PollFast));
     }
 
     /// Copies with OSC 52, which works over SSH, and also to a file unless the dashboard is
@@ -487,9 +535,13 @@ impl EventLoop {
                 .write(format!("\x1b]52;c;{encoded}\x07").as_bytes())?;
             places.push("the terminal's clipboard".to_owned());
         }
-        if !self.options.settings.read_only {
-            places.extend(clipboard::save(text).map(|path| path.display().to_string()));
+
+        if !self.options.settings.read_only
+            && let Ok(path) = clipboard::save(text)
+        {
+            places.push(path.display().to_string());
         }
+
         self.dispatch(Msg::Notice(if places.is_empty() {
             Err(Diagnostic::new(
                 ErrorKind::Io,
@@ -500,11 +552,22 @@ impl EventLoop {
         }))
     }
 
+    /// Runs ssh in the foreground. Only a failure is reported.
+    fn open_shell(&mut self, server: ServerName) -> Result<()> {
+        let command = self.options.server_command.clone();
+        self.run_in_foreground(move || {
+            let error = external_tool::shell(&command, &server).err()?;
+            Some(Msg::Notice(Err(error)))
+        })
+    }
+
+    /// Runs k9s or a kubectl shell in the foreground. Only a failure is reported.
     fn launch_tool(&mut self, pool: PoolName) -> Result<()> {
         let fetch = self.options.pool_command.clone();
         if fetch.is_empty() {
             return self.report_unavailable("simulated pools have no Kubernetes API");
         }
+
         self.run_in_foreground(move || {
             let message = external_tool::run_tool(&pool, &fetch).err()?;
             Some(Msg::Notice(Err(Diagnostic::new(ErrorKind::Io, message))))
@@ -520,11 +583,13 @@ impl EventLoop {
         if command.is_empty() {
             return self.report_unavailable("simulated pools have no Kubernetes API");
         }
+
         self.run_in_foreground(move || {
             Some(job(&command).unwrap_or_else(|error| Msg::Finished(Err(error))))
         })
     }
 
+    /// Releases the terminal and starts `job` on a new thread. [`UiEvent::ToolExited`] reclaims it.
     fn run_in_foreground(
         &mut self,
         job: impl FnOnce() -> Option<Msg> + Send + 'static,
@@ -532,6 +597,7 @@ impl EventLoop {
         if !self.input.pause() {
             return self.report_unavailable("failed to release the terminal; try again");
         }
+
         terminal::restore();
         Ok(external_tool::start(job, self.sender.clone())?)
     }
@@ -562,10 +628,12 @@ impl EventLoop {
         if self.screen.is_busy() {
             return self.check_lag();
         }
+
         let started = Instant::now();
         let bytes = self.screen.draw_now(|frame| self.app.view(frame))?;
         self.pacer.record_frame(started, bytes);
         self.lag.sent();
+
         // An unchanged frame writes nothing, so no completion event will follow.
         if !self.screen.is_busy() && self.lag.arrived() {
             self.dispatch(Msg::DisplayCurrent(true))?;
@@ -575,11 +643,12 @@ impl EventLoop {
 
     /// Reports a stalled display, so that a key cannot confirm something not yet visible.
     fn check_lag(&mut self) -> Result<()> {
-        if self.screen.is_busy()
-            && self
-                .lag
-                .skipped(self.pacer.since_last_frame(Instant::now()))
-        {
+        if !self.screen.is_busy() {
+            return Ok(());
+        }
+
+        let writing_for = self.pacer.since_last_frame(Instant::now());
+        if self.lag.skipped(writing_for) {
             self.dispatch(Msg::DisplayCurrent(false))?;
         }
         Ok(())

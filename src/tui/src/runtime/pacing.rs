@@ -12,6 +12,27 @@ const STALL_WINDOW: Duration = Duration::from_secs(10);
 /// A slow link returns to normal after this long without a stall.
 const RECOVERY_TIME: Duration = Duration::from_secs(30);
 
+/// The frame rate and bandwidth allowed on one kind of link.
+struct LinkLimits {
+    /// The shortest pause before a frame that responds to input.
+    input_interval: Duration,
+    /// The shortest pause before a background frame.
+    background_interval: Duration,
+    background_bytes_per_second: u64,
+}
+
+const NORMAL_LINK: LinkLimits = LinkLimits {
+    input_interval: Duration::from_millis(5),
+    background_interval: Duration::from_millis(500),
+    background_bytes_per_second: 900,
+};
+
+const SLOW_LINK: LinkLimits = LinkLimits {
+    input_interval: Duration::from_millis(50),
+    background_interval: Duration::from_secs(3),
+    background_bytes_per_second: 120,
+};
+
 /// Why a redraw is needed, ordered by urgency.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RedrawCause {
@@ -34,7 +55,7 @@ pub struct FramePacer {
 }
 
 impl FramePacer {
-    /// If `slow` is set, the link is treated as slow permanently.
+    /// Creates a pacer. If `slow` is set, the link is treated as slow permanently.
     pub fn new(slow: bool) -> Self {
         Self {
             forced_slow: slow,
@@ -48,38 +69,40 @@ impl FramePacer {
             .map_or(Duration::ZERO, |at| now.duration_since(at))
     }
 
+    /// Requests a frame. The most urgent cause since the last frame determines when it is due.
     pub fn request(&mut self, reason: RedrawCause) {
         self.requested = self.requested.max(Some(reason));
     }
 
     /// Returns the delay until the requested frame is due; `None` if none was requested.
     pub fn wait(&self, now: Instant) -> Option<Duration> {
-        // A background frame waits until the previous one fits the budget in bytes per second.
-        let (input_ms, background_ms, budget) = if self.slow {
-            (50, 3000, 120)
-        } else {
-            (5, 500, 900)
-        };
-        let pause = Duration::from_millis(match self.requested? {
-            RedrawCause::Input => input_ms,
+        let limits = if self.slow { SLOW_LINK } else { NORMAL_LINK };
+        let pause = match self.requested? {
+            RedrawCause::Input => limits.input_interval,
+            // A background frame waits until the previous one fits the budget in bytes per second.
             RedrawCause::Background => {
-                (self.background_bytes as u64 * 1000 / budget).max(background_ms)
+                let millis =
+                    self.background_bytes as u64 * 1000 / limits.background_bytes_per_second;
+                Duration::from_millis(millis).clamp(limits.background_interval, MAX_INTERVAL)
             }
-        })
-        .min(MAX_INTERVAL);
+        };
+
         let since = self.last_frame.map(|at| now.duration_since(at));
         Some(since.map_or(Duration::ZERO, |since| pause.saturating_sub(since)))
     }
 
+    /// Records that the requested frame was drawn.
     pub fn record_frame(&mut self, now: Instant, bytes: usize) {
         self.background_bytes = if self.requested == Some(RedrawCause::Background) {
             bytes
         } else {
             0
         };
-        (self.last_frame, self.requested) = (Some(now), None);
+        self.last_frame = Some(now);
+        self.requested = None;
     }
 
+    /// Records how long a write took. Two stalls within [`STALL_WINDOW`] mark the link as slow.
     pub fn record_write(&mut self, elapsed: Duration, now: Instant) {
         if elapsed > STALL_THRESHOLD {
             let again = self
@@ -90,11 +113,14 @@ impl FramePacer {
         }
     }
 
+    /// Returns whether the link is slow, after ending slow mode if the link has recovered.
     pub fn is_slow(&mut self, now: Instant) -> bool {
         let recovered = self
             .last_stall
             .is_none_or(|at| now.duration_since(at) > RECOVERY_TIME);
-        self.slow &= self.forced_slow || !recovered;
+        if recovered && !self.forced_slow {
+            self.slow = false;
+        }
         self.slow
     }
 }
@@ -121,6 +147,7 @@ impl DisplayLag {
         previous == Self::InSync && *self == Self::Behind
     }
 
+    /// Records that the latest frame was passed to the writer thread.
     pub fn sent(&mut self) {
         if *self == Self::Behind {
             *self = Self::Sent;

@@ -26,12 +26,17 @@ pub(super) fn plan(
 ) -> PlanResult {
     let snapshot = &status.snapshot;
     let plan = pooldeck_client::plan(store, snapshot, request, now);
-    let mut commands = snapshot.commands.values();
-    let is_probing =
-        commands.any(|it| it.result.is_none() && matches!(it.kind, CommandKind::Check(_)));
+
+    let is_probing = snapshot
+        .commands
+        .values()
+        .any(|command| command.result.is_none() && matches!(command.kind, CommandKind::Check(_)));
     // Through the API, these commands would use up the token's hourly limit.
     let can_probe = store.remote().is_none() && status.no_captain_since(now).is_none();
-    if let Some(operator) = operator.filter(|_| can_probe && !is_probing) {
+    if let Some(operator) = operator
+        && can_probe
+        && !is_probing
+    {
         let stale = pooldeck_client::stale_for_preview(
             snapshot,
             Some(request),
@@ -45,5 +50,6 @@ pub(super) fn plan(
             drop(pooldeck_client::send(store, operator, check, now));
         }
     }
+
     plan.map(Arc::new)
 }

@@ -62,6 +62,7 @@ impl TerminalScreen {
         if size == self.size {
             return self.clear();
         }
+
         self.size = size;
         self.terminal.backend_mut().resize(self.size);
         self.dirty = true;
@@ -86,6 +87,8 @@ impl TerminalScreen {
     pub fn reset(&mut self) -> Result<()> {
         self.terminal.backend_mut().reset_cursor_state();
         self.clear()?;
+
+        // Enter the alternate screen before clearing, or the shell's screen would be erased.
         let cleared = self.frames.take().unwrap_or_default();
         self.frames
             .write_all(&[terminal::ENTER, &cleared].concat())?;
@@ -112,6 +115,7 @@ impl TerminalScreen {
     pub fn draw_now(&mut self, view: impl FnOnce(&mut Frame)) -> Result<usize> {
         self.terminal.draw(view)?;
         self.dirty = false;
+
         let Some(frame) = self.frames.take() else {
             return Ok(0);
         };
@@ -121,6 +125,7 @@ impl TerminalScreen {
     }
 }
 
+/// Returns the terminal's size, limited to [`MAX_SIZE`].
 fn size() -> Result<Size> {
     let (width, height) = crossterm::terminal::size()?;
     Ok(Size {
@@ -137,20 +142,24 @@ pub struct FrameWriter {
 }
 
 impl FrameWriter {
+    /// Starts the thread. It reports each completed write, and exits with a hangup if one fails.
     pub fn start<M: Send + 'static>(
         mut out: impl Write + Send + 'static,
         events: Sender<UiEvent<M>>,
     ) -> std::io::Result<Self> {
         let (frames, queue) = sync_channel::<Vec<u8>>(1);
         let busy = Arc::new(AtomicBool::new(false));
-        let idle = Arc::clone(&busy);
+        let writer_busy = Arc::clone(&busy);
+
         thread::Builder::new()
             .name("tui-tty".to_owned())
             .spawn(move || {
                 for frame in queue {
                     let start = Instant::now();
                     let written = out.write_all(&frame);
-                    idle.store(false, Ordering::SeqCst);
+
+                    // Clear the flag first, so that the UI thread can draw when the event wakes it.
+                    writer_busy.store(false, Ordering::SeqCst);
                     let sent = events.send(if written.is_ok() {
                         UiEvent::FrameWritten(start.elapsed())
                     } else {
@@ -161,6 +170,7 @@ impl FrameWriter {
                     }
                 }
             })?;
+
         Ok(Self { frames, busy })
     }
 

@@ -28,6 +28,8 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(3);
 const RUN_INTERVAL: Duration = Duration::from_secs(1);
 /// Used while waiting for a command result.
 const FAST_INTERVAL: Duration = Duration::from_millis(200);
+/// How long polling stays fast after a command is submitted.
+const FAST_PERIOD: Duration = Duration::from_secs(10);
 /// Status depends on the time, so it is rebuilt even if the store is unchanged.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 /// A chart gains a point every 30 seconds.
@@ -76,6 +78,7 @@ pub fn start(
         subscription: Subscription::default(),
         history_read: None,
     };
+
     thread::Builder::new()
         .name("tui-store".to_owned())
         .spawn(move || {
@@ -89,10 +92,12 @@ struct StoreWatcher {
     store: Arc<dyn Store>,
     now: fn() -> Timestamp,
     events: Sender<UiEvent>,
+    /// The store version that was last read. `None` forces a read at the next poll.
     version: Option<u64>,
     reader: StatusReader,
     last_poll: Option<Instant>,
     last_read: Option<Instant>,
+    /// How long the last read of the status took.
     read_time: Duration,
     fast_until: Option<Instant>,
     subscription: Subscription,
@@ -100,26 +105,30 @@ struct StoreWatcher {
 }
 
 impl StoreWatcher {
+    /// Serves requests and polls until the UI thread is gone. Writes heartbeats unless `read_only`.
     fn run(mut self, requests: &Receiver<WatcherRequest>, read_only: bool) {
         let mut last_heartbeat: Option<Instant> = None;
         loop {
             match requests.recv_timeout(self.until_next_poll()) {
                 Ok(WatcherRequest::Subscribe(subscription)) => {
-                    (self.subscription, self.history_read) = (subscription, None);
+                    self.subscription = subscription;
+                    self.history_read = None;
                     self.read_subscription();
                 }
                 Ok(WatcherRequest::Free(status)) => drop(status),
                 Ok(WatcherRequest::PollFast) => {
-                    self.fast_until = Some(Instant::now() + 10 * RUN_INTERVAL);
+                    self.fast_until = Some(Instant::now() + FAST_PERIOD);
                 }
                 Err(RecvTimeoutError::Timeout) => self.poll(),
                 Err(RecvTimeoutError::Disconnected) => break,
             }
+
             if !read_only && last_heartbeat.is_none_or(|at| at.elapsed() > HEARTBEAT_INTERVAL) {
                 last_heartbeat = Some(Instant::now());
                 self.write_heartbeat(Some((self.now)()));
             }
         }
+
         if !read_only {
             self.write_heartbeat(None);
         }
@@ -132,24 +141,32 @@ impl StoreWatcher {
         self.send(Msg::WriteError(result.err().map(StoreError::into)));
     }
 
+    /// Returns the time until the next poll: shorter while changes are expected, longer if reads are slow.
     fn until_next_poll(&self) -> Duration {
         let fast = self.fast_until.is_some_and(|until| Instant::now() < until);
         let snapshot = self.reader.snapshot();
-        let has_open_run = snapshot.is_some_and(|it| it.runs.values().any(Run::is_open));
-        let pause = match (fast, has_open_run) {
-            (true, _) => FAST_INTERVAL,
-            (false, true) => RUN_INTERVAL,
-            (false, false) => IDLE_INTERVAL,
+        let has_open_run =
+            snapshot.is_some_and(|snapshot| snapshot.runs.values().any(Run::is_open));
+        let interval = if fast {
+            FAST_INTERVAL
+        } else if has_open_run {
+            RUN_INTERVAL
+        } else {
+            IDLE_INTERVAL
         };
+
         // Keep command results prompt even on a loaded machine.
         let limit = if fast { RUN_INTERVAL } else { MAX_INTERVAL };
-        let pause = pause.max((self.read_time * IDLE_FACTOR).min(limit));
+        let pause = interval.max((self.read_time * IDLE_FACTOR).min(limit));
+
         let last_poll = self.last_poll.map(|at| at.elapsed());
         last_poll.map_or(Duration::ZERO, |since| pause.saturating_sub(since))
     }
 
+    /// Reads the status if the store has changed or [`REFRESH_INTERVAL`] has passed.
     fn poll(&mut self) {
         self.last_poll = Some(Instant::now());
+
         match self.store.version() {
             Ok(version) if Some(version) == self.version => {
                 if self
@@ -171,6 +188,7 @@ impl StoreWatcher {
         }
     }
 
+    /// Reads the status, and sends it or the error to the UI thread.
     fn refresh(&mut self) {
         let start = Instant::now();
         let result = match self.reader.read(&*self.store, self.now) {
@@ -183,57 +201,61 @@ impl StoreWatcher {
             }
         };
         self.send(result);
+
         self.read_time = start.elapsed();
         self.last_read = Some(Instant::now());
     }
 
-    /// A history or log that cannot be read is shown as missing.
+    /// Sends the subscribed step output, and the usage if it is due. Unreadable output is shown as missing.
     fn read_subscription(&mut self) {
-        let store = &*self.store;
         if self
             .history_read
             .is_none_or(|at| at.elapsed() > HISTORY_INTERVAL)
         {
             self.history_read = Some(Instant::now());
-            let scopes = self.subscription.history.iter();
-            let history = scopes.map(|scope| {
-                (
-                    scope.clone(),
-                    pooldeck_client::usage_history(store, scope).unwrap_or_default(),
-                )
-            });
-            self.send(Msg::History(history.collect()));
-            if let Some((snapshot, period)) =
-                self.reader.snapshot().zip(self.subscription.usage_totals)
-            {
-                let now = (self.now)();
-
-                let totals = pooldeck_client::usage_totals(
-                    store,
-                    snapshot.fleet.pools.values(),
-                    Grouping::Label,
-                    now - period..now,
-                    now,
-                );
-                self.send(
-                    totals.map_or_else(|error| Msg::ReadError(error.into()), Msg::UsageTotals),
-                );
-            }
-            if let Some((pool, range)) = &self.subscription.pool_usage {
-                self.send(match pooldeck_client::pool_usage(store, pool, *range) {
-                    Ok(usage) => Msg::PoolUsage(Box::new(usage)),
-                    Err(error) => Msg::ReadError(error.into()),
-                });
-            }
+            self.read_usage();
         }
-        let steps = self.subscription.output.iter();
-        let output = steps.map(|&(run, step)| {
-            (
-                (run, step),
-                pooldeck_client::step_output(store, run, step).unwrap_or_default(),
-            )
+
+        let output = self.subscription.output.iter().map(|&(run, step)| {
+            let lines = pooldeck_client::step_output(&*self.store, run, step).unwrap_or_default();
+            ((run, step), lines)
         });
         self.send(Msg::Output(output.collect()));
+    }
+
+    /// Sends the subscribed histories, totals and pool usage. An unreadable history is shown as missing.
+    fn read_usage(&self) {
+        let store = &*self.store;
+
+        let histories = self.subscription.history.iter().map(|scope| {
+            let history = pooldeck_client::usage_history(store, scope).unwrap_or_default();
+            (scope.clone(), history)
+        });
+        self.send(Msg::History(histories.collect()));
+
+        if let Some(snapshot) = self.reader.snapshot()
+            && let Some(period) = self.subscription.usage_totals
+        {
+            let now = (self.now)();
+            let totals = pooldeck_client::usage_totals(
+                store,
+                snapshot.fleet.pools.values(),
+                Grouping::Label,
+                now - period..now,
+                now,
+            );
+            self.send(match totals {
+                Ok(totals) => Msg::UsageTotals(totals),
+                Err(error) => Msg::ReadError(error.into()),
+            });
+        }
+
+        if let Some((pool, range)) = &self.subscription.pool_usage {
+            self.send(match pooldeck_client::pool_usage(store, pool, *range) {
+                Ok(usage) => Msg::PoolUsage(Box::new(usage)),
+                Err(error) => Msg::ReadError(error.into()),
+            });
+        }
     }
 
     fn send(&self, msg: Msg) {

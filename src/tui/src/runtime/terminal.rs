@@ -1,4 +1,7 @@
 //! Enters and restores terminal modes, including after a panic or SIGKILL.
+//!
+//! SIGKILL cannot be handled, so a separate shell process, the guard, reads the terminal's state from
+//! a pipe. The pipe closes when this process dies, and the guard then restores the terminal if needed.
 
 use std::{
     fs::File,
@@ -44,6 +47,7 @@ pub fn acquire() -> io::Result<()> {
     // enabled.
     drop(crossterm::terminal::disable_raw_mode());
     crossterm::terminal::enable_raw_mode()?;
+
     ACQUIRED.store(true, Ordering::SeqCst);
     notify_guard(&ACQUIRED);
     Ok(())
@@ -100,6 +104,7 @@ pub fn install_panic_hook() {
         let is_ui_thread = current
             .name()
             .is_some_and(|name| UI_THREADS.contains(&name));
+
         if is_ui_thread || !ACQUIRED.load(Ordering::SeqCst) {
             restore();
             previous(info);
@@ -135,6 +140,7 @@ fn spawn_guard(acquired: &AtomicBool, leave: &str) {
         // Survive signals sent to this process group.
         .process_group(0)
         .spawn();
+
     if let Ok(shell) = shell {
         *GUARD_STDIN.lock().unwrap_or_else(PoisonError::into_inner) = shell.stdin;
         notify_guard(acquired);
@@ -143,13 +149,21 @@ fn spawn_guard(acquired: &AtomicBool, leave: &str) {
 
 /// Returns the process groups of this process, its parent and the session leader.
 fn owner_groups() -> String {
-    let parent = getppid().and_then(|parent| getpgid(Some(parent)).ok());
-    let groups = [Some(getpgrp()), parent, getsid(None).ok()].into_iter();
-    let groups: Vec<String> = groups.flatten().map(|it| it.to_string()).collect();
+    let mut groups = vec![getpgrp().to_string()];
+    if let Some(parent) = getppid()
+        && let Ok(group) = getpgid(Some(parent))
+    {
+        groups.push(group.to_string());
+    }
+    if let Ok(session) = getsid(None) {
+        groups.push(session.to_string());
+    }
     groups.join(" ")
 }
 
-/// Reads `acquired` under the lock, so that the last line sent is always current.
+/// Tells the guard whether the terminal is acquired.
+///
+/// The flag is read under the lock, so that the last line sent is always current.
 fn notify_guard(acquired: &AtomicBool) {
     if let Some(pipe) = &mut *GUARD_STDIN.lock().unwrap_or_else(PoisonError::into_inner) {
         drop(writeln!(pipe, "{}", acquired.load(Ordering::SeqCst)));

@@ -60,6 +60,7 @@ impl Worker {
                     drop(events.send(UiEvent::Msg(job())));
                 }
             })?;
+
         Ok(Self {
             jobs,
             pending: PendingWrites::default(),
@@ -73,10 +74,11 @@ impl Worker {
         job: impl FnOnce() -> Result<T, Diagnostic> + Send + 'static,
     ) {
         drop(self.jobs.send(Box::new(|| {
-            message(catch_unwind(AssertUnwindSafe(job)).unwrap_or_else(|_| {
+            let result = catch_unwind(AssertUnwindSafe(job)).unwrap_or_else(|_| {
                 Err(Diagnostic::new(ErrorKind::Internal, "internal error")
                     .with_hint("check the run list before retrying"))
-            }))
+            });
+            message(result)
         })));
     }
 
@@ -88,6 +90,8 @@ impl Worker {
     ) {
         let pending = self.pending.clone();
         pending.add(1);
+
+        // The count is lowered outside `job`, so that this also happens after a panic.
         let finish = move |result| {
             pending.add(-1);
             message(result)
