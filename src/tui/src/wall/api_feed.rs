@@ -14,7 +14,9 @@ const INTERVAL: Duration = Duration::from_secs(4);
 
 /// Sends a view or an error every few seconds, until `on_message` returns false.
 pub fn follow(urls: &str, mut on_message: impl FnMut(FeedMessage) -> bool) {
-    let (mut opened, mut reader) = (None, StatusReader::default());
+    let mut opened = None;
+    let mut reader = StatusReader::default();
+
     loop {
         let result = read(urls, &mut opened, &mut reader);
         let message = FeedMessage {
@@ -26,6 +28,7 @@ pub fn follow(urls: &str, mut on_message: impl FnMut(FeedMessage) -> bool) {
             }),
             view: result.ok(),
         };
+
         if !on_message(message) {
             return;
         }
@@ -33,6 +36,7 @@ pub fn follow(urls: &str, mut on_message: impl FnMut(FeedMessage) -> bool) {
     }
 }
 
+/// Builds one view. Connects first if `opened` holds no connection yet.
 fn read(
     urls: &str,
     opened: &mut Option<OpenStore>,
@@ -43,6 +47,7 @@ fn read(
         None => opened.insert(OpenStore::remote(urls)?),
     };
     let store = &*opened.store;
+
     let status = reader.read(store, Timestamp::now)?;
     let history = |scope: &UsageScope| usage_history(store, scope).unwrap_or_default();
     Ok(WallView::new(&status, history, Timestamp::now(), None))

@@ -36,7 +36,7 @@ pub struct FeedMessage {
     pub error: Option<Diagnostic>,
 }
 
-/// Checks the format first, because the sender may run another version.
+/// Deserializes a view after checking its format, because the sender may run another version.
 fn checked_view<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<WallView>, D::Error> {
     Option::<serde_json::Value>::deserialize(deserializer)?
         .map(|json| WallView::parse(&json.to_string()).map_err(D::Error::custom))
@@ -51,6 +51,7 @@ pub fn follow(
 ) {
     let mut reader = ViewReader::new(paths);
     let mut last_sent: Option<Instant> = None;
+
     loop {
         let view = reader.poll();
         if view.is_some() || last_sent.is_none_or(|at| at.elapsed() >= HEARTBEAT_INTERVAL) {
@@ -64,12 +65,19 @@ pub fn follow(
                 return;
             }
         }
+
         thread::sleep(POLL_INTERVAL);
     }
 }
 
-/// Inode, size and modification time (seconds, nanoseconds).
-type FileStamp = (u64, u64, i64, i64);
+/// The metadata that shows whether a file was replaced or modified.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct FileStamp {
+    inode: u64,
+    size: u64,
+    mtime: i64,
+    mtime_nsec: i64,
+}
 
 /// Reads the view file whenever it changes.
 #[derive(Debug)]
@@ -92,12 +100,14 @@ impl ViewReader {
 
     /// Returns the most recently modified path, or the last one if none exists.
     fn file(&self) -> &Path {
-        let modified = |file: &&PathBuf| fs::metadata(file).and_then(|meta| meta.modified()).ok();
-        let newest = self.paths.iter().max_by_key(modified);
+        let newest = self
+            .paths
+            .iter()
+            .max_by_key(|file| fs::metadata(file).and_then(|meta| meta.modified()).ok());
         newest.map_or(Path::new(""), PathBuf::as_path)
     }
 
-    /// Omits the directory, which could reveal a user name.
+    /// Returns the file's name for messages. Omits the directory, which could reveal a user name.
     fn file_name(&self) -> String {
         let file_name = self.file().file_name().unwrap_or_default();
         file_name.to_string_lossy().into_owned()
@@ -118,25 +128,31 @@ impl ViewReader {
                 }
             },
             Err(error) => {
+                // Read again even if the file is unchanged, so that the error can clear.
                 self.stamp = None;
-                let hint = match error.kind() {
-                    io::ErrorKind::NotFound => "start a captain, or pass `--view FILE`",
-                    io::ErrorKind::PermissionDenied => {
-                        "start the captain with `--view-group GROUP` and join that group"
-                    }
-                    _ => "pass another path with `--view FILE`",
-                };
-                let message = format!("failed to read `{}`", self.file_name());
-                self.error = Some(
-                    Diagnostic::new(ErrorKind::Io, message)
-                        .with_cause(error)
-                        .with_hint(hint),
-                );
+                self.error = Some(self.describe_error(error));
                 None
             }
         }
     }
 
+    /// Explains why the file cannot be read, and how to fix that.
+    fn describe_error(&self, error: io::Error) -> Diagnostic {
+        let hint = match error.kind() {
+            io::ErrorKind::NotFound => "start a captain, or pass `--view FILE`",
+            io::ErrorKind::PermissionDenied => {
+                "start the captain with `--view-group GROUP` and join that group"
+            }
+            _ => "pass another path with `--view FILE`",
+        };
+
+        let message = format!("failed to read `{}`", self.file_name());
+        Diagnostic::new(ErrorKind::Io, message)
+            .with_cause(error)
+            .with_hint(hint)
+    }
+
+    /// Returns the file's text, or `None` if it is unchanged since the last read.
     fn read_if_changed(&mut self) -> io::Result<Option<String>> {
         // Opening a FIFO would otherwise block.
         let nonblock = libc::O_NONBLOCK;
@@ -148,16 +164,25 @@ impl ViewReader {
         if !meta.is_file() {
             return Err(io::Error::other("not a regular file"));
         }
-        let stamp = (meta.ino(), meta.len(), meta.mtime(), meta.mtime_nsec());
+
+        let stamp = FileStamp {
+            inode: meta.ino(),
+            size: meta.len(),
+            mtime: meta.mtime(),
+            mtime_nsec: meta.mtime_nsec(),
+        };
         if self.stamp == Some(stamp) {
             return Ok(None);
         }
+
+        // One extra byte tells an oversized file from one that is exactly at the limit.
         let mut text = String::new();
         let limit = u64::try_from(MAX_VIEW_BYTES).unwrap_or(u64::MAX);
         let read = file.take(limit + 1).read_to_string(&mut text)?;
         if read > MAX_VIEW_BYTES {
             return Err(io::Error::other("file exceeds the 1 MiB limit"));
         }
+
         self.stamp = Some(stamp);
         Ok(Some(text))
     }

@@ -16,6 +16,7 @@ use crate::{Appearance, Theme};
 const VIEW_TIMEOUT: SignedDuration = SignedDuration::from_secs(15);
 /// A pool is stale after this many missed observations.
 const STALE_INTERVALS: i64 = 3;
+/// Older values are hidden instead of being greyed out.
 const HIDE_AFTER: SignedDuration = SignedDuration::from_mins(15);
 
 /// Everything needed to draw the wall.
@@ -77,6 +78,7 @@ impl WallModel {
         &self.appearance.theme
     }
 
+    /// Returns whether the terminal can display `▀` and `▄`.
     pub const fn has_half_blocks(&self) -> bool {
         !self.console && !self.appearance.ascii
     }
@@ -86,10 +88,15 @@ impl WallModel {
         self.now.duration_since(at) - self.clock_offset
     }
 
+    /// Returns whether the data is current, or where it stops being updated.
+    ///
+    /// Data flows from the pools through the captain to the view. They are checked in reverse,
+    /// because a stale view says nothing about the captain, nor a stopped captain about the pools.
     pub fn freshness(&self) -> Freshness {
         let Some(view) = &self.view else {
             return Freshness::NoView(None);
         };
+
         let timed_out = self
             .last_message
             .is_none_or(|at| self.now.duration_since(at) > VIEW_TIMEOUT);
@@ -101,13 +108,14 @@ impl WallModel {
                 Freshness::StaleView(view.at)
             };
         }
-        match &view.captain {
-            None => return Freshness::NoCaptain(None),
-            Some(it) if view.at.duration_since(it.at).abs() > HEARTBEAT_TIMEOUT => {
-                return Freshness::NoCaptain(Some(it.at));
-            }
-            Some(_) => (),
+
+        let Some(captain) = &view.captain else {
+            return Freshness::NoCaptain(None);
+        };
+        if view.at.duration_since(captain.at).abs() > HEARTBEAT_TIMEOUT {
+            return Freshness::NoCaptain(Some(captain.at));
         }
+
         let observed = view.pools.iter().filter_map(|pool| pool.last_seen).max();
         match observed {
             Some(observed) if view.pools.iter().all(|pool| self.stale_age(pool).is_some()) => {
@@ -135,7 +143,8 @@ impl WallModel {
     /// that there are no alerts.
     pub fn alert_summary(&self, view: &WallView) -> (Health, String) {
         let stale = self.freshness() != Freshness::Current
-            || view.pools.iter().any(|it| self.stale_age(it).is_some());
+            || view.pools.iter().any(|pool| self.stale_age(pool).is_some());
+
         match (view.critical, view.warnings, view.acknowledged) {
             (0, 0, _) if stale => (Health::Degraded, "stale data".to_owned()),
             (0, 0, 0) => (Health::Ok, "no alerts".to_owned()),
@@ -149,7 +158,7 @@ impl WallModel {
     pub fn recent_view(&self) -> Option<&WallView> {
         self.view
             .as_ref()
-            .filter(|it| self.age(it.at) <= HIDE_AFTER)
+            .filter(|view| self.age(view.at) <= HIDE_AFTER)
     }
 }
 
@@ -196,6 +205,7 @@ pub fn update(model: &mut WallModel, msg: WallMsg) -> Option<WallEffect> {
             model.last_message = Some(model.now);
             model.clock_offset = model.now.duration_since(feed.sent);
             model.error = feed.error;
+            // A heartbeat or an error has no view, and leaves the last one on screen.
             if let Some(view) = feed.view {
                 model.view = Some(view);
             }

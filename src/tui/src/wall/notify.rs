@@ -27,6 +27,7 @@ impl Watchdog {
         }
     }
 
+    /// Returns the notification to send now: readiness first, and then a ping at half the timeout.
     fn due(&mut self, now: Instant) -> Option<NotifyState<'static>> {
         let state = match self.last_sent {
             None => NotifyState::Ready,

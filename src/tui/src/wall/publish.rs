@@ -63,6 +63,7 @@ impl ViewFile {
             let reason = "refusing to overwrite a file that is not a wall view";
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, reason));
         }
+
         let options = WriteOptions {
             mode: FILE_MODE,
             group: self.group,
@@ -76,7 +77,6 @@ impl ViewFile {
     /// Returns whether the path is missing, empty or a view. A mistyped path could be the inventory
     /// or the store.
     fn is_replaceable(&self) -> io::Result<bool> {
-        let mut prefix = [0; VIEW_PREFIX.len()];
         let metadata = match fs::symlink_metadata(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(true),
             metadata => metadata?,
@@ -84,6 +84,8 @@ impl ViewFile {
         if !metadata.is_file() {
             return Ok(false);
         }
+
+        let mut prefix = [0; VIEW_PREFIX.len()];
         Ok(match File::open(&self.path)?.read_exact(&mut prefix) {
             Ok(()) => prefix == *VIEW_PREFIX,
             Err(_) => metadata.len() == 0,
@@ -100,6 +102,7 @@ pub struct PublisherHandle {
 
 impl Drop for PublisherHandle {
     fn drop(&mut self) {
+        // Dropping the sender wakes the thread and ends its loop.
         self.stop = None;
         if let Some(thread) = self.thread.take() {
             // A panic in the thread has already been logged.
@@ -128,6 +131,7 @@ pub fn spawn(
         last_write: None,
     };
     publisher.tick(Instant::now())?;
+
     let (stop, stopped) = channel::<()>();
     let thread = thread::Builder::new()
         .name("wall-view".to_owned())
@@ -135,12 +139,14 @@ pub fn spawn(
             let mut was_ok = true;
             while stopped.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 let result = publisher.tick(Instant::now());
-                if let (Err(error), true) = (&result, was_ok) {
+                // Log only the first of a series of failures.
+                if was_ok && let Err(error) = &result {
                     tracing::warn!("failed to write the wall view: {error}");
                 }
                 was_ok = result.is_ok();
             }
         })?;
+
     Ok(PublisherHandle {
         stop: Some(stop),
         thread: Some(thread),
@@ -166,21 +172,28 @@ impl Publisher {
             .last_write
             .is_none_or(|at| since(at) >= HEARTBEAT_INTERVAL);
         let pause = READ_INTERVAL.max((self.read_time * IDLE_FACTOR).min(MAX_READ_INTERVAL));
+
         let mut changed = false;
         if self.last_read.is_none_or(|at| since(at) >= pause) {
             let start = Instant::now();
             let view = self.read_view().map_err(io::Error::other)?;
-            (self.read_time, self.last_read) = (start.elapsed(), Some(now));
+            self.read_time = start.elapsed();
+            self.last_read = Some(now);
+
             changed = self.view.take().is_none_or(|mut last| {
                 // A newer heartbeat alone is not a change.
-                (last.at, last.captain) = (view.at, view.captain.clone());
+                last.at = view.at;
+                last.captain.clone_from(&view.captain);
                 last != view
             });
             self.view = Some(view);
         } else if heartbeat_due {
             self.refresh_heartbeat().map_err(io::Error::other)?;
         }
-        if let Some(view) = self.view.as_ref().filter(|_| changed || heartbeat_due) {
+
+        if (changed || heartbeat_due)
+            && let Some(view) = &self.view
+        {
             self.target.write(view)?;
             self.last_write = Some(now);
         }
@@ -190,6 +203,7 @@ impl Publisher {
     fn read_view(&mut self) -> Result<WallView, StoreError> {
         let status = self.reader.read(&*self.store, self.now)?;
         let now = (self.now)();
+
         // An unreadable history shows as a gap, and must not hold back alerts.
         let history = |scope: &UsageScope| usage_history(&*self.store, scope).unwrap_or_default();
         Ok(WallView::new(
@@ -207,9 +221,13 @@ impl Publisher {
             .store
             .read_cache(cache_key::CAPTAIN)?
             .remove(cache_key::CAPTAIN);
-        if let (Some(view), Some(json)) = (&mut self.view, json) {
+
+        if let Some(view) = &mut self.view
+            && let Some(json) = json
+        {
             let captain: CaptainStatus = snapshot::decode(cache_key::CAPTAIN, &json)?;
-            (view.at, view.captain) = ((self.now)(), Some(WallCaptain::new(&captain)));
+            view.at = (self.now)();
+            view.captain = Some(WallCaptain::new(&captain));
         }
         Ok(())
     }
@@ -244,6 +262,7 @@ pub fn start(
 ) -> Result<Option<PublisherHandle>, StoreError> {
     let explicit = options.file.is_some() || options.group.is_some();
     let group = options.group.as_deref().map(group_id).transpose()?;
+
     let file = match (options.file, group) {
         (Some(file), _) => Some(file),
         (None, Some(group)) => Some(shared_path(Path::new(SHARED_DIR), group)?),
@@ -252,6 +271,7 @@ pub fn start(
     let Some(file) = file else {
         return Ok(None);
     };
+
     let target = ViewFile {
         path: file.clone(),
         group,
@@ -282,13 +302,18 @@ pub fn view_paths(file: Option<PathBuf>, store: Option<&str>) -> Result<Vec<Path
     if let Some(file) = file {
         return Ok(vec![file]);
     }
+
     let location = StoreLocation::resolve_read_only(store, &DefaultLocations::detect()?)?;
     let next_to_store = location.view_path().ok_or_else(|| {
         StoreError::location("an in-memory store has no view", "pass `--view FILE`")
     })?;
-    let shared = Path::new(SHARED_DIR).join(FILE_NAME);
-    let shared = (store.is_none() || matches!(location, StoreLocation::Etcd(_))).then_some(shared);
-    Ok(shared.into_iter().chain([next_to_store]).collect())
+
+    let mut paths = Vec::new();
+    if store.is_none() || matches!(location, StoreLocation::Etcd(_)) {
+        paths.push(Path::new(SHARED_DIR).join(FILE_NAME));
+    }
+    paths.push(next_to_store);
+    Ok(paths)
 }
 
 fn group_id(group: &str) -> Result<u32, StoreError> {
@@ -311,10 +336,13 @@ fn shared_path(dir: &Path, group: u32) -> Result<PathBuf, StoreError> {
     Ok(dir.join(FILE_NAME))
 }
 
+/// Creates a directory that `group` can read. An existing directory is left as it is.
 fn create_group_dir(dir: &Path, group: u32) -> io::Result<()> {
     if dir.is_dir() {
         return Ok(());
     }
+
+    // The directory stays private until it belongs to the right group.
     DirBuilder::new().mode(0o700).create(dir)?;
     chown(dir, None, Some(group))?;
     fs::set_permissions(dir, Permissions::from_mode(0o750))
@@ -324,12 +352,13 @@ fn create_group_dir(dir: &Path, group: u32) -> io::Result<()> {
 mod tests {
     use std::{collections::BTreeMap, fs, path::Path};
 
-    use super::*;
     use pooldeck_state::store::{
         Commit,
         memory::MemoryStore,
         record::{EmergencyStop, key},
     };
+
+    use super::*;
 
     fn clock() -> Timestamp {
         "2026-11-21T12:41:07Z".parse().unwrap()
@@ -395,7 +424,7 @@ mod tests {
         store.write_cache(&captain(clock())).unwrap();
         assert!(is_written_after(&mut publisher, 11_000), "heartbeat is due");
         let heartbeat = publisher.view.unwrap().captain;
-        assert_eq!(heartbeat.map(|it| it.at), Some(clock()));
+        assert_eq!(heartbeat.map(|captain| captain.at), Some(clock()));
     }
 
     #[test]

@@ -59,28 +59,31 @@ pub fn start(via: Via, events: Sender<UiEvent<WallMsg>>) -> std::io::Result<()> 
         .name("wall-link".to_owned())
         .spawn(move || {
             let _guard = ExitOnDrop(events.clone());
-            let mut failures = 0;
-            loop {
-                let mut received = false;
-                let error = read_session(&via, |feed| {
-                    received = true;
-                    let msg = WallMsg::Feed(Box::new(feed));
-                    events.send(UiEvent::Msg(msg)).is_ok()
-                });
-                if events
-                    .send(UiEvent::Msg(WallMsg::Disconnected(error)))
-                    .is_err()
-                {
-                    return;
-                }
-                failures = if received { 0 } else { failures + 1 };
-                thread::sleep(backoff(
-                    failures,
-                    RandomState::new().build_hasher().finish(),
-                ));
-            }
+            follow(&via, &events);
         })?;
     Ok(())
+}
+
+/// Forwards the feed to the UI thread, reconnecting with backoff until that thread is gone.
+fn follow(via: &Via, events: &Sender<UiEvent<WallMsg>>) {
+    let mut failures = 0;
+    loop {
+        let mut received = false;
+        let error = read_session(via, |feed| {
+            received = true;
+            let msg = WallMsg::Feed(Box::new(feed));
+            events.send(UiEvent::Msg(msg)).is_ok()
+        });
+
+        let disconnected = UiEvent::Msg(WallMsg::Disconnected(error));
+        if events.send(disconnected).is_err() {
+            return;
+        }
+
+        failures = if received { 0 } else { failures + 1 };
+        let random = RandomState::new().build_hasher().finish();
+        thread::sleep(backoff(failures, random));
+    }
 }
 
 /// Reads from one `ssh` process until it exits or times out, and returns the reason.
@@ -88,13 +91,16 @@ fn read_session(via: &Via, mut on_message: impl FnMut(FeedMessage) -> bool) -> D
     // User names and addresses must not appear on the wall.
     let name = via.0.rsplit('@').next().unwrap_or_default();
     let host = Redactor::default().redact(name);
+
     let mut child = match spawn(&via.0) {
         Ok(child) => child,
         Err(error) => {
             return Diagnostic::new(ErrorKind::Io, "failed to start ssh").with_cause(error);
         }
     };
-    let (lines, stderr) = (stdout_lines(&mut child), last_stderr_line(&mut child));
+    let lines = stdout_lines(&mut child);
+    let stderr = last_stderr_line(&mut child);
+
     let reason = loop {
         match lines.recv_timeout(READ_TIMEOUT) {
             Ok(line) => match json_bytes::parse::<FeedMessage>(&line) {
@@ -110,9 +116,11 @@ fn read_session(via: &Via, mut on_message: impl FnMut(FeedMessage) -> bool) -> D
             Err(RecvTimeoutError::Disconnected) => break format!("connection to `{host}` closed"),
         }
     };
+
     // The process may have exited already.
     drop(child.kill());
     drop(child.wait());
+
     let error = Diagnostic::new(ErrorKind::Unavailable, reason);
     match stderr.recv_timeout(Duration::from_secs(1)) {
         // ssh errors contain addresses.
@@ -121,6 +129,7 @@ fn read_session(via: &Via, mut on_message: impl FnMut(FeedMessage) -> bool) -> D
     }
 }
 
+/// Starts the feed on `host` through an ssh that never prompts and forwards nothing.
 fn spawn(host: &str) -> std::io::Result<Child> {
     Command::new("ssh")
         .args(["-o", "BatchMode=yes", "-o", "ConnectTimeout=15"])
@@ -143,6 +152,7 @@ fn stdout_lines(child: &mut Child) -> Receiver<Vec<u8>> {
     if let Some(out) = child.stdout.take() {
         let limit = u64::try_from(MAX_VIEW_BYTES).unwrap_or(u64::MAX);
         let mut out = BufReader::new(out);
+
         thread::spawn(move || {
             loop {
                 let mut line = Vec::new();
@@ -173,6 +183,7 @@ fn last_stderr_line(child: &mut Child) -> Receiver<String> {
                 if !read.is_ok_and(|read| read > 0) {
                     break;
                 }
+
                 let line = String::from_utf8_lossy(&line);
                 if !line.trim().is_empty() {
                     last = line.trim().chars().take(MAX_ERROR_CHARS).collect();

@@ -55,13 +55,16 @@ pub fn wall(source: ViewSource, model: WallModel) -> Result<()> {
                 .with_hint("`pooldeck wall --feed` prints the view as JSON")
         ));
     }
+
     // `NO_COLOR` is handled by the theme, as in the dashboard.
     crossterm::style::force_color_output(true);
     terminal::install_panic_hook();
+
     let app = thread::Builder::new()
         .name("wall-ui".to_owned())
         .spawn(move || WallApp::open(source, model)?.run())?;
     let result = app.join();
+
     terminal::restore();
     result.unwrap_or_else(|_| Err(eyre!("internal error: the wall panicked")))
 }
@@ -83,24 +86,31 @@ impl WallApp {
             events,
             watchdog: Watchdog::from_env(),
         };
+
+        // Install the handlers before entering raw mode, so that a signal restores the terminal.
         signals::start(sender.clone(), PendingWrites::default())?;
         terminal::acquire()?;
         app.screen.reset()?;
         app.draw()?;
         terminal::restore_on_kill();
+
         InputThread::start(sender.clone())?;
         start_feed(source, sender)?;
         Ok(app)
     }
 
+    /// Handles events and draws frames until the user quits.
     fn run(mut self) -> Result<()> {
         loop {
             match self.events.recv_timeout(Self::until_next_second()) {
                 Ok(event) => {
+                    // Update the time first, because a feed message derives the clock offset from it.
                     self.tick()?;
                     if self.handle(event)? {
                         return Ok(());
                     }
+
+                    // Empty the queue, so that a burst of events costs one frame.
                     while let Ok(event) = self.events.try_recv() {
                         if self.handle(event)? {
                             return Ok(());
@@ -110,6 +120,7 @@ impl WallApp {
                 Err(RecvTimeoutError::Timeout) => self.tick()?,
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
             }
+
             self.draw()?;
         }
     }
@@ -119,8 +130,11 @@ impl WallApp {
         Duration::from_nanos(1_000_000_000_u64.saturating_sub(elapsed.into()))
     }
 
+    /// Updates the model's time, and requests a frame when the second changes.
     fn tick(&mut self) -> Result<()> {
-        let (second, now) = (self.model.now.as_second(), Timestamp::now());
+        let second = self.model.now.as_second();
+        let now = Timestamp::now();
+
         if update(&mut self.model, WallMsg::Time(now)) == Some(WallEffect::Repaint) {
             self.screen.clear()?;
         }
@@ -144,7 +158,7 @@ impl WallApp {
                 terminal::acquire()?;
                 self.screen.reset()?;
             }
-            UiEvent::Hangup => signals::exit(129, &PendingWrites::default()),
+            UiEvent::Hangup => signals::exit(signals::HANGUP_EXIT_CODE, &PendingWrites::default()),
         }
         Ok(false)
     }
@@ -163,6 +177,7 @@ impl Drop for ExitOnDrop {
     }
 }
 
+/// Starts the thread that sends the messages of `source` to the UI thread.
 fn start_feed(source: ViewSource, events: Sender<UiEvent<WallMsg>>) -> Result<()> {
     match source {
         ViewSource::Via(via) => remote::start(via, events)?,

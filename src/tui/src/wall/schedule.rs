@@ -17,7 +17,7 @@ pub fn needs_repaint(before: Timestamp, now: Timestamp) -> bool {
     before.as_second().div_euclid(SHIFT_SECONDS) != now.as_second().div_euclid(SHIFT_SECONDS)
 }
 
-/// The status bar moves between the top and the bottom every hour to prevent burn-in.
+/// Returns whether the status bar is at the bottom. It changes sides every hour to prevent burn-in.
 pub fn clock_is_below(now: Timestamp) -> bool {
     now.as_second().div_euclid(3600).rem_euclid(2) == 1
 }
@@ -31,11 +31,12 @@ pub fn page(now: Timestamp, page_seconds: u32, pages: usize, pinned: &[usize]) -
     }
 }
 
-/// Night is 21:00 to 07:00 in `zone`.
+/// Returns whether it is between 21:00 and 07:00 in `zone`.
 pub fn is_night(now: Timestamp, zone: &TimeZone) -> bool {
     !(7..21).contains(&zone.to_datetime(now).hour())
 }
 
+/// Returns `counter` modulo `len`.
 fn wrap_index(counter: i64, len: usize) -> usize {
     let modulus = i64::try_from(len).unwrap_or(i64::MAX);
     usize::try_from(counter.rem_euclid(modulus)).unwrap_or(0)

@@ -11,7 +11,7 @@ use pooldeck_model::{
 use pooldeck_state::{
     run::Run,
     status::{
-        AlertKind, FleetStatus, Health, PoolRow,
+        Alert, AlertKind, FleetStatus, Health, PoolRow,
         fleet_map::{FleetMap, MapServer},
         format,
         progress::RunProgress,
@@ -76,37 +76,34 @@ impl WallView {
         title: Option<String>,
     ) -> Self {
         let redactor = Redactor::new(&status.snapshot);
-        let usage = |current: Utilization, scope: Option<UsageScope>| {
-            let history = scope.as_ref().map(&history);
-            [Resource::Cpu, Resource::Memory].map(|resource| WallUsage {
-                current: current.get(resource),
-                trend: history
-                    .iter()
-                    .flat_map(|it| it.series(resource, HistoryRange::Hour, now))
-                    .collect(),
-            })
-        };
+
+        let fleet_history = history(&UsageScope::Fleet);
+        let [cpu, memory] = WallUsage::cpu_and_memory(status.usage, Some(&fleet_history), now);
+
         let pools = status.pools.iter().enumerate().map(|(index, row)| {
-            let scope = (index < MAX_POOLS_WITH_TRENDS).then(|| UsageScope::Pool(row.name.clone()));
-            WallPool::new(status, row, usage(row.usage, scope))
+            let has_trends = index < MAX_POOLS_WITH_TRENDS;
+            let pool_history = has_trends.then(|| history(&UsageScope::Pool(row.name.clone())));
+            let usage = WallUsage::cpu_and_memory(row.usage, pool_history.as_ref(), now);
+            WallPool::new(status, row, usage)
         });
-        let unacknowledged = || status.alerts.iter().filter(|it| it.acknowledged.is_none());
-        let critical = unacknowledged()
-            .filter(|it| it.health == Health::Down)
+
+        let unacknowledged: Vec<_> = status
+            .alerts
+            .iter()
+            .filter(|alert| alert.acknowledged.is_none())
+            .collect();
+        let critical = unacknowledged
+            .iter()
+            .filter(|alert| alert.health == Health::Down)
             .count();
-        let alerts = unacknowledged().map(|alert| WallAlert {
-            health: alert.health,
-            subject: alert.subject.clone(),
-            label: match &alert.kind {
-                AlertKind::Backup => "backup due".to_owned(),
-                kind => redactor.redact(&kind.to_string()).replace('-', " "),
-            },
-            text: redactor.redact(format::first_line(&alert.message)),
-        });
+        let alerts = unacknowledged
+            .iter()
+            .map(|alert| WallAlert::new(alert, &redactor));
+
         let runs = status
             .open_runs()
             .map(|run| WallRun::new(status, run, &redactor, now));
-        let [cpu, memory] = usage(status.usage, Some(UsageScope::Fleet));
+
         Self {
             format: FORMAT,
             at: now,
@@ -120,7 +117,7 @@ impl WallView {
             pools: pools.collect(),
             alerts: alerts.take(MAX_ITEMS).collect(),
             critical,
-            warnings: unacknowledged().count() - critical,
+            warnings: unacknowledged.len() - critical,
             acknowledged: status.alert_counts().1,
             runs: runs.take(MAX_ITEMS).collect(),
             open_runs: status.open_runs().count(),
@@ -136,9 +133,12 @@ impl WallView {
         struct Header {
             format: u32,
         }
-        let invalid = |error: serde_json::Error| {
+
+        fn invalid(error: serde_json::Error) -> Diagnostic {
             Diagnostic::new(ErrorKind::InvalidInput, "invalid view").with_cause(error)
-        };
+        }
+
+        // Read only the format first, so that another version is not reported as a missing field.
         let header: Header = serde_json::from_str(text).map_err(invalid)?;
         if header.format != FORMAT {
             return Err(Diagnostic::invalid_input(
@@ -146,6 +146,7 @@ impl WallView {
                 "use the same pooldeck version as the captain",
             ));
         }
+
         serde_json::from_str(text).map_err(invalid)
     }
 }
@@ -156,14 +157,18 @@ fn public_map(status: &FleetStatus, redactor: &Redactor<'_>) -> FleetMap {
     let zones = std::mem::take(&mut map.zones);
     let servers: Vec<_> = zones
         .iter()
-        .flat_map(|(zone, servers)| servers.iter().map(move |it| (zone, it)))
+        .flat_map(|(zone, servers)| servers.iter().map(move |server| (zone, server)))
         .collect();
+
+    // In a large fleet, the least healthy server represents each group of neighbours. The states
+    // up to `Unavailable`, such as maintenance, are not failures and rank equally.
     let groups = servers.chunks(servers.len().div_ceil(MAX_MAP_SERVERS).max(1));
     let worst = groups.filter_map(|group| {
         group
             .iter()
-            .max_by_key(|(_, it)| it.health.max(Health::Unavailable))
+            .max_by_key(|(_, server)| server.health.max(Health::Unavailable))
     });
+
     for &(zone, server) in worst {
         let name = redactor.redact(&server.name);
         let zone = map.zones.entry(redactor.redact(zone)).or_default();
@@ -196,6 +201,23 @@ pub struct WallUsage {
     pub trend: Vec<Option<u8>>,
 }
 
+impl WallUsage {
+    /// Returns the usage of CPU and of memory. Without a `history`, their trends are empty.
+    fn cpu_and_memory(
+        current: Utilization,
+        history: Option<&UsageHistory>,
+        now: Timestamp,
+    ) -> [Self; 2] {
+        [Resource::Cpu, Resource::Memory].map(|resource| Self {
+            current: current.get(resource),
+            trend: match history {
+                Some(history) => history.series(resource, HistoryRange::Hour, now),
+                None => Vec::new(),
+            },
+        })
+    }
+}
+
 /// The content of a pool tile.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct WallPool {
@@ -224,13 +246,18 @@ pub struct WallPool {
 impl WallPool {
     fn new(status: &FleetStatus, row: &PoolRow, [cpu, memory]: [WallUsage; 2]) -> Self {
         let cluster = status.snapshot.observed.pools.get(&row.name);
-        let members = status.servers.iter();
-        let members = members.filter(|server| server.pool.as_ref() == Some(&row.name));
+        let members = status
+            .servers
+            .iter()
+            .filter(|server| server.pool.as_ref() == Some(&row.name));
         // One unreachable member is a separate alert. The pool is stale only when all members are.
         let last_probe = members.filter_map(|server| server.last_seen).max();
         let interval = status.snapshot.fleet.sample_interval().as_secs();
+
         let ready = row.control_planes_ready.zip(row.workers_ready);
         let is_changing = row.state == pooldeck_state::status::PoolState::Changing;
+        let activity = if is_changing { None } else { row.activity };
+
         Self {
             name: row.name.to_string(),
             env: row.env.clone(),
@@ -240,14 +267,16 @@ impl WallPool {
             } else {
                 row.state.to_string()
             },
-            activity: (row.activity.filter(|_| !is_changing)).map(|it| it.label.to_owned()),
+            activity: activity.map(|activity| activity.label.to_owned()),
             nodes: row.control_planes + row.workers,
             nodes_ready: ready.map(|(control_planes, workers)| control_planes + workers),
-            last_seen: cluster.and_then(|it| it.last_seen).min(last_probe),
+            last_seen: cluster
+                .and_then(|cluster| cluster.last_seen)
+                .min(last_probe),
             interval_seconds: u32::try_from(interval.max(API_POLL_SECONDS)).unwrap_or(u32::MAX),
             cpu,
             memory,
-            gpus: row.gpus.and_then(|it| it.requested_ratio()),
+            gpus: row.gpus.and_then(|gpus| gpus.requested_ratio()),
         }
     }
 }
@@ -260,6 +289,20 @@ pub struct WallAlert {
     /// The kind of alert in a word or two, such as `down` or `pods pending`.
     pub label: String,
     pub text: String,
+}
+
+impl WallAlert {
+    fn new(alert: &Alert, redactor: &Redactor<'_>) -> Self {
+        Self {
+            health: alert.health,
+            subject: alert.subject.clone(),
+            label: match &alert.kind {
+                AlertKind::Backup => "backup due".to_owned(),
+                kind => redactor.redact(&kind.to_string()).replace('-', " "),
+            },
+            text: redactor.redact(format::first_line(&alert.message)),
+        }
+    }
 }
 
 /// Progress of an open run.
@@ -281,6 +324,7 @@ impl WallRun {
         // Drops the client address that follows the name.
         let by = run.record.by.to_string();
         let operator = by.split_whitespace().next();
+
         Self {
             health: run_health(run),
             title: redactor.redact(&run.plan().summary.title),

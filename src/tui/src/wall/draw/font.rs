@@ -20,11 +20,13 @@ impl Font {
     /// Returns the largest font in which `text` fits, if any does.
     pub fn fit(text: &str, width: u16, height: u16, half_blocks: bool) -> Option<Self> {
         let columns = width.checked_div(cells(pixel_row(text, 0).len()))?;
+
         // Half a cell is roughly square, and letters should not be stretched much.
         let mut half_rows = (height.saturating_mul(2) / GLYPH_HEIGHT).min(columns + 1);
         if !half_blocks {
             half_rows -= half_rows % 2;
         }
+
         let columns = columns.min(half_rows);
         (columns > 0).then_some(Self { columns, half_rows })
     }
@@ -38,6 +40,12 @@ impl Font {
         self.half_rows.is_multiple_of(2)
     }
 
+    /// Returns whether a set pixel of `rows` covers this half of a cell, counted from the text's top left.
+    fn is_set(self, rows: &[Vec<u8>], column: u16, half_row: u16) -> bool {
+        let row = rows.get(usize::from(half_row / self.half_rows));
+        row.is_some_and(|row| row[usize::from(column / self.columns)] == b'#')
+    }
+
     /// Draws `text` in capitals in the centre of `area`.
     pub fn render(self, text: &str, style: Style, area: Rect, buf: &mut Buffer) {
         let rows: Vec<_> = (0..GLYPH_HEIGHT)
@@ -46,15 +54,15 @@ impl Font {
         let width = cells(rows[0].len()) * self.columns;
         let left = area.x + area.width.saturating_sub(width) / 2;
         let top = area.y + area.height.saturating_sub(self.height()) / 2;
-        for cell in Rect::new(left, top, width, self.height())
-            .intersection(area)
-            .positions()
-        {
-            let is_set = |half: u16| {
-                let row = rows.get(usize::from(((cell.y - top) * 2 + half) / self.half_rows));
-                row.is_some_and(|row| row[usize::from((cell.x - left) / self.columns)] == b'#')
-            };
-            let symbol = match (is_set(0), is_set(1)) {
+        let visible = Rect::new(left, top, width, self.height()).intersection(area);
+
+        for cell in visible.positions() {
+            let column = cell.x - left;
+            let half_row = (cell.y - top) * 2;
+            let upper = self.is_set(&rows, column, half_row);
+            let lower = self.is_set(&rows, column, half_row + 1);
+
+            let symbol = match (upper, lower) {
                 (true, true) => "█",
                 (true, false) => "▀",
                 (false, true) => "▄",
@@ -67,15 +75,20 @@ impl Font {
 
 /// Returns row `y` of `text`, with `#` for each set pixel. Unsupported characters are blank.
 fn pixel_row(text: &str, y: usize) -> Vec<u8> {
-    let glyph = |character: char| {
-        GLYPHS.split("\n\n").find_map(|section| {
-            let mut lines = section.lines().map(str::split_ascii_whitespace);
-            let index = lines
-                .next()?
-                .position(|it| it.starts_with(character.to_ascii_uppercase()))?;
-            lines.nth(y)?.nth(index)
-        })
-    };
-    let glyphs: Vec<_> = text.chars().map(|it| glyph(it).unwrap_or("..")).collect();
+    let glyphs: Vec<_> = text
+        .chars()
+        .map(|character| glyph_row(character, y).unwrap_or(".."))
+        .collect();
     glyphs.join(".").into_bytes()
+}
+
+/// Looks up row `y` of a character in [`GLYPHS`].
+fn glyph_row(character: char, y: usize) -> Option<&'static str> {
+    GLYPHS.split("\n\n").find_map(|section| {
+        let mut lines = section.lines().map(str::split_ascii_whitespace);
+        let index = lines
+            .next()?
+            .position(|heading| heading.starts_with(character.to_ascii_uppercase()))?;
+        lines.nth(y)?.nth(index)
+    })
 }

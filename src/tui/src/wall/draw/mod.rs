@@ -30,13 +30,20 @@ use crate::{
     },
 };
 
+/// The rows that a panel's top and bottom borders take.
+const BORDER_ROWS: u16 = 2;
+
 /// Draws one frame.
 pub fn view(model: &WallModel, frame: &mut Frame) {
     let screen = frame.area();
     if screen.width < MIN_SIZE.width || screen.height < MIN_SIZE.height {
         return too_small(screen, frame);
     }
-    let (theme, buf) = (model.theme(), frame.buffer_mut());
+
+    let theme = model.theme();
+    let buf = frame.buffer_mut();
+
+    // One column and one row stay free, so that the content can shift to prevent burn-in.
     let (x, y) = schedule::origin(model.now);
     let mut area = Rect::new(x, y, screen.width - 1, screen.height - 1);
     let take = if schedule::clock_is_below(model.now) {
@@ -47,8 +54,8 @@ pub fn view(model: &WallModel, frame: &mut Frame) {
     let bar = take(&mut area, 1);
 
     let outage = outage(model);
-    if let Some((headline, detail)) = &outage {
-        render_banner(model, headline, detail, &mut area, buf);
+    if let Some(outage) = &outage {
+        render_banner(model, outage, &mut area, buf);
     } else if let Some(error) = &model.error {
         render_lines(
             [theme.badge(Health::Degraded, &error.summary()).into()],
@@ -56,20 +63,17 @@ pub fn view(model: &WallModel, frame: &mut Frame) {
             buf,
         );
     }
+
     let page = model
         .recent_view()
         .and_then(|view| overview::render(model, view, area, buf));
     if outage.is_some() {
         fade(theme, area, buf);
     }
-    render_status_bar(model, outage.map(|(headline, _)| headline), page, bar, buf);
+    render_status_bar(model, outage.map(|outage| outage.headline), page, bar, buf);
 
     if model.dim && schedule::is_night(model.now, &model.zone) {
-        for cell in &mut buf.content {
-            if Some(cell.fg) != theme.down.fg || !cell.modifier.contains(theme.down.add_modifier) {
-                cell.modifier.insert(Modifier::DIM);
-            }
-        }
+        dim_except_failures(theme, buf);
     }
     if model.appearance.ascii {
         to_ascii(buf);
@@ -78,8 +82,26 @@ pub fn view(model: &WallModel, frame: &mut Frame) {
     }
 }
 
+/// Dims every cell that is not in the style of a failure.
+fn dim_except_failures(theme: &Theme, buf: &mut Buffer) {
+    for cell in &mut buf.content {
+        let shows_failure =
+            Some(cell.fg) == theme.down.fg && cell.modifier.contains(theme.down.add_modifier);
+        if !shows_failure {
+            cell.modifier.insert(Modifier::DIM);
+        }
+    }
+}
+
+/// The text of the banner about missing or stale data.
+struct Outage {
+    /// Short enough for block letters.
+    headline: &'static str,
+    detail: String,
+}
+
 /// Returns a headline and an explanation, unless the data is current.
-fn outage(model: &WallModel) -> Option<(&'static str, String)> {
+fn outage(model: &WallModel) -> Option<Outage> {
     let (headline, since, cause) = match model.freshness() {
         Freshness::Current => return None,
         Freshness::NoView(since) => ("NO VIEW", since, "no fleet data is available"),
@@ -91,41 +113,45 @@ fn outage(model: &WallModel) -> Option<(&'static str, String)> {
         Freshness::NoCaptain(since) => ("NO CAPTAIN", since, "the data is stale"),
         Freshness::StalePools(at) => ("STALE POOLS", Some(at), "the captain cannot reach any pool"),
     };
+
     let since = since.map_or("yet".to_owned(), |at| {
+        // Convert from the publisher's clock to the local one.
         let at = at.checked_add(model.clock_offset).unwrap_or(at);
         format!("since {}", format::moment(at, model.now, &model.zone))
     });
-    Some((headline, format!("{headline} {since}: {cause}")))
+    Some(Outage {
+        headline,
+        detail: format!("{headline} {since}: {cause}"),
+    })
 }
 
-/// Takes the top of `area`, or all of it if no recent values can be shown below.
-fn render_banner(
-    model: &WallModel,
-    headline: &str,
-    detail: &str,
-    area: &mut Rect,
-    buf: &mut Buffer,
-) {
+/// Draws the banner. Takes the top of `area`, or all of it if no recent values can be shown below.
+fn render_banner(model: &WallModel, outage: &Outage, area: &mut Rect, buf: &mut Buffer) {
     let theme = model.theme();
     let mut text = Paragraphs::new(theme, area.width - PANEL_MARGIN);
-    text.styled(detail, theme.down);
+    text.styled(&outage.detail, theme.down);
     if let Some(error) = &model.error {
         text.error(Health::Degraded, error);
     }
+
     let rows = cells(text.lines.len());
-    let mut height = (area.height / 4).max(7) + rows + 2;
+    let headline_rows = (area.height / 4).max(7);
+    let mut height = headline_rows + rows + BORDER_ROWS;
     if model.recent_view().is_none() || height + tile::MIN_SIZE.height > area.height {
         height = area.height;
     }
+
     let mut inner = render_panel(
         health_panel(model, Health::Down, ""),
         take_top(area, height),
         buf,
     );
     render_lines(text.lines, take_bottom(&mut inner, rows), buf);
-    render_large(model, headline, theme.down, inner, buf);
+    render_large(model, outage.headline, theme.down, inner, buf);
 }
 
+/// Draws the title and the `outage` headline or alert summary on the left, and the `page` label or
+/// the captain's host with the clock on the right.
 fn render_status_bar(
     model: &WallModel,
     outage: Option<&str>,
@@ -133,31 +159,39 @@ fn render_status_bar(
     mut area: Rect,
     buf: &mut Buffer,
 ) {
-    let (theme, view) = (model.theme(), model.view.as_ref());
+    let theme = model.theme();
+    let view = model.view.as_ref();
+
     let (health, summary) = match (outage, view) {
         (None, Some(view)) => model.alert_summary(view),
         _ => (Health::Down, outage.unwrap_or_default().to_owned()),
     };
     let title = view
-        .and_then(|it| it.title.as_deref())
+        .and_then(|view| view.title.as_deref())
         .unwrap_or("pooldeck");
     let title = format::cut(title, usize::from(area.width / 4));
-    let captain = view
-        .and_then(|it| it.captain.as_ref())
-        .filter(|_| outage.is_none());
-    let note = page.or_else(|| Some(format!("captain {}", format::cut(&captain?.host, 12))));
-    let clock = format::clock(model.now, &model.zone);
-    let right = Line::from(vec![
-        Span::raw(note.unwrap_or_default()),
-        theme.bold(format!("  {clock} ")),
-    ]);
     let left = Line::from(vec![
         theme.bold(format!(" {title}  ")),
         theme.badge(health, &summary),
     ]);
+
+    let note = if let Some(page) = page {
+        page
+    } else if outage.is_none()
+        && let Some(captain) = view.and_then(|view| view.captain.as_ref())
+    {
+        format!("captain {}", format::cut(&captain.host, 12))
+    } else {
+        String::new()
+    };
+    let clock = format::clock(model.now, &model.zone);
+    let right = Line::from(vec![Span::raw(note), theme.bold(format!("  {clock} "))]);
+
     if health == Health::Down {
         buf.set_style(area, theme.down.reversed());
     }
+
+    // The left side gets the remaining columns, so that it never covers the clock.
     let width = cells(right.width());
     right.right_aligned().render(area, buf);
     area.width = area.width.saturating_sub(width + 1);
@@ -175,6 +209,7 @@ fn health_panel(
     if health < Health::Degraded {
         return block;
     }
+
     let frame = if model.has_half_blocks() {
         border::PROPORTIONAL_TALL
     } else {
@@ -188,6 +223,7 @@ fn render_large(model: &WallModel, text: &str, style: Style, mut area: Rect, buf
     if let Some(font) = Font::fit(text, area.width, area.height, model.has_half_blocks()) {
         return font.render(text, style, area, buf);
     }
+
     let margin = area.height / 2;
     take_top(&mut area, margin);
     render_lines(
@@ -207,8 +243,10 @@ fn fade(theme: &Theme, area: Rect, buf: &mut Buffer) {
 
 /// Replaces the symbols that Linux console fonts lack. They have at most 512 glyphs.
 fn to_console(buf: &mut Buffer) {
+    // Start from ASCII, and then use a better symbol wherever the console has one.
     let original = buf.content.clone();
     to_ascii(buf);
+
     for (cell, original) in buf.content.iter_mut().zip(&original) {
         cell.set_symbol(match original.symbol() {
             "╭" => "┌",

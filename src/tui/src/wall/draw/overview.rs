@@ -13,6 +13,7 @@ use ratatui::{
 };
 
 use super::{
+    BORDER_ROWS,
     font::Font,
     health_panel, render_large,
     tile::{self, Tile},
@@ -20,7 +21,7 @@ use super::{
 use crate::{
     wall::{
         WallModel, WallView, schedule,
-        view::{WallAlert, WallPool, WallRun},
+        view::{WallAlert, WallRun},
     },
     widgets::{
         PANEL_MARGIN, caption, cells, fleet_map::FleetMapView, gauge, panel, render_lines,
@@ -31,6 +32,10 @@ use crate::{
 const MIN_PANEL_HEIGHT: u16 = 7;
 /// Height in rows of an alert in the largest block letters, including its message.
 const ALERT_HEIGHT: u16 = 6;
+/// Height in rows of an alert in the smallest block letters, including its message.
+const MIN_ALERT_HEIGHT: u16 = 4;
+/// With more servers than this, the map gets a wider panel.
+const LARGE_FLEET: usize = 100;
 /// The approximate width of a server on the map, with its name and gauge.
 const MAP_SERVER_WIDTH: u16 = 24;
 
@@ -41,14 +46,18 @@ pub fn render(
     mut area: Rect,
     buf: &mut Buffer,
 ) -> Option<String> {
+    // The lower panels are omitted if they would leave no room for a row of tiles.
     if area.height >= tile::MIN_SIZE.height + MIN_PANEL_HEIGHT {
-        let map_width = area.width * if view.servers > 100 { 5 } else { 4 } / 10;
+        let map_tenths = if view.servers > LARGE_FLEET { 5 } else { 4 };
+        let map_width = area.width * map_tenths / 10;
         let height = panel_height(view, map_width, area);
         let [map, mut activity] = take_bottom(&mut area, height)
             .layout(&Layout::horizontal([Length(map_width), Fill(1)]));
         render_map(model, view, map, buf);
+
+        // The runs take at most half of the height, and the alerts get the rest.
         if !view.runs.is_empty() {
-            let rows = cells(view.runs.len()).min(height / 2 - 2) + 2;
+            let rows = cells(view.runs.len()).min(height / 2 - BORDER_ROWS) + BORDER_ROWS;
             let block = panel(model.theme(), format!("Runs: {}", view.open_runs));
             let inner = render_panel(block, take_bottom(&mut activity, rows), buf);
             for (run, row) in view.runs.iter().zip(inner.rows()) {
@@ -57,6 +66,7 @@ pub fn render(
         }
         render_alerts(model, view, activity, buf);
     }
+
     render_pools(model, view, area, buf)
 }
 
@@ -67,68 +77,96 @@ fn panel_height(view: &WallView, map_width: u16, area: Rect) -> u16 {
         .map
         .zones
         .values()
-        .map(|it| it.len().div_ceil(per_row))
+        .map(|servers| servers.len().div_ceil(per_row))
         .sum();
     // Independent of the alerts and runs, so that they do not move the tiles.
     let activity = usize::from(ALERT_HEIGHT) * 2;
+
     let most = (area.height * 3 / 8).max(MIN_PANEL_HEIGHT);
     let least = (area.height / 5).max(MIN_PANEL_HEIGHT);
     let wanted = (cells(map.max(activity)) + 5).clamp(least, most);
+
     let tile_rows = cells(view.pools.len()).div_ceil(area.width / tile::MIN_SIZE.width);
-    // One extra row gives a tile its trends.
-    [tile::MIN_SIZE.height + 1, tile::MIN_SIZE.height]
-        .into_iter()
-        .map(|height| area.height.saturating_sub(tile_rows.saturating_mul(height)))
-        .find(|left| *left >= least)
-        .map_or(wanted, |left| left.min(wanted))
+    // Try tiles with one extra row first, which gives them room for their trends.
+    for tile_height in [tile::MIN_SIZE.height + 1, tile::MIN_SIZE.height] {
+        let remaining = area
+            .height
+            .saturating_sub(tile_rows.saturating_mul(tile_height));
+        if remaining >= least {
+            return remaining.min(wanted);
+        }
+    }
+
+    // The pools need several pages anyway.
+    wanted
 }
 
+/// Draws the current page of the grid of tiles. Returns a page label if there are several pages.
 fn render_pools(
     model: &WallModel,
     view: &WallView,
     area: Rect,
     buf: &mut Buffer,
 ) -> Option<String> {
-    let mut tiles: Vec<_> = view.pools.iter().map(|it| Tile::pool(model, it)).collect();
+    let mut tiles: Vec<_> = view
+        .pools
+        .iter()
+        .map(|pool| Tile::pool(model, pool))
+        .collect();
     if tiles.is_empty() {
         tiles.push(Tile::fleet(model, view));
     }
-    let (width, height) = (usize::from(area.width), usize::from(area.height));
+
+    let width = usize::from(area.width);
+    let height = usize::from(area.height);
     let max_columns = usize::from(area.width / tile::MIN_SIZE.width);
     let max_rows = usize::from(area.height / tile::MIN_SIZE.height);
     let per_page = tiles.len().min(max_columns * max_rows);
-    // Prefers the largest tiles that have about three columns per row.
-    let rows = (per_page.div_ceil(max_columns).max(1)..=max_rows)
-        .max_by_key(|rows| (width / per_page.div_ceil(*rows)).min(height / rows * 3 - 1))?;
 
+    // Choose the number of rows that gives the largest tiles. A tile should be about three times
+    // as wide as high, in cells, so it is measured by the side that falls short of that shape.
+    let min_rows = per_page.div_ceil(max_columns).max(1);
+    let rows = (min_rows..=max_rows).max_by_key(|&rows| {
+        let tile_width = width / per_page.div_ceil(rows);
+        let tile_height = height / rows;
+        tile_width.min(tile_height * 3 - 1)
+    })?;
+
+    // While any pool is down, only the pages with such a pool rotate.
     let pages = tiles.len().div_ceil(per_page);
-    let has_outage = |pools: &[WallPool]| pools.iter().any(|it| it.health == Health::Down);
-    let pinned: Vec<_> = (view.pools.chunks(per_page).enumerate())
-        .filter_map(|(page, pools)| has_outage(pools).then_some(page))
+    let pinned: Vec<_> = view
+        .pools
+        .chunks(per_page)
+        .enumerate()
+        .filter(|(_, pools)| pools.iter().any(|pool| pool.health == Health::Down))
+        .map(|(page, _)| page)
         .collect();
     let page = schedule::page(model.now, model.page_seconds, pages, &pinned);
+
     // The last page overlaps the previous one, so that it is full.
-    let tiles = &tiles[(page * per_page).min(tiles.len() - per_page)..];
-    for (index, row) in Layout::vertical(vec![Fill(1); rows])
-        .split(area)
-        .iter()
-        .enumerate()
-    {
-        let tiles = &tiles[index * per_page / rows..(index + 1) * per_page / rows];
-        let areas = Layout::horizontal(vec![Fill(1); tiles.len()]).split(*row);
-        for (tile, area) in tiles.iter().zip(areas.iter()) {
+    let first = (page * per_page).min(tiles.len() - per_page);
+    render_grid(&tiles[first..first + per_page], rows, area, buf);
+
+    if pages <= 1 {
+        return None;
+    }
+    let suffix = if pinned.is_empty() { "" } else { " pinned" };
+    Some(format!("page {}/{pages}{suffix}", page + 1))
+}
+
+/// Spreads `tiles` evenly over `rows` rows, each of which fills the width of `area`.
+fn render_grid(tiles: &[Tile<'_>], rows: usize, area: Rect, buf: &mut Buffer) {
+    let row_areas = Layout::vertical(vec![Fill(1); rows]).split(area);
+    for (index, row_area) in row_areas.iter().enumerate() {
+        let row = &tiles[index * tiles.len() / rows..(index + 1) * tiles.len() / rows];
+        let areas = Layout::horizontal(vec![Fill(1); row.len()]).split(*row_area);
+        for (tile, area) in row.iter().zip(areas.iter()) {
             tile.render(*area, buf);
         }
     }
-    (pages > 1).then(|| {
-        format!(
-            "page {}/{pages}{}",
-            page + 1,
-            if pinned.is_empty() { "" } else { " pinned" }
-        )
-    })
 }
 
+/// Draws the fleet map, and highlights the servers that are down.
 fn render_map(model: &WallModel, view: &WallView, area: Rect, buf: &mut Buffer) {
     let theme = model.theme();
     let note = match view.map.servers().count() {
@@ -141,6 +179,7 @@ fn render_map(model: &WallModel, view: &WallView, area: Rect, buf: &mut Buffer) 
     )
     .title_bottom(caption(note).right_aligned());
     FleetMapView::new(theme, &view.map).render(render_panel(block, area, buf), buf);
+
     // From a distance, a thin cross is lost among hundreds of letters.
     for position in area.positions() {
         if buf[position].symbol() == Health::Down.symbol() {
@@ -149,9 +188,11 @@ fn render_map(model: &WallModel, view: &WallView, area: Rect, buf: &mut Buffer) 
     }
 }
 
+/// Draws as many alerts as fit, the first ones with a headline in block letters, and counts the rest.
 fn render_alerts(model: &WallModel, view: &WallView, area: Rect, buf: &mut Buffer) {
     let theme = model.theme();
     let (health, summary) = model.alert_summary(view);
+
     // A solid frame for every warning would make critical alerts easy to miss.
     let frame = if health == Health::Down {
         health
@@ -162,37 +203,44 @@ fn render_alerts(model: &WallModel, view: &WallView, area: Rect, buf: &mut Buffe
     if view.acknowledged > 0 {
         block = block.title_bottom(caption(format!("{} acknowledged", view.acknowledged)));
     }
+
     let mut inner = block.inner(area);
     if view.alerts.is_empty() {
         render_large(model, &summary, theme.health(health), inner, buf);
     }
+
     // If not all alerts fit in block letters, half of the panel lists the others in plain text.
     let fitting = inner.height / ALERT_HEIGHT;
-    let (large, rows) = match cells(view.alerts.len()) {
+    let (headlines, rows) = match cells(view.alerts.len()) {
         count @ 1.. if count <= fitting => (count, inner.height / count),
-        // The smallest block letters and a message take four rows.
-        _ if fitting < 2 => (1, 4),
+        _ if fitting < 2 => (1, MIN_ALERT_HEIGHT),
         _ => (fitting / 2, ALERT_HEIGHT),
     };
+
     let mut shown = 0;
     for alert in &view.alerts {
         if inner.is_empty() {
             break;
         }
-        if shown < usize::from(large) {
+        if shown < usize::from(headlines) {
             render_headline(model, alert, rows, &mut inner, buf);
         }
+
         let mut text = Paragraphs::new(theme, inner.width);
         let subject = theme.badge(alert.health, &format!("{} ", alert.subject));
         text.hanging(subject.clone(), &alert.text, Style::new());
         // A message wraps only into rows that no other alert needs.
-        if text.lines.len() + view.alerts.len() - shown - 1 > usize::from(inner.height) {
+        let later_alerts = view.alerts.len() - shown - 1;
+        if text.lines.len() + later_alerts > usize::from(inner.height) {
             text.lines = vec![Line::from(vec![subject, alert.text.clone().into()])];
         }
+
         let height = cells(text.lines.len());
         render_lines(text.lines, take_top(&mut inner, height), buf);
         shown += 1;
     }
+
+    // The view's list is truncated, so the total comes from its counts.
     let total = view.critical.saturating_add(view.warnings);
     if let hidden @ 1.. = total.saturating_sub(shown) {
         block = block.title_bottom(caption(format!("{hidden} more")).right_aligned());
@@ -214,6 +262,7 @@ fn render_headline(
         format!("{} {}", alert.subject, alert.label),
         alert.subject.clone(),
     ];
+
     for text in headlines {
         if let Some(font) = Font::fit(&text, area.width, height, model.has_half_blocks()) {
             let style = model.theme().health(alert.health);
@@ -222,9 +271,11 @@ fn render_headline(
     }
 }
 
+/// Draws one row with a run's title, activity and progress bar.
 fn render_run(model: &WallModel, run: &WallRun, area: Rect, buf: &mut Buffer) {
     let theme = model.theme();
     let [label, progress] = area.layout(&Layout::horizontal([Fill(2), Fill(1)]).spacing(1));
+
     let detail = format!(
         "  {}, {}, {}",
         run.phase,
@@ -239,6 +290,7 @@ fn render_run(model: &WallModel, run: &WallRun, area: Rect, buf: &mut Buffer) {
         label,
         buf,
     );
+
     let mut bar = Line::from(format!("{:>3}% ", run.percent));
     let width = progress.width.saturating_sub(cells(bar.width()));
     bar.extend(gauge::bar(

@@ -21,12 +21,22 @@ use crate::{
 /// The smallest tile with room for large digits.
 pub const MIN_SIZE: Size = Size::new(26, 7);
 
+/// A narrower GPU gauge is omitted.
+const MIN_GPU_GAUGE_WIDTH: u16 = 6;
+const MAX_GPU_GAUGE_WIDTH: u16 = 24;
+/// From this inner height, a tile has a blank row above and below its heading.
+const PADDED_HEIGHT: u16 = 20;
+/// A smaller trend is drawn without labels.
+const MIN_LABELLED_CHART: Size = Size::new(18, 4);
+
+/// The panel of one pool, or of a fleet without pools.
 pub struct Tile<'a> {
     model: &'a WallModel,
     name: &'a str,
     env: Option<&'a str>,
     health: Health,
     status: &'a str,
+    /// The caption on the bottom border.
     note: String,
     stale: bool,
     /// Whether the tile stands for a fleet without pools.
@@ -39,10 +49,12 @@ pub struct Tile<'a> {
 impl<'a> Tile<'a> {
     pub fn pool(model: &'a WallModel, pool: &'a WallPool) -> Self {
         let age = model.stale_age(pool);
+        // Stale data must not look healthy, but must not hide an outage either.
         let (health, status) = match age {
             Some(_) if pool.health < Health::Down => (Health::Degraded, "stale"),
             _ => (pool.health, pool.state.as_str()),
         };
+
         Self {
             model,
             name: &pool.name,
@@ -61,7 +73,7 @@ impl<'a> Tile<'a> {
             stale: age.is_some(),
             is_fleet: false,
             usage: (!model.is_expired(pool)).then_some([&pool.cpu, &pool.memory]),
-            gpus: pool.gpus.filter(|_| age.is_none()),
+            gpus: if age.is_some() { None } else { pool.gpus },
         }
     }
 
@@ -81,6 +93,7 @@ impl<'a> Tile<'a> {
         }
     }
 
+    /// Draws the frame, the heading, and below that the CPU and memory usage side by side.
     pub fn render(&self, area: Rect, buf: &mut Buffer) {
         let theme = self.model.theme();
         let title = self
@@ -92,14 +105,18 @@ impl<'a> Tile<'a> {
             format::short(&title, usize::from(area.width - 4)),
         )
         .title_bottom(caption(self.note.clone()).right_aligned());
+
+        // The GPU gauge shares the bottom border with the note.
         let free = area.width.saturating_sub(cells(self.note.len()) + 12);
-        if self.gpus.is_some() && free >= 6 {
+        if self.gpus.is_some() && free >= MIN_GPU_GAUGE_WIDTH {
             let mut gpus = Line::from(theme.bold("GPU "));
-            gpus.extend(gauge::gpus(theme, self.gpus, free.min(24)));
+            gpus.extend(gauge::gpus(theme, self.gpus, free.min(MAX_GPU_GAUGE_WIDTH)));
             block = block.title_bottom(caption(gpus));
         }
+
         let mut inner = render_panel(block, area, buf);
         let digit_rows = self.render_heading(&mut inner, buf);
+
         let unknown = WallUsage::default();
         let [cpu, memory] = self.usage.unwrap_or([&unknown; 2]);
         let left = Rect {
@@ -112,6 +129,7 @@ impl<'a> Tile<'a> {
         };
         self.render_usage(Resource::Cpu, cpu, digit_rows, left, buf);
         self.render_usage(Resource::Memory, memory, digit_rows, right, buf);
+
         if self.stale {
             fade(theme, inner, buf);
         }
@@ -131,46 +149,57 @@ impl<'a> Tile<'a> {
         }
     }
 
-    /// Takes the top of `area`, and returns how many rows the digits below it may have. The heights depend only on
-    /// the tile's size, so that tiles line up.
+    /// Draws the verdict, the state and the name, as far as they fit, and removes their rows from the
+    /// top of `area`. Returns how many rows the usage digits below may have.
+    ///
+    /// The heights depend only on the tile's size, so that tiles line up.
     fn render_heading(&self, area: &mut Rect, buf: &mut Buffer) -> u16 {
-        let (model, theme) = (self.model, self.model.theme());
-        let smallest = if model.has_half_blocks() { 3 } else { 5 };
+        let model = self.model;
+        let theme = model.theme();
+        let min_font_rows = if model.has_half_blocks() { 3 } else { 5 };
         let Rect { width, height, .. } = *area;
         let mut state =
             Line::from(theme.badge(self.health, &self.status.to_uppercase())).centered();
-        let Some(font) = Font::fit(
-            "WARN",
-            width,
-            (height * 3 / 10).max(smallest),
-            model.has_half_blocks(),
-        )
-        .filter(|_| height > smallest) else {
+
+        // The font is fitted to a fixed word, so that it is the same for every verdict.
+        let font = if height > min_font_rows {
+            let verdict_rows = (height * 3 / 10).max(min_font_rows);
+            Font::fit("WARN", width, verdict_rows, model.has_half_blocks())
+        } else {
+            None
+        };
+        let Some(font) = font else {
             state.render(take_top(area, 1), buf);
             return 1;
         };
-        let gap = u16::from(font.fills_last_row());
-        take_top(area, u16::from(height >= 20));
+
+        let padding = u16::from(height >= PADDED_HEIGHT);
+        take_top(area, padding);
         font.render(
             self.verdict(),
             theme.health(self.health),
             take_top(area, font.height()),
             buf,
         );
+
         if area.height > 2 {
+            // A state that repeats the verdict is left blank, but keeps its row.
             if self.status.eq_ignore_ascii_case(self.verdict()) {
                 state = Line::default();
             }
             state.render(take_top(area, 1), buf);
         }
-        let rows = (height / 6).max(smallest).min(font.height());
+
+        let gap = u16::from(font.fills_last_row());
+        let rows = (height / 6).max(min_font_rows).min(font.height());
         if area.height > rows + gap {
             render_large(model, self.name, theme.strong, take_top(area, rows), buf);
-            take_top(area, gap.max(u16::from(height >= 20)));
+            take_top(area, gap.max(padding));
         }
         rows
     }
 
+    /// Draws one resource from top to bottom: its percentage, a label, a bar and the trend.
     fn render_usage(
         &self,
         resource: Resource,
@@ -186,49 +215,57 @@ impl<'a> Tile<'a> {
         } else {
             ("MEM", "GiB")
         };
-        let percent = usage.current.map(|it| u64::from(it.percent()));
-        let style = percent.map_or(theme.dim, |it| theme.load(it));
+
+        let percent = usage.current.map(|ratio| u64::from(ratio.percent()));
+        let style = percent.map_or(theme.dim, |percent| theme.load(percent));
         let number = percent.map_or("-".to_owned(), |percent| percent.to_string());
-        let mark = if usage.current.is_some_and(|it| it.partial) {
+        let mark = if usage.current.is_some_and(|ratio| ratio.partial) {
             "*"
         } else {
             ""
         };
+
+        // The percentage is in block digits if any value would fit, and otherwise part of the label.
         let font = Font::fit(
             "100",
             width,
             digit_rows.min(height.saturating_sub(1)),
             self.model.has_half_blocks(),
         );
-        let mut label = Line::from(theme.bold(match (font, percent) {
-            (Some(font), _) => {
-                font.render(&number, style, take_top(&mut area, font.height()), buf);
-                format!("{name}%{mark} ")
-            }
-            (None, Some(_)) => format!("{name} {number}%{mark} "),
-            (None, None) => format!("{name} - "),
-        }));
-        let free = width.saturating_sub(cells(label.width()));
-        let bar = |width| {
-            percent
-                .map(|it| gauge::bar(theme, it, width, style))
-                .unwrap_or_default()
+        let text = if let Some(font) = font {
+            font.render(&number, style, take_top(&mut area, font.height()), buf);
+            format!("{name}%{mark} ")
+        } else if percent.is_some() {
+            format!("{name} {number}%{mark} ")
+        } else {
+            format!("{name} - ")
         };
-        if area.height <= 3 {
-            label.extend(bar(free));
+        let mut label = Line::from(theme.bold(text));
+        let free = width.saturating_sub(cells(label.width()));
+
+        // With few rows left, the bar shares the label's row. Otherwise the amounts take its place.
+        let is_compact = area.height <= 3;
+        let bar_width = if is_compact { free } else { width };
+        let mut bar = match percent {
+            Some(percent) => gauge::bar(theme, percent, bar_width, style),
+            None => Line::default(),
+        };
+
+        if is_compact {
+            label.extend(bar);
             label.render(take_top(&mut area, 1), buf);
         } else {
-            let amount = |value| gauge::amount(resource, value);
-            let figures = usage
-                .current
-                .map(|it| format!("{}/{} {unit}", amount(it.used), amount(it.total)));
-            label.extend(
-                figures
-                    .filter(|it| it.len() <= free.into())
-                    .map(|it| theme.muted(it)),
-            );
+            if let Some(ratio) = usage.current {
+                let used = gauge::amount(resource, ratio.used);
+                let total = gauge::amount(resource, ratio.total);
+                let amounts = format!("{used}/{total} {unit}");
+                if amounts.len() <= free.into() {
+                    label.push_span(theme.muted(amounts));
+                }
+            }
             label.centered().render(take_top(&mut area, 1), buf);
-            let mut bar = bar(width);
+
+            // Symbols that fill their cells let several rows form one thick bar.
             for span in &mut bar.spans {
                 span.content = span.content.replace('■', "█").replace('·', "░").into();
             }
@@ -239,12 +276,25 @@ impl<'a> Tile<'a> {
             );
         }
 
+        self.render_trend(resource, usage, area, buf);
+    }
+
+    /// Draws the chart of the last hour, with labels if there is room for them.
+    fn render_trend(
+        &self,
+        resource: Resource,
+        usage: &WallUsage,
+        mut area: Rect,
+        buf: &mut Buffer,
+    ) {
+        let theme = self.model.theme();
         let chart = Chart {
             theme,
             series: &usage.trend,
             style: theme.resource(resource),
         };
-        if width >= 18 && area.height >= 4 {
+
+        if area.width >= MIN_LABELLED_CHART.width && area.height >= MIN_LABELLED_CHART.height {
             Line::from(theme.muted("last hour"))
                 .right_aligned()
                 .render(take_top(&mut area, 1), buf);
