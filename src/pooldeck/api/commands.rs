@@ -26,65 +26,18 @@ pub struct CommandBody {
 }
 
 impl CommandBody {
-    /// Parses the options and resolves them against the fleet.
+    /// Parses the options as the CLI would, and resolves them against the fleet.
     pub fn resolve(self, call: &Call) -> ApiResult<Intent> {
-        let invalid = |message| Diagnostic::invalid_input(message, "see /openapi.json");
         let spec = registry()
             .iter()
-            .find(|it| it.operation() == self.operation);
-        let spec = spec.ok_or_else(|| invalid("unknown `operation`".to_owned()))?;
-        let (known, mut values) = (spec.fields(), Values::new());
-        for (id, value) in self.fields {
-            let text = |value: &Value| match value {
-                Value::String(text) => Some(text.clone()),
-                Value::Number(number) if !number.is_f64() => Some(number.to_string()),
-                _ => None,
-            };
-            let kind = known.iter().find(|it| it.id == id).map(|it| it.kind);
-            let words = match (kind, &value) {
-                (None, _) => {
-                    return Err(invalid(format!("unknown field `{}`", id.escape_debug())).into());
-                }
-                (Some(FieldKind::Flag), Value::Bool(false)) => continue,
-                (Some(FieldKind::Flag), Value::Bool(true)) => Some(Vec::new()),
-                (Some(FieldKind::List), Value::Array(items)) if items.is_empty() => continue,
-                (Some(FieldKind::List), Value::Array(items)) => items.iter().map(text).collect(),
-                (Some(FieldKind::Value), _) => text(&value).map(|it| vec![it]),
-                _ => None,
-            };
-            let words = words.ok_or_else(|| invalid(format!("`{id}` has the wrong type")))?;
-            values.insert(id, words);
-        }
-        // Errors from resolving describe the objects, so hidden ones must not get that far. Server
-        // names are normalized as their argument's parser does.
-        let visible = call.visible();
-        if spec.path.starts_with("vm ") && !visible.is_global() {
-            call.token.require_role(TokenRole::Admin, "manage VMs")?;
-        }
-        for (id, text) in values.iter().filter_map(|(id, it)| Some((id, it.first()?))) {
-            let is_hidden = match id.as_str() {
-                "server" => !visible.server(ServerName::derive(text).as_str()),
-                "run" => text.parse().is_ok_and(|it| !visible.run_id(RunId(it))),
-                "alert" => text.parse().is_ok_and(|it| !visible.owns_alert(&it)),
-                _ => false,
-            };
-            // A hidden server must get the same error as one that does not exist.
-            if is_hidden && id == "server" {
-                return Err(Diagnostic::not_found(id, ServerName::derive(text)).into());
-            }
-            if is_hidden {
-                return Err(ApiError::not_found(id, text));
-            }
-        }
-        let is_known = |name: ServerName| {
-            call.snapshot().fleet.servers.contains_key(&name) && visible.server(name.as_str())
-        };
-        let mut checked = (values.get("servers").into_iter().flatten())
-            .filter(|_| matches!(spec.path, "server check" | "server move"));
-        if let Some(name) = checked.find(|text| !is_known(ServerName::derive(text))) {
-            return Err(ApiError::not_found("server", name));
-        }
-        let arguments = spec.parse(&values).map_err(|it| it.error)?;
+            .find(|spec| spec.operation() == self.operation)
+            .ok_or_else(|| invalid_command("unknown `operation`"))?;
+        let values = argument_values(spec, self.fields)?;
+
+        // Errors from resolving describe the objects, so hidden ones must not get that far.
+        require_visible(call, spec, &values)?;
+
+        let arguments = spec.parse(&values).map_err(|invalid| invalid.error)?;
         let state = State {
             snapshot: call.snapshot(),
             now: Timestamp::now(),
@@ -94,17 +47,102 @@ impl CommandBody {
     }
 }
 
+/// Converts JSON fields to the text that they would have on the command line.
+fn argument_values(spec: &Spec, fields: Map<String, Value>) -> ApiResult<Values> {
+    let declared = spec.fields();
+    let mut values = Values::new();
+    for (id, value) in fields {
+        let Some(field) = declared.iter().find(|field| field.id == id) else {
+            let message = format!("unknown field `{}`", id.escape_debug());
+            return Err(invalid_command(&message));
+        };
+
+        // An entry without words is a flag that is set. `false` and `[]` count as not given.
+        let words = match (field.kind, &value) {
+            (FieldKind::Flag, Value::Bool(false)) => continue,
+            (FieldKind::Flag, Value::Bool(true)) => Some(Vec::new()),
+            (FieldKind::List, Value::Array(items)) if items.is_empty() => continue,
+            (FieldKind::List, Value::Array(items)) => items.iter().map(argument_text).collect(),
+            (FieldKind::Value, _) => argument_text(&value).map(|word| vec![word]),
+            _ => None,
+        };
+        let Some(words) = words else {
+            return Err(invalid_command(&format!("`{id}` has the wrong type")));
+        };
+        values.insert(id, words);
+    }
+    Ok(values)
+}
+
+/// Returns the text of a string or an integer, and `None` for any other value.
+fn argument_text(value: &Value) -> Option<String> {
+    match value {
+        Value::String(text) => Some(text.clone()),
+        Value::Number(number) if !number.is_f64() => Some(number.to_string()),
+        _ => None,
+    }
+}
+
+/// Rejects a command that addresses a VM, server, run or alert outside the token's scope.
+///
+/// The values have not been parsed yet, so server names are normalized here as their parser does.
+/// Otherwise another spelling of a hidden name would pass.
+fn require_visible(call: &Call, spec: &Spec, values: &Values) -> ApiResult<()> {
+    let visible = call.visible();
+    if spec.path.starts_with("vm ") && !visible.is_global() {
+        call.token.require_role(TokenRole::Admin, "manage VMs")?;
+    }
+
+    for (id, words) in values {
+        let Some(text) = words.first() else {
+            continue;
+        };
+        match id.as_str() {
+            // A hidden server must get the same error as one that does not exist.
+            "server" if !visible.server(ServerName::derive(text).as_str()) => {
+                return Err(Diagnostic::not_found(id, ServerName::derive(text)).into());
+            }
+            "run" if text.parse().is_ok_and(|run| !visible.run_id(RunId(run))) => {
+                return Err(ApiError::not_found(id, text));
+            }
+            "alert" if text.parse().is_ok_and(|alert| !visible.owns_alert(&alert)) => {
+                return Err(ApiError::not_found(id, text));
+            }
+            _ => {}
+        }
+    }
+
+    // Unknown servers are rejected here too, so that they cannot be told from hidden ones.
+    if matches!(spec.path, "server check" | "server move")
+        && let Some(servers) = values.get("servers")
+    {
+        for text in servers {
+            let name = ServerName::derive(text);
+            let exists = call.snapshot().fleet.servers.contains_key(&name);
+            if !exists || !visible.server(name.as_str()) {
+                return Err(ApiError::not_found("server", text));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn invalid_command(message: &str) -> ApiError {
+    Diagnostic::invalid_input(message, "see /openapi.json").into()
+}
+
 impl JsonSchema for CommandBody {
     fn schema_name() -> Cow<'static, str> {
         "Command".into()
     }
 
     fn json_schema(_: &mut SchemaGenerator) -> Schema {
-        json_schema!({"oneOf": registry().iter().map(schema).collect::<Vec<_>>()})
+        json_schema!({"oneOf": registry().iter().map(command_schema).collect::<Vec<_>>()})
     }
 }
 
-fn schema(spec: &Spec) -> Value {
+/// Returns the JSON Schema of the [`CommandBody`] for one command of the registry.
+fn command_schema(spec: &Spec) -> Value {
     let mut properties = json!({"operation": {"const": spec.operation()}});
     let mut required = vec!["operation".to_owned()];
     for field in spec.fields() {
@@ -119,9 +157,13 @@ fn schema(spec: &Spec) -> Value {
             FieldKind::List => json!({"type": "array", "items": value}),
         };
         property["description"] = field.help.into();
+
         properties[&field.id] = property;
-        required.extend(field.required.then_some(field.id));
+        if field.required {
+            required.push(field.id);
+        }
     }
+
     json!({
         "title": spec.operation(),
         "description": spec.summary(),
@@ -158,7 +200,8 @@ pub struct CommandJson {
     runs: Vec<u64>,
 }
 
-/// Handles `POST /v1/commands`.
+/// Handles `POST /v1/commands`: previews a command that starts no run and, unless `plan_only` is
+/// set, submits it and waits for the result.
 pub fn execute(call: &Call, body: CommandRequest) -> ApiResult<CommandJson> {
     let kind = match body.command.resolve(call)? {
         Intent::Command(kind) if !kind.leads_to_plan() => kind,
@@ -168,30 +211,31 @@ pub fn execute(call: &Call, body: CommandRequest) -> ApiResult<CommandJson> {
         }
     };
     call.authorize().command(&kind)?;
+
     let preview =
         commands::preview(call.snapshot(), &kind, Timestamp::now()).map_err(ApiError::refused)?;
-    let mut runs = Vec::new();
-    let result = if body.plan_only {
-        None
-    } else {
-        let action = kind.describe().unwrap_or_default();
-        Some(match call.submit(kind.typed(body.confirm))? {
-            CommandResult::Done(message) => message,
-            CommandResult::Runs { started, failures } => {
-                runs.extend(started.iter().map(|id| id.0));
-                let failures = failures.iter().map(Diagnostic::summary);
-                std::iter::once(format!("accepted: {action}"))
-                    .chain(failures)
-                    .collect::<Vec<_>>()
-                    .join("; ")
-            }
-            _ => format!("accepted: {action}"),
-        })
-    };
-    Ok(CommandJson {
+    let mut response = CommandJson {
         confirm: preview.required_name().map(|(name, _)| name.to_owned()),
         preview,
-        result,
-        runs,
-    })
+        result: None,
+        runs: Vec::new(),
+    };
+    if body.plan_only {
+        return Ok(response);
+    }
+
+    let accepted = format!("accepted: {}", kind.describe().unwrap_or_default());
+    let message = match call.submit(kind.typed(body.confirm))? {
+        CommandResult::Done(message) => message,
+        // A shutdown or start of the fleet creates one run per pool, and can fail for some pools.
+        CommandResult::Runs { started, failures } => {
+            response.runs = started.iter().map(|id| id.0).collect();
+            let mut parts = vec![accepted];
+            parts.extend(failures.iter().map(Diagnostic::summary));
+            parts.join("; ")
+        }
+        _ => accepted,
+    };
+    response.result = Some(message);
+    Ok(response)
 }

@@ -47,11 +47,13 @@ fn cache(call: &Call, prefix: String) -> ApiResult<BTreeMap<String, String>> {
     if !visible.key(&prefix) || prefix.is_empty() {
         return Ok(BTreeMap::new());
     }
+
     let mut entries = call.store().read_cache(&prefix)?;
     entries.retain(|key, _| !cache_key::is_status(key) && visible.key(key));
     Ok(entries)
 }
 
+/// Plans a request, and caches the plan for [`confirm`].
 #[expect(clippy::needless_pass_by_value, reason = "a handler owns its body")]
 fn plan(call: &Call, request: Request) -> ApiResult<Plan> {
     let plan = plans::preview(call, call.snapshot(), &request)?;
@@ -67,6 +69,7 @@ fn change(call: &Call, submission: Submission) -> ApiResult<String> {
         let hint = "send its digest to /internal/confirmations";
         return Err(Diagnostic::invalid_input("a client cannot send a plan", hint).into());
     }
+
     check_size(&submission)?;
     execute(call, submission)
 }
@@ -81,19 +84,20 @@ fn confirm(call: &Call, body: PlanConfirmation) -> ApiResult<String> {
 fn execute(call: &Call, submission: Submission) -> ApiResult<String> {
     let now = Timestamp::now();
     call.authorize().submission(&submission.kind, now)?;
-    let result = commands::execute(
-        call.store(),
-        &Command::new(call.token.actor(), now, submission),
-    )?;
+
+    let command = Command::new(call.token.actor(), now, submission);
+    let result = commands::execute(call.store(), &command)?;
+
     // The client's next read must see its change. If this fails, so does that read.
     drop(call.service.views.current(call.store()));
     Ok(result)
 }
 
+/// Withdraws one of the token's own commands with [`Command::withdraw`].
 #[expect(clippy::needless_pass_by_value, reason = "a handler owns its body")]
 fn withdraw(call: &Call, key: String) -> ApiResult<bool> {
     let command = call.snapshot().commands.get(&key);
-    if command.is_none_or(|it| it.by != call.token.actor()) {
+    if command.is_none_or(|command| command.by != call.token.actor()) {
         let message = "a token can withdraw only its own commands";
         return Err(Diagnostic::new(ErrorKind::PermissionDenied, message).into());
     }
@@ -104,9 +108,11 @@ fn withdraw(call: &Call, key: String) -> ApiResult<bool> {
 /// in the store for an hour.
 fn check_size(submission: &Submission) -> ApiResult<()> {
     // Only admins define add-ons, whose manifests can be large.
-    if !matches!(submission.kind, CommandKind::DefineAddon(_))
-        && serde_json::to_vec(submission)?.len() > MAX_BODY_BYTES
-    {
+    if matches!(submission.kind, CommandKind::DefineAddon(_)) {
+        return Ok(());
+    }
+
+    if serde_json::to_vec(submission)?.len() > MAX_BODY_BYTES {
         let message = format!("the change exceeds {MAX_BODY_BYTES} bytes");
         let error = Diagnostic::new(ErrorKind::InvalidInput, message);
         return Err(ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, error));

@@ -1,4 +1,7 @@
 //! Previews an operation and applies it by its plan ID.
+//!
+//! A client never sends a plan. The API keeps each plan that it has made, and the client refers to
+//! it by its ID or digest.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -29,7 +32,9 @@ use crate::json::{OperationJson, PlanJson};
 
 /// How long a previewed plan can be applied by its ID.
 const PLAN_TTL: Duration = Duration::from_mins(30);
+
 const MAX_PLANS_PER_TOKEN: usize = 64;
+
 /// Limit on the JSON size of a token's plans, besides the newest.
 const MAX_BYTES_PER_TOKEN: usize = 2 << 20;
 
@@ -39,24 +44,33 @@ pub struct PlanCache(Mutex<BTreeMap<TokenName, VecDeque<CachedPlan>>>);
 
 struct CachedPlan {
     created: Instant,
+    /// The SHA-256 of the plan's JSON. Unlike the plan's ID, it covers the warnings.
     digest: String,
+    /// The length of that JSON.
     bytes: usize,
     plan: Arc<Plan>,
 }
 
 impl PlanCache {
+    /// Caches a plan for `token`, and evicts the plans that have expired or exceed its limits.
     pub fn insert(&self, token: &TokenName, plan: Plan) -> ApiResult<()> {
         let (digest, bytes) = PlanConfirmation::digest_of(&plan)?;
+
         let mut all = lock(&self.0);
         for plans in all.values_mut() {
             plans.retain(|cached| cached.created.elapsed() < PLAN_TTL);
         }
-        let (plans, mut total) = (all.entry(token.clone()).or_default(), 0);
+
+        // The newest plans come first, so both limits evict the oldest. An identical plan is
+        // replaced, which renews its lifetime.
+        let plans = all.entry(token.clone()).or_default();
+        let mut total_bytes = 0;
         plans.retain(|cached| {
-            total += cached.bytes;
-            cached.digest != digest && total <= MAX_BYTES_PER_TOKEN
+            total_bytes += cached.bytes;
+            cached.digest != digest && total_bytes <= MAX_BYTES_PER_TOKEN
         });
         plans.truncate(MAX_PLANS_PER_TOKEN - 1);
+
         plans.push_front(CachedPlan {
             created: Instant::now(),
             digest,
@@ -68,37 +82,47 @@ impl PlanCache {
 
     /// Returns the command that confirms the token's newest plan with this ID or digest.
     pub fn confirm(&self, token: &TokenName, id: &str) -> Result<CommandKind, Diagnostic> {
-        let is_wanted = |cached: &&CachedPlan| {
-            (cached.plan.id.0 == id || cached.digest == id) && cached.created.elapsed() < PLAN_TTL
+        let Some(plan) = self.find(token, id) else {
+            let cause =
+                "a plan belongs to one token, and lasts 30 minutes or until the captain restarts";
+            return Err(Diagnostic::new(ErrorKind::NotFound, "plan not found")
+                .with_cause(cause)
+                .with_hint("preview the change again"));
         };
-        let plan = lock(&self.0)
-            .get(token)
-            .and_then(|plans| Some(Arc::clone(&plans.iter().find(is_wanted)?.plan)));
-        let plan = plan.ok_or_else(|| {
-            Diagnostic::new(ErrorKind::NotFound, "plan not found")
-                .with_cause("a plan belongs to one token, and lasts 30 minutes or until the captain restarts")
-                .with_hint("preview the change again")
-        })?;
         Ok(CommandKind::Confirm(Box::new((*plan).clone())))
+    }
+
+    fn find(&self, token: &TokenName, id: &str) -> Option<Arc<Plan>> {
+        let all = lock(&self.0);
+        let cached = all.get(token)?.iter().find(|cached| {
+            (cached.plan.id.0 == id || cached.digest == id) && cached.created.elapsed() < PLAN_TTL
+        })?;
+        Some(Arc::clone(&cached.plan))
     }
 }
 
 /// Plans a request that the token may make, and warns if its quota would refuse the plan.
 pub fn preview(call: &Call, snapshot: &Snapshot, request: &Request) -> ApiResult<Plan> {
     call.authorize().request(request)?;
-    // The CLI and the dashboard check this when they read their input.
-    if let Request::Maintain(it) = request {
-        Note::new("", Timestamp::now(), it.until, &it.reason)?;
+
+    // The note is built only to validate its end and reason. The CLI and the dashboard do that when
+    // they read their input.
+    if let Request::Maintain(maintain) = request {
+        Note::new("", Timestamp::now(), maintain.until, &maintain.reason)?;
     }
+
     if snapshot.inventory.blocking_error().is_some() {
         let error = Diagnostic::new(ErrorKind::FailedPrecondition, "the inventory is invalid");
         let hint = "an administrator must run `pooldeck inventory check` on the captain's host";
         return Err(error.with_hint(hint).into());
     }
+
     let planned = pooldeck_client::preview_within(snapshot, request, Timestamp::now(), &|pool| {
         call.token.covers(pool.as_str())
     });
     let mut plan = planned.map_err(ApiError::refused)?;
+
+    // The captain enforces the quota when the plan is applied.
     if let Err(error) = call.token.check_quota(&snapshot.fleet, plan.pools()) {
         plan.summary.cautions.insert(0, error.summary());
     }
@@ -107,19 +131,14 @@ pub fn preview(call: &Call, snapshot: &Snapshot, request: &Request) -> ApiResult
 
 /// Handles `POST /v1/plans`: previews the operation and caches the plan for [`apply`].
 pub fn create(call: &Call, body: CommandBody) -> ApiResult<PlanJson> {
-    let no_run =
-        || Diagnostic::invalid_input("this command starts no run", "send it to POST /v1/commands");
-    let request = match body.resolve(call)? {
-        Intent::Run(request) => request,
-        Intent::Command(kind) if kind.leads_to_plan() => match call.submit(kind)? {
-            CommandResult::Inspected(request) => (*request).into(),
-            _ => return Err(no_run().into()),
-        },
-        Intent::Command(_) => return Err(no_run().into()),
-    };
+    let request = resolve_request(call, body)?;
     call.authorize().request(&request)?;
+
     // Servers that a run has just released cannot be selected before their next probe.
     let mut reader = pooldeck_client::await_observations(call.store(), None, |_| ())?;
+
+    // The first plan shows which servers matter. An error is not returned yet, because stale facts
+    // may have caused it.
     let mut plan = preview(call, reader.snapshot(), &request);
     let mut stale = pooldeck_client::stale_for_preview(
         reader.snapshot(),
@@ -129,20 +148,39 @@ pub fn create(call: &Call, body: CommandBody) -> ApiResult<PlanJson> {
         Timestamp::now(),
     );
     stale.extend(request.inspects().cloned());
-    stale.retain(|it| call.visible().server(it.as_str()));
-    // A viewer may not submit the probe, and gets a preview from the stored facts.
-    if !stale.is_empty()
-        && call
-            .submit(CommandKind::Check(stale.into_iter().collect()))
-            .is_ok()
-    {
-        reader.refresh(call.store())?;
-        plan = preview(call, reader.snapshot(), &request);
+    stale.retain(|server| call.visible().server(server.as_str()));
+
+    if !stale.is_empty() {
+        let probed = call.submit(CommandKind::Check(stale.into_iter().collect()));
+        // A viewer may not submit the probe, and gets a preview from the stored facts.
+        if probed.is_ok() {
+            reader.refresh(call.store())?;
+            plan = preview(call, reader.snapshot(), &request);
+        }
     }
+
     let plan = plan?;
     let document = PlanJson::from(&plan);
     call.service.plans.insert(&call.token.name, plan)?;
     Ok(document)
+}
+
+/// Returns the request to plan, or an error if the command starts no run.
+fn resolve_request(call: &Call, body: CommandBody) -> ApiResult<Request> {
+    let kind = match body.resolve(call)? {
+        Intent::Run(request) => return Ok(request),
+        Intent::Command(kind) => kind,
+    };
+
+    // A restore can be planned only after the captain has inspected the backup.
+    if kind.leads_to_plan()
+        && let CommandResult::Inspected(request) = call.submit(kind)?
+    {
+        return Ok((*request).into());
+    }
+
+    let hint = "send it to POST /v1/commands";
+    Err(Diagnostic::invalid_input("this command starts no run", hint).into())
 }
 
 /// Confirms a plan.
