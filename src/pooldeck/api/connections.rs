@@ -18,6 +18,7 @@ use super::view::lock;
 /// Maximum number of open connections. Until it has authenticated, each takes two file descriptors,
 /// so this leaves half of the usual limit of 1,024 to SSH and the store.
 const MAX_CONNECTIONS: usize = 256;
+
 /// Maximum number of open connections from one IP address, so that it cannot lock out the others.
 const MAX_CONNECTIONS_PER_ADDRESS: usize = 96;
 
@@ -40,44 +41,63 @@ impl Connection {
 pub struct ConnectionLimit(Arc<Mutex<Vec<Weak<Connection>>>>);
 
 impl ConnectionLimit {
-    /// Returns `None` if a limit has been reached. If all connections are in use, first closes the
-    /// oldest anonymous one of the address that has the most of them.
+    /// Registers a new connection, or returns `None` if a limit has been reached. If all connections
+    /// are in use, first tries to close an anonymous one.
     fn admit(&self, peer: IpAddr, socket: net::TcpStream) -> Option<Arc<Connection>> {
         let mut all = lock(&self.0);
         let mut open: Vec<_> = all.iter().filter_map(Weak::upgrade).collect();
         if open.iter().filter(|other| other.peer == peer).count() >= MAX_CONNECTIONS_PER_ADDRESS {
             return None;
         }
+
         if open.len() >= MAX_CONNECTIONS {
-            let anonymous = open.iter().enumerate();
-            let anonymous: Vec<_> = anonymous
-                .filter(|(_, other)| lock(&other.anonymous).is_some())
-                .collect();
-            let count = |peer| {
-                anonymous
-                    .iter()
-                    .filter(|(_, other)| other.peer == peer)
-                    .count()
-            };
-            let (index, _) = *anonymous
-                .iter()
-                .rev()
-                .max_by_key(|(_, other)| count(other.peer))?;
-            let socket = lock(&open.remove(index).anonymous).take()?;
+            let evicted = open.remove(eviction_candidate(&open)?);
+            // If it has authenticated since it was selected, the new connection is refused instead.
+            let evicted_socket = lock(&evicted.anonymous).take()?;
             // This fails only if the peer has already closed it.
-            drop(socket.shutdown(Shutdown::Both));
+            drop(evicted_socket.shutdown(Shutdown::Both));
         }
+
         let connection = Arc::new(Connection {
             peer,
             anonymous: Mutex::new(Some(socket)),
         });
-        *all = open
-            .iter()
-            .chain([&connection])
-            .map(Arc::downgrade)
-            .collect();
+        open.push(Arc::clone(&connection));
+
+        // Rebuilding the list also removes the connections that have ended.
+        *all = open.iter().map(Arc::downgrade).collect();
         Some(connection)
     }
+
+    /// Admits a TCP stream and configures its socket. Fails if a limit has been reached.
+    fn admit_stream(&self, stream: &TcpStream) -> io::Result<Arc<Connection>> {
+        let peer = stream.peer_addr()?.ip();
+        let socket = stream.as_fd().try_clone_to_owned()?.into();
+        let Some(connection) = self.admit(peer, socket) else {
+            return Err(io::Error::other("too many connections"));
+        };
+
+        stream.set_nodelay(true)?;
+        Ok(connection)
+    }
+}
+
+/// Returns the index of the oldest anonymous connection of the address that has the most of them.
+///
+/// An address that floods the API thus loses its connections before a health check does.
+fn eviction_candidate(open: &[Arc<Connection>]) -> Option<usize> {
+    let anonymous: Vec<usize> = (0..open.len())
+        .filter(|&index| lock(&open[index].anonymous).is_some())
+        .collect();
+
+    // `max_by_key` returns the last maximum, which in reverse order is the oldest connection.
+    anonymous.iter().copied().rev().max_by_key(|&index| {
+        let peer = open[index].peer;
+        anonymous
+            .iter()
+            .filter(|&&other| open[other].peer == peer)
+            .count()
+    })
 }
 
 impl<S> Accept<TcpStream, S> for ConnectionLimit {
@@ -86,12 +106,9 @@ impl<S> Accept<TcpStream, S> for ConnectionLimit {
     type Future = Ready<io::Result<(TcpStream, Self::Service)>>;
 
     fn accept(&self, stream: TcpStream, service: S) -> Self::Future {
-        ready(stream.peer_addr().and_then(|peer| {
-            let connection = self.admit(peer.ip(), stream.as_fd().try_clone_to_owned()?.into());
-            let connection = connection.ok_or_else(|| io::Error::other("too many connections"))?;
-            stream.set_nodelay(true)?;
-            Ok((stream, Extension(connection).layer(service)))
-        }))
+        // The extension keeps the `Connection` alive, and lets a request mark it as authenticated.
+        let admitted = self.admit_stream(&stream);
+        ready(admitted.map(|connection| (stream, Extension(connection).layer(service))))
     }
 }
 

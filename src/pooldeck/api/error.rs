@@ -53,6 +53,7 @@ impl ApiError {
         }
     }
 
+    /// Returns a 404, for an object that does not exist or that the token may not see.
     pub fn not_found(noun: &str, name: impl std::fmt::Display) -> Self {
         Diagnostic::new(ErrorKind::NotFound, format!("{noun} \"{name}\" not found")).into()
     }
@@ -95,6 +96,7 @@ impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
         let errors = vec![self.error];
         let mut response = (self.status, Json(ErrorsJson { errors })).into_response();
+
         let headers = response.headers_mut();
         if self.status == StatusCode::UNAUTHORIZED {
             headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));

@@ -6,6 +6,7 @@ use serde_json::{Map, Value, json};
 use super::route::{Route, RouteDoc};
 use crate::json::ErrorsJson;
 
+/// The status code and description of the errors that are documented for every endpoint.
 const ERRORS: [(&str, &str); 9] = [
     ("400", "The request is malformed or invalid"),
     ("401", "The token is missing, invalid, revoked or expired"),
@@ -34,6 +35,7 @@ pub fn document(routes: &[Route]) -> Value {
     // A field with a default is optional in a request, but always present in a response.
     let mut requests = settings.clone().for_deserialize().into_generator();
     let mut responses = settings.for_serialize().into_generator();
+
     let mut paths = json!({});
     for route in routes {
         if let Some(doc) = &route.doc {
@@ -41,17 +43,12 @@ pub fn document(routes: &[Route]) -> Value {
                 operation(route, doc, &mut requests, &mut responses);
         }
     }
-    let errors = responses.subschema_for::<ErrorsJson>();
-    let errors: Map<_, _> = ERRORS
-        .iter()
-        .map(|(status, text)| {
-            let content = json!({"application/json": {"schema": errors}});
-            let response = json!({"description": text, "content": content});
-            (format!("Error{status}"), response)
-        })
-        .collect();
+    let errors = error_responses(&mut responses);
+
+    // The generators collect each type that is referenced above, so this must come last.
     let mut schemas = responses.take_definitions(true);
     schemas.append(&mut requests.take_definitions(true));
+
     json!({
         "openapi": "3.1.0",
         "info": {
@@ -69,13 +66,22 @@ pub fn document(routes: &[Route]) -> Value {
     })
 }
 
-fn operation(
-    route: &Route,
-    doc: &RouteDoc,
-    requests: &mut SchemaGenerator,
-    responses: &mut SchemaGenerator,
-) -> Value {
-    let parameters = route.path.split('/').filter_map(|segment| {
+/// Returns the Response Object of each of [`ERRORS`], under a name such as `Error404`.
+fn error_responses(responses: &mut SchemaGenerator) -> Map<String, Value> {
+    let schema = responses.subschema_for::<ErrorsJson>();
+    ERRORS
+        .iter()
+        .map(|(status, text)| {
+            let content = json!({"application/json": {"schema": schema}});
+            let response = json!({"description": text, "content": content});
+            (format!("Error{status}"), response)
+        })
+        .collect()
+}
+
+/// Returns the Parameter Objects of a route: the placeholders of its path, and then its query.
+fn parameters(route: &Route) -> Vec<Value> {
+    let path = route.path.split('/').filter_map(|segment| {
         let name = segment.strip_prefix('{')?.strip_suffix('}')?;
         let schema = match name {
             "run" => json!({"type": "integer", "minimum": 1}),
@@ -83,25 +89,44 @@ fn operation(
         };
         Some(json!({"name": name, "in": "path", "required": true, "schema": schema}))
     });
-    let query = route.query.iter().map(|(name, text)| {
-        json!({"name": name, "in": "query", "description": text, "schema": {"type": "string"}})
+
+    let query = route.query.iter().map(|parameter| {
+        json!({
+            "name": parameter.name,
+            "in": "query",
+            "description": parameter.description,
+            "schema": {"type": "string"},
+        })
     });
+    path.chain(query).collect()
+}
+
+/// Returns the Operation Object of a route, and adds the types of its bodies to the generators.
+fn operation(
+    route: &Route,
+    doc: &RouteDoc,
+    requests: &mut SchemaGenerator,
+    responses: &mut SchemaGenerator,
+) -> Value {
     let mut operation = json!({
         "operationId": doc.id,
         "summary": doc.summary,
         "description": format!("Requires the {} role.", route.role),
-        "parameters": parameters.chain(query).collect::<Vec<_>>(),
+        "parameters": parameters(route),
     });
+
     let success = &mut operation["responses"]["200"];
     success["description"] = "Success".into();
     success["content"]["application/json"]["schema"] = (doc.response)(responses).into();
     if doc.streams_events {
         success["content"]["text/event-stream"] = json!({});
     }
+
     for (status, _) in ERRORS {
         let reference = format!("#/components/responses/Error{status}");
         operation["responses"][status] = json!({"$ref": reference});
     }
+
     if let Some(body) = doc.body {
         operation["requestBody"] = json!({
             "required": doc.requires_body,

@@ -6,7 +6,7 @@ use std::{
     future::ready,
     io,
     net::{SocketAddr, TcpListener},
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
@@ -32,12 +32,17 @@ use super::{
     route::blocking,
     service::Service,
     v1,
+    view::Freshness,
 };
 
 /// Time limit for receiving a request's headers. It also closes idle connections.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(20);
+
 /// How often the certificate and key are read again, so that a renewal needs no restart.
 const TLS_RELOAD_INTERVAL: Duration = Duration::from_mins(1);
+
+/// Number of threads for network I/O. The handlers run on blocking threads.
+const WORKER_THREADS: usize = 2;
 
 /// The listen address and TLS files of an [`ApiServer`].
 #[derive(Clone)]
@@ -53,6 +58,7 @@ pub struct ServerOptions {
 /// Serves the API until it is dropped.
 pub struct ApiServer {
     url: String,
+    /// An `Option` only so that `drop` can take it.
     runtime: Option<Runtime>,
 }
 
@@ -63,29 +69,32 @@ impl ApiServer {
     /// If the address is in use, or is not a loopback address and `tls` is missing or unusable.
     pub fn start(store: Arc<dyn Store>, options: ServerOptions) -> Result<Self, Diagnostic> {
         let ServerOptions { address, tls, logs } = options;
+
+        // Bearer tokens and kubeconfigs must not cross the network unencrypted.
         if tls.is_none() && !address.ip().is_loopback() {
             return Err(Diagnostic::invalid_input(
                 format!("listening on {address} requires TLS"),
                 "pass `--tls-cert` and `--tls-key`, or listen on 127.0.0.1",
             ));
         }
-        let failed = |error: io::Error| {
-            Diagnostic::new(ErrorKind::Io, format!("failed to listen on {address}"))
-                .with_cause(error)
-                .with_hint("choose a free port on an address of this host")
-        };
+
+        let failed = |error| listen_error(address, error);
         let runtime = Builder::new_multi_thread()
-            .worker_threads(2)
+            .worker_threads(WORKER_THREADS)
             .thread_name("api")
             .enable_all()
             .build()
             .map_err(failed)?;
-        let tls = tls
-            .map(|files| runtime.block_on(load_tls(files)))
-            .transpose()?;
+        let tls = match tls {
+            Some((certificate, key)) => Some(runtime.block_on(load_tls(certificate, key))?),
+            None => None,
+        };
+
+        // The URL comes from the socket, because the requested port may be 0.
         let listener = TcpListener::bind(address).map_err(failed)?;
         let scheme = if tls.is_some() { "https" } else { "http" };
         let url = format!("{scheme}://{}", listener.local_addr().map_err(failed)?);
+
         let mut server = {
             let _context = runtime.enter();
             axum_server::from_tcp(listener).map_err(failed)?
@@ -96,6 +105,8 @@ impl ApiServer {
             .header_read_timeout(HEADER_TIMEOUT);
         // HTTP/2 would let one connection hold many requests.
         let server = server.http1_only().first_request_timeout(HEADER_TIMEOUT);
+
+        // The limit applies before the TLS handshake, so unfinished handshakes count too.
         let limit = ConnectionLimit::default();
         let app = router(Arc::new(Service::new(store, logs))).into_make_service();
         runtime.spawn(async move {
@@ -110,6 +121,7 @@ impl ApiServer {
                 tracing::error!("the API has stopped: {error}");
             }
         });
+
         Ok(Self {
             url,
             runtime: Some(runtime),
@@ -131,33 +143,33 @@ impl Drop for ApiServer {
     }
 }
 
-/// Reads the certificate and key, and keeps reloading them.
-async fn load_tls((certificate, key): (PathBuf, PathBuf)) -> Result<RustlsConfig, Diagnostic> {
+fn listen_error(address: SocketAddr, cause: io::Error) -> Diagnostic {
+    Diagnostic::new(ErrorKind::Io, format!("failed to listen on {address}"))
+        .with_cause(cause)
+        .with_hint("choose a free port on an address of this host")
+}
+
+/// Reads the certificate and key, and spawns a task that keeps reloading them.
+async fn load_tls(certificate: PathBuf, key: PathBuf) -> Result<RustlsConfig, Diagnostic> {
     // Fails only if a provider is already installed.
     drop(rustls::crypto::ring::default_provider().install_default());
+
     let context = format!(
         "failed to load the certificate {} and its key {}",
         certificate.display(),
         key.display()
     );
-    let load = move || {
-        let (certificate, key) = (certificate.clone(), key.clone());
-        async move {
-            let loaded = RustlsConfig::from_pem_file(certificate, key).await?;
-            let mut config = (*loaded.get_inner()).clone();
-            config.alpn_protocols = vec![b"http/1.1".to_vec()];
-            io::Result::Ok(Arc::new(config))
-        }
-    };
-    let config = RustlsConfig::from_config(load().await.map_err(|error| {
+    let initial = read_tls_config(&certificate, &key).await.map_err(|error| {
         let hint = "pass matching PEM files that the captain's user can read";
         Diagnostic::invalid_input(&context, hint).with_cause(error)
-    })?);
+    })?;
+    let config = RustlsConfig::from_config(initial);
+
     let reloaded = config.clone();
     tokio::spawn(async move {
         loop {
             tokio::time::sleep(TLS_RELOAD_INTERVAL).await;
-            match load().await {
+            match read_tls_config(&certificate, &key).await {
                 Ok(config) => reloaded.reload_from_config(config),
                 Err(error) => tracing::warn!("{context}; keeping the previous ones: {error}"),
             }
@@ -166,17 +178,28 @@ async fn load_tls((certificate, key): (PathBuf, PathBuf)) -> Result<RustlsConfig
     Ok(config)
 }
 
+/// Reads the PEM files into a configuration that offers only HTTP/1.1, as the server does.
+async fn read_tls_config(certificate: &Path, key: &Path) -> io::Result<Arc<rustls::ServerConfig>> {
+    let loaded = RustlsConfig::from_pem_file(certificate, key).await?;
+    let mut config = (*loaded.get_inner()).clone();
+    config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    Ok(Arc::new(config))
+}
+
 type Shared = State<Arc<Service>>;
 
+/// Builds the router. Only `/openapi.json`, `/healthz` and `/readyz` need no token.
 fn router(service: Arc<Service>) -> Router {
     let mut routes = v1::routes();
     routes.extend(internal::routes());
+
     let document = Json(Arc::new(super::openapi()));
     let mut router = Router::new()
         .route("/openapi.json", get(move || ready(document.clone())))
         .route("/healthz", get(health))
         .route("/readyz", get(readiness))
         .route("/metrics", get(scrape));
+
     for route in routes.into_iter().map(Arc::new) {
         let method = MethodFilter::try_from(route.method.clone()).unwrap_or(MethodFilter::POST);
         let path = route.path;
@@ -185,24 +208,37 @@ fn router(service: Arc<Service>) -> Router {
         };
         router = router.route(path, on(method, handler));
     }
-    let unknown = |status, message| {
-        let error = Diagnostic::new(ErrorKind::NotFound, message);
-        ready(ApiError::new(status, error.with_hint("see /openapi.json")))
-    };
+
     router
-        .fallback(move || unknown(StatusCode::NOT_FOUND, "no such endpoint"))
-        .method_not_allowed_fallback(move || {
-            unknown(StatusCode::METHOD_NOT_ALLOWED, "method not allowed")
+        .fallback(|| ready(routing_error(StatusCode::NOT_FOUND, "no such endpoint")))
+        .method_not_allowed_fallback(|| {
+            ready(routing_error(
+                StatusCode::METHOD_NOT_ALLOWED,
+                "method not allowed",
+            ))
         })
-        .layer(middleware::from_fn_with_state(Arc::clone(&service), count))
+        .layer(middleware::from_fn_with_state(
+            Arc::clone(&service),
+            count_response,
+        ))
         .with_state(service)
 }
 
+fn routing_error(status: StatusCode, message: &str) -> ApiError {
+    let error = Diagnostic::new(ErrorKind::NotFound, message).with_hint("see /openapi.json");
+    ApiError::new(status, error)
+}
+
 /// Middleware that counts responses by route and status code.
-async fn count(State(service): Shared, request: Request, next: Next) -> Response {
-    let route = request.extensions().get::<MatchedPath>();
-    let route = route.map_or("unknown", MatchedPath::as_str).to_owned();
+async fn count_response(State(service): Shared, request: Request, next: Next) -> Response {
+    // The label is the route's pattern, so that clients cannot create a series per path.
+    let route = request
+        .extensions()
+        .get::<MatchedPath>()
+        .map_or("unknown", MatchedPath::as_str)
+        .to_owned();
     let response = next.run(request).await;
+
     let labels = [
         ("route", route),
         ("code", response.status().as_str().to_owned()),
@@ -228,18 +264,22 @@ async fn health(State(service): Shared) -> ApiResult<&'static str> {
 /// Handles `/readyz` for load balancers. It succeeds only on the active captain.
 async fn readiness(State(service): Shared) -> ApiResult<&'static str> {
     blocking(move || {
-        service.active_view(false).map(|_| "ok\n").map_err(|_| {
-            Diagnostic::new(ErrorKind::Unavailable, "this captain is not active").into()
-        })
+        if service.active_view(Freshness::Recent).is_ok() {
+            return Ok("ok\n");
+        }
+        Err(Diagnostic::new(ErrorKind::Unavailable, "this captain is not active").into())
     })
     .await
 }
 
+/// Handles `/metrics`. Unlike the other endpoints that need a token, it also works on a standby.
 async fn scrape(State(service): Shared, request: Parts) -> ApiResult<Response> {
     let (token, permit) = service.admit(&request).await?;
     let text = blocking(move || {
+        // The work continues if the client disconnects, so the permit must too.
         let _permit = permit;
         metrics::encode(&service, &token)
-    });
-    Ok(([(header::CONTENT_TYPE, metrics::CONTENT_TYPE)], text.await?).into_response())
+    })
+    .await?;
+    Ok(([(header::CONTENT_TYPE, metrics::CONTENT_TYPE)], text).into_response())
 }
