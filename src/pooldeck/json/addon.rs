@@ -68,16 +68,17 @@ pub struct EnabledAddonJson {
 
 impl EnabledAddonJson {
     pub fn of_pool(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Vec<Self> {
-        let rows = addons::rows(snapshot, pool, now).into_iter();
-        rows.map(|row| Self {
-            name: row.name.to_string(),
-            version: row.installed.version.clone(),
-            state: row.state,
-            problems: row.problems.to_vec(),
-            settings: row.installed.settings.clone(),
-            upgrade: row.upgrade(snapshot).map(str::to_owned),
-        })
-        .collect()
+        addons::rows(snapshot, pool, now)
+            .into_iter()
+            .map(|row| Self {
+                name: row.name.to_string(),
+                version: row.installed.version.clone(),
+                state: row.state,
+                problems: row.problems.to_vec(),
+                settings: row.installed.settings.clone(),
+                upgrade: row.upgrade(snapshot).map(str::to_owned),
+            })
+            .collect()
     }
 }
 

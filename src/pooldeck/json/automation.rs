@@ -7,8 +7,11 @@ use pooldeck_model::{
     Automation, AutomationMode, Hint, Pool, SuggestedCommand, pool::schedule::ScheduleSpec,
 };
 use pooldeck_state::{
-    status::automation::decisions,
-    store::{decision::DecisionState, snapshot::Snapshot},
+    status::automation::{decisions, explain},
+    store::{
+        decision::{Decision, DecisionState},
+        snapshot::Snapshot,
+    },
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -60,14 +63,50 @@ struct DecisionJson {
     command: Option<String>,
 }
 
+impl DecisionJson {
+    fn new(decision: &Decision, now: Timestamp) -> Self {
+        let verdict = &decision.verdict;
+        Self {
+            automation: decision.automation,
+            server: decision.server.as_ref().map(ToString::to_string),
+            state: verdict.state,
+            reason: explain(verdict, now),
+            due: verdict.due,
+            hint: verdict.hint.as_deref().map(str::to_owned),
+            remedies: verdict
+                .hint
+                .iter()
+                .flat_map(Hint::remedies)
+                .cloned()
+                .collect(),
+            command: verdict.request().map(ToString::to_string),
+        }
+    }
+}
+
 impl AutomationJson {
+    /// Combines a pool's automation settings with the captain's current decisions about it.
     pub fn new(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Self {
         let settings = &pool.automation;
-        let ((min_cores, min_memory), (max_cores, max_memory)) =
-            (settings.min.constraints(), settings.max.constraints());
+        let (min_cores, min_memory) = settings.min.constraints();
+        let (max_cores, max_memory) = settings.max.constraints();
+
+        let schedules = pool
+            .schedules
+            .iter()
+            .map(|(name, schedule)| (name.to_string(), schedule.into()));
+        let loans = pool.loans.iter().map(|(worker, loan)| {
+            let document = LoanJson {
+                lender: loan.lender.to_string(),
+                until: loan.until,
+            };
+            (worker.to_string(), document)
+        });
         let decisions = decisions(snapshot, now)
             .iter()
-            .filter(|it| it.pool == pool.name);
+            .filter(|decision| decision.pool == pool.name)
+            .map(|decision| DecisionJson::new(decision, now));
+
         Self {
             auto_heal: settings.auto_heal,
             heal_after_seconds: settings.heal_after.as_secs(),
@@ -82,42 +121,9 @@ impl AutomationJson {
             scale_down_delay_after_add_seconds: settings.scale_down_delay_after_add.as_secs(),
             priority: settings.priority,
             renew_certs: settings.renew_certs,
-            schedules: pool
-                .schedules
-                .iter()
-                .map(|(name, schedule)| (name.to_string(), schedule.into()))
-                .collect(),
-            loans: pool
-                .loans
-                .iter()
-                .map(|(name, loan)| {
-                    (
-                        name.to_string(),
-                        LoanJson {
-                            lender: loan.lender.to_string(),
-                            until: loan.until,
-                        },
-                    )
-                })
-                .collect(),
-            decisions: decisions
-                .map(|it| DecisionJson {
-                    automation: it.automation,
-                    server: it.server.as_ref().map(ToString::to_string),
-                    state: it.verdict.state,
-                    reason: pooldeck_state::status::automation::explain(&it.verdict, now),
-                    due: it.verdict.due,
-                    hint: it.verdict.hint.as_deref().map(str::to_owned),
-                    remedies: it
-                        .verdict
-                        .hint
-                        .iter()
-                        .flat_map(Hint::remedies)
-                        .cloned()
-                        .collect(),
-                    command: it.verdict.request().map(ToString::to_string),
-                })
-                .collect(),
+            schedules: schedules.collect(),
+            loans: loans.collect(),
+            decisions: decisions.collect(),
         }
     }
 }

@@ -33,6 +33,22 @@ struct PeriodJson {
     spares: usize,
 }
 
+impl From<Period> for PeriodJson {
+    fn from(period: Period) -> Self {
+        Self {
+            from: period.time.start,
+            until: period.time.end,
+            pools: period
+                .pools
+                .into_iter()
+                .map(|(name, size)| (name.to_string(), size.capacity.into()))
+                .collect(),
+            free: period.free.into(),
+            spares: period.spares,
+        }
+    }
+}
+
 #[derive(Serialize, JsonSchema)]
 struct CapacityEntryJson {
     from: Timestamp,
@@ -44,21 +60,6 @@ struct CapacityEntryJson {
 
 impl From<CapacityWeek> for CapacityWeekJson {
     fn from(week: CapacityWeek) -> Self {
-        let period = |Period {
-                          time,
-                          pools,
-                          free,
-                          spares,
-                      }| PeriodJson {
-            from: time.start,
-            until: time.end,
-            pools: pools
-                .into_iter()
-                .map(|(name, size)| (name.to_string(), size.capacity.into()))
-                .collect(),
-            free: free.into(),
-            spares,
-        };
         let entries = week.entries.into_iter().map(|entry| CapacityEntryJson {
             from: entry.time.start,
             until: entry.time.end,
@@ -66,8 +67,9 @@ impl From<CapacityWeek> for CapacityWeekJson {
             kind: entry.kind,
             description: entry.text,
         });
+
         Self {
-            periods: week.periods.into_iter().map(period).collect(),
+            periods: week.periods.into_iter().map(Into::into).collect(),
             entries: entries.collect(),
         }
     }
@@ -99,9 +101,9 @@ struct GroupTotalJson {
     gpu_requested_hours: Option<f64>,
 }
 
-impl From<&UsageTotals> for UsageTotalsJson {
-    fn from(totals: &UsageTotals) -> Self {
-        let mut rows = totals.rows.iter().map(|row: &GroupTotal| GroupTotalJson {
+impl From<&GroupTotal> for GroupTotalJson {
+    fn from(row: &GroupTotal) -> Self {
+        Self {
             name: row.name.clone(),
             pools: row.pools.iter().map(ToString::to_string).collect(),
             cpu_used_core_hours: row.hours(Metric::CpuUsed),
@@ -111,7 +113,16 @@ impl From<&UsageTotals> for UsageTotalsJson {
             storage_used_gib_hours: row.hours(Metric::StorageUsed),
             storage_requested_gib_hours: row.hours(Metric::StorageRequested),
             gpu_requested_hours: row.hours(Metric::GpuRequested),
-        });
+        }
+    }
+}
+
+impl From<&UsageTotals> for UsageTotalsJson {
+    fn from(totals: &UsageTotals) -> Self {
+        // The first row is the sum of all groups.
+        let mut rows = totals.rows.iter().map(GroupTotalJson::from);
+        let total = rows.next();
+
         Self {
             from: totals.time.start,
             until: totals.time.end,
@@ -120,7 +131,7 @@ impl From<&UsageTotals> for UsageTotalsJson {
                 .iter()
                 .map(|(pool, time)| (pool.to_string(), time.as_secs()))
                 .collect(),
-            total: rows.next(),
+            total,
             groups: rows.collect(),
         }
     }

@@ -35,7 +35,7 @@ struct DeadlineJson {
 
 impl DeadlineListJson {
     pub fn new(deadlines: Vec<Deadline>, now: Timestamp) -> Self {
-        let to_json = |deadline: Deadline| DeadlineJson {
+        let documents = deadlines.into_iter().map(|deadline| DeadlineJson {
             due: matches!(deadline.health(now), Health::Degraded | Health::Down),
             kind: deadline.kind,
             pool: deadline.pool.map(|pool| pool.to_string()),
@@ -43,9 +43,10 @@ impl DeadlineListJson {
             at: deadline.at,
             notice_seconds: deadline.notice.map(|notice| notice.as_secs()),
             hint: deadline.hint,
-        };
+        });
+
         Self {
-            deadlines: deadlines.into_iter().map(to_json).collect(),
+            deadlines: documents.collect(),
         }
     }
 }

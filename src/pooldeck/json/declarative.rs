@@ -17,16 +17,17 @@ pub struct DiffJson {
 
 impl DiffJson {
     pub fn new(diffs: &[PoolDiff]) -> Self {
-        let pool = |diff: &PoolDiff| PoolDiffJson {
+        let pools = diffs.iter().map(|diff| PoolDiffJson {
             name: diff.pool.to_string(),
             in_sync: diff.is_in_sync(),
             changes: diff.changes.iter().map(Into::into).collect(),
             problems: diff.errors.iter().chain(&diff.problems).cloned().collect(),
             notes: diff.notes.clone(),
-        };
+        });
+
         Self {
             in_sync: diffs.iter().all(PoolDiff::is_in_sync),
-            pools: diffs.iter().map(pool).collect(),
+            pools: pools.collect(),
         }
     }
 }

@@ -79,6 +79,7 @@ impl DoctorOverviewJson {
         let snapshot = &status.snapshot;
         let lease = snapshot.lease.as_ref();
         let wal_files = checks.files.iter().filter(|file| file.is_wal());
+
         Self {
             store: snapshot.location.clone(),
             fleet: snapshot.fleet.id.to_string(),

@@ -52,8 +52,10 @@ struct InventoryHostJson {
 
 impl From<&Server> for InventoryHostJson {
     fn from(server: &Server) -> Self {
+        // `export::host` reads from a fleet, but there is only an inventory here.
         let mut fleet = Fleet::empty(FleetId(String::new()));
         fleet.servers.insert(server.name.clone(), server.clone());
+
         Self {
             name: server.name.to_string(),
             inventory_name: server.inventory_name().to_owned(),

@@ -1,4 +1,4 @@
-//! The documents that `-o json` prints, and their JSON Schema.
+//! The documents that `-o json` prints and the HTTP API returns, and their JSON Schema.
 //!
 //! These types are the public interface for scripts, so they are separate from the stored records.
 //! Field names include their unit, unknown values are `null`, and doc comments become the schema's
@@ -80,7 +80,7 @@ impl From<Capacity> for CapacityJson {
         Self {
             cores: capacity.cores,
             memory_bytes: capacity.memory.0,
-            gpus: Some(capacity.gpus).filter(|it| *it > 0),
+            gpus: (capacity.gpus > 0).then_some(capacity.gpus),
         }
     }
 }
@@ -100,7 +100,7 @@ impl From<Capacity> for DesiredJson {
         Self {
             cores,
             memory_bytes: memory.map(|memory| memory.0),
-            gpus: Some(desired.gpus).filter(|it| *it > 0),
+            gpus: (desired.gpus > 0).then_some(desired.gpus),
         }
     }
 }

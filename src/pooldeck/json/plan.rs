@@ -13,6 +13,9 @@ use serde::Serialize;
 
 use super::{CapacityJson, DesiredJson};
 
+/// Keeps a list of the preview from being shortened, as it would be for display.
+const NO_LIMIT: usize = usize::MAX;
+
 /// Output of an operation with `--plan-only`, or with nothing to do.
 #[derive(Serialize, JsonSchema)]
 pub struct PlanJson {
@@ -62,6 +65,17 @@ pub struct PlanJson {
 impl From<&Plan> for PlanJson {
     fn from(plan: &Plan) -> Self {
         let summary = &plan.summary;
+        let capacity = CapacityChangeJson {
+            before: summary.before.into(),
+            after: summary.after.into(),
+            desired: summary.desired.into(),
+        };
+        let quorum = QuorumJson {
+            before: summary.quorum.before.into(),
+            lowest: summary.quorum.lowest.into(),
+            after: summary.quorum.after.into(),
+        };
+
         Self {
             id: plan.id.0.clone(),
             fleet: summary.fleet.clone(),
@@ -70,24 +84,16 @@ impl From<&Plan> for PlanJson {
             title: summary.title.clone(),
             nothing_to_do: plan.is_empty(),
             cannot_shrink: summary.cannot_shrink.clone(),
-            lost: summary.all_lost(usize::MAX),
-            blocked: summary.all_blocked(usize::MAX),
+            lost: summary.all_lost(NO_LIMIT),
+            blocked: summary.all_blocked(NO_LIMIT),
             warnings: summary.disruptions(),
             affected_pods: summary.pods.affected.iter().map(Into::into).collect(),
             rescheduling: summary.pods.rescheduling.as_ref().map(Into::into),
             workloads: summary.pods.workloads().iter().map(Into::into).collect(),
             safer_removal: summary.pods.safer_removal.as_ref().map(ToString::to_string),
-            capacity: CapacityChangeJson {
-                before: summary.before.into(),
-                after: summary.after.into(),
-                desired: summary.desired.into(),
-            },
+            capacity,
             allocatable: summary.allocatable.map(Into::into),
-            quorum: QuorumJson {
-                before: summary.quorum.before.into(),
-                lowest: summary.quorum.lowest.into(),
-                after: summary.quorum.after.into(),
-            },
+            quorum,
             survives: summary.survives.clone(),
             incoming: summary.incoming.iter().map(Into::into).collect(),
             outgoing: summary.outgoing.iter().map(Into::into).collect(),
@@ -96,10 +102,7 @@ impl From<&Plan> for PlanJson {
             unknown: summary.unknown.clone(),
             notes: [&summary.effects[..], &summary.cautions, &summary.notes].concat(),
             near_match: summary.near_match.as_ref().map(Into::into),
-            confirm: match summary.confirm.clone() {
-                Confirmation::Yes => ConfirmationJson::Yes,
-                Confirmation::TypeName { name, reason } => ConfirmationJson::Name { name, reason },
-            },
+            confirm: summary.confirm.clone().into(),
             steps: plan.steps.iter().map(Into::into).collect(),
             next: plan.next.as_deref().map(|next| Box::new(next.into())),
         }
@@ -113,6 +116,15 @@ enum ConfirmationJson {
     Yes,
     /// Requires `--confirm NAME`.
     Name { name: String, reason: String },
+}
+
+impl From<Confirmation> for ConfirmationJson {
+    fn from(confirmation: Confirmation) -> Self {
+        match confirmation {
+            Confirmation::Yes => Self::Yes,
+            Confirmation::TypeName { name, reason } => Self::Name { name, reason },
+        }
+    }
 }
 
 /// Total capacity of the workers.

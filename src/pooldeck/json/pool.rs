@@ -5,16 +5,24 @@ use pooldeck_model::{
     BackupFailure, BackupStatus, Cni, Diagnostic, Pool, Repos, StoredBackup, SuggestedCommand,
     cluster::{cluster_health::WarningEvent, etcd::EtcdStatus},
     health::{Fault, FaultKind},
+    pool::patching::PatchingUpdate,
     usage::Ratio,
 };
 use pooldeck_planner::plan::pods::PendingCauses;
-use pooldeck_state::status::{
-    CertificateExpiry, FleetStatus, PoolRow, ResourceTotals, Total, backups, certificate_expiries,
+use pooldeck_state::{
+    run::Outcome,
+    status::{
+        CertificateExpiry, FleetStatus, PoolRow, ResourceTotals, Total,
+        backups::{self, RestoreTest},
+        certificate_expiries,
+        resilience::Resilience,
+        upgrades::AvailableUpgrades,
+    },
 };
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::{DesiredJson, automation::AutomationJson, server::ServerJson};
+use super::{DesiredJson, EnabledAddonJson, automation::AutomationJson, server::ServerJson};
 
 /// Output of `pool list`.
 #[derive(Serialize, JsonSchema)]
@@ -50,7 +58,7 @@ pub(super) struct PoolJson {
     gpus: Option<UsageJson>,
     backup: Option<LastBackupJson>,
     /// `null` while the state of the nodes or of etcd is unknown.
-    resilience: Option<pooldeck_state::status::resilience::Resilience>,
+    resilience: Option<Resilience>,
 }
 
 impl From<&PoolRow> for PoolJson {
@@ -71,7 +79,7 @@ impl From<&PoolRow> for PoolJson {
             },
             cpu_millicores: UsageJson::new(row.usage.cpu, &row.cpus),
             memory_bytes: UsageJson::new(row.usage.memory, &row.memory),
-            gpus: row.gpus.map(|it| UsageJson::new(None, &it)),
+            gpus: row.gpus.map(|totals| UsageJson::new(None, &totals)),
             backup: LastBackupJson::new(&row.backup),
         }
     }
@@ -98,19 +106,15 @@ struct UsageJson {
 
 impl UsageJson {
     fn new(usage: Option<Ratio>, totals: &ResourceTotals) -> Self {
-        let all = [
-            usage.map(Total::used),
-            totals.requested,
-            totals.allocatable,
-            totals.capacity,
-        ];
-        let [used, requested, allocatable, capacity] = all.map(|total| Some(total?.value));
+        let used = usage.map(Total::used);
+        let all = [used, totals.requested, totals.allocatable, totals.capacity];
+
         Self {
-            used,
+            used: used.map(|total| total.value),
             used_percent: usage.map(Ratio::percent),
-            requested,
-            allocatable,
-            capacity,
+            requested: totals.requested.map(|total| total.value),
+            allocatable: totals.allocatable.map(|total| total.value),
+            capacity: totals.capacity.map(|total| total.value),
             partial: all.iter().flatten().any(|total| total.partial),
         }
     }
@@ -125,6 +129,7 @@ struct LastBackupJson {
 }
 
 impl LastBackupJson {
+    /// Returns `None` if it is unknown whether the pool has a backup.
     fn new(backup: &BackupStatus) -> Option<Self> {
         match backup {
             BackupStatus::Unknown => None,
@@ -156,7 +161,7 @@ pub struct PoolDetailJson {
     pod_cidr: String,
     service_cidr: String,
     cni: Cni,
-    addons: Vec<super::EnabledAddonJson>,
+    addons: Vec<EnabledAddonJson>,
     /// Host name of the API server.
     endpoint: String,
     /// Whether the cluster was created outside pooldeck.
@@ -182,8 +187,8 @@ pub struct PoolDetailJson {
     usage_label: String,
     automation: AutomationJson,
     /// The settings for gates, drains and OS patching, as in the pools file.
-    patching: pooldeck_model::pool::patching::PatchingUpdate,
-    upgrades: pooldeck_state::status::upgrades::AvailableUpgrades,
+    patching: PatchingUpdate,
+    upgrades: AvailableUpgrades,
     backup_schedule: Option<BackupScheduleJson>,
     /// The latest `pool restore --verify-only`.
     restore_test: Option<RestoreTestJson>,
@@ -204,12 +209,20 @@ pub struct PoolDetailJson {
 }
 
 impl PoolDetailJson {
+    /// Combines a pool's stored settings (`pool`) with its derived status (`row`) and the latest
+    /// observation of its cluster.
     pub fn new(status: &FleetStatus, pool: &Pool, row: &PoolRow, now: Timestamp) -> Self {
-        let cluster = status.snapshot.observed.pools.get(&pool.name);
         let members = status
             .servers
             .iter()
-            .filter(|row| row.pool.as_ref() == Some(&pool.name));
+            .filter(|server| server.pool.as_ref() == Some(&pool.name));
+
+        // Pending pods are unknown, not zero, until the API server has responded once. Warning
+        // events are reported only while the last observation has no error.
+        let cluster = status.snapshot.observed.pools.get(&pool.name);
+        let seen_cluster = cluster.filter(|cluster| cluster.last_seen.is_some());
+        let reachable_cluster = cluster.filter(|cluster| cluster.error.is_none());
+
         Self {
             summary: row.into(),
             desired: pool.desired.into(),
@@ -217,20 +230,21 @@ impl PoolDetailJson {
             pod_cidr: pool.pod_cidr.to_string(),
             service_cidr: pool.service_cidr.to_string(),
             cni: pool.cni,
-            addons: super::EnabledAddonJson::of_pool(&status.snapshot, pool, now),
+            addons: EnabledAddonJson::of_pool(&status.snapshot, pool, now),
             endpoint: pool.api().to_string(),
             adopted: pool.adopted,
             external_etcd: pool.external_etcd,
-            etcd: row.etcd.as_ref().map(|it| EtcdJson::new(it, pool)),
+            etcd: row.etcd.as_ref().map(|etcd| EtcdJson::new(etcd, pool)),
             faults: status.faults_of(row).map(Into::into).collect(),
             usage_label: pool.usage_label().to_owned(),
-            patching: pooldeck_model::pool::patching::PatchingUpdate::to(&pool.patching),
-            upgrades: pooldeck_state::status::upgrades::AvailableUpgrades::new(
-                &status.snapshot,
-                pool,
-            ),
+            patching: PatchingUpdate::to(&pool.patching),
+            upgrades: AvailableUpgrades::new(&status.snapshot, pool),
             protected: pool.protected,
-            hardened: (!pool.security.is_unverified).then_some(pool.security.hardened),
+            hardened: if pool.security.is_unverified {
+                None
+            } else {
+                Some(pool.security.hardened)
+            },
             oidc_issuer: pool
                 .security
                 .oidc
@@ -245,20 +259,14 @@ impl PoolDetailJson {
             restore_test: backups::last_verification(status, pool).map(Into::into),
             settings: pool.repos.clone(),
             servers: members.map(Into::into).collect(),
-            last_seen: cluster.and_then(|it| it.last_seen),
-            pending_pods: cluster
-                .filter(|it| it.last_seen.is_some())
-                .map(|it| it.pending),
-            pending_causes: cluster
-                .filter(|it| it.last_seen.is_some())
-                .map(PendingCauses::of),
+            last_seen: cluster.and_then(|cluster| cluster.last_seen),
+            pending_pods: seen_cluster.map(|cluster| cluster.pending),
+            pending_causes: seen_cluster.map(PendingCauses::of),
             certificates: certificate_expiries(&status.snapshot, pool)
                 .iter()
                 .map(Into::into)
                 .collect(),
-            warnings: cluster
-                .filter(|it| it.error.is_none())
-                .and_then(|it| it.warnings.clone()),
+            warnings: reachable_cluster.and_then(|cluster| cluster.warnings.clone()),
             runs: status.runs_of(&pool.name).map(|run| run.id().0).collect(),
         }
     }
@@ -318,19 +326,23 @@ struct EtcdMemberJson {
 
 impl EtcdJson {
     fn new(etcd: &EtcdStatus, pool: &Pool) -> Self {
-        let members = etcd.members.iter().map(|it| EtcdMemberJson {
-            id: format!("{:x}", it.id),
-            host: it.host.clone(),
-            server: it.server(pool).map(ToString::to_string),
-            healthy: it.is_healthy(),
-            leader: it.is_leader(),
-            learner: it.is_learner,
-            size_bytes: it.status.as_ref().ok().map(|it| it.size.0),
-            quota_bytes: it.status.as_ref().ok().map(|it| it.quota.0),
+        let members = etcd.members.iter().map(|member| EtcdMemberJson {
+            id: format!("{:x}", member.id),
+            host: member.host.clone(),
+            server: member.server(pool).map(ToString::to_string),
+            healthy: member.is_healthy(),
+            leader: member.is_leader(),
+            learner: member.is_learner,
+            size_bytes: member.status.as_ref().ok().map(|status| status.size.0),
+            quota_bytes: member.status.as_ref().ok().map(|status| status.quota.0),
         });
+
         Self {
             members: members.collect(),
-            alarms: (etcd.alarms.as_ref()).map(|all| all.iter().map(ToString::to_string).collect()),
+            alarms: etcd
+                .alarms
+                .as_ref()
+                .map(|alarms| alarms.iter().map(ToString::to_string).collect()),
         }
     }
 }
@@ -347,8 +359,14 @@ impl From<&CertificateExpiry> for CertificateJson {
     fn from(expiry: &CertificateExpiry) -> Self {
         Self {
             server: expiry.server.to_string(),
-            file: expiry.earliest.as_ref().map(|it| it.file.clone()),
-            expires: expiry.earliest.as_ref().map(|it| it.expires),
+            file: expiry
+                .earliest
+                .as_ref()
+                .map(|certificate| certificate.file.clone()),
+            expires: expiry
+                .earliest
+                .as_ref()
+                .map(|certificate| certificate.expires),
         }
     }
 }
@@ -370,17 +388,19 @@ struct BackupScheduleJson {
 }
 
 impl BackupScheduleJson {
+    /// Returns `None` if the pool has no backup schedule.
     fn new(status: &FleetStatus, pool: &Pool) -> Option<Self> {
         let settings = pool.backups.as_ref()?;
         let schedule = backups::schedule(&status.snapshot, pool);
         let recipients = settings.target.recipients.iter();
+
         Some(Self {
             destination: settings.target.destination.to_string(),
             recipients: recipients.map(ToString::to_string).collect(),
             interval_seconds: settings.every.as_secs(),
             keep: settings.keep,
-            last: schedule.and_then(|it| it.last.clone()),
-            failure: schedule.and_then(|it| it.failure.clone()),
+            last: schedule.and_then(|schedule| schedule.last.clone()),
+            failure: schedule.and_then(|schedule| schedule.failure.clone()),
             loss: schedule.and_then(|schedule| schedule.loss.clone()),
         })
     }
@@ -398,20 +418,24 @@ struct RestoreTestJson {
     error: Option<Diagnostic>,
 }
 
-impl From<backups::RestoreTest<'_>> for RestoreTestJson {
-    fn from(test: backups::RestoreTest<'_>) -> Self {
+impl From<RestoreTest<'_>> for RestoreTestJson {
+    fn from(test: RestoreTest<'_>) -> Self {
         let at = test.at();
-        let (run, backup_at, error) = match test {
-            backups::RestoreTest::Ran(run, taken_at) => (Some(run), Some(taken_at), None),
-            backups::RestoreTest::Rejected(test) => (None, None, Some(test.error)),
-        };
-        Self {
-            run: run.map(|run| run.id().0),
-            at,
-            backup_at,
-            succeeded: run
-                .is_some_and(|run| run.outcome == Some(pooldeck_state::run::Outcome::Succeeded)),
-            error,
+        match test {
+            RestoreTest::Ran(run, taken_at) => Self {
+                run: Some(run.id().0),
+                at,
+                backup_at: Some(taken_at),
+                succeeded: run.outcome == Some(Outcome::Succeeded),
+                error: None,
+            },
+            RestoreTest::Rejected(rejected) => Self {
+                run: None,
+                at,
+                backup_at: None,
+                succeeded: false,
+                error: Some(rejected.error),
+            },
         }
     }
 }

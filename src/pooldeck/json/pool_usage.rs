@@ -65,6 +65,16 @@ struct MetricJson {
     history: Vec<Option<u64>>,
 }
 
+impl MetricJson {
+    fn new(row: &GroupRow, metric: Metric) -> Self {
+        Self {
+            current: row.current.and_then(|usage| usage.amounts.get(metric)),
+            average: row.average(metric),
+            history: row.series(metric),
+        }
+    }
+}
+
 impl PoolUsageJson {
     pub fn new(pool: &PoolName, report: &UsageReport) -> Self {
         let sample = report.sample.as_ref();
@@ -72,40 +82,35 @@ impl PoolUsageJson {
             pool: pool.to_string(),
             by: report.grouping,
             label: report.label.clone(),
-            sampled_at: sample.map(|it| it.at),
-            metrics_error: sample.and_then(|it| it.metrics_error.clone()),
-            claims_error: sample.and_then(|it| it.claims_error.clone()),
+            sampled_at: sample.map(|sample| sample.at),
+            metrics_error: sample.and_then(|sample| sample.metrics_error.clone()),
+            claims_error: sample.and_then(|sample| sample.claims_error.clone()),
             step_seconds: step(report.range).as_secs(),
             times: report.times.clone(),
             total: (&report.total).into(),
             groups: report.groups.iter().map(Into::into).collect(),
-            images: sample.map(|it| it.images.clone()),
-            image_count: sample.map(|it| it.image_count),
-            nodes: sample.map(|it| it.nodes.clone()),
-            startup: sample.and_then(|it| it.startup.clone()),
+            images: sample.map(|sample| sample.images.clone()),
+            image_count: sample.map(|sample| sample.image_count),
+            nodes: sample.map(|sample| sample.nodes.clone()),
+            startup: sample.and_then(|sample| sample.startup.clone()),
         }
     }
 }
 
 impl From<&GroupRow> for UsageGroupJson {
     fn from(row: &GroupRow) -> Self {
-        let metric = |metric| MetricJson {
-            current: row.current.and_then(|it| it.amounts.get(metric)),
-            average: row.average(metric),
-            history: row.series(metric),
-        };
         Self {
             name: row.name.clone(),
-            pods: row.current.map(|it| it.pods),
-            unmeasured_pods: row.current.map(|it| it.unmeasured_pods),
-            unmeasured_claims: row.current.map(|it| it.unmeasured_claims),
-            cpu_used_millicores: metric(Metric::CpuUsed),
-            cpu_requested_millicores: metric(Metric::CpuRequested),
-            memory_used_bytes: metric(Metric::MemoryUsed),
-            memory_requested_bytes: metric(Metric::MemoryRequested),
-            storage_used_bytes: metric(Metric::StorageUsed),
-            storage_requested_bytes: metric(Metric::StorageRequested),
-            gpu_requested_milli: metric(Metric::GpuRequested),
+            pods: row.current.map(|usage| usage.pods),
+            unmeasured_pods: row.current.map(|usage| usage.unmeasured_pods),
+            unmeasured_claims: row.current.map(|usage| usage.unmeasured_claims),
+            cpu_used_millicores: MetricJson::new(row, Metric::CpuUsed),
+            cpu_requested_millicores: MetricJson::new(row, Metric::CpuRequested),
+            memory_used_bytes: MetricJson::new(row, Metric::MemoryUsed),
+            memory_requested_bytes: MetricJson::new(row, Metric::MemoryRequested),
+            storage_used_bytes: MetricJson::new(row, Metric::StorageUsed),
+            storage_requested_bytes: MetricJson::new(row, Metric::StorageRequested),
+            gpu_requested_milli: MetricJson::new(row, Metric::GpuRequested),
         }
     }
 }

@@ -56,16 +56,20 @@ pub(super) struct BmcJson {
 }
 
 impl BmcJson {
+    /// Returns `None` if the server is unknown or has no BMC.
     pub(super) fn new(snapshot: &Snapshot, name: &ServerName) -> Option<Self> {
         let bmc = snapshot.fleet.servers.get(name)?.bmc.as_ref()?;
         let status = BmcStatus::of(&snapshot.fleet, &snapshot.observed, name);
-        let result = status.map(|it| it.permit(name, PowerAction::Status));
+
+        // `permit` turns the reading into an error if the BMC belongs to another machine.
+        let result = status.map(|status| status.permit(name, PowerAction::Status));
         let reading = result.clone().and_then(Result::ok);
+
         Some(Self {
             address: bmc.address.clone(),
-            checked_at: status.map(|it| it.at),
-            power: reading.map(|it| it.power),
-            verified: reading.is_some_and(|it| it.ownership == Ownership::Verified),
+            checked_at: status.map(|status| status.at),
+            power: reading.map(|reading| reading.power),
+            verified: reading.is_some_and(|reading| reading.ownership == Ownership::Verified),
             error: result.and_then(Result::err),
         })
     }

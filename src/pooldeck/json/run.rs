@@ -3,11 +3,14 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
-use pooldeck_model::{Diagnostic, ServerName, pool::drill::DrillReport};
+use pooldeck_model::{
+    Diagnostic, ServerName, cluster::unavailable_workload::UnavailableWorkload,
+    pool::drill::DrillReport,
+};
 use pooldeck_planner::plan::{IfBlocked, pods::ActualPods};
 use pooldeck_state::{
     run::{BlockCause, BlockedDrain, BlockedPod, Outcome, Reply, Run, StepStatus},
-    status::events,
+    status::{drill, events},
     store::{record::EmergencyStop, snapshot::Snapshot},
 };
 use schemars::JsonSchema;
@@ -74,7 +77,7 @@ pub(super) struct RunJson {
     outcome: Option<&'static str>,
     error: Option<Diagnostic>,
     /// The workloads that had lost available pods when the run last checked them.
-    unavailable_workloads: Vec<pooldeck_model::cluster::unavailable_workload::UnavailableWorkload>,
+    unavailable_workloads: Vec<UnavailableWorkload>,
     /// Servers that the run continued without.
     skipped: BTreeMap<String, Diagnostic>,
     /// Servers whose removal was reverted.
@@ -91,12 +94,9 @@ impl From<&Run> for RunJson {
     fn from(run: &Run) -> Self {
         let plan = run.plan();
         let (steps_verified, steps_total) = run.step_counts();
-        let by_server = |errors: &BTreeMap<ServerName, Diagnostic>| {
-            errors
-                .iter()
-                .map(|(server, error)| (server.to_string(), error.clone()))
-                .collect()
-        };
+        // Pruning deletes a run's steps, so their counts are unknown.
+        let has_steps = !run.is_pruned();
+
         Self {
             id: run.id().0,
             title: plan.summary.title.clone(),
@@ -106,20 +106,27 @@ impl From<&Run> for RunJson {
             by: run.record.by.to_string(),
             accepted: run.record.accepted,
             last_event: run.last_event_at,
-            steps_verified: (!run.is_pruned()).then_some(steps_verified),
-            steps_total: (!run.is_pruned()).then_some(steps_total),
+            steps_verified: has_steps.then_some(steps_verified),
+            steps_total: has_steps.then_some(steps_total),
             pruned: run.is_pruned(),
             state: events::state(run),
             outcome: run.result_label(),
             error: run.outcome.as_ref().and_then(Outcome::error).cloned(),
             unavailable_workloads: run.reported_workloads(),
-            skipped: by_server(&run.skipped),
-            reverted: by_server(&run.reverted),
-            waiting: by_server(&run.waiting),
+            skipped: with_string_keys(&run.skipped),
+            reverted: with_string_keys(&run.reverted),
+            waiting: with_string_keys(&run.waiting),
             suggestion: run.proposed.clone(),
             next_run: run.next.map(|id| id.0),
         }
     }
+}
+
+fn with_string_keys(errors: &BTreeMap<ServerName, Diagnostic>) -> BTreeMap<String, Diagnostic> {
+    errors
+        .iter()
+        .map(|(server, error)| (server.to_string(), error.clone()))
+        .collect()
 }
 
 /// Output of `run show`.
@@ -130,7 +137,7 @@ pub struct RunDetailJson {
     steps: Vec<StepJson>,
     blocked: Vec<BlockedDrainJson>,
     /// Why each server is waiting at a gate or for pods, by server name.
-    waiting_for: std::collections::BTreeMap<String, String>,
+    waiting_for: BTreeMap<String, String>,
     /// The crash that was found on each server with a slow or failed step, by server name.
     causes: BTreeMap<String, String>,
     decisions: Vec<DecisionJson>,
@@ -168,31 +175,36 @@ impl From<&Run> for RunDetailJson {
             started: progress.started_at,
             ended: progress.ended_at,
         });
+
         let decisions = run.answers.iter().map(|decision| DecisionJson {
             at: decision.at,
             by: decision.by.clone(),
             server: decision.server.to_string(),
             action: decision.reply.clone(),
         });
+
         Self {
             summary: run.into(),
             steps: steps.collect(),
             blocked: run.blocked_drains().map(Into::into).collect(),
-            waiting_for: (run.held_steps())
-                .map(|it| (it.step.target.to_string(), it.reason.to_owned()))
+            waiting_for: run
+                .held_steps()
+                .map(|held| (held.step.target.to_string(), held.reason.to_owned()))
                 .collect(),
-            causes: (run.unresolved_causes().into_iter())
+            causes: run
+                .unresolved_causes()
+                .into_iter()
                 .map(|(server, cause)| (server.to_string(), cause.to_owned()))
                 .collect(),
             decisions: decisions.collect(),
-            drill: pooldeck_state::status::drill::report(run).map(|report| DrillJson {
+            drill: drill::report(run).map(|report| DrillJson {
                 report,
                 error_percent: report.error_percent(),
             }),
             workloads: run
                 .workload_results()
-                .map(|(it, actual)| WorkloadOutcomeJson {
-                    predicted: it.into(),
+                .map(|(predicted, actual)| WorkloadOutcomeJson {
+                    predicted: predicted.into(),
                     actual,
                 })
                 .collect(),

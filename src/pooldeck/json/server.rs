@@ -14,7 +14,7 @@ use pooldeck_state::status::{FleetStatus, ServerRow, runbook};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::{CapacityJson, power::BmcJson};
+use super::{CapacityJson, pool::FaultJson, power::BmcJson};
 
 /// Output of `server list`.
 #[derive(Serialize, JsonSchema)]
@@ -65,12 +65,13 @@ struct SourcesJson {
 impl CheckedServerJson {
     fn new(status: &FleetStatus, row: &ServerRow) -> Self {
         let observed = status.snapshot.observed.servers.get(&row.name);
+        let error = observed.and_then(|observed| observed.error.as_ref());
+        let preflight = observed.and_then(|observed| observed.preflight.as_ref());
+
         Self {
             summary: row.into(),
-            connect_error: observed.and_then(|it| it.error.as_ref()).map(Into::into),
-            preflight_at: observed
-                .and_then(|it| it.preflight.as_ref())
-                .map(|it| it.at),
+            connect_error: error.map(Into::into),
+            preflight_at: preflight.map(|preflight| preflight.at),
             findings: status.findings(row),
             sources: status.source_report(row).map(|report| SourcesJson {
                 checked_at: report.at,
@@ -106,7 +107,7 @@ pub struct ServerJson {
     reboot_required: bool,
     /// Time of the last successful probe.
     last_seen: Option<Timestamp>,
-    fault: Option<super::pool::FaultJson>,
+    fault: Option<FaultJson>,
     /// When `state` began.
     since: Option<Timestamp>,
     maintenance: Option<Note>,
@@ -124,7 +125,7 @@ impl From<&ServerRow> for ServerJson {
             warm_for: row.warm_for.iter().map(ToString::to_string).collect(),
             capacity: row.capacity.map(Into::into),
             cpu_percent: row.usage.cpu.map(Ratio::percent),
-            memory_used_bytes: row.usage.memory.map(|it| it.used),
+            memory_used_bytes: row.usage.memory.map(|memory| memory.used),
             zone: row.zone.clone(),
             os: (!row.os.is_empty()).then(|| row.os.clone()),
             os_updates: row.os_updates,
@@ -132,7 +133,10 @@ impl From<&ServerRow> for ServerJson {
             last_seen: row.last_seen,
             fault: row.fault.as_ref().map(Into::into),
             since: row.since,
-            maintenance: row.maintenance.as_ref().map(|it| it.note.clone()),
+            maintenance: row
+                .maintenance
+                .as_ref()
+                .map(|maintenance| maintenance.note.clone()),
         }
     }
 }
@@ -167,33 +171,34 @@ pub struct ServerDetailJson {
 
 impl ServerDetailJson {
     pub fn new(status: &FleetStatus, row: &ServerRow) -> Self {
-        let (snapshot, name) = (&status.snapshot, &row.name);
-        let server = snapshot.fleet.servers.get(name);
+        let name = &row.name;
+        let snapshot = &status.snapshot;
+        let fleet = &snapshot.fleet;
+
         let observed = snapshot.observed.servers.get(name);
-        let facts = observed.and_then(|it| it.facts.as_ref());
-        let cluster = row
+        let facts = observed.and_then(|observed| observed.facts.as_ref());
+        let node = row
             .pool
             .as_ref()
-            .and_then(|pool| snapshot.observed.pools.get(pool));
-        let tenancy = snapshot.fleet.tenancies.get(name);
-        let scopes = tenancy.into_iter().flat_map(|it| &it.scopes);
+            .and_then(|pool| snapshot.observed.pools.get(pool))
+            .and_then(|cluster| cluster.nodes.get(name.as_str()));
+
+        let server = fleet.servers.get(name);
+        let quarantine = fleet.quarantined.get(name);
+        let tenancy = fleet.tenancies.get(name);
+        let scopes = tenancy.into_iter().flat_map(|tenancy| &tenancy.scopes);
         let steps = runbook::for_server(status, name);
+
         Self {
             summary: CheckedServerJson::new(status, row),
             defined_at: server.map(|server| server.location.to_string()),
-            host_key: observed.and_then(|it| it.host_key.clone()),
+            host_key: observed.and_then(|observed| observed.host_key.clone()),
             facts: facts.map(Into::into),
             bmc: BmcJson::new(snapshot, name),
-            node: cluster
-                .and_then(|it| it.nodes.get(name.as_str()))
-                .map(Into::into),
-            quarantined_since: snapshot.fleet.quarantined.get(name).map(|it| it.since),
-            pending_cleanup: snapshot.fleet.pending_cleanups.get(name).map(Into::into),
-            previous_pool: snapshot
-                .fleet
-                .previous_pools
-                .get(name)
-                .map(ToString::to_string),
+            node: node.map(Into::into),
+            quarantined_since: quarantine.map(|quarantine| quarantine.since),
+            pending_cleanup: fleet.pending_cleanups.get(name).map(Into::into),
+            previous_pool: fleet.previous_pools.get(name).map(ToString::to_string),
             restricted_to: scopes.map(ToString::to_string).collect(),
             next_steps: steps.iter().map(ToString::to_string).collect(),
             remedies: steps.iter().flat_map(Hint::remedies).cloned().collect(),
@@ -277,16 +282,17 @@ struct DiskJson {
 impl From<&Facts> for FactsJson {
     fn from(facts: &Facts) -> Self {
         let devices = &facts.devices;
-        let gpus = devices.gpus.iter().map(|it| GpuJson {
-            vendor: it.vendor,
-            model: it.model.clone(),
-            memory_bytes: it.memory.map(|it| it.0),
+        let gpus = devices.gpus.iter().map(|gpu| GpuJson {
+            vendor: gpu.vendor,
+            model: gpu.model.clone(),
+            memory_bytes: gpu.memory.map(|memory| memory.0),
         });
-        let disks = devices.disks.iter().map(|it| DiskJson {
-            name: it.name.clone(),
-            kind: it.kind,
-            size_bytes: it.size.0,
+        let disks = devices.disks.iter().map(|disk| DiskJson {
+            name: disk.name.clone(),
+            kind: disk.kind,
+            size_bytes: disk.size.0,
         });
+
         Self {
             hostname: facts.hostname.clone(),
             machine_id: facts.machine.as_ref().map(ToString::to_string),

@@ -35,16 +35,23 @@ struct SparesJson {
 impl StatusJson {
     pub fn new(status: &FleetStatus, now: Timestamp) -> Self {
         let snapshot = &status.snapshot;
+        let (spare_count, spare_capacity) = status.spare;
+
+        // The store can still hold the last heartbeat of a captain that has stopped.
         let is_running = status.no_captain_since(now).is_none();
-        let captain = snapshot.captain.as_ref().filter(|_| is_running);
+        let captain = match &snapshot.captain {
+            Some(heartbeat) if is_running => Some(heartbeat.holder.clone()),
+            _ => None,
+        };
+
         Self {
             fleet: snapshot.fleet.label(),
-            captain: captain.map(|it| it.holder.clone()),
+            captain,
             stop: snapshot.stop.clone(),
             pools: status.pools.iter().map(Into::into).collect(),
             spares: SparesJson {
-                servers: status.spare.0,
-                capacity: status.spare.1.into(),
+                servers: spare_count,
+                capacity: spare_capacity.into(),
                 unknown_servers: status.unknown_count(),
             },
             open_runs: status.open_runs().map(Into::into).collect(),

@@ -53,7 +53,8 @@ impl TokenJson {
             role: token.role,
             pools: token.pools.iter().map(ToString::to_string).collect(),
             quota_cores: cores,
-            quota_memory_bytes: memory.map(|it| it.0),
+            quota_memory_bytes: memory.map(|memory| memory.0),
+            // A quota that names no GPUs allows none, so 0 is a limit here.
             quota_gpus: token.has_quota().then_some(token.quota.gpus),
             networks: token.networks.iter().map(ToString::to_string).collect(),
             used: token.usage(fleet).into(),

@@ -32,6 +32,18 @@ struct ResourceUsageJson {
     history_percent: Vec<Option<u8>>,
 }
 
+impl ResourceUsageJson {
+    fn new(current: Option<Ratio>, history_percent: Vec<Option<u8>>) -> Self {
+        Self {
+            used: current.map(|ratio| ratio.used),
+            total: current.map(|ratio| ratio.total),
+            percent: current.map(Ratio::percent),
+            partial: current.is_none_or(|ratio| ratio.partial),
+            history_percent,
+        }
+    }
+}
+
 impl UsageReportJson {
     pub fn new(
         scope: &UsageScope,
@@ -41,15 +53,9 @@ impl UsageReportJson {
         now: Timestamp,
     ) -> Self {
         let report = |resource| {
-            let ratio = usage.get(resource);
-            ResourceUsageJson {
-                used: ratio.map(|it| it.used),
-                total: ratio.map(|it| it.total),
-                percent: ratio.map(Ratio::percent),
-                partial: ratio.is_none_or(|it| it.partial),
-                history_percent: history.series(resource, range, now),
-            }
+            ResourceUsageJson::new(usage.get(resource), history.series(resource, range, now))
         };
+
         Self {
             scope: scope.to_string(),
             at: now,

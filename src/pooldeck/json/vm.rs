@@ -3,7 +3,10 @@
 use jiff::Timestamp;
 use pooldeck_model::{
     Diagnostic,
-    host::vm::{Vm, VmPhase, VmSpec},
+    host::{
+        proxmox::{ProxmoxNode, Template},
+        vm::{Vm, VmPhase, VmSpec},
+    },
 };
 use pooldeck_state::{status::vms::VmPreview, store::snapshot::Snapshot};
 use schemars::JsonSchema;
@@ -23,31 +26,26 @@ pub struct VmListJson {
 
 impl VmListJson {
     pub fn new(snapshot: &Snapshot) -> Self {
-        let catalog = snapshot.catalog();
-        let nodes = catalog.as_ref().ok().map(|catalog| {
-            let nodes = catalog.nodes.iter().map(|it| ProxmoxNodeJson {
-                name: it.name.clone(),
-                online: it.online,
-                cores: it.cores,
-                memory_bytes: it.memory.map(|it| it.0),
-                free_memory_bytes: it.free_memory.map(|it| it.0),
-            });
-            nodes.collect()
-        });
-        let templates = catalog.as_ref().ok().map(|catalog| {
-            let templates = catalog.templates.iter().map(|it| TemplateJson {
-                vmid: it.vmid,
-                name: it.name.clone(),
-                node: it.node.clone(),
-            });
-            templates.collect()
-        });
-        let vms = snapshot.vms.values();
-        Self {
-            vms: vms.map(|vm| VmJson::new(snapshot, vm)).collect(),
-            nodes,
-            templates,
-            error: catalog.err(),
+        let vms = snapshot
+            .vms
+            .values()
+            .map(|vm| VmJson::new(snapshot, vm))
+            .collect();
+
+        // The VMs are pooldeck's own records, so they are listed even if Proxmox cannot be read.
+        match snapshot.catalog() {
+            Ok(catalog) => Self {
+                vms,
+                nodes: Some(catalog.nodes.iter().map(Into::into).collect()),
+                templates: Some(catalog.templates.iter().map(Into::into).collect()),
+                error: None,
+            },
+            Err(error) => Self {
+                vms,
+                nodes: None,
+                templates: None,
+                error: Some(error),
+            },
         }
     }
 }
@@ -62,12 +60,34 @@ struct ProxmoxNodeJson {
     free_memory_bytes: Option<u64>,
 }
 
+impl From<&ProxmoxNode> for ProxmoxNodeJson {
+    fn from(node: &ProxmoxNode) -> Self {
+        Self {
+            name: node.name.clone(),
+            online: node.online,
+            cores: node.cores,
+            memory_bytes: node.memory.map(|memory| memory.0),
+            free_memory_bytes: node.free_memory.map(|memory| memory.0),
+        }
+    }
+}
+
 /// A template that VMs can be cloned from.
 #[derive(Serialize, JsonSchema)]
 struct TemplateJson {
     vmid: u32,
     name: String,
     node: String,
+}
+
+impl From<&Template> for TemplateJson {
+    fn from(template: &Template) -> Self {
+        Self {
+            vmid: template.vmid,
+            name: template.name.clone(),
+            node: template.node.clone(),
+        }
+    }
 }
 
 /// What is decided before a VM is cloned.
@@ -93,7 +113,7 @@ impl From<&VmSpec> for VmSpecJson {
             cores: spec.size.cores,
             memory_bytes: spec.size.memory.0,
             disk_bytes: spec.size.disk.0,
-            static_address: spec.address().map(|it| it.to_string()),
+            static_address: spec.address().map(|address| address.to_string()),
         }
     }
 }
@@ -125,9 +145,12 @@ impl VmJson {
             spec: (&vm.spec).into(),
             vmid: vm.vmid,
             phase: vm.phase,
-            address: vm.address().map(|it| it.to_string()),
-            host_key: vm.connection.as_ref().map(|it| it.host_key.clone()),
-            pool: pool.map(|it| it.name.to_string()),
+            address: vm.address().map(|address| address.to_string()),
+            host_key: vm
+                .connection
+                .as_ref()
+                .map(|connection| connection.host_key.clone()),
+            pool: pool.map(|pool| pool.name.to_string()),
             created_by: vm.by.to_string(),
             created_at: vm.created_at,
             automatic: vm.is_automatic(),

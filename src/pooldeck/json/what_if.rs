@@ -26,19 +26,12 @@ pub struct WhatIfJson {
 
 impl WhatIfJson {
     pub fn new(result: WhatIf, zones: Vec<ZoneCapacity>) -> Self {
-        let zone = |it: ZoneCapacity| ZoneJson {
-            zone: it.zone,
-            servers: it.servers,
-            spare: it.spare.into(),
-            unrequested_millicores: it.unrequested.map(|it| it.millicores),
-            unrequested_memory_bytes: it.unrequested.map(|it| it.memory.0),
-        };
         Self {
             failed_servers: result.failed.into_iter().collect(),
             stops_captain: result.stops_captain,
             pools: result.pools.into_iter().map(Into::into).collect(),
             unaffected_pools: result.unaffected,
-            zones: zones.into_iter().map(zone).collect(),
+            zones: zones.into_iter().map(Into::into).collect(),
         }
     }
 }
@@ -68,15 +61,20 @@ struct PoolOutcomeJson {
 
 impl From<PoolOutcome> for PoolOutcomeJson {
     fn from(outcome: PoolOutcome) -> Self {
-        let pods = outcome.pods.as_ref();
-        let pods = pods.filter(|_| !outcome.loses_api());
+        // Without the Kubernetes API no pod is replaced, so the prediction does not apply.
+        let pods = if outcome.loses_api() {
+            None
+        } else {
+            outcome.pods.as_ref()
+        };
+
         Self {
             result: outcome.health(),
             loses_endpoint: outcome.loses_endpoint,
             keeps_quorum: outcome.keeps_quorum,
-            etcd_voters: outcome.voters.map(|it| it.healthy),
-            unschedulable_pods: pods.map(|it| it.pending),
-            workloads: pods.map(|it| it.workloads.iter().map(Into::into).collect()),
+            etcd_voters: outcome.voters.map(|voters| voters.healthy),
+            unschedulable_pods: pods.map(|pods| pods.pending),
+            workloads: pods.map(|pods| pods.workloads.iter().map(Into::into).collect()),
             name: outcome.pool,
             failed_servers: outcome.failed,
             healing: outcome.healing,
@@ -97,4 +95,16 @@ struct ZoneJson {
     /// `null` if the API server of a pool is unreachable.
     unrequested_millicores: Option<u64>,
     unrequested_memory_bytes: Option<u64>,
+}
+
+impl From<ZoneCapacity> for ZoneJson {
+    fn from(capacity: ZoneCapacity) -> Self {
+        Self {
+            zone: capacity.zone,
+            servers: capacity.servers,
+            spare: capacity.spare.into(),
+            unrequested_millicores: capacity.unrequested.map(|resources| resources.millicores),
+            unrequested_memory_bytes: capacity.unrequested.map(|resources| resources.memory.0),
+        }
+    }
 }
