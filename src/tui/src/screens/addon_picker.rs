@@ -9,7 +9,11 @@ use pooldeck_model::{
 };
 use pooldeck_planner::plan::addons::AddonSelection;
 use pooldeck_state::status::FleetStatus;
-use ratatui::{buffer::Buffer, layout::Rect, text::Span};
+use ratatui::{
+    buffer::Buffer,
+    layout::Rect,
+    text::{Line, Span},
+};
 
 use super::KeyHint;
 use crate::{
@@ -25,6 +29,9 @@ use crate::{
 /// The most rows that the description of the selected row takes.
 const HELP_ROWS: usize = 4;
 
+/// How far Page Up and Page Down move the cursor.
+const PAGE_ROWS: usize = 10;
+
 struct Entry {
     name: AddonName,
     description: String,
@@ -33,12 +40,23 @@ struct Entry {
     /// The CNI that this add-on installs. The add-on is shown only while the form selects that CNI.
     cni: Option<Cni>,
     checked: bool,
-    /// Each setting's field, labelled with its key, and its initial value.
-    settings: Vec<(Field, String)>,
+    settings: Vec<Setting>,
 }
 
-/// Identifies a row by the index of its add-on and, for a setting's row, the index of the setting.
-type Row = (usize, Option<usize>);
+struct Setting {
+    /// Labelled with the setting's key.
+    field: Field,
+    initial: String,
+}
+
+/// A row of the checklist: an add-on, or one of its settings.
+#[derive(Clone, Copy, PartialEq)]
+struct Row {
+    /// An index into [`AddonPicker::entries`].
+    entry: usize,
+    /// An index into [`Entry::settings`], or `None` for the add-on's own row.
+    setting: Option<usize>,
+}
 
 #[derive(Default)]
 pub struct AddonPicker {
@@ -57,22 +75,26 @@ impl AddonPicker {
             let name = &addon.name;
             let settings = addon.settings.iter().map(|(key, spec)| {
                 let mut defaults = catalog.default_settings.iter();
-                let set = defaults.find(|it| it.addon.as_ref() == Some(name) && it.key == *key);
-                let field = setting_field(key, spec, set.map(|it| it.value.as_str()), subnet);
+                let set = defaults
+                    .find(|default| default.addon.as_ref() == Some(name) && default.key == *key);
+                let field =
+                    setting_field(key, spec, set.map(|default| default.value.as_str()), subnet);
                 let initial = field.value();
-                (field, initial)
+                Setting { field, initial }
             });
+
             let mut cnis = <Cni as clap::ValueEnum>::value_variants().iter().copied();
             Entry {
                 name: name.clone(),
                 description: addon.description.clone(),
                 is_default: catalog.defaults.contains(name),
                 provides: addon.provides.clone(),
-                cni: cnis.find(|it| it.addon().as_ref() == Some(name)),
+                cni: cnis.find(|cni| cni.addon().as_ref() == Some(name)),
                 checked: catalog.defaults.contains(name),
                 settings: settings.collect(),
             }
         });
+
         Self {
             entries: entries.collect(),
             ..Self::default()
@@ -86,7 +108,7 @@ impl AddonPicker {
     /// Checks the add-on that installs `cni`, and hides the add-ons of the other CNIs.
     pub fn set_cni(&mut self, cni: Cni) {
         self.lacks_cni = cni == Cni::None;
-        for entry in self.entries.iter_mut().filter(|it| it.cni.is_some()) {
+        for entry in self.entries.iter_mut().filter(|entry| entry.cni.is_some()) {
             entry.checked = entry.cni == Some(cni);
         }
         self.cursor = self.cursor.min(self.rows().len().saturating_sub(1));
@@ -100,11 +122,12 @@ impl AddonPicker {
         if self.lacks_cni {
             return Some("needs a CNI".to_owned());
         }
+
         let mut others = self
             .entries
             .iter()
-            .filter(|it| it.checked && !it.is_default);
-        let other = others.find(|it| !it.provides.is_disjoint(&entry.provides))?;
+            .filter(|other| other.checked && !other.is_default);
+        let other = others.find(|other| !other.provides.is_disjoint(&entry.provides))?;
         Some(format!("replaced by {}", other.name))
     }
 
@@ -112,43 +135,53 @@ impl AddonPicker {
         entry.checked && self.omission(entry).is_none()
     }
 
+    /// Returns the visible rows. Only add-ons that will be installed show their settings.
     fn rows(&self) -> Vec<Row> {
         let mut rows = Vec::new();
         for (index, entry) in self.entries.iter().enumerate() {
+            let row = Row {
+                entry: index,
+                setting: None,
+            };
             if self.is_installed(entry) {
-                rows.push((index, None));
-                rows.extend((0..entry.settings.len()).map(|it| (index, Some(it))));
+                rows.push(row);
+                rows.extend((0..entry.settings.len()).map(|setting| Row {
+                    setting: Some(setting),
+                    ..row
+                }));
             } else if entry.cni.is_none() {
-                rows.push((index, None));
+                rows.push(row);
             }
         }
         rows
     }
 
-    fn field(&self, (entry, setting): Row) -> Option<&Field> {
-        Some(&self.entries[entry].settings[setting?].0)
+    fn field(&self, row: Row) -> Option<&Field> {
+        Some(&self.entries[row.entry].settings[row.setting?].field)
     }
 
     fn selected(&self) -> Option<Row> {
         self.rows().get(self.cursor).copied()
     }
 
+    /// Returns the add-ons that will be installed, except that of the CNI.
     fn chosen(&self) -> impl Iterator<Item = &Entry> {
         self.entries
             .iter()
-            .filter(|it| self.is_installed(it) && it.cni.is_none())
+            .filter(|entry| self.is_installed(entry) && entry.cni.is_none())
     }
 
     /// Returns the names of the checked add-ons, separated by commas.
     pub fn summary(&self) -> String {
-        let names: Vec<_> = self.chosen().map(|it| it.name.as_str()).collect();
+        let names: Vec<_> = self.chosen().map(|entry| entry.name.as_str()).collect();
         names.join(", ")
     }
 
     /// Returns the error of each missing or invalid setting.
     pub fn errors(&self) -> Vec<Diagnostic> {
         let errors = self.rows().into_iter().filter_map(|row| {
-            let (field, name) = (self.field(row)?, &self.entries[row.0].name);
+            let field = self.field(row)?;
+            let name = &self.entries[row.entry].name;
             Some(field.error()?.context(format!("{name} {}", field.label)))
         });
         errors.collect()
@@ -163,28 +196,31 @@ impl AddonPicker {
 
     /// Returns the add-on arguments of `pool create` for this checklist, omitting what is a default.
     pub fn selection(&self) -> AddonSelection {
-        let no_default_addons = self.entries.iter().any(|it| it.is_default && !it.checked);
-        let named = self
-            .chosen()
-            .filter(|it| no_default_addons || !it.is_default);
-        let set = self
+        // The defaults can only be turned off together, so those that remain must then be named.
+        let no_default_addons = self
             .entries
             .iter()
-            .filter(|it| self.is_installed(it))
-            .flat_map(|entry| {
-                let changed = entry
-                    .settings
-                    .iter()
-                    .filter(|(field, initial)| field.value() != *initial);
-                changed.map(|(field, _)| Assignment {
-                    addon: Some(entry.name.clone()),
-                    key: field.label.clone(),
-                    value: field.value(),
-                })
-            });
+            .any(|entry| entry.is_default && !entry.checked);
+        let named = self
+            .chosen()
+            .filter(|entry| no_default_addons || !entry.is_default);
+
+        let mut set = Vec::new();
+        for entry in self.entries.iter().filter(|entry| self.is_installed(entry)) {
+            for Setting { field, initial } in &entry.settings {
+                if field.value() != *initial {
+                    set.push(Assignment {
+                        addon: Some(entry.name.clone()),
+                        key: field.label.clone(),
+                        value: field.value(),
+                    });
+                }
+            }
+        }
+
         AddonSelection {
-            addons: named.map(|it| it.name.clone()).collect(),
-            set: set.collect(),
+            addons: named.map(|entry| entry.name.clone()).collect(),
+            set,
             no_default_addons,
         }
     }
@@ -193,51 +229,67 @@ impl AddonPicker {
         let mut hints = vec![(Command::Up, ""), (Command::Down, "move")];
         match self.selected().and_then(|row| self.field(row)) {
             None => hints.push((Command::Mark, "toggle")),
-            Some(field) => hints.extend(field.as_choice().map(|_| (Command::Mark, "change"))),
+            Some(field) if field.as_choice().is_some() => hints.push((Command::Mark, "change")),
+            Some(_) => (),
         }
         hints
     }
 
     /// Edits the selected setting. Returns whether the event was consumed.
     pub fn on_text(&mut self, event: &Event) -> bool {
-        match self.selected() {
-            Some((entry, Some(setting))) => self.entries[entry].settings[setting].0.edit(event),
-            _ => false,
+        if let Some(row) = self.selected()
+            && let Some(setting) = row.setting
+        {
+            return self.entries[row.entry].settings[setting].field.edit(event);
         }
+        false
     }
 
     /// Moves the cursor or toggles the selected add-on. Returns whether `command` did either.
     pub fn on_command(&mut self, command: Command) -> bool {
-        if let (Command::Mark, Some((index, None))) = (command, self.selected()) {
-            let entry = &mut self.entries[index];
-            entry.checked = !entry.checked || entry.cni.is_some();
-            let missing = entry.settings.iter().position(|(it, _)| it.is_missing());
-            let setting = missing.map(|it| (index, Some(it)));
-            // The toggle can also show or hide the settings of a default add-on further up.
-            let rows = self.rows();
-            let position = |row| rows.iter().position(|it| *it == row);
-            let cursor = setting.and_then(position).or(position((index, None)));
-            self.cursor = cursor.unwrap_or_default();
+        if command == Command::Mark
+            && let Some(row) = self.selected()
+            && row.setting.is_none()
+        {
+            self.toggle(row);
             return true;
         }
-        let cursor = moved(
-            command,
-            self.cursor,
-            self.rows().len().saturating_sub(1),
-            10,
-        );
+
+        let last = self.rows().len().saturating_sub(1);
+        let cursor = moved(command, self.cursor, last, PAGE_ROWS);
         self.cursor = cursor.unwrap_or(self.cursor);
         cursor.is_some()
+    }
+
+    /// Toggles the add-on in `row`, and moves the cursor to its first missing setting, if any.
+    fn toggle(&mut self, row: Row) {
+        // The add-on of a CNI stays checked, because the form's CNI field controls it.
+        let entry = &mut self.entries[row.entry];
+        entry.checked = !entry.checked || entry.cni.is_some();
+        let missing = entry
+            .settings
+            .iter()
+            .position(|setting| setting.field.is_missing());
+        let preferred = Row {
+            setting: missing,
+            ..row
+        };
+
+        // The toggle can also show or hide the settings of a default add-on further up.
+        let rows = self.rows();
+        let position = |wanted| rows.iter().position(|row| *row == wanted);
+        self.cursor = position(preferred).or(position(row)).unwrap_or_default();
     }
 
     pub fn render(&self, theme: &Theme, area: Rect, buf: &mut Buffer) {
         let mut inner = render_panel(panel(theme, "Add-ons"), area, buf);
         let rows = self.rows();
+
         let mut help = Paragraphs::new(theme, inner.width);
         if let Some(row) = self.selected() {
             let field = self.field(row);
             help.styled(
-                field.map_or(&self.entries[row.0].description, |it| &it.help),
+                field.map_or(&self.entries[row.entry].description, |field| &field.help),
                 theme.dim,
             );
         }
@@ -249,28 +301,37 @@ impl AddonPicker {
         );
 
         // The cursor stays in the middle, so that the settings below an add-on are visible.
-        let (width, height) = (usize::from(inner.width), usize::from(inner.height));
+        let height = usize::from(inner.height);
         let first = (self.cursor.saturating_sub(height / 2)).min(rows.len().saturating_sub(height));
         let lines = rows.iter().enumerate().skip(first).map(|(index, row)| {
-            let (entry, focused) = (&self.entries[row.0], index == self.cursor);
-            let Some(field) = self.field(*row) else {
-                let text = match (self.omission(entry), entry.checked) {
-                    (Some(reason), _) => format!("[-] {} ({reason})", entry.name),
-                    (None, true) => format!("[x] {}", entry.name),
-                    (None, false) => format!("[ ] {}", entry.name),
-                };
-                return if focused {
-                    Span::styled(text, theme.cursor).into()
-                } else {
-                    text.into()
-                };
-            };
-            let labels = entry.settings.iter().map(|(it, _)| it.label.len() + 1);
-            let label_width = labels.max().unwrap_or(0);
-            let mut line = field.line(theme, label_width, width.saturating_sub(2), focused);
-            line.spans.insert(0, "  ".into());
-            line
+            self.row_line(theme, *row, inner.width.into(), index == self.cursor)
         });
         render_lines(lines, inner, buf);
+    }
+
+    /// Returns an add-on's check box, or the indented field of a setting.
+    fn row_line(&self, theme: &Theme, row: Row, width: usize, focused: bool) -> Line<'static> {
+        let entry = &self.entries[row.entry];
+        let Some(field) = self.field(row) else {
+            let text = match (self.omission(entry), entry.checked) {
+                (Some(reason), _) => format!("[-] {} ({reason})", entry.name),
+                (None, true) => format!("[x] {}", entry.name),
+                (None, false) => format!("[ ] {}", entry.name),
+            };
+            return if focused {
+                Span::styled(text, theme.cursor).into()
+            } else {
+                text.into()
+            };
+        };
+
+        let labels = entry
+            .settings
+            .iter()
+            .map(|setting| setting.field.label.len() + 1);
+        let label_width = labels.max().unwrap_or(0);
+        let mut line = field.line(theme, label_width, width.saturating_sub(2), focused);
+        line.spans.insert(0, "  ".into());
+        line
     }
 }

@@ -43,7 +43,7 @@ impl AddonsPage {
 pub fn enabled<'a>(ctx: &'a Context, pool: &PoolName) -> Vec<AddonRow<'a>> {
     let snapshot = &ctx.status.snapshot;
     let pool = snapshot.fleet.pools.get(pool);
-    pool.map_or_else(Vec::new, |it| addons::rows(snapshot, it, ctx.now))
+    pool.map_or_else(Vec::new, |pool| addons::rows(snapshot, pool, ctx.now))
 }
 
 impl Screen for AddonsPage {
@@ -65,11 +65,13 @@ impl Screen for AddonsPage {
     fn refresh(&mut self, ctx: &mut Context) {
         let mut names: Vec<_> = enabled(ctx, &self.pool)
             .iter()
-            .map(|it| it.name.clone())
+            .map(|row| row.name.clone())
             .collect();
         let catalog = ctx.status.snapshot.fleet.addons.all();
-        let others: Vec<_> = catalog.filter(|it| !names.contains(&it.name)).collect();
-        names.extend(others.iter().map(|it| it.name.clone()));
+        let others: Vec<_> = catalog
+            .filter(|addon| !names.contains(&addon.name))
+            .collect();
+        names.extend(others.iter().map(|addon| addon.name.clone()));
         self.table.set_rows(names);
     }
 
@@ -86,9 +88,11 @@ impl Screen for AddonsPage {
     }
 
     fn view(&mut self, ctx: &Context, mut area: Rect, buf: &mut Buffer) {
-        let (theme, catalog) = (ctx.theme(), &ctx.status.snapshot.fleet.addons);
+        let theme = ctx.theme();
+        let catalog = &ctx.status.snapshot.fleet.addons;
         let rows = enabled(ctx, &self.pool);
-        let find = |name: &AddonName| rows.iter().find(|it| it.name == name);
+        let find = |name: &AddonName| rows.iter().find(|row| row.name == name);
+
         let columns = [
             Column::text("NAME", 15).grow(24),
             Column::text("STATE", 12),
@@ -96,6 +100,7 @@ impl Screen for AddonsPage {
             Column::text("SUPPORT", 10).from(60),
             Column::text("DESCRIPTION", 20).grow(200).from(76),
         ];
+
         let height = self.table.height().min(area.height * 3 / 5);
         self.table.render(
             theme,
@@ -104,47 +109,59 @@ impl Screen for AddonsPage {
             take_top(&mut area, height),
             buf,
             |name, _| {
-                let (row, definition) = (find(name), catalog.get(name));
+                let row = find(name);
+                let definition = catalog.get(name);
                 let state = row.map_or_else(
                     || theme.muted("  disabled"),
-                    |it| theme.badge(it.state.health(), &it.state.to_string()),
+                    |row| theme.badge(row.state.health(), &row.state.to_string()),
                 );
-                let version = row.map(|it| &it.installed.version);
+                let version = row.map(|row| &row.installed.version);
+
                 Some(vec![
                     name.to_string().into(),
                     state.into(),
-                    or_dash(version.or(definition.map(|it| &it.version))).into(),
+                    or_dash(version.or(definition.map(|addon| &addon.version))).into(),
                     theme
-                        .muted(or_dash(definition.map(|it| catalog.support(it))))
+                        .muted(or_dash(definition.map(|addon| catalog.support(addon))))
                         .into(),
-                    Line::from(or_dash(definition.map(|it| &it.description))),
+                    Line::from(or_dash(definition.map(|addon| &addon.description))),
                 ])
             },
         );
+
         let Some(name) = self.table.selected() else {
             return;
         };
         let mut text = Paragraphs::new(theme, area.width - PANEL_MARGIN);
-        if let Some(row) = find(name) {
-            for problem in row.problems {
-                text.finding(row.state.health(), &format::sentence(problem));
-            }
-            if let Some(version) = row.upgrade(&ctx.status.snapshot) {
-                text.plain(&format!(
-                    "Can be upgraded to the current definition of {version}."
-                ));
-            }
-        }
-        if let Some(definition) = catalog.get(name) {
-            text.plain(&definition.description);
-            for (key, spec) in &definition.settings {
-                let value = find(name).and_then(|it| it.installed.settings.get(key));
-                let value = value.or(spec.default.as_ref()).map(String::as_str);
-                let value = value.map_or("required", |it| if it.is_empty() { "none" } else { it });
-                text.hanging(theme.muted(format!("{key:18}")), value, Style::new());
-            }
-        }
+        describe(ctx, name, find(name), &mut text);
         let inner = render_panel(panel(theme, name.to_string()), area, buf);
         render_lines(text.lines, inner, buf);
+    }
+}
+
+/// Adds an add-on's problems, description and settings. `enabled` is its state in the pool.
+fn describe(ctx: &Context, name: &AddonName, enabled: Option<&AddonRow>, text: &mut Paragraphs) {
+    if let Some(row) = enabled {
+        for problem in row.problems {
+            text.finding(row.state.health(), &format::sentence(problem));
+        }
+        if let Some(version) = row.upgrade(&ctx.status.snapshot) {
+            text.plain(&format!(
+                "Can be upgraded to the current definition of {version}."
+            ));
+        }
+    }
+
+    if let Some(definition) = ctx.status.snapshot.fleet.addons.get(name) {
+        text.plain(&definition.description);
+        for (key, spec) in &definition.settings {
+            let installed = enabled.and_then(|row| row.installed.settings.get(key));
+            let value = match installed.or(spec.default.as_ref()).map(String::as_str) {
+                None => "required",
+                Some("") => "none",
+                Some(value) => value,
+            };
+            text.hanging(ctx.theme().muted(format!("{key:18}")), value, Style::new());
+        }
     }
 }

@@ -17,6 +17,7 @@ use super::{
     pool::{self, PoolPage},
     run::RunPage,
     server::{self, ServerPage},
+    usage::{ChartDetail, MIN_CHART_HEIGHT},
 };
 use crate::{
     Subscription,
@@ -26,7 +27,7 @@ use crate::{
     widgets::{
         PANEL_MARGIN, cells,
         input::Filter,
-        panel, render_lines, render_panel,
+        panel, render_text_panel,
         table::{Column, KeyedTable},
         take_bottom,
         text::Paragraphs,
@@ -43,6 +44,67 @@ impl AlertList {
     fn selected<'a>(&self, ctx: &'a Context) -> Option<&'a Alert> {
         ctx.status.alert(self.table.selected()?)
     }
+
+    /// Returns an alert's message, the next action and any acknowledgement.
+    fn describe<'a>(&self, ctx: &'a Context, alert: &Alert, width: u16) -> Paragraphs<'a> {
+        let theme = ctx.theme();
+        let mut text = Paragraphs::new(theme, width);
+        text.finding(alert.health, &format::sentence(&alert.message));
+        text.hanging(theme.muted("→ "), &ctx.hint(&alert.hint), Style::new());
+
+        if let Some(remedy) = self.remedies(ctx).first()
+            && !ctx.settings.read_only
+        {
+            let key = Span::styled(ctx.key(Command::Fix) + " ", theme.accent);
+            text.hanging(key, &format!("reviews {remedy}"), theme.strong);
+        }
+
+        if let Some(note) = &alert.acknowledged {
+            text.styled(
+                &format!(
+                    "Acknowledged by {} until {}: {}",
+                    note.by,
+                    ctx.time(note.until),
+                    note.reason
+                ),
+                theme.dim,
+            );
+        }
+        text
+    }
+
+    /// Draws the selected alert and the charts of its subject, in rows taken from the end of `area`.
+    fn render_details(&self, ctx: &Context, alert: &Alert, area: &mut Rect, buf: &mut Buffer) {
+        let text = self.describe(ctx, alert, area.width - PANEL_MARGIN);
+        let lines = text.limit(usize::from(area.height / 2));
+        let height = cells(lines.len()).max(3) + 2;
+
+        // The charts get only the rows that neither the text nor the table needs.
+        let unused = area
+            .height
+            .saturating_sub(height + self.table.height())
+            .min(area.height / 2);
+        let charts = match &alert.target {
+            AlertTarget::Pool(name) => ctx
+                .status
+                .pool(name)
+                .map(|row| pool::charts(row, ChartDetail::Compact)),
+            AlertTarget::Server(name) => ctx
+                .status
+                .server(name)
+                .map(|row| server::charts(ctx, row, ChartDetail::Compact)),
+            _ => None,
+        };
+
+        if let Some(charts) = charts
+            && unused >= MIN_CHART_HEIGHT
+        {
+            charts.render(ctx, take_bottom(area, unused), buf);
+        }
+
+        let block = panel(ctx.theme(), alert.id.to_string());
+        render_text_panel(block, lines, take_bottom(area, height), buf);
+    }
 }
 
 impl Screen for AlertList {
@@ -50,6 +112,7 @@ impl Screen for AlertList {
         if self.table.selected().is_none() {
             return vec![(Command::Filter, "filter")];
         }
+
         let has_server = self.selected(ctx).is_some_and(|alert| {
             crate::logs::subject(ctx, &Target::Alert(alert.id.clone())).is_some()
         });
@@ -60,6 +123,7 @@ impl Screen for AlertList {
             (Command::Filter, "filter"),
             (Command::Copy, "copy"),
         ];
+
         if has_server {
             hints.insert(0, (Command::Log, "logs"));
             hints.insert(4, (Command::Shell, "shell"));
@@ -87,23 +151,30 @@ impl Screen for AlertList {
     }
 
     fn refresh(&mut self, ctx: &mut Context) {
-        let alerts = ctx.status.alerts.iter().filter(|it| {
+        let alerts = ctx.status.alerts.iter().filter(|alert| {
             self.filter
-                .matches(&[it.id.as_str(), &it.message, it.severity().as_str()])
+                .matches(&[alert.id.as_str(), &alert.message, alert.severity().as_str()])
         });
+
         let selected = self.table.selected().cloned();
-        self.table.set_rows(alerts.map(|it| it.id.clone()));
+        self.table.set_rows(alerts.map(|alert| alert.id.clone()));
         if self.table.selected().is_none() {
             self.table.on_command(Command::Top);
         }
+
         // The notice explains why the cursor moved. Every action names its alert before it applies.
-        if let Some(id) = selected.filter(|it| ctx.status.alert(it).is_none()) {
+        if let Some(id) = selected
+            && ctx.status.alert(&id).is_none()
+        {
             ctx.notify(Health::Ok, &format!("The alert {id} has cleared."));
         }
     }
 
     fn on_command(&mut self, ctx: &mut Context, command: Command) -> bool {
-        match (command, self.selected(ctx).map(|it| it.target.clone())) {
+        match (
+            command,
+            self.selected(ctx).map(|alert| alert.target.clone()),
+        ) {
             (Command::Open, Some(AlertTarget::Pool(name))) => ctx.push(PoolPage::new(name)),
             (Command::Open, Some(AlertTarget::Server(name))) => ctx.push(ServerPage::new(name)),
             (Command::Open, Some(AlertTarget::Run(id))) => ctx.push(RunPage::new(id)),
@@ -119,60 +190,16 @@ impl Screen for AlertList {
     fn view(&mut self, ctx: &Context, mut area: Rect, buf: &mut Buffer) {
         let theme = ctx.theme();
         if let Some(alert) = self.selected(ctx) {
-            let mut text = Paragraphs::new(theme, area.width - PANEL_MARGIN);
-            text.finding(alert.health, &format::sentence(&alert.message));
-            text.hanging(theme.muted("→ "), &ctx.hint(&alert.hint), Style::new());
-            if let Some(remedy) = self
-                .remedies(ctx)
-                .first()
-                .filter(|_| !ctx.settings.read_only)
-            {
-                let key = Span::styled(ctx.key(Command::Fix) + " ", theme.accent);
-                text.hanging(key, &format!("reviews {remedy}"), theme.strong);
-            }
-            if let Some(note) = &alert.acknowledged {
-                text.styled(
-                    &format!(
-                        "Acknowledged by {} until {}: {}",
-                        note.by,
-                        ctx.time(note.until),
-                        note.reason
-                    ),
-                    theme.dim,
-                );
-            }
-            let lines = text.limit(usize::from(area.height / 2));
-            let height = cells(lines.len()).max(3) + 2;
-            let unused = area
-                .height
-                .saturating_sub(height + self.table.height())
-                .min(area.height / 2);
-            let charts = match &alert.target {
-                AlertTarget::Pool(name) => {
-                    ctx.status.pool(name).map(|row| pool::charts(row, false))
-                }
-                AlertTarget::Server(name) => ctx
-                    .status
-                    .server(name)
-                    .map(|row| server::charts(ctx, row, false)),
-                _ => None,
-            };
-            if let Some(charts) = charts.filter(|_| unused >= 6) {
-                charts.render(ctx, take_bottom(&mut area, unused), buf);
-            }
-            let below = take_bottom(&mut area, height);
-            render_lines(
-                lines,
-                render_panel(panel(theme, alert.id.to_string()), below, buf),
-                buf,
-            );
+            self.render_details(ctx, alert, &mut area, buf);
         }
+
         let columns = [
             Column::text("SUBJECT", ctx.status.name_width.max(8)),
             Column::text("SEVERITY", 10),
             Column::text("SINCE", 12).from(100),
             Column::text("ALERT", 20).grow(500),
         ];
+
         self.table.render(
             theme,
             panel(theme, "Alerts"),
@@ -188,6 +215,7 @@ impl Screen for AlertList {
                         Style::new(),
                     ),
                 };
+
                 Some(vec![
                     alert.subject.clone().into(),
                     severity.into(),

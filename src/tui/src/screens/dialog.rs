@@ -20,12 +20,17 @@ use crate::{
     context::Context,
     keymap::Command,
     widgets::{
-        PANEL_MARGIN, cells,
+        Direction, PANEL_MARGIN, cells,
         field::{Field, FieldNames},
-        panel, popup, render_lines, render_panel,
+        panel, popup, render_text_panel,
         text::Paragraphs,
     },
 };
+
+const MAX_WIDTH: u16 = 72;
+
+/// The rows that the fields leave for the text, the help and an error.
+const RESERVED_ROWS: usize = 11;
 
 /// What a completed dialog leads to.
 pub enum Outcome {
@@ -45,7 +50,15 @@ impl From<CommandKind> for Outcome {
 
 /// Receives the values of the fields once each of them is valid.
 type Complete = dyn Fn(&Context, &[&str]) -> Result<Outcome, Diagnostic>;
+
+/// Builds the text of a dialog from the current fleet status.
 type Describe = dyn Fn(&Context) -> String;
+
+struct FormError {
+    /// The index of the invalid field, or `None` for an error of the whole form.
+    field: Option<usize>,
+    error: Diagnostic,
+}
 
 /// A modal form or confirmation. Enter submits a form once its required fields are filled. A dialog
 /// without fields needs the confirmation key.
@@ -60,12 +73,12 @@ pub struct Dialog {
     /// Text that must be typed, not pasted, into the only field to confirm.
     typed: Option<String>,
     focus: usize,
-    /// The first visible line of the text, and how many lines fit if not all do.
+    /// The first visible line of the text.
     scroll: usize,
+    /// How many lines of the text fit, or `None` if all do.
     page: Option<usize>,
     complete: Box<Complete>,
-    /// Validation errors, each with the index of its field or `None` for the whole form.
-    errors: Vec<(Option<usize>, Diagnostic)>,
+    errors: Vec<FormError>,
 }
 
 impl Dialog {
@@ -95,48 +108,29 @@ impl Dialog {
     pub fn command(ctx: &Context, title: String, text: &'static str, command: CommandKind) -> Self {
         let current = preview(&ctx.status.snapshot, &command, ctx.now).unwrap_or_default();
         let typed = current.required_name().map(|(name, _)| name.to_owned());
-        let (submission, previewed) = (command.clone().typed(typed.clone()), command.clone());
+        let submission = command.clone().typed(typed.clone());
         let submit =
             move |_: &Context, _: &[&str]| Ok(Outcome::Apply(Effect::Submit(submission.clone())));
-        let dialog = Self::new(title, "", submit).describe(move |ctx| {
-            let lines = match preview(&ctx.status.snapshot, &command, ctx.now) {
-                Ok(it) => it
-                    .warnings
-                    .iter()
-                    .map(|it| format!("Warning: {it}"))
-                    .chain(it.details)
-                    .collect(),
-                Err(error) => vec![format!("Warning: {error}")],
-            };
-            format!("{text}\n{}", lines.join("\n")).trim().to_owned()
-        });
-        let dialog = Self {
-            command: Some(previewed),
-            ..dialog
-        };
-        match typed {
-            Some(name) => Self {
-                typed: Some(name),
-                ..dialog.field(Field::text("", ""))
-            },
-            None => dialog,
+
+        let mut dialog = Self::new(title, "", submit);
+        dialog.command = Some(command.clone());
+        dialog.describe = Some(Box::new(move |ctx| preview_text(ctx, text, &command)));
+        if typed.is_some() {
+            dialog.typed = typed;
+            dialog.fields.push(Field::text("", ""));
         }
+        dialog
     }
 
     /// Returns a dialog that only shows why a command is not possible.
     pub fn refusal(title: String, error: Diagnostic) -> Self {
-        let errors = vec![(None, error.clone())];
+        let errors = vec![FormError {
+            field: None,
+            error: error.clone(),
+        }];
         Self {
             errors,
             ..Self::new(title, "", move |_, _| Err(error.clone()))
-        }
-    }
-
-    /// Replaces the text with one that follows the fleet status.
-    fn describe(self, describe: impl Fn(&Context) -> String + 'static) -> Self {
-        Self {
-            describe: Some(Box::new(describe)),
-            ..self
         }
     }
 
@@ -151,13 +145,15 @@ impl Dialog {
     }
 
     /// Returns the command that first finishes the current servers, if this dialog pauses a run that has any.
-    fn later_pause(&self, ctx: &Context) -> Option<SuggestedCommand> {
+    fn pause_after_server(&self, ctx: &Context) -> Option<SuggestedCommand> {
         let Some(CommandKind::Pause(id)) = self.command else {
             return None;
         };
-        ctx.status
-            .run(id)
-            .filter(|run| run.rollback.is_none() && !run.current_servers().is_empty())?;
+        let run = ctx.status.run(id)?;
+        if run.rollback.is_some() || run.current_servers().is_empty() {
+            return None;
+        }
+
         suggest!("run pause", "{id} --after-server")
             .remedies()
             .first()
@@ -169,17 +165,35 @@ impl Dialog {
         (self.focus + 1..self.fields.len()).find(|index| self.fields[*index].is_missing())
     }
 
+    fn add_error(&mut self, field: Option<usize>, error: Diagnostic) {
+        self.errors.push(FormError { field, error });
+    }
+
+    /// Returns the errors of the field with this index, or those of the whole form for `None`.
+    fn errors_at(&self, field: Option<usize>) -> impl Iterator<Item = &Diagnostic> {
+        self.errors
+            .iter()
+            .filter(move |invalid| invalid.field == field)
+            .map(|invalid| &invalid.error)
+    }
+
     /// Completes the dialog, or shows all errors and focuses the first field that has one.
     fn submit(&mut self, ctx: &mut Context) {
-        let fields = self.fields.iter().enumerate();
-        let errors = fields.filter_map(|(index, field)| Some((Some(index), field.error()?)));
-        self.errors = errors.collect();
-        let values: Vec<_> = self.fields.iter().map(Field::value).collect();
-        if let Some(typed) = self.typed.as_ref().filter(|it| values.first() != Some(*it)) {
-            let hint = format!("type `{typed}` exactly");
-            self.errors
-                .push((None, Diagnostic::invalid_input("not confirmed", hint)));
+        self.errors.clear();
+        for index in 0..self.fields.len() {
+            if let Some(error) = self.fields[index].error() {
+                self.add_error(Some(index), error);
+            }
         }
+
+        let values: Vec<_> = self.fields.iter().map(Field::value).collect();
+        if let Some(typed) = &self.typed
+            && values.first() != Some(typed)
+        {
+            let hint = format!("type `{typed}` exactly");
+            self.add_error(None, Diagnostic::invalid_input("not confirmed", hint));
+        }
+
         if self.errors.is_empty() {
             let values: Vec<_> = values.iter().map(String::as_str).collect();
             match (self.complete)(ctx, &values) {
@@ -188,11 +202,14 @@ impl Dialog {
                     ctx.push(Review::new(*request).naming(self.names.clone()));
                 }
                 Ok(Outcome::Confirm(dialog)) => ctx.push(dialog.naming(self.names.clone())),
-                Ok(Outcome::Invalid(field, error)) => self.errors.push((field, error)),
-                Err(error) => self.errors.push((None, error)),
+                Ok(Outcome::Invalid(field, error)) => self.add_error(field, error),
+                Err(error) => self.add_error(None, error),
             }
         }
-        self.focus = self.errors.iter().find_map(|it| it.0).unwrap_or(self.focus);
+
+        if let Some(index) = self.errors.iter().find_map(|invalid| invalid.field) {
+            self.focus = index;
+        }
     }
 
     /// Adds the fields and their errors in at most `rows` lines, scrolled to the focus.
@@ -201,15 +218,16 @@ impl Dialog {
         let label_width = self
             .fields
             .iter()
-            .map(|it| it.label.len() + 1)
+            .map(|field| field.label.len() + 1)
             .max()
             .unwrap_or(0);
+
         let mut text = Paragraphs::new(theme, form.width);
         let mut focused = 0..0;
         for (index, field) in self.fields.iter().enumerate() {
             let start = text.lines.len();
             text.line(field.line(theme, label_width, form.width.into(), index == self.focus));
-            for (_, error) in self.errors.iter().filter(|it| it.0 == Some(index)) {
+            for error in self.errors_at(Some(index)) {
                 let error = self.names.error(error);
                 let hint = error.hint.as_deref().map(|hint| format!("; {hint}"));
                 let message = error.summary() + &hint.unwrap_or_default();
@@ -219,10 +237,13 @@ impl Dialog {
                 focused = start..text.lines.len();
             }
         }
+
+        // Scroll to the last error of the focused field, but never past the field itself.
         let is_cut = text.lines.len() > rows;
         let first = focused.end.saturating_sub(rows).min(focused.start);
         form.lines
             .extend(text.lines.into_iter().skip(first).take(rows));
+
         if is_cut {
             let position = format!("field {} of {}", self.focus + 1, self.fields.len());
             let errors = match self.errors.len() {
@@ -235,6 +256,54 @@ impl Dialog {
             ]);
         }
     }
+
+    /// Returns everything below the text: the fields, their help, the prompt and the errors.
+    fn form_lines(&self, ctx: &Context, width: u16, height: u16) -> Vec<Line<'static>> {
+        let theme = ctx.theme();
+        let mut form = Paragraphs::new(theme, width);
+        form.line("");
+        if let Some(typed) = &self.typed {
+            form.styled(&format!("Type `{typed}` to confirm:"), theme.strong);
+        }
+
+        let rows = usize::from(height).saturating_sub(RESERVED_ROWS).max(3);
+        self.field_lines(ctx, rows, &mut form);
+
+        if self.fields.iter().any(|field| !field.help.is_empty()) {
+            // A constant height keeps the fields in place while the focus moves.
+            let end = form.lines.len() + 3;
+            form.line("");
+            form.styled(&self.names.text(&self.fields[self.focus].help), theme.dim);
+            form.lines
+                .resize(end.max(form.lines.len()), Line::default());
+        }
+
+        if self.fields.is_empty() && self.errors.is_empty() {
+            form.line(vec![
+                "Press ".into(),
+                Span::styled(ctx.key(Command::Confirm), theme.accent),
+                " to confirm.".into(),
+            ]);
+        }
+        for error in self.errors_at(None) {
+            form.error(Health::Down, &self.names.error(error));
+        }
+        form.lines
+    }
+}
+
+/// Returns `text`, followed by the current preview of `command` or the reason why it is refused.
+fn preview_text(ctx: &Context, text: &str, command: &CommandKind) -> String {
+    let lines = match preview(&ctx.status.snapshot, command, ctx.now) {
+        Ok(current) => current
+            .warnings
+            .iter()
+            .map(|warning| format!("Warning: {warning}"))
+            .chain(current.details)
+            .collect(),
+        Err(error) => vec![format!("Warning: {error}")],
+    };
+    format!("{text}\n{}", lines.join("\n")).trim().to_owned()
 }
 
 impl Screen for Dialog {
@@ -249,18 +318,21 @@ impl Screen for Dialog {
             (_, None) => vec![(Command::Open, "submit"), (Command::Next, "next field")],
             (_, Some(_)) => vec![(Command::Open, ""), (Command::Next, "next field")],
         };
-        hints.extend(
-            self.later_pause(ctx)
-                .map(|_| (Command::Fix, "finish the server first")),
-        );
-        let choice = self.fields.get(self.focus).and_then(Field::as_choice);
-        hints.extend(choice.map(|it| {
-            (
-                Command::Mark,
-                if it.is_multiple() { "toggle" } else { "change" },
-            )
-        }));
-        hints.extend(self.page.map(|_| (Command::PageDown, "scroll")));
+
+        if self.pause_after_server(ctx).is_some() {
+            hints.push((Command::Fix, "finish the server first"));
+        }
+        if let Some(choice) = self.fields.get(self.focus).and_then(Field::as_choice) {
+            let label = if choice.is_multiple() {
+                "toggle"
+            } else {
+                "change"
+            };
+            hints.push((Command::Mark, label));
+        }
+        if self.page.is_some() {
+            hints.push((Command::PageDown, "scroll"));
+        }
         hints
     }
 
@@ -269,39 +341,51 @@ impl Screen for Dialog {
             .command
             .as_ref()
             .and_then(|command| preview(&ctx.status.snapshot, command, ctx.now).err());
-        let errors = self.errors.iter().map(|(_, error)| error).chain(&refusal);
+        let errors = self
+            .errors
+            .iter()
+            .map(|invalid| &invalid.error)
+            .chain(&refusal);
         errors
             .flat_map(Diagnostic::remedies)
             .cloned()
-            .chain(self.later_pause(ctx))
+            .chain(self.pause_after_server(ctx))
             .collect()
     }
 
     fn refresh(&mut self, ctx: &mut Context) {
-        if let Some(text) = self
-            .describe
-            .as_ref()
-            .map(|describe| describe(ctx))
-            .filter(|it| *it != self.text)
-        {
+        let Some(describe) = &self.describe else {
+            return;
+        };
+
+        // A key that is already in flight must not confirm text that the operator has not seen.
+        let text = describe(ctx);
+        if text != self.text {
             self.text = text;
             ctx.restart_guard();
         }
     }
 
     fn on_text(&mut self, _: &mut Context, event: &Event) -> bool {
-        let is_allowed = self.typed.is_none() || !matches!(event, Event::Paste(_));
-        let field = self.fields.get_mut(self.focus);
-        let edited = is_allowed && field.is_some_and(|it| it.edit(event));
-        if edited {
-            self.errors
-                .retain(|(field, _)| field.is_some_and(|field| field != self.focus));
+        if self.typed.is_some() && matches!(event, Event::Paste(_)) {
+            return false;
         }
-        edited
+        let Some(field) = self.fields.get_mut(self.focus) else {
+            return false;
+        };
+        if !field.edit(event) {
+            return false;
+        }
+
+        // The edit may have fixed the errors of this field and those of the whole form.
+        self.errors
+            .retain(|invalid| invalid.field.is_some_and(|field| field != self.focus));
+        true
     }
 
     fn on_command(&mut self, ctx: &mut Context, command: Command) -> bool {
         match (command, self.fields.len()) {
+            // Enter may have opened this dialog, so a repeated Enter must not confirm it.
             (Command::Open, 0) => {
                 ctx.warn(&format!("Press {} to confirm.", ctx.key(Command::Confirm)));
             }
@@ -313,11 +397,14 @@ impl Screen for Dialog {
             (Command::PageUp, _) => {
                 self.scroll = self.scroll.saturating_sub(self.page.unwrap_or(0));
             }
+            // Up and Down scroll the text if there is no other field to move to.
             (Command::Down, 0 | 1) => self.scroll += 1,
             (Command::Up, 0 | 1) => self.scroll = self.scroll.saturating_sub(1),
-            (Command::Next | Command::Down, count @ 1..) => self.focus = (self.focus + 1) % count,
+            (Command::Next | Command::Down, count @ 1..) => {
+                self.focus = Direction::Forward.step(self.focus, count);
+            }
             (Command::Previous | Command::Up, count @ 1..) => {
-                self.focus = (self.focus + count - 1) % count;
+                self.focus = Direction::Backward.step(self.focus, count);
             }
             _ => return false,
         }
@@ -331,58 +418,26 @@ impl Screen for Dialog {
     }
 
     fn on_rejected(&mut self, _: &mut Context, error: Diagnostic) {
-        self.errors = vec![(None, error)];
+        self.errors = vec![FormError { field: None, error }];
     }
 
     fn view(&mut self, ctx: &Context, area: Rect, buf: &mut Buffer) {
         let theme = ctx.theme();
-        let width = area.width.min(72);
-        let mut form = Paragraphs::new(theme, width - PANEL_MARGIN);
-        form.line("");
-        if let Some(typed) = &self.typed {
-            form.styled(&format!("Type `{typed}` to confirm:"), theme.strong);
-        }
-        // Leave room for the text, the help and an error.
-        self.field_lines(
-            ctx,
-            usize::from(area.height).saturating_sub(11).max(3),
-            &mut form,
-        );
-        if self.fields.iter().any(|it| !it.help.is_empty()) {
-            // A constant height keeps the fields in place while the focus moves.
-            let end = form.lines.len() + 3;
-            form.line("");
-            form.styled(&self.names.text(&self.fields[self.focus].help), theme.dim);
-            form.lines
-                .resize(end.max(form.lines.len()), Line::default());
-        }
-        if self.fields.is_empty() && self.errors.is_empty() {
-            form.line(vec![
-                "Press ".into(),
-                Span::styled(ctx.key(Command::Confirm), theme.accent),
-                " to confirm.".into(),
-            ]);
-        }
-        for (_, error) in self.errors.iter().filter(|it| it.0.is_none()) {
-            form.error(Health::Down, &self.names.error(error));
-        }
-        let mut text = Paragraphs::new(theme, form.width);
+        let width = area.width.min(MAX_WIDTH);
+        let form = self.form_lines(ctx, width - PANEL_MARGIN, area.height);
+
+        // The text scrolls in the rows that the form leaves.
+        let mut text = Paragraphs::new(theme, width - PANEL_MARGIN);
         text.plain(&ctx.hint(&self.names.text(&self.text)));
-        let rows = usize::from(area.height).saturating_sub(form.lines.len() + 2);
+        let rows = usize::from(area.height).saturating_sub(form.len() + 2);
         self.page = (text.lines.len() > rows).then_some(rows.saturating_sub(1));
         self.scroll = self.scroll.min(text.lines.len().saturating_sub(rows));
         text.lines.drain(..self.scroll);
+
         let mut lines = text.limit(rows);
-        lines.extend(form.lines);
+        lines.extend(form);
         let area = popup(area, width, cells(lines.len()) + 2, buf);
-        render_lines(
-            lines,
-            render_panel(
-                panel(theme, self.title.clone()).border_style(theme.accent),
-                area,
-                buf,
-            ),
-            buf,
-        );
+        let block = panel(theme, self.title.clone()).border_style(theme.accent);
+        render_text_panel(block, lines, area, buf);
     }
 }

@@ -55,16 +55,18 @@ impl Screen for EnableReview {
     }
 
     fn hints(&self, _: &Context) -> Vec<KeyHint> {
-        self.writable()
-            .map(|_| (Command::Confirm, "write the file"))
-            .into_iter()
-            .chain([(Command::Copy, "copy")])
-            .collect()
+        let mut hints = Vec::new();
+        if self.writable().is_some() {
+            hints.push((Command::Confirm, "write the file"));
+        }
+        hints.push((Command::Copy, "copy"));
+        hints
     }
 
     fn refresh(&mut self, ctx: &mut Context) {
         if self.ticket.is_none() {
-            let ticket = *self.ticket.insert(ctx.ticket());
+            let ticket = ctx.ticket();
+            self.ticket = Some(ticket);
             ctx.emit(Effect::PreviewEnable(ticket, self.names.clone()));
         }
     }
@@ -80,7 +82,7 @@ impl Screen for EnableReview {
 
     fn on_command(&mut self, ctx: &mut Context, command: Command) -> bool {
         match (command, &self.file) {
-            (Command::Confirm, Some(Ok(file))) if self.writable().is_some() => {
+            (Command::Confirm, Some(Ok(file))) => {
                 ctx.confirm(Effect::Enable(self.names.clone(), file.clone()));
             }
             (Command::Copy, Some(Ok(file))) => _ = ctx.emit(Effect::Copy(file.text.clone())),
@@ -95,6 +97,7 @@ impl Screen for EnableReview {
         for reason in &self.left_out {
             text.finding(Health::Degraded, reason);
         }
+
         let mut content = Paragraphs::new(ctx.theme(), text.width);
         match &self.file {
             None => text.finding(Health::Changing, "Reading the inventory…"),
@@ -110,6 +113,7 @@ impl Screen for EnableReview {
                         edited.display()
                     ));
                 }
+
                 let verb = if file.previous.is_some() {
                     "replaces"
                 } else {
@@ -119,11 +123,13 @@ impl Screen for EnableReview {
                     "This {verb} {}. Your own files are not changed.",
                     file.file.display()
                 ));
+
                 content
                     .lines
                     .extend(file.text.lines().map(|line| line.to_owned().into()));
             }
         }
+
         let title = format!("Enable {}", format::count(self.names.len(), "server"));
         self.scroll.render(
             ctx.theme(),
@@ -139,6 +145,7 @@ pub fn setup_tasks() -> TextPage {
     TextPage::new("Access problems", |ctx, text, _| {
         let strong = ctx.theme().strong;
         let tasks = SetupTasks::new(&ctx.status, &onboarding_rows(&ctx.status, ctx.now));
+
         if let Some(command) = tasks.trust_command() {
             text.plain("Compare each fingerprint with this output on the server's console:");
             text.styled("ssh-keygen -lf /etc/ssh/ssh_host_ed25519_key.pub", strong);
@@ -151,6 +158,7 @@ pub fn setup_tasks() -> TextPage {
             text.styled(&ctx.hint(&format!("Then run `{command}`.")), strong);
         }
         let mut sections = vec![text.section("Unknown host keys")];
+
         if !tasks.changed_keys.is_empty() {
             text.finding(
                 Health::Down,
@@ -161,6 +169,7 @@ pub fn setup_tasks() -> TextPage {
             );
         }
         sections.push(text.section("Changed host keys"));
+
         for (line, servers) in &tasks.sudoers {
             text.plain(&format!(
                 "On {}, add this with `visudo -f /etc/sudoers.d/pooldeck`:",
@@ -169,6 +178,7 @@ pub fn setup_tasks() -> TextPage {
             text.styled(line, strong);
         }
         sections.push(text.section("Passwordless sudo"));
+
         text.plain(&if tasks.not_probed.is_empty() {
             "None.".to_owned()
         } else {

@@ -3,7 +3,11 @@
 use ratatui::text::{Line, Span};
 
 use super::text_page::TextPage;
-use crate::keymap::Command;
+use crate::{
+    context::Context,
+    keymap::Command,
+    widgets::{input::Filter, text::Paragraphs},
+};
 
 pub const TITLE: &str = "Help";
 
@@ -60,6 +64,7 @@ const TERMS: [(&str, &str); 14] = [
 pub fn page(current: Vec<super::KeyHint>) -> TextPage {
     TextPage::new(TITLE, move |ctx, text, filter| {
         let theme = ctx.theme();
+
         for (command, _) in current
             .iter()
             .filter(|(command, _)| filter.matches(&[command.name(), command.help()]))
@@ -70,6 +75,7 @@ pub fn page(current: Vec<super::KeyHint>) -> TextPage {
             ]);
         }
         let here = text.section("Keys on this page");
+
         for (term, meaning) in TERMS
             .into_iter()
             .filter(|(term, meaning)| filter.matches(&[term, meaning]))
@@ -78,30 +84,37 @@ pub fn page(current: Vec<super::KeyHint>) -> TextPage {
         }
         let terms = text.section("Terms");
 
-        let commands: Vec<_> = Command::ALL
-            .iter()
-            .filter(|it| filter.matches(&[it.name(), it.help()]))
-            .collect();
-        let rows = commands
-            .len()
-            .div_ceil((text.width / COLUMN_WIDTH).clamp(1, 3).into());
-        text.lines = vec![Line::default(); rows];
-        for (index, command) in commands.into_iter().enumerate() {
-            let keys: Vec<String> = ctx
-                .settings
-                .keys
-                .keys(*command)
-                .map(|key| key.to_string())
-                .collect();
-            let line = &mut text.lines[index % rows];
-            line.extend([
-                Span::styled(format!("{:11} ", keys.join(" ")), theme.accent),
-                format!("{:42}", command.help()).into(),
-            ]);
-            line.extend(
-                (text.width >= COLUMN_WIDTH).then(|| theme.muted(format!("{:20}", command.name()))),
-            );
-        }
+        list_all_keys(ctx, filter, text);
         vec![here, terms, text.section("All keys")]
     })
+}
+
+/// Fills `text` with the commands that match `filter`, in up to three columns that read downwards.
+fn list_all_keys(ctx: &Context, filter: &Filter, text: &mut Paragraphs) {
+    let theme = ctx.theme();
+    let commands: Vec<_> = Command::ALL
+        .iter()
+        .filter(|command| filter.matches(&[command.name(), command.help()]))
+        .collect();
+    let rows = commands
+        .len()
+        .div_ceil((text.width / COLUMN_WIDTH).clamp(1, 3).into());
+    text.lines = vec![Line::default(); rows];
+
+    for (index, command) in commands.into_iter().enumerate() {
+        let keys: Vec<String> = ctx
+            .settings
+            .keys
+            .keys(*command)
+            .map(|key| key.to_string())
+            .collect();
+        let line = &mut text.lines[index % rows];
+        line.extend([
+            Span::styled(format!("{:11} ", keys.join(" ")), theme.accent),
+            format!("{:42}", command.help()).into(),
+        ]);
+        if text.width >= COLUMN_WIDTH {
+            line.push_span(theme.muted(format!("{:20}", command.name())));
+        }
+    }
 }

@@ -32,9 +32,19 @@ pub struct HistoryList {
 /// Returns the entries of the row with this key, which is that of its oldest entry.
 fn row<'a>(ctx: &'a Context, rows: &[Vec<usize>], key: &TimelineKey) -> Vec<&'a TimelineEntry> {
     let entry = |index: &usize| ctx.status.timeline.get(*index);
-    let has_key = |row: &&Vec<usize>| row.last().and_then(entry).is_some_and(|it| it.key == *key);
-    let found = rows.iter().find(has_key);
-    found.into_iter().flatten().filter_map(entry).collect()
+    for row in rows {
+        if let Some(oldest) = row.last().and_then(entry)
+            && oldest.key == *key
+        {
+            return row.iter().filter_map(entry).collect();
+        }
+    }
+    Vec::new()
+}
+
+/// Returns the index of `entry` by a binary search of `timeline`, which is sorted newest first.
+fn position(timeline: &[TimelineEntry], entry: &TimelineEntry) -> usize {
+    timeline.partition_point(|other| (other.at, &other.key) > (entry.at, &entry.key))
 }
 
 impl Screen for HistoryList {
@@ -48,32 +58,32 @@ impl Screen for HistoryList {
 
     fn refresh(&mut self, ctx: &mut Context) {
         let all = &ctx.status.timeline;
-        let rows = timeline::rows(all.iter().filter(|it| {
+        let rows = timeline::rows(all.iter().filter(|entry| {
             self.filter.matches(&[
-                it.source(),
-                it.kind.into(),
-                &it.description,
-                it.pool.as_ref().map_or("", PoolName::as_str),
-                it.server.as_ref().map_or("", ServerName::as_str),
+                entry.source(),
+                entry.kind.into(),
+                &entry.description,
+                entry.pool.as_ref().map_or("", PoolName::as_str),
+                entry.server.as_ref().map_or("", ServerName::as_str),
             ])
         }));
         self.table
-            .set_rows(rows.iter().filter_map(|it| Some(it.last()?.key.clone())));
-        let position = |entry: &&TimelineEntry| {
-            all.partition_point(|it| (it.at, &it.key) > (entry.at, &entry.key))
-        };
-        self.rows = (rows.iter().map(|row| row.iter().map(position).collect())).collect();
+            .set_rows(rows.iter().filter_map(|row| Some(row.last()?.key.clone())));
+
+        self.rows = rows
+            .iter()
+            .map(|row| row.iter().map(|entry| position(all, entry)).collect())
+            .collect();
     }
 
     fn on_command(&mut self, ctx: &mut Context, command: Command) -> bool {
-        let (Command::Open, Some(key)) = (command, self.table.selected()) else {
-            return self.table.on_command(command);
-        };
-        if let TimelineKey::Run(id, _) = key {
-            ctx.push(RunPage::new(*id));
-        } else {
-            let entries = row(ctx, &self.rows, key).into_iter().cloned().collect();
-            ctx.push(details(entries));
+        match (command, self.table.selected()) {
+            (Command::Open, Some(TimelineKey::Run(id, _))) => ctx.push(RunPage::new(*id)),
+            (Command::Open, Some(key)) => {
+                let entries = row(ctx, &self.rows, key).into_iter().cloned().collect();
+                ctx.push(details(entries));
+            }
+            _ => return self.table.on_command(command),
         }
         true
     }
@@ -92,6 +102,7 @@ impl Screen for HistoryList {
             Column::text("SOURCE", 7).grow(if area.width < 100 { 10 } else { 24 }),
             Column::text("EVENT", 30).grow(500),
         ];
+
         self.table.render(
             theme,
             panel(theme, "History"),
@@ -107,6 +118,7 @@ impl Screen for HistoryList {
                 };
                 let pool = entry.pool.as_ref().map(ToString::to_string);
                 let run = entry.run.map(|id| id.to_string());
+
                 Some(vec![
                     ctx.time(entry.at).into(),
                     lasted.into(),
@@ -133,22 +145,31 @@ fn details(entries: Vec<TimelineEntry>) -> TextPage {
     TextPage::new("Entry", move |ctx, text, filter| {
         let entries = entries
             .iter()
-            .filter(|it| filter.matches(&[&it.description]));
+            .filter(|entry| filter.matches(&[&entry.description]));
         let sections = entries.map(|entry| {
             text.plain(&describe(entry));
-            let (start, source) = (ctx.time(entry.at), entry.source());
-            text.section(match entry.ended_at {
-                _ if entry.by.is_some() => format!("{start} by {source}"),
-                None => format!("{} since {start}", format::sentence(source)),
-                Some(end) if end == entry.at => format!("{} at {start}", format::sentence(source)),
-                Some(end) => format!(
-                    "{} from {start} to {} ({})",
-                    format::sentence(source),
-                    ctx.time(end),
-                    entry.lasted()
-                ),
-            })
+            text.section(heading(ctx, entry))
         });
         sections.collect()
     })
+}
+
+/// Formats when an entry happened, and who or what caused it.
+fn heading(ctx: &Context, entry: &TimelineEntry) -> String {
+    let start = ctx.time(entry.at);
+    let source = entry.source();
+    if entry.by.is_some() {
+        return format!("{start} by {source}");
+    }
+
+    match entry.ended_at {
+        None => format!("{} since {start}", format::sentence(source)),
+        Some(end) if end == entry.at => format!("{} at {start}", format::sentence(source)),
+        Some(end) => format!(
+            "{} from {start} to {} ({})",
+            format::sentence(source),
+            ctx.time(end),
+            entry.lasted()
+        ),
+    }
 }

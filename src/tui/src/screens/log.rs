@@ -1,4 +1,7 @@
 //! Follows the log of a server's service, of a control-plane component or of a pod.
+//!
+//! The page polls: each result requests the next read, which continues from the query's cursor.
+//! Only the result with the latest ticket is used, so pausing or switching logs cancels nothing.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -24,14 +27,16 @@ use crate::{
     keymap::Command,
     remedies,
     widgets::{
-        caption, cells, input::Filter, panel, render_lines, render_panel, table::moved,
+        Direction, caption, cells, input::Filter, panel, render_lines, render_panel, table::moved,
         take_bottom, take_top, text::Paragraphs,
     },
 };
 
 /// Older lines are dropped. With the limit on a line's length, the page holds at most 10 MB.
 const MAX_ENTRIES: usize = 5000;
+
 const INITIAL_LINES: usize = 1000;
+
 /// ssh takes up to a minute to give up on a connection, during which the log would only look quiet.
 const STALE_AFTER: SignedDuration = SignedDuration::from_secs(10);
 
@@ -47,6 +52,31 @@ impl Entry {
             Self::Gap(_) => true,
         }
     }
+
+    /// Wraps the entry to the width of `area`, and limits it to its height.
+    fn lines(&self, ctx: &Context, area: Rect) -> Vec<Line<'static>> {
+        let theme = ctx.theme();
+        let mut text = Paragraphs::new(theme, area.width);
+        match self {
+            Self::Gap(gap) => text.styled(&format!("--- {gap} ---"), theme.degraded),
+            Self::Line(line) => {
+                let time = line
+                    .at
+                    .map(|at| format::clock(at, &ctx.settings.zone))
+                    .unwrap_or_default();
+                text.hanging(theme.muted(format!("{time:8} ")), &line.text, Style::new());
+            }
+        }
+        text.limit(area.height.into())
+    }
+
+    fn clipboard_text(&self) -> String {
+        match self {
+            Self::Line(LogLine { at: Some(at), text }) => format!("{at:.0} {text}"),
+            Self::Line(line) => line.text.clone(),
+            Self::Gap(gap) => format!("--- {gap} ---"),
+        }
+    }
 }
 
 /// The state of the next read.
@@ -57,6 +87,13 @@ enum Reading {
     Pending(u64, Timestamp),
     /// It waits for the operator, because retrying a rejected login could get this host banned.
     Failed(Diagnostic),
+}
+
+/// The logs that a page switches between.
+struct Tabs {
+    names: Vec<String>,
+    /// An index into `names`.
+    current: usize,
 }
 
 pub struct LogPage {
@@ -94,6 +131,7 @@ impl LogPage {
                     .filter(|source| has_etcd || *source != LogSource::Etcd),
             );
         }
+
         let of_symptom = match row.fault.as_ref().map(|fault| fault.kind) {
             Some(FaultKind::ApiServer) => LogSource::KubeApiserver,
             Some(FaultKind::EtcdMember) => LogSource::Etcd,
@@ -103,6 +141,7 @@ impl LogPage {
         let source = crate::logs::failed_component(ctx, row)
             .filter(|source| sources.contains(source))
             .unwrap_or(of_symptom);
+
         Self {
             sources,
             ..Self::new(
@@ -145,12 +184,13 @@ impl LogPage {
         }
     }
 
+    /// Requests the next lines after `delay`. The result of any earlier request is then ignored.
     fn read(&mut self, ctx: &mut Context, delay: Duration) {
-        let (ticket, server, query) = (ctx.ticket(), self.server.clone(), self.query.clone());
+        let ticket = ctx.ticket();
         ctx.emit(Effect::ReadLog {
             ticket,
-            server,
-            query,
+            server: self.server.clone(),
+            query: self.query.clone(),
             delay,
         });
         self.reading = Reading::Pending(ticket, ctx.now);
@@ -158,42 +198,53 @@ impl LogPage {
 
     /// Starts again with the log that the query selects now.
     fn restart(&mut self, ctx: &mut Context) {
-        (self.query.cursor, self.query.tail) = (None, INITIAL_LINES);
-        (self.is_loaded, self.is_paused, self.below) = (false, false, 0);
+        self.query.cursor = None;
+        self.query.tail = INITIAL_LINES;
+        self.is_loaded = false;
+        self.is_paused = false;
+        self.below = 0;
         self.entries.clear();
         self.read(ctx, Duration::ZERO);
     }
 
-    /// Returns the names of the logs to switch between, and the position of the current one.
-    fn tabs(&self) -> (Vec<String>, usize) {
+    /// Returns the containers of a pod, or the logs of a server.
+    fn tabs(&self) -> Tabs {
         if self.query.pod.is_some() {
             let position = self
                 .containers
                 .iter()
                 .position(|name| Some(name) == self.query.container.as_ref());
-            return (self.containers.clone(), position.unwrap_or(0));
+            return Tabs {
+                names: self.containers.clone(),
+                current: position.unwrap_or(0),
+            };
         }
+
         let names = self
             .sources
             .iter()
             .map(|source| source.to_string().replace("kube-", ""));
-        (
-            names.collect(),
-            self.sources
-                .iter()
-                .position(|source| *source == self.query.source)
-                .unwrap_or(0),
-        )
+        let position = self
+            .sources
+            .iter()
+            .position(|source| *source == self.query.source);
+        Tabs {
+            names: names.collect(),
+            current: position.unwrap_or(0),
+        }
     }
 
-    fn switch(&mut self, ctx: &mut Context, forward: bool) {
-        let (names, position) = self.tabs();
+    fn switch(&mut self, ctx: &mut Context, direction: Direction) {
+        let Tabs { names, current } = self.tabs();
         if names.len() < 2 {
             return;
         }
-        let next = (position + if forward { 1 } else { names.len() - 1 }) % names.len();
+
+        // A page has either sources or containers, so only one of the lookups succeeds.
+        let next = direction.step(current, names.len());
         self.query.source = self.sources.get(next).copied().unwrap_or_default();
-        (self.query.container, self.query.previous) = (self.containers.get(next).cloned(), false);
+        self.query.container = self.containers.get(next).cloned();
+        self.query.previous = false;
         self.restart(ctx);
     }
 
@@ -202,15 +253,17 @@ impl LogPage {
         if self.query.pod.is_some() {
             self.containers = tail.containers;
         }
-        for entry in tail
-            .gap
-            .map(Entry::Gap)
-            .into_iter()
-            .chain(tail.lines.into_iter().map(Entry::Line))
-        {
-            self.below += usize::from(self.below > 0 && entry.matches(&self.filter));
+
+        let gap = tail.gap.map(Entry::Gap);
+        let lines = tail.lines.into_iter().map(Entry::Line);
+        for entry in gap.into_iter().chain(lines) {
+            // A view that is scrolled up stays on the same entries.
+            if self.below > 0 && entry.matches(&self.filter) {
+                self.below += 1;
+            }
             self.entries.push_back(entry);
         }
+
         self.entries
             .drain(..self.entries.len().saturating_sub(MAX_ENTRIES));
     }
@@ -235,46 +288,39 @@ impl LogPage {
         ctx.theme().badge(health, label)
     }
 
+    /// Returns how many of the oldest matching entries fit in `area`.
+    fn first_page_len(&self, ctx: &Context, area: Rect) -> usize {
+        let mut rows = 0;
+        self.matching()
+            .take_while(|entry| {
+                rows += entry.lines(ctx, area).len();
+                rows <= usize::from(area.height)
+            })
+            .count()
+    }
+
     /// Wraps only the entries that fit above the scroll position, so that a long log costs no more to draw.
     fn visible_lines(&mut self, ctx: &Context, area: Rect) -> Vec<Line<'static>> {
-        let (theme, mut lines, mut count) = (ctx.theme(), VecDeque::new(), 0_usize);
+        // Scrolling up stops at the first page, so that the view stays filled.
+        let first_page = self.first_page_len(ctx, area).max(1);
+        let max_below = self.matching().count().saturating_sub(first_page);
+        self.below = self.below.min(max_below);
+
         let height = usize::from(area.height);
-        let wrap = |entry: &Entry| {
-            let mut text = Paragraphs::new(theme, area.width);
-            match entry {
-                Entry::Gap(gap) => text.styled(&format!("--- {gap} ---"), theme.degraded),
-                Entry::Line(line) => {
-                    let time = line
-                        .at
-                        .map(|at| format::clock(at, &ctx.settings.zone))
-                        .unwrap_or_default();
-                    text.hanging(theme.muted(format!("{time:8} ")), &line.text, Style::new());
-                }
-            }
-            text.limit(height)
-        };
-        // At the top, the view is still filled.
-        let mut rows = 0;
-        let first_page = self.matching().take_while(|entry| {
-            rows += wrap(entry).len();
-            rows <= height
-        });
-        let below = self.below.min(
-            self.matching()
-                .count()
-                .saturating_sub(first_page.count().max(1)),
-        );
-        for entry in self.matching().rev().skip(below) {
+        let mut lines = VecDeque::new();
+        let mut shown = 0_usize;
+        for entry in self.matching().rev().skip(self.below) {
             if lines.len() >= height {
                 break;
             }
-            wrap(entry)
-                .into_iter()
-                .rev()
-                .for_each(|line| lines.push_front(line));
-            count += 1;
+            for line in entry.lines(ctx, area).into_iter().rev() {
+                lines.push_front(line);
+            }
+            shown += 1;
         }
-        (self.below, self.page) = (below, count.saturating_sub(1).max(1));
+
+        // The top entry may be cut off, so it does not count towards a page.
+        self.page = shown.saturating_sub(1).max(1);
         lines.split_off(lines.len().saturating_sub(height)).into()
     }
 }
@@ -289,9 +335,12 @@ impl Screen for LogPage {
     }
 
     fn hints(&self, _: &Context) -> Vec<KeyHint> {
-        let mut hints =
-            Vec::from_iter((self.tabs().0.len() > 1).then_some((Command::Next, "next log")));
+        let mut hints = Vec::new();
+        if self.tabs().names.len() > 1 {
+            hints.push((Command::Next, "next log"));
+        }
         hints.push((Command::Filter, "search"));
+
         match self.reading {
             Reading::Failed(_) => hints.push((Command::Retry, "retry")),
             _ if self.query.previous => (),
@@ -300,16 +349,15 @@ impl Screen for LogPage {
                 if self.is_paused { "resume" } else { "pause" },
             )),
         }
-        let other = if self.query.previous {
-            "current"
-        } else {
-            "previous"
-        };
-        hints.extend(
-            self.query
-                .is_container_log()
-                .then_some((Command::PreviousContainer, other)),
-        );
+        if self.query.is_container_log() {
+            let other = if self.query.previous {
+                "current"
+            } else {
+                "previous"
+            };
+            hints.push((Command::PreviousContainer, other));
+        }
+
         hints.extend([
             (Command::Up, ""),
             (Command::Down, "scroll"),
@@ -342,12 +390,16 @@ impl Screen for LogPage {
             }
             _ => return,
         };
+
         ctx.urgent |= !self.is_loaded || result.is_err();
         match result {
             Err(error) => self.reading = Reading::Failed(error.clone()),
             Ok(tail) => {
                 self.append(tail.clone());
-                (self.reading, self.is_loaded) = (Reading::Idle, true);
+                self.reading = Reading::Idle;
+                self.is_loaded = true;
+
+                // A previous container has exited, so its log does not grow.
                 if !self.query.previous {
                     self.read(ctx, LogQuery::POLL_INTERVAL);
                 }
@@ -357,12 +409,14 @@ impl Screen for LogPage {
 
     fn on_command(&mut self, ctx: &mut Context, command: Command) -> bool {
         match command {
-            Command::Next | Command::Previous => self.switch(ctx, command == Command::Next),
+            Command::Next => self.switch(ctx, Direction::Forward),
+            Command::Previous => self.switch(ctx, Direction::Backward),
             Command::PreviousContainer if self.query.is_container_log() => {
-                self.query.previous ^= true;
+                self.query.previous = !self.query.previous;
                 self.restart(ctx);
             }
             Command::PreviousContainer => ctx.warn("Only a container has a previous log."),
+
             Command::Pause | Command::Retry
                 if self.is_paused || matches!(self.reading, Reading::Failed(_)) =>
             {
@@ -371,19 +425,18 @@ impl Screen for LogPage {
             }
             // The read in progress is ignored, and repeated from the same cursor later.
             Command::Pause if self.is_loaded && !self.query.previous => {
-                (self.is_paused, self.reading) = (true, Reading::Idle);
+                self.is_paused = true;
+                self.reading = Reading::Idle;
             }
+
             Command::Copy => {
-                let texts = self.matching().map(|entry| match entry {
-                    Entry::Line(LogLine { at: Some(at), text }) => format!("{at:.0} {text}"),
-                    Entry::Line(line) => line.text.clone(),
-                    Entry::Gap(gap) => format!("--- {gap} ---"),
-                });
-                ctx.emit(Effect::Copy(texts.collect::<Vec<_>>().join("\n")));
+                let texts: Vec<_> = self.matching().map(Entry::clipboard_text).collect();
+                ctx.emit(Effect::Copy(texts.join("\n")));
             }
             // A new search shows its latest matches.
             Command::Top if self.filter.editing => self.below = 0,
             _ => {
+                // `moved` counts from the top, and `below` from the bottom.
                 let count = self.matching().count();
                 let Some(position) =
                     moved(command, count.saturating_sub(self.below), count, self.page)
@@ -397,19 +450,18 @@ impl Screen for LogPage {
     }
 
     fn view(&mut self, ctx: &Context, mut area: Rect, buf: &mut Buffer) {
-        let (theme, (names, current)) = (ctx.theme(), self.tabs());
-        let style = |index| {
-            if index == current {
+        let theme = ctx.theme();
+        let Tabs { names, current } = self.tabs();
+        let tabs = names.iter().enumerate().map(|(index, name)| {
+            let style = if index == current {
                 theme.cursor
             } else {
                 theme.dim
-            }
-        };
-        let tabs = names
-            .iter()
-            .enumerate()
-            .map(|(index, name)| Span::styled(format!(" {name} "), style(index)));
+            };
+            Span::styled(format!(" {name} "), style)
+        });
         render_lines([tabs.collect()], take_top(&mut area, 1), buf);
+
         if let Reading::Failed(error) = &self.reading {
             let mut text = Paragraphs::new(theme, area.width);
             text.error(Health::Down, error);
@@ -417,6 +469,7 @@ impl Screen for LogPage {
             let below = take_bottom(&mut area, cells(lines.len()));
             render_lines(lines, below, buf);
         }
+
         let subject = self
             .query
             .pod
@@ -427,18 +480,17 @@ impl Screen for LogPage {
             format!("{} on {}", format::short(&subject, 36), self.server),
         )
         .title(caption(self.state(ctx)).right_aligned());
+
         let mut lines = self.visible_lines(ctx, block.inner(area));
         if lines.is_empty() && self.is_loaded {
-            lines.push(
-                theme
-                    .muted(if self.entries.is_empty() {
-                        "The log is empty."
-                    } else {
-                        "No line matches."
-                    })
-                    .into(),
-            );
+            let note = if self.entries.is_empty() {
+                "The log is empty."
+            } else {
+                "No line matches."
+            };
+            lines.push(theme.muted(note).into());
         }
+
         if self.below > 0 {
             let more = format!(
                 "↓ {} more; {} follows",

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use pooldeck_model::{ServerName, name::natural_cmp};
-use pooldeck_state::status::FleetStatus;
+use pooldeck_state::status::{AlertTarget, FleetStatus};
 use ratatui::{
     buffer::Buffer,
     layout::{Margin, Position, Rect},
@@ -23,7 +23,7 @@ use crate::{
     keymap::Command,
     remedies, vocabulary,
     widgets::{
-        caption, cells,
+        Direction, caption, cells,
         input::Filter,
         panel, popup, render_lines,
         table::{Column, KeyedTable},
@@ -82,25 +82,30 @@ impl Menu {
         Self::new(title, target.actions(ctx))
     }
 
+    /// Returns the search over all pools, servers and runs, and the actions of `target`.
     pub fn find(ctx: &Context, target: &Target) -> Self {
         let status = &ctx.status;
-        let pools = status
-            .pools
-            .iter()
-            .map(|it| Action::new(format!("Pool {}", it.name), PoolPage::new(it.name.clone())));
-        let servers = status.servers.iter().map(|it| {
+        let pools = status.pools.iter().map(|pool| {
             Action::new(
-                format!("Server {}", it.name),
-                ServerPage::new(it.name.clone()),
+                format!("Pool {}", pool.name),
+                PoolPage::new(pool.name.clone()),
+            )
+        });
+        let servers = status.servers.iter().map(|server| {
+            Action::new(
+                format!("Server {}", server.name),
+                ServerPage::new(server.name.clone()),
             )
         });
         let mut items: Vec<_> = pools.chain(servers).collect();
         items.sort_by(|a, b| natural_cmp(&a.label, &b.label));
+
         items.extend(target.actions(ctx));
-        items.extend(status.snapshot.runs.values().rev().map(|it| {
-            let label = format!("Run {}: {}", it.id(), runs::title(it));
-            Action::new(label, RunPage::new(it.id())).group(Group::Runs)
+        items.extend(status.snapshot.runs.values().rev().map(|run| {
+            let label = format!("Run {}: {}", run.id(), runs::title(run));
+            Action::new(label, RunPage::new(run.id())).group(Group::Runs)
         }));
+
         Self {
             search: Some(Search {
                 fixed: items.len(),
@@ -118,44 +123,58 @@ impl Menu {
     /// Adds the actions of all pools, and those of the servers that the query names.
     fn extend_search(&mut self, ctx: &Context) {
         let query = self.filter.input.value();
-        let Some(search) = self.search.as_mut().filter(|it| it.query != query) else {
+        let Some(search) = &mut self.search else {
             return;
         };
+        if search.query == query {
+            return;
+        }
+
         query.clone_into(&mut search.query);
         self.items.truncate(search.fixed);
+
+        // These do not depend on the query, so they are built once and join the fixed items.
         if !search.has_pool_actions {
             let pools = ctx.status.pools.iter();
-            let targets = pools.map(|it| Target::Pool(it.name.clone(), None));
-            let alerting = ctx.status.alerts.iter().filter(|alert| {
-                matches!(alert.target, pooldeck_state::status::AlertTarget::Server(_))
-            });
+            let targets = pools.map(|pool| Target::Pool(pool.name.clone(), None));
+            let alerting = ctx
+                .status
+                .alerts
+                .iter()
+                .filter(|alert| matches!(alert.target, AlertTarget::Server(_)));
             let alerting = alerting.take(MAX_NAMED_SERVERS).map(Target::from);
             add_actions(
                 ctx,
                 &mut self.items,
                 targets.chain([Target::Fleet]).chain(alerting),
             );
-            (search.fixed, search.has_pool_actions) = (self.items.len(), true);
+            search.fixed = self.items.len();
+            search.has_pool_actions = true;
         }
+
         let servers = named_servers(&ctx.status, &query.to_lowercase());
         add_actions(
             ctx,
             &mut self.items,
             servers.into_iter().map(Target::server),
         );
+
         for command in vocabulary::commands(&ctx.status, &query.to_lowercase()) {
-            self.items
-                .extend(remedies::action(ctx, &command).map(|action| Action {
+            if let Some(action) = remedies::action(ctx, &command) {
+                self.items.push(Action {
                     label: format!("pooldeck {command}"),
                     ..action.group(Group::Commands)
-                }));
+                });
+            }
         }
     }
 
     /// Returns the group of the item in a row, if the menu shows groups.
     fn group(&self, row: usize) -> Option<Group> {
-        let item = self.items.get(*self.table.keys().get(row)?)?;
-        item.group.filter(|_| self.search.is_none())
+        if self.search.is_some() {
+            return None;
+        }
+        self.items.get(*self.table.keys().get(row)?)?.group
     }
 
     /// Returns the items that start a group.
@@ -165,6 +184,42 @@ impl Menu {
             self.group(*row) != row.checked_sub(1).and_then(|above| self.group(above))
         });
         starts.map(|(_, item)| *item).collect()
+    }
+
+    /// Moves the cursor to the nearest start of a group in `direction`, wrapping around.
+    fn select_group(&mut self, direction: Direction) {
+        let selected = self.table.selected().copied();
+        let starts = self.group_starts();
+        let start = match direction {
+            Direction::Forward => starts
+                .iter()
+                .find(|start| Some(**start) > selected)
+                .or(starts.first()),
+            Direction::Backward => starts
+                .iter()
+                .rfind(|start| Some(**start) < selected)
+                .or(starts.last()),
+        };
+
+        if let Some(start) = start {
+            self.table.select_at_top(start);
+        }
+    }
+
+    /// Returns a line for each visible row, which names its group if the row above has another.
+    fn group_headings(&self, ctx: &Context) -> Vec<Line<'static>> {
+        let mut headings = Vec::new();
+        let mut above = None;
+        for row in self.table.visible_rows() {
+            let group = self.group(row);
+            let name = match group {
+                Some(group) if Some(group) != above => group.to_string(),
+                _ => String::new(),
+            };
+            headings.push(ctx.theme().bold(name).into());
+            above = group;
+        }
+        headings
     }
 }
 
@@ -181,46 +236,42 @@ enum Tier {
 /// actions that match as well, and runs come last.
 fn rank(item: &Action, query: &str) -> Option<(Tier, vocabulary::Match)> {
     let found = vocabulary::matches(&item.label, query)?;
-    let is_command = item.group == Some(Group::Commands);
     let is_named_run = item.label.to_lowercase().starts_with(&format!("{query}:"));
     if is_named_run {
         return Some((Tier::Named, found));
     }
-    Some((
-        if item.group == Some(Group::Runs) {
-            Tier::Run
-        } else {
-            Tier::Other
-        },
-        if is_command {
-            found.max(vocabulary::Match::Synonym)
-        } else {
-            found
-        },
-    ))
+
+    Some(match item.group {
+        Some(Group::Runs) => (Tier::Run, found),
+        Some(Group::Commands) => (Tier::Other, found.max(vocabulary::Match::Synonym)),
+        _ => (Tier::Other, found),
+    })
 }
 
 /// Appends the actions of `targets` that `items` lacks. They get no key, because a key acts on the
 /// selection.
 fn add_actions(ctx: &Context, items: &mut Vec<Action>, targets: impl Iterator<Item = Target>) {
-    let actions = items.iter().filter(|it| it.group.is_some());
-    let mut labels: BTreeSet<_> = actions.map(|it| it.label.clone()).collect();
-    let actions = targets.flat_map(|it| it.actions(ctx));
-    let new = actions.filter(|it| labels.insert(it.label.clone()));
-    items.extend(new.map(|it| Action {
-        shortcut: None,
-        ..it
-    }));
+    let actions = items.iter().filter(|item| item.group.is_some());
+    let mut labels: BTreeSet<_> = actions.map(|item| item.label.clone()).collect();
+
+    for action in targets.flat_map(|target| target.actions(ctx)) {
+        if labels.insert(action.label.clone()) {
+            items.push(Action {
+                shortcut: None,
+                ..action
+            });
+        }
+    }
 }
 
 /// Returns the servers whose name is a word of `query`, or one of a few that contain such a word.
 fn named_servers<'a>(status: &'a FleetStatus, query: &str) -> BTreeSet<&'a ServerName> {
     let mut named = BTreeSet::new();
     for word in query.split_whitespace() {
-        let names = status.servers.iter().map(|it| &it.name);
-        let mut matching: Vec<_> = names.filter(|it| it.as_str().contains(word)).collect();
+        let names = status.servers.iter().map(|row| &row.name);
+        let mut matching: Vec<_> = names.filter(|name| name.as_str().contains(word)).collect();
         if matching.len() > MAX_NAMED_SERVERS || word.len() < 2 {
-            matching.retain(|it| it.as_str() == word);
+            matching.retain(|name| name.as_str() == word);
         }
         named.extend(matching);
     }
@@ -238,8 +289,12 @@ impl Screen for Menu {
             (Command::Down, "move"),
             (Command::Open, "open"),
         ];
-        hints.extend(self.group(0).map(|_| (Command::Next, "next group")));
-        hints.extend((!self.filter.editing).then_some((Command::Filter, "filter")));
+        if self.group(0).is_some() {
+            hints.push((Command::Next, "next group"));
+        }
+        if !self.filter.editing {
+            hints.push((Command::Filter, "filter"));
+        }
         hints
     }
 
@@ -252,6 +307,7 @@ impl Screen for Menu {
             self.items = load(ctx);
         }
         self.extend_search(ctx);
+
         let query = self.filter.input.value().to_lowercase();
         let mut rows: Vec<_> = self
             .items
@@ -267,24 +323,20 @@ impl Screen for Menu {
             // The groups fix the order, so looser matches would push the wanted one down.
             rows.retain(has_phrase);
         }
+
         self.table
             .set_rows(rows.into_iter().map(|(_, index)| index));
     }
 
     fn on_command(&mut self, ctx: &mut Context, command: Command) -> bool {
-        let selected = self.table.selected().copied();
         let chosen = match command {
-            Command::Open => selected,
-            Command::Next | Command::Previous => {
-                let starts = self.group_starts();
-                let start = if command == Command::Next {
-                    (starts.iter().find(|it| Some(**it) > selected)).or(starts.first())
-                } else {
-                    (starts.iter().rfind(|it| Some(**it) < selected)).or(starts.last())
-                };
-                if let Some(start) = start {
-                    self.table.select_at_top(start);
-                }
+            Command::Open => self.table.selected().copied(),
+            Command::Next => {
+                self.select_group(Direction::Forward);
+                return true;
+            }
+            Command::Previous => {
+                self.select_group(Direction::Backward);
                 return true;
             }
             _ => self
@@ -295,6 +347,8 @@ impl Screen for Menu {
         let Some(index) = chosen else {
             return self.table.on_command(command);
         };
+
+        // The menu closes first, so that the screen which the action opens replaces it.
         ctx.pop();
         self.items.swap_remove(index).activate(ctx);
         true
@@ -312,7 +366,12 @@ impl Screen for Menu {
             title.extend(self.filter.input.line(theme, 24, true, ""));
         }
         let mut block = panel(theme, title).border_style(theme.accent);
-        self.table.gutter = self.group(0).map_or(0, |_| Group::WIDTH + 2);
+
+        self.table.gutter = if self.group(0).is_some() {
+            Group::WIDTH + 2
+        } else {
+            0
+        };
         let (width, rows) = if self.search.is_some() {
             let help = "Type an action and a pool or server: upgrade web";
             block = block.title_bottom(caption(theme.muted(help)));
@@ -323,6 +382,7 @@ impl Screen for Menu {
             (width.max(52), cells(self.items.len()))
         };
         let area = popup(area, width, rows + 2, buf);
+
         let columns = [Column::text("", 20).grow(200), Column::number("", 3)];
         self.table
             .render(theme, block, &columns, area, buf, |index, _| {
@@ -333,13 +393,9 @@ impl Screen for Menu {
                     Span::styled(key.unwrap_or_default(), theme.accent).into(),
                 ])
             });
-        let mut above = None;
-        let headings = self.table.visible_rows().map(|row| {
-            let group = self.group(row);
-            let is_new = std::mem::replace(&mut above, group) != group;
-            let name = group.filter(|_| is_new).map(|it| it.to_string());
-            Line::from(theme.bold(name.unwrap_or_default()))
-        });
+
+        // The headings go in the table's gutter, once it has scrolled to the cursor.
+        let headings = self.group_headings(ctx);
         render_lines(headings, area.inner(Margin::new(2, 1)), buf);
     }
 }

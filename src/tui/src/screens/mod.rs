@@ -41,6 +41,12 @@ pub type KeyHint = (Command, &'static str);
 /// From this width, screens place more panels side by side.
 const WIDE: u16 = 120;
 
+/// From this height, a screen has room for usage charts below a long table.
+const TALL: u16 = 36;
+
+/// How many runs the page of a pool or server lists.
+const RECENT_RUNS: usize = 10;
+
 /// How a screen is drawn, and which global keys work on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ScreenKind {
@@ -128,5 +134,10 @@ pub trait Screen {
 
 /// Formats a value, or `-` if it is unknown.
 fn or_dash(value: Option<impl ToString>) -> String {
-    value.map_or_else(|| "-".to_owned(), |it| it.to_string())
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}
+
+/// Formats `42%`, or `-` if the percentage is unknown.
+fn percent_or_dash(percent: Option<u64>) -> String {
+    or_dash(percent.map(|percent| format!("{percent}%")))
 }

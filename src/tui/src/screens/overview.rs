@@ -19,11 +19,11 @@ use ratatui::{
 };
 
 use super::{
-    KeyHint, Screen, WIDE, or_dash,
+    KeyHint, Screen, WIDE, or_dash, percent_or_dash,
     pool::{self, PoolPage},
     runs,
     servers::ServerList,
-    usage::{UsagePanels, requested_percent},
+    usage::{ChartDetail, UsagePanels, requested_percent},
 };
 use crate::{
     Subscription,
@@ -36,7 +36,7 @@ use crate::{
         fleet_map::FleetMapView,
         gauge,
         input::Filter,
-        panel, render_lines, render_panel,
+        panel, render_lines, render_panel, render_text_panel,
         table::{Column, KeyedTable},
         take_bottom, take_top,
         text::Paragraphs,
@@ -73,6 +73,7 @@ impl Screen for Overview {
                 actions,
             ],
         };
+
         if !ctx.status.pools.is_empty() {
             hints.extend([
                 (Command::Find, "find"),
@@ -96,6 +97,7 @@ impl Screen for Overview {
             .flatten()
             .take(MAX_LISTED)
             .chain(self.selected());
+
         Subscription::history(
             pools
                 .cloned()
@@ -129,6 +131,7 @@ impl Screen for Overview {
             .filter_map(|row| Some((Reverse(row.usage.cpu?.percent()), &row.name)))
             .collect();
         busy.sort_by_key(|(cpu, _)| *cpu);
+
         self.busiest.set_rows(
             busy.into_iter()
                 .take(MAX_LISTED)
@@ -156,15 +159,12 @@ impl Screen for Overview {
         if ctx.status.pools.is_empty() {
             let lines = getting_started(ctx, area.width - PANEL_MARGIN);
             let top = take_top(&mut area, cells(lines.len()) + 2);
-            render_lines(
-                lines,
-                render_panel(panel(theme, "Get started"), top, buf),
-                buf,
-            );
+            render_text_panel(panel(theme, "Get started"), lines, top, buf);
         } else {
             let height = self.pools.height().min((area.height * 2 / 5 + 1).max(7));
             self.render_pools(ctx, take_top(&mut area, height), buf);
         }
+
         let is_large = area.width >= WIDE && area.height >= 26;
         if area.height >= 12 {
             let height = if is_large {
@@ -172,57 +172,23 @@ impl Screen for Overview {
             } else {
                 area.height * 7 / 15
             };
-            let charts = match self.selected().and_then(|name| ctx.status.pool(name)) {
-                Some(row) => pool::charts(row, false),
-                None => UsagePanels {
-                    scope: UsageScope::Fleet,
-                    usage: ctx.status.usage,
-                    totals: None,
-                    detailed: false,
-                },
-            };
-            charts.render(ctx, take_top(&mut area, height), buf);
+            self.charts(ctx)
+                .render(ctx, take_top(&mut area, height), buf);
         }
+
+        // A large terminal has separate panels for alerts, runs and busy servers. A small one
+        // combines runs and alerts beside the map.
         let shares = if is_large { [2, 1] } else { [3, 4] };
         let [mut left, mut right] = area.layout(&Layout::horizontal(shares.map(Constraint::Fill)));
-        let list = |title,
-                    area: Rect,
-                    buf: &mut Buffer,
-                    content: fn(&Context, Rect) -> Vec<Line<'static>>| {
-            let inner = render_panel(panel(theme, title), area, buf);
-            render_lines(content(ctx, inner), inner, buf);
-        };
         if is_large {
             let height = area.height * 2 / 5;
-            list(
-                "Alerts and events",
-                take_bottom(&mut left, height),
-                buf,
-                |ctx, area| [alert_lines(ctx, area), event_lines(ctx)].concat(),
-            );
-            list("Runs", take_bottom(&mut right, height), buf, |ctx, area| {
-                [open_run_lines(ctx, area), finished_run_lines(ctx, area)].concat()
-            });
+            render_alerts_and_events(ctx, take_bottom(&mut left, height), buf);
+            render_runs(ctx, take_bottom(&mut right, height), buf);
             self.render_busiest(ctx, right, buf);
         } else {
-            list("Activity", right, buf, |ctx, area| {
-                let runs = open_run_lines(
-                    ctx,
-                    Rect {
-                        height: area.height.saturating_sub(2),
-                        ..area
-                    },
-                );
-                let alerts = alert_lines(
-                    ctx,
-                    Rect {
-                        height: area.height.saturating_sub(cells(runs.len())),
-                        ..area
-                    },
-                );
-                [runs, alerts, finished_run_lines(ctx, area)].concat()
-            });
+            render_activity(ctx, right, buf);
         }
+
         let inner = render_panel(panel(theme, fleet_title(ctx)), left, buf);
         FleetMapView::new(theme, &self.map).render(inner, buf);
     }
@@ -233,8 +199,23 @@ impl Overview {
         self.pools.selected()?.as_ref()
     }
 
+    /// Returns the charts of the selected pool, or else those of the fleet.
+    fn charts(&self, ctx: &Context) -> UsagePanels {
+        match self.selected().and_then(|name| ctx.status.pool(name)) {
+            Some(row) => pool::charts(row, ChartDetail::Compact),
+            None => UsagePanels {
+                scope: UsageScope::Fleet,
+                usage: ctx.status.usage,
+                totals: None,
+                detail: ChartDetail::Compact,
+            },
+        }
+    }
+
     fn render_pools(&mut self, ctx: &Context, area: Rect, buf: &mut Buffer) {
-        let (theme, status) = (ctx.theme(), &ctx.status);
+        let theme = ctx.theme();
+        let status = &ctx.status;
+
         let names = status
             .pools
             .iter()
@@ -252,13 +233,14 @@ impl Overview {
             Column::text("GPU REQ", 10)
                 .grow(14)
                 .from(76)
-                .only_if(status.pools.iter().any(|it| it.gpus.is_some())),
+                .only_if(status.pools.iter().any(|pool| pool.gpus.is_some())),
             Column::text("CPU TREND", 16).from(WIDE),
             Column::number("CPU REQ", 7).from(140),
             Column::number("MEM REQ", 7).from(140),
             Column::number("PODS", 5).from(100),
             Column::text("BACKUP", 8).from(150),
         ];
+
         let (spares, capacity) = status.spare;
         let spare = format!(
             "{}: {}",
@@ -266,45 +248,14 @@ impl Overview {
             super::servers::size(capacity)
         );
         let mut block = panel(theme, "Pools").title_bottom(caption(theme.muted(spare)));
-        if area.width >= 80 && status.usage.cpu.is_some_and(|it| it.partial) {
+        if area.width >= 80 && status.usage.cpu.is_some_and(|cpu| cpu.partial) {
             block = block
                 .title_bottom(caption(theme.muted("* reporting servers only")).right_aligned());
         }
+
         self.pools
             .render(theme, block, &columns, area, buf, |name, widths| {
-                let row = name.as_ref().and_then(|name| status.pool(name));
-                let usage = row.map_or(status.usage, |row| row.usage);
-                let scope = name.clone().map_or(UsageScope::Fleet, UsageScope::Pool);
-                let mut line: Vec<Line> = match row {
-                    Some(row) => vec![
-                        pool::name_with_env(ctx, &row.name),
-                        pool::badge(ctx, row),
-                        pool::ready_nodes(row).into(),
-                    ],
-                    None => vec![
-                        theme.muted("Fleet").into(),
-                        theme.muted("all enabled").into(),
-                        theme.muted(status.enabled.to_string()).into(),
-                    ],
-                };
-                line.extend([
-                    gauge::usage(theme, Resource::Cpu, usage.cpu, widths[3]),
-                    gauge::usage(theme, Resource::Memory, usage.memory, widths[4]),
-                    row.and_then(|it| it.gpus)
-                        .map(|it| gauge::gpus(theme, it.requested_ratio(), widths[5]))
-                        .unwrap_or_default(),
-                    sparkline(&ctx.series(&scope, Resource::Cpu), widths[6], theme.cpu),
-                ]);
-                if let Some(row) = row {
-                    line.extend(pool::totals(row).map(|it| {
-                        or_dash(requested_percent(&it).map(|it| format!("{it}%"))).into()
-                    }));
-                    line.extend([
-                        or_dash(pool::pod_count(ctx, &row.name)).into(),
-                        pool::backup_age(ctx, row).into(),
-                    ]);
-                }
-                Some(line)
+                Some(pool_cells(ctx, name.as_ref(), widths))
             });
     }
 
@@ -316,6 +267,7 @@ impl Overview {
             Column::text(" CPU", 10).grow(30),
             Column::text(" MEMORY", 10).grow(30),
         ];
+
         self.busiest.render(
             theme,
             panel(theme, "Busiest servers"),
@@ -325,7 +277,7 @@ impl Overview {
             |name, widths| {
                 let row = ctx.status.server(name)?;
                 let percent = |ratio: Option<Ratio>, width| {
-                    gauge::percent(theme, ratio.map(|it| it.percent().into()), width)
+                    gauge::percent(theme, ratio.map(|ratio| ratio.percent().into()), width)
                 };
                 Some(vec![
                     name.to_string().into(),
@@ -338,9 +290,81 @@ impl Overview {
     }
 }
 
+/// Returns the cells of a pool's row, or those of the fleet's row if `name` is `None`.
+fn pool_cells(ctx: &Context, name: Option<&PoolName>, widths: &[u16]) -> Vec<Line<'static>> {
+    let theme = ctx.theme();
+    let status = &ctx.status;
+    let row = name.and_then(|name| status.pool(name));
+    let usage = row.map_or(status.usage, |row| row.usage);
+    let scope = name.cloned().map_or(UsageScope::Fleet, UsageScope::Pool);
+
+    let mut line: Vec<Line> = match row {
+        Some(row) => vec![
+            pool::name_with_env(ctx, &row.name),
+            pool::badge(ctx, row),
+            pool::ready_nodes(row).into(),
+        ],
+        None => vec![
+            theme.muted("Fleet").into(),
+            theme.muted("all enabled").into(),
+            theme.muted(status.enabled.to_string()).into(),
+        ],
+    };
+
+    line.extend([
+        gauge::usage(theme, Resource::Cpu, usage.cpu, widths[3]),
+        gauge::usage(theme, Resource::Memory, usage.memory, widths[4]),
+        row.and_then(|row| row.gpus)
+            .map(|gpus| gauge::gpus(theme, gpus.requested_ratio(), widths[5]))
+            .unwrap_or_default(),
+        sparkline(&ctx.series(&scope, Resource::Cpu), widths[6], theme.cpu),
+    ]);
+
+    if let Some(row) = row {
+        line.extend(
+            pool::totals(row).map(|totals| percent_or_dash(requested_percent(&totals)).into()),
+        );
+        line.extend([
+            or_dash(pool::pod_count(ctx, &row.name)).into(),
+            pool::backup_age(ctx, row).into(),
+        ]);
+    }
+    line
+}
+
+fn render_alerts_and_events(ctx: &Context, area: Rect, buf: &mut Buffer) {
+    let inner = render_panel(panel(ctx.theme(), "Alerts and events"), area, buf);
+    let mut lines = alert_lines(ctx, inner);
+    lines.extend(event_lines(ctx));
+    render_lines(lines, inner, buf);
+}
+
+fn render_runs(ctx: &Context, area: Rect, buf: &mut Buffer) {
+    let inner = render_panel(panel(ctx.theme(), "Runs"), area, buf);
+    let mut lines = open_run_lines(ctx, inner);
+    lines.extend(finished_run_lines(ctx, inner));
+    render_lines(lines, inner, buf);
+}
+
+/// Draws open runs, alerts and finished runs in one panel.
+fn render_activity(ctx: &Context, area: Rect, buf: &mut Buffer) {
+    let inner = render_panel(panel(ctx.theme(), "Activity"), area, buf);
+
+    // The open runs leave two rows for alerts.
+    let height = inner.height.saturating_sub(2);
+    let mut lines = open_run_lines(ctx, Rect { height, ..inner });
+
+    let height = inner.height.saturating_sub(cells(lines.len()));
+    lines.extend(alert_lines(ctx, Rect { height, ..inner }));
+
+    lines.extend(finished_run_lines(ctx, inner));
+    render_lines(lines, inner, buf);
+}
+
 /// Counts the enabled servers, which the map shows, and the others, which the Servers tab also lists.
 fn fleet_title(ctx: &Context) -> String {
-    let (enabled, all) = (ctx.status.enabled, ctx.status.servers.len());
+    let enabled = ctx.status.enabled;
+    let all = ctx.status.servers.len();
     if enabled < all {
         format!("Fleet: {enabled} of {all} enabled")
     } else {
@@ -352,23 +376,33 @@ fn fleet_title(ctx: &Context) -> String {
 fn getting_started(ctx: &Context, width: u16) -> Vec<Line<'static>> {
     let status = &ctx.status;
     let mut text = Paragraphs::new(ctx.theme(), width);
-    let (spares, capacity) = status.spare;
-    let (state, next) = if status.servers.is_empty() && ctx.is_captain_starting() {
-        ("Reading the inventory…".to_owned(), String::new())
+    let strong = ctx.theme().strong;
+
+    if status.servers.is_empty() && ctx.is_captain_starting() {
+        text.styled("Reading the inventory…", strong);
+        text.plain("");
     } else if status.servers.is_empty() {
         let next = "Run `pooldeck init HOST...`, pass an Ansible inventory with `--inventory PATH`, or try `pooldeck demo`.";
-        ("No servers yet.".to_owned(), next.to_owned())
+        text.styled("No servers yet.", strong);
+        text.plain(next);
     } else if status.enabled == 0 {
-        let [servers, mark, enable] =
-            [Command::Servers, Command::Mark, Command::Enable].map(|it| ctx.key(it));
+        let servers = ctx.key(Command::Servers);
+        let mark = ctx.key(Command::Mark);
+        let enable = ctx.key(Command::Enable);
         let next = format!(
             "Press {servers}, select servers with {mark}, then press {enable} to enable them."
         );
-        (
-            "No servers are enabled, so pooldeck changes none.".to_owned(),
-            next,
-        )
+        text.styled("No servers are enabled, so pooldeck changes none.", strong);
+        text.plain(&next);
     } else {
+        let (spares, capacity) = status.spare;
+        let state = format!(
+            "No pools yet. {}: {}.",
+            format::count(spares, "spare server"),
+            super::servers::size(capacity)
+        );
+        text.styled(&state, strong);
+
         let next = if spares < 2 {
             format!(
                 "A pool needs at least two. Press {} to see why servers are unavailable.",
@@ -380,23 +414,16 @@ fn getting_started(ctx: &Context, width: u16) -> Vec<Line<'static>> {
                 ctx.key(Command::NewPool)
             )
         };
-        (
-            format!(
-                "No pools yet. {}: {}.",
-                format::count(spares, "spare server"),
-                super::servers::size(capacity)
-            ),
-            next,
-        )
-    };
-    text.styled(&state, ctx.theme().strong);
-    text.plain(&next);
+        text.plain(&next);
+    }
+
     for error in &status.snapshot.inventory.errors {
         text.finding(Health::Down, error);
     }
     text.limit(10)
 }
 
+/// Returns a title and a progress bar for as many open runs as fit, and at least one.
 fn open_run_lines(ctx: &Context, area: Rect) -> Vec<Line<'static>> {
     let theme = ctx.theme();
     let mut lines = Vec::new();
@@ -409,6 +436,7 @@ fn open_run_lines(ctx: &Context, area: Rect) -> Vec<Line<'static>> {
         let percent = RunProgress::new(run, ctx.now).percent;
         let detail =
             runs::time_left(ctx, run).unwrap_or_else(|| run_activity(&ctx.status.snapshot, run));
+
         let mut progress = Line::from("  ");
         progress.extend(gauge::bar(
             theme,
@@ -417,6 +445,7 @@ fn open_run_lines(ctx: &Context, area: Rect) -> Vec<Line<'static>> {
             theme.health(health),
         ));
         progress.extend([format!(" {percent}% ").into(), theme.muted(detail)]);
+
         lines.extend([
             vec![theme.badge(health, ""), runs::title(run).into()].into(),
             progress,
@@ -426,14 +455,12 @@ fn open_run_lines(ctx: &Context, area: Rect) -> Vec<Line<'static>> {
 }
 
 fn finished_run_lines(ctx: &Context, area: Rect) -> Vec<Line<'static>> {
-    let finished = ctx
-        .status
+    ctx.status
         .snapshot
         .runs
         .values()
         .rev()
-        .filter(|run| !run.is_open());
-    finished
+        .filter(|run| !run.is_open())
         .take(area.height.into())
         .map(|run| runs::summary_line(ctx, run))
         .collect()
@@ -443,8 +470,12 @@ fn finished_run_lines(ctx: &Context, area: Rect) -> Vec<Line<'static>> {
 fn alert_lines(ctx: &Context, area: Rect) -> Vec<Line<'static>> {
     let theme = ctx.theme();
     let (count, acknowledged) = ctx.status.alert_counts();
-    let rows = usize::from(area.height);
     if count == 0 {
+        // Outdated data cannot show that all is well.
+        if ctx.is_stale() {
+            return Vec::new();
+        }
+
         let suffix = if acknowledged > 0 {
             format!(" ({acknowledged} acknowledged)")
         } else {
@@ -454,52 +485,59 @@ fn alert_lines(ctx: &Context, area: Rect) -> Vec<Line<'static>> {
             Span::styled("✓ ", theme.ok),
             theme.muted(format!("No alerts{suffix}")),
         ];
-        return if ctx.is_stale() {
-            Vec::new()
-        } else {
-            vec![none.into()]
-        };
+        return vec![none.into()];
     }
+
+    let rows = usize::from(area.height);
+    let wrapped = format_alerts(ctx, count, rows, area.width);
+    if wrapped.len() <= rows {
+        wrapped
+    } else {
+        format_alerts(ctx, count, rows, u16::MAX)
+    }
+}
+
+/// Formats the `count` unacknowledged alerts for a panel of `rows` rows, wrapped to `width`.
+fn format_alerts(ctx: &Context, count: usize, rows: usize, width: u16) -> Vec<Line<'static>> {
+    let theme = ctx.theme();
+    let has_two_rows_each = count * 2 <= rows;
     let shown = if count > rows {
         rows.saturating_sub(1).max(1)
     } else {
         count
     };
-    let format_alerts = |width: u16| {
-        let mut text = Paragraphs::new(theme, width);
-        for alert in &ctx.status.alerts[..shown] {
-            text.finding(
-                alert.health,
-                &format!("{}: {}", alert.subject, format::first_line(&alert.message)),
-            );
-            let mut decisions = automation::decisions(&ctx.status.snapshot, ctx.now).iter();
-            let heal = decisions.find(|it| {
-                it.server
-                    .as_ref()
-                    .is_some_and(|name| name.as_str() == alert.subject)
-            });
-            if let Some(due) = heal
-                .and_then(|it| it.verdict.due)
-                .filter(|_| count * 2 <= rows)
-            {
-                text.line(theme.muted(format!(
-                    "  Auto-heal is due in {}",
-                    format::age(due.max(ctx.now).duration_since(ctx.now))
-                )));
-            }
-        }
-        if shown < count {
+
+    // The status lists unacknowledged alerts first.
+    let mut text = Paragraphs::new(theme, width);
+    for alert in &ctx.status.alerts[..shown] {
+        text.finding(
+            alert.health,
+            &format!("{}: {}", alert.subject, format::first_line(&alert.message)),
+        );
+
+        let mut decisions = automation::decisions(&ctx.status.snapshot, ctx.now).iter();
+        let heal = decisions.find(|decision| {
+            decision
+                .server
+                .as_ref()
+                .is_some_and(|name| name.as_str() == alert.subject)
+        });
+        if has_two_rows_each && let Some(due) = heal.and_then(|decision| decision.verdict.due) {
             text.line(theme.muted(format!(
-                "  {} more: press {}",
-                count - shown,
-                ctx.key(Command::Alerts)
+                "  Auto-heal is due in {}",
+                format::age(due.max(ctx.now).duration_since(ctx.now))
             )));
         }
-        text.lines
-    };
-    Some(format_alerts(area.width))
-        .filter(|lines| lines.len() <= rows)
-        .unwrap_or_else(|| format_alerts(u16::MAX))
+    }
+
+    if shown < count {
+        text.line(theme.muted(format!(
+            "  {} more: press {}",
+            count - shown,
+            ctx.key(Command::Alerts)
+        )));
+    }
+    text.lines
 }
 
 /// Lists the newest Kubernetes warning events of all pools.
@@ -509,7 +547,7 @@ fn event_lines(ctx: &Context) -> Vec<Line<'static>> {
         let warnings = ctx
             .status
             .cluster(&row.name, ctx.now)
-            .and_then(|it| it.warnings.as_ref());
+            .and_then(|cluster| cluster.warnings.as_ref());
         events.extend(
             warnings
                 .into_iter()
@@ -517,14 +555,15 @@ fn event_lines(ctx: &Context) -> Vec<Line<'static>> {
                 .map(|event| (&row.name, event)),
         );
     }
+
     events.sort_by_key(|(_, event)| Reverse(event.last));
-    let texts = events.into_iter().take(MAX_LISTED).map(|(pool, it)| {
+    let texts = events.into_iter().take(MAX_LISTED).map(|(pool, event)| {
         format!(
             "· {pool}: {} ago, {} {}: {}",
-            ctx.age(it.last),
-            it.reason,
-            it.object,
-            it.message
+            ctx.age(event.last),
+            event.reason,
+            event.object,
+            event.message
         )
     });
     texts.map(|text| ctx.theme().muted(text).into()).collect()

@@ -4,7 +4,10 @@ use std::cmp::Reverse;
 
 use pooldeck_model::{
     PoolName,
-    cluster::pool_usage::{Grouping, Metric, PodUsage},
+    cluster::{
+        pool_usage::{Grouping, Metric, PodUsage},
+        scheduling::Labels,
+    },
     name::natural_cmp,
 };
 use pooldeck_state::status::{
@@ -62,6 +65,7 @@ impl UsageOrder {
         amount: impl Fn(&T, Metric) -> Option<u64>,
     ) {
         rows.sort_by(|a, b| natural_cmp(name(a), name(b)));
+
         let metric = match self {
             Self::CpuUsed => Metric::CpuUsed,
             Self::MemoryUsed => Metric::MemoryUsed,
@@ -109,28 +113,33 @@ impl PodsPage {
         pods.iter().find(|pod| pod.name == name)?.node.parse().ok()
     }
 
+    /// Returns whether a pod is in the page's scope and matches its filter. `label` is the key of
+    /// the pool's usage label.
     fn lists(&self, pod: &PodUsage, label: &str) -> bool {
         let is_in_scope = match &self.scope {
             PodScope::All => true,
             PodScope::Group(grouping, name) => pod.group(*grouping) == name,
             PodScope::Node(name) => pod.node == *name,
         };
-        let labels = || {
-            let own = pod.label.as_deref().map(|value| (label, value));
-            let fields = [
-                ("namespace", pod.group(Grouping::Namespace)),
-                ("node", &pod.node),
-            ];
-            let pairs = fields.into_iter().chain(own);
-            pairs
-                .map(|(key, value)| (key.to_owned(), value.to_owned()))
-                .collect()
-        };
+
         is_in_scope
             && self
                 .filter
-                .matches_labelled(&[&pod.name, &pod.node], labels)
+                .matches_labelled(&[&pod.name, &pod.node], || filter_labels(pod, label))
     }
+}
+
+/// Returns the labels that a selector in the filter can use for a pod.
+fn filter_labels(pod: &PodUsage, label: &str) -> Labels {
+    let own = pod.label.as_deref().map(|value| (label, value));
+    let fields = [
+        ("namespace", pod.group(Grouping::Namespace)),
+        ("node", &pod.node),
+    ];
+    let pairs = fields.into_iter().chain(own);
+    pairs
+        .map(|(key, value)| (key.to_owned(), value.to_owned()))
+        .collect()
 }
 
 impl Screen for PodsPage {
@@ -174,19 +183,25 @@ impl Screen for PodsPage {
 
     fn refresh(&mut self, ctx: &mut Context) {
         self.report = super::pool_usage::report(ctx, &self.pool, Grouping::Namespace);
+
         let mut pods = Vec::new();
-        if let Some(sample) = self.report.as_ref().and_then(|it| it.sample.as_ref()) {
+        if let Some(sample) = self
+            .report
+            .as_ref()
+            .and_then(|report| report.sample.as_ref())
+        {
             pods.extend(
                 sample
                     .pods
                     .iter()
-                    .filter(|it| self.lists(it, &sample.label)),
+                    .filter(|pod| self.lists(pod, &sample.label)),
             );
         }
+
         self.order
-            .sort(&mut pods, |it| &it.name, |it, metric| it.amount(metric));
+            .sort(&mut pods, |pod| &pod.name, |pod, metric| pod.amount(metric));
         self.table
-            .set_rows(pods.into_iter().map(|it| it.name.clone()));
+            .set_rows(pods.into_iter().map(|pod| pod.name.clone()));
     }
 
     fn on_command(&mut self, ctx: &mut Context, command: Command) -> bool {
@@ -196,8 +211,10 @@ impl Screen for PodsPage {
                 self.refresh(ctx);
                 self.table.on_command(Command::Top);
             }
+            (Command::Log | Command::Open, Some(_)) if ctx.settings.read_only => {
+                ctx.warn("This dashboard is read-only.");
+            }
             (Command::Log | Command::Open, Some(name)) => match self.node_of(name) {
-                _ if ctx.settings.read_only => ctx.warn("This dashboard is read-only."),
                 Some(server) => ctx.push(super::log::LogPage::of_pod(server, name.clone())),
                 None => ctx.warn(&format!("{name} has no log, because it is not scheduled.")),
             },
@@ -216,6 +233,7 @@ impl Screen for PodsPage {
         let Some(report) = &self.report else {
             return render_lines([super::pool_usage::placeholder(ctx, &self.pool)], area, buf);
         };
+
         let mut notes = Paragraphs::new(theme, area.width);
         let problem = match &report.sample {
             Some(sample) => sample.metrics_error.clone(),
@@ -227,12 +245,13 @@ impl Screen for PodsPage {
         let notes = notes.limit(3);
         let height = cells(notes.len());
         render_lines(notes, take_top(&mut area, height), buf);
+
         let Some(sample) = &report.sample else {
             return;
         };
         let count = format::count(self.table.keys().len(), "pod");
         let mut block = panel(theme, format!("{count} by {}", self.order));
-        if let Some(all) = report.total.current.map(|it| it.pods as usize)
+        if let Some(all) = report.total.current.map(|current| current.pods as usize)
             && sample.pods.len() < all
         {
             let note = format!(
@@ -241,6 +260,7 @@ impl Screen for PodsPage {
             );
             block = block.title_bottom(caption(theme.muted(note)));
         }
+
         let columns = [
             Column::text("POD", 20).grow(90),
             Column::text("NODE", ctx.status.name_width).from(1),
@@ -249,9 +269,10 @@ impl Screen for PodsPage {
             Column::number("GiB USED", 8),
             Column::number("GiB REQ", 7),
         ];
+
         self.table
             .render(theme, block, &columns, area, buf, |name, widths| {
-                let pod = sample.pods.iter().find(|it| it.name == *name)?;
+                let pod = sample.pods.iter().find(|pod| pod.name == *name)?;
                 let amount = |metric| amount_text(metric, pod.amount(metric)).into();
                 Some(vec![
                     format::short(name, widths[0].into()).into(),

@@ -18,11 +18,11 @@ use ratatui::{
 };
 
 use super::{
-    KeyHint, Screen, WIDE, addons, or_dash, runs,
+    KeyHint, RECENT_RUNS, Screen, WIDE, addons, or_dash, percent_or_dash, runs,
     server::{self, ServerPage},
     servers,
     text_page::TextPage,
-    usage::{UsagePanels, requested_percent},
+    usage::{ChartDetail, UsagePanels, requested_percent},
 };
 use crate::{
     Subscription,
@@ -32,7 +32,7 @@ use crate::{
     widgets::{
         PANEL_MARGIN, columns, gauge,
         input::Filter,
-        panel, render_lines, render_panel,
+        panel, render_lines, render_panel, render_text_panel,
         table::{Column, KeyedTable},
         take_top,
         text::Paragraphs,
@@ -79,14 +79,15 @@ impl Screen for PoolPage {
     }
 
     fn refresh(&mut self, ctx: &mut Context) {
-        let members = ctx
+        let mut members: Vec<_> = ctx
             .status
             .servers
             .iter()
-            .filter(|row| row.pool.as_ref() == Some(&self.name));
-        let mut members: Vec<_> = members
+            .filter(|row| row.pool.as_ref() == Some(&self.name))
             .filter(|row| servers::matches(ctx, &self.filter, row))
             .collect();
+
+        // Nodes that need attention come first. Within each half, control planes precede workers.
         servers::sort_by_name(&mut members);
         members.sort_by_key(|row| (row.health < Health::Degraded, row.role));
         self.nodes
@@ -96,15 +97,7 @@ impl Screen for PoolPage {
     fn on_command(&mut self, ctx: &mut Context, command: Command) -> bool {
         match (command, self.nodes.selected()) {
             (Command::Open, Some(name)) => ctx.push(ServerPage::new(name.clone())),
-            (Command::Events, _) => {
-                let name = self.name.clone();
-                ctx.push(TextPage::new("Events", move |ctx, text, filter| {
-                    events(ctx, &name, text, |it| {
-                        filter.matches(&[&it.reason, &it.object, &it.message])
-                    });
-                    vec![text.section("Warning events of the last hour")]
-                }));
-            }
+            (Command::Events, _) => ctx.push(events_page(self.name.clone())),
             _ => return self.nodes.on_command(command),
         }
         true
@@ -123,20 +116,18 @@ impl Screen for PoolPage {
                 buf,
             );
         };
+
         let total = area.height;
         render_lines([summary(ctx, row)], take_top(&mut area, 1), buf);
-        charts(row, true).render(
-            ctx,
-            take_top(
-                &mut area,
-                if total < 20 {
-                    4
-                } else {
-                    (total / 3).max((total * 2 / 3).saturating_sub(self.nodes.height()))
-                },
-            ),
-            buf,
-        );
+
+        // The charts take a third of the page, and more if the table of nodes is short.
+        let chart_height = if total < 20 {
+            4
+        } else {
+            (total / 3).max((total * 2 / 3).saturating_sub(self.nodes.height()))
+        };
+        charts(row, ChartDetail::WithTotals).render(ctx, take_top(&mut area, chart_height), buf);
+
         let height = self
             .nodes
             .height()
@@ -144,57 +135,13 @@ impl Screen for PoolPage {
         self.render_nodes(ctx, take_top(&mut area, height), buf);
 
         if area.width >= WIDE {
-            let right;
-            [area, right] = columns(area);
+            let [left, right] = columns(area);
+            area = left;
             let mut text = Paragraphs::new(theme, right.width - PANEL_MARGIN);
             details(ctx, &self.name, &mut text);
-            render_lines(
-                text.lines,
-                render_panel(panel(theme, "Details"), right, buf),
-                buf,
-            );
+            render_text_panel(panel(theme, "Details"), text.lines, right, buf);
         }
-        let inner = render_panel(panel(theme, "Events"), area, buf);
-        // A low panel shows one line per event.
-        let mut text = Paragraphs::new(
-            theme,
-            if inner.height < 6 {
-                u16::MAX
-            } else {
-                inner.width
-            },
-        );
-        text.lines.extend(
-            ctx.status
-                .open_run_of(&self.name)
-                .map(|run| runs::summary_line(ctx, run)),
-        );
-        let faults = ctx
-            .status
-            .servers
-            .iter()
-            .filter_map(|row| row.fault.as_ref());
-        let explained =
-            faults.filter(|it| it.pool == self.name && it.explanation == Explanation::Found);
-        for fault in explained.take(1) {
-            text.finding(Health::Degraded, &fault.to_string());
-        }
-        let target = AlertTarget::Pool(self.name.clone());
-        for alert in ctx.status.alerts.iter().filter(|it| it.target == target) {
-            text.finding(alert.health, &format::sentence(&alert.message));
-        }
-        for decision in automation::decisions(&ctx.status.snapshot, ctx.now) {
-            if decision.pool == self.name && decision.verdict.due.is_some() {
-                let message = format!(
-                    "{}: {}",
-                    decision.automation,
-                    automation::explain(&decision.verdict, ctx.now)
-                );
-                text.finding(Health::Changing, &format::sentence(&message));
-            }
-        }
-        events(ctx, &self.name, &mut text, |_| true);
-        render_lines(text.lines, inner, buf);
+        self.render_events(ctx, area, buf);
     }
 }
 
@@ -205,6 +152,58 @@ impl PoolPage {
             nodes: KeyedTable::default(),
             filter: Filter::default(),
         }
+    }
+
+    /// Draws the open run, the first explained fault, the alerts, the automatic actions that are due
+    /// and the Kubernetes warnings.
+    fn render_events(&self, ctx: &Context, area: Rect, buf: &mut Buffer) {
+        let theme = ctx.theme();
+        let inner = render_panel(panel(theme, "Events"), area, buf);
+        // A low panel shows one line per event.
+        let width = if inner.height < 6 {
+            u16::MAX
+        } else {
+            inner.width
+        };
+        let mut text = Paragraphs::new(theme, width);
+
+        if let Some(run) = ctx.status.open_run_of(&self.name) {
+            text.line(runs::summary_line(ctx, run));
+        }
+
+        let explained = ctx
+            .status
+            .servers
+            .iter()
+            .filter_map(|row| row.fault.as_ref())
+            .find(|fault| fault.pool == self.name && fault.explanation == Explanation::Found);
+        if let Some(fault) = explained {
+            text.finding(Health::Degraded, &fault.to_string());
+        }
+
+        let target = AlertTarget::Pool(self.name.clone());
+        for alert in ctx
+            .status
+            .alerts
+            .iter()
+            .filter(|alert| alert.target == target)
+        {
+            text.finding(alert.health, &format::sentence(&alert.message));
+        }
+
+        for decision in automation::decisions(&ctx.status.snapshot, ctx.now) {
+            if decision.pool == self.name && decision.verdict.due.is_some() {
+                let message = format!(
+                    "{}: {}",
+                    decision.automation,
+                    automation::explain(&decision.verdict, ctx.now)
+                );
+                text.finding(Health::Changing, &format::sentence(&message));
+            }
+        }
+
+        events(ctx, &self.name, &mut text, |_| true);
+        render_lines(text.lines, inner, buf);
     }
 
     fn render_nodes(&mut self, ctx: &Context, area: Rect, buf: &mut Buffer) {
@@ -222,6 +221,7 @@ impl PoolPage {
             Column::number("PODS", 4),
             Column::text("VERSION", 9).from(150),
         ];
+
         self.nodes.render(
             theme,
             panel(theme, "Nodes"),
@@ -232,7 +232,8 @@ impl PoolPage {
                 let row = ctx.status.server(name)?;
                 let node = ctx.status.node(row, ctx.now);
                 let [cpu, memory] = server::totals(ctx, row)
-                    .map(|it| or_dash(requested_percent(&it).map(|it| format!("{it}%"))));
+                    .map(|totals| percent_or_dash(requested_percent(&totals)));
+
                 Some(vec![
                     name.to_string().into(),
                     theme.muted(servers::role(row)).into(),
@@ -243,8 +244,8 @@ impl PoolPage {
                     gauge::usage(theme, Resource::Disk, row.usage.disk, widths[6]),
                     cpu.into(),
                     memory.into(),
-                    or_dash(node.map(|it| it.pods)).into(),
-                    theme.muted(or_dash(node.map(|it| &it.version))).into(),
+                    or_dash(node.map(|node| node.pods)).into(),
+                    theme.muted(or_dash(node.map(|node| &node.version))).into(),
                 ])
             },
         );
@@ -269,9 +270,13 @@ pub fn env_tag(ctx: &Context, name: Option<&PoolName>) -> Option<Span<'static>> 
 pub fn badge(ctx: &Context, row: &PoolRow) -> Line<'static> {
     let theme = ctx.theme();
     let windows = ctx.status.snapshot.fleet.maintenance_windows.iter();
-    let drained = windows.filter(|(_, window)| window.run.is_some());
-    let drained = drained.filter_map(|(name, _)| ctx.status.server(name)?.pool.as_ref());
-    let state = match (row.state, drained.filter(|it| **it == row.name).count()) {
+    let drained = windows
+        .filter(|(_, window)| window.run.is_some())
+        .filter_map(|(name, _)| ctx.status.server(name)?.pool.as_ref())
+        .filter(|pool| **pool == row.name)
+        .count();
+
+    let state = match (row.state, drained) {
         (PoolState::Ok, count @ 1..) => {
             theme.badge(Health::Maintenance, &format!("{count} drained"))
         }
@@ -284,9 +289,15 @@ pub fn badge(ctx: &Context, row: &PoolRow) -> Line<'static> {
         (PoolState::AwaitingCni, _) => theme.badge(row.health, "Needs CNI"),
         (state, _) => theme.badge(row.health, &format::sentence(state.label())),
     };
-    let activity =
-        (row.activity).map(|it| Span::styled(format!(", {}", it.label), theme.health(it.health)));
-    [state].into_iter().chain(activity).collect()
+
+    let mut line = Line::from(state);
+    if let Some(activity) = row.activity {
+        line.push_span(Span::styled(
+            format!(", {}", activity.label),
+            theme.health(activity.health),
+        ));
+    }
+    line
 }
 
 /// Formats Ready and total nodes: `7/8`.
@@ -294,19 +305,13 @@ pub fn ready_nodes(row: &PoolRow) -> String {
     let ready = row
         .control_planes_ready
         .zip(row.workers_ready)
-        .map(|(a, b)| a + b);
+        .map(|(control_planes, workers)| control_planes + workers);
     format!("{}/{}", or_dash(ready), row.control_planes + row.workers)
 }
 
 pub fn pod_count(ctx: &Context, name: &PoolName) -> Option<u32> {
-    Some(
-        ctx.status
-            .cluster(name, ctx.now)?
-            .nodes
-            .values()
-            .map(|node| node.pods)
-            .sum(),
-    )
+    let cluster = ctx.status.cluster(name, ctx.now)?;
+    Some(cluster.nodes.values().map(|node| node.pods).sum())
 }
 
 /// Returns the CPU and memory totals, without those that an unreachable API server reported.
@@ -324,12 +329,12 @@ pub fn totals(row: &PoolRow) -> [ResourceTotals; 2] {
     })
 }
 
-pub(super) fn charts(row: &PoolRow, detailed: bool) -> UsagePanels {
+pub(super) fn charts(row: &PoolRow, detail: ChartDetail) -> UsagePanels {
     UsagePanels {
         scope: UsageScope::Pool(row.name.clone()),
         usage: row.usage,
         totals: Some(totals(row)),
-        detailed,
+        detail,
     }
 }
 
@@ -348,13 +353,17 @@ fn alert_style(ctx: &Context, row: &PoolRow, kind: &AlertKind) -> Style {
         .status
         .alerts
         .iter()
-        .find(|it| it.kind == *kind && it.subject == row.name.as_str());
-    alert.map_or_else(Style::new, |it| ctx.theme().health(it.health))
+        .find(|alert| alert.kind == *kind && alert.subject == row.name.as_str());
+    alert.map_or_else(Style::new, |alert| ctx.theme().health(alert.health))
 }
 
+/// Returns the first line of the page: the pool's state, nodes, pods, backup, certificates and
+/// add-ons.
 fn summary(ctx: &Context, row: &PoolRow) -> Line<'static> {
-    let (theme, snapshot) = (ctx.theme(), &ctx.status.snapshot);
+    let theme = ctx.theme();
+    let snapshot = &ctx.status.snapshot;
     let expiries = certificate_expiries(snapshot, &snapshot.fleet.pools[&row.name]);
+
     let mut line = Line::from(" ");
     line.extend(badge(ctx, row));
     line.extend(env_tag(ctx, Some(&row.name)));
@@ -367,15 +376,16 @@ fn summary(ctx: &Context, row: &PoolRow) -> Line<'static> {
         backup_age(ctx, row),
         theme.muted("  cert "),
         Span::styled(
-            or_dash(expiries.first().map(|it| it.describe(ctx.now))),
+            or_dash(expiries.first().map(|expiry| expiry.describe(ctx.now))),
             alert_style(ctx, row, &AlertKind::Certificate),
         ),
     ]);
+
     let addons = addons::enabled(ctx, &row.name);
-    if let Some(worst) = addons.iter().map(|it| it.state.health()).max() {
+    if let Some(worst) = addons.iter().map(|addon| addon.state.health()).max() {
         let healthy = addons
             .iter()
-            .filter(|it| it.state == AddonState::Healthy)
+            .filter(|addon| addon.state == AddonState::Healthy)
             .count();
         let healthy = or_dash((worst != Health::Unknown).then_some(healthy));
         let style = if worst == Health::Ok {
@@ -402,14 +412,16 @@ pub fn events(
     let Some(warnings) = ctx
         .status
         .cluster(name, ctx.now)
-        .and_then(|it| it.warnings.as_ref())
+        .and_then(|cluster| cluster.warnings.as_ref())
     else {
         return text.styled("Kubernetes events are unavailable.", theme.dim);
     };
+
     if !warnings.iter().any(&wanted) {
         text.styled("No warning events in the last hour.", theme.dim);
     }
-    for event in warnings.iter().filter(|it| wanted(it)) {
+
+    for event in warnings.iter().filter(|event| wanted(event)) {
         let count = if event.count > 1 {
             format!(" (x{})", event.count)
         } else {
@@ -427,6 +439,15 @@ pub fn events(
     }
 }
 
+fn events_page(name: PoolName) -> TextPage {
+    TextPage::new("Events", move |ctx, text, filter| {
+        events(ctx, &name, text, |event| {
+            filter.matches(&[&event.reason, &event.object, &event.message])
+        });
+        vec![text.section("Warning events of the last hour")]
+    })
+}
+
 /// Returns the page with the pool's version, endpoint, settings and recent runs.
 pub fn details_page(name: PoolName) -> TextPage {
     TextPage::new("Details", move |ctx, text, filter| {
@@ -442,22 +463,21 @@ fn details(ctx: &Context, name: &PoolName, text: &mut Paragraphs) {
     let Some(pool) = status.snapshot.fleet.pools.get(name) else {
         return;
     };
-    let state = status
-        .pool(name)
-        .map(|row| details::pool_state(status, pool, row, false, ctx.now));
-    for (label, value) in
-        state
-            .into_iter()
-            .flatten()
-            .chain(details::pool_settings(&status.snapshot, pool, ctx.now))
-    {
+
+    if let Some(row) = status.pool(name) {
+        for (label, value) in details::pool_state(status, pool, row, false, ctx.now) {
+            text.field(label, &ctx.hint(&value));
+        }
+    }
+    for (label, value) in details::pool_settings(&status.snapshot, pool, ctx.now) {
         text.field(label, &ctx.hint(&value));
     }
+
     text.gap();
     text.lines.extend(
         status
             .runs_of(name)
-            .take(10)
+            .take(RECENT_RUNS)
             .map(|run| runs::summary_line(ctx, run)),
     );
 }

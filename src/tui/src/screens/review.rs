@@ -1,9 +1,14 @@
 //! The review of a plan, with its risks first. Only the displayed plan can be confirmed.
+//!
+//! The screen plans again whenever the fleet status changes, but keeps showing the first plan. If a
+//! later plan is worse, an error blocks the confirmation until the operator asks for a new plan.
 
 use std::sync::Arc;
 
 use crossterm::event::Event;
-use pooldeck_model::{Diagnostic, ErrorKind, Hint, SuggestedCommand, usage::UsageScope};
+use pooldeck_model::{
+    AutomationMode, Diagnostic, ErrorKind, Hint, SuggestedCommand, usage::UsageScope,
+};
 use pooldeck_planner::{
     ops::{Plan, Request},
     plan::{Confirmation, IfBlocked, command::with_program, compare},
@@ -23,7 +28,9 @@ use ratatui::{
     text::{Line, Span},
 };
 
-use super::{KeyHint, Screen, ScreenKind, WIDE, or_dash, pool, servers};
+use super::{
+    KeyHint, Screen, ScreenKind, WIDE, percent_or_dash, pool, servers, usage::ChartDetail,
+};
 use crate::{
     Effect, Msg, Subscription, Theme,
     context::Context,
@@ -34,10 +41,15 @@ use crate::{
         field::FieldNames,
         gauge,
         input::TextInput,
-        panel, render_lines, render_panel, take_bottom,
+        panel, render_text_panel, take_bottom,
         text::{Paragraphs, ScrollView, Section},
     },
 };
+
+const CHANGE_LABEL_WIDTH: usize = 17;
+const MAX_DETAILS: usize = 200;
+const CHART_HEIGHT: u16 = 14;
+const MIN_HEIGHT_FOR_CHARTS: u16 = 34;
 
 pub struct Review {
     request: Request,
@@ -49,6 +61,7 @@ pub struct Review {
     typed: TextInput,
     /// Whether letters go to the confirmation field, if there is one.
     typing: bool,
+    /// The left and right column. A narrow terminal has only the first.
     scroll: [ScrollView; 2],
     /// Whether the captain was asked for the inspection that the request needs, if it needs one.
     inspection_requested: bool,
@@ -72,21 +85,24 @@ impl Screen for Review {
         if self.is_typing(ctx) {
             hints.extend([(Command::Open, "apply"), (Command::Next, "more options")]);
         } else if self.applicable().is_some() {
-            let apply = self
-                .required_name()
-                .map_or((Command::Confirm, "apply"), |_| {
+            if !ctx.settings.read_only {
+                hints.push(if self.required_name().is_some() {
                     (Command::Next, "type the name")
+                } else {
+                    (Command::Confirm, "apply")
                 });
-            hints.extend((!ctx.settings.read_only).then_some(apply));
-            hints.extend(self.hold(ctx).map(|_| (Command::Fix, "keep until")));
+            }
+            if self.with_end_time(ctx).is_some() {
+                hints.push((Command::Fix, "keep until"));
+            }
             hints.push((Command::Copy, "copy as command"));
-            hints.extend(
-                self.drain_policy()
-                    .map(|_| (Command::DrainPolicy, "if blocked")),
-            );
+            if self.drain_policy().is_some() {
+                hints.push((Command::DrainPolicy, "if blocked"));
+            }
         } else if self.may_succeed_later() {
             hints.push((Command::Retry, "plan again"));
         }
+
         if self.scroll.iter().any(ScrollView::can_scroll) {
             hints.push((Command::Down, "scroll"));
         }
@@ -102,7 +118,7 @@ impl Screen for Review {
         errors
             .flat_map(Diagnostic::remedies)
             .cloned()
-            .chain(self.hold(ctx))
+            .chain(self.with_end_time(ctx))
             .collect()
     }
 
@@ -113,26 +129,29 @@ impl Screen for Review {
     fn refresh(&mut self, ctx: &mut Context) {
         if let Some(server) = self.request.inspects()
             && !ctx.settings.read_only
-            && !std::mem::replace(&mut self.inspection_requested, true)
+            && !self.inspection_requested
         {
+            self.inspection_requested = true;
             ctx.emit(Effect::Submit(
                 CommandKind::Check(vec![server.clone()]).into(),
             ));
         }
+
         if self.keeps_planning() {
             self.planning.request(ctx, Some(self.request.clone()));
         }
     }
 
     fn on_result(&mut self, ctx: &mut Context, msg: &Msg) {
-        // Once submitted, the captain decides. Its own run would make the plan look outdated.
-        let Some(result) = self
-            .planning
-            .receive(ctx, msg)
-            .filter(|_| ctx.pending.is_none() && self.keeps_planning())
-        else {
+        let Some(result) = self.planning.receive(ctx, msg) else {
             return;
         };
+
+        // Once submitted, the captain decides. Its own run would make the plan look outdated.
+        if ctx.pending.is_some() || !self.keeps_planning() {
+            return;
+        }
+
         match (result, &self.plan) {
             (Err(error), _) if self.error.as_ref() == Some(&error) => return,
             (Err(error), _) => self.error = Some(error),
@@ -154,32 +173,25 @@ impl Screen for Review {
                 );
             }
         }
+
+        // The content has changed: show it from the top, and ignore confirmations already in
+        // flight.
         self.scroll = Default::default();
         ctx.restart_guard();
     }
 
     fn on_text(&mut self, ctx: &mut Context, event: &Event) -> bool {
+        // The name must be typed, not pasted. Uppercase letters remain available as commands.
         self.is_typing(ctx)
             && !matches!(event, Event::Paste(_))
-            && self.typed.edit_with(event, |it| !it.is_uppercase())
+            && self
+                .typed
+                .edit_with(event, |character| !character.is_uppercase())
     }
 
     fn on_command(&mut self, ctx: &mut Context, command: Command) -> bool {
         match (command, self.applicable()) {
-            (Command::Open | Command::Confirm, Some(plan)) => match self.required_name() {
-                _ if ctx.settings.read_only => ctx.warn("This dashboard is read-only."),
-                Some(name) if name != self.typed.value() => {
-                    ctx.warn(&format!("Type {name} to confirm."));
-                    self.typing = true;
-                }
-                // Enter opened this screen, so a repeated Enter must not be enough.
-                None if command == Command::Open => {
-                    ctx.warn(&format!("Press {} to apply.", ctx.key(Command::Confirm)));
-                }
-                name => ctx.confirm(Effect::Submit(
-                    CommandKind::Confirm(Box::new(plan.clone())).typed(name.map(str::to_owned)),
-                )),
-            },
+            (Command::Open | Command::Confirm, Some(_)) => self.confirm(ctx, command),
             (Command::Copy, Some(plan)) => {
                 _ = ctx.emit(Effect::Copy(with_program(
                     &ctx.settings.program,
@@ -187,20 +199,14 @@ impl Screen for Review {
                 )));
             }
             (Command::Next | Command::Previous, _) => self.typing = !self.typing,
-            (Command::Retry, _) => self.replan(ctx, true),
-            (Command::DrainPolicy, Some(_)) => {
-                if let (Some(policy), Request::Resize(resize)) =
-                    (self.drain_policy(), &mut self.request)
-                {
-                    resize.if_blocked = match policy {
-                        IfBlocked::Revert => IfBlocked::Wait,
-                        IfBlocked::Wait => IfBlocked::Suggest,
-                        IfBlocked::Suggest => IfBlocked::Revert,
-                    };
-                    self.replan(ctx, false);
-                }
+            (Command::Retry, _) => self.replan(ctx),
+            (Command::DrainPolicy, Some(_)) => self.cycle_drain_policy(ctx),
+            _ => {
+                return self
+                    .scroll
+                    .iter_mut()
+                    .all(|column| column.on_command(command));
             }
-            _ => return self.scroll.iter_mut().all(|it| it.on_command(command)),
         }
         true
     }
@@ -210,7 +216,8 @@ impl Screen for Review {
     }
 
     fn on_applied(&mut self) {
-        (self.error, self.is_remedied) = (None, true);
+        self.error = None;
+        self.is_remedied = true;
     }
 
     fn on_rejected(&mut self, _: &mut Context, error: Diagnostic) {
@@ -220,60 +227,42 @@ impl Screen for Review {
 
     fn view(&mut self, ctx: &Context, mut area: Rect, buf: &mut Buffer) {
         let theme = ctx.theme();
-        let (prompt, style) = self.prompt(ctx, area.width - PANEL_MARGIN);
-        let below = take_bottom(&mut area, cells(prompt.len()) + 2);
-        let mut title = Line::from("Confirm");
-        title.extend(pool::env_tag(ctx, self.request.pool()));
-        if let Request::Move(request) = &self.request
-            && let Some(tag) = pool::env_tag(ctx, Some(&request.to))
-        {
-            title.extend([format!(" to {}", request.to).into(), tag]);
-        }
-        render_lines(
-            prompt,
-            render_panel(panel(theme, title).border_style(style), below, buf),
-            buf,
-        );
+        self.render_confirmation(ctx, &mut area, buf);
 
-        if let Some(row) = self
-            .request
-            .pool()
-            .and_then(|name| ctx.status.pool(name))
-            .filter(|_| area.height >= 34)
+        if area.height >= MIN_HEIGHT_FOR_CHARTS
+            && let Some(name) = self.request.pool()
+            && let Some(row) = ctx.status.pool(name)
         {
-            pool::charts(row, false).render(ctx, take_bottom(&mut area, 14), buf);
+            let charts = pool::charts(row, ChartDetail::Compact);
+            charts.render(ctx, take_bottom(&mut area, CHART_HEIGHT), buf);
         }
+
         let is_wide = area.width >= WIDE && self.plan.is_some();
-        let mut text = Paragraphs::new(
-            theme,
-            area.width / if is_wide { 2 } else { 1 } - PANEL_MARGIN,
-        );
+        let column_width = if is_wide { area.width / 2 } else { area.width };
+        let mut text = Paragraphs::new(theme, column_width - PANEL_MARGIN);
         if let Some(error) = &self.error {
             text.error(Health::Down, &self.names.error(error));
         }
-        let mut sections = vec![text.section("Cannot apply")];
-        if let Some((plan, review)) = &self.plan {
-            sections.extend(self.sections(ctx, plan, review, &mut text));
+
+        // The effects of all plans come before the steps and details of any.
+        let mut effects = vec![text.section("Cannot apply")];
+        let mut steps = Vec::new();
+        if let Some((first, review)) = &self.plan {
+            for (plan, review) in std::iter::once((&**first, review)).chain(review.following(first))
+            {
+                effects.extend(self.effect_sections(ctx, plan, review, &mut text));
+                steps.extend(self.step_sections(theme, review, &mut text));
+            }
         }
-        let mut left_sections = sections.len().saturating_sub(2);
-        for (next, review) in self
-            .plan
-            .iter()
-            .flat_map(|(plan, review)| review.following(plan))
-        {
-            // The effects of all plans come before the steps and details of any.
-            let mut effects = Vec::from(self.sections(ctx, next, review, &mut text));
-            sections.extend(effects.split_off(effects.len() - 2));
-            let at = left_sections;
-            left_sections += effects.len();
-            sections.splice(at..at, effects);
-        }
+
         if is_wide {
-            let right;
-            [area, right] = columns(area);
-            self.scroll[1].render(theme, sections.split_off(left_sections), right, buf);
+            let [left, right] = columns(area);
+            self.scroll[1].render(theme, steps, right, buf);
+            self.scroll[0].render(theme, effects, left, buf);
+        } else {
+            effects.extend(steps);
+            self.scroll[0].render(theme, effects, area, buf);
         }
-        self.scroll[0].render(theme, sections, area, buf);
     }
 }
 
@@ -298,9 +287,50 @@ impl Review {
         Self { names, ..self }
     }
 
-    fn replan(&mut self, ctx: &mut Context, typing: bool) {
+    /// Submits the displayed plan, or says what the operator must do to confirm it.
+    fn confirm(&mut self, ctx: &mut Context, command: Command) {
+        let Some(plan) = self.applicable() else {
+            return;
+        };
+        if ctx.settings.read_only {
+            return ctx.warn("This dashboard is read-only.");
+        }
+
+        match self.required_name() {
+            Some(name) if name != self.typed.value() => {
+                ctx.warn(&format!("Type {name} to confirm."));
+                self.typing = true;
+            }
+            // Enter opened this screen, so a repeated Enter must not be enough.
+            None if command == Command::Open => {
+                ctx.warn(&format!("Press {} to apply.", ctx.key(Command::Confirm)));
+            }
+            name => ctx.confirm(Effect::Submit(
+                CommandKind::Confirm(Box::new(plan.clone())).typed(name.map(str::to_owned)),
+            )),
+        }
+    }
+
+    /// Plans again with the next policy for a blocked drain, if the operator can choose one.
+    fn cycle_drain_policy(&mut self, ctx: &mut Context) {
+        if let Some(policy) = self.drain_policy()
+            && let Request::Resize(resize) = &mut self.request
+        {
+            resize.if_blocked = match policy {
+                IfBlocked::Revert => IfBlocked::Wait,
+                IfBlocked::Wait => IfBlocked::Suggest,
+                IfBlocked::Suggest => IfBlocked::Revert,
+            };
+            self.replan(ctx);
+
+            // Letters stay commands, so that the operator can cycle on to the next policy.
+            self.typing = false;
+        }
+    }
+
+    /// Discards the plan, the error and the typed confirmation, and requests a new plan.
+    fn replan(&mut self, ctx: &mut Context) {
         *self = Self {
-            typing,
             names: self.names.clone(),
             ..Self::new(self.request.clone())
         };
@@ -317,7 +347,7 @@ impl Review {
     }
 
     /// Returns the same request with an end time to fill in, if autoscaling could reverse it.
-    fn hold(&self, ctx: &Context) -> Option<SuggestedCommand> {
+    fn with_end_time(&self, ctx: &Context) -> Option<SuggestedCommand> {
         let (pool, option) = match &self.applicable()?.request {
             Request::Resize(resize) if resize.keep_until.is_none() => {
                 (&resize.pool, "--keep-until")
@@ -325,12 +355,12 @@ impl Review {
             Request::Move(request) if request.until.is_none() => (&request.to, "--until"),
             _ => return None,
         };
-        ctx.status
-            .snapshot
-            .fleet
-            .pools
-            .get(pool)
-            .filter(|pool| pool.automation.autoscale == pooldeck_model::AutomationMode::Auto)?;
+
+        let pool = ctx.status.snapshot.fleet.pools.get(pool)?;
+        if pool.automation.autoscale != AutomationMode::Auto {
+            return None;
+        }
+
         let mut command = Hint::from(&self.request).remedies().first()?.clone();
         command
             .arguments
@@ -338,17 +368,21 @@ impl Review {
         Some(command)
     }
 
+    /// Returns whether the screen still requests and accepts plans.
+    ///
     /// An error is final, unless the result of an inspection or a remedy may still replace it.
     fn keeps_planning(&self) -> bool {
         self.error.is_none()
             || self.plan.is_none() && (self.inspection_requested || self.is_remedied)
     }
 
+    /// Returns the displayed plan, if it changes something and no error blocks it.
     fn applicable(&self) -> Option<&Plan> {
-        self.plan
-            .as_ref()
-            .map(|(plan, _)| &**plan)
-            .filter(|plan| self.error.is_none() && !plan.is_empty())
+        let (plan, _) = self.plan.as_ref()?;
+        if self.error.is_some() || plan.is_empty() {
+            return None;
+        }
+        Some(plan)
     }
 
     fn required_name(&self) -> Option<&str> {
@@ -370,76 +404,110 @@ impl Review {
         (!self.applicable()?.summary.outgoing.is_empty()).then_some(resize.if_blocked)
     }
 
+    /// Draws the confirmation panel in rows taken from the end of `area`.
+    fn render_confirmation(&self, ctx: &Context, area: &mut Rect, buf: &mut Buffer) {
+        let mut title = Line::from("Confirm");
+        title.extend(pool::env_tag(ctx, self.request.pool()));
+        if let Request::Move(request) = &self.request
+            && let Some(tag) = pool::env_tag(ctx, Some(&request.to))
+        {
+            title.extend([format!(" to {}", request.to).into(), tag]);
+        }
+
+        let (prompt, style) = self.prompt(ctx, area.width - PANEL_MARGIN);
+        let below = take_bottom(area, cells(prompt.len()) + 2);
+        let block = panel(ctx.theme(), title).border_style(style);
+        render_text_panel(block, prompt, below, buf);
+    }
+
     /// Returns the content and border style of the confirmation panel.
     fn prompt(&self, ctx: &Context, width: u16) -> (Vec<Line<'static>>, Style) {
         let theme = ctx.theme();
-        let press = |command, action: &'static str| {
-            Line::from(vec![
-                "Press ".into(),
-                Span::styled(ctx.key(command), theme.accent),
-                action.into(),
-            ])
-        };
         let line = match self.applicable().map(|plan| &plan.summary.confirm) {
-            None if !ctx.settings.read_only
-                && let Some(remedy) = self.remedies(ctx).first() =>
-            {
-                let mut line = press(Command::Fix, " to review ");
-                line.push_span(theme.bold(remedy.to_string()));
-                line
+            None => self.next_action(ctx),
+            Some(_) if ctx.settings.read_only => "This dashboard is read-only.".into(),
+            Some(Confirmation::Yes) => press(
+                ctx,
+                Command::Confirm,
+                " to apply. The run continues if you quit.",
+            ),
+            Some(Confirmation::TypeName { name, reason }) => {
+                return (self.name_prompt(theme, name, reason, width), theme.degraded);
             }
-            None if !self.may_succeed_later() => press(Command::Back, " to change the request."),
-            None if self
-                .error
-                .as_ref()
-                .is_some_and(|error| error.kind == ErrorKind::FailedPrecondition) =>
-            {
-                let mut line = press(Command::Back, " to change the request, or ");
+        };
+        (vec![line], theme.accent)
+    }
+
+    /// Says what the operator can do while there is no plan to apply.
+    fn next_action(&self, ctx: &Context) -> Line<'static> {
+        let theme = ctx.theme();
+        if !ctx.settings.read_only
+            && let Some(remedy) = self.remedies(ctx).first()
+        {
+            let mut line = press(ctx, Command::Fix, " to review ");
+            line.push_span(theme.bold(remedy.to_string()));
+            return line;
+        }
+
+        if !self.may_succeed_later() {
+            return press(ctx, Command::Back, " to change the request.");
+        }
+
+        match &self.error {
+            Some(error) if error.kind == ErrorKind::FailedPrecondition => {
+                let mut line = press(ctx, Command::Back, " to change the request, or ");
                 line.extend([
                     Span::styled(ctx.key(Command::Retry), theme.accent),
                     " once the cause is fixed.".into(),
                 ]);
                 line
             }
-            None if self.error.is_some() => press(Command::Retry, " to plan again."),
+            Some(_) => press(ctx, Command::Retry, " to plan again."),
             None if self.plan.is_none() => theme.muted("Planning…").into(),
             None => "There is nothing to change.".into(),
-            Some(_) if ctx.settings.read_only => "This dashboard is read-only.".into(),
-            Some(Confirmation::Yes) => press(
-                Command::Confirm,
-                " to apply. The run continues if you quit.",
-            ),
-            Some(Confirmation::TypeName { name, reason }) => {
-                let mut text = Paragraphs::new(theme, width);
-                text.styled(reason, theme.degraded);
-                let mut lines = text.limit(3);
-                let label = Line::from(vec![
-                    "Type ".into(),
-                    theme.bold(name),
-                    " to confirm: ".into(),
-                ]);
-                let field = self
-                    .typed
-                    .line(theme, (name.len() + 2).clamp(12, 40), self.typing, "");
-                if label.width() + field.width() <= width.into() {
-                    lines.push(label.into_iter().chain(field).collect());
-                } else {
-                    lines.extend([label, field]);
-                }
-                return (lines, theme.degraded);
-            }
-        };
-        (vec![line], theme.accent)
+        }
     }
 
-    fn sections(
+    /// Returns the reason for a typed confirmation, and the field to type `name` into.
+    fn name_prompt(
+        &self,
+        theme: &Theme,
+        name: &str,
+        reason: &str,
+        width: u16,
+    ) -> Vec<Line<'static>> {
+        let mut text = Paragraphs::new(theme, width);
+        text.styled(reason, theme.degraded);
+        let mut lines = text.limit(3);
+
+        let label = Line::from(vec![
+            "Type ".into(),
+            theme.bold(name),
+            " to confirm: ".into(),
+        ]);
+        let field = self
+            .typed
+            .line(theme, (name.len() + 2).clamp(12, 40), self.typing, "");
+
+        if label.width() + field.width() <= width.into() {
+            lines.push(label.into_iter().chain(field).collect());
+        } else {
+            lines.extend([label, field]);
+        }
+        lines
+    }
+
+    /// Returns the risks of a plan, its changes to the pool and its effect on workloads.
+    fn effect_sections(
         &self,
         ctx: &Context,
         plan: &Plan,
         review: &PlanReview,
         text: &mut Paragraphs,
-    ) -> [Section; 5] {
-        let (theme, summary) = (ctx.theme(), &plan.summary);
+    ) -> [Section; 3] {
+        let theme = ctx.theme();
+        let summary = &plan.summary;
+
         if let Some(reason) = &summary.cannot_shrink {
             text.error(Health::Degraded, reason);
         }
@@ -448,66 +516,11 @@ impl Review {
         }
         let risks = text.section("Risks");
 
-        for (sign, style, members) in [
-            ("-", theme.down, &summary.outgoing),
-            ("+", theme.ok, &summary.incoming),
-        ] {
-            for member in members {
-                let zone = ctx
-                    .status
-                    .server(&member.server)
-                    .and_then(|row| row.zone.as_ref());
-                let zone = zone
-                    .map(|zone| format!(", zone {zone}"))
-                    .unwrap_or_default();
-                text.line(vec![
-                    Span::styled(format!("{sign} {}  ", member.server), style),
-                    format!(
-                        "{}, {}{zone}{}",
-                        member.role,
-                        servers::size(member.capacity),
-                        member.origin_suffix()
-                    )
-                    .into(),
-                ]);
-            }
-        }
+        describe_members(ctx, plan, text);
         for effect in &review.effects {
             text.hanging(theme.muted("· "), effect, Style::new());
         }
-        if review.temporary && (!review.changes.is_empty() || review.requested.is_some()) {
-            text.styled("While servers are out of service:", theme.dim);
-        }
-        text.lines.extend(
-            review
-                .changes
-                .iter()
-                .map(|change| change_line(theme, change, 17)),
-        );
-        for (label, (before, after)) in ["CPU requested", "Memory requested"]
-            .into_iter()
-            .zip(review.requested.into_iter().flatten())
-        {
-            let percent = |value: Option<u64>| or_dash(value.map(|it| format!("{it}%")));
-            let mut line = change_line(
-                theme,
-                &Change {
-                    label,
-                    before: percent(before),
-                    after: percent(after),
-                    delta: String::new(),
-                },
-                17,
-            );
-            let width = text.width.saturating_sub(cells(line.width())).min(40);
-            line.extend(
-                after
-                    .map(|it| gauge::bar(theme, it, width, theme.load(it)))
-                    .unwrap_or_default(),
-            );
-            text.line(line);
-        }
-
+        describe_capacity(theme, review, text);
         let changes = text.section(format::sentence(&summary.title));
 
         workload_table(theme, &review.workloads, text);
@@ -520,8 +533,19 @@ impl Review {
             "Workloads"
         });
 
+        [risks, changes, workloads]
+    }
+
+    /// Returns the phases of a plan with what happens on failure, and its details.
+    fn step_sections(
+        &self,
+        theme: &Theme,
+        review: &PlanReview,
+        text: &mut Paragraphs,
+    ) -> [Section; 2] {
         let phases: Vec<&str> = review.phases.iter().map(|phase| phase.label()).collect();
         text.plain(&phases.join(" → "));
+
         let blocked = self.drain_policy().and_then(|policy| match policy {
             IfBlocked::Revert => None,
             IfBlocked::Wait => Some("A blocked drain waits for an operator."),
@@ -530,29 +554,105 @@ impl Review {
         for sentence in review.rollback.iter().map(String::as_str).chain(blocked) {
             text.styled(sentence, theme.dim);
         }
-        let steps = text.section(review.estimate.map_or("Steps".to_owned(), |it| {
-            format!("Steps, about {}", it.describe())
+        let steps = text.section(review.estimate.map_or("Steps".to_owned(), |estimate| {
+            format!("Steps, about {}", estimate.describe())
         }));
 
-        for detail in review.details.iter().take(200) {
+        for detail in review.details.iter().take(MAX_DETAILS) {
             text.hanging(theme.muted("· "), detail, theme.dim);
         }
-        [risks, changes, workloads, steps, text.section("Details")]
+        [steps, text.section("Details")]
+    }
+}
+
+/// Returns `Press KEY`, followed by `action`.
+fn press(ctx: &Context, command: Command, action: &'static str) -> Line<'static> {
+    Line::from(vec![
+        "Press ".into(),
+        Span::styled(ctx.key(command), ctx.theme().accent),
+        action.into(),
+    ])
+}
+
+/// Adds a line for each server that leaves or joins the pool.
+fn describe_members(ctx: &Context, plan: &Plan, text: &mut Paragraphs) {
+    let theme = ctx.theme();
+    let summary = &plan.summary;
+
+    for (sign, style, members) in [
+        ("-", theme.down, &summary.outgoing),
+        ("+", theme.ok, &summary.incoming),
+    ] {
+        for member in members {
+            let zone = ctx
+                .status
+                .server(&member.server)
+                .and_then(|row| row.zone.as_ref())
+                .map(|zone| format!(", zone {zone}"))
+                .unwrap_or_default();
+            text.line(vec![
+                Span::styled(format!("{sign} {}  ", member.server), style),
+                format!(
+                    "{}, {}{zone}{}",
+                    member.role,
+                    servers::size(member.capacity),
+                    member.origin_suffix()
+                )
+                .into(),
+            ]);
+        }
+    }
+}
+
+/// Adds the pool's totals and the pods' requests, before and after the change.
+fn describe_capacity(theme: &Theme, review: &PlanReview, text: &mut Paragraphs) {
+    if review.temporary && (!review.changes.is_empty() || review.requested.is_some()) {
+        text.styled("While servers are out of service:", theme.dim);
+    }
+    text.lines.extend(
+        review
+            .changes
+            .iter()
+            .map(|change| change_line(theme, change, CHANGE_LABEL_WIDTH)),
+    );
+
+    for (label, (before, after)) in ["CPU requested", "Memory requested"]
+        .into_iter()
+        .zip(review.requested.into_iter().flatten())
+    {
+        let change = Change {
+            label,
+            before: percent_or_dash(before),
+            after: percent_or_dash(after),
+            delta: String::new(),
+        };
+        let mut line = change_line(theme, &change, CHANGE_LABEL_WIDTH);
+        if let Some(percent) = after {
+            let width = text.width.saturating_sub(cells(line.width())).min(40);
+            line.extend(gauge::bar(theme, percent, width, theme.load(percent)));
+        }
+        text.line(line);
     }
 }
 
 /// Adds the heading and rows of `table`, if it has any.
 pub fn workload_table(theme: &Theme, table: &WorkloadTable, text: &mut Paragraphs) {
     const MAX_ROWS: usize = 200;
-    text.lines
-        .extend(table.heading().map(|it| Line::from(theme.muted(it))));
+
+    text.lines.extend(
+        table
+            .heading()
+            .map(|heading| Line::from(theme.muted(heading))),
+    );
     for row in table.rows.iter().take(MAX_ROWS) {
         let mut prefix = Span::styled(table.prefix(row), theme.health(row.health));
+        // A long prefix gets its own line, because it would leave the result too little width.
         if prefix.width() > usize::from(text.width) * 2 / 3 {
             text.line(std::mem::replace(&mut prefix, "    ".into()));
         }
         text.hanging(prefix, &row.result, Style::new());
     }
+
     if table.rows.len() > MAX_ROWS {
         text.line(theme.muted(format!("  and {} more", table.rows.len() - MAX_ROWS)));
     }

@@ -1,11 +1,12 @@
 //! The page of one run: progress, servers by phase, what blocks it and the choices, and the log.
 
+use jiff::Timestamp;
 use pooldeck_model::{RunId, ServerName};
 use pooldeck_state::{
     run::{BlockedDrain, Outcome, PRUNED, Run},
     status::{
         Health, drill, events, format,
-        progress::{PhaseState, RunProgress, ServerProgress},
+        progress::{PhaseCell, PhaseState, RunProgress, ServerProgress},
         run_activity, run_health,
         workloads::WorkloadTable,
     },
@@ -19,14 +20,14 @@ use ratatui::{
 
 use super::{KeyHint, Screen, review::workload_table, runs, text_page::TextPage};
 use crate::{
-    Subscription,
+    Subscription, Theme,
     actions::{self, Target},
     context::Context,
     keymap::Command,
     widgets::{
         PANEL_MARGIN, caption, cells, gauge,
         input::Filter,
-        panel, render_lines, render_panel,
+        panel, render_lines, render_panel, render_text_panel,
         table::{Column, KeyedTable},
         take_top,
         text::Paragraphs,
@@ -42,6 +43,17 @@ pub struct RunPage {
     was_open: bool,
 }
 
+/// Ranks the servers for the cursor to follow. Earlier fields take precedence.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+#[expect(clippy::struct_excessive_bools, reason = "a sort key")]
+struct Relevance {
+    is_blocked: bool,
+    has_failed: bool,
+    is_running: bool,
+    /// Keeps the cursor from moving between servers that are otherwise equal.
+    is_selected: bool,
+}
+
 impl Screen for RunPage {
     fn title(&self) -> String {
         format!("Run {}", self.id)
@@ -53,17 +65,16 @@ impl Screen for RunPage {
             (Command::Down, "server"),
             (Command::Log, "full log"),
         ];
+
         if let Some(run) = ctx.status.run(self.id).filter(|run| run.is_open()) {
             hints.push(if run.paused.is_some() {
                 (Command::Retry, "resume")
             } else {
                 (Command::Pause, "pause")
             });
-            hints.extend(
-                run.rollback
-                    .is_none()
-                    .then_some((Command::Cancel, "cancel")),
-            );
+            if run.rollback.is_none() {
+                hints.push((Command::Cancel, "cancel"));
+            }
             hints.push((Command::Actions, "actions"));
         }
         hints
@@ -94,63 +105,40 @@ impl Screen for RunPage {
             return;
         };
         self.was_open = run.is_open();
+
         let servers = RunProgress::new(run, ctx.now).servers;
         self.servers
-            .set_rows(servers.iter().map(|it| it.name.clone()));
+            .set_rows(servers.iter().map(|server| server.name.clone()));
         let unreachable = ctx.status.unreachable_in(run);
-        let relevance = |server: &&ServerProgress| {
-            let has = |state| {
-                server
-                    .cells
-                    .iter()
-                    .flatten()
-                    .any(|cell| cell.state == state)
-            };
-            let is_blocked = run.blocked_drain(&server.name).is_some() || has(PhaseState::Waiting);
-            (
-                is_blocked,
-                server.error.is_some() || unreachable.contains_key(&server.name),
-                has(PhaseState::Running),
-                self.servers.selected() == Some(&server.name),
-            )
-        };
-        if let Some(server) = servers
-            .iter()
-            .rev()
-            .max_by_key(relevance)
-            .filter(|_| self.follow)
+
+        // `max_by_key` returns the last of equal items, so reversing prefers the first row.
+        let most_relevant = servers.iter().rev().max_by_key(|server| Relevance {
+            is_blocked: run.blocked_drain(&server.name).is_some()
+                || has_phase(server, PhaseState::Waiting),
+            has_failed: server.error.is_some() || unreachable.contains_key(&server.name),
+            is_running: has_phase(server, PhaseState::Running),
+            is_selected: self.servers.selected() == Some(&server.name),
+        });
+        if self.follow
+            && let Some(server) = most_relevant
         {
             self.servers.select(&server.name);
         }
     }
 
     fn on_command(&mut self, ctx: &mut Context, command: Command) -> bool {
-        if let (Command::Log | Command::Open, Some(name)) =
-            (command, self.servers.selected().cloned())
+        if matches!(command, Command::Log | Command::Open)
+            && let Some(name) = self.servers.selected()
         {
-            let id = self.id;
-            let page = TextPage::new("Log", move |ctx, text, filter| {
-                let Some(run) = ctx.status.run(id) else {
-                    return Vec::new();
-                };
-                log(ctx, run, &name, filter, text);
-                let log = text.section(format!("Log: {name}"));
-                explain(
-                    ctx,
-                    run,
-                    RunProgress::new(run, ctx.now)
-                        .servers
-                        .iter()
-                        .find(|it| it.name == name),
-                    text,
-                );
-                vec![log, text.section("Status")]
-            });
+            let page = log_page(self.id, name.clone());
             ctx.push(page.following(self.subscription(ctx)));
             return true;
         }
+
         let moved = self.servers.on_command(command);
-        self.follow &= !moved;
+        if moved {
+            self.follow = false;
+        }
         moved
     }
 
@@ -168,23 +156,13 @@ impl Screen for RunPage {
         let progress = RunProgress::new(run, ctx.now);
         render_progress(ctx, run, &progress, take_top(&mut area, 3), buf);
 
+        // The status is drawn below the table but measured first, so that a run with many servers
+        // cannot push it off the screen.
         let selected = progress
             .servers
             .iter()
-            .find(|it| Some(&it.name) == self.servers.selected());
-        let mut text = Paragraphs::new(theme, area.width - PANEL_MARGIN);
-        explain(ctx, run, selected, &mut text);
-        let choices = if text.lines.is_empty() {
-            Vec::new()
-        } else {
-            choices(ctx, run, self.servers.selected(), text.width)
-        };
-        let mut status = text.limit(
-            usize::from(area.height)
-                .saturating_sub(6 + choices.len())
-                .max(1),
-        );
-        status.extend(choices);
+            .find(|server| Some(&server.name) == self.servers.selected());
+        let status = self.status_lines(ctx, run, selected, area);
         let status_height = if status.is_empty() {
             0
         } else {
@@ -198,38 +176,19 @@ impl Screen for RunPage {
             self.servers.height().min(rest * 2 / 3)
         };
         self.render_phases(ctx, &progress, take_top(&mut area, height), buf);
+
         let title = if run.is_open() {
             "Needs attention"
         } else {
             "Result"
         };
         let block = panel(theme, title).border_style(theme.degraded);
-        render_lines(
-            status,
-            render_panel(block, take_top(&mut area, status_height), buf),
-            buf,
-        );
+        render_text_panel(block, status, take_top(&mut area, status_height), buf);
 
         render_drill(ctx, run, &mut area, buf);
-
-        let mut text = Paragraphs::new(theme, area.width - PANEL_MARGIN);
-        workload_table(theme, &WorkloadTable::compared(run, ctx.now), &mut text);
-        if !text.lines.is_empty() && area.height >= 5 {
-            let lines = text.limit(usize::from(area.height - 5).max(3));
-            let top = take_top(&mut area, cells(lines.len()) + 2);
-            render_lines(
-                lines,
-                render_panel(panel(theme, "Workloads"), top, buf),
-                buf,
-            );
-        }
-
+        render_workloads(ctx, run, &mut area, buf);
         if let Some(server) = selected {
-            let inner = render_panel(panel(theme, format!("Log: {}", server.name)), area, buf);
-            let mut text = Paragraphs::new(theme, u16::MAX);
-            log(ctx, run, &server.name, &Filter::default(), &mut text);
-            let hidden = text.lines.len().saturating_sub(inner.height.into());
-            render_lines(text.lines.into_iter().skip(hidden), inner, buf);
+            render_log_tail(ctx, run, &server.name, area, buf);
         }
     }
 }
@@ -252,6 +211,32 @@ impl RunPage {
         page
     }
 
+    /// Returns what needs attention, followed by the keys that resolve it. Empty if nothing does.
+    fn status_lines(
+        &self,
+        ctx: &Context,
+        run: &Run,
+        selected: Option<&ServerProgress>,
+        area: Rect,
+    ) -> Vec<Line<'static>> {
+        let mut text = Paragraphs::new(ctx.theme(), area.width - PANEL_MARGIN);
+        explain(ctx, run, selected, &mut text);
+        if text.lines.is_empty() {
+            return Vec::new();
+        }
+
+        // Only the explanation is shortened, so that the choices stay visible.
+        let choices = choices(ctx, run, self.servers.selected(), text.width);
+        let mut status = text.limit(
+            usize::from(area.height)
+                .saturating_sub(6 + choices.len())
+                .max(1),
+        );
+        status.extend(choices);
+        status
+    }
+
+    /// Draws a table with a row for each server and a column for each phase.
     fn render_phases(
         &mut self,
         ctx: &Context,
@@ -267,6 +252,7 @@ impl RunPage {
             .collect();
         let mut columns = vec![Column::text("SERVER", ctx.status.name_width)];
         columns.extend(titles.iter().map(|title| Column::text(title, 1).grow(14)));
+
         self.servers.render(
             theme,
             panel(theme, "Servers"),
@@ -274,36 +260,89 @@ impl RunPage {
             area,
             buf,
             |name, widths| {
-                let server = progress.servers.iter().find(|it| it.name == *name)?;
-                let phases = server.cells.iter().zip(&widths[1..]).map(|(cell, width)| {
-                    let Some(cell) = cell else {
-                        return Line::default();
-                    };
-                    let detail = match cell.state {
-                        PhaseState::Pending => return theme.muted(cell.state.symbol()).into(),
-                        PhaseState::Running | PhaseState::Done => {
-                            cell.elapsed.map(format::elapsed).unwrap_or_default()
-                        }
-                        state => state.label().to_owned(),
-                    };
-                    let mut line = Line::from(Span::styled(
-                        cell.state.symbol(),
-                        theme.health(cell.state.health()),
-                    ));
-                    line.extend(
-                        (detail.len() + 2 <= (*width).into()).then(|| format!(" {detail}").into()),
-                    );
-                    line
-                });
-                Some(
-                    [name.to_string().into()]
-                        .into_iter()
-                        .chain(phases)
-                        .collect(),
-                )
+                let server = progress
+                    .servers
+                    .iter()
+                    .find(|server| server.name == *name)?;
+                let mut row = vec![name.to_string().into()];
+                for (cell, width) in server.cells.iter().zip(&widths[1..]) {
+                    row.push(phase_line(theme, cell.as_ref(), *width));
+                }
+                Some(row)
             },
         );
     }
+}
+
+fn has_phase(server: &ServerProgress, state: PhaseState) -> bool {
+    server
+        .cells
+        .iter()
+        .flatten()
+        .any(|cell| cell.state == state)
+}
+
+/// Returns the symbol of a server's phase, followed by its duration or state if that fits.
+fn phase_line(theme: &Theme, cell: Option<&PhaseCell>, width: u16) -> Line<'static> {
+    let Some(cell) = cell else {
+        return Line::default();
+    };
+    let detail = match cell.state {
+        PhaseState::Pending => return theme.muted(cell.state.symbol()).into(),
+        PhaseState::Running | PhaseState::Done => {
+            cell.elapsed.map(format::elapsed).unwrap_or_default()
+        }
+        state => state.label().to_owned(),
+    };
+
+    let mut line = Line::from(Span::styled(
+        cell.state.symbol(),
+        theme.health(cell.state.health()),
+    ));
+    if detail.len() + 2 <= width.into() {
+        line.push_span(format!(" {detail}"));
+    }
+    line
+}
+
+/// Returns the page with a server's full log and its status in the run.
+fn log_page(id: RunId, name: ServerName) -> TextPage {
+    TextPage::new("Log", move |ctx, text, filter| {
+        let Some(run) = ctx.status.run(id) else {
+            return Vec::new();
+        };
+        log(ctx, run, &name, filter, text);
+        let log = text.section(format!("Log: {name}"));
+
+        let progress = RunProgress::new(run, ctx.now);
+        let server = progress.servers.iter().find(|server| server.name == name);
+        explain(ctx, run, server, text);
+        vec![log, text.section("Status")]
+    })
+}
+
+/// Draws the run's effect on workloads at the top of `area`, if there is any and it fits.
+fn render_workloads(ctx: &Context, run: &Run, area: &mut Rect, buf: &mut Buffer) {
+    let theme = ctx.theme();
+    let mut text = Paragraphs::new(theme, area.width - PANEL_MARGIN);
+    workload_table(theme, &WorkloadTable::compared(run, ctx.now), &mut text);
+
+    if !text.lines.is_empty() && area.height >= 5 {
+        let lines = text.limit(usize::from(area.height - 5).max(3));
+        let top = take_top(area, cells(lines.len()) + 2);
+        render_text_panel(panel(theme, "Workloads"), lines, top, buf);
+    }
+}
+
+/// Draws the last lines of a server's log, without wrapping them.
+fn render_log_tail(ctx: &Context, run: &Run, server: &ServerName, area: Rect, buf: &mut Buffer) {
+    let theme = ctx.theme();
+    let inner = render_panel(panel(theme, format!("Log: {server}")), area, buf);
+    let mut text = Paragraphs::new(theme, u16::MAX);
+    log(ctx, run, server, &Filter::default(), &mut text);
+
+    let hidden = text.lines.len().saturating_sub(inner.height.into());
+    render_lines(text.lines.into_iter().skip(hidden), inner, buf);
 }
 
 /// Draws the run's drill report, if it has one, at the top of `area`.
@@ -331,6 +370,7 @@ fn render_progress(ctx: &Context, run: &Run, progress: &RunProgress, area: Rect,
         .title(caption(runs::badge(ctx, run, runs::state_label(run))).right_aligned())
         .title_bottom(caption(theme.muted(started)).right_aligned());
     let inner = render_panel(block, area, buf);
+
     let elapsed = format::elapsed(progress.elapsed);
     let timing = match runs::time_left(ctx, run) {
         _ if !run.is_open() => format!("took {elapsed}"),
@@ -338,6 +378,7 @@ fn render_progress(ctx: &Context, run: &Run, progress: &RunProgress, area: Rect,
         None if run_health(run) == Health::Changing => format!("{elapsed} elapsed, ETA unknown"),
         None => format!("{elapsed} elapsed"),
     };
+
     let mut line = gauge::bar(
         theme,
         progress.percent.into(),
@@ -353,44 +394,16 @@ fn render_progress(ctx: &Context, run: &Run, progress: &RunProgress, area: Rect,
 
 /// Explains why the run or the selected server failed or is not progressing.
 fn explain(ctx: &Context, run: &Run, selected: Option<&ServerProgress>, text: &mut Paragraphs) {
-    let (theme, snapshot) = (ctx.theme(), &ctx.status.snapshot);
-    let drain = selected.and_then(|it| run.blocked_drain(&it.name));
-    let error = selected.and_then(|it| Some((&it.name, it.error.as_ref()?)));
-    if let Some(drain) = &drain {
-        blocked_drain(ctx, run, drain, text);
-    } else if let Some((name, error)) = error {
-        let mut error = error.clone().context(name);
-        error.hint = error.hint.map(|hint| hint.map_text(|text| ctx.hint(text)));
-        text.error(Health::Down, &error);
-    }
-    for (name, error) in ctx.status.unreachable_in(run) {
-        if drain.is_some() || selected.is_none_or(|it| it.name != *name || it.error.is_none()) {
-            text.finding(
-                Health::Down,
-                &format!("The run needs {name}, but {}", error.message()),
-            );
-        }
-    }
+    let theme = ctx.theme();
+    explain_servers(ctx, run, selected, text);
+
+    // The problem of a server is more specific than the run's own error or activity, and replaces it.
     let is_explained = !text.lines.is_empty();
     for (server, cause) in run.unresolved_causes() {
         text.finding(Health::Down, &format!("On {server}, {cause}"));
     }
-    if run
-        .outcome
-        .as_ref()
-        .is_some_and(|outcome| !outcome.is_complete())
-        && !run.is_pruned()
-    {
-        let policy = &run.plan().policy;
-        text.field(
-            "Added",
-            &actions::names(policy.joining.iter().filter(|it| run.has_joined(it))),
-        );
-        text.field(
-            "Removed",
-            &actions::names(policy.leaving.iter().filter(|it| run.has_left(it))),
-        );
-    }
+    list_partial_changes(run, text);
+
     match &run.outcome {
         _ if run.is_pruned() => text.styled(&format::sentence(PRUNED), theme.dim),
         Some(Outcome::Failed(error) | Outcome::Stuck(error)) if !is_explained => {
@@ -398,9 +411,7 @@ fn explain(ctx: &Context, run: &Run, selected: Option<&ServerProgress>, text: &m
         }
         Some(Outcome::Degraded(error)) => {
             text.error(Health::Degraded, error);
-            if let Some(hint) = run.follow_up() {
-                text.finding(Health::Changing, &format::sentence(&hint));
-            }
+            suggest_follow_up(run, text);
         }
         Some(Outcome::SucceededWithout(servers)) => {
             text.finding(
@@ -408,39 +419,10 @@ fn explain(ctx: &Context, run: &Run, selected: Option<&ServerProgress>, text: &m
                 &format!("The change was not applied to {}.", actions::names(servers)),
             );
         }
-        Some(_) => {
-            if let Some(hint) = run.follow_up() {
-                text.finding(Health::Changing, &format::sentence(&hint));
-            }
-        }
-        None => {
-            if let Some(stop) = snapshot.stop_of(run) {
-                text.finding(
-                    Health::Degraded,
-                    &ctx.hint(&format!(
-                        "{} stopped all runs. Continue with `pooldeck resume`.",
-                        stop.by
-                    )),
-                );
-            } else if let Some((by, reason)) = &run.paused {
-                text.finding(Health::Maintenance, &format!("Paused by {by}: {reason}"));
-                if run.has_timed_out() {
-                    text.styled("Resume to keep waiting, or cancel to roll back.", theme.dim);
-                }
-            } else if let Some(reason) = snapshot
-                .captain
-                .as_ref()
-                .and_then(|it| it.blocked_reason.as_ref())
-            {
-                text.finding(
-                    Health::Degraded,
-                    &format!("Suspended until this clears: {reason}"),
-                );
-            } else if run_health(run) == Health::Degraded && !is_explained {
-                text.finding(Health::Degraded, &run_activity(snapshot, run));
-            }
-        }
+        Some(_) => suggest_follow_up(run, text),
+        None => explain_wait(ctx, run, is_explained, text),
     }
+
     if let Some(proposal) = &run.proposed {
         text.finding(Health::Degraded, &ctx.hint(&proposal.to_string()));
     }
@@ -458,6 +440,98 @@ fn explain(ctx: &Context, run: &Run, selected: Option<&ServerProgress>, text: &m
     }
 }
 
+/// Adds the blocked drain or the error of the selected server, and the unreachable servers.
+fn explain_servers(
+    ctx: &Context,
+    run: &Run,
+    selected: Option<&ServerProgress>,
+    text: &mut Paragraphs,
+) {
+    let drain = selected.and_then(|server| run.blocked_drain(&server.name));
+    let error = selected.and_then(|server| Some((&server.name, server.error.as_ref()?)));
+    if let Some(drain) = &drain {
+        blocked_drain(ctx, run, drain, text);
+    } else if let Some((name, error)) = error {
+        let mut error = error.clone().context(name);
+        error.hint = error.hint.map(|hint| hint.map_text(|text| ctx.hint(text)));
+        text.error(Health::Down, &error);
+    }
+
+    for (name, cause) in ctx.status.unreachable_in(run) {
+        let is_reported_above = drain.is_none() && error.is_some_and(|(failed, _)| failed == name);
+        if !is_reported_above {
+            text.finding(
+                Health::Down,
+                &format!("The run needs {name}, but {}", cause.message()),
+            );
+        }
+    }
+}
+
+/// Lists the servers that joined or left, if the run ended without completing its plan.
+fn list_partial_changes(run: &Run, text: &mut Paragraphs) {
+    let Some(outcome) = &run.outcome else {
+        return;
+    };
+    if outcome.is_complete() || run.is_pruned() {
+        return;
+    }
+
+    let policy = &run.plan().policy;
+    text.field(
+        "Added",
+        &actions::names(
+            policy
+                .joining
+                .iter()
+                .filter(|server| run.has_joined(server)),
+        ),
+    );
+    text.field(
+        "Removed",
+        &actions::names(policy.leaving.iter().filter(|server| run.has_left(server))),
+    );
+}
+
+fn suggest_follow_up(run: &Run, text: &mut Paragraphs) {
+    if let Some(hint) = run.follow_up() {
+        text.finding(Health::Changing, &format::sentence(&hint));
+    }
+}
+
+/// Adds what holds up an open run. `is_explained` says that a server's problem is already shown.
+fn explain_wait(ctx: &Context, run: &Run, is_explained: bool, text: &mut Paragraphs) {
+    let theme = ctx.theme();
+    let snapshot = &ctx.status.snapshot;
+
+    if let Some(stop) = snapshot.stop_of(run) {
+        text.finding(
+            Health::Degraded,
+            &ctx.hint(&format!(
+                "{} stopped all runs. Continue with `pooldeck resume`.",
+                stop.by
+            )),
+        );
+    } else if let Some((by, reason)) = &run.paused {
+        text.finding(Health::Maintenance, &format!("Paused by {by}: {reason}"));
+        if run.has_timed_out() {
+            text.styled("Resume to keep waiting, or cancel to roll back.", theme.dim);
+        }
+    } else if let Some(reason) = snapshot
+        .captain
+        .as_ref()
+        .and_then(|captain| captain.blocked_reason.as_ref())
+    {
+        text.finding(
+            Health::Degraded,
+            &format!("Suspended until this clears: {reason}"),
+        );
+    } else if run_health(run) == Health::Degraded && !is_explained {
+        text.finding(Health::Degraded, &run_activity(snapshot, run));
+    }
+}
+
+/// Adds the pods that block a drain, and what happens when it times out.
 fn blocked_drain(ctx: &Context, run: &Run, drain: &BlockedDrain<'_>, text: &mut Paragraphs) {
     let title = format!(
         "{}: drain blocked for {}",
@@ -465,23 +539,22 @@ fn blocked_drain(ctx: &Context, run: &Run, drain: &BlockedDrain<'_>, text: &mut 
         ctx.age(drain.since)
     );
     text.line(ctx.theme().badge(Health::Degraded, &title));
-    let pods = drain.pods.iter().map(ToString::to_string);
-    let cluster = run
-        .plan()
-        .request
-        .pool()
-        .and_then(|pool| ctx.status.cluster(pool, ctx.now));
-    let deadline = drain.until.map(|at| {
-        format!(
+
+    let mut details: Vec<_> = drain.pods.iter().map(ToString::to_string).collect();
+    if let Some(pool) = run.plan().request.pool()
+        && let Some(cluster) = ctx.status.cluster(pool, ctx.now)
+    {
+        details.extend(drain.unschedulable_replacement(cluster));
+    }
+    if let Some(at) = drain.until {
+        details.push(format!(
             "Unless resolved by {}: {}",
             ctx.time(at),
             drain.timeout_effect()
-        )
-    });
-    for line in pods
-        .chain(cluster.and_then(|it| drain.unschedulable_replacement(it)))
-        .chain(deadline)
-    {
+        ));
+    }
+
+    for line in details {
         text.hanging("  ".into(), &line, Style::new());
     }
 }
@@ -495,54 +568,70 @@ fn choices(
 ) -> Vec<Line<'static>> {
     let mut lines: Vec<Line> = Vec::new();
     for action in actions::for_run(ctx, run, server) {
-        let Some(command) = action.shortcut.filter(|it| *it != Command::Pause) else {
+        let Some(command) = action.shortcut.filter(|command| *command != Command::Pause) else {
             continue;
         };
         let choice = Line::from(vec![
             Span::styled(format!("  {} ", ctx.key(command)), ctx.theme().accent),
             action.label.into(),
         ]);
-        match lines
-            .last_mut()
-            .filter(|line| line.width() + choice.width() <= width.into())
+
+        if let Some(line) = lines.last_mut()
+            && line.width() + choice.width() <= width.into()
         {
-            Some(line) => line.extend(choice),
-            None => lines.push(choice),
+            line.extend(choice);
+        } else {
+            lines.push(choice);
         }
     }
     lines
 }
 
+/// A heading or a line of output in a server's log.
+struct LogEntry {
+    at: Timestamp,
+    line: String,
+    style: Style,
+}
+
 /// Merges the output of all steps on a server, with a heading for each attempt.
 fn log(ctx: &Context, run: &Run, server: &ServerName, filter: &Filter, text: &mut Paragraphs) {
     let theme = ctx.theme();
+    let heading = |at, line| LogEntry {
+        at,
+        line,
+        style: theme.changing,
+    };
+
     let mut entries = Vec::new();
     for (step, progress) in run.steps_on(server) {
         let description = format::sentence(step.action.spec().description);
-        let retries = progress
-            .attempt_times
-            .iter()
-            .skip(1)
-            .map(|at| (*at, format!("Again: {description}")));
-        let undo = progress
-            .undo_started_at
-            .map(|at| (at, format!("Undo: {description}")));
-        let headings = progress
-            .started_at
-            .map(|at| (at, description.clone()))
-            .into_iter()
-            .chain(retries)
-            .chain(undo);
-        entries.extend(headings.map(|(at, heading)| (at, heading, theme.changing)));
+        if let Some(at) = progress.started_at {
+            entries.push(heading(at, description.clone()));
+        }
+        for at in progress.attempt_times.iter().skip(1) {
+            entries.push(heading(*at, format!("Again: {description}")));
+        }
+        if let Some(at) = progress.undo_started_at {
+            entries.push(heading(at, format!("Undo: {description}")));
+        }
+
         let output = ctx.output.get(&(run.id(), step.id)).into_iter().flatten();
-        entries.extend(output.map(|line| (line.at, line.text.clone(), Style::new())));
+        entries.extend(output.map(|line| LogEntry {
+            at: line.at,
+            line: line.text.clone(),
+            style: Style::new(),
+        }));
     }
-    entries.retain(|(_, line, _)| filter.matches(&[line]));
-    entries.sort_by_key(|(at, ..)| *at);
+
+    // The sort is stable, so a heading stays above its step's output with the same timestamp.
+    entries.retain(|entry| filter.matches(&[&entry.line]));
+    entries.sort_by_key(|entry| entry.at);
+
     if entries.is_empty() {
         text.styled("No output.", theme.dim);
     }
-    for (at, line, style) in entries {
+    for LogEntry { at, line, style } in entries {
         text.hanging(
             theme.muted(format::clock(at, &ctx.settings.zone) + " "),
             &line,

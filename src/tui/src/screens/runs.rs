@@ -63,24 +63,32 @@ impl Screen for RunList {
     }
 
     fn refresh(&mut self, ctx: &mut Context) {
-        let runs = ctx.status.runs.iter().filter_map(|id| ctx.status.run(*id));
-        let runs = runs.filter(|run| {
-            self.filter.matches(&[
-                &run.id().to_string(),
-                &title(run),
-                &run.record.by.to_string(),
-                state_label(run),
-            ])
-        });
+        let runs = ctx
+            .status
+            .runs
+            .iter()
+            .filter_map(|id| ctx.status.run(*id))
+            .filter(|run| {
+                self.filter.matches(&[
+                    &run.id().to_string(),
+                    &title(run),
+                    &run.record.by.to_string(),
+                    state_label(run),
+                ])
+            });
+
         self.table.set_rows(runs.map(Run::id));
         self.preview = self.table.selected().map(|id| RunPage::embedded(ctx, *id));
     }
 
     fn on_command(&mut self, ctx: &mut Context, command: Command) -> bool {
-        if let (Command::Open, Some(id)) = (command, self.table.selected()) {
+        if command == Command::Open
+            && let Some(id) = self.table.selected()
+        {
             ctx.push(RunPage::new(*id));
             return true;
         }
+
         let moved = self.table.on_command(command);
         self.refresh(ctx);
         moved
@@ -93,9 +101,12 @@ impl Screen for RunList {
     fn view(&mut self, ctx: &Context, mut area: Rect, buf: &mut Buffer) {
         let theme = ctx.theme();
         let below = area.height - self.table.height().min(area.height / 2);
-        if let Some(page) = self.preview.as_mut().filter(|_| below >= PREVIEW_HEIGHT) {
+        if below >= PREVIEW_HEIGHT
+            && let Some(page) = &mut self.preview
+        {
             page.view(ctx, take_bottom(&mut area, below), buf);
         }
+
         let columns = [
             Column::number("ID", 4),
             Column::text("OPERATION", 32).grow(60),
@@ -105,6 +116,7 @@ impl Screen for RunList {
             Column::number("TIME", 6).from(70),
             Column::text("BY", 18).grow(30).from(110),
         ];
+
         self.table.render(
             theme,
             panel(theme, "Runs"),
@@ -159,10 +171,11 @@ pub fn badge(ctx: &Context, run: &Run, label: &str) -> Span<'static> {
 
 /// Returns `~25s left`, if the run is progressing and its steps have been timed before.
 pub fn time_left(ctx: &Context, run: &Run) -> Option<String> {
-    let estimate = ctx
-        .status
-        .time_remaining(run, ctx.now)
-        .filter(|_| !ctx.is_stale())?;
+    if ctx.is_stale() {
+        return None;
+    }
+
+    let estimate = ctx.status.time_remaining(run, ctx.now)?;
     Some(format!(
         "~{} left",
         format::elapsed((estimate.min + estimate.max) / 2)

@@ -1,7 +1,7 @@
 //! The page of one server: usage, what is wrong and what to do, probe results and events.
 
 use pooldeck_model::{
-    NodeStatus, PreflightFinding, ServerName, ServerState,
+    PreflightFinding, ServerName, ServerState,
     usage::{Resource, UsageScope},
 };
 use pooldeck_state::status::{
@@ -11,10 +11,10 @@ use pooldeck_state::status::{
 use ratatui::{buffer::Buffer, layout::Rect, style::Style, text::Line};
 
 use super::{
-    KeyHint, Screen, WIDE, or_dash,
+    KeyHint, RECENT_RUNS, Screen, WIDE, or_dash,
     pods::{PodScope, PodsPage},
     pool, runs, servers,
-    usage::UsagePanels,
+    usage::{ChartDetail, UsagePanels},
 };
 use crate::{
     Subscription,
@@ -50,7 +50,9 @@ impl Screen for ServerPage {
     fn hints(&self, ctx: &Context) -> Vec<KeyHint> {
         let pool = self.target(ctx).pool(&ctx.status);
         let mut hints = vec![(Command::Log, "logs"), (Command::Shell, "shell")];
-        hints.extend(pool.map(|_| (Command::Open, "pods")));
+        if pool.is_some() {
+            hints.push((Command::Open, "pods"));
+        }
         hints.extend([
             (Command::Actions, "actions"),
             (Command::Up, ""),
@@ -69,11 +71,15 @@ impl Screen for ServerPage {
     }
 
     fn on_command(&mut self, ctx: &mut Context, command: Command) -> bool {
-        if let (Command::Open, Some(pool)) = (command, self.target(ctx).pool(&ctx.status)) {
+        if command == Command::Open
+            && let Some(pool) = self.target(ctx).pool(&ctx.status)
+        {
             ctx.push(PodsPage::new(pool, PodScope::Node(self.name.to_string())));
             return true;
         }
-        self.scroll.iter_mut().all(|it| it.on_command(command))
+        self.scroll
+            .iter_mut()
+            .all(|column| column.on_command(command))
     }
 
     fn view(&mut self, ctx: &Context, mut area: Rect, buf: &mut Buffer) {
@@ -85,23 +91,24 @@ impl Screen for ServerPage {
             );
             return render_lines([format!(" {} is {state}.", self.name).into()], area, buf);
         };
+
         let height = if area.height < 20 {
             4
         } else {
             area.height * 2 / 5
         };
         render_lines([summary(ctx, row)], take_top(&mut area, 1), buf);
-        charts(ctx, row, true).render(ctx, take_top(&mut area, height), buf);
+        charts(ctx, row, ChartDetail::WithTotals).render(ctx, take_top(&mut area, height), buf);
 
         let is_wide = area.width >= WIDE;
-        let mut text = Paragraphs::new(
-            theme,
-            area.width / if is_wide { 2 } else { 1 } - PANEL_MARGIN,
-        );
+        let column_width = if is_wide { area.width / 2 } else { area.width };
+        let mut text = Paragraphs::new(theme, column_width - PANEL_MARGIN);
+
         diagnosis(ctx, row, &mut text);
         let diagnosis = text.section("Needs attention");
         details(ctx, row, &mut text);
         let details = text.section("Details");
+
         if let Some(name) = &row.pool {
             let object = format!("node {}", row.name);
             pool::events(ctx, name, &mut text, |event| event.object == object);
@@ -109,13 +116,14 @@ impl Screen for ServerPage {
         text.lines.extend(
             ctx.status
                 .runs_on(&row.name)
-                .take(10)
+                .take(RECENT_RUNS)
                 .map(|run| runs::summary_line(ctx, run)),
         );
         if text.lines.is_empty() {
             text.styled("No run has involved this server.", theme.dim);
         }
         let events = text.section("Events");
+
         if is_wide {
             let [left, right] = columns(area);
             self.scroll[0].render(theme, vec![diagnosis, events], left, buf);
@@ -133,42 +141,45 @@ pub fn totals(ctx: &Context, row: &ServerRow) -> [ResourceTotals; 2] {
         value,
         partial: false,
     };
-    let totals = |capacity: Option<u64>, values: fn(&NodeStatus) -> [u64; 2]| ResourceTotals {
-        requested: node.map(|it| total(values(it)[0])),
-        allocatable: node.map(|it| total(values(it)[1])),
-        capacity: capacity.filter(|it| *it > 0).map(total),
+    let capacity = row.capacity.unwrap_or_default();
+    let millicores = u64::from(capacity.cores) * 1000;
+
+    let cpu = ResourceTotals {
+        requested: node.map(|node| total(node.requested_millicores)),
+        allocatable: node.map(|node| total(node.allocatable_millicores)),
+        capacity: (millicores > 0).then(|| total(millicores)),
     };
-    [
-        totals(row.capacity.map(|it| u64::from(it.cores) * 1000), |it| {
-            [it.requested_millicores, it.allocatable_millicores]
-        }),
-        totals(row.capacity.map(|it| it.memory.0), |it| {
-            [it.requested_memory.0, it.allocatable_memory.0]
-        }),
-    ]
+    let memory = ResourceTotals {
+        requested: node.map(|node| total(node.requested_memory.0)),
+        allocatable: node.map(|node| total(node.allocatable_memory.0)),
+        capacity: (capacity.memory.0 > 0).then(|| total(capacity.memory.0)),
+    };
+    [cpu, memory]
 }
 
-pub(super) fn charts(ctx: &Context, row: &ServerRow, detailed: bool) -> UsagePanels {
+pub(super) fn charts(ctx: &Context, row: &ServerRow, detail: ChartDetail) -> UsagePanels {
     let totals = row.pool.is_some().then(|| totals(ctx, row));
     UsagePanels {
         scope: UsageScope::Server(row.name.clone()),
         usage: row.usage,
         totals,
-        detailed,
+        detail,
     }
 }
 
 fn summary(ctx: &Context, row: &ServerRow) -> Line<'static> {
     let theme = ctx.theme();
     let mut line = Line::from(vec![" ".into(), servers::badge(ctx, row)]);
+
     if let Some((name, role)) = row.pool.as_ref().zip(row.role) {
         line.push_span(theme.muted(format!("  {role} in ")));
         line.extend(pool::name_with_env(ctx, name));
         line.extend([
             theme.muted("  pods "),
-            or_dash(ctx.status.node(row, ctx.now).map(|it| it.pods)).into(),
+            or_dash(ctx.status.node(row, ctx.now).map(|node| node.pods)).into(),
         ]);
     }
+
     line.extend([
         theme.muted("  zone "),
         or_dash(row.zone.as_ref()).into(),
@@ -182,9 +193,16 @@ fn summary(ctx: &Context, row: &ServerRow) -> Line<'static> {
 fn diagnosis(ctx: &Context, row: &ServerRow, text: &mut Paragraphs) {
     let snapshot = &ctx.status.snapshot;
     let observed = snapshot.observed.servers.get(&row.name);
+
+    // The steps to try are collected along the way, and listed after all problems.
     let mut steps = runbook::for_server(&ctx.status, &row.name);
     let target = AlertTarget::Server(row.name.clone());
-    for alert in ctx.status.alerts.iter().filter(|it| it.target == target) {
+    for alert in ctx
+        .status
+        .alerts
+        .iter()
+        .filter(|alert| alert.target == target)
+    {
         text.finding(alert.health, &format::sentence(&alert.message));
         if !steps.contains(&alert.hint) {
             steps.push(alert.hint.clone());
@@ -193,15 +211,19 @@ fn diagnosis(ctx: &Context, row: &ServerRow, text: &mut Paragraphs) {
     for line in row.fault.iter().flat_map(|fault| &fault.evidence) {
         text.hanging("  ".into(), line, ctx.theme().dim);
     }
+
+    // The reason for the server's state is a fallback, for when no alert or failed preflight check
+    // explains it.
     let findings = ctx.status.findings(row);
     let is_explained = !text.lines.is_empty()
         || matches!(row.state, ServerState::Ineligible(_))
             && findings.iter().any(PreflightFinding::is_error);
-    if let Some(error) = observed.and_then(|it| it.error.as_ref()) {
+    if let Some(error) = observed.and_then(|observed| observed.error.as_ref()) {
         text.finding(Health::Degraded, &error.message());
-    } else if let Some(reason) = row.state.reason().filter(|_| !is_explained) {
+    } else if !is_explained && let Some(reason) = row.state.reason() {
         text.finding(Health::Degraded, &format::sentence(reason));
     }
+
     for finding in findings {
         let health = if finding.is_error() {
             Health::Down
@@ -215,6 +237,7 @@ fn diagnosis(ctx: &Context, row: &ServerRow, text: &mut Paragraphs) {
             Style::new(),
         );
     }
+
     if let Some((run, action, reason)) = last_failure_on(&ctx.status, &row.name) {
         text.finding(
             Health::Degraded,
@@ -222,6 +245,7 @@ fn diagnosis(ctx: &Context, row: &ServerRow, text: &mut Paragraphs) {
         );
         steps.extend(runbook::for_step(action));
     }
+
     for step in steps {
         text.hanging(ctx.theme().muted("→ "), &ctx.hint(&step), Style::new());
     }
@@ -229,14 +253,13 @@ fn diagnosis(ctx: &Context, row: &ServerRow, text: &mut Paragraphs) {
 
 fn details(ctx: &Context, row: &ServerRow, text: &mut Paragraphs) {
     let snapshot = &ctx.status.snapshot;
-    let facts = snapshot
-        .observed
-        .facts(&row.name)
-        .map(|facts| details::server_facts(snapshot.fleet.servers.get(&row.name), facts));
-    for (label, value) in details::server_state(&ctx.status, row, ctx.now)
-        .into_iter()
-        .chain(facts.into_iter().flatten())
-    {
+    for (label, value) in details::server_state(&ctx.status, row, ctx.now) {
         text.field(label, &value);
+    }
+
+    if let Some(facts) = snapshot.observed.facts(&row.name) {
+        for (label, value) in details::server_facts(snapshot.fleet.servers.get(&row.name), facts) {
+            text.field(label, &value);
+        }
     }
 }

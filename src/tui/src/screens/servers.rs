@@ -4,6 +4,7 @@ use std::{cmp::Reverse, collections::BTreeSet};
 
 use pooldeck_model::{
     Capacity, PoolName, Role, ServerName, ServerState,
+    cluster::scheduling::Labels,
     name::natural_cmp,
     usage::{Ratio, Resource, UsageScope},
 };
@@ -17,8 +18,9 @@ use ratatui::{
 };
 
 use super::{
-    KeyHint, Screen, WIDE, or_dash,
+    KeyHint, Screen, TALL, WIDE, or_dash,
     server::{self, ServerPage},
+    usage::{ChartDetail, MIN_CHART_HEIGHT},
 };
 use crate::{
     Subscription,
@@ -48,6 +50,37 @@ enum SortKey {
     Zone,
 }
 
+impl SortKey {
+    /// Sorts `rows` by this key, and equal ones by name.
+    fn sort(self, rows: &mut [&ServerRow]) {
+        sort_by_name(rows);
+
+        let load =
+            |resource| move |row: &&ServerRow| Reverse(row.usage.get(resource).map(Ratio::percent));
+        match self {
+            Self::Status => rows.sort_by_cached_key(|&row| {
+                let group = (
+                    row.health == Health::Disabled,
+                    row.pool.is_none(),
+                    !row.is_spare(),
+                );
+                (
+                    // Only degraded and down servers rank above the others.
+                    Reverse(row.health.max(Health::Unknown)),
+                    group,
+                    row.pool.as_ref(),
+                    row.role,
+                )
+            }),
+            Self::Name => (),
+            Self::Cpu => rows.sort_by_cached_key(load(Resource::Cpu)),
+            Self::Memory => rows.sort_by_cached_key(load(Resource::Memory)),
+            Self::Disk => rows.sort_by_cached_key(load(Resource::Disk)),
+            Self::Zone => rows.sort_by(|a, b| natural_cmp(zone(a), zone(b))),
+        }
+    }
+}
+
 #[derive(Default)]
 pub struct ServerList {
     table: KeyedTable<ServerName>,
@@ -69,11 +102,10 @@ impl Screen for ServerList {
             .first()
             .or(self.table.selected())
             .and_then(|name| ctx.status.server(name));
-        hints.extend(
-            first
-                .filter(|row| row.health == Health::Disabled)
-                .map(|_| (Command::Enable, "enable")),
-        );
+        if first.is_some_and(|row| row.health == Health::Disabled) {
+            hints.push((Command::Enable, "enable"));
+        }
+
         hints.extend([
             (Command::Actions, "actions"),
             (Command::Filter, "filter"),
@@ -86,8 +118,10 @@ impl Screen for ServerList {
     }
 
     fn target(&self, _: &Context) -> Target {
+        if !self.marks.is_empty() {
+            return Target::Servers(self.marks.clone());
+        }
         match self.table.selected() {
-            _ if !self.marks.is_empty() => Target::Servers(self.marks.clone()),
             Some(name) => Target::server(name),
             None => Target::Fleet,
         }
@@ -103,33 +137,14 @@ impl Screen for ServerList {
 
     fn refresh(&mut self, ctx: &mut Context) {
         self.marks.retain(|name| ctx.status.server(name).is_some());
-        let rows = ctx.status.servers.iter();
-        let mut rows: Vec<_> = rows
+
+        let mut rows: Vec<_> = ctx
+            .status
+            .servers
+            .iter()
             .filter(|row| matches(ctx, &self.filter, row) || self.marks.contains(&row.name))
             .collect();
-        sort_by_name(&mut rows);
-        let load =
-            |resource| move |row: &&ServerRow| Reverse(row.usage.get(resource).map(Ratio::percent));
-        match self.sort {
-            SortKey::Status => rows.sort_by_cached_key(|&row| {
-                let group = (
-                    row.health == Health::Disabled,
-                    row.pool.is_none(),
-                    !row.is_spare(),
-                );
-                (
-                    Reverse(row.health.max(Health::Unknown)),
-                    group,
-                    row.pool.as_ref(),
-                    row.role,
-                )
-            }),
-            SortKey::Name => (),
-            SortKey::Cpu => rows.sort_by_cached_key(load(Resource::Cpu)),
-            SortKey::Memory => rows.sort_by_cached_key(load(Resource::Memory)),
-            SortKey::Disk => rows.sort_by_cached_key(load(Resource::Disk)),
-            SortKey::Zone => rows.sort_by(|a, b| natural_cmp(zone(a), zone(b))),
-        }
+        self.sort.sort(&mut rows);
         self.table
             .set_rows(rows.into_iter().map(|row| row.name.clone()));
     }
@@ -164,36 +179,52 @@ impl Screen for ServerList {
     }
 
     fn view(&mut self, ctx: &Context, mut area: Rect, buf: &mut Buffer) {
-        let (theme, status) = (ctx.theme(), &ctx.status);
-        let selected = self.table.selected().and_then(|name| status.server(name));
-        let charts = area
-            .height
-            .saturating_sub(self.table.height())
-            .min(16)
-            .max(if area.height >= 36 { 10 } else { 0 });
-        if let Some(row) = selected.filter(|_| charts >= 6) {
-            server::charts(ctx, row, false).render(ctx, take_bottom(&mut area, charts), buf);
+        let selected = self
+            .table
+            .selected()
+            .and_then(|name| ctx.status.server(name));
+
+        // The charts get the rows that the table leaves. A tall terminal always has some for them.
+        let unused = area.height.saturating_sub(self.table.height());
+        let min_height = if area.height >= TALL { 10 } else { 0 };
+        let height = unused.clamp(min_height, 16);
+        if let Some(row) = selected
+            && height >= MIN_CHART_HEIGHT
+        {
+            let charts = server::charts(ctx, row, ChartDetail::Compact);
+            charts.render(ctx, take_bottom(&mut area, height), buf);
         }
+
+        let footer = self.footer(ctx, selected, area.width);
+        self.render_table(ctx, footer, area, buf);
+    }
+}
+
+impl ServerList {
+    /// Returns the total size of the marked servers, or else a note on the one under the cursor.
+    fn footer(&self, ctx: &Context, selected: Option<&ServerRow>, width: u16) -> Span<'static> {
+        let theme = ctx.theme();
+        if self.marks.is_empty() {
+            let note = selected.map(|row| note(ctx, row)).unwrap_or_default();
+            return theme.muted(format::cut(&note, usize::from(width) - 4));
+        }
+
+        let total = size(ctx.status.capacity(&self.marks));
+        Span::styled(
+            format!("{} selected: {total}", self.marks.len()),
+            theme.accent,
+        )
+    }
+
+    fn render_table(&mut self, ctx: &Context, footer: Span<'static>, area: Rect, buf: &mut Buffer) {
+        let theme = ctx.theme();
+        let status = &ctx.status;
         let count = match (self.table.keys().len(), status.servers.len()) {
             (shown, all) if shown < all => format!("{shown} of {all} servers"),
             (_, all) => format::count(all, "server"),
         };
-        let footer = if self.marks.is_empty() {
-            theme.muted(format::cut(
-                &selected.map(|row| note(ctx, row)).unwrap_or_default(),
-                usize::from(area.width) - 4,
-            ))
-        } else {
-            Span::styled(
-                format!(
-                    "{} selected: {}",
-                    self.marks.len(),
-                    size(status.capacity(&self.marks))
-                ),
-                theme.accent,
-            )
-        };
         let block = panel(theme, format!("{count} by {}", self.sort)).title_bottom(caption(footer));
+
         let pools = status.pools.iter().map(|row| row.name.as_str().len());
         let columns = [
             Column::text(
@@ -213,14 +244,18 @@ impl Screen for ServerList {
             Column::number("PODS", 4).from(100),
             Column::text("NOTE", 12).grow(120).from(WIDE + 10),
         ];
+
         self.table
             .render(theme, block, &columns, area, buf, |name, widths| {
                 let row = status.server(name)?;
-                let name = match self.marks.contains(name) {
-                    true => Span::styled(format!("✓ {name}"), theme.accent),
-                    false if self.marks.is_empty() => name.to_string().into(),
-                    false => format!("  {name}").into(),
+                let name = if self.marks.contains(name) {
+                    Span::styled(format!("✓ {name}"), theme.accent)
+                } else if self.marks.is_empty() {
+                    name.to_string().into()
+                } else {
+                    format!("  {name}").into()
                 };
+
                 let [cores, memory, gpus] = size_cells(row);
                 Some(vec![
                     name.into(),
@@ -264,13 +299,11 @@ pub fn badge(ctx: &Context, row: &ServerRow) -> Span<'static> {
 }
 
 pub fn role(row: &ServerRow) -> &'static str {
-    row.role.map_or("", |role| {
-        if role == Role::Worker {
-            "worker"
-        } else {
-            "control"
-        }
-    })
+    match row.role {
+        Some(Role::Worker) => "worker",
+        Some(Role::ControlPlane) => "control",
+        None => "",
+    }
 }
 
 fn zone(row: &ServerRow) -> &str {
@@ -284,15 +317,6 @@ pub fn sort_by_name(rows: &mut [&ServerRow]) {
 /// Returns whether a server matches the filter. A label selector can also use `zone`, `pool` and `role`.
 pub fn matches(ctx: &Context, filter: &Filter, row: &ServerRow) -> bool {
     let pool = row.pool.as_ref().map_or("", PoolName::as_str);
-    let labels = || {
-        let snapshot = &ctx.status.snapshot;
-        let columns = [("zone", zone(row)), ("pool", pool), ("role", role(row))];
-        let columns = columns.into_iter().filter(|(_, value)| !value.is_empty());
-        let server = snapshot.fleet.servers.get(&row.name);
-        let own = server.map(|it| it.all_labels(snapshot.observed.facts(&row.name)));
-        let columns = columns.map(|(key, value)| (key.to_owned(), value.to_owned()));
-        columns.chain(own.unwrap_or_default()).collect()
-    };
     let fields = [
         row.name.as_str(),
         state_label(row),
@@ -301,7 +325,24 @@ pub fn matches(ctx: &Context, filter: &Filter, row: &ServerRow) -> bool {
         zone(row),
         &row.os,
     ];
-    filter.matches_labelled(&fields, labels)
+    filter.matches_labelled(&fields, || filter_labels(ctx, row))
+}
+
+/// Returns a server's labels, and its zone, pool and role unless it has a label with that key.
+fn filter_labels(ctx: &Context, row: &ServerRow) -> Labels {
+    let pool = row.pool.as_ref().map_or("", PoolName::as_str);
+    let mut labels = Labels::new();
+    for (key, value) in [("zone", zone(row)), ("pool", pool), ("role", role(row))] {
+        if !value.is_empty() {
+            labels.insert(key.to_owned(), value.to_owned());
+        }
+    }
+
+    let snapshot = &ctx.status.snapshot;
+    if let Some(server) = snapshot.fleet.servers.get(&row.name) {
+        labels.extend(server.all_labels(snapshot.observed.facts(&row.name)));
+    }
+    labels
 }
 
 /// Returns a sentence that lists the subnets of the named servers, or `None` if none is known.
@@ -309,11 +350,13 @@ pub fn subnet<'a>(
     status: &FleetStatus,
     names: impl Iterator<Item = &'a ServerName>,
 ) -> Option<String> {
-    let subnets = names.filter_map(|name| {
-        let facts = status.snapshot.observed.facts(name)?;
-        pooldeck_planner::plan::procedures::endpoint::subnet(facts, facts.ssh_address?)
-    });
-    let subnets: BTreeSet<_> = subnets.collect();
+    let subnets: BTreeSet<_> = names
+        .filter_map(|name| {
+            let facts = status.snapshot.observed.facts(name)?;
+            pooldeck_planner::plan::procedures::endpoint::subnet(facts, facts.ssh_address?)
+        })
+        .collect();
+
     let list = pooldeck_planner::plan::format::list(&subnets, 2);
     (!subnets.is_empty()).then(|| format!("The servers are in {list}."))
 }
@@ -327,7 +370,8 @@ pub fn usage(ctx: &Context, row: &ServerRow, resource: Resource, width: u16) -> 
         .observed
         .servers
         .get(&row.name)
-        .is_some_and(|it| it.error.is_some());
+        .is_some_and(|observed| observed.error.is_some());
+
     if failed || row.condition == ServerCondition::PendingProbe {
         ctx.theme().muted(gauge.to_string()).into()
     } else {
@@ -344,7 +388,7 @@ pub fn note(ctx: &Context, row: &ServerRow) -> String {
             ctx.time(window.note.until),
             window.note.reason
         )
-    } else if let Some(error) = observed.and_then(|it| it.error.as_ref()) {
+    } else if let Some(error) = observed.and_then(|observed| observed.error.as_ref()) {
         format!("{} (since {})", error.message(), ctx.time(error.since))
     } else if row.state == ServerState::Disabled {
         let check = onboarding_row(&ctx.status, row, ctx.now);
@@ -372,13 +416,18 @@ pub fn size(capacity: Capacity) -> String {
 pub fn size_cells(row: &ServerRow) -> [Line<'static>; 3] {
     let memory = row
         .capacity
-        .filter(|it| it.memory.0 > 0)
-        .map(|it| format::amount(it.memory.0, 1 << 30));
+        .filter(|capacity| capacity.memory.0 > 0)
+        .map(|capacity| format::amount(capacity.memory.0, 1 << 30));
+    let cores = row
+        .capacity
+        .map(|capacity| capacity.cores)
+        .filter(|cores| *cores > 0);
+
     [
-        or_dash(row.capacity.map(|it| it.cores).filter(|it| *it > 0)).into(),
+        or_dash(cores).into(),
         or_dash(memory).into(),
         row.gpus()
-            .map(|it| it.to_string())
+            .map(|gpus| gpus.to_string())
             .unwrap_or_default()
             .into(),
     ]

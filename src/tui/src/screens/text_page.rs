@@ -25,7 +25,7 @@ pub struct TextPage {
 }
 
 impl TextPage {
-    /// `content` is called for every frame.
+    /// Returns a page that calls `content` for every frame.
     pub fn new(
         title: &'static str,
         content: impl Fn(&Context, &mut Paragraphs, &Filter) -> Vec<Section> + 'static,
@@ -71,11 +71,9 @@ impl Screen for TextPage {
 
     fn hints(&self, ctx: &Context) -> Vec<KeyHint> {
         let mut hints = vec![(Command::Up, ""), (Command::Down, "scroll")];
-        hints.extend(
-            self.subscription(ctx)
-                .usage_totals
-                .map(|_| (Command::Range, "period of usage")),
-        );
+        if self.subscription(ctx).usage_totals.is_some() {
+            hints.push((Command::Range, "period of usage"));
+        }
         hints.extend([(Command::Filter, "filter"), (Command::Copy, "copy")]);
         hints
     }
@@ -91,16 +89,14 @@ impl Screen for TextPage {
     fn on_command(&mut self, ctx: &mut Context, command: Command) -> bool {
         match command {
             Command::Copy => {
-                let lines = self
+                // The maximum width keeps the copied lines from being wrapped.
+                let lines: Vec<_> = self
                     .sections(ctx, u16::MAX)
                     .into_iter()
-                    .flat_map(|it| it.lines);
-                ctx.emit(Effect::Copy(
-                    lines
-                        .map(|it| it.to_string())
-                        .collect::<Vec<_>>()
-                        .join("\n"),
-                ));
+                    .flat_map(|section| section.lines)
+                    .map(|line| line.to_string())
+                    .collect();
+                ctx.emit(Effect::Copy(lines.join("\n")));
             }
             Command::Help if self.title == super::help::TITLE => ctx.pop(),
             _ => return self.scroll.on_command(command),

@@ -20,13 +20,19 @@ use crate::{
 
 const SLOTS: u16 = 60;
 
+/// The fewest columns from one time label to the next.
+const MIN_LABEL_SPACING: i64 = 8;
+
 /// Moves the cursor by `slots`. Returns `None`, which hides it, if it moves past the current time.
 pub fn move_cursor(ctx: &Context, slots: i64) -> Option<Timestamp> {
     let present = point_index(ctx.range, ctx.now);
     let from = ctx.cursor.map_or(present, |at| point_index(ctx.range, at));
     let slot = (from + slots).max(present + 1 - i64::from(SLOTS));
-    let start = Timestamp::from_second(slot * step(ctx.range).as_secs());
-    start.ok().filter(|_| slot < present)
+    if slot >= present {
+        return None;
+    }
+
+    Timestamp::from_second(slot * step(ctx.range).as_secs()).ok()
 }
 
 /// The current range and the timeline entries of one fleet, pool or server that start within it.
@@ -47,9 +53,12 @@ impl<'a> TimeAxis<'a> {
             UsageScope::Pool(name) => filter.pool = Some(name.clone()),
             UsageScope::Server(name) => filter.server = Some(name.clone()),
         }
-        let marks = (filter.select(&ctx.status))
-            .filter(|it| !matches!(it.key, TimelineKey::Run(_, 1..)))
-            .filter_map(|it| Some((slot(ctx, it.at)?, it)));
+
+        // A run is marked only at its start, which is its entry 0.
+        let marks = filter
+            .select(&ctx.status)
+            .filter(|entry| !matches!(entry.key, TimelineKey::Run(_, 1..)))
+            .filter_map(|entry| Some((slot(ctx, entry.at)?, entry)));
         Self {
             ctx,
             marks: marks.collect(),
@@ -80,7 +89,10 @@ impl<'a> TimeAxis<'a> {
             .filter(|(_, age)| slot(self.ctx, self.ctx.now - point_step * *age) == Some(cursor))
             .filter_map(|(value, _)| value.map(Into::into))
             .collect();
-        let sum = known.iter().fold(0_u64, |sum, it| sum.saturating_add(*it));
+
+        let sum = known
+            .iter()
+            .fold(0_u64, |sum, value| sum.saturating_add(*value));
         sum.checked_div(known.len() as u64)
     }
 
@@ -89,6 +101,7 @@ impl<'a> TimeAxis<'a> {
         if plot.is_empty() {
             return;
         }
+
         let theme = self.ctx.theme();
         if let Some(slot) = self.cursor() {
             for y in plot.top()..plot.bottom() {
@@ -101,7 +114,12 @@ impl<'a> TimeAxis<'a> {
                 cell.set_symbol("│").set_style(style);
             }
         }
-        let mut marks: Vec<_> = (self.marks.iter().map(|(slot, it)| (mark(it), *slot))).collect();
+
+        let mut marks: Vec<_> = self
+            .marks
+            .iter()
+            .map(|(slot, entry)| (mark(entry), *slot))
+            .collect();
         // The worst mark of a column is drawn last.
         marks.sort_unstable();
         for (health, slot) in marks {
@@ -114,6 +132,11 @@ impl<'a> TimeAxis<'a> {
 
     /// Draws round local times into `row`, which is as wide as the plot. Each follows its tick.
     pub fn render_labels(&self, row: Rect, buf: &mut Buffer) {
+        if row.is_empty() {
+            return;
+        }
+
+        // Use the shortest interval, in minutes, that leaves room for the labels.
         let ctx = self.ctx;
         let (intervals, form): (&[i64], _) = match ctx.range {
             HistoryRange::Hour => (&[10, 15, 20, 30], "%H:%M"),
@@ -121,22 +144,23 @@ impl<'a> TimeAxis<'a> {
             HistoryRange::Month => (&[5 * 1440, 7 * 1440, 10 * 1440, 15 * 1440], "%-d %b"),
         };
         let span = step(ctx.range).as_mins() * i64::from(SLOTS);
-        let has_room = |minutes: &&i64| **minutes * i64::from(row.width) >= span * 8;
-        let Some(interval) = intervals
-            .iter()
-            .find(has_room)
-            .map(|it| it * 60)
-            .filter(|_| !row.is_empty())
-        else {
+        let has_room =
+            |minutes: &&i64| **minutes * i64::from(row.width) >= span * MIN_LABEL_SPACING;
+        let Some(minutes) = intervals.iter().find(has_room) else {
             return;
         };
-        let (now, zone) = (ctx.now.as_second(), &ctx.settings.zone);
+        let interval = minutes * 60;
+
+        // The ticks go back from the latest multiple of the interval in local time.
+        let now = ctx.now.as_second();
+        let zone = &ctx.settings.zone;
         let local = now + i64::from(zone.to_offset(ctx.now).seconds());
         let latest = now - local.rem_euclid(interval);
         let ticks = (0..).map_while(|index| {
             let at = Timestamp::from_second(latest - index * interval).ok()?;
             Some((at, column(row, slot(ctx, at)?)))
         });
+
         for (at, x) in ticks {
             let label = format!("╵{}", zone.to_datetime(at).strftime(form));
             // The first columns may hold the end of a key hint.
@@ -148,17 +172,20 @@ impl<'a> TimeAxis<'a> {
 
     /// Describes the worst entry under the cursor in `row`, if there is one.
     pub fn render_entry(&self, row: Rect, buf: &mut Buffer) {
-        let (cursor, theme) = (self.cursor(), self.ctx.theme());
+        if row.is_empty() {
+            return;
+        }
+
+        let cursor = self.cursor();
+        let theme = self.ctx.theme();
         let entries = self.marks.iter().filter(|(slot, _)| Some(*slot) == cursor);
-        let Some((_, entry)) = entries
-            .clone()
-            .max_by_key(|(_, it)| mark(it))
-            .filter(|_| !row.is_empty())
-        else {
+        let Some((_, entry)) = entries.clone().max_by_key(|(_, entry)| mark(entry)) else {
             return;
         };
+
         let mut line = Line::from(theme.badge(mark(entry), &self.ctx.time(entry.at)));
-        if let more @ 1.. = entries.count() - 1 {
+        let more = entries.count() - 1;
+        if more > 0 {
             line.push_span(theme.muted(format!(" (+{more} more)")));
         }
         line.push_span(format!(" {}", entry.description));
@@ -166,6 +193,7 @@ impl<'a> TimeAxis<'a> {
         if !lasted.is_empty() {
             line.push_span(theme.muted(format!(", {lasted}")));
         }
+
         let width = usize::from(row.width);
         buf.set_string(
             row.x,
@@ -191,6 +219,8 @@ fn column(plot: Rect, slot: u16) -> u16 {
 
 /// Returns the health whose symbol marks an entry. All actions share one symbol.
 fn mark(entry: &TimelineEntry) -> Health {
-    let observed = entry.health.filter(|_| entry.by.is_none());
-    observed.unwrap_or(Health::Changing)
+    if entry.by.is_some() {
+        return Health::Changing;
+    }
+    entry.health.unwrap_or(Health::Changing)
 }

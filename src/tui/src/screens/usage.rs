@@ -21,136 +21,205 @@ use crate::{
     },
 };
 
+/// Optional charts are left out if fewer rows than this are free.
+pub const MIN_CHART_HEIGHT: u16 = 6;
+
+/// What a panel shows besides its chart.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum ChartDetail {
+    /// The name of the subject in the title, for a screen that is about something else.
+    Compact,
+    /// The used and requested amounts, for the subject's own page.
+    WithTotals,
+}
+
 /// The charts of one fleet, pool or server.
 pub struct UsagePanels {
     pub scope: UsageScope,
     pub usage: Utilization,
     /// The CPU and memory totals that Kubernetes reports, if they apply.
     pub totals: Option<[ResourceTotals; 2]>,
-    /// Show the totals above the charts.
-    pub detailed: bool,
+    pub detail: ChartDetail,
 }
 
 impl UsagePanels {
+    /// Draws the CPU and memory charts side by side, and the disk chart if `area` is wide.
     pub fn render(&self, ctx: &Context, area: Rect, buf: &mut Buffer) {
         let areas = if area.width >= WIDE {
             columns::<3>(area).to_vec()
         } else {
             columns::<2>(area).to_vec()
         };
-        let resources = [
-            (Resource::Cpu, "CPU", "cores"),
-            (Resource::Memory, "Memory", "GiB"),
-            (Resource::Disk, "Disk", "GiB"),
-        ];
-        let (theme, axis) = (ctx.theme(), TimeAxis::new(ctx, &self.scope));
-        let border = |area: Rect| area.rows().next_back().unwrap_or_default();
-        for (index, (area, (resource, name, unit))) in areas.into_iter().zip(resources).enumerate()
-        {
-            let ratio = self.usage.get(resource);
-            let totals = self.totals.as_ref().and_then(|it| it.get(index));
-            let subject = match &self.scope {
-                _ if self.detailed => String::new(),
-                UsageScope::Fleet => "Fleet: ".to_owned(),
-                UsageScope::Pool(name) => format!("{name}: "),
-                UsageScope::Server(name) => format!("{name}: "),
-            };
-            let series = ctx.series(&self.scope, resource);
-            let percent = |it: Option<u64>| it.map_or("unknown".to_owned(), |it| format!("{it}%"));
-            let mut title = Line::from(format!("{subject}{name} "));
-            if let Some(time) = axis.cursor_time() {
-                title.push_span(percent(axis.read(&series, ctx.range.step())));
-                title.push_span(Span::styled(format!(" at {time}"), theme.accent));
-            } else {
-                title.push_span(percent(ratio.map(|it| it.percent().into())));
-                let requested = totals
-                    .and_then(requested_percent)
-                    .map(|it| Span::raw(format!(", requested {it}%")));
-                let space = usize::from(area.width).saturating_sub(title.width() + 4);
-                title.extend(requested.filter(|it| it.width() <= space));
-            }
-            // The hints fit below the value axis, so that they leave the time axis free.
-            let hint = match index {
-                0 => Some((Command::Range, ctx.range.label())),
-                1 => Some((Command::Earlier, "past")),
-                _ => None,
-            };
-            let mut block = panel(theme, title);
-            if let Some((command, label)) = hint {
-                let key = Span::styled(ctx.key(command), theme.accent);
-                block = block.title_bottom(caption(vec![key, theme.muted(format!(" {label}"))]));
-            }
-            let mut inner = render_panel(block, area, buf);
-            if self.detailed {
-                let lines = amounts(theme, (resource, unit), ratio, totals);
-                render_lines(
-                    lines,
-                    take_top(&mut inner, 1 + u16::from(self.totals.is_some())),
-                    buf,
-                );
-            }
-            Chart {
-                theme,
-                series: &series,
-                style: theme.resource(resource),
-            }
-            .render(inner, buf);
-            axis.render_overlay(plot_area(inner), buf);
-            axis.render_labels(plot_area(border(area).inner(Margin::new(2, 0))), buf);
+
+        let axis = TimeAxis::new(ctx, &self.scope);
+        let resources = [Resource::Cpu, Resource::Memory, Resource::Disk];
+        for (area, resource) in areas.into_iter().zip(resources) {
+            self.render_resource(ctx, &axis, resource, area, buf);
         }
-        axis.render_entry(border(area).inner(Margin::new(1, 0)), buf);
+        axis.render_entry(bottom_border(area).inner(Margin::new(1, 0)), buf);
+    }
+
+    /// Draws the panel of one resource, with the time labels in its bottom border.
+    fn render_resource(
+        &self,
+        ctx: &Context,
+        axis: &TimeAxis<'_>,
+        resource: Resource,
+        area: Rect,
+        buf: &mut Buffer,
+    ) {
+        let theme = ctx.theme();
+        let series = ctx.series(&self.scope, resource);
+        let title = self.title(ctx, axis, resource, &series, area.width);
+
+        // The hints fit below the value axis, so that they leave the time axis free.
+        let hint = match resource {
+            Resource::Cpu => Some((Command::Range, ctx.range.label())),
+            Resource::Memory => Some((Command::Earlier, "past")),
+            Resource::Disk => None,
+        };
+        let mut block = panel(theme, title);
+        if let Some((command, label)) = hint {
+            let key = Span::styled(ctx.key(command), theme.accent);
+            block = block.title_bottom(caption(vec![key, theme.muted(format!(" {label}"))]));
+        }
+        let mut inner = render_panel(block, area, buf);
+
+        if self.detail == ChartDetail::WithTotals {
+            // The disk has no requests but takes the same rows, so that the charts line up.
+            let height = if self.totals.is_some() { 2 } else { 1 };
+            let lines = amounts(
+                theme,
+                resource,
+                self.usage.get(resource),
+                self.totals_of(resource),
+            );
+            render_lines(lines, take_top(&mut inner, height), buf);
+        }
+
+        Chart {
+            theme,
+            series: &series,
+            style: theme.resource(resource),
+        }
+        .render(inner, buf);
+        axis.render_overlay(plot_area(inner), buf);
+        axis.render_labels(plot_area(bottom_border(area).inner(Margin::new(2, 0))), buf);
+    }
+
+    /// Returns a panel's title, with the usage at the time cursor or else the current usage.
+    fn title(
+        &self,
+        ctx: &Context,
+        axis: &TimeAxis<'_>,
+        resource: Resource,
+        series: &[Option<u8>],
+        width: u16,
+    ) -> Line<'static> {
+        let subject = match &self.scope {
+            _ if self.detail == ChartDetail::WithTotals => String::new(),
+            UsageScope::Fleet => "Fleet: ".to_owned(),
+            UsageScope::Pool(name) => format!("{name}: "),
+            UsageScope::Server(name) => format!("{name}: "),
+        };
+        let name = match resource {
+            Resource::Cpu => "CPU",
+            Resource::Memory => "Memory",
+            Resource::Disk => "Disk",
+        };
+        let mut title = Line::from(format!("{subject}{name} "));
+
+        if let Some(time) = axis.cursor_time() {
+            title.push_span(percent_or_unknown(axis.read(series, ctx.range.step())));
+            title.push_span(Span::styled(format!(" at {time}"), ctx.theme().accent));
+            return title;
+        }
+
+        let used = self.usage.get(resource).map(|ratio| ratio.percent().into());
+        title.push_span(percent_or_unknown(used));
+
+        if let Some(percent) = self.totals_of(resource).and_then(requested_percent) {
+            let requested = Span::raw(format!(", requested {percent}%"));
+            let space = usize::from(width).saturating_sub(title.width() + 4);
+            if requested.width() <= space {
+                title.push_span(requested);
+            }
+        }
+        title
+    }
+
+    fn totals_of(&self, resource: Resource) -> Option<&ResourceTotals> {
+        let [cpu, memory] = self.totals.as_ref()?;
+        match resource {
+            Resource::Cpu => Some(cpu),
+            Resource::Memory => Some(memory),
+            Resource::Disk => None,
+        }
     }
 }
 
-/// Returns the used and requested amounts of a resource, in its `unit`.
+fn bottom_border(area: Rect) -> Rect {
+    area.rows().next_back().unwrap_or_default()
+}
+
+fn percent_or_unknown(percent: Option<u64>) -> String {
+    percent.map_or("unknown".to_owned(), |percent| format!("{percent}%"))
+}
+
+/// Returns the used and requested amounts of a resource, in cores or GiB.
 fn amounts(
     theme: &Theme,
-    (resource, unit): (Resource, &str),
+    resource: Resource,
     ratio: Option<Ratio>,
     totals: Option<&ResourceTotals>,
 ) -> Vec<Line<'static>> {
-    let amount = |value: Option<u64>| or_dash(value.map(|it| gauge::amount(resource, it)));
-    let total = |total: Option<Total>| amount(total.map(|it| it.value));
-    let row = |label: &str, part: String, whole: String, basis: &str| {
-        Line::from(vec![
-            theme.muted(format!("{label:9}")),
-            format!("{part:>5} / {whole} ").into(),
-            theme.muted(basis),
-        ])
+    let amount = |value: Option<u64>| or_dash(value.map(|value| gauge::amount(resource, value)));
+    let total = |total: Option<Total>| amount(total.map(|total| total.value));
+    let unit = match resource {
+        Resource::Cpu => "cores",
+        Resource::Memory | Resource::Disk => "GiB",
     };
-    let basis = if ratio.is_some_and(|it| it.partial) {
+
+    let basis = if ratio.is_some_and(|ratio| ratio.partial) {
         "reporting"
     } else {
         "capacity"
     };
     let capacity = ratio
-        .map(|it| it.total)
+        .map(|ratio| ratio.total)
         .or_else(|| Some(totals?.capacity?.value));
-    let mut lines = vec![row(
+    let mut lines = vec![amount_line(
+        theme,
         "used",
-        amount(ratio.map(|it| it.used)),
-        amount(capacity),
+        &amount(ratio.map(|ratio| ratio.used)),
+        &amount(capacity),
         &format!("{unit} {basis}"),
     )];
-    lines.extend(totals.map(|it| {
-        row(
+
+    if let Some(totals) = totals {
+        lines.push(amount_line(
+            theme,
             "requested",
-            total(it.requested),
-            total(it.allocatable),
+            &total(totals.requested),
+            &total(totals.allocatable),
             "allocatable",
-        )
-    }));
+        ));
+    }
     lines
+}
+
+/// Formats `used   12 / 64 cores capacity`.
+fn amount_line(theme: &Theme, label: &str, part: &str, whole: &str, basis: &str) -> Line<'static> {
+    Line::from(vec![
+        theme.muted(format!("{label:9}")),
+        format!("{part:>5} / {whole} ").into(),
+        theme.muted(basis),
+    ])
 }
 
 /// Returns pod requests as a share of allocatable, rounded up like the planner's figure.
 pub fn requested_percent(totals: &ResourceTotals) -> Option<u64> {
-    let allocatable = totals.allocatable.filter(|it| it.value > 0)?;
-    Some(
-        totals
-            .requested?
-            .value
-            .saturating_mul(100)
-            .div_ceil(allocatable.value),
-    )
+    let allocatable = totals.allocatable.filter(|total| total.value > 0)?;
+    let requested = totals.requested?.value;
+    Some(requested.saturating_mul(100).div_ceil(allocatable.value))
 }

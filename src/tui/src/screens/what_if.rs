@@ -65,7 +65,7 @@ impl WhatIfPage {
     }
 
     fn has_zones(&self) -> bool {
-        self.capacity.iter().any(|it| it.zone.is_some())
+        self.capacity.iter().any(|row| row.zone.is_some())
     }
 
     /// Requests the result for the marked rows, or for the row under the cursor if none is marked.
@@ -79,6 +79,7 @@ impl WhatIfPage {
                 Focus::Servers => failure.servers.extend(self.servers.selected().cloned()),
             }
         }
+
         self.shown = failure.clone();
         if self.planning.request(ctx, Some(failure)) {
             self.scroll = ScrollView::default();
@@ -93,16 +94,14 @@ impl WhatIfPage {
             Column::number("SPARE", 9),
             Column::number("IN POOLS", 9),
         ];
+
         let unit = caption(theme.muted("free cores/GiB")).right_aligned();
         self.zones.focused = self.focus == Focus::Zones;
         let block = panel(theme, "Zones").title_bottom(unit);
+
         self.zones
             .render(theme, block, &columns, area, buf, |zone, _| {
-                let row = self.capacity.iter().find(|it| it.zone == *zone)?;
-                let amounts = |millicores, bytes| {
-                    let cores = gauge::amount(Resource::Cpu, millicores);
-                    format!("{cores}/{}", gauge::amount(Resource::Memory, bytes))
-                };
+                let row = self.capacity.iter().find(|row| row.zone == *zone)?;
                 Some(vec![
                     match zone {
                         Some(zone) => checkbox(ctx, zone, self.marked.zones.contains(zone)),
@@ -112,7 +111,7 @@ impl WhatIfPage {
                     amounts(u64::from(row.spare.cores) * 1000, row.spare.memory.0).into(),
                     or_dash(
                         row.unrequested
-                            .map(|it| amounts(it.millicores, it.memory.0)),
+                            .map(|free| amounts(free.millicores, free.memory.0)),
                     )
                     .into(),
                 ])
@@ -127,13 +126,14 @@ impl WhatIfPage {
             Column::text("ROLE", 7),
             Column::text("ZONE", 5).grow(12).from(1),
         ];
+
         self.servers.focused = self.focus == Focus::Servers;
         let block = panel(theme, "Servers");
         self.servers
             .render(theme, block, &columns, area, buf, |name, _| {
                 let row = ctx.status.server(name)?;
                 let is_marked = self.marked.servers.contains(name)
-                    || row.zone.iter().any(|it| self.marked.zones.contains(it));
+                    || row.zone.iter().any(|zone| self.marked.zones.contains(zone));
                 Some(vec![
                     checkbox(ctx, name.as_str(), is_marked),
                     match &row.pool {
@@ -143,16 +143,19 @@ impl WhatIfPage {
                             .into(),
                     },
                     row.role
-                        .map_or_else(String::new, |it| it.to_string())
+                        .map_or_else(String::new, |role| role.to_string())
                         .into(),
                     or_dash(row.zone.as_ref()).into(),
                 ])
             });
     }
 
+    /// Returns a summary of the prediction, the details of each pool in it, and what each pool
+    /// survives.
     fn sections(&self, ctx: &Context, width: u16) -> Vec<Section> {
         let theme = ctx.theme();
         let mut text = Paragraphs::new(theme, width.saturating_sub(PANEL_MARGIN));
+
         let (failure, result) = match &self.result {
             Some((failure, Ok(result))) if *failure != Failure::default() => (failure, result),
             other => {
@@ -164,6 +167,7 @@ impl WhatIfPage {
                 return vec![text.section("What if")];
             }
         };
+
         for pool in &result.pools {
             text.finding(pool.health(), &pool.title());
         }
@@ -175,6 +179,7 @@ impl WhatIfPage {
         }
         let servers = format::count(result.failed.len(), "server");
         let mut sections = vec![text.section(format!("If {} ({servers})", failure.describe()))];
+
         for pool in &result.pools {
             for (health, finding) in pool.findings() {
                 text.finding(health, &finding);
@@ -182,12 +187,19 @@ impl WhatIfPage {
             workload_table(theme, &pool.workloads(), &mut text);
             sections.push(text.section(pool.pool.to_string()));
         }
+
         for row in &ctx.status.pools {
             text.field(row.name.as_str(), &row.describe_resilience());
         }
         sections.push(text.section("Each pool survives"));
         sections
     }
+}
+
+/// Formats CPU and memory as `CORES/GIB`.
+fn amounts(millicores: u64, bytes: u64) -> String {
+    let cores = gauge::amount(Resource::Cpu, millicores);
+    format!("{cores}/{}", gauge::amount(Resource::Memory, bytes))
 }
 
 fn checkbox(ctx: &Context, name: &str, is_marked: bool) -> Line<'static> {
@@ -199,7 +211,7 @@ fn checkbox(ctx: &Context, name: &str, is_marked: bool) -> Line<'static> {
 }
 
 fn toggle<T: Clone + PartialEq>(marked: &mut Vec<T>, row: Option<&T>) {
-    match marked.iter().position(|it| Some(it) == row) {
+    match marked.iter().position(|other| Some(other) == row) {
         Some(index) => drop(marked.remove(index)),
         None => marked.extend(row.cloned()),
     }
@@ -211,17 +223,15 @@ impl Screen for WhatIfPage {
     }
 
     fn hints(&self, _: &Context) -> Vec<KeyHint> {
-        let other = match self.focus {
-            Focus::Zones => Some("servers"),
-            Focus::Servers => self.has_zones().then_some("zones"),
-        };
         let mut hints = vec![(Command::Mark, "select")];
-        hints.extend(other.map(|it| (Command::Next, it)));
-        hints.extend(
-            self.scroll
-                .can_scroll()
-                .then_some((Command::PageDown, "scroll the result")),
-        );
+        match self.focus {
+            Focus::Zones => hints.push((Command::Next, "servers")),
+            Focus::Servers if self.has_zones() => hints.push((Command::Next, "zones")),
+            Focus::Servers => (),
+        }
+        if self.scroll.can_scroll() {
+            hints.push((Command::PageDown, "scroll the result"));
+        }
         hints.push((Command::Filter, "filter"));
         hints
     }
@@ -234,12 +244,14 @@ impl Screen for WhatIfPage {
         let status = &ctx.status;
         self.capacity = ZoneCapacity::of(status, status.servers.iter());
         self.zones
-            .set_rows(self.capacity.iter().map(|it| it.zone.clone()));
+            .set_rows(self.capacity.iter().map(|row| row.zone.clone()));
+
         // Marked servers stay listed, so that the result never depends on hidden ones.
         let rows = status.servers.iter().filter(|row| {
             servers::matches(ctx, &self.filter, row) || self.marked.servers.contains(&row.name)
         });
         self.servers.set_rows(rows.map(|row| row.name.clone()));
+
         if self.filter.editing || self.focus == Focus::Zones && !self.has_zones() {
             self.focus = Focus::Servers;
         }
@@ -259,6 +271,7 @@ impl Screen for WhatIfPage {
             (Command::Mark | Command::Open, Focus::Servers) => {
                 toggle(&mut self.marked.servers, self.servers.selected());
             }
+            // The page keys scroll the result, so they must not reach the tables.
             (Command::PageUp | Command::PageDown, _) => {
                 return self.scroll.on_command(command);
             }
@@ -266,23 +279,27 @@ impl Screen for WhatIfPage {
             (_, Focus::Servers) if self.servers.on_command(command) => (),
             _ => return false,
         }
+
         self.predict(ctx);
         true
     }
 
     fn on_result(&mut self, ctx: &mut Context, msg: &Msg) {
         if let Some(result) = self.planning.receive(ctx, msg) {
-            ctx.urgent |= self.result.as_ref().is_none_or(|(it, _)| *it != self.shown);
+            ctx.urgent |= self
+                .result
+                .as_ref()
+                .is_none_or(|(failure, _)| *failure != self.shown);
             self.result = Some((self.shown.clone(), result));
         }
     }
 
     fn on_click(&mut self, ctx: &mut Context, position: Position) -> Option<Command> {
-        let was_selected;
-        (self.focus, was_selected) = match self.zones.click(position) {
+        let (focus, was_selected) = match self.zones.click(position) {
             Some(was_selected) => (Focus::Zones, was_selected),
             None => (Focus::Servers, self.servers.click(position)?),
         };
+        self.focus = focus;
         self.predict(ctx);
         was_selected.then_some(Command::Mark)
     }
@@ -299,6 +316,7 @@ impl Screen for WhatIfPage {
             let [zones, servers] = crate::widgets::columns(take_top(&mut area, height));
             (zones, servers)
         };
+
         self.view_zones(ctx, zones, buf);
         self.view_servers(ctx, servers, buf);
         let sections = self.sections(ctx, area.width);

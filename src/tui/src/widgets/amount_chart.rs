@@ -22,6 +22,7 @@ impl Widget for AmountChart<'_> {
         if area.width <= AXIS_WIDTH || area.height == 0 {
             return;
         }
+
         let peak = self.area.iter().chain(self.line).flatten().max();
         let top = axis_top(peak.copied().unwrap_or(0), self.metric.unit());
         for (index, row) in (0..).zip(area.rows()) {
@@ -32,6 +33,7 @@ impl Widget for AmountChart<'_> {
             };
             self.theme.muted(format!("{label:>4}┤")).render(row, buf);
         }
+
         let plot = plot_area(area);
         // An empty area says "no data", which would be wrong next to a line.
         if self.area.iter().any(Option::is_some) || peak.is_none() {
@@ -42,19 +44,32 @@ impl Widget for AmountChart<'_> {
             };
             chart.render_plot(plot, buf);
         }
+
+        self.render_line(top, plot, buf);
+    }
+}
+
+impl AmountChart<'_> {
+    /// Draws the line over the filled area. `top` is the value at the top of `plot`.
+    fn render_line(&self, top: u64, plot: Rect, buf: &mut Buffer) {
         let heights = bar_heights(&percentages(self.line, top), plot.width, plot.height);
         for (x, eighths) in (plot.x..).zip(heights) {
-            let rows = eighths.and_then(|it| u16::try_from(it.div_ceil(8)).ok());
-            if let Some(cell) = rows.and_then(|it| buf.cell_mut((x, plot.bottom() - it))) {
-                // A cell cannot show both, so a mostly filled one becomes the line's background.
-                let is_filled = matches!(cell.symbol(), "▅" | "▆" | "▇" | "█");
-                let style = if is_filled {
-                    self.style.reversed()
-                } else {
-                    Style::reset()
-                };
-                cell.set_symbol("─").set_style(style);
-            }
+            let Some(rows) = eighths.and_then(|eighths| u16::try_from(eighths.div_ceil(8)).ok())
+            else {
+                continue;
+            };
+            let Some(cell) = buf.cell_mut((x, plot.bottom() - rows)) else {
+                continue;
+            };
+
+            // A cell cannot show both, so a mostly filled one becomes the line's background.
+            let is_filled = matches!(cell.symbol(), "▅" | "▆" | "▇" | "█");
+            let style = if is_filled {
+                self.style.reversed()
+            } else {
+                Style::reset()
+            };
+            cell.set_symbol("─").set_style(style);
         }
     }
 }
@@ -63,8 +78,9 @@ impl Widget for AmountChart<'_> {
 fn axis_top(peak: u64, unit: u64) -> u64 {
     let hundredths = (u128::from(peak) * 100).div_ceil(unit.into()).max(10);
     let magnitude = 10_u128.pow(hundredths.ilog10() - 1);
-    let steps = [10, 15, 20, 25, 30, 40, 50, 60, 80, 100].map(|it| it * magnitude);
-    let top = steps.into_iter().find(|it| *it >= hundredths);
+    let steps = [10, 15, 20, 25, 30, 40, 50, 60, 80, 100].map(|step| step * magnitude);
+    let top = steps.into_iter().find(|step| *step >= hundredths);
+
     let top = (top.unwrap_or(hundredths) * u128::from(unit)).div_ceil(100);
     top.try_into().unwrap_or(u64::MAX)
 }
@@ -76,9 +92,10 @@ fn axis_label(metric: Metric, top: u64) -> String {
     }
 }
 
+/// Converts each value to a percentage of `top`.
 fn percentages(series: &[Option<u64>], top: u64) -> Vec<Option<u8>> {
     let percent = |value| u8::try_from(u128::from(value) * 100 / u128::from(top)).ok();
-    series.iter().map(|it| it.and_then(percent)).collect()
+    series.iter().map(|point| point.and_then(percent)).collect()
 }
 
 #[cfg(test)]

@@ -34,6 +34,7 @@ impl Widget for Chart<'_> {
         if area.width <= AXIS_WIDTH || area.height == 0 {
             return;
         }
+
         for (index, row) in (0..).zip(area.rows()) {
             let label = match index {
                 0 => "100%",
@@ -43,6 +44,7 @@ impl Widget for Chart<'_> {
             };
             self.theme.muted(format!("{label:>4}┤")).render(row, buf);
         }
+
         self.render_plot(plot_area(area), buf);
     }
 }
@@ -53,12 +55,14 @@ impl Chart<'_> {
         if plot.is_empty() {
             return;
         }
+
         let bars = bar_heights(self.series, plot.width, plot.height);
         Sparkline::default()
             .data(&bars)
             .max(u64::from(plot.height) * 8)
             .style(self.style)
             .render(plot, buf);
+
         if !self.series.is_empty() && bars.iter().all(Option::is_none) {
             let middle = Rect {
                 y: plot.y + plot.height / 2,
@@ -75,14 +79,12 @@ impl Chart<'_> {
 
 /// Returns a chart that is one line high, for a table cell.
 pub fn sparkline(series: &[Option<u8>], width: u16, style: Style) -> Line<'static> {
-    let symbol = |height: Option<u64>| {
-        " ▁▂▃▄▅▆▇█"
-            .chars()
-            .nth(height.unwrap_or(0).try_into().ok()?)
-    };
+    const SYMBOLS_BY_EIGHTHS: &str = " ▁▂▃▄▅▆▇█";
+
     let text: String = bar_heights(series, width, 1)
         .into_iter()
-        .filter_map(symbol)
+        .filter_map(|height| usize::try_from(height.unwrap_or(0)).ok())
+        .filter_map(|eighths| SYMBOLS_BY_EIGHTHS.chars().nth(eighths))
         .collect();
     Span::styled(text, style).into()
 }
@@ -91,18 +93,25 @@ pub fn sparkline(series: &[Option<u8>], width: u16, style: Style) -> Line<'stati
 /// a gap.
 pub(super) fn bar_heights(series: &[Option<u8>], width: u16, rows: u16) -> Vec<Option<u64>> {
     let width = usize::from(width);
-    let height = |column: usize| {
-        let start = column * series.len() / width;
-        let end = ((column + 1) * series.len() / width).max(start + 1);
-        let known = series.get(start..end)?.iter().flatten();
-        let sum: u64 = known
-            .clone()
-            .map(|percent| u64::from(*percent.min(&100)))
-            .sum();
-        let scaled = (sum * u64::from(rows) * 8).checked_div(known.count() as u64)?;
-        Some(((scaled + 50) / 100).max(1))
-    };
-    (0..width).map(height).collect()
+    (0..width)
+        .map(|column| {
+            // Each column takes at least one point, which stretches a short series.
+            let start = column * series.len() / width;
+            let end = ((column + 1) * series.len() / width).max(start + 1);
+            mean_height(series.get(start..end)?, rows)
+        })
+        .collect()
+}
+
+/// Returns the rounded mean of the known `percentages` in eighths of a row, if any is known.
+fn mean_height(percentages: &[Option<u8>], rows: u16) -> Option<u64> {
+    let known = percentages.iter().flatten();
+    let sum: u64 = known
+        .clone()
+        .map(|percent| u64::from(*percent.min(&100)))
+        .sum();
+    let scaled = (sum * u64::from(rows) * 8).checked_div(known.count() as u64)?;
+    Some(((scaled + 50) / 100).max(1))
 }
 
 #[cfg(test)]

@@ -118,9 +118,13 @@ impl Field {
                 "choose one with Left and Right",
             ));
         }
+
         match self.value().as_str() {
-            "" => (self.required)
-                .then(|| Diagnostic::new(ErrorKind::InvalidInput, "a value is required")),
+            "" if self.required => Some(Diagnostic::new(
+                ErrorKind::InvalidInput,
+                "a value is required",
+            )),
+            "" => None,
             value => self.check.as_ref()?(value).err(),
         }
     }
@@ -143,7 +147,9 @@ impl Field {
     ) -> Line<'static> {
         let style = if focused { theme.accent } else { Style::new() };
         let mut line = Line::from(Span::styled(format!("{:label_width$}", self.label), style));
-        let (space, placeholder) = (width.saturating_sub(label_width), &self.placeholder);
+
+        let space = width.saturating_sub(label_width);
+        let placeholder = &self.placeholder;
         line.extend(match &self.input {
             Input::Text(input) => input.line(theme, space.saturating_sub(2), focused, placeholder),
             Input::Choice(choice) if focused => choice.options_line(theme, space, placeholder),
@@ -160,9 +166,9 @@ pub struct FieldNames(Vec<(String, String)>);
 impl FieldNames {
     /// Takes pairs of a flag or field ID, such as `--backup-to`, and its label.
     pub fn new(pairs: impl IntoIterator<Item = (impl Into<String>, impl Into<String>)>) -> Self {
-        let pairs = pairs.into_iter();
         Self(
             pairs
+                .into_iter()
                 .map(|(name, label)| (name.into(), label.into()))
                 .collect(),
         )
@@ -176,20 +182,25 @@ impl FieldNames {
         while let Some((before, tail)) = rest.split_once('`')
             && let Some((quoted, after)) = tail.split_once('`')
         {
-            let (name, value) = quoted.split_once(' ').unwrap_or((quoted, ""));
-            let verb = ["pass ", "use "]
-                .iter()
-                .find_map(|it| before.strip_suffix(it));
-            let parts = match (self.0.iter().find(|it| it.0 == name), verb, value) {
-                (None, ..) => [before, "`", quoted, "`", ""],
-                (Some((_, label)), Some(start), "") => [start, "set ", label, "", ""],
-                (Some((_, label)), Some(start), _) => [start, "set ", label, " to ", value],
-                (Some((_, label)), None, "") => [before, label, "", "", ""],
-                (Some((_, label)), None, _) => [before, label, " ", value, ""],
-            };
-            result.extend(parts);
             rest = after;
+
+            let (name, value) = quoted.split_once(' ').unwrap_or((quoted, ""));
+            let Some((_, label)) = self.0.iter().find(|(flag, _)| flag == name) else {
+                result.extend([before, "`", quoted, "`"]);
+                continue;
+            };
+
+            let before_verb = ["pass ", "use "]
+                .iter()
+                .find_map(|verb| before.strip_suffix(verb));
+            match (before_verb, value) {
+                (Some(start), "") => result.extend([start, "set ", label]),
+                (Some(start), _) => result.extend([start, "set ", label, " to ", value]),
+                (None, "") => result.extend([before, label]),
+                (None, _) => result.extend([before, label, " ", value]),
+            }
         }
+
         result + rest
     }
 

@@ -22,6 +22,17 @@ use super::{cells, gauge, render_lines, take_bottom};
 use crate::Theme;
 
 const MAX_LABEL_WIDTH: usize = 11;
+const MAX_LEGEND_ROWS: u16 = 4;
+
+/// The levels of detail, in the order in which they are tried.
+const DETAILS: [Detail; 6] = [
+    Detail::Gauge(21),
+    Detail::Gauge(16),
+    Detail::Gauge(11),
+    Detail::Name,
+    Detail::SpacedSymbol,
+    Detail::Symbol,
+];
 
 /// How much of each server is shown.
 #[derive(Clone, Copy, PartialEq)]
@@ -33,6 +44,12 @@ enum Detail {
     Symbol,
 }
 
+/// Neighbouring zones that share a label, because the map has too few rows for all zones.
+struct ZoneGroup<'a> {
+    label: String,
+    servers: Vec<&'a MapServer>,
+}
+
 /// The map and its legend, without a border.
 pub struct FleetMapView<'a> {
     theme: &'a Theme,
@@ -42,6 +59,7 @@ pub struct FleetMapView<'a> {
 }
 
 impl<'a> FleetMapView<'a> {
+    /// Assigns each pool an unused letter, from its name if possible.
     pub fn new(theme: &'a Theme, map: &'a FleetMap) -> Self {
         let mut letters = Vec::new();
         for name in &map.pools {
@@ -49,14 +67,15 @@ impl<'a> FleetMapView<'a> {
             let mut candidates = name
                 .chars()
                 .chain('a'..='z')
-                .filter(|it| it.is_ascii_lowercase() && !"ox".contains(*it));
+                .filter(|letter| letter.is_ascii_lowercase() && !"ox".contains(*letter));
             let initial = candidates.clone().next().unwrap_or('p');
             letters.push(
                 candidates
-                    .find(|it| !letters.contains(it))
+                    .find(|letter| !letters.contains(letter))
                     .unwrap_or(initial),
             );
         }
+
         Self {
             theme,
             map,
@@ -64,6 +83,8 @@ impl<'a> FleetMapView<'a> {
         }
     }
 
+    /// Returns the pool's letter for a healthy member, and a symbol for the state of any other
+    /// server.
     fn symbol(&self, server: &MapServer) -> Span<'static> {
         let pool = server
             .pool
@@ -96,10 +117,12 @@ impl<'a> FleetMapView<'a> {
                 style,
             ));
         }
+
         if let Detail::Gauge(width) = detail {
             line.extend(gauge::percent(self.theme, server.cpu.map(u64::from), width));
             line.push_span("  ");
         }
+
         if detail != Detail::Symbol {
             line.push_span(" ");
         }
@@ -116,21 +139,26 @@ impl<'a> FleetMapView<'a> {
             .into()
     }
 
-    /// Draws every server if they fit. Many small zones are placed side by side.
+    /// Draws every server, or draws nothing and returns `None` if they do not fit. Many small zones
+    /// are placed side by side.
     fn render_detailed(&self, detail: Detail, area: Rect, buf: &mut Buffer) -> Option<()> {
         let zones = &self.map.zones;
         let height = usize::from(area.height);
         let label_width = label_width(zones.keys());
-        let name_width = self.map.servers().map(|it| it.name.len()).max()?;
+        let name_width = self.map.servers().map(|server| server.name.len()).max()?;
         let tile_width = self
             .tile(self.map.servers().next()?, detail, name_width)
             .width();
+
         let columns = zones.len().div_ceil(height);
         let column_width = (usize::from(area.width) + 1) / columns;
         let per_row = column_width.checked_sub(label_width + 2)? / tile_width;
+        if per_row == 0 {
+            return None;
+        }
+
         let rows = |zone: &Vec<MapServer>| zone.len().div_ceil(per_row);
-        let spare_rows = (per_row > 0)
-            .then(|| (height * columns).checked_sub(zones.values().map(rows).sum()))??;
+        let spare_rows = (height * columns).checked_sub(zones.values().map(rows).sum())?;
 
         let mut lines = Vec::new();
         for (zone, servers) in self.map.sorted_zones() {
@@ -139,14 +167,17 @@ impl<'a> FleetMapView<'a> {
                 line.extend(
                     servers
                         .iter()
-                        .flat_map(|it| self.tile(it, detail, name_width)),
+                        .flat_map(|server| self.tile(server, detail, name_width)),
                 );
                 lines.push(line);
             }
+
+            // Zones are separated only if there is a spare row for each of them.
             if spare_rows >= zones.len() && rows(servers) > 1 {
                 lines.push(Line::default());
             }
         }
+
         for (index, lines) in lines.chunks(height).enumerate() {
             let column = Rect {
                 x: area.x + cells(index * column_width),
@@ -158,105 +189,123 @@ impl<'a> FleetMapView<'a> {
         Some(())
     }
 
-    /// Merges neighbouring zones and servers until they fit. Returns the servers per symbol.
-    fn render_merged(&self, area: Rect, buf: &mut Buffer) -> usize {
-        let height = usize::from(area.height);
+    /// Merges neighbouring zones into at most `max_groups` groups, each sorted by pool.
+    fn zone_groups(&self, max_groups: usize) -> Vec<ZoneGroup<'a>> {
         let zones = self.map.sorted_zones();
-        let groups: Vec<(String, Vec<&MapServer>)> = zones
-            .chunks(zones.len().div_ceil(height))
+        zones
+            .chunks(zones.len().div_ceil(max_groups))
             .map(|zones| {
                 let label = match zones {
                     [(first, _), .., (last, _)] => format!("{first}…{last}"),
                     _ => zones[0].0.clone(),
                 };
                 let mut servers: Vec<_> = zones.iter().flat_map(|(_, servers)| *servers).collect();
-                servers.sort_by_key(|it| (it.pool.is_none(), it.pool));
-                (label, servers)
+                servers.sort_by_key(|server| (server.pool.is_none(), server.pool));
+                ZoneGroup { label, servers }
             })
-            .collect();
-        let label_width = label_width(groups.iter().map(|(label, _)| label));
+            .collect()
+    }
+
+    /// Merges neighbouring zones and servers until they fit. Returns the servers per symbol.
+    fn render_merged(&self, area: Rect, buf: &mut Buffer) -> usize {
+        let height = usize::from(area.height);
+        let groups = self.zone_groups(height);
+        let label_width = label_width(groups.iter().map(|group| &group.label));
         let per_row = usize::from(area.width)
             .saturating_sub(label_width + 1)
             .max(1);
-        let rows = |scale: usize| {
-            groups
-                .iter()
-                .map(|(_, it)| it.len().div_ceil(per_row * scale))
-                .sum::<usize>()
-        };
+
+        // Each symbol stands for as few servers as the height allows.
         let scale = (1..=self.map.servers().count())
-            .find(|scale| rows(*scale) <= height)
+            .find(|scale| {
+                let rows = groups
+                    .iter()
+                    .map(|group| group.servers.len().div_ceil(per_row * scale));
+                rows.sum::<usize>() <= height
+            })
             .unwrap_or(1);
 
-        let lines = groups.iter().flat_map(|(label, servers)| {
-            servers
-                .chunks(per_row * scale)
-                .enumerate()
-                .map(move |(index, servers)| {
-                    let mut line = self.label(if index == 0 { label } else { "" }, label_width);
-                    // A server that is merely unavailable is not worth hiding its neighbours for.
-                    let rank = |it: &&&MapServer| Reverse(it.health.max(Health::Unavailable));
-                    line.extend(
-                        servers
-                            .chunks(scale)
-                            .filter_map(|it| Some(self.symbol(it.iter().min_by_key(rank)?))),
-                    );
-                    line
-                })
-        });
+        let mut lines = Vec::new();
+        for ZoneGroup { label, servers } in &groups {
+            for (index, row) in servers.chunks(per_row * scale).enumerate() {
+                let mut line = self.label(if index == 0 { label } else { "" }, label_width);
+                line.extend(
+                    row.chunks(scale)
+                        .filter_map(|cell| self.merged_symbol(cell)),
+                );
+                lines.push(line);
+            }
+        }
+
         render_lines(lines, area, buf);
         scale
     }
 
+    /// Returns the symbol of the least healthy of `servers`.
+    fn merged_symbol(&self, servers: &[&MapServer]) -> Option<Span<'static>> {
+        // A server that is merely unavailable is not worth hiding its neighbours for.
+        let worst = servers
+            .iter()
+            .min_by_key(|server| Reverse(server.health.max(Health::Unavailable)))?;
+        Some(self.symbol(worst))
+    }
+
     /// Explains the symbols that occur, most important first.
     fn legend(&self, note: Option<String>, width: u16) -> Vec<Line<'static>> {
-        let states = |states: &[(Health, &str)]| -> Vec<(Span<'static>, String)> {
-            let entry = |(health, label): &(Health, &str)| {
-                let mut servers = self.map.servers();
-                let example = servers.find(|it| {
-                    it.health == *health && (*health != Health::Ok || it.pool.is_none())
-                })?;
-                Some((self.symbol(example), format!(" {label}")))
-            };
-            states.iter().filter_map(entry).collect()
-        };
-        let mut entries: Vec<_> = note
-            .map(|note| (Span::default(), note))
-            .into_iter()
-            .collect();
-        entries.extend(states(&[
+        let mut entries = Vec::new();
+        if let Some(note) = note {
+            entries.push(self.legend_entry(Span::default(), note));
+        }
+        entries.extend(self.state_entries(&[
             (Health::Down, "down"),
             (Health::Degraded, "degraded"),
             (Health::Ok, "spare"),
         ]));
-        let pools = self.map.pools.iter().zip(&self.letters).enumerate();
-        entries.extend(pools.map(|(index, (name, letter))| {
-            (
-                Span::styled(letter.to_string(), self.theme.pool(index)),
-                format!(" {name}"),
-            )
-        }));
-        entries.extend(states(&[
+        for (index, (name, letter)) in self.map.pools.iter().zip(&self.letters).enumerate() {
+            let symbol = Span::styled(letter.to_string(), self.theme.pool(index));
+            entries.push(self.legend_entry(symbol, format!(" {name}")));
+        }
+        entries.extend(self.state_entries(&[
             (Health::Unknown, "unknown"),
             (Health::Changing, "changing"),
             (Health::Unavailable, "unavailable"),
             (Health::Maintenance, "maintenance"),
         ]));
         if !self.letters.is_empty() {
-            entries.push((Span::default(), "capital: control plane".to_owned()));
+            entries.push(self.legend_entry(Span::default(), "capital: control plane".to_owned()));
         }
+
         let mut lines: Vec<Line> = Vec::new();
-        for (symbol, label) in entries {
-            let entry = Line::from(vec![symbol, self.theme.muted(label)]);
-            match lines
-                .last_mut()
-                .filter(|line| line.width() + 2 + entry.width() <= width.into())
+        for entry in entries {
+            if let Some(line) = lines.last_mut()
+                && line.width() + 2 + entry.width() <= width.into()
             {
-                Some(line) => line.extend(["  ".into()].into_iter().chain(entry)),
-                None => lines.push(entry),
+                line.push_span("  ");
+                line.extend(entry);
+            } else {
+                lines.push(entry);
             }
         }
         lines
+    }
+
+    /// Returns a legend entry for each of the labelled `states` whose symbol occurs.
+    fn state_entries(&self, states: &[(Health, &str)]) -> Vec<Line<'static>> {
+        let mut entries = Vec::new();
+        for &(health, label) in states {
+            // A healthy member is drawn as its pool's letter, which has its own entry.
+            let example = self.map.servers().find(|server| {
+                server.health == health && (health != Health::Ok || server.pool.is_none())
+            });
+            if let Some(example) = example {
+                entries.push(self.legend_entry(self.symbol(example), format!(" {label}")));
+            }
+        }
+        entries
+    }
+
+    fn legend_entry(&self, symbol: Span<'static>, label: String) -> Line<'static> {
+        Line::from(vec![symbol, self.theme.muted(label)])
     }
 }
 
@@ -273,37 +322,27 @@ impl Widget for FleetMapView<'_> {
         if area.is_empty() || self.map.zones.is_empty() {
             return;
         }
+
+        // The legend shrinks to one row before any servers are merged.
         let legend = self.legend(None, area.width);
-        let most = cells(legend.len()).min(area.height / 2).min(4);
-        for rows in (most.min(1)..=most).rev() {
+        let legend_rows = cells(legend.len())
+            .min(area.height / 2)
+            .min(MAX_LEGEND_ROWS);
+        for rows in (legend_rows.min(1)..=legend_rows).rev() {
             let mut map = area;
             let below = take_bottom(&mut map, rows);
-            let details = [
-                Detail::Gauge(21),
-                Detail::Gauge(16),
-                Detail::Gauge(11),
-                Detail::Name,
-                Detail::SpacedSymbol,
-                Detail::Symbol,
-            ];
-            if details
-                .into_iter()
-                .any(|detail| self.render_detailed(detail, map, buf).is_some())
-            {
-                return render_lines(legend, below, buf);
+            for detail in DETAILS {
+                if self.render_detailed(detail, map, buf).is_some() {
+                    return render_lines(legend, below, buf);
+                }
             }
         }
+
         let mut map = area;
-        let below = take_bottom(&mut map, most.min(1));
+        let below = take_bottom(&mut map, legend_rows.min(1));
         let scale = self.render_merged(map, buf);
-        render_lines(
-            self.legend(
-                (scale > 1).then(|| format!("{scale} servers per cell")),
-                area.width,
-            ),
-            below,
-            buf,
-        );
+        let note = (scale > 1).then(|| format!("{scale} servers per cell"));
+        render_lines(self.legend(note, area.width), below, buf);
     }
 }
 

@@ -20,6 +20,7 @@ pub fn bar(theme: &Theme, percent: u64, width: u16, style: Style) -> Line<'stati
             .min(width.saturating_sub(1)),
         _ => width,
     };
+
     Line::from(vec![
         Span::styled("■".repeat(filled), style),
         theme.muted("·".repeat(width - filled)),
@@ -33,6 +34,7 @@ pub fn percent(theme: &Theme, percent: Option<u64>, width: u16) -> Line<'static>
             .muted(format!("{:1$}", "   -", usize::from(width)))
             .into();
     };
+
     let mut line = bar(theme, percent, width.saturating_sub(5), theme.load(percent));
     line.spans.insert(0, format!("{percent:>3}% ").into());
     line
@@ -40,22 +42,31 @@ pub fn percent(theme: &Theme, percent: Option<u64>, width: u16) -> Line<'static>
 
 /// Like [`percent`], followed by `used/total` if there is room. `*` marks a partial total.
 pub fn usage(theme: &Theme, resource: Resource, ratio: Option<Ratio>, width: u16) -> Line<'static> {
-    let figures: u16 = match width {
+    let figures_width: u16 = match width {
         ..21 => 0,
         21..30 => 10,
         _ => 11,
     };
-    let mut line = percent(theme, ratio.map(|it| it.percent().into()), width - figures);
-    if let Some(ratio) = ratio {
-        if ratio.partial {
-            line.spans[0] = format!("{:>3}%*", ratio.percent()).into();
-        }
-        let text = format!(
-            " {}/{}",
-            amount(resource, ratio.used),
-            amount(resource, ratio.total)
-        );
-        line.extend((text.len() <= figures.into()).then(|| theme.muted(text)));
+    let mut line = percent(
+        theme,
+        ratio.map(|ratio| ratio.percent().into()),
+        width - figures_width,
+    );
+    let Some(ratio) = ratio else {
+        return line;
+    };
+
+    if ratio.partial {
+        line.spans[0] = format!("{:>3}%*", ratio.percent()).into();
+    }
+
+    let text = format!(
+        " {}/{}",
+        amount(resource, ratio.used),
+        amount(resource, ratio.total)
+    );
+    if text.len() <= figures_width.into() {
+        line.push_span(theme.muted(text));
     }
     line
 }
@@ -65,6 +76,7 @@ pub fn gpus(theme: &Theme, ratio: Option<Ratio>, width: u16) -> Line<'static> {
     let Some(ratio) = ratio else {
         return theme.muted("-").into();
     };
+
     let mark = if ratio.partial { "*" } else { "" };
     let figures = format!(" {}/{}{mark}", ratio.used, ratio.total);
     let width = width.saturating_sub(cells(figures.len()).max(6));

@@ -43,13 +43,16 @@ impl TextInput {
             }
             (_, None) => return false,
         };
-        if !text.chars().all(|it| accepted(it) && !is_unprintable(it)) {
+
+        if !text
+            .chars()
+            .all(|character| accepted(character) && !is_unprintable(character))
+        {
             return false;
         }
-        for character in text
-            .chars()
-            .take(MAX_CHARS.saturating_sub(self.value().chars().count()))
-        {
+
+        let room = MAX_CHARS.saturating_sub(self.value().chars().count());
+        for character in text.chars().take(room) {
             self.0.handle(InputRequest::InsertChar(character));
         }
         true
@@ -68,22 +71,22 @@ impl TextInput {
             text => (text, theme.strong),
         };
         let bracket = if focused { theme.accent } else { theme.dim };
+
         let characters = text.chars().chain(std::iter::repeat(' ')).enumerate();
         let visible = characters
             .skip((self.0.cursor() + 1).saturating_sub(width))
             .take(width);
+
         let mut line = Line::from(Span::styled("[", bracket));
-        line.extend(visible.map(|(index, character)| {
+        for (index, character) in visible {
             let is_cursor = focused && index == self.0.cursor();
-            Span::styled(
-                character.to_string(),
-                if is_cursor {
-                    Style::new().reversed()
-                } else {
-                    style
-                },
-            )
-        }));
+            let style = if is_cursor {
+                Style::new().reversed()
+            } else {
+                style
+            };
+            line.push_span(Span::styled(character.to_string(), style));
+        }
         line.push_span(Span::styled("]", bracket));
         line
     }
@@ -118,15 +121,14 @@ impl Filter {
     /// selector. So is a whole query with a set, such as `zone in (r1,r2)`.
     pub fn matches_labelled(&self, fields: &[&str], labels: impl Fn() -> Labels) -> bool {
         let query = self.input.value();
-        let mut terms = query.split(|it| it == ' ' && !query.contains('('));
+        let mut terms = query.split(|character| character == ' ' && !query.contains('('));
         terms.all(|term| {
             let is_selector = term.contains(['=', '!', '<', '>', '(']);
-            match is_selector.then(|| term.parse::<LabelSelector>()) {
-                Some(Ok(selector)) => {
-                    let labels = labels();
-                    selector.matches_with(|key| labels.get(key).map(String::as_str))
-                }
-                _ => term.is_empty() || contains(fields, term),
+            if is_selector && let Ok(selector) = term.parse::<LabelSelector>() {
+                let labels = labels();
+                selector.matches_with(|key| labels.get(key).map(String::as_str))
+            } else {
+                term.is_empty() || contains(fields, term)
             }
         })
     }

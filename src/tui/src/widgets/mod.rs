@@ -23,6 +23,23 @@ use crate::Theme;
 /// Columns that a panel's borders and padding take.
 pub const PANEL_MARGIN: u16 = 4;
 
+/// A direction in which to move through a list that wraps around.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Direction {
+    Forward,
+    Backward,
+}
+
+impl Direction {
+    /// Returns the neighbour of `index` in a list of `count` items, which must not be empty.
+    pub const fn step(self, index: usize, count: usize) -> usize {
+        match self {
+            Self::Forward => (index + 1) % count,
+            Self::Backward => (index + count - 1) % count,
+        }
+    }
+}
+
 /// Converts a length to terminal cells, limited so that adding a few cannot overflow.
 pub fn cells(length: usize) -> u16 {
     u16::try_from(length).unwrap_or(u16::MAX).min(u16::MAX / 8)
@@ -59,6 +76,17 @@ pub fn render_lines(lines: impl IntoIterator<Item = Line<'static>>, area: Rect, 
     for (row, line) in area.rows().zip(lines) {
         text::truncate(line, area.width.into()).render(row, buf);
     }
+}
+
+/// Draws a panel with `lines` inside it.
+pub fn render_text_panel(
+    block: Block<'_>,
+    lines: impl IntoIterator<Item = Line<'static>>,
+    area: Rect,
+    buf: &mut Buffer,
+) {
+    let inner = render_panel(block, area, buf);
+    render_lines(lines, inner, buf);
 }
 
 /// Splits `area` into `N` columns of equal width.

@@ -7,7 +7,7 @@ use ratatui::{
     widgets::{Block, HighlightSpacing, Padding, Row, StatefulWidget, Table, TableState},
 };
 
-use super::{caption, cells, render_lines, render_panel, text::truncate};
+use super::{caption, cells, render_panel, render_text_panel, text::truncate};
 use crate::{Theme, keymap::Command};
 
 const MARKER: &str = "▶ ";
@@ -62,23 +62,18 @@ impl<'a> Column<'a> {
 fn fit(columns: &[Column], panel_width: u16, space: u16, spacing: u16) -> Vec<u16> {
     let mut widths: Vec<u16> = columns
         .iter()
-        .map(|it| {
-            if it.from_width <= panel_width {
-                it.width
+        .map(|column| {
+            if column.from_width <= panel_width {
+                column.width
             } else {
                 0
             }
         })
         .collect();
-    let used = |widths: &[u16]| {
-        widths
-            .iter()
-            .filter(|it| **it > 0)
-            .map(|it| it + spacing)
-            .sum::<u16>()
-            .saturating_sub(spacing)
-    };
-    while used(&widths) > space {
+
+    // Optional columns are hidden first, starting with the one that needs the widest panel. Only
+    // then does the widest of the others shrink.
+    while total_width(&widths, spacing) > space {
         let shown = widths
             .iter_mut()
             .zip(columns)
@@ -89,17 +84,44 @@ fn fit(columns: &[Column], panel_width: u16, space: u16, spacing: u16) -> Vec<u1
             None => break,
         }
     }
-    for _ in used(&widths)..space {
+
+    // Each unused cell goes to the visible column that has grown least and can still grow.
+    for _ in total_width(&widths, spacing)..space {
         let growing = widths
             .iter_mut()
             .zip(columns)
-            .filter(|(width, it)| (1..it.max_width).contains(width));
+            .filter(|(width, column)| (1..column.max_width).contains(width));
         match growing.min_by_key(|(width, column)| **width - column.width) {
             Some((width, _)) => *width += 1,
             None => break,
         }
     }
+
     widths
+}
+
+/// Returns the width of the visible columns and the gaps between them.
+fn total_width(widths: &[u16], spacing: u16) -> u16 {
+    widths
+        .iter()
+        .filter(|width| **width > 0)
+        .map(|width| width + spacing)
+        .sum::<u16>()
+        .saturating_sub(spacing)
+}
+
+/// Builds a row from one line per column, omitting the hidden columns.
+fn table_row(lines: Vec<Line<'static>>, columns: &[Column], widths: &[u16]) -> Row<'static> {
+    let shown = lines
+        .into_iter()
+        .zip(columns)
+        .zip(widths)
+        .filter(|(_, width)| **width > 0);
+    Row::new(
+        shown.map(|((line, column), width)| {
+            truncate(line, (*width).into()).alignment(column.alignment)
+        }),
+    )
 }
 
 /// Returns the position after a movement command, or `None` for any other command.
@@ -124,7 +146,9 @@ pub struct KeyedTable<K> {
     /// The selected row disappeared. Nothing is selected until the user moves, so that a key meant
     /// for it cannot act on its neighbour.
     lost: bool,
+    /// The position of the first visible row.
     offset: usize,
+    /// How many rows fitted in the last frame.
     page: usize,
     /// Where the rows were last drawn.
     rows_area: Rect,
@@ -155,13 +179,21 @@ impl<K: PartialEq> KeyedTable<K> {
     }
 
     pub fn selected(&self) -> Option<&K> {
-        self.keys.get(self.cursor).filter(|_| !self.lost)
+        if self.lost {
+            return None;
+        }
+        self.keys.get(self.cursor)
     }
 
     pub fn select(&mut self, key: &K) {
-        if let Some(index) = self.keys.iter().position(|it| it == key) {
-            (self.cursor, self.lost) = (index, false);
+        if let Some(index) = self.keys.iter().position(|other| other == key) {
+            self.move_to(index);
         }
+    }
+
+    const fn move_to(&mut self, position: usize) {
+        self.cursor = position;
+        self.lost = false;
     }
 
     /// Like [`Self::select`], and scrolls the row as far up as possible.
@@ -175,9 +207,17 @@ impl<K: PartialEq> KeyedTable<K> {
         self.offset..self.keys.len().min(self.offset + self.page)
     }
 
+    /// Replaces the rows. If the selected key is not among them, nothing is selected.
     pub fn set_rows(&mut self, keys: impl IntoIterator<Item = K>) {
         let previous = std::mem::replace(&mut self.keys, keys.into_iter().collect());
-        let selected = previous.get(self.cursor).filter(|_| !self.lost);
+        let selected = if self.lost {
+            None
+        } else {
+            previous.get(self.cursor)
+        };
+
+        // The selection is lost unless its key is found again. A table that was empty had none to
+        // lose, and selects its first row.
         self.lost = !previous.is_empty();
         self.cursor = self.cursor.min(self.keys.len().saturating_sub(1));
         if let Some(key) = selected {
@@ -187,15 +227,11 @@ impl<K: PartialEq> KeyedTable<K> {
 
     /// Returns whether `command` was a movement.
     pub fn on_command(&mut self, command: Command) -> bool {
-        let Some(cursor) = moved(
-            command,
-            self.cursor,
-            self.keys.len().saturating_sub(1),
-            self.page,
-        ) else {
+        let last = self.keys.len().saturating_sub(1);
+        let Some(cursor) = moved(command, self.cursor, last, self.page) else {
             return false;
         };
-        (self.cursor, self.lost) = (cursor, false);
+        self.move_to(cursor);
         true
     }
 
@@ -205,8 +241,9 @@ impl<K: PartialEq> KeyedTable<K> {
         if !self.rows_area.contains(position) || row >= self.keys.len() {
             return None;
         }
+
         let had_cursor = self.focused && !self.lost && self.cursor == row;
-        (self.cursor, self.lost) = (row, false);
+        self.move_to(row);
         Some(had_cursor)
     }
 
@@ -221,18 +258,17 @@ impl<K: PartialEq> KeyedTable<K> {
         row: impl Fn(&K, &[u16]) -> Option<Vec<Line<'static>>>,
     ) {
         if self.keys.is_empty() {
-            return render_lines(
-                [theme.muted("Nothing to show.").into()],
-                render_panel(block, area, buf),
-                buf,
-            );
+            return render_text_panel(block, [theme.muted("Nothing to show.").into()], area, buf);
         }
+
+        // Scroll only as far as needed to fill the page and keep the cursor on it.
         let has_header = columns.iter().any(|column| !column.title.is_empty());
         self.page = usize::from(area.height.saturating_sub(2 + u16::from(has_header))).max(1);
         self.offset = self
             .offset
             .min(self.keys.len().saturating_sub(self.page))
             .clamp((self.cursor + 1).saturating_sub(self.page), self.cursor);
+
         if self.keys.len() > self.page {
             let position = format!(
                 "{}-{} of {}",
@@ -242,40 +278,29 @@ impl<K: PartialEq> KeyedTable<K> {
             );
             block = block.title(caption(theme.muted(position)).right_aligned());
         }
+
         let inner = render_panel(block.padding(Padding::new(self.gutter, 1, 0, 0)), area, buf);
         self.rows_area = inner;
         super::take_top(&mut self.rows_area, has_header.into());
+
         let space = inner.width.saturating_sub(MARKER_WIDTH);
         let spacing = if area.width >= 100 { 2 } else { 1 };
         let widths = fit(columns, area.width, space, spacing);
-        let to_row = |lines: Vec<Line<'static>>| {
-            let shown = lines
-                .into_iter()
-                .zip(columns)
-                .zip(&widths)
-                .filter(|(_, width)| **width > 0);
-            Row::new(shown.map(|((line, column), width)| {
-                truncate(line, (*width).into()).alignment(column.alignment)
-            }))
-        };
+
         let visible = self.keys.iter().skip(self.offset).take(self.page);
-        let rows = visible.map(|key| to_row(row(key, &widths).unwrap_or_default()));
+        let rows =
+            visible.map(|key| table_row(row(key, &widths).unwrap_or_default(), columns, &widths));
         let mut table = Table::new(rows, widths.iter().copied().filter(|width| *width > 0))
             .column_spacing(spacing)
             .highlight_symbol(Span::styled(MARKER, theme.accent))
             .highlight_spacing(HighlightSpacing::Always)
             .cell_highlight_style(theme.cursor);
         if has_header {
-            table = table.header(
-                to_row(
-                    columns
-                        .iter()
-                        .map(|it| it.title.to_owned().into())
-                        .collect(),
-                )
-                .style(theme.dim),
-            );
+            let titles = columns.iter().map(|column| column.title.to_owned().into());
+            table = table.header(table_row(titles.collect(), columns, &widths).style(theme.dim));
         }
+
+        // The ratatui table holds only the visible rows, so its cursor is relative to the first.
         let cursor = (self.focused && !self.lost).then_some((self.cursor - self.offset, 0));
         table.render(
             inner,

@@ -18,25 +18,29 @@ use crate::{Theme, keymap::Command};
 
 /// Shortens a line to `width` cells, ending it with `…`.
 pub fn truncate(mut line: Line<'static>, width: usize) -> Line<'static> {
+    if line.width() <= width {
+        return line;
+    }
+
     let mut space = width;
-    if line.width() > width {
-        for span in &mut line.spans {
-            let mut text = String::new();
-            for character in span.content.chars() {
-                match character.width().unwrap_or(1) {
-                    _ if space == 0 => break,
-                    needed if needed < space => {
-                        text.push(character);
-                        space -= needed;
-                    }
-                    _ => {
-                        text.push('…');
-                        space = 0;
-                    }
-                }
+    for span in &mut line.spans {
+        let mut text = String::new();
+        for character in span.content.chars() {
+            if space == 0 {
+                break;
             }
-            span.content = text.into();
+
+            // The last cell is reserved for the ellipsis.
+            let needed = character.width().unwrap_or(1);
+            if needed < space {
+                text.push(character);
+                space -= needed;
+            } else {
+                text.push('…');
+                space = 0;
+            }
         }
+        span.content = text.into();
     }
     line
 }
@@ -83,6 +87,7 @@ impl<'a> Paragraphs<'a> {
         // Names and flags contain hyphens, and must stay in one piece.
         let options = textwrap::Options::new(usize::from(self.width).saturating_sub(indent).max(1))
             .word_splitter(textwrap::WordSplitter::NoHyphenation);
+
         for part in textwrap::wrap(&text.replace('\t', "  "), options) {
             let prefix = std::mem::replace(&mut prefix, " ".repeat(indent).into());
             self.line(vec![prefix, Span::styled(part.into_owned(), style)]);
@@ -117,6 +122,7 @@ impl<'a> Paragraphs<'a> {
             &error.message,
             self.theme.health(health),
         );
+
         for (label, text) in [
             ("  cause: ", error.cause.as_deref()),
             ("  hint: ", error.hint.as_deref()),
@@ -181,6 +187,7 @@ impl ScrollView {
         offset.is_some()
     }
 
+    /// Draws the visible part of `sections`, and how many lines are hidden above and below.
     pub fn render(
         &mut self,
         theme: &Theme,
@@ -189,7 +196,8 @@ impl ScrollView {
         buf: &mut Buffer,
     ) {
         sections.retain(|section| !section.lines.is_empty());
-        let total: usize = sections.iter().map(|it| it.lines.len() + 2).sum();
+        let total: usize = sections.iter().map(|section| section.lines.len() + 2).sum();
+
         let follow = self.tail && self.offset >= self.max_offset;
         self.page = area.height.saturating_sub(2).into();
         self.max_offset = total.saturating_sub(area.height.into());
@@ -199,8 +207,11 @@ impl ScrollView {
             self.offset.min(self.max_offset)
         };
 
-        let (mut rest, mut skip, count) = (area, self.offset, sections.len());
+        let count = sections.len();
+        let mut rest = area;
+        let mut skip = self.offset;
         for (index, Section { title, lines }) in sections.into_iter().enumerate() {
+            // A panel that is partly scrolled out keeps its title and loses its first lines.
             let hidden = skip.min(lines.len() + 2);
             skip -= hidden;
             let height = if index + 1 == count {
@@ -208,6 +219,7 @@ impl ScrollView {
             } else {
                 cells(lines.len() + 2 - hidden)
             };
+
             let area = take_top(&mut rest, height);
             let borders = if area.height <= 2 {
                 Borders::TOP
@@ -217,30 +229,29 @@ impl ScrollView {
             let inner = render_panel(panel(theme, title).borders(borders), area, buf);
             render_lines(lines.into_iter().skip(hidden), inner, buf);
         }
+
         let mut edges = Rect {
             width: area.width.saturating_sub(2),
             ..area
         };
-        for (arrow, hidden, row) in [
-            ("↑", self.offset, take_top(&mut edges, 1)),
-            (
-                "↓",
-                self.max_offset - self.offset,
-                take_bottom(&mut edges, 1),
-            ),
-        ] {
-            if hidden > 0 {
-                let label = caption(Span::styled(format!("{arrow} {hidden} more"), theme.accent));
-                let width = cells(label.width()).min(row.width);
-                label.render(
-                    Rect {
-                        x: row.right() - width,
-                        width,
-                        ..row
-                    },
-                    buf,
-                );
-            }
-        }
+        render_hidden_count(theme, "↑", self.offset, take_top(&mut edges, 1), buf);
+        let below = self.max_offset - self.offset;
+        render_hidden_count(theme, "↓", below, take_bottom(&mut edges, 1), buf);
     }
+}
+
+/// Draws `↓ 3 more` at the right end of `row`, unless no line is hidden.
+fn render_hidden_count(theme: &Theme, arrow: &str, hidden: usize, row: Rect, buf: &mut Buffer) {
+    if hidden == 0 {
+        return;
+    }
+
+    let label = caption(Span::styled(format!("{arrow} {hidden} more"), theme.accent));
+    let width = cells(label.width()).min(row.width);
+    let area = Rect {
+        x: row.right() - width,
+        width,
+        ..row
+    };
+    label.render(area, buf);
 }

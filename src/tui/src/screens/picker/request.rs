@@ -1,0 +1,350 @@
+//! Validates the form and converts it to a request for the planner.
+
+use std::collections::BTreeSet;
+
+use pooldeck_model::{
+    Bytes, Capacity, Diagnostic, ErrorKind, Pool, PoolName, SizeChange,
+    cluster::scheduling::HOSTNAME_LABEL,
+    pool::{
+        labels::{LabelSelector, PoolScheduling},
+        security::SecurityRequest,
+    },
+};
+use pooldeck_planner::{
+    ops::{Create, Request, Resize},
+    plan::procedures::endpoint::EndpointRequest,
+};
+use pooldeck_state::status::{FleetStatus, ServerRow, format};
+
+use super::{FieldError, Focus, GIB, Picker};
+use crate::widgets::input::TextInput;
+
+/// Stands in for the name of a new pool until one is typed, so that the effect can be shown.
+const PLACEHOLDER_NAME: &str = "new-pool";
+
+/// The values of a valid form. A size is a total, or `None` if its field is blank.
+struct FormValues {
+    name: PoolName,
+    cores: Option<u32>,
+    memory: Option<Bytes>,
+    gpus: Option<u32>,
+    endpoint: EndpointRequest,
+    /// The new pool's selector for workers.
+    selector: LabelSelector,
+    /// Limits the planner to the servers that the filter shows.
+    only: LabelSelector,
+}
+
+impl Picker {
+    /// Returns the request for the current input, or `None` while it asks for no change.
+    pub(super) fn request(&self, status: &FleetStatus) -> Result<Option<Request>, Vec<FieldError>> {
+        let values = self.validate(status)?;
+        let request = match &self.pool {
+            Some(name) => self.resize_request(status, name, values).into(),
+            None => self.create_request(values).into(),
+        };
+
+        let is_change =
+            self.has_target() || !self.changes.is_empty() || self.schedule_on_control_planes;
+        Ok(is_change.then_some(request))
+    }
+
+    /// Parses all fields, or returns all of their errors in the order of the form.
+    fn validate(&self, status: &FleetStatus) -> Result<FormValues, Vec<FieldError>> {
+        let current = self.record(status).map(Pool::capacity).unwrap_or_default();
+        let mut errors = Vec::new();
+
+        let name = check(&mut errors, Focus::Name, self.parse_name());
+        let cores = check(
+            &mut errors,
+            Focus::Cores,
+            parse_count(&self.cores, current.cores),
+        );
+        let memory = check(
+            &mut errors,
+            Focus::Memory,
+            parse_memory(&self.memory, current.memory),
+        );
+        let gpus = check(
+            &mut errors,
+            Focus::Gpus,
+            parse_count(&self.gpus, current.gpus),
+        );
+
+        let endpoint = check(
+            &mut errors,
+            Focus::Endpoint,
+            EndpointRequest::from_field(self.endpoint.value()),
+        );
+        for error in self.addons.errors() {
+            errors.push(FieldError {
+                field: Focus::Addons,
+                error,
+            });
+        }
+        let selector = check(&mut errors, Focus::Selector, self.selector.value().parse());
+
+        // Servers that are picked by name need no selector.
+        let only = match &self.filter_selector {
+            Some(selector) if self.has_target() => {
+                check(&mut errors, Focus::Servers, selector.clone())
+            }
+            _ => None,
+        };
+
+        match name {
+            Some(name) if errors.is_empty() => Ok(FormValues {
+                name,
+                cores: cores.flatten(),
+                memory: memory.flatten(),
+                gpus: gpus.flatten(),
+                endpoint: endpoint.unwrap_or_default(),
+                selector: selector.unwrap_or_default(),
+                only: only.unwrap_or_default(),
+            }),
+            _ => Err(errors),
+        }
+    }
+
+    fn parse_name(&self) -> Result<PoolName, Diagnostic> {
+        match self.name.value() {
+            "" if self.submitted && self.pool.is_none() => Err(Diagnostic::new(
+                ErrorKind::InvalidInput,
+                "a value is required",
+            )),
+            "" => PLACEHOLDER_NAME.parse::<PoolName>(),
+            name => name.parse(),
+        }
+    }
+
+    fn resize_request(&self, status: &FleetStatus, name: &PoolName, values: FormValues) -> Resize {
+        let mut resize = Resize {
+            accept_less: self.accept_less,
+            only: values.only,
+            ..Resize::unchanged(name.clone())
+        };
+
+        // With a typed size, the selection only mirrors the last plan and must not constrain the next.
+        if !self.has_target() {
+            resize.add = self.added().cloned().collect();
+            resize.remove = self.removed().cloned().collect();
+        }
+
+        if let Some(pool) = self.record(status) {
+            let current = pool.capacity();
+            set_size(&mut resize, pool, values.cores, values.memory);
+            self.keep_relative_growth(&mut resize, current);
+            resize.gpus = values.gpus.map(SizeChange::To);
+            resize.shrink |= values.gpus.is_some_and(|gpus| gpus < current.gpus);
+        }
+        resize
+    }
+
+    fn create_request(&self, values: FormValues) -> Create {
+        // With a typed size, the planner selects the workers.
+        let servers = if self.has_target() {
+            BTreeSet::new()
+        } else {
+            self.added().cloned().collect()
+        };
+
+        Create {
+            pool: values.name,
+            desired: Capacity::new(values.cores.unwrap_or(0), values.memory.unwrap_or_default())
+                .with_gpus(values.gpus.unwrap_or(0)),
+            fit: None,
+            control_planes: self.control_plane_count,
+            control_plane_servers: self.control_planes.clone(),
+            servers,
+            accept_less: self.accept_less,
+            only: values.only,
+            version: None,
+            pod_cidr: None,
+            service_cidr: None,
+            cni: self.cni,
+            endpoint: values.endpoint,
+            addons: self.addons.selection(),
+            scheduling: PoolScheduling {
+                selector: values.selector,
+                schedule_on_control_planes: self.schedule_on_control_planes,
+                ..PoolScheduling::default()
+            },
+            sources: None,
+            security: SecurityRequest::default(),
+        }
+    }
+
+    /// Makes a size that was typed as `+N` relative again, so that best fit tolerates 5% of the change and not of
+    /// the total.
+    fn keep_relative_growth(&self, resize: &mut Resize, current: Capacity) {
+        if let Some(SizeChange::To(total)) = resize.cores
+            && self.cores.value().starts_with('+')
+        {
+            resize.cores = Some(SizeChange::More(total.saturating_sub(current.cores)));
+        }
+
+        if let Some(SizeChange::To(total)) = resize.memory
+            && self.memory.value().starts_with('+')
+        {
+            resize.memory = Some(SizeChange::More(Bytes(
+                total.0.saturating_sub(current.memory.floor_mib().0),
+            )));
+        }
+    }
+}
+
+/// Converts the picker's filter to a label selector that matches the `shown` servers and no `hidden` one.
+///
+/// Uses `query` if it is a label selector with that result. Otherwise it selects by the hostname label.
+pub(super) fn selector_for(
+    status: &FleetStatus,
+    query: &str,
+    shown: &[&ServerRow],
+    hidden: &[&ServerRow],
+) -> Result<LabelSelector, Diagnostic> {
+    if shown.is_empty() {
+        return Err(Diagnostic::invalid_input(
+            "none matches the filter",
+            "change or clear the filter",
+        ));
+    }
+
+    // The filter separates its terms with spaces, and a selector with commas.
+    let typed = query.parse().or_else(|_| {
+        query
+            .split_whitespace()
+            .collect::<Vec<_>>()
+            .join(",")
+            .parse()
+    });
+    if let Ok(selector) = typed
+        && shown.iter().all(|row| selects(status, &selector, row))
+        && !hidden.iter().any(|row| selects(status, &selector, row))
+    {
+        return Ok(selector);
+    }
+
+    let (operator, rows) = if shown.len() <= hidden.len() {
+        ("in", shown)
+    } else {
+        ("notin", hidden)
+    };
+    let names: Vec<_> = rows.iter().map(|row| row.name.as_str()).collect();
+    let listed = format!("{HOSTNAME_LABEL} {operator} ({})", names.join(",")).parse();
+    listed.map_err(|_| {
+        Diagnostic::invalid_input(
+            "too many match this text to list them",
+            "filter by label, such as zone=r1",
+        )
+    })
+}
+
+fn selects(status: &FleetStatus, selector: &LabelSelector, row: &ServerRow) -> bool {
+    let server = &status.snapshot.fleet.servers[&row.name];
+    let facts = status.snapshot.observed.facts(&row.name);
+    selector.mismatch_reason(server, facts).is_none()
+}
+
+/// Returns the value of a valid field, or adds its error to `errors`.
+fn check<T>(
+    errors: &mut Vec<FieldError>,
+    field: Focus,
+    result: Result<T, Diagnostic>,
+) -> Option<T> {
+    match result {
+        Ok(value) => Some(value),
+        Err(error) => {
+            errors.push(FieldError { field, error });
+            None
+        }
+    }
+}
+
+/// Returns the text of a size field, unless it is empty or only a sign.
+pub(super) fn size_text(input: &TextInput) -> Option<&str> {
+    match input.value() {
+        "" | "+" | "-" => None,
+        text => Some(text),
+    }
+}
+
+/// Returns the total that a field of cores or GPUs asks for, given the `current` one.
+fn parse_count(input: &TextInput, current: u32) -> Result<Option<u32>, Diagnostic> {
+    let Some(text) = size_text(input) else {
+        return Ok(None);
+    };
+
+    if let Ok(change) = text.parse::<SizeChange<u32>>()
+        && let Ok(total) = u32::try_from(change.total(current.into()))
+    {
+        return Ok(Some(total));
+    }
+    Err(Diagnostic::invalid_input(
+        "invalid number",
+        "type a smaller total, or a change such as +32",
+    ))
+}
+
+/// Returns the total that the memory field asks for, given the `current` one. The field is in GiB.
+fn parse_memory(input: &TextInput, current: Bytes) -> Result<Option<Bytes>, Diagnostic> {
+    let Some(text) = size_text(input) else {
+        return Ok(None);
+    };
+
+    let change: SizeChange<Bytes> = format!("{}GiB", text.trim_end_matches('.')).parse()?;
+    Ok(Some(Bytes(change.total(current.0))))
+}
+
+/// Copies the cores and memory that the operator typed into the resize request.
+///
+/// If one is lowered and the other left blank, both are lowered in proportion. Otherwise the planner
+/// would still have to meet the old target for the blank one, and might remove no worker.
+fn set_size(resize: &mut Resize, pool: &Pool, cores: Option<u32>, memory: Option<Bytes>) {
+    let current = pool.capacity();
+
+    // Typing the rounded figure on the screen means "unchanged".
+    let typed_memory = memory.map(|typed| {
+        if format::amount(typed.0, GIB) == format::amount(current.memory.0, GIB) {
+            current.memory
+        } else {
+            typed
+        }
+    });
+
+    let cores = cores.or_else(|| implied_cores(pool, typed_memory?));
+    let memory = typed_memory.or_else(|| implied_memory(pool, cores?));
+
+    resize.cores = cores.map(|cores| {
+        if cores < current.cores {
+            SizeChange::Less(current.cores - cores)
+        } else {
+            SizeChange::To(cores)
+        }
+    });
+    resize.memory = memory.map(|memory| {
+        if memory < current.memory {
+            SizeChange::Less(Bytes(current.memory.0 - memory.0).floor_mib())
+        } else {
+            SizeChange::To(memory.floor_mib())
+        }
+    });
+}
+
+/// Returns the cores in proportion to `memory`, if that is below the pool's size and its target.
+fn implied_cores(pool: &Pool, memory: Bytes) -> Option<u32> {
+    let current = pool.capacity();
+    let cores = u32::try_from(scale(current.cores.into(), memory.0, current.memory.0)).ok()?;
+    (cores < current.cores.min(pool.desired.cores)).then_some(cores)
+}
+
+/// Returns the whole GiB in proportion to `cores`, if that is below the pool's size and its target.
+fn implied_memory(pool: &Pool, cores: u32) -> Option<Bytes> {
+    let current = pool.capacity();
+    let bytes = u64::try_from(scale(current.memory.0, cores.into(), current.cores.into())).ok()?;
+    (bytes < current.memory.min(pool.desired.memory).0).then_some(Bytes(bytes / GIB * GIB))
+}
+
+/// Returns `whole * part / total` without overflow.
+fn scale(whole: u64, part: u64, total: u64) -> u128 {
+    u128::from(whole) * u128::from(part) / u128::from(total.max(1))
+}
