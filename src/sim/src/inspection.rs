@@ -167,7 +167,7 @@ const fn member_id(host: &SimHost) -> u64 {
     host.hardware.seed | 1 << 63
 }
 
-/// Returns the output of `assets/steps/diagnose-node.sh` on `host`.
+/// Returns the output of `assets/steps/standalone/diagnose-node.sh` on `host`.
 pub fn evidence(host: &SimHost) -> String {
     const MANIFEST: &str = "/etc/kubernetes/manifests/kube-apiserver.yaml";
 

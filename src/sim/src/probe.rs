@@ -1,4 +1,4 @@
-//! Generates the output of `assets/steps/probe.sh` for a simulated host, so that the real parser is
+//! Generates the output of `assets/steps/standalone/probe.sh` for a simulated host, so that the real parser is
 //! exercised.
 
 use std::fmt::{Display, Write};

@@ -1,4 +1,4 @@
-//! Verifies the tar.gz archive that `assets/steps/backup.sh` creates.
+//! Verifies the tar.gz archive that `assets/steps/backup/backup.sh` creates.
 
 use std::{
     cell::Cell,

@@ -45,7 +45,7 @@ const MAX_PROBLEMS: usize = 20;
 /// Any node can create requests, so their number must not determine the size of the store.
 const MAX_REQUESTS_PER_REQUESTER: usize = 2;
 
-/// On the `ConfigMap` in which `assets/steps/addon-lib.sh` records an add-on. The value is its name.
+/// On the `ConfigMap` in which `assets/steps/lib/addon-lib.sh` records an add-on. The value is its name.
 const RECORD_LABEL: &str = "pooldeck/addon-record";
 
 /// On each workload of an add-on.

@@ -1,4 +1,4 @@
-//! Parses the output of `assets/steps/probe.sh`: `key=value` lines between two markers. Usage
+//! Parses the output of `assets/steps/standalone/probe.sh`: `key=value` lines between two markers. Usage
 //! samples have the same keys.
 //!
 //! The output is untrusted, so its size is bounded and control characters are removed.

@@ -25,7 +25,7 @@ use crate::{
     steps::{Action, DRAIN_SECONDS},
 };
 
-/// The requests of each pod in `assets/steps/start-drill.sh`.
+/// The requests of each pod in `assets/steps/drill/start-drill.sh`.
 const POD_MILLICORES: u64 = 50;
 const POD_MEMORY: Bytes = Bytes(32 << 20);
 /// Both replicas and the load generator.

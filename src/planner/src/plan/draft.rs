@@ -226,7 +226,7 @@ impl<R> Draft<R> {
         }
     }
 
-    /// Sets and notes the sources that `assets/steps/firewall-lib.sh` admits.
+    /// Sets and notes the sources that `assets/steps/lib/firewall-lib.sh` admits.
     pub fn allow_node_networks(&mut self, context: &PlanContext<'_>) {
         let Some(pool) = &self.pool else { return };
         self.policy.node_networks = context.node_networks(pool);

@@ -49,7 +49,7 @@ pub struct HostEvidence {
     pub history: HostHistory,
 }
 
-/// Traces of past captain activity on a host (`assets/steps/host-history.sh`).
+/// Traces of past captain activity on a host (`assets/steps/standalone/host-history.sh`).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct HostHistory {
     /// Fleet ID and the highest epoch seen from it.
@@ -95,7 +95,7 @@ pub(super) struct ClaimedHost<'a> {
     pub host: &'a HostEvidence,
 }
 
-/// A cluster as described by its API server (`assets/steps/describe-pool.sh`).
+/// A cluster as described by its API server (`assets/steps/standalone/describe-pool.sh`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterDescription {
     /// A UID that is stable for the cluster's lifetime.

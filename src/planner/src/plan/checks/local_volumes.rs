@@ -1,7 +1,7 @@
 //! Names the `local-path` volumes that a plan deletes, from what the servers report.
 //!
 //! Kubernetes does not know all of them: a restore forgets newer volumes, and a destroyed control
-//! plane knows none. `assets/steps/clean.sh` keeps the volumes of a server that has more than were
+//! plane knows none. `assets/steps/teardown/clean.sh` keeps the volumes of a server that has more than were
 //! confirmed, so automatic cleanups delete none.
 
 use crate::plan::{Action, Confirmation, Plan, PlanContext, WarningKind, draft::Draft, format};

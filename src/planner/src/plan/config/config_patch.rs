@@ -1,7 +1,7 @@
 //! Turns a change of overrides into an edit of a document that only the cluster has.
 //!
 //! Like `kubectl apply`, the edit sets everything that the new overrides name, reverts what only the
-//! old ones name, and keeps the rest. `assets/steps/update-config-map.sh` applies it.
+//! old ones name, and keeps the rest. `assets/steps/rollout/update-config-map.sh` applies it.
 
 use std::collections::BTreeSet;
 

@@ -17,7 +17,7 @@ const KUBELET_API: &str = "kubelet.config.k8s.io/v1beta1";
 /// The directory of the API server's configuration files.
 pub(crate) const API_SERVER_FILES: &str = "/etc/kubernetes/apiserver";
 
-/// The secure defaults. `assets/steps/init.sh` writes the files. The audit log takes at most 1.1 GB.
+/// The secure defaults. `assets/steps/provision/init.sh` writes the files. The audit log takes at most 1.1 GB.
 const API_SERVER_ARGS: [(&str, &str); 7] = [
     (
         "encryption-provider-config",

@@ -28,7 +28,7 @@ pub const FINAL_CHECK: Action = Action::VerifyWorkloads;
 pub const WORKLOAD_REPORTERS: [Action; 2] = [FINAL_CHECK, Action::Gate];
 
 /// Seconds by which a step's timeout exceeds its wait, so that the script ends the wait itself. Keep
-/// it in sync with `hold_until` in `assets/steps/rollout-lib.sh`.
+/// it in sync with `hold_until` in `assets/steps/lib/rollout-lib.sh`.
 pub const HOLD_MARGIN_SECONDS: u32 = 30;
 
 const LISTED_PODS: usize = 6;

@@ -149,7 +149,7 @@ impl<'a> Rollout<'a> {
         [&self.control_planes[..], &self.workers[..]].concat()
     }
 
-    /// Returns the variables of a step that changes a node. See `assets/steps/rollout-lib.sh`.
+    /// Returns the variables of a step that changes a node. See `assets/steps/lib/rollout-lib.sh`.
     pub fn node_env(&self, name: &ServerName) -> Env {
         let mut variables = env::node_name(name);
         if self.pool.adopted {
