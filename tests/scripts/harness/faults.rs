@@ -15,6 +15,7 @@
 use std::{
     cell::Cell,
     panic::{AssertUnwindSafe, catch_unwind},
+    path::Path,
 };
 
 use super::{Call, Host, Outcome, Step, host::Snapshot};
@@ -282,7 +283,11 @@ impl<'a> FaultSearch<'a> {
 fn are_equivalent(first: &Snapshot, second: &Snapshot) -> bool {
     let [first_files, second_files] = [first, second].map(|snapshot| {
         let files = snapshot.files.iter();
-        files.filter(|(path, _)| !VOLATILE.iter().any(|suffix| path.ends_with(suffix)))
+        files.filter(|(path, _)| {
+            !VOLATILE
+                .iter()
+                .any(|suffix| Path::new(path).ends_with(suffix))
+        })
     });
     let mut system = second.system.clone();
     system.clock = first.system.clock.clone();

@@ -1,6 +1,6 @@
 //! A fake server that executes steps as the captain does.
 
-use std::{fmt::Write, rc::Rc};
+use std::{collections::BTreeMap, fmt::Write, rc::Rc};
 
 use pooldeck_model::{ScriptVerb, script::exit};
 
@@ -36,6 +36,8 @@ pub struct Host {
     /// Whether to keep the [`BACKGROUND_LOOPS`]. Use it with [`Reply::HangAfter`].
     pub runs_background_loops: bool,
     fakes: Vec<Rc<Fake>>,
+    /// The results of [`Self::rewrite`], by script and [`Self::runs_background_loops`].
+    rewritten: BTreeMap<(String, bool), Rc<str>>,
 }
 
 /// A copy of a host's files and system.
@@ -54,6 +56,7 @@ impl Host {
             calls: Vec::new(),
             runs_background_loops: false,
             fakes: Vec::new(),
+            rewritten: BTreeMap::new(),
         }
     }
 
@@ -168,6 +171,21 @@ impl Host {
         Outcome { status, output }
     }
 
+    /// Adapts a script to the sandbox. The result is cached, because a test runs each script many times.
+    fn rewrite(&mut self, code: &str) -> Rc<str> {
+        let key = (code.to_owned(), self.runs_background_loops);
+        let rewritten = self.rewritten.entry(key).or_insert_with(|| {
+            let mut code = code.to_owned();
+            if !self.runs_background_loops {
+                for header in BACKGROUND_LOOPS {
+                    code = code.replace(header, &header.replace("sleep", "false"));
+                }
+            }
+            self.sandbox.root.add_prefix(&code).into()
+        });
+        Rc::clone(rewritten)
+    }
+
     fn run_with(
         &mut self,
         code: &str,
@@ -175,12 +193,7 @@ impl Host {
         stdin: &[u8],
         interceptor: &mut Interceptor,
     ) -> Output {
-        let mut code = code.to_owned();
-        if !self.runs_background_loops {
-            for header in BACKGROUND_LOOPS {
-                code = code.replace(header, &header.replace("sleep", "false"));
-            }
-        }
+        let code = self.rewrite(code);
         self.system.clock.start_script();
         let Self {
             sandbox,

@@ -5,6 +5,7 @@
 
 use std::{
     collections::BTreeMap,
+    ffi::OsString,
     fs,
     os::unix::fs::{PermissionsExt, lchown, symlink},
     path::{Path, PathBuf},
@@ -34,8 +35,8 @@ pub struct Root {
     directory: String,
 }
 
-/// Every file below a [`Root`], by real path.
-pub(super) type Files = BTreeMap<PathBuf, Entry>;
+/// Every file below a [`Root`], by real path. Strings compare much faster than `PathBuf`s.
+pub(super) type Files = BTreeMap<OsString, Entry>;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Entry {
@@ -153,7 +154,7 @@ impl Root {
                 Entry::File { content, .. } => fs::write(path, content).unwrap(),
                 Entry::Symlink(target) => symlink(target, path).unwrap(),
             }
-            give_to_script(path);
+            give_to_script(Path::new(path));
             if let Entry::Directory { mode } | Entry::File { mode, .. } = entry {
                 fs::set_permissions(path, fs::Permissions::from_mode(*mode)).unwrap();
             }
@@ -191,7 +192,7 @@ fn collect(path: &Path, files: &mut Files) {
     } else {
         fs::read(path).map(|content| Entry::File { mode, content })
     };
-    files.extend(entry.map(|entry| (path.to_owned(), entry)));
+    files.extend(entry.map(|entry| (path.into(), entry)));
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! Runs shell code, and serves its calls of fake commands.
 //!
-//! Each fake command is a link to `shim.sh`, which saves its arguments, writes its process ID to a FIFO
-//! and waits for a reply. Besides them, `PATH` has only [`TOOLS`], so a script cannot reach this
-//! machine's `systemctl`, `ip` or `umount`.
+//! Each fake command is a link to `shim.sh`, which saves its arguments in one of the [`SLOTS`], writes
+//! the slot's number and its process ID to a FIFO, and waits for a reply. Besides them, `PATH` has only
+//! [`TOOLS`], so a script cannot reach this machine's `systemctl`, `ip` or `umount`.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -10,10 +10,12 @@ use std::{
     os::unix::{fs::symlink, process::CommandExt},
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
+    sync::mpsc,
     thread,
+    time::Duration,
 };
 
-use rustix::fs::{CWD, FileType, Mode, mknodat};
+use rustix::fs::{CWD, FileType, Mode, StatVfsMountFlags, mknodat, statvfs};
 use tempfile::TempDir;
 
 use super::{
@@ -25,6 +27,13 @@ use super::{
 const TOOLS: &str = "awk base64 basename cat chmod cksum cmp comm cp cut date diff dirname du echo env find \
     flock grep gzip head install ln ls md5sum mkdir mkfifo mktemp mv od paste printenv readlink realpath rm rmdir sed seq \
     sh sha256sum sort stat tac tail tar tee test touch tr uniq wc xargs";
+
+/// How many calls can wait for a reply at once. Each slot has a FIFO that this process creates, because
+/// a shim would have to start `mkfifo` for that.
+const SLOTS: usize = 8;
+
+/// Only keeps a failing test from hanging.
+const SCRIPT_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// Precedes every script. A real timeout could expire on a busy machine.
 const PRELUDE: &str = r#"id() { echo 0; }
@@ -73,7 +82,8 @@ impl Sandbox {
         Self { directory, root }
     }
 
-    /// Runs `code` with `sh` until it exits, and then kills its background jobs.
+    /// Runs `code` with `sh` until it exits, and then kills its background jobs. The paths in `code`
+    /// must already have the [prefix](Root::add_prefix).
     ///
     /// # Panics
     ///
@@ -88,15 +98,18 @@ impl Sandbox {
         let calls = tempfile::tempdir_in(self.directory.path()).unwrap();
         give_to_script(calls.path());
         let file = |name: &str| calls.path().join(name);
-        let script = format!("{PRELUDE}{}", self.root.add_prefix(code));
+        let script = format!("{PRELUDE}{code}");
         fs::write(file("script"), script).unwrap();
         fs::write(file("stdin"), stdin).unwrap();
-        mknodat(CWD, file("requests"), FileType::Fifo, Mode::RWXU, 0).unwrap();
+        for slot in 0..SLOTS {
+            create_fifo(&file(&format!("{slot}.ready")));
+        }
+        create_fifo(&file("requests"));
         let requests = open_fifo(&file("requests"));
         let mut output = OpenOptions::new();
         let output = output.append(true).create(true).open(file("output"));
         let output = output.unwrap();
-        for name in ["script", "stdin", "requests", "output"] {
+        for name in ["script", "stdin", "output"] {
             give_to_script(&file(name));
         }
 
@@ -110,6 +123,7 @@ impl Sandbox {
             .env("PATH", self.root.add_prefix("/usr/bin:/bin"))
             .env("TMPDIR", self.root.real_path("/tmp"))
             .env("HARNESS_CALLS", calls.path())
+            .env("HARNESS_SLOTS", SLOTS.to_string())
             .env("HARNESS_TOOLS", self.directory.path().join("tools"))
             .stdin(File::open(file("stdin")).unwrap())
             .stdout(output.try_clone().unwrap())
@@ -125,11 +139,18 @@ impl Sandbox {
                 (&requests).write_all(b"exited\n").unwrap();
                 status
             });
-            // Dropped here, so that a panic in a fake also ends the waiter.
-            let _group = group;
+
+            // Dropping the sender kills the group, so that a panic in a fake also ends the waiter.
+            let (_serving, finished) = mpsc::channel::<()>();
+            scope.spawn(move || {
+                finished.recv_timeout(SCRIPT_TIMEOUT).unwrap_err();
+                drop(group);
+            });
+
             let lines = BufReader::new(&requests).lines().map(Result::unwrap);
-            for shim in lines.take_while(|line| line != "exited") {
-                self.answer(&file(&shim), &mut serve);
+            for request in lines.take_while(|line| line != "exited") {
+                let (slot, pid) = request.split_once(' ').unwrap();
+                self.answer(&file(slot), &file(&format!("{pid}.reply")), &mut serve);
             }
             waiter.join().unwrap()
         });
@@ -146,10 +167,10 @@ impl Sandbox {
         Output { code, text }
     }
 
-    /// Serves the shim whose files are named `call` with an extension.
-    fn answer(&self, call: &Path, serve: impl FnOnce(Call) -> Reply) {
+    /// Serves the shim whose files are named `slot` with an extension, and frees the slot.
+    fn answer(&self, slot: &Path, reply_file: &Path, serve: impl FnOnce(Call) -> Reply) {
         let read = |extension| {
-            let content = fs::read(call.with_extension(extension)).unwrap_or_default();
+            let content = fs::read(slot.with_extension(extension)).unwrap_or_default();
             self.root.strip_prefix(&String::from_utf8_lossy(&content))
         };
         let args = read("args");
@@ -172,22 +193,29 @@ impl Sandbox {
             ),
             Reply::RunReal => r#"exec "$HARNESS_TOOLS/${0##*/}" "$@""#.to_owned(),
             Reply::HangAfter(stdout) => format!(
-                r#"printf %s '{}'; "$HARNESS_TOOLS/mkfifo" "$call.hang"; : <"$call.hang""#,
+                r#"printf %s '{}'; "$HARNESS_TOOLS/mkfifo" "$call.$$.hang"; : <"$call.$$.hang""#,
                 quote(&stdout)
             ),
         };
-        fs::write(call.with_extension("reply"), code).unwrap();
-        give_to_script(&call.with_extension("reply"));
-        let mut ready = open_fifo(&call.with_extension("ready"));
-        // The kernel can give the process ID to another shim.
-        fs::remove_file(call.with_extension("ready")).unwrap();
-        fs::write(call.with_extension("stdin"), "").unwrap();
-        give_to_script(&call.with_extension("stdin"));
+        fs::write(reply_file, code).unwrap();
+        give_to_script(reply_file);
+
+        // The slot gets a new FIFO, so that its next user cannot read this shim's notification.
+        let fifo = slot.with_extension("ready");
+        let mut ready = open_fifo(&fifo);
+        fs::remove_file(&fifo).unwrap();
+        create_fifo(&fifo);
+        let stdin = slot.with_extension("stdin");
+        if stdin.exists() {
+            fs::remove_file(stdin).unwrap();
+        }
+        fs::remove_file(slot.with_extension("args")).unwrap();
+
         ready.write_all(b"\n").unwrap();
     }
 }
 
-/// A process group that is killed when this is dropped, when the test process dies, or after ten minutes.
+/// A process group that is killed when this is dropped, or when the test process dies.
 struct ProcessGroup {
     leader: Child,
 }
@@ -195,7 +223,7 @@ struct ProcessGroup {
 impl ProcessGroup {
     fn new() -> Self {
         let mut leader = Command::new("/bin/sh");
-        leader.args(["-c", "timeout --foreground 600 cat; kill -KILL 0"]);
+        leader.args(["-c", "read -r _; kill -KILL 0"]).env_clear();
         let leader = leader.stdin(Stdio::piped()).process_group(0).spawn();
         Self {
             leader: leader.unwrap(),
@@ -214,8 +242,16 @@ impl Drop for ProcessGroup {
     }
 }
 
-/// Returns `TMPDIR` if a script can use it, or else `/tmp`.
+/// Returns the first of `/dev/shm`, `TMPDIR` and `/tmp` that a script can use.
 fn temporary_directory() -> PathBuf {
+    // Small files are much cheaper to create in memory. Containers often mount this with `noexec`.
+    let memory = Path::new("/dev/shm");
+    let unusable = StatVfsMountFlags::NOEXEC | StatVfsMountFlags::RDONLY;
+    if statvfs(memory).is_ok_and(|mount| !mount.f_flag.intersects(unusable)) && !memory.is_symlink()
+    {
+        return memory.to_owned();
+    }
+
     let directory = std::env::temp_dir();
     // Scripts do not quote their constant paths, so a space in the prefix would redirect an `rm -rf`.
     let is_plain = directory.to_str().is_some_and(|path| {
@@ -228,6 +264,11 @@ fn temporary_directory() -> PathBuf {
     } else {
         PathBuf::from("/tmp")
     }
+}
+
+fn create_fifo(path: &Path) {
+    mknodat(CWD, path, FileType::Fifo, Mode::RWXU, 0).unwrap();
+    give_to_script(path);
 }
 
 /// Opens both ends of a FIFO, which does not block on Linux (fifo(7)).

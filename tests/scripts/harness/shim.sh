@@ -1,14 +1,21 @@
 #!/bin/sh
 # Stands in for every fake command: passes the call to the test process, and executes its reply. See shell.rs.
-call=$HARNESS_CALLS/$$
-printf '%s\0' "${0##*/}" "$@" >"$call.args"
+
+# Claim the first free slot. With `set -C`, only one process can create the file.
+set -C
+slot=0
+until printf '%s\0' "${0##*/}" "$@" 2>/dev/null >"$HARNESS_CALLS/$slot.args"; do
+    slot=$(((slot + 1) % HARNESS_SLOTS))
+done
+set +C
+
+call=$HARNESS_CALLS/$slot
 case " $* " in
     *' -f - '* | */dev/stdin* | *' --set-selections '* | *' --noflush '*) "$HARNESS_TOOLS/cat" >"$call.stdin" ;;
 esac
-"$HARNESS_TOOLS/mkfifo" "$call.ready"
 exec 8<>"$call.ready"
-echo $$ >"$HARNESS_CALLS/requests"
+echo "$slot $$" >"$HARNESS_CALLS/requests"
 read -r _ <&8
 exec 8<&-
 # shellcheck source=/dev/null
-. "$call.reply"
+. "$HARNESS_CALLS/$$.reply"
