@@ -12,3 +12,7 @@ mod run;
 mod scheduler;
 mod store;
 mod tidy;
+
+/// Faster than the system allocator for the many small allocations of plans and parsers.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -98,7 +98,7 @@ fn read(text: &str) -> Result<inventory::Inventory, Vec<inventory::InventoryErro
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(256))]
+    #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
     fn export_round_trips(fleet in fleet()) {

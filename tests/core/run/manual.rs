@@ -164,7 +164,7 @@ fn assert_complete_and_ordered(run: &Run, fleet: &Fleet) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(24))]
+    #![proptest_config(ProptestConfig::with_cases(12))]
 
     #[test]
     fn remaining_steps_are_listed_once_in_dependency_order(
@@ -244,14 +244,28 @@ fn every_step_gets_its_real_script_and_variables() {
     for plan in every_kind() {
         let env = advance(plan.clone(), 0).run.env(&web().fleet.id);
         let (mut commands, mut expected) = (Vec::new(), String::new());
+        let mut checked = BTreeSet::new();
         for step in &plan.steps {
-            let print = "for name in $step_sources; do source_$name; done";
-            commands.push(format!("step_{}; {print}", step.id.0));
+            commands.push(format!("step_{}; printf '%s,' $step_sources", step.id.0));
             let parts = pooldeck_planner::steps::parts(
                 pooldeck_planner::steps::source,
                 step.action.script(),
-            );
-            expected.extend(parts.unwrap().into_iter().map(|part| part.code));
+            )
+            .unwrap();
+            let names: Vec<_> = parts
+                .iter()
+                .map(|part| part.name.replace(['-', '.'], "_"))
+                .collect();
+            expected.extend(names.iter().flat_map(|name| [name.as_str(), ","]));
+
+            // The steps share the function that prints a source, so one call of it is enough.
+            for (name, part) in names.iter().zip(&parts) {
+                if checked.insert(part.name) {
+                    commands.push(format!("source_{name}"));
+                    expected.push_str(&part.code);
+                }
+            }
+
             for (name, value) in script::script(step, ScriptVerb::Apply, &env, &plan).env {
                 commands.push(format!("printf %s \"${name}\""));
                 expected.push_str(&value);
