@@ -24,6 +24,8 @@ pub struct Pty {
     child: Box<dyn Child + Send + Sync>,
     keys: Option<Box<dyn Write + Send>>,
     written: Arc<Mutex<Vec<u8>>>,
+    /// An 80x24 terminal emulator, and how many bytes of `written` it has processed.
+    emulator: Mutex<(vt100::Parser, usize)>,
 }
 
 const fn size(cols: u16, rows: u16) -> PtySize {
@@ -33,6 +35,10 @@ const fn size(cols: u16, rows: u16) -> PtySize {
         pixel_width: 0,
         pixel_height: 0,
     }
+}
+
+fn emulator(cols: u16, rows: u16) -> vt100::Parser {
+    vt100::Parser::new(rows.try_into().unwrap(), cols.try_into().unwrap(), 0)
 }
 
 /// Re-executes the test binary as a dashboard on the fixture fleet.
@@ -67,6 +73,7 @@ impl Pty {
             master: Some(pair.master),
             child,
             written: Arc::default(),
+            emulator: Mutex::new((emulator(80, 24), 0)),
         }
     }
 
@@ -110,19 +117,23 @@ impl Pty {
 
     /// Replays the output in a terminal emulator of this size.
     pub fn screen_at(&self, cols: u16, rows: u16) -> vt100::Screen {
-        let mut parser = vt100::Parser::new(rows.try_into().unwrap(), cols.try_into().unwrap(), 0);
+        let mut parser = emulator(cols, rows);
         parser.process(&self.bytes());
         parser.screen().clone()
     }
 
     /// The emulated screen at 80x24.
     pub fn screen(&self) -> vt100::Screen {
-        self.screen_at(80, 24)
+        let (parser, processed) = &mut *self.emulator.lock().unwrap();
+        let bytes = self.bytes();
+        parser.process(&bytes[*processed..]);
+        *processed = bytes.len();
+        parser.screen().clone()
     }
 
     /// Returns whether `text` was on the screen at any time.
     pub fn has_shown(&self, text: &str) -> bool {
-        let mut parser = vt100::Parser::new(24.try_into().unwrap(), 80.try_into().unwrap(), 0);
+        let mut parser = emulator(80, 24);
         self.bytes()
             .split_inclusive(|byte| *byte == 0x1b)
             .any(|chunk| {
@@ -169,7 +180,12 @@ impl Pty {
 
     /// Waits for `text` to appear.
     pub fn until(&self, text: &str) {
-        self.wait_for(text, || self.screen().contents().contains(text));
+        let mut searched = None;
+        self.wait_for(text, || {
+            let length = self.written.lock().unwrap().len();
+            let has_new_output = searched.replace(length) != Some(length);
+            has_new_output && self.screen().contents().contains(text)
+        });
     }
 
     /// Presses `Y` until `text` appears. Dialogs ignore it briefly after they change.

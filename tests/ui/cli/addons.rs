@@ -12,6 +12,7 @@ use super::{
 #[test]
 fn addons_are_defined_enabled_listed_and_disabled() {
     let fleet = CliFleet::new(&super::SIZES).probed();
+    fleet.skip_addon_startup();
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("own.yaml");
     let definition = fleet.run("addon show network-policy --definition").stdout;

@@ -83,6 +83,10 @@ fn dead_worker_is_replaced_in_two_steps() {
     fleet
         .rack
         .machine(&"s02".parse().unwrap(), |it| it.faults.partitioned = true);
+    // Skip the grace period after which Kubernetes marks the node as NotReady.
+    fleet.rack.cluster("web", |cluster| {
+        cluster.nodes.get_mut("s02").unwrap().last_heartbeat -= jiff::SignedDuration::from_secs(40);
+    });
     eventually("s02 is down", || {
         (fleet.json("server show s02")["state"] == "down").then_some(())
     });

@@ -53,6 +53,10 @@ fn fleet_shuts_down_and_starts_without_questions() {
 
     for server in fleet.rack.powered_off() {
         fleet.rack.power_on(&server);
+        // Skip the time that the server and its static pods take to start.
+        fleet.rack.machine(&server, |host| {
+            host.up_from -= jiff::SignedDuration::from_mins(1)
+        });
     }
     fleet.json("fleet start --yes --wait");
     fleet.await_healthy("web");

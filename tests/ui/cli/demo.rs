@@ -75,11 +75,18 @@ fn headless_demo_serves_other_processes() {
     let read_only = pooldeck("pool list --read-only");
     assert_eq!(read_only.code, 0, "{read_only:?}");
 
-    eventually("the demo has healed and scaled", || {
-        let runs = pooldeck("run list").stdout;
-        // Auto-heal powers on the worker of `lab` that is off at the start.
-        let is_healed = pooldeck("pool show lab").stdout.starts_with("lab  ready");
-        (is_healed && runs.contains("(autoscale)")).then_some(())
+    eventually("the demo has scaled", || {
+        pooldeck("run list")
+            .stdout
+            .contains("(autoscale)")
+            .then_some(())
+    });
+    // Auto-heal powers on the worker of `lab` that is off at the start.
+    eventually("the demo has healed", || {
+        pooldeck("pool show lab")
+            .stdout
+            .starts_with("lab  ready")
+            .then_some(())
     });
 
     kill_process(Pid::from_child(&demo.0), Signal::TERM).unwrap();

@@ -274,7 +274,8 @@ fn stop_blocks_new_runs_until_cleared() {
 fn failed_submission_is_withdrawn() {
     let mut fleet = CliFleet::new(&SIZES).probed();
     fleet.kill_captain();
-    let failed = fleet.run("pool create web --cores 8 --memory 16GiB --yes --no-wait");
+    let create = "pool create web --cores 8 --memory 16GiB --yes --no-wait";
+    let failed = fleet.end_lease_during(|| fleet.run(create));
     assert_eq!(failed.code, 2, "{failed:?}");
     assert!(failed.stderr.contains("no inventory found"), "{failed:?}");
     assert_eq!(fleet.pending_commands(), 0, "{failed:?}");
@@ -433,6 +434,8 @@ fn enable_rejects_server_with_foreign_workloads() {
         let workloads = &mut world.machines.get_mut(&name).unwrap().foreign;
         workloads.listeners = vec!["tcp 389 slapd".to_owned()];
     });
+    // Request a probe instead of waiting for the next periodic one.
+    fleet.run(&format!("server check {last}"));
     let refused = eventually("the listener is detected", || {
         Some(fleet.run(&format!("inventory enable {last}"))).filter(|output| output.code != 0)
     });

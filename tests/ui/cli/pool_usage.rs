@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, fs, io::Read, os::unix::fs::PermissionsExt, pat
 
 use flate2::read::GzDecoder;
 use pooldeck_model::Bytes;
+use pooldeck_sim::ApiFault;
 use pooldeck_state::store::{Store, sqlite::SqliteStore};
 use serde_json::{Value, json};
 
@@ -31,6 +32,20 @@ pub fn unpack(file: &Path) -> BTreeMap<String, String> {
         (path.split_once('/').unwrap().1.to_owned(), text)
     });
     entries.collect()
+}
+
+/// Interrupts the watch of `web`. A new watch samples the usage without waiting for the interval.
+fn restart_watch(fleet: &CliFleet) {
+    let rack = &fleet.rack;
+    rack.with(|world| {
+        world
+            .api_faults
+            .insert("web".to_owned(), ApiFault::Unavailable)
+    });
+    fleet.await_store("the watch has failed", |snapshot| {
+        snapshot.observed.pools["web"].error.is_some()
+    });
+    rack.with(|world| world.api_faults.clear());
 }
 
 #[test]
@@ -70,7 +85,9 @@ fn usage_follows_the_label_setting_and_metrics_server() {
     let csv = fleet.run("pool usage web --by label -o csv").stdout;
     assert!(csv.starts_with("time,owner,") && csv.contains("Z,ann,,"));
 
+    fleet.skip_addon_startup();
     fleet.json("addon enable web metrics-server --yes --wait");
+    restart_watch(&fleet);
     ann(|it| it["cpu_used_millicores"]["current"].as_u64() > Some(0));
     assert_eq!(fleet.run("pool usage web").stderr, "");
 

@@ -163,6 +163,7 @@ fn recover_previews_confirms_and_writes_once() {
 #[test]
 fn recovery_key_restores_settings_addons_and_vms() {
     let mut fleet = CliFleet::new(&SIZES).probed();
+    fleet.skip_addon_startup();
     super::vms::configure_proxmox(&fleet);
     let definition = include_str!("../../../assets/addons/network-policy.yaml");
     let definition = definition.replacen("name: network-policy", "name: own", 1);

@@ -19,7 +19,7 @@ use tempfile::TempDir;
 
 use super::{
     json::assert_matches_schema,
-    support::{CliOutput, eventually, run},
+    support::{CliOutput, await_store, run},
 };
 
 const OLDEST_FORMAT: u32 = 19;
@@ -90,12 +90,16 @@ fn every_format_keeps_its_records_and_finishes_its_open_run() {
         let _demo = demo(DemoOptions::default(), Some(&store.url())).unwrap();
         let resumed = store.run(&format!("run resume {id} --yes"));
         assert_eq!(resumed.code, 0, "{resumed:?}");
-        let outcome = eventually("the run has ended", || {
-            Snapshot::read(&store.open()).unwrap().runs[&id]
-                .outcome
-                .clone()
-        });
-        assert_eq!(outcome, pooldeck_state::run::Outcome::Succeeded);
+        await_store(
+            &store.0.path().join("store.db"),
+            "the run has ended",
+            |snapshot| snapshot.runs[&id].outcome.is_some(),
+        );
+        let snapshot = Snapshot::read(&store.open()).unwrap();
+        assert_eq!(
+            snapshot.runs[&id].outcome,
+            Some(pooldeck_state::run::Outcome::Succeeded)
+        );
     };
     std::thread::scope(|scope| {
         for format in OLDEST_FORMAT..=FORMAT {

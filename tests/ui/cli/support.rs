@@ -23,10 +23,14 @@ use pooldeck_sim::{
     Clock, Simulator,
     host::{SimHardware, SimHost},
 };
-use pooldeck_state::store::{Store, snapshot::Snapshot, sqlite::SqliteStore};
+use pooldeck_state::store::{
+    Store,
+    snapshot::{Snapshot, SnapshotReader},
+    sqlite::SqliteStore,
+};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
-use tokio::runtime::Runtime;
+use tokio::runtime::{Builder, Runtime};
 
 /// A simulated fleet. Dropping it stops the captain.
 pub struct CliFleet {
@@ -51,10 +55,15 @@ impl CliFleet {
 
     pub fn with_retention(sizes: &[(u32, u64)], retention: Retention) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let runtime = Runtime::new().unwrap();
+        let runtime = Builder::new_multi_thread()
+            .worker_threads(1)
+            .enable_all()
+            .build()
+            .unwrap();
         let now = Timestamp::now();
         // Simulated steps run at 100 times real speed.
         let rack = runtime.block_on(async { Simulator::new(Clock::starting(now, 100), 7) });
+        rack.with(|world| world.watch_interval = Duration::from_millis(250));
         let mut servers = BTreeMap::new();
         for (n, (cores, memory)) in (1_u8..).zip(sizes) {
             let name: ServerName = format!("s{n:02}").parse().unwrap();
@@ -76,8 +85,9 @@ impl CliFleet {
             Arc::new(SqliteStore::open(&dir.path().join("store.db")).unwrap());
         let options = CaptainOptions {
             intervals: Arc::new(|| PollIntervals {
-                sample: Duration::from_millis(100),
-                ..PollIntervals::default()
+                tick: Duration::from_millis(50),
+                housekeeping: Duration::from_millis(200),
+                sample: Duration::from_millis(500),
             }),
             ..CaptainOptions::for_this_host(InventoryProvider::Fixed(servers), false)
         };
@@ -148,13 +158,53 @@ impl CliFleet {
         snapshot.commands.values().filter(open).count()
     }
 
+    /// Waits until the store satisfies `is_met`, which is much cheaper than polling with a command.
+    pub fn await_store(&self, condition: &str, is_met: impl Fn(&Snapshot) -> bool) {
+        await_store(&self.dir.path().join("store.db"), condition, is_met);
+    }
+
+    /// Calls `client`, and ends the lease of a killed captain as soon as a command is queued for it.
+    /// The lease would otherwise take ten seconds to expire.
+    pub fn end_lease_during<T: Send>(&self, client: impl FnOnce() -> T + Send) -> T {
+        thread::scope(|scope| {
+            let client = scope.spawn(client);
+            eventually("a command is queued", || {
+                (client.is_finished() || self.pending_commands() > 0).then_some(())
+            });
+
+            let store = SqliteStore::open(&self.dir.path().join("store.db")).unwrap();
+            if let Some(lease) = store.lease().unwrap() {
+                store.resign(lease.epoch).unwrap();
+            }
+            client.join().unwrap()
+        })
+    }
+
+    /// Makes the pods of each add-on ready once it is installed. The simulator's speedup does not
+    /// apply to their startup time.
+    pub fn skip_addon_startup(&self) {
+        let rack = self.rack.clone();
+        self.runtime.as_ref().unwrap().spawn(async move {
+            loop {
+                rack.with(|world| {
+                    let now = world.now();
+                    for cluster in world.clusters.values_mut() {
+                        for addon in cluster.addons.installed.values_mut() {
+                            addon.ready_at = addon.ready_at.min(now);
+                        }
+                    }
+                });
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        });
+    }
+
     /// Waits until every server has been probed.
     pub fn probed(self) -> Self {
-        eventually("all servers are probed", || {
-            let list = self.json("server list");
-            let servers = list["servers"].as_array()?;
-            let probed = servers.iter().all(|server| !server["last_seen"].is_null());
-            (probed && !servers.is_empty()).then_some(())
+        let count = self.rack.with(|world| world.machines.len());
+        self.await_store("all servers are probed", |snapshot| {
+            let servers = snapshot.observed.servers.values();
+            servers.filter(|server| server.last_seen.is_some()).count() == count
         });
         self
     }
@@ -253,18 +303,32 @@ fn server(name: &ServerName, enabled: bool) -> Server {
     }
 }
 
+/// Waits until the SQLite store in `file` satisfies `is_met`.
+pub fn await_store(file: &Path, condition: &str, is_met: impl Fn(&Snapshot) -> bool) {
+    let store = SqliteStore::open_read_only(file).unwrap();
+    let mut reader = SnapshotReader::new(&store).unwrap();
+    eventually(condition, || {
+        reader.refresh(&store).unwrap();
+        is_met(reader.snapshot()).then_some(())
+    });
+}
+
 /// Polls until `poll` returns a value. The deadline only keeps a failing test from hanging.
 pub fn eventually<T>(condition: &str, mut poll: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + Duration::from_mins(2);
+    let start = Instant::now();
     loop {
         if let Some(value) = poll() {
             return value;
         }
         assert!(
-            Instant::now() < deadline,
+            start.elapsed() < Duration::from_mins(2),
             "timed out waiting until {condition}"
         );
-        thread::sleep(Duration::from_millis(100));
+
+        // Back off, because many polls start a process.
+        thread::sleep(
+            (start.elapsed() / 3).clamp(Duration::from_millis(40), Duration::from_secs(1)),
+        );
     }
 }
 

@@ -227,7 +227,7 @@ fn bundle_lists_what_is_down_and_has_the_rest() {
     )
     .unwrap();
     fs::set_permissions(&ssh, fs::Permissions::from_mode(0o755)).unwrap();
-    let (result, files) = bundle(&fleet, "--file captain-down.tar.gz");
+    let (result, files) = fleet.end_lease_during(|| bundle(&fleet, "--file captain-down.tar.gz"));
     assert!(missing(&result).contains("packages of s02"), "{result}");
     assert!(files["runs/list.txt"].contains("succeeded"));
     eventually("the request is withdrawn", || {

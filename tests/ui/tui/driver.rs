@@ -255,11 +255,16 @@ impl Driver {
 
     pub fn text_at(&mut self, width: u16, height: u16) -> String {
         let buffer = self.draw(width, height);
-        let line = |y| {
-            let cells = (0..width).map(|x| buffer[(x, y)].symbol());
-            cells.collect::<String>().trim_end().to_owned()
-        };
-        (0..height).map(line).collect::<Vec<_>>().join("\n")
+        let mut lines = Vec::new();
+        for row in buffer.content.chunks(width.into()) {
+            let mut line = String::with_capacity(row.len());
+            for cell in row {
+                line.push_str(cell.symbol());
+            }
+            line.truncate(line.trim_end().len());
+            lines.push(line);
+        }
+        lines.join("\n")
     }
 
     pub fn text(&mut self) -> String {

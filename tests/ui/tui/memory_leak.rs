@@ -1,11 +1,12 @@
 //! A simulated week leaks no memory.
 
 use std::{
-    alloc::{GlobalAlloc, Layout, System},
+    alloc::{GlobalAlloc, Layout},
     process::Command,
     sync::atomic::{AtomicUsize, Ordering},
 };
 
+use mimalloc::MiMalloc;
 use pooldeck_state::{
     status::FleetStatus,
     store::{record::cache_key, snapshot::SnapshotReader},
@@ -25,18 +26,18 @@ static COUNTING: Counting = Counting;
     unsafe_code,
     reason = "an allocator is an unsafe trait; this one only counts"
 )]
-// SAFETY: delegates to the system allocator with unchanged layouts.
+// SAFETY: delegates to mimalloc with unchanged layouts.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         HELD.fetch_add(layout.size(), Ordering::Relaxed);
         // SAFETY: the caller upholds the `GlobalAlloc` contract.
-        unsafe { System.alloc(layout) }
+        unsafe { MiMalloc.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, at: *mut u8, layout: Layout) {
         HELD.fetch_sub(layout.size(), Ordering::Relaxed);
         // SAFETY: the caller upholds the `GlobalAlloc` contract.
-        unsafe { System.dealloc(at, layout) }
+        unsafe { MiMalloc.dealloc(at, layout) }
     }
 }
 

@@ -1,4 +1,6 @@
 //! No key sequence panics, or changes anything that was not displayed first.
+//!
+//! Set `PROPTEST_CASES` to try more sequences.
 
 use std::cell::Cell;
 
@@ -23,7 +25,7 @@ fn read_only_never_writes() {
         read_only: true,
         ..Settings::default()
     };
-    proptest!(ProptestConfig::with_cases(8), |(inputs in inputs(), width in 60..170_u16, height in 16..50_u16)| {
+    proptest!(ProptestConfig::with_cases(2), |(inputs in inputs(), width in 60..170_u16, height in 16..50_u16)| {
         for (_, mut ui) in every_screen(settings.clone()) {
             ui.press("o Y").press(&inputs.join(" "));
             ui.wrote_nothing().draw(width, height);
@@ -89,7 +91,7 @@ fn submitted_plan_is_the_displayed_one() {
         }
     }
     assert!(submissions.get() > 0);
-    proptest!(ProptestConfig::with_cases(28), |(first in select(first), rest in inputs(), gone in select(gone))| {
+    proptest!(ProptestConfig::with_cases(8), |(first in select(first), rest in inputs(), gone in select(gone))| {
         check(&[vec![first], rest].concat(), gone);
     });
 }

@@ -1,5 +1,7 @@
 //! Snapshots, and properties that hold on every screen.
 
+use std::sync::LazyLock;
+
 use pooldeck_model::{Diagnostic, ErrorKind};
 use pooldeck_state::status::FleetStatus;
 use pooldeck_tui::{Appearance, BufferedBackend, Effect, FrameBuffer, MIN_SIZE, Msg, Settings};
@@ -38,7 +40,7 @@ const SCREENS: &[Route] = &[
     ("server_unreachable", world, ":s17 Enter"),
     ("runs", world, "3"),
     ("run", world, "3 Enter"),
-    ("run_blocked", || Story::blocked().status(), "3 Enter"),
+    ("run_blocked", blocked, "3 Enter"),
     ("log", world, "3 Enter l"),
     ("alerts", world, "4"),
     ("history", world, "5"),
@@ -47,7 +49,7 @@ const SCREENS: &[Route] = &[
     ("menu", world, "jj A"),
     ("find", world, ":web"),
     ("dialog", world, "3 Enter X"),
-    ("dialog_typed", || Story::blocked().status(), "3 Enter f"),
+    ("dialog_typed", blocked, "3 Enter f"),
     ("create", world, "N db Enter 32"),
     ("resize", world, "jj R -"),
     ("review_grow", world, GROW),
@@ -59,6 +61,11 @@ const SCREENS: &[Route] = &[
     ("enable", new_fleet, "2 /s0 Enter * E"),
     ("access_problems", new_fleet, "2 /s24 Enter E"),
 ];
+
+fn blocked() -> FleetStatus {
+    static STATUS: LazyLock<FleetStatus> = LazyLock::new(|| Story::blocked().status());
+    STATUS.clone()
+}
 
 pub fn every_screen(settings: Settings) -> impl Iterator<Item = (&'static str, Driver)> {
     SCREENS.iter().map(move |(name, status, keys)| {

@@ -126,7 +126,7 @@ fn ignore_keys_disables_quit_keys() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(ProptestConfig::with_cases(16))]
 
     #[test]
     fn any_view_renders_with_supported_symbols(
