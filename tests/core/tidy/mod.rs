@@ -64,12 +64,17 @@ fn captain_has_no_import_cycle() {
 }
 
 #[test]
-fn no_test_is_ignored() {
+fn only_slow_simulations_are_ignored() {
     let bad = concat!("#[test]\n#[ign", "ore = \"flaky\"]\nfn x() {}");
     assert_eq!(
         ignored_tests(&sample("tests/a.rs", bad)),
         ["tests/a.rs:2: ignored test"]
     );
+
+    let slow = bad.replace("flaky", "slow; .ci/run runs it");
+    assert_none(&ignored_tests(&sample("tests/sim/a.rs", &slow)));
+    assert_eq!(ignored_tests(&sample("tests/ui/a.rs", &slow)).len(), 1);
+    assert_eq!(ignored_tests(&sample("tests/sim/a.rs", bad)).len(), 1);
 
     assert_none(&ignored_tests(&rust_sources()));
 }

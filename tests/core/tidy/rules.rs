@@ -111,11 +111,19 @@ fn first_names(code: &str, prefix: &str) -> Vec<String> {
     names
 }
 
+/// Finds ignored tests, except the slow simulations that CI runs.
 pub fn ignored_tests(files: &Files) -> Vec<String> {
     let mark = concat!("#[ign", "ore");
+    let slow = format!("{mark} = \"slow; .ci/run runs it\"]");
     files
         .iter()
-        .flat_map(|(path, text)| lines_with(path, text, mark, "ignored test"))
+        .flat_map(|(path, text)| {
+            if path.starts_with("tests/sim/") {
+                lines_with(path, &text.replace(&slow, ""), mark, "ignored test")
+            } else {
+                lines_with(path, text, mark, "ignored test")
+            }
+        })
         .collect()
 }
 

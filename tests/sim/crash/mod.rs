@@ -218,7 +218,7 @@ fn crash_during_large_create_reaches_baseline_state() {
 
 #[tokio::test(start_paused = true)]
 async fn long_step_survives_captain_crash() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["lab"], 2);
     for server in site.snapshot().fleet.servers.keys() {
         site.sim.inject_fault(
             server,
@@ -261,7 +261,7 @@ async fn long_step_survives_captain_crash() {
 
 #[tokio::test(start_paused = true)]
 async fn captain_downtime_does_not_count_toward_step_timeout() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["batch"], 1);
     let captain = site.captain();
     let run = site.start(resize("batch", "+4")).await;
     let server = joining_server(&site.run(run), Role::Worker);

@@ -221,7 +221,7 @@ impl Scenario {
             Self::Large => build_site(120, 10, 90, false),
             _ => build_site(12, 0, 0, true),
         };
-        self.prepare(site).await
+        self.prepare(site.without_stretching()).await
     }
 
     /// Runs the operations, and injects the faults, that the scenario starts from.

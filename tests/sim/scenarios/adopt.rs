@@ -1,6 +1,6 @@
 //! Adopting a cluster that was built without pooldeck.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use pooldeck_model::{ConnectErrorKind, RunId, ScriptVerb, ServerName};
 use pooldeck_planner::{
@@ -72,7 +72,7 @@ pub async fn succeed(site: &TestSite, request: Request) {
 
 /// Asserts that the pool is gone and that, even later, nothing touches the cluster.
 async fn assert_cluster_is_left_alone(site: &TestSite, run: RunId, claimed: &[&ServerName]) {
-    sleep_minutes(5).await;
+    site.idle_for(Duration::from_mins(5)).await;
     let snapshot = site.snapshot();
     assert_eq!(snapshot.runs.keys().last(), Some(&run));
     assert!(snapshot.fleet.pools.is_empty() && snapshot.fleet.pending_cleanups.is_empty());

@@ -1,6 +1,9 @@
 //! Auto-heal: its remedies, their order, and every reason not to act.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use jiff::SignedDuration;
 use pooldeck_captain::{CaptainOptions, ExitReason, captain};
@@ -45,13 +48,13 @@ async fn start(pools: &[(&'static str, usize)], spares: usize) -> (TestSite, Vec
     site.restarting_captain();
     site.expect_decision(AutoHeal, Idle, "no node has failed")
         .await;
-    tokio::time::sleep(std::time::Duration::from_secs(5)).await;
+    tokio::time::sleep(Duration::from_secs(5)).await;
     let workers = site.workers("web");
     (site, workers)
 }
 
 async fn expect_no_action(site: &TestSite) {
-    sleep_minutes(2).await;
+    site.idle_for(Duration::from_mins(2)).await;
     site.expect_runs(&[]).await;
 }
 
@@ -131,7 +134,7 @@ async fn partitioned_worker_keeps_its_node_until_it_is_fenced() {
     });
     site.expect_decision(AutoHeal, Blocked, "may still be running")
         .await;
-    sleep_minutes(2).await;
+    site.idle_for(Duration::from_mins(2)).await;
     site.expect_runs(&REPLACEMENT[..1]).await;
     assert!(has_node(&site, worker) && site.has_alert(&format!("{worker}/heal-blocked")));
 
@@ -151,13 +154,13 @@ async fn worker_that_recovers_after_its_replacement_is_left_running() {
         .await;
     site.sim
         .machine(&workers[0], |it| it.faults.partitioned = false);
-    sleep_minutes(2).await;
+    site.idle_for(Duration::from_mins(2)).await;
     site.expect_runs(&REPLACEMENT[..1]).await;
     assert!(has_node(&site, &workers[0]) && site.sim.powered_off().is_empty());
     assert!(site.has_alert(&format!("{}/quarantined", workers[0])));
 
     // A later failure needs a replacement of its own, and no spare is left.
-    sleep_minutes(10).await;
+    site.idle_for(Duration::from_mins(10)).await;
     site.sim
         .machine(&workers[0], |it| it.faults.partitioned = true);
     site.expect_decision(AutoHeal, Blocked, "no available spare")
@@ -370,7 +373,7 @@ async fn plain_stop_halts_an_automatic_run_and_a_cancelled_one_is_not_repeated()
         .wait_until("replacement started", |it| it.runs.keys().next().copied())
         .await;
     stop();
-    sleep_minutes(2).await;
+    site.idle_for(Duration::from_mins(2)).await;
     assert!(site.run(run).is_open());
 
     site.submit(site.with_pool_name(CommandKind::Cancel(run)))
@@ -423,7 +426,7 @@ async fn idle_captain_stays_while_a_pool_heals_automatically() {
         },
     );
     let captain = tokio::spawn(captain(site.store.clone(), sim.clone(), sim, options));
-    sleep_minutes(3).await;
+    site.idle_for(Duration::from_mins(3)).await;
     assert!(!captain.is_finished());
     site.configure("web", |it| it.auto_heal = AutomationMode::Propose);
     assert_eq!(captain.await.unwrap().unwrap(), ExitReason::Idle);
@@ -459,7 +462,7 @@ async fn worker_that_is_off_is_powered_on_unless_an_operator_turned_it_off() {
     let (server, action) = (workers[1].clone(), PowerAction::Off);
     site.submit(CommandKind::Power { server, action }.typed(Some(workers[1].to_string())))
         .await;
-    sleep_minutes(10).await;
+    site.idle_for(Duration::from_mins(10)).await;
     assert!(is_off(&workers[1]));
     site.expect_runs(&[]).await;
 }

@@ -1,5 +1,7 @@
 //! Autoscale: growth, shrinkage and their limits. Every worker has 16 cores.
 
+use std::time::Duration;
+
 use jiff::SignedDuration;
 use pooldeck_model::{
     Automation::Autoscale,
@@ -138,7 +140,7 @@ async fn headroom_is_held_without_oscillation() {
     site.expect_runs(&["scale up"]).await;
     // One worker would now have the headroom, but only just.
     set_pods(&site, 7, 1);
-    sleep_minutes(4).await;
+    site.idle_for(Duration::from_mins(4)).await;
     site.expect_decision(Autoscale, Idle, "less than 60%").await;
     site.expect_runs(&["scale up"]).await;
 }
@@ -152,7 +154,7 @@ async fn workers_with_local_data_stay() {
             (pod.local, pod.node) = (true, Some(worker.to_string()));
         });
     }
-    sleep_minutes(2).await;
+    site.idle_for(Duration::from_mins(2)).await;
     site.expect_decision(Autoscale, Idle, "shop/cache").await;
     site.expect_runs(&[]).await;
 }
@@ -181,7 +183,7 @@ async fn last_spare_goes_to_the_higher_priority() {
         });
     }
     site.captain();
-    sleep_minutes(2).await;
+    site.idle_for(Duration::from_mins(2)).await;
     assert_eq!(
         ["batch", "web"].map(|pool| site.workers(pool).len()),
         [1, 2]

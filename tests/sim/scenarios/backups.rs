@@ -73,7 +73,10 @@ fn backup_alert(site: &TestSite) -> Option<String> {
 
 #[tokio::test(start_paused = true)]
 async fn backup_is_encrypted_and_recorded() {
-    let (site, dir) = (Scenario::Reboot.setup().await, BackupDir::new());
+    let (site, dir) = (
+        Scenario::Reboot.setup().await.at_default_rates(),
+        BackupDir::new(),
+    );
     let captain = site.captain();
     let run = site.start(dir.request("web")).await;
     assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
@@ -103,7 +106,10 @@ async fn backup_is_encrypted_and_recorded() {
 
 #[tokio::test(start_paused = true)]
 async fn backup_fails_if_its_directory_is_missing() {
-    let (site, dir) = (Scenario::Reboot.setup().await, BackupDir::new());
+    let (site, dir) = (
+        Scenario::Reboot.setup().await.at_default_rates(),
+        BackupDir::new(),
+    );
     fs::remove_dir(dir.path()).unwrap();
     let captain = site.captain();
     let run = site.start(dir.request("web")).await;
@@ -125,7 +131,10 @@ async fn backup_fails_if_its_directory_is_missing() {
 
 #[tokio::test(start_paused = true)]
 async fn schedule_runs_during_a_paused_run_and_prunes_only_its_own_backups() {
-    let (site, dir) = (Scenario::Reboot.setup().await, BackupDir::new());
+    let (site, dir) = (
+        Scenario::Reboot.setup().await.at_default_rates(),
+        BackupDir::new(),
+    );
     let foreign = [
         "notes.txt",
         "web-20200101T000000Z-0123456789ab.tar.gz.age",
@@ -161,7 +170,10 @@ async fn schedule_runs_during_a_paused_run_and_prunes_only_its_own_backups() {
 
 #[tokio::test(start_paused = true)]
 async fn failing_schedule_keeps_old_backups_and_raises_an_alert() {
-    let (site, dir) = (Scenario::Reboot.setup().await, BackupDir::new());
+    let (site, dir) = (
+        Scenario::Reboot.setup().await.at_default_rates(),
+        BackupDir::new(),
+    );
     let captain = site.captain();
     schedule(&site, &dir).await;
     next_scheduled(&site).await;
@@ -183,11 +195,14 @@ async fn failing_schedule_keeps_old_backups_and_raises_an_alert() {
 
 #[tokio::test(start_paused = true)]
 async fn scheduled_backup_waits_while_the_disk_is_nearly_full() {
-    let (site, dir) = (Scenario::Reboot.setup().await, BackupDir::new());
+    let (site, dir) = (
+        Scenario::Reboot.setup().await.at_default_rates(),
+        BackupDir::new(),
+    );
     site.captain();
     *site.store.free.lock().unwrap() = Some(100_000_000);
     schedule(&site, &dir).await;
-    tokio::time::sleep(std::time::Duration::from_mins(5)).await;
+    site.idle_for(Duration::from_mins(5)).await;
     assert_eq!(dir.files().len(), 0);
     *site.store.free.lock().unwrap() = None;
     next_scheduled(&site).await;
@@ -196,7 +211,10 @@ async fn scheduled_backup_waits_while_the_disk_is_nearly_full() {
 #[tokio::test(start_paused = true)]
 async fn new_captain_repeats_a_long_read_but_no_other_command() {
     use pooldeck_state::store::command::{BackupQuery, Command};
-    let (site, dir) = (Scenario::Reboot.setup().await, BackupDir::new());
+    let (site, dir) = (
+        Scenario::Reboot.setup().await.at_default_rates(),
+        BackupDir::new(),
+    );
     let (pool, location) = ("web".parse().unwrap(), dir.target.destination.clone());
     let at = site.sim.clock.now() - SignedDuration::from_mins(2);
     let keys = [
@@ -225,7 +243,10 @@ async fn new_captain_repeats_a_long_read_but_no_other_command() {
 
 #[tokio::test(start_paused = true)]
 async fn manual_and_future_backups_do_not_displace_scheduled_ones() {
-    let (site, dir) = (Scenario::Reboot.setup().await, BackupDir::new());
+    let (site, dir) = (
+        Scenario::Reboot.setup().await.at_default_rates(),
+        BackupDir::new(),
+    );
     let captain = site.captain();
     schedule(&site, &dir).await;
     let first = next_scheduled(&site).await.to_string();
@@ -297,7 +318,10 @@ async fn wait_for_attempts(site: &TestSite, count: usize) {
 
 #[tokio::test(start_paused = true)]
 async fn crash_during_a_scheduled_backup_delays_the_next_attempt() {
-    let (site, dir) = (Scenario::Reboot.setup().await, BackupDir::new());
+    let (site, dir) = (
+        Scenario::Reboot.setup().await.at_default_rates(),
+        BackupDir::new(),
+    );
     let captain = site.captain();
     let server = control_plane(&site);
     site.sim
@@ -318,7 +342,10 @@ async fn crash_during_a_scheduled_backup_delays_the_next_attempt() {
 
 #[tokio::test(start_paused = true)]
 async fn stalled_backups_do_not_hold_up_other_pools() {
-    let (site, dir) = (TestSite::new(18, 3), BackupDir::new());
+    let (site, dir) = (
+        TestSite::with_pools(&["web", "batch", "lab"], 0),
+        BackupDir::new(),
+    );
     let captain = site.captain();
     site.plan(&dir.request("lab")).await.unwrap();
     for name in ["web", "batch"] {
@@ -396,7 +423,7 @@ async fn backed_up_site() -> (TestSite, BackupDir) {
 async fn truncated_or_deleted_backup_is_reported_until_there_is_a_newer_one() {
     let (site, dir) = backed_up_site().await;
     let next_alert = async || {
-        sleep_minutes(11).await;
+        site.idle_for(Duration::from_mins(11)).await;
         backup_alert(&site).unwrap_or_default()
     };
     assert_eq!(next_alert().await, "");

@@ -24,7 +24,7 @@ use crate::{
 
 #[tokio::test(start_paused = true)]
 async fn blocked_drain_reverts_removal_without_forcing() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["web"], 0);
     let captain = site.captain();
     site.sim
         .deploy("web", "db/hold", 12, Some(12), (10, Bytes(1 << 20)));
@@ -60,7 +60,7 @@ async fn blocked_drain_reverts_removal_without_forcing() {
 
 #[tokio::test(start_paused = true)]
 async fn drain_evicts_only_unmanaged_pods_listed_in_preview() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["web"], 0);
     let captain = site.captain();
     for late in [true, false] {
         let Request::Resize(params) = remove_worker(&site, "web") else {
@@ -111,7 +111,7 @@ async fn drain_evicts_only_unmanaged_pods_listed_in_preview() {
 
 #[tokio::test(start_paused = true)]
 async fn cordon_undo_is_verified() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["web"], 0);
     let captain = site.captain();
     let control_plane = site.pool("web").unwrap();
     let control_plane = control_plane
@@ -156,13 +156,13 @@ pub async fn start_blocked_drain(site: &TestSite, policy: IfBlocked) -> (RunId, 
 
 #[tokio::test(start_paused = true)]
 async fn blocked_drain_waits_for_operator_to_resume() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["web"], 0);
     let captain = site.captain();
     let (run, server) = start_blocked_drain(&site, IfBlocked::Wait).await;
     let reason = site.wait_until_awaiting_operator(run, &server).await;
     assert!(reason.contains("`pooldeck run resume"), "{reason}");
     // A successful probe must not resume the drain.
-    tokio::time::sleep(Duration::from_mins(30)).await;
+    site.idle_for(Duration::from_mins(30)).await;
     assert!(site.run(run).waiting.contains_key(&server));
     site.sim
         .cluster("web", |cluster| cluster.budgets.remove("db/hold"));
@@ -180,7 +180,7 @@ async fn blocked_drain_waits_for_operator_to_resume() {
 
 #[tokio::test(start_paused = true)]
 async fn cancel_reverts_drain_awaiting_operator() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["web"], 0);
     let captain = site.captain();
     let (run, server) = start_blocked_drain(&site, IfBlocked::Wait).await;
     site.wait_until_awaiting_operator(run, &server).await;
@@ -201,7 +201,7 @@ async fn cancel_reverts_blocked_drain_promptly() {
 }
 
 async fn cancel_during_drain(known: bool) {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["web"], 0);
     let captain = site.captain();
     let (run, server) = start_blocked_drain(&site, IfBlocked::Revert).await;
     let drains = |run: &Run| {
@@ -229,7 +229,7 @@ async fn cancel_during_drain(known: bool) {
 
 #[tokio::test(start_paused = true)]
 async fn blocked_drain_proposes_another_server() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["web"], 0);
     let captain = site.captain();
     let (run, server) = start_blocked_drain(&site, IfBlocked::Suggest).await;
     // Leave protected pods only on this server.
@@ -263,7 +263,7 @@ async fn blocked_drain_proposes_another_server() {
 
 #[tokio::test(start_paused = true)]
 async fn no_alternative_is_proposed_when_all_are_blocked() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["web"], 0);
     let captain = site.captain();
     let (run, server) = start_blocked_drain(&site, IfBlocked::Suggest).await;
     site.wait_for_outcome(run).await;
@@ -275,14 +275,14 @@ async fn no_alternative_is_proposed_when_all_are_blocked() {
 
 #[tokio::test(start_paused = true)]
 async fn emergency_stop_does_not_count_toward_drain_timeout() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["web"], 0);
     let captain = site.captain();
     let (run, server) = start_blocked_drain(&site, IfBlocked::Revert).await;
-    tokio::time::sleep(Duration::from_mins(2)).await;
+    site.idle_for(Duration::from_mins(2)).await;
     set_stop(&site);
-    tokio::time::sleep(Duration::from_mins(20)).await;
+    site.idle_for(Duration::from_mins(20)).await;
     clear_stop(&site);
-    tokio::time::sleep(Duration::from_mins(5)).await;
+    site.idle_for(Duration::from_mins(5)).await;
     assert!(site.run(run).is_open(), "{}", describe_run(&site.run(run)));
     site.sim
         .cluster("web", |cluster| cluster.budgets.remove("db/hold"));
@@ -358,7 +358,7 @@ fn pods_on(site: &TestSite, server: &ServerName, set: &str) -> usize {
 
 #[tokio::test(start_paused = true)]
 async fn blocked_drain_reports_pod_pdb_and_deadline() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["web"], 0);
     let captain = site.captain();
     let (run, server) = drain_until_blocked(&site, &["db/hold"]).await;
     let run = site.run(run);
@@ -380,11 +380,11 @@ async fn blocked_drain_reports_pod_pdb_and_deadline() {
 
 #[tokio::test(start_paused = true)]
 async fn wait_answer_restarts_timeout_then_awaits_operator() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["web"], 0);
     let captain = site.captain();
     let (run, server) = drain_until_blocked(&site, &["db/hold"]).await;
     let first = site.run(run).blocked_drain(&server).unwrap().until.unwrap();
-    tokio::time::sleep(Duration::from_mins(10)).await;
+    site.idle_for(Duration::from_mins(10)).await;
     site.submit(answer_command(run, &server, Reply::Wait, None))
         .await;
     captain.abort();
@@ -406,7 +406,7 @@ async fn wait_answer_restarts_timeout_then_awaits_operator() {
 
 #[tokio::test(start_paused = true)]
 async fn skip_answer_uncordons_and_keeps_server() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["web"], 0);
     let captain = site.captain();
     let (run, server) = drain_until_blocked(&site, &["db/hold"]).await;
     site.submit(answer_command(run, &server, Reply::Skip, None))
@@ -431,7 +431,7 @@ async fn skip_answer_uncordons_and_keeps_server() {
 
 #[tokio::test(start_paused = true)]
 async fn another_answer_proposes_alternative_server() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["web"], 0);
     let captain = site.captain();
     let (run, server) = drain_until_blocked(&site, &["db/hold"]).await;
     site.submit(answer_command(run, &server, Reply::Suggest, None))
@@ -451,7 +451,7 @@ async fn another_answer_proposes_alternative_server() {
 
 #[tokio::test(start_paused = true)]
 async fn force_requires_typed_names_and_survives_restart() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["web"], 0);
     let captain = site.captain();
     let (run, server) = drain_until_blocked(&site, &["db/hold"]).await;
 
@@ -484,7 +484,7 @@ async fn force_requires_typed_names_and_survives_restart() {
 
 #[tokio::test(start_paused = true)]
 async fn force_overrides_only_the_named_pdb() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["web"], 0);
     let captain = site.captain();
     let (run, server) = drain_until_blocked(&site, &["db/hold", "db/firm"]).await;
     let reason = answer_command(
@@ -513,13 +513,14 @@ async fn force_overrides_only_the_named_pdb() {
 
 #[tokio::test(start_paused = true)]
 async fn answer_just_before_deadline_takes_effect() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["web"], 0);
     let captain = site.captain();
     let (run, server) = drain_until_blocked(&site, &["db/hold"]).await;
     let until = site.run(run).blocked_drain(&server).unwrap().until.unwrap();
     let left = until.duration_since(site.sim.clock.now());
     let left = Duration::try_from(left).unwrap();
-    tokio::time::sleep(left.saturating_sub(Duration::from_secs(3))).await;
+    site.idle_for(left.saturating_sub(Duration::from_secs(3)))
+        .await;
     let wanted = &format!("web {server}");
     site.submit(force(run, &server, Some(wanted))).await;
     assert_eq!(
@@ -534,7 +535,7 @@ async fn answer_just_before_deadline_takes_effect() {
 
 #[tokio::test(start_paused = true)]
 async fn inapplicable_answers_are_rejected() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["web"], 0);
     let captain = site.captain();
     let (run, server) = drain_until_blocked(&site, &["db/hold"]).await;
     let remaining = site.pool("web").unwrap();
@@ -561,9 +562,9 @@ async fn inapplicable_answers_are_rejected() {
 
 #[tokio::test(start_paused = true)]
 async fn skip_answer_drops_joining_server_without_sudo() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = site.captain();
-    let run = site.start(resize("batch", "+12")).await;
+    let run = site.start(resize("web", "+12")).await;
     let server = joining_server(&site.run(run), Role::Worker);
     site.sim
         .set_connect_error(&server, Some(ConnectErrorKind::SudoRefused));
@@ -572,7 +573,7 @@ async fn skip_answer_drops_joining_server_without_sudo() {
         run.waiting.contains_key(&server).then_some(())
     })
     .await;
-    tokio::time::sleep(Duration::from_mins(20)).await;
+    site.idle_for(Duration::from_mins(20)).await;
     assert!(
         site.run(run).is_open(),
         "the run must wait while sudo is denied"
@@ -582,7 +583,7 @@ async fn skip_answer_drops_joining_server_without_sudo() {
     captain.abort();
     let captain = site.captain();
     let outcome = site.wait_for_outcome(run).await;
-    assert!(!site.pool("batch").unwrap().members.contains_key(&server));
+    assert!(!site.pool("web").unwrap().members.contains_key(&server));
     assert!(
         matches!(&outcome, Outcome::SucceededWithout(all) if *all == [server.clone()]),
         "{outcome:?}"
@@ -593,9 +594,9 @@ async fn skip_answer_drops_joining_server_without_sudo() {
 
 #[tokio::test(start_paused = true)]
 async fn skip_answer_drops_powered_off_joining_server() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = site.captain();
-    let run = site.start(resize("batch", "+12")).await;
+    let run = site.start(resize("web", "+12")).await;
     let server = joining_server(&site.run(run), Role::Worker);
     site.wait_for_step(run, Action::Claim, &server, &StepState::Verified)
         .await;
@@ -604,7 +605,7 @@ async fn skip_answer_drops_powered_off_joining_server() {
         .await;
     assert!(site.run(run).skipped.contains_key(&server));
     // The undo is retried until the step's timeout.
-    tokio::time::sleep(Duration::from_mins(20)).await;
+    site.idle_for(Duration::from_mins(20)).await;
     let outcome = site.wait_for_outcome(run).await;
     assert_eq!(outcome, Outcome::SucceededWithout(vec![server.clone()]));
     let snapshot = site.snapshot();
@@ -612,7 +613,7 @@ async fn skip_answer_drops_powered_off_joining_server() {
         snapshot.records[&server].pending_cleanup.is_some(),
         "the server must be pending cleanup"
     );
-    assert!(!snapshot.fleet.pools["batch"].members.contains_key(&server));
+    assert!(!snapshot.fleet.pools["web"].members.contains_key(&server));
     captain.abort();
 }
 
@@ -630,7 +631,7 @@ async fn every_answer_works_for_every_cause() {
         "api-error no",
         "force-refused no",
     ] {
-        let site = Scenario::Shrink.setup().await;
+        let site = Scenario::Shrink.setup().await.at_default_rates();
         let captain = site.captain();
         let cause = BlockedPod::parse(&format!("a/b Pod/b {cause}"))
             .unwrap()

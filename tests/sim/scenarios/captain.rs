@@ -42,18 +42,18 @@ use crate::{
 
 #[tokio::test(start_paused = true)]
 async fn idle_captain_does_not_reread_store() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = site.captain();
     tokio::time::sleep(Duration::from_mins(1)).await;
     let before = site.store.lists.load(Ordering::SeqCst);
-    tokio::time::sleep(Duration::from_mins(10)).await;
+    site.idle_for(Duration::from_mins(10)).await;
     assert_eq!(site.store.lists.load(Ordering::SeqCst), before);
     captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
 async fn incremental_snapshot_matches_full_read() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let mut incremental = site.snapshot();
     let from = site.store.log.lock().unwrap().len();
     let captain = site.captain();
@@ -76,19 +76,19 @@ async fn incremental_snapshot_matches_full_read() {
 
 #[tokio::test(start_paused = true)]
 async fn completed_commands_are_pruned() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["lab"], 2);
     let captain = site.captain();
     let run = site.start(create("fast", 4, 4)).await;
     site.wait_for_outcome(run).await;
     assert!(!site.snapshot().commands.is_empty());
-    tokio::time::sleep(Duration::from_hours(1)).await;
+    site.idle_for(Duration::from_hours(1)).await;
     assert!(site.snapshot().commands.is_empty());
     captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
 async fn new_pool_reports_no_error_before_its_api_exists() {
-    let site = TestSite::new(18, 3).at_production_rates();
+    let site = TestSite::small().at_production_rates();
     let captain = site.captain();
     let run = site.start(create("fast", 4, 4)).await;
     let fast: PoolName = "fast".parse().unwrap();
@@ -139,7 +139,7 @@ async fn prune_with(site: &mut TestSite, details: usize, runs: usize) -> Snapsho
 
 #[tokio::test(start_paused = true)]
 async fn unreferenced_runs_are_pruned_to_summaries() {
-    let mut site = TestSite::new(18, 3);
+    let mut site = TestSite::with_pools(&["batch"], 3);
     let captain = site.captain();
     let mut runs = Vec::new();
     for request in [create("fast", 4, 4), resize("batch", "+4"), destroy("fast")] {
@@ -176,7 +176,7 @@ async fn unreferenced_runs_are_pruned_to_summaries() {
 
 #[tokio::test(start_paused = true)]
 async fn one_pool_cannot_displace_the_history_of_another() {
-    let (mut site, dir) = (TestSite::new(18, 3), BackupDir::new());
+    let (mut site, dir) = (TestSite::with_pools(&["web", "batch"], 0), BackupDir::new());
     let captain = site.captain();
     let mut runs = Vec::new();
     for pool in ["batch", "web", "web", "web", "web"] {
@@ -195,7 +195,7 @@ async fn one_pool_cannot_displace_the_history_of_another() {
 
 #[tokio::test(start_paused = true)]
 async fn run_with_a_full_journal_stops_retrying() {
-    let mut site = TestSite::new(18, 3);
+    let mut site = TestSite::with_pools(&["web"], 0);
     site.retention.journal = 0;
     let captain = site.captain();
     let request = reboot("web", 1, false);
@@ -233,10 +233,10 @@ async fn run_with_a_full_journal_stops_retrying() {
 /// Returns whether the next captain pauses a run that was blocked for `blocked_for` before a
 /// clean shutdown lasting `downtime`.
 async fn is_paused_after_restart(blocked_for: Duration, downtime: Duration) -> bool {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["web"], 0);
     let captain = site.captain();
     let (run, _) = start_blocked_drain(&site, IfBlocked::Wait).await;
-    sleep(blocked_for).await;
+    site.idle_for(blocked_for).await;
     captain.abort();
     drop(captain.await);
     let epoch = site.store.lease().unwrap().unwrap().epoch;
@@ -259,7 +259,7 @@ async fn restart_pauses_runs_only_after_long_downtime() {
 
 #[tokio::test(start_paused = true)]
 async fn probes_continue_after_clock_is_set_back() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let ahead = Arc::new(AtomicI64::new(50));
     let mut options = site.options();
     let (real_clock, offset) = (Arc::clone(&options.clock), Arc::clone(&ahead));
@@ -290,7 +290,7 @@ async fn probes_continue_after_clock_is_set_back() {
 
 #[tokio::test(start_paused = true)]
 async fn forget_with_pending_cleanup_requires_replaced_machine() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = site.captain();
     let dead = force_remove_worker(&site, "web").await;
     let forget = || site.submit(CommandKind::Forget(dead.clone()));

@@ -94,7 +94,7 @@ async fn pauses_instead_of_restarting_beside_a_failed_control_plane() {
     site.wait_for_step(run, Action::RenewCerts, first, &StepState::Verified)
         .await;
     site.sim.power_off(third);
-    site.wait_until("paused", |it| it.runs[&run].paused.clone())
+    site.idle_until("paused", |it| it.runs[&run].paused.clone())
         .await;
     assert!(matches!(
         step_state(&site.run(run), Action::RenewCerts, second),
@@ -155,7 +155,7 @@ async fn renewal_is_proposed_then_automatic_and_does_not_loop() {
     site.configure("web", |it| it.renew_certs = AutomationMode::Auto);
     site.expect_runs(&["renew"]).await;
     // Longer than the back-off, so only the validity period can prevent another run.
-    sleep_minutes(65).await;
+    site.idle_for(Duration::from_mins(65)).await;
     assert_eq!(site.automatic_runs(), ["renew"]);
     expire(&site, SignedDuration::from_mins(20));
     site.expect_runs(&["renew", "renew"]).await;

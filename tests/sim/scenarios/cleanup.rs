@@ -83,7 +83,7 @@ fn alerts(site: &TestSite, server: &ServerName) -> Vec<(String, String)> {
 
 #[tokio::test(start_paused = true)]
 async fn cleanup_skips_server_claimed_by_later_run() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = site.captain();
     let server = force_remove_worker(&site, "web").await;
     let cleanup = site.snapshot().fleet.pending_cleanups[&server].run;
@@ -91,7 +91,7 @@ async fn cleanup_skips_server_claimed_by_later_run() {
         machine.disk.claim.as_mut().unwrap().run = (cleanup.0 + 1).to_string();
     });
     site.sim.power_on(&server);
-    tokio::time::sleep(Duration::from_mins(10)).await;
+    site.idle_for(Duration::from_mins(10)).await;
     assert!(site.snapshot().fleet.pending_cleanups.contains_key(&server));
     assert!(cleanup_runs(&site.snapshot()).is_empty());
     assert!(site.sim.machine(&server, |it| it.disk.kubelet).unwrap());
@@ -100,7 +100,7 @@ async fn cleanup_skips_server_claimed_by_later_run() {
 
 #[tokio::test(start_paused = true)]
 async fn cleanup_waiting_for_api_does_not_block_others() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["web", "batch"], 0);
     let captain = site.captain();
     let mut pending = Vec::new();
     for pool in ["web", "batch"] {
@@ -141,14 +141,14 @@ async fn cleanup_waiting_for_api_does_not_block_others() {
 
 #[tokio::test(start_paused = true)]
 async fn cleanup_skips_server_removed_from_inventory() {
-    let mut site = TestSite::new(18, 3);
+    let mut site = TestSite::small();
     let captain = site.captain();
     let server = force_remove_worker(&site, "web").await;
     captain.abort();
     let entry = site.fleet.inventory.remove(&server).unwrap();
     site.sim.power_on(&server);
     let captain = site.captain();
-    tokio::time::sleep(Duration::from_mins(10)).await;
+    site.idle_for(Duration::from_mins(10)).await;
     let cleaned = !cleanup_runs(&site.snapshot()).is_empty();
     assert!(!cleaned, "a server outside the inventory was cleaned");
     captain.abort();
@@ -163,14 +163,14 @@ async fn cleanup_skips_server_removed_from_inventory() {
 
 #[tokio::test(start_paused = true)]
 async fn cleanup_of_repurposed_server_requires_confirmation() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = site.captain();
     let server = force_remove_worker(&site, "web").await;
     captain.abort();
     install_k3s(&site, &server);
     site.sim.power_on(&server);
     let captain = site.captain();
-    tokio::time::sleep(Duration::from_mins(10)).await;
+    site.idle_for(Duration::from_mins(10)).await;
     let cleaned = !cleanup_runs(&site.snapshot()).is_empty();
     assert!(!cleaned, "the server was cleaned without confirmation");
     let (text, hint) = alerts(&site, &server).remove(0);
@@ -195,7 +195,7 @@ async fn cleanup_of_repurposed_server_requires_confirmation() {
 
 #[tokio::test(start_paused = true)]
 async fn cleanup_aborts_when_foreign_workload_appears() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = site.captain();
     let (server, run) = start_slow_cleanup(&site).await;
     site.sim.machine(&server, |machine| {
@@ -209,7 +209,7 @@ async fn cleanup_aborts_when_foreign_workload_appears() {
     let done = site.sim.applied(&server);
     let steps = done.iter().filter(|line| !line.contains("manual"));
     assert_eq!(steps.count(), 0, "{done:?}");
-    tokio::time::sleep(Duration::from_mins(10)).await;
+    site.idle_for(Duration::from_mins(10)).await;
     assert_eq!(
         cleanup_runs(&site.snapshot()).len(),
         1,
@@ -220,7 +220,7 @@ async fn cleanup_aborts_when_foreign_workload_appears() {
 
 #[tokio::test(start_paused = true)]
 async fn member_capacity_follows_hardware_change() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = site.captain();
     let pool = site.pool("web").unwrap();
     let (worker, member) = pool.with_role(Role::Worker).next().unwrap();
@@ -239,7 +239,7 @@ async fn member_capacity_follows_hardware_change() {
 
 #[tokio::test(start_paused = true)]
 async fn changed_node_address_is_reported() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = site.captain();
     let pool = site.pool("web").unwrap();
     let (worker, member) = pool.with_role(Role::Worker).next().unwrap();
@@ -248,7 +248,7 @@ async fn changed_node_address_is_reported() {
     site.sim.machine(worker, |machine| {
         machine.hardware.address = [198, 18, 99, 99].into();
     });
-    tokio::time::sleep(Duration::from_mins(2)).await;
+    site.idle_for(Duration::from_mins(2)).await;
     let found = alerts(&site, worker);
     let [(text, hint)] = &found[..] else {
         panic!("{found:?}");
@@ -264,13 +264,13 @@ async fn changed_node_address_is_reported() {
 
 #[tokio::test(start_paused = true)]
 async fn cleanup_waits_while_server_is_disabled() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["web"], 0);
     let captain = site.captain();
     let (server, run) = start_slow_cleanup(&site).await;
     edit_inventory(&site, |all| all.get_mut(&server).unwrap().enabled = false);
     let reason = site.wait_until_awaiting_operator(run, &server).await;
     assert!(reason.starts_with("server was disabled"), "{reason}");
-    tokio::time::sleep(Duration::from_hours(1)).await;
+    site.idle_for(Duration::from_hours(1)).await;
     let done = site.sim.applied(&server);
     assert!(done.iter().all(|line| line.contains("manual")), "{done:?}");
     let refused = site.submit(CommandKind::Resume(run)).await;
@@ -285,7 +285,7 @@ async fn cleanup_waits_while_server_is_disabled() {
 
 #[tokio::test(start_paused = true)]
 async fn cleanup_with_future_timestamp_still_runs() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = site.captain();
     let server = force_remove_worker(&site, "web").await;
     // As written by a captain whose clock was ahead.
@@ -317,7 +317,7 @@ fn resize_by_name(pool: &str, remove: &[&ServerName], add: &[&ServerName]) -> Re
 
 #[tokio::test(start_paused = true)]
 async fn finished_run_does_not_release_server_taken_by_another_run() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["web", "batch"], 0);
     let captain = site.captain();
     let pool = site.pool("web").unwrap();
     let workers: Vec<&ServerName> = pool
@@ -355,7 +355,7 @@ async fn finished_run_does_not_release_server_taken_by_another_run() {
 
 #[tokio::test(start_paused = true)]
 async fn returning_server_is_cleaned_before_its_removal_run_ends() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = site.captain();
     let pool = site.pool("web").unwrap();
     let (dead, _) = pool.with_role(Role::Worker).next().unwrap();
@@ -392,11 +392,11 @@ async fn returning_server_is_cleaned_before_its_removal_run_ends() {
 
 #[tokio::test(start_paused = true)]
 async fn plain_stop_halts_an_automatic_cleanup() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     site.captain();
     let (_, run) = start_slow_cleanup(&site).await;
     site.submit(CommandKind::Stop { all: false }).await;
-    tokio::time::sleep(Duration::from_mins(10)).await;
+    site.idle_for(Duration::from_mins(10)).await;
     assert!(site.run(run).is_open());
     site.submit(CommandKind::ClearStop).await;
     assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);

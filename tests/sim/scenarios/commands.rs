@@ -29,7 +29,7 @@ fn assert_rejected(answer: &CommandResult, reason: &str) {
 
 #[tokio::test(start_paused = true)]
 async fn unprotect_requires_typed_pool_name() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["web", "lab"], 0);
     let captain = site.captain();
     let protect = |pool: &str, on: bool, typed: Option<&str>| {
         site.submit(
@@ -62,7 +62,7 @@ async fn unprotect_requires_typed_pool_name() {
 
 #[tokio::test(start_paused = true)]
 async fn acknowledgement_records_author_and_expires() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = site.captain();
     let alert: AlertId = "web/pods-pending".parse().unwrap();
     let acknowledge = |minutes: i64, reason: &str| {
@@ -122,7 +122,7 @@ fn audit_log(site: &TestSite) -> Vec<String> {
 
 #[tokio::test(start_paused = true)]
 async fn audit_log_outlives_commands() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["web", "lab"], 3);
     let captain = site.captain();
     let member = site.pool("web").unwrap().members.into_keys().next();
     let member = member.unwrap();
@@ -171,7 +171,7 @@ async fn audit_log_outlives_commands() {
 
 #[tokio::test(start_paused = true)]
 async fn confirm_rejects_preview_that_went_stale_without_a_captain() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = site.captain();
     sleep(Duration::from_secs(40)).await;
     let request = remove_worker(&site, "web");
@@ -187,7 +187,7 @@ async fn confirm_rejects_preview_that_went_stale_without_a_captain() {
         site.sim
             .machine(other, |machine| machine.boot.kubelet = false);
     }
-    sleep(Duration::from_mins(2)).await;
+    site.idle_for(Duration::from_mins(2)).await;
     // Make the API server respond later than the probes.
     site.sim.set_api_fault("web", Some(ApiFault::Slow));
     let typed = match &plan.summary.confirm {
@@ -233,7 +233,7 @@ async fn cancel_needs_the_pool_name_once_a_node_has_joined() {
 
 #[tokio::test(start_paused = true)]
 async fn delayed_settings_command_keeps_a_later_change() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let (mut renewal, now) = (
         PoolUpdate::new("web".parse().unwrap()),
         site.sim.clock.now(),
@@ -260,7 +260,7 @@ async fn delayed_settings_command_keeps_a_later_change() {
 #[tokio::test(start_paused = true)]
 async fn scoped_token_does_not_see_the_destination_of_a_move() {
     use pooldeck_state::store::{Store, record::key, replica::Entry};
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["web", "lab"], 0);
     site.captain();
     let (from, to) = (site.pool("web").unwrap(), site.pool("lab").unwrap());
     let server = from.with_role(Role::Worker).next().unwrap().0.clone();

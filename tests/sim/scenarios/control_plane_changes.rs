@@ -1,6 +1,6 @@
 //! Adding, removing and replacing control planes, and moving the API endpoint.
 
-use std::net::Ipv4Addr;
+use std::{net::Ipv4Addr, time::Duration};
 
 use jiff::SignedDuration;
 use pooldeck_model::{
@@ -53,7 +53,7 @@ fn enable_healing(site: &TestSite) {
 }
 
 async fn wait_until_paused(site: &TestSite, run: RunId) {
-    site.wait_until("paused", |it| it.runs[&run].paused.is_some().then_some(()))
+    site.idle_until("paused", |it| it.runs[&run].paused.is_some().then_some(()))
         .await;
 }
 
@@ -367,7 +367,7 @@ async fn without_quorum_nothing_changes_and_the_options_are_explained() {
     for name in &planes[..2] {
         site.sim.break_down(name);
     }
-    sleep_minutes(5).await;
+    site.idle_for(Duration::from_mins(5)).await;
     site.expect_runs(&[]).await;
     let (snapshot, now) = (site.snapshot(), site.sim.clock.now());
     let planned = plan(

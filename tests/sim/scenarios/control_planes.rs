@@ -25,7 +25,7 @@ pub fn create_ha(pool: &str, cores: u32, gib: u64) -> Request {
 
 async fn empty_site() -> (TestSite, Captain) {
     let clock = Clock::starting("2026-01-05T09:00:00Z".parse().unwrap(), 1);
-    let site = TestSite::populated(fleet::generate(10, 3, clock).unwrap(), |_, _| ());
+    let site = TestSite::populated(fleet::generate(6, 3, clock).unwrap(), |_, _| ());
     let captain = site.captain();
     site.wait_until("inventory loaded", |it| {
         (!it.fleet.servers.is_empty()).then_some(())

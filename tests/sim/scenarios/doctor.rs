@@ -137,7 +137,7 @@ async fn reports_stray_unit_and_unexpected_claim() {
     };
     inject(&spare, unit.clone());
     // Only the periodic probe finds this.
-    tokio::time::sleep(Duration::from_mins(4)).await;
+    site.idle_for(Duration::from_mins(4)).await;
     let unit_found = fresh_findings(&site).await;
     assert_eq!(unit_found.len(), 1, "{unit_found:?}");
     assert!(unit_found[0].message.contains(&unit.0) && unit_found[0].subject == spare.as_str());
@@ -159,7 +159,7 @@ async fn reports_stray_unit_and_unexpected_claim() {
     site.sim.machine(&disabled, |machine| {
         machine.disk.claim = Some(claim.clone());
     });
-    tokio::time::sleep(Duration::from_mins(4)).await;
+    site.idle_for(Duration::from_mins(4)).await;
     let found = fresh_findings(&site).await;
     assert_eq!(found.len(), 1, "{found:?}");
     assert_eq!(
@@ -400,7 +400,7 @@ async fn abandoned_and_paused_runs_suggest_resume() {
     assert!(mentions(&format!("pooldeck run resume {run}")), "{found:?}");
 
     // After more than ten minutes, a new captain pauses the run instead of resuming it.
-    tokio::time::sleep(Duration::from_mins(15)).await;
+    site.idle_for(Duration::from_mins(15)).await;
     let captain = site.captain();
     let found = fresh_findings(&site).await;
     assert_eq!(found.len(), 1, "{found:?}");
@@ -436,7 +436,7 @@ async fn abandoned_and_paused_runs_suggest_resume() {
 
 #[tokio::test(start_paused = true)]
 async fn no_findings_while_a_captain_restarts_after_a_long_absence() {
-    let site = TestSite::new(24, 7);
+    let site = TestSite::with_pools(&["batch"], 2);
     site.store.backups.store(true, Ordering::SeqCst);
     let captain = site.captain();
     let run = site.start(resize("batch", "+4")).await;
@@ -457,7 +457,7 @@ async fn no_findings_while_a_captain_restarts_after_a_long_absence() {
 
 #[tokio::test(start_paused = true)]
 async fn slow_probe_is_not_clock_skew() {
-    let site = TestSite::new(24, 7);
+    let site = TestSite::small();
     let captain = site.captain();
     let member = first_member(&site.snapshot());
     // A server that answers slowly reports the time at which it started.
@@ -470,7 +470,7 @@ async fn slow_probe_is_not_clock_skew() {
 
 #[tokio::test(start_paused = true)]
 async fn idle_run_is_an_alert_unless_it_was_stopped() {
-    let site = TestSite::new(24, 7);
+    let site = TestSite::with_pools(&["batch"], 2);
     let captain = site.captain();
     assert_eq!(fresh_findings(&site).await, []);
     let id = site.start(resize("batch", "+4")).await;

@@ -17,7 +17,7 @@ use crate::{
 
 #[tokio::test(start_paused = true)]
 async fn drill_reports_a_network_fault_and_leaves_nothing() {
-    let site = TestSite::new(24, 7);
+    let site = TestSite::small();
     let captain = site.captain();
     let id = site.start(Drill::new("web".parse().unwrap()).into()).await;
     let steps = site.run(id).plan().steps.clone();
@@ -219,7 +219,7 @@ async fn stop_or_changed_identity_after_the_preview_prevents_the_cut() {
 
 #[tokio::test(start_paused = true)]
 async fn control_plane_loses_power_after_a_quorum_check() {
-    let site = Change::ThreeToOne.setup().await;
+    let site = Change::ThreeToOne.setup().await.at_default_rates();
     site.captain();
     site.wait_for_ready_control_planes("ha", 3).await;
     let drill = Drill {

@@ -184,7 +184,7 @@ impl StaleCaptain {
 
 #[tokio::test(start_paused = true)]
 async fn servers_reject_stale_captain() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let (gate, open) = watch::channel(false);
     let stale = StaleCaptain::start(&site, "prepare", open);
     let run = site.start(create("fast", 4, 4)).await;
@@ -210,7 +210,7 @@ async fn servers_reject_stale_captain() {
 
 #[tokio::test(start_paused = true)]
 async fn stale_captain_cannot_claim_released_server() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let (gate, open) = watch::channel(false);
     let stale = StaleCaptain::start(&site, "claim", open);
     let run = site.start(create("fast", 4, 4)).await;
@@ -231,7 +231,7 @@ async fn stale_captain_cannot_claim_released_server() {
 
 #[tokio::test(start_paused = true)]
 async fn rejected_stale_unit_does_not_fence_new_captain() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let (gate, open) = watch::channel(false);
     let stale = StaleCaptain::start(&site, "prepare", open);
     let run = site.start(create("fast", 4, 4)).await;

@@ -1,5 +1,7 @@
 //! GPUs, selectors, pools without workers and failing hardware. Every server has 16 cores.
 
+use std::time::Duration;
+
 use pooldeck_model::{
     Automation::{AutoHeal, Autoscale},
     AutomationMode, Bytes, Role, ServerName,
@@ -95,7 +97,7 @@ async fn gpu_node_that_advertises_nothing_is_not_added() {
     site.sim
         .machine(&spares[0], |it| it.faults.broken_gpu_driver = true);
     let run = site.start(create_with(0, |it| it.desired.gpus = 2)).await;
-    site.wait_until("the run pauses", |it| {
+    site.idle_until("the run pauses", |it| {
         it.runs[&run].paused.as_ref().map(drop)
     })
     .await;
@@ -191,6 +193,6 @@ async fn volume_that_only_the_server_knows_needs_confirmation() {
     assert!(plan.summary.all_lost(3).concat().contains("shop/orders"));
 
     site.configure("web", |it| it.autoscale = AutomationMode::Auto);
-    tokio::time::sleep(std::time::Duration::from_mins(40)).await;
+    site.idle_for(Duration::from_mins(40)).await;
     assert!(site.workers("web").contains(&spares[0]) && site.automatic_runs().is_empty());
 }

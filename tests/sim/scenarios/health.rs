@@ -38,7 +38,7 @@ const STALE_ID: u64 = 0xdead_beef;
 /// Returns a site with a captain, and a healthy pool with one worker.
 async fn site(control_planes: u8) -> TestSite {
     let clock = Clock::starting("2026-01-05T09:00:00Z".parse().unwrap(), 1);
-    let site = TestSite::populated(fleet::generate(10, 3, clock).unwrap(), |_, _| ());
+    let site = TestSite::populated(fleet::generate(6, 3, clock).unwrap(), |_, _| ());
     site.captain();
     site.wait_until("inventory loaded", |it| {
         (!it.fleet.servers.is_empty()).then_some(())
@@ -232,7 +232,7 @@ async fn auto_heal_clears_an_alarm_but_only_proposes_to_remove_a_member() {
         "needs confirmation",
     )
     .await;
-    sleep_minutes(70).await;
+    site.idle_for(Duration::from_mins(70)).await;
     assert_eq!(site.automatic_runs(), ["heal: pool"]);
     assert_ne!(
         site.plan(&repair_pool()).await.unwrap().summary.confirm,
@@ -262,7 +262,7 @@ async fn auto_heal_registers_the_only_control_plane_again() {
     site.sim
         .cluster(POOL, |it| it.nodes.remove(server.as_str()));
     expect_alert(&site, &format!("{server}/node-missing")).await;
-    sleep_minutes(15).await;
+    site.idle_for(Duration::from_mins(15)).await;
     assert_eq!(site.automatic_runs().len(), 1);
     assert_eq!(status(&site).pools[0].state, PoolState::Ok);
 }
@@ -346,7 +346,7 @@ async fn node_that_fails_the_pool_test_is_faulty_until_it_passes() {
     assert!(matches!(outcome, Outcome::Failed(_)), "{outcome:?}");
     site.sim
         .machine(&worker, |host| host.faults.drops_pod_traffic = false);
-    sleep_minutes(5).await;
+    site.idle_for(Duration::from_mins(5)).await;
     expect_cause(&site, &worker, "failed its test").await;
     assert_ne!(status(&site).pools[0].state, PoolState::Ok);
     expect_repair(&site, test()).await;
@@ -441,7 +441,7 @@ async fn etcd_that_cannot_be_inspected_is_unknown_and_blocks_restarts() {
     // One reachable control plane reports on all of them.
     site.sim
         .set_connect_error(&planes[0], Some(ConnectErrorKind::Unreachable));
-    sleep_minutes(3).await;
+    site.idle_for(Duration::from_mins(3)).await;
     assert_eq!(
         status(&site).pools[0]
             .etcd
@@ -468,7 +468,7 @@ async fn crashing_api_server_is_explained_by_its_edited_manifest() {
     let planes = site.control_planes(POOL);
     site.sim
         .machine(&planes[2], |host| host.faults.edited_manifest = true);
-    sleep_minutes(2).await;
+    site.idle_for(Duration::from_mins(2)).await;
     let alert = expect_cause(&site, &planes[2], "`unknown flag: --verbose`").await;
     assert!(
         alert.hint.contains("restore its configuration"),
@@ -505,7 +505,7 @@ async fn crashing_api_server_is_explained_by_its_edited_manifest() {
     // A remedy that has worked is recommended again.
     site.sim
         .machine(&planes[2], |host| host.faults.edited_manifest = true);
-    sleep_minutes(2).await;
+    site.idle_for(Duration::from_mins(2)).await;
     let again = expect_cause(&site, &planes[2], "`unknown flag: --verbose`").await;
     assert!(
         again.hint.contains("restore its configuration"),
@@ -519,7 +519,7 @@ async fn damaged_etcd_member_is_rebuilt_only_after_a_typed_confirmation() {
     let server = site.control_planes(POOL)[1].clone();
     site.sim
         .machine(&server, |host| host.faults.damaged_etcd = true);
-    sleep_minutes(2).await;
+    site.idle_for(Duration::from_mins(2)).await;
     let alert = expect_cause(&site, &server, "etcd exits with status 2").await;
     assert!(alert.hint.contains("rebuild its etcd member"), "{alert:?}");
     let plan = site.plan(&repair(&server)).await.unwrap();
@@ -538,7 +538,7 @@ async fn reinstalled_member_joins_again_with_its_new_machine_id() {
         site.sim
             .machine(&server, |host| host.hardware.machine.0 = digit.repeat(32));
         site.lose(&[], std::slice::from_ref(&server)).await;
-        sleep_minutes(2).await;
+        site.idle_for(Duration::from_mins(2)).await;
         let plan = site.plan(&repair(&server)).await.unwrap();
         assert_ne!(plan.summary.confirm, Confirmation::Yes);
         expect_repair(&site, repair(&server)).await;
@@ -555,7 +555,7 @@ async fn machine_of_another_server_is_never_accepted() {
         .unwrap();
     site.sim
         .machine(&worker, |host| host.hardware.machine = machine.clone());
-    sleep_minutes(6).await;
+    site.idle_for(Duration::from_mins(6)).await;
     let refusal = refusal(&site, repair(&worker)).await;
     assert!(
         refusal.contains(&format!("the machine of {other}")),

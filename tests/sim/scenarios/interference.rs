@@ -44,7 +44,7 @@ pub async fn start_slow_drain_check(site: &TestSite) -> (RunId, ServerName) {
 
 #[tokio::test(start_paused = true)]
 async fn step_cancelled_during_check_never_starts() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = site.captain();
     let (run, leaving) = start_slow_drain_check(&site).await;
     site.submit(site.with_pool_name(CommandKind::Cancel(run)))
@@ -62,11 +62,11 @@ async fn step_cancelled_during_check_never_starts() {
 
 #[tokio::test(start_paused = true)]
 async fn step_paused_during_check_starts_on_resume() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["web"], 0);
     let captain = site.captain();
     let (run, leaving) = start_slow_drain_check(&site).await;
     site.submit(CommandKind::Pause(run)).await;
-    tokio::time::sleep(Duration::from_mins(20)).await;
+    site.idle_for(Duration::from_mins(20)).await;
     let paused = site.run(run);
     assert_eq!(
         step_state(&paused, Action::Drain, &leaving),
@@ -80,7 +80,7 @@ async fn step_paused_during_check_starts_on_resume() {
 
 #[tokio::test(start_paused = true)]
 async fn failure_does_not_clear_pause() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["lab"], 2);
     let captain = site.captain();
     let run = site.start(create("fast", 4, 4)).await;
     let server = joining_server(&site.run(run), Role::ControlPlane);
@@ -90,8 +90,8 @@ async fn failure_does_not_clear_pause() {
         .await;
     site.submit(CommandKind::Pause(run)).await;
     let is_rolling_back = |snapshot: &Snapshot| snapshot.runs[&run].rollback.as_ref().map(|_| ());
-    site.wait_until("failed", is_rolling_back).await;
-    tokio::time::sleep(Duration::from_mins(10)).await;
+    site.idle_until("failed", is_rolling_back).await;
+    site.idle_for(Duration::from_mins(10)).await;
     let paused = site.run(run);
     assert!(paused.paused.is_some(), "{}", describe_run(&paused));
     let undone = paused
@@ -109,9 +109,9 @@ async fn failure_does_not_clear_pause() {
 
 #[tokio::test(start_paused = true)]
 async fn different_machine_at_same_address_is_not_modified() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["web"], 1);
     let captain = site.captain();
-    let run = site.start(resize("batch", "+4")).await;
+    let run = site.start(resize("web", "+4")).await;
     let server = joining_server(&site.run(run), Role::Worker);
     site.sim.inject_fault(
         &server,
@@ -127,7 +127,7 @@ async fn different_machine_at_same_address_is_not_modified() {
         std::mem::replace(&mut machine.hardware.machine, other)
     });
     let applied = site.sim.applied(&server);
-    tokio::time::sleep(Duration::from_hours(1)).await;
+    site.idle_for(Duration::from_hours(1)).await;
     assert_eq!(
         site.sim.applied(&server),
         applied,
@@ -144,10 +144,10 @@ async fn different_machine_at_same_address_is_not_modified() {
 
 #[tokio::test(start_paused = true)]
 async fn control_plane_login_failure_is_not_blamed_on_joining_server() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = site.captain();
-    let host = first_control_plane(&site, "batch");
-    let run = site.start(resize("batch", "+4")).await;
+    let host = first_control_plane(&site, "web");
+    let run = site.start(resize("web", "+4")).await;
     let joining = joining_server(&site.run(run), Role::Worker);
     site.sim.inject_fault(
         &joining,
@@ -180,7 +180,7 @@ async fn control_plane_login_failure_is_not_blamed_on_joining_server() {
 
 #[tokio::test(start_paused = true)]
 async fn released_server_is_spare_only_after_new_probe() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["web"], 2);
     let captain = site.captain();
     let run = site.start(remove_worker(&site, "web")).await;
     let leaving = site.run(run).plan().summary.outgoing[0].server.clone();
@@ -203,9 +203,9 @@ async fn released_server_is_spare_only_after_new_probe() {
 
 #[tokio::test(start_paused = true)]
 async fn unexpected_reboot_awaits_operator() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["web"], 1);
     let captain = site.captain();
-    let run = site.start(resize("batch", "+4")).await;
+    let run = site.start(resize("web", "+4")).await;
     let server = joining_server(&site.run(run), Role::Worker);
     site.sim.inject_fault(
         &server,
@@ -217,7 +217,7 @@ async fn unexpected_reboot_awaits_operator() {
     let reason = site.wait_until_awaiting_operator(run, &server).await;
     let expected = format!("server was rebooted during run {run}\nhint: ");
     assert!(reason.starts_with(&expected), "{reason}");
-    tokio::time::sleep(Duration::from_hours(1)).await;
+    site.idle_for(Duration::from_hours(1)).await;
     assert!(site.run(run).is_open());
     site.submit(CommandKind::Resume(run)).await;
     let outcome = site.wait_for_outcome(run).await;
@@ -233,9 +233,9 @@ async fn unexpected_reboot_awaits_operator() {
 
 #[tokio::test(start_paused = true)]
 async fn run_with_rebooted_server_can_be_cancelled() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = site.captain();
-    let run = site.start(resize("batch", "+4")).await;
+    let run = site.start(resize("web", "+4")).await;
     let server = joining_server(&site.run(run), Role::Worker);
     site.sim.inject_fault(
         &server,
@@ -254,7 +254,7 @@ async fn run_with_rebooted_server_can_be_cancelled() {
 
 #[tokio::test(start_paused = true)]
 async fn external_uncordon_awaits_operator_then_cordons_again() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["web"], 0);
     let captain = site.captain();
     let (run, leaving) = start_slow_drain_check(&site).await;
     site.sim.cluster("web", |cluster| {
@@ -265,7 +265,7 @@ async fn external_uncordon_awaits_operator_then_cordons_again() {
         reason.starts_with("server was uncordoned outside pooldeck"),
         "{reason}"
     );
-    tokio::time::sleep(Duration::from_hours(1)).await;
+    site.idle_for(Duration::from_hours(1)).await;
     let waiting = site.run(run);
     assert_eq!(
         step_state(&waiting, Action::StopKubelet, &leaving),
@@ -285,7 +285,7 @@ async fn external_uncordon_awaits_operator_then_cordons_again() {
 
 #[tokio::test(start_paused = true)]
 async fn resume_is_rejected_when_server_is_no_longer_spare() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = site.captain();
     let plan = site.plan(&create("fast", 4, 4)).await.unwrap();
     let worker = |it: &&MemberChange| it.role == Role::Worker;
@@ -320,9 +320,9 @@ async fn resume_is_rejected_when_server_is_no_longer_spare() {
     captain.abort();
 }
 
-/// Starts adding a worker to `batch` and returns while the join's first check is in progress.
+/// Starts adding a worker to `web` and returns while the join's first check is in progress.
 async fn start_slow_join_check(site: &TestSite) -> (RunId, ServerName) {
-    let run = site.start(resize("batch", "+4")).await;
+    let run = site.start(resize("web", "+4")).await;
     let server = joining_server(&site.run(run), Role::Worker);
     site.sim
         .inject_fault(&server, "join", ScriptVerb::Check, ScriptFault::Slow(30), 1);
@@ -358,7 +358,7 @@ fn set_claim_epoch(site: &TestSite, server: &ServerName, epoch: u64) {
 
 #[tokio::test(start_paused = true)]
 async fn disabled_joining_server_waits_until_enabled() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["web"], 1);
     let captain = site.captain();
     let (run, server) = start_slow_join_check(&site).await;
     edit_inventory(&site, |all| all.get_mut(&server).unwrap().enabled = false);
@@ -368,7 +368,7 @@ async fn disabled_joining_server_waits_until_enabled() {
         "{reason}"
     );
     let done = applied_steps(&site, &server);
-    tokio::time::sleep(Duration::from_hours(1)).await;
+    site.idle_for(Duration::from_hours(1)).await;
     assert_eq!(applied_steps(&site, &server), done);
     let refused = site.submit(CommandKind::Resume(run)).await;
     assert!(
@@ -408,11 +408,11 @@ async fn run_with_failing_fence(site: &TestSite, times: u32) -> (Outcome, String
 
 #[tokio::test(start_paused = true)]
 async fn failing_fence_is_retried_until_timeout() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let (outcome, details) = run_with_failing_fence(&site, 20).await;
     assert_eq!(outcome, Outcome::Succeeded, "{details}");
     site.assert_consistent();
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let (outcome, details) = run_with_failing_fence(&site, u32::MAX).await;
     assert_ne!(outcome, Outcome::Succeeded, "{details}");
     assert!(details.contains("failed to fence"), "{details}");
@@ -420,7 +420,7 @@ async fn failing_fence_is_retried_until_timeout() {
 
 #[tokio::test(start_paused = true)]
 async fn edited_claim_blocks_only_its_server() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["web"], 3);
     let captain = site.captain();
     let (run, server) = start_slow_join_check(&site).await;
     let epoch = site.sim.claim(&server).unwrap().epoch;
@@ -445,7 +445,7 @@ async fn edited_claim_blocks_only_its_server() {
 
 #[tokio::test(start_paused = true)]
 async fn node_with_different_machine_id_is_not_drained() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = site.captain();
     let (run, leaving) = start_slow_drain_check(&site).await;
     let pods = |site: &TestSite| {
@@ -472,7 +472,7 @@ async fn node_with_different_machine_id_is_not_drained() {
 
 #[tokio::test(start_paused = true)]
 async fn joining_server_removed_from_inventory_waits() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = site.captain();
     let (run, server) = start_slow_join_check(&site).await;
     let mut line = None;
@@ -484,7 +484,7 @@ async fn joining_server_removed_from_inventory_waits() {
         matches!(&refused, CommandResult::Rejected(reason) if reason.to_string().contains("is no longer enabled")),
         "{refused:?}"
     );
-    tokio::time::sleep(Duration::from_mins(10)).await;
+    site.idle_for(Duration::from_mins(10)).await;
     assert_eq!(applied_steps(&site, &server), done);
     edit_inventory(&site, |all| drop(all.insert(server.clone(), line.unwrap())));
     site.submit(CommandKind::Resume(run)).await;
@@ -500,7 +500,7 @@ async fn joining_server_removed_from_inventory_waits() {
 
 #[tokio::test(start_paused = true)]
 async fn cancel_leaves_inaccessible_server_pending_cleanup() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = site.captain();
     let (run, server) = start_slow_join_check(&site).await;
     site.sim
@@ -523,9 +523,9 @@ async fn cancel_leaves_inaccessible_server_pending_cleanup() {
 
 #[tokio::test(start_paused = true)]
 async fn power_loss_after_join_does_not_fail_the_join() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = site.captain();
-    let run = site.start(resize("batch", "+4")).await;
+    let run = site.start(resize("web", "+4")).await;
     let server = joining_server(&site.run(run), Role::Worker);
     // Three checks: not joined yet; a slow one during which power is lost; kubelet not yet running
     // after boot.

@@ -30,7 +30,7 @@ use crate::{
 
 #[tokio::test(start_paused = true)]
 async fn create_grow_shrink_destroy_leaves_servers_spare() {
-    let site = TestSite::new(24, 7);
+    let site = TestSite::with_pools(&["lab"], 4);
     let captain = site.captain();
     for request in [
         create("fast", 16, 32),
@@ -54,7 +54,7 @@ async fn create_grow_shrink_destroy_leaves_servers_spare() {
 
 #[tokio::test(start_paused = true)]
 async fn server_claimed_by_another_fleet_is_skipped() {
-    let site = TestSite::new(24, 7);
+    let site = TestSite::with_pools(&["lab"], 4);
     let captain = site.captain();
     let run = site.start(create("fast", 40, 64)).await;
     let plan = site.run(run).plan().clone();
@@ -87,7 +87,10 @@ async fn server_claimed_by_another_fleet_is_skipped() {
 }
 
 async fn reboot_during_rollback(site: &TestSite, run: RunId, server: &ServerName) {
-    while site.run(run).rollback.is_none() {
+    while site
+        .store
+        .with(|snapshot| snapshot.runs[&run].rollback.is_none())
+    {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     site.sim.reboot(server);
@@ -95,7 +98,7 @@ async fn reboot_during_rollback(site: &TestSite, run: RunId, server: &ServerName
 
 #[tokio::test(start_paused = true)]
 async fn undo_has_its_own_timeout() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["lab"], 2);
     let captain = site.captain();
     let run = site.start(create("fast", 4, 4)).await;
     let moves = site.run(run).plan().summary.incoming.clone();
@@ -116,7 +119,7 @@ async fn undo_has_its_own_timeout() {
 
 #[tokio::test(start_paused = true)]
 async fn aborted_resize_restores_desired_size() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["batch"], 2);
     let captain = site.captain();
     let before = site.pool("batch").unwrap();
     for command in [CommandKind::Rollback, CommandKind::Cancel] {
@@ -169,7 +172,7 @@ impl ClusterApi for CountingApi {
 
 #[tokio::test(start_paused = true)]
 async fn watch_is_not_restarted_by_resizes() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["batch"], 2);
     let counted = Arc::new(CountingApi {
         sim: site.sim.clone(),
         watches: Mutex::default(),
@@ -191,10 +194,10 @@ async fn watch_is_not_restarted_by_resizes() {
     captain.abort();
 }
 
-/// Returns the control plane and first worker of `lab` once all pools are observed.
+/// Returns the control plane and first worker of `lab` once it is observed.
 async fn lab_members(site: &TestSite) -> (ServerName, ServerName) {
     site.wait_until("pools observed", |it| {
-        (it.observed.pools.len() == 3).then_some(())
+        it.observed.pools.contains_key("lab").then_some(())
     })
     .await;
     let pool = site.pool("lab").unwrap();
@@ -211,7 +214,7 @@ fn destroy_without_drain() -> Request {
 
 #[tokio::test(start_paused = true)]
 async fn destroy_completes_despite_rollback_once_control_plane_stopped() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["lab"], 0);
     let captain = site.captain();
     let (control_plane, worker) = lab_members(&site).await;
     site.sim.power_off(&worker);
@@ -246,7 +249,7 @@ async fn destroy_completes_despite_rollback_once_control_plane_stopped() {
 
 #[tokio::test(start_paused = true)]
 async fn destroy_without_drain_completes_despite_cancel_once_worker_stopped() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["lab"], 0);
     let captain = site.captain();
     let (control_plane, worker) = lab_members(&site).await;
     // Delay the control plane so that the worker leaves first.
@@ -266,7 +269,7 @@ async fn destroy_without_drain_completes_despite_cancel_once_worker_stopped() {
 
 #[tokio::test(start_paused = true)]
 async fn rollback_verifies_node_deletion() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = site.captain();
     let run = site.start(resize("web", "+8")).await;
     let server = joining_server(&site.run(run), Role::Worker);

@@ -47,7 +47,7 @@ async fn lose_worker(site: &TestSite) -> (ServerName, Request) {
 
 #[tokio::test(start_paused = true)]
 async fn lost_worker_is_removed_and_pending_cleanup() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = site.captain();
     let (dead, request) = lose_worker(&site).await;
     let plan = site.plan(&request).await.unwrap();
@@ -69,7 +69,7 @@ async fn lost_worker_is_removed_and_pending_cleanup() {
 
 #[tokio::test(start_paused = true)]
 async fn lost_worker_does_not_block_growth() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = site.captain();
     let (dead, _) = lose_worker(&site).await;
     let params = resize("web", "+4");
@@ -87,7 +87,7 @@ async fn lost_worker_does_not_block_growth() {
 
 #[tokio::test(start_paused = true)]
 async fn new_captain_does_not_wait_for_force_removed_server() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = site.captain();
     let (dead, request) = lose_worker(&site).await;
     let pool = site.pool("web").unwrap();
@@ -111,7 +111,7 @@ async fn new_captain_does_not_wait_for_force_removed_server() {
 
 #[tokio::test(start_paused = true)]
 async fn unreachable_worker_with_ready_node_is_not_force_removed() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = site.captain();
     let pool = site.pool("web").unwrap();
     let (unreachable, _) = pool.with_role(Role::Worker).next().unwrap();
@@ -148,7 +148,7 @@ async fn start_slow_node_removal(site: &TestSite) -> (RunId, ServerName) {
 
 #[tokio::test(start_paused = true)]
 async fn lost_worker_that_returns_before_node_deletion_stays() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = site.captain();
     let (run, dead) = start_slow_node_removal(&site).await;
     site.sim.power_on(&dead);
@@ -165,11 +165,11 @@ async fn lost_worker_that_returns_before_node_deletion_stays() {
 
 #[tokio::test(start_paused = true)]
 async fn force_removal_can_be_paused_and_resumed() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["web"], 0);
     let captain = site.captain();
     let (run, dead) = start_slow_node_removal(&site).await;
     site.submit(CommandKind::Pause(run)).await;
-    tokio::time::sleep(Duration::from_hours(1)).await;
+    site.idle_for(Duration::from_hours(1)).await;
     let resumed = site.submit(CommandKind::Resume(run)).await;
     assert_eq!(resumed, CommandResult::Run(run));
     assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
@@ -180,7 +180,7 @@ async fn force_removal_can_be_paused_and_resumed() {
 
 #[tokio::test(start_paused = true)]
 async fn lost_worker_stays_if_its_replacement_fails() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = site.captain();
     let (dead, request) = lose_worker(&site).await;
     let Request::Resize(mut params) = request else {
@@ -212,7 +212,7 @@ async fn lost_worker_stays_if_its_replacement_fails() {
 
 #[tokio::test(start_paused = true)]
 async fn worker_with_replaced_machine_can_be_removed() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = site.captain();
     let (dead, request) = lose_worker(&site).await;
     for kind in [
@@ -239,7 +239,7 @@ async fn worker_with_replaced_machine_can_be_removed() {
 
 #[tokio::test(start_paused = true)]
 async fn failed_node_deletion_keeps_member() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = site.captain();
     let (dead, request) = lose_worker(&site).await;
     let pool = site.pool("web").unwrap();
@@ -262,7 +262,7 @@ async fn failed_node_deletion_keeps_member() {
 
 #[tokio::test(start_paused = true)]
 async fn removal_survives_transient_control_plane_machine_id_mismatch() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = site.captain();
     let (dead, request) = lose_worker(&site).await;
     let control_plane = first_control_plane(&site, "web");
@@ -295,7 +295,7 @@ async fn removal_survives_transient_control_plane_machine_id_mismatch() {
 
 #[tokio::test(start_paused = true)]
 async fn destroy_preview_with_lost_worker_lists_alternatives() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = site.captain();
     let (dead, _) = lose_worker(&site).await;
     let plan = site.plan(&destroy("web")).await.unwrap();
@@ -311,7 +311,7 @@ async fn destroy_preview_with_lost_worker_lists_alternatives() {
 
 #[tokio::test(start_paused = true)]
 async fn cleanup_waits_for_maintenance_to_end() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["web"], 0);
     let captain = site.captain();
     let (dead, request) = lose_worker(&site).await;
     let run = site.start(request).await;
@@ -320,7 +320,7 @@ async fn cleanup_waits_for_maintenance_to_end() {
     assert!(matches!(result, CommandResult::Done(_)), "{result:?}");
     let done = site.sim.applied(&dead);
     site.sim.power_on(&dead);
-    tokio::time::sleep(Duration::from_mins(30)).await;
+    site.idle_for(Duration::from_mins(30)).await;
     assert_eq!(site.sim.applied(&dead), done, "cleaned during maintenance");
     assert!(site.snapshot().fleet.pending_cleanups.contains_key(&dead));
     site.submit(CommandKind::UpdateMetadata(MetadataUpdate::EndMaintenance(

@@ -20,7 +20,6 @@ use pooldeck_state::{
 };
 
 use crate::support::{
-    automation::sleep_minutes,
     control_planes::resize_to,
     site::{TestSite, describe_run, resize},
 };
@@ -55,9 +54,9 @@ fn assert_rejected(answer: &CommandResult, reason: &str) {
     );
 }
 
-/// Returns a request that adds `server` to `batch`.
+/// Returns a request that adds `server` to `web`.
 fn add_request(server: &ServerName) -> Request {
-    let Request::Resize(mut params) = resize("batch", "+1") else {
+    let Request::Resize(mut params) = resize("web", "+1") else {
         unreachable!()
     };
     (params.cores, params.add) = (None, BTreeSet::from([server.clone()]));
@@ -66,7 +65,7 @@ fn add_request(server: &ServerName) -> Request {
 
 #[tokio::test(start_paused = true)]
 async fn spare_in_maintenance_cannot_join_a_pool() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = site.captain();
     let server = wait_for_spare(&site).await;
     assert!(matches!(
@@ -83,7 +82,7 @@ async fn spare_in_maintenance_cannot_join_a_pool() {
         .unwrap_err()
         .to_string();
     assert!(reason.contains("maintenance until"), "{reason}");
-    let all = site.plan(&resize("batch", "+4")).await.unwrap();
+    let all = site.plan(&resize("web", "+4")).await.unwrap();
     assert!(all.summary.incoming.iter().all(|it| it.server != server));
     let excluded = &all.summary.excluded;
     let it = excluded.iter().find(|it| it.server == server).unwrap();
@@ -91,7 +90,7 @@ async fn spare_in_maintenance_cannot_join_a_pool() {
 
     // Powering off a server in maintenance must not raise an alert.
     site.sim.power_off(&server);
-    tokio::time::sleep(std::time::Duration::from_mins(5)).await;
+    site.idle_for(Duration::from_mins(5)).await;
     let world = FleetStatus::new(site.snapshot(), site.sim.clock.now());
     let for_server = |it: &&pooldeck_state::status::Alert| it.subject == server.as_str();
     assert_eq!(world.alerts.iter().find(for_server), None);
@@ -109,7 +108,7 @@ async fn spare_in_maintenance_cannot_join_a_pool() {
 
 #[tokio::test(start_paused = true)]
 async fn spare_maintenance_expires() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = site.captain();
     let server = wait_for_spare(&site).await;
     maintain(&site, &server, 10).await;
@@ -222,7 +221,7 @@ async fn run_to_success(site: &TestSite, request: &Request, context: &str) -> Ru
 
 #[tokio::test(start_paused = true)]
 async fn worker_in_maintenance_stays_drained_until_returned() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = site.captain();
     let (server, request) = maintenance_request(&site);
     assert!(
@@ -240,7 +239,7 @@ async fn worker_in_maintenance_stays_drained_until_returned() {
             (row.health, row.condition.label()),
             (Health::Maintenance, "maintenance")
         );
-        tokio::time::sleep(std::time::Duration::from_millis(500)).await;
+        tokio::time::sleep(Duration::from_millis(500)).await;
     }
     let world = FleetStatus::new(site.snapshot(), site.sim.clock.now());
     let pool = world.pool(&"web".parse().unwrap()).unwrap();
@@ -264,7 +263,7 @@ async fn worker_in_maintenance_stays_drained_until_returned() {
     site.sim.cluster("web", |cluster| {
         cluster.nodes.get_mut(server.as_str()).unwrap().cordoned = None;
     });
-    tokio::time::sleep(std::time::Duration::from_mins(1)).await;
+    tokio::time::sleep(Duration::from_mins(1)).await;
     let world = FleetStatus::new(site.snapshot(), site.sim.clock.now());
     let row = world.server(&server).unwrap();
     assert_eq!(
@@ -276,7 +275,7 @@ async fn worker_in_maintenance_stays_drained_until_returned() {
         let node = cluster.nodes.get_mut(server.as_str()).unwrap();
         node.cordoned = Some(run.to_string());
     });
-    tokio::time::sleep(std::time::Duration::from_mins(1)).await;
+    tokio::time::sleep(Duration::from_mins(1)).await;
 
     let grown = site.plan(&resize("web", "+4")).await.unwrap();
     let reported = grown.summary.notes.join(" ");
@@ -302,12 +301,12 @@ async fn worker_in_maintenance_stays_drained_until_returned() {
 
 #[tokio::test(start_paused = true)]
 async fn overdue_worker_maintenance_only_raises_a_alert() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["web"], 0);
     let captain = site.captain();
     let (server, request) = maintenance_request(&site);
     let run = run_to_success(&site, &request, "maintain").await;
     maintain(&site, &server, 10).await;
-    tokio::time::sleep(std::time::Duration::from_mins(20)).await;
+    site.idle_for(Duration::from_mins(20)).await;
     assert_in_maintenance(&site, &server, run, "over");
     let world = FleetStatus::new(site.snapshot(), site.sim.clock.now());
     let for_server = world.alerts.iter().find(|it| it.subject == server.as_str());
@@ -321,7 +320,7 @@ async fn overdue_worker_maintenance_only_raises_a_alert() {
 
 #[tokio::test(start_paused = true)]
 async fn return_fails_on_foreign_cordon() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = site.captain();
     let (server, request) = maintenance_request(&site);
     run_to_success(&site, &request, "maintain").await;
@@ -358,7 +357,7 @@ async fn wait_for_drain(site: &TestSite, run: RunId) {
 #[tokio::test(start_paused = true)]
 async fn cancelled_or_blocked_maintenance_uncordons() {
     for cancelled in [true, false] {
-        let site = TestSite::new(18, 3);
+        let site = TestSite::with_pools(&["web"], 0);
         let captain = site.captain();
         site.sim
             .deploy("web", "db/hold", 12, Some(12), (10, Bytes(1 << 20)));
@@ -383,7 +382,7 @@ async fn cancelled_or_blocked_maintenance_uncordons() {
 
 #[tokio::test(start_paused = true)]
 async fn maintenance_rejects_second_worker_and_sole_control_plane() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = site.captain();
     let (server, request) = maintenance_request(&site);
     run_to_success(&site, &request, "the first").await;
@@ -408,7 +407,7 @@ async fn maintenance_rejects_second_worker_and_sole_control_plane() {
 
 #[tokio::test(start_paused = true)]
 async fn maintain_and_return_survive_crash_at_any_commit() {
-    let baseline = TestSite::new(18, 3);
+    let baseline = TestSite::new(18, 3).without_stretching();
     let captain = baseline.captain();
     let (server, request) = maintenance_request(&baseline);
     run_to_success(&baseline, &request, "undisturbed").await;
@@ -418,7 +417,7 @@ async fn maintain_and_return_survive_crash_at_any_commit() {
     for at in 0..commits {
         for written in [false, true] {
             let context = format!("killed at commit {at} of {commits} (written: {written})");
-            let site = TestSite::new(18, 3);
+            let site = TestSite::new(18, 3).without_stretching();
             *site.store.crash_at.lock().unwrap() = Some((at, written));
             let captains = site.restarting_captain();
             let run = run_to_success(&site, &request, &context).await;
@@ -434,7 +433,7 @@ async fn maintain_and_return_survive_crash_at_any_commit() {
 async fn cancelled_maintenance_uncordons_after_crash_at_any_commit() {
     // Slightly more commits than a cancelled run makes.
     for at in 0..18 {
-        let site = TestSite::new(18, 3);
+        let site = TestSite::new(18, 3).without_stretching();
         let pods = (10, Bytes(1 << 20));
         site.sim.deploy("web", "db/hold", 12, Some(12), pods);
         let written = at % 2 == 0;
@@ -463,7 +462,7 @@ async fn cancelled_maintenance_uncordons_after_crash_at_any_commit() {
 
 #[tokio::test(start_paused = true)]
 async fn resize_skips_member_in_maintenance_and_syncs_it_on_return() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = site.captain();
     let (server, request) = maintenance_request(&site);
     let run = site.start(request).await;
@@ -533,7 +532,7 @@ async fn control_plane_in_maintenance_is_not_replaced_and_protects_quorum() {
     assert!(error.to_string().contains("quorum"), "{error}");
 
     site.sim.power_off(&names[0]);
-    sleep_minutes(20).await;
+    site.idle_for(Duration::from_mins(20)).await;
     assert_eq!(site.automatic_runs(), [""; 0]);
     let alerts = FleetStatus::new(site.snapshot(), site.sim.clock.now()).alerts;
     assert!(
@@ -546,7 +545,7 @@ async fn control_plane_in_maintenance_is_not_replaced_and_protects_quorum() {
     assert!(error.to_string().contains("is in maintenance"), "{error}");
 
     site.sim.power_on(&names[0]);
-    sleep_minutes(3).await;
+    site.idle_for(Duration::from_mins(3)).await;
     let server = names[0].clone();
     run_to_success(&site, &Request::Return(Return { pool, server }), "return").await;
     assert!(site.snapshot().fleet.maintenance_windows.is_empty());

@@ -58,7 +58,7 @@ async fn wait_for_upload() {
 
 #[tokio::test(start_paused = true)]
 async fn procedure_is_stored_during_run_and_removed_afterwards() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = site.captain();
     // Inject the delays before the run starts, or prepare could begin without its delay.
     let plan = site.plan(&create("fresh", 8, 16)).await.unwrap();
@@ -106,9 +106,9 @@ async fn procedure_is_stored_during_run_and_removed_afterwards() {
 
 #[tokio::test(start_paused = true)]
 async fn paused_run_has_current_procedure_that_survives_crash() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = site.captain();
-    let run = site.start(resize("batch", "+4")).await;
+    let run = site.start(resize("web", "+4")).await;
     let joining = joining_server(&site.run(run), Role::Worker);
     site.wait_for_step(run, Action::Claim, &joining, &StepState::Verified)
         .await;
@@ -136,7 +136,7 @@ async fn paused_run_has_current_procedure_that_survives_crash() {
 
 #[tokio::test(start_paused = true)]
 async fn server_pending_cleanup_keeps_cleanup_procedure() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = site.captain();
     let run = site.start(remove_worker(&site, "web")).await;
     let leaving = site.run(run).plan().summary.outgoing[0].server.clone();
@@ -190,7 +190,7 @@ fn wipe_manually(site: &TestSite, members: &[ServerName]) {
 
 #[tokio::test(start_paused = true)]
 async fn manually_finished_destroy_completes_without_api() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = site.captain();
     let members: Vec<ServerName> = site.pool("web").unwrap().members.into_keys().collect();
     let run = site.start(destroy("web")).await;
@@ -215,7 +215,7 @@ async fn manually_finished_destroy_completes_without_api() {
 
 #[tokio::test(start_paused = true)]
 async fn manually_rolled_back_create_completes_without_api() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = site.captain();
     let run = site.start(create("fresh", 8, 16)).await;
     let [control_plane, worker] =

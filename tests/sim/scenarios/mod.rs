@@ -17,6 +17,7 @@ mod drill;
 mod fencing;
 mod hardware;
 mod health;
+mod idle_time;
 mod interference;
 mod lifecycle;
 mod lost_workers;

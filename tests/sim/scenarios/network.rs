@@ -15,13 +15,13 @@ use crate::support::site::{TestSite, create, joining_server, resize, step_state}
 
 /// Returns the status once the grace periods of alerts have passed.
 async fn settled_status(site: &TestSite) -> FleetStatus {
-    tokio::time::sleep(Duration::from_mins(2)).await;
+    site.idle_for(Duration::from_mins(2)).await;
     FleetStatus::new(site.snapshot(), site.sim.clock.now())
 }
 
 #[tokio::test(start_paused = true)]
 async fn worker_that_fails_the_smoke_test_is_never_added() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = site.captain();
     let before = site.pool("web").unwrap().members;
     let id = site.start(resize("web", "+4")).await;
@@ -52,7 +52,7 @@ async fn worker_that_fails_the_smoke_test_is_never_added() {
 
 #[tokio::test(start_paused = true)]
 async fn control_plane_that_fails_the_smoke_test_rolls_back_the_pool() {
-    let site = TestSite::new(24, 7);
+    let site = TestSite::small();
     let captain = site.captain();
     let id = site.start(create("fast", 4, 4)).await;
     let server = joining_server(&site.run(id), Role::ControlPlane);
@@ -69,7 +69,7 @@ async fn control_plane_that_fails_the_smoke_test_rolls_back_the_pool() {
 
 #[tokio::test(start_paused = true)]
 async fn unrelated_not_ready_node_does_not_fail_a_resize() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = site.captain();
     let pool = site.pool("web").unwrap();
     let (worker, _) = pool.with_role(Role::Worker).next().unwrap();
@@ -87,7 +87,7 @@ async fn unrelated_not_ready_node_does_not_fail_a_resize() {
 
 #[tokio::test(start_paused = true)]
 async fn recreated_node_is_reported_as_untested() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = site.captain();
     let id = site.start(resize("web", "+4")).await;
     let server = joining_server(&site.run(id), Role::Worker);
@@ -105,7 +105,7 @@ async fn recreated_node_is_reported_as_untested() {
 
 #[tokio::test(start_paused = true)]
 async fn pool_without_cni_waits_without_alerts_and_is_tested_once_it_has_one() {
-    let site = TestSite::new(24, 7);
+    let site = TestSite::with_pools(&["lab"], 4);
     let captain = site.captain();
     let alerts = settled_status(&site).await.alerts.len();
     let Request::Create(mut request) = create("fast", 4, 4) else {

@@ -26,7 +26,7 @@ struct Watcher {
 
 impl Watcher {
     fn new() -> Self {
-        let site = TestSite::new(24, 3);
+        let site = TestSite::small();
         Self {
             worker: site
                 .pool("web")

@@ -54,7 +54,7 @@ async fn partition_is_one_alert_and_blocks_new_steps() {
     // Let steps that are already running finish.
     sleep(Duration::from_mins(1)).await;
     let before = started_steps(&site);
-    sleep(Duration::from_mins(2)).await;
+    site.idle_for(Duration::from_mins(2)).await;
     assert_eq!(
         started_steps(&site),
         before,
@@ -106,7 +106,7 @@ async fn partition_is_one_alert_and_blocks_new_steps() {
 
 #[tokio::test(start_paused = true)]
 async fn unreachable_gateway_is_reported_and_blocks_new_runs() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["batch"], 2);
     let captain = site.captain();
     let gateway = |snapshot: &Snapshot| snapshot.captain.as_ref()?.gateway;
     let known = site.wait_until("known", |snapshot| gateway(snapshot)?.last_seen);

@@ -100,14 +100,14 @@ pub(super) async fn assert_ends(site: &TestSite, run: RunId, expected: Outcome) 
 
 #[tokio::test(start_paused = true)]
 async fn next_batch_waits_for_a_workload_until_it_is_forced() {
-    let site = TestSite::new(24, 7);
+    let site = TestSite::small();
     let _captain = site.captain();
     let servers = &workers(&site)[..2];
     add_pod(&site, "shop/db", &servers[0]);
     cluster(&site, |it| it.awaiting_volume.push("shop/db"));
     let run = site.start(reboot(servers)).await;
     wait_for_hold(&site, run, "shop/Deployment/db (0 of 1").await;
-    site.wait_until("paused", |it| it.runs[&run].paused.clone())
+    site.idle_until("paused", |it| it.runs[&run].paused.clone())
         .await;
     assert_eq!(started(&site, run, Action::Cordon), servers[..1]);
 
@@ -133,13 +133,13 @@ async fn next_batch_waits_for_a_workload_until_it_is_forced() {
 
 #[tokio::test(start_paused = true)]
 async fn alert_for_a_dead_worker_suggests_no_resize_beside_a_paused_run() {
-    let site = TestSite::new(24, 7);
+    let site = TestSite::small();
     let _captain = site.captain();
     configure(&site, |update| update.gates = Some(vec![GATE.to_owned()])).await;
     close_gate(&site);
     let servers = workers(&site);
     let run = site.start(reboot(&servers[..1])).await;
-    site.wait_until("paused", |snapshot| snapshot.runs[&run].paused.clone())
+    site.idle_until("paused", |snapshot| snapshot.runs[&run].paused.clone())
         .await;
     site.sim.power_off(&servers[1]);
     let replace = format!("server replace {}", servers[1]);
@@ -167,7 +167,7 @@ async fn shrink_waits_at_the_pools_gate_between_removals() {
         .await;
     close_gate(&site);
     wait_for_hold(&site, run, "storage").await;
-    tokio::time::sleep(Duration::from_mins(10)).await;
+    site.idle_for(Duration::from_mins(10)).await;
     assert_eq!(started(&site, run, Action::Drain).len(), 1);
     cluster(&site, |it| it.closed_gates.clear());
     assert_ends(&site, run, Outcome::Succeeded).await;
@@ -175,7 +175,7 @@ async fn shrink_waits_at_the_pools_gate_between_removals() {
 
 #[tokio::test(start_paused = true)]
 async fn cancelling_at_a_closed_gate_ends_the_run_at_once() {
-    let site = TestSite::new(24, 7);
+    let site = TestSite::small();
     let _captain = site.captain();
     configure(&site, |it| it.gates = Some(vec![GATE.to_owned()])).await;
     close_gate(&site);
@@ -190,7 +190,7 @@ async fn cancelling_at_a_closed_gate_ends_the_run_at_once() {
 
 #[tokio::test(start_paused = true)]
 async fn node_with_awaited_pods_goes_last_and_is_drained_at_the_limit() {
-    let site = TestSite::new(24, 7);
+    let site = TestSite::small();
     let _captain = site.captain();
     configure(&site, |it| {
         it.wait_for = Some(vec!["app=train".to_owned()]);
@@ -214,7 +214,7 @@ async fn node_with_awaited_pods_goes_last_and_is_drained_at_the_limit() {
     assert!(cautions.contains("ml/train-"), "{cautions}");
     wait_for_hold(&site, run, "pod ml/train-").await;
     assert_eq!(started(&site, run, Action::Reboot), servers[1..]);
-    tokio::time::sleep(Duration::from_mins(9)).await;
+    site.idle_for(Duration::from_mins(9)).await;
     assert_eq!(started(&site, run, Action::Drain), servers[1..]);
     assert_ends(&site, run, Outcome::Succeeded).await;
 }
@@ -232,7 +232,7 @@ pub(super) async fn automatic_run(site: &TestSite, after: Option<RunId>) -> RunI
 
 #[tokio::test(start_paused = true)]
 async fn window_uncordons_unfinished_servers_and_the_next_one_patches_them() {
-    let site = TestSite::new(24, 7);
+    let site = TestSite::small();
     let servers = &workers(&site)[..2];
     for server in servers {
         site.sim
@@ -276,7 +276,7 @@ async fn window_uncordons_unfinished_servers_and_the_next_one_patches_them() {
 
 #[tokio::test(start_paused = true)]
 async fn failure_after_the_last_batch_stops_automatic_patching() {
-    let site = TestSite::new(24, 7);
+    let site = TestSite::small();
     let server = &workers(&site)[0];
     let publish = || {
         site.sim
@@ -314,7 +314,7 @@ async fn failure_after_the_last_batch_stops_automatic_patching() {
 
 #[tokio::test(start_paused = true)]
 async fn listed_containerd_is_installed_together_with_flannel() {
-    let site = TestSite::new(24, 7);
+    let site = TestSite::small();
     let _captain = site.captain();
     let choices = || {
         let upgrades = AvailableUpgrades::new(&site.snapshot(), &site.pool(POOL).unwrap());

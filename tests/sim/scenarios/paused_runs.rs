@@ -1,5 +1,7 @@
 //! Urgent work passes a run that is paused or waits at a gate, and that run is checked before it continues.
 
+use std::time::Duration;
+
 use jiff::SignedDuration;
 use pooldeck_model::{
     AutomationMode, Bytes, ConnectErrorKind, ErrorKind, RunId, ScriptVerb, ServerName,
@@ -81,7 +83,7 @@ async fn backup_renewal_and_auto_heal_pass_a_paused_run() {
         snapshot.fleet.pool_of(&workers[0]).is_none().then_some(())
     })
     .await;
-    sleep_minutes(5).await;
+    site.idle_for(Duration::from_mins(5)).await;
     assert!(site.run(paused).paused.is_some() && started(&site, paused, Action::Cordon).is_empty());
 
     open_gate(&site);
@@ -132,7 +134,7 @@ async fn resume_asks_again_if_pods_no_longer_fit() {
     let run = held_reboot(&site, &workers[1..]).await;
     site.submit(CommandKind::Pause(run)).await;
     site.sim.break_down(&workers[0]);
-    sleep_minutes(3).await;
+    site.idle_for(Duration::from_mins(3)).await;
     open_gate(&site);
     let CommandResult::Rejected(error) = site.submit(CommandKind::Resume(run)).await else {
         panic!("the drain would stop the only replica");
@@ -159,7 +161,7 @@ async fn resume_expects_the_current_server_to_take_pods_again() {
         1,
     );
     let run = site.start(reboot(&workers)).await;
-    site.wait_until("paused", |snapshot| snapshot.runs[&run].paused.clone())
+    site.idle_until("paused", |snapshot| snapshot.runs[&run].paused.clone())
         .await;
     sleep_minutes(1).await;
     assert_eq!(
@@ -188,7 +190,7 @@ async fn auto_heal_does_not_pass_its_own_paused_repair() {
         })
         .await;
     site.submit(CommandKind::Pause(run)).await;
-    sleep_minutes(90).await;
+    site.idle_for(Duration::from_mins(90)).await;
     assert_eq!(site.automatic_runs(), ["heal: restart"]);
     assert!(site.run(run).is_open());
 }
@@ -208,9 +210,9 @@ async fn pause_after_the_server_leaves_nothing_cordoned() {
     assert!(preview.unwrap().warnings[0].contains(workers[0].as_str()));
 
     site.submit(CommandKind::PauseAfterServer(run)).await;
-    site.wait_until("paused", |snapshot| snapshot.runs[&run].paused.clone())
+    site.idle_until("paused", |snapshot| snapshot.runs[&run].paused.clone())
         .await;
-    sleep_minutes(2).await;
+    site.idle_for(Duration::from_mins(2)).await;
     assert_eq!(cordoned(&site), [""; 0]);
     assert_eq!(started(&site, run, Action::Cordon), workers[..1]);
     site.submit(CommandKind::Resume(run)).await;
@@ -237,7 +239,7 @@ async fn outcome_after_window(pause: fn(RunId) -> CommandKind) -> Option<Outcome
     site.wait_until("a reboot", |_| started(&site, run, Action::Reboot).pop())
         .await;
     site.submit(pause(run)).await;
-    sleep_minutes(20).await;
+    site.idle_for(Duration::from_mins(20)).await;
     site.run(run).outcome
 }
 
@@ -260,7 +262,7 @@ async fn skipping_a_later_worker_keeps_the_order_of_the_others() {
         .await;
     site.submit(CommandKind::Pause(run)).await;
     site.sim.break_down(&workers[1]);
-    sleep_minutes(7).await;
+    site.idle_for(Duration::from_mins(7)).await;
     site.submit(site.with_pool_name(CommandKind::Resume(run)))
         .await;
     site.wait_until("the end", |snapshot| {
@@ -290,7 +292,7 @@ async fn spare_that_a_paused_run_has_released_is_usable() {
     })
     .await;
     site.submit(CommandKind::Pause(run)).await;
-    sleep_minutes(6).await;
+    site.idle_for(Duration::from_mins(6)).await;
     assert!(site.run(run).is_open());
     site.expect_success(site.start(resize("api", "+16")).await)
         .await;
@@ -338,7 +340,7 @@ async fn restored_login_does_not_continue_a_step_beside_urgent_work() {
     let boot_id = || site.sim.machine(locked_out, |host| host.boot.id.clone());
     let first_boot = boot_id();
     site.sim.set_connect_error(locked_out, None);
-    sleep_minutes(4).await;
+    site.idle_for(Duration::from_mins(4)).await;
     assert!(site.run(urgent).is_open());
     assert!(site.run(waiting).waiting.contains_key(locked_out));
     assert_eq!(boot_id(), first_boot);

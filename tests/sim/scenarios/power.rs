@@ -71,7 +71,7 @@ async fn await_alert(site: &TestSite, server: &ServerName) {
 
 #[tokio::test(start_paused = true)]
 async fn fencing_needs_a_fresh_reading_and_no_ssh() {
-    let site = TestSite::new(12, 3);
+    let site = TestSite::small();
     let (worker, captain) = (member(&site, Role::Worker), site.captain());
     let unconfirmed = CommandKind::Power {
         server: worker.clone(),
@@ -87,7 +87,7 @@ async fn fencing_needs_a_fresh_reading_and_no_ssh() {
         rejection(&site, confirmed(&worker, PowerAction::Off)).await,
         None
     );
-    sleep(Duration::from_mins(2)).await;
+    site.idle_for(Duration::from_mins(2)).await;
     assert_eq!(fenced(&site, &worker), Fencing::Off);
 
     let mut snapshot = site.snapshot();
@@ -124,7 +124,7 @@ async fn fencing_needs_a_fresh_reading_and_no_ssh() {
 
 #[tokio::test(start_paused = true)]
 async fn bmc_of_another_server_is_reported_and_never_used() {
-    let mut site = TestSite::new(12, 3);
+    let mut site = TestSite::small();
     let (worker, other) = (
         member(&site, Role::Worker),
         member(&site, Role::ControlPlane),
@@ -142,15 +142,15 @@ async fn bmc_of_another_server_is_reported_and_never_used() {
 
 #[tokio::test(start_paused = true)]
 async fn timeline_attributes_only_the_next_boot_to_a_power_command() {
-    let site = TestSite::new(12, 3);
+    let site = TestSite::small();
     let (worker, _captain) = (member(&site, Role::Worker), site.captain());
     sleep(Duration::from_mins(1)).await;
     site.submit(confirmed(&worker, PowerAction::Cycle)).await;
-    sleep(Duration::from_mins(15)).await;
+    site.idle_for(Duration::from_mins(15)).await;
     site.sim.power_off(&worker);
     sleep(Duration::from_mins(1)).await;
     site.sim.power_on(&worker);
-    sleep(Duration::from_mins(3)).await;
+    site.idle_for(Duration::from_mins(3)).await;
 
     let incidents = site.snapshot().incidents.clone();
     let reboots: Vec<_> = (incidents.values())
@@ -165,7 +165,7 @@ async fn timeline_attributes_only_the_next_boot_to_a_power_command() {
 
 #[tokio::test(start_paused = true)]
 async fn started_cycle_is_neither_withdrawn_nor_repeated() {
-    let site = TestSite::new(12, 3);
+    let site = TestSite::small();
     let (worker, captain) = (member(&site, Role::Worker), site.captain());
     let command = Command::new(
         "ops1".into(),
@@ -212,7 +212,7 @@ async fn preview_counts_a_control_plane_that_was_just_powered_off_as_down() {
 
 #[tokio::test(start_paused = true)]
 async fn preview_reports_quorum_loss_and_protects_the_captain() {
-    let site = TestSite::new(12, 3);
+    let site = TestSite::small();
     let name = member(&site, Role::ControlPlane);
     site.captain();
     site.wait_until("watched", |it| it.observed.pools.get("web")?.last_seen)

@@ -1,5 +1,7 @@
 //! Failing early: preflight before and during a run, and the limit on retries.
 
+use std::time::Duration;
+
 use pooldeck_model::{
     PreflightFinding, RunId, ScriptVerb, ServerName, host::preflight::SIGNING_KEY,
 };
@@ -14,10 +16,7 @@ use pooldeck_state::{
     },
 };
 
-use crate::support::{
-    automation::sleep_minutes,
-    site::{TestSite, resize},
-};
+use crate::support::site::{TestSite, resize};
 
 fn break_server(site: &TestSite, server: &ServerName) {
     let finding = PreflightFinding::error("mount-noexec", "/opt is noexec", "remount /opt");
@@ -42,7 +41,7 @@ async fn grow_with_fault(
 
 #[tokio::test(start_paused = true)]
 async fn error_after_preview_rejects_plan_and_excludes_server_until_fixed() {
-    let site = TestSite::new(24, 7);
+    let site = TestSite::small();
     let captain = site.captain();
     let request = resize("web", "+1");
     let plan = Box::new(site.plan(&request).await.unwrap());
@@ -73,7 +72,7 @@ async fn error_after_preview_rejects_plan_and_excludes_server_until_fixed() {
 
 #[tokio::test(start_paused = true)]
 async fn error_after_confirmation_fails_the_step_with_its_remedy() {
-    let site = TestSite::new(24, 7);
+    let site = TestSite::small();
     let captain = site.captain();
     let (run, server) = grow_with_fault(&site, "claim", ScriptFault::Slow(10)).await;
     break_server(&site, &server);
@@ -88,7 +87,7 @@ async fn error_after_confirmation_fails_the_step_with_its_remedy() {
 
 #[tokio::test(start_paused = true)]
 async fn identical_failure_backs_off_and_stops_after_three_attempts() {
-    let site = TestSite::new(24, 7);
+    let site = TestSite::small();
     let captain = site.captain();
     let (run, server) = grow_with_fault(&site, "prepare", ScriptFault::Fails(75)).await;
     assert_ne!(site.wait_for_outcome(run).await, Outcome::Succeeded);
@@ -127,7 +126,7 @@ async fn expiring_signing_key_raises_one_alert_and_is_checked_by_few_servers() {
         "it expires soon",
         "extend it",
     )]);
-    sleep_minutes(6).await;
+    site.idle_for(Duration::from_mins(6)).await;
     assert_eq!(alert().unwrap().hint, "extend it");
     let cautions = site.plan(&request).await.unwrap().summary.cautions;
     assert_eq!(cautions.concat().matches("it expires soon").count(), 1);
@@ -141,7 +140,7 @@ async fn expiring_signing_key_raises_one_alert_and_is_checked_by_few_servers() {
     assert!(reporting.len() < others.len(), "{}", reporting.len());
 
     set_findings(&[]);
-    sleep_minutes(6).await;
+    site.idle_for(Duration::from_mins(6)).await;
     assert_eq!(alert(), None);
 
     // A pool keeps its own key until `set-sources`.
@@ -161,7 +160,7 @@ async fn expiring_signing_key_raises_one_alert_and_is_checked_by_few_servers() {
 
 #[tokio::test(start_paused = true)]
 async fn expiring_key_on_a_member_alerts_only_for_its_pool() {
-    let site = TestSite::new(24, 7);
+    let site = TestSite::with_pools(&["web", "batch"], 2);
     let captain = site.captain();
     let request = resize("web", "+1");
     site.plan(&request).await.unwrap();

@@ -13,7 +13,12 @@ use crate::support::site::{TestSite, resize};
 
 /// Starts a captain and returns a spare and a worker once both may be probed again.
 async fn start() -> (TestSite, ServerName, ServerName) {
-    let site = TestSite::new(24, 7).at_production_rates();
+    start_on(TestSite::with_pools(&["batch"], 3)).await
+}
+
+/// Like [`start`], for any fleet with the pool `batch`.
+async fn start_on(site: TestSite) -> (TestSite, ServerName, ServerName) {
+    let site = site.at_production_rates();
     site.captain();
     tokio::time::sleep(Duration::from_mins(1)).await;
     let status = FleetStatus::new(site.snapshot(), site.sim.clock.now());
@@ -24,7 +29,7 @@ async fn start() -> (TestSite, ServerName, ServerName) {
 }
 
 fn status(site: &TestSite, server: &ServerName) -> ServerStatus {
-    site.snapshot().observed.servers.remove(server).unwrap()
+    site.store.current().observed.servers[server].clone()
 }
 
 /// Returns the seconds from `since` to the server's next probe.
@@ -84,7 +89,7 @@ async fn concurrent_logins_are_limited_by_the_captains_cores() {
 
 #[tokio::test(start_paused = true)]
 async fn idle_servers_are_sampled_often_and_probed_rarely() {
-    let (site, spare, worker) = start().await;
+    let (site, spare, worker) = start_on(TestSite::with_pools(&["batch"], 11)).await;
     for server in [&spare, &worker] {
         let probes = count_probes(&site, server, 10, |status| {
             // The store is up to a second behind the captain.
@@ -225,7 +230,7 @@ async fn shrink_probes_its_targets_before_drains_are_simulated() {
 
 #[tokio::test(start_paused = true)]
 async fn command_ends_with_its_last_probe_instead_of_the_next_tick() {
-    let mut site = TestSite::new(24, 7).at_production_rates();
+    let mut site = TestSite::small().at_production_rates();
     site.rates.tick = Duration::from_secs(10);
     site.captain();
     tokio::time::sleep(Duration::from_mins(1)).await;

@@ -171,6 +171,7 @@ async fn quarter(seed: u64) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow; .ci/run runs it"]
 async fn fleet_stays_patched_healed_and_backed_up() {
     let seeds = env::var("POOLDECK_QUARTERS").map_or(2, |count| count.parse().unwrap());
     for seed in 0..seeds {

@@ -78,7 +78,7 @@ fn outages(site: &TestSite) -> Vec<AlertTarget> {
 }
 
 async fn wait_for_pause(site: &TestSite, run: RunId) {
-    site.wait_until("paused", |snapshot| snapshot.runs[&run].paused.clone())
+    site.idle_until("paused", |snapshot| snapshot.runs[&run].paused.clone())
         .await;
 }
 
@@ -132,7 +132,7 @@ async fn api_stays_up_while_three_control_planes_reboot() {
 
 #[tokio::test(start_paused = true)]
 async fn control_plane_is_not_rebooted_while_another_is_down() {
-    let site = Scenario::HaReboot.setup().await;
+    let site = Scenario::HaReboot.setup().await.at_default_rates();
     let captain = site.captain();
     let control_planes = members(&site, "fast", Role::ControlPlane);
     site.sim.inject_fault(
@@ -157,7 +157,7 @@ async fn first_failure_pauses_until_resumed_or_cancelled() {
         ("reboot", ScriptFault::FalseSuccess),
     ] {
         for resume in [true, false] {
-            let site = Scenario::Reboot.setup().await;
+            let site = Scenario::Reboot.setup().await.at_default_rates();
             let captain = site.captain();
             let (before, workers) = (boot_ids(&site), members(&site, "web", Role::Worker));
             site.sim
@@ -166,7 +166,7 @@ async fn first_failure_pauses_until_resumed_or_cancelled() {
             wait_for_pause(&site, run).await;
             site.sim
                 .machine(&workers[0], |host| host.faults.scripts.clear());
-            tokio::time::sleep(Duration::from_mins(5)).await;
+            site.idle_for(Duration::from_mins(5)).await;
             assert_eq!(
                 rebooted_since(&site, &before),
                 members(&site, "web", Role::ControlPlane)
@@ -233,13 +233,13 @@ async fn foreign_cordon_pauses_before_the_drain_and_survives_cancel() {
 #[tokio::test(start_paused = true)]
 async fn timed_out_drain_can_be_resolved_or_cancelled() {
     for force in [true, false] {
-        let site = Scenario::Reboot.setup().await;
+        let site = Scenario::Reboot.setup().await.at_default_rates();
         let captain = site.captain();
         site.sim
             .deploy("web", "db/hold", 12, Some(12), (10, Bytes(1 << 20)));
         let run = site.start(reboot("web", 1, false)).await;
         let worker = &site
-            .wait_until("drain timed out", |snapshot| {
+            .idle_until("drain timed out", |snapshot| {
                 snapshot.runs[&run].awaiting_operator.first().cloned()
             })
             .await;
@@ -316,7 +316,7 @@ async fn control_plane_outage_is_reported_only_after_its_reboot_fails() {
 
 #[tokio::test(start_paused = true)]
 async fn restart_reaches_every_healthy_member_without_a_drain() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["lab"], 0);
     site.captain();
     let pool = site.pool("lab").unwrap();
     let request = pooldeck_planner::ops::Restart {

@@ -260,7 +260,7 @@ async fn lose_and_recover(
     backups: Backups,
     context: String,
 ) -> Option<usize> {
-    let mut site = recovery_site(backups != Backups::None);
+    let mut site = recovery_site(backups != Backups::None).without_stretching();
     if backups == Backups::MidRun {
         slow_down(&site, name, &request);
     }
@@ -411,7 +411,7 @@ async fn recover_moved_server(offline: bool) {
     slow_down(&site, "web", &request);
     let captain = site.captain();
     let run = site.start(request).await;
-    tokio::time::sleep(Duration::from_mins(6)).await;
+    site.idle_for(Duration::from_mins(6)).await;
     assert!(site.run(run).is_open());
     site.store
         .backups
@@ -459,7 +459,8 @@ async fn recover_moved_server(offline: bool) {
 
 #[tokio::test(start_paused = true)]
 async fn captain_of_lost_store_is_fenced() {
-    let mut site = recovery_site(false);
+    let mut site = TestSite::with_pools(&["batch"], 1);
+    add_foreign_step_logs(&site);
     let old = site.captain();
     tokio::time::sleep(Duration::from_secs(20)).await;
     let request = resize("batch", "+4");
@@ -482,7 +483,7 @@ async fn captain_of_lost_store_is_fenced() {
     let run = other
         .submit(CommandKind::Confirm(Box::new(plan)).typed(None))
         .await;
-    tokio::time::sleep(Duration::from_mins(20)).await;
+    site.idle_for(Duration::from_mins(20)).await;
     let CommandResult::Run(run) = run else {
         panic!("the old captain rejected the request: {run:?}")
     };
@@ -701,7 +702,7 @@ async fn recovery_with_the_key_restores_every_record_that_it_does_not_list() {
         .machine(&dead, |host| host.disk.os_updates.push("openssl"));
     site.submit(CommandKind::CheckPackages("batch".parse().unwrap()))
         .await;
-    tokio::time::sleep(Duration::from_mins(2)).await;
+    site.idle_for(Duration::from_mins(2)).await;
     captain.abort();
     let (before, snapshot) = (site.store.list("").unwrap(), site.snapshot());
     site.sim.break_down(&dead);
@@ -763,7 +764,7 @@ async fn back_up_and_lose_store(site: &mut TestSite, key_file: &Path) -> Recover
     RecoveryKey::create_if_missing(key_file).unwrap();
     site.recovery_key = Some(key_file.to_owned());
     let captain = site.captain();
-    tokio::time::sleep(Duration::from_mins(3)).await;
+    site.idle_for(Duration::from_mins(3)).await;
     captain.abort();
     site.lose_store();
     RecoveryKey::read(key_file).unwrap()
@@ -798,7 +799,7 @@ async fn lost_notification_settings_raise_an_alert() {
     let revision = site.store.revision().unwrap();
     write(&*site.store, revision, &evidence, &rebuilt, "ops1").unwrap();
     let _captain = site.captain();
-    tokio::time::sleep(Duration::from_mins(2)).await;
+    site.idle_for(Duration::from_mins(2)).await;
     assert!(site.has_alert("fleet/notifications-lost"));
 }
 

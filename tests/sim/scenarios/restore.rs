@@ -42,7 +42,8 @@ struct Fixture {
 
 impl Fixture {
     async fn new(control_planes: u8, spares: usize) -> Self {
-        let site = build_site(21, usize::from(control_planes) + spares, 3, false);
+        let site =
+            build_site(21, usize::from(control_planes) + spares, 3, false).at_default_rates();
         let (captain, dir) = (site.captain(), BackupDir::new());
         let request = create_with(POOL, control_planes, (control_planes > 1).then_some(VIP));
         site.expect_success(start_with_retry(&site, &request).await)
@@ -88,7 +89,7 @@ impl Fixture {
     async fn wait_for_pause(&self, run: RunId) -> String {
         let paused = self
             .site
-            .wait_until("paused", |it| it.runs[&run].paused.clone());
+            .idle_until("paused", |it| it.runs[&run].paused.clone());
         format!("{:?}", paused.await)
     }
 
@@ -122,7 +123,7 @@ async fn power_state_of_lost_control_planes_stays_current_without_an_api() {
     for name in &it.old[..2] {
         site.sim.power_off(name);
     }
-    tokio::time::sleep(Duration::from_mins(3)).await;
+    site.idle_for(Duration::from_mins(3)).await;
     let (snapshot, now) = (site.snapshot(), site.sim.clock.now());
     for name in &it.old[..2] {
         assert_eq!(
@@ -430,7 +431,7 @@ async fn returning_control_plane_with_a_volume_is_stopped_but_not_wiped() {
         reset.map(pooldeck_state::run::Run::id)
     });
     site.expect_success(reset.await).await;
-    tokio::time::sleep(Duration::from_mins(10)).await;
+    site.idle_for(Duration::from_mins(10)).await;
     let snapshot = site.snapshot();
     let is_cleanup =
         |it: &&pooldeck_state::run::Run| matches!(it.plan().request, Request::Clean(_));

@@ -1,5 +1,7 @@
 //! What a run verifies after its changes: each node, and the workloads that it evicted.
 
+use std::time::Duration;
+
 use pooldeck_model::{Bytes, PoolUpdate, RunId, ScriptVerb, ServerName};
 use pooldeck_planner::{
     ops::{Reboot, Request, Resize, TestPool},
@@ -66,7 +68,7 @@ async fn await_alert(site: &TestSite, id: &str, is_raised: bool) {
 }
 
 async fn await_pause(site: &TestSite, run: RunId) {
-    site.wait_until("paused", |snapshot| snapshot.runs[&run].paused.clone())
+    site.idle_until("paused", |snapshot| snapshot.runs[&run].paused.clone())
         .await;
 }
 
@@ -100,7 +102,7 @@ async fn run_that_leaves_a_workload_unavailable_is_degraded() {
             "{error}"
         );
 
-        sleep_minutes(2).await;
+        site.idle_for(Duration::from_mins(2)).await;
         assert!(site.has_alert(ALERT));
         assert_ne!(status(&site).pools[0].state, PoolState::Ok);
         let ended = site.run(run);
@@ -210,7 +212,7 @@ async fn paused_run_does_not_hide_a_dead_worker() {
     assert_eq!(status(&site).pools[0].label(), "ready, paused");
 
     site.sim.power_off(&workers[1]);
-    sleep_minutes(2).await;
+    site.idle_for(Duration::from_mins(2)).await;
     let status = status(&site);
     assert_eq!(status.pools[0].label(), "degraded, paused");
     let findings = doctor::findings(
@@ -283,7 +285,7 @@ async fn gate_that_opened_without_a_captain_is_repeated() {
         let run = site.start(reboot(&site.workers(POOL)[..1])).await;
         site.wait_until("the step starts", |_| started(&site, run, action).pop())
             .await;
-        tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+        tokio::time::sleep(Duration::from_secs(2)).await;
         captain.abort();
         sleep_minutes(minutes).await;
         let _captain = site.captain();

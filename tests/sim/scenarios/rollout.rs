@@ -69,7 +69,7 @@ fn fail(site: &TestSite, server: &ServerName, script: &'static str) {
 }
 
 async fn wait_for_pause(site: &TestSite, run: RunId) {
-    site.wait_until("paused", |it| it.runs[&run].paused.clone())
+    site.idle_until("paused", |it| it.runs[&run].paused.clone())
         .await;
 }
 
@@ -90,7 +90,7 @@ async fn api_stays_up_and_failed_canary_stops_the_upgrade() {
     };
     drop_traffic(true);
     let run = site.start(upgrade("fast", false)).await;
-    site.wait_until("paused", |snapshot| {
+    site.idle_until("paused", |snapshot| {
         assert!(site.sim.nodes("fast").is_some(), "the API went down");
         snapshot.runs[&run].paused.clone()
     })
@@ -127,7 +127,7 @@ async fn control_plane_is_not_upgraded_while_another_is_down() {
     )
     .await;
     site.sim.power_off(&control_planes[2]);
-    site.wait_until("paused", |snapshot| {
+    site.idle_until("paused", |snapshot| {
         assert!(site.sim.nodes("fast").is_some(), "the API went down");
         snapshot.runs[&run].paused.clone()
     })

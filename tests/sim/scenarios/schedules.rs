@@ -61,7 +61,7 @@ async fn await_sizes(site: &TestSite, expected: [usize; 2]) {
 }
 
 async fn sleep_until(site: &TestSite, time: Timestamp) {
-    tokio::time::sleep(Duration::try_from(time.duration_since(site.sim.clock.now())).unwrap())
+    site.idle_for(Duration::try_from(time.duration_since(site.sim.clock.now())).unwrap())
         .await;
 }
 
@@ -148,7 +148,7 @@ async fn two_workers_change_pool_once_per_boundary_across_daylight_saving_and_cr
             site.sim
                 .deploy("web", "hub/user", 40, None, (1000, Bytes::gib(2)));
         }
-        sleep_minutes(3).await;
+        site.idle_for(Duration::from_mins(3)).await;
         assert_eq!(
             (sizes(&site), pending(&site, "web"), pending(&site, "batch")),
             (after, 0, 3 - after[1]),
@@ -365,7 +365,7 @@ async fn promised_pods_run_after_the_failure_that_they_must_survive() {
             .after_failure;
         assert_eq!((site.workers(pool).len(), promised), (3, 28));
         site.sim.power_off(&site.workers(pool)[0]);
-        sleep_minutes(2).await;
+        site.idle_for(Duration::from_mins(2)).await;
         site.sim
             .deploy(pool, "hub/user", 28, None, (1000, Bytes::gib(4)));
         assert_eq!(pending(&site, pool), 0);
@@ -473,11 +473,11 @@ async fn maximum_does_not_count_a_dead_worker() {
     let site = two_pools(3, 4);
     site.sim.power_off(&site.workers("batch")[0]);
     site.captain();
-    sleep_minutes(2).await;
+    site.idle_for(Duration::from_mins(2)).await;
     let day = [("until", "2h"), ("max_cores", "32")];
     schedule(&site, "batch", "day", &day).unwrap();
     await_sizes(&site, [3, 3]).await;
-    sleep_minutes(3).await;
+    site.idle_for(Duration::from_mins(3)).await;
     assert_eq!(site.automatic_runs(), ["scale down"]);
 }
 

@@ -1,6 +1,6 @@
 //! Shutting pools down and starting them, also after an outage and while the captain crashes.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use pooldeck_captain::{CaptainOptions, captain};
 use pooldeck_model::{AutomationMode, Bytes, RunId, ScriptVerb};
@@ -76,7 +76,7 @@ async fn pool_keeps_its_members_and_pods_while_the_captain_crashes() {
             .await;
         assert!(site.sim.powered_off().iter().eq(members.keys()));
 
-        sleep_minutes(8).await;
+        site.idle_for(Duration::from_mins(8)).await;
         assert_eq!(
             (site.alerts(), site.sim.powered_off().len()),
             (Vec::new(), 5)
@@ -91,7 +91,7 @@ async fn pool_keeps_its_members_and_pods_while_the_captain_crashes() {
 
         site.expect_success(switch(&site, "start", &[]).await).await;
         crashes.abort();
-        sleep_minutes(2).await;
+        site.idle_for(Duration::from_mins(2)).await;
         assert_eq!(
             (site.pool("web").unwrap().members, pods(&site)),
             (members, placed)
@@ -109,21 +109,21 @@ async fn pool_keeps_its_members_and_pods_while_the_captain_crashes() {
 async fn fleet_starts_after_an_outage_that_includes_the_captain() {
     let site = site(&[("web", 2), ("batch", 2)], 2);
     let captain = site.captain();
-    sleep_minutes(2).await;
+    site.idle_for(Duration::from_mins(2)).await;
     let members = site.snapshot().fleet.pools;
     captain.abort();
     site.fleet
         .inventory
         .keys()
         .for_each(|name| site.sim.power_off(name));
-    sleep_minutes(60).await;
+    site.idle_for(Duration::from_mins(60)).await;
     site.captain();
     sleep_minutes(1).await;
     assert_eq!(
         switch_fleet(&site, "start", &[]).await,
         vec![Outcome::Succeeded; 3]
     );
-    sleep_minutes(6).await;
+    site.idle_for(Duration::from_mins(6)).await;
     assert_eq!(
         (site.sim.powered_off(), site.alerts(), site.automatic_runs()),
         Default::default()
@@ -168,7 +168,7 @@ async fn deadline_holds_although_a_step_hangs_and_another_run_is_open() {
     assert!(site.sim.clock.now().duration_since(started).as_secs() <= 300);
     assert_eq!(site.sim.powered_off().len(), site.fleet.inventory.len());
 
-    sleep_minutes(5).await;
+    site.idle_for(Duration::from_mins(5)).await;
     site.expect_success(switch(&site, "start", &[]).await).await;
     site.expect_success(rolling).await;
 }
@@ -180,7 +180,7 @@ async fn start_waits_for_a_server_without_a_bmc_and_reports_one_that_stays_off()
     let workers = site.workers("web");
     site.fleet.inventory.get_mut(&workers[0]).unwrap().bmc = None;
     site.captain();
-    sleep_minutes(2).await;
+    site.idle_for(Duration::from_mins(2)).await;
     let shutdown = switch(&site, "shutdown", &[]).await;
     let cautions = site.run(shutdown).plan().summary.cautions.join("\n");
     assert!(
@@ -191,7 +191,7 @@ async fn start_waits_for_a_server_without_a_bmc_and_reports_one_that_stays_off()
 
     site.sim.break_down(&workers[1]);
     let start = switch(&site, "start", &[("boot_timeout", "4m")]).await;
-    sleep_minutes(3).await;
+    site.idle_for(Duration::from_mins(3)).await;
     assert!(site.run(start).is_open());
     site.sim.power_on(&workers[0]);
     assert_eq!(
@@ -234,7 +234,7 @@ async fn failed_backup_stops_nothing_and_servers_that_boot_by_themselves_are_rep
         .inventory
         .keys()
         .for_each(|name| site.sim.power_on(name));
-    sleep_minutes(3).await;
+    site.idle_for(Duration::from_mins(3)).await;
     assert!(site.has_alert("web/not-started"), "{:?}", site.alerts());
     assert_eq!(
         switch_fleet(&site, "start", &[]).await,
@@ -290,7 +290,7 @@ async fn fleet_shutdown_waits_for_a_shutdown_that_is_already_open() {
 async fn fleet_start_does_not_trust_a_probe_from_before_the_outage() {
     let site = site(&[("web", 1)], 1);
     site.captain();
-    sleep_minutes(2).await;
+    site.idle_for(Duration::from_mins(2)).await;
     for name in site.fleet.inventory.keys() {
         site.sim.power_off(name);
     }
@@ -302,7 +302,7 @@ async fn fleet_start_does_not_trust_a_probe_from_before_the_outage() {
 async fn unreachable_bmcs_do_not_use_up_the_deadline() {
     let site = site(&[("web", 1)], 1);
     site.captain();
-    sleep_minutes(2).await;
+    site.idle_for(Duration::from_mins(2)).await;
     for name in site.fleet.inventory.keys() {
         site.sim
             .machine(name, |host| host.faults.bmc_unreachable = true);
@@ -329,7 +329,7 @@ async fn fleet_shutdown_leaves_the_captains_host_running() {
     };
     let sim = Arc::new(site.sim.clone());
     tokio::spawn(captain(site.store.clone(), sim.clone(), sim, options));
-    sleep_minutes(2).await;
+    site.idle_for(Duration::from_mins(2)).await;
     assert_eq!(
         switch_fleet(&site, "shutdown", &[]).await,
         vec![Outcome::Succeeded; 2]
@@ -353,7 +353,7 @@ async fn fleet_shutdown_warns_of_a_missing_backup_also_in_a_pool_named_api() {
     site.sim.machine(&site.control_planes("api")[0], |host| {
         host.faults.edited_manifest = true;
     });
-    sleep_minutes(2).await;
+    site.idle_for(Duration::from_mins(2)).await;
     let Ok(Intent::Command(kind)) = site.resolve("fleet shutdown", &[]) else {
         panic!("not a command")
     };
@@ -375,7 +375,7 @@ async fn fleet_start_names_an_unreachable_server_that_it_omits() {
     for name in &servers {
         site.sim.power_off(name);
     }
-    sleep_minutes(2).await;
+    site.idle_for(Duration::from_mins(2)).await;
     let mut snapshot = site.snapshot();
     let status = snapshot.observed.servers.get_mut(servers[1]).unwrap();
     let facts = status.facts.as_mut().unwrap();
@@ -410,7 +410,7 @@ async fn silence_does_not_outweigh_a_bmc_that_has_reported_the_power_on() {
     site.sim.machine(&worker, |host| {
         host.faults.connect_error = Some(pooldeck_model::ConnectErrorKind::Unreachable);
     });
-    tokio::time::sleep(std::time::Duration::from_secs(10)).await;
+    tokio::time::sleep(Duration::from_secs(10)).await;
     site.sim
         .machine(&worker, |host| host.faults.bmc_unreachable = true);
     assert!(

@@ -1,5 +1,7 @@
 //! Rolling operations skip a member that is dead or keeps failing, and an alert lasts until it has caught up.
 
+use std::time::Duration;
+
 use pooldeck_model::{AutomationMode, ScriptVerb, ServerName};
 use pooldeck_planner::{
     ops::{Request, Restart, Upgrade},
@@ -26,7 +28,7 @@ async fn catches_up_later(request: impl Fn(&TestSite) -> Request) {
     let (site, workers) = site();
     let _captain = site.captain();
     site.sim.power_off(&workers[1]);
-    sleep_minutes(7).await;
+    site.idle_for(Duration::from_mins(7)).await;
     let run = site.start(request(&site)).await;
     assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
     assert_eq!(
@@ -36,7 +38,7 @@ async fn catches_up_later(request: impl Fn(&TestSite) -> Request) {
     assert!(site.has_alert(ALERT));
 
     site.sim.power_on(&workers[1]);
-    sleep_minutes(3).await;
+    site.idle_for(Duration::from_mins(3)).await;
     if site.has_alert(ALERT) {
         site.expect_success(site.start(request(&site)).await).await;
     }
@@ -68,7 +70,7 @@ async fn operator_skips_a_worker_that_does_not_come_back() {
     site.wait_until("a reboot", |_| started(&site, run, Action::Reboot).pop())
         .await;
     site.sim.break_down(&workers[0]);
-    site.wait_until("paused", |snapshot| snapshot.runs[&run].paused.clone())
+    site.idle_until("paused", |snapshot| snapshot.runs[&run].paused.clone())
         .await;
     assert!(site.run(run).resume_hint().contains("skip"));
 

@@ -28,7 +28,7 @@ async fn start(
 }
 
 async fn wait_for_timeout(site: &TestSite, id: RunId) -> Run {
-    site.wait_until("the run pauses", |it| {
+    site.idle_until("the run pauses", |it| {
         it.runs[&id].needs_operator().then_some(())
     })
     .await;
@@ -40,7 +40,7 @@ async fn wait_for_timeout(site: &TestSite, id: RunId) -> Run {
 
 #[tokio::test(start_paused = true)]
 async fn create_waits_while_the_cni_pod_is_starting() {
-    let site = TestSite::new(24, 7);
+    let site = TestSite::small();
     site.captain();
     let fault = slow_for(&site, 12);
     let (id, _) = start(&site, create("fast", 4, 4), Role::Worker, fault).await;
@@ -50,7 +50,7 @@ async fn create_waits_while_the_cni_pod_is_starting() {
 
 #[tokio::test(start_paused = true)]
 async fn grow_pauses_at_the_ready_timeout_and_resume_waits_again() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     site.configure_fleet(|it| it.ready_timeout = "150s".parse().unwrap());
     site.captain();
     let fault = slow_for(&site, 5);
@@ -70,7 +70,7 @@ async fn rejected_cni_pod_pauses_early_and_cancel_rolls_back() {
         (resize("web", "+4"), Role::Worker),
         (create("fast", 4, 4), Role::ControlPlane),
     ] {
-        let site = TestSite::new(24, 7);
+        let site = TestSite::small();
         site.captain();
         let members = || ["web", "fast"].map(|it| site.pool(it).map(|it| it.members));
         let before = members();

@@ -29,14 +29,14 @@ async fn pool_moves_to_a_private_registry_without_storing_its_password() {
     let dir = tempfile::tempdir().unwrap();
     let password_file = dir.path().join("password");
     let repos = private_registry(&password_file);
-    let mut site = TestSite::new(24, 1);
+    let mut site = TestSite::small();
     for server in site.fleet.inventory.values_mut() {
         server.repos = repos.clone();
     }
     let _captain = site.captain();
     let pool = "web".parse().unwrap();
     let id = site.start(SetSources { pool }.into()).await;
-    site.wait_until("paused", |it| it.runs[&id].paused.clone())
+    site.idle_until("paused", |it| it.runs[&id].paused.clone())
         .await;
     let failure = format!("{:?}", site.run(id).failure);
     assert!(
@@ -68,7 +68,7 @@ async fn pool_moves_to_a_private_registry_without_storing_its_password() {
 
 #[tokio::test(start_paused = true)]
 async fn end_of_life_alert_follows_the_versions_of_the_nodes() {
-    let site = TestSite::new(24, 1);
+    let site = TestSite::small();
     let _captain = site.captain();
     site.plan(&resize("web", "+1")).await.unwrap();
     let alerts = |version: &str, day: &str| {

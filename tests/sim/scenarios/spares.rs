@@ -8,7 +8,6 @@ use pooldeck_model::{
 use pooldeck_planner::ops::Prewarm;
 use pooldeck_sim::fault::ScriptFault;
 use pooldeck_state::{run::Outcome, store::command::CommandKind};
-use tokio::time::sleep;
 
 use crate::{
     crash::scenario::Scenario,
@@ -71,7 +70,7 @@ async fn warm_spare_is_preferred_while_the_probe_finds_its_images() {
 #[tokio::test(start_paused = true)]
 async fn captain_keeps_spares_warm_and_backs_off() {
     for fails in [false, true] {
-        let site = Scenario::Grow.setup().await;
+        let site = Scenario::Grow.setup().await.at_default_rates();
         for server in spares(&site) {
             site.sim.inject_fault(
                 &server,
@@ -96,7 +95,8 @@ async fn captain_keeps_spares_warm_and_backs_off() {
             runs.map(|run| run.plan().steps[0].target.clone())
                 .collect::<Vec<_>>()
         };
-        sleep(Duration::from_mins(if fails { 9 } else { 1 })).await;
+        site.idle_for(Duration::from_mins(if fails { 9 } else { 1 }))
+            .await;
         assert_eq!(prewarmed().len(), 1);
         if !fails {
             let add = pooldeck_planner::ops::Resize {
@@ -105,7 +105,7 @@ async fn captain_keeps_spares_warm_and_backs_off() {
             };
             site.start(add.into()).await;
         }
-        sleep(Duration::from_mins(2)).await;
+        site.idle_for(Duration::from_mins(2)).await;
         assert!(matches!(&prewarmed()[..], [first, second] if first != second));
         site.assert_consistent();
         captain.abort();

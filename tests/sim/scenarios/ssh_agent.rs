@@ -62,7 +62,7 @@ async fn preview_warns_about_forwarded_agent() {
     };
     let mut ids = Vec::new();
     for forwarded in [true, false] {
-        let site = TestSite::new(18, 3);
+        let site = TestSite::small();
         drop(spawn_captain(&site, forwarded));
         let plan = preview(&site).await;
         assert_eq!(has_warning(&plan), forwarded, "{:?}", plan.summary.cautions);
@@ -73,7 +73,7 @@ async fn preview_warns_about_forwarded_agent() {
 
 #[tokio::test(start_paused = true)]
 async fn run_waits_for_missing_key_and_resumes_automatically() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = spawn_captain(&site, true);
     let run = site.start(create("fast", 4, 4)).await;
     site.wait_until("started", |snapshot| has_progress(snapshot, run))
@@ -85,7 +85,7 @@ async fn run_waits_for_missing_key_and_resumes_automatically() {
     });
     let servers = servers.await;
     // Longer than any step timeout and the unreachable timeout.
-    sleep(Duration::from_mins(45)).await;
+    site.idle_for(Duration::from_mins(45)).await;
     let it = site.run(run);
     assert!(
         it.is_open() && it.failure.is_none(),

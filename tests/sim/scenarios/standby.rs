@@ -1,26 +1,25 @@
 //! Idle spares are powered off, and woken by whatever needs them.
 
+use std::time::Duration;
+
 use jiff::SignedDuration;
 use pooldeck_model::{AutomationMode, Bytes, units::Interval};
 
-use crate::support::{
-    automation::sleep_minutes,
-    site::{TestSite, resize},
-};
+use crate::support::site::{TestSite, resize};
 
 async fn start(mut site: TestSite, reserve: u32, off: usize) -> TestSite {
     site.configure_fleet(|settings| {
         (settings.reserve_spares, settings.standby_after) =
             (reserve, Some(Interval(SignedDuration::from_mins(2))));
     });
-    site.rates.sample = std::time::Duration::from_secs(5);
+    site.rates.sample = Duration::from_secs(5);
     site.captain();
     site.wait_until("spares are in standby", |snapshot| {
         (snapshot.fleet.powered_off.len() == off).then_some(())
     })
     .await;
     site.wait_until_idle().await;
-    sleep_minutes(3).await;
+    site.idle_for(Duration::from_mins(3)).await;
     assert_eq!(
         (site.sim.powered_off().len(), site.alerts()),
         (off, Vec::new())
@@ -83,7 +82,7 @@ async fn heal_wakes_a_spare() {
 async fn fleet_shutdown_wakes_no_spare_for_the_reserve() {
     let site = start(TestSite::uniform(&[("web", 1)], 3), 1, 2).await;
     super::shutdown::switch_fleet(&site, "shutdown", &[]).await;
-    sleep_minutes(4).await;
+    site.idle_for(Duration::from_mins(4)).await;
     assert_eq!(site.sim.powered_off().len(), site.fleet.inventory.len());
 }
 
@@ -98,7 +97,7 @@ async fn resize_prefers_a_running_spare_and_skips_one_that_is_shut_down() {
     let first = preferred().await;
     let servers = ("servers", first.as_str());
     let standby = site.request("server shutdown", &[servers, ("standby", "")]);
-    sleep_minutes(2).await;
+    site.idle_for(Duration::from_mins(2)).await;
     site.expect_success(site.start(standby).await).await;
     assert_ne!(preferred().await, first);
 

@@ -1,5 +1,7 @@
 //! A captain with a replicated store reports the store's members, and yields to a better standby.
 
+use std::time::Duration;
+
 use pooldeck_model::ConnectErrorKind;
 use pooldeck_state::{
     status::{AlertKind, FleetStatus},
@@ -62,7 +64,7 @@ async fn captain_without_servers_yields_only_to_a_standby_that_reaches_them() {
         site.sim
             .set_connect_error(name, Some(ConnectErrorKind::Unreachable));
     }
-    sleep_minutes(4).await;
+    site.idle_for(Duration::from_mins(4)).await;
     assert_eq!(take_over(), None, "the check predates the outage");
     let epoch = site.snapshot().lease.unwrap().epoch;
     report_standby(&site, servers.iter().map(ToString::to_string).collect());

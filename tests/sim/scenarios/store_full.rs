@@ -62,7 +62,7 @@ fn requests(site: &TestSite) -> [Request; 4] {
 async fn run_waits_while_disk_is_full() {
     let amounts = [0, ALMOST_FULL, LOW_SPACE, ALMOST_FULL];
     for (number, free) in amounts.into_iter().enumerate() {
-        let site = TestSite::new(18, 3);
+        let site = TestSite::with_pools(&["web", "batch", "lab"], 2);
         let request = requests(&site)[number].clone();
         let captain = site.captain();
         let run = site.start(request).await;
@@ -100,7 +100,7 @@ async fn run_waits_while_disk_is_full() {
 
 #[tokio::test(start_paused = true)]
 async fn low_disk_space_blocks_new_work_with_reason() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["batch"], 2);
     let captain = site.captain();
     set_free_space(&site, Some(LOW_SPACE));
     let refused = site
@@ -136,7 +136,7 @@ async fn low_disk_space_blocks_new_work_with_reason() {
 
 #[tokio::test(start_paused = true)]
 async fn repeatedly_full_store_loses_nothing() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = site.captain();
     let run = site.start(create("fast", 4, 4)).await;
     let mut full = false;
@@ -159,7 +159,7 @@ async fn repeatedly_full_store_loses_nothing() {
 
 #[tokio::test(start_paused = true)]
 async fn captain_waits_for_locked_store() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = site.captain();
     let run = site.start(create("fast", 4, 4)).await;
     for steps in [1, 6] {

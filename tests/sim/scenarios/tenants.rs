@@ -1,6 +1,6 @@
 //! What one pool, or the holder of a scoped token, cannot do to the others. Every server has 16 cores.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use jiff::SignedDuration;
 use pooldeck_captain::{AuditSink, CaptainOptions};
@@ -29,7 +29,6 @@ use pooldeck_state::{
 };
 
 use crate::support::{
-    automation::sleep_minutes,
     backups::BackupDir,
     site::{TestSite, create, resize},
 };
@@ -546,7 +545,7 @@ async fn grants_of_a_revoked_token_are_deleted_once_the_cluster_responds() {
     let control_plane = site.control_planes("shop").remove(0);
     await_unreachable(&site, std::slice::from_ref(&control_plane)).await;
     apply(&site, CommandKind::RevokeToken(token.name));
-    sleep_minutes(2).await;
+    site.idle_for(Duration::from_mins(2)).await;
     assert!(site.has_alert("shop/revocation"));
     site.sim.set_connect_error(&control_plane, None);
     site.wait_until("only the operator's grant is left", |snapshot| {
@@ -583,11 +582,11 @@ async fn token_cannot_displace_its_entries_from_the_exported_audit_log() {
         pooldeck_state::commands::execute(&*site.store, &command).unwrap();
     };
     (0..300).for_each(issue);
-    sleep_minutes(5).await;
+    site.idle_for(Duration::from_mins(5)).await;
     assert!(site.has_alert("fleet/audit-export"));
 
     std::fs::create_dir(file.parent().unwrap()).unwrap();
-    sleep_minutes(5).await;
+    site.idle_for(Duration::from_mins(5)).await;
     let exported = std::fs::read_to_string(file).unwrap();
     assert_eq!(exported.matches("grant access").count(), 300);
     assert!(site.snapshot().audit_log.len() < 300 && !site.has_alert("fleet/audit-export"));

@@ -57,7 +57,7 @@ async fn minutes(count: u64) {
 
 #[tokio::test(start_paused = true)]
 async fn power_failure_is_one_outage_and_one_reboot() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["web", "batch"], 0);
     let _captain = site.captain();
     let worker = worker(&site, "web");
     minutes(1).await;
@@ -111,11 +111,11 @@ async fn disabling_a_dead_server_is_not_shown_as_its_recovery() {
     let server = site.fleet.inventory.keys().next().unwrap().clone();
     minutes(1).await;
     site.sim.power_off(&server);
-    minutes(3).await;
+    site.idle_for(Duration::from_mins(3)).await;
     captain.abort();
     site.fleet.inventory.get_mut(&server).unwrap().enabled = false;
     let _captain = site.restarting_captain();
-    minutes(3).await;
+    site.idle_for(Duration::from_mins(3)).await;
 
     let outage = &outages_of(&site, &server)[0];
     assert!(outage.ended_at.is_some(), "{outage:?}");
@@ -125,14 +125,14 @@ async fn disabling_a_dead_server_is_not_shown_as_its_recovery() {
 
 #[tokio::test(start_paused = true)]
 async fn restart_neither_repeats_nor_ends_an_incident() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["web", "batch", "lab"], 2);
     let captain = site.captain();
     let (down, denied) = (worker(&site, "web"), worker(&site, "batch"));
     minutes(1).await;
     site.sim.power_off(&down);
     (site.sim).set_connect_error(&denied, Some(ConnectErrorKind::HostKeyChanged));
     site.sim.set_api_fault("lab", Some(ApiFault::Unavailable));
-    minutes(10).await;
+    site.idle_for(Duration::from_mins(10)).await;
     let before = site.snapshot().incidents;
     let ongoing = |site: &TestSite| {
         let incidents = site.snapshot().incidents.into_values();
@@ -151,13 +151,13 @@ async fn restart_neither_repeats_nor_ends_an_incident() {
         .write_cache(&cache.map(|it| (it, None)).collect())
         .unwrap();
     let _captain = site.captain();
-    minutes(5).await;
+    site.idle_for(Duration::from_mins(5)).await;
     assert_eq!(site.snapshot().incidents, before);
 
     site.sim.power_on(&down);
     site.sim.set_connect_error(&denied, None);
     site.sim.set_api_fault("lab", None);
-    minutes(10).await;
+    site.idle_for(Duration::from_mins(10)).await;
     assert_eq!(
         ongoing(&site),
         [false; 3],
@@ -168,7 +168,7 @@ async fn restart_neither_repeats_nor_ends_an_incident() {
 
 #[tokio::test(start_paused = true)]
 async fn flapping_server_has_one_entry() {
-    let site = TestSite::new(12, 3);
+    let site = TestSite::small();
     let _captain = site.captain();
     let worker = worker(&site, "web");
     minutes(1).await;
@@ -182,7 +182,7 @@ async fn flapping_server_has_one_entry() {
     };
     let before = commits(&site);
     flap(10, 10).await;
-    minutes(2).await;
+    site.idle_for(Duration::from_mins(2)).await;
     assert_eq!(commits(&site) - before, 2, "only the start and the end");
     flap(3, 120).await;
     let counts = || {
@@ -192,12 +192,13 @@ async fn flapping_server_has_one_entry() {
             .collect::<Vec<_>>()
     };
     assert_eq!(counts(), [4]);
-    minutes(10).await;
+    site.idle_for(Duration::from_mins(10)).await;
     flap(1, 120).await;
     assert_eq!(counts(), [1, 4]);
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow; .ci/run runs it"]
 async fn failure_of_300_servers_takes_few_commits_and_rows() {
     let site = TestSite::new(320, 3);
     let _captain = site.captain();
@@ -226,7 +227,7 @@ async fn failure_of_300_servers_takes_few_commits_and_rows() {
 
 #[tokio::test(start_paused = true)]
 async fn planned_downtime_is_no_outage() {
-    let site = TestSite::new(18, 3).at_production_rates();
+    let site = TestSite::with_pools(&["lab"], 0).at_production_rates();
     let _captain = site.captain();
     minutes(1).await;
     let before = entries(&site, EntryType::Outage);
@@ -262,7 +263,7 @@ async fn planned_downtime_is_no_outage() {
 
 #[tokio::test(start_paused = true)]
 async fn cancel_has_a_request_and_one_result() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["batch"], 1);
     let _captain = site.captain();
     let run = site.start(resize("batch", "+4")).await;
     site.submit(site.with_pool_name(CommandKind::Cancel(run)))
@@ -280,18 +281,18 @@ async fn cancel_has_a_request_and_one_result() {
 
 #[tokio::test(start_paused = true)]
 async fn period_without_a_captain_is_listed_for_every_pool() {
-    let site = TestSite::new(12, 3).at_production_rates();
+    let site = TestSite::with_pools(&["web"], 0).at_production_rates();
     let captain = site.captain();
     minutes(1).await;
     captain.abort();
     let stopped = site.sim.clock.now();
-    minutes(20).await;
+    site.idle_for(Duration::from_mins(20)).await;
     let captain = site.captain();
-    minutes(15).await;
+    site.idle_for(Duration::from_mins(15)).await;
     // A restart is too short to be recorded.
     captain.abort();
     let _captain = site.restarting_captain();
-    minutes(2).await;
+    site.idle_for(Duration::from_mins(2)).await;
 
     let filter = TimelineFilter {
         pool: "web".parse().ok(),

@@ -64,7 +64,7 @@ fn assert_names_first_fleet(reason: &str) {
 
 /// Returns two sites and a plan from each for the same spare servers.
 async fn competing_plans() -> (TestSite, TestSite, Plan, Plan) {
-    let first = TestSite::new(18, 3);
+    let first = TestSite::with_pools(&["lab"], 4);
     let other = second_site(&first);
     first.captain();
     other.captain();
@@ -90,7 +90,7 @@ async fn assert_first_site_wins(first: &TestSite, run: RunId, other: &TestSite) 
         describe_run(&first.run(run))
     );
     let before = final_state::dump_state(first, run, false);
-    sleep(Duration::from_mins(20)).await;
+    first.idle_for(Duration::from_mins(20)).await;
     assert_eq!(final_state::dump_state(first, run, false), before);
     first.assert_consistent();
     assert_eq!(

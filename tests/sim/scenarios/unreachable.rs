@@ -19,6 +19,7 @@ use pooldeck_state::{
 use crate::support::site::{TestSite, create, describe_run, joining_server, resize};
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow; .ci/run runs it"]
 async fn unreachable_servers_do_not_starve_probes() {
     let site = TestSite::new(160, 3);
     let captain = site.captain();
@@ -42,7 +43,7 @@ async fn unreachable_servers_do_not_starve_probes() {
 
 #[tokio::test(start_paused = true)]
 async fn create_survives_ten_minute_control_plane_outage() {
-    let mut site = TestSite::new(18, 3);
+    let mut site = TestSite::small();
     site.unreachable_timeout = Duration::from_mins(15);
     let captain = site.captain();
     let run = site.start(create("fast", 4, 4)).await;
@@ -51,7 +52,7 @@ async fn create_survives_ten_minute_control_plane_outage() {
         .await;
     site.sim
         .set_connect_error(&server, Some(ConnectErrorKind::Unreachable));
-    tokio::time::sleep(Duration::from_mins(10)).await;
+    site.idle_for(Duration::from_mins(10)).await;
     site.sim.set_connect_error(&server, None);
     let outcome = site.wait_for_outcome(run).await;
     assert_eq!(
@@ -66,7 +67,7 @@ async fn create_survives_ten_minute_control_plane_outage() {
 
 #[tokio::test(start_paused = true)]
 async fn destroy_without_drain_leaves_dead_server_pending_cleanup() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["lab"], 0);
     let captain = site.captain();
     let pool = site.pool("lab").unwrap();
     let (dead, _) = pool.with_role(Role::Worker).next().unwrap();
@@ -90,9 +91,9 @@ async fn destroy_without_drain_leaves_dead_server_pending_cleanup() {
 
 #[tokio::test(start_paused = true)]
 async fn failed_undo_keeps_claim_until_cleanup() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = site.captain();
-    let run = site.start(resize("batch", "+4")).await;
+    let run = site.start(resize("web", "+4")).await;
     let server = joining_server(&site.run(run), Role::Worker);
     site.sim
         .inject_fault(&server, "join", ScriptVerb::Apply, ScriptFault::Slow(20), 1);
@@ -127,9 +128,9 @@ async fn failed_undo_keeps_claim_until_cleanup() {
 async fn undo_is_verified() {
     // One false success is fixed by a retry; a persistent one leaves the run stuck.
     for (times, expected) in [(1, "cancelled"), (100_000, "stuck")] {
-        let site = TestSite::new(18, 3);
+        let site = TestSite::small();
         let captain = site.captain();
-        let run = site.start(resize("batch", "+4")).await;
+        let run = site.start(resize("web", "+4")).await;
         let server = joining_server(&site.run(run), Role::Worker);
         site.sim.inject_fault(
             &server,
@@ -155,7 +156,7 @@ async fn undo_is_verified() {
 
 #[tokio::test(start_paused = true)]
 async fn duplicate_host_is_neither_spare_nor_cleanable() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let captain = site.captain();
     site.plan(&create("fast", 4, 4)).await.unwrap();
     let mut snapshot = site.snapshot();
@@ -179,9 +180,9 @@ async fn duplicate_host_is_neither_spare_nor_cleanable() {
 
 #[tokio::test(start_paused = true)]
 async fn resize_succeeds_without_server_whose_undo_failed() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["web"], 3);
     let captain = site.captain();
-    let run = site.start(resize("batch", "+36")).await;
+    let run = site.start(resize("web", "+36")).await;
     let server = joining_server(&site.run(run), Role::Worker);
     assert!(site.run(run).plan().summary.incoming.len() > 1);
     site.sim
@@ -203,10 +204,10 @@ async fn resize_succeeds_without_server_whose_undo_failed() {
 
 #[tokio::test(start_paused = true)]
 async fn undo_does_not_wait_again_for_unreachable_server() {
-    let mut site = TestSite::new(18, 3);
+    let mut site = TestSite::with_pools(&["web"], 3);
     site.unreachable_timeout = Duration::from_mins(5);
     let captain = site.captain();
-    let run = site.start(resize("batch", "+36")).await;
+    let run = site.start(resize("web", "+36")).await;
     let server = joining_server(&site.run(run), Role::Worker);
     site.wait_for_step(run, Action::Prepare, &server, &StepState::Running)
         .await;
@@ -230,7 +231,7 @@ async fn undo_does_not_wait_again_for_unreachable_server() {
 
 #[tokio::test(start_paused = true)]
 async fn destroy_does_not_wait_for_reinstalled_control_plane() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::with_pools(&["lab"], 0);
     let captain = site.captain();
     let pool = site.pool("lab").unwrap();
     let (control_plane, _) = pool.with_role(Role::ControlPlane).next().unwrap();
@@ -238,7 +239,7 @@ async fn destroy_does_not_wait_for_reinstalled_control_plane() {
     site.sim.machine(control_plane, |machine| {
         machine.hardware.machine = MachineId("0".repeat(32));
     });
-    tokio::time::sleep(Duration::from_mins(2)).await;
+    site.idle_for(Duration::from_mins(2)).await;
     let request = Request::Destroy(Destroy {
         pool: "lab".parse().unwrap(),
         without_drain: true,
@@ -271,7 +272,7 @@ async fn destroy_does_not_wait_for_reinstalled_control_plane() {
 
 #[tokio::test(start_paused = true)]
 async fn run_ends_when_server_and_captain_fail_together() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::small();
     let first = site.captain();
     let run = site.start(create("fast", 4, 4)).await;
     let control_plane = joining_server(&site.run(run), Role::ControlPlane);

@@ -43,7 +43,7 @@ fn coverage(site: &TestSite, scope: &UsageScope) -> String {
 
 #[tokio::test(start_paused = true)]
 async fn history_survives_restart_and_shows_outages_as_gaps() {
-    let site = TestSite::new(12, 3);
+    let site = TestSite::small();
     let worker = worker(&site);
     let server = UsageScope::Server(worker.clone());
     let captain = site.captain();
@@ -71,7 +71,7 @@ async fn history_survives_restart_and_shows_outages_as_gaps() {
 
 #[tokio::test(start_paused = true)]
 async fn history_is_deleted_with_its_pool_or_server() {
-    let mut site = TestSite::new(18, 3);
+    let mut site = TestSite::with_pools(&["lab"], 2);
     let is_empty = |site: &TestSite, scope| {
         usage_history(&*site.store, scope).unwrap() == UsageHistory::default()
     };
@@ -85,7 +85,7 @@ async fn history_is_deleted_with_its_pool_or_server() {
     assert!(!is_empty(&site, &pool) && !is_empty(&site, &server));
     captain.abort();
     site.fleet.inventory.remove(&spare);
-    sleep(Duration::from_mins(5)).await;
+    site.idle_for(Duration::from_mins(5)).await;
     // `TestSite::plan` expects observations of listed servers only.
     let observation = pooldeck_state::store::record::cache_key::server(&spare);
     pooldeck_state::store::Store::write_cache(&*site.store, &[(observation, None)].into()).unwrap();
@@ -129,7 +129,7 @@ async fn cpu_usage_is_known_before_the_second_regular_probe() {
 
 #[tokio::test(start_paused = true)]
 async fn pending_pods_degrade_a_pool_after_a_minute() {
-    let site = TestSite::new(12, 3).at_production_rates();
+    let site = TestSite::small().at_production_rates();
     let captain = site.captain();
     let after = async |seconds| {
         sleep(Duration::from_secs(seconds)).await;

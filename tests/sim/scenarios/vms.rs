@@ -499,7 +499,7 @@ async fn partition_does_not_use_up_the_time_limit_of_a_starting_vm() {
         }
     };
     cut_off(true);
-    sleep_minutes(12).await;
+    site.idle_for(Duration::from_mins(12)).await;
     assert!(site.snapshot().captain.unwrap().partition.is_some());
     cut_off(false);
     let vm = site

@@ -41,7 +41,7 @@ fn result(site: &TestSite, run: RunId, workload: &str) -> String {
 
 #[tokio::test(start_paused = true)]
 async fn actual_result_is_recorded_across_a_restart() {
-    let site = TestSite::new(24, 1);
+    let site = TestSite::small();
     let first = site.captain();
     let run = remove_database_host(&site).await;
     let ended = site.run(run).last_event_at;
@@ -61,11 +61,11 @@ async fn actual_result_is_recorded_across_a_restart() {
 
 #[tokio::test(start_paused = true)]
 async fn actual_result_is_unknown_without_a_timely_observation() {
-    let site = TestSite::new(24, 1);
+    let site = TestSite::small();
     let first = site.captain();
     let run = remove_database_host(&site).await;
     first.abort();
-    tokio::time::sleep(Duration::from_mins(6)).await;
+    site.idle_for(Duration::from_mins(6)).await;
     let (_second, restarted) = (site.captain(), site.sim.clock.now());
     site.wait_until("cluster observed", |it| {
         it.observed.pools["web"]

@@ -67,6 +67,7 @@ async fn operate(site: &TestSite, round: u32) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow; .ci/run runs it"]
 async fn store_is_bounded_and_expiries_are_announced() {
     let is_daily = env::var("POOLDECK_YEAR").is_ok_and(|it| it == "daily");
     let stride = if is_daily { 1 } else { 13 };

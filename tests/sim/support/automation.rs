@@ -7,7 +7,7 @@ use pooldeck_model::{
 };
 use pooldeck_planner::ops::Request;
 use pooldeck_sim::{
-    Clock, fleet,
+    fleet,
     populate::{self, PoolTemplate},
 };
 use pooldeck_state::{
@@ -22,7 +22,7 @@ use pooldeck_state::{
     },
 };
 
-use super::site::TestSite;
+use super::site::{TestSite, partial_fleet};
 
 /// Classifies a run that auto-heal or autoscale started.
 pub fn kind(run: &Run) -> Option<&'static str> {
@@ -54,19 +54,9 @@ impl TestSite {
     /// Creates pools without workloads, given as names and worker counts. Every worker and spare
     /// has 16 cores and 64 GiB.
     pub fn uniform(pools: &[(&'static str, usize)], spares: usize) -> Self {
-        let clock = Clock::starting("2026-01-05T09:00:00Z".parse().unwrap(), 1);
-        let mut fleet = fleet::generate(24, 3, clock).unwrap();
-        fleet.small.truncate(pools.len());
-        fleet
-            .large
-            .truncate(pools.iter().map(|it| it.1).sum::<usize>() + spares);
-        fleet
-            .inventory
-            .retain(|name, _| fleet.small.contains(name) || fleet.large.contains(name));
+        let workers: usize = pools.iter().map(|(_, workers)| workers).sum();
+        let fleet = partial_fleet(24, pools.len(), workers + spares);
         fleet.sim.with(|world| {
-            world
-                .machines
-                .retain(|name, _| fleet.inventory.contains_key(name));
             for host in world.machines.values_mut() {
                 host.hardware.capacity = Capacity::new(16, Bytes::gib(64));
             }

@@ -3,6 +3,7 @@
 pub mod automation;
 pub mod backups;
 pub mod control_planes;
+pub mod rates;
 pub mod requests;
 pub mod site;
 pub mod store;

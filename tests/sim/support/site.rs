@@ -9,9 +9,7 @@ use std::{
     time::Duration,
 };
 
-use pooldeck_captain::{
-    CaptainOptions, ExitReason, InventoryProvider, PollIntervals, Retention, captain,
-};
+use pooldeck_captain::{CaptainOptions, ExitReason, InventoryProvider, Retention, captain};
 use pooldeck_external::ssh::Transport;
 use pooldeck_model::{
     BootId, Diagnostic, ErrorKind, FleetId, Pool, PoolName, Role, RunId, ServerName,
@@ -20,7 +18,10 @@ use pooldeck_planner::{
     ops::{Plan, Request, plan},
     plan::{Action, Confirmation, PlanError, Site as Place},
 };
-use pooldeck_sim::{Clock, Simulator, fleet, populate};
+use pooldeck_sim::{
+    Clock, Simulator, fleet,
+    populate::{self, PoolTemplate},
+};
 use pooldeck_state::{
     run::{Outcome, Run, StepState},
     store::{
@@ -35,42 +36,33 @@ use pooldeck_state::{
 use tokio::task::JoinHandle;
 
 pub use super::requests::{create, destroy, reboot, resize};
-use super::{store::CheckedStore, transport::CheckedTransport};
+use super::{rates::Rates, store::CheckedStore, transport::CheckedTransport};
 use crate::invariants::Invariant;
 
-/// How often a simulated captain polls. Most of a simulation's CPU time is spent on polls that find nothing.
-#[derive(Clone, Copy)]
-pub struct Rates {
-    /// The interval between two checks for commands and ready steps.
-    pub tick: Duration,
-    /// The interval between two samples of a server.
-    pub sample: Duration,
-    /// The interval between two runs of the background jobs, and between two updates of a Kubernetes watch.
-    pub background: Duration,
-}
-
-impl Rates {
-    /// The rates of a real captain with a small fleet.
-    pub const PRODUCTION: Self = Self {
-        tick: Duration::from_millis(100),
-        sample: Duration::from_secs(2),
-        background: Duration::from_secs(1),
-    };
-    const SLOW: Self = Self {
-        tick: Duration::from_millis(500),
-        sample: Duration::from_secs(10),
-        background: Duration::from_secs(4),
-    };
-
-    /// Returns the production rates with `POOLDECK_RATES=production`, and otherwise about a fifth of them.
-    fn from_env() -> Self {
-        if std::env::var("POOLDECK_RATES").is_ok_and(|value| value == "production") {
-            Self::PRODUCTION
-        } else {
-            Self::SLOW
-        }
-    }
-}
+/// The pools that [`TestSite::with_pools`] can create.
+const POOLS: [PoolTemplate; 3] = [
+    PoolTemplate {
+        name: "web",
+        env: Some("PROD"),
+        protected: true,
+        workers: 3,
+        addons: &[],
+    },
+    PoolTemplate {
+        name: "batch",
+        env: None,
+        protected: true,
+        workers: 2,
+        addons: &[],
+    },
+    PoolTemplate {
+        name: "lab",
+        env: None,
+        protected: false,
+        workers: 1,
+        addons: &[],
+    },
+];
 
 /// A simulated fleet and a store that checks the invariants on every commit.
 pub struct TestSite {
@@ -80,6 +72,8 @@ pub struct TestSite {
     /// simulations short.
     pub unreachable_timeout: Duration,
     pub rates: Rates,
+    /// Set while the test waits through idle time.
+    pub(super) is_stretched: Arc<AtomicBool>,
     /// Retention limits for finished runs.
     pub retention: Retention,
     pub recovery_key: Option<std::path::PathBuf>,
@@ -92,6 +86,29 @@ pub struct TestSite {
 }
 
 impl TestSite {
+    /// Creates the default fleet of six servers: the pool `web` with three workers, and two spares.
+    pub fn small() -> Self {
+        Self::with_pools(&["web"], 2)
+    }
+
+    /// Creates the named [`POOLS`] with their workloads, and `spares` usable spares. The first spare has
+    /// 4 cores, and the others at least 16.
+    pub fn with_pools(names: &[&str], spares: usize) -> Self {
+        let template = |name: &&str| *POOLS.iter().find(|pool| pool.name == *name).unwrap();
+        let templates: Vec<_> = names.iter().map(template).collect();
+        let workers: usize = templates.iter().map(|pool| pool.workers).sum();
+
+        let small_spares = spares.min(1);
+        let fleet = partial_fleet(
+            18,
+            names.len() + small_spares,
+            workers + spares - small_spares,
+        );
+        Self::populated(fleet, |fleet, store| {
+            populate::populate_with(fleet, store, &templates, &fleet::Anomalies::default()).unwrap()
+        })
+    }
+
     /// Creates a fleet with three pools, some unusable servers and some spares.
     pub fn new(servers: usize, seed: u64) -> Self {
         let clock = Clock::starting("2026-01-05T09:00:00Z".parse().unwrap(), 1);
@@ -131,18 +148,13 @@ impl TestSite {
             store: Arc::new(store),
             unreachable_timeout: Duration::from_mins(3),
             rates: Rates::from_env(),
+            is_stretched: Arc::default(),
             retention: Retention::default(),
             fleet,
             gateway_off: Arc::default(),
             prepared: None,
             recovery_key: None,
         }
-    }
-
-    /// Makes the captain poll at the production rates, for a test that depends on how soon it notices a change.
-    pub const fn at_production_rates(mut self) -> Self {
-        self.rates = Rates::PRODUCTION;
-        self
     }
 
     /// Replaces the store with an empty one that has a different fleet ID.
@@ -161,6 +173,7 @@ impl TestSite {
             store,
             unreachable_timeout: other.unreachable_timeout,
             rates: other.rates,
+            is_stretched: Arc::clone(&other.is_stretched),
             retention: other.retention,
             fleet: other.fleet.clone(),
             gateway_off: Arc::default(),
@@ -211,11 +224,6 @@ impl TestSite {
         self.sim
             .with(|world| world.watch_interval = self.rates.background);
         let (clock, off) = (self.sim.clock, Arc::clone(&self.gateway_off));
-        let intervals = PollIntervals {
-            tick: self.rates.tick,
-            housekeeping: self.rates.background,
-            sample: self.rates.sample,
-        };
         CaptainOptions {
             source: InventoryProvider::Fixed(self.fleet.inventory.clone()),
             holder: "ops1 on jump1".to_owned(),
@@ -226,7 +234,7 @@ impl TestSite {
             until_idle: false,
             handle_signals: false,
             forwarded_agent: false,
-            intervals: Arc::new(move || intervals),
+            intervals: self.poll_intervals(),
             idle_after: Duration::from_mins(1),
             unreachable_timeout: self.unreachable_timeout,
             retention: self.retention,
@@ -249,15 +257,18 @@ impl TestSite {
     }
 
     pub fn pool(&self, name: &str) -> Option<Pool> {
-        self.snapshot().fleet.pools.remove(name)
+        self.store
+            .with(|snapshot| snapshot.fleet.pools.get(name).cloned())
     }
 
     pub fn run(&self, id: RunId) -> Run {
-        self.snapshot().runs.remove(&id).unwrap()
+        self.store.with(|snapshot| snapshot.runs[&id].clone())
     }
 
     /// Polls until `condition` returns a value. Panics on an invariant violation or after 30
     /// simulated minutes.
+    ///
+    /// The condition runs even if the store is unchanged, because it may read the simulator or the clock.
     pub async fn wait_until<R>(
         &self,
         description: &str,
@@ -265,12 +276,12 @@ impl TestSite {
     ) -> R {
         for _ in 0..900 {
             assert_eq!(*self.store.violations.lock().unwrap(), Vec::<String>::new());
-            if let Some(found) = condition(&self.snapshot()) {
+            if let Some(found) = condition(&self.store.current()) {
                 return found;
             }
             tokio::time::sleep(Duration::from_secs(2)).await;
         }
-        let snapshot = self.snapshot();
+        let snapshot = self.store.current();
         let runs: Vec<String> = snapshot.runs.values().map(describe_run).collect();
         panic!(
             "timed out waiting for \"{description}\": {} {:?}",
@@ -305,7 +316,7 @@ impl TestSite {
                 })
             };
             let all = snapshot.observed.servers.len() == snapshot.fleet.servers.len();
-            (pools.clone().all(|pool| is_observed(&pool)) && all).then(|| snapshot.clone())
+            (pools.clone().all(|pool| is_observed(&pool)) && all).then(|| self.store.current())
         });
         let it = ready.await;
         let now = self.sim.clock.now();
@@ -353,7 +364,7 @@ impl TestSite {
 
     /// Queues a command and waits for its result.
     pub async fn submit(&self, submission: impl Into<Submission>) -> CommandResult {
-        let name = key::command(&format!("test-{}", self.snapshot().commands.len()));
+        let name = key::command(&format!("test-{}", self.store.current().commands.len()));
         let command = Command::new("ops1@jump1".into(), self.sim.clock.now(), submission);
         let mut commit = Commit::default();
         commit
@@ -367,7 +378,7 @@ impl TestSite {
     }
 
     pub async fn wait_for_outcome(&self, run: RunId) -> Outcome {
-        self.wait_until("ended", |snapshot| snapshot.runs.get(&run)?.outcome.clone())
+        self.idle_until("ended", |snapshot| snapshot.runs.get(&run)?.outcome.clone())
             .await
     }
 
@@ -394,7 +405,7 @@ impl TestSite {
 
     /// Waits until `server` needs operator action and returns the reason.
     pub async fn wait_until_awaiting_operator(&self, run: RunId, server: &ServerName) -> String {
-        self.wait_until("server awaiting operator", |snapshot| {
+        self.idle_until("server awaiting operator", |snapshot| {
             let run = &snapshot.runs[&run];
             let awaiting = run.awaiting_operator.contains(server);
             awaiting.then(|| run.waiting[server].to_string())
@@ -406,7 +417,7 @@ impl TestSite {
     /// servers are clean.
     pub fn assert_consistent(&self) {
         assert_eq!(*self.store.violations.lock().unwrap(), Vec::<String>::new());
-        let snapshot = self.snapshot();
+        let snapshot = self.store.current();
         let open = snapshot.runs.values().any(Run::is_open);
         assert!(!open, "a run is open");
         let claims = self.sim.claims();
@@ -448,6 +459,21 @@ impl TestSite {
             }
         }
     }
+}
+
+/// Generates `servers` servers, and keeps `small` control-plane candidates and `large` worker candidates.
+pub(super) fn partial_fleet(servers: usize, small: usize, large: usize) -> fleet::SimFleet {
+    let clock = Clock::starting("2026-01-05T09:00:00Z".parse().unwrap(), 1);
+    let mut fleet = fleet::generate(servers, 3, clock).unwrap();
+    fleet.small.truncate(small);
+    fleet.large.truncate(large);
+
+    let is_kept = |name: &ServerName| fleet.small.contains(name) || fleet.large.contains(name);
+    fleet.inventory.retain(|name, _| is_kept(name));
+    fleet
+        .sim
+        .with(|world| world.machines.retain(|name, _| is_kept(name)));
+    fleet
 }
 
 fn empty_store(fleet: &str, clock: Clock) -> MemoryStore {

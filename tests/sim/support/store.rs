@@ -3,12 +3,12 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
-        Mutex, OnceLock,
+        Arc, Mutex, OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
-use pooldeck_model::{Epoch, FleetId, Observed, RunId, ServerName};
+use pooldeck_model::{Epoch, FleetId, RunId, ServerName};
 use pooldeck_sim::{Simulator, prng::CANARY};
 use pooldeck_state::store::{
     Commit, FREE_TO_COMMIT, Lease, RestoredState, Revision, Store, StoreError, Versioned,
@@ -20,6 +20,14 @@ use pooldeck_state::store::{
 };
 
 use crate::invariants::{CheckContext, Invariant, InvariantChecker};
+
+/// The prefixes of the cache entries that a snapshot contains.
+const OBSERVATIONS: [&str; 4] = [
+    cache_key::SERVERS,
+    cache_key::POOLS,
+    cache_key::BMCS,
+    cache_key::CAPTAIN,
+];
 
 /// An in-memory store that checks the invariants after each commit and can crash the committing
 /// captain.
@@ -59,9 +67,9 @@ pub struct CheckedStore {
     pub violations: Mutex<Vec<String>>,
     pub invariants: InvariantChecker,
     /// Snapshot of the journal, updated on each commit.
-    cached: Mutex<Option<Snapshot>>,
-    /// The cache entries that the last snapshot read, and the observations decoded from them.
-    decoded: Mutex<(BTreeMap<String, String>, Observed)>,
+    cached: Mutex<Option<Arc<Snapshot>>>,
+    /// The observations that `cached` lacks. Most are overwritten unread, so they are decoded on demand.
+    undecoded: Mutex<BTreeMap<String, Option<String>>>,
 }
 
 impl CheckedStore {
@@ -86,7 +94,7 @@ impl CheckedStore {
             violations: Mutex::new(Vec::new()),
             invariants: InvariantChecker::default(),
             cached: Mutex::new(None),
-            decoded: Mutex::default(),
+            undecoded: Mutex::default(),
         }
     }
 
@@ -96,40 +104,39 @@ impl CheckedStore {
             .require(invariant, &self.violations, holds, describe);
     }
 
-    /// Calls `read` with the cached snapshot, which has no current observations.
+    /// Calls `read` with the cached snapshot, whose lease and observations may be outdated.
     pub fn with<R>(&self, read: impl FnOnce(&Snapshot) -> R) -> R {
-        let mut cached = self.cached.lock().unwrap();
-        read(cached.get_or_insert_with(|| Snapshot::read(&self.inner).unwrap()))
+        self.with_cached(|snapshot| read(snapshot))
     }
 
-    /// Returns a snapshot including the lease and current observations.
-    pub fn snapshot(&self) -> Snapshot {
-        let mut snapshot = self.with(Clone::clone);
-        snapshot.lease = self.inner.lease().unwrap();
-        let prefixes = [
-            cache_key::SERVERS,
-            cache_key::POOLS,
-            cache_key::BMCS,
-            cache_key::CAPTAIN,
-        ];
-        let entries: BTreeMap<_, _> = prefixes
-            .into_iter()
-            .flat_map(|prefix| self.inner.read_cache(prefix).unwrap())
-            .collect();
-        let mut decoded = self.decoded.lock().unwrap();
-        let (previous, observed) = std::mem::take(&mut *decoded);
-        snapshot.observed = observed;
-        for name in previous.keys().filter(|name| !entries.contains_key(*name)) {
-            snapshot.apply_cache_entry(name, None).unwrap();
-        }
-        for (name, text) in &entries {
-            // The heartbeat is not an observation, so it is not kept between calls.
-            if name == cache_key::CAPTAIN || previous.get(name) != Some(text) {
-                snapshot.apply_cache_entry(name, Some(text)).unwrap();
+    /// Returns the cached snapshot with the current lease and observations.
+    ///
+    /// It is copied only if the caller still holds it at the next change.
+    pub fn current(&self) -> Arc<Snapshot> {
+        let lease = self.inner.lease().unwrap();
+        let undecoded = std::mem::take(&mut *self.undecoded.lock().unwrap());
+
+        self.with_cached(|snapshot| {
+            if snapshot.lease != lease {
+                Arc::make_mut(snapshot).lease = lease;
             }
-        }
-        *decoded = (entries, snapshot.observed.clone());
-        snapshot
+            for (key, text) in &undecoded {
+                Arc::make_mut(snapshot)
+                    .apply_cache_entry(key, text.as_deref())
+                    .unwrap();
+            }
+            Arc::clone(snapshot)
+        })
+    }
+
+    /// Returns a copy of [`Self::current`].
+    pub fn snapshot(&self) -> Snapshot {
+        Snapshot::clone(&self.current())
+    }
+
+    fn with_cached<R>(&self, access: impl FnOnce(&mut Arc<Snapshot>) -> R) -> R {
+        let mut cached = self.cached.lock().unwrap();
+        access(cached.get_or_insert_with(|| Arc::new(Snapshot::read(&self.inner).unwrap())))
     }
 
     /// Fails if the store is busy or fewer than `min_free` bytes are free.
@@ -156,7 +163,7 @@ impl CheckedStore {
         self.inner.commit(commit)?;
         self.log.lock().unwrap().push(commit.writes.clone());
         let mut cached = self.cached.lock().unwrap();
-        let snapshot = cached.as_mut().unwrap();
+        let snapshot = Arc::make_mut(cached.as_mut().unwrap());
         self.invariants
             .check_commit(&self.view(snapshot), &commit.writes);
         let runs: BTreeSet<RunId> = snapshot.runs.keys().copied().collect();
@@ -278,6 +285,12 @@ impl Store for CheckedStore {
             self.require(Invariant::NoSecret, !leaks, || {
                 format!("`{key}` contains a secret")
             });
+            if OBSERVATIONS.iter().any(|prefix| key.starts_with(prefix)) {
+                self.undecoded
+                    .lock()
+                    .unwrap()
+                    .insert(key.clone(), value.clone());
+            }
         }
         self.inner.write_cache(values)
     }
@@ -306,6 +319,7 @@ impl Store for CheckedStore {
         self.inner.restore(read, contents)?;
         // The contents were replaced, so the cache is invalid.
         *self.cached.lock().unwrap() = None;
+        self.undecoded.lock().unwrap().clear();
         self.check_invariants();
         Ok(())
     }
