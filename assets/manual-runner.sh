@@ -1,7 +1,8 @@
 # shellcheck shell=sh disable=SC2154
 # Runs one step of a manual procedure the way the captain does: check, apply or undo, check again.
-# src/state/src/run/manual.rs appends the step_ID, token_ID and source_NAME functions and the call to manual_main. step_ID and
-# token_ID export the script's variables and set step_sources, step_hosts, step_machines and step_reversible.
+# src/state/src/run/manual.rs appends the step_ID, token_ID and source_NAME functions and the call to manual_main.
+# step_ID and token_ID export the script's variables and set step_sources, step_hosts, step_machines and
+# step_reversible.
 
 manual_exit() {
     printf '%s\n' "$2" >&2

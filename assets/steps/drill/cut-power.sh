@@ -1,7 +1,8 @@
 # shellcheck shell=sh
 # Waits until a node is Ready after a power cut. Runs on another control plane. Irreversible.
 #
-# The captain turns the power off and on before `apply` (src/captain/src/runs/power_cut.rs), so this script changes nothing.
+# The captain turns the power off and on before `apply` (src/captain/src/runs/power_cut.rs), so this script changes
+# nothing.
 # POOLDECK_BOOT_ID: the node's boot ID before the cut.
 # POOLDECK_ETCD: the addresses of all control planes. Set only if the node is one of them.
 #

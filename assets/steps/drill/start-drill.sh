@@ -88,7 +88,8 @@ DocumentRoot /usr/local/apache2/htdocs
 EOT
 }
 
-# Both kinds of pod meet the `restricted` Pod Security Standard. Keep the requests in sync with src/planner/src/ops/drill.rs.
+# Both kinds of pod meet the `restricted` Pod Security Standard. Keep the requests in sync with
+# src/planner/src/ops/drill.rs.
 pod_defaults='automountServiceAccountToken: false, volumes: [{name: config, configMap: {name: config}}],
   securityContext: {runAsNonRoot: true, runAsUser: 65534, runAsGroup: 65534, seccompProfile: {type: RuntimeDefault}}'
 container_defaults="image: \"${POOLDECK_DRILL_IMAGE:-}\", imagePullPolicy: IfNotPresent, \

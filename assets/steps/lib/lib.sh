@@ -2,8 +2,8 @@
 # Shared by all step scripts: the entry point `main`, result records, claim and epoch checks, the host lock, atomic
 # file updates and polling. Secrets never go to output, argv or disk. See docs/protocol.md.
 #
-# A host receives the environment, this file, the step's includes (src/planner/src/steps/include.rs), its script and `main VERB`,
-# and runs them as root.
+# A host receives the environment, this file, the step's includes (src/planner/src/steps/include.rs), its script and
+# `main VERB`, and runs them as root.
 #
 # Facts: flock is from util-linux. Daemons are started by systemd, so they cannot inherit the lock (descriptor 9).
 # Without a flag, the Rust coreutils' sync ignores its operands and flushes every file system, so always pass -d or -f.

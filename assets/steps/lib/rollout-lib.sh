@@ -128,7 +128,8 @@ write_coredns_patch() {
 }
 
 # hold_has_time SECONDS: whether a step that holds back a batch may still wait after that long. The captain sets
-# POOLDECK_REMAINING to the time until the step's timeout, which has a margin (src/planner/src/plan/procedures/gates.rs).
+# POOLDECK_REMAINING to the time until the step's timeout, which has a margin
+# (src/planner/src/plan/procedures/gates.rs).
 hold_has_time() { [ "$1" -lt $((${POOLDECK_REMAINING:-$POOLDECK_LIMIT} - 30)) ]; }
 # hold_until FUNCTION: polls until the function prints nothing. Its lines name what the step waits for. Returns 1 when
 # the time is up, with the message in `waiting`. The captain records a message only when an attempt ends, so this ends

@@ -2,7 +2,8 @@
 # Gives a server access to the pool's sources: repository URLs, proxy, CA certificates and image pulls.
 # include: containerd-lib packages-lib signing-key-lib
 
-# Resolves the pool's sources for this server. See src/planner/src/plan/config/repos.rs and src/external/src/ssh/secrets.rs.
+# Resolves the pool's sources for this server. See src/planner/src/plan/config/repos.rs and
+# src/external/src/ssh/secrets.rs.
 load_sources() {
     read_credentials
     export_proxy

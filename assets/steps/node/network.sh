@@ -1,5 +1,6 @@
 # shellcheck shell=sh
-# Installs Flannel from the objects in POOLDECK_MANIFEST (src/planner/src/plan/config/flannel.rs). Runs on a control plane.
+# Installs Flannel from the objects in POOLDECK_MANIFEST (src/planner/src/plan/config/flannel.rs). Runs on a control
+# plane.
 # `pool set-sources` applies them again only if POOLDECK_FLANNEL_IMAGES or POOLDECK_FLANNEL_ROUTING changes. The latter
 # names the backend's settings that differ from the defaults.
 # POOLDECK_FLANNEL_STRATEGY is the DaemonSet's update strategy, which is OnDelete during `pool upgrade --flannel`.

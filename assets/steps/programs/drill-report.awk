@@ -1,5 +1,5 @@
-# Prints a DrillReport (src/model/src/pool/drill.rs) as one line of JSON. The service has recovered if the load was still running
-# and its last five seconds had no errors.
+# Prints a DrillReport (src/model/src/pool/drill.rs) as one line of JSON. The service has recovered if the load was
+# still running and its last five seconds had no errors.
 #
 # Input: the load generator's log, with `window SECOND SUCCEEDED FAILED MILLISECONDS:COUNT...` lines in any order.
 # Parameters: `phase` is the phase of the generator's pod, and `rate` the intended number of requests per second.

@@ -1,5 +1,5 @@
-# Prints the unavailable workloads as the JSON array that src/model/src/cluster/unavailable_workload.rs reads. It lists at most 12,
-# which fit into the result of a step.
+# Prints the unavailable workloads as the JSON array that src/model/src/cluster/unavailable_workload.rs reads. It lists
+# at most 12, which fit into the result of a step.
 # Input: lines of `WORKLOAD AVAILABLE NEEDED REQUIRED STATE REASON`. STATE is `starting` unless the pods are failing.
 
 NR <= 12 {

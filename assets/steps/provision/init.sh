@@ -43,7 +43,8 @@ apply() {
     sync -d "$STATE/made"
 }
 
-# The files that src/planner/src/plan/config/kubeadm.rs names in the API server's flags. Other control planes get them when they join.
+# The files that src/planner/src/plan/config/kubeadm.rs names in the API server's flags. Other control planes get them
+# when they join.
 write_api_server_files() {
     files=/etc/kubernetes/apiserver
     write_keys "$(new_key key1)"

@@ -1,6 +1,6 @@
 # shellcheck shell=sh
-# Reports what the package repositories offer, for src/model/src/host/packages.rs. It prints the report's size first. It works on
-# private copies of the package lists, so it changes nothing and takes no lock of the package manager.
+# Reports what the package repositories offer, for src/model/src/host/packages.rs. It prints the report's size first. It
+# works on private copies of the package lists, so it changes nothing and takes no lock of the package manager.
 # POOLDECK_CHECK lists the parts: `kubernetes` and `containerd` read the pool's repositories, `keys` their signing keys,
 # and `updates` the server's own repositories.
 # include: packages-lib signing-key-lib sources-lib

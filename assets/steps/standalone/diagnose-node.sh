@@ -1,6 +1,6 @@
 # shellcheck shell=sh
-# Collects evidence on why a node fails. Read-only, and bounded in time and size. src/model/src/host/evidence.rs parses the
-# output and describes its lines.
+# Collects evidence on why a node fails. Read-only, and bounded in time and size. src/model/src/host/evidence.rs parses
+# the output and describes its lines.
 # POOLDECK_POD_CIDRS: the pod CIDRs of the other nodes, to which Flannel must have routes.
 # POOLDECK_THOROUGH=1: also inspects the services, the system containers, the configuration and the host.
 # POOLDECK_COMPONENTS: the static pods that this node must run. POOLDECK_ETCD: the other etcd members.

@@ -1,6 +1,6 @@
 # shellcheck shell=sh
-# Describes the kubeadm cluster of this control plane for `pool adopt`. Read-only. src/model/src/cluster/discovery.rs parses the
-# output.
+# Describes the kubeadm cluster of this control plane for `pool adopt`. Read-only. src/model/src/cluster/discovery.rs
+# parses the output.
 # Facts: kubeadm annotates the static pods of the API server and etcd with their advertised addresses, and mirror pods
 # have the same annotations.
 # include: certificates-lib
