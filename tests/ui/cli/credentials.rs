@@ -5,6 +5,9 @@ use std::{
     os::unix::fs::PermissionsExt,
 };
 
+use pooldeck_model::ScriptVerb;
+use pooldeck_sim::ScriptFault;
+
 use super::{SIZES, support::CliFleet};
 
 /// Prints admin.conf, or fails like a step script if the file `fail` exists.
@@ -120,6 +123,15 @@ fn token_is_printed_only_on_stdout_and_grants_are_audited() {
             .contains("revocation pending")
     };
     assert!(!is_pending());
+
+    // The captain would otherwise finish the revocation before it is listed.
+    fleet.rack.inject_fault(
+        &"s01".parse().unwrap(),
+        "access",
+        ScriptVerb::Fetch,
+        ScriptFault::Hangs,
+        u32::MAX,
+    );
     let revoked = fleet.json("pool revoke-grant web ann");
     assert_eq!(revoked["grants"].as_array().unwrap().len(), 1);
     // The fake cluster keeps the grant.

@@ -52,8 +52,10 @@ fn reports_missing_claim() {
     fleet
         .rack
         .machine(&"s02".parse().unwrap(), |machine| machine.disk.claim = None);
-    let found = eventually("doctor fails", || {
-        Some(fleet.run("doctor")).filter(|output| output.code == 1)
+    // A state backup to s02 can fail, and cause a warning, before the next probe.
+    let found = eventually("doctor has a critical finding", || {
+        Some(fleet.run("doctor"))
+            .filter(|output| output.code == 1 && output.stdout.contains("critical"))
     });
     assert!(
         found.stdout.contains("critical s02: member of pool web"),
