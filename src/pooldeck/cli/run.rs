@@ -191,8 +191,8 @@ fn detail_lines(snapshot: &Snapshot, run: &Run, progress: &RunProgress) -> Vec<S
     ));
 
     if run.is_open() {
-        if let Some((by, reason)) = &run.paused {
-            lines.push(format!("paused by {by}: {reason}"));
+        if let Some(pause) = &run.paused {
+            lines.push(format!("paused by {}: {}", pause.by(), pause.reason));
             lines.push(format!("hint: {}", run.resume_hint()));
         }
         if let Some(captain) = &snapshot.captain

@@ -111,7 +111,7 @@ async fn run_at_a_gate_yields_and_continues_by_itself() {
     .await;
     let urgent = site.start(replace(&workers[0])).await;
     open_gate(&site);
-    assert_eq!(site.run(waiting).yielded_to, Some(urgent));
+    assert_eq!(site.run(waiting).yielded_to(), Some(urgent));
     let CommandResult::Rejected(error) = site.submit(CommandKind::Cancel(waiting)).await else {
         panic!("two runs would change the pool at once");
     };

@@ -239,7 +239,7 @@ async fn backup_passes_a_final_check_that_waits() {
     })
     .await;
     let backup = site.start(dir.request(POOL)).await;
-    assert_eq!(site.run(run).yielded_to, Some(backup));
+    assert_eq!(site.run(run).yielded_to(), Some(backup));
     site.expect_success(backup).await;
 }
 

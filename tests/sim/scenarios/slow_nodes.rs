@@ -106,5 +106,9 @@ async fn automatic_run_rolls_back_instead_of_pausing() {
         .machine(&server, |it| it.faults.cni = Some(CniFault::Rejected));
     site.wait_for_outcome(id).await;
     let run = site.run(id);
-    assert!(run.paused_at.is_none() && run.failed_to_join().eq([&server]));
+    let was_paused = run
+        .interventions
+        .iter()
+        .any(|entry| entry.description == "paused");
+    assert!(!was_paused && run.failed_to_join().eq([&server]));
 }

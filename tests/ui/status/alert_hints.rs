@@ -7,7 +7,7 @@ use pooldeck_model::{
     host::power::PowerAction,
 };
 use pooldeck_state::{
-    run::Outcome,
+    run::{Outcome, Pause, PauseCause},
     status::FleetStatus,
     store::{
         heartbeat::{GatewayStatus, SuspectedPartition},
@@ -133,7 +133,11 @@ const FAULTS: [(&str, Fault); 25] = [
     }),
     ("run-12/paused", |it| {
         let run = it.runs.get_mut(&RunId(12)).unwrap();
-        run.paused = Some(("ops1".to_owned(), "lunch".to_owned()));
+        run.paused = Some(Pause {
+            cause: PauseCause::Operator("ops1".to_owned()),
+            reason: "lunch".to_owned(),
+            at: run.last_event_at,
+        });
     }),
     ("run-12/s15-waiting", |it| {
         let run = it.runs.get_mut(&RunId(12)).unwrap();

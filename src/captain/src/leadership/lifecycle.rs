@@ -99,7 +99,7 @@ pub fn pause_stale_runs(
 
 /// Returns whether the run is in progress, or would resume by itself after an urgent run.
 fn is_active(run: &Run) -> bool {
-    run.is_open() && (run.paused.is_none() || run.yielded_to.is_some())
+    run.is_open() && (run.paused.is_none() || run.yielded_to().is_some())
 }
 
 /// Whether there is no active run, pending command, revocation or changing VM, and no client within `idle_after`.

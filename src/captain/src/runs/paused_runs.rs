@@ -50,7 +50,7 @@ fn due_events(state: &CaptainState, run: &Run, now: Timestamp) -> Vec<EventKind>
     }
 
     // Only a run that was paused for an urgent one resumes by itself.
-    let Some(urgent) = run.yielded_to else {
+    let Some(urgent) = run.yielded_to() else {
         return Vec::new();
     };
     if !is_observed(state, run, now) {

@@ -163,7 +163,7 @@ pub(super) fn pause(context: &Context<'_>, id: RunId, after: PauseAfter) -> Prep
     }
 
     // A run that has yielded would continue by itself, so it can still be paused.
-    let stays_paused = run.paused.is_some() && run.yielded_to.is_none() && events.is_empty();
+    let stays_paused = run.paused.is_some() && run.yielded_to().is_none() && events.is_empty();
     if !stays_paused {
         events.push(event);
     }

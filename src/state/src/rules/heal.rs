@@ -174,10 +174,10 @@ impl Snapshot {
         let latest = self
             .recent_runs(pool, now)
             .find(|run| run.automation() == Some(automation))?;
-        let (cause, by) = latest.rollback.as_ref()?;
-        if *cause == RollbackCause::Failure {
+        let rollback = latest.rollback.as_ref()?;
+        if rollback.cause == RollbackCause::Failure {
             return None;
         }
-        Some(format!("{by} cancelled run {}", latest.id()))
+        Some(format!("{} cancelled run {}", rollback.by, latest.id()))
     }
 }

@@ -34,7 +34,7 @@ pub fn require_turn(snapshot: &Snapshot, run: &Run) -> Result<(), Diagnostic> {
         .filter_map(|planned| fleet.pools.get(&planned.name))
         .find(|pool| fleet.is_shut_down(pool));
     // A pool counts as shut down during its own shutdown or start, which must be able to continue.
-    let controls_power = run.plan().policy.power.is_some() && run.yielded_to.is_none();
+    let controls_power = run.plan().policy.power.is_some() && run.yielded_to().is_none();
     if let Some(pool) = shut_down
         && !controls_power
     {

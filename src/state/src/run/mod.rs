@@ -129,6 +129,7 @@ pub use self::{
     event::{Event, EventKind, Outcome, RollbackCause},
     gate::HeldStep,
     operator::{AnswerRequest, RecordedAnswer, Reply, ResumePreview},
+    pause::{Pause, PauseCause},
     policy::{AUTOMATIC, Departure, Direction},
     result::StepResult,
     schedule::{Job, MAX_RETRY_DELAY},
@@ -171,18 +172,13 @@ pub struct Run {
     pub proposed: Option<Diagnostic>,
     /// The run that executes the plan's next plan.
     pub next: Option<RunId>,
-    /// Who paused the run, and the reason.
-    pub paused: Option<(String, String)>,
-    pub paused_at: Option<Timestamp>,
-    /// The urgent run for which this one is paused, if nothing else has paused it.
-    pub yielded_to: Option<RunId>,
+    pub paused: Option<Pause>,
     /// Who has asked for a pause after the current servers.
     pub pause_requested: Option<String>,
     /// The members that other runs have removed, and added, since this one started.
     pub left: BTreeSet<ServerName>,
     pub added: BTreeSet<ServerName>,
-    /// The cause of the rollback, and who started it.
-    pub rollback: Option<(RollbackCause, String)>,
+    pub rollback: Option<Rollback>,
     /// The first permanent step failure. Kept after that step is undone, cleared if it is retried.
     pub failure: Option<Diagnostic>,
     /// Pauses, resumes, answers and cancellations, oldest first.
@@ -204,6 +200,14 @@ pub struct Run {
     pub last_event_at: Timestamp,
     /// Highest epoch among the events; 0 before the first.
     pub epoch: Epoch,
+}
+
+/// Why a run is being rolled back, and who started that.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Rollback {
+    pub cause: RollbackCause,
+    /// The operator or automatic rule responsible.
+    pub by: String,
 }
 
 /// A pause, resume, answer or cancellation in a run's history.
@@ -416,8 +420,6 @@ impl Run {
             proposed: None,
             next: None,
             paused: None,
-            paused_at: None,
-            yielded_to: None,
             pause_requested: None,
             left: BTreeSet::new(),
             added: BTreeSet::new(),
@@ -642,32 +644,42 @@ impl Run {
             }
 
             EventKind::Paused { by, reason } => {
-                self.paused = Some((by.clone(), reason.clone()));
-                self.paused_at = Some(at);
-                // Unlike a yield, this pause does not end with the urgent run.
-                self.yielded_to = None;
+                let cause = if by == AUTOMATIC {
+                    PauseCause::Automatic
+                } else {
+                    PauseCause::Operator(by.clone())
+                };
+                // This replaces a yield, so the run no longer continues after the urgent one.
+                self.paused = Some(Pause {
+                    cause,
+                    reason: reason.clone(),
+                    at,
+                });
                 self.pause_requested = None;
             }
             EventKind::PauseRequested { by } => self.pause_requested = Some(by.clone()),
             EventKind::Yielded { to } => {
-                self.paused = Some((AUTOMATIC.to_owned(), format!("waiting for run {to}")));
-                self.paused_at = Some(at);
-                self.yielded_to = Some(*to);
+                self.paused = Some(Pause {
+                    cause: PauseCause::Yielded(*to),
+                    reason: format!("waiting for run {to}"),
+                    at,
+                });
             }
             EventKind::MembersChanged { left, joined } => self.follow_members(left, joined),
             EventKind::Resumed { .. } => {
                 self.paused = None;
-                self.yielded_to = None;
                 self.retry_paused_failures(at);
                 self.repeat_gate(at);
                 self.restart_timeouts(None, at);
             }
             EventKind::RollingBack { by, cause } => {
-                self.rollback = Some((*cause, by.clone()));
+                self.rollback = Some(Rollback {
+                    cause: *cause,
+                    by: by.clone(),
+                });
                 // An automatic rollback must not override an operator's pause.
                 if *cause != RollbackCause::Failure {
                     self.paused = None;
-                    self.yielded_to = None;
                 }
                 self.pause_requested = None;
             }
@@ -812,13 +824,17 @@ impl Run {
         }
     }
 
+    fn rollback_cause(&self) -> Option<RollbackCause> {
+        self.rollback.as_ref().map(|rollback| rollback.cause)
+    }
+
     /// Returns what the run is doing, assuming that it is open.
     pub fn activity(&self) -> RunActivity<'_> {
         if let Some(drain) = self.blocked_drains().next() {
             return RunActivity::DrainBlocked(drain);
         }
-        if let Some((by, _)) = &self.paused {
-            return RunActivity::Paused(by);
+        if let Some(pause) = &self.paused {
+            return RunActivity::Paused(pause.by());
         }
         if let Some(server) = self.waiting.keys().next() {
             return RunActivity::Waiting(server);
@@ -881,8 +897,8 @@ impl Run {
     pub fn step_status(&self, step: &Step, progress: &StepProgress) -> StepStatus {
         let ended = !self.is_open();
         let will_not_apply = ended || self.step_direction(step) != Direction::Forward;
-        let abandoned = match self.rollback {
-            Some((RollbackCause::Cancel, _)) => StepStatus::Cancelled,
+        let abandoned = match self.rollback_cause() {
+            Some(RollbackCause::Cancel) => StepStatus::Cancelled,
             _ => StepStatus::Abandoned,
         };
 

@@ -12,7 +12,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AUTOMATIC, BlockedDrain, BlockedPod, Direction, EventKind, RollbackCause, Run, StepState,
+    BlockedDrain, BlockedPod, Direction, EventKind, RollbackCause, Run, StepState,
     drain::LISTED_CAUSES, policy::revert,
 };
 
@@ -214,7 +214,10 @@ impl Run {
             .paused_failures()
             .map(|(step, _)| &step.target)
             .collect();
-        self.paused.as_ref().is_some_and(|(by, _)| by == AUTOMATIC) && failed == [server].into()
+        self.paused
+            .as_ref()
+            .is_some_and(|pause| !pause.is_by_operator())
+            && failed == [server].into()
     }
 
     /// Returns the batches of servers that the run has yet to drain.

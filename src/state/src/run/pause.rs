@@ -7,7 +7,7 @@ use std::{
 
 use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::{
-    Fleet, Member, ServerName,
+    Fleet, Member, RunId, ServerName,
     fleet::idle_run::{IdleRun, UrgentWork},
 };
 use pooldeck_planner::{
@@ -19,6 +19,40 @@ use super::{AUTOMATIC, Direction, EventKind, RollbackCause, Run, StepProgress, S
 
 /// How long an automatic run waits for an operator or a server before it is cancelled.
 const MAX_AUTOMATIC_WAIT: SignedDuration = SignedDuration::from_hours(1);
+
+/// Why, and since when, a run starts no new steps.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Pause {
+    pub cause: PauseCause,
+    /// The explanation that is shown to operators.
+    pub reason: String,
+    pub at: Timestamp,
+}
+
+/// What has paused a run.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum PauseCause {
+    /// The named operator asked for the pause.
+    Operator(String),
+    /// The captain paused the run, for example because a step failed.
+    Automatic,
+    /// The run waits for this urgent run. The captain then resumes it, unless it has become worse.
+    Yielded(RunId),
+}
+
+impl Pause {
+    /// Returns the operator who paused the run, or else [`AUTOMATIC`].
+    pub fn by(&self) -> &str {
+        match &self.cause {
+            PauseCause::Operator(name) => name,
+            PauseCause::Automatic | PauseCause::Yielded(_) => AUTOMATIC,
+        }
+    }
+
+    pub(super) fn is_by_operator(&self) -> bool {
+        matches!(self.cause, PauseCause::Operator(_))
+    }
+}
 
 /// Returns whether two records of a member have the same machine ID and address, or are both absent.
 pub(crate) fn is_same_member(first: Option<&Member>, second: Option<&Member>) -> bool {
@@ -139,6 +173,14 @@ impl Run {
         servers
     }
 
+    /// Returns the urgent run for which this one is paused, if nothing else has paused it.
+    pub fn yielded_to(&self) -> Option<RunId> {
+        match self.paused.as_ref()?.cause {
+            PauseCause::Yielded(urgent) => Some(urgent),
+            PauseCause::Operator(_) | PauseCause::Automatic => None,
+        }
+    }
+
     /// Returns the event for a requested pause, once the current servers are finished.
     pub fn requested_pause(&self) -> Option<EventKind> {
         let by = self.pause_requested.as_ref()?;
@@ -218,7 +260,7 @@ impl Run {
     /// Returns the events for a run that is paused when its maintenance window closes, or an automatic
     /// one that has waited for an hour. It is cancelled, unless that needs an operator's consent.
     pub fn expiry(&self, now: Timestamp) -> Vec<EventKind> {
-        let is_paused_by_operator = self.paused.as_ref().is_some_and(|(by, _)| by != AUTOMATIC);
+        let is_paused_by_operator = self.paused.as_ref().is_some_and(Pause::is_by_operator);
         let is_abandoned = self.automation().is_some()
             && self.is_stuck()
             && !is_paused_by_operator

@@ -169,7 +169,7 @@ impl Run {
 
             // An existing pause keeps its author and reason. A yield must be replaced, because the
             // captain ends it without an operator.
-            OnFailure::Pause if self.paused.is_some() && self.yielded_to.is_none() => Vec::new(),
+            OnFailure::Pause if self.paused.is_some() && self.yielded_to().is_none() => Vec::new(),
             OnFailure::Pause => vec![EventKind::Paused {
                 by: AUTOMATIC.to_owned(),
                 reason: step_failure(step, reason).message,
@@ -312,7 +312,7 @@ impl Run {
     /// Lists the operator's choices for a paused run.
     pub fn resume_hint(&self) -> Hint {
         // A run that has yielded cannot be resumed, resolved or cancelled while the other is open.
-        if let Some(run) = self.yielded_to {
+        if let Some(run) = self.yielded_to() {
             return format!(
                 "it continues after run {run}, unless its remaining steps have become worse"
             )
@@ -895,8 +895,8 @@ impl Run {
     /// Returns the new servers that were skipped before they became working nodes. If a failure
     /// rolled back an automatic run, any of them may be the cause.
     pub fn failed_to_join(&self) -> impl Iterator<Item = &ServerName> {
-        let suspects_all = self.automation().is_some()
-            && matches!(self.rollback, Some((RollbackCause::Failure, _)));
+        let suspects_all =
+            self.automation().is_some() && self.rollback_cause() == Some(RollbackCause::Failure);
         let joining = self.plan().policy.joining.iter();
         joining.filter(move |server| {
             (suspects_all || self.skipped.contains_key(*server)) && !self.has_joined(server)

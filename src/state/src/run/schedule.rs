@@ -100,7 +100,7 @@ impl Run {
             ));
             return Some(Outcome::Stuck(text));
         }
-        if let Some((cause, _)) = &self.rollback {
+        if let Some(cause) = self.rollback_cause() {
             return Some(match cause {
                 // Irreversible work was finished, so the run was not fully rolled back.
                 RollbackCause::Rollback if self.any_irreversible() => Outcome::Cancelled,

@@ -160,7 +160,7 @@ impl Snapshot {
         self.fleet.power_runs.clear();
         for run in self.runs.values() {
             if run.is_open()
-                && run.yielded_to.is_none()
+                && run.yielded_to().is_none()
                 && let Some(pool) = run.plan().request.pool()
                 && let Some(power) = run.plan().policy.power
             {

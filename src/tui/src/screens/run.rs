@@ -512,8 +512,11 @@ fn explain_wait(ctx: &Context, run: &Run, is_explained: bool, text: &mut Paragra
                 stop.by
             )),
         );
-    } else if let Some((by, reason)) = &run.paused {
-        text.finding(Health::Maintenance, &format!("Paused by {by}: {reason}"));
+    } else if let Some(pause) = &run.paused {
+        text.finding(
+            Health::Maintenance,
+            &format!("Paused by {}: {}", pause.by(), pause.reason),
+        );
         if run.has_timed_out() {
             text.styled("Resume to keep waiting, or cancel to roll back.", theme.dim);
         }

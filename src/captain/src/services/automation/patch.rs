@@ -149,8 +149,8 @@ fn next_action<'a>(scan: &Scan<'a>, pool: &'a Pool) -> Result<Verdict, Verdict> 
 
 /// Returns whether `run` has needed an operator for at least [`FORGOTTEN_AFTER`].
 fn is_forgotten(scan: &Scan<'_>, run: &Run) -> bool {
-    let since = match run.paused_at {
-        Some(paused_at) if run.paused.is_some() && run.yielded_to.is_none() => paused_at,
+    let since = match &run.paused {
+        Some(pause) if run.yielded_to().is_none() => pause.at,
         _ => run.last_event_at,
     };
     run.needs_operator() && !scan.is_within(since, FORGOTTEN_AFTER)

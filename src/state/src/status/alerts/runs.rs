@@ -289,15 +289,21 @@ fn blockers(run: &Run) -> Vec<Alert> {
     }
 
     // A run that has yielded to an urgent one is paused only until that has ended.
-    if run.yielded_to.is_none()
-        && let Some((by, reason)) = &run.paused
+    if run.yielded_to().is_none()
+        && let Some(pause) = &run.paused
     {
+        let by = pause.by();
+        let reason = &pause.reason;
         let message = match pooldeck_planner::plan::format::list(run.cordoned(), 3) {
             names if names.is_empty() => format!("paused by {by}: {reason}"),
             names => format!("paused by {by}: {reason}; still cordoned: {names}"),
         };
         let paused = alert(AlertKind::Paused, message, run.resume_hint());
-        alerts.push(paused.with_health(Health::Maintenance).since(run.paused_at));
+        alerts.push(
+            paused
+                .with_health(Health::Maintenance)
+                .since(Some(pause.at)),
+        );
     }
     alerts
 }
