@@ -406,7 +406,7 @@ fn cut_power(
     let step = builder.add(Action::CutPower, target, &[start], variables);
     let seconds = u32::try_from(duration.as_secs()).unwrap_or_default();
     builder.policy(step).power_off_s = Some(seconds);
-    builder.steps[step.0 as usize].timeout_s += seconds;
+    builder.steps[step.index()].timeout_s += seconds;
     step
 }
 

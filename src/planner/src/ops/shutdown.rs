@@ -111,7 +111,7 @@ impl ShutdownOptions {
     pub(super) fn apply_deadline(self, builder: &mut StepBuilder, step: StepId, percent: u32) {
         if let Some(deadline) = self.deadline {
             let seconds = u32::try_from(deadline.0.as_secs()).unwrap_or_default();
-            let step = &mut builder.steps[step.0 as usize];
+            let step = &mut builder.steps[step.index()];
             step.timeout_s = step.timeout_s.min(seconds * percent / 100);
             step.policy.on_failure = OnFailure::Proceed;
         }
@@ -281,7 +281,7 @@ impl Shutdown {
                 self.options
                     .apply_deadline(builder, id, percent + unused_percent);
 
-                let step = &mut builder.steps[id.0 as usize];
+                let step = &mut builder.steps[id.index()];
                 // The rest of the time is for flushing the disks, or for the operating system.
                 let grace = match action {
                     Action::StopPods => step.timeout_s * 2 / 3,

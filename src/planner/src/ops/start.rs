@@ -76,7 +76,7 @@ impl StartOptions {
         let mut steps = Vec::new();
         for name in servers {
             let id = builder.add(Action::PowerOn, name, needs, variables(name));
-            let step = &mut builder.steps[id.0 as usize];
+            let step = &mut builder.steps[id.index()];
             step.timeout_s = match self.boot_timeout {
                 Some(timeout) => timeout.0.as_secs().try_into().unwrap_or_default(),
                 None if is_manual(name) => MANUAL_TIMEOUT_S,

@@ -66,7 +66,7 @@ impl StepBuilder {
 
     /// Returns the policy of a step that this builder added.
     pub fn policy(&mut self, step: StepId) -> &mut StepPolicy {
-        &mut self.steps[step.0 as usize].policy
+        &mut self.steps[step.index()].policy
     }
 
     /// Returns the most recently added step with this action.
@@ -396,7 +396,7 @@ pub(crate) fn join_servers(
     // device plugin later, with its other add-ons.
     if control_planes.init.is_none() {
         for test in &mut tests {
-            let name = builder.steps[test.0 as usize].target.clone();
+            let name = builder.steps[test.index()].target.clone();
             builder.policy(*test).pauses_on_timeout = true;
             if let Some(advertised) =
                 gpus::await_advertised(builder, change.context, change.pool, &name, &[*test])
@@ -588,7 +588,7 @@ fn smoke_test(
     ready: StepId,
     peers: &[StepId],
 ) -> StepId {
-    let name = builder.steps[ready.0 as usize].target.clone();
+    let name = builder.steps[ready.index()].target.clone();
     let mut needs = vec![ready];
     needs.extend(peers.iter().filter(|peer| **peer != ready));
     let variables = env::smoke_test(change.context, change.pool, &name);

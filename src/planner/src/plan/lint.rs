@@ -130,7 +130,7 @@ impl<'a, R: PlanRequest> Linter<'a, R> {
     fn check_steps(&mut self) {
         for (index, step) in self.plan.steps.iter().enumerate() {
             let name = name(step);
-            if step.id.0 as usize != index {
+            if step.id.index() != index {
                 self.report(format!("{name} has ID {} at index {index}", step.id.0));
             }
             if step.needs.iter().any(|need| *need >= step.id) {

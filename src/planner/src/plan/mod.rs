@@ -168,7 +168,7 @@ impl<R: PlanRequest> Plan<R> {
     }
 
     pub fn step(&self, id: StepId) -> Option<&Step> {
-        self.steps.get(id.0 as usize)
+        self.steps.get(id.index())
     }
 
     /// Returns the servers that the steps change.

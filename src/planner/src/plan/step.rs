@@ -13,6 +13,13 @@ use crate::steps::{Action, NodeEffect};
 #[serde(transparent)]
 pub struct StepId(pub u32);
 
+impl StepId {
+    /// Returns the position in a plan's steps, and in any list that has one entry per step.
+    pub const fn index(self) -> usize {
+        self.0 as usize
+    }
+}
+
 /// One action applied to one server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Step {

@@ -66,7 +66,7 @@ fn reports_each_corruption() {
 #[test]
 fn step_order_follows_the_specs() {
     let violations = broken(|plan| {
-        let reset = first(plan, Action::Reset).id.0 as usize;
+        let reset = first(plan, Action::Reset).id.index();
         plan.steps[reset].action = Action::Clean;
         plan.steps[reset + 1].action = Action::Reset;
     });

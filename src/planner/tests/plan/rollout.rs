@@ -67,7 +67,7 @@ fn configure(fixture: &mut TestFleet, settings: &Value) {
 fn waves(plan: &Plan, actions: &[Action]) -> Vec<String> {
     let (mut depths, mut waves) = (Vec::<usize>::new(), Vec::<Vec<String>>::new());
     for step in &plan.steps {
-        let needs = step.needs.iter().map(|id| depths[id.0 as usize]);
+        let needs = step.needs.iter().map(|id| depths[id.index()]);
         let depth = needs.max().unwrap_or(0);
         let is_listed = actions.contains(&step.action);
         depths.push(depth + usize::from(is_listed));

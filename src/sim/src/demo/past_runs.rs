@@ -114,7 +114,7 @@ fn journal(record: &RunRecord, percent: i32) -> Vec<Event> {
     let mut events = Vec::new();
     let mut ends = Vec::<Timestamp>::new();
     for step in &record.plan.steps {
-        let dependencies = step.needs.iter().filter_map(|id| ends.get(id.0 as usize));
+        let dependencies = step.needs.iter().filter_map(|id| ends.get(id.index()));
         let start = dependencies.max().copied().unwrap_or(record.accepted);
         let end = start + usual_duration(step.action) * percent / 100;
         let step = step.id;

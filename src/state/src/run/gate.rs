@@ -142,7 +142,7 @@ impl Run {
         });
         if !has_batch_started {
             let reason = Diagnostic::new(ErrorKind::InProgress, "checking the gate again");
-            self.steps[gate.0 as usize].reopen(reason, at);
+            self.steps[gate.index()].reopen(reason, at);
         }
     }
 

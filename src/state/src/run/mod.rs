@@ -377,7 +377,7 @@ impl Run {
     }
 
     pub fn progress_of(&self, step: StepId) -> Option<&StepProgress> {
-        self.steps.get(step.0 as usize)
+        self.steps.get(step.index())
     }
 
     /// Returns `(verified, total)` step counts.
@@ -621,7 +621,7 @@ impl Run {
             .map(|(step, reason)| (step.id, reason.clone()))
             .collect();
         for (step, reason) in failures {
-            self.steps[step.0 as usize].reopen(reason, at);
+            self.steps[step.index()].reopen(reason, at);
             self.failure = None;
         }
     }
@@ -731,7 +731,7 @@ impl Run {
             reason,
         };
 
-        let Some(progress) = self.steps.get_mut(step.0 as usize) else {
+        let Some(progress) = self.steps.get_mut(step.index()) else {
             return Err(illegal(format!("there is no step {}", step.0)));
         };
         if legal(&progress.state) {

@@ -125,7 +125,7 @@ impl Run {
             || self.needs_operator()
             || self
                 .runnable()
-                .all(|(step, _)| self.only_waits(step, &self.steps[step.id.0 as usize]))
+                .all(|(step, _)| self.only_waits(step, &self.steps[step.id.index()]))
     }
 
     /// Returns whether the step waits for its server, a gate or pods, and so changes nothing.

@@ -321,7 +321,7 @@ impl Restoration<'_> {
             // Depending on all other workers would make the plan quadratic.
             let mut needs = needs.to_vec();
             needs.retain(|id| {
-                let target = &builder.steps[id.0 as usize].target;
+                let target = &builder.steps[id.index()].target;
                 target == name || pool.is_control_plane(target)
             });
             let mut last = builder.add(Action::AwaitReady, name, &needs, variables);

@@ -130,7 +130,7 @@ impl Installation {
         ]);
 
         let step = pool_step(builder, Action::AwaitAddon, coordinator, needs, env);
-        builder.steps[step.0 as usize].timeout_s += u32::from(self.definition.timeout_seconds);
+        builder.steps[step.index()].timeout_s += u32::from(self.definition.timeout_seconds);
 
         let complete = InstalledAddon {
             complete: true,

@@ -333,7 +333,7 @@ pub(crate) fn load_balancer(
 
 /// Makes a load-balancer step fail if a host already answers on `vip`.
 pub(crate) fn require_unused(builder: &mut StepBuilder, step: StepId, vip: Ipv4Addr) {
-    let variables = &mut builder.steps[step.0 as usize].env;
+    let variables = &mut builder.steps[step.index()].env;
     variables.extend(env::env([("NEW_VIP", vip.to_string())]));
 }
 

@@ -65,7 +65,7 @@ pub(crate) fn gate(
 
     let variables = [(BATCH.to_owned(), env::space_separated(batch))].into();
     let id = builder.add(Action::Gate, first, &needs, variables);
-    let step = &mut builder.steps[id.0 as usize];
+    let step = &mut builder.steps[id.index()];
     step.timeout_s = timeout(pool.patching.gate_timeout);
     step.policy.scope = StepScope::Pool;
     step.policy.on_failure = OnFailure::Pause;
@@ -110,7 +110,7 @@ pub(crate) fn final_check(
     );
     builder.policy(id).scope = StepScope::Pool;
     builder.policy(id).on_failure = OnFailure::Stop;
-    builder.steps[id.0 as usize].timeout_s = timeout(pool.patching.gate_timeout);
+    builder.steps[id.index()].timeout_s = timeout(pool.patching.gate_timeout);
 }
 
 /// Gives a run that passes others its own record of the workloads, so that it does not overwrite theirs.
@@ -143,7 +143,7 @@ pub(crate) fn await_pods(
         return cordon;
     }
     let id = builder.add(Action::AwaitPods, name, &[cordon], env::node_name(name));
-    builder.steps[id.0 as usize].timeout_s = timeout(pool.patching.wait_limit);
+    builder.steps[id.index()].timeout_s = timeout(pool.patching.wait_limit);
     id
 }
 

@@ -96,7 +96,7 @@ pub(crate) fn wake_spares<R>(draft: &mut Draft<R>, context: &PlanContext<'_>) {
     let mut steps = Vec::new();
     for (id, claim) in (0..).map(StepId).zip(&claims) {
         // The copy has the claim's old ID, which is still its index until the splice below.
-        draft.steps[claim.id.0 as usize].needs.push(id);
+        draft.steps[claim.id.index()].needs.push(id);
         steps.push(Step {
             id,
             action: Action::PowerOn,
