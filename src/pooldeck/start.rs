@@ -45,7 +45,7 @@ use pooldeck_tui::wall::{
 use tokio::runtime::Runtime;
 
 use crate::{
-    api::{ApiServer, ServerOptions},
+    api::{ApiServer, ServerOptions, ServerTls},
     cli::{
         self, CaptainArgs, Cli, CliCommand, CliContext, CliError, CliExit, CliResult, DemoArgs,
         DisplayFlags, ListenArgs, RecoverArgs, WallArgs, session, wrong_fleet,
@@ -382,7 +382,11 @@ fn listen(
         return Ok(None);
     };
 
-    let tls = args.tls_cert.clone().zip(args.tls_key.clone());
+    let tls = args
+        .tls_cert
+        .clone()
+        .zip(args.tls_key.clone())
+        .map(|(certificate, key)| ServerTls { certificate, key });
     let server = ApiServer::start(
         Arc::clone(store),
         ServerOptions {

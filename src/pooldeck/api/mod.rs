@@ -28,7 +28,7 @@ mod service;
 mod v1;
 mod view;
 
-pub use self::server::{ApiServer, ServerOptions};
+pub use self::server::{ApiServer, ServerOptions, ServerTls};
 
 /// Returns the `OpenAPI` document of the public endpoints.
 pub fn openapi() -> serde_json::Value {

@@ -44,13 +44,20 @@ const TLS_RELOAD_INTERVAL: Duration = Duration::from_mins(1);
 /// Number of threads for network I/O. The handlers run on blocking threads.
 const WORKER_THREADS: usize = 2;
 
+/// The PEM files with an [`ApiServer`]'s certificate chain and its private key.
+#[derive(Clone)]
+pub struct ServerTls {
+    pub certificate: PathBuf,
+    pub key: PathBuf,
+}
+
 /// The listen address and TLS files of an [`ApiServer`].
 #[derive(Clone)]
 pub struct ServerOptions {
     /// Port 0 selects a free port.
     pub address: SocketAddr,
-    /// PEM files with the certificate chain and its private key.
-    pub tls: Option<(PathBuf, PathBuf)>,
+    /// Required unless the address is a loopback address.
+    pub tls: Option<ServerTls>,
     /// Reads the logs of servers. Without it, that endpoint is unavailable.
     pub logs: Option<Arc<dyn LogReader>>,
 }
@@ -86,7 +93,9 @@ impl ApiServer {
             .build()
             .map_err(failed)?;
         let tls = match tls {
-            Some((certificate, key)) => Some(runtime.block_on(load_tls(certificate, key))?),
+            Some(ServerTls { certificate, key }) => {
+                Some(runtime.block_on(load_tls(certificate, key))?)
+            }
             None => None,
         };
 

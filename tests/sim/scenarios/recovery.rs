@@ -733,7 +733,7 @@ async fn recovery_with_the_key_restores_every_record_that_it_does_not_list() {
     };
     for (name, record) in &before {
         if matches!(
-            RecordKind::of(name).unwrap().0.policy().1,
+            RecordKind::of(name).unwrap().0.policy().recovery,
             kind::Recovery::Restored | kind::Recovery::WithKey(_)
         ) {
             let restored = after.get(name).map(|record| comparable(&record.value));

@@ -78,7 +78,7 @@ pub struct Fleet {
     /// Servers that are off on purpose.
     pub powered_off: BTreeMap<ServerName, power::PoweredOff>,
     /// The latest open run that shuts down or starts each pool.
-    pub power_runs: BTreeMap<PoolName, (RunId, power::PowerGoal)>,
+    pub power_runs: BTreeMap<PoolName, power::PowerRun>,
 }
 
 impl Fleet {

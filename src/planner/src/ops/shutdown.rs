@@ -197,8 +197,10 @@ impl Shutdown {
     fn find_pool<'a>(&self, context: &PlanContext<'a>) -> Result<&'a Pool, PlanError> {
         let fleet = context.fleet;
         let pool = power::find_pool(context, &self.pool)?;
-        if let Some((run, PowerGoal::Off(_))) = fleet.power_runs.get(&pool.name) {
-            return Err(power::conflict(pool, run, "shutting down"));
+        if let Some(open) = fleet.power_runs.get(&pool.name)
+            && matches!(open.goal, PowerGoal::Off(_))
+        {
+            return Err(power::conflict(pool, open.run, "shutting down"));
         }
 
         // With a deadline, active runs are paused instead of blocking the shutdown.

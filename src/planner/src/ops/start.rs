@@ -3,7 +3,7 @@
 use jiff::SignedDuration;
 use pooldeck_model::{
     Pool, PoolName, ServerName,
-    host::power::{PowerGoal, require_verified_bmc},
+    host::power::{PowerGoal, PowerRun, require_verified_bmc},
     units::Interval,
 };
 use serde::{Deserialize, Serialize};
@@ -102,8 +102,14 @@ impl Operation for Start {
         let fleet = context.fleet;
         let pool = power::find_pool(context, &self.pool)?;
         match fleet.power_runs.get(&pool.name) {
-            Some((run, PowerGoal::On)) => return Err(power::conflict(pool, run, "starting")),
-            Some((run, PowerGoal::Off(_))) => {
+            Some(PowerRun {
+                run,
+                goal: PowerGoal::On,
+            }) => return Err(power::conflict(pool, run, "starting")),
+            Some(PowerRun {
+                run,
+                goal: PowerGoal::Off(_),
+            }) => {
                 return Err(power::conflict(pool, run, "shutting down"));
             }
             None => (),

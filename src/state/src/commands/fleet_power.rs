@@ -48,8 +48,8 @@ pub(super) fn shut_down(
     let open: BTreeMap<_, _> = fleet
         .power_runs
         .iter()
-        .filter(|(_, (_, goal))| *goal != PowerGoal::On)
-        .map(|(pool, (run, _))| (pool, *run))
+        .filter(|(_, open)| open.goal != PowerGoal::On)
+        .map(|(pool, open)| (pool, open.run))
         .collect();
 
     let mut requests: Vec<Request> = fleet

@@ -143,7 +143,7 @@ impl<'a> Visibility<'a> {
         };
         let first = rest.split('/').next().unwrap_or_default();
 
-        match kind.policy().0 {
+        match kind.policy().audience {
             // These three come first, because they also restrict tokens without a scope.
             Audience::Nobody => false,
             Audience::Owner => {

@@ -78,6 +78,13 @@ pub enum Recovery {
     Lost(&'static str),
 }
 
+/// Who may read a kind of entry, and what `recover` does with it.
+#[derive(Debug, Clone, Copy)]
+pub struct RecordPolicy {
+    pub audience: Audience,
+    pub recovery: Recovery,
+}
+
 impl RecordKind {
     /// Splits a key into its kind and the rest. `None` if the kind is unknown.
     pub fn of(key: &str) -> Option<(Self, &str)> {
@@ -86,10 +93,10 @@ impl RecordKind {
     }
 
     /// Returns who may read entries of this kind, and what `recover` does with them.
-    pub const fn policy(self) -> (Audience, Recovery) {
+    pub const fn policy(self) -> RecordPolicy {
         use Recovery::{Lost, Regenerated, Restored, WithKey};
 
-        match self {
+        let (audience, recovery) = match self {
             Self::Inventory | Self::Failover | Self::Demo | Self::Captain => {
                 (Audience::Everyone, Regenerated)
             }
@@ -118,15 +125,15 @@ impl RecordKind {
                 WithKey("the expiry of downloaded kubeconfigs"),
             ),
             Self::Usage => (Audience::Subject, Lost("usage history")),
-        }
+        };
+        RecordPolicy { audience, recovery }
     }
 
     /// Lists what `recover` does not restore, with or without the recovery key.
     pub fn lost_in_recovery(has_key: bool) -> Vec<&'static str> {
         let mut lost = Vec::new();
         for kind in Self::iter() {
-            let (_, recovery) = kind.policy();
-            match recovery {
+            match kind.policy().recovery {
                 Recovery::Lost(what) => lost.push(what),
                 Recovery::WithKey(what) if !has_key => lost.push(what),
                 Recovery::WithKey(_) | Recovery::Restored | Recovery::Regenerated => (),

@@ -15,7 +15,10 @@ use pooldeck_model::{
     ConnectErrorKind, Diagnostic, Fleet, Observed, PoolName, RunId, Server, ServerName,
     auth::{access::GrantRecord, tenancy::Scope, token::Token},
     cluster::unavailable_workload::Disruption,
-    host::vm::{Vm, VmPhase},
+    host::{
+        power::PowerRun,
+        vm::{Vm, VmPhase},
+    },
     name::TokenName,
 };
 use serde::de::DeserializeOwned;
@@ -162,11 +165,15 @@ impl Snapshot {
             if run.is_open()
                 && run.yielded_to().is_none()
                 && let Some(pool) = run.plan().request.pool()
-                && let Some(power) = run.plan().policy.power
+                && let Some(goal) = run.plan().policy.power
             {
-                self.fleet
-                    .power_runs
-                    .insert(pool.clone(), (run.id(), power));
+                self.fleet.power_runs.insert(
+                    pool.clone(),
+                    PowerRun {
+                        run: run.id(),
+                        goal,
+                    },
+                );
             }
         }
 
