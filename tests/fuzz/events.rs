@@ -64,8 +64,11 @@ fn check_status(snapshot: Snapshot) {
     }
     drop(StepTimings::from_runs(&snapshot.runs, None));
     let status = FleetStatus::new(snapshot, now());
-    let (active, acknowledged) = status.alert_counts();
-    assert_eq!(active + acknowledged, status.alerts.len());
+    let counts = status.alert_counts();
+    assert_eq!(
+        counts.unacknowledged + counts.acknowledged,
+        status.alerts.len()
+    );
 }
 
 /// Runs the queries that a captain makes on a replayed run.

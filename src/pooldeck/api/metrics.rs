@@ -104,7 +104,8 @@ impl Metrics {
             self.add(metric, &[], float(free.0));
         }
 
-        let (count, spare) = view.status.spare;
+        let count = view.status.spare.count;
+        let spare = view.status.spare.capacity;
         let metric = ("spare_servers", "Servers that can join a pool");
         self.add(metric, &[], float(count as u64));
         self.add(("spare_cores", "Cores of the spares"), &[], spare.cores);

@@ -134,7 +134,7 @@ impl View {
         let (Some(lease), Some(captain)) = (&snapshot.lease, &snapshot.captain) else {
             return false;
         };
-        self.status.no_captain_since(self.at).is_none()
+        self.status.is_captain_running(self.at)
             && lease.age <= LEASE_TTL
             && lease.holder == captain.holder
     }

@@ -74,7 +74,7 @@ fn print_report(
     if let Some(inspection) = inspection
         && findings.is_empty()
     {
-        let (_, acknowledged) = inspection.status.alert_counts();
+        let acknowledged = inspection.status.alert_counts().acknowledged;
         if acknowledged == 0 {
             ctx.print("all checks passed")?;
         } else {
@@ -124,7 +124,7 @@ fn probe_servers(ctx: &mut CliContext<'_>) -> CliResult<()> {
     let servers = alerting.chain(managed.map(|row| &row.name));
     let stale =
         pooldeck_client::stale_among(snapshot, servers, pooldeck_client::MAX_FACTS_AGE, now);
-    if stale.is_empty() || status.no_captain_since(now).is_some() {
+    if stale.is_empty() || !status.is_captain_running(now) {
         return Ok(());
     }
 
@@ -274,7 +274,7 @@ fn fleet_lines(status: &FleetStatus, now: Timestamp) -> [String; 4] {
     let open = status.open_runs().count();
     let runs = snapshot.runs.len();
     let alerts = status.alerts.len();
-    let (_, acknowledged) = status.alert_counts();
+    let acknowledged = status.alert_counts().acknowledged;
     [
         field("Captain", or_dash(captain)),
         field("Observed", coverage),

@@ -213,12 +213,11 @@ fn figures(review: &PlanReview) -> Vec<StyledLine> {
     let mut changes = review.changes.clone();
     if let Some(requested) = review.requested {
         let percent = |value: Option<u64>| or_dash(value.map(|value| format!("{value}%")));
-        let labels = ["CPU requested", "Memory requested"];
-        for ((before, after), label) in requested.into_iter().zip(labels) {
+        for (label, share) in requested.labeled() {
             changes.push(Change {
                 label,
-                before: percent(before),
-                after: percent(after),
+                before: percent(share.before),
+                after: percent(share.after),
                 delta: String::new(),
             });
         }

@@ -41,15 +41,13 @@ fn print(ctx: &mut CliContext<'_>, status: &FleetStatus) -> CliResult {
         return ctx.print_json(&StatusJson::new(status, now));
     }
 
-    let captain = match (&snapshot.captain, status.no_captain_since(now)) {
-        (Some(captain), None) if captain.until_idle => {
-            format!("{} (exits when idle)", captain.holder)
-        }
-        (Some(captain), None) => captain.holder.clone(),
-        (Some(captain), Some(_)) => {
+    let captain = match &snapshot.captain {
+        Some(captain) if !status.is_captain_running(now) => {
             format!("not running; last seen {} ago", exact_age(captain.at, now))
         }
-        (None, _) => "not running".to_owned(),
+        Some(captain) if captain.until_idle => format!("{} (exits when idle)", captain.holder),
+        Some(captain) => captain.holder.clone(),
+        None => "not running".to_owned(),
     };
     let mut lines = vec![
         format!("Fleet {}", snapshot.fleet.label()),
@@ -78,7 +76,7 @@ fn print(ctx: &mut CliContext<'_>, status: &FleetStatus) -> CliResult {
         alert::summary_table(alerts, now),
         "alert list",
     ));
-    let (_, acknowledged) = status.alert_counts();
+    let acknowledged = status.alert_counts().acknowledged;
     if acknowledged > 0 {
         lines.push(format!("{}.", count(acknowledged, "acknowledged alert")));
     }
@@ -89,7 +87,7 @@ fn print(ctx: &mut CliContext<'_>, status: &FleetStatus) -> CliResult {
 /// Formats the number of servers by use: `24 (12 in pools, 7 spare, 4 unavailable, 1 disabled)`.
 fn describe_servers(status: &FleetStatus) -> String {
     let all = status.servers.len();
-    let (spare, _) = status.spare;
+    let spare = status.spare.count;
     let members = status
         .servers
         .iter()

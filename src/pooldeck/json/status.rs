@@ -35,10 +35,9 @@ struct SparesJson {
 impl StatusJson {
     pub fn new(status: &FleetStatus, now: Timestamp) -> Self {
         let snapshot = &status.snapshot;
-        let (spare_count, spare_capacity) = status.spare;
 
         // The store can still hold the last heartbeat of a captain that has stopped.
-        let is_running = status.no_captain_since(now).is_none();
+        let is_running = status.is_captain_running(now);
         let captain = match &snapshot.captain {
             Some(heartbeat) if is_running => Some(heartbeat.holder.clone()),
             _ => None,
@@ -50,8 +49,8 @@ impl StatusJson {
             stop: snapshot.stop.clone(),
             pools: status.pools.iter().map(Into::into).collect(),
             spares: SparesJson {
-                servers: spare_count,
-                capacity: spare_capacity.into(),
+                servers: status.spare.count,
+                capacity: status.spare.capacity.into(),
                 unknown_servers: status.unknown_count(),
             },
             open_runs: status.open_runs().map(Into::into).collect(),

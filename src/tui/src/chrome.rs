@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use pooldeck_state::status::{Health, format};
+use pooldeck_state::status::{CaptainLiveness, Health, format};
 use ratatui::{
     Frame,
     buffer::Buffer,
@@ -249,12 +249,15 @@ fn banner(ctx: &Context) -> Option<(Health, String)> {
         ));
     }
 
-    let last_heartbeat = ctx.status.no_captain_since(ctx.now)?;
+    let since = match ctx.status.captain_liveness(ctx.now) {
+        CaptainLiveness::Running => return None,
+        CaptainLiveness::LastSeen(at) => format!(" since {}", ctx.time(at)),
+        CaptainLiveness::Absent => String::new(),
+    };
     if ctx.is_captain_starting() {
         return Some((Health::Changing, "Starting the captain…".to_owned()));
     }
 
-    let since = last_heartbeat.map_or_else(String::new, |at| format!(" since {}", ctx.time(at)));
     Some((
         Health::Down,
         format!("STALE: no captain{since}. Start one with `pooldeck captain`."),

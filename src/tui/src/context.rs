@@ -188,7 +188,7 @@ impl Context {
 
     /// Returns whether the displayed data has stopped updating.
     pub fn is_stale(&self) -> bool {
-        self.read_error.is_some() || self.status.no_captain_since(self.now).is_some()
+        self.read_error.is_some() || !self.status.is_captain_running(self.now)
     }
 
     pub fn push(&mut self, screen: impl Screen + 'static) {

@@ -130,7 +130,7 @@ fn demo_opens_with_usage_history_and_past_runs() {
             status.pool(&"web".parse().unwrap()).unwrap().state,
             PoolState::Ok
         );
-        assert!(status.spare.0 > 0);
+        assert!(status.spare.count > 0);
         assert!(
             status
                 .snapshot

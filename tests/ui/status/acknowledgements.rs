@@ -58,7 +58,9 @@ fn alert_ids_are_unique() {
 fn acknowledged_alert_sorts_last_until_expiry() {
     let before = fixture::world().alert_counts();
     let world = status_after(&acknowledged_fleet(), 0);
-    assert_eq!(world.alert_counts(), (before.0 - 1, 1));
+    let after = world.alert_counts();
+    assert_eq!(after.unacknowledged, before.unacknowledged - 1);
+    assert_eq!(after.acknowledged, 1);
     assert!(world.alerts.last().unwrap().acknowledged.is_some());
     assert!(is_acknowledged(&status_after(&acknowledged_fleet(), 348)));
     assert!(

@@ -21,13 +21,13 @@ fn probed_servers_stay_disabled() {
             .iter()
             .all(|it| it.state == ServerState::Disabled)
     );
-    assert_eq!(status.spare.0, 0);
+    assert_eq!(status.spare.count, 0);
 }
 
 #[test]
 fn spare_in_maintenance_is_unavailable() {
     let (before, after) = (fixture::world(), fixture::in_maintenance("s23", 60));
-    assert_eq!(after.spare.0, before.spare.0 - 1);
+    assert_eq!(after.spare.count, before.spare.count - 1);
     assert_eq!(after.alerts, before.alerts);
 }
 

@@ -169,7 +169,9 @@ impl Recorder {
 
     /// Compares the current outages and alerts with the stored incidents, and logs the changes.
     fn evaluate(&mut self, snapshot: &Snapshot, log: &mut Log<'_>, now: Timestamp) {
-        let (servers, _, alerts) = status::assess(snapshot, now);
+        let status::Assessment {
+            servers, alerts, ..
+        } = status::assess(snapshot, now);
         let evaluation = Evaluation::of(snapshot, &servers, &alerts, self.started, now);
         let current = conditions(snapshot, &evaluation, &servers, &alerts, now);
 

@@ -41,6 +41,7 @@ pub fn preview(plan: &Plan) -> String {
         );
     }
     if let Some(requested) = review.requested {
+        let requested = [requested.cpu, requested.memory].map(|share| (share.before, share.after));
         line("requested", format!("{requested:?}"));
     }
     let size = |it: pooldeck_model::Capacity| format!("{} cores, {}", it.cores, it.memory);

@@ -100,16 +100,43 @@ pub struct FleetStatus {
     pub usage: Utilization,
     /// Oldest observation of any enabled server or pool, ignoring those never observed.
     pub oldest: Option<Timestamp>,
-    /// Number and total capacity of spare servers.
-    pub spare: (usize, Capacity),
+    pub spare: SpareTotals,
     /// Step durations of past runs, used for estimates.
     pub step_times: StepTimings,
+}
+
+/// The number and total capacity of the spare servers.
+#[derive(Debug, Clone, Copy)]
+pub struct SpareTotals {
+    pub count: usize,
+    pub capacity: Capacity,
+}
+
+/// The result of [`FleetStatus::alert_counts`].
+#[derive(Debug, Clone, Copy)]
+pub struct AlertCounts {
+    pub unacknowledged: usize,
+    pub acknowledged: usize,
+}
+
+/// Whether a captain is running, according to its heartbeat.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CaptainLiveness {
+    Running,
+    /// The last heartbeat, at this time, has timed out.
+    LastSeen(Timestamp),
+    /// The store has no heartbeat.
+    Absent,
 }
 
 impl FleetStatus {
     /// Derives all rows from `snapshot` as of `now`.
     pub fn new(snapshot: Snapshot, now: Timestamp) -> Self {
-        let (servers, pools, alerts) = assess(&snapshot, now);
+        let Assessment {
+            servers,
+            pools,
+            alerts,
+        } = assess(&snapshot, now);
         let enabled = snapshot
             .fleet
             .servers
@@ -123,7 +150,10 @@ impl FleetStatus {
             .filter(|row| row.is_spare())
             .map(|row| row.capacity.unwrap_or_default())
             .collect();
-        let spare = (spares.len(), spares.into_iter().sum());
+        let spare = SpareTotals {
+            count: spares.len(),
+            capacity: spares.into_iter().sum(),
+        };
 
         let longest_name = servers.iter().map(|row| row.name.as_str().len()).max();
         let name_width = u16::try_from(longest_name.unwrap_or(0))
@@ -198,13 +228,16 @@ impl FleetStatus {
     }
 
     /// Returns the numbers of unacknowledged and acknowledged alerts.
-    pub fn alert_counts(&self) -> (usize, usize) {
+    pub fn alert_counts(&self) -> AlertCounts {
         let acknowledged = self
             .alerts
             .iter()
             .filter(|alert| alert.acknowledged.is_some())
             .count();
-        (self.alerts.len() - acknowledged, acknowledged)
+        AlertCounts {
+            unacknowledged: self.alerts.len() - acknowledged,
+            acknowledged,
+        }
     }
 
     pub fn alert(&self, id: &AlertId) -> Option<&Alert> {
@@ -326,16 +359,19 @@ impl FleetStatus {
         rows.filter_map(|row| row.capacity).sum()
     }
 
-    /// Returns `None` while a captain is running, otherwise the last heartbeat, if there ever was
-    /// one.
-    pub fn no_captain_since(&self, now: Timestamp) -> Option<Option<Timestamp>> {
+    pub fn is_captain_running(&self, now: Timestamp) -> bool {
+        self.captain_liveness(now) == CaptainLiveness::Running
+    }
+
+    /// Compares the age of the captain's last heartbeat with [`HEARTBEAT_TIMEOUT`].
+    pub fn captain_liveness(&self, now: Timestamp) -> CaptainLiveness {
         match &self.snapshot.captain {
-            None => Some(None),
+            None => CaptainLiveness::Absent,
             // A heartbeat in the future means that the clock was set back.
             Some(captain) if now.duration_since(captain.at).abs() > HEARTBEAT_TIMEOUT => {
-                Some(Some(captain.at))
+                CaptainLiveness::LastSeen(captain.at)
             }
-            Some(_) => None,
+            Some(_) => CaptainLiveness::Running,
         }
     }
 
@@ -354,9 +390,17 @@ impl FleetStatus {
     }
 }
 
+/// The result of [`assess`].
+#[derive(Debug)]
+pub struct Assessment {
+    pub servers: Vec<ServerRow>,
+    pub pools: Vec<PoolRow>,
+    pub alerts: Vec<Alert>,
+}
+
 /// Derives the server rows, pool rows and alerts from a borrowed snapshot. [`FleetStatus::new`] derives
 /// the same, but takes ownership.
-pub fn assess(snapshot: &Snapshot, now: Timestamp) -> (Vec<ServerRow>, Vec<PoolRow>, Vec<Alert>) {
+pub fn assess(snapshot: &Snapshot, now: Timestamp) -> Assessment {
     let activities = servers::activities(snapshot, now);
     let servers: Vec<ServerRow> = snapshot
         .fleet
@@ -373,7 +417,11 @@ pub fn assess(snapshot: &Snapshot, now: Timestamp) -> (Vec<ServerRow>, Vec<PoolR
         .collect();
 
     let alerts = alerts::detect(snapshot, &servers, &pools, now);
-    (servers, pools, alerts)
+    Assessment {
+        servers,
+        pools,
+        alerts,
+    }
 }
 
 /// Returns the oldest `last_seen` of the enabled servers and the pools, except those that were

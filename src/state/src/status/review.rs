@@ -85,6 +85,31 @@ fn delta<T: Ord>(before: &T, after: &T, amount: &str) -> String {
     }
 }
 
+/// The pods' requests for one resource, in percent of allocatable. A figure is `None` if no worker
+/// is schedulable.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RequestedShare {
+    pub before: Option<u64>,
+    pub after: Option<u64>,
+}
+
+/// How a plan changes the share of a pool that its pods request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RequestedShares {
+    pub cpu: RequestedShare,
+    pub memory: RequestedShare,
+}
+
+impl RequestedShares {
+    /// Returns each share with its label, in display order.
+    pub const fn labeled(self) -> [(&'static str, RequestedShare); 2] {
+        [
+            ("CPU requested", self.cpu),
+            ("Memory requested", self.memory),
+        ]
+    }
+}
+
 /// The preview of a plan. Its title, servers and confirmation are in the plan's summary.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PlanReview {
@@ -97,9 +122,8 @@ pub struct PlanReview {
     pub effects: Vec<String>,
     pub workloads: WorkloadTable,
     pub changes: Vec<Change>,
-    /// CPU, then memory: requests in percent of allocatable, as `(before, after)`. A figure is
-    /// `None` if no worker is schedulable.
-    pub requested: Option<[(Option<u64>, Option<u64>); 2]>,
+    /// `None` if the plan does not predict how pods are rescheduled.
+    pub requested: Option<RequestedShares>,
     /// The "after" figures hold only at the worst point of the run.
     pub temporary: bool,
     pub phases: Vec<Phase>,
@@ -407,7 +431,7 @@ fn count_workers(members: &[MemberChange]) -> usize {
 }
 
 /// Computes [`PlanReview::requested`].
-fn requested(plan: &Plan) -> Option<[(Option<u64>, Option<u64>); 2]> {
+fn requested(plan: &Plan) -> Option<RequestedShares> {
     let rescheduling = plan.summary.pods.rescheduling.as_ref()?;
     let [(cpu_before, memory_before), (cpu_after, memory_after)] =
         [rescheduling.before, rescheduling.after].map(|load| {
@@ -417,7 +441,16 @@ fn requested(plan: &Plan) -> Option<[(Option<u64>, Option<u64>); 2]> {
             let (cpu, memory) = load.percent();
             (Some(cpu), Some(memory))
         });
-    Some([(cpu_before, cpu_after), (memory_before, memory_after)])
+    Some(RequestedShares {
+        cpu: RequestedShare {
+            before: cpu_before,
+            after: cpu_after,
+        },
+        memory: RequestedShare {
+            before: memory_before,
+            after: memory_after,
+        },
+    })
 }
 
 /// Lists the background of a plan: complete lists of pods, why each server was selected or

@@ -322,7 +322,7 @@ impl EventLoop {
         let slow = self.pacer.is_slow(Instant::now());
         self.dispatch(Msg::SlowLink(slow))?;
 
-        if self.app.status().no_captain_since(now).is_some()
+        if !self.app.status().is_captain_running(now)
             && self.starter.as_mut().is_some_and(CaptainStarter::retry)
         {
             self.dispatch(Msg::CaptainStarting)?;

@@ -32,7 +32,7 @@ pub(super) fn plan(
         .values()
         .any(|command| command.result.is_none() && matches!(command.kind, CommandKind::Check(_)));
     // Through the API, these commands would use up the token's hourly limit.
-    let can_probe = store.remote().is_none() && status.no_captain_since(now).is_none();
+    let can_probe = store.remote().is_none() && status.is_captain_running(now);
     if let Some(operator) = operator
         && can_probe
         && !is_probing

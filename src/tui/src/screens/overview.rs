@@ -8,8 +8,8 @@ use pooldeck_model::{
     usage::{Ratio, Resource, UsageScope},
 };
 use pooldeck_state::status::{
-    Health, automation, fleet_map::FleetMap, format, progress::RunProgress, run_activity,
-    run_health,
+    AlertCounts, Health, automation, fleet_map::FleetMap, format, progress::RunProgress,
+    run_activity, run_health,
 };
 use ratatui::{
     buffer::Buffer,
@@ -241,7 +241,8 @@ impl Overview {
             Column::text("BACKUP", 8).from(150),
         ];
 
-        let (spares, capacity) = status.spare;
+        let spares = status.spare.count;
+        let capacity = status.spare.capacity;
         let spare = format!(
             "{}: {}",
             format::count(spares, "spare server"),
@@ -395,7 +396,8 @@ fn getting_started(ctx: &Context, width: u16) -> Vec<Line<'static>> {
         text.styled("No servers are enabled, so pooldeck changes none.", strong);
         text.plain(&next);
     } else {
-        let (spares, capacity) = status.spare;
+        let spares = status.spare.count;
+        let capacity = status.spare.capacity;
         let state = format!(
             "No pools yet. {}: {}.",
             format::count(spares, "spare server"),
@@ -469,7 +471,10 @@ fn finished_run_lines(ctx: &Context, area: Rect) -> Vec<Line<'static>> {
 /// Lists unacknowledged alerts. They are wrapped if space allows.
 fn alert_lines(ctx: &Context, area: Rect) -> Vec<Line<'static>> {
     let theme = ctx.theme();
-    let (count, acknowledged) = ctx.status.alert_counts();
+    let AlertCounts {
+        unacknowledged: count,
+        acknowledged,
+    } = ctx.status.alert_counts();
     if count == 0 {
         // Outdated data cannot show that all is well.
         if ctx.is_stale() {

@@ -16,7 +16,7 @@ use pooldeck_planner::{
 use pooldeck_state::{
     status::{
         Health, format,
-        review::{Change, PlanReview},
+        review::{Change, PlanReview, RequestedShare, RequestedShares},
         workloads::WorkloadTable,
     },
     store::command::CommandKind,
@@ -616,9 +616,10 @@ fn describe_capacity(theme: &Theme, review: &PlanReview, text: &mut Paragraphs) 
             .map(|change| change_line(theme, change, CHANGE_LABEL_WIDTH)),
     );
 
-    for (label, (before, after)) in ["CPU requested", "Memory requested"]
+    for (label, RequestedShare { before, after }) in review
+        .requested
         .into_iter()
-        .zip(review.requested.into_iter().flatten())
+        .flat_map(RequestedShares::labeled)
     {
         let change = Change {
             label,

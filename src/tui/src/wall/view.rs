@@ -110,7 +110,7 @@ impl WallView {
             title,
             captain: status.snapshot.captain.as_ref().map(WallCaptain::new),
             servers: status.enabled,
-            spare: status.spare.0,
+            spare: status.spare.count,
             cpu,
             memory,
             map: public_map(status, &redactor),
@@ -118,7 +118,7 @@ impl WallView {
             alerts: alerts.take(MAX_ITEMS).collect(),
             critical,
             warnings: unacknowledged.len() - critical,
-            acknowledged: status.alert_counts().1,
+            acknowledged: status.alert_counts().acknowledged,
             runs: runs.take(MAX_ITEMS).collect(),
             open_runs: status.open_runs().count(),
         }

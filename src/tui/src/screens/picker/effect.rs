@@ -121,7 +121,10 @@ impl Picker {
         {
             let current = requested_percent(&pool::totals(row)[index]);
             let (now, after) = match review.and_then(|review| review.requested) {
-                Some(planned) => planned[index],
+                Some(planned) => {
+                    let share = [planned.cpu, planned.memory][index];
+                    (share.before, share.after)
+                }
                 None if self.changes.is_empty() => (current, current),
                 None => (current, None),
             };
