@@ -65,7 +65,7 @@ fn destroy(context: &PlanContext<'_>, request: &Destroy) -> Result<Draft, PlanEr
     let servers = format::count(names.len(), "server");
     summary.title = format!("destroy {}: {servers}", pool.name);
     summary.before = pool.capacity();
-    summary.quorum.before = context.healthy(pool);
+    summary.quorum.before = context.healthy(pool).into();
     summary.pods = PodImpact::losses(context, pool, &names, &names);
 
     let message = "all workloads, etcd data, local PersistentVolumes and other pod data";

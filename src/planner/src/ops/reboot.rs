@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::{Draft, Operation, Request};
 use crate::{
     plan::{
-        IfBlocked, OnFailure, PlanContext, PlanError, builder,
+        ControlPlaneCount, IfBlocked, OnFailure, PlanContext, PlanError, builder,
         checks::{
             removal,
             skip::{self, Skipped},
@@ -398,7 +398,7 @@ pub(super) fn require_ready_control_planes(
     pool: &Pool,
     first: &ServerName,
 ) -> Result<(), PlanError> {
-    let (ready, total) = context.healthy(pool);
+    let ControlPlaneCount { ready, total } = context.healthy(pool);
     if ready == total {
         return Ok(());
     }

@@ -24,6 +24,20 @@ use super::{
     sizing::candidates::{self, Survey},
 };
 
+/// How many of a pool's control planes are Ready.
+#[derive(Debug, Clone, Copy)]
+pub struct ControlPlaneCount {
+    pub ready: u8,
+    pub total: u8,
+}
+
+/// The form in which a plan's summary stores the count.
+impl From<ControlPlaneCount> for (u8, u8) {
+    fn from(count: ControlPlaneCount) -> Self {
+        (count.ready, count.total)
+    }
+}
+
 /// Everything an operation may read while planning.
 #[derive(Clone, Copy)]
 pub struct PlanContext<'a> {
@@ -202,7 +216,7 @@ impl<'a> PlanContext<'a> {
 
     /// Fails unless the API answers and a majority of the control planes is Ready.
     pub fn require_quorum(&self, pool: &Pool) -> Result<(), PlanError> {
-        let (ready, total) = self.healthy(pool);
+        let ControlPlaneCount { ready, total } = self.healthy(pool);
         // A control plane without a Node, as a cancelled restore leaves, is not an etcd member.
         let registered = pool
             .with_role(Role::ControlPlane)
@@ -300,15 +314,18 @@ impl<'a> PlanContext<'a> {
             .collect()
     }
 
-    /// Returns the number of control planes as `(Ready, total)`.
-    pub fn healthy(&self, pool: &Pool) -> (u8, u8) {
+    /// Counts the pool's control planes, and those that are Ready.
+    pub fn healthy(&self, pool: &Pool) -> ControlPlaneCount {
         let all = pool.with_role(Role::ControlPlane).count();
         let healthy = pool
             .with_role(Role::ControlPlane)
             .filter(|(name, _)| self.node(pool, name).is_some_and(NodeStatus::is_kubelet_up))
             .count();
         let number = |n: usize| u8::try_from(n).unwrap_or(u8::MAX);
-        (number(healthy), number(all))
+        ControlPlaneCount {
+            ready: number(healthy),
+            total: number(all),
+        }
     }
 
     /// Fails with the reason if a named server is not a candidate.

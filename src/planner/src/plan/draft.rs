@@ -52,7 +52,7 @@ impl<R> Draft<R> {
         summary.after = pool.capacity();
         summary.desired = pool.desired;
 
-        let healthy = context.healthy(pool);
+        let healthy = context.healthy(pool).into();
         summary.quorum = Quorum {
             before: healthy,
             lowest: healthy,

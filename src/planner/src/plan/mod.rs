@@ -48,7 +48,7 @@ use std::{
 use pooldeck_model::{Member, PlanId, Pool, ServerName};
 use serde::{Deserialize, Serialize};
 
-pub use self::context::PlanContext;
+pub use self::context::{ControlPlaneCount, PlanContext};
 use self::{
     checks::{availability, health, local_volumes, preflight},
     draft::Draft,

@@ -10,7 +10,7 @@ use pooldeck_model::{
 use pooldeck_planner::{
     ops::{self, Plan, Request},
     plan::{
-        PlanContext, Site,
+        ControlPlaneCount, PlanContext, Site,
         sizing::{candidates::Candidate, placement},
     },
 };
@@ -124,7 +124,7 @@ impl<'a> Scan<'a> {
         };
 
         // A majority of the control planes must be Ready.
-        let (ready, total) = self.context.healthy(pool);
+        let ControlPlaneCount { ready, total } = self.context.healthy(pool);
         if ready <= total / 2 {
             return wait("waiting for a healthy control plane");
         }

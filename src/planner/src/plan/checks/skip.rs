@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use pooldeck_model::{Hint, Pool, Role, ServerName, hint, suggest};
 
-use crate::plan::{PlanContext, PlanError, WarningKind, draft::Draft};
+use crate::plan::{ControlPlaneCount, PlanContext, PlanError, WarningKind, draft::Draft};
 
 /// Why a member cannot be changed now.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -113,7 +113,7 @@ fn control_plane_obstacle(context: &PlanContext<'_>, pool: &Pool) -> Option<Obst
         ));
     }
 
-    let (ready, total) = context.healthy(pool);
+    let ControlPlaneCount { ready, total } = context.healthy(pool);
     let show = format!(
         "repair the control planes first; see `pooldeck pool show {}`",
         pool.name

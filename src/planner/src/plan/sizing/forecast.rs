@@ -16,7 +16,7 @@ use pooldeck_model::{
 
 use super::{
     lending,
-    workers::{self, Worker},
+    workers::{self, Budget, Worker},
 };
 use crate::plan::{PlanContext, pods::PodCapacity};
 
@@ -270,7 +270,10 @@ impl<'a> Forecast<'a> {
                     wanted,
                     workers,
                     &suitable,
-                    (max_servers, room),
+                    Budget {
+                        servers: max_servers,
+                        room,
+                    },
                 );
                 if added.is_empty() {
                     break;
@@ -324,13 +327,12 @@ pub fn shortfall(
 }
 
 /// Selects spares for the first minimum of `limits` that `workers` do not meet and that a spare helps with.
-/// `budget` limits the number of servers and their total capacity.
 pub fn select<'a>(
     pod_capacity: Option<&PodCapacity<'_>>,
     limits: &Limits<'_>,
     workers: &[Worker<'a>],
     spares: &[Worker<'a>],
-    budget: (usize, Capacity),
+    budget: Budget,
 ) -> Vec<Worker<'a>> {
     if let Some(pod_capacity) = pod_capacity {
         for fit in &limits.fits {
@@ -350,7 +352,7 @@ pub fn select_for_minimum<'a>(
     min: Capacity,
     capacity: Capacity,
     spares: &[Worker<'a>],
-    budget: (usize, Capacity),
+    budget: Budget,
 ) -> Vec<Worker<'a>> {
     let lacks_gpus = capacity.gpus < min.gpus;
     let min = if lacks_gpus {

@@ -109,13 +109,27 @@ fn choose_for_gpus<'a>(spares: &[WorkerOption<'a>], gpus: u32) -> Option<WorkerS
     choose_among(&query).ok()
 }
 
-/// Selects up to `limit` of `spares` within `room`, for a requirement that is not a sum of capacities.
+/// The most that a pool may grow by.
+#[derive(Debug, Clone, Copy)]
+pub struct Budget {
+    pub servers: usize,
+    /// The limit on the total capacity of those servers.
+    pub room: Capacity,
+}
+
+impl Budget {
+    pub const fn one_server(room: Capacity) -> Self {
+        Self { servers: 1, room }
+    }
+}
+
+/// Selects some of `spares` within `budget`, for a requirement that is not a sum of capacities.
 ///
 /// Repeatedly takes the smallest spare that is enough, or else the largest. Of two with the same `size`, it takes
 /// the first. The result may not be enough.
 pub fn select_until<'a, Size: Ord>(
     spares: &[Worker<'a>],
-    (limit, mut room): (usize, Capacity),
+    budget: Budget,
     size: impl Fn(Worker<'a>) -> Size,
     is_enough: &dyn Fn(&[Worker<'a>]) -> bool,
 ) -> Vec<Worker<'a>> {
@@ -126,7 +140,8 @@ pub fn select_until<'a, Size: Ord>(
     let mut groups: Vec<_> = by_size.into_values().collect();
 
     let mut added = Vec::new();
-    while added.len() < limit && !is_enough(&added) {
+    let mut room = budget.room;
+    while added.len() < budget.servers && !is_enough(&added) {
         groups.retain_mut(|group| {
             group.retain(|(_, capacity)| room.covers(*capacity));
             !group.is_empty()
@@ -152,13 +167,13 @@ pub const fn hardware_size((_, capacity): Worker<'_>) -> (u32, u32, u64) {
     (capacity.gpus, capacity.cores, capacity.memory.0 >> 30)
 }
 
-/// Selects the spares that `workers` need for `fit`, within a number of servers and their total capacity.
+/// Selects the spares that `workers` need for `fit`, within `budget`.
 pub(crate) fn select_to_fit<'a>(
     pod_capacity: &PodCapacity<'_>,
     fit: Fit,
     workers: &[Worker<'a>],
     spares: &[Worker<'a>],
-    limits: (usize, Capacity),
+    budget: Budget,
 ) -> Vec<Worker<'a>> {
     let spares: Vec<_> = spares
         .iter()
@@ -168,7 +183,7 @@ pub(crate) fn select_to_fit<'a>(
         .collect();
 
     let size = |spare| (pod_capacity.on(fit, spare), hardware_size(spare));
-    select_until(&spares, limits, size, &|added| {
+    select_until(&spares, budget, size, &|added| {
         pod_capacity.fits(fit, workers.iter().chain(added).copied())
     })
 }
@@ -195,7 +210,10 @@ pub(crate) fn choose_to_fit<'a>(
         fit,
         &workers,
         &spares,
-        (usize::MAX, Capacity::UNLIMITED),
+        Budget {
+            servers: usize::MAX,
+            room: Capacity::UNLIMITED,
+        },
     );
     workers.extend(&added);
     let count = pod_capacity.count(fit, workers.iter().copied());

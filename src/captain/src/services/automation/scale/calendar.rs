@@ -10,13 +10,13 @@ use pooldeck_planner::{
         pods::{self, Eviction},
         sizing::{
             forecast::{self, Forecast},
-            workers::Worker,
+            workers::{Budget, Worker},
         },
     },
 };
 use pooldeck_state::store::decision::Verdict;
 
-use super::{Blockers, Budget, Demand, MAX_LISTED, Scaler, Simulation, Trigger};
+use super::{Blockers, Demand, MAX_LISTED, Scaler, Simulation, Trigger};
 
 /// How long before a scheduled minimum starts an alert says that it cannot be met.
 const NOTICE: SignedDuration = SignedDuration::from_hours(24);
@@ -55,7 +55,7 @@ impl<'a> Scaler<'_, 'a> {
                 &self.limits,
                 &members,
                 spares,
-                budget.into(),
+                budget,
             );
             demands.push(Demand::new(reason, &selected, Trigger::Schedule));
         }
@@ -66,12 +66,8 @@ impl<'a> Scaler<'_, 'a> {
                 "a schedule has ended, and the pool returns to {}",
                 format::amount(self.pool.desired)
             );
-            let selected = forecast::select_for_minimum(
-                self.return_size(),
-                self.capacity(),
-                spares,
-                budget.into(),
-            );
+            let selected =
+                forecast::select_for_minimum(self.return_size(), self.capacity(), spares, budget);
             demands.push(Demand::new(reason, &selected, Trigger::Schedule));
         }
 

@@ -24,7 +24,7 @@ use pooldeck_planner::{
         procedures::gpus::NVIDIA_ADDON,
         sizing::{
             forecast, placement,
-            workers::{self, Worker},
+            workers::{self, Budget, Worker},
         },
     },
 };
@@ -115,26 +115,6 @@ enum Trigger {
     Schedule,
     /// The pool's pods or autoscaling settings. The change is automatic only in `auto` mode.
     Autoscale,
-}
-
-/// The most that a pool may grow by.
-#[derive(Clone, Copy)]
-struct Budget {
-    servers: usize,
-    room: Capacity,
-}
-
-impl Budget {
-    fn one_server(room: Capacity) -> Self {
-        Self { servers: 1, room }
-    }
-}
-
-/// The form in which the planner takes a budget.
-impl From<Budget> for (usize, Capacity) {
-    fn from(budget: Budget) -> Self {
-        (budget.servers, budget.room)
-    }
 }
 
 /// The total resources of the schedulable workers.
@@ -614,7 +594,7 @@ impl<'a> Scaler<'_, 'a> {
             "the pool is below its minimum of {}",
             format::amount(minimum)
         );
-        let selected = forecast::select_for_minimum(minimum, capacity, spares, budget.into());
+        let selected = forecast::select_for_minimum(minimum, capacity, spares, budget);
         Some(Demand::new(reason, &selected, Trigger::Autoscale))
     }
 
@@ -634,8 +614,7 @@ impl<'a> Scaler<'_, 'a> {
         let mut spares = spares.to_vec();
         spares.retain(|(_, capacity)| capacity.gpus == 0);
         let reason = format!("less than {headroom}% of CPU or memory is unrequested");
-        let selected =
-            workers::select_until(&spares, budget.into(), workers::hardware_size, &is_enough);
+        let selected = workers::select_until(&spares, budget, workers::hardware_size, &is_enough);
         Some(Demand::new(reason, &selected, Trigger::Autoscale))
     }
 
