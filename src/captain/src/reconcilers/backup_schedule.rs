@@ -370,8 +370,15 @@ async fn take_backup(
         unit,
     } in sources
     {
-        let name = (&pool, now, BackupKind::Scheduled);
-        let taken = backup::take(transport, &server, &script, target, name);
+        let taken = backup::take(
+            transport,
+            &server,
+            &script,
+            target,
+            &pool,
+            now,
+            BackupKind::Scheduled,
+        );
         let receipt = match timeout(ATTEMPT_TIMEOUT, taken).await {
             Ok(Ok(receipt)) => receipt,
             Ok(Err(failure)) => {

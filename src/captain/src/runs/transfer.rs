@@ -132,8 +132,8 @@ pub async fn run(
 
     match transfer {
         Transfer::Store(target) => {
-            let name = (pool, now, retention.kind);
-            let receipt = backup::take(transport, server, &fetch, target, name).await?;
+            let receipt =
+                backup::take(transport, server, &fetch, target, pool, now, retention.kind).await?;
             receipt.attach(script);
 
             let location = &receipt.backup.location;

@@ -62,7 +62,9 @@ pub async fn take(
     server: &Server,
     script: &Script,
     target: &BackupTarget,
-    (pool, now, kind): (&PoolName, Timestamp, BackupKind),
+    pool: &PoolName,
+    now: Timestamp,
+    kind: BackupKind,
 ) -> Result<Receipt, Diagnostic> {
     // Open the destination first, so that a missing one is reported before the long download.
     let storage = Storage::open(&target.destination)?;
@@ -70,7 +72,7 @@ pub async fn take(
     let file = download(transport, server, script, &target.recipients).await?;
     let summary = file.inspect().await?;
     storage
-        .put((pool, now, kind), &summary.cluster_ca, file.ciphertext()?)
+        .put(pool, now, kind, &summary.cluster_ca, file.ciphertext()?)
         .await
 }
 

@@ -183,7 +183,9 @@ impl Storage {
     /// Stores `file` as a backup, then reads it back and compares it.
     pub(super) async fn put(
         &self,
-        (pool, at, kind): (&PoolName, Timestamp, BackupKind),
+        pool: &PoolName,
+        at: Timestamp,
+        kind: BackupKind,
         cluster_ca: &str,
         file: File,
     ) -> Result<Receipt, Diagnostic> {

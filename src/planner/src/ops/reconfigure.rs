@@ -270,8 +270,7 @@ fn reconfigure_control_planes(
     let new = &target.security;
     if old.oidc.is_some() || new.oidc.is_some() || old.is_unverified {
         let variables = security::writable_env(old, new);
-        let bound =
-            security::bind_groups(builder, target, (&rollout.coordinator, &needs), variables);
+        let bound = security::bind_groups(builder, target, &rollout.coordinator, &needs, variables);
         // If only the groups change, this step alone puts the new settings into effect.
         if updated.is_none() {
             record_security(builder, bound, new.clone());

@@ -138,13 +138,7 @@ impl Repair {
         let name = &self.server;
         let awaits_cni = context.observed.awaits_cni(pool);
         if !awaits_cni {
-            node_test::add(
-                &mut builder,
-                context,
-                pool,
-                (Action::VerifyNode, name),
-                needs,
-            );
+            node_test::add(&mut builder, context, pool, Action::VerifyNode, name, needs);
         }
 
         for step in &mut builder.steps {

@@ -30,7 +30,7 @@ impl Operation for TestPool {
 
         let mut builder = StepBuilder::new(OnFailure::RollBack);
         for name in &targets {
-            node_test::add(&mut builder, context, pool, (Action::VerifyNode, name), &[]);
+            node_test::add(&mut builder, context, pool, Action::VerifyNode, name, &[]);
         }
 
         let mut draft = Draft::for_pool(self.clone().into(), pool.clone(), builder.steps);

@@ -735,13 +735,12 @@ pub(crate) fn roll(
             }
 
             if tests_first {
-                let test =
-                    node_test::add(builder, context, pool, (Action::RetestNode, name), &needs);
+                let test = node_test::add(builder, context, pool, Action::RetestNode, name, &needs);
                 needs = vec![drained, test];
             }
             let mut last = builder.add(Action::Uncordon, name, &needs, env::node(pool, name));
             if !tests_first {
-                last = node_test::add(builder, context, pool, (Action::VerifyNode, name), &[last]);
+                last = node_test::add(builder, context, pool, Action::VerifyNode, name, &[last]);
             }
             finished.push(last);
         }
@@ -766,7 +765,7 @@ pub(crate) fn roll_in_place(
         let mut tests = Vec::new();
         for name in batch {
             let changed = builder.chain(name, &start, work(name));
-            let test = node_test::add(builder, context, pool, (Action::VerifyNode, name), &changed);
+            let test = node_test::add(builder, context, pool, Action::VerifyNode, name, &changed);
             tests.push(test);
         }
         previous_batch = tests;
@@ -788,7 +787,7 @@ pub(crate) fn end_maintenance(
         && node_test::has_dns_without(context, pool, std::slice::from_ref(name));
     let mut needs = Vec::new();
     if can_test {
-        let test = node_test::add(&mut builder, context, pool, (Action::RetestNode, name), &[]);
+        let test = node_test::add(&mut builder, context, pool, Action::RetestNode, name, &[]);
         needs.push(test);
     }
 

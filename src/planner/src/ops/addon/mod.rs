@@ -108,7 +108,7 @@ impl<'a> AddonChange<'a> {
             }
             needs = self.prepare_nodes(&pool, names, &needs, &checks);
         }
-        installations.add_steps(&mut self.builder, &pool, (self.coordinator, &needs), None);
+        installations.add_steps(&mut self.builder, &pool, self.coordinator, &needs, None);
 
         let retry = suggest!(
             "addon enable",

@@ -397,7 +397,7 @@ fn add_cluster_setup(builder: &mut StepBuilder, pool: &Pool, addons: &Installati
             &PoolSecurity::UNKNOWN,
             &pool.security,
         ));
-        let step = security::bind_groups(builder, pool, (&verify.target, &[verify.id]), variables);
+        let step = security::bind_groups(builder, pool, &verify.target, &[verify.id], variables);
         // An unreachable provider is no reason to remove a working cluster.
         builder.policy(step).on_failure = OnFailure::Pause;
     }
@@ -405,7 +405,7 @@ fn add_cluster_setup(builder: &mut StepBuilder, pool: &Pool, addons: &Installati
     addons.check_exports(builder);
     // The earlier steps have already installed the CNI.
     let installed = addons.cni().map(Installation::name);
-    addons.add_steps(builder, pool, (&verify.target, &[verify.id]), installed);
+    addons.add_steps(builder, pool, &verify.target, &[verify.id], installed);
 }
 
 /// Adds a wait for each new node to advertise its GPUs. These follow the pool-wide steps, which

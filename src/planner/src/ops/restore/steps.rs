@@ -75,7 +75,7 @@ impl Restoration<'_> {
         // unknown.
         if self.pool.security != PoolSecurity::UNKNOWN {
             reconciled =
-                security::bind_groups(&mut builder, self.pool, (first, &[reconciled]), Env::new());
+                security::bind_groups(&mut builder, self.pool, first, &[reconciled], Env::new());
         }
 
         let connected = self.reconnect(&mut builder, first, reconciled);

@@ -179,7 +179,8 @@ impl Installations {
         &self,
         builder: &mut StepBuilder,
         pool: &Pool,
-        (coordinator, needs): (&ServerName, &[StepId]),
+        coordinator: &ServerName,
+        needs: &[StepId],
         installed: Option<&AddonName>,
     ) {
         let mut needs = needs.to_vec();

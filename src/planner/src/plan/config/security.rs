@@ -355,7 +355,8 @@ fn provider(security: &PoolSecurity) -> Option<&OidcProvider> {
 pub(crate) fn bind_groups(
     builder: &mut StepBuilder,
     pool: &Pool,
-    (server, needs): (&ServerName, &[StepId]),
+    server: &ServerName,
+    needs: &[StepId],
     mut variables: Env,
 ) -> StepId {
     let lines: Vec<_> = pool.security.groups().map(binding).collect();

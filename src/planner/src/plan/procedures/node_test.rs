@@ -14,7 +14,8 @@ pub(crate) fn add(
     builder: &mut StepBuilder,
     context: &PlanContext<'_>,
     pool: &Pool,
-    (action, name): (Action, &ServerName),
+    action: Action,
+    name: &ServerName,
     needs: &[StepId],
 ) -> StepId {
     let mut variables = variables(context, pool, name);
