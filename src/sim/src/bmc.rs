@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pooldeck_external::power::{BmcConnector, BmcFuture, BmcSession, PowerSwitch};
+use pooldeck_external::power::{BmcConnector, BmcFuture, BmcSession, PowerSwitch, SwitchPosition};
 use pooldeck_model::{
     Diagnostic, ErrorKind, ServerName,
     auth::credentials::{Credentials, PasswordSource},
@@ -77,12 +77,14 @@ impl PowerSwitch for SimSwitch {
         })
     }
 
-    fn set(&self, on: bool) -> BmcFuture<'_, ()> {
+    fn set(&self, position: SwitchPosition) -> BmcFuture<'_, ()> {
         Box::pin(async move {
             let is_broken = self.sim.machine(&self.server, |host| host.is_broken) == Some(true);
-            match (self.read().await?, on) {
-                (PowerState::Off, true) if !is_broken => self.sim.power_on(&self.server),
-                (PowerState::On, false) => self.sim.power_off(&self.server),
+            match (self.read().await?, position) {
+                (PowerState::Off, SwitchPosition::On) if !is_broken => {
+                    self.sim.power_on(&self.server);
+                }
+                (PowerState::On, SwitchPosition::Off) => self.sim.power_off(&self.server),
                 _ => (),
             }
             Ok(())

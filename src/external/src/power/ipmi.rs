@@ -15,7 +15,7 @@ use reqwest::Url;
 use secrecy::{ExposeSecret, SecretString};
 use tokio::process::Command;
 
-use super::{BmcFuture, BmcSession, PowerSwitch};
+use super::{BmcFuture, BmcSession, PowerSwitch, SwitchPosition};
 
 const DEFAULT_PORT: u16 = 623;
 
@@ -120,11 +120,11 @@ impl PowerSwitch for Ipmitool {
         })
     }
 
-    fn set(&self, on: bool) -> BmcFuture<'_, ()> {
-        Box::pin(async move {
-            self.run(if on { POWER_UP } else { POWER_DOWN })
-                .await
-                .map(drop)
-        })
+    fn set(&self, position: SwitchPosition) -> BmcFuture<'_, ()> {
+        let command = match position {
+            SwitchPosition::On => POWER_UP,
+            SwitchPosition::Off => POWER_DOWN,
+        };
+        Box::pin(async move { self.run(command).await.map(drop) })
     }
 }

@@ -34,12 +34,19 @@ pub trait BmcConnector: Send + Sync {
     fn connect<'a>(&'a self, bmc: &'a Bmc) -> BmcFuture<'a, BmcSession>;
 }
 
+/// A state that a [`PowerSwitch`] can be set to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SwitchPosition {
+    On,
+    Off,
+}
+
 /// The power switch of one machine.
 pub trait PowerSwitch: Send + Sync {
     fn read(&self) -> BmcFuture<'_, PowerState>;
 
     /// Requests the change without waiting for it.
-    fn set(&self, on: bool) -> BmcFuture<'_, ()>;
+    fn set(&self, position: SwitchPosition) -> BmcFuture<'_, ()>;
 }
 
 /// A machine as its BMC has just reported it.
@@ -81,10 +88,16 @@ impl BmcSession {
 
     /// Requests `state` once, then polls until the BMC reports it or the timeout expires.
     async fn reach(&self, state: PowerState) -> Result<(), Diagnostic> {
+        let position = if state == PowerState::On {
+            SwitchPosition::On
+        } else {
+            SwitchPosition::Off
+        };
+
         let mut failure = None;
         let attempt = async {
             // A request whose response was lost may have worked, so only the reading decides.
-            failure = self.switch.set(state == PowerState::On).await.err();
+            failure = self.switch.set(position).await.err();
             while self.switch.read().await != Ok(state) {
                 sleep(READ_BACK_INTERVAL).await;
             }
@@ -132,7 +145,7 @@ mod tests {
             Box::pin(async { Ok(PowerState::On) })
         }
 
-        fn set(&self, _: bool) -> BmcFuture<'_, ()> {
+        fn set(&self, _: SwitchPosition) -> BmcFuture<'_, ()> {
             Box::pin(async { Ok(()) })
         }
     }

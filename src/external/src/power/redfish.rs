@@ -11,7 +11,7 @@ use reqwest::{Client, Method, RequestBuilder, Url, header::ACCEPT};
 use secrecy::{ExposeSecret, SecretString};
 use serde_json::{Value, json};
 
-use super::{BmcFuture, BmcSession, PowerSwitch};
+use super::{BmcFuture, BmcSession, PowerSwitch, SwitchPosition};
 use crate::http;
 
 struct Service {
@@ -131,8 +131,12 @@ impl PowerSwitch for System {
         Box::pin(async { Ok(power_state(&self.service.get(&self.path).await?)) })
     }
 
-    fn set(&self, on: bool) -> BmcFuture<'_, ()> {
-        let body = json!({ "ResetType": if on { "On" } else { "ForceOff" } });
+    fn set(&self, position: SwitchPosition) -> BmcFuture<'_, ()> {
+        let reset_type = match position {
+            SwitchPosition::On => "On",
+            SwitchPosition::Off => "ForceOff",
+        };
+        let body = json!({ "ResetType": reset_type });
         let request = self
             .service
             .request(Method::POST, &self.reset_path)

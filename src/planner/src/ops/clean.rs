@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::{Draft, Operation, Request};
 use crate::plan::{
     Action, PlanContext, PlanError, PlanSummary, RunPolicy, StateChange, Step, WarningKind,
-    builder::{self, StepBuilder},
+    builder::{self, CleanOptions, StepBuilder},
     command::CommandLine,
     script::env::{Env, env, space_separated},
 };
@@ -80,7 +80,12 @@ pub fn cleanup_steps(
         ("ROLE", role.as_str().to_owned()),
         ("MACHINE_ID", pending.machine.to_string()),
     ]);
-    builder::clean(name, pool.is_some(), true, etcd, &identity)
+    let options = CleanOptions {
+        claim: false,
+        leave_etcd: etcd,
+        delete_node: pool.is_some(),
+    };
+    builder::clean(name, options, &identity)
 }
 
 const FOREIGN_HINT: &str =
@@ -127,9 +132,11 @@ fn clean(context: &PlanContext<'_>, request: &Clean) -> Result<Draft, PlanError>
         },
         steps: builder::clean(
             name,
-            live_pool.is_some(),
-            facts.claim.is_some(),
-            etcd,
+            CleanOptions {
+                claim: facts.claim.is_none(),
+                leave_etcd: etcd,
+                delete_node: live_pool.is_some(),
+            },
             &identity_env(facts, former_pool.as_ref()),
         ),
         summary: summary(name, former_pool.as_ref()),

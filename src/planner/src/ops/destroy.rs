@@ -49,7 +49,11 @@ fn destroy(context: &PlanContext<'_>, request: &Destroy) -> Result<Draft, PlanEr
         })?;
     }
 
-    let steps = builder::destroy(pool, !request.without_drain);
+    let steps = if request.without_drain {
+        builder::destroy_without_drain(pool)
+    } else {
+        builder::destroy(pool)
+    };
     let names: Vec<ServerName> = pool.members.keys().cloned().collect();
     let mut draft = Draft::for_pool(Request::Destroy(request.clone()), pool.clone(), steps);
     draft.policy = policy(pool, request);

@@ -29,7 +29,7 @@ use crate::{
         context::current_version,
         format,
         pods::PodImpact,
-        procedures::rollout::Rollout,
+        procedures::rollout::{Rollout, VerifyScope},
         script::env::{self, Env},
     },
     steps::Action,
@@ -123,7 +123,7 @@ impl Operation for Reconfigure {
         let needs = reconfigure_control_planes(&mut builder, &rollout, &target, &repos);
         let needs = reconfigure_kube_proxy(&mut builder, &rollout, &needs, &new);
         let needs = reconfigure_nodes(&mut builder, &rollout, &needs, &target, pods.as_ref());
-        let verified = rollout.verify(&mut builder, &needs, &pool.version, true);
+        let verified = rollout.verify(&mut builder, &needs, &pool.version, VerifyScope::AllNodes);
         record_repos(&mut builder, verified, new.clone());
         record_security(&mut builder, verified, target.security.clone());
 
@@ -356,7 +356,12 @@ fn reconfigure_kube_proxy(
         ..pool.repos.clone()
     };
     record_repos(builder, updated, recorded);
-    vec![rollout.verify(builder, &[updated], &pool.version, false)]
+    vec![rollout.verify(
+        builder,
+        &[updated],
+        &pool.version,
+        VerifyScope::ControlPlanes,
+    )]
 }
 
 /// Adds the steps that reconfigure containerd and the kubelet. Workers go first, so that a bad

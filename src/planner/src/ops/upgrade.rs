@@ -26,7 +26,7 @@ use crate::{
         },
         format,
         pods::PodImpact,
-        procedures::rollout::Rollout,
+        procedures::rollout::{Rollout, VerifyScope},
         script::env::{self, Env},
     },
     steps::Action,
@@ -639,13 +639,13 @@ impl Upgrade {
         }
 
         // No kubelet may be newer than an API server, even if a control plane was skipped.
-        let mut verified = rollout.verify(builder, &upgraded, &version, false);
+        let mut verified = rollout.verify(builder, &upgraded, &version, VerifyScope::ControlPlanes);
         let changes = &mut builder.policy(verified).on_success;
         changes.push(StateChange::SetVersion(version.clone()));
 
         if !rollout.workers.is_empty() {
             let upgraded = roll(builder, &rollout.workers, &[verified]);
-            verified = rollout.verify(builder, &upgraded, &version, true);
+            verified = rollout.verify(builder, &upgraded, &version, VerifyScope::AllNodes);
         }
         vec![verified]
     }

@@ -307,28 +307,31 @@ fn wipe(builder: &mut StepBuilder, name: &ServerName, needs: &[StepId]) -> Vec<S
     vec![release]
 }
 
-/// Returns the steps that destroy a pool. With `drain`, all workers are removed before the control
-/// planes stop. Without it, no step uses the API.
-pub(crate) fn destroy(pool: &Pool, drain: bool) -> Vec<Step> {
-    let mut builder = StepBuilder::new(if drain {
-        OnFailure::RevertServer
-    } else {
-        OnFailure::SkipServer
-    });
+/// Returns the steps that destroy a pool. All workers are drained and removed before the control
+/// planes stop.
+pub(crate) fn destroy(pool: &Pool) -> Vec<Step> {
+    let mut builder = StepBuilder::new(OnFailure::RevertServer);
 
     let mut removed = Vec::new();
     for (name, _) in pool.with_role(Role::Worker) {
-        if drain {
-            remove_worker(&mut builder, pool, name, &[], ANY_WORKLOAD);
-            removed.extend(builder.latest(Action::RemoveNode));
-        } else {
-            stop_and_wipe(&mut builder, name, &[]);
-        }
+        remove_worker(&mut builder, pool, name, &[], ANY_WORKLOAD);
+        removed.extend(builder.latest(Action::RemoveNode));
     }
 
     // The API must stay up until the Nodes of the drained workers are deleted.
     for (name, _) in pool.with_role(Role::ControlPlane) {
         stop_and_wipe(&mut builder, name, &removed);
+    }
+    builder.steps
+}
+
+/// Returns the steps that destroy a pool without using its API.
+pub(crate) fn destroy_without_drain(pool: &Pool) -> Vec<Step> {
+    let mut builder = StepBuilder::new(OnFailure::SkipServer);
+    for role in [Role::Worker, Role::ControlPlane] {
+        for (name, _) in pool.with_role(role) {
+            stop_and_wipe(&mut builder, name, &[]);
+        }
     }
     builder.steps
 }
@@ -344,26 +347,27 @@ pub fn control_planes(pool: &Pool) -> Vec<ServerName> {
         .collect()
 }
 
-/// Returns the steps that clean up a server, deleting its Node if `delete_node` is set. Scripts
-/// require a claim, so a server without one is claimed first. `leave_etcd` has the variables for
-/// removing its etcd member.
-pub(crate) fn clean(
-    name: &ServerName,
-    delete_node: bool,
-    claimed: bool,
-    leave_etcd: Option<Env>,
-    identity: &Env,
-) -> Vec<Step> {
+/// The optional steps of [`clean`].
+pub(crate) struct CleanOptions {
+    /// Scripts require a claim, so a server without one must be claimed first.
+    pub claim: bool,
+    /// The variables for removing the server's etcd member.
+    pub leave_etcd: Option<Env>,
+    pub delete_node: bool,
+}
+
+/// Returns the steps that clean up a server.
+pub(crate) fn clean(name: &ServerName, options: CleanOptions, identity: &Env) -> Vec<Step> {
     let mut actions = Vec::new();
-    if !claimed {
+    if options.claim {
         actions.push((Action::Claim, Env::new()));
     }
     // The member leaves etcd before it stops, or a cluster of two would lose quorum.
-    if let Some(variables) = leave_etcd {
+    if let Some(variables) = options.leave_etcd {
         actions.push((Action::RemoveEtcdMember, variables));
     }
     actions.push((Action::StopKubelet, Env::new()));
-    if delete_node {
+    if options.delete_node {
         actions.push((Action::RemoveNode, env::node_name(name)));
     }
 

@@ -110,20 +110,28 @@ impl Verdict {
         }
     }
 
-    /// Executes `request` if `is_auto`, and otherwise proposes it.
-    pub fn run(is_auto: bool, reason: String, request: impl Into<Request>) -> Self {
+    /// Has the captain run `request` without confirmation.
+    pub fn execute(reason: String, request: impl Into<Request>) -> Self {
+        Self::acting(reason, AutomaticChange::Run(Box::new(request.into())))
+    }
+
+    /// Offers `request` to the operator.
+    pub fn propose(reason: String, request: impl Into<Request>) -> Self {
         let request = request.into();
         let hint = hint!("review the plan with {}", &request);
-        let acting = Self::acting(reason, AutomaticChange::Run(Box::new(request)));
+        Self {
+            state: DecisionState::Proposed,
+            hint: Some(hint),
+            ..Self::execute(reason, request)
+        }
+    }
 
+    /// Executes `request` if `is_auto`, and otherwise proposes it.
+    pub fn execute_if(is_auto: bool, reason: String, request: impl Into<Request>) -> Self {
         if is_auto {
-            acting
+            Self::execute(reason, request)
         } else {
-            Self {
-                state: DecisionState::Proposed,
-                hint: Some(hint),
-                ..acting
-            }
+            Self::propose(reason, request)
         }
     }
 

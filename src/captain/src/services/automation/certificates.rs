@@ -56,7 +56,7 @@ pub(super) fn decide<'a>(scan: &Scan<'a>, pool: &'a Pool) -> Option<Verdict> {
     }
 
     let verb = if has_expired { "expired" } else { "expire" };
-    Some(Verdict::run(
+    Some(Verdict::execute_if(
         pool.automation.renew_certs == AutomationMode::Auto,
         format!(
             "certificates on {server} {verb} on {}",

@@ -29,7 +29,7 @@ use pooldeck_state::{
 };
 
 use super::{
-    MAX_LISTED, execute, propose,
+    MAX_LISTED,
     repair::{self, HealVerdict, explain},
     scan::{FAILURE_BACKOFF, HISTORY, Scan},
     timers::{Condition, Timers},
@@ -191,7 +191,7 @@ fn failing_hardware(scan: &Scan<'_>, pool: &Pool, cluster: &ClusterStatus) -> Ve
                     with,
                     ..Replace::new(pool.name.clone(), name.clone())
                 };
-                propose(reason, request)
+                Verdict::propose(reason, request)
             }
             None => Verdict::blocked(
                 format!("{fault}, and no available spare can replace it"),
@@ -281,7 +281,7 @@ fn complete_control_planes<'a>(
         &format!("add {}", format::list(&add, MAX_LISTED)),
         quota.as_deref(),
     );
-    Some(Verdict::run(
+    Some(Verdict::execute_if(
         is_auto && quota.is_none(),
         reason,
         ResizeControlPlanes {
@@ -367,7 +367,7 @@ impl<'a> Failure<'_, 'a> {
             }
             let remedy = "delete its Node to release its pods";
             let reason = explain(&symptom, remedy, inhibitor.as_deref());
-            return Ok(propose(reason, self.replace_request()));
+            return Ok(Verdict::propose(reason, self.replace_request()));
         }
 
         if let Some(diagnosed) = diagnosed
@@ -376,14 +376,18 @@ impl<'a> Failure<'_, 'a> {
             let needs_operator = remedy.needs_operator();
             if !is_auto || needs_operator.is_none() {
                 let reason = explain(&symptom, remedy.label(), inhibitor.as_deref());
-                return Ok(Verdict::run(is_auto, reason, self.repair_request(remedy)));
+                return Ok(Verdict::execute_if(
+                    is_auto,
+                    reason,
+                    self.repair_request(remedy),
+                ));
             }
 
             // A replacement restores the pool without waiting for the operator. Propose the repair
             // only if there is no spare, or if someone may have reset the worker on purpose.
             if spares.is_none() || (is_worker && self.was_reset()) {
                 let reason = explain(&symptom, remedy.label(), needs_operator);
-                return Ok(propose(reason, self.repair_request(remedy)));
+                return Ok(Verdict::propose(reason, self.repair_request(remedy)));
             }
         }
 
@@ -399,7 +403,11 @@ impl<'a> Failure<'_, 'a> {
             && self.has_recovered_since_last_attempt()
         {
             let reason = explain(&symptom, restart.label(), inhibitor.as_deref());
-            return Ok(Verdict::run(is_auto, reason, self.repair_request(restart)));
+            return Ok(Verdict::execute_if(
+                is_auto,
+                reason,
+                self.repair_request(restart),
+            ));
         }
 
         Ok(Verdict::blocked(
@@ -464,7 +472,7 @@ impl<'a> Failure<'_, 'a> {
             keep_node: is_auto && !self.pool.is_control_plane(self.name),
             ..self.replace_request()
         };
-        Verdict::run(is_auto, reason, request)
+        Verdict::execute_if(is_auto, reason, request)
     }
 
     /// Creates VMs for the part of a worker's capacity that the spares lack, if that is allowed.
@@ -727,7 +735,7 @@ impl<'a> Failure<'_, 'a> {
                 );
             }
             (_, Fencing::Off) => {
-                return execute(
+                return Verdict::execute(
                     format!("{name} is powered off: delete its Node to release its pods"),
                     self.replace_request(),
                 );
@@ -741,7 +749,7 @@ impl<'a> Failure<'_, 'a> {
                 "make sure that it is powered off, then run {}",
                 suggest!("server replace", "{name}")
             )),
-            ..propose(
+            ..Verdict::propose(
                 format!("{name} was replaced, but keeps its pods because {obstacle}"),
                 self.replace_request(),
             )

@@ -22,11 +22,8 @@ use std::cmp::Reverse;
 
 use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::{Automation, AutomationMode, Pool};
-use pooldeck_planner::{ops::Request, plan::Site};
-use pooldeck_state::store::{
-    decision::{Decision, Verdict},
-    snapshot::Snapshot,
-};
+use pooldeck_planner::plan::Site;
+use pooldeck_state::store::{decision::Decision, snapshot::Snapshot};
 
 use self::{repair::HealVerdict, scan::Scan, timers::Timers};
 
@@ -172,14 +169,4 @@ impl Scanner {
             });
         }
     }
-}
-
-/// Returns a verdict that has the captain run `request` without confirmation.
-fn execute(reason: String, request: impl Into<Request>) -> Verdict {
-    Verdict::run(true, reason, request)
-}
-
-/// Returns a verdict that offers `request` to the operator.
-fn propose(reason: String, request: impl Into<Request>) -> Verdict {
-    Verdict::run(false, reason, request)
 }

@@ -16,7 +16,7 @@ use pooldeck_state::{
     store::decision::{DecisionState, Verdict},
 };
 
-use super::{MAX_LISTED, execute, propose, scan::Scan};
+use super::{MAX_LISTED, scan::Scan};
 
 /// How long a run must have needed an operator before patching passes it. An operator who has just paused
 /// a run expects the pool to stay as it is.
@@ -97,11 +97,11 @@ fn next_action<'a>(scan: &Scan<'a>, pool: &'a Pool) -> Result<Verdict, Verdict> 
         ..Reboot::new(pool.name.clone())
     };
     let Some(window) = automatic_window(pool) else {
-        return Ok(propose(reason, request));
+        return Ok(Verdict::propose(reason, request));
     };
     if let Some(cause) = unresolved_failure(scan, pool, cluster) {
         let reason = format!("{reason}; {cause}, so the next one needs confirmation");
-        return Ok(propose(reason, request));
+        return Ok(Verdict::propose(reason, request));
     }
 
     let period = next_usable_period(scan, pool, window, &members.due)
@@ -144,7 +144,7 @@ fn next_action<'a>(scan: &Scan<'a>, pool: &'a Pool) -> Result<Verdict, Verdict> 
         }
     }
 
-    Ok(execute(reason, request))
+    Ok(Verdict::execute(reason, request))
 }
 
 /// Returns whether `run` has needed an operator for at least [`FORGOTTEN_AFTER`].

@@ -15,7 +15,6 @@ use pooldeck_planner::{
 use pooldeck_state::store::decision::Verdict;
 
 use super::{
-    execute, propose,
     scan::Scan,
     timers::{Condition, Timers},
 };
@@ -309,13 +308,13 @@ fn execute_or_propose(
     let symptom = fault.to_string();
     if pool.automation.auto_heal != AutomationMode::Auto {
         // The mode already explains why this is a proposal.
-        return propose(explain(&symptom, remedy, None), request);
+        return Verdict::propose(explain(&symptom, remedy, None), request);
     }
 
     let reason = explain(&symptom, remedy, inhibitor);
     match inhibitor {
-        Some(_) => propose(reason, request),
-        None => execute(reason, request),
+        Some(_) => Verdict::propose(reason, request),
+        None => Verdict::execute(reason, request),
     }
 }
 

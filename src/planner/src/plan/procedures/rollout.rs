@@ -21,6 +21,13 @@ use crate::plan::{
 /// How many servers a note names before it abbreviates.
 const LISTED_SERVERS: usize = 8;
 
+/// The nodes that [`Rollout::verify`] waits for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum VerifyScope {
+    ControlPlanes,
+    AllNodes,
+}
+
 /// The order in which a change reaches the nodes of a pool.
 pub(crate) struct Rollout<'a> {
     pub pool: &'a Pool,
@@ -190,18 +197,18 @@ impl<'a> Rollout<'a> {
         )]
     }
 
-    /// Adds a step that waits until the control plane is healthy at `version`, and with `all_nodes`
-    /// also the workers. It never starts in a cancelled run.
+    /// Adds a step that waits until the nodes in `scope` are healthy at `version`. It never starts
+    /// in a cancelled run.
     pub fn verify(
         &self,
         builder: &mut StepBuilder,
         needs: &[StepId],
         version: &str,
-        all_nodes: bool,
+        scope: VerifyScope,
     ) -> StepId {
         let mut variables = env::env([("VERSION", version.to_owned())]);
         variables.extend(self.etcd_env());
-        if all_nodes {
+        if scope == VerifyScope::AllNodes {
             variables.insert(env::ALL_NODES.to_owned(), "1".to_owned());
         }
         let step = builder.add(Action::VerifyRollout, &self.coordinator, needs, variables);

@@ -34,7 +34,7 @@ use pooldeck_state::{
 };
 
 use super::{
-    MAX_LISTED, propose,
+    MAX_LISTED,
     scan::{FAILURE_BACKOFF, Scan},
     timers::{Condition, Timers},
     vms::NewVm,
@@ -264,9 +264,9 @@ impl<'a> Scaler<'_, 'a> {
     fn change(&self, request: impl Into<Request>, trigger: Trigger, reason: String) -> Verdict {
         if let Some(cancellation) = self.scan.cancellation(self.pool, Automation::Autoscale) {
             let reason = format!("{reason} (not automatic because {cancellation})");
-            return propose(reason, request);
+            return Verdict::propose(reason, request);
         }
-        Verdict::run(self.is_automatic(trigger), reason, request)
+        Verdict::execute_if(self.is_automatic(trigger), reason, request)
     }
 
     /// Returns the verdict that adds `spares` to the pool.
