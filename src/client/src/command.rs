@@ -12,7 +12,7 @@ use pooldeck_state::{
     commands,
     store::{
         Store, StoreError,
-        command::{Command, CommandKind, CommandResult, Submission},
+        command::{Command, CommandKind, CommandResult, Sent, Submission},
         heartbeat::CaptainStatus,
         snapshot::{self, Snapshot},
     },
@@ -94,7 +94,7 @@ pub fn send(
     by: &Actor,
     submission: impl Into<Submission>,
     at: Timestamp,
-) -> Result<String, Diagnostic> {
+) -> Result<Sent, Diagnostic> {
     let mut submission = submission.into();
     if let CommandKind::CollectLogs(request) = &mut submission.kind {
         request.recipient = Some(pooldeck_state::store::log_archive::recipient()?);
@@ -132,13 +132,11 @@ where
 {
     let submission = submission.into();
     let timeout = submission.kind.timeout().unsigned_abs();
-    let is_direct = submission.kind.is_direct();
 
-    // `send` commits a direct command itself, so there is no result to wait for.
-    let key = send(store, by, submission, Timestamp::now())?;
-    if is_direct {
-        return Ok(CommandResult::Done(key));
-    }
+    let key = match send(store, by, submission, Timestamp::now())? {
+        Sent::Done { message } => return Ok(CommandResult::Done(message)),
+        Sent::Queued { key } => key,
+    };
 
     let started = Instant::now();
     let mut last_version = None;

@@ -17,7 +17,7 @@ use pooldeck_model::{Diagnostic, Epoch, ErrorKind, FleetId};
 use pooldeck_planner::ops::{Plan, Request};
 use pooldeck_state::store::{
     Commit, Lease, Remote, RestoredState, Revision, Store, StoreError, Versioned,
-    command::{CommandKind, PlanConfirmation, Submission},
+    command::{CommandKind, PlanConfirmation, Sent, Submission},
     record::cache_key,
     replica::{Digests, Entry, Update},
 };
@@ -156,7 +156,7 @@ fn unsupported<T>() -> Result<T, StoreError> {
 }
 
 impl Remote for RemoteStore {
-    fn send(&self, submission: &Submission) -> Result<String, Diagnostic> {
+    fn send(&self, submission: &Submission) -> Result<Sent, Diagnostic> {
         // The API makes every plan itself, so a confirmation names the plan only by its digest.
         let result = if let CommandKind::Confirm(plan) = &submission.kind {
             let confirmation = PlanConfirmation {
@@ -172,7 +172,14 @@ impl Remote for RemoteStore {
 
         // Even a request that failed may have been executed.
         self.lock().is_outdated = true;
-        result
+
+        // The response is a bare string, whose meaning depends on the command.
+        let text = result?;
+        Ok(if submission.kind.is_direct() {
+            Sent::Done { message: text }
+        } else {
+            Sent::Queued { key: text }
+        })
     }
 
     fn withdraw(&self, key: &str) -> Result<bool, Diagnostic> {

@@ -86,11 +86,11 @@ fn execute(call: &Call, submission: Submission) -> ApiResult<String> {
     call.authorize().submission(&submission.kind, now)?;
 
     let command = Command::new(call.token.actor(), now, submission);
-    let result = commands::execute(call.store(), &command)?;
+    let sent = commands::execute(call.store(), &command)?;
 
     // The client's next read must see its change. If this fails, so does that read.
     drop(call.service.views.current(call.store()));
-    Ok(result)
+    Ok(sent.into_text())
 }
 
 /// Withdraws one of the token's own commands with [`Command::withdraw`].

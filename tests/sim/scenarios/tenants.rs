@@ -365,6 +365,7 @@ async fn token_cannot_occupy_every_slot_for_log_collection() {
             site.sim.clock.now(),
         )
         .unwrap()
+        .into_text()
     });
     let result = site.submit(logs("web")).await;
     assert!(matches!(result, CommandResult::Logs(_)), "{result:?}");
@@ -424,7 +425,9 @@ async fn backups_of_a_token_do_not_displace_those_of_an_admin() {
 /// Submits a command as `token`, and waits for its result.
 async fn submit_as(site: &TestSite, token: &Token, kind: CommandKind) -> CommandResult {
     let (by, now) = (Actor::Token(token.name.clone()), site.sim.clock.now());
-    let key = pooldeck_client::send(&*site.store, &by, kind, now).unwrap();
+    let key = pooldeck_client::send(&*site.store, &by, kind, now)
+        .unwrap()
+        .into_text();
     site.wait_until("the result", |snapshot| {
         snapshot.commands.get(&key)?.result.clone()
     })

@@ -21,7 +21,7 @@ use crate::{
     store::{
         Commit, Store, StoreError,
         audit::AuditEntry,
-        command::{BackupQuery, Command, CommandKind},
+        command::{BackupQuery, Command, CommandKind, Sent},
         json,
         record::{key, unique_name},
         snapshot::Snapshot,
@@ -145,11 +145,13 @@ pub fn preview(
     Ok(preview)
 }
 
-/// Admits and commits a [direct](CommandKind::is_direct) command with its audit entry, and returns
-/// its message. Queues any other command for the captain, and returns its key.
-pub fn execute(store: &dyn Store, command: &Command) -> Result<String, Diagnostic> {
+/// Admits and commits a [direct](CommandKind::is_direct) command with its audit entry. Queues any
+/// other command for the captain.
+pub fn execute(store: &dyn Store, command: &Command) -> Result<Sent, Diagnostic> {
     if !command.kind.is_direct() {
-        return Ok(command.submit(store)?);
+        return Ok(Sent::Queued {
+            key: command.submit(store)?,
+        });
     }
 
     // After a conflict, the command is admitted again, because it may no longer be allowed.
@@ -168,7 +170,7 @@ pub fn execute(store: &dyn Store, command: &Command) -> Result<String, Diagnosti
         // A command that changes nothing is not audited. The exception is access to a cluster, of
         // which the audit entry may be the only record.
         if commit.writes.is_empty() && !matches!(command.kind, CommandKind::Access(..)) {
-            return Ok(message);
+            return Ok(Sent::Done { message });
         }
 
         guard_against_revocation(&mut commit, &snapshot, command)?;
@@ -179,7 +181,7 @@ pub fn execute(store: &dyn Store, command: &Command) -> Result<String, Diagnosti
 
         match store.commit(&commit) {
             Err(StoreError::Conflict(_)) if retries < MAX_CONFLICT_RETRIES => retries += 1,
-            result => return Ok(result.map(|()| message)?),
+            result => return Ok(result.map(|()| Sent::Done { message })?),
         }
     }
 }

@@ -403,6 +403,25 @@ pub enum BackupQuery {
     Inspect(Box<Restore>),
 }
 
+/// The immediate result of sending a command.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Sent {
+    /// The command is [direct](CommandKind::is_direct), and already complete.
+    Done { message: String },
+    /// The captain will store the command's [`CommandResult`] under `key`.
+    Queued { key: String },
+}
+
+impl Sent {
+    /// Returns the message or the key, for a receiver that knows whether the command is direct.
+    pub fn into_text(self) -> String {
+        match self {
+            Self::Done { message } => message,
+            Self::Queued { key } => key,
+        }
+    }
+}
+
 /// The captain's response to a [`Command`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

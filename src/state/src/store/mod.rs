@@ -138,9 +138,8 @@ pub const LEASE_TTL: Duration = Duration::from_secs(10);
 
 /// A captain that plans and writes on behalf of a client which can only read a copy of the store.
 pub trait Remote {
-    /// Has the captain authorize the command, then execute or queue it. Returns the message of a
-    /// direct command, and otherwise its key.
-    fn send(&self, submission: &command::Submission) -> Result<String, Diagnostic>;
+    /// Has the captain authorize the command, then execute or queue it.
+    fn send(&self, submission: &command::Submission) -> Result<command::Sent, Diagnostic>;
 
     /// Removes a pending command. Returns `false` if the captain has already acted on it.
     fn withdraw(&self, key: &str) -> Result<bool, Diagnostic>;

@@ -47,7 +47,10 @@ use pooldeck_model::{
 };
 use pooldeck_state::{
     status::{FleetStatus, time_zone, what_if::WhatIf},
-    store::{Store, command::Submission},
+    store::{
+        Store,
+        command::{Sent, Submission},
+    },
 };
 
 use self::{
@@ -519,7 +522,7 @@ impl EventLoop {
             Msg::Submitted
         };
         self.worker.write(report, move || {
-            pooldeck_client::send(&*store, &operator, command, now)
+            pooldeck_client::send(&*store, &operator, command, now).map(Sent::into_text)
         });
 
         drop(self.watcher.send(WatcherRequest::PollFast));
