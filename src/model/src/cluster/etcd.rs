@@ -6,6 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Bytes, Hint, Pool, Role, ServerName};
 
+/// The smallest etcd cluster that keeps quorum without one member.
+pub const REDUNDANT_CONTROL_PLANES: usize = 3;
+
 /// etcd's members and alarms at one moment.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EtcdStatus {

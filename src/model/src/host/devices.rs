@@ -8,8 +8,9 @@ use crate::{
     Bytes, Capacity, ExpectedHardware, Facts, cluster::scheduling::is_default, text::plural::count,
 };
 
-/// Firmware and the kernel reserve a few percent of the installed memory, and the share varies.
-const MIN_MEMORY_PERCENT: u64 = 94;
+/// The share of the expected memory that a server must report. Firmware and the kernel reserve a
+/// few percent of the installed memory, and the amount varies.
+pub const MIN_MEMORY_PERCENT: u64 = 94;
 
 /// The hardware that the probe reports besides [`Capacity`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

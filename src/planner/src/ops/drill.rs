@@ -5,7 +5,9 @@
 
 use jiff::SignedDuration;
 use pooldeck_model::{
-    BootId, Bytes, Hint, NodeStatus, Pool, PoolName, Role, ServerName, hint,
+    BootId, Bytes, Hint, NodeStatus, Pool, PoolName, Role, ServerName,
+    cluster::etcd::REDUNDANT_CONTROL_PLANES,
+    hint,
     host::power::{BmcStatus, PowerAction},
     pool::automation::parse_duration,
     suggest,
@@ -30,8 +32,6 @@ const POD_MILLICORES: u64 = 50;
 const POD_MEMORY: Bytes = Bytes(32 << 20);
 /// Both replicas and the load generator.
 const PODS_DURING_REBOOT: u32 = 3;
-/// The smallest etcd cluster that keeps quorum without one member.
-const REDUNDANT_CONTROL_PLANES: usize = 3;
 const MIN_DURATION: SignedDuration = SignedDuration::from_mins(1);
 const MAX_DURATION: SignedDuration = SignedDuration::from_hours(1);
 const MIN_POWER_OFF: SignedDuration = SignedDuration::from_secs(10);

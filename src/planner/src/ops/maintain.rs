@@ -6,7 +6,8 @@
 
 use jiff::Timestamp;
 use pooldeck_model::{
-    Capacity, Hint, Maintenance, Pool, PoolName, Role, ServerName, hint, suggest,
+    Capacity, Hint, Maintenance, Pool, PoolName, Role, ServerName,
+    cluster::etcd::REDUNDANT_CONTROL_PLANES, hint, suggest,
 };
 use serde::{Deserialize, Serialize};
 
@@ -18,9 +19,6 @@ use crate::plan::{
     context::PlanContext,
     pods::{self, PodImpact},
 };
-
-/// The smallest etcd cluster that keeps quorum without one member.
-const REDUNDANT_CONTROL_PLANES: usize = 3;
 
 /// Drains a member for maintenance.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -313,12 +313,13 @@ pub fn missing_capacity(context: &PlanContext<'_>, pool: &Pool, worker: &ServerN
         .max(previous.unwrap_or_default())
 }
 
-/// Returns the least capacity that counts as a replacement for `desired`. Servers with the same DIMMs
-/// report slightly different totals.
-pub fn sufficient(desired: Capacity) -> Capacity {
-    const MIN_MEMORY_PERCENT: u64 = 95;
+/// The share of a server's memory that its replacement must have. Servers with the same DIMMs report
+/// slightly different totals.
+pub(super) const REPLACEMENT_MEMORY_PERCENT: u64 = 95;
 
-    let memory = Bytes(desired.memory.0 / 100 * MIN_MEMORY_PERCENT);
+/// Returns the least capacity that counts as a replacement for `desired`.
+pub fn sufficient(desired: Capacity) -> Capacity {
+    let memory = Bytes(desired.memory.0 / 100 * REPLACEMENT_MEMORY_PERCENT);
     Capacity::new(desired.cores.max(1), memory).with_gpus(desired.gpus)
 }
 

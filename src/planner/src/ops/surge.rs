@@ -5,7 +5,7 @@
 
 use pooldeck_model::{Bytes, Capacity, Pool, Role, ServerName};
 
-use super::{Draft, Request, Resize};
+use super::{Draft, Request, Resize, replace::REPLACEMENT_MEMORY_PERCENT};
 use crate::plan::{
     Confirmation, IfBlocked, PlanContext, PlanError, Step,
     builder::{self, MembershipChange},
@@ -20,10 +20,6 @@ use crate::plan::{
         workers::{self, WorkerQuery},
     },
 };
-
-/// The share of a batch's memory that the spares must have. Servers with the same DIMMs report
-/// slightly different totals.
-const MIN_MEMORY_PERCENT: u64 = 95;
 
 /// The spares that a pool borrows.
 pub(crate) struct Surge {
@@ -61,7 +57,7 @@ impl Surge {
         let selection = workers::choose(&WorkerQuery {
             desired: Capacity::new(
                 largest.cores,
-                Bytes(largest.memory.0 / 100 * MIN_MEMORY_PERCENT),
+                Bytes(largest.memory.0 / 100 * REPLACEMENT_MEMORY_PERCENT),
             )
             .with_gpus(largest.gpus),
             shrinks: false,

@@ -466,7 +466,8 @@ impl Run {
         if let Some(facts) = facts
             && (facts.capacity.cores < planned.capacity.cores
                 || facts.capacity.gpus < planned.capacity.gpus
-                || facts.capacity.memory.0 < planned.capacity.memory.0 / 100 * MIN_MEMORY_PERCENT)
+                || facts.capacity.memory.0
+                    < planned.capacity.memory.0 / 100 * UNCHANGED_MEMORY_PERCENT)
         {
             preview.blockers.push(format!(
                 "{name} has {}, expected {}",
@@ -500,7 +501,7 @@ impl Run {
 }
 
 /// `MemTotal` varies slightly between boots and kernels. A missing DIMM exceeds this tolerance.
-const MIN_MEMORY_PERCENT: u64 = 98;
+const UNCHANGED_MEMORY_PERCENT: u64 = 98;
 
 /// The remaining work of a run, checked against the current state of the fleet.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -6,6 +6,7 @@ use pooldeck_model::{
     health::FaultKind,
     hint,
     host::{
+        devices::MIN_MEMORY_PERCENT,
         hardware_id::Ownership,
         power::{BOOT_TIME, BmcStatus, PowerAction},
     },
@@ -17,9 +18,6 @@ use crate::{
     status::{Health, ServerCondition, ServerRow, automation, format, runbook},
     store::snapshot::Snapshot,
 };
-
-/// The kernel reserves a few percent of the installed memory, so this share of it is no mismatch.
-const MIN_MEMORY_PERCENT: u64 = 94;
 
 pub(super) fn detect(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Vec<Alert> {
     if row.in_maintenance() || row.condition == ServerCondition::ShutDown {
