@@ -323,8 +323,7 @@ impl CaptainState {
         commit.put(snapshot, key::run(id), Some(json(&record)?));
 
         // Conflict with a concurrent `pooldeck stop`.
-        let stop = snapshot.revisions.get(key::STOP).copied();
-        commit.reads.insert(key::STOP.to_owned(), stop.unwrap_or(0));
+        commit.depend_on(snapshot, key::STOP);
         Ok(id)
     }
 

@@ -349,10 +349,8 @@ fn record_start(
     commit.put(snapshot, key::server(server), Some(json(&record)?));
 
     // Conflict with a concurrent withdrawal or `pooldeck stop`.
-    for key in [command_key, key::STOP] {
-        let revision = snapshot.revisions.get(key).copied().unwrap_or(0);
-        commit.reads.insert(key.to_owned(), revision);
-    }
+    commit.depend_on(snapshot, command_key);
+    commit.depend_on(snapshot, key::STOP);
     state.commit(commit)
 }
 

@@ -189,8 +189,7 @@ impl VmControl {
         match result {
             Ok(message) => {
                 // Conflict with a concurrent `pooldeck stop`.
-                let stop = state.snapshot.revisions.get(key::STOP).copied();
-                commit.reads.insert(key::STOP.to_owned(), stop.unwrap_or(0));
+                commit.depend_on(&state.snapshot, key::STOP);
                 state.complete(key, CommandResult::Done(message), commit)
             }
             Err(error) => {

@@ -197,8 +197,7 @@ fn guard_against_revocation(
     };
 
     let token_key = key::token(name);
-    let revision = snapshot.revisions.get(&token_key).copied().unwrap_or(0);
-    commit.reads.insert(token_key.clone(), revision);
+    commit.depend_on(snapshot, &token_key);
 
     // Rewriting the token makes a revocation that has not seen this grant conflict in turn.
     if matches!(

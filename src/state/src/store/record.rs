@@ -324,10 +324,15 @@ pub fn json<T: serde::Serialize>(value: &T) -> Result<String, StoreError> {
 }
 
 impl Commit {
+    /// Makes the commit conflict if `key` was created, changed or deleted since `snapshot` was read.
+    pub fn depend_on(&mut self, snapshot: &Snapshot, key: &str) {
+        let revision = snapshot.revisions.get(key).copied().unwrap_or(0);
+        self.reads.insert(key.to_owned(), revision);
+    }
+
     /// Adds a write (`None` deletes) that conflicts if the key changed since `snapshot` was read.
     pub fn put(&mut self, snapshot: &Snapshot, key: String, value: Option<String>) {
-        let revision = snapshot.revisions.get(&key).copied().unwrap_or(0);
-        self.reads.insert(key.clone(), revision);
+        self.depend_on(snapshot, &key);
         self.writes.insert(key, value);
     }
 }
