@@ -231,7 +231,7 @@ pub(super) fn place<'a>(
         .collect();
     let weights = CapacityWeights::of(Capacity::default());
     let size = |candidate: &Candidate<'_>| weights.score(candidate.capacity);
-    eligible.sort_by_key(|spare| (specialization(spare), size(spare), spare.name()));
+    eligible.sort_unstable_by_key(|spare| (specialization(spare), size(spare), spare.name()));
 
     // If no server qualifies, the cause may be a virtual IP in the wrong subnet.
     if let Some(vip) = vip

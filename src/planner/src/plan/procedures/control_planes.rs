@@ -173,7 +173,7 @@ pub fn select<'s, 'a>(
         .filter(|spare| spare.capacity.covers(needed));
     eligible.truncate(sufficient.count().max(count.saturating_sub(chosen.len())));
 
-    eligible.sort_by_key(|spare| (size(spare), spare.name()));
+    eligible.sort_unstable_by_key(|spare| (size(spare), spare.name()));
     let zones: Vec<_> = staying
         .iter()
         .filter_map(|name| context.zone(name))

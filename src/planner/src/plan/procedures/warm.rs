@@ -155,5 +155,5 @@ fn substitute<'a: 'c, 'c>(
         }
     }
 
-    workers.sort_by_key(|worker| worker.name);
+    workers.sort_unstable_by_key(|worker| worker.name);
 }

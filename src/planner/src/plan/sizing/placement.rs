@@ -205,7 +205,7 @@ pub(crate) fn spread_over_zones<'b, 'a>(
         chosen.push(next);
     }
 
-    chosen.sort_by_key(|candidate| candidate.name());
+    chosen.sort_unstable_by_key(|candidate| candidate.name());
     Some(chosen)
 }
 

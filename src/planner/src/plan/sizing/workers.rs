@@ -368,7 +368,7 @@ fn attempt<'a>(query: &WorkerQuery<'_, 'a>, floor: Capacity) -> Option<WorkerSel
     let moves: BTreeSet<usize> = select::select(&goal, query.movable)?;
 
     let mut workers = select::after(&goal, query.movable, &moves);
-    workers.sort_by_key(|worker| worker.name);
+    workers.sort_unstable_by_key(|worker| worker.name);
     let rank = select::rank(
         &goal,
         query.movable,

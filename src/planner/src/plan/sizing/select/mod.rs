@@ -162,7 +162,7 @@ fn narrow(goal: &SelectionGoal<'_, '_>, movable: &[WorkerOption<'_>], limit: usi
 
     // Names break ties in the rank, so the first names are the ones to keep.
     let mut order: Vec<usize> = (0..movable.len()).collect();
-    order.sort_by_key(|index| movable[*index].name);
+    order.sort_unstable_by_key(|index| movable[*index].name);
 
     let mut groups: BTreeMap<_, SizeGroup<'_>> = BTreeMap::new();
     order.retain(|index| {
