@@ -7,7 +7,7 @@ use pooldeck_model::{Bytes, Capacity, Pool, Role, ServerName};
 
 use super::{Draft, Request, Resize, replace::REPLACEMENT_MEMORY_PERCENT};
 use crate::plan::{
-    Confirmation, IfBlocked, PlanContext, PlanError, Step,
+    self, Confirmation, IfBlocked, PlanContext, PlanError, Step,
     builder::{self, MembershipChange},
     config::{
         cidr,
@@ -184,9 +184,9 @@ impl Surge {
         removal.summary.pods = pods;
         removal.note_rollback("a removal can be cancelled until its drain ends");
         let reason = format!("{spares} will be drained and wiped");
-        removal.require_name(&pool.name, reason.clone());
+        removal.require_name(&pool.name, reason);
 
-        // The first run adds the spares. Its confirmation covers all three runs.
+        // The first run adds the spares.
         let steps = builder::change(&MembershipChange {
             incoming: &self.spares,
             ..membership
@@ -197,17 +197,24 @@ impl Surge {
         addition.summary.before = own_capacity;
         addition.note_repos(context, &repos);
         addition.allow_node_networks(context);
-        addition.summary.confirm = change.summary.confirm.clone();
-        if addition.summary.confirm == Confirmation::Yes {
-            addition.require_name(&pool.name, reason);
-        }
 
         change.summary.title = format!("surge (2 of 3): {}", change.summary.title);
         change.note_rollback(format!(
             "if it is cancelled, {spares} will stay in the pool"
         ));
-        change.next = Some(Box::new(removal.finish(context.fleet)));
-        addition.next = Some(Box::new(change.finish(context.fleet)));
+
+        // The spares are workers, so the current fleet is enough to check etcd and the gates.
+        let removal = plan::complete(removal, context)?;
+        let removal_confirm = removal.summary.confirm.clone();
+        change.next = Some(Box::new(removal));
+        let change = plan::complete(change, context)?;
+
+        // The first confirmation covers all three runs, including the risks that the checks added.
+        addition.summary.confirm = change.summary.confirm.clone();
+        if let Confirmation::TypeName { reason, .. } = removal_confirm {
+            addition.require_name(&pool.name, reason);
+        }
+        addition.next = Some(Box::new(change));
         Ok(addition)
     }
 }

@@ -221,6 +221,34 @@ fn surge_covers_the_largest_batch_and_returns_the_spares() {
     assert_eq!(after.version, "v1.37.3");
 }
 
+/// Returns the first plan of an upgrade that borrows two spares.
+fn surge_plan(control_planes: u8) -> Plan {
+    let mut fixture = web(control_planes);
+    fixture.add(server("x8"));
+    fixture.add(server("x9"));
+    let request = Upgrade {
+        surge: true,
+        ..upgrade("1.37")
+    };
+    plan(&fixture, request)
+}
+
+#[test]
+fn surge_checks_etcd_quorum() {
+    let upgrade = surge_plan(3).next.unwrap();
+    assert_eq!(upgrade.summary.quorum.lowest, (2, 3));
+    assert!(upgrade.steps.iter().any(|step| step.policy.requires_quorum));
+}
+
+#[test]
+fn surge_confirms_downtime_with_its_first_plan() {
+    let Confirmation::TypeName { reason, .. } = surge_plan(1).summary.confirm else {
+        panic!("the pool name is not required");
+    };
+    assert!(reason.contains("API will be down"), "{reason}");
+    assert!(reason.contains("drained and wiped"), "{reason}");
+}
+
 #[test]
 fn reconfigure_drains_only_for_kubelet_settings_and_starts_with_the_canary() {
     let mut fixture = web(3);
