@@ -466,3 +466,24 @@ async fn worker_that_is_off_is_powered_on_unless_an_operator_turned_it_off() {
     assert!(is_off(&workers[1]));
     site.expect_runs(&[]).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn earlier_fault_does_not_shorten_the_grace_period_of_a_not_ready_node() {
+    let (site, workers) = start(&[("web", 3)], 1).await;
+    let worker = &workers[0];
+    let grace = SignedDuration::from_mins(10);
+    site.configure("web", |settings| settings.heal_after = grace);
+    site.sim.cluster("web", |cluster| {
+        let node = cluster.nodes.get_mut(worker.as_str()).unwrap();
+        node.network_problem = Some("it has no CNI pod".to_owned());
+    });
+    let reason = format!("a repair of {worker} is considered");
+    site.expect_decision(AutoHeal, Waiting, &reason).await;
+    sleep_minutes(3).await;
+
+    let failed_at = site.sim.clock.now();
+    site.sim.machine(worker, |host| host.boot.kubelet = false);
+    let reason = format!("a repair of {worker} starts");
+    let verdict = site.expect_decision(AutoHeal, Waiting, &reason).await;
+    assert!(verdict.due >= Some(failed_at + grace), "{verdict:?}");
+}

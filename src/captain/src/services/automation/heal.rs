@@ -127,7 +127,10 @@ fn decide_member<'a>(
     name: &'a ServerName,
     failed_planes: &[&ServerName],
 ) -> Verdict {
-    let observed_at = timers.observe(Condition::Unhealthy(name.clone()), scan.now);
+    // NotReady has its own grace period, because its remedies are more disruptive. The other timer
+    // keeps running, so that a node that alternates between NotReady and a fault is still repaired.
+    timers.observe(Condition::Unhealthy(name.clone()), scan.now);
+    let observed_at = timers.observe(Condition::NotReady(name.clone()), scan.now);
     let reported_at = cluster.nodes[name.as_str()]
         .not_ready_since
         .map_or(observed_at, |at| at.min(observed_at));

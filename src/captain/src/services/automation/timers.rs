@@ -7,7 +7,9 @@ use pooldeck_model::{PoolName, ServerName};
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Condition {
+    /// The node has a fault or is NotReady.
     Unhealthy(ServerName),
+    NotReady(ServerName),
     Underused(ServerName),
     NeedsCapacity(PoolName),
 }
