@@ -262,3 +262,19 @@ fn salt_roster_keeps_host_key_checking_and_describes_membership() {
     assert_eq!(grain("s03", "zone"), Some("{{ no }}"));
     assert_eq!(roster["s01"]["ssh_options"][0], "StrictHostKeyChecking=yes");
 }
+
+#[test]
+fn null_item_does_not_discard_taints_or_services() {
+    let hosts = "
+all:
+  hosts:
+    s01:
+      pooldeck_taints: ['a=b:NoSchedule', null, 'c=d:NoSchedule']
+      pooldeck_allowed_services: [nginx, null, 9443/tcp]
+";
+    let dir = project(&[("hosts.yaml", hosts)]);
+    let loaded = inventory::read(dir.path()).unwrap();
+    let server = &loaded.servers["s01"];
+    assert_eq!(server.taints.len(), 2);
+    assert_eq!(server.allowed_services, ["nginx", "9443/tcp"]);
+}

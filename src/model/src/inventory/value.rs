@@ -273,9 +273,16 @@ pub(super) fn labels(
 
 /// Reads a list of taints in kubectl's syntax.
 pub(super) fn taints(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<Vec<Taint>> {
+    if node.is_null() {
+        return None;
+    }
+
     let mut taints: Vec<Taint> = Vec::new();
     for item in super::repos::items(key, node, errors) {
-        let taint = match text(key, item, errors)?.parse::<Taint>() {
+        let Some(text) = text(key, item, errors) else {
+            continue;
+        };
+        let taint = match text.parse::<Taint>() {
             Ok(taint) => taint,
             Err(error) => {
                 errors.push(InventoryError::from_diagnostic(&item.at, error));
@@ -298,9 +305,15 @@ pub(super) fn taints(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<
 
 /// Reads a list of process names, `PORT/tcp` and `PORT/udp`.
 pub(super) fn services(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<Vec<String>> {
+    if node.is_null() {
+        return None;
+    }
+
     let mut services = Vec::new();
     for item in super::repos::items(key, node, errors) {
-        let service = text(key, item, errors)?;
+        let Some(service) = text(key, item, errors) else {
+            continue;
+        };
         let is_valid = match service.split_once('/') {
             Some((port, protocol)) => {
                 port.parse::<u16>().is_ok() && ["tcp", "udp"].contains(&protocol)
