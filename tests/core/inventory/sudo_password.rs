@@ -151,7 +151,9 @@ fn ansible_error_does_not_quote_the_password() {
         let errors = inventory::read_in(&dir.path().join("inventory"), &env).unwrap_err();
         let errors = format!("{errors:?}");
         assert!(
-            errors.contains("!unsafe") && !errors.contains("canary"),
+            errors.contains("pooldeck_become_password_file")
+                && !errors.contains("!unsafe")
+                && !errors.contains("canary"),
             "{errors}"
         );
     }

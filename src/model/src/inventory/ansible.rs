@@ -181,7 +181,7 @@ fn evaluation_error(
 
     error
         .with_cause("Ansible's message is not shown, because it may contain the sudo password")
-        .with_hint("check the vault password; tag a password that contains `{{` or `{%` with `!unsafe`, or use `pooldeck_become_password_file`")
+        .with_hint("check the vault password; if the sudo password contains `{{` or `{%`, use `pooldeck_become_password_file`")
 }
 
 /// Converts a value from Ansible's JSON output.
