@@ -7,7 +7,7 @@ const MAX_NUMBER_LEN: usize = 30;
 const MAX_DECIMALS: usize = 18;
 
 /// The largest exponent after `e`, in either direction.
-const MAX_EXPONENT: i32 = 18;
+const MAX_EXPONENT: u32 = 18;
 
 /// Returns the quantity in thousandths, rounded up like the scheduler does. Returns `None` if it is
 /// invalid, negative or at least 2⁹⁶.
@@ -67,7 +67,7 @@ fn unit(suffix: &str) -> Option<(u128, i32)> {
         "Ei" => (1 << 60, 0),
         _ => {
             let exponent: i32 = suffix.strip_prefix(['e', 'E'])?.parse().ok()?;
-            if exponent.abs() > MAX_EXPONENT {
+            if exponent.unsigned_abs() > MAX_EXPONENT {
                 return None;
             }
             (1, exponent)
@@ -114,6 +114,7 @@ mod tests {
             "-1",
             "1x",
             "1e99",
+            "1e-2147483648",
             "1.2.3",
             "9999999999999999999999999E",
             "1 Gi",
