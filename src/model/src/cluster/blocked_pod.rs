@@ -269,14 +269,26 @@ impl BlockedPod {
 
     /// Returns whether `object` (for example `pod db/pg-0`) is another pod of the same controller.
     pub fn has_same_owner(&self, object: &str) -> bool {
-        let Some((_, owner_name)) = self.owner.split_once(' ') else {
+        let Some((kind, owner_name)) = self.owner.split_once(' ') else {
             return false;
         };
 
         // Controllers name their pods `OWNER-SUFFIX`.
         let prefix = format!("pod {}/{owner_name}-", self.namespace());
-        let is_this_pod = object.strip_prefix("pod ") == Some(&self.pod);
-        object.starts_with(&prefix) && !is_this_pod
+        let Some(suffix) = object.strip_prefix(&prefix) else {
+            return false;
+        };
+        if object.strip_prefix("pod ") == Some(&self.pod) {
+            return false;
+        }
+
+        // The prefix of `pg` also matches the pods of `pg-backup`. A StatefulSet appends only an
+        // ordinal, and a Deployment `HASH-RANDOM`.
+        match kind {
+            "StatefulSet" => suffix.parse::<u32>().is_ok(),
+            "Deployment" => suffix.split('-').count() <= 2,
+            _ => true,
+        }
     }
 
     fn namespace(&self) -> &str {
@@ -287,5 +299,23 @@ impl BlockedPod {
 impl fmt::Display for BlockedPod {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.pod, self.cause)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn workload_with_a_longer_name_is_another_owner() {
+        for (owner, object, expected) in [
+            ("StatefulSet/pg", "pod db/pg-0", true),
+            ("StatefulSet/pg", "pod db/pg-backup-0", false),
+            ("Deployment/pg", "pod db/pg-5d8f7c-x2x9k", true),
+            ("Deployment/pg", "pod db/pg-backup-5d8f7c-x2x9k", false),
+        ] {
+            let blocked = BlockedPod::parse(&format!("db/pg-1 {owner} pdb db/pg 1 2")).unwrap();
+            assert_eq!(blocked.has_same_owner(object), expected, "{object}");
+        }
     }
 }
