@@ -1,8 +1,9 @@
 //! Resizing and destroying pools, and cleaning up servers.
 
+use pooldeck_model::{Bytes, Capacity, pool::labels::LabelSelector};
 use pooldeck_planner::{
     ops::Request,
-    plan::{Confirmation, PlanSummary},
+    plan::{Confirmation, PlanContext, PlanSummary, sizing::lending},
 };
 
 use super::{fixtures::*, preview::text};
@@ -300,4 +301,24 @@ fn removing_last_healthy_worker_requires_name() {
         reason.contains("no healthy worker would remain"),
         "{reason}"
     );
+}
+
+#[test]
+fn worker_with_unknown_utilization_is_offered_last() {
+    let names = ["c1", "w2", "w3", "w4", "w5"];
+    let mut fixture = fleet_of(names.map(server)).pool("web", "c1", &names[1..]);
+    let cluster = fixture.observed.pools.get_mut("web").unwrap();
+    cluster.nodes.get_mut("w2").unwrap().allocatable_millicores = 0;
+    let context = PlanContext {
+        fleet: &fixture.fleet,
+        observed: &fixture.observed,
+        now: now(),
+        site: &fixture.site,
+        simulates_drains: true,
+    };
+
+    let missing = Capacity::new(8, Bytes::gib(32));
+    let only = LabelSelector::default();
+    let offers = lending::offers(&context, &pool("lab"), missing, &only, &|_| true);
+    assert_eq!(offers[0].servers, [name("w3")]);
 }

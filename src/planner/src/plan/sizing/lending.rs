@@ -91,7 +91,8 @@ pub fn offers(
     let mut candidates = suitable_workers(context, to, missing, only, is_visible);
     candidates.sort_by_key(|worker| {
         (
-            worker.utilization,
+            // A worker whose utilization is unknown may be full.
+            worker.utilization.unwrap_or(u64::MAX),
             worker.pool.automation.priority,
             worker.server,
         )
