@@ -283,3 +283,14 @@ async fn scoped_token_does_not_see_the_destination_of_a_move() {
     let secret = to.pod_cidr.to_string();
     assert!(entry.value.contains(&secret) && !visible.unwrap().value.contains(&secret));
 }
+
+#[tokio::test(start_paused = true)]
+async fn forget_of_a_member_is_rejected_with_remedies() {
+    let site = TestSite::new(18, 3);
+    let _captain = site.captain();
+    let member = site.workers("web").remove(0);
+    let CommandResult::Rejected(error) = site.submit(CommandKind::Forget(member)).await else {
+        panic!("the command was accepted");
+    };
+    assert_eq!(error.hint.unwrap().remedies().len(), 2);
+}

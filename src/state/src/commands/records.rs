@@ -588,7 +588,7 @@ fn check_forget<'a>(
     {
         let name = &pool.name;
         let message = format!("`{server}` is in pool `{name}`");
-        let hint: &str = &hint!(
+        let hint = hint!(
             "run {} to keep it there, or first {}",
             suggest!("server repair", "{server}"),
             suggest!("pool resize", "{name} --remove {server}")
