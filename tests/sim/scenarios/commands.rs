@@ -9,6 +9,7 @@ use pooldeck_sim::ApiFault;
 use pooldeck_state::{
     status::FleetStatus,
     store::{
+        audit::AuditEntry,
         command::{CommandKind, CommandResult},
         metadata::{AlertId, MetadataUpdate, Severity},
     },
@@ -293,4 +294,14 @@ async fn forget_of_a_member_is_rejected_with_remedies() {
         panic!("the command was accepted");
     };
     assert_eq!(error.hint.unwrap().remedies().len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn pause_after_server_is_audited_under_the_pool_of_its_run() {
+    let site = TestSite::new(18, 3);
+    let _captain = site.captain();
+    let run = site.start(create("fast", 4, 4)).await;
+    let entry = AuditEntry::new(&"ops1".into(), site.sim.clock.now(), String::new(), None)
+        .about_command(&CommandKind::PauseAfterServer(run), &site.snapshot());
+    assert_eq!(entry.pool, Some("fast".parse().unwrap()));
 }

@@ -72,9 +72,11 @@ impl AuditEntry {
         let pool_of_run = |id| snapshot.runs.get(id)?.plan().request.pool();
         let (pool, server) = match kind {
             Kind::Confirm(plan) => (plan.request.pool(), None),
-            Kind::Pause(id) | Kind::Resume(id) | Kind::Cancel(id) | Kind::Rollback(id) => {
-                (pool_of_run(id), None)
-            }
+            Kind::Pause(id)
+            | Kind::PauseAfterServer(id)
+            | Kind::Resume(id)
+            | Kind::Cancel(id)
+            | Kind::Rollback(id) => (pool_of_run(id), None),
             Kind::Decide(answer) => (pool_of_run(&answer.run), Some(&answer.server)),
             Kind::SetPool(update) => (Some(&update.pool), None),
             Kind::Access(pool, _) => (Some(pool), None),
