@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use jiff::Timestamp;
-use pooldeck_model::{Diagnostic, FleetId};
+use pooldeck_model::{Diagnostic, ErrorKind, FleetId};
 use serde::Deserialize;
 use serde_json::json;
 use tokio_util::task::AbortOnDropHandle;
@@ -58,7 +58,14 @@ impl HeartbeatSender {
             };
             self.attempt = None;
 
-            if let Ok(Err(error)) = result {
+            // The panic message is omitted, because it may contain the secret URL.
+            let result = result.unwrap_or_else(|_| {
+                Err(Diagnostic::new(
+                    ErrorKind::Internal,
+                    "the heartbeat task panicked",
+                ))
+            });
+            if let Err(error) = result {
                 self.failures += 1;
                 if self.failures >= FAILURES_BEFORE_ALERT {
                     self.error = Some(error.summary());
@@ -84,5 +91,28 @@ impl HeartbeatSender {
         let task = tokio::spawn(async move { heartbeat.send(&fleet, Timestamp::now()).await });
         self.attempt = Some(AbortOnDropHandle::new(task));
         self.started = Some(Instant::now());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn panicked_send_counts_as_a_failure() {
+        let heartbeat = serde_json::from_value(json!({"url": "https://example.org/"})).unwrap();
+        let task = tokio::spawn(async { panic!("injected") });
+        while !task.is_finished() {
+            tokio::task::yield_now().await;
+        }
+        let mut sender = HeartbeatSender {
+            attempt: Some(AbortOnDropHandle::new(task)),
+            started: Some(Instant::now()),
+            failures: FAILURES_BEFORE_ALERT - 1,
+            error: None,
+        };
+
+        sender.tick(&heartbeat, &FleetId("fleet".to_owned()));
+        assert!(sender.error.is_some());
     }
 }
