@@ -1,6 +1,6 @@
 //! `apply`, `diff` and `pool export`.
 
-use std::fs;
+use std::{fs, io, process::Command};
 
 use pooldeck_model::ScriptVerb;
 use pooldeck_sim::ScriptFault;
@@ -138,4 +138,34 @@ fn apply_stops_if_a_later_plan_has_become_worse() {
     });
     assert_output(&output, 1, "changed since the preview");
     assert_eq!(runs(&fleet), 1);
+}
+
+#[test]
+fn closed_stdout_does_not_change_the_exit_status_of_apply() {
+    let fleet = CliFleet::new(&[(8, 32); 5]).probed();
+    let dir = fleet.dir.path();
+    let apply = |pools: &str| {
+        fs::write(dir.join("pools.yaml"), format!("pools:\n  {pools}\n")).unwrap();
+        let (reader, writer) = io::pipe().unwrap();
+        drop(reader);
+        Command::new(env!("CARGO_BIN_EXE_pooldeck"))
+            .args(["apply", "-f", "pools.yaml", "--confirm", "web", "--store"])
+            .arg(format!("sqlite:{}", dir.join("store.db").display()))
+            .env_remove("POOLDECK_INVENTORY")
+            .env("HOME", dir)
+            .current_dir(dir)
+            .stdout(writer)
+            .output()
+            .unwrap()
+    };
+    let output = apply("web: {cores: 8, control_planes: 1}");
+    assert_eq!(output.status.code(), Some(0), "{output:?}");
+
+    let server = "s04".parse().unwrap();
+    fleet
+        .rack
+        .inject_fault(&server, "join", ScriptVerb::Apply, ScriptFault::Fails(1), 1);
+    let output = apply("web: {control_planes: 3}");
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    assert_eq!(runs(&fleet), 2);
 }
