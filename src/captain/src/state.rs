@@ -271,6 +271,16 @@ impl CaptainState {
         Ok(id)
     }
 
+    /// Returns the ID of the next run that is added to `commit`.
+    fn next_run_id(&self, commit: &Commit) -> RunId {
+        // Remote unit names contain the run ID, so IDs used before a recovery are never reused.
+        let mut id = RunId(self.snapshot.last_run().0 + 1);
+        while commit.writes.contains_key(&key::run(id)) {
+            id.0 += 1;
+        }
+        id
+    }
+
     /// Adds a run's record to `commit`, marks its servers busy and increments their generations and
     /// the pool's.
     fn add_run(
@@ -281,12 +291,7 @@ impl CaptainState {
         now: Timestamp,
     ) -> Result<RunId, StoreError> {
         let snapshot = &self.snapshot;
-
-        // Remote unit names contain the run ID, so IDs used before a recovery are never reused.
-        let mut id = RunId(snapshot.last_run().0 + 1);
-        while commit.writes.contains_key(&key::run(id)) {
-            id.0 += 1;
-        }
+        let id = self.next_run_id(commit);
 
         // A plan's ID covers these generations, so incrementing them makes the plan single-use.
         if let Some(pool) = &plan.pool {
@@ -299,7 +304,12 @@ impl CaptainState {
         }
 
         for server in plan.reserved() {
-            let mut record = self.server_record(server);
+            // The previous run of a chain ends in the same commit, and its changes must be kept.
+            let mut record = match commit.writes.get(&key::server(server)) {
+                Some(Some(written)) => serde_json::from_str(written)
+                    .map_err(|error| StoreError::Backend(error.to_string()))?,
+                _ => self.server_record(server),
+            };
             record.generation += 1;
             record.busy = Some(id);
             // A member that rejoins may have been reinstalled, so its machine ID is pinned again.
@@ -658,17 +668,19 @@ impl CaptainState {
             append_event(&mut run, event, now, self.epoch, &mut commit)?;
         }
 
-        let mut next_run = Commit::default();
+        let mut next_plan = None;
         if let Some(outcome) = run.final_outcome() {
             if run.is_open() {
-                next_run = self.end_run(&mut run, outcome, now, &mut commit)?;
+                next_plan = self.end_run(&mut run, outcome, now, &mut commit)?;
             }
             departures.extend(run.final_departures());
         }
 
         self.finalize(&run, &departures, now, &mut commit)?;
         // Written last, so that reserved servers pass to the next run instead of being released.
-        commit.writes.extend(next_run.writes);
+        if let Some(plan) = next_plan {
+            self.add_run(&mut commit, plan, &run.record.by, now)?;
+        }
 
         // The new values derive from the snapshot, so a concurrent write to any of them must conflict.
         let changed: Vec<String> = commit.writes.keys().cloned().collect();
@@ -679,25 +691,28 @@ impl CaptainState {
         Ok(commit)
     }
 
-    /// Adds the events that end `run` to `commit`. Returns the writes that create the next run of a
-    /// chain of plans, which are empty unless `run` succeeded and that plan is admitted.
+    /// Adds the events that end `run` to `commit`. Returns the next plan of a chain if `run`
+    /// succeeded and that plan is admitted. The caller must add its run to the same commit.
     fn end_run(
         &self,
         run: &mut Run,
         mut outcome: Outcome,
         now: Timestamp,
         commit: &mut Commit,
-    ) -> Result<Commit, StoreError> {
-        let mut next_run = Commit::default();
+    ) -> Result<Option<Plan>, StoreError> {
+        let mut next_plan = None;
         if outcome == Outcome::Succeeded
             && let Some(next) = &run.plan().next
         {
             // Holds, the token and its quota may have changed since the chain was confirmed.
             let by = &run.record.by;
             let event = match admit_next(&self.conditions(), by, next, now) {
-                Ok(plan) => EventKind::Continued {
-                    run: self.add_run(&mut next_run, plan, by, now)?,
-                },
+                Ok(plan) => {
+                    next_plan = Some(plan);
+                    EventKind::Continued {
+                        run: self.next_run_id(commit),
+                    }
+                }
                 Err(error) => {
                     let not_added = next.policy.joining.iter().cloned().collect();
                     outcome = Outcome::SucceededWithout(not_added);
@@ -714,7 +729,7 @@ impl CaptainState {
             append_event(run, event, now, self.epoch, commit)?;
         }
         append_event(run, EventKind::Ended { outcome }, now, self.epoch, commit)?;
-        Ok(next_run)
+        Ok(next_plan)
     }
 
     /// Suggests another server to remove after a reverted drain, if the operator asked for one. The

@@ -206,6 +206,21 @@ async fn surge_keeps_the_capacity_and_returns_the_spare() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn next_run_of_a_surge_keeps_the_server_records_of_the_first() {
+    let site = Scenario::SurgeUpgrade.setup().await;
+    let _captain = site.captain();
+    let first = site.start(upgrade("web", true)).await;
+    let next = site
+        .wait_until("joined", |snapshot| snapshot.runs[&first].next)
+        .await;
+
+    let spare = site.run(first).plan().summary.incoming[0].server.clone();
+    let record = site.snapshot().records[&spare].clone();
+    assert_eq!(record.busy, Some(next));
+    assert_eq!(record.released_at, Some(site.run(next).record.accepted));
+}
+
+#[tokio::test(start_paused = true)]
 async fn cancelled_surge_upgrade_keeps_the_spare_and_says_how_to_return_it() {
     let site = Scenario::SurgeUpgrade.setup().await;
     let _captain = site.captain();
