@@ -1,12 +1,16 @@
 //! Planning changes to the control planes and the API endpoint.
 
-use pooldeck_model::{Diagnostic, Endpoint, Role};
+use pooldeck_model::{
+    Diagnostic, Endpoint, Role,
+    cluster::cluster_health::BrokenWebhook,
+    health::{FaultKind, FaultOnset},
+};
 use pooldeck_planner::{
     ops::{Create, Plan, Replace, Request, ResizeControlPlanes, SetEndpoint},
     plan::{Action, Confirmation, lint::lint, procedures::endpoint::EndpointRequest},
 };
 
-use super::fixtures::{TestFleet, create, fleet_of, name, pool, server};
+use super::fixtures::{TestFleet, create, fleet_of, name, now, pool, server};
 
 /// Control planes are selected from c1 to c7, whose zones are a, a, b, b, c, c and c.
 fn spares() -> TestFleet {
@@ -205,4 +209,27 @@ fn control_plane_that_is_the_endpoint_is_never_removed() {
     let plan = checked(&fixture, ResizeControlPlanes::new(pool("web"), 1));
     assert!(!plan.policy.leaving.contains("c5"));
     assert!(rejection(&fixture, Replace::new(pool("web"), name("c5"))).contains("is its address"));
+}
+
+#[test]
+fn replacing_the_only_node_warns_of_faults() {
+    let mut fixture = web(1);
+    let members = &mut fixture.fleet.pools.get_mut("web").unwrap().members;
+    members.retain(|name, _| name.as_str() == "c1");
+    let cluster = fixture.observed.pools.get_mut("web").unwrap();
+    cluster.nodes.retain(|name, _| name == "c1");
+    cluster.broken_webhooks = Some(vec![BrokenWebhook {
+        configuration: "validatingwebhookconfiguration site".to_owned(),
+        name: "pods.example.org".to_owned(),
+        problem: "its Service has no ready endpoint".to_owned(),
+        rejects_pods: true,
+    }]);
+    cluster.onsets.push(FaultOnset {
+        kind: FaultKind::Webhook,
+        server: None,
+        since: now() - jiff::SignedDuration::from_mins(5),
+    });
+
+    let request = Replace::new(pool("web"), name("c1")).into();
+    assert!(fixture.plan(&request).unwrap().summary.pods_may_not_start);
 }

@@ -181,7 +181,7 @@ pub(crate) fn account_for_faults<R>(
     }
 
     // The other faults do not matter to a run that destroys the pool.
-    if draft.policy.leaving.len() == pool.members.len() {
+    if draft.policy.joining.is_empty() && draft.policy.leaving.len() == pool.members.len() {
         return Ok(());
     }
 
