@@ -130,7 +130,8 @@ impl LogWriter {
         Ok(Self { redactor, own_file })
     }
 
-    /// Returns `event` as one line of bounded length, without secrets or control characters.
+    /// Returns `event` as one line of bounded length, without control characters or text that looks
+    /// like a credential. Callers must still keep the secrets that they know out of their events.
     fn line(&self, event: &str) -> String {
         // Redact first: a secret that has been cut short may no longer be recognized.
         let mut line = self

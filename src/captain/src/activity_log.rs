@@ -1,12 +1,16 @@
 //! Logs what the captain starts, finishes and decides.
 //!
-//! Most lines are derived from a commit after it has succeeded. The log therefore never shows an
-//! event that the journal lacks, and it uses the same words as `run show`. A lasting condition is
+//! Most lines are derived from a commit after it has succeeded. Those lines never show an
+//! event that the journal lacks, and they use the same words as `run show`. A lasting condition is
 //! logged when it changes, so a quiet fleet adds nothing to the log.
 //!
 //! Spans have the level `ERROR`, so that every filter keeps the context of the lines that it shows.
 
-use pooldeck_model::{ConnectError, ConnectErrorKind, ErrorKind, PoolName, RunId, ServerName};
+use std::collections::BTreeSet;
+
+use pooldeck_model::{
+    ConnectError, ConnectErrorKind, Diagnostic, ErrorKind, PoolName, RunId, ServerName,
+};
 use pooldeck_planner::plan::Step;
 use pooldeck_state::{
     run::{Event, EventKind, Run},
@@ -170,6 +174,10 @@ pub fn decisions(previous: &[Decision], current: &[Decision]) {
         if state == before.map_or(DecisionState::Idle, |before| before.verdict.state) {
             continue;
         }
+        // The action may still be dropped. Once it is submitted, its audit entry is logged.
+        if state == DecisionState::Acting {
+            continue;
+        }
 
         let _pool = pool_span(&decision.pool).entered();
         let _server = decision
@@ -198,5 +206,24 @@ pub fn connection(
         warn!("{}", error.diagnostic.summary());
     } else {
         info!("SSH works again");
+    }
+}
+
+/// The pools in which a job that is retried every few seconds last failed.
+#[derive(Default)]
+pub struct FailingPools(BTreeSet<PoolName>);
+
+impl FailingPools {
+    /// Records the result of an attempt to do `action`, and logs the first of consecutive failures.
+    pub fn record(&mut self, pool: &PoolName, action: &str, error: Option<&Diagnostic>) {
+        let Some(error) = error else {
+            self.0.remove(pool);
+            return;
+        };
+
+        if self.0.insert(pool.clone()) {
+            let _span = pool_span(pool).entered();
+            warn!("failed to {action}; retrying: {}", error.summary());
+        }
     }
 }

@@ -218,6 +218,7 @@ impl Captain {
             timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         }
 
+        let mut logged_error = String::new();
         loop {
             // Timers have priority so that a flood of input cannot delay a cancel. Each restarts
             // after its handler returns so that timers cannot starve the input.
@@ -251,7 +252,11 @@ impl Captain {
                 Ok(None) | Err(StoreError::Conflict(_)) => (),
                 // One pool's data must not stop the captain of all pools.
                 Err(error @ (StoreError::TooLarge { .. } | StoreError::Undecodable { .. })) => {
-                    tracing::warn!("{error}");
+                    // The same write is retried at every tick.
+                    if logged_error != error.to_string() {
+                        tracing::warn!("{error}");
+                        logged_error = error.to_string();
+                    }
                 }
                 Err(error @ StoreError::Full { .. }) => {
                     tracing::error!("suspending all work: {error}");
@@ -999,6 +1004,7 @@ impl Captain {
         for ((run, step), _) in waits {
             // Fencing retries every few seconds; log each reason once.
             if self.cache.last_line(*run, *step) != Some(&text) {
+                tracing::info!(run = run.0, "{text}");
                 self.cache.line(*run, *step, now, text.clone());
             }
         }

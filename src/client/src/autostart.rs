@@ -7,7 +7,7 @@ use std::{
     fmt::Display,
     fs::{self, File, OpenOptions, Permissions},
     io,
-    os::unix::fs::{OpenOptionsExt, PermissionsExt},
+    os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt},
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
     sync::Arc,
@@ -175,7 +175,13 @@ impl CaptainLauncher {
             // Another user of the store could plant a symlink to make root write elsewhere.
             .custom_flags(OFlags::NOFOLLOW.bits().cast_signed())
             .open(&self.log)?;
-        if !log.metadata()?.is_file() {
+
+        // The captain truncates the file, so a hard link is as dangerous as a symbolic one.
+        let metadata = log.metadata()?;
+        if metadata.is_file() && metadata.nlink() > 1 {
+            return Err(io::Error::other("captain.log has another hard link"));
+        }
+        if !metadata.is_file() {
             return Err(io::Error::other("captain.log is not a regular file"));
         }
 

@@ -116,6 +116,8 @@ fn due_actions(scanner: &Scanner) -> impl Iterator<Item = (&Decision, &Automatic
 
 /// Returns the command for an action. The pool's `auto` mode stands in for the operator's typed confirmation,
 /// except to delete volumes.
+///
+/// Returns `None` if the action cannot be submitted. The next scan tries again.
 fn command_for(
     state: &CaptainState,
     action: &AutomaticChange,
@@ -144,8 +146,10 @@ fn command_for(
                 now,
                 &state.site,
             )
+            .inspect_err(|error| tracing::debug!("cannot plan `{request}`: {error}"))
             .ok()?;
             if plan.deletes_local_volumes() {
+                tracing::debug!("`{request}` would delete local volumes, so it needs an operator");
                 return None;
             }
 

@@ -10,7 +10,7 @@ use pooldeck_state::{
     store::{Commit, StoreError, record::key},
 };
 
-use crate::{jobs::Job, pool_script, state::CaptainState};
+use crate::{activity_log::FailingPools, jobs::Job, pool_script, state::CaptainState};
 
 /// A revoked grant works from the end of an outage until the next attempt.
 const RETRY_INTERVAL: SignedDuration = SignedDuration::from_secs(3);
@@ -23,6 +23,7 @@ pub struct Revocations {
     /// Each job returns the IDs that it has deleted.
     jobs: BTreeMap<PoolName, Job<Vec<String>>>,
     failed_at: BTreeMap<PoolName, Timestamp>,
+    failing: FailingPools,
 }
 
 impl Revocations {
@@ -53,10 +54,11 @@ impl Revocations {
         let mut deleted: Vec<String> = orphans.map(|(id, _)| id.clone()).collect();
 
         for (pool, result) in Job::take_all(&mut self.jobs) {
+            self.failing
+                .record(&pool, "delete grants", result.as_ref().err());
             match result {
                 Ok(ids) => deleted.extend(ids),
-                Err(error) => {
-                    tracing::warn!("failed to delete grants of {pool}: {}", error.summary());
+                Err(_) => {
                     self.failed_at.insert(pool, now);
                 }
             }

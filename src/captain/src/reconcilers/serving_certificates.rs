@@ -9,7 +9,7 @@ use pooldeck_external::ssh::Transport;
 use pooldeck_model::{Pool, PoolName};
 use pooldeck_state::rules::hold::JobKind;
 
-use crate::{jobs::Job, pool_script, state::CaptainState};
+use crate::{activity_log::FailingPools, jobs::Job, pool_script, state::CaptainState};
 
 /// Longer than the poll that shows the result, so that a request is normally approved only once.
 const RETRY_INTERVAL: SignedDuration = SignedDuration::from_secs(7);
@@ -20,6 +20,7 @@ const MAX_BATCH: usize = 25;
 #[derive(Default)]
 pub struct ServingCertificates {
     attempts: BTreeMap<PoolName, Attempt>,
+    failing: FailingPools,
 }
 
 struct Attempt {
@@ -37,12 +38,10 @@ impl ServingCertificates {
         holder: &str,
         now: Timestamp,
     ) {
-        self.attempts.retain(|_, Attempt { started, job }| {
-            if let Some(Err(error)) = Job::take(job) {
-                tracing::warn!(
-                    "failed to approve serving certificates: {}",
-                    error.summary()
-                );
+        self.attempts.retain(|pool, Attempt { started, job }| {
+            if let Some(result) = Job::take(job) {
+                self.failing
+                    .record(pool, "approve serving certificates", result.as_ref().err());
             }
             job.is_some() || now.duration_since(*started).abs() < RETRY_INTERVAL
         });
