@@ -283,10 +283,15 @@ impl BlockedPod {
         }
 
         // The prefix of `pg` also matches the pods of `pg-backup`. A StatefulSet appends only an
-        // ordinal, and a Deployment `HASH-RANDOM`.
+        // ordinal, and a Deployment `HASH-RANDOM`, where `RANDOM` has five characters.
         match kind {
             "StatefulSet" => suffix.parse::<u32>().is_ok(),
-            "Deployment" => suffix.split('-').count() <= 2,
+            "Deployment" => {
+                let random = suffix
+                    .split_once('-')
+                    .map_or(suffix, |(_hash, random)| random);
+                !random.contains('-') && random.len() >= 5
+            }
             _ => true,
         }
     }
@@ -311,6 +316,7 @@ mod tests {
         for (owner, object, expected) in [
             ("StatefulSet/pg", "pod db/pg-0", true),
             ("StatefulSet/pg", "pod db/pg-backup-0", false),
+            ("Deployment/pg", "pod db/pg-backup-0", false),
             ("Deployment/pg", "pod db/pg-5d8f7c-x2x9k", true),
             ("Deployment/pg", "pod db/pg-backup-5d8f7c-x2x9k", false),
         ] {
