@@ -82,6 +82,7 @@ impl RunEnv {
             .with("POOLDECK_RUN", &self.run)
             .with("POOLDECK_POOL", &pool)
             .with("POOLDECK_SERVER", target)
+            // The kind of host that runs the script, not its name.
             .with("POOLDECK_ON", &on)
             .with("POOLDECK_AT", &self.now)
     }
