@@ -181,7 +181,7 @@ impl CaptainState {
         admit(&self.conditions(), &self.site, command, now)
     }
 
-    /// Starts a background job. See [`Jobs::start`].
+    /// Starts a background job, unless a hold applies or too many of its kind are running.
     pub fn start_job<T: Send + 'static>(
         &self,
         kind: JobKind,

@@ -113,7 +113,7 @@ pub struct Token {
     /// Limit on the total hardware of those pools, including control planes. A zero component is
     /// unlimited.
     pub quota: Capacity,
-    /// The CIDRs from which a scoped token's pools may take addresses. See [`Self::check_addresses`].
+    /// The CIDRs from which a scoped token's pools may take addresses. See `check_addresses`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub networks: Vec<Ipv4Net>,
     /// The Unix epoch for a token that predates store format 13.

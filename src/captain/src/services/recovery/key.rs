@@ -43,7 +43,7 @@ impl RecoveryKey {
         key.map_err(|error| file_error("read", path, &error))
     }
 
-    /// Like [`Self::read`], but fails if [`Self::pin`] has recorded another key for this path.
+    /// Like [`Self::read`], but fails if `pin` has recorded another key for this path.
     pub fn read_pinned(path: &Path) -> Result<Self, Diagnostic> {
         let key = Self::read(path)?;
         let pin = pin_path(path);

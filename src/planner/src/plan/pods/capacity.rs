@@ -159,7 +159,7 @@ impl<'a> PodCapacity<'a> {
         }
     }
 
-    /// Assumes kubeadm's system pods, and [`ADDON_REQUESTS`] for each of `addons`.
+    /// Assumes kubeadm's system pods, and `ADDON_REQUESTS` for each of `addons`.
     pub fn of_new_pool(context: &PlanContext<'a>, repos: &'a Repos, addons: u32) -> Self {
         Self {
             context: *context,

@@ -1,6 +1,6 @@
 //! Selects the workers that join or leave a pool to reach a desired capacity.
 //!
-//! [`SelectionRank`] defines the order of preference. A request that lowers nothing removes no
+//! `SelectionRank` defines the order of preference. A request that lowers nothing removes no
 //! worker; one that shrinks keeps no unnecessary worker.
 //!
 //! A solution is a set of *moves*: the indices of the members that leave and of the spares that join.
