@@ -4,6 +4,8 @@
 //! pool's steps and backups go to a local sshd, and its watch to a stand-in API server over HTTP. That
 //! pool's token attacks the real HTTP API at the same time.
 
+#![expect(clippy::print_stdout, reason = "`--nocapture` shows the measurements")]
+
 use std::{
     collections::BTreeSet,
     fs,
@@ -413,7 +415,7 @@ fn start_captain(sshd: &TestSshd, store: &Arc<dyn Store>) -> Arc<Rack> {
 
 /// Starts the HTTP API, and 24 clients with an operator token for the hostile pool. They send large bodies,
 /// large commands and previews until `stop`. Each returns the status codes that it received.
-async fn start_hostile_token(
+fn start_hostile_token(
     store: &Arc<dyn Store>,
     member: &ServerName,
     stop: &CancellationToken,
@@ -507,7 +509,7 @@ async fn attack() {
     rack.api_takeover.cancel();
     submit(store, backup_schedule(&sshd)).await;
     let stop = CancellationToken::new();
-    let (server, clients) = start_hostile_token(shared, rack.hostile.first().unwrap(), &stop).await;
+    let (server, clients) = start_hostile_token(shared, rack.hostile.first().unwrap(), &stop);
 
     let resize = Request::Resize(Resize {
         only: pooldeck_model::pool::labels::LabelSelector::default(),
@@ -552,7 +554,7 @@ async fn attack() {
     let statuses: BTreeSet<_> = clients.join_all().await.into_iter().flatten().collect();
     println!("status codes: {statuses:?}");
     assert!(commands() < 2 << 20);
-    tokio::task::block_in_place(|| drop(server));
+    tokio::task::spawn_blocking(|| drop(server)).await.unwrap();
     let records = store.list(key::RUNS).unwrap();
     let stored: usize = records.values().map(|it| it.value.len()).sum();
     assert!(stored < 100_000, "{stored} bytes of runs");

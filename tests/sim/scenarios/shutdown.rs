@@ -116,7 +116,7 @@ async fn fleet_starts_after_an_outage_that_includes_the_captain() {
         .inventory
         .keys()
         .for_each(|name| site.sim.power_off(name));
-    site.idle_for(Duration::from_mins(60)).await;
+    site.idle_for(Duration::from_hours(1)).await;
     site.captain();
     sleep_minutes(1).await;
     assert_eq!(

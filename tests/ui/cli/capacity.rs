@@ -55,7 +55,7 @@ fn fleet_shuts_down_and_starts_without_questions() {
         fleet.rack.power_on(&server);
         // Skip the time that the server and its static pods take to start.
         fleet.rack.machine(&server, |host| {
-            host.up_from -= jiff::SignedDuration::from_mins(1)
+            host.up_from -= jiff::SignedDuration::from_mins(1);
         });
     }
     fleet.json("fleet start --yes --wait");
