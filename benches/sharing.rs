@@ -318,7 +318,7 @@ async fn replay(
     ));
     let site = build(teams, clock, &*store)?;
     let sim = &site.sim;
-    let controller = autoscales.then(|| {
+    let captain_task = autoscales.then(|| {
         enable_autoscale(&*store, keeps_defaults)?;
         Result::Ok(tokio::spawn(captain(
             store.clone(),
@@ -327,7 +327,7 @@ async fn replay(
             options(&site),
         )))
     });
-    let (controller, mut totals) = (controller.transpose()?, Totals::default());
+    let (captain_task, mut totals) = (captain_task.transpose()?, Totals::default());
     let mut nodes: Vec<BTreeSet<_>> = sim.with(|world| {
         teams
             .iter()
@@ -355,7 +355,7 @@ async fn replay(
         });
         totals.standby_minutes += sim.powered_off().len();
         sim.take_started();
-        if controller
+        if captain_task
             .as_ref()
             .is_some_and(tokio::task::JoinHandle::is_finished)
         {

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs survive controller crashes, power loss, network outages and stale controllers.
+"""Runs survive captain crashes, power loss, network outages and stale captains.
 
 POOLDECK_LAB=all injects faults at every phase of every request. Otherwise the commit hash selects a few
 points, so a failure reproduces and successive commits cover them all.

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""The controller's host is lost during a run. The store is recovered, or the run is finished manually.
+"""The captain's host is lost during a run. The store is recovered, or the run is finished manually.
 
 POOLDECK_LAB=all covers every phase of every request. Otherwise the commit hash selects one phase of each.
 """

@@ -32,7 +32,7 @@ pub struct Invocation {
     pub line: String,
     pub code: i32,
     pub output: String,
-    /// Whether it submits a command to the controller.
+    /// Whether it submits a command to the captain.
     pub submits: bool,
     /// The run it started.
     pub run: Option<RunId>,

@@ -1,5 +1,5 @@
-//! Runs a controller, a dashboard, a wall feed and several CLI clients against one store, kills the
-//! controller halfway, and checks that the store matches the results the clients received.
+//! Runs a captain, a dashboard, a wall feed and several CLI clients against one store, kills the
+//! captain halfway, and checks that the store matches the results the clients received.
 //!
 //! `POOLDECK_STRESS` sets the duration in seconds (default 5).
 
@@ -128,7 +128,7 @@ impl Sandbox {
         Snapshot::read(&SqliteStore::open_read_only(&self.file()).unwrap()).unwrap()
     }
 
-    /// Waits for a live controller with an epoch greater than `above`.
+    /// Waits for a live captain with an epoch greater than `above`.
     fn await_epoch(&self, above: u64) -> u64 {
         let deadline = Instant::now() + Duration::from_mins(1);
         loop {
@@ -232,7 +232,7 @@ fn concurrent_clients_lose_no_commands() {
         (results, after)
     });
     assert!(epoch < after);
-    // The replacement controller must process commands too.
+    // The replacement captain must process commands too.
     let last = client::submit(&sandbox, "server check r1-01");
     assert_eq!(last.code, 0, "{last:?}");
     dashboard.until("Pools");
