@@ -16,7 +16,7 @@ use pooldeck_state::{
     run::{Event, EventKind, Run},
     status::events,
     store::{
-        Commit,
+        Commit, Revision,
         audit::{AUDIT_PREFIX, AuditEntry},
         decision::{Decision, DecisionState},
         incident::{INCIDENT_PREFIX, Incident, IncidentKind},
@@ -44,7 +44,7 @@ pub fn pool_span(name: &PoolName) -> Span {
     error_span!("pool", %name)
 }
 
-/// Logs the runs, events, commands and incidents in `commit`, which `snapshot` already includes.
+/// Logs the runs, events and incidents in `commit`, which `snapshot` already includes.
 pub fn committed(snapshot: &Snapshot, commit: &Commit) {
     if !tracing::enabled!(Level::WARN) {
         return;
@@ -60,10 +60,6 @@ pub fn committed(snapshot: &Snapshot, commit: &Commit) {
             run_write(run, commit, name, value);
         } else if name == key::INVENTORY {
             inventory(&snapshot.inventory);
-        } else if name.starts_with(AUDIT_PREFIX)
-            && let Ok(entry) = serde_json::from_str(value)
-        {
-            command(&entry);
         } else if name.starts_with(INCIDENT_PREFIX)
             && let Ok(record) = serde_json::from_str(value)
         {
@@ -134,6 +130,33 @@ fn inventory(record: &InventoryRecord) {
     }
 }
 
+/// Logs the audit entries that were committed after `revision`. They include the commands that clients
+/// execute themselves, such as the emergency stop.
+pub fn commands_after(snapshot: &Snapshot, revision: Revision) {
+    for (key, committed) in snapshot.revisions.range(AUDIT_PREFIX.to_owned()..) {
+        let Some(name) = key.strip_prefix(AUDIT_PREFIX) else {
+            break;
+        };
+        if *committed > revision
+            && let Some(entry) = snapshot.audit_log.get(name)
+        {
+            command(entry);
+        }
+    }
+}
+
+/// Logs the runs that an earlier captain has left open.
+pub fn inherited_runs(snapshot: &Snapshot) {
+    for run in snapshot.runs.values().filter(|run| run.is_open()) {
+        let _span = run_span(run).entered();
+        info!(
+            "taking over ({}): {}",
+            events::state(run),
+            run.plan().summary.title
+        );
+    }
+}
+
 fn command(entry: &AuditEntry) {
     let AuditEntry { by, action, .. } = entry;
     if let Some(reason) = &entry.rejection {
@@ -165,30 +188,49 @@ fn incident(incident: &Incident) {
 /// Reasons are not compared, because they quote figures that change at every scan.
 pub fn decisions(previous: &[Decision], current: &[Decision]) {
     for decision in current {
-        let before = previous.iter().find(|before| {
-            before.automation == decision.automation
-                && before.pool == decision.pool
-                && before.server == decision.server
-        });
-        let state = decision.verdict.state;
-        if state == before.map_or(DecisionState::Idle, |before| before.verdict.state) {
-            continue;
-        }
-        // The action may still be dropped. Once it is submitted, its audit entry is logged.
-        if state == DecisionState::Acting {
-            continue;
-        }
+        let verdict = &decision.verdict;
+        let before = same_subject(previous, decision);
+        let state_before = before.map_or(DecisionState::Idle, |before| before.verdict.state);
 
-        let _pool = pool_span(&decision.pool).entered();
-        let _server = decision
-            .server
-            .as_ref()
-            .map(|name| server_span(name).entered());
-        info!(
-            ?state,
-            "{}: {}", decision.automation, decision.verdict.reason
-        );
+        // An action may still be dropped. Once it is submitted, its audit entry is logged.
+        if verdict.state == state_before || verdict.state == DecisionState::Acting {
+            continue;
+        }
+        match verdict.due {
+            Some(due) => log_decision(
+                decision,
+                verdict.state,
+                &format!("{} at {due:.0}", verdict.reason),
+            ),
+            None => log_decision(decision, verdict.state, &verdict.reason),
+        }
     }
+
+    // A server that has recovered has no decision, so retract what was announced for it.
+    for before in previous {
+        if before.verdict.due.is_some() && same_subject(current, before).is_none() {
+            let text = format!("no longer applies: {}", before.verdict.reason);
+            log_decision(before, DecisionState::Idle, &text);
+        }
+    }
+}
+
+/// Returns the decision of the same automation about the same pool and server.
+fn same_subject<'a>(decisions: &'a [Decision], decision: &Decision) -> Option<&'a Decision> {
+    decisions.iter().find(|other| {
+        other.automation == decision.automation
+            && other.pool == decision.pool
+            && other.server == decision.server
+    })
+}
+
+fn log_decision(decision: &Decision, state: DecisionState, text: &str) {
+    let _pool = pool_span(&decision.pool).entered();
+    let _server = decision
+        .server
+        .as_ref()
+        .map(|name| server_span(name).entered());
+    info!(?state, "{}: {text}", decision.automation);
 }
 
 /// Logs that SSH to a server has started to fail, fails in another way, or works again.

@@ -273,6 +273,7 @@ impl Captain {
         // Fencing uses sudo, so the transport must first know which passwords were rejected.
         self.restore_sudo_blocks();
         self.publish_owners();
+        activity_log::inherited_runs(&self.state.snapshot);
         lifecycle::pause_stale_runs(&mut self.state, lease_age, now)?;
 
         self.fence_servers(&fence::servers_to_fence(&self.state));

@@ -131,9 +131,11 @@ impl CaptainState {
         }
 
         // Cache writes and lease renewals change the version but not the revision.
-        let changed = self.store.revision()? != self.snapshot.revision;
+        let previous = self.snapshot.revision;
+        let changed = self.store.revision()? != previous;
         if changed {
             self.snapshot.refresh(self.store.as_ref())?;
+            activity_log::commands_after(&self.snapshot, previous);
         }
         self.version = version;
         Ok(changed)
@@ -148,12 +150,14 @@ impl CaptainState {
         commit.epoch = Some(self.epoch);
         let result = self.store.commit(&commit);
 
-        if result.is_ok() && self.store.revision()? == self.snapshot.revision + 1 {
+        let previous = self.snapshot.revision;
+        if result.is_ok() && self.store.revision()? == previous + 1 {
             // No other commit intervened, so there is no need to reload.
             self.snapshot.apply_commit(&commit.writes)?;
         } else {
             self.snapshot.refresh(self.store.as_ref())?;
         }
+        activity_log::commands_after(&self.snapshot, previous);
         result?;
 
         activity_log::committed(&self.snapshot, &commit);

@@ -201,7 +201,17 @@ impl Route {
             .collect();
 
         // Admission comes first, so that nothing is buffered for a client without a token or permit.
-        let (token, permit) = service.admit(&parts).await?;
+        let (token, permit) = service.admit(&parts).await.inspect_err(|refused| {
+            // Anyone can cause this, so a higher level would let them flood the log.
+            tracing::debug!("refused {}: {}", self.path, refused.error.summary());
+        })?;
+        tracing::debug!(
+            "{} {} by token {}",
+            self.method,
+            parts.uri.path(),
+            token.name
+        );
+
         let Parts { headers, uri, .. } = parts;
         let body = if self.method == Method::POST {
             self.read_body(body, token.role).await?
@@ -227,7 +237,7 @@ impl Route {
                 && refused.status == StatusCode::FORBIDDEN
             {
                 let reason = refused.error.summary();
-                tracing::warn!("refused {} for token {name}: {reason}", self.path);
+                tracing::warn!("refused {} for token {name}: {reason}", uri.path());
             }
             response
         })

@@ -18,6 +18,7 @@ use pooldeck_sim::{
 };
 use pooldeck_state::store::{
     Commit, Store,
+    audit::AuditEntry,
     command::{Command, CommandKind},
     json,
     memory::MemoryStore,
@@ -108,6 +109,20 @@ async fn log_explains_a_failed_join_and_reports_an_outage_once() {
     assert_logged(&["WARN", run, spare.as_str(), "join: failed"]);
     assert_logged(&["INFO", run, spare.as_str(), "rolled back"]);
     assert!(!log().contains(CANARY));
+
+    // A client commits some commands itself.
+    let mut commit = Commit::default();
+    AuditEntry::new(
+        &"bob".into(),
+        fleet.sim.clock.now(),
+        "protect web".to_owned(),
+        None,
+    )
+    .add_to(&mut commit, "protect")
+    .unwrap();
+    store.commit(&commit).unwrap();
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(log().matches("bob: protect web").count(), 1);
 
     fleet.sim.machine(spare, |host| host.power = false);
     sleep(Duration::from_mins(4)).await;
