@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use jiff::SignedDuration;
-use pooldeck_model::{ConnectErrorKind, Role, ServerName};
-use pooldeck_sim::ApiFault;
+use pooldeck_model::{ConnectErrorKind, Role, ScriptVerb, ServerName};
+use pooldeck_sim::{ApiFault, ScriptFault};
 use pooldeck_state::{
     run::Outcome,
     status::{
@@ -20,7 +20,7 @@ use pooldeck_state::{
 use tokio::time::sleep;
 
 use super::rollout::upgrade;
-use crate::support::site::{TestSite, reboot, resize};
+use crate::support::site::{TestSite, joining_server, reboot, resize};
 
 fn status(site: &TestSite) -> FleetStatus {
     FleetStatus::new(site.snapshot(), site.sim.clock.now())
@@ -311,4 +311,30 @@ async fn period_without_a_captain_is_listed_for_every_pool() {
         "{gap:?}"
     );
     assert_eq!(gap.ended_at.unwrap().duration_since(gap.at).as_mins(), 20);
+}
+
+#[tokio::test(start_paused = true)]
+async fn grow_that_added_nothing_is_shown_as_failed() {
+    let site = TestSite::small();
+    let _captain = site.captain();
+    let run = site.start(resize("web", "+1")).await;
+    let server = joining_server(&site.run(run), Role::Worker);
+    site.sim.inject_fault(
+        &server,
+        "join",
+        ScriptVerb::Apply,
+        ScriptFault::Fails(1),
+        99,
+    );
+    assert_eq!(
+        site.wait_for_outcome(run).await,
+        Outcome::SucceededWithout(vec![server])
+    );
+
+    let runs = entries(&site, EntryType::Run);
+    assert!(
+        runs.iter()
+            .any(|entry| entry.description.starts_with("failed: ")),
+        "{runs:?}"
+    );
 }

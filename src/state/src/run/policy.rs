@@ -586,14 +586,7 @@ impl Run {
             return Some("cancelled too late");
         }
 
-        let is_shrink = policy.joining.is_empty() && !policy.leaving.is_empty();
-        if matches!(outcome, Outcome::SucceededWithout(_))
-            && is_shrink
-            && policy
-                .leaving
-                .iter()
-                .all(|server| self.reverted.contains_key(server))
-        {
+        if matches!(outcome, Outcome::SucceededWithout(_)) && self.removed_nothing() {
             return Some("reverted");
         }
 
@@ -603,18 +596,33 @@ impl Run {
     /// Returns the outcome's label, distinguishing a pool without a CNI and a grow that added nothing.
     pub fn result_label(&self) -> Option<&'static str> {
         let policy = &self.plan().policy;
-        let added_nothing = policy.leaving.is_empty()
-            && !policy.joining.is_empty()
+        Some(match self.outcome.as_ref()? {
+            Outcome::Succeeded if policy.awaits_cni => "waiting for a CNI",
+            Outcome::SucceededWithout(_) if self.added_nothing() => "failed",
+            outcome => outcome.label(),
+        })
+    }
+
+    /// Returns whether this run only adds servers, and has skipped all of them.
+    pub(crate) fn added_nothing(&self) -> bool {
+        let policy = &self.plan().policy;
+        let is_grow = policy.leaving.is_empty() && !policy.joining.is_empty();
+        is_grow
             && policy
                 .joining
                 .iter()
-                .all(|server| self.skipped.contains_key(server));
+                .all(|server| self.skipped.contains_key(server))
+    }
 
-        Some(match self.outcome.as_ref()? {
-            Outcome::Succeeded if policy.awaits_cni => "waiting for a CNI",
-            Outcome::SucceededWithout(_) if added_nothing => "failed",
-            outcome => outcome.label(),
-        })
+    /// Returns whether this run only removes servers, and has reverted every removal.
+    pub(crate) fn removed_nothing(&self) -> bool {
+        let policy = &self.plan().policy;
+        let is_shrink = policy.joining.is_empty() && !policy.leaving.is_empty();
+        is_shrink
+            && policy
+                .leaving
+                .iter()
+                .all(|server| self.reverted.contains_key(server))
     }
 
     /// Returns whether a step failed for good, so that the run ended badly or is paused.

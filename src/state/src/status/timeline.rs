@@ -368,7 +368,9 @@ fn run_entries(run: &Run) -> Vec<TimelineEntry> {
 
     if let Some(outcome) = &run.outcome {
         let result = match outcome {
-            Outcome::SucceededWithout(servers) => {
+            Outcome::SucceededWithout(servers)
+                if !run.added_nothing() && !run.removed_nothing() =>
+            {
                 let names: Vec<&str> = servers.iter().map(ServerName::as_str).collect();
                 format!("succeeded without {}", names.join(" "))
             }
