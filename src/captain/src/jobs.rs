@@ -96,7 +96,7 @@ impl Jobs {
         let supervised = async move {
             // The task owns the slot, so a panic or an abort frees it too.
             let _slot = slot;
-            // Most jobs poll, so whoever starts one logs the results that matter to an operator.
+            // Most jobs are periodic, so this is DEBUG. Callers log important results at INFO or WARN.
             debug!("started");
 
             let limit = limits(kind).timeout;

@@ -481,7 +481,8 @@ fn join_names(items: &[NamedDetail], separator: &str) -> String {
 }
 
 impl RecoverOutput {
-    /// Describes a recovery that is not written yet. `without` holds the names after `--without`.
+    /// Builds the report of a recovery before it is committed to the store. `without` lists the
+    /// names that the operator excluded with `--without`.
     fn new(evidence: &Evidence, recovery: &Recovery, without: &[String]) -> Self {
         let states = evidence.backups.values().map(|backup| &backup.file.state);
         let (excluded, blocked) = unknown_states(evidence, recovery)

@@ -392,11 +392,12 @@ impl Engine {
         let mut check = script_for(ScriptVerb::Check);
         let action_script = script_for(job.verb);
         if job.verb == ScriptVerb::Undo {
+            // The same `check` verifies both verbs, so it must be told that this is a rollback.
             check = check.with("POOLDECK_UNDONE", &1);
         }
         let secret_script = secret_script.zip(control_plane.as_ref());
 
-        // Only the first attempt cuts the power.
+        // Only the first attempt cuts the power, so that a retry does not cause a second outage.
         let power_cut = if job.attempt == 1 {
             PowerCut::new(&self.bmcs, state, &step, &progress, now)
         } else {
@@ -433,6 +434,8 @@ impl Engine {
             reverting: run.rollback.is_some() || run.direction(&step.target) != Direction::Forward,
             started_at,
             unreachable_timeout: match step.policy.on_failure {
+                // The run continues if this step fails, so an unreachable server must not delay it
+                // beyond the timeout of the step.
                 OnFailure::Proceed => self
                     .unreachable_timeout
                     .min(Duration::from_secs(step.timeout_s.into())),

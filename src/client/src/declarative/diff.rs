@@ -104,7 +104,7 @@ fn changes_pool(run: &Run, pool: &PoolName) -> bool {
     request.pool() == Some(pool) && !matches!(request, Request::Backup(_) | Request::Drill(_))
 }
 
-/// Returns whether `later` completed the same operation as `failed`, or set up the pool anew.
+/// Returns whether `later` completed the same operation as `failed`, or created or adopted the pool.
 fn supersedes(later: &Run, failed: &Run) -> bool {
     let request = &later.plan().request;
     let is_same_operation = discriminant(request) == discriminant(&failed.plan().request);

@@ -111,7 +111,8 @@ fn merge(all: &mut BTreeMap<WarningKey, WarningEvent>, warning: WarningEvent) ->
     true
 }
 
-/// Converts an event. Returns `None` if it is not a warning or has no time.
+/// Converts a Kubernetes Event of type `Warning`. Returns `None` for other types, and for an Event
+/// without a timestamp.
 fn to_warning(event: &Event) -> Option<WarningEvent> {
     if event.type_.as_deref() != Some("Warning") {
         return None;

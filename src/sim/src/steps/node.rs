@@ -186,7 +186,7 @@ pub async fn await_gpus(shell: &Shell) -> Result<(), ScriptExit> {
     result.map_err(|error| ScriptExit::time_out(&error.text, "", "check the GPU driver"))
 }
 
-/// Annotates and labels the Node if it has registered, and returns whether the wait for it is over.
+/// Annotates and labels the Node if it has registered. Returns `false` if the caller must poll again.
 fn poll_new_node(world: &mut SimState, call: &ScriptCall) -> Result<bool, ScriptExit> {
     let now = world.now();
     let Some(node) = node(cluster(world, call).map_err(retryable)?, call) else {

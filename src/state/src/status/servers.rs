@@ -349,7 +349,7 @@ impl ServerRow {
     }
 }
 
-/// The facts about a server that compete to be its [`ServerCondition`].
+/// The inputs from which a server's [`ServerCondition`] is derived.
 struct Signals<'a> {
     state: &'a ServerState,
     pool: Option<&'a Pool>,

@@ -1,7 +1,7 @@
 //! Decides when to heal, scale and patch pools and to renew their certificates. Performs no I/O;
 //! the captain submits the actions.
 //!
-//! Each scan derives its verdicts anew. A verdict either acts, proposes an action to the operator,
+//! Each scan recomputes all verdicts. A verdict either acts, proposes an action to the operator,
 //! waits, is blocked or is idle. A function that returns `Result<_, Verdict>` uses the error for a
 //! verdict that ends the decision early, usually to wait.
 //!

@@ -477,8 +477,8 @@ impl<'a> PoolEvidence<'a> {
             cni: if adopted { Cni::None } else { settings.cni },
             flannel: settings.flannel,
             addons: addon::from_untrusted(&settings.addons, &AddonCatalog::default()),
-            // Whoever chooses the repositories gets root on every server that joins later, so they
-            // come from the inventory.
+            // Packages run as root on every server that joins later, so the repository settings
+            // must come from the inventory.
             repos: control_plane.server.repos.clone(),
             env: self.backup.and_then(|backup| backup.env.clone()),
             protected: true,

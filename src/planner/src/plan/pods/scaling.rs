@@ -126,7 +126,8 @@ pub fn scale_up(
 
 /// Tries each kind of spare within `budget` beside the `joining` nodes, and returns the best result.
 ///
-/// Each trial places all `waiting` pods anew. `unplaced` is what remains with `joining` alone.
+/// Each trial simulates scheduling all `waiting` pods. `unplaced` is the baseline: the pods that stay
+/// Pending if only the `joining` nodes are added.
 fn best_trial(
     status: &ClusterStatus,
     waiting: &[(TemplateId, u32)],
