@@ -79,6 +79,24 @@ fn stays_closed_while_one_object_fails() {
 }
 
 #[test]
+fn documented_longhorn_gate_opens_only_for_healthy_volumes() {
+    let guide = include_str!("../../../docs/guides/patching.md");
+    let gates: Vec<_> = guide
+        .lines()
+        .filter(|line| line.starts_with("volumes.longhorn.io"))
+        .collect();
+
+    for robustness in ["healthy", "degraded", "faulted", "unknown"] {
+        let mut host = host_with([
+            volume("a", &json!({"robustness": "healthy"})),
+            volume("b", &json!({"robustness": robustness})),
+        ]);
+        let is_open = host.execute(&gate(&gates)).is_done();
+        assert_eq!(is_open, robustness == "healthy", "{robustness}");
+    }
+}
+
+#[test]
 fn stays_closed_if_nothing_matches() {
     let mut host = host_with([volume("data", &json!({"robustness": "degraded"}))]);
     for (selection, reason) in [
