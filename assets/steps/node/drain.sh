@@ -11,7 +11,7 @@
 # Facts: one PDB rejects an eviction with HTTP 429, and several with 500. Only the message tells these and webhooks from
 # other errors. The kubelet sets a pod's grace period to 0 once its containers have stopped. The deadline counts from
 # the run's first attempt, which is stored on the Node because a retry may use another control plane.
-# include: drain-pods.gotmpl drain-local-claims.gotmpl drain-pdbs.gotmpl drain-next-pods.awk
+# include: detach-lib drain-pods.gotmpl drain-local-claims.gotmpl drain-pdbs.gotmpl drain-next-pods.awk
 check() {
     ! pool_is_destroyed || return 0
     found=$(cordon_time 2>&1) || inconclusive "$found"
@@ -120,16 +120,6 @@ report_held() {
 }
 # Pods with data loss are evicted last, so that skipping a drain with refused evictions loses nothing.
 next_pods() { say "$remaining" | awk "$DRAIN_NEXT_PODS_AWK"; }
-# If the kubelet stops before its volumes are detached, the attach/detach controller keeps them from other nodes for
-# six minutes. DaemonSet volumes never detach, hence the time limit.
-wait_for_detach() {
-    wait_until 60 detached || say "volumes are still attached to node $POOLDECK_NODE: $(attached)"
-}
-attached() {
-    on_this_node="?(@.spec.nodeName==\"$POOLDECK_NODE\")"
-    k get volumeattachments -o "jsonpath={range .items[$on_this_node]}{.spec.source.persistentVolumeName} {end}"
-}
-detached() { still_attached=$(attached) && [ -z "$still_attached" ]; }
 
 unconfirmed_pods() {
     while read -r namespace name _ state kind owner; do

@@ -85,6 +85,7 @@ pub(super) fn reply(call: &Call, system: &mut System, root: &Root) -> Option<Rep
             merge(&mut object, &patch);
             print(call, &object)
         }
+        ["taint", "node", name, taint] => Some(set_taint(cluster, name, taint)),
         ["create", "configmap", name] if call.has("--dry-run=client") => {
             print(call, &config_map(call, name, root)?)
         }
@@ -95,6 +96,31 @@ pub(super) fn reply(call: &Call, system: &mut System, root: &Root) -> Option<Rep
         ] => act_on_objects(call, verb, resource, rest, cluster),
         _ => None,
     }
+}
+
+/// Sets a node's taint from `KEY[=VALUE]:EFFECT`, or removes it if that ends in `-`.
+fn set_taint(cluster: &mut Cluster, name: &str, taint: &str) -> Reply {
+    let Some(node) = cluster.get_mut("Node", name) else {
+        return Reply::error(format!(
+            "Error from server (NotFound): nodes \"{name}\" not found"
+        ));
+    };
+    let (pair, effect) = taint.split_once(':').unwrap_or((taint, ""));
+    let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
+
+    let old = node.pointer("/spec/taints").and_then(Value::as_array);
+    let (same, mut taints): (Vec<_>, Vec<_>) = old
+        .into_iter()
+        .flatten()
+        .cloned()
+        .partition(|old| old["key"] == key);
+    if !taint.ends_with('-') {
+        taints.push(json!({"key": key, "value": value, "effect": effect}));
+    } else if same.is_empty() {
+        return Reply::error(format!("error: taint \"{key}\" not found"));
+    }
+    node["spec"]["taints"] = taints.into();
+    Reply::ok()
 }
 
 /// Updates the node's Lease, as a running kubelet does every ten seconds.

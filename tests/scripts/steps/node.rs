@@ -150,3 +150,63 @@ fn lost_node_that_may_be_running_is_not_removed() {
     without_changes(with_pods("True"), [remove.clone()]).run_refused();
     without_changes(with_pods("Unknown"), [remove.with("MAY_BE_RUNNING", "1")]).run_refused();
 }
+
+fn remove_powered_off() -> Step {
+    Step::new("remove-node")
+        .with("LOST", "1")
+        .with("POWERED_OFF", "1")
+}
+
+fn is_out_of_service(node: &Value) -> bool {
+    let taint = &node["spec"]["taints"][0];
+    taint["key"] == "node.kubernetes.io/out-of-service" && taint["effect"] == "NoExecute"
+}
+
+#[test]
+fn powered_off_node_is_tainted_and_waits_a_limited_time_for_its_volumes() {
+    let mut host = with_pods("Unknown");
+    host.fake(|call, system, _| {
+        if !call.matches("get volumeattachments") {
+            return None;
+        }
+        assert!(is_out_of_service(system.cluster.get("Node", NODE).unwrap()));
+        assert_eq!(system.cluster.get("Pod", "here"), None);
+        Some(Reply::out("pvc-1"))
+    });
+    let start = host.system.clock.now();
+
+    host.execute(&remove_powered_off()).assert_done();
+
+    let waited = host.system.clock.now().duration_since(start).as_secs();
+    assert!((30..60).contains(&waited), "{waited}");
+}
+
+#[test]
+fn powered_off_node_is_removed_after_any_fault() {
+    FaultSearch::new(with_pods("Unknown"), [remove_powered_off()])
+        .when_done(|host| assert_eq!(host.system.cluster.get("Node", NODE), None))
+        .run();
+}
+
+#[test]
+fn node_is_not_tainted_without_a_confirmed_power_off() {
+    let mut host = with_pods("Unknown");
+    host.execute(&Step::new("remove-node").with("LOST", "1"))
+        .assert_done();
+    assert!(!host.called("taint"));
+}
+
+#[test]
+fn recovered_node_loses_the_taint_of_an_interrupted_removal() {
+    let mut host = with_pods("Unknown");
+    host.reply("delete node", Reply::error("connection refused"));
+    host.attempt(&remove_powered_off());
+    assert!(is_out_of_service(node(&host)));
+
+    node_mut(&mut host)["status"]["conditions"][0]["status"] = "True".into();
+    let retry = Step::new("remove-node")
+        .with("LOST", "1")
+        .with("MAY_BE_RUNNING", "1");
+    host.execute(&retry).assert_stopped("is Ready again");
+    assert!(!is_out_of_service(node(&host)));
+}

@@ -331,10 +331,17 @@ impl Engine {
         let fleet = &state.snapshot.fleet;
         let target = target_of(state, run, &step)?;
 
+        // Only a current report counts, so this is decided for each attempt and not in the plan.
+        let power = fencing(fleet, &state.snapshot.observed, &step.target, now);
+        if power == Fencing::Off {
+            step.env
+                .insert("POOLDECK_POWERED_OFF".to_owned(), "1".to_owned());
+        }
+
         // The plan relied on the BMC's report that the target is off. Unless that is still current,
         // the script is told so, and fails.
         if step.policy.requires_power_off {
-            match fencing(fleet, &state.snapshot.observed, &step.target, now) {
+            match power {
                 Fencing::Off => (),
                 // A new captain has yet to read the BMC.
                 Fencing::Unavailable(_)

@@ -41,6 +41,7 @@ const LIBRARIES: &[ScriptFile] = &[
     script!("lib", "cleanup-lib"),
     script!("lib", "config-patch-lib"),
     script!("lib", "containerd-lib"),
+    script!("lib", "detach-lib"),
     script!("lib", "dnf-lib"),
     script!("lib", "drill-lib"),
     script!("lib", "encryption-lib"),

@@ -448,7 +448,13 @@ pub async fn remove(shell: &Shell) -> Result<(), ScriptExit> {
 
         cluster.remove(shell.env("POOLDECK_NODE"), now);
         Ok(())
-    })
+    })?;
+
+    if shell.call.is_set("POOLDECK_LOST") && shell.call.is_set("POOLDECK_POWERED_OFF") {
+        let name = shell.env("POOLDECK_NODE");
+        shell.print(&format!("marked node {name} as out of service"));
+    }
+    Ok(())
 }
 
 pub fn is_pool_healthy(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
