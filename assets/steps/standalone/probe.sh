@@ -131,6 +131,27 @@ devices() {
         [ ! -e "$dir/device" ] && [ ! -e "$dir/bonding" ] || emit link_speed "$(first_line "$dir/speed")"
     done
 }
+# Reports where Ceph and Longhorn keep data, but no namespace or volume name: every token can read a spare's facts.
+# Facts: ceph-volume names its logical volumes `osd-block-UUID` and so on, which also identifies encrypted ones. A
+# client of Rook has logs, crash reports and sockets in /var/lib/rook, and its rbd and nbd devices are remote.
+storage_replicas() {
+    query_device 2 lsblk -rno KNAME,NAME,FSTYPE | awk '
+        $1 ~ /^(rbd|nbd)/ || seen[$1]++ { next }
+        $3 == "ceph_bluestore" || $2 ~ /^ceph-.*-osd--(block|data|db|wal)--/ { print "ceph_osd=/dev/" $1 }'
+
+    rook=/var/lib/rook
+    ! any_exists "$rook"/*/*/block "$rook"/*/*/whoami "$rook"/osd*/* || emit ceph_osd "$rook"
+    ! any_exists "$rook"/mon*/data/* "$rook"/mon*/store.db || emit ceph_monitor "$rook"
+    ! any_exists /var/lib/longhorn/replicas/* || emit longhorn /var/lib/longhorn/replicas
+}
+# any_exists PATH...: a dangling link counts, because an OSD's `block` may point to a path in its container.
+any_exists() {
+    for path; do
+        [ "${path##*/}" != lost+found ] || continue
+        if [ -L "$path" ] || [ -e "$path" ]; then return 0; fi
+    done
+    return 1
+}
 hardware_health() {
     for dir in /sys/block/md*/md; do
         [ ! -e "$dir/degraded" ] ||
@@ -391,6 +412,7 @@ probe() {
     printf 'pooldeck-probe-1\n'
     host_facts
     devices
+    storage_replicas
     hardware_health
     network
     software

@@ -60,6 +60,7 @@ use crate::{
         package_checks::PackageChecks,
         partition::detect_partition,
         prober::{ProbeResult, Prober, merge_probe},
+        stored_data,
         usage_recorder::{self, UsageRecorder},
     },
     options::{CaptainOptions, InventoryProvider},
@@ -409,6 +410,7 @@ impl Captain {
             .start_due(&self.state, &self.transport, &self.sender, now);
         self.poll_inventory(now)?;
         self.state.sync_tenancies()?;
+        stored_data::record(&mut self.state, now)?;
         self.publish_owners();
         self.hold_disabled_servers(now)?;
         self.fence_deferred(now);

@@ -16,8 +16,12 @@ use std::{
 use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::{
     Actor, Capacity, Diagnostic, Epoch, MachineId, Maintenance, Note, PendingCleanup, Pool,
-    PoolName, RunId, Script, Server, ServerName, cluster::control_plane::Inspection,
-    health::PoolHealth, hint, host::hardware_id::HardwareId,
+    PoolName, RunId, Script, Server, ServerName,
+    cluster::control_plane::Inspection,
+    fleet::data_record::DataRecord,
+    health::PoolHealth,
+    hint,
+    host::{hardware_id::HardwareId, stored_data::DataKind},
 };
 use pooldeck_planner::{
     ops::Plan,
@@ -325,6 +329,10 @@ impl CaptainState {
             if let Some(entry) = snapshot.fleet.servers.get(server) {
                 record.last_inventory_entry = Some(entry.clone());
             }
+            // The run may delete the Node before the next periodic update of this record.
+            if plan.policy.leaving.contains(server) {
+                record.data = self.current_data(server);
+            }
             commit.put(snapshot, key::server(server), Some(json(&record)?));
         }
 
@@ -442,8 +450,8 @@ impl CaptainState {
         Ok(true)
     }
 
-    /// Moves the tenancy of each name that has left the inventory to the machine's new name, so that
-    /// renaming a server does not hide that a scoped token has had root on it.
+    /// Moves the tenancy and leftover data of each name that has left the inventory to the machine's
+    /// new name, so that renaming a server does not release it.
     fn follow_renames(&mut self) -> Result<(), StoreError> {
         while let Some(commit) = self.next_rename()? {
             self.commit(commit)?;
@@ -451,19 +459,17 @@ impl CaptainState {
         Ok(())
     }
 
-    /// Returns the commit that moves the tenancy of one renamed server, if there is one.
+    /// Returns the commit that moves the restrictions of one renamed server, if there is one.
     fn next_rename(&self) -> Result<Option<Commit>, StoreError> {
         let Snapshot { fleet, records, .. } = &self.snapshot;
         // The new name has no record until its first probe.
         let unprobed = ServerRecord::default();
 
-        for (old_name, tenancy) in &fleet.tenancies {
-            if fleet.servers.contains_key(old_name) {
+        for (old_name, old) in records {
+            let is_restricted = old.tenancy.is_some() || !old.data.leftovers.is_empty();
+            if !is_restricted || fleet.servers.contains_key(old_name) {
                 continue;
             }
-            let Some(old) = records.get(old_name) else {
-                continue;
-            };
             let renamed = fleet.servers.values().find(|server| {
                 is_same_machine(old, server, records.get(&server.name).unwrap_or(&unprobed))
             });
@@ -471,13 +477,13 @@ impl CaptainState {
                 continue;
             };
 
-            let old = ServerRecord {
-                tenancy: None,
-                ..old.clone()
-            };
+            let mut old = old.clone();
             let mut new = self.server_record(&server.name);
-            let merged = new.tenancy.get_or_insert_with(|| tenancy.clone());
-            merged.scopes.extend(tenancy.scopes.iter().cloned());
+            if let Some(tenancy) = old.tenancy.take() {
+                let merged = new.tenancy.get_or_insert_with(|| tenancy.clone());
+                merged.scopes.extend(tenancy.scopes);
+            }
+            new.data.leftovers.append(&mut old.data.leftovers);
 
             let mut commit = Commit::default();
             commit.put(&self.snapshot, key::server(old_name), Some(json(&old)?));
@@ -510,6 +516,10 @@ impl CaptainState {
     fn server_record(&self, server: &ServerName) -> ServerRecord {
         let stored = self.snapshot.records.get(server);
         stored.cloned().unwrap_or_default()
+    }
+
+    fn current_data(&self, server: &ServerName) -> DataRecord {
+        DataRecord::current(&self.snapshot.fleet, &self.snapshot.observed, server)
     }
 
     fn probed_hardware(&self, server: &ServerName) -> Option<&HardwareId> {
@@ -870,6 +880,11 @@ impl CaptainState {
             && (!run.plan().policy.joining.contains(name) || run.has_joined(name))
         {
             record.previous_pool = Some(pool.name.clone());
+            record.data = self.current_data(name);
+            record.data.leave(&pool.name);
+        } else {
+            // Every token can read the record of a spare, so it must not keep what a Node reported.
+            record.data.held = record.data.held.only(DataKind::is_probed);
         }
 
         // A server that moves to another pool stays reserved for the next run.

@@ -37,6 +37,7 @@ use crate::{
         power::BmcStatus,
         preflight::{PreflightFinding, PreflightReport, check_facts},
         source_report::SourceReport,
+        stored_data::StoredData,
     },
     id::{BootId, MachineId},
     name::{PoolName, ServerName},
@@ -625,6 +626,9 @@ pub struct NodeStatus {
     /// Cluster Autoscaler's `scale-down-disabled` annotation.
     #[serde(skip_serializing_if = "is_default")]
     pub scale_down_disabled: bool,
+    /// The node-local PersistentVolumes that a cleanup keeps, and the `pooldeck/holds-data` annotation.
+    #[serde(skip_serializing_if = "is_default")]
+    pub data: StoredData,
     /// Pods that a drain would evict, or `None` if unknown. Behind an `Arc` because this is the
     /// bulk of the status, which is cloned on every store read.
     pub evictable: Option<Arc<EvictablePods>>,

@@ -225,10 +225,19 @@ fn servers(call: &Call) -> ApiResult<ServerListJson> {
 fn server(call: &Call) -> ApiResult<ServerDetailJson> {
     let name: ServerName = call.parameter(0, "server")?;
     let status = &call.view.status;
-    match status.server(&name) {
-        Some(row) if call.visible().server(name.as_str()) => Ok(ServerDetailJson::new(status, row)),
-        _ => Err(ApiError::not_found("server", name)),
+    let visible = call.visible();
+    let Some(row) = status
+        .server(&name)
+        .filter(|_| visible.server(name.as_str()))
+    else {
+        return Err(ApiError::not_found("server", name));
+    };
+
+    let mut detail = ServerDetailJson::new(status, row);
+    for leftover in &mut detail.leftover_data {
+        leftover.redact(|pool| visible.pool(pool.as_str()));
     }
+    Ok(detail)
 }
 
 fn server_log(call: &Call, query: LogQuery) -> ApiResult<LogTail> {

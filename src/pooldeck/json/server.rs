@@ -7,7 +7,11 @@ use pooldeck_model::{
     Claim, ConnectError, ConnectErrorKind, Diagnostic, Facts, Hint, NodeStatus, Note,
     PendingCleanup, PreflightFinding, Role, SuggestedCommand,
     cluster::cluster_health::Pressure,
-    host::devices::{DiskKind, GpuVendor},
+    fleet::data_record::{DataRecord, Leftover},
+    host::{
+        devices::{DiskKind, GpuVendor},
+        stored_data::StoredData,
+    },
     usage::Ratio,
 };
 use pooldeck_state::status::{FleetStatus, ServerRow, runbook};
@@ -158,6 +162,10 @@ pub struct ServerDetailJson {
     quarantined_since: Option<Timestamp>,
     /// The pool that it last left.
     previous_pool: Option<String>,
+    /// The storage replicas and node-local PersistentVolumes that a cleanup would not delete.
+    held_data: StoredData,
+    /// Data that earlier pools left on it. Until `server release`, other pools take it only by name.
+    pub(crate) leftover_data: Vec<Leftover>,
     /// Scopes of the tokens that have had root on it. Until `server release`, it can join only a pool
     /// that all of them cover.
     restricted_to: Vec<String>,
@@ -188,6 +196,7 @@ impl ServerDetailJson {
         let tenancy = fleet.tenancies.get(name);
         let scopes = tenancy.into_iter().flat_map(|tenancy| &tenancy.scopes);
         let steps = runbook::for_server(status, name);
+        let data = DataRecord::current(fleet, &snapshot.observed, name);
 
         Self {
             summary: CheckedServerJson::new(status, row),
@@ -199,6 +208,8 @@ impl ServerDetailJson {
             quarantined_since: quarantine.map(|quarantine| quarantine.since),
             pending_cleanup: fleet.pending_cleanups.get(name).map(Into::into),
             previous_pool: fleet.previous_pools.get(name).map(ToString::to_string),
+            held_data: data.held,
+            leftover_data: data.leftovers,
             restricted_to: scopes.map(ToString::to_string).collect(),
             next_steps: steps.iter().map(ToString::to_string).collect(),
             remedies: steps.iter().flat_map(Hint::remedies).cloned().collect(),

@@ -43,6 +43,8 @@ struct PoolOutcomeJson {
     /// `down`, `degraded`, `unknown` or `ok`.
     result: Health,
     failed_servers: Vec<ServerName>,
+    /// The failed servers that hold storage replicas.
+    servers_with_replicas: Vec<ServerName>,
     /// Whether etcd keeps quorum and an API server remains. `null` if the state of etcd is unknown.
     keeps_quorum: Option<bool>,
     /// Whether the API endpoint is the address of a failed server.
@@ -77,6 +79,7 @@ impl From<PoolOutcome> for PoolOutcomeJson {
             workloads: pods.map(|pods| pods.workloads.iter().map(Into::into).collect()),
             name: outcome.pool,
             failed_servers: outcome.failed,
+            servers_with_replicas: outcome.replicas.into_keys().collect(),
             healing: outcome.healing,
         }
     }

@@ -102,6 +102,8 @@ pub struct HostFaults {
     pub degraded_raid: bool,
     /// The disk holds a `local-path` volume that Kubernetes does not know.
     pub orphaned_volume: bool,
+    /// The disk holds Longhorn replicas, which no cleanup deletes.
+    pub longhorn_replicas: bool,
     /// Keeps the device plugin from advertising the GPUs.
     pub broken_gpu_driver: bool,
     /// The host keeps running, but is cut off from SSH and from its cluster.

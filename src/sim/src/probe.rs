@@ -107,6 +107,9 @@ fn machine_lines(lines: &mut ProbeWriter, machine: &SimHost, now: Timestamp) {
     if machine.faults.orphaned_volume {
         lines.out("local_volumes", "1 pvc-0c1e_shop_orders");
     }
+    if machine.faults.longhorn_replicas {
+        lines.out("longhorn", "/var/lib/longhorn/replicas");
+    }
     lines.out("swap", 0);
     lines.out("disk_total", hardware.disk.0);
     lines.out("disk_free", machine.disk.free.0);

@@ -8,5 +8,6 @@ pub mod fixtures;
 mod preview;
 mod scaling;
 mod settings;
+mod stored_data;
 mod what_if;
 mod workloads;

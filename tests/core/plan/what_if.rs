@@ -27,7 +27,7 @@ fn status(fixture: &TestFleet) -> FleetStatus {
 }
 
 /// Predicts the failure of the named servers, and of the zones, whose names start with `r`.
-fn predict(fixture: &TestFleet, names: &str) -> PoolOutcome {
+pub(super) fn predict(fixture: &TestFleet, names: &str) -> PoolOutcome {
     let (zones, servers): (Vec<_>, Vec<_>) = names.split(' ').partition(|it| it.starts_with('r'));
     let failure = Failure {
         zones: zones.into_iter().map(str::to_owned).collect(),

@@ -1,4 +1,4 @@
-//! Runs the probe's SMART summary on `smartctl --json=g` output, and parses the result.
+//! Runs the probe's SMART summary and its search for storage replicas, and parses the results.
 //!
 //! The samples follow the field names of smartmontools 7; they were not captured from real disks.
 
@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use pooldeck_external::ssh::probe;
 use pooldeck_model::Facts;
 
-use crate::harness::{Host, Step};
+use crate::harness::{Host, Reply, Step};
 
 const SATA: &str = r#"json.device.protocol = "ATA";
 json.smart_status.passed = true;
@@ -139,4 +139,65 @@ fn certificate_in_a_kubeconfig_is_read() {
     let certificate = &parse(&output.text).certificates[0];
     assert_eq!(certificate.file, "admin.conf");
     assert_eq!(certificate.expires.to_string(), "2027-04-09T08:24:46Z");
+}
+
+/// Describes the replicas that the probe finds on a host with these files and `lsblk` lines.
+fn replicas(files: &[&str], devices: &[&str]) -> String {
+    let mut host = Host::new();
+    host.root().install_command("/usr/bin/lsblk");
+    host.reply("lsblk", Reply::lines(devices));
+    for empty in ["longhorn/replicas/lost+found", "rook/mon-c/data"] {
+        host.root().create_dir(&format!("/var/lib/{empty}"));
+    }
+    for file in files {
+        host.root().write(&format!("/var/lib/{file}"), "");
+    }
+
+    let output = host.shell(&Step::new("probe"), "storage_replicas").text;
+    parse(&output).devices.replicas.to_string()
+}
+
+#[test]
+fn storage_client_has_no_replicas() {
+    let files = [
+        "rook/rook-ceph/log/ceph-osd.0.log",
+        "rook/rook-ceph/crash/posted/meta",
+        "rook/exporter/ceph-mon.a.asok",
+        "longhorn/engine-binaries/v1/longhorn",
+    ];
+    let devices = [
+        "sda sda LVM2_member",
+        "dm-0 ceph--01--vg-root ext4",
+        "rbd0 rbd0 ceph_bluestore",
+    ];
+    assert_eq!(replicas(&files, &devices), "");
+}
+
+#[test]
+fn replicas_are_found_in_directories_and_on_disks() {
+    for (file, expected) in [
+        (
+            "rook/rook-ceph/1f_2e/block",
+            "Ceph OSD data (/var/lib/rook)",
+        ),
+        (
+            "rook/mon-a/data/store.db/CURRENT",
+            "Ceph monitor data (/var/lib/rook)",
+        ),
+        (
+            "longhorn/replicas/pvc-1-2f/volume.meta",
+            "Longhorn replicas (/var/lib/longhorn/replicas)",
+        ),
+    ] {
+        assert_eq!(replicas(&[file], &[]), expected);
+    }
+
+    let devices = [
+        "sdb sdb ceph_bluestore",
+        "dm-1 ceph--1f--2e-osd--block--3d crypto_LUKS",
+    ];
+    assert_eq!(
+        replicas(&[], &devices),
+        "Ceph OSD data (/dev/sdb, /dev/dm-1)"
+    );
 }

@@ -49,6 +49,7 @@ mod standby;
 mod standbys;
 mod state_backup;
 mod store_full;
+mod stored_data;
 mod tenants;
 mod timeline;
 mod two_stores;

@@ -39,7 +39,7 @@ fn apply(site: &TestSite, change: CommandKind) {
 }
 
 /// Creates an operator token for `shop*`, and waits until the captain has seen it.
-async fn shop_token(site: &TestSite) -> Token {
+pub(super) async fn shop_token(site: &TestSite) -> Token {
     let token = Token {
         name: "shop".parse().unwrap(),
         role: TokenRole::Operator,
@@ -58,7 +58,7 @@ async fn shop_token(site: &TestSite) -> Token {
     token
 }
 
-fn change(pool: &str, add: &[&ServerName], remove: &[&ServerName]) -> Request {
+pub(super) fn change(pool: &str, add: &[&ServerName], remove: &[&ServerName]) -> Request {
     let Request::Resize(mut request) = resize(pool, "+1") else {
         unreachable!()
     };
@@ -68,13 +68,13 @@ fn change(pool: &str, add: &[&ServerName], remove: &[&ServerName]) -> Request {
     request.into()
 }
 
-async fn succeed(site: &TestSite, request: Request) {
+pub(super) async fn succeed(site: &TestSite, request: Request) {
     let run = site.start(request).await;
     assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
 }
 
 /// Removes a worker from `pool`, and returns it once it has been probed as a spare.
-async fn remove_worker(site: &TestSite, pool: &str) -> ServerName {
+pub(super) async fn remove_worker(site: &TestSite, pool: &str) -> ServerName {
     let worker = site.workers(pool).remove(0);
     succeed(site, change(pool, &[], &[&worker])).await;
     site.wait_until("probed", |it| {
@@ -85,7 +85,7 @@ async fn remove_worker(site: &TestSite, pool: &str) -> ServerName {
     worker
 }
 
-async fn refusal(site: &TestSite, request: Request) -> String {
+pub(super) async fn refusal(site: &TestSite, request: Request) -> String {
     site.plan(&request).await.unwrap_err().to_string()
 }
 

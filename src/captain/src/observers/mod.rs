@@ -10,4 +10,5 @@ pub(crate) mod package_checks;
 pub(crate) mod partition;
 pub(crate) mod prober;
 pub(crate) mod source_checks;
+pub(crate) mod stored_data;
 pub(crate) mod usage_recorder;

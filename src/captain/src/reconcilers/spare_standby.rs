@@ -39,6 +39,7 @@ pub fn next_request(state: &CaptainState, context: &PlanContext<'_>) -> Option<R
     // The reserve has the spares that can replace any worker soonest.
     spares.sort_by_cached_key(|spare| {
         Reverse((
+            fleet.leftovers(spare.name()).is_empty(),
             is_warm(fleet, spare),
             spare.capacity.gpus == 0,
             spare.capacity.cores,

@@ -13,6 +13,7 @@ mod claims;
 mod constraints;
 mod limits;
 mod log_delivery;
+mod node_data;
 mod pdb;
 mod pods;
 mod requests;

@@ -22,7 +22,7 @@ use serde_json::Value;
 
 use super::{
     claims::{Claims, provisions_on_demand, summarize_claim},
-    constraints,
+    constraints, node_data,
     pdb::{self, CachedPdb},
     pods::{CachedPod, drain_impact, label_value, summarize_daemon_set, summarize_pod},
     requests, system_pods,
@@ -78,6 +78,7 @@ pub(super) fn summarize_node(node: &Node) -> NodeStatus {
             .map(convert_taint)
             .collect(),
         managed: managed(node),
+        data: node_data::declared(node),
         scale_down_disabled: constraints::autoscaler_annotation(
             &node.metadata,
             "scale-down-disabled",
@@ -251,6 +252,10 @@ pub(super) fn build_status(
         volumes_known: volumes.is_some(),
         ..ClusterStatus::default()
     };
+
+    if let Some(volumes) = volumes {
+        node_data::add_volumes(&mut status.nodes, pods, volumes);
+    }
 
     // This needs all the labels of the nodes, so it must precede `drop_unused_labels`.
     system_pods::find_problems(&mut status, objects, warnings, observed_at);

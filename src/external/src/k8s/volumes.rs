@@ -19,13 +19,14 @@ use pooldeck_model::{
     cluster::{pods::NamedPod, scheduling::NodeAffinity},
 };
 
-use super::{constraints, pods::CachedPod};
+use super::{constraints, node_data::AfterCleanup, pods::CachedPod};
 
 /// The fields of a `PersistentVolume` that determine where its data is.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct CachedVolume {
     /// The bound PVC, such as `db/data-pg-0`.
     claim: Option<String>,
+    pub after_cleanup: AfterCleanup,
     /// A `hostPath` or `local` volume.
     on_host: bool,
     /// Its node affinity names one host, which may have left the cluster.
@@ -45,6 +46,7 @@ pub(super) fn summarize_volume(volume: &PersistentVolume) -> CachedVolume {
 
     CachedVolume {
         claim: bound_claim(volume),
+        after_cleanup: AfterCleanup::of(volume),
         on_host: spec.host_path.is_some() || spec.local.is_some(),
         is_pinned: places
             .iter()

@@ -4,7 +4,10 @@ use std::str::FromStr;
 
 use pooldeck_model::{
     Bytes, PreflightFinding,
-    host::devices::{Devices, Disk, Gpu, LocalVolumes},
+    host::{
+        devices::{Devices, Disk, Gpu, LocalVolumes},
+        stored_data::{DataItem, DataKind, StoredData},
+    },
 };
 
 use super::probe::ProbeValues;
@@ -58,7 +61,24 @@ pub(super) fn parse(values: &ProbeValues<'_>) -> Devices {
         previous_capacity: None,
         previous_gpu_model: None,
         local_volumes: local_volumes(values.first("local_volumes")),
+        replicas: replicas(values),
     }
+}
+
+/// Returns one item for each kind of replica, with the devices and directories that hold it.
+fn replicas(values: &ProbeValues<'_>) -> StoredData {
+    let mut replicas = StoredData::default();
+    for (key, kind) in [
+        ("ceph_osd", DataKind::CephOsd),
+        ("ceph_monitor", DataKind::CephMonitor),
+        ("longhorn", DataKind::Longhorn),
+    ] {
+        let places: Vec<_> = values.all(key).collect();
+        if !places.is_empty() {
+            replicas.insert(DataItem::new(kind, &places.join(", ")));
+        }
+    }
+    replicas
 }
 
 /// Parses `COUNT DIRECTORY...`. local-path-provisioner names a directory `VOLUME_NAMESPACE_CLAIM`.

@@ -13,14 +13,22 @@ use crate::{Capacity, Fleet, PoolName, ServerName};
 /// Kernels reserve different amounts of memory, so a small decrease is not a false report.
 const MEMORY_TOLERANCE_PERCENT: u64 = 10;
 
-/// The pools of a scoped operator token.
+/// The pools of a scoped token.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Scope(BTreeSet<PoolPattern>);
 
 impl Scope {
     /// Returns `None` for a token that cannot become root, or that covers the whole fleet.
     pub fn of(token: &Token) -> Option<Self> {
-        if token.role != TokenRole::Operator || token.pools.is_empty() {
+        if token.role != TokenRole::Operator {
+            return None;
+        }
+        Self::readable_by(token)
+    }
+
+    /// Returns the pools that a token of any role can read, or `None` if it covers the whole fleet.
+    pub fn readable_by(token: &Token) -> Option<Self> {
+        if token.pools.is_empty() {
             return None;
         }
         Some(Self(token.pools.iter().cloned().collect()))

@@ -5,9 +5,11 @@
 //!
 //! - [`server_state`] decides whether a server is a spare and, if not, why.
 //! - [`note`] and [`quarantine`] record why a server is out of service.
+//! - [`data_record`] remembers the data on a server's disks.
 //! - [`idle_run`] describes the open runs that urgent work may pass.
 //! - [`settings`] has the fleet-wide settings.
 
+pub mod data_record;
 pub mod idle_run;
 pub mod note;
 pub mod quarantine;
@@ -71,10 +73,16 @@ pub struct Fleet {
     pub maintenance_windows: BTreeMap<ServerName, Maintenance>,
     /// The pool that each server last left.
     pub previous_pools: BTreeMap<ServerName, PoolName>,
+    /// The stored records that are not empty. See [`data_record::DataRecord::current`].
+    #[serde(default)]
+    pub data: BTreeMap<ServerName, data_record::DataRecord>,
     /// Servers that a scoped token has had root on.
     pub tenancies: BTreeMap<ServerName, tenancy::Tenancy>,
     /// The scopes of the stored operator tokens, including expired ones.
     pub scopes: BTreeSet<tenancy::Scope>,
+    /// The scopes of the stored tokens of every role.
+    #[serde(default)]
+    pub read_scopes: BTreeSet<tenancy::Scope>,
     /// Servers that are off on purpose.
     pub powered_off: BTreeMap<ServerName, power::PoweredOff>,
     /// The latest open run that shuts down or starts each pool.
@@ -119,8 +127,10 @@ impl Fleet {
             released_at: BTreeMap::new(),
             maintenance_windows: BTreeMap::new(),
             previous_pools: BTreeMap::new(),
+            data: BTreeMap::new(),
             tenancies: BTreeMap::new(),
             scopes: BTreeSet::new(),
+            read_scopes: BTreeSet::new(),
             powered_off: BTreeMap::new(),
             power_runs: BTreeMap::new(),
         }

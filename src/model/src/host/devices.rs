@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::preflight::PreflightFinding;
+use super::{preflight::PreflightFinding, stored_data::StoredData};
 use crate::{
     Bytes, Capacity, ExpectedHardware, Facts, cluster::scheduling::is_default, text::plural::count,
 };
@@ -43,6 +43,10 @@ pub struct Devices {
     /// `None` if the server has no volume of the add-on `local-path`.
     #[serde(skip_serializing_if = "is_default")]
     pub local_volumes: Option<LocalVolumes>,
+    /// The data of Ceph and Longhorn. Read it through
+    /// [`DataRecord`](crate::fleet::data_record::DataRecord), which outlasts the cached facts.
+    #[serde(skip_serializing_if = "is_default")]
+    pub replicas: StoredData,
 }
 
 /// The volumes in `/var/lib/pooldeck-volumes`, whether or not Kubernetes still knows them.

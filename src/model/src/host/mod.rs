@@ -12,5 +12,6 @@ pub mod proxmox;
 pub mod server;
 pub(crate) mod source_report;
 pub(crate) mod ssh_option;
+pub mod stored_data;
 pub(crate) mod sudo_password;
 pub mod vm;

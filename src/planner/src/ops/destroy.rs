@@ -72,7 +72,7 @@ fn destroy(context: &PlanContext<'_>, request: &Destroy) -> Result<Draft, PlanEr
     summary.quorum.before = context.healthy(pool).into();
     summary.pods = PodImpact::losses(context, pool, &names, &names);
 
-    let message = "all workloads, etcd data, local PersistentVolumes and other pod data";
+    let message = "all workloads, etcd data and emptyDir volumes";
     summary.warn(WarningKind::DataLoss, &pool.name, message);
     summary.cautions.push(describe_contents(context, pool));
     summary

@@ -221,6 +221,11 @@ impl Move {
         for (server, from) in &self.servers {
             fleet.released_at.remove(server);
             fleet.previous_pools.insert(server.clone(), from.clone());
+
+            let mut data = context.data(server);
+            data.leave(from);
+            fleet.data.insert(server.clone(), data);
+
             let Some(pool) = fleet.pools.get_mut(from) else {
                 continue;
             };

@@ -290,7 +290,7 @@ fn current_member(
             candidates: vec![candidate],
             ..Survey::default()
         };
-        placement::retain_compatible(context, pool, &mut survey);
+        placement::retain_compatible_with(context, pool, &[name.clone()].into(), &mut survey);
         if let Some(exclusion) = survey.excluded.first() {
             return Err(exclusion.state.to_string());
         }

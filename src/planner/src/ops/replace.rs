@@ -59,7 +59,7 @@ impl Operation for Replace {
         let is_down = context.is_down(pool, name)?;
 
         let mut survey = context.survey();
-        placement::retain_compatible(context, pool, &mut survey);
+        placement::retain_compatible_with(context, pool, &self.with, &mut survey);
         survey.exclude(|spare| placement::selector_mismatch(&pool.scheduling, Role::Worker, spare));
         let spares = self.spares(context, pool, &survey)?;
 

@@ -8,7 +8,7 @@ use pooldeck_model::{
     ClusterStatus, ConnectError, Endpoint, Facts, Fleet, NodeStatus, Observed, Pool, PoolName,
     PreflightFinding, Role, RunId, Server, ServerName, ServerState,
     error::{Diagnostic, ErrorKind},
-    fleet::idle_run::UrgentWork,
+    fleet::{data_record::DataRecord, idle_run::UrgentWork},
     health::PoolHealth,
     hint, suggest,
 };
@@ -102,6 +102,16 @@ impl<'a> PlanContext<'a> {
     /// Returns the result of the server's last successful probe.
     pub fn facts(&self, name: &ServerName) -> Option<&'a Facts> {
         self.observed.servers.get(name)?.facts.as_ref()
+    }
+
+    /// Returns what is known about the data on a server, even if it is down.
+    pub fn data(&self, name: &ServerName) -> DataRecord {
+        DataRecord::current(self.fleet, self.observed, name)
+    }
+
+    /// Returns whether a storage system keeps data on a member, which is then removed only by name.
+    pub fn holds_replicas(&self, name: &ServerName) -> bool {
+        !self.data(name).replicas().is_empty()
     }
 
     pub const fn health(&self, pool: &'a Pool) -> PoolHealth<'a> {

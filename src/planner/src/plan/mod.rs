@@ -50,7 +50,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::context::{ControlPlaneCount, PlanContext};
 use self::{
-    checks::{availability, health, local_volumes, preflight},
+    checks::{availability, health, local_volumes, preflight, stored_data},
     draft::Draft,
     procedures::{gates, gpus, power},
     script::env,
@@ -90,6 +90,7 @@ pub(crate) fn complete<R: PlanRequest>(
     gpus::require_device_plugin(&draft, context)?;
 
     health::check_quorum(&mut draft, context)?;
+    stored_data::describe(&mut draft, context);
     local_volumes::confirm_deletion(&mut draft, context);
     health::account_for_faults(&mut draft, context)?;
     availability::warn_unavailable(&mut draft, context);

@@ -2,7 +2,7 @@
 
 use jiff::Timestamp;
 use pooldeck_model::{
-    Actor, Diagnostic, Pool, PoolUpdate, Role, RunId,
+    Actor, Diagnostic, Pool, PoolUpdate, Role, RunId, ServerName,
     auth::{
         access::AccessChange,
         token::{Token, TokenRole},
@@ -163,15 +163,7 @@ pub(super) fn prepare(
             writer.forget(server)?
         }
         CommandKind::Release(server) => {
-            let warning = "a scoped token had root on it, and cleanup removes neither its data nor a backdoor; reinstall it first";
-            preview.warnings.push(warning.to_owned());
-            if let Some(pool) = context.snapshot.fleet.pool_of(server) {
-                preview.explain(&format!(
-                    "Releases every server of pool {}. Do this only if the token was never used: its kubeconfigs remain valid.",
-                    pool.name
-                ));
-            }
-            preview.confirm = Some(Confirmation::Yes);
+            preview = preview_release(snapshot, server);
             writer.release(server)?
         }
 
@@ -207,6 +199,35 @@ pub(super) fn prepare(
     };
 
     Ok((preview, Work::Write(writer.commit, message)))
+}
+
+/// Describes what the next pool may find on a released server.
+fn preview_release(snapshot: &Snapshot, server: &ServerName) -> Preview {
+    let fleet = &snapshot.fleet;
+    let mut preview = Preview {
+        confirm: Some(Confirmation::Yes),
+        ..Preview::default()
+    };
+
+    for leftover in fleet.leftovers(server) {
+        preview.warnings.push(format!(
+            "this deletes nothing, so the next pool can read what remains of the data of {}: {}",
+            leftover.owner(),
+            leftover.data
+        ));
+    }
+
+    if fleet.tenancies.contains_key(server) {
+        let warning = "a scoped token had root on it, and cleanup removes neither its data nor a backdoor; reinstall it first";
+        preview.warnings.push(warning.to_owned());
+        if let Some(pool) = fleet.pool_of(server) {
+            preview.explain(&format!(
+                "Releases every server of pool {}. Do this only if the token was never used: its kubeconfigs remain valid.",
+                pool.name
+            ));
+        }
+    }
+    preview
 }
 
 /// Validates a change to a pool's settings, and decides which confirmation it needs.

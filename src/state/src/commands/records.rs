@@ -365,11 +365,19 @@ impl Writer<'_> {
     /// Unpins a name, so that another machine can use it.
     pub fn forget(&mut self, server: &ServerName) -> Message {
         let record = check_forget(self.snapshot, server)?;
+
+        // A reinstallation usually keeps the data disks.
+        let mut data = record.data.clone();
+        if let Some(pool) = self.snapshot.fleet.pool_of(server) {
+            data.leave(&pool.name);
+        }
+
         let fresh = ServerRecord {
             generation: record.generation + 1,
             // Root can change the machine ID without a reinstallation.
             previous_pool: record.previous_pool.clone(),
             tenancy: record.tenancy.clone(),
+            data,
             ..ServerRecord::default()
         };
         self.put(key::server(server), &fresh)?;
@@ -390,11 +398,13 @@ impl Writer<'_> {
         ))
     }
 
-    /// Lets any pool use a server on which a scoped token had root. For a member, it releases the
-    /// whole pool, because root on one member restricts the others.
+    /// Lets any pool use a server that has leftover data, or on which a scoped token had root. Root
+    /// on one member restricts the others, so that restriction ends for its whole pool.
     pub fn release(&mut self, server: &ServerName) -> Message {
         let Snapshot { fleet, records, .. } = self.snapshot;
-        let pool = fleet.pool_of(server);
+        let pool = fleet
+            .pool_of(server)
+            .filter(|_| fleet.tenancies.contains_key(server));
         let servers = match pool {
             Some(pool) => pool.members.keys().collect(),
             None => vec![server],
@@ -409,6 +419,9 @@ impl Writer<'_> {
         for name in servers {
             let mut record = records.get(name).cloned().unwrap_or_default();
             record.tenancy = None;
+            if name == server {
+                record.data.leftovers.clear();
+            }
             self.put(key::server(name), &record)?;
         }
         Ok(match pool {
@@ -562,7 +575,7 @@ fn release_obstacle(
     server: &ServerName,
     affected: &[&ServerName],
 ) -> Option<&'static str> {
-    if !fleet.tenancies.contains_key(server) {
+    if !fleet.tenancies.contains_key(server) && fleet.leftovers(server).is_empty() {
         return Some("it is not restricted");
     }
     if let Some(pool) = fleet.pool_of(server)

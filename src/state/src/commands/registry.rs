@@ -84,7 +84,7 @@ fn commands() -> Vec<Spec> {
         Spec::new::<args::Power>("server power", "plan-only yes confirm", "Read or change a server's power through its BMC (Redfish or IPMI)", "s01 cycle"),
         operation::<ops::ShutdownSpares>("server shutdown", "Power spares off, or put them into standby", "s07 s08 --standby"),
         operation::<ops::StartSpares>("server start", "Power on servers that are in no pool", "s07 s08"),
-        Spec::new::<args::Release>("server release", "yes", "Let any pool use a server on which a scoped token had root", "s07"),
+        Spec::new::<args::Release>("server release", "yes", "Let any pool use a server that leftover data or a scoped token has restricted", "s07"),
         Spec::new::<args::Forget>("server forget", "yes", "Discard the recorded machine ID of a replaced or reinstalled server", "s01"),
 
         Spec::new::<VmRequest>("vm create", "plan-only yes no-wait", "Clone a template and add the VM to the fleet as a spare\n\nWaits until SSH works. The defaults come from `pooldeck_proxmox` in the inventory.", "--cores 8 --memory 32GiB"),

@@ -25,7 +25,7 @@ use crate::{
         json,
         kind::{Audience, RecordKind},
         metadata::AlertId,
-        record::key,
+        record::{ServerRecord, key},
         replica::Entry,
         snapshot::{Snapshot, decode},
     },
@@ -210,6 +210,13 @@ impl<'a> Visibility<'a> {
             && status.is_some_and(|status| status.discovery.is_some())
     }
 
+    /// Returns whether `key` names a server on which a pool has left data.
+    fn has_leftovers(&self, key: &str) -> bool {
+        let name = key.strip_prefix(key::SERVERS);
+        let record = name.and_then(|name| self.snapshot.fleet.data.get(name));
+        record.is_some_and(|record| !record.leftovers.is_empty())
+    }
+
     /// Returns whether `key` is a run that is followed by one in a pool outside the scope.
     fn hides_next_run(&self, key: &str) -> bool {
         let id = key.strip_prefix(key::RUNS).and_then(|id| id.parse().ok());
@@ -242,6 +249,13 @@ impl<'a> Visibility<'a> {
             name if self.hides_next_run(name) => {
                 let mut record: RunRecord = decode(name, &entry.value)?;
                 Arc::make_mut(&mut record.plan).next = None;
+                json(&record)?
+            }
+            name if entry.revision.is_some() && self.has_leftovers(name) => {
+                let mut record: ServerRecord = decode(name, &entry.value)?;
+                for leftover in &mut record.data.leftovers {
+                    leftover.redact(|pool| self.pool(pool.as_str()));
+                }
                 json(&record)?
             }
             key::INVENTORY => {

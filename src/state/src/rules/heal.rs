@@ -9,7 +9,7 @@ use pooldeck_model::{
 };
 use pooldeck_planner::{
     ops::Request,
-    plan::{PlanContext, format, pods},
+    plan::{PlanContext, checks::stored_data, format},
 };
 
 use crate::{
@@ -46,7 +46,7 @@ impl Outage<'_> {
             AutomationMode::Auto if !self.snapshot.is_enabled(name) => "it is not enabled",
             AutomationMode::Auto if is_cordoned => "it is cordoned",
             AutomationMode::Auto if self.may_run_pods_twice(name) => {
-                "it has local volumes or may still run application pods"
+                "it holds data or may still run application pods"
             }
             AutomationMode::Auto => return self.history_inhibitor(name, earlier),
         };
@@ -68,7 +68,7 @@ impl Outage<'_> {
     }
 
     /// Returns whether `name` is a control plane whose replacement could start a second copy of a
-    /// running pod, or lose a local volume.
+    /// running pod, or lose a local volume or a storage replica.
     ///
     /// Replacing a control plane deletes the Nodes of all failed ones at once. Leaving etcd fences
     /// their Kubernetes components, but not the applications that tolerate their taint.
@@ -77,11 +77,10 @@ impl Outage<'_> {
         failed.contains(&name) && failed.iter().any(|name| self.may_host_applications(name))
     }
 
-    /// Returns whether a failed server may have local volumes or running application pods.
+    /// Returns whether a failed server may hold data or run application pods.
     fn may_host_applications(&self, name: &ServerName) -> bool {
         let context = self.context;
-        // If the volumes are unknown, assume that there are some.
-        if pods::has_local_volumes(context, self.cluster, name) != Some(false) {
+        if stored_data::removal_obstacle(context, self.cluster, name).is_some() {
             return true;
         }
         if fencing(context.fleet, context.observed, name, context.now) == Fencing::Off {

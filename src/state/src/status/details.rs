@@ -1,7 +1,9 @@
 //! The labelled fields that describe a server or a pool. The CLI and the dashboard show the same ones.
 
 use jiff::{SignedDuration, Timestamp};
-use pooldeck_model::{BackupSettings, BackupStatus, Facts, Pool, Role, Server};
+use pooldeck_model::{
+    BackupSettings, BackupStatus, Facts, Pool, Role, Server, fleet::data_record::DataRecord,
+};
 use pooldeck_planner::plan::pods::PendingCauses;
 
 use super::{
@@ -33,6 +35,7 @@ pub fn server_state(status: &FleetStatus, row: &ServerRow, now: Timestamp) -> Ve
     let server = status.snapshot.fleet.servers.get(name);
     let observed = status.snapshot.observed.servers.get(name);
     let mut fields = availability_fields(status, row, now);
+    fields.extend(data_fields(status, row));
 
     fields.push(("Zone", or_dash(row.zone.as_ref())));
     if let Some(server) = server {
@@ -118,6 +121,26 @@ fn availability_fields(status: &FleetStatus, row: &ServerRow, now: Timestamp) ->
         fields.push(("Restricted", tenancy.describe(name)));
     }
 
+    fields
+}
+
+/// Describes the data that a member holds, and the data that earlier pools left on a server.
+fn data_fields(status: &FleetStatus, row: &ServerRow) -> Vec<Field> {
+    let name = &row.name;
+    let record = DataRecord::current(&status.snapshot.fleet, &status.snapshot.observed, name);
+
+    let mut fields = Vec::new();
+    if row.pool.is_some() {
+        fields.push(("Holds", record.held.to_string()));
+    }
+    for leftover in &record.leftovers {
+        let text = format!(
+            "of {}: {}; delete it, then run `pooldeck server release {name}`",
+            leftover.owner(),
+            leftover.data
+        );
+        fields.push(("Old data", text));
+    }
     fields
 }
 

@@ -47,7 +47,7 @@ pub enum ServerCondition {
     Ok,
     /// A spare that has the packages and images of a pool, or those that the inventory names.
     Warm,
-    /// A spare that only the pools of a scoped token can use.
+    /// A spare that only the pools of a scoped token can use, or that has leftover data.
     Restricted,
     Disabled,
     /// Disabled, and runs the captain.
@@ -421,7 +421,11 @@ impl Signals<'_> {
             ServerState::Quarantined(_) => ServerCondition::Quarantined,
             ServerState::NeedsCleanup(_) => ServerCondition::NeedsCleanup,
             ServerState::Ineligible(_) => ServerCondition::Ineligible,
-            ServerState::Spare if fleet.tenancies.contains_key(name) => ServerCondition::Restricted,
+            ServerState::Spare
+                if fleet.tenancies.contains_key(name) || !fleet.leftovers(name).is_empty() =>
+            {
+                ServerCondition::Restricted
+            }
             ServerState::Spare if self.is_warm => ServerCondition::Warm,
             ServerState::Spare => ServerCondition::Ok,
         }

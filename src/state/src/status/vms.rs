@@ -100,6 +100,18 @@ impl VmPreview {
             if !workloads.is_empty() {
                 warnings.push(format!("it is in use: {}", workloads.join(", ")));
             }
+            if facts.devices.local_volumes.is_some() {
+                warnings.push("its local-path volumes are destroyed".to_owned());
+            }
+        }
+        if !forget {
+            for leftover in snapshot.fleet.leftovers(name) {
+                warnings.push(format!(
+                    "the data of {} is destroyed: {}",
+                    leftover.owner(),
+                    leftover.data
+                ));
+            }
         }
 
         Ok(Self {

@@ -13,6 +13,7 @@ use pooldeck_model::{
     AutomationMode, Capacity, ClusterStatus, Diagnostic, ErrorKind, Pool, PoolName, Role,
     ServerName,
     cluster::{etcd::Voters, pods::Resources},
+    host::stored_data::StoredData,
     name::natural_cmp,
     pool::automation::is_mass_failure,
 };
@@ -143,6 +144,8 @@ pub struct PoolOutcome {
     /// Where the pods of the failed nodes go, provided that quorum is kept and before any spare
     /// joins. `None` if the cluster's pods are unknown.
     pub pods: Option<Rescheduling>,
+    /// The storage replicas on the members that fail.
+    pub replicas: BTreeMap<ServerName, StoredData>,
     /// `None` if the pool loses quorum or its API server is unreachable now.
     pub healing: Option<Healing>,
 }
@@ -320,7 +323,14 @@ impl PoolOutcome {
             }
         }
 
+        let replicas = members
+            .iter()
+            .map(|name| (name.clone(), context.data(name).replicas()))
+            .filter(|(_, replicas)| !replicas.is_empty())
+            .collect();
+
         Self {
+            replicas,
             loses_endpoint,
             pool: pool.name.clone(),
             keeps_quorum,
@@ -358,7 +368,7 @@ impl PoolOutcome {
         format!("{} {result} (loses {})", self.pool, list(&self.failed, 3))
     }
 
-    /// Describes the effect on the control plane, on pods and on healing, in that order.
+    /// Describes the effect on the control plane, on storage, on pods and on healing, in that order.
     pub fn findings(&self) -> Vec<(Health, String)> {
         let remaining = self
             .voters
@@ -375,6 +385,7 @@ impl PoolOutcome {
         };
 
         let mut findings = vec![quorum];
+        findings.extend(self.replica_finding());
         if self.loses_endpoint {
             let text = "The API endpoint is the address of a failed server";
             findings.push((Health::Down, text.to_owned()));
@@ -388,6 +399,23 @@ impl PoolOutcome {
         findings.extend(self.pod_findings());
         findings.extend(self.healing.iter().flat_map(Healing::findings));
         findings
+    }
+
+    /// Names the failed members that hold storage replicas, if there are any.
+    fn replica_finding(&self) -> Option<(Health, String)> {
+        if self.replicas.is_empty() {
+            return None;
+        }
+
+        let mut kinds = StoredData::default();
+        for replicas in self.replicas.values() {
+            kinds.merge(&replicas.without_details());
+        }
+        let servers = list(self.replicas.keys(), LISTED);
+        let text = format!(
+            "Loses access to {kinds} on {servers}; only an operator can remove such a server"
+        );
+        Some((Health::Degraded, text))
     }
 
     /// Describes whether the pods of the failed nodes find other nodes, and what their workloads lose.

@@ -184,7 +184,7 @@ pub enum CommandKind {
     Trust(ServerName),
     /// Forget the machine ID recorded for a server that was replaced.
     Forget(ServerName),
-    /// Let any pool use a server that is restricted to the scope of a token.
+    /// Let any pool use a server that has leftover data or is restricted to a token's scope.
     Release(ServerName),
     /// Read or change a server's power through its BMC.
     Power {

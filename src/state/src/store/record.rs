@@ -15,6 +15,7 @@ use pooldeck_model::{
     MachineId, PendingCleanup, PoolName, RunId, Server, ServerName,
     auth::tenancy::Tenancy,
     error::{Diagnostic, ErrorKind},
+    fleet::data_record::DataRecord,
     host::{hardware_id::HardwareId, proxmox::ProxmoxSettings},
 };
 use schemars::JsonSchema;
@@ -250,6 +251,8 @@ pub struct ServerRecord {
     /// The pool that the server last left.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub previous_pool: Option<PoolName>,
+    #[serde(skip_serializing_if = "DataRecord::is_empty")]
+    pub data: DataRecord,
     /// Set once a scoped token has had root on the server.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tenancy: Option<Tenancy>,

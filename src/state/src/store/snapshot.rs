@@ -354,6 +354,11 @@ impl Snapshot {
         self.keep_unlisted_servers();
 
         self.fleet.scopes = self.tokens.values().filter_map(Scope::of).collect();
+        self.fleet.read_scopes = self
+            .tokens
+            .values()
+            .filter_map(Scope::readable_by)
+            .collect();
         self.fleet.name = self.inventory.name().map(str::to_owned);
 
         self.index_server_records();
@@ -402,6 +407,7 @@ impl Snapshot {
         fleet.failed_updates.clear();
         fleet.released_at.clear();
         fleet.previous_pools.clear();
+        fleet.data.clear();
         fleet.tenancies.clear();
         fleet.powered_off.clear();
 
@@ -427,6 +433,9 @@ impl Snapshot {
             }
             if let Some(pool) = &record.previous_pool {
                 fleet.previous_pools.insert(name.clone(), pool.clone());
+            }
+            if !record.data.is_empty() {
+                fleet.data.insert(name.clone(), record.data.clone());
             }
             if let Some(tenancy) = &record.tenancy {
                 fleet.tenancies.insert(name.clone(), tenancy.clone());

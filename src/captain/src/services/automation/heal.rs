@@ -20,7 +20,7 @@ use pooldeck_model::{
 };
 use pooldeck_planner::{
     ops::{Repair, Replace, Request, ResizeControlPlanes, replace},
-    plan::{builder, format, pods, procedures::control_planes},
+    plan::{builder, checks::stored_data, format, procedures::control_planes},
 };
 use pooldeck_state::{
     rules::heal::{MAX_FAILED_REPLACEMENTS, Outage},
@@ -724,12 +724,16 @@ impl<'a> Failure<'_, 'a> {
     /// cannot be running.
     fn fence_and_release(&self) -> Verdict {
         let name = self.name;
-        let has_local_volumes = pods::has_local_volumes(&self.scan.context, self.cluster, name);
+        let data = stored_data::removal_obstacle(&self.scan.context, self.cluster, name);
+        let precaution = if data.is_some() {
+            "repair it; or make sure that its data is not needed and that it is powered off"
+        } else {
+            "make sure that it is powered off"
+        };
 
-        let obstacle = match (has_local_volumes, self.power()) {
+        let obstacle = match (data, self.power()) {
             // Only the operator may give up local data, whatever the power state.
-            (Some(true), _) => "it has local PersistentVolumes".to_owned(),
-            (None, _) => "its volumes are unknown".to_owned(),
+            (Some(obstacle), _) => obstacle,
             (_, Fencing::Unavailable(reason)) => format!("it may still be running ({reason})"),
             (_, Fencing::On) => {
                 return Verdict::acting(
@@ -749,7 +753,7 @@ impl<'a> Failure<'_, 'a> {
         Verdict {
             state: DecisionState::Blocked,
             hint: Some(hint!(
-                "make sure that it is powered off, then run {}",
+                "{precaution}, then run {}",
                 suggest!("server replace", "{name}")
             )),
             ..Verdict::propose(

@@ -11,6 +11,7 @@ use pooldeck_model::{
     ServerName,
     addon::AddonCatalog,
     auth::{access::GrantRecord, tenancy::Tenancy, token::Token},
+    fleet::data_record::DataRecord,
     host::{
         hardware_id::HardwareId,
         power::{PowerAction, PoweredOff},
@@ -58,6 +59,8 @@ pub struct ServerHistory {
     machine: Option<MachineId>,
     hardware: HardwareId,
     previous_pool: Option<PoolName>,
+    #[serde(default = "DataRecord::unprobed")]
+    data: DataRecord,
     last_power_change: Option<(PowerAction, Timestamp)>,
     updates_due: Option<Timestamp>,
     update_failed: bool,
@@ -71,6 +74,11 @@ impl ServerHistory {
             machine: record.machine.clone(),
             hardware: record.hardware.clone(),
             previous_pool: record.previous_pool.clone(),
+            // The cluster reports its volumes again, and they would make the backup large.
+            data: DataRecord {
+                held: record.data.replicas(),
+                ..record.data.clone()
+            },
             last_power_change: record.last_power_change,
             updates_due: record.updates_due,
             update_failed: record.update_failed,
@@ -86,6 +94,7 @@ impl ServerHistory {
                 machine: record.machine,
                 hardware: record.hardware,
                 previous_pool: record.previous_pool,
+                data: record.data,
                 last_power_change: record.last_power_change,
                 updates_due: record.updates_due,
                 update_failed: record.update_failed,

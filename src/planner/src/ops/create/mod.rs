@@ -233,8 +233,9 @@ fn create(context: &PlanContext<'_>, request: &Create) -> Result<Draft, PlanErro
     validate(context, request)?;
 
     let mut survey = context.survey();
-    placement::retain_trusted(context, &request.pool, &mut survey);
-    for name in request.control_plane_servers.union(&request.servers) {
+    let named = &request.control_plane_servers | &request.servers;
+    placement::retain_trusted(context, &request.pool, &named, &mut survey);
+    for name in &named {
         context.require_spare(&survey, name)?;
     }
     members::retain_selected(context, request, &mut survey)?;

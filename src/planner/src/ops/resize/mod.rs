@@ -190,7 +190,7 @@ pub(super) fn resize(context: &PlanContext<'_>, request: &Resize) -> Result<Draf
     // If removing one worker puts pods at risk, the preview offers a safer one.
     if let Some(server) = resolution.single_removal()
         && context.simulates_drains
-        && pods.confirmation_reason().is_some()
+        && (pods.confirmation_reason().is_some() || context.holds_replicas(server))
     {
         pods.safer_removal = risk::safer_removal(context, pool, server);
     }
@@ -236,5 +236,6 @@ pub(super) fn resize(context: &PlanContext<'_>, request: &Resize) -> Result<Draf
     } else {
         removal::summarize(&mut draft, context, pool, request.if_blocked, &lost);
     }
+    preview::note_kept_replicas(&mut draft.summary, context, &resolution);
     Ok(draft)
 }

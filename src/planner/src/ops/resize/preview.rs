@@ -192,6 +192,44 @@ pub(super) fn explain_no_shrink(resolution: &Resolution<'_>) -> Option<Diagnosti
     suggest_closest_removal(resolution, totals.desired)
 }
 
+/// Names the workers that the requested size does not need, but that stay because they hold replicas.
+pub(super) fn note_kept_replicas(
+    summary: &mut PlanSummary,
+    context: &PlanContext<'_>,
+    resolution: &Resolution<'_>,
+) {
+    let Some(totals) = resolution.totals.as_ref().filter(|totals| totals.shrinks) else {
+        return;
+    };
+
+    let pool = resolution.pool;
+    let total = resolution.capacity_after();
+    let kept: Vec<_> = resolution
+        .workers
+        .iter()
+        .filter(|worker| worker.member && !pool.is_control_plane(worker.name))
+        .filter(|worker| total.saturating_sub(worker.capacity).covers(totals.desired))
+        .map(|worker| worker.name)
+        .filter(|name| context.holds_replicas(name))
+        .collect();
+    let Some(first) = kept.first() else { return };
+
+    let message = format!(
+        "workers with storage replicas are removed only by name: {}",
+        format::list(&kept, 5)
+    );
+    if resolution.outgoing.is_empty() {
+        let hint = hint!(
+            "evacuate {first}, then run {}",
+            suggest!("pool resize", "{} --remove {first}", pool.name)
+        );
+        summary.cannot_shrink =
+            Some(Diagnostic::new(ErrorKind::FailedPrecondition, message).with_hint(hint));
+    } else {
+        summary.cautions.push(message);
+    }
+}
+
 /// Suggests the worker whose removal would fall least short of `desired`.
 fn suggest_closest_removal(resolution: &Resolution<'_>, desired: Capacity) -> Option<Diagnostic> {
     let Resolution { pool, request, .. } = *resolution;

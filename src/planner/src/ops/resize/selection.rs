@@ -23,7 +23,7 @@ use crate::plan::{
 /// Classifies the servers outside pools, and excludes those that this resize may not add.
 pub(super) fn survey<'a>(context: &PlanContext<'a>, pool: &Pool, request: &Resize) -> Survey<'a> {
     let mut survey = context.survey();
-    placement::retain_compatible(context, pool, &mut survey);
+    placement::retain_compatible_with(context, pool, &request.add, &mut survey);
 
     // A GPU server joins only if it is named, or if the request needs its GPUs.
     let staying = pool
@@ -268,6 +268,11 @@ impl<'a> Selector<'_, 'a> {
 
         // A worker that is borrowed or in maintenance is removed only by name.
         if context.fleet.maintenance(name, context.now).is_some() || pool.loans.contains_key(name) {
+            return true;
+        }
+
+        // A drain does not move storage replicas, and only the operator knows whether they have copies.
+        if context.holds_replicas(name) {
             return true;
         }
 

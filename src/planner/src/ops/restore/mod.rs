@@ -202,7 +202,7 @@ impl Restore {
                 .retain(|name, _| !old.is(name, Shutdown::Erased));
         }
         let mut survey = candidates::survey(&fleet, context.observed, context.now, context.site);
-        placement::retain_compatible(context, &old.pool, &mut survey);
+        placement::retain_compatible_with(context, &old.pool, &named, &mut survey);
         for name in &named {
             context.require_compatible_spare(&survey, name)?;
         }

@@ -36,7 +36,7 @@ pub(crate) fn confirm_deletion<R>(draft: &mut Draft<R>, context: &PlanContext<'_
 
     claims.truncate(LISTED_CLAIMS);
     let message = format!(
-        "the data in {} on {}{} {}",
+        "the data in {} on {}{} {}; the cleanup deletes it",
         format::count(total, "local-path volume"),
         format::list(&servers, 5),
         if claims.len() < total {

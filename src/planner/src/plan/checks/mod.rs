@@ -6,3 +6,4 @@ pub(crate) mod local_volumes;
 pub mod preflight;
 pub mod removal;
 pub mod skip;
+pub mod stored_data;

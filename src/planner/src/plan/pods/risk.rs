@@ -93,7 +93,10 @@ pub(crate) fn safer_removal(
     let risks = removal_risks(&cluster);
     let size = pool.members.get(server)?.capacity;
     let safe = pool.with_role(Role::Worker).filter(|(name, _)| {
-        *name != server && is_healthy(status, name) && risks.get(name.as_str()) == Some(&0)
+        *name != server
+            && is_healthy(status, name)
+            && risks.get(name.as_str()) == Some(&0)
+            && !context.holds_replicas(name)
     });
     let (name, _) = safe.min_by_key(|(_, member)| {
         (

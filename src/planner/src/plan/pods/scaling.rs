@@ -16,6 +16,7 @@ use pooldeck_model::{
 use super::new_node::new_node;
 use crate::plan::{
     PlanContext,
+    checks::stored_data,
     scheduler::{Cluster, NodeFate, Reason},
     sizing::select::CapacityWeights,
 };
@@ -347,8 +348,8 @@ pub fn scale_down_blocker(
             return Some(format!("PodDisruptionBudget {budget} blocks {}", pod.name));
         }
     }
-    if has_local_volumes(context, status, server) == Some(true) {
-        return Some("it has local-path volumes".to_owned());
+    if let Some(obstacle) = stored_data::removal_obstacle(context, status, server) {
+        return Some(obstacle);
     }
     for (pod, _) in status.pods_on(node).filter(|(pod, _)| pod.is_evictable()) {
         if let Some(objection) = eviction_objection(pod) {

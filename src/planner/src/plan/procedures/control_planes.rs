@@ -300,7 +300,7 @@ impl ControlPlaneChange<'_> {
         let abandoned = health::abandoned_members(context, pool)?.join(" ");
 
         let mut survey = context.survey();
-        placement::retain_compatible(context, pool, &mut survey);
+        placement::retain_compatible_with(context, pool, self.add, &mut survey);
         for name in self.add {
             context.require_compatible_spare(&survey, name)?;
         }
@@ -499,7 +499,8 @@ impl ControlPlaneChange<'_> {
     }
 
     /// Returns the index of the control plane to remove when there are too many: one that is not the
-    /// endpoint, then one in the zone that has the most, then the one with the least memory.
+    /// endpoint, then one without storage replicas, then one in the zone that has the most, then the
+    /// one with the least memory.
     fn next_to_leave(&self, context: &PlanContext<'_>, staying: &[ServerName]) -> Option<usize> {
         (0..staying.len()).max_by_key(|&index| {
             let name = &staying[index];
@@ -509,6 +510,7 @@ impl ControlPlaneChange<'_> {
                 .count();
             (
                 !self.is_endpoint(context, name),
+                !context.holds_replicas(name),
                 in_same_zone,
                 Reverse(self.pool.members[name].capacity.memory),
             )

@@ -8,7 +8,9 @@ use pooldeck_model::{
 };
 
 use crate::plan::{
-    Draft, PlanContext, format,
+    Draft, PlanContext,
+    checks::stored_data,
+    format,
     pods::{self, Eviction, PodImpact},
 };
 
@@ -48,7 +50,7 @@ impl Offer {
 /// Returns whether `server`, which is in no pool or another, could be a worker of `pool`. This checks less than a
 /// plan does, because a member's probe says little about it as a spare.
 pub fn can_join(context: &PlanContext<'_>, server: &ServerName, pool: &Pool) -> bool {
-    if !tenancy_allows(context, server, &pool.name) {
+    if !history_allows(context, server, &pool.name) {
         return false;
     }
 
@@ -67,9 +69,11 @@ pub fn can_join(context: &PlanContext<'_>, server: &ServerName, pool: &Pool) -> 
     }
 }
 
-fn tenancy_allows(context: &PlanContext<'_>, server: &ServerName, pool: &PoolName) -> bool {
+/// Returns whether neither a scoped token's root access nor leftover data keeps `server` from `pool`.
+fn history_allows(context: &PlanContext<'_>, server: &ServerName, pool: &PoolName) -> bool {
     let tenancy = context.fleet.tenancies.get(server);
     tenancy.is_none_or(|tenancy| tenancy.allows(pool))
+        && stored_data::selection_obstacle(context, server, pool).is_none()
 }
 
 /// A worker that suits the borrowing pool. Its own pool may still need it.
@@ -175,7 +179,7 @@ fn suitable_workers<'a>(
         for (server, member) in pool.with_role(Role::Worker) {
             let is_allowed = match context.fleet.pools.get(to) {
                 Some(destination) => can_join(context, server, destination),
-                None => tenancy_allows(context, server, to),
+                None => history_allows(context, server, to),
             };
             let is_working = cluster
                 .nodes

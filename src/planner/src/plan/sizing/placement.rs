@@ -12,6 +12,7 @@ use super::{
 };
 use crate::plan::{
     NearMatch, PlanError,
+    checks::stored_data,
     config::{cidr, repos},
     context::{self, PlanContext},
     error::Shortage,
@@ -20,18 +21,41 @@ use crate::plan::{
     script::env::CONTROL_PLANE_DISK,
 };
 
-/// Excludes candidates that `pool` may not use because a scoped token had root on them.
-pub(crate) fn retain_trusted(context: &PlanContext<'_>, pool: &PoolName, survey: &mut Survey<'_>) {
+/// Excludes candidates that `pool` may not use because a scoped token had root on them, and those
+/// with another pool's data unless they are `named`.
+pub(crate) fn retain_trusted(
+    context: &PlanContext<'_>,
+    pool: &PoolName,
+    named: &BTreeSet<ServerName>,
+    survey: &mut Survey<'_>,
+) {
     survey.exclude(|candidate| {
         let tenancy = context.fleet.tenancies.get(candidate.name())?;
         tenancy.objection(candidate.name(), candidate.capacity, pool)
+    });
+
+    survey.exclude(|candidate| {
+        if named.contains(candidate.name()) {
+            return None;
+        }
+        stored_data::selection_obstacle(context, candidate.name(), pool)
     });
 }
 
 /// Excludes candidates that an existing pool may not use, or whose architecture, network or runtime
 /// is incompatible with it.
 pub fn retain_compatible(context: &PlanContext<'_>, pool: &Pool, survey: &mut Survey<'_>) {
-    retain_trusted(context, &pool.name, survey);
+    retain_compatible_with(context, pool, &BTreeSet::new(), survey);
+}
+
+/// Like [`retain_compatible`], for a request that names servers. Those may have another pool's data.
+pub(crate) fn retain_compatible_with(
+    context: &PlanContext<'_>,
+    pool: &Pool,
+    named: &BTreeSet<ServerName>,
+    survey: &mut Survey<'_>,
+) {
+    retain_trusted(context, &pool.name, named, survey);
 
     // A pool that is being restored may have only workers.
     let control_plane = pool.with_role(Role::ControlPlane).next();

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use pooldeck_model::{Role, ServerName};
+use pooldeck_model::{Role, ServerName, fleet::data_record::DataRecord};
 use pooldeck_planner::plan::{
     pods::risk::removal_risks, procedures::control_planes::CONTROL_PLANES, scheduler::Cluster,
 };
@@ -162,7 +162,7 @@ impl Picker {
 
     /// Returns the spare to add, among the listed ones without GPUs.
     ///
-    /// Prefers the zone with the fewest workers, then a size like theirs.
+    /// Prefers a spare without leftover data, then the zone with the fewest workers, then a size like theirs.
     fn best_addition<'a>(&self, status: &'a FleetStatus) -> Option<&'a ServerName> {
         let zones = status.zones(self.workers.iter().chain(self.added()));
         let mean_cores =
@@ -185,6 +185,7 @@ impl Picker {
             .min_by_key(|row| {
                 let cores = row.capacity.unwrap_or_default().cores as usize;
                 (
+                    !status.snapshot.fleet.leftovers(&row.name).is_empty(),
                     zones.get(row.zone.as_deref().unwrap_or_default()),
                     cores.abs_diff(mean_cores),
                 )
@@ -194,7 +195,8 @@ impl Picker {
 
     /// Returns the worker to remove, unless it is the last.
     ///
-    /// Prefers a worker that is down, then one without pods at risk, then the smallest.
+    /// Prefers a worker without storage replicas, then one that is down, then one without pods at
+    /// risk, then the smallest.
     fn best_removal<'a>(&self, ctx: &'a Context) -> Option<&'a ServerName> {
         let removed: BTreeSet<_> = self.removed().collect();
         if self.workers.len() <= removed.len() + 1 {
@@ -222,7 +224,10 @@ impl Picker {
                 let at_risk = node
                     .and(risks.get(row.name.as_str()))
                     .map_or(usize::MAX, |risk| *risk);
+                let snapshot = &ctx.status.snapshot;
+                let data = DataRecord::current(&snapshot.fleet, &snapshot.observed, &row.name);
                 (
+                    !data.replicas().is_empty(),
                     row.health != Health::Down,
                     at_risk,
                     row.capacity.map(|capacity| capacity.cores),
