@@ -125,9 +125,11 @@ class Packages(Scenario):
         self.assertEqual(self.unit("MainPID"), before)
         self.assertIn("written by a newer pooldeck", self.host("journalctl -u pooldeck-check-store"))
 
-        # The recorded store is the demo's, which passes the check, but which a captain refuses to serve.
+        # The recorded store is the demo's, which a captain upgrades and then refuses to serve.
         self.place_store("other.db", 19)
         self.install("exited after its restart")
+        eventually("the captain upgrades the store", lambda: "upgraded the store" in self.host("journalctl -u pooldeck"))
+        self.host("ls /var/lib/pooldeck/other.format-19-*.db")
         self.host("mv /root/settings /etc/default/pooldeck && systemctl restart pooldeck")
         self.assert_captain_works()
 

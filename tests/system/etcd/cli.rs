@@ -107,7 +107,7 @@ fn fleet_moves_to_etcd_and_back() {
 }
 
 #[test]
-fn unsupported_formats_are_refused_and_not_changed() {
+fn released_format_is_upgraded_and_others_are_refused() {
     let etcd = Cluster::start(1);
     let (store, url) = (etcd.store_on("a"), etcd.url("a"));
     let incident = r#"{"kind":"outage","target":{"Pool":"web"},"pool":"web","severity":"critical",
@@ -146,7 +146,15 @@ fn unsupported_formats_are_refused_and_not_changed() {
     }
     assert_eq!(all_keys(), before);
 
-    set_format(pooldeck_state::store::upgrade::FORMAT);
+    set_format(19);
+    assert!(error(&url, "timeline").contains("store upgrade`"));
+    let upgraded = json(&url, "store upgrade --yes").unwrap();
+    let backup = format!("sqlite:{}", upgraded["backup"].as_str().unwrap());
+    assert_eq!(
+        json(&backup, "store upgrade --plan-only").unwrap()["from_format"],
+        19
+    );
+
     let entries = json(&url, "timeline --since 2026-01-01T00:00:00Z").unwrap();
     assert_eq!(entries["timeline"][0]["description"], "web: down");
 }

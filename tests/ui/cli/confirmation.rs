@@ -41,7 +41,6 @@ const COMMANDS: [(&str, Requires); 94] = [
     ("token revoke ci", Requires::Yes),
     ("store status", Requires::Nothing),
     ("store migrate", Requires::TestedElsewhere),
-    // Asks only if it has a migration to apply, and there is none yet.
     ("store upgrade", Requires::TestedElsewhere),
     ("store forget", Requires::TestedElsewhere),
     ("fleet show", Requires::Nothing),

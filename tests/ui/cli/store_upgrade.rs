@@ -7,6 +7,7 @@ use std::{
     io,
     os::unix::fs::PermissionsExt,
     path::Path,
+    process::Command,
 };
 
 use flate2::read::GzDecoder;
@@ -106,6 +107,40 @@ fn every_format_keeps_its_records_and_finishes_its_open_run() {
             scope.spawn(move || check(format));
         }
     });
+}
+
+#[test]
+fn upgrade_needs_confirmation_and_keeps_a_backup() {
+    let store = Recorded::new(OLDEST_FORMAT);
+    store.assert_refuses("pool list", "store upgrade`");
+    store.assert_refuses("store upgrade", "--yes");
+    assert!(store.json("store upgrade --plan-only")["backup"].is_null());
+    assert_eq!(store.open().format().unwrap(), OLDEST_FORMAT);
+
+    let upgraded = store.json("store upgrade --yes");
+
+    assert_matches_schema(&upgraded, "StoreUpgradeJson");
+    assert_eq!(store.open().format().unwrap(), FORMAT);
+    let backup = SqliteStore::open(Path::new(upgraded["backup"].as_str().unwrap())).unwrap();
+    assert_eq!(backup.format().unwrap(), OLDEST_FORMAT);
+}
+
+#[test]
+fn captain_upgrades_the_store_at_its_start() {
+    let store = Recorded::new(OLDEST_FORMAT);
+    let inventory = store.0.path().join("hosts.yaml");
+    fs::write(&inventory, "all: {hosts: {}}").unwrap();
+
+    // The recorded store is the demo's, which a captain upgrades and then refuses to serve.
+    let output = Command::new(env!("CARGO_BIN_EXE_pooldeck"))
+        .args(["captain", "--store", &store.url(), "--inventory"])
+        .arg(inventory)
+        .output()
+        .unwrap();
+
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(stderr.contains("upgraded the store"), "{stderr}");
+    assert_eq!(store.open().format().unwrap(), FORMAT);
 }
 
 #[test]

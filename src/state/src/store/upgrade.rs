@@ -9,10 +9,16 @@ use std::{
 };
 
 use pooldeck_model::Diagnostic;
+use serde_json::{Map, Value, json};
 
 use super::{
-    RestoredState, Store, StoreError, disk, error::RECOVER_HINT, memory::MemoryStore, migrate,
-    record::cache_key, snapshot::Snapshot, sqlite,
+    RestoredState, Store, StoreError, disk,
+    error::RECOVER_HINT,
+    memory::MemoryStore,
+    migrate,
+    record::cache_key,
+    snapshot::{Snapshot, decode},
+    sqlite,
 };
 
 /// Rewrites all records, by key, from one format to the next. It works on JSON values, because the
@@ -20,18 +26,28 @@ use super::{
 type Migration = fn(&mut BTreeMap<String, String>) -> Result<(), StoreError>;
 
 /// The oldest format that can be upgraded, which is that of the first release.
-///
-/// The unit tests invent a format before it, so that they can upgrade a real SQLite store.
-pub(super) const OLDEST_FORMAT: u32 = if cfg!(test) { 18 } else { 19 };
+pub(super) const OLDEST_FORMAT: u32 = 19;
 
 /// The version of the store's record format that this build reads and writes.
-pub const FORMAT: u32 = 19;
+pub const FORMAT: u32 = 20;
 
 /// One migration for each format after [`OLDEST_FORMAT`], in order.
-const MIGRATIONS: [Migration; (FORMAT - OLDEST_FORMAT) as usize] = [
-    #[cfg(test)]
-    tests::rename_halt_to_stop,
-];
+const MIGRATIONS: [Migration; (FORMAT - OLDEST_FORMAT) as usize] = [mark_replicas_unknown];
+
+/// Migrates to format 20, in which a server record without `data` means that it holds none.
+///
+/// Format 19 did not look for storage replicas, so a server that is down during the upgrade may have
+/// some. The other new fields of format 20 have defaults.
+fn mark_replicas_unknown(records: &mut BTreeMap<String, String>) -> Result<(), StoreError> {
+    for (key, text) in records {
+        if key.starts_with("server/") {
+            let mut record: Map<String, Value> = decode(key, text)?;
+            record.insert("data".to_owned(), json!({"awaits_probe": true}));
+            *text = Value::Object(record).to_string();
+        }
+    }
+    Ok(())
+}
 
 /// Returns the error for a store at `location` whose `format` is not [`FORMAT`].
 ///
@@ -187,19 +203,6 @@ mod tests {
     use super::*;
     use crate::store::{Commit, location::StoreLocation, sqlite::SqliteStore};
 
-    const STOP: &str = r#"{"by":"ops1","at":"2026-12-01T00:00:00Z","all":true}"#;
-
-    /// Migrates from the invented oldest format, which has the emergency stop under another key.
-    pub(super) fn rename_halt_to_stop(
-        records: &mut BTreeMap<String, String>,
-    ) -> Result<(), StoreError> {
-        let Some(stop) = records.remove("halt") else {
-            return Err(StoreError::Backend("`halt` is missing".to_owned()));
-        };
-        records.insert("stop".to_owned(), stop);
-        Ok(())
-    }
-
     fn old_store() -> (TempDir, SqliteStore) {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("store.db");
@@ -207,7 +210,7 @@ mod tests {
             fleet: FleetId("0123456789abcdef".to_owned()),
             epoch: Epoch(3),
             revision: 0,
-            records: [("halt".to_owned(), STOP.to_owned())].into(),
+            records: [("server/s02".to_owned(), r#"{"generation":4}"#.to_owned())].into(),
         };
         sqlite::write_copy(&file, OLDEST_FORMAT, &state).unwrap();
         (dir, SqliteStore::open(&file).unwrap())
@@ -259,7 +262,9 @@ mod tests {
         let backup = SqliteStore::open(&upgrade(&store).unwrap()).unwrap();
 
         assert_eq!(store.format().unwrap(), FORMAT);
-        assert_eq!(Snapshot::read(&store).unwrap().stop.unwrap().by, "ops1");
+        let record = &Snapshot::read(&store).unwrap().records["s02"];
+        assert!(record.data.awaits_probe);
+        assert_eq!(record.generation, 4);
         assert_eq!(store.lease().unwrap().unwrap().epoch, Epoch(3));
         assert!(store.read_cache("").unwrap().contains_key("usage/fleet"));
         assert!(!Upgrade::prepare(&store).unwrap().is_needed());
@@ -268,6 +273,18 @@ mod tests {
         assert_eq!(backup.fleet(), store.fleet());
         assert_eq!(migrate::records(&backup).unwrap(), before);
         assert_eq!(backup.lease().unwrap().unwrap().epoch, Epoch(3));
+    }
+
+    /// Old facts would say that a server has no replicas, although its probe did not look for any.
+    #[test]
+    fn upgrade_discards_the_cached_observations() {
+        let (_dir, store) = old_store();
+        let status = ("server/s02".to_owned(), Some(r#"{"facts":{}}"#.to_owned()));
+        store.write_cache(&[status].into()).unwrap();
+
+        upgrade(&store).unwrap();
+
+        assert!(Snapshot::read(&store).unwrap().observed.servers.is_empty());
     }
 
     #[test]
@@ -294,8 +311,8 @@ mod tests {
         write(&store, "pool/web", Some("{}"));
         assert_refused(&store, "pool/web");
 
-        write(&store, "halt", None);
-        assert_refused(&store, "`halt` is missing");
+        write(&store, "server/s02", Some("[]"));
+        assert_refused(&store, "server/s02");
     }
 
     #[test]
