@@ -2,7 +2,8 @@
 
 POOLDECK names the binary under test (default: target/release/pooldeck). See `lab help` for LAB_DIR and
 LAB_NET. With POOLDECK_LAB_SHARED=DIR, a scenario that names its servers reinstalls only those in the lab at DIR,
-and leaves the lab running.
+and leaves the lab running. With POOLDECK_LAB_KEEP=1, a scenario leaves its lab running, and the next one with that
+setting continues with the same servers and store.
 """
 
 import json
@@ -55,6 +56,7 @@ class Lab:
 
     def __init__(self, name: str):
         self.shared = os.environ.get("POOLDECK_LAB_SHARED")
+        self.keep = os.environ.get("POOLDECK_LAB_KEEP")
         self.dir = pathlib.Path(self.shared or os.environ.get("LAB_DIR", f"/var/tmp/pooldeck-test-{name}"))
         self.env = {"LAB_DIR": str(self.dir)}
         self.work = self.dir / name if self.shared else self.dir
@@ -69,6 +71,8 @@ class Lab:
         return run(LAB_SOURCE / "lab", *args, env=self.env, **options)[0]
 
     def up(self, count: int, foreign=False, named=()):
+        if self.keep and self.inventory.exists():
+            return
         if self.shared:
             self.named = tuple(named)
             self.ctl("up", 0, *named)
@@ -84,7 +88,7 @@ class Lab:
         self.ctl("inventory", self.inventory, *self.named)
 
     def down(self):
-        if not self.shared:
+        if not self.shared and not self.keep:
             self.ctl("down")
 
     def new_store(self):
