@@ -1,7 +1,7 @@
 //! A cluster's nodes and pods, indexed for the scheduler's filters.
 
 use std::{
-    cell::{OnceCell, RefCell},
+    cell::{Cell, OnceCell, RefCell},
     collections::{BTreeMap, BTreeSet},
     rc::Rc,
 };
@@ -11,7 +11,12 @@ use pooldeck_model::{
     cluster::scheduling::{PodTemplate, SpreadConstraint, Taint, TemplateId},
 };
 
-use super::{Forecast, NodeFate, Obstacle, drain::Drain, lower_bound::Guarantee};
+use super::{
+    Forecast, NodeFate, Obstacle,
+    drain::Drain,
+    lower_bound::{Guarantee, Placements},
+    trial,
+};
 
 /// An index into [`Cluster::nodes`].
 pub(super) type NodeId = usize;
@@ -44,6 +49,8 @@ pub struct Cluster<'a> {
     /// Cache of the nodes that pass a pod template's node selector, affinity and tolerations.
     /// Templates with identical constraints share an entry.
     admissions: RefCell<Vec<(&'a PodTemplate, Admitted)>>,
+    /// What is left of [`trial::BUDGET`].
+    pub(super) trial_budget: Cell<usize>,
 }
 
 pub(super) struct Node<'a> {
@@ -112,6 +119,7 @@ impl<'a> Cluster<'a> {
                 .collect(),
             topologies: BTreeMap::new(),
             admissions: RefCell::default(),
+            trial_budget: Cell::new(trial::BUDGET),
             exclusive: (0..specs.len())
                 .filter(|id| is_exclusive(&specs[*id]))
                 .collect(),
@@ -178,6 +186,14 @@ impl<'a> Cluster<'a> {
 
     /// Predicts the result of draining the named nodes. Unknown names are ignored.
     pub fn drain(&self, nodes: &[&str], fate: NodeFate) -> Forecast {
+        let mut drain = Drain::new(self, nodes, fate);
+        let mut forecast = drain.forecast();
+        drain.mark_likely(&mut forecast);
+        forecast
+    }
+
+    /// Like [`Self::drain`], but runs no trial placements, so nothing is reported as likely.
+    pub fn drain_bounds(&self, nodes: &[&str], fate: NodeFate) -> Forecast {
         Drain::new(self, nodes, fate).forecast()
     }
 
@@ -249,7 +265,9 @@ impl<'a> Cluster<'a> {
     }
 
     fn first_fit(&self, template: TemplateId) -> Option<NodeId> {
-        Guarantee::new(&Drain::idle(self, template), template).first_fit()
+        let drain = Drain::idle(self, template);
+        let feasible = Guarantee::new(&drain, template).feasible(&Placements::new());
+        feasible.first().copied()
     }
 
     /// Records `count` pods on a node and subtracts their requests. Applies no filter.

@@ -14,6 +14,7 @@ use super::{
     Cluster, Obstacle, Reason,
     cluster::{NodeId, STANDARD_RESOURCES, Topology},
     lower_bound::Guarantee,
+    trial,
     upper_bound::Limit,
 };
 
@@ -210,7 +211,7 @@ impl<'c, 'a> Drain<'c, 'a> {
     }
 
     /// Predicts the result for each evicted template, and the number of Pending pods in total.
-    pub fn forecast(mut self) -> Forecast {
+    pub fn forecast(&mut self) -> Forecast {
         self.compute_bounds();
 
         let preemptor = self
@@ -245,6 +246,47 @@ impl<'c, 'a> Drain<'c, 'a> {
         Forecast {
             predictions,
             min_pending: min_pending.min(possible),
+        }
+    }
+
+    /// Gives [`Reason::Likely`] to the uncertain templates that fit in every trial placement.
+    pub fn mark_likely(&self, forecast: &mut Forecast) {
+        let predictions = &mut forecast.predictions;
+        let mut candidates = BTreeSet::new();
+        for (id, prediction) in &*predictions {
+            if !matches!(
+                prediction.reason,
+                Some(Reason::PlacementOrder | Reason::Preemption)
+            ) {
+                continue;
+            }
+
+            // The scheduler draws an anchor towards the existing pods that require it. Trials lack that
+            // score, so they say nothing about a pod that must follow another template.
+            let anchors = &self.cluster.relations(*id).anchors;
+            let follows_others = anchors
+                .iter()
+                .any(|anchor| anchor != id && self.queue.contains_key(anchor));
+            if !follows_others {
+                candidates.insert(*id);
+            }
+        }
+
+        let likely = trial::always_placed(self, candidates);
+        if likely.is_empty() {
+            return;
+        }
+
+        // A pod preempts others only if it finds no node.
+        let expects_preemption = self
+            .evicted_templates()
+            .any(|id| !likely.contains(&id) && self.may_preempt(id));
+        for (id, prediction) in predictions {
+            let may_be_displaced =
+                expects_preemption && prediction.reason == Some(Reason::Preemption);
+            if likely.contains(id) && !may_be_displaced {
+                prediction.reason = Some(Reason::Likely);
+            }
         }
     }
 

@@ -18,6 +18,9 @@ use super::{
     spread::Spread,
 };
 
+/// The node of each queued pod that has been placed, by template.
+pub(super) type Placements = BTreeMap<TemplateId, Vec<NodeId>>;
+
 /// Computes the lower bound on how many queued pods of one template are placed.
 pub(super) struct Guarantee<'d, 'a> {
     drain: &'d Drain<'d, 'a>,
@@ -106,21 +109,39 @@ impl<'d, 'a> Guarantee<'d, 'a> {
         }
     }
 
-    /// Returns the first node that accepts a pod without rivals.
-    pub fn first_fit(&self) -> Option<NodeId> {
-        let mut nodes = if self.is_first_of_group() {
+    /// Returns the candidates on which the constraints between pods allow one more, once the `placed`
+    /// rivals are bound. Does not subtract their requests.
+    pub fn feasible(&self, placed: &Placements) -> Vec<NodeId> {
+        let cluster = self.drain.cluster;
+        let hosts = |id: &TemplateId| placed.get(id).into_iter().flatten().copied();
+
+        let new_anchors: Vec<_> = self.anchors.iter().flat_map(hosts).collect();
+        let mut nodes = if self.is_first_of_group() && new_anchors.is_empty() {
             self.candidates.clone()
         } else {
-            self.anchored()
+            self.anchored(&new_anchors)
         };
 
-        for spread in &self.spreads {
+        for conflict in &cluster.relations(self.id).conflicts {
+            if placed.contains_key(&conflict.with) {
+                let taken = neighbours(
+                    cluster.topology(conflict.topology_key),
+                    hosts(&conflict.with),
+                );
+                nodes.retain(|node| !taken[*node]);
+            }
+        }
+
+        for mut spread in self.spreads.iter().cloned() {
+            for node in spread.counted.iter().flat_map(hosts) {
+                spread.add_pod(node);
+            }
             let floor = spread.floor(&spread.domains);
             nodes.retain(|node| {
                 spread.topology[*node].is_some_and(|domain| spread.room(domain, floor) > 0)
             });
         }
-        nodes.first().copied()
+        nodes
     }
 
     /// Returns how many queued pods are placed in every order.
@@ -151,11 +172,15 @@ impl<'d, 'a> Guarantee<'d, 'a> {
             .flat_map(move |anchor| self.drain.hosts(*anchor, min, None))
     }
 
-    /// Returns the candidates on which pods that stay in place satisfy any pod affinity.
-    fn anchored(&self) -> Vec<NodeId> {
+    /// Returns the candidates on which any pod affinity is satisfied, by pods that stay in place or by
+    /// anchors that were placed on `new_hosts`.
+    fn anchored(&self, new_hosts: &[NodeId]) -> Vec<NodeId> {
         let mut nodes = self.candidates.clone();
         for topology in &self.affinity {
-            let near = neighbours(topology, self.anchor_hosts(Presence::Stays));
+            let hosts = self
+                .anchor_hosts(Presence::Stays)
+                .chain(new_hosts.iter().copied());
+            let near = neighbours(topology, hosts);
             nodes.retain(|node| near[*node]);
         }
         nodes
@@ -170,7 +195,7 @@ impl<'d, 'a> Guarantee<'d, 'a> {
     /// Returns whether some node accepts the pod wherever its rivals are placed.
     fn always_finds_node(&self) -> bool {
         let threats = self.threats();
-        if self.survives_skew(&self.anchored(), &threats) {
+        if self.survives_skew(&self.anchored(&[]), &threats) {
             return true;
         }
 
@@ -380,6 +405,7 @@ impl<'d, 'a> Guarantee<'d, 'a> {
         }
 
         // Only the rivals that might be placed on a contested node can use up its resources.
+        let mut rivals = Vec::new();
         let mut pods = 0;
         let mut requested = vec![0; self.template.demand.len()];
         for (id, queued) in &self.drain.queue {
@@ -389,6 +415,7 @@ impl<'d, 'a> Guarantee<'d, 'a> {
                 } else {
                     queued.at_most
                 });
+                rivals.push((*id, count));
                 pods += count;
                 self.drain.cluster.templates[*id].add_to(&mut requested, count);
             }
@@ -400,19 +427,73 @@ impl<'d, 'a> Guarantee<'d, 'a> {
         }
 
         // Otherwise add up the most nodes that each cause could block on its own.
-        let mut blocked = 0;
+        let by_threats: usize = threats
+            .iter()
+            .map(|threat| threat.max_blocked(&contested))
+            .sum();
+        let remaining = contested.len().saturating_sub(by_threats);
+        let mut by_resources = 0;
+        let mut scarce = Vec::new();
         for (resource, amount) in self.template.requests() {
             let (amounts, counts) = contested
                 .iter()
                 .filter_map(|node| self.exhaustion(*node, resource, amount))
                 .map(|exhaustion| (exhaustion.amount, exhaustion.pods))
                 .unzip();
-            blocked += affordable(amounts, requested[resource]).min(affordable(counts, pods));
+            let blocked = affordable(amounts, requested[resource]).min(affordable(counts, pods));
+            if blocked >= remaining {
+                return false;
+            }
+            if blocked > 0 {
+                by_resources += blocked;
+                scarce.push((resource, requested[resource]));
+            }
         }
-        for threat in threats {
-            blocked += threat.max_blocked(&contested);
+
+        by_resources < remaining || self.max_exhausted(&contested, &rivals, &scarce) < remaining
+    }
+
+    /// Returns an upper bound on how many of `nodes` the `rivals` exhaust, given that a rival cannot
+    /// take CPU on one node and memory on another.
+    ///
+    /// `scarce` has each resource that they can exhaust, with their total request. A rival weighs as
+    /// much as its largest share of such a total. The rivals that take some share of a resource on a
+    /// node weigh at least that share, so all those shares together cannot exceed the total weight.
+    fn max_exhausted(
+        &self,
+        nodes: &[NodeId],
+        rivals: &[(TemplateId, i64)],
+        scarce: &[(usize, i64)],
+    ) -> usize {
+        // The argument holds for any weight per unit, so rounding it down is harmless.
+        const WHOLE: i64 = 1 << 56;
+        let unit_weights: Vec<_> = scarce
+            .iter()
+            .map(|(resource, total)| (*resource, WHOLE / total))
+            .collect();
+
+        let mut total_weight = 0_i64;
+        for (id, count) in rivals {
+            let demand = &self.drain.cluster.templates[*id].demand;
+            let shares = unit_weights
+                .iter()
+                .map(|(resource, unit)| demand[*resource].saturating_mul(*unit));
+            let weight = shares.max().unwrap_or(0).saturating_mul(*count);
+            let Some(sum) = total_weight.checked_add(weight) else {
+                return nodes.len();
+            };
+            total_weight = sum;
         }
-        blocked < contested.len()
+
+        let costs = nodes.iter().filter_map(|node| {
+            let shares = unit_weights.iter().filter_map(|&(resource, unit)| {
+                let exhaustion =
+                    self.exhaustion(*node, resource, self.template.demand[resource])?;
+                Some(exhaustion.amount.saturating_mul(unit))
+            });
+            shares.min()
+        });
+        affordable(costs.collect(), total_weight)
     }
 }
 

@@ -57,6 +57,8 @@ impl Obstacle<'_> {
 pub enum Reason {
     /// Holds the description of an [`Obstacle`].
     Unschedulable(String),
+    /// No proof was found, but every trial placement has a node for all of the pods.
+    Likely,
     PlacementOrder,
     Preemption,
     ToleratesCordon,
@@ -68,6 +70,7 @@ impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Unschedulable(obstacle) => obstacle,
+            Self::Likely => "fits in every simulated order",
             Self::PlacementOrder => "depends on placement order",
             Self::Preemption => "depends on preemption",
             Self::ToleratesCordon => "tolerates the cordon, so it may return",

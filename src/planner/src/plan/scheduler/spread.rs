@@ -11,6 +11,7 @@ use super::{
 /// A topology spread constraint of one template, evaluated for a drain.
 ///
 /// A domain accepts a pod while its count is less than the smallest count plus `allowance`.
+#[derive(Clone)]
 pub(super) struct Spread<'c, 'a> {
     pub constraint: &'a SpreadConstraint,
     pub topology: &'c Topology,
@@ -24,6 +25,8 @@ pub(super) struct Spread<'c, 'a> {
     pub domains_before: usize,
     /// By domain.
     pub counts: Vec<DomainCount>,
+    /// By node: whether its pods count.
+    eligible: Vec<bool>,
 }
 
 /// The matching pods that one domain has before any queued pod is placed.
@@ -75,8 +78,10 @@ impl<'c, 'a> Spread<'c, 'a> {
         // By domain: whether it has an eligible node before and after the drain.
         let mut before = vec![false; topology.len()];
         let mut after = vec![false; topology.len()];
+        let mut eligible = vec![false; topology.len()];
         for node in drain.nodes() {
             if let Some(domain) = eligible_domain(node) {
+                eligible[node] = true;
                 before[domain] = true;
                 after[domain] |= !drops_out(node);
             }
@@ -120,6 +125,17 @@ impl<'c, 'a> Spread<'c, 'a> {
             domains: drain.nodes().filter(|domain| after[*domain]).collect(),
             domains_before: before.iter().filter(|eligible| **eligible).count(),
             counts,
+            eligible,
+        }
+    }
+
+    /// Counts a matching pod that is placed on `node`.
+    pub fn add_pod(&mut self, node: NodeId) {
+        if self.eligible[node]
+            && let Some(domain) = self.topology[node]
+        {
+            self.counts[domain].min += 1;
+            self.counts[domain].max += 1;
         }
     }
 
