@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use pooldeck_external::k8s::snapshot::from_objects;
-use pooldeck_planner::plan::scheduler::{Cluster, NodeFate};
+use pooldeck_planner::plan::scheduler::{Cluster, NodeFate, Reason};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -44,6 +44,8 @@ const CONSTRAINTS: [(&str, &str, &str); 16] = [
 #[derive(Clone, Deserialize)]
 struct Scenario {
     seed: u32,
+    /// Whether the cluster was generated to be nearly full.
+    tight: bool,
     objects: Vec<Value>,
     joining: Vec<Value>,
     drained: Vec<String>,
@@ -60,6 +62,8 @@ struct Comparison {
     pods: u32,
     at_least: u32,
     at_most: u32,
+    /// The uncertain pods that are predicted as likely to reschedule.
+    likely: u32,
     actual: u32,
 }
 
@@ -70,6 +74,12 @@ impl Comparison {
 
     fn wrong(&self) -> u32 {
         self.optimistic() + self.actual.saturating_sub(self.at_most)
+    }
+
+    fn likely_but_pending(&self) -> u32 {
+        (self.at_least + self.likely)
+            .saturating_sub(self.actual)
+            .min(self.likely)
     }
 
     fn uncertain(&self) -> u32 {
@@ -104,6 +114,9 @@ impl Scenario {
             sum.pods += prediction.pods;
             sum.at_least += prediction.rescheduled;
             sum.at_most += prediction.pods - prediction.unschedulable;
+            if prediction.reason == Some(Reason::Likely) {
+                sum.likely += prediction.pods - prediction.rescheduled;
+            }
             sum.actual = self.scheduled.get(name).map_or(0, |it| sum.pods.min(*it));
         }
         assert!(
@@ -133,10 +146,35 @@ impl Scenario {
     }
 }
 
+/// Requires that every certain pod was scheduled, and 95% of a meaningful number of likely ones.
+fn check_likely(name: &str, workloads: &[&Comparison]) {
+    const MIN_LIKELY_PODS: u32 = 40;
+
+    let sum = |count: fn(&Comparison) -> u32| workloads.iter().copied().map(count).sum::<u32>();
+    let pods = sum(|workload| workload.pods);
+    let certain = sum(|workload| workload.at_least);
+    let likely = sum(|workload| workload.likely);
+    let scheduled = likely - sum(Comparison::likely_but_pending);
+    let uncertain = sum(Comparison::uncertain) - likely;
+    let pending = pods - sum(|workload| workload.actual);
+    println!("{name}: {pods} pods, {certain} certain, {likely} likely, {uncertain} uncertain");
+    println!(
+        "{name}: {scheduled} of {likely} likely pods scheduled; {pending} pods Pending in all"
+    );
+
+    assert_eq!(sum(Comparison::optimistic), 0, "a certain pod is Pending");
+    assert!(likely >= MIN_LIKELY_PODS, "too few pods are likely");
+    assert!(
+        scheduled * 100 >= likely * 95,
+        "under 95% of the likely pods are scheduled"
+    );
+}
+
 #[test]
 fn predictions_match_kube_scheduler() {
     let path = std::env::var("POOLDECK_SCENARIOS").expect("run `tests/long scheduler`");
     let (mut all, mut scenarios, mut with_pending) = (Vec::new(), 0, 0);
+    let mut tight = Vec::new();
     let mut decided = CONSTRAINTS.map(|(name, ..)| (name, 0));
     for line in std::fs::read_to_string(path).unwrap().lines() {
         let scenario: Scenario = serde_json::from_str(line).unwrap();
@@ -145,9 +183,24 @@ fn predictions_match_kube_scheduler() {
             .iter()
             .filter(|(_, it)| it.wrong() + it.uncertain() > 0)
         {
-            let verdict = if it.wrong() > 0 { "WRONG" } else { "uncertain" };
+            let verdict = if it.wrong() > 0 {
+                "WRONG"
+            } else if it.likely_but_pending() > 0 {
+                "LIKELY BUT PENDING"
+            } else if it.likely > 0 {
+                "likely"
+            } else {
+                "uncertain"
+            };
             println!("{verdict}: seed {}, {name}: {it:?}", scenario.seed);
         }
+
+        // These are made to be uncertain, so they do not count towards the limit on uncertain pods.
+        if scenario.tight {
+            tight.extend(found.into_values());
+            continue;
+        }
+
         for ((_, kind, pointer), (_, count)) in CONSTRAINTS.iter().zip(&mut decided) {
             let ablated = scenario.without(kind, pointer).compare();
             *count +=
@@ -171,7 +224,11 @@ fn predictions_match_kube_scheduler() {
         "{pods} evicted pods: {uncertain} uncertain, {wrong} wrong, {optimistic} wrongly predicted to reschedule"
     );
     println!("scenarios decided by each constraint: {decided:?}");
-    assert_eq!(optimistic, 0);
+    check_likely("tight clusters", &tight.iter().collect::<Vec<_>>());
+    check_likely(
+        "all clusters",
+        &all.iter().chain(&tight).collect::<Vec<_>>(),
+    );
     assert!(wrong * 100 <= pods - uncertain, "agreement is below 99%");
     assert!(uncertain * 10 <= pods, "more than 10% are uncertain");
     assert!(

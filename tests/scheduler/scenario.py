@@ -212,3 +212,35 @@ class Scenario:
 
     def priority(self, pod):
         pod["priorityClassName"] = "high"
+
+
+class TightScenario(Scenario):
+    """Pods of mixed sizes that nearly fill the remaining nodes, so that the order of their placement matters."""
+
+    def __init__(self, seed):
+        self.random = random.Random(seed)
+        self.namespace = f"seed{seed}"
+        self.nodes = [self.new_node(f"n{seed}-{index}") for index in range(self.random.randint(3, 6))]
+        self.deletes_nodes, self.keeps_pending = self.chance(50), self.chance(25)
+        self.joining, self.volumes, self.daemon_sets = [], [], []
+        self.names = [f"w{index}" for index in range(self.random.randint(5, 8))]
+        self.workloads = [self.new_workload(name) for name in self.names]
+        self.scale_requests("cpu", "m", self.random.uniform(0.8, 0.98) * 1000)
+        self.scale_requests("memory", "Mi", self.random.uniform(0.6, 0.95) * 1024)
+
+    def new_workload(self, name):
+        pod = {"containers": [container("main", self.pick(1, 2, 3, 5, 8), self.pick(1, 2, 3, 5, 8))], "affinity": {}}
+        self.name = name
+        if self.chance(30):
+            self.pick(self.anti_affinity, self.spread, self.host_port)(pod)
+        return controller("ReplicaSet", self.namespace, name, pod, replicas=self.random.randint(2, len(self.nodes)))
+
+    def scale_requests(self, resource, unit, per_allocatable):
+        """Scales the requests to a total of `per_allocatable` for each core or GiB of all nodes but one."""
+        allocatable = sum(int(item["status"]["allocatable"][resource].removesuffix("Gi")) for item in self.nodes[1:])
+        specs = [item["spec"] for item in self.workloads]
+        requests = [spec["template"]["spec"]["containers"][0]["resources"]["requests"] for spec in specs]
+        weights = [int(request[resource].removesuffix(unit)) for request in requests]
+        total = sum(weight * spec["replicas"] for weight, spec in zip(weights, specs))
+        for request, weight in zip(requests, weights):
+            request[resource] = f"{int(weight * allocatable * per_allocatable / total)}{unit}"
