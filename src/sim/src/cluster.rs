@@ -685,6 +685,7 @@ impl SimPod {
         self.workload == other.workload
             && self.millicores == other.millicores
             && self.memory == other.memory
+            && self.gpus == other.gpus
             && self.owner == other.owner
             && self.local == other.local
             && self.node_selector == other.node_selector
@@ -740,5 +741,29 @@ impl SimPod {
             local_data: self.local,
             ..NamedPod::default()
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pods_with_different_gpu_requests_have_different_templates() {
+        let pod = |gpus| SimPod {
+            name: "ml/train-1".to_owned(),
+            workload: "ml/train".to_owned(),
+            owner: PodController::Deployment,
+            local: false,
+            node_selector: None,
+            node: None,
+            millicores: 100,
+            memory: Bytes::gib(1),
+            gpus,
+            ready_at: Timestamp::MAX,
+            terminates_at: None,
+        };
+        assert!(pod(1).has_same_template(&pod(1)));
+        assert!(!pod(1).has_same_template(&pod(2)));
     }
 }
