@@ -52,6 +52,7 @@ impl PoolLoad {
             let daemons = status.daemon_sets.iter().map(|id| &status.templates[*id]);
             let overhead = daemons
                 .filter(|pod| pod.selects_node(name, &node.labels))
+                .filter(|pod| node.taints.iter().all(|taint| pod.tolerates(taint)))
                 .map(|pod| pod.requests);
             load.add(
                 overhead.fold(Resources::default(), Resources::saturating_add),

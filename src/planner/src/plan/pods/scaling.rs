@@ -83,10 +83,15 @@ pub fn scale_up(
             node: new_node(context, pool, (name, capacity)),
         })
         .collect();
-    let offered: Vec<_> = distinct(status, &waiting, &spares)
-        .into_iter()
-        .map(|index| spares[index].node.clone())
-        .collect();
+    let mut offered = Vec::new();
+    let mut offered_without_gpus = Vec::new();
+    for index in distinct(status, &waiting, &spares) {
+        let spare = &spares[index];
+        offered.push(spare.node.clone());
+        if spare.capacity.gpus == 0 {
+            offered_without_gpus.push(spare.node.clone());
+        }
+    }
 
     let mut joining = Vec::new();
     let mut unplaced = waiting.clone();
@@ -108,8 +113,15 @@ pub fn scale_up(
 
     // A remaining pod is helpable if some kind of spare is known to hold it, whatever the limits.
     let with_offered = Cluster::new(status, &offered);
+    let without_gpus = Cluster::new(status, &offered_without_gpus);
     for (id, count) in &unplaced {
-        if !is_modelled(&status.templates[*id]) || !with_offered.fits(*id) {
+        let pod = &status.templates[*id];
+        let cluster = if requests_gpus(pod) {
+            &with_offered
+        } else {
+            &without_gpus
+        };
+        if !is_modelled(pod) || !cluster.fits(*id) {
             result.misfits += count;
         }
     }
@@ -169,10 +181,14 @@ fn total_pods(pods: &[(TemplateId, u32)]) -> u32 {
     pods.iter().map(|(_, count)| count).sum()
 }
 
+fn requests_gpus(pod: &PodTemplate) -> bool {
+    count_gpus(&pod.extended) > 0
+}
+
 /// Counts the pods that request GPUs.
 fn gpu_pods(status: &ClusterStatus, pods: &[(TemplateId, u32)]) -> u32 {
     pods.iter()
-        .filter(|(id, _)| count_gpus(&status.templates[*id].extended) > 0)
+        .filter(|(id, _)| requests_gpus(&status.templates[*id]))
         .map(|(_, count)| count)
         .sum()
 }
@@ -295,17 +311,26 @@ fn explain<'a>(
     spares: impl Iterator<Item = &'a Spare<'a>>,
 ) -> String {
     let pod = &status.templates[id];
-    if let Some(feature) = pod.unmodelled {
+    if !is_modelled(pod)
+        && let Some(feature) = pod.unmodelled
+    {
         return Reason::Unmodelled(feature).to_string();
     }
 
     let mut obstacles = Vec::new();
+    let mut fits_gpu_server = false;
     for spare in spares {
         let cluster = Cluster::new(status, std::slice::from_ref(&spare.node));
-        if cluster.fits(id) {
+        if !cluster.fits(id) {
+            obstacles.push(cluster.obstacle(id, spare.name.as_str()));
+        } else if spare.capacity.gpus > 0 && !requests_gpus(pod) {
+            fits_gpu_server = true;
+        } else {
             return "another server would exceed a limit".to_owned();
         }
-        obstacles.push(cluster.obstacle(id, spare.name.as_str()));
+    }
+    if fits_gpu_server {
+        return "only a GPU server fits, and the pod requests no GPU".to_owned();
     }
 
     // The greatest obstacle is that of the spare that passed the most filters.
@@ -411,7 +436,7 @@ fn rescheduling_blocker(cluster: &Cluster<'_>, node: &str, eviction: Eviction) -
     // A pod that must wait for the Node's deletion would be down, or stall the drain on its budget.
     // So it must also reschedule while the node is only cordoned.
     for fate in [NodeFate::Deleted, NodeFate::Cordoned] {
-        for (id, prediction) in cluster.drain(&[node], fate).predictions {
+        for (id, prediction) in cluster.drain_bounds(&[node], fate).predictions {
             let pod = &cluster.status.templates[id];
             let must_reschedule = eviction == Eviction::MustReschedule
                 || pod.budget.is_some()
