@@ -536,7 +536,7 @@ impl Comparison<'_> {
         };
 
         // Whole servers overshoot, so a surplus counts only below the size that was last requested.
-        // `Resize` has the same rule, and keeps the stored value of an omitted dimension.
+        // `Resize` has the same rule.
         let stored = pool.desired;
         let reached = stored.min(actual);
         let target = spec.size_or(reached);
@@ -559,7 +559,7 @@ impl Comparison<'_> {
             return;
         };
 
-        let request = Resize {
+        let mut request = Resize {
             gpus: spec.gpus.map(SizeChange::To),
             cores: spec.cores.map(SizeChange::To),
             memory: spec.memory.map(|memory| SizeChange::To(memory.0)),
@@ -567,6 +567,15 @@ impl Comparison<'_> {
             accept_less,
             ..Resize::unchanged(pool.name.clone())
         };
+
+        // A file leaves alone what it omits, whereas a shrink lets an omitted dimension follow.
+        if target.cores < reached.cores || target.memory < reached.memory {
+            let (cores, memory) = target.constraints();
+            let gpus = (target.gpus > 0).then_some(target.gpus);
+            request.cores = request.cores.or(cores.map(SizeChange::To));
+            request.memory = request.memory.or(memory.map(SizeChange::To));
+            request.gpus = request.gpus.or(gpus.map(SizeChange::To));
+        }
         self.run(kind, spec.size_differences(actual), request);
     }
 

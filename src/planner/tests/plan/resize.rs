@@ -78,7 +78,7 @@ fn explains_shrink_that_removes_nothing() {
     ])
     .pool("web", "s01", &["s02", "s03"]);
     let plan = fixture
-        .plan(&Request::Resize(resize("web", "-8", "")))
+        .plan(&Request::Resize(resize("web", "-4", "")))
         .unwrap();
     assert!(plan.is_empty());
     assert_eq!(
@@ -87,9 +87,47 @@ fn explains_shrink_that_removes_nothing() {
             .map(|it| it.to_string())
             .as_deref(),
         Some(
-            "no server can be removed: without s02 the pool has 8 cores and 31 GiB, below the desired 62 GiB (lower the memory too)\nhint: to remove it anyway, run `pooldeck pool resize web --remove s02`"
+            "no server can be removed: without s02 the pool has 8 cores and 31 GiB, below the desired 12 cores\nhint: to remove it anyway, run `pooldeck pool resize web --remove s02`"
         )
     );
+}
+
+#[test]
+fn resources_that_a_shrink_omits_follow() {
+    let servers = ["s01", "s02", "s03"].map(server);
+    let fixture = fleet_of(servers).pool("web", "s01", &["s02", "s03"]);
+    for (cores, memory) in [("-8", ""), ("8", ""), ("", "-32GiB")] {
+        let mut request = resize("web", cores, memory);
+        request.shrink = true;
+        let plan = fixture.plan(&request.into()).unwrap();
+
+        let one_worker = Capacity::new(8, Bytes::gib(32));
+        assert_eq!(plan.summary.after, one_worker);
+        assert_eq!(plan.pool_after().unwrap().desired, one_worker);
+    }
+
+    let any_cores = resize("web", "0", "").into();
+    assert!(fixture.plan(&any_cores).unwrap().is_empty());
+}
+
+#[test]
+fn shrink_by_cores_removes_gpu_workers_last() {
+    let names = ["s01", "s02", "s03", "s04"];
+    let mut fixture = fleet_of(names.map(server)).pool("web", "s01", &names[1..]);
+    let pool = fixture.fleet.pools.get_mut("web").unwrap();
+    for name in ["s03", "s04"] {
+        pool.members.get_mut(name).unwrap().capacity.gpus = 2;
+    }
+    pool.desired = pool.capacity();
+
+    for (change, cores, gpus) in [("-8", 16, 4), ("-16", 8, 2)] {
+        let plan = fixture.plan(&resize("web", change, "").into()).unwrap();
+        assert_eq!(
+            (plan.summary.after.cores, plan.summary.after.gpus),
+            (cores, gpus)
+        );
+        assert_eq!(plan.pool_after().unwrap().desired.gpus, gpus);
+    }
 }
 
 #[test]

@@ -5,10 +5,7 @@ use pooldeck_model::{
     pool::schedule::Schedule, suggest,
 };
 
-use super::{
-    Resize,
-    resolution::{Resolution, last_worker_hint},
-};
+use super::resolution::{Resolution, last_worker_hint};
 use crate::{
     ops::Draft,
     plan::{
@@ -232,7 +229,7 @@ pub(super) fn note_kept_replicas(
 
 /// Suggests the worker whose removal would fall least short of `desired`.
 fn suggest_closest_removal(resolution: &Resolution<'_>, desired: Capacity) -> Option<Diagnostic> {
-    let Resolution { pool, request, .. } = *resolution;
+    let pool = resolution.pool;
     let total = resolution.capacity_after();
     let weights = CapacityWeights::of(desired);
     let shortfall_without =
@@ -262,20 +259,10 @@ fn suggest_closest_removal(resolution: &Resolution<'_>, desired: Capacity) -> Op
         "to remove it anyway, run {}",
         suggest!("pool resize", "{name} --remove {}", closest.name)
     );
-    let omitted = omitted_dimension(request, left, desired);
     let message = format!(
-        "no server can be removed: without {} the pool has {}, below the desired {unmet}{omitted}",
+        "no server can be removed: without {} the pool has {}, below the desired {unmet}",
         closest.name,
         format::size(left)
     );
     Some(Diagnostic::new(ErrorKind::FailedPrecondition, message).with_hint(hint))
-}
-
-/// Points out when the limiting dimension is one that the request did not mention.
-fn omitted_dimension(request: &Resize, left: Capacity, desired: Capacity) -> &'static str {
-    match (request.cores, request.memory) {
-        (_, None) if left.memory < desired.memory => " (lower the memory too)",
-        (None, _) if left.cores < desired.cores => " (lower the cores too)",
-        _ => "",
-    }
 }

@@ -131,7 +131,7 @@ impl<'a> Resolution<'a> {
     fn desired_to_store(&self) -> Capacity {
         let pool = self.pool;
         if let Some(totals) = &self.totals {
-            return totals.stored;
+            return totals.to_store(pool, self.request, self.capacity_after());
         }
         if self.keeps_membership() {
             return pool.desired;
@@ -167,7 +167,10 @@ impl<'a> Resolution<'a> {
     /// Returns the capacity that this resize aims for, given the desired capacity in the new
     /// record.
     pub fn target_capacity(&self, stored: Capacity) -> Capacity {
-        let desired = self.totals.as_ref().map_or(stored, |totals| totals.desired);
+        let desired = match &self.totals {
+            Some(totals) if !totals.others_follow => totals.desired,
+            _ => stored,
+        };
 
         // A schedule leaves the desired size in the record, but does not aim for it.
         if self.request.scheduled || (self.pool.resized_by_schedule && self.totals.is_none()) {

@@ -1,17 +1,21 @@
 //! Converts the sizes in a resize request into absolute totals.
 
-use pooldeck_model::{Bytes, Capacity, Pool, SizeChange};
+use std::cmp::Reverse;
+
+use pooldeck_model::{Bytes, Capacity, Pool, Role, SizeChange};
 
 use super::Resize;
 
-/// A resize as absolute totals. Relative changes count from the current capacity; an omitted
-/// dimension keeps its desired value.
+/// A resize as absolute totals. Relative changes count from the current capacity. An omitted
+/// dimension keeps its desired value when the pool grows, and follows the others when it shrinks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ResizeTotals {
     /// The capacity that the selection must reach.
     pub desired: Capacity,
-    /// The desired capacity to store in the pool record.
-    pub stored: Capacity,
+    /// The desired capacity to store in the pool record, before omitted dimensions follow.
+    stored: Capacity,
+    /// Whether the omitted dimensions fall to what the remaining workers have.
+    pub others_follow: bool,
     /// Whether any total is lowered, which allows workers to be removed.
     pub shrinks: bool,
     /// Only the GPUs are lowered, so workers without any stay.
@@ -70,14 +74,52 @@ impl ResizeTotals {
             default_stored = default_desired;
         }
 
+        // A total of zero only drops the requirement for that resource, so the others must keep theirs.
+        let named = requested_capacity(request, current, Capacity::default());
+        let others_follow = (fewer_cores && named.cores > 0) || (less_memory && named.memory.0 > 0);
+        if others_follow {
+            let gpus = default_desired.gpus.min(gpus_to_keep(pool, request, named));
+            default_desired = Capacity::default().with_gpus(gpus);
+        }
+
         Some(Self {
             desired: requested_capacity(request, current, default_desired),
+            others_follow,
             stored: requested_capacity(request, current, default_stored),
             shrinks: fewer_cores || less_memory || fewer_gpus,
             only_gpus,
             implicit_shrinks,
         })
     }
+
+    /// Returns the desired capacity for the pool's record, given its capacity `after` the resize.
+    pub fn to_store(&self, pool: &Pool, request: &Resize, after: Capacity) -> Capacity {
+        if !self.others_follow {
+            return self.stored;
+        }
+        requested_capacity(request, pool.capacity(), self.stored.min(after))
+    }
+}
+
+/// Returns the GPUs that remain if the pool shrinks to `size` and its GPU workers are the last to go.
+fn gpus_to_keep(pool: &Pool, request: &Resize, size: Capacity) -> u32 {
+    let mut workers: Vec<_> = pool.with_role(Role::Worker).collect();
+    workers.sort_by_key(|(name, worker)| {
+        (
+            !request.remove.contains(*name),
+            worker.capacity.gpus,
+            Reverse(worker.capacity.cores),
+        )
+    });
+
+    let mut remaining = pool.capacity();
+    for (_, worker) in workers {
+        let without = remaining.saturating_sub(worker.capacity);
+        if without.covers(size) {
+            remaining = without;
+        }
+    }
+    remaining.gpus
 }
 
 /// Applies the request's sizes to `current`, and takes the omitted dimensions from `default`.

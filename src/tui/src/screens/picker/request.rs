@@ -134,8 +134,7 @@ impl Picker {
             let current = pool.capacity();
             set_size(&mut resize, pool, values.cores, values.memory);
             self.keep_relative_growth(&mut resize, current);
-            resize.gpus = values.gpus.map(SizeChange::To);
-            resize.shrink |= values.gpus.is_some_and(|gpus| gpus < current.gpus);
+            resize.gpus = values.gpus.map(|gpus| count_change(current.gpus, gpus));
         }
         resize
     }
@@ -296,14 +295,11 @@ fn parse_memory(input: &TextInput, current: Bytes) -> Result<Option<Bytes>, Diag
 }
 
 /// Copies the cores and memory that the operator typed into the resize request.
-///
-/// If one is lowered and the other left blank, both are lowered in proportion. Otherwise the planner
-/// would still have to meet the old target for the blank one, and might remove no worker.
 fn set_size(resize: &mut Resize, pool: &Pool, cores: Option<u32>, memory: Option<Bytes>) {
     let current = pool.capacity();
 
     // Typing the rounded figure on the screen means "unchanged".
-    let typed_memory = memory.map(|typed| {
+    let memory = memory.map(|typed| {
         if format::amount(typed.0, GIB) == format::amount(current.memory.0, GIB) {
             current.memory
         } else {
@@ -311,16 +307,7 @@ fn set_size(resize: &mut Resize, pool: &Pool, cores: Option<u32>, memory: Option
         }
     });
 
-    let cores = cores.or_else(|| implied_cores(pool, typed_memory?));
-    let memory = typed_memory.or_else(|| implied_memory(pool, cores?));
-
-    resize.cores = cores.map(|cores| {
-        if cores < current.cores {
-            SizeChange::Less(current.cores - cores)
-        } else {
-            SizeChange::To(cores)
-        }
-    });
+    resize.cores = cores.map(|cores| count_change(current.cores, cores));
     resize.memory = memory.map(|memory| {
         if memory < current.memory {
             SizeChange::Less(Bytes(current.memory.0 - memory.0).floor_mib())
@@ -330,21 +317,11 @@ fn set_size(resize: &mut Resize, pool: &Pool, cores: Option<u32>, memory: Option
     });
 }
 
-/// Returns the cores in proportion to `memory`, if that is below the pool's size and its target.
-fn implied_cores(pool: &Pool, memory: Bytes) -> Option<u32> {
-    let current = pool.capacity();
-    let cores = u32::try_from(scale(current.cores.into(), memory.0, current.memory.0)).ok()?;
-    (cores < current.cores.min(pool.desired.cores)).then_some(cores)
-}
-
-/// Returns the whole GiB in proportion to `cores`, if that is below the pool's size and its target.
-fn implied_memory(pool: &Pool, cores: u32) -> Option<Bytes> {
-    let current = pool.capacity();
-    let bytes = u64::try_from(scale(current.memory.0, cores.into(), current.cores.into())).ok()?;
-    (bytes < current.memory.min(pool.desired.memory).0).then_some(Bytes(bytes / GIB * GIB))
-}
-
-/// Returns `whole * part / total` without overflow.
-fn scale(whole: u64, part: u64, total: u64) -> u128 {
-    u128::from(whole) * u128::from(part) / u128::from(total.max(1))
+/// Returns the change to `total`. A decrease is relative, so that it applies whatever the desired size is.
+const fn count_change(current: u32, total: u32) -> SizeChange<u32> {
+    if total < current {
+        SizeChange::Less(current - total)
+    } else {
+        SizeChange::To(total)
+    }
 }
