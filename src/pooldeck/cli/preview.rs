@@ -114,6 +114,9 @@ fn body(
             "Removing {server} instead would harm no pod"
         )));
     }
+    if let Some(size) = &summary.pods.certain_size {
+        lines.extend(note(&format!("{}: `{}`", size.describe(), size.request)));
+    }
 
     // The checks are laid out in two columns.
     for pair in review.checks.chunks(2) {

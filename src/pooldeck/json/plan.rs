@@ -5,7 +5,10 @@ use pooldeck_planner::{
     ops::Plan,
     plan::{
         Action, Confirmation, ExcludedServer, MemberChange, NearMatch, Phase, Step,
-        pods::{AffectedPod, Allocatable, PoolLoad, Rescheduling, WorkloadImpact, WorkloadResult},
+        pods::{
+            AffectedPod, Allocatable, PoolLoad, Rescheduling, WorkloadImpact, WorkloadResult,
+            risk::CertainSize,
+        },
     },
 };
 use schemars::JsonSchema;
@@ -41,6 +44,8 @@ pub struct PlanJson {
     workloads: Vec<WorkloadJson>,
     /// A worker that could be removed instead, without harming any pod.
     safer_removal: Option<String>,
+    /// For a shrink by size whose pods are not certain to fit: the nearest size at which they are.
+    certain_size: Option<CertainSizeJson>,
     capacity: CapacityChangeJson,
     /// `null` unless the plan creates or resizes a pool.
     allocatable: Option<AllocatableJson>,
@@ -91,6 +96,7 @@ impl From<&Plan> for PlanJson {
             rescheduling: summary.pods.rescheduling.as_ref().map(Into::into),
             workloads: summary.pods.workloads().iter().map(Into::into).collect(),
             safer_removal: summary.pods.safer_removal.as_ref().map(ToString::to_string),
+            certain_size: summary.pods.certain_size.as_ref().map(Into::into),
             capacity,
             allocatable: summary.allocatable.map(Into::into),
             quorum,
@@ -123,6 +129,23 @@ impl From<Confirmation> for ConfirmationJson {
         match confirmation {
             Confirmation::Yes => Self::Yes,
             Confirmation::TypeName { name, reason } => Self::Name { name, reason },
+        }
+    }
+}
+
+#[derive(Serialize, JsonSchema)]
+struct CertainSizeJson {
+    /// Total capacity of the remaining workers.
+    capacity: CapacityJson,
+    /// The command line that requests it.
+    request: String,
+}
+
+impl From<&CertainSize> for CertainSizeJson {
+    fn from(size: &CertainSize) -> Self {
+        Self {
+            capacity: size.capacity.into(),
+            request: size.request.clone(),
         }
     }
 }

@@ -287,3 +287,12 @@ fn escape_asks_before_it_discards_a_new_pool() {
         .press("Esc")
         .lacks("New pool");
 }
+
+#[test]
+fn best_fit_takes_the_nearest_certain_size() {
+    Driver::at("jj R -48")
+        .shows("All pods are certain")
+        .press("Down =")
+        .shows("96 → 60")
+        .lacks("All pods are certain");
+}

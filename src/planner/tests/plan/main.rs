@@ -5,6 +5,7 @@
 mod addons;
 mod adopt;
 mod causes;
+mod certainty;
 mod compare;
 mod control_planes;
 mod create;
@@ -24,3 +25,4 @@ mod rollout;
 mod scripts;
 mod security;
 mod size;
+mod spares;

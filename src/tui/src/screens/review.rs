@@ -514,6 +514,9 @@ impl Review {
         for risk in &review.risks {
             text.finding(risk.health, &self.names.text(&risk.text));
         }
+        if let Some(size) = &summary.pods.certain_size {
+            text.hanging(theme.muted("· "), &size.describe(), Style::new());
+        }
         let risks = text.section("Risks");
 
         describe_members(ctx, plan, text);

@@ -14,7 +14,8 @@
 //! 4. `keep_until` adds the schedule that keeps automation from reversing the change.
 //! 5. `preview` explains the result.
 //!
-//! After a run that could not drain a worker, `alternative` looks for another one to remove.
+//! `alternative` looks for a smaller shrink if pods may not fit, and for another worker to remove
+//! after a run that could not drain one.
 
 mod alternative;
 mod keep_until;
@@ -41,7 +42,7 @@ use crate::plan::{
     checks::removal,
     command::CommandLine,
     config::repos::{self, ResolvedRepos},
-    pods::{PodCapacity, risk},
+    pods::{PodCapacity, PodImpact, risk},
     sizing::lending,
 };
 
@@ -180,17 +181,29 @@ pub(super) fn resize(context: &PlanContext<'_>, request: &Resize) -> Result<Draf
     let Selection {
         resolution,
         near_match,
-        mut pods,
+        risk: joint_risk,
     } = selector.select()?;
 
     let next = resolution.pool_during_run(context, &survey)?;
     let repos = ResolvedRepos::of(&pool.repos, &repos::parse_version(&next.version)?)?;
     let lost = resolution.lost(context);
 
+    let mut pods = PodImpact::of(
+        context,
+        pool,
+        &resolution.outgoing,
+        &lost,
+        &resolution.joining(),
+    );
+    if let Some(risk) = &joint_risk {
+        pods.certain_size = alternative::certain_size(&selector, &resolution, risk);
+    }
+
     // If removing one worker puts pods at risk, the preview offers a safer one.
+    let is_uncertain = pods.workloads().iter().any(|impact| impact.uncertain > 0);
     if let Some(server) = resolution.single_removal()
         && context.simulates_drains
-        && (pods.confirmation_reason().is_some() || context.holds_replicas(server))
+        && (is_uncertain || pods.confirmation_reason().is_some() || context.holds_replicas(server))
     {
         pods.safer_removal = risk::safer_removal(context, pool, server);
     }

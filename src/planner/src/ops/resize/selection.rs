@@ -3,22 +3,31 @@
 //! This module decides which servers are *fixed*, and so part of every solution, and which are
 //! *movable*: spares that may join and members that may leave. `plan::sizing` does the search.
 
-use pooldeck_model::{Capacity, Pool, Role, pool::fit::Fit};
+use std::collections::{BTreeSet, VecDeque};
+
+use pooldeck_model::{Capacity, Pool, Role, ServerName, pool::fit::Fit};
 
 use super::{Resize, resolution::Resolution, totals::ResizeTotals};
 use crate::plan::{
     NearMatch, PlanContext, PlanError,
     error::Shortage,
-    pods::{PodCapacity, PodImpact, risk},
+    pods::{
+        PodCapacity,
+        risk::{self, Certainty, JointRisk},
+    },
     procedures::warm,
     scheduler::Cluster,
     sizing::{
         candidates::Survey,
         placement::{self, worker_option},
-        select::{self, WorkerOption},
-        workers::{self, WorkerQuery, WorkerSelection},
+        select::{self, CapacityWeights, WorkerOption},
+        workers::{self, WorkerQuery},
     },
 };
+
+/// Limits the other selections that a shrink tries, times the pool's members. Each takes a simulated drain.
+const RETRY_BUDGET: usize = 200;
+const MIN_RETRIES: usize = 2;
 
 /// Classifies the servers outside pools, and excludes those that this resize may not add.
 pub(super) fn survey<'a>(context: &PlanContext<'a>, pool: &Pool, request: &Resize) -> Survey<'a> {
@@ -104,61 +113,13 @@ pub(super) struct Selector<'s, 'a> {
 pub(super) struct Selection<'a> {
     pub resolution: Resolution<'a>,
     pub near_match: Option<NearMatch>,
-    pub pods: PodImpact,
-}
-
-/// How thoroughly to search for workers to remove.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Search {
-    /// Considers the risk of removing each worker on its own.
-    Quick,
-    /// Also tries other selections if pods would have no node left. Each takes a simulated drain.
-    AvoidStranding,
+    /// `None` unless a size has selected workers to remove, and drains are simulated.
+    pub risk: Option<JointRisk>,
 }
 
 impl<'a> Selector<'_, 'a> {
-    /// Selects the workers and predicts the effect on pods. Tries other selections only if pods would not fit.
-    pub fn select(&self) -> Result<Selection<'a>, PlanError> {
-        let request = self.request;
-        let first = self.select_with(Search::Quick)?;
-
-        let has_choice = first
-            .resolution
-            .outgoing
-            .iter()
-            .any(|name| !request.remove.contains(name));
-        let may_not_fit = first
-            .pods
-            .rescheduling
-            .as_ref()
-            .is_none_or(|result| result.pending > 0);
-        if self.context.simulates_drains && request.fit.is_none() && has_choice && may_not_fit {
-            return self.select_with(Search::AvoidStranding);
-        }
-        Ok(first)
-    }
-
-    fn select_with(&self, search: Search) -> Result<Selection<'a>, PlanError> {
-        let Self { context, pool, .. } = *self;
-        let selection = self.select_workers(search)?;
-        let resolution = Resolution::new(pool, self.request, selection.workers)?;
-
-        let pods = PodImpact::of(
-            context,
-            pool,
-            &resolution.outgoing,
-            &resolution.lost(context),
-            &resolution.joining(),
-        );
-        Ok(Selection {
-            resolution,
-            near_match: selection.near_match,
-            pods,
-        })
-    }
-
     /// Selects the workers after the resize. Named servers always take precedence.
-    fn select_workers(&self, search: Search) -> Result<WorkerSelection<'a>, PlanError> {
+    pub fn select(&self) -> Result<Selection<'a>, PlanError> {
         let Self {
             pool,
             request,
@@ -206,17 +167,30 @@ impl<'a> Selector<'_, 'a> {
         };
 
         if let Some(fit) = request.fit {
-            return workers::choose_to_fit(self.pod_capacity, fit, &fixed, &movable)
-                .map_err(|pods| self.shortage(&query, None, Some((fit, pods))));
+            let selection = workers::choose_to_fit(self.pod_capacity, fit, &fixed, &movable)
+                .map_err(|pods| self.shortage(&query, None, Some((fit, pods))))?;
+            return Ok(Selection {
+                resolution: Resolution::new(pool, request, selection.workers)?,
+                near_match: selection.near_match,
+                risk: None,
+            });
         }
 
-        let mut selection = workers::choose(&query)
-            .map_err(|near_match| self.shortage(&query, near_match, None))?;
-        if search == Search::AvoidStranding
-            && let Some(cluster) = &cluster
-        {
-            selection = workers::avoid_stranding(cluster, pool, &query, selection);
-        }
+        let first = self.choose(&query)?;
+        Ok(self.find_safer(&query, &first).unwrap_or(first))
+    }
+
+    /// Selects the workers for a size, and assesses the removal of those that it leaves out.
+    fn choose(&self, query: &WorkerQuery<'_, 'a>) -> Result<Selection<'a>, PlanError> {
+        let Self {
+            context,
+            pool,
+            request,
+            survey,
+            ..
+        } = *self;
+        let mut selection =
+            workers::choose(query).map_err(|near_match| self.shortage(query, near_match, None))?;
 
         // Of comparable spares, take those that join sooner.
         warm::prefer(
@@ -224,9 +198,91 @@ impl<'a> Selector<'_, 'a> {
             pool,
             &survey.candidates,
             &request.add,
-            desired,
+            query.desired,
         );
-        Ok(selection)
+
+        let resolution = Resolution::new(pool, request, selection.workers)?;
+        let leaving = &resolution.outgoing;
+        let has_choice = leaving.iter().any(|name| !request.remove.contains(name));
+        let risk = if has_choice && context.simulates_drains {
+            JointRisk::of(context, pool, leaving, &resolution.joining())
+        } else {
+            None
+        };
+
+        Ok(Selection {
+            resolution,
+            near_match: selection.near_match,
+            risk,
+        })
+    }
+
+    /// Returns a safer selection than `first`, if its pods are not certain to fit and one is found.
+    ///
+    /// Workers that are safe to remove one by one may not be together, such as the only two with a
+    /// label. So this selects again, each time keeping one more of the workers that would leave.
+    fn find_safer(
+        &self,
+        query: &WorkerQuery<'_, 'a>,
+        first: &Selection<'a>,
+    ) -> Option<Selection<'a>> {
+        let first_risk = first.risk.as_ref()?;
+        if first_risk.certainty == Certainty::Certain {
+            return None;
+        }
+
+        let mut seen = BTreeSet::new();
+        let mut keep_one_more = |kept: &BTreeSet<ServerName>, risk: &JointRisk| -> VecDeque<_> {
+            risk.worst_first
+                .iter()
+                .filter(|name| !self.request.remove.contains(*name))
+                .map(|name| kept.iter().chain([name]).cloned().collect::<BTreeSet<_>>())
+                .filter(|more| seen.insert(more.clone()))
+                .collect()
+        };
+
+        let mut best = None;
+        let mut best_rank = first_risk.rank();
+        let mut untried = keep_one_more(&BTreeSet::new(), first_risk);
+        for _ in 0..(RETRY_BUDGET / self.pool.members.len()).max(MIN_RETRIES) {
+            let Some(kept) = untried.pop_front() else {
+                break;
+            };
+            let (mut fixed, movable): (Vec<_>, Vec<_>) = query
+                .movable
+                .iter()
+                .copied()
+                .partition(|worker| kept.contains(worker.name));
+            fixed.extend(query.fixed);
+
+            let Ok(other) = self.choose(&WorkerQuery {
+                fixed: &fixed,
+                movable: &movable,
+                ..*query
+            }) else {
+                continue;
+            };
+            let Some(risk) = &other.risk else {
+                continue;
+            };
+
+            let mut next = keep_one_more(&kept, risk);
+            if risk.rank() >= best_rank || !can_replace(query, &first.resolution, &other.resolution)
+            {
+                untried.append(&mut next);
+                continue;
+            }
+            if risk.certainty == Certainty::Certain {
+                return Some(other);
+            }
+
+            // Build on an improvement before trying anything else.
+            next.append(&mut untried);
+            untried = next;
+            best_rank = risk.rank();
+            best = Some(other);
+        }
+        best
     }
 
     /// Returns the members that run workloads and are not removed by name. With a `cluster`, each
@@ -315,4 +371,32 @@ impl<'a> Selector<'_, 'a> {
             fit,
         }))
     }
+}
+
+/// Returns whether `other` answers `query` well enough to be taken instead of `first`.
+fn can_replace(
+    query: &WorkerQuery<'_, '_>,
+    first: &Resolution<'_>,
+    other: &Resolution<'_>,
+) -> bool {
+    if other.incoming.len() > first.incoming.len() {
+        return false;
+    }
+
+    // A shrink keeps no worker that it does not need, and removes unschedulable ones first.
+    let surplus = other.capacity_after().saturating_sub(query.desired);
+    for worker in query.movable {
+        let stays = worker.member && !other.outgoing.contains(worker.name);
+        let should_leave = surplus.covers(worker.capacity)
+            || (worker.unschedulable && first.outgoing.contains(worker.name));
+        if stays && should_leave {
+            return false;
+        }
+    }
+
+    // Draining more servers is worthwhile only if that comes about as close to the size.
+    let weights = CapacityWeights::of(query.desired);
+    let tolerated = workers::near_match_floor(other.capacity_after());
+    other.outgoing.len() <= first.outgoing.len()
+        || weights.score(tolerated) <= weights.score(first.capacity_after())
 }

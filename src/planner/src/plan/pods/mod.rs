@@ -55,6 +55,9 @@ pub struct PodImpact {
     /// A worker that could be removed instead, without harming any pod.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub safer_removal: Option<ServerName>,
+    /// Set if the pods of a shrink by size are not certain to fit, but those of a smaller one are.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub certain_size: Option<risk::CertainSize>,
 }
 
 /// A pod on a drained node.

@@ -1,19 +1,21 @@
 //! Ranks workers by the harm that removing them would do.
 
-use std::collections::BTreeMap;
+use std::{cmp::Reverse, collections::BTreeMap};
 
-use pooldeck_model::{ClusterStatus, NodeStatus, Pool, Role, ServerName};
+use pooldeck_model::{Capacity, ClusterStatus, NodeStatus, Pool, Role, ServerName};
+use serde::{Deserialize, Serialize};
 
+use super::new_node::new_node;
 use crate::plan::{
-    PlanContext,
-    scheduler::{Cluster, NodeFate},
+    PlanContext, format,
+    scheduler::{Cluster, NodeFate, Reason},
 };
 
 /// An unschedulable pod or a lost volume weighs as much as this many pods with an emptyDir.
 pub(crate) const OUTAGE_WEIGHT: usize = 100;
 
 /// Draining every node in turn takes quadratic time, so larger clusters get a cheaper estimate.
-const MAX_SIMULATED_NODES: usize = 100;
+pub(crate) const MAX_SIMULATED_NODES: usize = 100;
 
 /// Returns, by node, the weighted number of pods that removing it alone would harm. Zero is safe.
 pub fn removal_risks<'a>(cluster: &Cluster<'a>) -> BTreeMap<&'a str, usize> {
@@ -47,7 +49,7 @@ fn eviction_risk(node: &NodeStatus) -> usize {
 
 /// Weighs the pods that stay Pending without `node`. Zero only if all are certain to reschedule.
 fn scheduling_risk(cluster: &Cluster<'_>, node: &str) -> usize {
-    let forecast = cluster.drain(&[node], NodeFate::Deleted);
+    let forecast = cluster.drain_bounds(&[node], NodeFate::Deleted);
     let is_at_risk = forecast
         .predictions
         .values()
@@ -55,26 +57,105 @@ fn scheduling_risk(cluster: &Cluster<'_>, node: &str) -> usize {
     forecast.min_pending as usize * OUTAGE_WEIGHT + usize::from(is_at_risk)
 }
 
-/// Returns how many pods stay Pending if `nodes` are removed together, and the nodes that have
-/// unschedulable ones.
-pub(crate) fn stranded_by<'a>(cluster: &Cluster<'_>, nodes: &[&'a str]) -> (u32, Vec<&'a str>) {
-    let forecast = cluster.drain(nodes, NodeFate::Deleted);
+/// Whether all evicted pods find a node, best first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Certainty {
+    Certain,
+    Likely,
+    /// Some pods may stay Pending, or are known to.
+    Doubtful,
+}
 
-    let mut hosts = Vec::new();
-    for &name in nodes {
-        let Some(node) = cluster.status.nodes.get(name) else {
-            continue;
-        };
-        let has_stranded_pods = node
-            .placed
+/// The risk of removing several workers together.
+pub(crate) struct JointRisk {
+    pub certainty: Certainty,
+    /// How many pods stay Pending at least.
+    pending: u32,
+    /// The weight of the pods that the eviction itself harms.
+    pub eviction: usize,
+    /// The leaving workers, starting with the one that has the most pods at risk.
+    pub worst_first: Vec<ServerName>,
+}
+
+impl JointRisk {
+    /// Simulates the same drain as the preview. Returns `None` if the cluster was not observed.
+    pub fn of(
+        context: &PlanContext<'_>,
+        pool: &Pool,
+        leaving: &[ServerName],
+        joining: &[(&ServerName, Capacity)],
+    ) -> Option<Self> {
+        let status = context.observed.pools.get(&pool.name)?;
+        let joining: Vec<_> = joining
             .iter()
-            .filter_map(|(id, _)| forecast.predictions.get(id))
-            .any(|prediction| prediction.unschedulable > 0);
-        if has_stranded_pods {
-            hosts.push(name);
+            .map(|worker| new_node(context, pool, *worker))
+            .collect();
+        let names: Vec<_> = leaving.iter().map(ServerName::as_str).collect();
+        let forecast = Cluster::new(status, &joining).drain(&names, NodeFate::Deleted);
+
+        let mut certainty = Certainty::Certain;
+        let mut eviction = 0;
+        let mut ranked = Vec::new();
+        for name in leaving {
+            let Some(node) = status.nodes.get(name.as_str()) else {
+                continue;
+            };
+            eviction += eviction_risk(node);
+            if node.evictable.is_none() {
+                certainty = Certainty::Doubtful;
+            }
+
+            let mut at_risk = 0;
+            for (id, count) in &node.placed {
+                let prediction = forecast.predictions.get(id);
+                let (result, weight) = match prediction.and_then(|found| found.reason.as_ref()) {
+                    None => continue,
+                    Some(Reason::Likely) => (Certainty::Likely, 1),
+                    Some(Reason::Unschedulable(_)) => (Certainty::Doubtful, OUTAGE_WEIGHT),
+                    Some(_) => (Certainty::Doubtful, 1),
+                };
+                certainty = certainty.max(result);
+                at_risk += *count as usize * weight;
+            }
+            ranked.push((Reverse(at_risk), name));
         }
+        ranked.sort_unstable();
+
+        Some(Self {
+            certainty,
+            pending: forecast.min_pending,
+            eviction,
+            worst_first: ranked.into_iter().map(|(_, name)| name.clone()).collect(),
+        })
     }
-    (forecast.min_pending, hosts)
+
+    /// Returns a key by which the safer removal sorts first. Harm comes before certainty, so that no
+    /// data is given up to turn a likely result into a certain one.
+    pub fn rank(&self) -> (usize, Certainty) {
+        let doubt = usize::from(self.certainty == Certainty::Doubtful);
+        let harm = self.pending as usize * OUTAGE_WEIGHT + self.eviction + doubt;
+        (harm, self.certainty)
+    }
+}
+
+/// The nearest size to a requested one at which every evicted pod is certain to find a node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CertainSize {
+    /// The capacity of the remaining workers.
+    pub capacity: Capacity,
+    /// The decrease to request. Only one resource is not zero, and memory is in whole GiB.
+    pub decrease: Capacity,
+    /// That request as a command line.
+    pub request: String,
+}
+
+impl CertainSize {
+    pub fn describe(&self) -> String {
+        format!(
+            "All pods are certain to fit at {}",
+            format::size(self.capacity)
+        )
+    }
 }
 
 /// Returns the worker that is closest in size to the healthy worker `server` and whose

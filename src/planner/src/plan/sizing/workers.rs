@@ -2,14 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use pooldeck_model::{Bytes, Capacity, Pool, Role, ServerName, pool::fit::Fit};
+use pooldeck_model::{Bytes, Capacity, ServerName, pool::fit::Fit};
 
 use super::select::{self, CapacityWeights, SelectionGoal, SelectionRank, WorkerOption};
-use crate::plan::{
-    NearMatch, format,
-    pods::{PodCapacity, risk},
-    scheduler::Cluster,
-};
+use crate::plan::{NearMatch, format, pods::PodCapacity};
 
 /// Allowed shortfall of a near match. Four "64 GB" servers have 250.8 GiB, not 256.
 const SHORT_PERCENT: u64 = 5;
@@ -297,64 +293,6 @@ fn near_match(desired: Capacity, selection: &WorkerSelection<'_>) -> NearMatch {
         capacity: select::total(workers),
         text: describe_shortfall(desired, selection),
     }
-}
-
-/// Returns `best`, or another selection that leaves fewer pods Pending.
-///
-/// Workers that are safe to remove one by one may not be together, such as the only two with a
-/// label. Selects again a few times, each time avoiding one more of them.
-pub(crate) fn avoid_stranding<'a>(
-    cluster: &Cluster<'_>,
-    pool: &Pool,
-    query: &WorkerQuery<'_, 'a>,
-    mut best: WorkerSelection<'a>,
-) -> WorkerSelection<'a> {
-    const RETRIES: usize = 2;
-
-    let (mut fewest, mut hosts) = stranded_pods(cluster, pool, &best);
-    let mut movable = query.movable.to_vec();
-    for _ in 0..RETRIES {
-        // Penalize one worker with stranded pods whose removal does not count as an outage yet.
-        let Some(host) = movable.iter_mut().find(|server| {
-            server.disrupted_pods < risk::OUTAGE_WEIGHT && hosts.contains(&server.name.as_str())
-        }) else {
-            break;
-        };
-        host.disrupted_pods += risk::OUTAGE_WEIGHT;
-
-        let Ok(other) = choose(&WorkerQuery {
-            movable: &movable,
-            ..*query
-        }) else {
-            break;
-        };
-        let (pending, other_hosts) = stranded_pods(cluster, pool, &other);
-        hosts = other_hosts;
-        if pending < fewest {
-            fewest = pending;
-            best = other;
-        }
-    }
-    best
-}
-
-/// Returns how many pods stay Pending with `selection`, and the leaving workers with unschedulable pods.
-fn stranded_pods<'p>(
-    cluster: &Cluster<'_>,
-    pool: &'p Pool,
-    selection: &WorkerSelection<'_>,
-) -> (u32, Vec<&'p str>) {
-    let staying = &selection.workers;
-    let leaving: Vec<_> = pool
-        .with_role(Role::Worker)
-        .filter(|(name, _)| {
-            staying
-                .binary_search_by_key(name, |worker| worker.name)
-                .is_err()
-        })
-        .map(|(name, _)| name.as_str())
-        .collect();
-    risk::stranded_by(cluster, &leaving)
 }
 
 /// Selects workers that provide at least `floor`, or returns `None` if that is unreachable.

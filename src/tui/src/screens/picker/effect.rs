@@ -226,7 +226,9 @@ impl Picker {
                 Style::new(),
             );
         }
-        if self.accept_less {
+        if let Some(size) = &plan.summary.pods.certain_size {
+            text.hanging(key(), &size.describe(), Style::new());
+        } else if self.accept_less {
             text.hanging(key(), "Accepting up to 5% less", Style::new());
         } else if let Some(near) = &plan.summary.near_match {
             text.hanging(key(), &near.text, Style::new());

@@ -237,10 +237,22 @@ impl Picker {
         best.map(|row| &row.name)
     }
 
-    /// Takes the safer removal, lets the planner choose servers for the picked size, or toggles a
-    /// slightly smaller match.
+    /// Takes the safer size or removal, lets the planner choose servers for the picked size, or
+    /// toggles a slightly smaller match.
     pub(super) fn best_fit(&mut self, status: &FleetStatus) {
-        if self.has_target() {
+        let certain_size = self
+            .planned()
+            .and_then(|plan| plan.summary.pods.certain_size.as_ref());
+        if let Some(decrease) = certain_size.map(|size| size.decrease) {
+            let field = |amount: u64| match amount {
+                0 => TextInput::default(),
+                _ => TextInput::new(format!("-{amount}")),
+            };
+            self.cores = field(decrease.cores.into());
+            self.memory = field(decrease.memory.0 / GIB);
+            self.gpus = field(decrease.gpus.into());
+            self.accept_less = false;
+        } else if self.has_target() {
             self.accept_less = !self.accept_less;
         } else if let Some(safer) = self
             .planned()
