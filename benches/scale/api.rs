@@ -8,7 +8,9 @@ use std::{
 };
 
 use async_trait::async_trait;
-use pooldeck_external::k8s::{ClusterApi, WatchError, watch::stream_snapshots};
+use pooldeck_external::k8s::{
+    ClusterApi, WatchError, replacements::CheckRequests, watch::stream_snapshots,
+};
 use pooldeck_model::{ClusterStatus, Pool, Role, Server};
 use secrecy::SecretString;
 use serde_json::{Value, json};
@@ -56,9 +58,17 @@ impl ClusterApi for LocalApi {
         pool: &Pool,
         _: &Server,
         _: SecretString,
+        requests: &mut CheckRequests,
         on_update: &mut (dyn FnMut(ClusterStatus) + Send),
     ) -> WatchError {
-        stream_snapshots(self.0.clone().try_into().unwrap(), pool, || true, on_update).await
+        stream_snapshots(
+            self.0.clone().try_into().unwrap(),
+            pool,
+            || true,
+            requests,
+            on_update,
+        )
+        .await
     }
 }
 

@@ -22,7 +22,7 @@ use jiff::{SignedDuration, Timestamp};
 use pooldeck::api::{ApiServer, ServerOptions};
 use pooldeck_captain::{CaptainOptions, InventoryProvider, captain};
 use pooldeck_external::{
-    k8s::{ClusterApi, WatchError, watch::stream_snapshots},
+    k8s::{ClusterApi, WatchError, replacements::CheckRequests, watch::stream_snapshots},
     ssh::{
         ProbeOutput, ScriptOutput, Stream, Transport, TransportError, UnitName, UnitState,
         openssh::OpenSsh,
@@ -142,15 +142,18 @@ impl ClusterApi for Rack {
         pool: &Pool,
         control_plane: &Server,
         kubeconfig: SecretString,
+        requests: &mut CheckRequests,
         on_update: &mut (dyn FnMut(ClusterStatus) + Send),
     ) -> WatchError {
-        let simulated = self.sim.watch(pool, control_plane, kubeconfig, on_update);
+        let simulated = self
+            .sim
+            .watch(pool, control_plane, kubeconfig, requests, on_update);
         if pool.name.as_str() != HOSTILE_POOL {
             return simulated.await;
         }
         match self.api_takeover.run_until_cancelled(simulated).await {
             Some(error) => error,
-            None => stream_snapshots(client(self.api), pool, || true, on_update).await,
+            None => stream_snapshots(client(self.api), pool, || true, requests, on_update).await,
         }
     }
 }
@@ -237,12 +240,13 @@ async fn first_snapshot(api: SocketAddr) -> Result<u32, WatchError> {
     let mut fleet = fleet::generate(12, 3, Clock::starting(Timestamp::now(), 1)).unwrap();
     let pools = populate(&mut fleet, &MemoryStore::new().unwrap()).unwrap();
     let (sender, mut counts) = tokio::sync::mpsc::unbounded_channel();
+    let (_, mut requests) = tokio::sync::mpsc::channel(1);
     let mut on_update = |status: ClusterStatus| {
         let pods = status.nodes.values().map(|it| it.pods).sum();
         sender.send(pods).unwrap();
     };
     tokio::select! {
-        error = stream_snapshots(client(api), &pools[0], || true, &mut on_update) => Err(error),
+        error = stream_snapshots(client(api), &pools[0], || true, &mut requests, &mut on_update) => Err(error),
         count = counts.recv() => Ok(count.unwrap()),
     }
 }

@@ -60,7 +60,14 @@ async fn watch_reports_closed_ssh_connection() {
     };
     let mut snapshots = 0;
     let mut count = |_| snapshots += 1;
-    let watch = api.watch(&pool, &server, SecretString::from(kubeconfig), &mut count);
+    let (_, mut requests) = tokio::sync::mpsc::channel(1);
+    let watch = api.watch(
+        &pool,
+        &server,
+        SecretString::from(kubeconfig),
+        &mut requests,
+        &mut count,
+    );
     let disconnect = async {
         let _tunnelled = listener.accept().await.unwrap();
         sshd.kill_connections();

@@ -30,6 +30,7 @@ use pooldeck_planner::ops::Plan;
 use pooldeck_state::{
     commands::{Work, permit},
     rules::hold::JobKind,
+    run::Run,
     store::{
         Commit, StoreError,
         command::{BackupQuery, CONFIRM_PROBE_TIMEOUT, Command, CommandKind, CommandResult},
@@ -42,7 +43,8 @@ use crate::{
     housekeeping::retention,
     jobs::Job,
     observers::{
-        inspections::Inspections, package_checks::PackageChecks, prober::Prober, source_checks,
+        cluster_watch::ClusterWatches, inspections::Inspections, package_checks::PackageChecks,
+        prober::Prober, source_checks,
     },
     options::CaptainOptions,
     reconcilers::{automation, power::PowerControl, vms::VmControl},
@@ -99,6 +101,7 @@ pub struct Handler<'a> {
     pub cache: &'a mut CacheWriter,
     pub prober: &'a mut Prober,
     pub inspections: &'a mut Inspections,
+    pub watches: &'a ClusterWatches,
     pub packages: &'a mut PackageChecks,
     pub power: &'a mut PowerControl,
     pub vms: &'a mut VmControl,
@@ -196,8 +199,8 @@ impl CommandQueue {
         std::mem::take(&mut self.is_due)
     }
 
-    /// Records that a pool's control planes were inspected.
-    pub fn on_inspected(&mut self) {
+    /// Records an inspection or a snapshot of a pool, for which a command may be waiting.
+    pub fn on_pool_observed(&mut self) {
         let mut waits = self
             .progress
             .values()
@@ -278,6 +281,7 @@ impl Handler<'_> {
             CommandKind::Confirm(_)
             | CommandKind::Resume(_)
             | CommandKind::Check(_)
+            | CommandKind::Refresh(_)
             | CommandKind::CheckSources(_)
             | CommandKind::RetrySudo(_) => self.advance_probes(key, command, progress, now),
             CommandKind::CheckPackages(pool) => self.check_packages(key, pool, progress, now),
@@ -374,7 +378,12 @@ impl Handler<'_> {
         let wait = progress
             .probes
             .get_or_insert_with(|| self.start_probes(command, now));
-        if !self.probes_finished(command, wait, now) {
+        let vacated = servers_to_vacate(self.state, command);
+        let has_checks = self
+            .watches
+            .check_workloads(self.state, &vacated, wait.since);
+        let awaits_checks = !has_checks && now.duration_since(wait.since) < CONFIRM_PROBE_TIMEOUT;
+        if awaits_checks || !self.probes_finished(command, wait, now) {
             return Ok(());
         }
 
@@ -401,6 +410,18 @@ impl Handler<'_> {
         }
         if let Some(reason) = self.stale_data_error(command, &wait.unprobed, now) {
             return self.state.reject(key, reason);
+        }
+
+        // An operator has seen the `?` of an unchecked workload, but nobody reads an automatic preview.
+        if !has_checks
+            && command.by.automation().is_some()
+            && matches!(command.kind, CommandKind::Confirm(_))
+        {
+            let message =
+                "cannot verify that the evicted pods would be replaced: the checks timed out";
+            return self
+                .state
+                .reject(key, Diagnostic::new(ErrorKind::Unavailable, message));
         }
         self.commit(key, command, now)
     }
@@ -560,7 +581,7 @@ impl Handler<'_> {
 
         let listed = &self.state.snapshot.fleet.servers;
         let mut names = servers_to_probe(self.state, command);
-        if names.is_empty() && is_check(command) {
+        if checks_whole_fleet(command) {
             names = listed.keys().cloned().collect();
             self.prober.probe_all(now);
         } else {
@@ -685,6 +706,7 @@ fn probe_summary(kind: &CommandKind, unprobed: &BTreeSet<ServerName>) -> String 
             let probed: Vec<_> = names.iter().map(ServerName::as_str).collect();
             format!("probed {}", probed.join(", "))
         }
+        CommandKind::Refresh(_) => "refreshed the observations".to_owned(),
         _ => "probed all servers".to_owned(),
     }
 }
@@ -692,8 +714,43 @@ fn probe_summary(kind: &CommandKind, unprobed: &BTreeSet<ServerName>) -> String 
 const fn is_check(command: &Command) -> bool {
     matches!(
         command.kind,
-        CommandKind::Check(_) | CommandKind::CheckSources(_) | CommandKind::RetrySudo(_)
+        CommandKind::Check(_)
+            | CommandKind::Refresh(_)
+            | CommandKind::CheckSources(_)
+            | CommandKind::RetrySudo(_)
     )
+}
+
+const fn checks_whole_fleet(command: &Command) -> bool {
+    match &command.kind {
+        CommandKind::Check(servers)
+        | CommandKind::CheckSources(servers)
+        | CommandKind::RetrySudo(servers) => servers.is_empty(),
+        _ => false,
+    }
+}
+
+/// Returns the servers whose workloads must be checked before the command completes.
+fn servers_to_vacate(state: &CaptainState, command: &Command) -> BTreeSet<ServerName> {
+    let snapshot = &state.snapshot;
+    let mut servers: BTreeSet<_> = match &command.kind {
+        CommandKind::Refresh(stale) => return stale.workloads_on.clone(),
+        CommandKind::Confirm(plan) => plan.vacated().into_iter().cloned().collect(),
+        CommandKind::Resume(run) => {
+            let batches = snapshot.runs.get(run).map(Run::undrained_batches);
+            batches.into_iter().flatten().flatten().collect()
+        }
+        _ => BTreeSet::new(),
+    };
+
+    // The pods of a failed node are down already, so no answer could justify delaying its removal.
+    servers.retain(|server| {
+        let pool = snapshot.fleet.pool_of(server);
+        let cluster = pool.and_then(|pool| snapshot.observed.pools.get(&pool.name));
+        let node = cluster.and_then(|cluster| cluster.nodes.get(server.as_str()));
+        node.is_some_and(|node| node.ready)
+    });
+    servers
 }
 
 /// Returns the servers that the command names, or that its plan or run involves.
@@ -715,6 +772,7 @@ fn servers_to_probe(state: &CaptainState, command: &Command) -> Vec<ServerName> 
         CommandKind::Check(servers)
         | CommandKind::CheckSources(servers)
         | CommandKind::RetrySudo(servers) => servers.clone(),
+        CommandKind::Refresh(stale) => stale.servers.iter().cloned().collect(),
         _ => Vec::new(),
     }
 }
@@ -729,11 +787,12 @@ fn pools_to_inspect(state: &CaptainState, command: &Command) -> Vec<PoolName> {
         CommandKind::Power { server, .. } => vec![server.clone()],
         _ => servers_to_probe(state, command),
     };
-    let checks_whole_fleet = servers.is_empty() && is_check(command);
 
     let pools = state.snapshot.fleet.pools.values();
     pools
-        .filter(|pool| checks_whole_fleet || servers.iter().any(|name| pool.is_control_plane(name)))
+        .filter(|pool| {
+            checks_whole_fleet(command) || servers.iter().any(|name| pool.is_control_plane(name))
+        })
         .map(|pool| pool.name.clone())
         .collect()
 }

@@ -334,12 +334,13 @@ impl Captain {
                         now,
                     );
                 }
+                self.commands.on_pool_observed();
                 self.on_cluster_update(&pool, &status, now)?;
                 workload_outcome::record(&mut self.state, &pool, &status, now)?;
             }
             CaptainInput::Inspected { pool, inspection } => {
                 self.inspections.finish(&pool);
-                self.commands.on_inspected();
+                self.commands.on_pool_observed();
 
                 // This compares with the previous inspection, so it comes before that is replaced.
                 workload_outcome::record_recoveries(&mut self.state, &pool, &inspection, now)?;
@@ -380,6 +381,7 @@ impl Captain {
             cache: &mut self.cache,
             prober: &mut self.prober,
             inspections: &mut self.inspections,
+            watches: &self.watches,
             packages: &mut self.packages,
             power: &mut self.power,
             vms: &mut self.vms,

@@ -1,9 +1,9 @@
 //! Previews operations and submits commands to the captain.
 
-use std::{collections::BTreeSet, thread, time::Instant};
+use std::{thread, time::Instant};
 
 use jiff::Timestamp;
-use pooldeck_model::{Actor, Diagnostic, ErrorKind, PoolName, ServerName};
+use pooldeck_model::{Actor, Diagnostic, ErrorKind, PoolName};
 use pooldeck_planner::{
     ops::{self, Plan, Request},
     plan::{PlanContext, Site},
@@ -12,7 +12,7 @@ use pooldeck_state::{
     commands,
     store::{
         Store, StoreError,
-        command::{Command, CommandKind, CommandResult, Sent, Submission},
+        command::{Command, CommandKind, CommandResult, Sent, StaleFacts, Submission},
         heartbeat::CaptainStatus,
         snapshot::{self, Snapshot},
     },
@@ -42,12 +42,8 @@ pub fn preview_within(
     planned.map_err(|error| crate::loan::explain(snapshot, request, error, now, is_visible))
 }
 
-/// Returns the servers to probe before `request` is previewed, without simulating its drains.
-pub fn stale_before_preview(
-    snapshot: &Snapshot,
-    request: &Request,
-    now: Timestamp,
-) -> BTreeSet<ServerName> {
+/// Returns the facts to refresh before `request` is previewed, without simulating its drains.
+pub fn stale_before_preview(snapshot: &Snapshot, request: &Request, now: Timestamp) -> StaleFacts {
     let context = PlanContext {
         fleet: &snapshot.fleet,
         observed: &snapshot.observed,

@@ -25,7 +25,7 @@
 //!
 //! 1. [`OpenStore::writable`] opens the store, and [`CaptainLauncher`] starts a captain if needed.
 //! 2. [`await_observations`] waits until the captain has probed the servers and contacted the
-//!    clusters. [`stale_before_preview`] names the servers to probe again for this request.
+//!    clusters. [`stale_before_preview`] names what to observe again for this request.
 //! 3. [`plan()`] makes the plan: in this process, or on the captain if the store is remote. If there
 //!    are too few spares, the error lists the workers that other pools could lend.
 //! 4. The caller shows the plan, and the operator confirms it.
@@ -64,7 +64,9 @@ pub use self::{
     loan::suggest_move,
     logs::{LogReader, save_logs, take_logs, write_private},
     open::{OpenStore, StatusReader},
-    stale_facts::{MAX_FACTS_AGE, stale_among, stale_for_preview},
+    stale_facts::{
+        MAX_FACTS_AGE, MAX_REFRESH_ROUNDS, stale_among, stale_for_preview, stale_workloads,
+    },
     usage_totals::usage_totals,
 };
 

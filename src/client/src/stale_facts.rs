@@ -1,4 +1,5 @@
-//! Selects the servers to probe again, because the captain collects facts only every few minutes.
+//! Selects what to observe again. The captain probes a server only every few minutes, and checks a
+//! workload only on request.
 
 use std::collections::BTreeSet;
 
@@ -8,16 +9,19 @@ use pooldeck_planner::{
     ops::{Plan, Request},
     plan::PlanRequest,
 };
-use pooldeck_state::store::snapshot::Snapshot;
+use pooldeck_state::store::{command::StaleFacts, snapshot::Snapshot};
 
 /// Maximum age of the facts that a command uses, since the operator may have just changed a server.
 pub const MAX_FACTS_AGE: SignedDuration = SignedDuration::from_secs(3);
+
+/// How often a preview refreshes its facts at most. Fresh facts can make the planner select other servers.
+pub const MAX_REFRESH_ROUNDS: usize = 5;
 
 /// Maximum servers to probe. It equals the captain's probe concurrency, so that a preview waits for
 /// one round of probes in any fleet.
 const MAX_SERVERS: usize = 64;
 
-/// Returns the servers whose facts matter to a preview and are older than `max_age`.
+/// Returns the facts that matter to a preview and are older than `max_age`.
 ///
 /// `plan` is `None` if planning failed. Every joining server counts, and at most 64 others: the
 /// affected members, then servers that the operator may have just made eligible.
@@ -27,7 +31,7 @@ pub fn stale_for_preview(
     plan: Option<&Plan>,
     max_age: SignedDuration,
     now: Timestamp,
-) -> BTreeSet<ServerName> {
+) -> StaleFacts {
     let fleet = &snapshot.fleet;
     let pool = request.and_then(|request| fleet.pools.get(request.pool()?));
     let control_planes = pool
@@ -65,6 +69,33 @@ pub fn stale_for_preview(
             if is_stale(snapshot, name, max_age, now) {
                 stale.insert(name.clone());
             }
+        }
+    }
+
+    let vacated = plan.into_iter().flat_map(Plan::vacated);
+    StaleFacts {
+        servers: stale,
+        ..stale_workloads(snapshot, vacated, max_age, now)
+    }
+}
+
+/// Selects those of `servers` that have a workload whose check is missing or older than `max_age`.
+pub fn stale_workloads<'a>(
+    snapshot: &Snapshot,
+    servers: impl IntoIterator<Item = &'a ServerName>,
+    max_age: SignedDuration,
+    now: Timestamp,
+) -> StaleFacts {
+    let mut stale = StaleFacts::default();
+    for server in servers {
+        if let Some(pool) = snapshot.fleet.pool_of(server)
+            && let Some(cluster) = snapshot.observed.reachable_cluster(&pool.name)
+            && snapshot.fleet.servers.contains_key(server)
+            && !cluster
+                .unchecked_workloads([server], now - max_age)
+                .is_empty()
+        {
+            stale.workloads_on.insert(server.clone());
         }
     }
     stale

@@ -23,6 +23,7 @@ use crate::{
         control_plane::Inspection,
         discovery::Discovery,
         pods::{BudgetStatus, EvictablePods, Resources},
+        replacement::ReplacementCheck,
         scheduling::{Labels, PendingPods, PodTemplate, Taint, TemplateId, is_default},
         unavailable_workload::Disruption,
     },
@@ -523,6 +524,9 @@ pub struct ClusterStatus {
     /// The number of pods that are bound to a node but not Ready, by template.
     #[serde(skip_serializing_if = "is_default")]
     pub unready_pods: BTreeMap<TemplateId, u32>,
+    /// The recent checks of whether evicted pods would be replaced, sorted by workload.
+    #[serde(skip_serializing_if = "is_default")]
+    pub replacements: Arc<Vec<ReplacementCheck>>,
     /// The pods that a new node receives if it matches their constraints.
     pub daemon_sets: Vec<TemplateId>,
     /// Whether PersistentVolumes could be listed. If not, pods with local volumes are not flagged.

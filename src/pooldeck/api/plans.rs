@@ -15,7 +15,7 @@ use pooldeck_planner::ops::{Plan, Request};
 use pooldeck_state::{
     commands::Intent,
     store::{
-        command::{CommandKind, CommandResult, PlanConfirmation},
+        command::{CommandKind, CommandResult, PlanConfirmation, StaleFacts},
         snapshot::Snapshot,
     },
 };
@@ -140,23 +140,23 @@ pub fn create(call: &Call, body: CommandBody) -> ApiResult<PlanJson> {
     // The first plan shows which servers matter. An error is not returned yet, because stale facts
     // may have caused it.
     let mut plan = preview(call, reader.snapshot(), &request);
-    let mut stale = pooldeck_client::stale_for_preview(
-        reader.snapshot(),
-        Some(&request),
-        plan.as_ref().ok(),
-        pooldeck_client::MAX_FACTS_AGE,
-        Timestamp::now(),
-    );
-    stale.extend(request.inspects().cloned());
-    stale.retain(|server| call.visible().server(server.as_str()));
-
-    if !stale.is_empty() {
-        let probed = call.submit(CommandKind::Check(stale.into_iter().collect()));
-        // A viewer may not submit the probe, and gets a preview from the stored facts.
-        if probed.is_ok() {
-            reader.refresh(call.store())?;
-            plan = preview(call, reader.snapshot(), &request);
+    let mut refreshed = StaleFacts::default();
+    for _ in 0..pooldeck_client::MAX_REFRESH_ROUNDS {
+        let mut stale = pooldeck_client::stale_for_preview(
+            reader.snapshot(),
+            Some(&request),
+            plan.as_ref().ok(),
+            pooldeck_client::MAX_FACTS_AGE,
+            Timestamp::now(),
+        );
+        stale.servers.extend(request.inspects().cloned());
+        if !call.refresh(stale.without(&refreshed)) {
+            break;
         }
+        refreshed.extend(stale);
+
+        reader.refresh(call.store())?;
+        plan = preview(call, reader.snapshot(), &request);
     }
 
     let plan = plan?;

@@ -19,7 +19,7 @@ use pooldeck_state::{
     run::Run,
     store::{
         Store,
-        command::{CommandKind, CommandResult, Submission},
+        command::{CommandKind, CommandResult, StaleFacts, Submission},
         record::key,
         snapshot::{Snapshot, decode},
     },
@@ -246,6 +246,13 @@ impl Call {
             CommandResult::Rejected(error) => Err(ApiError::refused(error)),
             result => Ok(result),
         }
+    }
+
+    /// Has the captain observe again those of the `stale` facts that the token may see. Returns
+    /// whether it has. A viewer may not ask for that, and gets the stored facts.
+    pub fn refresh(&self, mut stale: StaleFacts) -> bool {
+        stale.retain(|server| self.visible().server(server.as_str()));
+        !stale.is_empty() && self.submit(CommandKind::Refresh(stale)).is_ok()
     }
 
     /// Fails if the command must be confirmed with a name, and the request did not send that name.

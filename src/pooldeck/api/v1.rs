@@ -343,7 +343,20 @@ fn what_if(call: &Call, failure: Failure) -> ApiResult<WhatIfJson> {
         }
     }
 
-    let mut result = WhatIf::new(status, &failure, call.view.at)?;
+    let failed = failure.resolve(status)?;
+    let stale = pooldeck_client::stale_workloads(
+        &status.snapshot,
+        &failed,
+        pooldeck_client::MAX_FACTS_AGE,
+        call.view.at,
+    );
+    let view = if call.refresh(stale) {
+        &call.service.views.current(call.store())?
+    } else {
+        &call.view
+    };
+
+    let mut result = WhatIf::new(&view.status, &failure, view.at)?;
     result.failed.retain(|name| visible.server(name.as_str()));
     result
         .pools

@@ -8,7 +8,7 @@
 //! the command makes the remaining changes.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     io,
     sync::atomic::{AtomicBool, Ordering},
     thread,
@@ -17,11 +17,11 @@ use std::{
 
 use clap::Args;
 use pooldeck_client::{
-    MAX_FACTS_AGE, OpenStore, POLL_INTERVAL,
+    MAX_FACTS_AGE, MAX_REFRESH_ROUNDS, OpenStore, POLL_INTERVAL,
     declarative::{self, Change, Effect, PoolDiff, PoolFile, Projection},
     stale_for_preview,
 };
-use pooldeck_model::{Diagnostic, ErrorKind, PoolName, RunId, ServerName, text::plural::count};
+use pooldeck_model::{Diagnostic, ErrorKind, PoolName, RunId, text::plural::count};
 use pooldeck_planner::{
     ops::{Plan, Request},
     plan::{Confirmation, compare},
@@ -31,7 +31,7 @@ use pooldeck_state::{
     run::{Run, StepTimings},
     status::review::PlanReview,
     store::{
-        command::{CommandKind, Submission},
+        command::{CommandKind, StaleFacts, Submission},
         heartbeat::CaptainStatus,
         snapshot::{Snapshot, SnapshotReader},
     },
@@ -225,8 +225,14 @@ impl Apply<'_> {
 
         // Fresh facts can change a plan or resolve a planning error, so the error is returned only
         // after the probe.
-        let stale = stale_servers(ctx, &status.snapshot, changes.as_deref().ok());
-        if operation::check_servers(ctx, &self.opened, stale.into_iter().collect())? {
+        let mut refreshed = StaleFacts::default();
+        for _ in 0..MAX_REFRESH_ROUNDS {
+            let stale = stale_facts(ctx, &status.snapshot, changes.as_deref().ok());
+            if !operation::refresh(ctx, &self.opened, stale.without(&refreshed))? {
+                break;
+            }
+            refreshed.extend(stale);
+
             status = self.opened.status()?;
             diffs = declarative::diff(&self.file, &status);
             changes = self.plan_all(ctx, &status.snapshot, &diffs);
@@ -550,24 +556,28 @@ fn are_nodes_observed(snapshot: &Snapshot, planned: &PlannedChange) -> bool {
     })
 }
 
-/// Returns the servers to probe before the preview. `changes` is `None` if planning failed.
-fn stale_servers(
+/// Returns the facts to refresh before the preview. `changes` is `None` if planning failed.
+fn stale_facts(
     ctx: &CliContext<'_>,
     snapshot: &Snapshot,
     changes: Option<&[PlannedChange]>,
-) -> BTreeSet<ServerName> {
+) -> StaleFacts {
     let Some(changes) = changes else {
         return stale_for_preview(snapshot, None, None, MAX_FACTS_AGE, ctx.now());
     };
 
-    changes
-        .iter()
-        .filter_map(|change| change.plan.as_ref())
-        .flat_map(|plan| {
-            let request = Some(&plan.request);
-            stale_for_preview(snapshot, request, Some(plan), MAX_FACTS_AGE, ctx.now())
-        })
-        .collect()
+    let mut stale = StaleFacts::default();
+    for plan in changes.iter().filter_map(|change| change.plan.as_ref()) {
+        let request = Some(&plan.request);
+        stale.extend(stale_for_preview(
+            snapshot,
+            request,
+            Some(plan),
+            MAX_FACTS_AGE,
+            ctx.now(),
+        ));
+    }
+    stale
 }
 
 /// Prints the differences, the plan of each run and the warnings.

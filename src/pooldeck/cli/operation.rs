@@ -2,13 +2,16 @@
 
 use std::{collections::BTreeSet, io};
 
-use pooldeck_client::{MAX_FACTS_AGE, OpenStore};
-use pooldeck_model::{Diagnostic, ErrorKind, ServerName};
+use pooldeck_client::{MAX_FACTS_AGE, MAX_REFRESH_ROUNDS, OpenStore};
+use pooldeck_model::{Diagnostic, ErrorKind};
 use pooldeck_planner::ops::{Plan, Request};
 use pooldeck_state::{
     run::StepTimings,
     status::review::PlanReview,
-    store::{command::CommandKind, snapshot::SnapshotReader},
+    store::{
+        command::{CommandKind, StaleFacts},
+        snapshot::SnapshotReader,
+    },
 };
 
 use super::{
@@ -17,9 +20,6 @@ use super::{
     style::OutputStyle,
 };
 use crate::json::PlanJson;
-
-/// Maximum rounds of probing. Fresh facts can make the planner select other servers.
-const MAX_PROBE_ROUNDS: usize = 3;
 
 /// Previews `request` and, once it is confirmed, has the captain execute it.
 pub fn run(
@@ -99,12 +99,15 @@ pub fn current_plan(
         ))
     };
 
-    let mut checked = BTreeSet::new();
-    for _ in 0..MAX_PROBE_ROUNDS {
+    let mut checked = StaleFacts::default();
+    for _ in 0..MAX_REFRESH_ROUNDS {
         let snapshot = reader.snapshot();
         let stale = match (request.inspects(), &plan) {
             // Adoption reads the existing cluster from this server, however fresh its facts are.
-            (Some(server), _) => BTreeSet::from([server.clone()]),
+            (Some(server), _) => StaleFacts {
+                servers: BTreeSet::from([server.clone()]),
+                ..StaleFacts::default()
+            },
             (None, None) => pooldeck_client::stale_before_preview(snapshot, request, ctx.now()),
             (None, Some(plan)) => pooldeck_client::stale_for_preview(
                 snapshot,
@@ -116,10 +119,9 @@ pub fn current_plan(
         };
 
         // Each server is probed only once, even if it is still stale afterwards.
-        let due = stale
-            .difference(&checked)
-            .filter(|name| snapshot.fleet.servers.contains_key(*name));
-        if check_servers(ctx, opened, due.cloned().collect())? {
+        let mut due = stale.without(&checked);
+        due.retain(|name| snapshot.fleet.servers.contains_key(name));
+        if refresh(ctx, opened, due)? {
             checked.extend(stale);
             reader.refresh(&*opened.store)?;
         } else if plan.is_some() {
@@ -140,18 +142,14 @@ pub fn current_plan(
     }))
 }
 
-/// Asks the captain to probe `servers` and run preflight on them. Returns whether it sent a request.
-pub fn check_servers(
-    ctx: &mut CliContext<'_>,
-    opened: &OpenStore,
-    servers: Vec<ServerName>,
-) -> CliResult<bool> {
-    if servers.is_empty() || ctx.global.read_only {
+/// Asks the captain to observe the `stale` facts again. Returns whether it sent a request.
+pub fn refresh(ctx: &mut CliContext<'_>, opened: &OpenStore, stale: StaleFacts) -> CliResult<bool> {
+    if stale.is_empty() || ctx.global.read_only {
         return Ok(false);
     }
 
     // A preview must work on a full disk, and the captain checks again on confirmation.
-    match session::submit(ctx, opened, CommandKind::Check(servers)) {
+    match session::submit(ctx, opened, CommandKind::Refresh(stale)) {
         // A viewer's preview uses the last report.
         Err(CliError::Failed(error)) if error.kind == ErrorKind::PermissionDenied => (),
         Err(error) => ctx.warn(format!("failed to probe the servers: {error}"))?,

@@ -460,6 +460,7 @@ pub(super) fn submit_for_result(
     if !matches!(
         submission.kind,
         CommandKind::Check(_)
+            | CommandKind::Refresh(_)
             | CommandKind::CheckSources(_)
             | CommandKind::Pause(_)
             | CommandKind::PauseAfterServer(_)
@@ -484,7 +485,10 @@ pub(super) fn submit_for_result(
 /// Returns the words after "waiting for" in the notice about a slow command.
 fn wait_subject(kind: &CommandKind) -> &'static str {
     match kind {
-        CommandKind::Check(_) => "probes and preflight checks",
+        CommandKind::Refresh(stale) if !stale.workloads_on.is_empty() => {
+            "the checks of the affected workloads"
+        }
+        CommandKind::Check(_) | CommandKind::Refresh(_) => "probes and preflight checks",
         CommandKind::CheckSources(_) | CommandKind::RetrySudo(_) => {
             "preflight checks, repositories and registries"
         }

@@ -1,5 +1,6 @@
 //! `pooldeck what-if`: predicts the effect of failed servers or zones on each pool.
 
+use pooldeck_client::{MAX_FACTS_AGE, stale_workloads};
 use pooldeck_state::status::{
     Health,
     format::count,
@@ -7,16 +8,22 @@ use pooldeck_state::status::{
 };
 
 use super::{
-    CliContext, CliExit, CliResult, preview, session,
+    CliContext, CliExit, CliResult, operation, preview, session,
     style::{OutputStyle, StyledLine, Tone},
 };
 use crate::json::WhatIfJson;
 
 pub fn what_if(ctx: &mut CliContext<'_>, failure: &Failure) -> CliResult {
-    let status = session::status(ctx)?;
+    let mut status = session::status(ctx)?;
+    let opened = session::open(ctx)?;
+
+    let failed = failure.resolve(&status)?;
+    let stale = stale_workloads(&status.snapshot, &failed, MAX_FACTS_AGE, ctx.now());
+    if status.is_captain_running(ctx.now()) && operation::refresh(ctx, &opened, stale)? {
+        status = opened.status()?;
+    }
     let result = WhatIf::new(&status, failure, ctx.now())?;
 
-    let opened = session::open(ctx)?;
     if opened
         .rights(&status.snapshot)
         .is_some_and(|token| !token.pools.is_empty())

@@ -6,8 +6,8 @@ use pooldeck_planner::{
     plan::{
         Action, Confirmation, ExcludedServer, MemberChange, NearMatch, Phase, Step,
         pods::{
-            AffectedPod, Allocatable, PoolLoad, Rescheduling, WorkloadImpact, WorkloadResult,
-            risk::CertainSize,
+            AffectedPod, Allocatable, DataFate, PoolLoad, Rescheduling, WorkloadImpact,
+            WorkloadResult, WorkloadVerdict, risk::CertainSize,
         },
     },
 };
@@ -272,7 +272,7 @@ struct PodJson {
 }
 
 impl From<&AffectedPod> for PodJson {
-    fn from(AffectedPod { server, pod }: &AffectedPod) -> Self {
+    fn from(AffectedPod { server, pod, .. }: &AffectedPod) -> Self {
         Self {
             name: pod.name.clone(),
             server: server.to_string(),
@@ -291,32 +291,53 @@ pub struct WorkloadJson {
     /// `NAMESPACE/NAME`.
     name: String,
     kind: String,
+    verdict: WorkloadVerdict,
+    /// The worst of `results`.
     result: WorkloadResult,
+    /// Every result that applies to some of the pods, worst first.
+    results: Vec<WorkloadResult>,
+    /// The text of the preview's table.
+    description: String,
     pods: u32,
-    /// Pods that find a node in every placement order.
+    /// Pods that are certain to run on another node, with their persistent data.
     rescheduled: u32,
-    /// Pods that find none in any order.
+    /// Pods that find no node in any placement order.
     unschedulable: u32,
+    /// Pods that may or may not find a node.
     uncertain: u32,
-    /// Why pods are unschedulable or else uncertain.
+    /// Those of them that find one in every simulated order.
+    likely: u32,
+    /// The cause of `result`.
     reason: Option<String>,
     loses_data: bool,
+    /// What becomes of the data that does not follow the pods.
+    data: Vec<DataFate>,
     /// PodDisruptionBudgets that prevent an eviction.
     blocked_by: Vec<String>,
 }
 
 impl From<&WorkloadImpact> for WorkloadJson {
     fn from(impact: &WorkloadImpact) -> Self {
+        let concerns = impact.concerns();
+        let mut results = vec![impact.result()];
+        results.extend(concerns.iter().map(|concern| concern.result));
+        results.dedup();
+
         Self {
             name: impact.workload.to_string(),
             kind: impact.workload.kind.clone(),
+            verdict: impact.result().verdict(),
             result: impact.result(),
+            results,
+            description: impact.describe(),
             pods: impact.pods,
             rescheduled: impact.rescheduled(),
             unschedulable: impact.unschedulable,
             uncertain: impact.uncertain,
-            reason: impact.reason.clone(),
-            loses_data: impact.loses_data,
+            likely: impact.likely,
+            reason: concerns.first().map(|worst| worst.reason.clone()),
+            loses_data: impact.loses_data(),
+            data: impact.data.keys().copied().collect(),
             blocked_by: impact.blocked_by.iter().cloned().collect(),
         }
     }

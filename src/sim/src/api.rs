@@ -4,13 +4,17 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use jiff::Timestamp;
-use pooldeck_external::k8s::{ClusterApi, WatchError};
+use pooldeck_external::k8s::{
+    ClusterApi, WatchError,
+    replacements::{CheckQueue, CheckRequests},
+};
 use pooldeck_model::{
     ClusterStatus, NodeStatus, Pool, STARTUP_TAINT, Server, ServerName,
     cluster::{
         cluster_health::WarningEvent,
         pods::Resources,
         pool_usage::{SAMPLE_INTERVAL, UsageSample},
+        replacement::{ReplacementCheck, ReplacementFinding},
         scheduling::Taint,
     },
 };
@@ -36,13 +40,15 @@ impl ClusterApi for Simulator {
         pool: &Pool,
         control_plane: &Server,
         kubeconfig: SecretString,
+        requests: &mut CheckRequests,
         on_update: &mut (dyn FnMut(ClusterStatus) + Send),
     ) -> WatchError {
         let mut last_reported = None;
         let mut next_sample = Timestamp::MIN;
+        let mut checks = CheckQueue::default();
         loop {
-            let snapshot =
-                self.with(|world| snapshot(world, pool, &control_plane.name, &kubeconfig));
+            let snapshot = self
+                .with(|world| snapshot(world, pool, &control_plane.name, &kubeconfig, &mut checks));
             let Some(snapshot) = snapshot else {
                 self.clock.sleep(WATCH_TIMEOUT).await;
                 return WatchError::Unreachable(format!(
@@ -69,7 +75,11 @@ impl ClusterApi for Simulator {
                 last_reported = Some(snapshot);
             }
 
-            tokio::time::sleep(self.with(|world| world.watch_interval)).await;
+            tokio::select! {
+                biased;
+                Some(request) = requests.recv() => checks.request(request),
+                () = tokio::time::sleep(self.with(|world| world.watch_interval)) => (),
+            }
         }
     }
 }
@@ -93,6 +103,7 @@ fn snapshot(
     pool: &Pool,
     server: &ServerName,
     kubeconfig: &SecretString,
+    checks: &mut CheckQueue,
 ) -> Option<ClusterStatus> {
     let id = world.api_on(server)?;
     let now = world.now();
@@ -120,7 +131,33 @@ fn snapshot(
             Arc::make_mut(pods).awaited.push(pod.name.clone());
         }
     }
+
+    check_replacements(cluster, checks, now);
+    status.replacements = checks.results();
     Some(status)
+}
+
+/// Answers the checks that are due.
+fn check_replacements(cluster: &SimCluster, checks: &mut CheckQueue, now: Timestamp) {
+    checks.expire(now);
+    for (workload, at) in checks.take_due() {
+        let mut findings = Vec::new();
+        if let Some(problem) = cluster
+            .replacement_problems
+            .get(&workload.to_string())
+            .cloned()
+        {
+            findings.push(ReplacementFinding {
+                problem,
+                pods: None,
+            });
+        }
+        checks.record(ReplacementCheck {
+            workload,
+            at,
+            findings,
+        });
+    }
 }
 
 /// Returns what a watch reports about the cluster, without usage and awaited pods.

@@ -12,6 +12,7 @@ use pooldeck_model::{
         cluster_health::BrokenWebhook,
         etcd::EtcdAlarm,
         pods::{BudgetStatus, EvictablePods, NamedPod, Resources},
+        replacement::ReplacementProblem,
         scheduling::{PodTemplate, Selector, Taint, Toleration, Workload},
     },
     host::devices::GpuVendor,
@@ -219,6 +220,8 @@ pub struct SimCluster {
     pub volume_claims: Vec<(String, Bytes)>,
     /// Fault injection: workloads whose pods stay Pending because their claim gets no volume.
     pub awaiting_volume: Vec<&'static str>,
+    /// Fault injection: what the check of a workload reports. Its pods are replaced regardless.
+    pub replacement_problems: BTreeMap<String, ReplacementProblem>,
 }
 
 impl SimCluster {
@@ -256,6 +259,7 @@ impl SimCluster {
             namespace_labels: BTreeMap::new(),
             volume_claims: Vec::new(),
             awaiting_volume: Vec::new(),
+            replacement_problems: BTreeMap::new(),
         }
     }
 

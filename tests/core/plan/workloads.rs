@@ -28,7 +28,7 @@ pub fn web(workloads: &[Value]) -> TestFleet {
         fleet_of(["s01", "s02", "s03", "s04"].map(server)).pool("web", "s01", &["s02", "s03"]);
     let mut status = from_objects(&[&objects("nodes")[..], workloads].concat(), now()).unwrap();
     status.nodes.values_mut().for_each(|it| it.version.clear());
-    *fixture.observed.pools.get_mut("web").unwrap() = status;
+    *fixture.observed.pools.get_mut("web").unwrap() = status.with_passed_checks(now());
     fixture
 }
 
@@ -38,7 +38,8 @@ pub fn pod(app: &str, node: &str, cpu: &str, spec: &Value) -> Value {
     spec["containers"] = json!([{"name": "c", "env": [{"name": "KEY", "value": "hunter2"}], "resources": {"requests": {"cpu": cpu}}}]);
     let owner = json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "name": app, "uid": "1", "controller": true});
     let meta = json!({"namespace": "a", "name": format!("{app}-{node}"), "labels": {"app": app, "index": node}, "ownerReferences": [owner]});
-    json!({"kind": "Pod", "metadata": meta, "spec": spec})
+    let status = json!({"conditions": [{"type": "Ready", "status": "True"}]});
+    json!({"kind": "Pod", "metadata": meta, "spec": spec, "status": status})
 }
 
 fn results(plan: &Plan) -> Vec<String> {

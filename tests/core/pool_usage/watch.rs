@@ -126,6 +126,7 @@ async fn sample_of(metrics: (u16, &'static str), has_volumes: bool) -> UsageSamp
     });
     let client = kube::Config::new(url.parse().unwrap()).try_into().unwrap();
     let (sender, mut samples) = tokio::sync::mpsc::unbounded_channel();
+    let (_, mut requests) = tokio::sync::mpsc::channel(1);
     let mut on_update = |status: ClusterStatus| {
         assert_eq!((status.error, status.nodes["s01"].pods), (None, 3));
         if let Some(sample) = status.usage {
@@ -134,7 +135,7 @@ async fn sample_of(metrics: (u16, &'static str), has_volumes: bool) -> UsageSamp
     };
     let pool = pool();
     tokio::select! {
-        reason = stream_snapshots(client, &pool, || true, &mut on_update) => panic!("{reason}"),
+        reason = stream_snapshots(client, &pool, || true, &mut requests, &mut on_update) => panic!("{reason}"),
         sample = samples.recv() => sample.unwrap(),
         () = tokio::time::sleep(std::time::Duration::from_mins(1)) => panic!("no sample"),
     }

@@ -8,7 +8,7 @@ use std::{
 
 use async_trait::async_trait;
 use pooldeck_captain::captain;
-use pooldeck_external::k8s::{ClusterApi, WatchError};
+use pooldeck_external::k8s::{ClusterApi, WatchError, replacements::CheckRequests};
 use pooldeck_model::{
     Claim, ClusterStatus, Pool, PoolName, Role, RunId, ScriptVerb, Server, ServerName,
 };
@@ -156,6 +156,7 @@ impl ClusterApi for CountingApi {
         pool: &Pool,
         control_plane: &Server,
         kubeconfig: SecretString,
+        requests: &mut CheckRequests,
         on_update: &mut (dyn FnMut(ClusterStatus) + Send),
     ) -> WatchError {
         *self
@@ -165,7 +166,7 @@ impl ClusterApi for CountingApi {
             .entry(pool.name.clone())
             .or_default() += 1;
         self.sim
-            .watch(pool, control_plane, kubeconfig, on_update)
+            .watch(pool, control_plane, kubeconfig, requests, on_update)
             .await
     }
 }

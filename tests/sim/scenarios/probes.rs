@@ -205,12 +205,14 @@ async fn preview_refreshes_joining_affected_and_rejected_servers() {
     let request = resize("batch", "+4");
     let plan = site.plan(&request).await.unwrap();
     let (snapshot, now) = (site.snapshot(), site.sim.clock.now());
-    let stale = stale_for_preview(&snapshot, Some(&request), Some(&plan), MAX_FACTS_AGE, now);
+    let stale =
+        stale_for_preview(&snapshot, Some(&request), Some(&plan), MAX_FACTS_AGE, now).servers;
     assert!(
         stale.contains(&in_use) && plan.targets().iter().all(|it| stale.contains(*it)),
         "{stale:?}"
     );
-    let without_plan = stale_for_preview(&snapshot, Some(&request), None, MAX_FACTS_AGE, now);
+    let without_plan =
+        stale_for_preview(&snapshot, Some(&request), None, MAX_FACTS_AGE, now).servers;
     assert!(without_plan.contains(&in_use) && without_plan.contains(&worker));
 }
 
@@ -220,7 +222,7 @@ async fn shrink_probes_its_targets_before_drains_are_simulated() {
     let request = resize("batch", "-4");
     let plan = site.plan(&request).await.unwrap();
     tokio::time::sleep(Duration::from_secs(10)).await;
-    let stale = stale_before_preview(&site.snapshot(), &request, site.sim.clock.now());
+    let stale = stale_before_preview(&site.snapshot(), &request, site.sim.clock.now()).servers;
     let targets = plan.targets();
     assert!(
         targets.iter().all(|target| stale.contains(*target)),

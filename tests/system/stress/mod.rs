@@ -283,7 +283,7 @@ fn discrepancies(sandbox: &Sandbox, results: &[Invocation]) -> Vec<String> {
         .filter(|command| {
             !matches!(
                 command.kind,
-                CommandKind::Check(_) | CommandKind::CheckSources(_)
+                CommandKind::Check(_) | CommandKind::Refresh(_) | CommandKind::CheckSources(_)
             )
         });
     let commands: Vec<&pooldeck_state::store::command::Command> = commands.collect();

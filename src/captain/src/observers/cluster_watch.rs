@@ -1,10 +1,17 @@
 //! Runs one Kubernetes watch per pool, with reconnection and failover between control planes.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use jiff::Timestamp;
 use pooldeck_external::{
-    k8s::{ClusterApi, WatchError},
+    k8s::{
+        ClusterApi, WatchError,
+        replacements::{CheckRequest, CheckRequests},
+    },
     ssh::Transport,
 };
 use pooldeck_model::{
@@ -12,7 +19,10 @@ use pooldeck_model::{
     error::truncate, pool::labels::LabelSelector,
 };
 use pooldeck_planner::plan::RunsOn;
-use pooldeck_state::{run::Run, store::Revision};
+use pooldeck_state::{
+    run::Run,
+    store::{Revision, snapshot::Snapshot},
+};
 use tokio::{
     sync::mpsc,
     task::{AbortHandle, JoinSet},
@@ -27,6 +37,9 @@ const RECONNECT_INTERVAL: Duration = Duration::from_secs(3);
 const OVER_LIMIT_INTERVAL: Duration = Duration::from_mins(1);
 /// Size limit for a watch error, which may quote a whole response.
 const MAX_REASON_BYTES: usize = 1024;
+
+/// How many requests for checks wait for a watch. A command repeats its own until it is answered.
+const QUEUED_REQUESTS: usize = 16;
 
 /// The pool settings that a watch depends on.
 #[derive(PartialEq)]
@@ -49,6 +62,7 @@ struct RunningWatch {
     control_planes: Vec<Server>,
     settings: WatchSettings,
     task: AbortHandle,
+    checks: mpsc::Sender<CheckRequest>,
 }
 
 /// The running watch tasks, by pool.
@@ -66,6 +80,45 @@ impl ClusterWatches {
             running: BTreeMap::new(),
             synced_at: None,
         }
+    }
+
+    /// Requests a check of each workload on `servers` that has none from `since` or later. Returns
+    /// whether nothing remains to wait for.
+    ///
+    /// A request is lost if its watch is busy or restarts, so call this until it returns `true`.
+    pub fn check_workloads(
+        &self,
+        state: &CaptainState,
+        servers: &BTreeSet<ServerName>,
+        since: Timestamp,
+    ) -> bool {
+        let Snapshot {
+            fleet, observed, ..
+        } = &state.snapshot;
+
+        let mut is_complete = true;
+        for (name, pool) in &fleet.pools {
+            let Some(cluster) = observed.reachable_cluster(name) else {
+                continue;
+            };
+            let members = servers
+                .iter()
+                .filter(|server| pool.members.contains_key(*server));
+            let unchecked = cluster.unchecked_workloads(members, since);
+            if unchecked.is_empty() {
+                continue;
+            }
+
+            is_complete = false;
+            if let Some(watch) = self.running.get(name) {
+                let workloads = unchecked.into_iter().cloned().collect();
+                drop(watch.checks.try_send(CheckRequest {
+                    workloads,
+                    at: since,
+                }));
+            }
+        }
+        is_complete
     }
 
     /// Starts and stops watches to match the pools. A watch restarts only if its control planes
@@ -109,17 +162,20 @@ impl ClusterWatches {
                 let script = kubeconfig_script(state, pool, &server.name);
                 (server.clone(), script)
             });
+            let (checks, requests) = mpsc::channel(QUEUED_REQUESTS);
             let watch = watch(
                 Arc::clone(transport),
                 Arc::clone(cluster),
                 pool.clone(),
                 endpoints.collect(),
+                requests,
                 sender.clone(),
             );
             let span = activity_log::pool_span(&pool.name);
             let running = RunningWatch {
                 control_planes,
                 settings: WatchSettings::of(pool),
+                checks,
                 task: self.tasks.spawn(watch.instrument(span)),
             };
             self.running.insert(pool.name.clone(), running);
@@ -178,6 +234,7 @@ async fn watch(
     cluster: Arc<dyn ClusterApi>,
     pool: Pool,
     control_planes: Vec<(Server, Script)>,
+    mut requests: CheckRequests,
     sender: mpsc::Sender<CaptainInput>,
 ) {
     let mut consecutive_failures = 0;
@@ -193,7 +250,13 @@ async fn watch(
                     }));
                 };
                 cluster
-                    .watch(&pool, control_plane, kubeconfig, &mut on_update)
+                    .watch(
+                        &pool,
+                        control_plane,
+                        kubeconfig,
+                        &mut requests,
+                        &mut on_update,
+                    )
                     .await
             }
             Err(error) => WatchError::Unreachable(error.summary()),

@@ -65,7 +65,7 @@ impl Webhook {
 }
 
 /// Truncates text from the cluster and removes its control characters.
-fn printable(text: &str) -> String {
+pub(super) fn printable(text: &str) -> String {
     text.chars()
         .filter(|c| !c.is_control())
         .take(MAX_TEXT_CHARS)

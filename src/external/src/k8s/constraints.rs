@@ -94,9 +94,13 @@ fn required_node_affinity(spec: &PodSpec) -> Option<&NodeSelector> {
 
 /// Returns whether the pod has local data that its annotations do not declare disposable.
 fn needs_local_data(meta: &ObjectMeta, spec: &PodSpec) -> bool {
+    volumes::local_data(spec).any(|volume| !is_disposable(meta, volume))
+}
+
+/// Returns whether the pod's `safe-to-evict-local-volumes` annotation lists `volume`.
+pub(super) fn is_disposable(meta: &ObjectMeta, volume: &str) -> bool {
     let disposable = autoscaler_annotation(meta, "safe-to-evict-local-volumes").unwrap_or_default();
-    volumes::local_data(spec)
-        .any(|volume| !disposable.split(',').any(|listed| listed.trim() == volume))
+    disposable.split(',').any(|listed| listed.trim() == volume)
 }
 
 /// Returns whether the pod's creator chose its node, instead of the scheduler.

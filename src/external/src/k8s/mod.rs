@@ -2,7 +2,7 @@
 //!
 //! [`watch`] follows nodes, pods and the other kinds that planning needs, and caches a small summary
 //! of each object. Add-ons, webhooks and usage are polled. [`snapshot`] combines the summaries into
-//! a [`ClusterStatus`].
+//! a [`ClusterStatus`]. On request, [`replacements`] makes dry runs for the workloads of a drain.
 //!
 //! A pool's administrators control its API server, so responses, caches and snapshots all have size
 //! limits.
@@ -16,6 +16,7 @@ mod log_delivery;
 mod node_data;
 mod pdb;
 mod pods;
+pub mod replacements;
 mod requests;
 mod serving_requests;
 pub mod snapshot;
@@ -33,6 +34,8 @@ use std::fmt;
 use async_trait::async_trait;
 use pooldeck_model::{ClusterStatus, Pool, Server};
 use secrecy::SecretString;
+
+use self::replacements::CheckRequests;
 
 /// Why a watch has ended, with a summary.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,12 +56,14 @@ impl fmt::Display for WatchError {
 #[async_trait]
 pub trait ClusterApi: Send + Sync + 'static {
     /// Watches `pool` through `control_plane` and passes a full snapshot to `on_update` after each
-    /// change, at most once a second. Completes only on failure.
+    /// change, at most once a second. Snapshots include the answers to `requests`. Completes only on
+    /// failure.
     async fn watch(
         &self,
         pool: &Pool,
         control_plane: &Server,
         kubeconfig: SecretString,
+        requests: &mut CheckRequests,
         on_update: &mut (dyn FnMut(ClusterStatus) + Send),
     ) -> WatchError;
 }

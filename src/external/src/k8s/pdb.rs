@@ -8,7 +8,7 @@ use pooldeck_model::cluster::{pods, scheduling::Selector};
 
 use super::{
     constraints,
-    pods::{CachedPod, label_value},
+    pods::{CachedPod, is_custom_resource, label_value},
 };
 
 /// How many of a pod's overlapping PDBs are named.
@@ -22,6 +22,8 @@ pub(super) struct CachedPdb {
     /// `unhealthyPodEvictionPolicy: AlwaysAllow`.
     always_evict_unhealthy: bool,
     counts: pods::BudgetStatus,
+    /// A custom resource owns it.
+    pub has_operator: bool,
 }
 
 pub(super) fn summarize_pdb(pdb: &PodDisruptionBudget) -> CachedPdb {
@@ -34,6 +36,12 @@ pub(super) fn summarize_pdb(pdb: &PodDisruptionBudget) -> CachedPdb {
             .and_then(|spec| spec.selector.as_ref())
             .map(constraints::selector),
         allows_disruption: status.is_some_and(|status| status.disruptions_allowed > 0),
+        has_operator: pdb
+            .metadata
+            .owner_references
+            .iter()
+            .flatten()
+            .any(is_custom_resource),
         always_evict_unhealthy: policy == Some("AlwaysAllow"),
         counts: pods::BudgetStatus {
             ready: status.map_or(0, |status| non_negative(status.current_healthy)),

@@ -1,16 +1,22 @@
 //! Summarizes pods and classifies how a drain would affect them.
 
-use std::{collections::BTreeMap, fmt::Write};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Write,
+};
 
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::{
-    apps::v1::DaemonSet,
-    core::v1::{ContainerStatus, Pod, PodSpec, PodStatus},
+use k8s_openapi::{
+    api::{
+        apps::v1::DaemonSet,
+        core::v1::{ContainerStatus, Pod, PodSpec, PodStatus},
+    },
+    apimachinery::pkg::apis::meta::v1::OwnerReference,
 };
 use pooldeck_model::{
     NodeStatus,
     cluster::{
-        pods::{EvictablePods, NamedPod},
+        pods::{EvictablePods, LocalStorage, NamedPod},
         scheduling::{PodTemplate, Workload},
     },
 };
@@ -18,6 +24,7 @@ use pooldeck_model::{
 use super::{
     constraints,
     pdb::{self, CachedPdb, Eviction},
+    replacements,
     system_pods::PodReadiness,
     usage::PodDetails,
     volumes::{self, CachedVolume},
@@ -47,10 +54,16 @@ pub(super) struct CachedPod {
 pub(super) struct EvictionInfo {
     /// The controlling workload, such as `StatefulSet redis`.
     pub owner: Option<String>,
-    /// Uses a disk-backed emptyDir, an ephemeral volume or a writable hostPath.
-    pub has_local_data: bool,
+    /// A custom resource controls the pod.
+    pub has_operator: bool,
+    /// See [`replacements::revision`].
+    pub revision: u64,
+    /// The kinds of its disk-backed emptyDirs, ephemeral volumes and writable hostPaths.
+    pub local_data: BTreeSet<LocalStorage>,
     /// PVC names, such as `db/data-pg-0`.
     pub claims: Vec<String>,
+    /// Those of `claims` that are deleted with the pod.
+    pub ephemeral_claims: Vec<String>,
     pub pending: bool,
     pub ready: bool,
     /// When a container was last restarted after a run of less than [`STABLE_AFTER`].
@@ -68,6 +81,30 @@ impl EvictionInfo {
             && self
                 .restarted_at
                 .is_none_or(|at| STABLE_AFTER <= now.duration_since(at))
+    }
+
+    /// Returns the kinds of the pod's PersistentVolumes whose data is only on `node`.
+    fn local_volumes(
+        &self,
+        volumes: &BTreeMap<&str, &CachedVolume>,
+        node: &str,
+    ) -> BTreeSet<LocalStorage> {
+        let mut kinds = BTreeSet::new();
+        for claim in &self.claims {
+            let Some(volume) = volumes.get(claim.as_str()) else {
+                continue;
+            };
+            if !volume.is_local_to(node) {
+                continue;
+            }
+
+            if self.ephemeral_claims.contains(claim) {
+                kinds.insert(LocalStorage::Scratch);
+            } else {
+                kinds.insert(volume.storage_on(node));
+            }
+        }
+        kinds
     }
 }
 
@@ -189,14 +226,22 @@ pub(super) fn is_static(pod: &Pod) -> bool {
         .any(|all| all.contains_key("kubernetes.io/config.mirror"))
 }
 
+/// Returns the owner that would replace the pod.
+pub(super) fn controller_of(pod: &Pod) -> Option<&OwnerReference> {
+    let mut owners = pod.metadata.owner_references.iter().flatten();
+    owners.find(|owner| owner.controller == Some(true))
+}
+
+/// Returns whether `owner` is a custom resource. Their API groups must contain a dot, and those of
+/// the built-in workloads do not.
+pub(super) fn is_custom_resource(owner: &OwnerReference) -> bool {
+    owner.api_version.contains('.')
+}
+
 /// Returns `KIND NAME` of the workload that controls the pod.
 fn owner_name(pod: &Pod) -> Option<String> {
     let meta = &pod.metadata;
-    let owner = meta
-        .owner_references
-        .iter()
-        .flatten()
-        .find(|owner| owner.controller == Some(true))?;
+    let owner = controller_of(pod)?;
 
     let hash = meta
         .labels
@@ -208,8 +253,7 @@ fn owner_name(pod: &Pod) -> Option<String> {
 /// Returns what a drain needs to know about an unfinished pod, or `None` if a drain ignores it.
 fn eviction_info(pod: &Pod, pending: bool) -> Option<Box<EvictionInfo>> {
     let meta = &pod.metadata;
-    let mut owners = meta.owner_references.iter().flatten();
-    let owner = owners.find(|owner| owner.controller == Some(true));
+    let owner = controller_of(pod);
     if is_static(pod) || owner.is_some_and(|owner| owner.kind == "DaemonSet") {
         return None;
     }
@@ -233,7 +277,10 @@ fn eviction_info(pod: &Pod, pending: bool) -> Option<Box<EvictionInfo>> {
     Some(Box::new(EvictionInfo {
         restarted_at: containers.flatten().filter_map(restart_after_crash).max(),
         owner: owner_name(pod),
-        has_local_data: pod.spec.as_ref().is_some_and(volumes::has_local_data),
+        has_operator: owner.is_some_and(is_custom_resource),
+        revision: replacements::revision(pod),
+        local_data: volumes::local_storage(pod),
+        ephemeral_claims: volumes::ephemeral_claims(pod).collect(),
         claims: volumes::claims(pod),
         pending,
         ready: conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True"),
@@ -242,8 +289,8 @@ fn eviction_info(pod: &Pod, pending: bool) -> Option<Box<EvictionInfo>> {
 
 /// Returns the effect of draining each node.
 ///
-/// Pods that would lose data or that a PDB blocks are listed by name, and so are running Jobs. Pods
-/// that are exempt from their PDB are counted. `budgets` and `volumes` are `None` if they could not
+/// Pods that would lose data or that a PDB blocks are listed by name, and so are unready workloads.
+/// Pods that are exempt from their PDB are counted. `budgets` and `volumes` are `None` if they could not
 /// be listed.
 pub(super) fn drain_impact<'a>(
     pods: &'a BTreeMap<String, CachedPod>,
@@ -260,7 +307,8 @@ pub(super) fn drain_impact<'a>(
             continue;
         };
         // On a Ready node a terminating pod is about to disappear.
-        if pod.terminating && nodes.get(node).is_some_and(|node| node.ready) {
+        let is_node_ready = nodes.get(node).is_some_and(|node| node.ready);
+        if pod.terminating && is_node_ready {
             continue;
         }
 
@@ -274,29 +322,27 @@ pub(super) fn drain_impact<'a>(
             Some(Eviction::Allowed) | None => Vec::new(),
         };
 
-        let mut claimed = eviction.claims.iter();
+        let may_be_released = match (&blocked_by[..], budgets) {
+            ([budget], Some(all)) => eviction.has_operator || all[budget].has_operator,
+            _ => false,
+        };
+
+        let local_volumes = eviction.local_volumes(&volumes, node);
         let named = NamedPod {
             name: name.clone(),
             owner: eviction.owner.clone(),
-            local_data: eviction.has_local_data,
-            local_volume: claimed.any(|claim| {
-                let volume = volumes.get(claim.as_str());
-                volume.is_some_and(|volume| volume.is_local_to(node))
-            }),
+            local_data: !eviction.local_data.is_empty(),
+            local_volume: !local_volumes.is_empty(),
+            storage: &eviction.local_data | &local_volumes,
             unhealthy: !blocked_by.is_empty() && !eviction.is_healthy(now),
             blocked_by,
+            may_be_released,
         };
 
-        // The owner is `KIND NAME`, so this matches both `Job` and `CronJob`.
-        let owner = eviction.owner.as_deref().unwrap_or_default();
-        if !eviction.pending
-            && let Some((_, job)) = owner.split_once("Job ")
-        {
-            let namespace = name.split('/').next().unwrap_or_default();
-            let jobs = &mut impact.entry(node).or_default().jobs;
-            if jobs.len() < EvictablePods::MAX_JOBS {
-                jobs.insert(format!("{namespace}/{job}"));
-            }
+        // On a node that is down, no pod is Ready, whatever its own health.
+        if is_node_ready && !eviction.is_healthy(now) {
+            let unready = &mut impact.entry(node).or_default().unready;
+            unready.insert(pod.template.workload.clone());
         }
 
         if named.loses_data() || !named.blocked_by.is_empty() {
@@ -329,7 +375,7 @@ pub(super) fn workload_name(kind: &str, name: &str, hash: Option<&String>) -> St
 
 /// Escapes like Go's `urlquery`, which `drain-pods.gotmpl` uses. Kubernetes does not validate an owner's
 /// kind or name, and both are passed to scripts.
-fn url_escape(text: &str) -> String {
+pub(super) fn url_escape(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for byte in text.bytes() {
         match byte {
@@ -421,8 +467,6 @@ mod tests {
                 "a/Deployment/shop"
             ]
         );
-
-        assert_eq!(all.jobs, ["a/backup".to_owned()].into());
     }
 
     #[test]

@@ -274,7 +274,11 @@ pub(super) fn build_status(
             && let Some(node) = &pod.node
             && settings.awaits_pod(|key| label_value(&pod.labels, key))
         {
-            impact.entry(node).or_default().awaited.push(name.clone());
+            let evictable = impact.entry(node).or_default();
+            evictable.awaited.push(name.clone());
+            if pod.template.workload.is_job() {
+                evictable.awaited_jobs.insert(pod.template.workload.clone());
+            }
         }
     }
     for (name, node) in &mut status.nodes {

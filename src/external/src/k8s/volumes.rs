@@ -9,14 +9,20 @@
 //! Keep this rule in sync with `drain-pods.gotmpl` and `drain-local-claims.gotmpl` in
 //! `assets/steps/programs`. Both sides are tested with `testdata/drain-rule.yaml`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
 
 use k8s_openapi::api::core::v1::{
     NodeSelector, PersistentVolume, PersistentVolumeSpec, Pod, PodSpec, Volume,
 };
 use pooldeck_model::{
     NodeStatus,
-    cluster::{pods::NamedPod, scheduling::NodeAffinity},
+    cluster::{
+        pods::{LocalStorage, NamedPod},
+        scheduling::NodeAffinity,
+    },
 };
 
 use super::{constraints, node_data::AfterCleanup, pods::CachedPod};
@@ -94,18 +100,24 @@ fn single_values(affinity: &NodeSelector) -> Vec<(&str, &str)> {
 /// Returns the pod's PVCs, as `NAMESPACE/NAME`.
 pub(super) fn claims(pod: &Pod) -> Vec<String> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    let name = pod.metadata.name.as_deref().unwrap_or_default();
+    volumes_of(pod)
+        .filter_map(|volume| volume.persistent_volume_claim.as_ref())
+        .map(|claim| format!("{namespace}/{}", claim.claim_name))
+        .chain(ephemeral_claims(pod))
+        .collect()
+}
 
-    let mut claims = Vec::new();
-    for volume in pod.spec.iter().flat_map(|spec| &spec.volumes).flatten() {
-        if let Some(claim) = &volume.persistent_volume_claim {
-            claims.push(format!("{namespace}/{}", claim.claim_name));
-        } else if volume.ephemeral.is_some() {
-            // Kubernetes names the PVC of a generic ephemeral volume `POD-VOLUME`.
-            claims.push(format!("{namespace}/{name}-{}", volume.name));
-        }
-    }
-    claims
+/// Returns the PVCs of the pod's generic ephemeral volumes, which Kubernetes names `POD-VOLUME`.
+pub(super) fn ephemeral_claims(pod: &Pod) -> impl Iterator<Item = String> {
+    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+    let name = pod.metadata.name.as_deref().unwrap_or_default();
+    volumes_of(pod)
+        .filter(|volume| volume.ephemeral.is_some())
+        .map(move |volume| format!("{namespace}/{name}-{}", volume.name))
+}
+
+fn volumes_of(pod: &Pod) -> impl Iterator<Item = &Volume> {
+    pod.spec.iter().flat_map(|spec| &spec.volumes).flatten()
 }
 
 /// Indexes bound volumes by PVC name.
@@ -127,7 +139,22 @@ impl CachedVolume {
 
     /// Whether the data exists only on `node`, given that a pod there mounts the volume.
     pub(super) fn is_local_to(&self, node: &str) -> bool {
-        self.on_host || self.is_pinned || self.affinity_values.iter().any(|place| place == node)
+        self.on_host || self.is_pinned_to(node)
+    }
+
+    fn is_pinned_to(&self, node: &str) -> bool {
+        self.is_pinned || self.affinity_values.iter().any(|place| place == node)
+    }
+
+    /// Classifies a volume that is local to `node`.
+    pub(super) fn storage_on(&self, node: &str) -> LocalStorage {
+        if !self.is_pinned_to(node) {
+            LocalStorage::HostPath
+        } else if self.is_deleted_by_cleanup() {
+            LocalStorage::LocalPathVolume
+        } else {
+            LocalStorage::PinnedVolume
+        }
     }
 }
 
@@ -189,13 +216,62 @@ const SYSTEM_HOST_PATHS: [&str; 8] = [
 const DATA_HOST_PATH_TYPES: [&str; 5] =
     ["", "Directory", "DirectoryOrCreate", "File", "FileOrCreate"];
 
-/// Whether the pod has a disk-backed emptyDir, an ephemeral volume, or a writable hostPath directory
-/// or file. Memory-backed emptyDirs, read-only mounts, devices and sockets do not count.
-pub(super) fn has_local_data(spec: &PodSpec) -> bool {
-    local_data(spec).next().is_some()
+/// Directories that every node has, with sockets, logs or files of the operating system.
+const SYSTEM_DIRECTORIES: [&str; 15] = [
+    "/dev",
+    "/etc/localtime",
+    "/etc/machine-id",
+    "/etc/os-release",
+    "/etc/pki",
+    "/etc/ssl",
+    "/etc/timezone",
+    "/lib/modules",
+    "/proc",
+    "/run",
+    "/sys",
+    "/usr/share",
+    "/var/lib/kubelet",
+    "/var/log",
+    "/var/run",
+];
+
+/// Returns whether a pod that mounts `path` works just as well with that of another node.
+pub(super) fn is_system_path(path: &str) -> bool {
+    path == "/"
+        || SYSTEM_DIRECTORIES
+            .iter()
+            .any(|directory| Path::new(path).starts_with(directory))
 }
 
-/// The names of the volumes that [`has_local_data`] looks for.
+/// Classifies the pod's [`local_data`].
+pub(super) fn local_storage(pod: &Pod) -> BTreeSet<LocalStorage> {
+    let mut kinds = BTreeSet::new();
+    let Some(spec) = &pod.spec else {
+        return kinds;
+    };
+
+    let mut has_disposable_path = false;
+    for volume in volumes_of(pod).filter(|volume| holds_local_data(spec, volume)) {
+        let Some(source) = &volume.host_path else {
+            kinds.insert(LocalStorage::Scratch);
+            continue;
+        };
+        if is_system_path(&source.path) || constraints::is_disposable(&pod.metadata, &volume.name) {
+            has_disposable_path = true;
+        } else {
+            kinds.insert(LocalStorage::HostPath);
+        }
+    }
+
+    // The drain needs consent for any writable path. Beside real data, it is not worth a mention.
+    if has_disposable_path && kinds.is_empty() {
+        kinds.insert(LocalStorage::Scratch);
+    }
+    kinds
+}
+
+/// Returns the names of the pod's disk-backed emptyDirs, ephemeral volumes, and writable hostPath
+/// directories and files. Memory-backed emptyDirs, read-only mounts, devices and sockets do not count.
 pub(super) fn local_data(spec: &PodSpec) -> impl Iterator<Item = &str> {
     spec.volumes
         .iter()
@@ -368,7 +444,7 @@ mod tests {
                 "volumes": [{"name": "v", "hostPath": {"path": "/srv/pg", "type": kind}}],
                 "containers": [{"name": "c", "volumeMounts": [{"name": "v", "mountPath": "/d", "readOnly": read_only}]}],
             });
-            has_local_data(&serde_json::from_value(spec).unwrap())
+            local_data(&serde_json::from_value(spec).unwrap()).count() > 0
         };
         assert!(loses("", false) && loses("DirectoryOrCreate", false));
         assert!(!loses("", true) && !loses("Socket", false));

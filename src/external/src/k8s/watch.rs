@@ -23,8 +23,11 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, timeout};
 
 use super::{
-    ClusterApi, WatchError, addons, backends, claims, limits, pdb, pods, snapshot, usage, volumes,
-    warnings::WarningCache, watch_cache::WatchCache,
+    ClusterApi, WatchError, addons, backends, claims, limits, pdb, pods,
+    replacements::{CheckRequests, Checker},
+    snapshot, usage, volumes,
+    warnings::WarningCache,
+    watch_cache::WatchCache,
 };
 use crate::ssh::{openssh::OpenSsh, relay::Relay};
 
@@ -79,6 +82,7 @@ impl ClusterApi for KubeApi {
         pool: &Pool,
         control_plane: &Server,
         kubeconfig: SecretString,
+        requests: &mut CheckRequests,
         on_update: &mut (dyn FnMut(ClusterStatus) + Send),
     ) -> WatchError {
         let config = match sanitized_config(pool, &kubeconfig).await {
@@ -97,14 +101,15 @@ impl ClusterApi for KubeApi {
         };
 
         let error = if let Ok(client) = connect(config.clone(), forward.port).await {
-            stream_snapshots(client, pool, || forward.is_alive(), on_update).await
+            stream_snapshots(client, pool, || forward.is_alive(), requests, on_update).await
         } else {
             // If sshd forbids forwarding, ssh still opens the port but closes every connection.
             // Fall back to relaying each connection through a remote command.
             match Relay::open(Arc::clone(&self.ssh), control_plane.clone(), port).await {
                 Ok(relay) => match connect(config, relay.port).await {
                     Ok(client) => {
-                        stream_snapshots(client, pool, || forward.is_alive(), on_update).await
+                        stream_snapshots(client, pool, || forward.is_alive(), requests, on_update)
+                            .await
                     }
                     Err(reason) => WatchError::Unreachable(reason),
                 },
@@ -188,6 +193,7 @@ pub async fn stream_snapshots(
     client: Client,
     pool: &Pool,
     is_connected: impl Fn() -> bool,
+    requests: &mut CheckRequests,
     on_update: &mut (dyn FnMut(ClusterStatus) + Send),
 ) -> WatchError {
     let (client, violation) = limits::bounded(client);
@@ -211,6 +217,8 @@ pub async fn stream_snapshots(
     // Without this result, the first snapshot would show the pool's health as unknown.
     let mut backends = backends::observe(&client).await;
     let mut backend_polls = backends::poll(client.clone());
+
+    let mut checker = Checker::new(client.clone());
 
     let mut snapshot_timer = timer(SNAPSHOT_INTERVAL);
     let mut ping_timer = timer(PING_INTERVAL);
@@ -256,7 +264,17 @@ pub async fn stream_snapshots(
                 state.changed = true;
             }
 
-            _ = ping_timer.tick() => state.record_ping(ping(&client).await),
+            Some(request) = requests.recv() => checker.queue.request(request),
+            Some(()) = checker.finish_next() => {
+                state.changed = true;
+                // A preview waits for the last answer, so that is published at once.
+                state.may_publish |= checker.is_idle();
+            }
+
+            _ = ping_timer.tick() => {
+                state.record_ping(ping(&client).await);
+                checker.queue.expire(Timestamp::now());
+            }
             _ = snapshot_timer.tick() => {
                 if !is_connected() {
                     return WatchError::Unreachable(SSH_CLOSED.to_owned());
@@ -276,16 +294,18 @@ pub async fn stream_snapshots(
             return WatchError::OverLimit(reason);
         }
 
-        if !state.changed || !state.may_publish {
-            continue;
-        }
         let Some(objects) = caches.objects() else {
             continue;
         };
+        checker.start_due(objects);
+        if !state.changed || !state.may_publish {
+            continue;
+        }
 
         let warnings = Some(&caches.warnings);
         let mut status =
             snapshot::build_status(objects, warnings, &pool.patching, state.observed_at);
+        status.replacements = checker.queue.results();
         status.addons.clone_from(&addons);
         if let Some(backends) = &backends {
             backends.record(&mut status);

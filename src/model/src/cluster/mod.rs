@@ -8,6 +8,7 @@ pub mod etcd;
 pub mod logs;
 pub mod pods;
 pub mod pool_usage;
+pub mod replacement;
 pub mod scheduling;
 pub mod serving_request;
 pub mod unavailable_workload;

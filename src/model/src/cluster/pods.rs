@@ -66,10 +66,9 @@ impl From<Resources> for (u64, Bytes) {
 pub struct EvictablePods {
     /// Pods that would lose data or are blocked by a PodDisruptionBudget.
     pub named: Vec<NamedPod>,
-    /// The first few Jobs with pods on the node (`ci/train-7`). An evicted Job pod restarts and
-    /// counts as a failure.
+    /// The workloads that have a pod on the node that is not Ready or is crash-looping.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub jobs: BTreeSet<String>,
+    pub unready: BTreeSet<Workload>,
     /// By PodDisruptionBudget: how many of its pods are evicted without using a disruption, because
     /// they are Pending, terminating or covered by `unhealthyPodEvictionPolicy`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -77,16 +76,33 @@ pub struct EvictablePods {
     /// The pods that a drain waits for (`jupyter/alice`). See `pool set --wait-for`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub awaited: Vec<String>,
+    /// The Jobs to which those pods belong.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub awaited_jobs: BTreeSet<Workload>,
 }
 
-impl EvictablePods {
-    /// Limit on Jobs listed per node. A batch pool can have thousands.
-    pub const MAX_JOBS: usize = 4;
+/// A kind of storage that does not follow a pod to another node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum LocalStorage {
+    /// Data that is not meant to outlive the pod, such as an `emptyDir` or an ephemeral volume.
+    Scratch,
+    /// A directory that every node can provide, so that the pod starts elsewhere with an empty one:
+    /// a `hostPath`, or a PersistentVolume on the host whose node affinity allows other nodes.
+    HostPath,
+    /// A PersistentVolume that ties the pod to this node.
+    PinnedVolume,
+    /// A pinned volume of the `local-path` add-on, which the cleanup of its server deletes.
+    LocalPathVolume,
 }
 
 /// A pod that a drain preview lists by name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "independent properties of a pod"
+)]
 pub struct NamedPod {
     /// `namespace/name`.
     pub name: String,
@@ -99,6 +115,9 @@ pub struct NamedPod {
     /// It uses a PersistentVolume that exists only on this node.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub local_volume: bool,
+    /// The storage behind `local_data` and `local_volume`. Read it through [`Self::storage`].
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub storage: BTreeSet<LocalStorage>,
     /// PodDisruptionBudgets that currently block eviction (`cache/redis`). Kubernetes never evicts
     /// a pod that matches more than one.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -106,6 +125,10 @@ pub struct NamedPod {
     /// It is blocked although it is not Ready or is crash-looping.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub unhealthy: bool,
+    /// An operator manages the pod or the one budget that blocks it, and may lift the block after the
+    /// cordon. CloudNativePG moves its primary then, and Longhorn deletes its budget.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub may_be_released: bool,
 }
 
 /// Owner prefix of the entries created by [`NamedPod::unused_volume`].
@@ -127,6 +150,23 @@ impl NamedPod {
     pub fn is_unused_volume(&self) -> bool {
         let owner = self.owner.as_ref();
         owner.is_some_and(|owner| owner.starts_with(PVC_OWNER_PREFIX))
+    }
+
+    /// Returns the kinds of node-local storage that the pod uses.
+    pub fn storage(&self) -> BTreeSet<LocalStorage> {
+        let mut storage = self.storage.clone();
+        if !storage.is_empty() {
+            return storage;
+        }
+
+        // Plans of store format 19 have only the two flags.
+        if self.local_data {
+            storage.insert(LocalStorage::Scratch);
+        }
+        if self.local_volume {
+            storage.insert(LocalStorage::PinnedVolume);
+        }
+        storage
     }
 
     /// Returns whether eviction permanently loses the pod or its data.

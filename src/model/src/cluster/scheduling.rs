@@ -44,6 +44,21 @@ impl Workload {
     pub fn is_bare_pod(&self) -> bool {
         self.kind == "Pod"
     }
+
+    pub fn is_job(&self) -> bool {
+        matches!(self.kind.as_str(), "Job" | "CronJob")
+    }
+
+    /// Returns whether kube-controller-manager replaces its evicted pods, as opposed to an operator.
+    pub fn has_built_in_controller(&self) -> bool {
+        let kinds = [
+            "Deployment",
+            "ReplicaSet",
+            "ReplicationController",
+            "StatefulSet",
+        ];
+        self.is_job() || kinds.contains(&self.kind.as_str())
+    }
 }
 
 impl fmt::Display for Workload {

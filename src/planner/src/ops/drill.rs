@@ -269,7 +269,7 @@ impl Drill {
             let impact = PodImpact::temporary(context, pool, &[vec![servers.target.clone()]]);
             let stops_pods = impact.unschedulable().is_some();
             (
-                impact.losing().count(),
+                impact.losing().count() + impact.not_replaced().count(),
                 stops_pods,
                 impact.protected().count(),
             )

@@ -158,6 +158,19 @@ impl<R: PlanRequest> Plan<R> {
             .filter(|rescheduling| !rescheduling.workloads.is_empty())
     }
 
+    /// Returns the servers whose pods this plan or a following one expects to be replaced.
+    pub fn vacated(&self) -> BTreeSet<&ServerName> {
+        if self.destroys_pool() {
+            return BTreeSet::new();
+        }
+
+        let drains = self.steps.iter().filter(|step| step.evicts());
+        let mut servers: BTreeSet<_> = drains.map(|step| &step.target).collect();
+        servers.extend(self.summary.outgoing.iter().map(|change| &change.server));
+        servers.extend(self.next.iter().flat_map(|next| next.vacated()));
+        servers
+    }
+
     /// Returns the add-on files that the steps need.
     pub fn downloads(&self) -> impl Iterator<Item = &policy::Downloads> {
         self.steps

@@ -272,7 +272,9 @@ impl TestFleet {
                 templates: Arc::new(vec![deployment("shop/app", resources(500, 1))]),
                 ..ClusterStatus::default()
             };
-            self.observed.pools.insert(after.name.clone(), status);
+            self.observed
+                .pools
+                .insert(after.name.clone(), status.with_passed_checks(now()));
             self.fleet.pools.insert(after.name.clone(), after);
         }
         self

@@ -59,6 +59,7 @@ fn set_pods(
         named,
         ..EvictablePods::default()
     }));
+    *cluster = cluster.clone().with_passed_checks(super::fixtures::now());
 }
 
 fn accepted_losses(plan: &Plan, worker: &str) -> Option<String> {
@@ -275,7 +276,10 @@ fn local_volume_is_lost_on_removal_but_not_maintenance() {
     );
     assert_eq!(
         plan.summary.all_lost(3),
-        ["PersistentVolumes of 1 pod, which cannot start without them: db/pg-0 (s09)"]
+        [
+            "access to the data of 1 pod, which stays on the server: db/pg-0 (s09)",
+            "local data of 1 pod: db/pg-0 (s09)"
+        ]
     );
     let reason = |plan: &Plan| match &plan.summary.confirm {
         Confirmation::TypeName { reason, .. } => reason.clone(),
@@ -286,14 +290,14 @@ fn local_volume_is_lost_on_removal_but_not_maintenance() {
     let less = pod("db/pg-0", Some("StatefulSet pg"), true, &[]);
     let confirmed = with(vec![less], &remove(&["s09"]));
     assert_eq!(
-        regressions(&confirmed, &plan),
-        [format!("would be lost: {}", plan.summary.all_lost(3)[0])]
+        regressions(&confirmed, &plan)[0],
+        format!("would be lost: {}", plan.summary.all_lost(3)[0])
     );
     let idle = || vec![NamedPod::unused_volume("db/old")];
     let plan = with(idle(), &remove(&["s09"]));
     assert_eq!(
         plan.summary.all_lost(3),
-        ["1 unused PersistentVolume: db/old (s09)"]
+        ["access to 1 unused PersistentVolume: db/old (s09)"]
     );
     assert_eq!(reason(&plan), "the loss of pods or data is permanent");
     let plan = with(idle(), &maintain("s09"));
@@ -303,7 +307,7 @@ fn local_volume_is_lost_on_removal_but_not_maintenance() {
     assert_eq!(
         maintenance.summary.all_lost(3),
         [
-            "availability of 1 pod with local PersistentVolumes, until the server returns: db/pg-0 (s09)",
+            "availability of 1 pod with data on the server, until it returns: db/pg-0 (s09)",
             "local data of 1 pod: db/pg-0 (s09)"
         ]
     );

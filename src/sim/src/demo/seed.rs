@@ -129,7 +129,10 @@ fn observe_pools(
         let mut status = api::status(cluster, world.now());
         status.inspection = inspection::of(world, pool);
         cache.insert(cache_key::pool(name), Some(json(&status)?));
-        observed.pools.insert(name.clone(), status);
+        // The past runs are planned from this status, and had their workloads checked.
+        observed
+            .pools
+            .insert(name.clone(), status.with_passed_checks(world.now()));
     }
     Ok(())
 }

@@ -267,6 +267,7 @@ fn gate(conditions: &Conditions<'_>, kind: &CommandKind) -> Result<(), Diagnosti
         | Kind::Decide(_) => return Ok(()),
         // These only probe or change records. Some are needed to end a hold.
         Kind::Check(_)
+        | Kind::Refresh(_)
         | Kind::Trust(_)
         | Kind::Forget(_)
         | Kind::ForgetHost { .. }

@@ -155,6 +155,9 @@ impl Authorizer<'_> {
             CommandKind::Check(servers) | CommandKind::CheckSources(servers) => {
                 self.probes(servers)
             }
+            CommandKind::Refresh(stale) => {
+                self.probes(&Vec::from_iter(&stale.servers | &stale.workloads_on))
+            }
             CommandKind::SetPool(update) => self.pool_update(update),
             // Unlike the grants in the next arm, this certificate cannot be revoked.
             CommandKind::Access(_, AccessChange::DownloadAdmin) => {

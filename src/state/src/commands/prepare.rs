@@ -137,6 +137,7 @@ pub(super) fn prepare(
         CommandKind::Decide(answer) => return runs::decide(context, answer),
 
         CommandKind::Check(_)
+        | CommandKind::Refresh(_)
         | CommandKind::CheckSources(_)
         | CommandKind::CheckPackages(_)
         | CommandKind::RetrySudo(_)

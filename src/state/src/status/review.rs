@@ -7,7 +7,8 @@ use pooldeck_planner::{
     ops::Plan,
     plan::{
         MemberChange, Phase, Step, WarningKind,
-        pods::{Allocatable, WorkloadImpact},
+        format::list,
+        pods::{Allocatable, WorkloadImpact, WorkloadResult},
     },
 };
 
@@ -213,7 +214,13 @@ fn risks(plan: &Plan) -> Vec<Finding> {
         }
     }
 
-    down.extend(named_losses(plan).iter().map(|loss| loses(loss)));
+    for (result, loss) in named_losses(plan) {
+        if result.is_failure() {
+            down.push(loses(&loss));
+        } else {
+            degraded.push(loses(&loss));
+        }
+    }
     degraded.extend(pods.blocked(NAMED_PODS));
     degraded.extend(pods.lost_headroom());
     if let Some(near_match) = &summary.near_match
@@ -227,7 +234,9 @@ fn risks(plan: &Plan) -> Vec<Finding> {
     for text in &down {
         risks.push(Finding::risk(plan, Health::Down, text));
     }
+    risks.extend(pods_not_replaced(plan));
     risks.extend(unschedulable_pods(plan));
+    risks.extend(refused_evictions(plan));
     for text in &degraded {
         risks.push(Finding::risk(plan, Health::Degraded, text));
     }
@@ -238,49 +247,106 @@ fn risks(plan: &Plan) -> Vec<Finding> {
     risks
 }
 
+/// Reports the workloads whose controller cannot replace their pods.
+fn pods_not_replaced(plan: &Plan) -> Option<Finding> {
+    let workloads: Vec<_> = plan.summary.pods.not_replaced().collect();
+    let pods: u32 = workloads
+        .iter()
+        .map(|impact| impact.pods_where(WorkloadResult::ends_pods))
+        .sum();
+    if pods == 0 {
+        return None;
+    }
+
+    let names = list(workloads.iter().map(|impact| &impact.workload), NAMED_PODS);
+    let text = format!(
+        "{} will not be replaced: {names}",
+        format::count(pods as usize, "pod")
+    );
+    let mut finding = Finding::risk(plan, Health::Down, &text);
+    finding.details = reasons(workloads, WorkloadResult::ends_pods);
+    Some(finding)
+}
+
 /// Reports the evicted pods that will find no node.
 fn unschedulable_pods(plan: &Plan) -> Option<Finding> {
     let pods = &plan.summary.pods;
     let mut finding = Finding::risk(plan, Health::Down, &pods.unschedulable()?);
-    finding.details = pods
-        .workloads()
-        .iter()
-        .filter(|impact| impact.unschedulable > 0)
-        .filter_map(describe_reason)
-        .collect();
+    finding.details = reasons(pods.workloads(), |result| {
+        result == WorkloadResult::Unschedulable
+    });
     Some(finding)
 }
 
-/// Reports the evicted pods that may or may not find a node.
-fn uncertain_pods(plan: &Plan) -> Option<Finding> {
-    let workloads = plan.summary.pods.workloads();
-    let uncertain: u32 = workloads.iter().map(|impact| impact.uncertain).sum();
-    if uncertain == 0 {
-        return None;
+/// Reports the evictions that something other than a PodDisruptionBudget refuses.
+fn refused_evictions(plan: &Plan) -> Vec<Finding> {
+    let workloads = plan.summary.pods.workloads().iter();
+    let unprotected = workloads.filter(|impact| impact.blocked_by.is_empty());
+    reasons(unprotected, |result| result == WorkloadResult::Blocked)
+        .iter()
+        .take(NAMED_PODS)
+        .map(|text| Finding::risk(plan, Health::Degraded, text))
+        .collect()
+}
+
+/// Reports the evicted pods that may or may not run again, and then those that are likely to.
+fn uncertain_pods(plan: &Plan) -> Vec<Finding> {
+    // A missing check has its own line. Without it, the other doubts are visible before the answer arrives.
+    let pods = &plan.summary.pods;
+    let mut workloads = pods.workloads().to_vec();
+    for impact in &mut workloads {
+        impact.is_unchecked = false;
+    }
+    let total = |result| {
+        workloads
+            .iter()
+            .map(|impact| impact.pods_with(result) as usize)
+            .sum::<usize>()
+    };
+
+    let mut findings = Vec::new();
+    let uncertain = total(WorkloadResult::Uncertain);
+    if uncertain > 0 {
+        let mut text = format!("{} may not reschedule", format::count(uncertain, "pod"));
+        if workloads.iter().any(|impact| impact.depends_on_order) {
+            text.push_str("; add a worker or scale workloads down first");
+        }
+
+        let mut finding = Finding::risk(plan, Health::Unknown, &text);
+        finding.details = reasons(&workloads, |result| result == WorkloadResult::Uncertain);
+        findings.push(finding);
     }
 
-    let advice = if workloads.iter().any(|impact| impact.depends_on_order) {
-        "; add a worker or scale workloads down first"
-    } else {
-        ""
-    };
-    let text = format!(
-        "{} may not reschedule{advice}",
-        format::count(uncertain as usize, "pod")
-    );
+    let likely = total(WorkloadResult::Likely);
+    if likely > 0 {
+        let text = format!("{} will likely reschedule", format::count(likely, "pod"));
+        findings.push(Finding::risk(plan, Health::Unknown, &text));
+    }
 
-    // A workload that also has unschedulable pods is listed under that risk.
-    let mut finding = Finding::risk(plan, Health::Unknown, &text);
-    finding.details = workloads
-        .iter()
-        .filter(|impact| impact.unschedulable == 0)
-        .filter_map(describe_reason)
-        .collect();
-    Some(finding)
+    let unchecked = pods.unchecked().len();
+    if unchecked > 0 {
+        let text = format!("{} not checked yet", format::count(unchecked, "workload"));
+        findings.push(Finding::risk(plan, Health::Unknown, &text));
+    }
+    findings
 }
 
-fn describe_reason(impact: &WorkloadImpact) -> Option<String> {
-    Some(format!("{}: {}", impact.workload, impact.reason.as_ref()?))
+/// Returns `WORKLOAD: REASON` for each workload that has a result that `is_wanted` accepts.
+fn reasons<'a>(
+    workloads: impl IntoIterator<Item = &'a WorkloadImpact>,
+    is_wanted: impl Fn(WorkloadResult) -> bool,
+) -> Vec<String> {
+    let mut lines = Vec::new();
+    for impact in workloads {
+        if let Some(concern) = impact
+            .concerns()
+            .iter()
+            .find(|concern| is_wanted(concern.result))
+        {
+            lines.push(format!("{}: {}", impact.workload, concern.reason));
+        }
+    }
+    lines
 }
 
 fn loses(what: &str) -> String {
@@ -288,11 +354,11 @@ fn loses(what: &str) -> String {
 }
 
 /// Returns the pod losses that are listed as risks. The warning of a destroy covers all of them.
-fn named_losses(plan: &Plan) -> Vec<String> {
+fn named_losses(plan: &Plan) -> Vec<(WorkloadResult, String)> {
     if plan.destroys_pool() {
         Vec::new()
     } else {
-        plan.summary.pods.lost(NAMED_PODS)
+        plan.summary.pods.lost_by_result(NAMED_PODS)
     }
 }
 
@@ -303,14 +369,13 @@ fn checks(plan: &Plan) -> Vec<Finding> {
     let mut texts = Vec::new();
 
     if let Some(rescheduling) = &pods.rescheduling {
-        let unblocked = pods
-            .workloads()
+        let workloads = pods.workloads();
+        match workloads
             .iter()
-            .filter(|impact| impact.blocked_by.is_empty());
-        match unblocked.map(WorkloadImpact::rescheduled).sum::<u32>() {
+            .map(WorkloadImpact::rescheduled)
+            .sum::<u32>()
+        {
             0 => {}
-            // A fault of the pool may keep pods from starting even where they fit.
-            _ if summary.pods_may_not_start => {}
             1 => texts.push("1 pod reschedules".to_owned()),
             count => texts.push(format!("{count} pods reschedule")),
         }
@@ -320,22 +385,17 @@ fn checks(plan: &Plan) -> Vec<Finding> {
                 texts.push("No pod loses local data".to_owned());
             }
 
-            // A budget that paces evictions can stall the drain if the new pods find no node.
-            let may_stall = pods
-                .workloads()
+            let may_stall = workloads
                 .iter()
-                .any(|impact| impact.paced_by.is_some() && impact.reason.is_some());
+                .any(|impact| impact.may_stall() || !impact.operator_budgets.is_empty());
             if pods.protected().next().is_none() && !may_stall {
                 texts.push("No PodDisruptionBudget blocks".to_owned());
             }
         }
 
-        let rescheduled: u32 = pods
-            .workloads()
+        let fits = workloads
             .iter()
-            .map(WorkloadImpact::rescheduled)
-            .sum();
-        let fits = rescheduled == rescheduling.pods;
+            .all(|impact| impact.unschedulable + impact.uncertain == 0);
         if fits && !pods.temporary && rescheduling.after.survives_largest() {
             texts.push("Headroom for one worker failure".to_owned());
         }
@@ -460,7 +520,8 @@ fn details(plan: &Plan) -> Vec<String> {
     let pods = &summary.pods;
 
     // Repeat a list of pods only if the risks do not show it in full.
-    let shown = [named_losses(plan), pods.blocked(NAMED_PODS)].concat();
+    let mut shown = pods.blocked(NAMED_PODS);
+    shown.extend(named_losses(plan).into_iter().map(|(_, loss)| loss));
     let is_new = |text: &String| !shown.contains(text);
     let lost = pods.lost(usize::MAX).into_iter().filter(is_new);
     let mut details: Vec<_> = lost.map(|loss| loses(&loss)).collect();

@@ -78,7 +78,7 @@ impl Failure {
     }
 
     /// Returns the named servers and those in the named zones, or an error for an unknown name.
-    fn resolve(&self, status: &FleetStatus) -> Result<BTreeSet<ServerName>, Diagnostic> {
+    pub fn resolve(&self, status: &FleetStatus) -> Result<BTreeSet<ServerName>, Diagnostic> {
         let not_found = |message: String, hint: String| {
             Diagnostic::new(ErrorKind::NotFound, message).with_hint(hint)
         };
@@ -437,8 +437,13 @@ impl PoolOutcome {
                     pods.capacity_bound()
                 ),
             )
-        } else if workloads().any(|impact| impact.uncertain > 0) {
+        } else if workloads().any(|impact| impact.uncertain > impact.likely) {
             (Health::Unknown, "Some pods may not find a node".to_owned())
+        } else if workloads().any(|impact| impact.likely > 0) {
+            (
+                Health::Unknown,
+                "The other nodes likely have room for all pods".to_owned(),
+            )
         } else if pods.pods == 0 {
             (Health::Ok, "No pod needs another node".to_owned())
         } else {
@@ -447,7 +452,7 @@ impl PoolOutcome {
         };
 
         let lose_data = workloads()
-            .filter(|impact| impact.loses_data || impact.result() == WorkloadResult::Deleted)
+            .filter(|impact| impact.loses_data() || impact.result().ends_pods())
             .count();
         let stop = workloads().filter(|impact| impact.unaffected == 0).count();
         let waiting = workloads()
@@ -468,6 +473,20 @@ impl PoolOutcome {
                 let text = format!("{loss} in {}", count(affected, "workload"));
                 findings.push((Health::Degraded, text));
             }
+        }
+
+        // The first finding covers the doubts about finding a node.
+        let doubtful = workloads()
+            .filter(|impact| {
+                impact.result() == WorkloadResult::Uncertain && impact.uncertain == impact.likely
+            })
+            .count();
+        if doubtful > 0 {
+            let text = format!(
+                "New pods are not certain to start in {}",
+                count(doubtful, "workload")
+            );
+            findings.push((Health::Unknown, text));
         }
         findings
     }

@@ -2,7 +2,7 @@
 
 use pooldeck_planner::{
     ops::Plan,
-    plan::pods::{ActualPods, WorkloadImpact, WorkloadResult},
+    plan::pods::{ActualPods, WorkloadImpact, WorkloadResult, WorkloadVerdict},
 };
 
 use super::{Health, format};
@@ -15,6 +15,8 @@ const RESULT_WAIT_SECONDS: i64 = 45;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WorkloadRow {
     pub health: Health,
+    /// The symbol of `health`, or `~` for a prediction that is only likely.
+    pub mark: &'static str,
     /// `NAMESPACE/NAME`.
     pub name: String,
     pub pods: u32,
@@ -36,9 +38,12 @@ impl WorkloadTable {
 
     /// Describes what the drains of a plan would do to each workload.
     pub fn predicted(plan: &Plan) -> Self {
-        let rows = plan.summary.pods.workloads().iter().map(|impact| {
-            WorkloadRow::new(impact, health(impact), format::sentence(&impact.describe()))
-        });
+        let rows = plan
+            .summary
+            .pods
+            .workloads()
+            .iter()
+            .map(|impact| WorkloadRow::predicted(impact, health(impact), &impact.describe()));
         Self::new(rows.collect(), "RESULT".to_owned())
     }
 
@@ -69,8 +74,11 @@ impl WorkloadTable {
                 others => (health, format!("; {others} on other nodes")),
             };
 
-            let text = format::sentence(&format!("{result}{others}"));
-            rows.push(WorkloadRow::new(impact, health, text));
+            rows.push(WorkloadRow::predicted(
+                impact,
+                health,
+                &format!("{result}{others}"),
+            ));
         }
         Self::new(rows, "RESULT".to_owned())
     }
@@ -123,16 +131,25 @@ impl WorkloadTable {
 
     /// Formats the columns before the result.
     pub fn prefix(&self, row: &WorkloadRow) -> String {
-        let symbol = row.health.mark();
+        let symbol = row.mark;
         let width = self.name_width;
         format!("{symbol} {:width$}  {:>4}  ", row.name, row.pods)
     }
 }
 
 impl WorkloadRow {
+    fn predicted(impact: &WorkloadImpact, health: Health, result: &str) -> Self {
+        let mut row = Self::new(impact, health, format::sentence(result));
+        if health == Health::Ok && impact.result() == WorkloadResult::Likely {
+            row.mark = "~";
+        }
+        row
+    }
+
     fn new(impact: &WorkloadImpact, health: Health, result: String) -> Self {
         Self {
             health,
+            mark: health.mark(),
             name: impact.workload.to_string(),
             pods: impact.pods,
             result,
@@ -140,17 +157,27 @@ impl WorkloadRow {
     }
 }
 
-fn health(impact: &WorkloadImpact) -> Health {
-    match impact.result() {
-        WorkloadResult::Unschedulable | WorkloadResult::Deleted => Health::Down,
-        WorkloadResult::Blocked | WorkloadResult::LosesData => Health::Degraded,
-        WorkloadResult::Uncertain => Health::Unknown,
-        WorkloadResult::Reschedules => Health::Ok,
+impl From<WorkloadResult> for Health {
+    fn from(result: WorkloadResult) -> Self {
+        match result.verdict() {
+            WorkloadVerdict::Fails => Self::Down,
+            WorkloadVerdict::Warning => Self::Degraded,
+            WorkloadVerdict::Unknown => Self::Unknown,
+            WorkloadVerdict::Likely | WorkloadVerdict::Ok => Self::Ok,
+        }
     }
+}
+
+fn health(impact: &WorkloadImpact) -> Health {
+    impact.result().into()
 }
 
 fn actual_health(impact: &WorkloadImpact, actual: ActualPods) -> Health {
     if actual.available() == impact.pods {
+        // A pod is Ready without its data, too.
+        if impact.pods_with(WorkloadResult::LeavesData) > 0 {
+            return Health::Degraded;
+        }
         Health::Ok
     } else if actual.pending + actual.unready > 0 {
         Health::Down
@@ -160,14 +187,24 @@ fn actual_health(impact: &WorkloadImpact, actual: ActualPods) -> Health {
 }
 
 fn describe_predicted(impact: &WorkloadImpact) -> String {
-    counts(
-        impact,
-        &[
-            (impact.rescheduled(), "available"),
-            (impact.unschedulable, "unschedulable"),
-            (impact.uncertain, "uncertain"),
-        ],
-    )
+    // A pod with several results counts under the first of these.
+    let labels = [
+        (WorkloadResult::Unschedulable, "unschedulable"),
+        (WorkloadResult::LeavesData, "without data"),
+        (WorkloadResult::Waits, "waiting"),
+        (WorkloadResult::Uncertain, "uncertain"),
+        (WorkloadResult::Likely, "likely"),
+    ];
+
+    let mut remaining = impact.pods - impact.pods_where(WorkloadResult::ends_pods);
+    let mut parts = Vec::new();
+    for (result, label) in labels {
+        let pods = impact.pods_with(result).min(remaining);
+        remaining -= pods;
+        parts.push((pods, label));
+    }
+    parts.insert(0, (remaining, "available"));
+    counts(impact, &parts)
 }
 
 fn describe_actual(impact: &WorkloadImpact, actual: ActualPods) -> String {

@@ -175,6 +175,8 @@ pub enum CommandKind {
     SetFleet(FleetSettingsUpdate),
     /// Probe these servers now, or all servers if empty.
     Check(Vec<ServerName>),
+    /// Observe again what a preview or a what-if depends on. Changes nothing.
+    Refresh(StaleFacts),
     /// Probe these servers, or all servers if empty. Then verify that each spare among them can get
     /// its packages and images.
     CheckSources(Vec<ServerName>),
@@ -269,6 +271,7 @@ impl CommandKind {
     pub fn describe(&self) -> Option<String> {
         Some(match self {
             Self::Check(_)
+            | Self::Refresh(_)
             | Self::CheckSources(_)
             | Self::CheckPackages(_)
             | Self::ReadBackups(_)
@@ -387,6 +390,40 @@ fn describe_access_change(pool: &PoolName, change: &AccessChange) -> String {
         AccessChange::DownloadAdmin => {
             format!("download the permanent admin certificate of {pool}")
         }
+    }
+}
+
+/// The observations that are too old for a preview.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StaleFacts {
+    /// The servers to probe.
+    pub servers: BTreeSet<ServerName>,
+    /// The members for whose workloads the API server is asked whether their pods would be replaced.
+    pub workloads_on: BTreeSet<ServerName>,
+}
+
+impl StaleFacts {
+    pub fn is_empty(&self) -> bool {
+        self.servers.is_empty() && self.workloads_on.is_empty()
+    }
+
+    pub fn extend(&mut self, other: Self) {
+        self.servers.extend(other.servers);
+        self.workloads_on.extend(other.workloads_on);
+    }
+
+    /// Returns the facts that are not in `other`.
+    pub fn without(&self, other: &Self) -> Self {
+        Self {
+            servers: &self.servers - &other.servers,
+            workloads_on: &self.workloads_on - &other.workloads_on,
+        }
+    }
+
+    /// Keeps only the facts about the servers that `is_kept` accepts.
+    pub fn retain(&mut self, is_kept: impl Fn(&ServerName) -> bool) {
+        self.servers.retain(&is_kept);
+        self.workloads_on.retain(&is_kept);
     }
 }
 

@@ -46,7 +46,7 @@ use pooldeck_model::{
     inventory::{Environment, enable},
 };
 use pooldeck_state::{
-    status::{FleetStatus, time_zone, what_if::WhatIf},
+    status::{FleetStatus, time_zone},
     store::{
         Store,
         command::{Sent, Submission},
@@ -460,10 +460,14 @@ impl EventLoop {
                     move || planning::plan(&*store, &status, &request, operator.as_ref(), now),
                 );
             }
-            Effect::WhatIf(ticket, failure) => self.worker.run(
-                move |result| Msg::Predicted(ticket, result),
-                move || WhatIf::new(&status, &failure, now).map(Arc::new),
-            ),
+            Effect::WhatIf(ticket, failure) => {
+                let options = &self.options;
+                let operator = (!options.settings.read_only).then(|| options.operator.clone());
+                self.worker.run(
+                    move |result| Msg::Predicted(ticket, result),
+                    move || planning::what_if(&*store, &status, &failure, operator.as_ref(), now),
+                );
+            }
             Effect::PreviewEnable(ticket, names) => self.worker.run(
                 move |result| Msg::EnablePreviewed(ticket, result),
                 move || enable::generate(&inventory, &env(), &names).map(Box::new),

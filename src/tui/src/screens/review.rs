@@ -2,6 +2,7 @@
 //!
 //! The screen plans again whenever the fleet status changes, but keeps showing the first plan. If a
 //! later plan is worse, an error blocks the confirmation until the operator asks for a new plan.
+//! Only a plan that still lacks the checks of its workloads is replaced, as they arrive.
 
 use std::sync::Arc;
 
@@ -54,7 +55,7 @@ const MIN_HEIGHT_FOR_CHARTS: u16 = 34;
 pub struct Review {
     request: Request,
     planning: Planning,
-    /// Later plans are only compared with this one; they never replace it unasked.
+    /// Once this is complete, later plans are only compared with it.
     plan: Option<(Arc<Plan>, PlanReview)>,
     /// Why there is no plan, or why it can no longer be applied.
     error: Option<Diagnostic>,
@@ -69,6 +70,22 @@ pub struct Review {
     is_remedied: bool,
     /// The fields of the form that opened this review.
     names: FieldNames,
+}
+
+/// Returns whether `new` no longer lacks a check of a workload that `shown` lacks.
+fn completes(shown: &Plan, new: &Plan) -> bool {
+    if !shown
+        .summary
+        .pods
+        .unchecked()
+        .is_subset(&new.summary.pods.unchecked())
+    {
+        return true;
+    }
+    match (&shown.next, &new.next) {
+        (Some(shown), Some(new)) => completes(shown, new),
+        _ => false,
+    }
 }
 
 impl Screen for Review {
@@ -161,6 +178,15 @@ impl Screen for Review {
                     Arc::clone(&plan),
                     PlanReview::new(&plan, &ctx.status.step_times),
                 ));
+            }
+            (Ok(plan), Some((shown, _))) if completes(shown, &plan) => {
+                let is_worse = !compare::regressions(shown, &plan).is_empty();
+                let review = PlanReview::new(&plan, &ctx.status.step_times);
+                self.plan = Some((plan, review));
+                if !is_worse {
+                    return;
+                }
+                self.typed = TextInput::default();
             }
             (Ok(plan), Some((shown, _))) => {
                 let regressions = compare::regressions(shown, &plan);

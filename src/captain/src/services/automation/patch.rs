@@ -9,7 +9,11 @@ use pooldeck_model::{
 };
 use pooldeck_planner::{
     ops::{Reboot, Request},
-    plan::{checks::skip, format},
+    plan::{
+        checks::skip,
+        format,
+        pods::{PodImpact, WorkloadImpact, WorkloadResult},
+    },
 };
 use pooldeck_state::{
     run::{Outcome, Run},
@@ -142,9 +146,32 @@ fn next_action<'a>(scan: &Scan<'a>, pool: &'a Pool) -> Result<Verdict, Verdict> 
                 format!("repair the faults in `pooldeck pool show {}`", pool.name),
             ));
         }
+        if let Some(impact) = broken_workload(&plan.summary.pods) {
+            return Ok(Verdict::blocked(
+                format!(
+                    "{reason}, but a drain would break {} ({})",
+                    impact.workload,
+                    impact.describe()
+                ),
+                format!(
+                    "review and confirm it with `pooldeck pool reboot {} --update-os`",
+                    pool.name
+                ),
+            ));
+        }
     }
 
     Ok(Verdict::execute(reason, request))
+}
+
+/// Returns a workload that would not be as it was once all servers are back. A pool in `auto` mode
+/// accepts the loss of bare pods and temporary data.
+fn broken_workload(pods: &PodImpact) -> Option<&WorkloadImpact> {
+    let without_data = pods
+        .workloads()
+        .iter()
+        .filter(|impact| impact.pods_with(WorkloadResult::LeavesData) > 0);
+    pods.not_replaced().chain(without_data).next()
 }
 
 /// Returns whether `run` has needed an operator for at least [`FORGOTTEN_AFTER`].

@@ -218,6 +218,11 @@ pub(crate) fn account_for_faults<R>(
         summary.warn(WarningKind::Disruption, &fault.kind, message);
     }
 
+    // The dry run of each workload shows whether a webhook affects it.
+    if blocking.iter().any(|fault| fault.kind != FaultKind::Webhook) {
+        summary.pods.doubt_all("a fault of the pool may keep new pods from starting");
+    }
+
     list_faults(summary, pool, &other);
     Ok(())
 }

@@ -1,26 +1,44 @@
-//! Predicts the impact of a drain on pods: data loss, blocked evictions and rescheduling.
+//! Predicts the impact of a drain on pods.
 //!
+//! Each workload gets one [`WorkloadImpact`], which answers five questions:
+//!
+//! 1. Can its pods be evicted? The watch reports the budgets that forbid it.
+//! 2. Are they recreated, and
+//! 3. are the new pods admitted? The captain asks the API server (`replacement`).
+//! 4. Are they scheduled (`rescheduling`), and can they start (`replacement`)?
+//! 5. Does their data follow (`data`)?
+//!
+//! Every answer other than yes is a [`Concern`], and the worst concern is the workload's verdict.
 //! Anything that could not be inspected is reported as unknown, never as safe.
 
 mod capacity;
+mod data;
 mod load;
+mod losses;
 mod new_node;
 mod pending;
+mod replacement;
 mod rescheduling;
 pub mod risk;
 mod scaling;
+mod verdict;
 mod workload;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use pooldeck_model::{
     Capacity, Pool, ServerName,
-    cluster::pods::{EvictablePods, NamedPod, Resources},
+    cluster::{
+        pods::{NamedPod, Resources},
+        scheduling::Workload,
+    },
 };
 use serde::{Deserialize, Serialize};
 
+use self::losses::Loss;
 pub use self::{
     capacity::{Allocatable, FitCount, PodCapacity},
+    data::DataFate,
     load::PoolLoad,
     new_node::allocatable,
     pending::PendingCauses,
@@ -28,7 +46,8 @@ pub use self::{
     scaling::{
         Eviction, awaits_gpus, has_local_volumes, node_utilization, scale_down_blocker, scale_up,
     },
-    workload::{ActualPods, WorkloadImpact, WorkloadResult},
+    verdict::{Concern, WorkloadResult, WorkloadVerdict},
+    workload::{ActualPods, WorkloadImpact},
 };
 use super::{
     PlanContext,
@@ -65,29 +84,16 @@ pub struct PodImpact {
 pub struct AffectedPod {
     pub server: ServerName,
     pub pod: NamedPod,
+    /// A replacement may start on another node.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_move: bool,
 }
 
 impl AffectedPod {
-    /// Identifies the pod's loss across previews, between which its name may change.
-    fn loss_key(&self) -> (String, bool) {
-        (self.pod.workload_key(), self.pod.local_data)
-    }
-
     /// Identifies the pod's blocked eviction across previews.
     fn budget_key(&self) -> (String, &[String]) {
         (self.pod.workload_key(), &self.pod.blocked_by)
     }
-}
-
-/// Affected pods, grouped by what they lose.
-#[derive(Default)]
-struct Losses<'a> {
-    /// Pods that lose a local PersistentVolume, at least until their node returns.
-    volumes: Vec<&'a AffectedPod>,
-    /// Pods that are recreated without their other local data.
-    data: Vec<&'a AffectedPod>,
-    /// Pods without a controller, which are not recreated.
-    unmanaged: Vec<&'a AffectedPod>,
 }
 
 impl PodImpact {
@@ -148,11 +154,15 @@ impl PodImpact {
             .map(|worker| new_node::new_node(context, pool, *worker))
             .collect();
 
+        for affected in &mut self.affected {
+            affected.may_move = affected.pod.owner.is_some();
+        }
+
         if context.simulates_drains
             && let Some(status) = context.observed.pools.get(&pool.name)
         {
             self.rescheduling = Rescheduling::simulate(status, pool, batches, fate, &joining)
-                .map(|rescheduling| rescheduling.with_affected(&self.affected, fate));
+                .map(|rescheduling| rescheduling.with_affected(&mut self.affected, fate));
         }
         self
     }
@@ -185,6 +195,7 @@ impl PodImpact {
                     impact.affected.push(AffectedPod {
                         server: server.clone(),
                         pod,
+                        may_move: false,
                     });
                 }
             }
@@ -206,12 +217,46 @@ impl PodImpact {
             .map_or(0, |rescheduling| rescheduling.pending)
     }
 
-    fn unschedulable_workloads(&self) -> BTreeSet<String> {
+    /// Returns the names of the workloads that have a result that `is_wanted` accepts.
+    fn workloads_where(&self, is_wanted: impl Fn(WorkloadResult) -> bool) -> BTreeSet<String> {
         self.workloads()
             .iter()
-            .filter(|impact| impact.unschedulable > 0)
+            .filter(|impact| impact.pods_where(&is_wanted) > 0)
             .map(|impact| impact.workload.to_string())
             .collect()
+    }
+
+    fn unschedulable_workloads(&self) -> BTreeSet<String> {
+        self.workloads_where(|result| result == WorkloadResult::Unschedulable)
+    }
+
+    /// Returns the workloads whose controller cannot replace their pods. Bare pods are listed by
+    /// [`Self::lost`].
+    pub fn not_replaced(&self) -> impl Iterator<Item = &WorkloadImpact> {
+        self.workloads()
+            .iter()
+            .filter(|impact| impact.result().ends_pods() && !impact.workload.is_bare_pod())
+    }
+
+    /// Returns the workloads about which the API server has not been asked.
+    pub fn unchecked(&self) -> BTreeSet<&Workload> {
+        self.workloads()
+            .iter()
+            .filter(|impact| impact.is_unchecked)
+            .map(|impact| &impact.workload)
+            .collect()
+    }
+
+    /// Makes every workload at least uncertain, because of a fault of the whole pool.
+    pub(crate) fn doubt_all(&mut self, reason: &str) {
+        for impact in self
+            .rescheduling
+            .iter_mut()
+            .flat_map(|all| &mut all.workloads)
+        {
+            let doubt = Concern::new(WorkloadResult::Uncertain, impact.pods, reason);
+            impact.other_concerns.push(doubt);
+        }
     }
 
     /// Returns the pods that lose data or will not be recreated.
@@ -221,11 +266,11 @@ impl PodImpact {
             .filter(|affected| affected.pod.loses_data())
     }
 
-    /// Returns the pods whose eviction a budget currently forbids.
+    /// Returns the pods whose eviction a budget forbids, and no operator is expected to allow.
     pub fn protected(&self) -> impl Iterator<Item = &AffectedPod> {
         self.affected
             .iter()
-            .filter(|affected| !affected.pod.blocked_by.is_empty())
+            .filter(|affected| !affected.pod.blocked_by.is_empty() && !affected.pod.may_be_released)
     }
 
     /// Lists, separated by spaces, the workloads whose loss the preview shows. The drain script
@@ -245,21 +290,33 @@ impl PodImpact {
             .rescheduling
             .as_ref()
             .map(|rescheduling| (rescheduling.pending > 0, self.unschedulable_workloads()));
-        let losses = self.by_loss();
-        let loss_kinds =
-            [losses.volumes, losses.data, losses.unmanaged].map(|pods| !pods.is_empty());
+        let loss_kinds: Vec<_> = self.by_loss().into_keys().collect();
+        let ended = self.workloads_where(WorkloadResult::ends_pods);
 
-        serde_json::json!([self.accepted_losses(), loss_kinds, protected, pending])
+        serde_json::json!([
+            self.accepted_losses(),
+            loss_kinds,
+            protected,
+            pending,
+            ended
+        ])
     }
 
     /// Appends a description of every way in which this is worse than `old`.
     pub fn regressions(&self, old: &Self, found: &mut Vec<String>) {
-        let confirmed: BTreeSet<_> = old.losing().map(AffectedPod::loss_key).collect();
-        let unconfirmed = self
-            .losing()
-            .filter(|pod| !confirmed.contains(&pod.loss_key()));
-        for text in self.restricted_to(unconfirmed).lost(usize::MAX) {
+        for text in self.lost_beyond(old) {
             found.push(format!("would be lost: {text}"));
+        }
+
+        let confirmed: BTreeSet<_> = old.not_replaced().map(|impact| &impact.workload).collect();
+        for impact in self.not_replaced() {
+            if !confirmed.contains(&impact.workload) {
+                found.push(format!(
+                    "would not be replaced: {} ({})",
+                    impact.workload,
+                    impact.describe()
+                ));
+            }
         }
 
         let confirmed: BTreeSet<_> = old.protected().map(AffectedPod::budget_key).collect();
@@ -273,8 +330,9 @@ impl PodImpact {
         let new = &self.unschedulable_workloads() - &old.unschedulable_workloads();
         if !new.is_empty() {
             found.push(format!("would be unschedulable: {}", list(&new, 3)));
-        } else if self.pending_pods() > old.pending_pods() {
-            let text = self.unschedulable().unwrap_or_default();
+        } else if self.pending_pods() > old.pending_pods()
+            && let Some(text) = self.unschedulable()
+        {
             found.push(format!("would not fit: {text}"));
         }
     }
@@ -285,69 +343,6 @@ impl PodImpact {
             temporary: self.temporary,
             ..Self::default()
         }
-    }
-
-    /// Describes permanent losses, naming at most `limit` pods of each kind.
-    pub fn lost(&self, limit: usize) -> Vec<String> {
-        let losses = self.by_loss();
-        let (idle, in_use): (Vec<_>, Vec<_>) = losses
-            .volumes
-            .into_iter()
-            .partition(|affected| affected.pod.is_unused_volume());
-
-        let mut lines = Vec::new();
-        if !in_use.is_empty() {
-            let pods = count(in_use.len(), "pod");
-            let names = names(&in_use, limit);
-            lines.push(if self.temporary {
-                format!(
-                    "availability of {pods} with local PersistentVolumes, until the server returns: {names}"
-                )
-            } else {
-                format!("PersistentVolumes of {pods}, which cannot start without them: {names}")
-            });
-        }
-        if !idle.is_empty() && !self.temporary {
-            let volumes = count(idle.len(), "unused PersistentVolume");
-            let names = names(&idle, limit);
-            lines.push(format!("{volumes}: {names}"));
-        }
-
-        if !losses.data.is_empty() {
-            let pods = count(losses.data.len(), "pod");
-            let names = names(&losses.data, limit);
-            lines.push(format!("local data of {pods}: {names}"));
-        }
-
-        if !losses.unmanaged.is_empty() {
-            let pods = count(losses.unmanaged.len(), "pod");
-            let names = names(&losses.unmanaged, limit);
-            lines.push(format!("{pods} without a controller: {names}"));
-        }
-        lines
-    }
-
-    /// Groups the pods by what they lose.
-    fn by_loss(&self) -> Losses<'_> {
-        let mut losses = Losses::default();
-        for affected in self.losing() {
-            let pod = &affected.pod;
-            if pod.local_volume && !self.temporary {
-                // A pod whose volume is lost permanently appears in no other group.
-                losses.volumes.push(affected);
-            } else if pod.owner.is_none() {
-                losses.unmanaged.push(affected);
-            } else {
-                // Any volume returns with its node, so it matters only if a pod waits for it.
-                if pod.local_volume && !pod.is_unused_volume() {
-                    losses.volumes.push(affected);
-                }
-                if pod.local_data {
-                    losses.data.push(affected);
-                }
-            }
-        }
-        losses
     }
 
     /// Describes blocked evictions, naming at most `limit` pods per budget.
@@ -382,10 +377,16 @@ impl PodImpact {
         lines
     }
 
-    /// Describes the evicted pods that fit on no node, if there are any.
+    /// Describes the evicted pods that fit on no node, other than those that wait for their server.
     pub fn unschedulable(&self) -> Option<String> {
         let rescheduling = self.rescheduling.as_ref()?;
-        if rescheduling.pending == 0 {
+        let waiting: u32 = self
+            .workloads()
+            .iter()
+            .map(|impact| impact.pods_with(WorkloadResult::Waits))
+            .sum();
+        let pending = rescheduling.pending.saturating_sub(waiting);
+        if pending == 0 {
             return None;
         }
 
@@ -394,14 +395,10 @@ impl PodImpact {
             .iter()
             .all(|impact| impact.uncertain == 0);
         let prefix = if is_exact { "" } else { "at least " };
-        let verb = if rescheduling.pending == 1 {
-            "becomes"
-        } else {
-            "become"
-        };
+        let verb = if pending == 1 { "becomes" } else { "become" };
         Some(format!(
             "{prefix}{} {verb} unschedulable{}",
-            count(rescheduling.pending as usize, "pod"),
+            count(pending as usize, "pod"),
             rescheduling.capacity_bound()
         ))
     }
@@ -429,12 +426,19 @@ impl PodImpact {
     /// Returns the most serious reason for typed confirmation. The preview lists every loss.
     pub(crate) fn confirmation_reason(&self) -> Option<String> {
         let losses = self.by_loss();
-        let loses_volumes = !losses.volumes.is_empty();
-        let is_permanent = (loses_volumes && !self.temporary)
-            || !losses.data.is_empty()
-            || !losses.unmanaged.is_empty();
-        if is_permanent {
+        if losses.contains_key(&Loss::Data(DataFate::StartsWithout)) {
+            return Some("pods will run without their data".to_owned());
+        }
+        if losses
+            .keys()
+            .any(|loss| loss.result() != WorkloadResult::Waits)
+        {
             return Some("the loss of pods or data is permanent".to_owned());
+        }
+
+        let ended = self.workloads_where(WorkloadResult::ends_pods);
+        if !ended.is_empty() {
+            return Some(format!("pods of {} will not be replaced", list(&ended, 2)));
         }
 
         let unschedulable = self.unschedulable_workloads();
@@ -445,7 +449,7 @@ impl PodImpact {
             ));
         }
 
-        if loses_volumes || self.pending_pods() > 0 {
+        if !losses.is_empty() || self.pending_pods() > 0 {
             return Some("some pods will be unavailable".to_owned());
         }
         None
@@ -459,19 +463,16 @@ pub(crate) fn unknown(
     drained: &[ServerName],
 ) -> Vec<String> {
     let Some(cluster) = context.observed.pools.get(&pool.name) else {
-        return Vec::new();
+        return vec!["impact on pods: the cluster has not been observed".to_owned()];
     };
 
     let mut uninspected = Vec::new();
     let mut uninspected_pods = 0;
-    let mut jobs = BTreeSet::new();
     for name in drained {
         let Some(node) = cluster.nodes.get(name.as_str()) else {
             continue;
         };
-        if let Some(evictable) = &node.evictable {
-            jobs.extend(evictable.jobs.iter().map(String::as_str));
-        } else {
+        if node.evictable.is_none() {
             uninspected.push(name);
             uninspected_pods += node.pods;
         }
@@ -493,13 +494,6 @@ pub(crate) fn unknown(
             "cannot list PersistentVolumes; pods with a local volume will not be evicted"
                 .to_owned(),
         );
-    }
-    if !jobs.is_empty() {
-        let shown: Vec<_> = jobs.into_iter().take(EvictablePods::MAX_JOBS).collect();
-        lines.push(format!(
-            "evictions count towards the backoff limit of Jobs, including {}",
-            shown.join(", ")
-        ));
     }
     lines
 }

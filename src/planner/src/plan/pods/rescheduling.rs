@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use pooldeck_model::{ClusterStatus, NodeStatus, Pool, ServerName, cluster::scheduling::Workload};
 use serde::{Deserialize, Serialize};
 
-use super::{ActualPods, AffectedPod, PoolLoad, WorkloadImpact};
+use super::{
+    ActualPods, AffectedPod, DataFate, PoolLoad, WorkloadImpact, replacement::EvictedPods,
+};
 use crate::plan::scheduler::{Cluster, NodeFate};
 
 /// The predicted result of rescheduling evicted pods.
@@ -25,14 +27,19 @@ pub struct Rescheduling {
 }
 
 impl Rescheduling {
-    /// Returns a remark for a count of pending pods that exceeds the sum of the workloads' own, or else nothing.
-    pub fn capacity_bound(&self) -> &'static str {
+    /// Returns whether more pods stay Pending than can be attributed to their workloads.
+    pub(super) fn is_short_in_total(&self) -> bool {
         let named: u32 = self
             .workloads
             .iter()
             .map(|workload| workload.unschedulable)
             .sum();
-        if named < self.pending {
+        named < self.pending
+    }
+
+    /// Returns a remark for a count of pending pods that exceeds the sum of the workloads' own, or else nothing.
+    pub fn capacity_bound(&self) -> &'static str {
+        if self.is_short_in_total() {
             " (too little capacity in total; which ones is uncertain)"
         } else {
             ""
@@ -62,17 +69,24 @@ impl Rescheduling {
             .map(|batch| PoolLoad::of(status, &workers, batch, joining))
             .max_by_key(|load| (!load.survives_largest(), load.percent()))?;
 
-        let mut workloads = evicted_workloads(status, &result.drained)?;
+        let batches: Vec<Vec<&str>> = batches
+            .iter()
+            .map(|batch| batch.iter().map(ServerName::as_str).collect())
+            .collect();
+        let mut workloads = evicted_workloads(status, &batches, fate)?;
         let replicas = scheduled(status, |_, _| true);
-        for batch in batches {
-            let names: Vec<&str> = batch.iter().map(ServerName::as_str).collect();
-            let forecast = cluster.drain(&names, fate);
+        for names in &batches {
+            let forecast = cluster.drain(names, fate);
             result.pending += forecast.min_pending;
 
             for (id, prediction) in &forecast.predictions {
                 let template = &status.templates[*id];
                 let impact = workloads.entry(&template.workload).or_default();
                 impact.add(prediction);
+                // A built-in controller recreates such a pod at once, so that the drain cannot end.
+                impact.returns_with_node |= fate == NodeFate::Cordoned
+                    && template.pinned
+                    && !template.workload.has_built_in_controller();
                 result.pods += prediction.pods;
 
                 // A failure is not an eviction, so no budget could pace it.
@@ -82,7 +96,7 @@ impl Rescheduling {
                 impact.stops_all_replicas |= prediction.pods > 1
                     && replicas.get(&template.workload) == Some(&prediction.pods);
                 if let Some(budget) = &template.budget
-                    && is_paced(status, budget, &names, prediction.pods)
+                    && is_paced(status, budget, names, prediction.pods)
                 {
                     impact.paced_by.clone_from(&template.budget);
                 }
@@ -104,23 +118,34 @@ impl Rescheduling {
         Some(result)
     }
 
-    /// Adds data loss and blocked evictions to a fresh simulation, and sorts it by severity.
-    pub(super) fn with_affected(mut self, affected: &[AffectedPod], fate: NodeFate) -> Self {
-        for AffectedPod { pod, .. } in affected {
-            let workload = pod.workload();
+    /// Adds data and blocked evictions to a fresh simulation, and sorts it by severity. Also records
+    /// which of the `affected` pods cannot move.
+    pub(super) fn with_affected(mut self, affected: &mut [AffectedPod], fate: NodeFate) -> Self {
+        for affected in affected {
             // `simulate` leaves the list sorted by workload.
-            if let Ok(index) = self
+            let workload = affected.pod.workload();
+            let Ok(index) = self
                 .workloads
                 .binary_search_by(|impact| impact.workload.cmp(&workload))
-            {
-                let impact = &mut self.workloads[index];
-                impact.loses_data |=
-                    pod.local_data || (pod.local_volume && fate != NodeFate::Cordoned);
-                impact.blocked_by.extend(pod.blocked_by.iter().cloned());
+            else {
+                continue;
+            };
+            let impact = &mut self.workloads[index];
+
+            affected.may_move &= impact.unschedulable < impact.pods;
+            for data in DataFate::of(&affected.pod, affected.may_move, fate) {
+                *impact.data.entry(data).or_default() += 1;
+            }
+
+            let budgets = affected.pod.blocked_by.iter().cloned();
+            if affected.pod.may_be_released {
+                impact.operator_budgets.extend(budgets);
+            } else {
+                impact.blocked_by.extend(budgets);
             }
         }
 
-        self.workloads.sort_by_key(WorkloadImpact::result);
+        self.workloads.sort_by_cached_key(WorkloadImpact::result);
         self
     }
 
@@ -157,22 +182,34 @@ impl Rescheduling {
     }
 }
 
-/// Returns an impact with only `pods` set for each workload on the `drained` nodes, or `None` if the
-/// pods of one node have not been inspected.
+/// Returns what is known without a simulation about each workload on the drained nodes, or `None` if
+/// the pods of one node have not been inspected.
 fn evicted_workloads<'a>(
     status: &'a ClusterStatus,
-    drained: &BTreeSet<ServerName>,
+    batches: &[Vec<&'a str>],
+    fate: NodeFate,
 ) -> Option<BTreeMap<&'a Workload, WorkloadImpact>> {
-    let mut workloads: BTreeMap<&Workload, WorkloadImpact> = BTreeMap::new();
-    for name in drained {
-        let Some(node) = status.nodes.get(name.as_str()) else {
-            continue;
-        };
-        node.evictable.as_ref()?;
+    let mut nodes = batches
+        .iter()
+        .flatten()
+        .filter_map(|name| status.nodes.get(*name));
+    if nodes.any(|node| node.evictable.is_none()) {
+        return None;
+    }
 
-        for (template, count) in status.pods_on(node).filter(|(pod, _)| pod.is_evictable()) {
-            workloads.entry(&template.workload).or_default().pods += count;
-        }
+    let mut workloads = BTreeMap::new();
+    for evicted in EvictedPods::of(status, batches, fate) {
+        let mut other_concerns = evicted.concerns();
+        other_concerns.extend(evicted.doubt());
+
+        let impact = WorkloadImpact {
+            pods: evicted.count(),
+            is_unchecked: evicted.is_unchecked(),
+            failing_jobs: evicted.failing_jobs(),
+            other_concerns,
+            ..WorkloadImpact::default()
+        };
+        workloads.insert(evicted.workload, impact);
     }
     Some(workloads)
 }

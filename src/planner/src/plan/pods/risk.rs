@@ -5,13 +5,13 @@ use std::{cmp::Reverse, collections::BTreeMap};
 use pooldeck_model::{Capacity, ClusterStatus, NodeStatus, Pool, Role, ServerName};
 use serde::{Deserialize, Serialize};
 
-use super::new_node::new_node;
+use super::{losses::Loss, new_node::new_node, replacement::EvictedPods};
 use crate::plan::{
     PlanContext, format,
     scheduler::{Cluster, NodeFate, Reason},
 };
 
-/// An unschedulable pod or a lost volume weighs as much as this many pods with an emptyDir.
+/// A pod that does not return as it was weighs as much as this many pods with an emptyDir.
 pub(crate) const OUTAGE_WEIGHT: usize = 100;
 
 /// Draining every node in turn takes quadratic time, so larger clusters get a cheaper estimate.
@@ -29,22 +29,52 @@ pub fn removal_risks<'a>(cluster: &Cluster<'a>) -> BTreeMap<&'a str, usize> {
                 .map_or(0, |pods| *pods as usize * OUTAGE_WEIGHT),
             None => scheduling_risk(cluster, name),
         };
-        (name.as_str(), scheduling + eviction_risk(node))
+        (
+            name.as_str(),
+            scheduling + eviction_risk(status, name, node),
+        )
     });
     risks.collect()
 }
 
-/// Weighs the pods that lose data or delay a drain. An uninspected node counts as one outage.
-fn eviction_risk(node: &NodeStatus) -> usize {
+/// Weighs the pods that an eviction harms, or that delay a drain. An uninspected node counts as one outage.
+fn eviction_risk(status: &ClusterStatus, name: &str, node: &NodeStatus) -> usize {
     let Some(pods) = &node.evictable else {
         return OUTAGE_WEIGHT;
     };
-    let named: usize = pods
-        .named
+
+    let mut risk = pods.awaited.len();
+    for pod in &pods.named {
+        let losses = Loss::of(pod, true, NodeFate::Deleted);
+        let fails = losses.iter().any(|loss| loss.result().is_failure());
+        risk += if fails { OUTAGE_WEIGHT } else { 1 };
+    }
+
+    // Without any check, a Job's pod is known to lose its progress, and an operator's to be uncertain.
+    let mut has_findings = false;
+    for (pod, count) in status.pods_on(node).filter(|(pod, _)| pod.is_evictable()) {
+        let workload = &pod.workload;
+        if workload.is_job() || !workload.has_built_in_controller() {
+            risk += count as usize;
+        }
+        has_findings |= status
+            .replacement_check(workload)
+            .is_some_and(|check| !check.findings.is_empty());
+    }
+    if !has_findings {
+        return risk;
+    }
+
+    // Only failures count. If doubts did, every check would move the selection to an unchecked node.
+    for concern in EvictedPods::on(status, name)
         .iter()
-        .map(|pod| if pod.local_volume { OUTAGE_WEIGHT } else { 1 })
-        .sum();
-    named + pods.awaited.len()
+        .flat_map(EvictedPods::concerns)
+    {
+        if concern.result.is_failure() {
+            risk += concern.pods as usize * OUTAGE_WEIGHT;
+        }
+    }
+    risk
 }
 
 /// Weighs the pods that stay Pending without `node`. Zero only if all are certain to reschedule.
@@ -100,7 +130,7 @@ impl JointRisk {
             let Some(node) = status.nodes.get(name.as_str()) else {
                 continue;
             };
-            eviction += eviction_risk(node);
+            eviction += eviction_risk(status, name.as_str(), node);
             if node.evictable.is_none() {
                 certainty = Certainty::Doubtful;
             }

@@ -13,7 +13,7 @@ use pooldeck_model::{
     host::devices::count_gpus,
 };
 
-use super::new_node::new_node;
+use super::{WorkloadResult, new_node::new_node, replacement::EvictedPods};
 use crate::plan::{
     PlanContext,
     checks::stored_data,
@@ -381,6 +381,9 @@ pub fn scale_down_blocker(
             return Some(format!("{} {objection}", pod.workload));
         }
     }
+    if let Some(blocker) = replacement_blocker(status, name, node) {
+        return Some(blocker);
+    }
 
     // The simulations are the expensive part, so they come last.
     let cluster = Cluster::new(status, &[]);
@@ -390,6 +393,35 @@ pub fn scale_down_blocker(
         return Some(format!("{} is Pending and could use it", pod.workload));
     }
     rescheduling_blocker(&cluster, name, eviction)
+}
+
+/// Describes the first workload on the node whose pods may not be replaced.
+///
+/// A workload that has not been checked is no blocker: the captain checks it, and then decides
+/// again, before it starts an automatic run.
+fn replacement_blocker(status: &ClusterStatus, name: &str, node: &NodeStatus) -> Option<String> {
+    for evicted in EvictedPods::on(status, name) {
+        // The annotation accepts a risk or the end of a Job, but not an outage that is known.
+        let is_safe_to_evict = status
+            .pods_on(node)
+            .filter(|(pod, _)| pod.workload == *evicted.workload)
+            .all(|(pod, _)| pod.safe_to_evict == Some(true));
+
+        for concern in evicted.concerns() {
+            let is_acceptable = matches!(
+                concern.result,
+                WorkloadResult::Uncertain | WorkloadResult::JobFails
+            );
+            if !(is_safe_to_evict && is_acceptable) {
+                return Some(format!(
+                    "{}: {}",
+                    evicted.workload,
+                    concern.describe(evicted.count())
+                ));
+            }
+        }
+    }
+    None
 }
 
 /// Returns a node with its cluster and pods, or `None` if pods, volumes or budgets are unknown.

@@ -1,19 +1,26 @@
 //! The predicted and the actual result of a drain for one workload.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use pooldeck_model::cluster::scheduling::{Workload, is_default};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::{Concern, DataFate, WorkloadResult};
 use crate::plan::{
     format::list,
     scheduler::{Prediction, Reason},
 };
 
 /// The prediction for the pods that a workload has on the drained nodes.
+///
+/// The fields are evidence. Anything that judges or describes a workload uses [`Self::concerns`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "independent facts about a workload"
+)]
 pub struct WorkloadImpact {
     pub workload: Workload,
     /// Evicted pods.
@@ -24,39 +31,42 @@ pub struct WorkloadImpact {
     pub unschedulable: u32,
     #[serde(skip_serializing_if = "is_default")]
     pub uncertain: u32,
+    /// Those of the uncertain pods that fit in every simulated order.
+    #[serde(skip_serializing_if = "is_default")]
+    pub likely: u32,
     /// Whether some pods fit in one placement order but may not in another.
     #[serde(skip_serializing_if = "is_default")]
     pub depends_on_order: bool,
     /// Why pods are unschedulable or else uncertain.
     #[serde(skip_serializing_if = "is_default")]
     pub reason: Option<String>,
+    /// The number of pods whose local data has each fate. Any other data follows its pod.
     #[serde(skip_serializing_if = "is_default")]
-    pub loses_data: bool,
-    /// Whether one batch evicts all of its several pods, with no PodDisruptionBudget to pace that.
+    pub data: BTreeMap<DataFate, u32>,
+    /// What endangers the pods apart from scheduling, data and blocking budgets.
+    #[serde(skip_serializing_if = "is_default")]
+    pub other_concerns: Vec<Concern>,
+    /// The API server has not been asked about the replacements.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_unchecked: bool,
+    /// The pods were created with the name of a node that returns after the drain.
+    #[serde(skip_serializing_if = "is_default")]
+    pub returns_with_node: bool,
+    /// The names of its Jobs that fail.
+    #[serde(skip_serializing_if = "is_default")]
+    pub failing_jobs: BTreeSet<String>,
+    /// Whether one batch evicts all of its several pods. The drain then moves one first.
     #[serde(skip_serializing_if = "is_default")]
     pub stops_all_replicas: bool,
     /// PodDisruptionBudgets that forbid an eviction now.
     #[serde(skip_serializing_if = "is_default")]
     pub blocked_by: BTreeSet<String>,
+    /// Budgets that forbid an eviction now, but whose operator may lift that after the cordon.
+    #[serde(skip_serializing_if = "is_default")]
+    pub operator_budgets: BTreeSet<String>,
     /// A PodDisruptionBudget that allows fewer disruptions than there are pods to evict.
     #[serde(skip_serializing_if = "is_default")]
     pub paced_by: Option<String>,
-}
-
-/// The most serious effect of a drain on a workload, worst first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, JsonSchema)]
-#[serde(rename_all = "kebab-case")]
-pub enum WorkloadResult {
-    Unschedulable,
-    /// A pod without a controller is not recreated.
-    Deleted,
-    /// A PodDisruptionBudget forbids the eviction.
-    Blocked,
-    /// The result depends on placement order, or on a feature that is not modelled.
-    Uncertain,
-    /// The pods reschedule without their local data.
-    LosesData,
-    Reschedules,
 }
 
 /// What became of a workload's evicted pods. Any others have no replacement on another node.
@@ -80,25 +90,148 @@ impl ActualPods {
 impl WorkloadImpact {
     /// Adds the prediction for one of the workload's templates in one batch.
     pub(super) fn add(&mut self, prediction: &Prediction) {
+        let uncertain = prediction.pods - prediction.rescheduled - prediction.unschedulable;
+        self.uncertain += uncertain;
+        if prediction.reason == Some(Reason::Likely) {
+            self.likely += uncertain;
+            return;
+        }
+
         // Keep the first reason, unless it explains only uncertainty and this one is definite.
         if self.reason.is_none() || (self.unschedulable == 0 && prediction.unschedulable > 0) {
             self.reason = prediction.reason.as_ref().map(ToString::to_string);
         }
-
         self.depends_on_order |= prediction.reason == Some(Reason::PlacementOrder);
         self.unschedulable += prediction.unschedulable;
-        self.uncertain += prediction.pods - prediction.rescheduled - prediction.unschedulable;
     }
 
-    /// Returns how many pods are certain to find a node once they are evicted.
-    pub fn rescheduled(&self) -> u32 {
+    /// Returns every reason why the workload does not simply reschedule, worst first.
+    pub fn concerns(&self) -> Vec<Concern> {
+        let mut concerns = self.budget_concerns();
         if self.workload.is_bare_pod() {
-            0
-        } else {
-            self.pods
-                .saturating_sub(self.unschedulable)
-                .saturating_sub(self.uncertain)
+            concerns.push(Concern::new(
+                WorkloadResult::Deleted,
+                self.pods,
+                "it has no controller",
+            ));
         }
+        for (fate, pods) in &self.data {
+            concerns.push(Concern::new(fate.result(), *pods, fate.reason()));
+        }
+        concerns.extend(self.scheduling_concerns());
+        concerns.extend_from_slice(&self.other_concerns);
+        if self.is_unchecked {
+            concerns.push(Concern::new(
+                WorkloadResult::Uncertain,
+                self.pods,
+                "not checked yet",
+            ));
+        }
+
+        // Doubts and delays add nothing once all pods are known not to return.
+        let all_end = concerns
+            .iter()
+            .any(|concern| concern.result.ends_pods() && concern.pods >= self.pods);
+        if all_end {
+            let moot = [
+                WorkloadResult::Uncertain,
+                WorkloadResult::Waits,
+                WorkloadResult::Likely,
+            ];
+            concerns.retain(|concern| !moot.contains(&concern.result));
+        }
+
+        concerns.sort_by_key(|concern| concern.result);
+        concerns
+    }
+
+    fn budget_concerns(&self) -> Vec<Concern> {
+        let mut concerns = Vec::new();
+        if !self.blocked_by.is_empty() {
+            let reason = format!("blocked by PDB {}", list(&self.blocked_by, 2));
+            concerns.push(Concern::new(WorkloadResult::Blocked, self.pods, reason));
+        }
+        if !self.operator_budgets.is_empty() {
+            let budgets = list(&self.operator_budgets, 2);
+            let reason = format!("its operator must release PDB {budgets} after the cordon");
+            concerns.push(Concern::new(WorkloadResult::Uncertain, self.pods, reason));
+        }
+        concerns
+    }
+
+    fn scheduling_concerns(&self) -> Vec<Concern> {
+        let reason = self.reason.as_deref().unwrap_or_default();
+
+        // The pods that their data ties to the node have a concern that says so.
+        let tied: u32 = self
+            .data
+            .iter()
+            .filter(|(fate, _)| !fate.result().moves_pods())
+            .map(|(_, pods)| pods)
+            .sum();
+        let without_node = if self.returns_with_node {
+            WorkloadResult::Waits
+        } else {
+            WorkloadResult::Unschedulable
+        };
+
+        // Only one reason is kept, and it is that of the unschedulable pods if there are any.
+        let doubt = if self.unschedulable == 0 {
+            reason
+        } else {
+            "may find no node"
+        };
+
+        let mut concerns = vec![
+            Concern::new(
+                without_node,
+                self.unschedulable.saturating_sub(tied),
+                reason,
+            ),
+            Concern::new(
+                WorkloadResult::Uncertain,
+                self.uncertain.saturating_sub(self.likely),
+                doubt,
+            ),
+            Concern::new(
+                WorkloadResult::Likely,
+                self.likely,
+                Reason::Likely.to_string(),
+            ),
+        ];
+        concerns.retain(|concern| concern.pods > 0);
+        concerns
+    }
+
+    /// Returns how many pods have a result that `is_counted` accepts. Concerns may overlap, so this
+    /// is an upper bound.
+    pub fn pods_where(&self, is_counted: impl Fn(WorkloadResult) -> bool) -> u32 {
+        let concerns = self.concerns().into_iter();
+        let pods: u32 = concerns
+            .filter(|concern| is_counted(concern.result))
+            .map(|concern| concern.pods)
+            .sum();
+        pods.min(self.pods)
+    }
+
+    /// Returns how many pods have `result`, whether or not it is their worst.
+    pub fn pods_with(&self, result: WorkloadResult) -> u32 {
+        self.pods_where(|other| other == result)
+    }
+
+    /// Returns how many pods are certain to run on another node, with their persistent data.
+    pub fn rescheduled(&self) -> u32 {
+        self.pods - self.pods_where(|result| result != WorkloadResult::LosesData)
+    }
+
+    /// Returns whether some of the pods' data is deleted or stays behind.
+    pub fn loses_data(&self) -> bool {
+        self.data.keys().any(|fate| *fate != DataFate::Waits)
+    }
+
+    /// Returns whether a budget paces the evictions, and so waits for replacements that may not come.
+    pub fn may_stall(&self) -> bool {
+        self.paced_by.is_some() && self.pods_where(|result| !result.moves_pods()) > 0
     }
 
     /// Returns whether the workload's pods on a failed node are replaced only after the Node object is
@@ -109,71 +242,42 @@ impl WorkloadImpact {
 
     /// Returns the most serious effect on the workload.
     pub fn result(&self) -> WorkloadResult {
-        if self.unschedulable > 0 {
-            WorkloadResult::Unschedulable
-        } else if self.workload.is_bare_pod() {
-            WorkloadResult::Deleted
-        } else if !self.blocked_by.is_empty() {
-            WorkloadResult::Blocked
-        } else if self.uncertain > 0 {
-            WorkloadResult::Uncertain
-        } else if self.loses_data {
-            WorkloadResult::LosesData
-        } else {
-            WorkloadResult::Reschedules
-        }
+        self.concerns()
+            .first()
+            .map_or(WorkloadResult::Reschedules, |worst| worst.result)
     }
 
     /// Describes every effect, such as `reschedules; loses local data`.
     pub fn describe(&self) -> String {
         let mut effects = Vec::new();
-        effects.extend(self.describe_placement());
-        if !self.blocked_by.is_empty() {
-            effects.push(format!("blocked by PDB {}", list(&self.blocked_by, 2)));
+        if self.rescheduled() == self.pods {
+            effects.push(self.describe_move());
         }
-        if self.loses_data {
-            effects.push("loses local data".to_owned());
+
+        // One doubt is enough to explain a `?`.
+        let mut concerns = self.concerns();
+        concerns.dedup_by(|next, previous| {
+            [next.result, previous.result] == [WorkloadResult::Uncertain; 2]
+        });
+        effects.extend(concerns.iter().map(|concern| concern.describe(self.pods)));
+
+        let is_missing_pods = self.unschedulable > 0 || self.result().ends_pods();
+        let is_blocked = !self.budget_concerns().is_empty();
+        if is_missing_pods
+            && !is_blocked
+            && let Some(budget) = &self.paced_by
+        {
+            effects.push(format!("PDB {budget} may then block the drain"));
         }
         effects.join("; ")
     }
 
-    /// Describes the worst outcome for the evicted pods. Returns `None` if they would reschedule,
-    /// but a budget forbids their eviction.
-    fn describe_placement(&self) -> Option<String> {
-        if self.workload.is_bare_pod() {
-            return Some("deleted: it has no controller".to_owned());
-        }
-
-        let is_blocked = !self.blocked_by.is_empty();
-        if self.unschedulable > 0 {
-            let text = self.describe_pods(self.unschedulable, "unschedulable");
-            // A paced drain waits for replacements, which these pods do not get.
-            if !is_blocked && let Some(budget) = &self.paced_by {
-                return Some(format!("{text}; PDB {budget} may then block the drain"));
-            }
-            return Some(text);
-        }
-        if self.uncertain > 0 {
-            return Some(self.describe_pods(self.uncertain, "uncertain"));
-        }
-        if is_blocked {
-            return None;
-        }
-
-        Some(match &self.paced_by {
+    fn describe_move(&self) -> String {
+        match &self.paced_by {
             Some(budget) => format!("reschedules gradually (PDB {budget})"),
-            None if self.stops_all_replicas => "reschedules; all replicas stop at once".to_owned(),
+            None if self.workload.is_job() => "reschedules; its work starts again".to_owned(),
+            None if self.stops_all_replicas => "reschedules, one replica first".to_owned(),
             None => "reschedules".to_owned(),
-        })
-    }
-
-    /// Describes `count` pods in `state`, omitting the number if that is all of them.
-    fn describe_pods(&self, count: u32, state: &str) -> String {
-        let reason = self.reason.as_deref().unwrap_or_default();
-        if count == self.pods {
-            format!("{state}: {reason}")
-        } else {
-            format!("{count} {state}: {reason}")
         }
     }
 }

@@ -6,15 +6,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::SignedDuration;
 use pooldeck_model::{
     Fleet, Pool, ServerName,
-    pool::gate::{Gate, GateState},
+    pool::{
+        gate::{Gate, GateState},
+        labels::LabelSelector,
+    },
 };
 
 use crate::plan::{
     Action, OnFailure, Plan, PlanContext, PlanError, Step, StepId, StepScope,
     builder::StepBuilder,
     checks::health,
+    command::CommandLine,
     draft::Draft,
     format,
+    pods::PodImpact,
     script::env::{self, Env},
 };
 
@@ -30,6 +35,9 @@ pub const WORKLOAD_REPORTERS: [Action; 2] = [FINAL_CHECK, Action::Gate];
 /// Seconds by which a step's timeout exceeds its wait, so that the script ends the wait itself. Keep
 /// it in sync with `hold_until` in `assets/steps/lib/rollout-lib.sh`.
 pub const HOLD_MARGIN_SECONDS: u32 = 30;
+
+/// The label that the Job controller gives to its pods.
+const JOB_NAME_LABEL: &str = "batch.kubernetes.io/job-name";
 
 const LISTED_PODS: usize = 6;
 
@@ -269,6 +277,10 @@ pub(crate) fn describe<R>(draft: &mut Draft<R>, context: &PlanContext<'_>) {
         summary.notes.push(note);
     }
 
+    if steps(Action::Drain).next().is_some() {
+        summary.cautions.extend(offer_to_wait(pool, &summary.pods));
+    }
+
     if steps(Action::AwaitPods).next().is_none() {
         return;
     }
@@ -288,4 +300,30 @@ pub(crate) fn describe<R>(draft: &mut Draft<R>, context: &PlanContext<'_>) {
             settings.wait_limit
         ));
     }
+}
+
+/// Returns the advice to wait for the Jobs that a drain would fail, if there are any.
+fn offer_to_wait(pool: &Pool, pods: &PodImpact) -> Option<String> {
+    let jobs: BTreeSet<_> = pods
+        .workloads()
+        .iter()
+        .flat_map(|impact| &impact.failing_jobs)
+        .collect();
+    let first = jobs.first()?;
+
+    // The name comes from the cluster, so it is used only if it makes a valid selector.
+    let (subject, added) = match format!("{JOB_NAME_LABEL}={first}").parse::<LabelSelector>() {
+        Ok(selector) if jobs.len() == 1 => ("the Job", selector),
+        _ => ("all Jobs", JOB_NAME_LABEL.parse().ok()?),
+    };
+
+    // The flag replaces the pool's selectors, so the command repeats them.
+    let mut command = CommandLine::new("pool set", &pool.name);
+    for selector in pool.patching.wait_for.iter().chain([&added]) {
+        command = command.selector("wait-for", selector);
+    }
+    Some(format!(
+        "to wait up to {:#} for {subject} to finish, first run `{command}`",
+        pool.patching.wait_limit
+    ))
 }

@@ -11,7 +11,7 @@ use crate::plan::{
     Draft, PlanContext,
     checks::stored_data,
     format,
-    pods::{self, Eviction, PodImpact},
+    pods::{self, Eviction, PodImpact, WorkloadResult},
 };
 
 /// Bounds the time that an error takes in a large fleet.
@@ -128,10 +128,9 @@ pub fn offers(
         simulations += 1;
         let impact = PodImpact::of(context, pool, &servers, &[], &[]);
         let is_harmless = impact.unschedulable().is_none()
-            && impact
-                .workloads()
-                .iter()
-                .all(|workload| workload.uncertain == 0)
+            && impact.workloads().iter().all(|workload| {
+                workload.uncertain == 0 && workload.result() != WorkloadResult::JobFails
+            })
             && pods::scale_down_blocker(context, pool, server, Eviction::MustReschedule).is_none();
         if !is_harmless {
             continue;

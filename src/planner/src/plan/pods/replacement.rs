@@ -1,0 +1,199 @@
+//! Judges whether evicted pods are recreated, admitted and able to start, from the captain's checks.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use pooldeck_model::{
+    ClusterStatus, NodeStatus,
+    cluster::{
+        pods::EvictablePods,
+        replacement::{ReplacementFinding, ReplacementProblem},
+        scheduling::Workload,
+    },
+};
+
+use super::{Concern, WorkloadResult};
+use crate::plan::scheduler::NodeFate;
+
+/// The pods that one workload has on the drained nodes.
+pub(super) struct EvictedPods<'a> {
+    status: &'a ClusterStatus,
+    pub workload: &'a Workload,
+    by_node: BTreeMap<&'a str, u32>,
+    /// How often they are evicted at most. A replacement can start on a node of a later batch.
+    max_evictions: u32,
+    fate: NodeFate,
+}
+
+impl<'a> EvictedPods<'a> {
+    /// Groups the pods on the nodes of all `batches` by workload, and sorts them by it.
+    pub fn of(status: &'a ClusterStatus, batches: &[Vec<&'a str>], fate: NodeFate) -> Vec<Self> {
+        let mut workloads = BTreeMap::new();
+        for (batch, drains_left) in batches.iter().rev().zip(1..) {
+            for &name in batch {
+                let node = status.nodes.get(name);
+                let pods = node.into_iter().flat_map(|node| status.pods_on(node));
+                for (template, count) in pods.filter(|(template, _)| template.is_evictable()) {
+                    let workload = &template.workload;
+                    let evicted = workloads.entry(workload).or_insert_with(|| Self {
+                        status,
+                        workload,
+                        by_node: BTreeMap::new(),
+                        max_evictions: 0,
+                        fate,
+                    });
+                    *evicted.by_node.entry(name).or_default() += count;
+                    evicted.max_evictions += count * drains_left;
+                }
+            }
+        }
+        workloads.into_values().collect()
+    }
+
+    /// Like [`Self::of`], for the removal of one node.
+    pub fn on(status: &'a ClusterStatus, node: &'a str) -> Vec<Self> {
+        Self::of(status, &[vec![node]], NodeFate::Deleted)
+    }
+
+    pub fn count(&self) -> u32 {
+        self.by_node.values().sum()
+    }
+
+    /// Returns whether the workload can be checked, but has not been.
+    pub fn is_unchecked(&self) -> bool {
+        self.workload.has_built_in_controller()
+            && self.status.replacement_check(self.workload).is_none()
+    }
+
+    /// Returns what is known to endanger the replacement of the pods.
+    pub fn concerns(&self) -> Vec<Concern> {
+        let workload = self.workload;
+        if !workload.has_built_in_controller() && !workload.is_bare_pod() {
+            let reason = format!(
+                "the operator of its {} decides whether it is recreated",
+                workload.kind
+            );
+            return vec![Concern::new(
+                WorkloadResult::Uncertain,
+                self.count(),
+                reason,
+            )];
+        }
+
+        self.findings()
+            .iter()
+            .filter_map(|finding| self.judge(finding))
+            .collect()
+    }
+
+    /// Returns why the present state does not show that the replacements would work.
+    pub fn doubt(&self) -> Option<Concern> {
+        let reason = if self
+            .inspected()
+            .any(|pods| pods.unready.contains(self.workload))
+        {
+            "a pod is not Ready now"
+        } else if !self.status.volumes_known {
+            "PersistentVolumes cannot be listed"
+        } else if self.status.budgets.is_none() && self.is_drained() {
+            "PodDisruptionBudgets cannot be listed"
+        } else {
+            return None;
+        };
+        Some(Concern::new(
+            WorkloadResult::Uncertain,
+            self.count(),
+            reason,
+        ))
+    }
+
+    /// Returns the names of the Jobs that fail.
+    pub fn failing_jobs(&self) -> BTreeSet<String> {
+        let mut jobs = BTreeSet::new();
+        for finding in self.findings() {
+            if let ReplacementProblem::LimitedRetries { job, .. } = &finding.problem
+                && self
+                    .judge(finding)
+                    .is_some_and(|concern| concern.result.is_failure())
+            {
+                jobs.insert(job.clone());
+            }
+        }
+        jobs
+    }
+
+    fn findings(&self) -> &'a [ReplacementFinding] {
+        let check = self.status.replacement_check(self.workload);
+        check.map_or(&[], |check| &check.findings)
+    }
+
+    /// Returns what a finding means for these pods, or `None` if it does not affect them.
+    fn judge(&self, finding: &ReplacementFinding) -> Option<Concern> {
+        let pods = match &finding.pods {
+            None => self.count(),
+            Some(by_node) => self
+                .by_node
+                .keys()
+                .filter_map(|node| by_node.get(*node))
+                .sum(),
+        };
+        if pods == 0 {
+            return None;
+        }
+
+        let (result, reason) = match &finding.problem {
+            ReplacementProblem::LimitedRetries { retries, .. } => {
+                return self.judge_job(pods, *retries);
+            }
+            ReplacementProblem::EvictionRefused(_) if !self.is_drained() => return None,
+            ReplacementProblem::EvictionRefused(reason) => {
+                (WorkloadResult::Blocked, &format!("blocked: {reason}"))
+            }
+            ReplacementProblem::NotRecreated(reason) => (WorkloadResult::Deleted, reason),
+            ReplacementProblem::Rejected(reason) => (WorkloadResult::Rejected, reason),
+            ReplacementProblem::CannotStart(reason) => (WorkloadResult::CannotStart, reason),
+            ReplacementProblem::Uncertain(reason) => (WorkloadResult::Uncertain, reason),
+        };
+        Some(Concern::new(result, pods, reason))
+    }
+
+    /// Judges the eviction of `pods` pods of a Job that has `retries` left.
+    fn judge_job(&self, pods: u32, retries: u32) -> Option<Concern> {
+        if pods <= retries {
+            let repeated_evictions = self.max_evictions - self.count();
+            if pods + repeated_evictions <= retries {
+                return None;
+            }
+            let reason = format!("later drains may use up the Job's retries ({retries} left)");
+            return Some(Concern::new(WorkloadResult::Uncertain, pods, reason));
+        }
+
+        let is_awaited = self
+            .inspected()
+            .all(|pods| pods.awaited_jobs.contains(self.workload));
+        if is_awaited && self.is_drained() {
+            let reason = "the Job fails unless it finishes within the wait limit";
+            return Some(Concern::new(WorkloadResult::Uncertain, pods, reason));
+        }
+
+        let reason = match retries {
+            0 => "it does not retry an evicted pod".to_owned(),
+            _ => format!("it retries only {retries} of {pods} evicted pods"),
+        };
+        Some(Concern::new(WorkloadResult::JobFails, pods, reason))
+    }
+
+    /// Returns whether a drain removes the pods, as opposed to the failure of their nodes.
+    fn is_drained(&self) -> bool {
+        self.fate != NodeFate::Failed && self.nodes().any(|node| node.ready)
+    }
+
+    fn nodes(&self) -> impl Iterator<Item = &NodeStatus> {
+        self.by_node
+            .keys()
+            .filter_map(|name| self.status.nodes.get(*name))
+    }
+
+    fn inspected(&self) -> impl Iterator<Item = &EvictablePods> {
+        self.nodes().filter_map(|node| node.evictable.as_deref())
+    }
+}
