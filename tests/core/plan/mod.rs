@@ -9,5 +9,6 @@ mod preview;
 mod scaling;
 mod settings;
 mod stored_data;
+mod verdicts;
 mod what_if;
 mod workloads;

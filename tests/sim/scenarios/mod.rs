@@ -34,6 +34,7 @@ mod probes;
 mod quarter;
 mod reboot;
 mod recovery;
+mod replacements;
 mod restore;
 mod results;
 pub mod rollout;

@@ -1,7 +1,15 @@
 //! Review, confirmation and submission of plans.
 
-use pooldeck_model::{Diagnostic, ErrorKind, RunId};
-use pooldeck_state::store::command::{COMMAND_RESULT_TIMEOUT, CommandResult};
+use std::sync::Arc;
+
+use pooldeck_model::{
+    Diagnostic, ErrorKind, RunId,
+    cluster::replacement::{ReplacementFinding, ReplacementProblem},
+};
+use pooldeck_state::{
+    status::FleetStatus,
+    store::command::{COMMAND_RESULT_TIMEOUT, CommandResult},
+};
 use pooldeck_tui::{Effect, Msg};
 
 use super::{
@@ -150,4 +158,43 @@ fn unanswered_command_times_out() {
         .wait(1)
         .shows("response from the captain")
         .lacks("Waiting");
+}
+
+/// Returns the fleet before any workload was checked, or after all were found to have `problem`.
+fn with_checks(problem: Option<&ReplacementProblem>) -> FleetStatus {
+    let mut snapshot = fixture::world().snapshot;
+    let cluster = snapshot.observed.pools.get_mut("web").unwrap();
+    let checks = Arc::make_mut(&mut cluster.replacements);
+    match problem {
+        None => checks.clear(),
+        Some(problem) => {
+            for check in checks {
+                let problem = problem.clone();
+                check.findings = vec![ReplacementFinding {
+                    problem,
+                    pods: None,
+                }];
+            }
+        }
+    }
+    FleetStatus::new(snapshot, fixture::now())
+}
+
+#[test]
+fn review_completes_as_checks_arrive() {
+    let mut ui = Driver::on(with_checks(None), SHRINK);
+    ui.shows("not checked yet").press("web");
+    ui.status(fixture::world()).lacks("not checked yet");
+    ui.press("Enter").submitted();
+}
+
+#[test]
+fn failed_check_clears_the_typed_name() {
+    let quota = ReplacementProblem::Rejected("failed quota".to_owned());
+    let mut ui = Driver::on(with_checks(None), SHRINK);
+    ui.press("web").status(with_checks(Some(&quota)));
+    ui.shows("will not be replaced")
+        .press("Enter")
+        .wrote_nothing();
+    ui.press("web Enter").submitted();
 }
