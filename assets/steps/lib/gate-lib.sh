@@ -1,4 +1,5 @@
 # shellcheck shell=sh disable=SC2154 # the caller sets the fields of the gate
+# shellcheck disable=SC2030,SC2031 # each_gate calls functions in its subshell
 # Evaluates the pool's own gates, and reads the availability of workloads. Runs on a control plane.
 # POOLDECK_GATES: the gates, one per line; see src/model/src/pool/gate.rs.
 
@@ -47,3 +48,41 @@ replica_counts() {
     k get deployments,statefulsets,daemonsets -A \
         -o "jsonpath={range .items[*]}{.metadata.namespace}/{.kind}/{.metadata.name} $REPLICA_COUNTS{\"\\n\"}{end}"
 }
+
+# each_gate KIND FUNCTION: calls the function with the fields of each gate of that kind in variables.
+each_gate() {
+    # shellcheck disable=SC2034 # object_states reads them
+    say "${POOLDECK_GATES:-}" | while read -r kind namespace name type selector path value; do
+        [ "$kind" != "$1" ] || "$2" </dev/null
+    done
+}
+
+job_name() { say "pooldeck-gate-$POOLDECK_RUN-$POOLDECK_STEP-$(say "$name" | cksum | cut -d ' ' -f 1)"; }
+# Starts the gate's Job, and prints its state unless it has succeeded. A failed Job is replaced after a minute.
+job_state() {
+    job=$(job_name) subject="Job $namespace/$(job_name)"
+    complete_path='{.status.conditions[?(@.type=="Complete")].status}'
+    failed_at_path='{.status.conditions[?(@.type=="Failed")].lastTransitionTime}'
+    state=$(k -n "$namespace" get job "$job" --ignore-not-found \
+        -o "jsonpath={.metadata.name}|$complete_path|$failed_at_path" 2>/dev/null) || state=unknown
+    case $state in
+        '')
+            if error=$(k -n "$namespace" create job "$job" "--from=cronjob/$name" 2>&1); then
+                say "$subject"
+            else
+                say "$subject ($(one_line "$error"))"
+            fi
+            ;;
+        *'|True|'*) ;;
+        *'|'*Z)
+            say "$subject (failed)"
+            [ $(($(date +%s) - $(date -d "${state##*|}" +%s))) -lt 60 ] || delete_job
+            ;;
+        *) say "$subject" ;;
+    esac
+}
+delete_job() { k -n "$namespace" delete job "$(job_name)" --ignore-not-found --wait=false >/dev/null 2>&1 || :; }
+delete_jobs() { each_gate job delete_job; }
+
+# Prints why the gates on objects are closed. A mistake in a gate must not open it, so every other state holds it.
+closed_object_gates() { { each_gate is object_states; each_gate not object_states; } | sed '/^open /d; s/^[a-z]* //'; }

@@ -1,8 +1,15 @@
 # Prints the unavailable workloads as the JSON array that src/model/src/cluster/unavailable_workload.rs reads. It lists
 # at most 12, which fit into the result of a step.
 # Input: lines of `WORKLOAD AVAILABLE NEEDED REQUIRED STATE REASON`. STATE is `starting` unless the pods are failing.
+# A file named `closed` may precede them, with the reasons why the pool's own gates are closed.
 
-NR <= 12 {
+FILENAME ~ /closed$/ {
+    gsub(/["\\]/, "'")
+    gsub(/[^ -~]/, "")
+    if (FNR <= 3) entries = entries (entries == "" ? "" : ",") "{\"gate\":\"" substr($0, 1, 200) "\"}"
+    next
+}
+FNR <= 12 {
     reason = $0
     sub(/^[^ ]* [^ ]* [^ ]* [^ ]* [^ ]* ?/, "", reason)
     gsub(/["\\]/, "'", reason)

@@ -5,7 +5,7 @@
 # src/model/src/cluster/control_plane.rs parses the output.
 # Facts: a member list that is not linearizable needs no quorum. Concurrent writes of up to 4096 bytes to a pipe do not
 # mix.
-# include: certificates-lib gate-lib overlay-lib
+# include: certificates-lib gate-lib overlay-lib workloads-lib
 # include: gate-summary.awk
 
 # record SUBJECT COMMAND...: prints `SUBJECT ok|failed OUTPUT` as one line. Of an error, it keeps the innermost cause.
@@ -71,6 +71,28 @@ inspect_gate() {
         *) say "$summary" ;;
     esac
 }
+# Prints `WANTED AVAILABLE` for `workload`, or nothing if it is deleted. A Job that has ended wants no pods.
+inspect_workload() {
+    set -- -n "${workload%%/*}"
+    case $workload in
+        */Deployment/* | */StatefulSet/* | */DaemonSet/*)
+            k "$@" get "${workload#*/}" --ignore-not-found -o "jsonpath=$REPLICA_COUNTS"
+            return
+            ;;
+        */Job/*) counts=$(job_counts "$@" "--field-selector=metadata.name=${workload##*/}") ;;
+        */PodDisruptionBudget/*) counts=$(operator_budgets "$@" "--field-selector=metadata.name=${workload##*/}") ;;
+        *) counts=$(count_owned_pods "$@" 2>/dev/null) ;;
+    esac || return
+    say "$counts" | cut -d ' ' -f 2,3
+}
+# A controller that does not say how many pods it wants is taken to want those that exist, and at least one. Otherwise
+# scaling it down would never end its alert.
+count_owned_pods() {
+    wanted=$(wanted_pods "$workload") && owned=$(workload_pods "$@") || return
+    say "$owned" | awk -v workload="$workload" -v wanted="$wanted" '
+        $1 == workload && $4 ~ /ready|unschedulable/ { pods++; ready += $4 == "ready" }
+        END { print workload, (wanted != "" ? wanted : pods ? pods : 1), ready + 0 }'
+}
 # A slow request must not delay the report on etcd, so these have a short time limit and bypass the endpoint.
 inspect_objects() {
     k() {
@@ -78,8 +100,7 @@ inspect_objects() {
             --tls-server-name=kubernetes "$@"
     }
     for workload in ${POOLDECK_WORKLOADS:-}; do
-        record "workload/$workload" k -n "${workload%%/*}" get "${workload#*/}" --ignore-not-found \
-            -o "jsonpath=$REPLICA_COUNTS" &
+        record "workload/$workload" inspect_workload &
     done
     [ -z "${POOLDECK_GATES:-}" ] || say "$POOLDECK_GATES" | {
         index=0

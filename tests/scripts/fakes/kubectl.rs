@@ -195,7 +195,7 @@ fn has_type(object: &Value, resource: &str) -> bool {
 }
 
 /// Whether the object matches the call's namespace and selectors. A term is `KEY=VALUE`, `LABEL`,
-/// `FIELD!=VALUE`, or a whole selector `LABEL in (VALUE,...)`.
+/// `!LABEL`, `FIELD!=VALUE`, or a whole selector `LABEL in (VALUE,...)`.
 fn matches_options(object: &Value, call: &Call) -> bool {
     let terms = |options: &[&str]| {
         let selectors = options.iter().flat_map(|option| call.options(option));
@@ -210,7 +210,7 @@ fn matches_options(object: &Value, call: &Call) -> bool {
         Some((key, value)) => labels[key] == value,
         None => match term.split_once(" in (") {
             Some((key, values)) => values.split([',', ')']).any(|value| labels[key] == value),
-            None => labels.get(term).is_some(),
+            None => labels.get(term.trim_start_matches('!')).is_some() != term.starts_with('!'),
         },
     };
     let has_field = |term: &&str| {

@@ -13,29 +13,35 @@ use crate::{
     harness::{Call, FaultSearch, Host, Reply, Step},
 };
 
-const ONE_PDB: &str = "Error from server (TooManyRequests): \
+pub const ONE_PDB: &str = "Error from server (TooManyRequests): \
     Cannot evict pod as it would violate the pod's disruption budget.";
 const TWO_PDBS: &str = "Error from server: This pod has more than one PodDisruptionBudget";
 const WEBHOOK: &str =
     "Error from server: admission webhook \"vm.example\" denied the request: not\n::error:: now";
 const BUSY: &str = "Error from server (TooManyRequests): the server has received too many requests";
 
-fn drain() -> Step {
+pub fn drain() -> Step {
     Step::new("drain").with("DEADLINE", "900")
 }
 
 /// Parses `NAMESPACE/NAME STATE KIND OWNER [HASH]`; see `drain-pods.gotmpl`. The pod has a claim of the
 /// same name, whose volume is local if the state is `volume`.
-fn pod(line: &str) -> Value {
+pub fn pod(line: &str) -> Value {
     let (namespace, rest) = line.split_once('/').unwrap();
     let [name, state, owner] = rest.splitn(3, ' ').collect::<Vec<_>>().try_into().unwrap();
+    let words: Vec<_> = owner.split(' ').collect();
+    let controller = json!({"controller": state != "bare", "kind": words[0], "name": words[1]});
+    let labels = words
+        .get(2)
+        .map_or_else(|| json!({}), |hash| json!({"pod-template-hash": hash}));
     json!({
         "kind": "Pod",
-        "metadata": {"namespace": namespace, "name": name, "uid": "u1"},
+        "metadata": {"namespace": namespace, "name": name, "uid": "u1", "labels": labels, "ownerReferences": [controller]},
         "spec": {"nodeName": NODE},
         "status": {"conditions": [{"type": "Ready", "status": "True"}]},
         "state": state,
         "owner": owner,
+        "claims": name,
     })
 }
 
@@ -57,8 +63,9 @@ fn text<'a>(pod: &'a Value, pointer: &str) -> &'a str {
     pod.pointer(pointer).unwrap().as_str().unwrap()
 }
 
-fn pods(cluster: &Cluster) -> impl Iterator<Item = &Value> {
-    (cluster.objects.iter()).filter(|object| object["kind"] == "Pod")
+pub fn pods(cluster: &Cluster) -> impl Iterator<Item = &Value> {
+    (cluster.objects.iter())
+        .filter(|object| object["kind"] == "Pod" && object["spec"]["nodeName"] == NODE)
 }
 
 fn namespace_and_name(pod: &Value) -> [&str; 2] {
@@ -71,7 +78,10 @@ fn pod_line(pod: &Value) -> String {
     let state = text(pod, "/state").replace("volume", "evict");
     let owner = text(pod, "/owner").split(' ').chain(["-"]).take(3);
     let owner = owner.collect::<Vec<_>>().join(" ");
-    format!("{namespace} {name} u1 {state} {owner} {name}")
+    format!(
+        "{namespace} {name} u1 {state} {owner} {}",
+        text(pod, "/claims")
+    )
 }
 
 /// Implements the drain's templates and the calls that remove a pod, which then terminates at once.
@@ -102,7 +112,7 @@ fn api_server(call: &Call, cluster: &mut Cluster) -> Option<Reply> {
 }
 
 /// Returns a host whose node is cordoned and runs `pods`.
-fn host_with(pods: impl IntoIterator<Item = Value>) -> Host {
+pub fn host_with(pods: impl IntoIterator<Item = Value>) -> Host {
     let mut host = Host::new();
     let taint =
         json!({"key": "node.kubernetes.io/unschedulable", "timeAdded": "2025-12-31T00:00:00Z"});

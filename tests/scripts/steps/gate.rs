@@ -11,7 +11,7 @@ use crate::{
 const LONGHORN: &str =
     "volumes.longhorn.io -n longhorn-system --for jsonpath={.status.robustness}!=degraded";
 
-fn gate(gates: &[&str]) -> Step {
+pub fn gate(gates: &[&str]) -> Step {
     let records = gates.iter().map(|text| {
         let gate: Gate = text.parse().unwrap();
         gate.record().to_owned()
@@ -209,7 +209,7 @@ fn after_drain(available: u32) -> Host {
 }
 
 /// Executes the final check, and returns the workloads in its last result.
-fn final_result(host: &mut Host, predicted: &str) -> Vec<UnavailableWorkload> {
+pub fn final_result(host: &mut Host, predicted: &str) -> Vec<UnavailableWorkload> {
     let step = gate(&[]).with("STEP", "9").with("FINAL", "1");
     let outcome = host.execute(&step.with("PREDICTED_LOSSES", predicted));
     outcome.assert_done();
@@ -225,7 +225,10 @@ fn final_check_names_a_lost_workload_and_its_reason() {
     host.system.cluster.objects.extend([
         json!({
             "kind": "Pod",
-            "metadata": {"namespace": "shop", "name": "page-1", "uid": "u1", "labels": {"app": "page"}},
+            "metadata": {
+                "namespace": "shop", "name": "page-1", "uid": "u1", "labels": {"pod-template-hash": "77"},
+                "ownerReferences": [{"controller": true, "kind": "ReplicaSet", "name": "page-77"}],
+            },
             "spec": {"nodeName": "s03"},
             "status": {"phase": "Pending", "containerStatuses": [container]},
         }),
@@ -324,4 +327,62 @@ fn daemon_pod_on_a_skipped_node_closes_no_gate() {
         .execute(&skipping)
         .assert_stopped("shop/DaemonSet/agent");
     host.execute(&skipping).assert_done();
+}
+
+#[test]
+fn waits_for_the_pods_of_an_operator_until_it_no_longer_wants_them() {
+    let instances =
+        [1, 2, 3].map(|number| super::drain::pod(&format!("db/pg-{number} volume Cluster pg")));
+    let mut host = host_with(instances);
+    host.reply(
+        "api-resources",
+        Reply::lines(["clusters postgresql.cnpg.io/v1 true Cluster"]),
+    );
+    let cluster = |size: u32| json!({"kind": "Cluster", "metadata": {"namespace": "db", "name": "pg"}, "spec": {"instances": size}});
+    let inspect = |host: &mut Host| {
+        let commands = "workload=db/Cluster/pg; inspect_workload";
+        host.shell(&Step::new("inspect-control-plane"), commands)
+            .text
+    };
+    host.system.cluster.add(cluster(3));
+    host.execute(&gate(&[])).assert_done();
+
+    let second = gate(&[]).with("STEP", "2");
+    host.system.cluster.remove("Pod", "pg-1");
+    host.execute(&second)
+        .assert_stopped("db/Cluster/pg (2 of 3 pods available");
+    assert_eq!(inspect(&mut host).trim(), "3 2");
+
+    host.system.cluster.add(cluster(2));
+    host.execute(&second).assert_done();
+    assert_eq!(inspect(&mut host).trim(), "2 2");
+}
+
+#[test]
+fn waits_for_the_budget_of_an_operator_unless_it_has_disappeared() {
+    let budget = |healthy: u32| {
+        json!({
+            "kind": "PodDisruptionBudget",
+            "metadata": {"namespace": "db", "name": "primary", "ownerReferences": [{"kind": "Cluster"}]},
+            "status": {"expectedPods": healthy, "desiredHealthy": 1, "currentHealthy": healthy},
+        })
+    };
+    let mut host = host_with([budget(1)]);
+    host.execute(&gate(&[])).assert_done();
+
+    let second = gate(&[]).with("STEP", "2");
+    host.system.cluster.add(budget(0));
+    host.execute(&second)
+        .assert_stopped("db/PodDisruptionBudget/primary (0 of 1");
+    host.system.cluster.remove("PodDisruptionBudget", "primary");
+    host.execute(&second).assert_done();
+}
+
+#[test]
+fn final_check_names_a_closed_gate() {
+    let mut host = host_with([volume("data", &json!({"robustness": "degraded"}))]);
+    let outcome = host.execute(&gate(&[LONGHORN]).with("FINAL", "1"));
+    outcome.assert_done();
+    let expected = r#"::result:: [{"gate":"volumes.longhorn.io/data (degraded)"}]"#;
+    assert!(outcome.output.contains(expected), "{}", outcome.output);
 }

@@ -33,6 +33,7 @@ mod removed_apis;
 mod renew_certs;
 mod renew_kubelet_cert;
 mod repair;
+mod replacements;
 mod restart;
 mod restart_network;
 mod restore;

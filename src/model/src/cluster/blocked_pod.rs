@@ -10,7 +10,7 @@ use crate::script::script_output::{self, RecordTag};
 /// A pod that holds up a drain.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BlockedPod {
-    /// `namespace/name`.
+    /// `namespace/name`. It names the workload for a missing replacement, and the node for a closed gate.
     pub pod: String,
     /// The pod's controller, for example `StatefulSet pg`.
     pub owner: String,
@@ -51,6 +51,10 @@ pub enum BlockCause {
     ApiError { message: String },
     /// The API server refused what an earlier `force` requested.
     ForceRefused { message: String },
+    /// An evicted pod of the workload has no Ready replacement.
+    Replacement { message: String },
+    /// One of the pool's own gates is closed after the evictions.
+    ClosedGate { message: String },
 }
 
 /// What an eviction would lose.
@@ -82,6 +86,11 @@ impl BlockCause {
         self.into()
     }
 
+    /// Returns whether the cause is harm that evictions have done, as opposed to a pod that does not leave.
+    pub const fn follows_eviction(&self) -> bool {
+        matches!(self, Self::Replacement { .. } | Self::ClosedGate { .. })
+    }
+
     /// Names the cause with a phrase that can follow `blocked by`.
     pub fn label(&self) -> String {
         match self {
@@ -95,6 +104,8 @@ impl BlockCause {
             Self::DataLoss { .. } => "unconfirmed data loss".to_owned(),
             Self::Recreated => "a recreated pod".to_owned(),
             Self::ApiError { .. } | Self::ForceRefused { .. } => "an API error".to_owned(),
+            Self::Replacement { .. } => "a missing replacement pod".to_owned(),
+            Self::ClosedGate { .. } => "a closed gate".to_owned(),
         }
     }
 
@@ -110,6 +121,10 @@ impl BlockCause {
                 "deleted immediately; containers may keep running beside their replacements"
             }
             Self::DataLoss { .. } => "evicted, and the data is lost",
+            Self::Replacement { .. } => {
+                "its remaining pods are evicted, and it may stay unavailable"
+            }
+            Self::ClosedGate { .. } => "the server is reset although the pool's gates are closed",
             Self::Recreated | Self::ForceRefused { .. } => {
                 "left on the node, and killed when it is reset or rebooted"
             }
@@ -153,6 +168,8 @@ impl fmt::Display for BlockCause {
             }
             Self::ApiError { message } => write!(f, "eviction failed: {message}"),
             Self::ForceRefused { message } => write!(f, "force failed: {message}"),
+            Self::Replacement { message } => f.write_str(message),
+            Self::ClosedGate { message } => write!(f, "closed gate: {message}"),
         }
     }
 }
@@ -210,6 +227,12 @@ impl BlockedPod {
             ("force-refused", _) => BlockCause::ForceRefused {
                 message: details.join(" "),
             },
+            ("replacement", _) => BlockCause::Replacement {
+                message: details.join(" "),
+            },
+            ("closed-gate", _) => BlockCause::ClosedGate {
+                message: details.join(" "),
+            },
             _ => return None,
         };
 
@@ -238,9 +261,10 @@ impl BlockedPod {
             BlockCause::GracePeriod { seconds } => seconds.to_string(),
             BlockCause::Webhook { name, message } => format!("{name} {message}"),
             BlockCause::DataLoss { loss } => loss.to_string(),
-            BlockCause::ApiError { message } | BlockCause::ForceRefused { message } => {
-                message.clone()
-            }
+            BlockCause::ApiError { message }
+            | BlockCause::ForceRefused { message }
+            | BlockCause::Replacement { message }
+            | BlockCause::ClosedGate { message } => message.clone(),
             BlockCause::StuckTerminating | BlockCause::KubeletDown | BlockCause::Recreated => {
                 String::new()
             }
@@ -255,11 +279,11 @@ impl BlockedPod {
     }
 
     /// Returns the word in `POOLDECK_OVERRIDE` that forces this pod: `CAUSE:POD`, except that a PDB
-    /// is overridden as a whole, and a recreated pod by its workload because its name can change.
+    /// is overridden as a whole, and a recreated pod or a replacement by its workload.
     pub fn override_key(&self) -> String {
         let subject = match &self.cause {
             BlockCause::Pdb { name, .. } => name.clone(),
-            BlockCause::Recreated => {
+            BlockCause::Recreated | BlockCause::Replacement { .. } => {
                 format!("{}/{}", self.namespace(), self.owner.replacen(' ', "/", 1))
             }
             _ => self.pod.clone(),

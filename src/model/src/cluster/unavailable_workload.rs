@@ -7,7 +7,19 @@ use serde::{Deserialize, Serialize};
 
 use crate::RunId;
 
-/// A Deployment, `StatefulSet` or `DaemonSet` with fewer available pods than earlier in a run.
+/// An entry in the result of a gate or of the final check.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum GateFinding {
+    Workload(UnavailableWorkload),
+    /// One of the pool's own gates was closed at the end of the run.
+    ClosedGate {
+        /// The object and its state.
+        gate: String,
+    },
+}
+
+/// A controller, or an operator's PodDisruptionBudget, with fewer available pods than earlier in a run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct UnavailableWorkload {
     /// `NAMESPACE/KIND/NAME`.

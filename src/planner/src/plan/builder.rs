@@ -257,7 +257,7 @@ fn remove_workers(
     released
 }
 
-/// Adds the removal of a worker that waits for neither gates nor pods, starting after `after`.
+/// Adds the removal of a worker that waits for no gates, pods or replacements, starting after `after`.
 fn remove_worker(
     builder: &mut StepBuilder,
     pool: &Pool,
@@ -695,7 +695,8 @@ fn evict(
         // The cordon is repeated after an external uncordon, and the drain must wait for that.
         let mut needs = [&[cordon, wait], &gate[..]].concat();
         needs.dedup();
-        let variables = env::drain(pool, name, DRAIN_SECONDS, accepted_losses);
+        let mut variables = env::drain(pool, name, DRAIN_SECONDS, accepted_losses);
+        variables.insert(gates::PACED.to_owned(), "1".to_owned());
         drains.push(builder.add(Action::Drain, name, &needs, variables));
     }
     drains

@@ -56,6 +56,7 @@ const LIBRARIES: &[ScriptFile] = &[
     script!("lib", "overlay-lib"),
     script!("lib", "packages-lib"),
     script!("lib", "registry-lib"),
+    script!("lib", "replacements-lib"),
     script!("lib", "rollout-lib"),
     script!("lib", "security-lib"),
     script!("lib", "shutdown-lib"),
@@ -64,6 +65,8 @@ const LIBRARIES: &[ScriptFile] = &[
     script!("lib", "sources-lib"),
     script!("lib", "startup-lib"),
     script!("lib", "upgrade-lib"),
+    script!("lib", "workload-cause-lib"),
+    script!("lib", "workloads-lib"),
 ];
 
 /// Files whose text a script gets in a variable.
@@ -83,12 +86,15 @@ const PROGRAMS: &[ScriptFile] = &[
     program!("drill-load.sh"),
     program!("drill-report.awk"),
     program!("events.gotmpl"),
+    program!("evicted-jobs.awk"),
     program!("firewalld-zones.awk"),
+    program!("gate-other-controllers.awk"),
     program!("gate-result.awk"),
     program!("gate-summary.awk"),
     program!("gate-unavailable-workloads.awk"),
     program!("host-paths.awk"),
     program!("hosts-without-block.awk"),
+    program!("job-counts.awk"),
     program!("label-changes.awk"),
     program!("labels-and-taints.gotmpl"),
     program!("last-error.awk"),
@@ -109,6 +115,7 @@ const PROGRAMS: &[ScriptFile] = &[
     program!("verify-pool-problems.awk"),
     program!("verify-pool-summary.gotmpl"),
     program!("volumes-to-retain.awk"),
+    program!("workload-pods.awk"),
 ];
 
 /// Returns the text of a file in any folder of `assets/steps/`. `name` is the file name, without

@@ -1,12 +1,15 @@
 //! The workloads that a run has left with fewer available pods, from the results of its gates.
 
-use pooldeck_model::{Diagnostic, ErrorKind, cluster::unavailable_workload::UnavailableWorkload};
+use pooldeck_model::{
+    Diagnostic, ErrorKind,
+    cluster::unavailable_workload::{GateFinding, UnavailableWorkload},
+};
 use pooldeck_planner::plan::procedures::gates::{FINAL_CHECK, WORKLOAD_REPORTERS};
 
 use super::{Outcome, Run, StepResult};
 
 impl StepResult {
-    /// Returns whether the value is a list of [`UnavailableWorkload`].
+    /// Returns whether the value is a list of [`GateFinding`].
     pub(super) fn lists_workloads(&self) -> bool {
         WORKLOAD_REPORTERS.contains(&self.action)
     }
@@ -16,15 +19,21 @@ impl Run {
     /// Returns the workloads that were unavailable when a step last checked, including those that
     /// have recovered since.
     pub fn reported_workloads(&self) -> Vec<UnavailableWorkload> {
+        self.gate_findings()
+            .into_iter()
+            .filter_map(|finding| match finding {
+                GateFinding::Workload(workload) => workload.sanitized(),
+                GateFinding::ClosedGate { .. } => None,
+            })
+            .collect()
+    }
+
+    /// Returns the result of the final check, or else of the latest gate.
+    fn gate_findings(&self) -> Vec<GateFinding> {
         let latest = WORKLOAD_REPORTERS
             .iter()
             .find_map(|action| self.results.get(action));
-        let listed: Vec<UnavailableWorkload> =
-            latest.and_then(StepResult::decode).unwrap_or_default();
-        listed
-            .into_iter()
-            .filter_map(UnavailableWorkload::sanitized)
-            .collect()
+        latest.and_then(StepResult::decode).unwrap_or_default()
     }
 
     /// Returns the reported workloads that have not recovered. While the run is open, it omits those
@@ -44,7 +53,7 @@ impl Run {
         }
 
         let is_empty = result.value.as_array().is_some_and(Vec::is_empty);
-        if is_empty && self.reported_workloads().is_empty() {
+        if is_empty && self.gate_findings().is_empty() {
             return true;
         }
 
@@ -61,7 +70,7 @@ impl Run {
         }
         let workloads = self.reported_workloads();
         let Some(first) = workloads.first() else {
-            return Outcome::Succeeded;
+            return self.outcome_for_gates();
         };
 
         let message = match workloads.len() - 1 {
@@ -71,5 +80,27 @@ impl Run {
         let causes: Vec<_> = workloads.iter().map(ToString::to_string).collect();
         let error = Diagnostic::new(ErrorKind::Unavailable, message);
         Outcome::Degraded(error.with_cause(causes.join("\n")).with_hint(first.hint()))
+    }
+
+    /// Returns the outcome of a run whose workloads have all recovered.
+    fn outcome_for_gates(&self) -> Outcome {
+        let mut closed = Vec::new();
+        for finding in self.gate_findings() {
+            if let GateFinding::ClosedGate { gate } = finding {
+                closed.push(gate.replace(char::is_control, ""));
+            }
+        }
+        if closed.is_empty() {
+            return Outcome::Succeeded;
+        }
+
+        Outcome::Degraded(
+            Diagnostic::new(
+                ErrorKind::Unavailable,
+                "a gate of the pool is closed after the run",
+            )
+            .with_cause(closed.join("\n"))
+            .with_hint("repair what the gate waits for, or correct the pool's gates"),
+        )
     }
 }

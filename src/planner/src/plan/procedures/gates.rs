@@ -13,18 +13,25 @@ use pooldeck_model::{
 };
 
 use crate::plan::{
-    Action, OnFailure, Plan, PlanContext, PlanError, Step, StepId, StepScope,
+    Action, OnFailure, Plan, PlanContext, PlanError, StateChange, Step, StepId, StepScope,
     builder::StepBuilder,
     checks::health,
     command::CommandLine,
     draft::Draft,
     format,
     pods::PodImpact,
-    script::env::{self, Env},
+    script::{
+        RunEnv,
+        env::{self, Env},
+    },
 };
 
 /// The variable that lists the servers of a gate's batch, separated by spaces.
 pub const BATCH: &str = "POOLDECK_BATCH";
+
+/// The variable that makes a drain wait for the replacements of its pods. The drains of a destroy and
+/// of a node that is down lack it.
+pub const PACED: &str = "POOLDECK_PACED";
 
 /// The step that ends every run that evicts pods.
 pub const FINAL_CHECK: Action = Action::VerifyWorkloads;
@@ -168,7 +175,7 @@ fn awaited_pods<'a>(context: &PlanContext<'a>, pool: &Pool, name: &ServerName) -
         .map_or(&[], |pods| &pods.awaited)
 }
 
-/// Returns the pool's variables for `gate.sh` and `await-pods.sh`.
+/// Returns the pool's variables for `gate.sh`, `drain.sh` and `await-pods.sh`.
 pub(crate) fn pool_env<R>(pool: &Pool, plan: &Plan<R>) -> Env {
     let settings = &pool.patching;
     let gates: Vec<_> = settings.gates.iter().map(Gate::record).collect();
@@ -181,21 +188,100 @@ pub(crate) fn pool_env<R>(pool: &Pool, plan: &Plan<R>) -> Env {
         ("GATES", gates.join("\n")),
         ("WAIT_FOR", selectors.join("\n")),
         ("PREDICTED_LOSSES", predicted_losses(plan)),
+        ("PREDICTED_WAITS", predicted_waits(plan)),
     ])
+}
+
+/// Returns the variables of a drain that waits for the replacements of its pods.
+pub(crate) fn drain_env<R>(pool: &Pool, plan: &Plan<R>, drain: &Step, run: &RunEnv) -> Env {
+    let removes = plan.policy.leaving.contains(&drain.target);
+
+    // Workers are cordoned together, but leave one at a time if the pool has gates.
+    let mut batch = vec![&drain.target];
+    if !removes || !pool.patching.has_gates() {
+        batch = cordoned_with(plan, &drain.target);
+        batch.retain(|name| !run.reverted.contains(*name));
+    }
+
+    let mut variables = pool_env(pool, plan);
+    variables.extend(env::env([
+        ("BATCH", env::space_separated(batch)),
+        ("POOL_SIZE", pool.members.len().to_string()),
+    ]));
+    if removes {
+        let gate_timeout = pool.patching.gate_timeout.as_secs();
+        variables.extend(env::env([
+            ("REMOVES", "1".to_owned()),
+            ("GATE_TIMEOUT", gate_timeout.to_string()),
+        ]));
+    }
+    variables
+}
+
+/// Returns `server` and the servers that are cordoned at the same time.
+fn cordoned_with<'a, R>(plan: &'a Plan<R>, server: &ServerName) -> Vec<&'a ServerName> {
+    let cordons = || {
+        plan.steps
+            .iter()
+            .filter(|step| step.action == Action::Cordon)
+    };
+    let Some(own) = cordons().find(|cordon| cordon.target == *server) else {
+        return Vec::new();
+    };
+    cordons()
+        .filter(|cordon| cordon.needs == own.needs)
+        .map(|cordon| &cordon.target)
+        .collect()
+}
+
+/// Returns the variables of the final check.
+pub(crate) fn final_env<R>(pool: &Pool, plan: &Plan<R>, run: &RunEnv) -> Env {
+    let mut variables = pool_env(pool, plan);
+
+    // A node in maintenance stays cordoned, so its pods keep waiting and may keep a gate closed.
+    let mut changes = plan.steps.iter().flat_map(|step| &step.policy.on_success);
+    let starts_maintenance =
+        changes.any(|change| matches!(change, StateChange::StartMaintenance { .. }));
+    if starts_maintenance {
+        let absent = format!("{} {}", predicted_losses(plan), predicted_waits(plan));
+        variables.extend(env::env([("PREDICTED_LOSSES", absent)]));
+    }
+
+    // A run in a maintenance window has just passed a gate of its own, which can fail it.
+    if starts_maintenance || plan.policy.until.is_some() {
+        variables.extend(env::env([("GATES", String::new())]));
+    }
+
+    // Whoever has forced a gate or given up a server does not want to wait for that gate again.
+    let mut forced = run.overridden.values().flatten();
+    let has_forced_gate =
+        forced.any(|key| matches!(key.split_once(':'), Some(("gate" | "closed-gate", _))));
+    if has_forced_gate || !run.reverted.is_empty() {
+        variables.extend(env::env([("REPORT_GATES", "1".to_owned())]));
+    }
+    variables
 }
 
 /// Lists the pods that the preview expects not to return, as words of `NAMESPACE/KIND/NAME=PODS`.
 /// The operator has confirmed their loss.
 fn predicted_losses<R>(plan: &Plan<R>) -> String {
     // Pods that do not fit during a drain return with their node.
-    if plan
-        .steps
-        .iter()
-        .any(|step| step.action == Action::Uncordon)
-    {
+    if plan.policy.leaving.is_empty() {
         return String::new();
     }
+    pods_without_a_node(plan)
+}
 
+/// Lists the pods that may stay Pending until their node is uncordoned, like [`predicted_losses`].
+fn predicted_waits<R>(plan: &Plan<R>) -> String {
+    if !plan.policy.leaving.is_empty() {
+        return String::new();
+    }
+    pods_without_a_node(plan)
+}
+
+/// Lists the evicted pods for which the preview finds no other node.
+fn pods_without_a_node<R>(plan: &Plan<R>) -> String {
     let pods = &plan.summary.pods;
     let mut lost = BTreeMap::new();
     for affected in pods

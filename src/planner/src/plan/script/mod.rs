@@ -251,7 +251,11 @@ fn action_env<R: PlanRequest>(pool: &Pool, step: &Step, plan: &Plan<R>, env: &Ru
         | Action::UpgradePackages
         | Action::UpgradeControlPlane
         | Action::UpgradeKubelet => sources(pool, &step.target).unwrap_or_default(),
-        Action::Gate | Action::VerifyWorkloads | Action::AwaitPods => gates::pool_env(pool, plan),
+        Action::Gate | Action::AwaitPods => gates::pool_env(pool, plan),
+        Action::VerifyWorkloads => gates::final_env(pool, plan, env),
+        Action::Drain if step.env.contains_key(gates::PACED) => {
+            gates::drain_env(pool, plan, step, env)
+        }
         Action::VerifyRollout if step.env.contains_key(ALL_NODES) => {
             let mut nodes = pool.members.keys().collect::<Vec<_>>();
             // A borrowed spare keeps its version, and so does a node whose drain was skipped.

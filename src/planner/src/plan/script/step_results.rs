@@ -1,8 +1,6 @@
 //! The type of the result that each step reports.
 
-use pooldeck_model::{
-    cluster::unavailable_workload::UnavailableWorkload, pool::drill::DrillReport,
-};
+use pooldeck_model::{cluster::unavailable_workload::GateFinding, pool::drill::DrillReport};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{plan::procedures::gates::WORKLOAD_REPORTERS, steps::Action};
@@ -13,7 +11,7 @@ use crate::{plan::procedures::gates::WORKLOAD_REPORTERS, steps::Action};
 pub fn normalize(action: Action, json: &str) -> Option<serde_json::Value> {
     match action {
         Action::MeasureDrill => round_trip::<DrillReport>(json),
-        _ if WORKLOAD_REPORTERS.contains(&action) => round_trip::<Vec<UnavailableWorkload>>(json),
+        _ if WORKLOAD_REPORTERS.contains(&action) => round_trip::<Vec<GateFinding>>(json),
         _ => None,
     }
 }
