@@ -678,7 +678,12 @@ impl InvariantChecker {
                 format!("{} is cordoned after the window", step.target)
             });
         }
-        if !pool.patching.gates.is_empty() && !plan.destroys_pool() {
+        // A cordon that is repeated after a stopped drain has passed its gate before.
+        let is_repeated = run.steps[step.id.index()].attempt_times.len() > 1
+            && run
+                .progress()
+                .any(|(other, progress)| other.evicts() && progress.last_error.is_some());
+        if !pool.patching.gates.is_empty() && !plan.destroys_pool() && !is_repeated {
             let closed_at = view.sim.cluster(pool.name.as_str(), |it| {
                 it.closed_gates.values().min().copied()
             });

@@ -116,6 +116,7 @@ fn run_event(run: &Run, event: &Event) {
         | EventKind::RemovalReverted { .. }
         | EventKind::Waiting { .. }
         | EventKind::AwaitingOperator { .. }
+        | EventKind::DrainStopped { .. }
         | EventKind::Blocked { .. }
         | EventKind::Diagnosed { .. } => warn!("{text}"),
         _ => info!("{text}"),

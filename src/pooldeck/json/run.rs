@@ -233,6 +233,8 @@ struct BlockedDrainJson {
     /// When `on_timeout` takes effect.
     until: Option<Timestamp>,
     on_timeout: IfBlocked,
+    /// The drain has stopped, and the node is schedulable until an operator decides.
+    uncordoned: bool,
     pods: Vec<BlockedPodJson>,
 }
 
@@ -244,6 +246,7 @@ impl From<BlockedDrain<'_>> for BlockedDrainJson {
             since: drain.since,
             until: drain.until,
             on_timeout: drain.on_timeout,
+            uncordoned: drain.is_uncordoned,
             pods: drain.pods.iter().map(Into::into).collect(),
         }
     }

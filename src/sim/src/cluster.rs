@@ -151,6 +151,17 @@ pub struct SimGate {
     pub result: String,
 }
 
+/// Models the `ConfigMap` in which `drain.sh` records the workloads that it has evicted.
+#[derive(Debug, Clone, Default)]
+pub struct SimDrain {
+    pub run: String,
+    /// The Ready pods of each workload before its first eviction.
+    pub ready_before: BTreeMap<String, usize>,
+    /// Since when a replacement has been failing, or a gate closed.
+    pub harm_since: Option<Timestamp>,
+    pub is_done: bool,
+}
+
 /// The available pods of a workload, as a gate recorded them.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct AvailablePods {
@@ -193,6 +204,8 @@ pub struct SimCluster {
     /// Fault injection: what holds the pods of a workload until an operator forces them.
     pub holds: BTreeMap<String, BlockCause>,
     pub gates: BTreeMap<String, SimGate>,
+    /// The latest drain of each node.
+    pub drains: BTreeMap<String, SimDrain>,
     /// The pods that each workload lacked when a shutdown cordoned the nodes, until the pool is started.
     pub shutdown: Option<BTreeMap<String, usize>>,
     /// The names of the objects and Jobs that keep a pool's gate closed, and since when.
@@ -246,6 +259,7 @@ impl SimCluster {
             budgets: BTreeMap::new(),
             holds: BTreeMap::new(),
             gates: BTreeMap::new(),
+            drains: BTreeMap::new(),
             shutdown: None,
             closed_gates: BTreeMap::new(),
             missing_objects: Vec::new(),
@@ -649,14 +663,17 @@ impl SimCluster {
     /// Returns a workload's `(ready, total)` pod counts.
     pub fn ready_count(&self, workload: &str, now: Timestamp) -> (usize, usize) {
         let in_workload = || self.pods.iter().filter(|pod| pod.workload == workload);
-        let ready = in_workload().filter(|pod| {
-            let node = pod.node.as_ref().and_then(|node| self.nodes.get(node));
-            pod.terminates_at.is_none()
-                && pod.ready_at <= now
-                && !self.is_failing(pod)
-                && node.is_some_and(|node| node.ready)
-        });
+        let ready = in_workload().filter(|pod| self.is_ready(pod, now));
         (ready.count(), in_workload().count())
+    }
+
+    /// Returns whether the pod is Ready and not terminating.
+    pub fn is_ready(&self, pod: &SimPod, now: Timestamp) -> bool {
+        let node = pod.node.as_ref().and_then(|node| self.nodes.get(node));
+        pod.terminates_at.is_none()
+            && pod.ready_at <= now
+            && !self.is_failing(pod)
+            && node.is_some_and(|node| node.ready)
     }
 }
 

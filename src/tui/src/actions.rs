@@ -942,7 +942,12 @@ fn answer(ctx: &Context, run: &Run, server: &ServerName, label: String, reply: R
 fn for_blocked_drain(ctx: &Context, run: &Run, drain: &BlockedDrain<'_>) -> Vec<Action> {
     let server = drain.server;
     let reply = |label, reply| answer(ctx, run, server, label, reply);
-    let mut actions = vec![reply(format!("Wait for {server}"), Reply::Wait).key(Command::Wait)];
+    let wait_label = if run.has_stopped_drain(server) {
+        format!("Drain {server} again")
+    } else {
+        format!("Wait for {server}")
+    };
+    let mut actions = vec![reply(wait_label, Reply::Wait).key(Command::Wait)];
 
     if run.can_revert(server) {
         actions.push(reply(format!("Skip {server}"), Reply::Skip).key(Command::Skip));

@@ -49,6 +49,7 @@ mod ssh_agent;
 mod standby;
 mod standbys;
 mod state_backup;
+mod stopped_drain;
 mod store_full;
 mod stored_data;
 mod tenants;

@@ -162,9 +162,19 @@ async fn shrink_waits_at_the_pools_gate_between_removals() {
         remove: workers(&site).into_iter().take(2).collect(),
         ..Resize::unchanged(POOL.parse().unwrap())
     };
+    let slow = pooldeck_sim::ScriptFault::Slow(20);
+    site.sim.inject_fault(
+        &workers(&site)[0],
+        "stop-kubelet",
+        pooldeck_model::ScriptVerb::Apply,
+        slow,
+        1,
+    );
     let run = site.start(request.into()).await;
-    site.wait_until("a drain", |_| started(&site, run, Action::Drain).pop())
-        .await;
+    site.wait_until("a removal", |_| {
+        started(&site, run, Action::StopKubelet).pop()
+    })
+    .await;
     close_gate(&site);
     wait_for_hold(&site, run, "storage").await;
     site.idle_for(Duration::from_mins(10)).await;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pooldeck_model::{Bytes, PoolUpdate, RunId, ScriptVerb, ServerName};
 use pooldeck_planner::{
-    ops::{Reboot, Request, Resize, TestPool},
+    ops::{Reboot, Request, TestPool},
     plan::Action,
 };
 use pooldeck_sim::ScriptFault;
@@ -21,15 +21,15 @@ use crate::support::{
     site::{TestSite, describe_run, step_state},
 };
 
-const POOL: &str = "web";
+pub const POOL: &str = "web";
 const ALERT: &str = "web/workload";
 
 /// Returns a site whose workload `shop/page` has its only pods on the first of three workers.
-async fn start() -> (TestSite, Vec<ServerName>) {
+pub fn site_with_replicas(replicas: usize) -> (TestSite, Vec<ServerName>) {
     let site = TestSite::uniform(&[(POOL, 3)], 0);
     let workers = site.workers(POOL);
     site.sim
-        .deploy(POOL, "shop/page", 2, None, (10, Bytes(1 << 20)));
+        .deploy(POOL, "shop/page", replicas, None, (10, Bytes(1 << 20)));
     site.sim.cluster(POOL, |cluster| {
         for pod in cluster
             .pods
@@ -39,19 +39,24 @@ async fn start() -> (TestSite, Vec<ServerName>) {
             (pod.node, pod.ready_at) = (Some(workers[0].to_string()), jiff::Timestamp::MIN);
         }
     });
+    (site, workers)
+}
+
+async fn start() -> (TestSite, Vec<ServerName>) {
+    let (site, workers) = site_with_replicas(1);
     site.captain();
     sleep_minutes(1).await;
     (site, workers)
 }
 
-fn remove_image(site: &TestSite) {
+pub fn remove_image(site: &TestSite) {
     let now = site.sim.clock.now();
     (site.sim).cluster(POOL, |cluster| {
         cluster.missing_images.insert("shop/page".to_owned(), now)
     });
 }
 
-fn reboot(servers: &[ServerName]) -> Request {
+pub fn reboot(servers: &[ServerName]) -> Request {
     Request::Reboot(Reboot {
         servers: servers.to_vec(),
         ..Reboot::new(POOL.parse().unwrap())
@@ -72,7 +77,7 @@ async fn await_pause(site: &TestSite, run: RunId) {
         .await;
 }
 
-async fn set_gate(site: &TestSite, gate: &str) {
+pub async fn set_gate(site: &TestSite, gate: &str) {
     let mut update = PoolUpdate::new(POOL.parse().unwrap());
     update.patching.gates = Some(vec![gate.to_owned()]);
     site.submit(CommandKind::SetPool(Box::new(update))).await;
@@ -81,42 +86,31 @@ async fn set_gate(site: &TestSite, gate: &str) {
 
 #[tokio::test(start_paused = true)]
 async fn run_that_leaves_a_workload_unavailable_is_degraded() {
-    for removes in [false, true] {
-        let (site, workers) = start().await;
-        remove_image(&site);
-        let removal = Resize {
-            remove: [workers[0].clone()].into(),
-            ..Resize::unchanged(POOL.parse().unwrap())
-        };
-        let request = if removes {
-            removal.into()
-        } else {
-            reboot(&workers[..1])
-        };
-        let run = site.start(request).await;
-        let Outcome::Degraded(error) = site.wait_for_outcome(run).await else {
-            panic!("{}", describe_run(&site.run(run)));
-        };
-        assert!(
-            error.to_string().contains("cannot pull its image"),
-            "{error}"
-        );
+    let (site, workers) = start().await;
+    remove_image(&site);
+    let run = site.start(reboot(&workers[..1])).await;
+    let Outcome::Degraded(error) = site.wait_for_outcome(run).await else {
+        panic!("{}", describe_run(&site.run(run)));
+    };
+    assert!(
+        error.to_string().contains("cannot pull its image"),
+        "{error}"
+    );
 
-        site.idle_for(Duration::from_mins(2)).await;
-        assert!(site.has_alert(ALERT));
-        assert_ne!(status(&site).pools[0].state, PoolState::Ok);
-        let ended = site.run(run);
-        let mut results = ended.workload_results();
-        let (_, actual) = results
-            .find(|(impact, _)| impact.workload.name == "page")
-            .unwrap();
-        assert_eq!(actual.unwrap().available(), 0);
+    site.idle_for(Duration::from_mins(2)).await;
+    assert!(site.has_alert(ALERT));
+    assert_ne!(status(&site).pools[0].state, PoolState::Ok);
+    let ended = site.run(run);
+    let mut results = ended.workload_results();
+    let (_, actual) = results
+        .find(|(impact, _)| impact.workload.name == "page")
+        .unwrap();
+    assert_eq!(actual.unwrap().available(), 0);
 
-        site.sim
-            .cluster(POOL, |cluster| cluster.missing_images.clear());
-        await_alert(&site, ALERT, false).await;
-        site.assert_consistent();
-    }
+    site.sim
+        .cluster(POOL, |cluster| cluster.missing_images.clear());
+    await_alert(&site, ALERT, false).await;
+    site.assert_consistent();
 }
 
 #[tokio::test(start_paused = true)]

@@ -216,7 +216,7 @@ impl Engine {
                 StepState::Undoing => ScriptVerb::Undo,
                 _ => continue,
             };
-            if self.is_running(run, step.id) || run.waiting.contains_key(&step.target) {
+            if self.is_running(run, step.id) || run.waits_for_server(step) {
                 continue;
             }
 
@@ -382,9 +382,11 @@ impl Engine {
         extend_deadline(&mut step, progress.grace);
         add_hold_env(&mut step, run, now.duration_since(started_at));
 
-        // A control plane that denied access to one step would deny it to all.
+        // A control plane that denied access to one step would deny it to all. One whose drain has
+        // stopped still works, and may be the only one that can uncordon it.
         if let Some(server) = &control_plane
             && run.waiting.contains_key(&server.name)
+            && !run.has_stopped_drain(&server.name)
         {
             return None;
         }

@@ -10,6 +10,7 @@ use pooldeck_state::run::{BlockCause, BlockedPod};
 use super::{
     ScriptCall, ScriptExit, Shell,
     node::{cluster, require_same_node, retryable},
+    replacements,
 };
 use crate::{
     cluster::{PodController, SimCluster, SimPod, saturating_u32},
@@ -48,7 +49,13 @@ pub fn is_drained(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptE
     require_cordon(cluster, name)
         .map_err(|_| ScriptExit::unsatisfied("the node is schedulable"))?;
     let left = evictable(cluster, name).len();
-    ScriptExit::require(left == 0, &format!("{left} pods are on node `{name}`"))
+    ScriptExit::require(left == 0, &format!("{left} pods are on node `{name}`"))?;
+
+    let record = replacements::record(cluster, call, name);
+    ScriptExit::require(
+        record.is_none_or(|drain| drain.is_done),
+        "the evicted workloads are not verified yet",
+    )
 }
 
 /// Runs one attempt of a drain: evicts pods in rounds until the node is empty, the drain's deadline
@@ -66,7 +73,7 @@ pub async fn drain(shell: &Shell) -> Result<(), ScriptExit> {
         for line in &round.evicted {
             shell.print(line);
         }
-        if round.left == 0 {
+        if round.left == 0 && !round.is_waiting {
             shell.print(&format!("node {name} is drained"));
             return Ok(());
         }
@@ -75,6 +82,11 @@ pub async fn drain(shell: &Shell) -> Result<(), ScriptExit> {
             idle_since = now;
         }
 
+        if let Some(harm) = &round.stopped_by {
+            round.print_blocked(shell);
+            let message = format!("the pool did not recover from the drain\n{harm}");
+            return Err(ScriptExit::fail(&message, "repair the workload"));
+        }
         if round.timed_out {
             round.print_blocked(shell);
             let message = format!(
@@ -111,6 +123,9 @@ struct EvictionRound {
     evicted: Vec<String>,
     blocked: Vec<BlockedPod>,
     timed_out: bool,
+    /// Whether the drain waits for a replacement or a gate.
+    is_waiting: bool,
+    stopped_by: Option<BlockedPod>,
 }
 
 impl EvictionRound {
@@ -139,6 +154,8 @@ fn evict_round(world: &mut SimState, call: &ScriptCall) -> Result<EvictionRound,
         evicted: Vec::new(),
         blocked: unconfirmed_losses(cluster, &pods, call),
         timed_out: now.duration_since(since).as_secs() >= limit,
+        is_waiting: false,
+        stopped_by: None,
     };
 
     // If any pod would lose data without the operator's consent, nothing is evicted.
@@ -146,13 +163,15 @@ fn evict_round(world: &mut SimState, call: &ScriptCall) -> Result<EvictionRound,
         return Ok(round);
     }
 
-    let mut losses = Vec::new();
-    for index in next_pods(cluster, pods) {
-        let pod = cluster.pods[index].clone();
-        if pod.terminates_at.is_some() {
-            continue;
-        }
+    let next = replacements::next_pods(cluster, call, &pods, now);
+    round.is_waiting = next.is_waiting;
+    if next.must_stop {
+        round.stopped_by = next.harm.first().cloned();
+    }
 
+    let mut losses = Vec::new();
+    for index in next.evict {
+        let pod = cluster.pods[index].clone();
         match try_evict(cluster, index, now).map_err(|cause| held(&pod, cause)) {
             Ok(()) => {
                 if pod.named().loses_data() && !is_forced(call, &data_loss(&pod)) {
@@ -171,6 +190,7 @@ fn evict_round(world: &mut SimState, call: &ScriptCall) -> Result<EvictionRound,
         }
     }
 
+    round.blocked.extend(next.harm);
     world.data_losses.extend(losses);
     Ok(round)
 }
@@ -189,20 +209,6 @@ fn begin_drain(cluster: &mut SimCluster, name: &str, run: &str, now: Timestamp) 
 
     node.drain = Some((run.to_owned(), now));
     now
-}
-
-/// Selects the pods to evict in this round. Those that lose data go last, so that skipping a drain
-/// with refused evictions loses nothing.
-fn next_pods(cluster: &SimCluster, pods: Vec<usize>) -> Vec<usize> {
-    let lossless: Vec<usize> = pods
-        .iter()
-        .copied()
-        .filter(|index| {
-            let pod = &cluster.pods[*index];
-            pod.terminates_at.is_none() && !pod.named().loses_data()
-        })
-        .collect();
-    if lossless.is_empty() { pods } else { lossless }
 }
 
 /// Evicts the pod at `index`, unless an injected hold or its PDB prevents that.
@@ -256,7 +262,7 @@ fn held(pod: &SimPod, cause: BlockCause) -> BlockedPod {
 }
 
 /// Returns whether the operator has overridden the cause that blocks the pod.
-fn is_forced(call: &ScriptCall, pod: &BlockedPod) -> bool {
+pub(super) fn is_forced(call: &ScriptCall, pod: &BlockedPod) -> bool {
     let key = pod.override_key();
     call.env("POOLDECK_OVERRIDE")
         .split(' ')

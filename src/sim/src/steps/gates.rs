@@ -9,7 +9,8 @@ use std::{collections::BTreeMap, time::Duration};
 
 use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::{
-    cluster::unavailable_workload::UnavailableWorkload, pool::labels::LabelSelector,
+    cluster::unavailable_workload::{GateFinding, UnavailableWorkload},
+    pool::labels::LabelSelector,
     script::script_output::RecordTag,
 };
 use pooldeck_planner::plan::procedures::gates::HOLD_MARGIN_SECONDS;
@@ -110,7 +111,7 @@ fn shortfalls(cluster: &SimCluster, call: &ScriptCall, now: Timestamp) -> Vec<Sh
         let needed = recorded
             .most
             .min(wanted)
-            .saturating_sub(predicted_loss(call, &workload));
+            .saturating_sub(predicted(call.env("POOLDECK_PREDICTED_LOSSES"), &workload));
         if available >= needed {
             continue;
         }
@@ -138,16 +139,21 @@ fn shortfalls(cluster: &SimCluster, call: &ScriptCall, now: Timestamp) -> Vec<Sh
     shortfalls
 }
 
-/// Returns how many pods the plan expects a workload to lose.
-fn predicted_loss(call: &ScriptCall, workload: &str) -> usize {
-    call.env("POOLDECK_PREDICTED_LOSSES")
+/// Returns how many pods of a workload the `NAMESPACE/KIND/NAME=PODS` words of a prediction list.
+pub(super) fn predicted(words: &str, workload: &str) -> usize {
+    words
         .split(' ')
-        .find_map(|loss| loss.strip_prefix(workload)?.strip_prefix('=')?.parse().ok())
-        .unwrap_or(0)
+        .filter_map(|word| {
+            word.strip_prefix(workload)?
+                .strip_prefix('=')?
+                .parse::<usize>()
+                .ok()
+        })
+        .sum()
 }
 
 /// Describes the first pod of a workload that cannot start.
-fn failure_reason(cluster: &SimCluster, workload: &str) -> Option<String> {
+pub(super) fn failure_reason(cluster: &SimCluster, workload: &str) -> Option<String> {
     let name = workload.replacen("/Deployment/", "/", 1);
     for pod in cluster.pods.iter().filter(|pod| pod.workload == name) {
         let Some(node) = &pod.node else {
@@ -162,17 +168,21 @@ fn failure_reason(cluster: &SimCluster, workload: &str) -> Option<String> {
 
 /// Returns the step's result record, which lists the workloads that have lost pods.
 fn result(cluster: &SimCluster, call: &ScriptCall, now: Timestamp) -> String {
-    let workloads: Vec<_> = shortfalls(cluster, call, now)
+    let mut findings: Vec<_> = shortfalls(cluster, call, now)
         .into_iter()
         .take(MAX_REPORTED_WORKLOADS)
-        .map(|shortfall| shortfall.report)
+        .map(|shortfall| GateFinding::Workload(shortfall.report))
         .collect();
-    RecordTag::Result.record(&serde_json::json!(workloads).to_string())
+    if is_final(call) {
+        let closed = closed_pool_gates(cluster, call).into_iter();
+        findings.extend(closed.map(|gate| GateFinding::ClosedGate { gate }));
+    }
+    RecordTag::Result.record(&serde_json::json!(findings).to_string())
 }
 
 /// Returns the workloads and gates that the step still waits for, `held` seconds into this attempt.
 fn closed_gates(cluster: &SimCluster, call: &ScriptCall, held: u32, now: Timestamp) -> Vec<String> {
-    let shortfalls = shortfalls(cluster, call, now);
+    let mut shortfalls = shortfalls(cluster, call, now);
 
     // The final check stops waiting for pods that keep failing. Its result names them.
     let seconds = |name| call.env(name).parse::<u32>().unwrap_or_default();
@@ -181,7 +191,7 @@ fn closed_gates(cluster: &SimCluster, call: &ScriptCall, held: u32, now: Timesta
         && waited >= FAILING_TIMEOUT_SECONDS
         && shortfalls.iter().all(|shortfall| shortfall.report.failing)
     {
-        return Vec::new();
+        shortfalls.clear();
     }
 
     let mut closed = Vec::new();
@@ -201,11 +211,15 @@ fn closed_gates(cluster: &SimCluster, call: &ScriptCall, held: u32, now: Timesta
         }
     }
 
-    // No batch follows the final check, so it ignores the pool's own gates.
-    if is_final(call) {
-        return closed;
+    if !call.is_set("POOLDECK_REPORT_GATES") {
+        closed.extend(closed_pool_gates(cluster, call));
     }
+    closed
+}
 
+/// Returns the names of the objects that keep the pool's own gates closed.
+pub(super) fn closed_pool_gates(cluster: &SimCluster, call: &ScriptCall) -> Vec<String> {
+    let mut closed = Vec::new();
     for gate in call.env("POOLDECK_GATES").lines() {
         if let Some(name) = gate.split(' ').nth(2)
             && (cluster.closed_gates.contains_key(name) || cluster.missing_objects.contains(&name))

@@ -28,6 +28,7 @@ mod power;
 pub mod preflight;
 mod recovery;
 mod repair;
+mod replacements;
 mod restore;
 mod rollout;
 mod shell;

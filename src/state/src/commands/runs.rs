@@ -334,6 +334,10 @@ fn preview_answer(snapshot: &Snapshot, run: &Run, answer: &AnswerRequest) -> Pre
             let name = run.force_confirmation(server, snapshot.is_protected(run));
             preview.require_name(&name, "workloads can be interrupted or lose data");
         }
+        (Reply::Wait, _) if run.has_stopped_drain(server) => {
+            preview
+                .explain("Cordons the node again, and continues the drain if the cause is gone.");
+        }
         (Reply::Wait, _) => preview.explain("Restarts the drain's timeout."),
         // `Skip` and `Suggest` remain. Their effect differs between a new server and a member.
         _ if run.can_skip(server) => {

@@ -9,7 +9,9 @@ use pooldeck_planner::{
     steps::NodeEffect,
 };
 
-use super::{Direction, EventKind, RecordedAnswer, Reply, Run, StepProgress, StepState};
+use super::{
+    BlockCause, Direction, EventKind, RecordedAnswer, Reply, Run, StepProgress, StepState,
+};
 
 /// How many causes of a blocked drain a one-line description names.
 pub(super) const LISTED_CAUSES: usize = 3;
@@ -34,12 +36,23 @@ pub struct BlockedDrain<'a> {
     pub until: Option<Timestamp>,
     /// What happens at `until`.
     pub on_timeout: IfBlocked,
+    /// Whether the drain has stopped, and the run has removed its cordon.
+    pub is_uncordoned: bool,
 }
 
 impl BlockedDrain<'_> {
     /// Returns a summary such as `s11 drain blocked by PDB db/pg`.
     pub fn describe(&self) -> String {
-        format!("{} drain blocked by {}", self.server, self.causes())
+        let (server, causes) = (self.server, self.causes());
+        if self.is_uncordoned {
+            return format!("{server} uncordoned; drain stopped by {causes}");
+        }
+        format!("{server} drain blocked by {causes}")
+    }
+
+    /// Returns whether the evictions have left a workload unavailable or a gate closed.
+    pub fn has_done_harm(&self) -> bool {
+        self.pods.iter().any(|pod| pod.cause.follows_eviction())
     }
 
     /// Names a few distinct causes.
@@ -64,13 +77,18 @@ impl BlockedDrain<'_> {
 
         let mut counts = BTreeMap::<_, usize>::new();
         for pod in &forced {
+            let noun = match pod.cause {
+                BlockCause::Replacement { .. } => "workload",
+                BlockCause::ClosedGate { .. } => "node",
+                _ => "pod",
+            };
             *counts
-                .entry((pod.cause.force_effect(), pod.cause.label()))
+                .entry((pod.cause.force_effect(), pod.cause.label(), noun))
                 .or_default() += 1;
         }
 
-        let effects = counts.into_iter().map(|((effect, cause), count)| {
-            format!("{} ({cause}): {effect}", format::count(count, "pod"))
+        let effects = counts.into_iter().map(|((effect, cause, noun), count)| {
+            format!("{} ({cause}): {effect}", format::count(count, noun))
         });
         let pods = forced.iter().map(|pod| format!("- {pod}"));
         effects.chain(pods).collect()
@@ -80,6 +98,9 @@ impl BlockedDrain<'_> {
     pub fn timeout_effect(&self) -> String {
         let server = self.server;
         match self.on_timeout {
+            _ if self.has_done_harm() => {
+                format!("{server} is uncordoned, or sooner if pods keep failing")
+            }
             IfBlocked::Wait => format!("{server} waits for an operator"),
             IfBlocked::Revert => format!("{server} is uncordoned and stays in its pool"),
             IfBlocked::Suggest => {
@@ -135,6 +156,8 @@ impl Run {
                 pods: &report.pods,
                 until,
                 on_timeout: self.on_timeout(step),
+                is_uncordoned: self.stopped_drains.contains(&step.target)
+                    && !self.cordoned().contains(&step.target),
             })
         })
     }
@@ -312,6 +335,7 @@ mod tests {
             pods: &blocked,
             until: None,
             on_timeout: IfBlocked::Revert,
+            is_uncordoned: false,
         };
         let cluster = |pending, object: &str, reason: &str| ClusterStatus {
             pending,

@@ -117,6 +117,11 @@ pub enum EventKind {
         server: ServerName,
         reason: Diagnostic,
     },
+    /// Like `AwaitingOperator`, after evictions have done harm. The node is uncordoned meanwhile.
+    DrainStopped {
+        server: ServerName,
+        reason: Diagnostic,
+    },
     /// These pods block a drain. An empty list clears the block.
     Blocked {
         step: StepId,
@@ -139,7 +144,7 @@ pub enum EventKind {
     Continued {
         run: RunId,
     },
-    /// Ends `Waiting` or `AwaitingOperator` for a server.
+    /// Ends `Waiting`, `AwaitingOperator` or `DrainStopped` for a server.
     WaitEnded {
         server: ServerName,
     },

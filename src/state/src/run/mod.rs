@@ -39,6 +39,7 @@
 //! | `Resumed` | A failed step that pauses the run | `Retrying` |
 //! | `Resumed` | The last verified gate, if its batch has not started | `Retrying` |
 //! | `WaitEnded`, after `AwaitingOperator` | The server's verified cordon and drain, unless its removal or uncordon has begun | `Retrying` |
+//! | The end of the wait after `DrainStopped` | The cordons that were undone for it | `Retrying` |
 //! | `MembersChanged` | An active step that waits for a member that has left | `Pending` |
 //!
 //! # States of a run
@@ -98,6 +99,7 @@ mod pause;
 mod policy;
 mod result;
 mod schedule;
+mod stopped_drain;
 mod workloads;
 
 use std::{
@@ -164,6 +166,8 @@ pub struct Run {
     pub waiting: BTreeMap<ServerName, Diagnostic>,
     /// The subset of `waiting` that only an operator can resume.
     pub awaiting_operator: BTreeSet<ServerName>,
+    /// The subset of `awaiting_operator` whose drain has done harm.
+    stopped_drains: BTreeSet<ServerName>,
     /// The latest report of each blocked drain.
     pub blocked: BTreeMap<StepId, DrainReport>,
     /// Operator answers, oldest first.
@@ -415,6 +419,7 @@ impl Run {
             reverted: BTreeMap::new(),
             waiting: BTreeMap::new(),
             awaiting_operator: BTreeSet::new(),
+            stopped_drains: BTreeSet::new(),
             blocked: BTreeMap::new(),
             answers: Vec::new(),
             proposed: None,
@@ -547,6 +552,18 @@ impl Run {
             }
 
             other => self.apply_run_event(other, at),
+        }
+
+        // The operator can answer a stopped drain before or after its cordon is undone.
+        if matches!(
+            kind,
+            EventKind::WaitEnded { .. }
+                | EventKind::RemovalReverted { .. }
+                | EventKind::MembersChanged { .. }
+                | EventKind::Undone { .. }
+                | EventKind::UndoFailed { .. }
+        ) {
+            self.restore_cordons(at);
         }
         Ok(())
     }
@@ -691,6 +708,11 @@ impl Run {
                 self.waiting.insert(server.clone(), reason.clone());
                 self.awaiting_operator.insert(server.clone());
             }
+            EventKind::DrainStopped { server, reason } => {
+                self.waiting.insert(server.clone(), reason.clone());
+                self.awaiting_operator.insert(server.clone());
+                self.stopped_drains.insert(server.clone());
+            }
             EventKind::WaitEnded { server } => {
                 let was_waiting = self.waiting.contains_key(server);
                 let awaited_operator = self.end_wait(server);
@@ -755,6 +777,7 @@ impl Run {
     /// Clears a server's wait. Returns whether it was awaiting an operator.
     fn end_wait(&mut self, server: &ServerName) -> bool {
         self.waiting.remove(server);
+        self.stopped_drains.remove(server);
         self.awaiting_operator.remove(server)
     }
 
@@ -874,6 +897,10 @@ impl Run {
             return true;
         }
         if self.awaiting_operator.is_empty() {
+            return false;
+        }
+
+        if self.plan().steps.iter().any(|step| self.lifts_cordon(step)) {
             return false;
         }
 

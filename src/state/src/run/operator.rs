@@ -253,6 +253,10 @@ impl Run {
     pub fn answer_hint(&self, drain: &BlockedDrain<'_>) -> Hint {
         let id = self.id();
         let server = drain.server;
+        if self.stopped_drains.contains(server) {
+            return self.stopped_drain_hint(server);
+        }
+
         let others = if !self.can_revert(server) {
             ""
         } else if self.can_suggest_another() {

@@ -130,7 +130,7 @@ impl Run {
 
     /// Returns whether the step waits for its server, a gate or pods, and so changes nothing.
     fn only_waits(&self, step: &Step, progress: &StepProgress) -> bool {
-        if self.waiting.contains_key(&step.target) {
+        if self.waits_for_server(step) {
             return true;
         }
 

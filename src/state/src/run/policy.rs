@@ -104,6 +104,13 @@ impl Run {
             return Some(vec![EventKind::retrying(step.id, reason.clone(), now)]);
         }
 
+        if self
+            .blocked_drain(server)
+            .is_some_and(|drain| drain.has_done_harm())
+        {
+            return self.stop_drain(step, reason, now);
+        }
+
         // Only a drain with blocked pods can be resolved. Other failures still pause the run.
         let pauses =
             step.policy.on_failure == OnFailure::Pause && self.blocked_drain(server).is_none();

@@ -43,7 +43,7 @@ impl Run {
             if takes_out && job.verb == ScriptVerb::Apply && self.is_past_window(now) {
                 continue;
             }
-            if self.waiting.contains_key(&step.target) || !self.is_due(job.step, now) {
+            if self.waits_for_server(step) || !self.is_due(job.step, now) {
                 continue;
             }
 
@@ -53,6 +53,11 @@ impl Run {
             }
         }
         jobs
+    }
+
+    /// Returns whether the step cannot start until its server's wait ends.
+    pub fn waits_for_server(&self, step: &Step) -> bool {
+        self.waiting.contains_key(&step.target) && !self.lifts_cordon(step)
     }
 
     /// Returns whether the step's retry delay, if any, is over. See [`MAX_RETRY_DELAY`].
@@ -72,7 +77,7 @@ impl Run {
         }
 
         self.runnable()
-            .filter(|(step, _)| !self.waiting.contains_key(&step.target))
+            .filter(|(step, _)| !self.waits_for_server(step))
             .filter_map(|(_, job)| self.progress_of(job.step)?.retry_at())
             .min()
     }
@@ -87,6 +92,7 @@ impl Run {
         if self.steps.iter().any(StepProgress::is_active)
             || self.runnable().next().is_some()
             || self.paused_failures().next().is_some()
+            || !self.stopped_drains.is_empty()
         {
             return None;
         }
@@ -184,6 +190,7 @@ impl Run {
                 return None;
             }
             let verb = match self.step_direction(step) {
+                Direction::Forward if self.lifts_cordon(step) => ScriptVerb::Undo,
                 Direction::Forward if self.may_apply(step) => ScriptVerb::Apply,
                 Direction::Back if self.may_undo(step) => ScriptVerb::Undo,
                 _ => return None,

@@ -78,6 +78,7 @@ pub fn describe(run: &Run, event: &Event) -> Option<String> {
         EventKind::AwaitingOperator { server, reason } => {
             format!("{server}  needs operator action: {reason}")
         }
+        EventKind::DrainStopped { server, reason } => format!("{server}  drain stopped: {reason}"),
         EventKind::WaitEnded { server } => format!("{server}  continuing"),
         EventKind::Blocked { step, pods } => {
             // An attempt that started before a pod was forced still reports that pod.
@@ -145,7 +146,14 @@ impl BriefLog {
                 (server, "done".to_owned())
             }
             EventKind::UndoStarted { step, .. } => {
-                (&run.plan().step(*step)?.target, "rolling back".to_owned())
+                // A server that stays in the run is undone only for a stopped drain.
+                let server = &run.plan().step(*step)?.target;
+                let status = if run.is_advancing(server) {
+                    "uncordoning"
+                } else {
+                    "rolling back"
+                };
+                (server, status.to_owned())
             }
             // The result of the run gives the reasons.
             EventKind::Skipped { server, .. } => (server, "skipped".to_owned()),

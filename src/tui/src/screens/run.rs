@@ -549,6 +549,12 @@ fn blocked_drain(ctx: &Context, run: &Run, drain: &BlockedDrain<'_>, text: &mut 
     {
         details.extend(drain.unschedulable_replacement(cluster));
     }
+    if drain.is_uncordoned {
+        details.push(format!(
+            "The drain has stopped. {} is uncordoned and stays in its pool until you decide.",
+            drain.server
+        ));
+    }
     if let Some(at) = drain.until {
         details.push(format!(
             "Unless resolved by {}: {}",
