@@ -117,11 +117,11 @@ HEALTHY = [
     Case("optional-secret", [SECRET, deployment(volume={"secret": {"secretName": "settings", "optional": True}})],
          ["k delete secret settings"]),
     Case("optional-key", [CONFIG_MAP, deployment(container=env("configMapKeyRef", optional=True))], [remove_key("configmap")]),
-    Case("no-pull-secret", [deployment(imagePullSecrets=[{"name": "registry"}])]),
+    Case("no-pull-secret", [deployment(imagePullSecrets=[{"name": "registry"}])], expected="uncertain"),
 
     # The API server would reject a copy of these pods, but admits their templates.
     Case("new-priority", [priority_class("batch"), deployment(priorityClassName="batch")],
-         ["k delete priorityclass batch", "k create priorityclass batch --value=-1"]),
+         ["k delete priorityclass batch", "k create priorityclass batch --value=-1"], "uncertain"),
     Case("debugged", [deployment()], [f"k debug $(k get pods -o name) --profile=baseline --image={IMAGE} -- true"]),
 
     Case("security-baseline", [deployment()], [pod_security("enforce=baseline"), pod_security("warn=restricted")]),
@@ -129,7 +129,8 @@ HEALTHY = [
     Case("policy-denies-users", [deployment()], admission_policy("policy-denies-users", BY_CONTROLLER)),
     Case("webhook-ignored", [deployment()], [dead_webhook("webhook-ignored", "Ignore")]),
     Case("quota-full", [deployment(container=requests("10m"))], [quota({"pods": "1", "requests.cpu": "10m"})]),
-    Case("quota-with-defaults", [deployment()], [quota({"limits.memory": "1Gi"}), limit_range(default={"memory": "64Mi"})]),
+    Case("quota-with-defaults", [deployment()], [quota({"limits.memory": "1Gi"}), limit_range(default={"memory": "64Mi"})],
+         "uncertain"),
 
     Case("job-with-retry", [job(backoffLimit=1)]),
     Case("job-ignores-eviction", [job(backoffLimit=0, podFailurePolicy=on_disruption("Ignore"))]),

@@ -14,7 +14,8 @@ from harness.manifests import IMAGE, deployment, in_namespace, manifest, with_na
 from harness.verdict_cases import CASES, KEPT, REMOVED, Case
 
 # Every other result has the verdict `fails`.
-VERDICTS = {"reschedules": "ok", "likely": "likely", "uncertain": "unknown", "waits": "warning", "loses-data": "warning"}
+VERDICTS = {"reschedules": "ok", "likely": "likely", "uncertain": "unknown"}
+VERDICTS |= dict.fromkeys(("blocked", "waits", "loses-data"), "warning")
 UNCERTAIN_FAILURES = [case for case in cases.HARMED if "uncertain" in case.expected]
 TIMED_WORKLOADS = 100
 
