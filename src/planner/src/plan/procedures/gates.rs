@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::SignedDuration;
 use pooldeck_model::{
     Fleet, Pool, ServerName,
+    cluster::scheduling::Workload,
     pool::{
         gate::{Gate, GateState},
         labels::LabelSelector,
@@ -265,11 +266,8 @@ pub(crate) fn final_env<R>(pool: &Pool, plan: &Plan<R>, run: &RunEnv) -> Env {
 /// Lists the pods that the preview expects not to return, as words of `NAMESPACE/KIND/NAME=PODS`.
 /// The operator has confirmed their loss.
 fn predicted_losses<R>(plan: &Plan<R>) -> String {
-    // Pods that do not fit during a drain return with their node.
-    if plan.policy.leaving.is_empty() {
-        return String::new();
-    }
-    pods_without_a_node(plan)
+    let nodes_return = plan.policy.leaving.is_empty();
+    pod_counts(&plan.summary.pods.predicted_losses(nodes_return))
 }
 
 /// Lists the pods that may stay Pending until their node is uncordoned, like [`predicted_losses`].
@@ -277,33 +275,17 @@ fn predicted_waits<R>(plan: &Plan<R>) -> String {
     if !plan.policy.leaving.is_empty() {
         return String::new();
     }
-    pods_without_a_node(plan)
+
+    // The drain adds the two lists, so no workload may be in both.
+    let pods = &plan.summary.pods;
+    let lost = pods.predicted_losses(true);
+    let mut waiting = pods.predicted_pending();
+    waiting.retain(|workload, _| !lost.contains_key(workload));
+    pod_counts(&waiting)
 }
 
-/// Lists the evicted pods for which the preview finds no other node.
-fn pods_without_a_node<R>(plan: &Plan<R>) -> String {
-    let pods = &plan.summary.pods;
-    let mut lost = BTreeMap::new();
-    for affected in pods
-        .affected
-        .iter()
-        .filter(|affected| affected.pod.local_volume)
-    {
-        *lost.entry(affected.pod.workload()).or_insert(0) += 1;
-    }
-    if pods
-        .rescheduling
-        .as_ref()
-        .is_some_and(|prediction| prediction.pending > 0)
-    {
-        for impact in pods.workloads() {
-            let count = lost.entry(impact.workload.clone()).or_insert(0);
-            *count = (impact.unschedulable + impact.uncertain).max(*count);
-        }
-    }
-
-    let words = lost.iter().filter(|(_, count)| **count > 0);
-    env::space_separated(words.map(|(workload, count)| {
+fn pod_counts(counts: &BTreeMap<Workload, u32>) -> String {
+    env::space_separated(counts.iter().map(|(workload, count)| {
         format!(
             "{}/{}/{}={count}",
             workload.namespace, workload.kind, workload.name
