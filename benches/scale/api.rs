@@ -73,9 +73,20 @@ impl ClusterApi for LocalApi {
 }
 
 fn serve(pool: &Pool, mut stream: &TcpStream) -> io::Result<()> {
-    let lines = BufReader::new(stream).lines().map_while(Result::ok);
+    let mut reader = BufReader::new(stream);
+    let lines = (&mut reader).lines().map_while(Result::ok);
     let request: String = lines.take_while(|it| !it.is_empty()).collect();
     stream.write_all(b"HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n")?;
+
+    // Every dry run succeeds, and changes nothing in its object.
+    if request.starts_with("POST") {
+        let mut body = serde_json::Deserializer::from_reader(reader).into_iter::<Value>();
+        return stream.write_all(body.next().unwrap()?.to_string().as_bytes());
+    }
+    if let Some(object) = named_object(&request) {
+        return stream.write_all(object.to_string().as_bytes());
+    }
+
     let workers: Vec<_> = pool
         .with_role(Role::Worker)
         .map(|(name, _)| name.as_str())
@@ -111,6 +122,17 @@ fn serve(pool: &Pool, mut stream: &TcpStream) -> io::Result<()> {
             .to_string()
             .as_bytes(),
     )
+}
+
+/// Returns the pod or `ReplicaSet` that `request` asks for by name.
+fn named_object(request: &str) -> Option<Value> {
+    let (collection, name) = request.split_once("/application-")?;
+    let (workload, _) = name.split_once('-')?;
+    let pod = pod(workload.parse::<usize>().ok()? * REPLICAS, "");
+    if collection.ends_with("/pods") {
+        return Some(pod);
+    }
+    Some(json!({"metadata": {"uid": "1"}, "spec": {"template": pod}}))
 }
 
 fn nodes(pool: &Pool) -> Vec<Value> {
@@ -157,7 +179,7 @@ fn pod(number: usize, node: &str) -> Value {
             "name": format!("{app}-7d9f8b6c54-{number}"),
             "resourceVersion": "1",
             "labels": {"app": app, "app.kubernetes.io/managed-by": "Helm", "pod-template-hash": "7d9f8b6c54"},
-            "ownerReferences": [{"kind": "ReplicaSet", "name": format!("{app}-7d9f8b6c54"), "controller": true}],
+            "ownerReferences": [{"apiVersion": "apps/v1", "kind": "ReplicaSet", "uid": "1", "name": format!("{app}-7d9f8b6c54"), "controller": true}],
         },
         "spec": spec,
         "status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]},
