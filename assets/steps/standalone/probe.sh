@@ -137,7 +137,8 @@ devices() {
 storage_replicas() {
     query_device 2 lsblk -rno KNAME,NAME,FSTYPE | awk '
         $1 ~ /^(rbd|nbd)/ || seen[$1]++ { next }
-        $3 == "ceph_bluestore" || $2 ~ /^ceph-.*-osd--(block|data|db|wal)--/ { print "ceph_osd=/dev/" $1 }'
+        $3 == "ceph_bluestore" || $2 ~ /^ceph-.*-osd--(block|data|db|wal)--/ { print "ceph_osd=/dev/" $1 }
+        END { if (NR == 0) print "signatures_unknown=1" }'
 
     rook=/var/lib/rook
     ! any_exists "$rook"/*/*/block "$rook"/*/*/whoami "$rook"/osd*/* || emit ceph_osd "$rook"

@@ -261,3 +261,20 @@ fn spare_with_unexplained_replicas_joins_only_by_name_until_released() {
     }
     assert!(requests.iter().all(|request| fixture.plan(request).is_ok()));
 }
+
+#[test]
+fn disk_is_remembered_while_its_signature_cannot_be_read() {
+    let mut fixture = fleet();
+    for (output, has_replicas) in [
+        ("ceph_osd=/dev/sdb", true),
+        ("signatures_unknown=1", true),
+        ("", false),
+    ] {
+        probe(&mut fixture, "s02", output);
+        assert_eq!(
+            !record(&mut fixture, "s02").replicas().is_empty(),
+            has_replicas,
+            "{output}"
+        );
+    }
+}

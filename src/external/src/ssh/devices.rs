@@ -62,6 +62,7 @@ pub(super) fn parse(values: &ProbeValues<'_>) -> Devices {
         previous_gpu_model: None,
         local_volumes: local_volumes(values.first("local_volumes")),
         replicas: replicas(values),
+        signatures_unknown: values.first("signatures_unknown") == "1",
     }
 }
 

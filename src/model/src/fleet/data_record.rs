@@ -110,7 +110,10 @@ impl DataRecord {
 
         // The cached facts of an unreachable server may be older than the record.
         if observed.current_facts(server).is_some() {
-            self.held = self.held.only(|kind| !kind.is_probed());
+            self.held = self.held.only(|kind| match kind {
+                DataKind::CephOsd => facts.devices.signatures_unknown,
+                other => !other.is_probed(),
+            });
         }
         self.held.merge(&facts.devices.replicas);
         self.awaits_probe = false;

@@ -47,6 +47,9 @@ pub struct Devices {
     /// [`DataRecord`](crate::fleet::data_record::DataRecord), which outlasts the cached facts.
     #[serde(skip_serializing_if = "is_default")]
     pub replicas: StoredData,
+    /// `lsblk` failed or timed out, so `replicas` may lack a Ceph disk.
+    #[serde(skip_serializing_if = "is_default")]
+    pub signatures_unknown: bool,
 }
 
 /// The volumes in `/var/lib/pooldeck-volumes`, whether or not Kubernetes still knows them.
