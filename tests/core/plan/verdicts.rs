@@ -244,3 +244,25 @@ fn budget_of_an_operator_is_unknown_instead_of_blocking() {
     let fixture = web(&[owned_by("apps/v1", "StatefulSet", "pg"), budget]);
     assert_eq!(row(&fixture, &request), "▲ Blocked by PDB a/pg-primary");
 }
+
+#[test]
+fn writable_host_path_is_data_unless_it_holds_sockets_or_logs() {
+    for (path, mark) in [
+        ("/usr/share/elasticsearch/data", '✕'),
+        ("/var/lib/kubelet/plugins/driver.longhorn.io", '▲'),
+        ("/var/lib/rook/rook-ceph/crash", '▲'),
+    ] {
+        let mut pod = pod(
+            "app",
+            "s03",
+            "1",
+            &json!({"volumes": [{"name": "host", "hostPath": {"path": path}}]}),
+        );
+        pod["spec"]["containers"][0]["volumeMounts"] =
+            json!([{"name": "host", "mountPath": "/host"}]);
+        assert!(
+            row(&web(&[pod]), &maintain("s03")).starts_with(mark),
+            "{path}"
+        );
+    }
+}

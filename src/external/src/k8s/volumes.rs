@@ -217,19 +217,20 @@ const DATA_HOST_PATH_TYPES: [&str; 5] =
     ["", "Directory", "DirectoryOrCreate", "File", "FileOrCreate"];
 
 /// Directories that every node has, with sockets, logs or files of the operating system.
-const SYSTEM_DIRECTORIES: [&str; 15] = [
+const SYSTEM_DIRECTORIES: [&str; 16] = [
     "/dev",
     "/etc/localtime",
     "/etc/machine-id",
     "/etc/os-release",
-    "/etc/pki",
-    "/etc/ssl",
+    "/etc/pki/ca-trust",
+    "/etc/ssl/certs",
     "/etc/timezone",
     "/lib/modules",
     "/proc",
     "/run",
     "/sys",
-    "/usr/share",
+    "/usr/share/ca-certificates",
+    "/usr/share/zoneinfo",
     "/var/lib/kubelet",
     "/var/log",
     "/var/run",
@@ -237,10 +238,18 @@ const SYSTEM_DIRECTORIES: [&str; 15] = [
 
 /// Returns whether a pod that mounts `path` works just as well with that of another node.
 pub(super) fn is_system_path(path: &str) -> bool {
-    path == "/"
+    let path = Path::new(path);
+
+    // Every daemon of Rook mounts these, including those that can run anywhere.
+    let rook_directories = ["log", "crash", "exporter"];
+    if path.starts_with("/var/lib/rook") && rook_directories.iter().any(|name| path.ends_with(name))
+    {
+        return true;
+    }
+    path == Path::new("/")
         || SYSTEM_DIRECTORIES
             .iter()
-            .any(|directory| Path::new(path).starts_with(directory))
+            .any(|directory| path.starts_with(directory))
 }
 
 /// Classifies the pod's [`local_data`].

@@ -17,6 +17,13 @@ use crate::k8s::{backends::printable, pods::url_escape};
 /// Makes the API server omit everything but `metadata`. It has no fallback to the whole object.
 const METADATA_ONLY: &str = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1";
 
+/// Size limit for a response. etcd stores up to 1.5 MiB of protobuf, and JSON is larger.
+const MAX_RESPONSE_BYTES: usize = 4 << 20;
+
+/// Limit on the JSON values of a response. A pod has a few hundred. Several checks hold their objects
+/// at once, and comparing two lists takes quadratic time.
+const MAX_VALUES: usize = 8000;
+
 /// A client for one namespace.
 pub(super) struct Namespace {
     client: Client,
@@ -142,11 +149,30 @@ impl Namespace {
 
         // `Client::request` would log a body that it cannot decode, and a pod can contain secrets.
         match self.client.request_text(request).await {
-            Ok(text) => Ok(Ok(serde_json::from_str(&text).map_err(not_checked)?)),
+            Ok(text) => Ok(Ok(parse(&text)?)),
             Err(kube::Error::Api(status)) => Ok(Err(status)),
             Err(error) => Err(not_checked(error)),
         }
     }
+}
+
+/// Parses a response, unless it is large enough to harm the captain.
+fn parse(text: &str) -> Checked<Value> {
+    if text.len() <= MAX_RESPONSE_BYTES {
+        let object = serde_json::from_str(text).map_err(not_checked)?;
+        if count_values(&object) <= MAX_VALUES {
+            return Ok(object);
+        }
+    }
+    Err(not_checked("an object is too large"))
+}
+
+fn count_values(value: &Value) -> usize {
+    let nested: usize = match value {
+        Value::Object(fields) => fields.values().map(count_values).sum(),
+        other => items(other).iter().map(count_values).sum(),
+    };
+    nested + 1
 }
 
 fn dry_run(path: &str) -> Builder {

@@ -10,7 +10,8 @@ use super::*;
 
 /// Returns the recorded objects of one namespace and resource.
 fn recorded(namespace: &str, plural: &str) -> Vec<Value> {
-    let mut objects: Vec<Value> = serde_json::from_str(include_str!("../testdata/replacements.json")).unwrap();
+    let mut objects: Vec<Value> =
+        serde_json::from_str(include_str!("../testdata/replacements.json")).unwrap();
     objects.retain(|object| {
         let kind = object["kind"].as_str().unwrap().to_lowercase();
         object["metadata"]["namespace"] == namespace && kind + "s" == plural
@@ -34,11 +35,15 @@ fn respond(request: &Request<Body>, refusal: Option<&Value>) -> Value {
     }
 
     match path.split('/').collect::<Vec<_>>()[..] {
-        [_, "pods", _, "eviction"] | [_, "configmaps", "kube-root-ca.crt"] => json!({"data": {"ca.crt": ""}}),
+        [_, "pods", _, "eviction"] | [_, "configmaps", "kube-root-ca.crt"] => {
+            json!({"data": {"ca.crt": ""}})
+        }
         [namespace, "pods"] => {
             let user = request.headers()["impersonate-user"].to_str().unwrap();
             assert!(user.ends_with("-controller"));
-            refusal.cloned().unwrap_or(recorded(namespace, "pods").remove(0))
+            refusal
+                .cloned()
+                .unwrap_or(recorded(namespace, "pods").remove(0))
         }
         [namespace, plural] => json!({"items": recorded(namespace, plural)}),
         [namespace, plural, name] => recorded(namespace, plural)
@@ -49,12 +54,14 @@ fn respond(request: &Request<Body>, refusal: Option<&Value>) -> Value {
     }
 }
 
-/// Checks the first pod of a namespace. Its dry run fails with `refusal`, if there is one.
+/// Checks the first pod of a namespace. Its dry run is answered with `refusal`, if there is one.
 async fn problems(namespace: &str, refusal: Option<Value>) -> Vec<ReplacementProblem> {
     let service = tower::service_fn(move |request: Request<Body>| {
         let body = respond(&request, refusal.as_ref());
         let code = u16::try_from(body["code"].as_u64().unwrap_or(200)).unwrap();
-        let response = http::Response::builder().status(code).body(Body::from(body.to_string().into_bytes()));
+        let response = http::Response::builder()
+            .status(code)
+            .body(Body::from(body.to_string().into_bytes()));
         async { Ok::<_, Infallible>(response.unwrap()) }
     });
 
@@ -70,7 +77,9 @@ async fn problems(namespace: &str, refusal: Option<Value>) -> Vec<ReplacementPro
 
 #[tokio::test]
 async fn changed_template_is_found_unless_a_partition_keeps_the_old_one() {
-    let changed = [api::uncertain("its template has changed since this pod started")];
+    let changed = [api::uncertain(
+        "its template has changed since this pod started",
+    )];
     assert_eq!(problems("on-delete-edited", None).await, changed);
     assert_eq!(problems("replicaset-edited", None).await, changed);
     assert_eq!(problems("partitioned", None).await, []);
@@ -79,16 +88,25 @@ async fn changed_template_is_found_unless_a_partition_keeps_the_old_one() {
 #[tokio::test]
 async fn earlier_failure_has_used_up_the_retry_of_a_job() {
     let job = "app".to_owned();
-    assert_eq!(problems("job-used-its-retry", None).await, [ReplacementProblem::LimitedRetries { job, retries: 0 }]);
+    assert_eq!(
+        problems("job-used-its-retry", None).await,
+        [ReplacementProblem::LimitedRetries { job, retries: 0 }]
+    );
 }
 
 #[tokio::test]
 async fn missing_keys_are_found_without_the_data_of_a_secret() {
     assert_eq!(problems("secret-key", None).await, []);
-    assert_eq!(problems("no-secret-key", None).await, [api::uncertain("Secret settings may have no key mode")]);
+    assert_eq!(
+        problems("no-secret-key", None).await,
+        [api::uncertain("Secret settings may have no key mode")]
+    );
 
     let reason = "ConfigMap settings has no key mode".to_owned();
-    assert_eq!(problems("no-configmap-key", None).await, [ReplacementProblem::CannotStart(reason)]);
+    assert_eq!(
+        problems("no-configmap-key", None).await,
+        [ReplacementProblem::CannotStart(reason)]
+    );
 }
 
 #[tokio::test]
@@ -98,11 +116,26 @@ async fn full_quota_is_no_rejection_but_an_overcommitted_one_is() {
     assert_eq!(problems("quota-full", refusal.clone()).await, []);
 
     let reason = "exceeds the quota team-share (pods: 2 of 1 used)".to_owned();
-    assert_eq!(problems("quota-overcommitted", refusal).await, [ReplacementProblem::Rejected(reason)]);
+    assert_eq!(
+        problems("quota-overcommitted", refusal).await,
+        [ReplacementProblem::Rejected(reason)]
+    );
 }
 
 #[tokio::test]
 async fn failure_of_etcd_is_no_rejection() {
     let message = "etcdserver: leader changed";
-    assert_eq!(problems("partitioned", Some(failure(500, "", message))).await, [api::not_checked(message)]);
+    assert_eq!(
+        problems("partitioned", Some(failure(500, "", message))).await,
+        [api::not_checked(message)]
+    );
+}
+
+#[tokio::test]
+async fn huge_object_is_not_decoded() {
+    let pod = json!({"spec": {"containers": vec![json!({}); 10_000]}});
+    assert_eq!(
+        problems("partitioned", Some(pod)).await,
+        [api::not_checked("an object is too large")]
+    );
 }
