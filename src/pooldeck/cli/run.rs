@@ -205,7 +205,12 @@ fn detail_lines(snapshot: &Snapshot, run: &Run, progress: &RunProgress) -> Vec<S
     }
 
     for (server, reason) in &run.waiting {
-        lines.push(format!("{server} is waiting: {reason}"));
+        // The lines of the drain itself have the same cause and hint.
+        if run.has_stopped_drain(server) && run.blocked_drain(server).is_some() {
+            lines.push(format!("{server} is waiting: {}", reason.message));
+        } else {
+            lines.push(format!("{server} is waiting: {reason}"));
+        }
     }
     lines.extend(other_errors(run, progress));
     lines.extend(events::blocked_drain_lines(run));

@@ -1,11 +1,11 @@
 //! Drains that stop because a replacement fails or a gate closes.
 
-use pooldeck_model::{RunId, ScriptVerb, ServerName};
+use pooldeck_model::{Bytes, RunId, ScriptVerb, ServerName};
 use pooldeck_planner::ops::Resize;
-use pooldeck_sim::ScriptFault;
+use pooldeck_sim::{ScriptFault, cluster::PodController};
 use pooldeck_state::{
     run::{AnswerRequest, Outcome, Reply, StepState},
-    store::command::CommandKind,
+    store::command::{CommandKind, CommandResult},
 };
 
 use super::{
@@ -180,4 +180,52 @@ async fn gate_that_the_drain_closes_keeps_the_server_until_it_is_forced() {
         "{outcome:?}"
     );
     site.assert_consistent();
+}
+
+#[tokio::test(start_paused = true)]
+async fn continued_drain_waits_for_a_pod_that_started_meanwhile() {
+    let (site, workers) = start().await;
+    configure(&site, |settings| {
+        settings.wait_for = Some(vec!["app=train".to_owned()])
+    })
+    .await;
+    remove_image(&site);
+    let run = remove(&site, &workers[..1]).await;
+    await_stop(&site, run, 1).await;
+
+    site.sim.cluster(POOL, |cluster| {
+        let pod = cluster.add_pod("ml/train", PodController::Deployment, 100, Bytes(0));
+        pod.node = Some(workers[0].to_string());
+    });
+    force(&site, run, &workers[0]).await;
+    sleep_minutes(2).await;
+
+    site.sim.cluster(POOL, |cluster| {
+        let pod = cluster.pods.iter().find(|pod| pod.workload == "ml/train");
+        assert_eq!(pod.unwrap().node, Some(workers[0].to_string()));
+    });
+}
+
+#[tokio::test(start_paused = true)]
+async fn continuing_needs_the_name_if_a_pod_without_a_controller_started_meanwhile() {
+    let (site, workers) = start().await;
+    remove_image(&site);
+    let run = remove(&site, &workers[..1]).await;
+    await_stop(&site, run, 1).await;
+
+    let server = workers[0].clone();
+    site.sim.cluster(POOL, |cluster| {
+        cluster
+            .add_pod("ml/shell", PodController::None, 100, Bytes(0))
+            .node = Some(server.to_string());
+    });
+    sleep_minutes(1).await;
+
+    let answer = AnswerRequest {
+        run,
+        server,
+        reply: Reply::Wait,
+    };
+    let result = site.submit(CommandKind::Decide(answer)).await;
+    assert!(matches!(result, CommandResult::Rejected(_)), "{result:?}");
 }

@@ -212,7 +212,7 @@ fn continuation(
     for (server, reason) in &skipped {
         preview.warnings.push(format!("skips {server} ({reason})"));
     }
-    for change in rest.blockers.iter().chain(&regressions) {
+    for change in &rest.blockers {
         preview
             .warnings
             .push(format!("changed since the plan was confirmed: {change}"));
@@ -225,16 +225,7 @@ fn continuation(
         preview.blocker = Some(Diagnostic::new(ErrorKind::Conflict, message).with_hint(hint));
     }
 
-    // Unlike a blocker, a regression can be accepted by the operator.
-    if !regressions.is_empty()
-        && let Some(pool) = run.plan().request.pool()
-    {
-        let reason = format!(
-            "the remaining steps have become worse: {}",
-            regressions.join("; ")
-        );
-        preview.require_name(pool, &reason);
-    }
+    confirm_regressions(preview, run, &regressions);
 
     for server in run.waiting.keys().cloned() {
         events.push(EventKind::WaitEnded { server });
@@ -245,6 +236,28 @@ fn continuation(
         });
     }
     Ok(events)
+}
+
+/// Warns of the ways in which the rest of `run` has become worse. Unlike a blocker, the operator can
+/// accept them by typing a name.
+fn confirm_regressions(preview: &mut Preview, run: &Run, regressions: &[String]) {
+    for change in regressions {
+        preview
+            .warnings
+            .push(format!("changed since the plan was confirmed: {change}"));
+    }
+
+    // The operator types only one name.
+    if regressions.is_empty() || matches!(preview.confirm, Some(Confirmation::TypeName { .. })) {
+        return;
+    }
+    if let Some(pool) = run.plan().request.pool() {
+        let reason = format!(
+            "the remaining steps have become worse: {}",
+            regressions.join("; ")
+        );
+        preview.require_name(pool, &reason);
+    }
 }
 
 /// Cancels or rolls back a run. Resetting nodes that already run pods requires the pool's name.
@@ -299,6 +312,12 @@ pub(super) fn decide(context: &Context<'_>, answer: &AnswerRequest) -> Prepared 
     let mut events = Vec::from_iter(run.member_changes(&snapshot.fleet));
     events.extend(run.answer(answer, &context.by.to_string())?);
     let mut preview = preview_answer(snapshot, run, answer);
+
+    // The node has been in service since its drain stopped, so it may have new pods and data.
+    if run.has_stopped_drain(server) && matches!(answer.reply, Reply::Wait | Reply::Force(_)) {
+        let check = ResumeCheck::new(snapshot, context.site, run, &[], context.now);
+        confirm_regressions(&mut preview, run, &check.regressions);
+    }
 
     // Skipping the only member that has failed removes the reason for the pause.
     if answer.reply == Reply::Skip && run.can_skip_member(server) && run.is_paused_for(server) {

@@ -6,7 +6,12 @@ use pooldeck_model::{
 };
 use pooldeck_planner::{
     ops::Request,
-    plan::{PlanContext, Site, checks::skip, pods::PodImpact, procedures::power::shut_down_error},
+    plan::{
+        PlanContext, Site,
+        checks::{skip, stored_data},
+        pods::PodImpact,
+        procedures::power::shut_down_error,
+    },
 };
 
 use crate::{
@@ -185,6 +190,9 @@ fn regressions(context: &PlanContext<'_>, pool: &Pool, run: &Run) -> Vec<String>
 
     let mut found = Vec::new();
     pods.regressions(&plan.summary.pods, &mut found);
+    for server in batches.iter().flatten() {
+        found.extend(stored_data::unconfirmed_replicas(context, plan, server));
+    }
     found
 }
 

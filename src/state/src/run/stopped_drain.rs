@@ -5,7 +5,10 @@
 
 use jiff::Timestamp;
 use pooldeck_model::{Diagnostic, ErrorKind, Hint, ServerName, hint, suggest};
-use pooldeck_planner::{plan::Step, steps::NodeEffect};
+use pooldeck_planner::{
+    plan::{Step, StepId},
+    steps::NodeEffect,
+};
 
 use super::{Direction, EventKind, Run, StepState};
 
@@ -96,6 +99,20 @@ impl Run {
                 Diagnostic::new(ErrorKind::InProgress, "cordoning the node again"),
                 at,
             );
+            self.repeat_wait_for_pods(cordon, at);
+        }
+    }
+
+    /// Repeats the wait that follows `cordon`, because new pods may have started while it was undone.
+    fn repeat_wait_for_pods(&mut self, cordon: StepId, at: Timestamp) {
+        for (step, progress) in self.record.plan.steps.iter().zip(&mut self.steps) {
+            let is_wait = step.effect() == NodeEffect::Holds && !step.is_gate();
+            if is_wait && step.needs.contains(&cordon) && progress.state == StepState::Verified {
+                progress.reopen(
+                    Diagnostic::new(ErrorKind::InProgress, "looking for new pods"),
+                    at,
+                );
+            }
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use pooldeck_model::{ClusterStatus, PoolName, ServerName, fleet::data_record::Leftover};
 
-use crate::plan::{PlanContext, WarningKind, draft::Draft, format, pods};
+use crate::plan::{Plan, PlanContext, WarningKind, draft::Draft, format, pods};
 
 /// How many servers a preview names.
 const LISTED_SERVERS: usize = 5;
@@ -85,7 +85,7 @@ fn confirm_replica_loss<R>(draft: &mut Draft<R>, context: &PlanContext<'_>, pool
             "evacuate it first"
         };
         let message = format!("access to {replicas} on {server}; {advice}");
-        let subject = format!("replicas on {server}");
+        let subject = replica_subject(server);
         draft.summary.warn(WarningKind::DataLoss, &subject, message);
         holders.push(server);
     }
@@ -97,6 +97,28 @@ fn confirm_replica_loss<R>(draft: &mut Draft<R>, context: &PlanContext<'_>, pool
             format!("the data on {holders} may have no other copy"),
         );
     }
+}
+
+fn replica_subject(server: &ServerName) -> String {
+    format!("replicas on {server}")
+}
+
+/// Describes the replicas on a server that leaves in `plan`, if its preview did not warn of them.
+pub fn unconfirmed_replicas<R>(
+    context: &PlanContext<'_>,
+    plan: &Plan<R>,
+    server: &ServerName,
+) -> Option<String> {
+    let replicas = context.data(server).replicas();
+    if replicas.is_empty() || !plan.policy.leaving.contains(server) {
+        return None;
+    }
+
+    let mut warnings = plan.summary.warnings_of(WarningKind::DataLoss);
+    if warnings.any(|warning| warning.subject == replica_subject(server)) {
+        return None;
+    }
+    Some(format!("would be lost: access to {replicas} on {server}"))
 }
 
 /// Names the data that the cleanup of the leaving servers does not delete.
