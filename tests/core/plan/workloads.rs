@@ -128,7 +128,10 @@ fn cordoned_node_remains_a_spread_domain() {
         "topologySpreadConstraints": [{"topologyKey": HOST, "maxSkew": 1, "whenUnsatisfiable": "DoNotSchedule", "labelSelector": {"matchLabels": {"app": "web"}}}],
     });
     let pods = ["s02", "s03"].map(|node| pod("web", node, "1", &spec));
-    assert_eq!(removing_s03(&pods), ["a/web: Reschedules"]);
+    assert_eq!(
+        removing_s03(&pods),
+        ["a/web: Reschedules once the node is deleted (topology spread)"]
+    );
     assert_eq!(
         results(&web(&pods).plan(&maintain("s03")).unwrap()),
         [format!("a/web: Unschedulable: topology spread over {HOST}")]

@@ -145,8 +145,27 @@ impl PodImpact {
         lost
     }
 
+    /// Returns how many more pods of each workload may stay Pending during the drains, until their
+    /// node is uncordoned or deleted.
+    pub(crate) fn predicted_waits(&self, nodes_return: bool) -> BTreeMap<Workload, u32> {
+        if !nodes_return {
+            let held = self
+                .workloads()
+                .iter()
+                .filter(|impact| impact.held_by_spread > 0);
+            return held
+                .map(|impact| (impact.workload.clone(), impact.held_by_spread))
+                .collect();
+        }
+
+        let lost = self.predicted_losses(nodes_return);
+        let mut waiting = self.predicted_pending();
+        waiting.retain(|workload, _| !lost.contains_key(workload));
+        waiting
+    }
+
     /// Returns how many pods of each workload find no node while the drained ones are out of service.
-    pub(crate) fn predicted_pending(&self) -> BTreeMap<Workload, u32> {
+    fn predicted_pending(&self) -> BTreeMap<Workload, u32> {
         let mut pending = BTreeMap::new();
 
         // This is known even if the scheduling could not be simulated.

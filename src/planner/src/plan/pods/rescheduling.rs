@@ -2,13 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use pooldeck_model::{ClusterStatus, NodeStatus, Pool, ServerName, cluster::scheduling::Workload};
+use pooldeck_model::{
+    ClusterStatus, NodeStatus, Pool, ServerName,
+    cluster::scheduling::{TemplateId, Workload},
+};
 use serde::{Deserialize, Serialize};
 
 use super::{
     ActualPods, AffectedPod, DataFate, PoolLoad, WorkloadImpact, replacement::EvictedPods,
 };
-use crate::plan::scheduler::{Cluster, NodeFate};
+use crate::plan::scheduler::{Cluster, Forecast, NodeFate};
 
 /// The predicted result of rescheduling evicted pods.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,6 +81,15 @@ impl Rescheduling {
         for names in &batches {
             let forecast = cluster.drain(names, fate);
             result.pending += forecast.min_pending;
+
+            if fate == NodeFate::Deleted {
+                for (id, pods) in held_by_spread(&cluster, names, &forecast) {
+                    workloads
+                        .entry(&status.templates[id].workload)
+                        .or_default()
+                        .held_by_spread += pods;
+                }
+            }
 
             for (id, prediction) in &forecast.predictions {
                 let template = &status.templates[*id];
@@ -212,6 +224,31 @@ fn evicted_workloads<'a>(
         workloads.insert(evicted.workload, impact);
     }
     Some(workloads)
+}
+
+/// Returns, by template, how many pods have a worse result while `nodes` are only cordoned than in
+/// the forecast for their deletion. The drain precedes the deletion, so it must not wait for them.
+fn held_by_spread(
+    cluster: &Cluster<'_>,
+    nodes: &[&str],
+    deleted: &Forecast,
+) -> Vec<(TemplateId, u32)> {
+    let has_spread = |id: &TemplateId| !cluster.status.templates[*id].spread.is_empty();
+    if !deleted.predictions.keys().any(has_spread) {
+        return Vec::new();
+    }
+
+    let mut held = Vec::new();
+    for (id, cordoned) in cluster.drain_bounds(nodes, NodeFate::Cordoned).predictions {
+        if has_spread(&id)
+            && let Some(later) = deleted.predictions.get(&id)
+        {
+            let fewer_certain = later.rescheduled.saturating_sub(cordoned.rescheduled);
+            let more_unschedulable = cordoned.unschedulable.saturating_sub(later.unschedulable);
+            held.push((id, fewer_certain.max(more_unschedulable)));
+        }
+    }
+    held
 }
 
 /// Returns whether evicting `pods` from `nodes` takes more disruptions than `budget` allows at once.

@@ -34,6 +34,9 @@ pub struct WorkloadImpact {
     /// Those of the uncertain pods that fit in every simulated order.
     #[serde(skip_serializing_if = "is_default")]
     pub likely: u32,
+    /// Pods that may find a node only once the drained one no longer counts as a topology spread domain.
+    #[serde(skip_serializing_if = "is_default")]
+    pub held_by_spread: u32,
     /// Whether some pods fit in one placement order but may not in another.
     #[serde(skip_serializing_if = "is_default")]
     pub depends_on_order: bool,
@@ -120,6 +123,13 @@ impl WorkloadImpact {
         }
         concerns.extend(self.scheduling_concerns());
         concerns.extend_from_slice(&self.other_concerns);
+        if self.held_by_spread > 0
+            && let Some(budget) = &self.paced_by
+        {
+            let reason =
+                format!("PDB {budget} may wait for a pod that topology spread keeps Pending");
+            concerns.push(Concern::new(WorkloadResult::Uncertain, self.pods, reason));
+        }
         if self.is_unchecked {
             concerns.push(Concern::new(
                 WorkloadResult::Uncertain,
@@ -275,6 +285,9 @@ impl WorkloadImpact {
     fn describe_move(&self) -> String {
         match &self.paced_by {
             Some(budget) => format!("reschedules gradually (PDB {budget})"),
+            None if self.held_by_spread > 0 => {
+                "reschedules once the node is deleted (topology spread)".to_owned()
+            }
             None if self.workload.is_job() => "reschedules; its work starts again".to_owned(),
             None if self.stops_all_replicas => "reschedules, one replica first".to_owned(),
             None => "reschedules".to_owned(),

@@ -253,7 +253,7 @@ pub(crate) fn final_env<R>(pool: &Pool, plan: &Plan<R>, run: &RunEnv) -> Env {
         variables.extend(env::env([("GATES", String::new())]));
     }
 
-    // Whoever has forced a gate or given up a server does not want to wait for that gate again.
+    // An operator who has forced a gate or given up a server does not want to wait for that gate again.
     let mut forced = run.overridden.values().flatten();
     let has_forced_gate =
         forced.any(|key| matches!(key.split_once(':'), Some(("gate" | "closed-gate", _))));
@@ -270,18 +270,10 @@ fn predicted_losses<R>(plan: &Plan<R>) -> String {
     pod_counts(&plan.summary.pods.predicted_losses(nodes_return))
 }
 
-/// Lists the pods that may stay Pending until their node is uncordoned, like [`predicted_losses`].
+/// Lists the pods that may stay Pending only during the drains, like [`predicted_losses`].
 fn predicted_waits<R>(plan: &Plan<R>) -> String {
-    if !plan.policy.leaving.is_empty() {
-        return String::new();
-    }
-
-    // The drain adds the two lists, so no workload may be in both.
-    let pods = &plan.summary.pods;
-    let lost = pods.predicted_losses(true);
-    let mut waiting = pods.predicted_pending();
-    waiting.retain(|workload, _| !lost.contains_key(workload));
-    pod_counts(&waiting)
+    let nodes_return = plan.policy.leaving.is_empty();
+    pod_counts(&plan.summary.pods.predicted_waits(nodes_return))
 }
 
 fn pod_counts(counts: &BTreeMap<Workload, u32>) -> String {
