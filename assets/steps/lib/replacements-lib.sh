@@ -60,7 +60,11 @@ observe_replacements() {
         "$work/pods" "$work/jobs" | awk "$EVICTED_JOBS_AWK" "$work/record" - >"$work/evicted-jobs"
 
     # Another drain writes its record before it evicts, so this order cannot miss a pod that it took.
-    case ${POOLDECK_BATCH:-} in *' '*) drain_records "$POOLDECK_BATCH" >"$work/peers" ;; esac
+    # The predicted losses of a removal cover all its drains, so they count from the first one.
+    case ${POOLDECK_REMOVES:-}:${POOLDECK_BATCH:-} in
+        1:*) drain_records >"$work/peers" ;;
+        *' '*) drain_records "$POOLDECK_BATCH" >"$work/peers" ;;
+    esac
 }
 # Prints at least the pods in the namespaces of the remaining and the evicted pods.
 affected_pods() {
@@ -137,6 +141,8 @@ retry_creation() {
 was_scaled_down() {
     case $workload in */Job/*) return 1 ;; esac
     wanted=$(wanted_pods "$workload" 2>/dev/null) && [ -n "$wanted" ] || return 1
+    # An autoscaler can return to an earlier size, and the record keeps each line only once.
+    sed -i "\\|^wanted $workload |d" "$work/record"
     add_to_record wanted "$workload" "$wanted"
     [ "$wanted" -le "$available" ]
 }

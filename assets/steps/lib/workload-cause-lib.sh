@@ -39,7 +39,7 @@ find_cause() {
 # job_failure WORKLOAD RECORD: prints why the Job will not finish its work. Returns 1 if it still may.
 job_failure() {
     if grep -qxF "interrupted $1" "$2"; then
-        say 'ended its evicted pod exited with status 0, so the Job counts unfinished work as complete'
+        say 'ended its evicted pod exited with status 0, so the Job may count unfinished work as complete'
         return
     fi
     failure=$(workload_field '{range .status.conditions[?(@.status=="True")]}{.type} {.reason}: {.message}{"\n"}{end}' |

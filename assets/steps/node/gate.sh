@@ -10,6 +10,7 @@
 # succeeds if they keep failing or the time is up, and its result then names them and the pool's closed gates.
 # POOLDECK_REPORT_GATES=1: the final check does not wait for the pool's own gates.
 # POOLDECK_FORCED=1: an operator has opened this gate. POOLDECK_UNNEEDED=1: its whole batch was skipped.
+# POOLDECK_OVERRIDE: the causes that the operator has forced in earlier drains; see drain.sh.
 # POOLDECK_SKIPPED: the nodes that the run leaves out. Their DaemonSet pods need not be available.
 #
 # The result is stored in the ConfigMap POOLDECK_GATE_STATE, because the next gate may run on another control plane. It
@@ -100,6 +101,7 @@ closed_conditions() {
 # describe_workloads COLUMN: prints the workloads that have fewer available pods than that column of `unavailable`.
 describe_workloads() {
     while read -r workload available needed required _ reason; do
+        case " ${POOLDECK_OVERRIDE:-} " in *" replacement:$workload "*) continue ;; esac
         [ "$1" = 3 ] || needed=$required
         [ "$available" -ge "$needed" ] || say "$workload ($available of $needed pods available${reason:+; $reason})"
     done <"$work/unavailable"

@@ -150,8 +150,10 @@ FILENAME ~ /\/remaining$/ && NF {
     }
 }
 END {
-    # An evicted pod that exits with status 0 counts as a success, although it has not finished its work.
+    # An evicted pod that exits with status 0 counts as a success, although it may not have finished its work.
     for (job in unseen_before) {
+        # A CronJob's pod often does finish within its grace period, and its work is repeated anyway.
+        if (job ~ /-[0-9][0-9][0-9][0-9][0-9][0-9][0-9][0-9]$/) continue
         if ((job in successes) && unseen_successes(job) > unseen_before[job] && failures[job] == failures_before[job])
             print "record interrupted", job
     }

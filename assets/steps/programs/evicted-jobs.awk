@@ -6,14 +6,11 @@ FILENAME ~ /record$/ {
         ready_before[$2] = $3
         succeeded_before[$2] = $4
     }
-    if ($1 == "interrupted" && !($2 in is_interrupted)) {
-        is_interrupted[$2] = 1
-        print $2, 1, 0
-    }
+    if ($1 == "interrupted") is_interrupted[$2] = 1
     next
 }
-!($1 in ready_before) || ($1 in is_interrupted) { next }
-$6 == "failed" {
+!($1 in ready_before) { next }
+$6 == "failed" || ($1 in is_interrupted) {
     print $1, 1, 0
     next
 }

@@ -178,7 +178,14 @@ fn job_that_an_eviction_ends_stops_a_removal_and_fails_the_final_check() {
         host.attempt(&removal()).assert_stopped(reason);
         host.execute(&gate(&[]).with("STEP", "2"))
             .assert_stopped(reason);
+        let forced = gate(&[])
+            .with("STEP", "2")
+            .with("OVERRIDE", "replacement:ml/Job/train");
+        host.execute(&forced).assert_done();
         assert!(final_result(&mut host, "")[0].reason.contains(reason));
+
+        host.system.cluster.remove("Job", "train");
+        host.attempt(&removal()).assert_done();
     }
 }
 
@@ -200,4 +207,19 @@ fn removal_notices_a_gate_that_closes_late() {
 
     let key = BlockedPod::parse_all(&outcome.output)[0].override_key();
     host.execute(&step.with("OVERRIDE", &key)).assert_done();
+}
+
+#[test]
+fn later_drain_of_a_removal_does_not_repeat_the_predicted_losses() {
+    let mut host = over_quota([page("c"), page("d")]);
+    host.system.cluster.get_mut("Deployment", "page").unwrap()["spec"]["replicas"] = 4.into();
+    host.system.cluster.add(json!({
+        "kind": "ConfigMap",
+        "metadata": {"namespace": "kube-system", "name": "pooldeck-drain-s00", "labels": {"pooldeck/drain": "7"}},
+        "data": {"node": "s00", "record": "workload shop/Deployment/page 4 0\ndone\n"},
+    }));
+
+    let step = removal().with("PREDICTED_LOSSES", "shop/Deployment/page=2");
+    host.execute(&step).assert_stopped("did not recover");
+    assert_eq!(remaining(&host), ["d"]);
 }

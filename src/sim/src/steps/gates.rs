@@ -118,7 +118,9 @@ fn shortfalls(cluster: &SimCluster, call: &ScriptCall, now: Timestamp) -> Vec<Sh
 
         let required = if is_final(call) {
             needed
-        } else if call.env("POOLDECK_WORKLOAD_GATE") == "1" {
+        } else if call.env("POOLDECK_WORKLOAD_GATE") == "1"
+            && !is_given_up(call.env("POOLDECK_OVERRIDE"), &workload)
+        {
             recorded.latest.min(needed)
         } else {
             0
@@ -386,4 +388,11 @@ async fn hold(
             .sleep(Duration::from_secs(POLL_SECONDS.into()))
             .await;
     }
+}
+
+/// Returns whether the operator has forced a drain to continue without the pods of `workload`.
+fn is_given_up(overrides: &str, workload: &str) -> bool {
+    overrides
+        .split(' ')
+        .any(|key| key.strip_prefix("replacement:") == Some(workload))
 }

@@ -133,6 +133,12 @@ pub fn script<R: PlanRequest>(
         script = script.with("POOLDECK_QUORUM_PEERS", &addresses);
     }
 
+    // A workload that the operator has given up in one drain must not hold the next batch.
+    if step.action == Action::Gate && !env.overridden.is_empty() {
+        let keys = space_separated(env.overridden.values().flatten());
+        script = script.with("POOLDECK_OVERRIDE", &keys);
+    }
+
     // The operator can force the causes that block a drain, or a whole gate or wait for pods.
     if let Some(keys) = env.overridden.get(&step.target) {
         if step.action == Action::Drain {
