@@ -116,11 +116,11 @@ fn shortfalls(cluster: &SimCluster, call: &ScriptCall, now: Timestamp) -> Vec<Sh
             continue;
         }
 
-        let required = if is_final(call) {
+        let required = if is_given_up(call.env("POOLDECK_OVERRIDE"), &workload) {
+            0
+        } else if is_final(call) {
             needed
-        } else if call.env("POOLDECK_WORKLOAD_GATE") == "1"
-            && !is_given_up(call.env("POOLDECK_OVERRIDE"), &workload)
-        {
+        } else if call.env("POOLDECK_WORKLOAD_GATE") == "1" {
             recorded.latest.min(needed)
         } else {
             0

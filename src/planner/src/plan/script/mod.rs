@@ -133,8 +133,8 @@ pub fn script<R: PlanRequest>(
         script = script.with("POOLDECK_QUORUM_PEERS", &addresses);
     }
 
-    // A workload that the operator has given up in one drain must not hold the next batch.
-    if step.action == Action::Gate && !env.overridden.is_empty() {
+    // Later checks report a workload whose drain the operator has forced, but do not wait for it.
+    if gates::WORKLOAD_REPORTERS.contains(&step.action) && !env.overridden.is_empty() {
         let keys = space_separated(env.overridden.values().flatten());
         script = script.with("POOLDECK_OVERRIDE", &keys);
     }
