@@ -157,7 +157,7 @@ fn body(
 pub fn workloads(table: &WorkloadTable, verbose: bool, style: OutputStyle) -> Vec<StyledLine> {
     let mut lines = Vec::from_iter(table.heading().map(|heading| vec![(Tone::Dim, heading)]));
     for (index, row) in table.rows.iter().enumerate() {
-        if !verbose && index >= MAX_WORKLOAD_ROWS && row.health == Health::Ok {
+        if !verbose && index >= MAX_WORKLOAD_ROWS && row.mark == Health::Ok.mark() {
             let rest = count(table.rows.len() - index, "more workload");
             lines.push(vec![(Tone::Dim, format!("✓ {rest} (list them with -v)"))]);
             break;
@@ -251,4 +251,27 @@ fn figure_line(review: &PlanReview, change: Change) -> StyledLine {
         (Tone::Bold, format!("{after:width$}")),
         (Tone::Dim, remark),
     ]
+}
+
+#[cfg(test)]
+mod tests {
+    use pooldeck_planner::plan::pods::WorkloadImpact;
+
+    use super::*;
+
+    #[test]
+    fn likely_workloads_are_not_summarized_under_a_check_mark() {
+        let likely = WorkloadImpact {
+            pods: 1,
+            uncertain: 1,
+            likely: 1,
+            unaffected: 1,
+            ..WorkloadImpact::default()
+        };
+        let table = WorkloadTable::after_failure(&vec![likely; MAX_WORKLOAD_ROWS + 1], true);
+
+        let lines = workloads(&table, false, OutputStyle::detect(&std::io::stdout()));
+        let marked = lines.iter().filter(|line| line[0].1.starts_with('~'));
+        assert_eq!(marked.count(), MAX_WORKLOAD_ROWS + 1);
+    }
 }

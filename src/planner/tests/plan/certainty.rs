@@ -252,6 +252,6 @@ proptest! {
         let plan = shrink(size.decrease.cores);
         prop_assert_eq!(plan.summary.after, size.capacity);
         prop_assert!(!plan.is_empty());
-        prop_assert!(plan.summary.pods.workloads().iter().all(|impact| impact.rescheduled() == impact.pods));
+        prop_assert!(plan.summary.pods.workloads().iter().all(|impact| impact.unschedulable + impact.uncertain == 0));
     }
 }

@@ -165,7 +165,7 @@ fn confirmation_covers_workloads_not_pod_names() {
     assert_eq!(
         regressions(&confirmed, &other),
         [
-            "would be lost: local data of 1 pod: build/redis-1 (s09)",
+            "would be lost: ephemeral data of 1 pod: build/redis-1 (s09)",
             "would block the run: db/pg-1 (s09): PodDisruptionBudget db/pg allows no disruptions"
         ]
     );
@@ -278,7 +278,7 @@ fn local_volume_is_lost_on_removal_but_not_maintenance() {
         plan.summary.all_lost(3),
         [
             "access to the data of 1 pod, which stays on the server: db/pg-0 (s09)",
-            "local data of 1 pod: db/pg-0 (s09)"
+            "ephemeral data of 1 pod: db/pg-0 (s09)"
         ]
     );
     let reason = |plan: &Plan| match &plan.summary.confirm {
@@ -308,7 +308,7 @@ fn local_volume_is_lost_on_removal_but_not_maintenance() {
         maintenance.summary.all_lost(3),
         [
             "availability of 1 pod with data on the server, until it returns: db/pg-0 (s09)",
-            "local data of 1 pod: db/pg-0 (s09)"
+            "ephemeral data of 1 pod: db/pg-0 (s09)"
         ]
     );
     assert_eq!(

@@ -300,7 +300,7 @@ fn uncertain_pods(plan: &Plan) -> Vec<Finding> {
     let total = |result| {
         workloads
             .iter()
-            .map(|impact| impact.pods_with(result) as usize)
+            .map(|impact| pods_in_doubt(impact, result))
             .sum::<usize>()
     };
 
@@ -329,6 +329,12 @@ fn uncertain_pods(plan: &Plan) -> Vec<Finding> {
         findings.push(Finding::risk(plan, Health::Unknown, &text));
     }
     findings
+}
+
+/// Counts the pods that have `result`, without those that a risk already reports as failing.
+fn pods_in_doubt(impact: &WorkloadImpact, result: WorkloadResult) -> usize {
+    let remaining = impact.pods - impact.pods_where(WorkloadResult::is_failure);
+    impact.pods_with(result).min(remaining) as usize
 }
 
 /// Returns `WORKLOAD: REASON` for each workload that has a result that `is_wanted` accepts.

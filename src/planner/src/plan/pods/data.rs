@@ -61,7 +61,7 @@ impl DataFate {
             Self::StaysBehind => "its data stays on the server",
             Self::StartsWithout => "starts elsewhere without its data, which stays on the server",
             Self::Waits => "its data is there",
-            Self::Deleted => "loses local data",
+            Self::Deleted => "loses ephemeral data",
         }
     }
 }

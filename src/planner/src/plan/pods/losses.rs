@@ -61,7 +61,7 @@ impl Loss {
             Self::Data(DataFate::Waits) => {
                 format!("availability of {pods} with data on the server, until it returns")
             }
-            Self::Data(DataFate::Deleted) => format!("local data of {pods}"),
+            Self::Data(DataFate::Deleted) => format!("ephemeral data of {pods}"),
             Self::UnusedVolume => {
                 format!("access to {}", count(entries, "unused PersistentVolume"))
             }

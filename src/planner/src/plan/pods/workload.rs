@@ -257,7 +257,7 @@ impl WorkloadImpact {
             .map_or(WorkloadResult::Reschedules, |worst| worst.result)
     }
 
-    /// Describes every effect, such as `reschedules; loses local data`.
+    /// Describes every effect, such as `reschedules; loses ephemeral data`.
     pub fn describe(&self) -> String {
         let mut effects = Vec::new();
         if self.rescheduled() == self.pods {
