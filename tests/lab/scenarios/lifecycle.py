@@ -183,7 +183,7 @@ class Lifecycle(Scenario):
         self.lab.kubectl(plane, "apply", "-f", "-", stdin=json.dumps(local_volume_workload(worker)))
         self.lab.kubectl(plane, "rollout", "status", "deployment/ledger", "--timeout=60s")
         remove = ("pool", "resize", "web", "--remove", worker)
-        expected = "PersistentVolumes of 1 pod, which cannot start without them: default/ledger-"
+        expected = "data of 1 pod, which stays on the server: default/ledger-"
         eventually("the preview names the volume", lambda: expected in self.lab.pooldeck(*remove, "--plan-only"), 300)
         # Data loss requires typed confirmation.
         self.assertIn("--confirm web", self.lab.pooldeck(*remove, "--yes", "--wait", code=1))
@@ -207,7 +207,7 @@ class Lifecycle(Scenario):
             self.lab.kubectl(plane, "rollout", "status", f"deployment/{name}", "--timeout=120s")
         preview = lambda: self.lab.pooldeck("pool", "resize", "web", *out, "--plan-only")
         expected = (
-            "local data of 1 pod: default/scratch-",
+            "ephemeral data of 1 pod: default/scratch-",
             f"without a controller: default/alone ({blocked_server})",
             f"PodDisruptionBudget {budget} allows no disruptions",
         )

@@ -74,7 +74,7 @@ class LocalPath(Scenario):
 
     def test_2_previews_name_the_volume(self):
         removal = self.lab.pooldeck("pool", "resize", "web", "--remove", self.node, "--plan-only")
-        self.assertIn("PersistentVolumes of 1 pod", removal)
+        self.assertIn("local-path volumes of 1 pod", removal)
         self.assertIn(f"1 local-path volume on {self.node}: default/data", removal)
         preview = lambda: self.lab.pooldeck("addon", "disable", "web", "local-path", "--plan-only")
         eventually("the add-on's users are known", lambda: "default/data" in preview())

@@ -60,11 +60,12 @@ class Moves(DrainScenario):
         self.assertEqual(len(self.replicas() & before), 1)
 
     def test_4_operator_continues_despite_the_quota(self):
-        self.assertEqual(self.force(MOVED)["outcome"], "succeeded")
+        self.assertEqual(self.force(MOVED)["outcome"], "degraded")
         self.assertEqual(self.replicas(), set())
 
-        eventually("the server joins batch", lambda: self.lab.nodes(BATCH_CONTROL_PLANE).get(MOVED), 300, 4)
-        self.assert_succeeds()
+        # A degraded pool does not give its server away, so the move ends with the command for its second half.
+        self.assertIn(f"pool resize batch --add {MOVED}", self.lab.pooldeck("run", "show", self.last_run()["id"], code=None))
+        self.lab.pooldeck("pool", "resize", "batch", "--add", MOVED, "--yes", "--wait")
 
     def test_5_destroy_says_which_data_stays(self):
         self.admin = BATCH_CONTROL_PLANE

@@ -201,9 +201,16 @@ class Workloads(Scenario):
             }
         )
         self.start(*REMOVE)
-        self.assertEqual(eventually("it is blocked", self.causes), {"pinned": "recreated", "twice": "multiple-pdbs"})
-        pending = self.kubectl("get pods --field-selector=status.phase=Pending -o jsonpath={..labels.app}")
-        self.assertEqual(pending, "apart picky port")
+        pending = lambda: self.kubectl("get pods --field-selector=status.phase=Pending -o jsonpath={..labels.app}")
+
+        # The pods that cannot return stay while another eviction is refused.
+        self.assertEqual(eventually("it is blocked", self.causes), {"twice": "multiple-pdbs"})
+        self.assertIn("overlapping PDBs default/one and default/two", self.lab.pooldeck("alert", "list", code=None))
+        self.assertEqual(pending(), "")
+
+        self.kubectl("delete deployment twice")
+        eventually("the other pods are evicted", lambda: self.causes() == {"pinned": "recreated"}, 120, 2)
+        self.assertEqual(pending(), "apart picky port")
 
     def test_04_pinned_pod_is_evicted_once(self):
         created = self.kubectl("get events --field-selector=reason=SuccessfulCreate")
@@ -211,17 +218,17 @@ class Workloads(Scenario):
 
     def test_05_pod_from_a_stale_scheduler_is_evicted(self):
         """Binds a pod to the cordoned node, as kube-scheduler does until its watch has delivered the cordon."""
-        pods = lambda: self.kubectl("get pods -l app=picky -o jsonpath={.items[*].metadata.name}").split()
-        (pod,) = pods()
+        self.deploy_script("late", 1, claim="missing")
+        pods = lambda: self.kubectl("get pods -l app=late -o jsonpath={.items[*].metadata.name}").split()
+        (pod,) = eventually("its pod is Pending", pods, 30)
         binding = {"apiVersion": "v1", "kind": "Binding", "metadata": {"name": pod}, "target": {"name": "s03"}}
         self.lab.kubectl("s01", "create", f"--raw=/api/v1/namespaces/default/pods/{pod}/binding", "-f", "-", stdin=json.dumps(binding))
         eventually("the pod is evicted", lambda: pod not in pods(), 120)
 
     def test_06_wait_cancel_and_skip(self):
-        self.assertIn("overlapping PDBs default/one and default/two", self.lab.pooldeck("alert", "list", code=None))
         self.resolve("wait", "--yes")
         self.assert_uncordons("cancel")
-        self.kubectl("delete deployment apart picky port")
+        self.kubectl("delete deployment apart late picky port")
         self.start(*REMOVE)
         self.assert_uncordons("skip")
 
@@ -229,7 +236,7 @@ class Workloads(Scenario):
         self.deploy("final", finalizers=["example.com/hold"], **ON_S03)
         self.deploy("slow", terminationGracePeriodSeconds=3600, **ON_S03)
         self.deploy("tolerant", tolerations=[{"operator": "Exists"}], **ON_S03)
-        for name in ("hooked", "single"):
+        for name in ("hooked", "single", "twice"):
             self.deploy(name, **ON_S03)
         self.kubectl("create pdb single --selector=app=single --min-available=1")
         webhook = {
@@ -244,11 +251,16 @@ class Workloads(Scenario):
         self.start(*REMOVE)
         expected = {"final": "finalizers", "slow": "grace-period", "hooked": "webhook", "single": "pdb"}
         expected |= {"twice": "multiple-pdbs", "pinned": "recreated", "tolerant": "recreated"}
-        self.assertEqual(eventually("it is blocked", self.causes), expected)
-        preview = self.resolve("force", "--yes", code=1)
-        print(preview)
-        self.assertIn("1 pod (finalizer example.com/hold): finalizers are removed", preview)
-        self.resolve("force", "--confirm", "web s03")
+
+        # Pods are evicted in stages, and each stage reports its own causes.
+        forced, previews = {}, ""
+        while forced.keys() != expected.keys():
+            forced.update(eventually("it is blocked", lambda: self.causes().items() - forced.items(), 120, 2))
+            previews += self.resolve("force", "--yes", code=1)
+            self.resolve("force", "--confirm", "web s03")
+        print(previews)
+        self.assertEqual(forced, expected)
+        self.assertIn("1 pod (finalizer example.com/hold): finalizers are removed", previews)
         self.lab.pooldeck("run", "show", self.run_id, "--wait", timeout=150)
         self.assertEqual(self.lab.leftovers("s03"), [])
         self.kubectl("delete deployment,pdb,validatingwebhookconfiguration --all")
