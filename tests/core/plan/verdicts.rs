@@ -266,3 +266,14 @@ fn writable_host_path_is_data_unless_it_holds_sockets_or_logs() {
         );
     }
 }
+
+#[test]
+fn replicas_that_require_each_other_cannot_move_one_at_a_time() {
+    let term = json!({"topologyKey": HOST, "labelSelector": {"matchLabels": {"app": "pair"}}});
+    let spec = json!({"affinity": {"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}});
+    let mut pods = [(); 2].map(|()| pod("pair", "s03", "0", &spec));
+    pods[1]["metadata"]["name"] = "second".into();
+
+    let row = row(&web(&pods), &remove(&["s03"]));
+    assert!(row.starts_with("? Uncertain: pod affinity"), "{row}");
+}

@@ -103,6 +103,12 @@ fn node_dependency(spec: &PodSpec) -> Option<String> {
         return Some("its image is never pulled, so the new node must have it".to_owned());
     }
 
+    if let Some(profile) = local_profile(spec) {
+        return Some(format!(
+            "the new node must have the security profile {profile}"
+        ));
+    }
+
     // A writable path is reported as data that stays behind.
     let data: Vec<_> = volumes::local_data(spec).collect();
     used_volumes(spec)
@@ -110,6 +116,26 @@ fn node_dependency(spec: &PodSpec) -> Option<String> {
         .filter_map(|volume| volume.host_path.as_ref())
         .find(|source| !volumes::is_system_path(&source.path))
         .map(|source| format!("the new node must have {}", source.path))
+}
+
+/// Returns a seccomp or `AppArmor` profile that must be installed on the node.
+fn local_profile(spec: &PodSpec) -> Option<&String> {
+    let of_pod = spec
+        .security_context
+        .iter()
+        .map(|context| (&context.seccomp_profile, &context.app_armor_profile));
+    let of_containers = containers(spec)
+        .filter_map(|container| container.security_context.as_ref())
+        .map(|context| (&context.seccomp_profile, &context.app_armor_profile));
+
+    of_pod
+        .chain(of_containers)
+        .find_map(|(seccomp, app_armor)| {
+            let seccomp = seccomp
+                .as_ref()
+                .and_then(|profile| profile.localhost_profile.as_ref());
+            seccomp.or_else(|| app_armor.as_ref()?.localhost_profile.as_ref())
+        })
 }
 
 fn cannot_start(kind: Kind, name: &str, problem: &str) -> ReplacementProblem {
@@ -236,6 +262,30 @@ impl<'a> Required<'a> {
                     keys(secret.items.as_ref()),
                 );
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_a_localhost_profile_depends_on_the_node() {
+        for (profile, is_local) in [
+            (json!({"type": "RuntimeDefault"}), false),
+            (
+                json!({"type": "Localhost", "localhostProfile": "audit.json"}),
+                true,
+            ),
+        ] {
+            let spec = json!({"containers": [{"name": "app", "securityContext": {"seccompProfile": profile}}]});
+            assert_eq!(
+                node_dependency(&api::decode(&spec).unwrap()).is_some(),
+                is_local
+            );
         }
     }
 }

@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use pooldeck_model::{
     ClusterStatus, NodeStatus, Pool, ServerName,
-    cluster::scheduling::{TemplateId, Workload},
+    cluster::scheduling::{PodTemplate, TemplateId, Workload},
 };
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ActualPods, AffectedPod, DataFate, PoolLoad, WorkloadImpact, replacement::EvictedPods,
+    ActualPods, AffectedPod, Concern, DataFate, PoolLoad, WorkloadImpact, WorkloadResult,
+    replacement::EvictedPods,
 };
 use crate::plan::scheduler::{Cluster, Forecast, NodeFate};
 
@@ -105,6 +106,9 @@ impl Rescheduling {
                 if fate == NodeFate::Failed {
                     continue;
                 }
+                impact
+                    .other_concerns
+                    .extend(self_affinity(template, prediction.pods));
                 impact.stops_all_replicas |= prediction.pods > 1
                     && replicas.get(&template.workload) == Some(&prediction.pods);
                 if let Some(budget) = &template.budget
@@ -249,6 +253,23 @@ fn held_by_spread(
         }
     }
     held
+}
+
+/// Returns a doubt if several evicted pods require each other as neighbours.
+///
+/// No replacement fits while one of them remains on the cordoned node, and kube-scheduler may not
+/// retry for five minutes after the last has gone.
+fn self_affinity(template: &PodTemplate, pods: u32) -> Option<Concern> {
+    let needs_replicas = template
+        .affinity
+        .iter()
+        .any(|term| term.matches(template) != Some(false));
+    if pods < 2 || !needs_replicas {
+        return None;
+    }
+
+    let reason = "pod affinity ties its replicas together, so all of them may be down for minutes";
+    Some(Concern::new(WorkloadResult::Uncertain, pods, reason))
 }
 
 /// Returns whether evicting `pods` from `nodes` takes more disruptions than `budget` allows at once.
