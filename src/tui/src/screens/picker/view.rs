@@ -314,7 +314,7 @@ fn server_cells(ctx: &Context, row: &ServerRow, mark: Mark, widths: &[u16]) -> V
             ("[x]", or_dash(pods).into())
         }
         Mark::Kept => ("[x]", servers::badge(ctx, row)),
-        Mark::Unused if row.is_spare() => ("[ ]", theme.muted("spare")),
+        Mark::Unused if row.is_spare() => ("[ ]", theme.muted(row.state_label())),
         Mark::Unused => ("   ", theme.muted(row.condition.label())),
     };
 
