@@ -186,7 +186,7 @@ async fn gate_that_the_drain_closes_keeps_the_server_until_it_is_forced() {
 async fn continued_drain_waits_for_a_pod_that_started_meanwhile() {
     let (site, workers) = start().await;
     configure(&site, |settings| {
-        settings.wait_for = Some(vec!["app=train".to_owned()])
+        settings.wait_for = Some(vec!["app=train".to_owned()]);
     })
     .await;
     remove_image(&site);

@@ -126,7 +126,7 @@ pub struct NamedPod {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub unhealthy: bool,
     /// An operator manages the pod or the one budget that blocks it, and may lift the block after the
-    /// cordon. CloudNativePG moves its primary then, and Longhorn deletes its budget.
+    /// cordon. `CloudNativePG` moves its primary then, and Longhorn deletes its budget.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub may_be_released: bool,
 }
