@@ -3,7 +3,7 @@
 #
 # A retry may use another control plane, so the drain keeps a record in the ConfigMap kube-system/pooldeck-drain-NODE.
 # The run's gates read it, and its final check deletes it. It has these lines:
-#   started                             the drain may have evicted pods
+#   started TIME                        the drain may have evicted pods since this RFC 3339 time
 #   workload WORKLOAD READY SUCCEEDED   its pods before the first eviction
 #   job WORKLOAD UNSEEN FAILED          a pod of this Job was evicted; see drain-next-pods.awk
 #   interrupted WORKLOAD                the Job has counted that pod as a success
@@ -21,7 +21,8 @@ is_paced() { [ -n "${POOLDECK_PACED:-}" ]; }
 load_record() {
     for table in stored peers pods jobs evicted-jobs; do : >"$work/$table"; done
     ! is_paced || drain_records "$POOLDECK_NODE" >"$work/stored" || return
-    { say started; sed '/^done$/d' "$work/stored"; } >"$work/record"
+    sed '/^done$/d' "$work/stored" >"$work/record"
+    [ -s "$work/record" ] || add_to_record started "$(date -u +%FT%TZ)"
 }
 add_to_record() { say "$*" >>"$work/record"; }
 # Stores the record if it has changed.
@@ -54,7 +55,7 @@ observe_replacements() {
     if say "$remaining" | grep -qE '[ /](Cron)?Job[ /]' - "$work/record"; then
         job_counts -A >"$work/jobs" || return
     fi
-    affected_pods >"$work/pods" || return
+    affected_pods "$work/record" "$remaining" >"$work/pods" || return
     # A Job's own count of Ready pods may still include the evicted one.
     awk 'FILENAME ~ /pods$/ { ready[$1] += $4 == "ready"; next } { $3 = ready[$1] + 0; print }' \
         "$work/pods" "$work/jobs" | awk "$EVICTED_JOBS_AWK" "$work/record" - >"$work/evicted-jobs"
@@ -65,18 +66,6 @@ observe_replacements() {
         1:*) drain_records >"$work/peers" ;;
         *' '*) drain_records "$POOLDECK_BATCH" >"$work/peers" ;;
     esac
-}
-# Prints at least the pods in the namespaces of the remaining and the evicted pods.
-affected_pods() {
-    # shellcheck disable=SC2046 # namespaces are single words
-    set -- $({ say "$remaining"; sed -n 's|^workload \([^/]*\)/.*|\1|p' "$work/record"; } | cut -d ' ' -f 1 | sort -u)
-
-    # One request is faster, but kubectl would need gigabytes for all pods of a large pool.
-    if [ $# -gt 1 ] && [ "${POOLDECK_POOL_SIZE:-0}" -le 20 ]; then
-        workload_pods -A
-        return
-    fi
-    for affected_namespace; do workload_pods -n "$affected_namespace" || return; done
 }
 
 # note_wait SUBJECT CLASS: records a wait, and sets `waited` to the seconds since an attempt first ended in it.
@@ -161,6 +150,8 @@ failure_timeout() {
     case $cause_state in
         ended) say 0 ;;
         crash | dependent | missing) say 100 ;;
+        # The pod needs another minute to show that it has stopped crashing.
+        restarted) say 180 ;;
         *) say 40 ;;
     esac
 }

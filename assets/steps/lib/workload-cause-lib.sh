@@ -9,6 +9,7 @@
 #   rejected    the API server refuses its pods
 #   missing     its controller has created no pod, and reports no error
 #   dependent   its pod may be waiting for another pod to move
+#   restarted   its new pod has crashed, and is Ready again for now
 #   unschedulable, image, crash, failed
 workload_cause() { find_cause "$@" 2>/dev/null | tr -cd '[:print:]' | cut -c -400 | grep . || say starting; }
 find_cause() {
@@ -21,6 +22,7 @@ find_cause() {
 
     # The newest pod is the replacement. An older one may have been failing before the run.
     candidates=$(if [ -n "${3:-}" ]; then cat "$3"; else workload_pods -n "$workload_namespace"; fi) || return 0
+    ! say "$candidates" | describe_restart "$1" | grep . || return 0
     pod=$(say "$candidates" | awk -v workload="$1" '
         $1 == workload && $4 ~ /^(unready|unschedulable)$/ && $5 >= newest { newest = $5; pod = $2 }
         END { print pod }')
@@ -35,6 +37,12 @@ find_cause() {
         :*) say 'missing its controller has not created a new pod' ;;
         *) say "$of_pod" ;;
     esac
+}
+# describe_restart WORKLOAD: reads the output of affected_pods, and prints a cause if a replacement has restarted.
+describe_restart() {
+    awk -v workload="$1" '
+        $1 == workload && $4 == "restarted" { pod = $2 " on " $3 }
+        END { if (pod) print "restarted pod " pod " has restarted, and has been Ready for less than a minute" }'
 }
 # job_failure WORKLOAD RECORD: prints why the Job will not finish its work. Returns 1 if it still may.
 job_failure() {

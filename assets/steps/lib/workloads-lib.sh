@@ -1,6 +1,6 @@
 # shellcheck shell=sh
 # Counts the pods of workloads of any kind, which are named NAMESPACE/KIND/NAME. Runs on a control plane.
-# include: workload-pods.awk job-counts.awk
+# include: restarted-pods.awk workload-pods.awk job-counts.awk
 
 # workload_pods KUBECTL_OPTION...: prints the matching pods as in workload-pods.awk.
 workload_pods() {
@@ -9,9 +9,30 @@ workload_pods() {
     pod_columns=$pod_columns'|{.status.conditions[?(@.type=="Ready")].lastTransitionTime}'
     pod_columns=$pod_columns'|{.status.conditions[?(@.type=="PodScheduled")].reason}'
     pod_columns=$pod_columns'|{.spec.restartPolicy}|{.metadata.labels.pod-template-hash}|{.metadata.creationTimestamp}'
+    pod_columns=$pod_columns'|{.status.containerStatuses[*].restartCount}'
     pod_columns=$pod_columns'|{.metadata.ownerReferences[?(@.controller==true)]}'
     pod_rows=$(k get pods "$@" -o "jsonpath={range .items[*]}$pod_columns{\"\\n\"}{end}") || return
     say "$pod_rows" | awk -F '|' "$WORKLOAD_PODS_AWK"
+}
+
+# affected_pods RECORD [LINES]: prints, as in restarted-pods.awk, at least the pods in the namespaces of the evicted
+# workloads, and in those with which LINES start. RECORD is a file with the output of drain_records.
+affected_pods() {
+    record_file=$1
+    # shellcheck disable=SC2046 # namespaces are single words
+    set -- $({ say "${2:-}"; sed -n 's|^workload \([^/]*\)/.*|\1|p' "$record_file"; } | cut -d ' ' -f 1 | sort -u)
+    [ $# -gt 0 ] || return 0
+
+    # One request is faster, but kubectl would need gigabytes for all pods of a large pool.
+    if [ $# -gt 1 ] && [ "${POOLDECK_POOL_SIZE:-0}" -le 20 ]; then
+        listed_pods=$(workload_pods -A) || return
+    else
+        listed_pods=$(for affected_namespace; do workload_pods -n "$affected_namespace" || exit; done) || return
+    fi
+
+    stable_since=$(date -u -d "@$(($(date +%s) - 60))" +%FT%TZ)
+    say "$listed_pods" |
+        awk -v node="${POOLDECK_NODE:-}" -v stable_since="$stable_since" "$RESTARTED_PODS_AWK" "$record_file" -
 }
 
 # job_counts KUBECTL_OPTION...: prints the matching Jobs as in job-counts.awk.

@@ -112,7 +112,7 @@ keep_failing() {
     states=$(head -n 3 "$work/unavailable" | cut -d ' ' -f 5 | xargs)
     case $states in
         '' | *starting*) return 1 ;;
-        *crash* | *dependent* | *missing*) patience=180 ;;
+        *crash* | *restarted* | *dependent* | *missing*) patience=180 ;;
         *) patience=60 ;;
     esac
     waited=$((POOLDECK_LIMIT - ${POOLDECK_REMAINING:-$POOLDECK_LIMIT} + $(uptime_seconds) - hold_started))
@@ -132,6 +132,7 @@ observe_workloads() {
     awk 'FILENAME ~ /skipped$/ { down[$1] += $2 != "True"; next }
         { print $1, $2 - (down[$1] > $4 + 0 ? down[$1] - $4 : 0), $3 + 0 }' "$work/skipped" "$work/list" >"$work/now"
     { other_controllers && operator_budgets -A && evicted_jobs; } >>"$work/now" || return
+    ! is_final || discount_restarted_pods || return
     ! lacks_record || awk '{ print $1, $2, $2 }' "$work/now" >"$work/before"
     awk -v predicted="${POOLDECK_PREDICTED_LOSSES:-}" "$GATE_UNAVAILABLE_WORKLOADS_AWK" "$work/before" "$work/now" |
         sort -k 2,2n -k 1,1 | {
@@ -143,6 +144,13 @@ observe_workloads() {
     } >"$work/unavailable"
     result=$(awk "$GATE_RESULT_AWK" "$work/unavailable")
     file_equals "$work/result" "$result" || { say "$result" >"$work/result"; report result "$result" >&3; }
+}
+# Subtracts from `now` the replacements that may only be between two crashes.
+discount_restarted_pods() {
+    affected_pods "$work/record" >"$work/affected" || return
+    awk 'FILENAME ~ /affected$/ { restarted[$1] += $4 == "restarted"; next }
+        { print $1, $2, ($3 > restarted[$1] ? $3 - restarted[$1] : 0) }' "$work/affected" "$work/now" >"$work/stable"
+    cat "$work/stable" >"$work/now"
 }
 # Prints `WORKLOAD WANTED READY` for the controllers that have no standard status, such as those of operators.
 other_controllers() {
@@ -169,6 +177,7 @@ daemon_pods() {
 }
 # Finding a cause takes several requests, so it is repeated only every 15 seconds.
 cached_cause() {
+    if [ -s "$work/affected" ] && describe_restart "$1" <"$work/affected" | grep .; then return; fi
     cache=$work/cause-$(($(uptime_seconds) / 15))-$(say "$1" | tr / _)
     [ -s "$cache" ] || workload_cause "$1" "$work/record" >"$cache"
     cat "$cache"

@@ -223,3 +223,34 @@ fn later_drain_of_a_removal_does_not_repeat_the_predicted_losses() {
     host.execute(&step).assert_stopped("did not recover");
     assert_eq!(remaining(&host), ["d"]);
 }
+
+#[test]
+fn replacement_that_has_crashed_must_stay_ready_for_a_minute() {
+    let mut host = over_quota([page("a")]);
+    host.system.cluster.get_mut("Deployment", "page").unwrap()["status"] =
+        json!({"availableReplicas": 1});
+    host.execute(&gate(&[])).assert_done();
+    assert!(!host.attempt(&removal()).is_done());
+
+    let restarted_at = host.system.clock.now();
+    let time = restarted_at.strftime("%FT%TZ").to_string();
+    let mut replacement = on("s09", page("new"));
+    replacement["metadata"]["creationTimestamp"] = time.as_str().into();
+    replacement["status"] = json!({
+        "conditions": [{"type": "Ready", "status": "True", "lastTransitionTime": time}],
+        "containerStatuses": [{"restartCount": 1}],
+    });
+    host.system.cluster.add(replacement);
+    host.attempt(&removal())
+        .assert_stopped("pod new on s09 has restarted");
+
+    assert_eq!(final_result(&mut host, ""), []);
+    assert!(
+        host.system
+            .clock
+            .now()
+            .duration_since(restarted_at)
+            .as_secs()
+            >= 60
+    );
+}

@@ -107,6 +107,7 @@ const PROGRAMS: &[ScriptFile] = &[
     program!("reconcile-cluster-nodes.gotmpl"),
     program!("remove-chains.awk"),
     program!("removed-apis.awk"),
+    program!("restarted-pods.awk"),
     program!("smoke-test-traffic.sh"),
     program!("split-apt-sources.awk"),
     program!("toml-set.awk"),

@@ -187,6 +187,7 @@ pub(crate) fn pool_env<R>(pool: &Pool, plan: &Plan<R>) -> Env {
             u8::from(settings.workload_gate).to_string(),
         ),
         ("GATES", gates.join("\n")),
+        ("POOL_SIZE", pool.members.len().to_string()),
         ("WAIT_FOR", selectors.join("\n")),
         ("PREDICTED_LOSSES", predicted_losses(plan)),
         ("PREDICTED_WAITS", predicted_waits(plan)),
@@ -205,10 +206,7 @@ pub(crate) fn drain_env<R>(pool: &Pool, plan: &Plan<R>, drain: &Step, run: &RunE
     }
 
     let mut variables = pool_env(pool, plan);
-    variables.extend(env::env([
-        ("BATCH", env::space_separated(batch)),
-        ("POOL_SIZE", pool.members.len().to_string()),
-    ]));
+    variables.extend(env::env([("BATCH", env::space_separated(batch))]));
     if removes {
         let gate_timeout = pool.patching.gate_timeout.as_secs();
         variables.extend(env::env([
