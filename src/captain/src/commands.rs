@@ -21,7 +21,7 @@ use pooldeck_external::{
 use pooldeck_model::{
     Actor, Diagnostic, ErrorKind, PoolName, ServerName,
     auth::token::TokenRole,
-    cluster::{control_plane::Inspection, logs::LogManifest},
+    cluster::{control_plane::Inspection, logs::LogManifest, replacement::CHECK_LIFETIME},
     hint,
     host::power::PowerAction,
     suggest,
@@ -413,9 +413,12 @@ impl Handler<'_> {
         }
 
         // An operator has seen the `?` of an unchecked workload, but nobody reads an automatic preview.
-        if !has_checks
-            && command.by.automation().is_some()
+        // A large pool needs longer than one wait, so the checks of the previous attempt count too.
+        if command.by.automation().is_some()
             && matches!(command.kind, CommandKind::Confirm(_))
+            && !self
+                .watches
+                .check_workloads(self.state, &vacated, now - CHECK_LIFETIME)
         {
             let message =
                 "cannot verify that the evicted pods would be replaced: the checks timed out";

@@ -23,11 +23,11 @@ mod tests;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    iter,
     sync::Arc,
     time::Duration,
 };
 
-use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use kube::{Client, ResourceExt};
@@ -38,8 +38,10 @@ use pooldeck_model::cluster::{
 use serde_json::Value;
 use tokio::{
     sync::Semaphore,
+    task::JoinSet,
     time::{Instant, timeout},
 };
+use tracing::Instrument;
 
 pub(super) use self::controller::revision;
 pub use self::queue::{CheckQueue, CheckRequest, CheckRequests};
@@ -69,7 +71,8 @@ pub(super) struct Checker {
     pub queue: CheckQueue,
     client: Client,
     slots: Arc<Semaphore>,
-    running: FuturesUnordered<BoxFuture<'static, ReplacementCheck>>,
+    /// Tasks, because the watch itself is busy for most of each second in a large cluster.
+    running: JoinSet<ReplacementCheck>,
     /// When the checker last stopped being idle, and how many workloads it has finished since.
     busy_since: Instant,
     finished: usize,
@@ -90,7 +93,7 @@ impl Checker {
             queue: CheckQueue::default(),
             client,
             slots: Semaphore::new(CONCURRENT_PODS).into(),
-            running: FuturesUnordered::new(),
+            running: JoinSet::new(),
             busy_since: Instant::now(),
             finished: 0,
         }
@@ -124,14 +127,22 @@ impl Checker {
                     findings: check_groups(&namespace, &slots, groups).await,
                 }
             };
-            self.running.push(check.boxed());
+            self.running.spawn(check.in_current_span());
         }
     }
 
-    /// Waits for the next check, and records it. Returns `None` at once if none is running.
+    /// Waits for a check, and records all that have finished. Returns `None` at once if none is running.
     pub async fn finish_next(&mut self) -> Option<()> {
-        self.queue.record(self.running.next().await?);
-        self.finished += 1;
+        let first = self.running.join_next().await?;
+        let others = iter::from_fn(|| self.running.try_join_next());
+        for result in iter::once(first).chain(others) {
+            match result {
+                Ok(check) => self.queue.record(check),
+                // Its workload stays unchecked until the watch restarts.
+                Err(error) => tracing::warn!("the check of a workload failed: {error}"),
+            }
+            self.finished += 1;
+        }
 
         if self.is_idle() {
             tracing::debug!(
