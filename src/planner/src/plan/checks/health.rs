@@ -219,8 +219,13 @@ pub(crate) fn account_for_faults<R>(
     }
 
     // The dry run of each workload shows whether a webhook affects it.
-    if blocking.iter().any(|fault| fault.kind != FaultKind::Webhook) {
-        summary.pods.doubt_all("a fault of the pool may keep new pods from starting");
+    if blocking
+        .iter()
+        .any(|fault| fault.kind != FaultKind::Webhook)
+    {
+        summary
+            .pods
+            .doubt_all("a fault of the pool may keep new pods from starting");
     }
 
     list_faults(summary, pool, &other);
