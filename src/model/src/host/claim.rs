@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::{FleetId, RunId};
 
-/// Contents of `/var/lib/pooldeck/claim`, written by `assets/steps/claim.sh` as `key=value` lines.
+/// Contents of `/var/lib/pooldeck/claim`, written by `claim.sh` as `key=value` lines.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Claim {
