@@ -30,7 +30,7 @@ use pooldeck_planner::ops::Plan;
 use pooldeck_state::{
     commands::{Work, permit},
     rules::hold::JobKind,
-    run::Run,
+    run::{AnswerRequest, Reply, Run},
     store::{
         Commit, StoreError,
         command::{BackupQuery, CONFIRM_PROBE_TIMEOUT, Command, CommandKind, CommandResult},
@@ -284,6 +284,10 @@ impl Handler<'_> {
             | CommandKind::Refresh(_)
             | CommandKind::CheckSources(_)
             | CommandKind::RetrySudo(_) => self.advance_probes(key, command, progress, now),
+            // This resumes the drain of a node that has been in service since it stopped.
+            CommandKind::Decide(answer) if resumes_stopped_drain(self.state, answer) => {
+                self.advance_probes(key, command, progress, now)
+            }
             CommandKind::CheckPackages(pool) => self.check_packages(key, pool, progress, now),
             CommandKind::Trust(server) => {
                 self.transport.clear_host_key_error(server);
@@ -724,6 +728,11 @@ const fn is_check(command: &Command) -> bool {
     )
 }
 
+fn resumes_stopped_drain(state: &CaptainState, answer: &AnswerRequest) -> bool {
+    let run = state.snapshot.runs.get(&answer.run);
+    answer.reply == Reply::Wait && run.is_some_and(|run| run.has_stopped_drain(&answer.server))
+}
+
 const fn checks_whole_fleet(command: &Command) -> bool {
     match &command.kind {
         CommandKind::Check(servers)
@@ -738,6 +747,7 @@ fn servers_to_vacate(state: &CaptainState, command: &Command) -> BTreeSet<Server
     let snapshot = &state.snapshot;
     let mut servers: BTreeSet<_> = match &command.kind {
         CommandKind::Refresh(stale) => return stale.workloads_on.clone(),
+        CommandKind::Decide(answer) => BTreeSet::from([answer.server.clone()]),
         CommandKind::Confirm(plan) => plan.vacated().into_iter().cloned().collect(),
         CommandKind::Resume(run) => {
             let batches = snapshot.runs.get(run).map(Run::undrained_batches);
@@ -775,6 +785,7 @@ fn servers_to_probe(state: &CaptainState, command: &Command) -> Vec<ServerName> 
         CommandKind::Check(servers)
         | CommandKind::CheckSources(servers)
         | CommandKind::RetrySudo(servers) => servers.clone(),
+        CommandKind::Decide(answer) => vec![answer.server.clone()],
         CommandKind::Refresh(stale) => stale.servers.iter().cloned().collect(),
         _ => Vec::new(),
     }

@@ -221,6 +221,26 @@ async fn next_run_of_a_surge_keeps_the_server_records_of_the_first() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn surge_keeps_a_spare_that_has_gained_replicas() {
+    let site = Scenario::SurgeUpgrade.setup().await;
+    let _captain = site.captain();
+    let first = site.start(upgrade("web", true)).await;
+    let next = site
+        .wait_until("joined", |snapshot| snapshot.runs[&first].next)
+        .await;
+
+    let spare = site.run(first).plan().summary.incoming[0].server.clone();
+    site.sim
+        .machine(&spare, |host| host.faults.longhorn_replicas = true);
+    site.submit(CommandKind::Check(vec![spare])).await;
+
+    site.wait_for_outcome(next).await;
+    assert_eq!(site.run(next).next, None);
+    let reason = site.run(next).proposed.unwrap().summary();
+    assert!(reason.contains("Longhorn replicas"), "{reason}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn cancelled_surge_upgrade_keeps_the_spare_and_says_how_to_return_it() {
     let site = Scenario::SurgeUpgrade.setup().await;
     let _captain = site.captain();

@@ -207,19 +207,15 @@ async fn continued_drain_waits_for_a_pod_that_started_meanwhile() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn continuing_needs_the_name_if_a_pod_without_a_controller_started_meanwhile() {
+async fn continuing_needs_the_name_if_the_server_has_gained_replicas() {
     let (site, workers) = start().await;
     remove_image(&site);
     let run = remove(&site, &workers[..1]).await;
     await_stop(&site, run, 1).await;
 
     let server = workers[0].clone();
-    site.sim.cluster(POOL, |cluster| {
-        cluster
-            .add_pod("ml/shell", PodController::None, 100, Bytes(0))
-            .node = Some(server.to_string());
-    });
-    sleep_minutes(1).await;
+    site.sim
+        .machine(&server, |host| host.faults.longhorn_replicas = true);
 
     let answer = AnswerRequest {
         run,

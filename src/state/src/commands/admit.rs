@@ -8,7 +8,7 @@ use pooldeck_model::{
 };
 use pooldeck_planner::{
     ops::Plan,
-    plan::{Confirmation, Site},
+    plan::{Confirmation, PlanContext, Site, checks::stored_data},
 };
 
 use super::{
@@ -85,7 +85,30 @@ pub fn admit_next(
     let confirm = CommandKind::Confirm(Box::new(plan.clone()));
     permit(conditions, &Command::new(by.clone(), now, confirm))?;
     check_quota(conditions.snapshot, by, &plan)?;
+    require_no_new_replicas(conditions.snapshot, &plan, now)?;
     Ok(plan)
+}
+
+/// Fails if a server that `plan` removes has gained storage replicas since the preview, as a spare
+/// can during a surge upgrade.
+fn require_no_new_replicas(
+    snapshot: &Snapshot,
+    plan: &Plan,
+    now: Timestamp,
+) -> Result<(), Diagnostic> {
+    let context = PlanContext {
+        fleet: &snapshot.fleet,
+        observed: &snapshot.observed,
+        now,
+        site: &Site::default(),
+        simulates_drains: false,
+    };
+    for server in &plan.policy.leaving {
+        if let Some(loss) = stored_data::unconfirmed_replicas(&context, plan, server) {
+            return Err(Diagnostic::new(ErrorKind::Conflict, loss));
+        }
+    }
+    Ok(())
 }
 
 /// Checks a token's quota. The captain admits one plan at a time, so two cannot both use the same room.
