@@ -147,6 +147,7 @@ impl Scenario {
 }
 
 /// Requires that every certain pod was scheduled, and 95% of a meaningful number of likely ones.
+#[expect(clippy::print_stdout, reason = "the figures are the suite's report")]
 fn check_likely(name: &str, workloads: &[&Comparison]) {
     const MIN_LIKELY_PODS: u32 = 40;
 
