@@ -15,7 +15,7 @@ const RESULT_WAIT_SECONDS: i64 = 45;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WorkloadRow {
     pub health: Health,
-    /// The symbol of `health`, or `~` for a prediction that is only likely.
+    /// The symbol that starts the row, such as `✓`. It is `~` if the pods are only likely to fit.
     pub mark: &'static str,
     /// `NAMESPACE/NAME`.
     pub name: String,

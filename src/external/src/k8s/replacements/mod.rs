@@ -255,6 +255,8 @@ async fn check_pod(
 
     let controller = Controller::of(namespace, &running).await?;
     problems.extend(controller.problem(&running));
+
+    // A drain waits until the pod is gone, and a dry run cannot show whether a finalizer is removed.
     if let Some(finalizer) = running
         .finalizers()
         .iter()
@@ -264,12 +266,15 @@ async fn check_pod(
             "the finalizer {finalizer} may delay the eviction"
         )));
     }
+
+    // The dry run finds webhooks and policies that refuse evictions. A blocking budget is already known.
     if !group.is_blocked
         && let Response::Refused(refusal) = namespace.try_eviction(&group.sample).await?
     {
         problems.push(ReplacementProblem::EvictionRefused(refusal.reason()));
     }
 
+    // Admission can add containers and volumes, so the later checks prefer the admitted pod.
     let submitted = controller.replacement(namespace, &running).await?;
     let admitted = admit(namespace, &controller, &submitted, &running).await?;
     let replacement: Pod = api::decode(admitted.as_ref().unwrap_or(&submitted))?;
