@@ -95,7 +95,7 @@ impl fmt::Display for Role {
 #[expect(clippy::struct_excessive_bools, reason = "independent settings")]
 pub struct Pool {
     pub name: PoolName,
-    /// Desired [`Pool::capacity`]. Zero means unconstrained.
+    /// Desired [`Pool::installed_capacity`]. Zero means unconstrained.
     pub desired: Capacity,
     /// Desired number of control planes. The members can differ after a failed run.
     pub control_planes: u8,
@@ -155,6 +155,13 @@ pub struct Member {
     pub address: IpAddr,
     /// Hardware capacity, as last probed while the pool had no open run.
     pub capacity: Capacity,
+}
+
+impl Member {
+    /// Returns what the member adds to [`Pool::installed_capacity`], if it runs workloads.
+    pub fn installed_capacity(&self) -> Capacity {
+        self.role.usable(self.capacity.installed())
+    }
 }
 
 impl Pool {
@@ -305,5 +312,15 @@ impl Pool {
     /// Returns the total capacity for workloads.
     pub fn capacity(&self) -> Capacity {
         self.workload_nodes().map(|(_, capacity)| capacity).sum()
+    }
+
+    /// Returns the total capacity for workloads with [installed](Capacity::installed) memory, which
+    /// is what a requested size is compared with.
+    pub fn installed_capacity(&self) -> Capacity {
+        self.members
+            .values()
+            .filter(|member| self.runs_workloads(member.role))
+            .map(Member::installed_capacity)
+            .sum()
     }
 }

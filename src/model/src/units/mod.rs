@@ -5,6 +5,7 @@
 //! stored commands.
 
 pub mod capacity;
+mod installed_memory;
 pub mod quantity;
 
 use std::{borrow::Cow, str::FromStr};
