@@ -90,7 +90,7 @@ fn body(
         lines.push(vec![(Tone::Plain, reason.to_string())]);
     }
     if let Some(near_match) = &summary.near_match
-        && summary.after.covers(summary.desired)
+        && !plan.falls_short()
     {
         lines.extend(note(&format!("With `--accept-less`, {}", near_match.text)));
     }

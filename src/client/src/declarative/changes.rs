@@ -525,7 +525,7 @@ impl Comparison<'_> {
         let mut scheduled = pool.clone();
         scheduled.scheduling.schedule_on_control_planes |=
             spec.schedule_on_control_planes == Some(true);
-        let actual = scheduled.capacity();
+        let actual = scheduled.installed_capacity();
 
         let requested = spec.size_or(Capacity::default());
         let accept_less = spec.accept_less == Some(true);
@@ -889,7 +889,7 @@ fn is_lender(fleet: &Fleet, pool: &Pool) -> bool {
 /// Returns whether a pool of the `actual` size can lose some worker and still provide `size`.
 fn can_remove_worker(pool: &Pool, actual: Capacity, size: Capacity) -> bool {
     pool.with_role(Role::Worker).any(|(_, worker)| {
-        let rest = actual.saturating_sub(worker.capacity);
+        let rest = actual.saturating_sub(worker.installed_capacity());
         rest.cores > 0 && rest.covers(size)
     })
 }

@@ -61,7 +61,7 @@ fn exported_size(pool: &Pool) -> Capacity {
     }
 
     // A pool can be below its desired size, for example after `--accept-less`.
-    let actual = pool.capacity();
+    let actual = pool.installed_capacity();
     let memory = if actual.memory < desired.memory {
         actual.memory.floor_mib()
     } else {

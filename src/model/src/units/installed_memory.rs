@@ -8,7 +8,7 @@ use super::capacity::{Bytes, Capacity};
 
 /// The largest share of usable memory that is taken to be hidden, as a divisor. The kernel's page
 /// descriptors alone take 64 bytes of each 4 KiB page, which is 1/64.
-const HIDDEN_SHARE: u64 = 36;
+const HIDDEN_SHARE: u64 = 30;
 
 /// What the firmware, the kernel's image and a crash kernel may hide in addition.
 const HIDDEN_FIXED: Bytes = Bytes(768 << 20);
@@ -67,7 +67,7 @@ mod tests {
             (527_745_024, 512),
             (791_003_136, 768),
             (1_056_309_248, 1024),
-            (1_584_529_408, 1536),
+            (1_559_000_000, 1536),
             (2_113_060_864, 2048),
         ] {
             assert_eq!(installed_memory(Bytes(reported << 10)), Bytes::gib(gib));

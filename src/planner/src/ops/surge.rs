@@ -40,7 +40,9 @@ impl Surge {
         version: String,
     ) -> Result<Self, PlanError> {
         let sizes = batches.iter().map(|batch| {
-            let sizes = batch.iter().map(|name| pool.members[name].capacity);
+            let sizes = batch
+                .iter()
+                .map(|name| pool.members[name].capacity.installed());
             sizes.sum::<Capacity>()
         });
         let largest = sizes.fold(Capacity::default(), Capacity::max);

@@ -504,7 +504,7 @@ impl<'a, R: PlanRequest> Linter<'a, R> {
         }
 
         // An existing shortfall was accepted by the run that caused it.
-        let unreported = !after.covers(summary.desired) && summary.near_match.is_none();
+        let unreported = self.plan.falls_short() && summary.near_match.is_none();
         let changes_workers = self
             .joining
             .union(&self.leaving)

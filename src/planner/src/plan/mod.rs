@@ -300,6 +300,12 @@ impl<R: PlanRequest> Plan<R> {
         }
         (!pool.members.is_empty()).then_some(pool)
     }
+
+    /// Returns whether the run leaves the pool with less than the requested size.
+    pub fn falls_short(&self) -> bool {
+        self.pool_after()
+            .is_some_and(|pool| !pool.installed_capacity().covers(self.summary.desired))
+    }
 }
 
 fn without_reasons(changes: &[MemberChange]) -> Vec<MemberChange> {

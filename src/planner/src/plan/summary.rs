@@ -20,7 +20,7 @@ pub struct PlanSummary {
     pub before: Capacity,
     /// Total worker capacity after the run.
     pub after: Capacity,
-    /// Requested worker capacity. A zero component is unconstrained.
+    /// Requested worker capacity, with installed memory. A zero component is unconstrained.
     pub desired: Capacity,
     /// Set by a plan that creates or resizes a pool.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -175,7 +175,7 @@ pub struct NearMatch {
     /// The workers that would be in the pool.
     pub servers: Vec<ServerName>,
     pub capacity: Capacity,
-    /// For example `3 servers give 188.1 of 192 GiB`.
+    /// For example `3 servers give 192 GiB of 200 GiB`.
     pub text: String,
 }
 

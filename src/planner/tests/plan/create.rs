@@ -57,12 +57,12 @@ fn near_match_requires_accept_less() {
         big("s04"),
         big("s05"),
     ]);
-    let mut request = create("web", 0, 192);
+    let mut request = create("web", 0, 200);
     let exact = fixture.plan(&Request::Create(request.clone())).unwrap();
     assert_eq!(exact.summary.incoming.len(), 5);
     assert_eq!(
         exact.summary.near_match.unwrap().text,
-        "3 servers give 188.1 of 192 GiB"
+        "3 servers give 192 GiB of 200 GiB"
     );
     request.accept_less = true;
     let short = fixture.plan(&Request::Create(request)).unwrap();

@@ -106,7 +106,7 @@ proptest! {
         let Ok(plan) = fixture.plan(&input) else { return Ok(()) };
         prop_assert_eq!(lint(&plan), Vec::<String>::new());
         prop_assert!(all_spare(&fixture, &plan));
-        prop_assert!(plan.summary.after.covers(Capacity::new(cores, Bytes::gib(gib))));
+        prop_assert!(plan.pool_after().unwrap().installed_capacity().covers(Capacity::new(cores, Bytes::gib(gib))));
         prop_assert_eq!(&fixture.plan(&input).unwrap(), &plan);
         let end = fixture.clone().apply(&plan).plan(&destroy("web", false)).unwrap();
         prop_assert_eq!(lint(&end), Vec::<String>::new());
@@ -127,7 +127,7 @@ proptest! {
         prop_assert!(all_spare(&fixture, &plan));
         let desired = plan.summary.desired;
         if !input.accept_less {
-            prop_assert!(plan.summary.after.covers(desired));
+            prop_assert!(!plan.falls_short());
         }
         let was = created.summary.desired;
         let less = matches!(input.cores, Some(SizeChange::Less(1..)))
@@ -140,7 +140,7 @@ proptest! {
             // No unnecessary worker remains.
             let after = plan.pool_after().unwrap();
             for (server, member) in after.with_role(pooldeck_model::Role::Worker) {
-                let rest = plan.summary.after.saturating_sub(member.capacity);
+                let rest = after.installed_capacity().saturating_sub(member.installed_capacity());
                 prop_assert!(!rest.covers(desired), "{} could go", server);
             }
         }

@@ -146,7 +146,7 @@ pub struct Create {
     /// Minimum total CPU cores of the workers
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     cores: u32,
-    /// Minimum total memory of the workers, such as 192GiB
+    /// Minimum total memory installed in the workers, such as 192GiB
     #[arg(long, value_name = "SIZE")]
     memory: Option<Bytes>,
     /// Minimum total GPUs of the workers
@@ -229,7 +229,7 @@ pub struct Resize {
     /// Total CPU cores of the workers, or a change such as +16 or -8
     #[arg(long, value_name = "N", allow_hyphen_values = true)]
     cores: Option<SizeChange<u32>>,
-    /// Total memory of the workers, or a change such as +64GiB
+    /// Total memory installed in the workers, or a change such as +64GiB
     #[arg(long, value_name = "SIZE", allow_hyphen_values = true)]
     memory: Option<SizeChange<Bytes>>,
     /// Total GPUs of the workers, or a change such as +2

@@ -224,7 +224,7 @@ fn risks(plan: &Plan) -> Vec<Finding> {
     degraded.extend(pods.blocked(NAMED_PODS));
     degraded.extend(pods.lost_headroom());
     if let Some(near_match) = &summary.near_match
-        && !summary.after.covers(summary.desired)
+        && plan.falls_short()
     {
         degraded.push(format!("less than requested: {}", near_match.text));
     }

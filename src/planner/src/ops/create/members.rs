@@ -371,7 +371,7 @@ fn too_few_workers<'a>(
         if request.scheduling.schedule_on_control_planes {
             let usable = control_planes
                 .iter()
-                .map(|spare| Role::ControlPlane.usable(spare.capacity));
+                .map(|spare| Role::ControlPlane.usable(spare.capacity.installed()));
             shortage.available = shortage.available + usable.sum();
         }
     }
@@ -396,7 +396,8 @@ fn select_workers<'a>(
 
     if request.scheduling.schedule_on_control_planes {
         fixed.extend(control_planes.iter().map(|spare| WorkerOption {
-            capacity: Role::ControlPlane.usable(spare.capacity),
+            capacity: Role::ControlPlane.usable(spare.capacity.installed()),
+            usable: Role::ControlPlane.usable(spare.capacity),
             ..worker_option(spare)
         }));
     }

@@ -47,7 +47,7 @@ use crate::plan::{
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Create {
     pub pool: PoolName,
-    /// Total worker capacity. A zero component is unconstrained.
+    /// Total worker capacity, with installed memory. A zero component is unconstrained.
     pub desired: Capacity,
     /// The pods that must fit, instead of `desired`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -565,7 +565,7 @@ fn new_pool(
     // If only servers or pods were given, the total of the workers becomes the desired capacity.
     if (!request.servers.is_empty() || request.fit.is_some()) && pool.desired == Capacity::default()
     {
-        pool.desired = pool.capacity();
+        pool.desired = pool.installed_capacity();
     }
     cidr::check_capacity(&pool)?;
     Ok((pool, names))

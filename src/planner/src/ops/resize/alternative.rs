@@ -32,8 +32,8 @@ impl Unit {
     fn removed_by(self, change: &Resolution<'_>) -> u32 {
         let removed = change
             .pool
-            .capacity()
-            .saturating_sub(change.capacity_after());
+            .installed_capacity()
+            .saturating_sub(change.installed_after());
         match self {
             Self::Cores => removed.cores,
             Self::Gib => {
@@ -204,7 +204,7 @@ fn plan_retaining(
     let mut fleet = context.fleet.clone();
     if let Some(pool) = fleet.pools.get_mut(&request.pool) {
         // Workers are removed only if the request lowers the desired size.
-        pool.desired = pool.capacity();
+        pool.desired = pool.installed_capacity();
     }
 
     // A resource that followed the original selection must be free to follow this one.

@@ -75,7 +75,7 @@ pub(super) fn note_allocatable(
     let after: Vec<_> = resolution
         .workers
         .iter()
-        .map(|worker| (worker.name, worker.capacity))
+        .map(|worker| (worker.name, worker.usable))
         .collect();
 
     summary.allocatable = Some(pod_capacity.allocatable(&after, request.fit));
@@ -121,7 +121,7 @@ pub(super) fn note_automation(
 
     if resolution.totals.is_some()
         && resolution.keeps_membership()
-        && !summary.after.covers(summary.desired)
+        && !resolution.installed_after().covers(summary.desired)
     {
         summary.cautions.push(format!(
             "no server is added, because {} is within 5% of that size; omit `--accept-less` to get all of it",
@@ -134,7 +134,7 @@ pub(super) fn note_automation(
     if !resolution.incoming.is_empty() && !limits.max.covers(summary.after) {
         opposing_schedules.extend(limits.lowered_by);
     }
-    if !resolution.outgoing.is_empty() && !summary.after.covers(limits.min) {
+    if !resolution.outgoing.is_empty() && !resolution.installed_after().covers(limits.min) {
         opposing_schedules.extend(limits.raised_by);
     }
 
@@ -200,7 +200,7 @@ pub(super) fn note_kept_replicas(
     };
 
     let pool = resolution.pool;
-    let total = resolution.capacity_after();
+    let total = resolution.installed_after();
     let kept: Vec<_> = resolution
         .workers
         .iter()
@@ -230,7 +230,7 @@ pub(super) fn note_kept_replicas(
 /// Suggests the worker whose removal would fall least short of `desired`.
 fn suggest_closest_removal(resolution: &Resolution<'_>, desired: Capacity) -> Option<Diagnostic> {
     let pool = resolution.pool;
-    let total = resolution.capacity_after();
+    let total = resolution.installed_after();
     let weights = CapacityWeights::of(desired);
     let shortfall_without =
         |worker: &WorkerOption<'_>| desired.saturating_sub(total.saturating_sub(worker.capacity));

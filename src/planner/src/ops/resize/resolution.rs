@@ -180,7 +180,13 @@ impl<'a> Resolution<'a> {
         }
     }
 
+    /// Returns the pool's capacity after the change, with usable memory.
     pub fn capacity_after(&self) -> Capacity {
+        select::usable_total(&self.workers)
+    }
+
+    /// Returns the pool's capacity after the change, with installed memory.
+    pub fn installed_after(&self) -> Capacity {
         select::total(&self.workers)
     }
 
@@ -205,7 +211,7 @@ impl<'a> Resolution<'a> {
         self.workers
             .iter()
             .filter(|worker| !worker.member)
-            .map(|worker| (worker.name, worker.capacity))
+            .map(|worker| (worker.name, worker.usable))
             .collect()
     }
 
@@ -248,7 +254,7 @@ impl<'a> Resolution<'a> {
 
 /// Returns whether a relative decrease is at least the pool's whole capacity.
 fn removes_everything(pool: &Pool, request: &Resize) -> bool {
-    let current = pool.capacity();
+    let current = pool.installed_capacity();
     matches!(request.cores, Some(SizeChange::Less(cores)) if cores >= current.cores)
         || matches!(request.memory, Some(SizeChange::Less(memory)) if memory >= current.memory)
 }

@@ -160,7 +160,7 @@ impl<'a> Selector<'_, 'a> {
             accept_less: request.accept_less,
             // The tolerance of `--accept-less` applies only to the growth.
             base: if request.is_relative_growth() {
-                pool.capacity()
+                pool.installed_capacity()
             } else {
                 Capacity::default()
             },
@@ -292,7 +292,7 @@ impl<'a> Selector<'_, 'a> {
         let risks = cluster.map(risk::removal_risks).unwrap_or_default();
 
         let mut options = Vec::new();
-        for (name, capacity) in self.pool.workload_nodes() {
+        for (name, usable) in self.pool.workload_nodes() {
             if self.request.remove.contains(name) {
                 continue;
             }
@@ -300,7 +300,8 @@ impl<'a> Selector<'_, 'a> {
             let node = status.and_then(|status| status.nodes.get(name.as_str()));
             options.push(WorkerOption {
                 name,
-                capacity,
+                capacity: self.pool.members[name].installed_capacity(),
+                usable,
                 zone: self.context.zone(name),
                 member: true,
                 is_restricted: false,
@@ -384,7 +385,7 @@ fn can_replace(
     }
 
     // A shrink keeps no worker that it does not need, and removes unschedulable ones first.
-    let surplus = other.capacity_after().saturating_sub(query.desired);
+    let surplus = other.installed_after().saturating_sub(query.desired);
     for worker in query.movable {
         let stays = worker.member && !other.outgoing.contains(worker.name);
         let should_leave = surplus.covers(worker.capacity)
@@ -396,7 +397,7 @@ fn can_replace(
 
     // Draining more servers is worthwhile only if that comes about as close to the size.
     let weights = CapacityWeights::of(query.desired);
-    let tolerated = workers::near_match_floor(other.capacity_after());
+    let tolerated = workers::near_match_floor(other.installed_after());
     other.outgoing.len() <= first.outgoing.len()
-        || weights.score(tolerated) <= weights.score(first.capacity_after())
+        || weights.score(tolerated) <= weights.score(first.installed_after())
 }

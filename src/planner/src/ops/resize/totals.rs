@@ -31,7 +31,7 @@ impl ResizeTotals {
             return None;
         }
 
-        let current = pool.capacity();
+        let current = pool.installed_capacity();
         let fewer_cores = lowers(request.cores, pool.desired.cores, current.cores);
         let less_memory = lowers(request.memory, pool.desired.memory, current.memory);
         let fewer_gpus = lowers(request.gpus, pool.desired.gpus, current.gpus);
@@ -68,7 +68,7 @@ impl ResizeTotals {
             // Only GPU servers leave, and their cores and memory leave with them.
             let others = pool
                 .workload_nodes()
-                .map(|(_, capacity)| capacity)
+                .map(|(name, _)| pool.members[name].installed_capacity())
                 .filter(|capacity| capacity.gpus == 0);
             default_desired = default_desired.min(others.sum());
             default_stored = default_desired;
@@ -97,7 +97,7 @@ impl ResizeTotals {
         if !self.others_follow {
             return self.stored;
         }
-        requested_capacity(request, pool.capacity(), self.stored.min(after))
+        requested_capacity(request, pool.installed_capacity(), self.stored.min(after))
     }
 }
 
@@ -112,9 +112,9 @@ fn gpus_to_keep(pool: &Pool, request: &Resize, size: Capacity) -> u32 {
         )
     });
 
-    let mut remaining = pool.capacity();
+    let mut remaining = pool.installed_capacity();
     for (_, worker) in workers {
-        let without = remaining.saturating_sub(worker.capacity);
+        let without = remaining.saturating_sub(worker.installed_capacity());
         if without.covers(size) {
             remaining = without;
         }

@@ -249,7 +249,8 @@ fn zone_count(candidate: &Candidate<'_>, chosen: &[&Candidate<'_>], occupied: &[
 pub(crate) fn worker_option<'a>(candidate: &Candidate<'a>) -> WorkerOption<'a> {
     WorkerOption {
         name: &candidate.server.name,
-        capacity: candidate.capacity,
+        capacity: candidate.capacity.installed(),
+        usable: candidate.capacity,
         zone: candidate.server.zone.as_deref(),
         member: false,
         is_restricted: candidate.is_restricted,
@@ -267,7 +268,7 @@ pub(crate) fn shortage<'a>(
 ) -> PlanError {
     let rest: Vec<Capacity> = rest
         .into_iter()
-        .map(|candidate| candidate.capacity)
+        .map(|candidate| candidate.capacity.installed())
         .collect();
     PlanError::Shortage(Box::new(Shortage {
         desired,

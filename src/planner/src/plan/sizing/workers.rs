@@ -7,7 +7,7 @@ use pooldeck_model::{Bytes, Capacity, ServerName, pool::fit::Fit};
 use super::select::{self, CapacityWeights, SelectionGoal, SelectionRank, WorkerOption};
 use crate::plan::{NearMatch, format, pods::PodCapacity};
 
-/// Allowed shortfall of a near match. Four "64 GB" servers have 250.8 GiB, not 256.
+/// Allowed shortfall of a near match.
 const SHORT_PERCENT: u64 = 5;
 
 /// A current or possible worker, with the capacity that it offers to workloads.
@@ -15,6 +15,7 @@ pub type Worker<'a> = (&'a ServerName, Capacity);
 
 /// The input of worker selection.
 pub(crate) struct WorkerQuery<'s, 'a> {
+    /// The least total, with installed memory.
     pub desired: Capacity,
     /// Whether members may be removed.
     pub shrinks: bool,
@@ -192,7 +193,7 @@ pub(crate) fn choose_to_fit<'a>(
     fixed: &[WorkerOption<'a>],
     movable: &[WorkerOption<'a>],
 ) -> Result<WorkerSelection<'a>, u32> {
-    let worker = |option: &WorkerOption<'a>| (option.name, option.capacity);
+    let worker = |option: &WorkerOption<'a>| (option.name, option.usable);
     let (mut members, spares): (Vec<_>, Vec<_>) = movable.iter().partition(|option| option.member);
     let mut workers: Vec<_> = fixed
         .iter()
@@ -290,7 +291,7 @@ fn near_match(desired: Capacity, selection: &WorkerSelection<'_>) -> NearMatch {
     let workers = &selection.workers;
     NearMatch {
         servers: workers.iter().map(|worker| worker.name.clone()).collect(),
-        capacity: select::total(workers),
+        capacity: select::usable_total(workers),
         text: describe_shortfall(desired, selection),
     }
 }
@@ -333,7 +334,7 @@ fn less_tolerance(amount: u64) -> u64 {
     u64::try_from(part).unwrap_or(u64::MAX)
 }
 
-/// Describes the dimensions that fall short: `3 servers give 188.1 of 192 GiB`.
+/// Describes the dimensions that fall short: `3 servers give 192 GiB of 200 GiB`.
 fn describe_shortfall(desired: Capacity, set: &WorkerSelection<'_>) -> String {
     let total = select::total(&set.workers);
     let mut parts = Vec::new();
@@ -345,11 +346,7 @@ fn describe_shortfall(desired: Capacity, set: &WorkerSelection<'_>) -> String {
         ));
     }
     if total.memory < desired.memory {
-        parts.push(format!(
-            "{:.1} of {}",
-            total.memory.as_gib(),
-            desired.memory
-        ));
+        parts.push(format!("{} of {}", total.memory, desired.memory));
     }
     if parts.is_empty() {
         parts.push(format::size(total));
@@ -408,7 +405,7 @@ pub(crate) fn reason_to_add(
 
 /// Explains why a server can be removed. `workers` lists those that remain.
 pub(crate) fn reason_to_remove(workers: &[WorkerOption<'_>], removed: usize) -> String {
-    let rest = format::size(select::total(workers));
+    let rest = format::size(select::usable_total(workers));
     if removed == 1 {
         format!("{rest} remain without it")
     } else {

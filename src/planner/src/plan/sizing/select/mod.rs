@@ -24,7 +24,10 @@ use pooldeck_model::{Bytes, Capacity, ServerName};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct WorkerOption<'a> {
     pub name: &'a ServerName,
+    /// What it adds to the pool's size, with [installed](Capacity::installed) memory.
     pub capacity: Capacity,
+    /// The same with usable memory, which pods get and previews show.
+    pub usable: Capacity,
     pub zone: Option<&'a str>,
     /// Whether it is a worker now. Moving a member removes it; moving any other server adds it.
     pub member: bool,
@@ -137,6 +140,12 @@ fn prefer_removing_unschedulable(
     }
 }
 
+/// Adds up the servers, with usable memory.
+pub(crate) fn usable_total<'a>(all: impl IntoIterator<Item = &'a WorkerOption<'a>>) -> Capacity {
+    all.into_iter().map(|worker| worker.usable).sum()
+}
+
+/// Adds up the servers, with installed memory.
 pub(crate) fn total<'a>(all: impl IntoIterator<Item = &'a WorkerOption<'a>>) -> Capacity {
     all.into_iter().map(|worker| worker.capacity).sum()
 }

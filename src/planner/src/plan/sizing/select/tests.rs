@@ -31,6 +31,7 @@ fn choices<'a>(generated: &[GeneratedServer], names: &'a [ServerName]) -> Vec<Wo
             WorkerOption {
                 name,
                 capacity: Capacity::new(cores * 4, Bytes::gib(gib * 8)),
+                usable: Capacity::new(cores * 4, Bytes::gib(gib * 8)),
                 zone: ZONES[usize::from(*zone)],
                 member: *member,
                 unschedulable: false,
@@ -77,6 +78,7 @@ fn removes_worker_with_fewest_disrupted_pods() {
     let choice = |(name, disrupted_pods)| WorkerOption {
         name,
         capacity: Capacity::new(8, Bytes::gib(32)),
+        usable: Capacity::new(8, Bytes::gib(32)),
         zone: None,
         member: true,
         unschedulable: false,
@@ -104,6 +106,7 @@ fn removes_unschedulable_worker_first() {
     let choice = |(name, (cores, unschedulable)): (_, &(u32, bool))| WorkerOption {
         name,
         capacity: Capacity::new(*cores, Bytes::gib(8)),
+        usable: Capacity::new(*cores, Bytes::gib(8)),
         zone: None,
         member: true,
         unschedulable: *unschedulable,
@@ -134,6 +137,7 @@ fn unrequested_dimension_only_breaks_ties() {
         let choice = |(name, (cores, gib))| WorkerOption {
             name,
             capacity: Capacity::new(cores, Bytes::gib(gib)),
+            usable: Capacity::new(cores, Bytes::gib(gib)),
             zone: None,
             member: false,
             unschedulable: false,
