@@ -1,7 +1,7 @@
 //! Renders the review of a plan.
 
 use pooldeck_planner::{
-    ops::Plan,
+    ops::{Plan, Request},
     plan::{MemberChange, command::with_program},
 };
 use pooldeck_state::status::{
@@ -95,6 +95,9 @@ fn body(
         lines.extend(note(&format!("With `--accept-less`, {}", near_match.text)));
     }
     if plan.is_empty() {
+        if matches!(plan.request, Request::Resize(_)) {
+            lines.extend(summary.effects.iter().flat_map(|effect| note(effect)));
+        }
         return lines;
     }
 

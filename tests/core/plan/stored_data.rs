@@ -117,7 +117,17 @@ fn shrink_by_size_never_selects_a_server_with_replicas() {
     for worker in ["s02", "s03", "s05", "s06"] {
         probe(&mut fixture, worker, "longhorn=/var/lib/longhorn/replicas");
     }
-    let shrink = Request::from(resize("web", "-16", "-64GiB"));
+    let error = fixture.plan(&resize("web", "-16", "").into()).unwrap_err();
+    assert!(
+        error
+            .to_string()
+            .contains("cannot select s02, s03, s05, s06"),
+        "{error}"
+    );
+
+    let mut shrink = resize("web", "24", "96GiB");
+    shrink.shrink = true;
+    let shrink = Request::from(shrink);
 
     let plan = fixture.plan(&shrink).unwrap();
     assert_eq!(plan.policy.leaving, [name("s04")].into());

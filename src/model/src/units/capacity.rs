@@ -64,6 +64,20 @@ impl Capacity {
         self + other.saturating_sub(self)
     }
 
+    /// Returns this capacity without the resources that are zero in `other`.
+    #[must_use]
+    pub const fn only_resources_of(self, other: Self) -> Self {
+        Self {
+            cores: if other.cores > 0 { self.cores } else { 0 },
+            memory: if other.memory.0 > 0 {
+                self.memory
+            } else {
+                Bytes(0)
+            },
+            gpus: if other.gpus > 0 { self.gpus } else { 0 },
+        }
+    }
+
     /// Interprets this as a limit, and replaces each zero with the largest possible value.
     #[must_use]
     pub fn or_unlimited(self) -> Self {

@@ -59,7 +59,10 @@ impl From<PlanError> for Diagnostic {
 /// The spare servers cannot provide the requested capacity.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Shortage {
+    /// The requested total. It and the other sizes count installed memory.
     pub desired: Capacity,
+    /// The pool's current capacity if the request is an increase, such as `+16`. Otherwise zero.
+    pub base: Capacity,
     /// Number of spare servers that could be workers.
     pub servers: usize,
     /// Their capacity plus that of the pool's current workers.
@@ -86,23 +89,29 @@ impl Shortage {
     }
 
     fn diagnostic(&self) -> Diagnostic {
+        let is_increase = self.base != Capacity::default();
         let amounts = match self.fit {
             Some((fit, count)) => format!("requested {}, room for {count}", fit.describe()),
+            None if is_increase => format!(
+                "requested another {}, available {}",
+                format::amount(self.desired.saturating_sub(self.base)),
+                format::amount(self.available.saturating_sub(self.base))
+            ),
             None => format!(
                 "requested {}, available {}",
                 format::amount(self.desired),
                 format::amount(self.available)
             ),
         };
-        let message = format!(
-            "not enough capacity: {amounts} ({} {})",
-            format::count(self.servers, "spare server"),
-            if self.new_pool {
-                "besides the control plane"
-            } else {
-                "plus the current workers"
-            }
-        );
+        let others = if self.new_pool {
+            " besides the control plane"
+        } else if is_increase {
+            ""
+        } else {
+            " plus the current workers"
+        };
+        let spares = format::count(self.servers, "spare server");
+        let message = format!("not enough capacity: {amounts} ({spares}{others})");
 
         let diagnostic =
             Diagnostic::new(ErrorKind::FailedPrecondition, message).with_hint(self.hint());
@@ -134,14 +143,21 @@ impl Shortage {
             "request fewer or smaller pods, or free more servers; see `pooldeck server list`".into()
         } else if self.available.gpus < self.desired.gpus {
             "request fewer GPUs, or free more GPU servers; see `pooldeck server list`".into()
-        } else if self.available == Capacity::default() {
+        } else if self.base.covers(self.available) {
             "enable more servers with `pooldeck_use: true`; see `pooldeck server list`".into()
         } else {
+            let most = self.available.saturating_sub(self.base);
+            let sign = if self.base == Capacity::default() {
+                ""
+            } else {
+                "+"
+            };
+
             // Rounded down, so that the figure is accepted when pasted into a new request.
-            let memory = Bytes::gib(self.available.memory.0 >> 30);
+            let memory = Bytes::gib(most.memory.0 >> 30);
             format!(
-                "request at most {} and {}, or free more servers; see `pooldeck server list`",
-                format::cpus(self.available.cores),
+                "request at most {sign}{} and {sign}{}, or free more servers; see `pooldeck server list`",
+                format::cpus(most.cores),
                 memory.exact()
             )
             .into()

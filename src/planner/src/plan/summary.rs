@@ -51,12 +51,22 @@ pub struct PlanSummary {
     pub effects: Vec<String>,
     /// Background information, such as repositories and reservations.
     pub notes: Vec<String>,
-    /// An alternative that changes fewer servers and falls up to 5% short.
+    /// An alternative that is closer or changes fewer servers, and falls up to 5% short.
     pub near_match: Option<NearMatch>,
     pub confirm: Confirmation,
 }
 
 impl PlanSummary {
+    /// Explains why the usable memory is below the request, if it is. `installed` is the pool's
+    /// capacity after the run, with installed memory.
+    pub(crate) fn note_usable_memory(&mut self, installed: Capacity) {
+        let (installed, usable) = (installed.memory, self.after.memory);
+        if usable < self.desired.memory && usable < installed {
+            self.effects
+                .push(format!("{installed} installed, {usable} usable"));
+        }
+    }
+
     pub fn warn(&mut self, kind: WarningKind, subject: &impl ToString, message: impl Into<String>) {
         self.warnings.push(Warning {
             kind,

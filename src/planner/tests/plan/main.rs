@@ -26,3 +26,4 @@ mod scripts;
 mod security;
 mod size;
 mod spares;
+mod stated_sizes;

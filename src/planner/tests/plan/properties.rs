@@ -129,14 +129,15 @@ proptest! {
         if !input.accept_less {
             prop_assert!(!plan.falls_short());
         }
-        let was = created.summary.desired;
-        let less = matches!(input.cores, Some(SizeChange::Less(1..)))
-            || matches!(input.memory, Some(SizeChange::Less(Bytes(1..))))
-            || input.cores.is_some() && desired.cores < was.cores
-            || input.memory.is_some() && desired.memory < was.memory;
-        if !less {
+        let is_below = |was: Capacity| {
+            matches!(input.cores, Some(SizeChange::Less(1..)))
+                || matches!(input.memory, Some(SizeChange::Less(Bytes(1..))))
+                || input.cores.is_some() && desired.cores < was.cores
+                || input.memory.is_some() && desired.memory < was.memory
+        };
+        if !is_below(fixture.fleet.pools["web"].installed_capacity()) {
             prop_assert!(plan.summary.outgoing.is_empty(), "removed a worker although no total was lowered");
-        } else if !input.accept_less {
+        } else if is_below(created.summary.desired) && !input.accept_less {
             // No unnecessary worker remains.
             let after = plan.pool_after().unwrap();
             for (server, member) in after.with_role(pooldeck_model::Role::Worker) {

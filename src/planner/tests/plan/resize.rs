@@ -59,7 +59,7 @@ fn rejects_server_with_overlapping_network() {
 
 #[test]
 fn shrink_removes_fewest_servers() {
-    let mut request = resize("web", "-24", "-90GiB");
+    let mut request = resize("web", "-16", "-64GiB");
     insta::assert_snapshot!(text(&web().plan(&Request::Resize(request.clone()))));
     request.cores = Some("24".parse().unwrap());
     request.memory = Some("100GiB".parse().unwrap());
@@ -78,7 +78,7 @@ fn explains_shrink_that_removes_nothing() {
     ])
     .pool("web", "s01", &["s02", "s03"]);
     let plan = fixture
-        .plan(&Request::Resize(resize("web", "-4", "")))
+        .plan(&Request::Resize(resize("web", "12", "")))
         .unwrap();
     assert!(plan.is_empty());
     assert_eq!(
@@ -87,7 +87,7 @@ fn explains_shrink_that_removes_nothing() {
             .map(|it| it.to_string())
             .as_deref(),
         Some(
-            "no server can be removed: without s02 the pool has 8 cores and 31 GiB, below the desired 12 cores\nhint: to remove it anyway, run `pooldeck pool resize web --remove s02`"
+            "no server can be removed: without s02 the pool has 8 cores and 32 GiB, below the desired 12 cores\nhint: to remove it anyway, run `pooldeck pool resize web --remove s02`"
         )
     );
 }

@@ -14,6 +14,7 @@ use crate::plan::{
     procedures::endpoint,
     sizing::{
         candidates::{Candidate, Exclusion, Survey},
+        closest,
         placement::{
             self, can_be_control_plane, contains, control_plane_hint, named_control_planes,
             selector_mismatch, shortage, spread_over_zones, worker_option,
@@ -163,12 +164,19 @@ pub(super) struct Placement<'a> {
     pub workers: Vec<Candidate<'a>>,
     pub rank: SelectionRank<'a>,
     pub near_match: Option<NearMatch>,
+    /// Says why the workers are much larger than requested, if they are.
+    pub surplus: Option<String>,
     pub version: Version,
     pub repos: ResolvedRepos,
     pub sources: Repos,
 }
 
 impl Placement<'_> {
+    /// Prefers a placement that is not oversized, then the fewest servers, then the closest size.
+    pub fn is_better_than(&self, other: &Self) -> bool {
+        (self.surplus.is_some(), &self.rank) < (other.surplus.is_some(), &other.rank)
+    }
+
     /// Checks that at least one control plane has only taints that CoreDNS tolerates.
     ///
     /// CoreDNS cannot start on a new worker, which keeps its startup taint until it passes a smoke
@@ -284,7 +292,7 @@ pub(super) fn place<'a>(
         tried.push(reserved);
 
         let rest = worker_candidates(request, &compatible, &chosen);
-        let selection = match select_workers(request, &pod_capacity, &chosen, &rest) {
+        let (selection, surplus) = match select_workers(request, &pod_capacity, &chosen, &rest) {
             Ok(selection) => selection,
             Err(shortfall) => {
                 closest.near_match = closest.near_match.or(shortfall.near_match);
@@ -310,6 +318,7 @@ pub(super) fn place<'a>(
                 control_planes: chosen.into_iter().cloned().collect(),
                 rank: selection.rank,
                 near_match: selection.near_match,
+                surplus,
                 version: version.clone(),
                 repos: repos.clone(),
                 sources: sources.clone(),
@@ -380,12 +389,14 @@ fn too_few_workers<'a>(
 
 /// Uses the named workers, or selects them from `rest`. The control planes count towards the
 /// capacity if they run workloads.
+///
+/// Also returns the explanation of a selection that is much larger than requested.
 fn select_workers<'a>(
     request: &Create,
     pod_capacity: &PodCapacity<'_>,
     control_planes: &[&Candidate<'a>],
     rest: &[&Candidate<'a>],
-) -> Result<workers::WorkerSelection<'a>, WorkerShortfall> {
+) -> Result<(workers::WorkerSelection<'a>, Option<String>), WorkerShortfall> {
     let (mut fixed, mut free): (Vec<_>, Vec<_>) = rest
         .iter()
         .map(|spare| worker_option(spare))
@@ -403,26 +414,30 @@ fn select_workers<'a>(
     }
 
     if let Some(fit) = request.fit {
-        return workers::choose_to_fit(pod_capacity, fit, &fixed, &free).map_err(|most_pods| {
-            WorkerShortfall {
-                near_match: None,
-                most_pods,
-            }
-        });
+        let selection =
+            workers::choose_to_fit(pod_capacity, fit, &fixed, &free).map_err(|most_pods| {
+                WorkerShortfall {
+                    near_match: None,
+                    most_pods,
+                }
+            })?;
+        return Ok((selection, None));
     }
 
-    workers::choose(&WorkerQuery {
+    let query = WorkerQuery {
         desired: request.desired,
         shrinks: false,
         fixed: &fixed,
         movable: &free,
         accept_less: request.accept_less,
         base: Capacity::default(),
-    })
-    .map_err(|near_match| WorkerShortfall {
+    };
+    let selection = closest::choose(&query).map_err(|near_match| WorkerShortfall {
         near_match,
         most_pods: 0,
-    })
+    })?;
+    let surplus = closest::explain_surplus(&query, &selection.workers);
+    Ok((selection, surplus))
 }
 
 /// Keeps the candidates that can run `version`. Fails if a named server cannot.

@@ -257,7 +257,7 @@ fn create(context: &PlanContext<'_>, request: &Create) -> Result<Draft, PlanErro
     build_draft(context, request, placement, &survey)
 }
 
-/// Returns the best placement of any group: fewest servers, then closest to the desired capacity.
+/// Returns the best placement of any group.
 fn best_placement<'a>(
     context: &PlanContext<'a>,
     request: &'a Create,
@@ -268,7 +268,11 @@ fn best_placement<'a>(
     let mut failure = None;
     for (group, candidates) in groups {
         match members::place(context, request, group, candidates, &mut survey.excluded) {
-            Ok(placement) if best.as_ref().is_none_or(|best| placement.rank < best.rank) => {
+            Ok(placement)
+                if best
+                    .as_ref()
+                    .is_none_or(|best| placement.is_better_than(best)) =>
+            {
                 best = Some(placement);
             }
             Ok(_) => {}
@@ -358,6 +362,10 @@ fn build_draft(
     summary.quorum.lowest = (0, pool.control_planes);
     summary.quorum.after = (pool.control_planes, pool.control_planes);
     summary.near_match = placement.near_match;
+    summary.cautions.extend(placement.surplus);
+    if request.desired.memory.0 > 0 {
+        summary.note_usable_memory(pool.installed_capacity());
+    }
 
     let PlanContext {
         fleet, observed, ..

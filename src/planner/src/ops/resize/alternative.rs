@@ -11,6 +11,7 @@ use crate::{
     plan::{
         PlanContext, PlanError, format,
         pods::risk::{CertainSize, Certainty, JointRisk, MAX_SIMULATED_NODES},
+        sizing::{closest::FAR_PERCENT, combinations::is_within},
     },
 };
 
@@ -106,11 +107,11 @@ pub(super) fn certain_size(
         }
     }
 
-    // Suggest `-16` instead of `-31` if both remove 16 cores.
+    // Suggest `-16` instead of `-31` if both remove 16 cores. A size that is so far off would be rejected.
     let (removed, size) = best?;
     match try_shrink(selector, unit, removed, risk) {
         (_, Some(exact)) if exact.capacity == size.capacity => Some(exact),
-        _ => Some(size),
+        _ => is_within(FAR_PERCENT, unit.times(removed), size.decrease).then_some(size),
     }
 }
 

@@ -9,7 +9,8 @@
 //! A resize is planned in stages, each with its own module:
 //!
 //! 1. `totals` turns relative and omitted sizes into absolute ones.
-//! 2. `selection` selects the workers that the pool will have.
+//! 2. `selection` selects the workers that the pool will have, and `decrease` checks that a shrink
+//!    removes about as much as was asked.
 //! 3. `resolution` derives the joining and leaving servers, the pool's record and the steps.
 //! 4. `keep_until` adds the schedule that keeps automation from reversing the change.
 //! 5. `preview` explains the result.
@@ -18,6 +19,7 @@
 //! after a run that could not drain one.
 
 mod alternative;
+mod decrease;
 mod keep_until;
 mod preview;
 mod resolution;
@@ -28,7 +30,7 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 use pooldeck_model::{
-    Bytes, PoolName, ServerName, SizeChange,
+    Bytes, Capacity, Pool, PoolName, ServerName, SizeChange,
     error::Diagnostic,
     pool::{fit::Fit, labels::LabelSelector},
 };
@@ -52,6 +54,7 @@ pub struct Resize {
     pub pool: PoolName,
     /// Logical CPUs.
     pub cores: Option<SizeChange<u32>>,
+    /// [Installed](Capacity::installed) memory.
     pub memory: Option<SizeChange<Bytes>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gpus: Option<SizeChange<u32>>,
@@ -96,9 +99,31 @@ impl Resize {
         }
     }
 
+    /// Returns whether the request gives a total that needs [`Self::shrink`] to remove workers.
+    pub fn lowers_a_total(&self, pool: &Pool) -> bool {
+        totals::ResizeTotals::of(pool, self)
+            .is_some_and(|totals| !totals.implicit_shrinks.is_empty())
+    }
+
     const fn is_relative_growth(&self) -> bool {
         matches!(self.cores, Some(SizeChange::More(_)))
             || matches!(self.memory, Some(SizeChange::More(_)))
+            || matches!(self.gpus, Some(SizeChange::More(_)))
+    }
+
+    /// Returns the sizes that are given as `-N`. The other resources are zero.
+    fn relative_decrease(&self) -> Capacity {
+        let mut decrease = Capacity::default();
+        if let Some(SizeChange::Less(cores)) = self.cores {
+            decrease.cores = cores;
+        }
+        if let Some(SizeChange::Less(memory)) = self.memory {
+            decrease.memory = memory;
+        }
+        if let Some(SizeChange::Less(gpus)) = self.gpus {
+            decrease.gpus = gpus;
+        }
+        decrease
     }
 }
 
@@ -182,7 +207,8 @@ pub(super) fn resize(context: &PlanContext<'_>, request: &Resize) -> Result<Draf
         resolution,
         near_match,
         risk: joint_risk,
-    } = selector.select()?;
+        mismatch,
+    } = selector.select_checked()?;
 
     let next = resolution.pool_during_run(context, &survey)?;
     let repos = ResolvedRepos::of(&pool.repos, &repos::parse_version(&next.version)?)?;
@@ -227,6 +253,10 @@ pub(super) fn resize(context: &PlanContext<'_>, request: &Resize) -> Result<Draf
     summary.desired = target;
     summary.near_match = near_match;
     summary.pods = pods;
+    summary.cautions.extend(mismatch);
+    if request.memory.is_some() {
+        summary.note_usable_memory(resolution.installed_after());
+    }
     summary.effects.extend(schedule_effect);
     preview::note_allocatable(summary, &resolution, &pod_capacity);
     preview::note_automation(summary, context, &resolution);

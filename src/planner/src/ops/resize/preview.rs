@@ -1,7 +1,7 @@
 //! Explains a resize: why each server moves, what may reverse the change, or why nothing changes.
 
 use pooldeck_model::{
-    AutomationMode, Capacity, Diagnostic, ErrorKind, Pool, ServerName, hint,
+    AutomationMode, Capacity, Diagnostic, ErrorKind, Hint, Pool, ServerName, hint,
     pool::schedule::Schedule, suggest,
 };
 
@@ -216,15 +216,20 @@ pub(super) fn note_kept_replicas(
         format::list(&kept, 5)
     );
     if resolution.outgoing.is_empty() {
-        let hint = hint!(
-            "evacuate {first}, then run {}",
-            suggest!("pool resize", "{} --remove {first}", pool.name)
-        );
+        let hint = evacuation_hint(pool, first);
         summary.cannot_shrink =
             Some(Diagnostic::new(ErrorKind::FailedPrecondition, message).with_hint(hint));
     } else {
         summary.cautions.push(message);
     }
+}
+
+/// Says how to remove a worker that holds storage replicas.
+pub(super) fn evacuation_hint(pool: &Pool, worker: &ServerName) -> Hint {
+    hint!(
+        "evacuate {worker}, then run {}",
+        suggest!("pool resize", "{} --remove {worker}", pool.name)
+    )
 }
 
 /// Suggests the worker whose removal would fall least short of `desired`.

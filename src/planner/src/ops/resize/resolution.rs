@@ -2,7 +2,10 @@
 
 use pooldeck_model::{Capacity, Hint, Pool, Role, ServerName, SizeChange, hint, suggest};
 
-use super::{Resize, totals::ResizeTotals};
+use super::{
+    Resize,
+    totals::{ResizeTotals, amount_to_remove},
+};
 use crate::plan::{
     PlanError, Step, builder,
     config::{cidr, repos::ResolvedRepos},
@@ -253,10 +256,11 @@ impl<'a> Resolution<'a> {
 }
 
 /// Returns whether a relative decrease is at least the pool's whole capacity.
-fn removes_everything(pool: &Pool, request: &Resize) -> bool {
+pub(super) fn removes_everything(pool: &Pool, request: &Resize) -> bool {
     let current = pool.installed_capacity();
-    matches!(request.cores, Some(SizeChange::Less(cores)) if cores >= current.cores)
-        || matches!(request.memory, Some(SizeChange::Less(memory)) if memory >= current.memory)
+    let decrease = amount_to_remove(pool, request);
+    (decrease.cores > 0 && decrease.cores >= current.cores)
+        || (decrease.memory.0 > 0 && decrease.memory >= current.memory)
 }
 
 /// Says what the operator can do instead of removing the last worker.

@@ -7,7 +7,11 @@ use std::collections::{BTreeSet, VecDeque};
 
 use pooldeck_model::{Capacity, Pool, Role, ServerName, pool::fit::Fit};
 
-use super::{Resize, resolution::Resolution, totals::ResizeTotals};
+use super::{
+    Resize, decrease,
+    resolution::{Resolution, removes_everything},
+    totals::ResizeTotals,
+};
 use crate::plan::{
     NearMatch, PlanContext, PlanError,
     error::Shortage,
@@ -19,6 +23,8 @@ use crate::plan::{
     scheduler::Cluster,
     sizing::{
         candidates::Survey,
+        closest,
+        combinations::is_within,
         placement::{self, worker_option},
         select::{self, CapacityWeights, WorkerOption},
         workers::{self, WorkerQuery},
@@ -115,6 +121,8 @@ pub(super) struct Selection<'a> {
     pub near_match: Option<NearMatch>,
     /// `None` unless a size has selected workers to remove, and drains are simulated.
     pub risk: Option<JointRisk>,
+    /// Says why the result is far from the requested size, if it is.
+    pub mismatch: Option<String>,
 }
 
 impl<'a> Selector<'_, 'a> {
@@ -173,11 +181,43 @@ impl<'a> Selector<'_, 'a> {
                 resolution: Resolution::new(pool, request, selection.workers)?,
                 near_match: selection.near_match,
                 risk: None,
+                mismatch: None,
             });
         }
 
         let first = self.choose(&query)?;
-        Ok(self.find_safer(&query, &first).unwrap_or(first))
+        let mut selection = self.find_safer(&query, &first).unwrap_or(first);
+        selection.mismatch = closest::explain_surplus(&query, &selection.resolution.workers);
+        Ok(selection)
+    }
+
+    /// Like [`Self::select`], but also compares a shrink with the amount that it was to remove.
+    pub fn select_checked(&self) -> Result<Selection<'a>, PlanError> {
+        // The selection rejects this too, but without offering the smallest possible size.
+        if removes_everything(self.pool, self.request) {
+            decrease::check(self, Capacity::default())?;
+        }
+
+        // With named or exchanged servers, the size is only a limit.
+        let mut selection = self.select()?;
+        let resolution = &selection.resolution;
+        if resolution.incoming.is_empty() && self.request.remove.is_empty() {
+            let removed = self
+                .pool
+                .installed_capacity()
+                .saturating_sub(resolution.installed_after());
+            selection.mismatch = decrease::check(self, removed)?;
+        }
+        Ok(selection)
+    }
+
+    /// Returns the workers that this request may select for removal.
+    pub fn removable_workers(&self) -> Vec<WorkerOption<'a>> {
+        let mut workers = self.member_options(None);
+        workers.retain(|worker| {
+            !self.request.add.contains(worker.name) && !self.must_stay(worker, false)
+        });
+        workers
     }
 
     /// Selects the workers for a size, and assesses the removal of those that it leaves out.
@@ -190,7 +230,7 @@ impl<'a> Selector<'_, 'a> {
             ..
         } = *self;
         let mut selection =
-            workers::choose(query).map_err(|near_match| self.shortage(query, near_match, None))?;
+            closest::choose(query).map_err(|near_match| self.shortage(query, near_match, None))?;
 
         // Of comparable spares, take those that join sooner.
         warm::prefer(
@@ -214,6 +254,7 @@ impl<'a> Selector<'_, 'a> {
             resolution,
             near_match: selection.near_match,
             risk,
+            mismatch: None,
         })
     }
 
@@ -363,6 +404,7 @@ impl<'a> Selector<'_, 'a> {
         let all = query.fixed.iter().chain(query.movable);
         PlanError::Shortage(Box::new(Shortage {
             desired: query.desired,
+            base: query.base,
             servers: all.clone().filter(|worker| !worker.member).count(),
             available: select::total(all),
             excluded: self.survey.excluded.clone(),
@@ -393,6 +435,21 @@ fn can_replace(
         if stays && should_leave {
             return false;
         }
+    }
+
+    // A much smaller shrink is for the operator to choose. The preview offers it.
+    let removed = |change: &Resolution<'_>| {
+        let before = change.pool.installed_capacity();
+        before
+            .saturating_sub(change.installed_after())
+            .only_resources_of(query.desired)
+    };
+    if !is_within(
+        closest::FAR_PERCENT,
+        removed(other).min(removed(first)),
+        removed(first),
+    ) {
+        return false;
     }
 
     // Draining more servers is worthwhile only if that comes about as close to the size.

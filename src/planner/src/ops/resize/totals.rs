@@ -1,10 +1,15 @@
-//! Converts the sizes in a resize request into absolute totals.
+//! Converts the sizes in a resize request into absolute totals, with installed memory.
 
 use std::cmp::Reverse;
 
 use pooldeck_model::{Bytes, Capacity, Pool, Role, SizeChange};
 
 use super::Resize;
+
+/// A decrease of memory is rounded up by at most this much, which is about what a kernel keeps.
+const DECREASE_ROUNDING_PERCENT: u64 = 4;
+
+const GB: u64 = 1_000_000_000;
 
 /// A resize as absolute totals. Relative changes count from the current capacity. An omitted
 /// dimension keeps its desired value when the pool grows, and follows the others when it shrinks.
@@ -32,33 +37,11 @@ impl ResizeTotals {
         }
 
         let current = pool.installed_capacity();
-        let fewer_cores = lowers(request.cores, pool.desired.cores, current.cores);
-        let less_memory = lowers(request.memory, pool.desired.memory, current.memory);
-        let fewer_gpus = lowers(request.gpus, pool.desired.gpus, current.gpus);
+        let decrease = requested_decrease(pool, request);
+        let fewer_cores = decrease.cores > 0;
+        let less_memory = decrease.memory.0 > 0;
+        let fewer_gpus = decrease.gpus > 0;
         let only_gpus = fewer_gpus && !fewer_cores && !less_memory;
-
-        let mut implicit_shrinks = Vec::new();
-        if fewer_cores && let Some(SizeChange::To(to)) = request.cores {
-            let decrease = current.cores - to;
-            implicit_shrinks.push(format!(
-                "cores {} → {to}: shrink by {decrease}",
-                current.cores
-            ));
-        }
-        if less_memory && let Some(SizeChange::To(to)) = request.memory {
-            let decrease = Bytes(current.memory.0 - to.0);
-            implicit_shrinks.push(format!(
-                "memory {} → {to}: shrink by {decrease}",
-                current.memory
-            ));
-        }
-        if fewer_gpus && let Some(SizeChange::To(to)) = request.gpus {
-            let decrease = current.gpus - to;
-            implicit_shrinks.push(format!(
-                "GPUs {} → {to}: shrink by {decrease}",
-                current.gpus
-            ));
-        }
 
         // These apply to the dimensions that the request omits. An existing shortfall in one of
         // them stays in the record, but this resize does not make it up.
@@ -75,7 +58,7 @@ impl ResizeTotals {
         }
 
         // A total of zero only drops the requirement for that resource, so the others must keep theirs.
-        let named = requested_capacity(request, current, Capacity::default());
+        let named = requested_capacity(pool, request, Capacity::default());
         let others_follow = (fewer_cores && named.cores > 0) || (less_memory && named.memory.0 > 0);
         if others_follow {
             let gpus = default_desired.gpus.min(gpus_to_keep(pool, request, named));
@@ -83,12 +66,12 @@ impl ResizeTotals {
         }
 
         Some(Self {
-            desired: requested_capacity(request, current, default_desired),
+            desired: requested_capacity(pool, request, default_desired),
             others_follow,
-            stored: requested_capacity(request, current, default_stored),
+            stored: requested_capacity(pool, request, default_stored),
             shrinks: fewer_cores || less_memory || fewer_gpus,
             only_gpus,
-            implicit_shrinks,
+            implicit_shrinks: describe_implicit_shrinks(request, current, decrease),
         })
     }
 
@@ -97,7 +80,7 @@ impl ResizeTotals {
         if !self.others_follow {
             return self.stored;
         }
-        requested_capacity(request, pool.installed_capacity(), self.stored.min(after))
+        requested_capacity(pool, request, self.stored.min(after))
     }
 }
 
@@ -122,13 +105,49 @@ fn gpus_to_keep(pool: &Pool, request: &Resize, size: Capacity) -> u32 {
     remaining.gpus
 }
 
-/// Applies the request's sizes to `current`, and takes the omitted dimensions from `default`.
-fn requested_capacity(request: &Resize, current: Capacity, default: Capacity) -> Capacity {
+/// Describes the totals of `request` that lower the pool's `current` capacity.
+fn describe_implicit_shrinks(
+    request: &Resize,
+    current: Capacity,
+    decrease: Capacity,
+) -> Vec<String> {
+    let mut shrinks = Vec::new();
+    if decrease.cores > 0
+        && let Some(SizeChange::To(to)) = request.cores
+    {
+        shrinks.push(format!(
+            "cores {} → {to}: shrink by {}",
+            current.cores, decrease.cores
+        ));
+    }
+    if decrease.memory.0 > 0
+        && let Some(SizeChange::To(to)) = request.memory
+    {
+        shrinks.push(format!(
+            "memory {} → {to}: shrink by {}",
+            current.memory, decrease.memory
+        ));
+    }
+    if decrease.gpus > 0
+        && let Some(SizeChange::To(to)) = request.gpus
+    {
+        shrinks.push(format!(
+            "GPUs {} → {to}: shrink by {}",
+            current.gpus, decrease.gpus
+        ));
+    }
+    shrinks
+}
+
+/// Applies the request's sizes to the pool, and takes the omitted dimensions from `default`.
+fn requested_capacity(pool: &Pool, request: &Resize, default: Capacity) -> Capacity {
+    let current = pool.installed_capacity();
+
     let mut capacity = default;
     if let Some(change) = request.cores {
         capacity.cores = saturating_total(change, current.cores);
     }
-    if let Some(change) = request.memory {
+    if let Some(change) = memory_change(pool, request) {
         capacity.memory = Bytes(change.total(current.memory.0));
     }
     if let Some(change) = request.gpus {
@@ -141,18 +160,84 @@ fn saturating_total(change: SizeChange<u32>, current: u32) -> u32 {
     u32::try_from(change.total(current.into())).unwrap_or(u32::MAX)
 }
 
-/// Returns whether a change lowers a total.
-///
-/// An absolute value must be below both the current and the desired capacity. Repeating a request
-/// therefore never removes a server, however oversized the pool is.
-fn lowers<T: Ord + Copy + Into<u64>>(
-    change: Option<SizeChange<T>>,
-    desired: T,
-    current: T,
-) -> bool {
+/// Returns the request's memory as installed memory, even if the operator copied a usable figure from
+/// the screen.
+fn memory_change(pool: &Pool, request: &Resize) -> Option<SizeChange<Bytes>> {
+    let change = request.memory?;
     match change {
-        Some(SizeChange::To(to)) => to < current && to < desired,
-        Some(SizeChange::Less(by)) => by.into() > 0,
-        Some(SizeChange::More(_)) | None => false,
+        // The pool's own figure means "unchanged". In a large pool, it is several servers below the
+        // installed one.
+        SizeChange::To(total)
+            if total.0.abs_diff(pool.capacity().memory.0) <= Bytes::gib(1).0 / 2 =>
+        {
+            Some(SizeChange::To(total.max(pool.installed_capacity().memory)))
+        }
+
+        SizeChange::Less(amount) => Some(SizeChange::Less(installed_decrease(pool, amount))),
+        SizeChange::To(_) | SizeChange::More(_) => Some(change),
     }
+}
+
+/// Converts a decrease to installed memory, if it describes whole workers in another way. `-125GiB` and
+/// `-128GB` both mean a worker with 128 GiB, or two with 64 GiB.
+fn installed_decrease(pool: &Pool, Bytes(amount): Bytes) -> Bytes {
+    let step = pool
+        .with_role(Role::Worker)
+        .map(|(_, worker)| worker.installed_capacity().memory.0)
+        .fold(0, greatest_common_divisor);
+
+    // Memory modules are labelled in GB, but their sizes are GiB.
+    let as_labelled = (amount / GB).saturating_mul(Bytes::gib(1).0);
+    if amount.is_multiple_of(GB) && as_labelled.is_multiple_of(step) {
+        return Bytes(as_labelled);
+    }
+
+    match amount.checked_next_multiple_of(step) {
+        Some(rounded) if rounded - amount <= amount / 100 * DECREASE_ROUNDING_PERCENT => {
+            Bytes(rounded)
+        }
+        _ => Bytes(amount),
+    }
+}
+
+fn greatest_common_divisor(a: u64, b: u64) -> u64 {
+    if b == 0 {
+        a
+    } else {
+        greatest_common_divisor(b, a % b)
+    }
+}
+
+/// Returns how much of each resource the request asks to remove, with installed memory.
+pub(super) fn requested_decrease(pool: &Pool, request: &Resize) -> Capacity {
+    let current = pool.installed_capacity();
+    let totals = requested_capacity(pool, request, current);
+
+    // Servers are whole, so a pool is larger than its last request. Repeating that request must not
+    // remove the surplus, and neither must a request that adds another resource.
+    let is_repeated = requested_capacity(pool, request, pool.desired) == pool.desired;
+    let mut decrease = current.saturating_sub(totals);
+    if is_repeated || !current.covers(totals) {
+        decrease = decrease.only_resources_of(pool.desired.saturating_sub(totals));
+    }
+
+    // A total of zero is no minimum. It lowers only a resource that has one.
+    let has_minimum = totals + pool.desired;
+    decrease = decrease.only_resources_of(has_minimum.with_gpus(current.gpus));
+
+    let mut relative = request.relative_decrease();
+    if let Some(SizeChange::Less(memory)) = memory_change(pool, request) {
+        relative.memory = memory;
+    }
+    decrease.max(relative)
+}
+
+/// Like [`requested_decrease`], without the totals that only set a minimum: zero, or one that is given
+/// beside a relative decrease.
+pub(super) fn amount_to_remove(pool: &Pool, request: &Resize) -> Capacity {
+    let mut stated = request.relative_decrease();
+    if stated == Capacity::default() {
+        stated = requested_capacity(pool, request, Capacity::default());
+    }
+    requested_decrease(pool, request).only_resources_of(stated)
 }

@@ -5,6 +5,8 @@
 //! of other pools. [`forecast`] predicts the pools' servers at a later time.
 
 pub mod candidates;
+pub(crate) mod closest;
+pub(crate) mod combinations;
 pub mod forecast;
 pub mod lending;
 pub mod placement;

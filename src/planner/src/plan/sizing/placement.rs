@@ -272,6 +272,7 @@ pub(crate) fn shortage<'a>(
         .collect();
     PlanError::Shortage(Box::new(Shortage {
         desired,
+        base: Capacity::default(),
         servers: rest.len(),
         available: rest.into_iter().sum(),
         excluded: excluded.to_vec(),

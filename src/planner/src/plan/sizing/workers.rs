@@ -23,10 +23,22 @@ pub(crate) struct WorkerQuery<'s, 'a> {
     pub fixed: &'s [WorkerOption<'a>],
     /// Servers that may join or leave.
     pub movable: &'s [WorkerOption<'a>],
-    /// Prefer a near match if it moves fewer servers.
+    /// Prefer a near match if it moves fewer servers or is closer.
     pub accept_less: bool,
     /// The part of `desired` that a near match must provide in full. The tolerance applies to the rest.
     pub base: Capacity,
+}
+
+impl<'s, 'a> WorkerQuery<'s, 'a> {
+    /// Returns the goal of a search that accepts any total from `floor` on.
+    pub(super) const fn goal(&self, floor: Capacity) -> SelectionGoal<'s, 'a> {
+        SelectionGoal {
+            desired: self.desired,
+            floor,
+            shrinks: self.shrinks,
+            fixed: self.fixed,
+        }
+    }
 }
 
 /// The workers after the change.
@@ -35,6 +47,24 @@ pub(crate) struct WorkerSelection<'a> {
     pub workers: Vec<WorkerOption<'a>>,
     pub rank: SelectionRank<'a>,
     pub near_match: Option<NearMatch>,
+}
+
+impl<'a> WorkerSelection<'a> {
+    /// Returns the result of `moves`, which are indices into `movable`.
+    pub(super) fn new(
+        goal: &SelectionGoal<'_, 'a>,
+        movable: &[WorkerOption<'a>],
+        moves: &BTreeSet<usize>,
+    ) -> Self {
+        let mut workers = select::after(goal, movable, moves);
+        workers.sort_unstable_by_key(|worker| worker.name);
+
+        Self {
+            workers,
+            rank: select::rank(goal, movable, moves, CapacityWeights::of(goal.desired)),
+            near_match: None,
+        }
+    }
 }
 
 /// Selects the workers. If the desired capacity is unreachable, the error holds the near match, if
@@ -267,10 +297,14 @@ fn choose_among<'a>(query: &WorkerQuery<'_, 'a>) -> Result<WorkerSelection<'a>, 
         query.base.min(query.desired) + near_match_floor(query.desired.saturating_sub(query.base));
     let short = attempt(query, near_floor);
 
-    // A near match is reported if it moves fewer servers or is the only solution. It is selected
-    // only with `accept_less`.
+    // A near match is reported if it moves fewer servers, is closer, or is the only solution. It is
+    // selected only with `accept_less`.
+    let cost = |selection: &WorkerSelection<'_>| {
+        let rank = &selection.rank;
+        (rank.moved, rank.disrupted_pods, rank.distance)
+    };
     match (exact, short) {
-        (Some(exact), Some(short)) if short.rank.moved < exact.rank.moved => {
+        (Some(exact), Some(short)) if cost(&short) < cost(&exact) => {
             let near_match = Some(near_match(query.desired, &short));
             let taken = if query.accept_less { short } else { exact };
             Ok(WorkerSelection {
@@ -298,27 +332,9 @@ fn near_match(desired: Capacity, selection: &WorkerSelection<'_>) -> NearMatch {
 
 /// Selects workers that provide at least `floor`, or returns `None` if that is unreachable.
 fn attempt<'a>(query: &WorkerQuery<'_, 'a>, floor: Capacity) -> Option<WorkerSelection<'a>> {
-    let goal = SelectionGoal {
-        desired: query.desired,
-        floor,
-        shrinks: query.shrinks,
-        fixed: query.fixed,
-    };
-    let moves: BTreeSet<usize> = select::select(&goal, query.movable)?;
-
-    let mut workers = select::after(&goal, query.movable, &moves);
-    workers.sort_unstable_by_key(|worker| worker.name);
-    let rank = select::rank(
-        &goal,
-        query.movable,
-        &moves,
-        CapacityWeights::of(query.desired),
-    );
-    Some(WorkerSelection {
-        workers,
-        rank,
-        near_match: None,
-    })
+    let goal = query.goal(floor);
+    let moves = select::select(&goal, query.movable)?;
+    Some(WorkerSelection::new(&goal, query.movable, &moves))
 }
 
 /// Returns the least capacity that is a near match for `desired`. GPUs have no tolerance.

@@ -104,12 +104,21 @@ pub(crate) fn select(
     let narrowed = narrow(goal, movable, greedy::move_count(goal, movable, weights));
     let shortlist: Vec<WorkerOption<'_>> = narrowed.iter().map(|index| movable[*index]).collect();
 
-    let mut first = greedy::moves(goal, &shortlist, weights);
-    greedy::swap(goal, &shortlist, weights, &mut first);
+    let first = improve_by_swaps(goal, &shortlist, greedy::moves(goal, &shortlist, weights));
     let mut best = search::improve(goal, &shortlist, weights, first);
     prefer_removing_unschedulable(goal, &shortlist, weights, &mut best);
 
     Some(best.into_iter().map(|index| narrowed[index]).collect())
+}
+
+/// Exchanges moved servers for unmoved ones while that improves the rank. `moves` must be [`allowed`].
+pub(crate) fn improve_by_swaps(
+    goal: &SelectionGoal<'_, '_>,
+    movable: &[WorkerOption<'_>],
+    mut moves: BTreeSet<usize>,
+) -> BTreeSet<usize> {
+    greedy::swap(goal, movable, CapacityWeights::of(goal.desired), &mut moves);
+    moves
 }
 
 /// Removes unschedulable workers in place of schedulable ones wherever the constraints allow it.
