@@ -29,6 +29,12 @@ fn plan_of(files: &Files, request: &Request) -> Option<Plan> {
 
 /// Splits `line` with a shell, runs it with `--plan-only` and returns the plan ID.
 fn typed(files: &Files, line: &str) -> Result<String, String> {
+    let plan = plan_in_cli(files, line)?;
+    Ok(plan["id"].as_str().unwrap_or_default().to_owned())
+}
+
+/// Returns the JSON plan or the error that the CLI prints for `line` with `--plan-only`.
+pub(super) fn plan_in_cli(files: &Files, line: &str) -> Result<serde_json::Value, String> {
     let words = format!("pooldeck() {{ printf '%s\\0' pooldeck \"$@\"; }}; {line}");
     let words = Command::new("sh").args(["-c", &words]).output().unwrap();
     let words = String::from_utf8(words.stdout).unwrap();
@@ -56,8 +62,7 @@ fn typed(files: &Files, line: &str) -> Result<String, String> {
     let done = cli::execute(&mut shell, spec, &*arguments);
     let done = done.map_err(|failure| failure.to_string())?;
     assert_eq!(done, CliExit::Success);
-    let plan: serde_json::Value = serde_json::from_slice(&out).unwrap();
-    Ok(plan["id"].as_str().unwrap_or_default().to_owned())
+    Ok(serde_json::from_slice(&out).unwrap())
 }
 
 fn pools() -> impl Strategy<Value = pooldeck_model::PoolName> {

@@ -20,6 +20,7 @@ mod review;
 mod runs;
 mod screens;
 mod search;
+mod sizes;
 mod stale_data;
 mod user_config;
 mod what_if;

@@ -250,7 +250,7 @@ fn describe_background(
         .iter()
         .flat_map(Allocatable::describe)
         .collect();
-    let mut notes: Vec<_> = allocatable.iter().collect();
+    let mut notes: Vec<_> = plan.summary.effects.iter().chain(&allocatable).collect();
     if text.width >= MIN_WIDTH_FOR_NOTES {
         notes.extend(&plan.summary.notes);
     }

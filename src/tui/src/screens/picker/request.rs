@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use pooldeck_model::{
-    Bytes, Capacity, Diagnostic, ErrorKind, Pool, PoolName, SizeChange,
+    Bytes, Capacity, Diagnostic, ErrorKind, PoolName, SizeChange,
     cluster::scheduling::HOSTNAME_LABEL,
     pool::{
         labels::{LabelSelector, PoolScheduling},
@@ -14,20 +14,20 @@ use pooldeck_planner::{
     ops::{Create, Request, Resize},
     plan::procedures::endpoint::EndpointRequest,
 };
-use pooldeck_state::status::{FleetStatus, ServerRow, format};
+use pooldeck_state::status::{FleetStatus, ServerRow};
 
-use super::{FieldError, Focus, GIB, Picker};
+use super::{FieldError, Focus, Picker};
 use crate::widgets::input::TextInput;
 
 /// Stands in for the name of a new pool until one is typed, so that the effect can be shown.
 const PLACEHOLDER_NAME: &str = "new-pool";
 
-/// The values of a valid form. A size is a total, or `None` if its field is blank.
+/// The values of a valid form. A size is `None` if its field is blank.
 struct FormValues {
     name: PoolName,
-    cores: Option<u32>,
-    memory: Option<Bytes>,
-    gpus: Option<u32>,
+    cores: Option<SizeChange<u32>>,
+    memory: Option<SizeChange<Bytes>>,
+    gpus: Option<SizeChange<u32>>,
     endpoint: EndpointRequest,
     /// The new pool's selector for workers.
     selector: LabelSelector,
@@ -38,7 +38,7 @@ struct FormValues {
 impl Picker {
     /// Returns the request for the current input, or `None` while it asks for no change.
     pub(super) fn request(&self, status: &FleetStatus) -> Result<Option<Request>, Vec<FieldError>> {
-        let values = self.validate(status)?;
+        let values = self.validate()?;
         let request = match &self.pool {
             Some(name) => self.resize_request(status, name, values).into(),
             None => self.create_request(values).into(),
@@ -50,26 +50,13 @@ impl Picker {
     }
 
     /// Parses all fields, or returns all of their errors in the order of the form.
-    fn validate(&self, status: &FleetStatus) -> Result<FormValues, Vec<FieldError>> {
-        let current = self.record(status).map(Pool::capacity).unwrap_or_default();
+    fn validate(&self) -> Result<FormValues, Vec<FieldError>> {
         let mut errors = Vec::new();
 
         let name = check(&mut errors, Focus::Name, self.parse_name());
-        let cores = check(
-            &mut errors,
-            Focus::Cores,
-            parse_count(&self.cores, current.cores),
-        );
-        let memory = check(
-            &mut errors,
-            Focus::Memory,
-            parse_memory(&self.memory, current.memory),
-        );
-        let gpus = check(
-            &mut errors,
-            Focus::Gpus,
-            parse_count(&self.gpus, current.gpus),
-        );
+        let cores = check(&mut errors, Focus::Cores, parse_count(&self.cores));
+        let memory = check(&mut errors, Focus::Memory, parse_memory(&self.memory));
+        let gpus = check(&mut errors, Focus::Gpus, parse_count(&self.gpus));
 
         let endpoint = check(
             &mut errors,
@@ -119,6 +106,9 @@ impl Picker {
 
     fn resize_request(&self, status: &FleetStatus, name: &PoolName, values: FormValues) -> Resize {
         let mut resize = Resize {
+            cores: values.cores,
+            memory: values.memory,
+            gpus: values.gpus,
             accept_less: self.accept_less,
             only: values.only,
             ..Resize::unchanged(name.clone())
@@ -130,12 +120,10 @@ impl Picker {
             resize.remove = self.removed().cloned().collect();
         }
 
-        if let Some(pool) = self.record(status) {
-            let current = pool.capacity();
-            set_size(&mut resize, pool, values.cores, values.memory);
-            self.keep_relative_growth(&mut resize, current);
-            resize.gpus = values.gpus.map(|gpus| count_change(current.gpus, gpus));
-        }
+        // `--shrink` guards against a typo, which the form's live effect already shows.
+        resize.shrink = self
+            .record(status)
+            .is_some_and(|pool| resize.lowers_a_total(pool));
         resize
     }
 
@@ -149,8 +137,8 @@ impl Picker {
 
         Create {
             pool: values.name,
-            desired: Capacity::new(values.cores.unwrap_or(0), values.memory.unwrap_or_default())
-                .with_gpus(values.gpus.unwrap_or(0)),
+            desired: Capacity::new(initial(values.cores), initial(values.memory))
+                .with_gpus(initial(values.gpus)),
             fit: None,
             control_planes: self.control_plane_count,
             control_plane_servers: self.control_planes.clone(),
@@ -172,23 +160,13 @@ impl Picker {
             security: SecurityRequest::default(),
         }
     }
+}
 
-    /// Makes a size that was typed as `+N` relative again, so that best fit tolerates 5% of the change and not of
-    /// the total.
-    fn keep_relative_growth(&self, resize: &mut Resize, current: Capacity) {
-        if let Some(SizeChange::To(total)) = resize.cores
-            && self.cores.value().starts_with('+')
-        {
-            resize.cores = Some(SizeChange::More(total.saturating_sub(current.cores)));
-        }
-
-        if let Some(SizeChange::To(total)) = resize.memory
-            && self.memory.value().starts_with('+')
-        {
-            resize.memory = Some(SizeChange::More(Bytes(
-                total.0.saturating_sub(current.memory.floor_mib().0),
-            )));
-        }
+/// Returns the size of a new pool, in which zero is no minimum.
+fn initial<T: Default>(size: Option<SizeChange<T>>) -> T {
+    match size {
+        Some(SizeChange::To(amount) | SizeChange::More(amount)) => amount,
+        Some(SizeChange::Less(_)) | None => T::default(),
     }
 }
 
@@ -267,61 +245,19 @@ pub(super) fn size_text(input: &TextInput) -> Option<&str> {
     }
 }
 
-/// Returns the total that a field of cores or GPUs asks for, given the `current` one.
-fn parse_count(input: &TextInput, current: u32) -> Result<Option<u32>, Diagnostic> {
-    let Some(text) = size_text(input) else {
-        return Ok(None);
-    };
-
-    if let Ok(change) = text.parse::<SizeChange<u32>>()
-        && let Ok(total) = u32::try_from(change.total(current.into()))
-    {
-        return Ok(Some(total));
-    }
-    Err(Diagnostic::invalid_input(
-        "invalid number",
-        "type a smaller total, or a change such as +32",
-    ))
+/// Parses a field of cores or GPUs.
+fn parse_count(input: &TextInput) -> Result<Option<SizeChange<u32>>, Diagnostic> {
+    size_text(input).map(str::parse).transpose().map_err(|_| {
+        Diagnostic::invalid_input(
+            "invalid number",
+            "type a smaller total, or a change such as +32",
+        )
+    })
 }
 
-/// Returns the total that the memory field asks for, given the `current` one. The field is in GiB.
-fn parse_memory(input: &TextInput, current: Bytes) -> Result<Option<Bytes>, Diagnostic> {
-    let Some(text) = size_text(input) else {
-        return Ok(None);
-    };
-
-    let change: SizeChange<Bytes> = format!("{}GiB", text.trim_end_matches('.')).parse()?;
-    Ok(Some(Bytes(change.total(current.0))))
-}
-
-/// Copies the cores and memory that the operator typed into the resize request.
-fn set_size(resize: &mut Resize, pool: &Pool, cores: Option<u32>, memory: Option<Bytes>) {
-    let current = pool.capacity();
-
-    // Typing the rounded figure on the screen means "unchanged".
-    let memory = memory.map(|typed| {
-        if format::amount(typed.0, GIB) == format::amount(current.memory.0, GIB) {
-            current.memory
-        } else {
-            typed
-        }
-    });
-
-    resize.cores = cores.map(|cores| count_change(current.cores, cores));
-    resize.memory = memory.map(|memory| {
-        if memory < current.memory {
-            SizeChange::Less(Bytes(current.memory.0 - memory.0).floor_mib())
-        } else {
-            SizeChange::To(memory.floor_mib())
-        }
-    });
-}
-
-/// Returns the change to `total`. A decrease is relative, so that it applies whatever the desired size is.
-const fn count_change(current: u32, total: u32) -> SizeChange<u32> {
-    if total < current {
-        SizeChange::Less(current - total)
-    } else {
-        SizeChange::To(total)
-    }
+/// Parses the memory field, which is in GiB.
+fn parse_memory(input: &TextInput) -> Result<Option<SizeChange<Bytes>>, Diagnostic> {
+    size_text(input)
+        .map(|text| format!("{}GiB", text.trim_end_matches('.')).parse())
+        .transpose()
 }

@@ -3,8 +3,11 @@
 use std::collections::BTreeSet;
 
 use pooldeck_model::{Role, ServerName, fleet::data_record::DataRecord};
-use pooldeck_planner::plan::{
-    pods::risk::removal_risks, procedures::control_planes::CONTROL_PLANES, scheduler::Cluster,
+use pooldeck_planner::{
+    ops::Plan,
+    plan::{
+        pods::risk::removal_risks, procedures::control_planes::CONTROL_PLANES, scheduler::Cluster,
+    },
 };
 use pooldeck_state::status::{FleetStatus, Health, ServerRow};
 
@@ -261,7 +264,10 @@ impl Picker {
             self.changes.clear();
             self.toggle_worker(safer);
         } else if !self.changes.is_empty() {
-            let after = self.capacity(status).after;
+            let after = match self.planned().and_then(Plan::pool_after) {
+                Some(pool) => pool.installed_capacity(),
+                None => self.capacity(status).after,
+            };
             self.cores = TextInput::new(after.cores.to_string());
             self.memory = TextInput::new((after.memory.0 / GIB).to_string());
             if after.gpus > 0 {
