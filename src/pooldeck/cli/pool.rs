@@ -12,6 +12,7 @@ use pooldeck_state::{
         FleetStatus, PoolRow, ResourceTotals, Total, automation, details,
         format::{amount, exact_age, sentence},
         upgrades::{AvailableUpgrades, ComponentUpgrades, UpgradeChoice},
+        what_if::worst_worker_failure,
     },
     store::{command::CommandKind, snapshot::Snapshot},
 };
@@ -336,7 +337,8 @@ fn show(ctx: &mut CliContext<'_>, name: &PoolName) -> CliResult {
         lines.push(field("Remedy", fault.hint()));
     }
     lines.extend(capacity_lines(row));
-    for (label, value) in details::pool_state(&status, pool, row, verbose, now) {
+    let worst_for_pods = worst_worker_failure(&status, pool, now);
+    for (label, value) in details::pool_state(&status, pool, row, worst_for_pods, verbose, now) {
         lines.push(field(label, value));
     }
 

@@ -8,7 +8,7 @@ use pooldeck_model::{
 use pooldeck_state::{
     status::{
         AlertKind, FleetStatus, Health,
-        what_if::{Failure, PoolOutcome, WhatIf},
+        what_if::{Failure, PoolOutcome, WhatIf, worst_worker_failure},
     },
     store::{memory::MemoryStore, snapshot::Snapshot},
 };
@@ -123,6 +123,26 @@ fn failure_differs_from_a_drain() {
         workloads(&without_api)
             .iter()
             .all(|it| it.contains("Not replaced"))
+    );
+}
+
+#[test]
+fn worst_case_of_a_pool_is_the_prediction_for_its_worst_worker() {
+    // The totals suffice, and s02 is busier, but the pod on s03 can run nowhere else.
+    let fixture = web(&[
+        replica("page", "s02", &json!({})),
+        replica("cart", "s02", &json!({})),
+        replica("pinned", "s03", &json!({"nodeSelector": {HOST: "s03"}})),
+    ]);
+    let worst =
+        worst_worker_failure(&status(&fixture), &fixture.fleet.pools["web"], now()).unwrap();
+
+    let finding = worst.strip_prefix("losing s03. ").unwrap();
+    assert!(
+        predict(&fixture, "s03")
+            .findings()
+            .contains(&(Health::Degraded, finding.to_owned())),
+        "{worst}"
     );
 }
 

@@ -251,10 +251,13 @@ pub fn server_facts(server: Option<&Server>, facts: &Facts) -> Vec<Field> {
 
 /// Describes a pool's size and the state of its control plane, add-ons and backups. `verbose` adds the size and
 /// checksum of the last backup.
+///
+/// `worst_for_pods` says what a failure does to the pods, which the survival of the cluster leaves open.
 pub fn pool_state(
     status: &FleetStatus,
     pool: &Pool,
     row: &PoolRow,
+    worst_for_pods: Option<String>,
     verbose: bool,
     now: Timestamp,
 ) -> Vec<Field> {
@@ -273,6 +276,7 @@ pub fn pool_state(
     fields.push(("Kubernetes", row.version_label()));
     fields.push(("etcd", row.describe_etcd(pool)));
     fields.push(("Survives", row.describe_resilience()));
+    fields.extend(worst_for_pods.map(|text| ("Worst case", text)));
     fields.push(("Workers", status.describe_zones(workers)));
 
     fields.extend(automation::calendar_fields(pool, now));

@@ -20,7 +20,7 @@ use pooldeck_model::{
 use pooldeck_planner::{
     ops::replace,
     plan::{
-        PlanContext,
+        PlanContext, Site,
         format::list,
         pods::{PodImpact, Rescheduling, WorkloadResult},
         procedures::control_planes,
@@ -43,6 +43,9 @@ use crate::{status::FleetStatus, store::heartbeat::CaptainStatus};
 
 /// Maximum number of server names in the text of one finding.
 const LISTED: usize = 5;
+
+/// Limits the failures that [`worst_worker_failure`] simulates, times the pool's members.
+const FAILURE_BUDGET: usize = 200;
 
 const MASS_FAILURE: &str = "auto-heal stops in an outage this large";
 
@@ -263,6 +266,78 @@ impl WhatIf {
     }
 }
 
+/// Predicts the failure of each of a pool's busiest workers, and describes the worst for its pods:
+/// `losing s04. Some pods may not find a node`. Returns `None` if the pods are unknown.
+///
+/// This simulates the scheduler, so it is too slow for every status update.
+pub fn worst_worker_failure(status: &FleetStatus, pool: &Pool, now: Timestamp) -> Option<String> {
+    let cluster = status.cluster(&pool.name, now)?;
+    let context = PlanContext {
+        fleet: &status.snapshot.fleet,
+        observed: &status.snapshot.observed,
+        now,
+        site: &Site::default(),
+        simulates_drains: true,
+    };
+
+    let mut workers: Vec<_> = pool.with_role(Role::Worker).map(|(name, _)| name).collect();
+    workers.sort_by_key(|name| {
+        Reverse(
+            cluster
+                .nodes
+                .get(name.as_str())
+                .map(|node| node.requested_millicores),
+        )
+    });
+    workers.truncate(FAILURE_BUDGET.div_ceil(pool.members.len().max(1)));
+
+    let outcomes = workers.into_iter().filter_map(|name| {
+        let pods = PodImpact::failure(&context, pool, std::slice::from_ref(name)).rescheduling?;
+        Some((name, pods))
+    });
+    let (name, pods) = outcomes.max_by_key(|(_, pods)| {
+        let is_uncertain = pods
+            .workloads
+            .iter()
+            .any(|impact| impact.uncertain > impact.likely);
+        let is_likely = pods.workloads.iter().any(|impact| impact.likely > 0);
+        (pods.pending, is_uncertain, is_likely, pods.pods)
+    })?;
+
+    let (_, finding) = placement_finding(&pods);
+    Some(format!("losing {name}. {finding}"))
+}
+
+/// Describes whether the pods of failed nodes find other nodes.
+fn placement_finding(pods: &Rescheduling) -> (Health, String) {
+    let workloads = || pods.workloads.iter();
+    if pods.pending > 0 {
+        let is_exact = workloads().all(|impact| impact.uncertain == 0);
+        let bound = if is_exact { "" } else { "At least " };
+        let pending = pods.pending;
+        let all = count(pods.pods as usize, "pod");
+        (
+            Health::Degraded,
+            format!(
+                "{bound}{pending} of {all} cannot be rescheduled{}",
+                pods.capacity_bound()
+            ),
+        )
+    } else if workloads().any(|impact| impact.uncertain > impact.likely) {
+        (Health::Unknown, "Some pods may not find a node".to_owned())
+    } else if workloads().any(|impact| impact.likely > 0) {
+        (
+            Health::Unknown,
+            "The other nodes likely have room for all pods".to_owned(),
+        )
+    } else if pods.pods == 0 {
+        (Health::Ok, "No pod needs another node".to_owned())
+    } else {
+        let all = count(pods.pods as usize, "pod");
+        (Health::Ok, format!("The other nodes have room for {all}"))
+    }
+}
+
 impl PoolOutcome {
     /// Predicts what losing the `failed` servers does to a pool, and takes its spares from `healer`.
     fn new(
@@ -425,31 +500,7 @@ impl PoolOutcome {
         };
         let workloads = || pods.workloads.iter();
 
-        let placement = if pods.pending > 0 {
-            let is_exact = workloads().all(|impact| impact.uncertain == 0);
-            let bound = if is_exact { "" } else { "At least " };
-            let pending = pods.pending;
-            let all = count(pods.pods as usize, "pod");
-            (
-                Health::Degraded,
-                format!(
-                    "{bound}{pending} of {all} cannot be rescheduled{}",
-                    pods.capacity_bound()
-                ),
-            )
-        } else if workloads().any(|impact| impact.uncertain > impact.likely) {
-            (Health::Unknown, "Some pods may not find a node".to_owned())
-        } else if workloads().any(|impact| impact.likely > 0) {
-            (
-                Health::Unknown,
-                "The other nodes likely have room for all pods".to_owned(),
-            )
-        } else if pods.pods == 0 {
-            (Health::Ok, "No pod needs another node".to_owned())
-        } else {
-            let all = count(pods.pods as usize, "pod");
-            (Health::Ok, format!("The other nodes have room for {all}"))
-        };
+        let placement = placement_finding(pods);
 
         let lose_data = workloads()
             .filter(|impact| impact.loses_data() || impact.result().ends_pods())

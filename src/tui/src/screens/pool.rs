@@ -465,7 +465,14 @@ fn details(ctx: &Context, name: &PoolName, text: &mut Paragraphs) {
     };
 
     if let Some(row) = status.pool(name) {
-        for (label, value) in details::pool_state(status, pool, row, false, ctx.now) {
+        // A prediction is too slow for each frame, and has its own screen.
+        let worst_for_pods = format!(
+            "press {} on the overview to see what a failure does to the pods",
+            ctx.key(Command::WhatIf)
+        );
+        for (label, value) in
+            details::pool_state(status, pool, row, Some(worst_for_pods), false, ctx.now)
+        {
             text.field(label, &ctx.hint(&value));
         }
     }
