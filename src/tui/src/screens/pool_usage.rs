@@ -467,11 +467,11 @@ fn render_groups(
         Column::number("CPU USED", 9),
         Column::number(&average, 7).from(100),
         Column::number("CPU REQ", 8),
-        Column::text("SHARE", 10).grow(24).from(WIDE),
+        Column::text("SHARE", 10).stretch(24).from(WIDE),
         Column::number("GiB USED", 9),
         Column::number(&average, 7).from(100),
         Column::number("GiB REQ", 8),
-        Column::text("SHARE", 10).grow(24).from(WIDE),
+        Column::text("SHARE", 10).stretch(24).from(WIDE),
         Column::number("PVC USED", 8).from(100),
         Column::number("PVC REQ", 8),
         Column::number("GPUs", 4).only_if(report.total.has_gpus()),
@@ -595,7 +595,7 @@ fn render_nodes(
         Column::text("NODE", cells(longest.unwrap_or(0)).clamp(4, 30)),
         Column::number("PODS", 4),
         Column::number("LIMIT", 5),
-        Column::text("", 8).grow(80),
+        Column::text("", 8).stretch(80),
     ];
 
     let most = sample.nodes.first().map_or(0, |node| node.pods);

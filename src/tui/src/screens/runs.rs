@@ -111,9 +111,9 @@ impl Screen for RunList {
             Column::number("ID", 4),
             Column::text("OPERATION", 32).grow(60),
             Column::text("STATUS", 14).grow(21),
-            Column::text("PROGRESS", 8).grow(24).from(90),
-            Column::text("STARTED", 12).from(76),
-            Column::number("TIME", 6).from(70),
+            Column::text("PROGRESS", 8).stretch(24).from(90),
+            Column::text("STARTED", 12).from(80),
+            Column::number("TIME", 6).from(66),
             Column::text("BY", 18).grow(30).from(110),
         ];
 

@@ -3,6 +3,7 @@
 pub mod amount_chart;
 pub mod chart;
 pub mod choice;
+mod column;
 pub mod field;
 pub mod fleet_map;
 pub mod gauge;

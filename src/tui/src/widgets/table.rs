@@ -2,126 +2,72 @@
 
 use ratatui::{
     buffer::Buffer,
-    layout::{HorizontalAlignment, Position, Rect},
-    text::{Line, Span},
+    layout::{Position, Rect},
+    text::{Line, Span, Text},
     widgets::{Block, HighlightSpacing, Padding, Row, StatefulWidget, Table, TableState},
 };
 
-use super::{caption, cells, render_panel, render_text_panel, text::truncate};
+pub use super::column::Column;
+use super::{
+    caption, cells,
+    column::ColumnLayout,
+    render_panel, render_text_panel,
+    text::{Paragraphs, truncate},
+};
 use crate::{Theme, keymap::Command};
 
 const MARKER: &str = "▶ ";
 const MARKER_WIDTH: u16 = 2;
+/// The most lines that a row with wrapped cells can have.
+const MAX_ROW_HEIGHT: u16 = 5;
 
-/// A table column.
-#[derive(Debug, Clone, Copy)]
-pub struct Column<'a> {
-    title: &'a str,
-    width: u16,
-    max_width: u16,
-    /// The column is shown only in panels that are at least this wide.
-    from_width: u16,
-    alignment: HorizontalAlignment,
-}
+/// Fits one line per column to its width, omitting the hidden columns.
+fn fit_cells(
+    theme: &Theme,
+    lines: Vec<Line<'static>>,
+    columns: &[Column],
+    widths: &[u16],
+) -> Vec<Text<'static>> {
+    let mut texts = Vec::new();
+    for ((mut line, column), &width) in lines.into_iter().zip(columns).zip(widths) {
+        if width == 0 {
+            continue;
+        }
 
-impl<'a> Column<'a> {
-    pub const fn text(title: &'a str, width: u16) -> Self {
-        Self {
-            title,
-            width,
-            max_width: width,
-            from_width: 0,
-            alignment: HorizontalAlignment::Left,
+        if column.wraps
+            && let Some(last) = line.spans.pop()
+        {
+            let style = line
+                .spans
+                .first()
+                .map(|span| span.style)
+                .unwrap_or_default();
+            let mut text = Paragraphs::new(theme, width);
+            text.hanging(
+                Span::styled(line.to_string(), style),
+                &last.content,
+                last.style,
+            );
+            texts.push(Text::from(text.limit(MAX_ROW_HEIGHT.into())));
+        } else {
+            texts.push(Text::from(
+                truncate(line, width.into()).alignment(column.alignment),
+            ));
         }
     }
-
-    pub const fn number(title: &'a str, width: u16) -> Self {
-        Self {
-            alignment: HorizontalAlignment::Right,
-            ..Self::text(title, width)
-        }
-    }
-
-    /// Lets the column share unused space, up to `max_width`.
-    pub const fn grow(self, max_width: u16) -> Self {
-        Self { max_width, ..self }
-    }
-
-    /// Hides the column in panels narrower than `from_width`, or if the others need the space.
-    pub const fn from(self, from_width: u16) -> Self {
-        Self { from_width, ..self }
-    }
-
-    /// Hides the column unless `is_shown`.
-    pub const fn only_if(self, is_shown: bool) -> Self {
-        if is_shown { self } else { self.from(u16::MAX) }
-    }
+    texts
 }
 
-/// Returns the width of each column in a panel, with 0 for a hidden one.
-fn fit(columns: &[Column], panel_width: u16, space: u16, spacing: u16) -> Vec<u16> {
-    let mut widths: Vec<u16> = columns
-        .iter()
-        .map(|column| {
-            if column.from_width <= panel_width {
-                column.width
-            } else {
-                0
-            }
+/// Returns as many of `heights` as fit in `space` lines. The first is reduced if it is too high.
+fn fitting(heights: impl Iterator<Item = u16>, space: u16) -> Vec<u16> {
+    let mut used = 0;
+    heights
+        .map(|height| height.min(space))
+        .take_while(|height| {
+            used += height;
+            used <= space
         })
-        .collect();
-
-    // Optional columns are hidden first, starting with the one that needs the widest panel. Only
-    // then does the widest of the others shrink.
-    while total_width(&widths, spacing) > space {
-        let shown = widths
-            .iter_mut()
-            .zip(columns)
-            .filter(|(width, _)| **width > 0);
-        match shown.max_by_key(|(width, column)| (column.from_width, **width)) {
-            Some((width, column)) if column.from_width > 0 => *width = 0,
-            Some((width, _)) => *width -= 1,
-            None => break,
-        }
-    }
-
-    // Each unused cell goes to the visible column that has grown least and can still grow.
-    for _ in total_width(&widths, spacing)..space {
-        let growing = widths
-            .iter_mut()
-            .zip(columns)
-            .filter(|(width, column)| (1..column.max_width).contains(width));
-        match growing.min_by_key(|(width, column)| **width - column.width) {
-            Some((width, _)) => *width += 1,
-            None => break,
-        }
-    }
-
-    widths
-}
-
-/// Returns the width of the visible columns and the gaps between them.
-fn total_width(widths: &[u16], spacing: u16) -> u16 {
-    widths
-        .iter()
-        .filter(|width| **width > 0)
-        .map(|width| width + spacing)
-        .sum::<u16>()
-        .saturating_sub(spacing)
-}
-
-/// Builds a row from one line per column, omitting the hidden columns.
-fn table_row(lines: Vec<Line<'static>>, columns: &[Column], widths: &[u16]) -> Row<'static> {
-    let shown = lines
-        .into_iter()
-        .zip(columns)
-        .zip(widths)
-        .filter(|(_, width)| **width > 0);
-    Row::new(
-        shown.map(|((line, column), width)| {
-            truncate(line, (*width).into()).alignment(column.alignment)
-        }),
-    )
+        .collect()
 }
 
 /// Returns the position after a movement command, or `None` for any other command.
@@ -148,8 +94,8 @@ pub struct KeyedTable<K> {
     lost: bool,
     /// The position of the first visible row.
     offset: usize,
-    /// How many rows fitted in the last frame.
-    page: usize,
+    /// The height of each row in the last frame.
+    row_heights: Vec<u16>,
     /// Where the rows were last drawn.
     rows_area: Rect,
     /// Whether the cursor is drawn.
@@ -165,7 +111,7 @@ impl<K> Default for KeyedTable<K> {
             cursor: 0,
             lost: false,
             offset: 0,
-            page: 1,
+            row_heights: Vec::new(),
             rows_area: Rect::ZERO,
             focused: true,
             gutter: 0,
@@ -204,7 +150,12 @@ impl<K: PartialEq> KeyedTable<K> {
 
     /// Returns the positions of the rows that were last drawn.
     pub fn visible_rows(&self) -> std::ops::Range<usize> {
-        self.offset..self.keys.len().min(self.offset + self.page)
+        self.offset..self.keys.len().min(self.offset + self.page())
+    }
+
+    /// Returns how many rows were last drawn, and at least 1.
+    fn page(&self) -> usize {
+        self.row_heights.len().max(1)
     }
 
     /// Replaces the rows. If the selected key is not among them, nothing is selected.
@@ -228,7 +179,7 @@ impl<K: PartialEq> KeyedTable<K> {
     /// Returns whether `command` was a movement.
     pub fn on_command(&mut self, command: Command) -> bool {
         let last = self.keys.len().saturating_sub(1);
-        let Some(cursor) = moved(command, self.cursor, last, self.page) else {
+        let Some(cursor) = moved(command, self.cursor, last, self.page()) else {
             return false;
         };
         self.move_to(cursor);
@@ -237,7 +188,12 @@ impl<K: PartialEq> KeyedTable<K> {
 
     /// Selects the row that was last drawn at `position`, if any. Returns whether it already had the cursor.
     pub fn click(&mut self, position: Position) -> Option<bool> {
-        let row = self.offset + usize::from(position.y.checked_sub(self.rows_area.y)?);
+        let mut bottom = self.rows_area.y;
+        let index = self.row_heights.iter().position(|height| {
+            bottom += height;
+            position.y < bottom
+        })?;
+        let row = self.offset + index;
         if !self.rows_area.contains(position) || row >= self.keys.len() {
             return None;
         }
@@ -245,6 +201,19 @@ impl<K: PartialEq> KeyedTable<K> {
         let had_cursor = self.focused && !self.lost && self.cursor == row;
         self.move_to(row);
         Some(had_cursor)
+    }
+
+    /// Scrolls only as far as needed to fill `space` lines and keep the cursor within them.
+    fn scroll(&mut self, space: u16, height: impl Fn(&K) -> u16) {
+        let offset_ending_at = |last: usize| {
+            let upwards = self.keys[..=last].iter().rev().map(&height);
+            last + 1 - fitting(upwards, space).len()
+        };
+        self.offset = self
+            .offset
+            .min(offset_ending_at(self.keys.len() - 1))
+            .clamp(offset_ending_at(self.cursor), self.cursor);
+        self.row_heights = fitting(self.keys[self.offset..].iter().map(height), space);
     }
 
     /// Draws the table in a panel. `row` receives the column widths and returns one cell for each.
@@ -261,35 +230,44 @@ impl<K: PartialEq> KeyedTable<K> {
             return render_text_panel(block, [theme.muted("Nothing to show.").into()], area, buf);
         }
 
-        // Scroll only as far as needed to fill the page and keep the cursor on it.
+        block = block.padding(Padding::new(self.gutter, 1, 0, 0));
         let has_header = columns.iter().any(|column| !column.title.is_empty());
-        self.page = usize::from(area.height.saturating_sub(2 + u16::from(has_header))).max(1);
-        self.offset = self
-            .offset
-            .min(self.keys.len().saturating_sub(self.page))
-            .clamp((self.cursor + 1).saturating_sub(self.page), self.cursor);
+        self.rows_area = block.inner(area);
+        super::take_top(&mut self.rows_area, has_header.into());
 
-        if self.keys.len() > self.page {
+        let space = self.rows_area.width.saturating_sub(MARKER_WIDTH);
+        let ColumnLayout { widths, spacing } = ColumnLayout::new(columns, area.width, space);
+        let cells_of = |key: &K| {
+            fit_cells(
+                theme,
+                row(key, &widths).unwrap_or_default(),
+                columns,
+                &widths,
+            )
+        };
+
+        let wraps = columns.iter().any(|column| column.wraps);
+        self.scroll(self.rows_area.height.max(1), |key| {
+            if !wraps {
+                return 1;
+            }
+            cells(cells_of(key).iter().map(Text::height).fold(1, usize::max))
+        });
+
+        if self.keys.len() > self.page() {
+            let visible = self.visible_rows();
             let position = format!(
                 "{}-{} of {}",
-                self.offset + 1,
-                self.offset + self.page,
+                visible.start + 1,
+                visible.end,
                 self.keys.len()
             );
             block = block.title(caption(theme.muted(position)).right_aligned());
         }
+        let inner = render_panel(block, area, buf);
 
-        let inner = render_panel(block.padding(Padding::new(self.gutter, 1, 0, 0)), area, buf);
-        self.rows_area = inner;
-        super::take_top(&mut self.rows_area, has_header.into());
-
-        let space = inner.width.saturating_sub(MARKER_WIDTH);
-        let spacing = if area.width >= 100 { 2 } else { 1 };
-        let widths = fit(columns, area.width, space, spacing);
-
-        let visible = self.keys.iter().skip(self.offset).take(self.page);
-        let rows =
-            visible.map(|key| table_row(row(key, &widths).unwrap_or_default(), columns, &widths));
+        let visible = self.keys[self.offset..].iter().zip(&self.row_heights);
+        let rows = visible.map(|(key, height)| Row::new(cells_of(key)).height(*height));
         let mut table = Table::new(rows, widths.iter().copied().filter(|width| *width > 0))
             .column_spacing(spacing)
             .highlight_symbol(Span::styled(MARKER, theme.accent))
@@ -297,7 +275,8 @@ impl<K: PartialEq> KeyedTable<K> {
             .cell_highlight_style(theme.cursor);
         if has_header {
             let titles = columns.iter().map(|column| column.title.to_owned().into());
-            table = table.header(table_row(titles.collect(), columns, &widths).style(theme.dim));
+            let header = fit_cells(theme, titles.collect(), columns, &widths);
+            table = table.header(Row::new(header).style(theme.dim));
         }
 
         // The ratatui table holds only the visible rows, so its cursor is relative to the first.
@@ -332,17 +311,5 @@ mod tests {
         }
         table.on_command(Command::Up);
         assert_eq!(table.selected(), Some(&"c"));
-    }
-
-    #[test]
-    fn optional_columns_are_dropped_before_others_shrink() {
-        let columns = [
-            Column::text("", 10).grow(14),
-            Column::text("", 5).from(1),
-            Column::text("", 4),
-        ];
-        assert_eq!(fit(&columns, 80, 40, 1), [14, 5, 4]);
-        assert_eq!(fit(&columns, 80, 16, 1), [11, 0, 4]);
-        assert_eq!(fit(&columns, 80, 12, 1), [7, 0, 4]);
     }
 }
