@@ -15,6 +15,7 @@ use crate::{
     context::Context,
     keymap::Command,
     widgets::{
+        cells,
         input::Filter,
         panel,
         table::{Column, KeyedTable},
@@ -94,13 +95,21 @@ impl Screen for HistoryList {
 
     fn view(&mut self, ctx: &Context, area: Rect, buf: &mut Buffer) {
         let theme = ctx.theme();
+
+        // A source wraps between its words, so that the event has more room.
+        let sources = ctx.status.timeline.iter().map(TimelineEntry::source);
+        let words = sources.clone().flat_map(str::split_whitespace);
+        let word_width = cells(words.map(str::len).max().unwrap_or(0));
+        let source_width = cells(sources.map(str::len).max().unwrap_or(0));
         let columns = [
             Column::text("TIME", 12),
             Column::number("LASTED", 7),
             Column::text("POOL", 8).grow(16).from(110),
             Column::number("RUN", 4).from(100),
-            Column::text("SOURCE", 7).grow(if area.width < 100 { 10 } else { 24 }),
-            Column::text("EVENT", 30).grow(500),
+            Column::text("SOURCE", word_width.clamp(6, 20))
+                .stretch(source_width)
+                .wrap(),
+            Column::text("EVENT", 46).stretch(500).wrap(),
         ];
 
         self.table.render(
