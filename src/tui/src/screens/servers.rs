@@ -108,10 +108,10 @@ impl Screen for ServerList {
 
         hints.extend([
             (Command::Actions, "actions"),
+            (Command::Sort, "sort"),
             (Command::Filter, "filter"),
             (Command::Log, "logs"),
             (Command::Shell, "shell"),
-            (Command::Sort, "sort"),
             (Command::MarkAll, "select all"),
         ]);
         hints
