@@ -8,7 +8,7 @@ use pooldeck_model::{
     cluster::etcd::EtcdStatus,
     health::{Fault, FaultKind, PoolHealth},
     pool::release,
-    usage::{Ratio, Utilization},
+    usage::{Ratio, Resource, Utilization},
 };
 use pooldeck_planner::ops::Request;
 use semver::Version;
@@ -188,6 +188,16 @@ impl PoolRow {
             (PoolState::Changing, Some(activity)) => activity.label.to_owned(),
             (state, Some(activity)) => format!("{state}, {}", activity.label),
         }
+    }
+
+    /// Returns the workers' millicores or bytes of memory, including workers that report no usage.
+    pub fn capacity(&self, resource: Resource) -> Option<u64> {
+        let total = match resource {
+            Resource::Cpu => self.cpus.capacity,
+            Resource::Memory => self.memory.capacity,
+            Resource::Disk => None,
+        };
+        total.map(|total| total.value)
     }
 
     /// Returns `v1.37.3`, or `v1.36.8, v1.37.3` during an upgrade.

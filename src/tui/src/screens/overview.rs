@@ -8,7 +8,7 @@ use pooldeck_model::{
     usage::{Ratio, Resource, UsageScope},
 };
 use pooldeck_state::status::{
-    AlertCounts, Health, automation, fleet_map::FleetMap, format, progress::RunProgress,
+    AlertCounts, Health, PoolRow, automation, fleet_map::FleetMap, format, progress::RunProgress,
     run_activity, run_health,
 };
 use ratatui::{
@@ -45,6 +45,8 @@ use crate::{
 
 /// Limits the histories that are read for the trend column, and the list of busy servers.
 const MAX_LISTED: usize = 40;
+/// The rows that a long list of pools leaves for the map and the alerts.
+const MIN_LOWER_HEIGHT: u16 = 7;
 
 #[derive(Default)]
 pub struct Overview {
@@ -161,7 +163,9 @@ impl Screen for Overview {
             let top = take_top(&mut area, cells(lines.len()) + 2);
             render_text_panel(panel(theme, "Get started"), lines, top, buf);
         } else {
-            let height = self.pools.height().min((area.height * 2 / 5 + 1).max(7));
+            // The pools scroll only once they have taken the place of the charts.
+            let most = area.height.saturating_sub(MIN_LOWER_HEIGHT).max(7);
+            let height = self.pools.height().min(most);
             self.render_pools(ctx, take_top(&mut area, height), buf);
         }
 
@@ -215,31 +219,7 @@ impl Overview {
     fn render_pools(&mut self, ctx: &Context, area: Rect, buf: &mut Buffer) {
         let theme = ctx.theme();
         let status = &ctx.status;
-
-        let names = status
-            .pools
-            .iter()
-            .map(|row| pool::name_with_env(ctx, &row.name).width());
-        let badges = status.pools.iter().map(|row| pool::badge(ctx, row).width());
-        let columns = [
-            Column::text("NAME", cells(names.max().unwrap_or(0)).clamp(5, 24)),
-            Column::text("STATUS", cells(badges.max().unwrap_or(0)).clamp(12, 24)),
-            Column::number(
-                "NODES",
-                cells(2 * status.enabled.to_string().len() + 1).max(5),
-            ),
-            Column::text(" CPU cores", 10).grow(44),
-            Column::text(" MEMORY GiB", 10).grow(44),
-            Column::text("GPU REQ", 10)
-                .grow(14)
-                .from(76)
-                .only_if(status.pools.iter().any(|pool| pool.gpus.is_some())),
-            Column::text("CPU TREND", 16).from(WIDE),
-            Column::number("CPU REQ", 7).from(140),
-            Column::number("MEM REQ", 7).from(140),
-            Column::number("PODS", 5).from(100),
-            Column::text("BACKUP", 8).from(150),
-        ];
+        let columns = pool_columns(ctx, area.width);
 
         let spares = status.spare.count;
         let capacity = status.spare.capacity;
@@ -265,8 +245,8 @@ impl Overview {
         let columns = [
             Column::text("SERVER", ctx.status.name_width),
             Column::text("POOL", 7).from(1),
-            Column::text(" CPU", 10).grow(30),
-            Column::text(" MEMORY", 10).grow(30),
+            Column::text(" CPU", 10).stretch(30),
+            Column::text(" MEMORY", 10).stretch(30),
         ];
 
         self.busiest.render(
@@ -291,6 +271,70 @@ impl Overview {
     }
 }
 
+/// Returns the columns of the pool table. The used and total amounts always have their full width,
+/// and the bars get what is left.
+fn pool_columns(ctx: &Context, panel_width: u16) -> [Column<'static>; 13] {
+    let status = &ctx.status;
+    let pools = || status.pools.iter();
+
+    let names = pools().map(|row| pool::name_with_env(ctx, &row.name).width());
+    let name_width = cells(names.max().unwrap_or(0));
+    let badges = pools().map(|row| pool::badge(ctx, row).width());
+    let badge_width = cells(badges.max().unwrap_or(0));
+    let nodes = pools().map(|row| pool::ready_nodes(row).len());
+    let gpus = pools().filter_map(|row| row.gpus);
+    let gpu_width = gpus
+        .map(|gpus| gauge::gpus(ctx.theme(), gpus.requested_ratio(), 0).width())
+        .max();
+
+    // The minimum keeps the columns still while a small amount gains or loses a digit.
+    let [cores_width, memory_width] = [Resource::Cpu, Resource::Memory].map(|resource| {
+        let rows = pools().map(Some).chain([None]);
+        cells(
+            rows.map(|row| amounts(ctx, row, resource).len())
+                .fold(7, usize::max),
+        )
+    });
+
+    [
+        Column::text("NAME", name_width.clamp(5, 16)).grow(name_width),
+        Column::text("STATUS", badge_width.clamp(11, 16)).grow(badge_width),
+        Column::number("NODES", cells(nodes.fold(5, usize::max))).from(1),
+        Column::text(" CPU", 5).grow(10).stretch(50),
+        Column::text("CORES", cores_width),
+        Column::text(" MEM", 5).grow(10).stretch(50),
+        Column::text("GiB", memory_width),
+        Column::text("GPU REQ", cells(gpu_width.unwrap_or(0)).max(7))
+            .stretch(if panel_width >= WIDE { 14 } else { 0 })
+            .from(80)
+            .only_if(gpu_width.is_some()),
+        Column::text("CPU TREND", 12).stretch(40).from(WIDE),
+        Column::number("CPU REQ", 7).from(140),
+        Column::number("MEM REQ", 7).from(140),
+        Column::number("PODS", 5).from(100),
+        Column::text("BACKUP", 8).from(150),
+    ]
+}
+
+/// Formats the used and total amount of a pool, or that of the fleet if `row` is `None`.
+fn amounts(ctx: &Context, row: Option<&PoolRow>, resource: Resource) -> String {
+    let usage = row.map_or(ctx.status.usage, |row| row.usage);
+    let capacity = row.and_then(|row| row.capacity(resource));
+    gauge::used_of_total(resource, usage.get(resource), capacity)
+}
+
+/// Returns a pool's name and environment tag. A long name loses its middle, so that similar names
+/// stay distinct.
+fn name_cell(ctx: &Context, name: &PoolName, width: u16) -> Line<'static> {
+    let width = usize::from(width);
+    let tag = pool::env_tag(ctx, Some(name));
+    let tag_width = tag.as_ref().map_or(0, Span::width).min(width / 3);
+
+    let mut line = Line::from(format::short(name.as_str(), width - tag_width));
+    line.extend(tag);
+    line
+}
+
 /// Returns the cells of a pool's row, or those of the fleet's row if `name` is `None`.
 fn pool_cells(ctx: &Context, name: Option<&PoolName>, widths: &[u16]) -> Vec<Line<'static>> {
     let theme = ctx.theme();
@@ -301,7 +345,7 @@ fn pool_cells(ctx: &Context, name: Option<&PoolName>, widths: &[u16]) -> Vec<Lin
 
     let mut line: Vec<Line> = match row {
         Some(row) => vec![
-            pool::name_with_env(ctx, &row.name),
+            name_cell(ctx, &row.name, widths[0]),
             pool::badge(ctx, row),
             pool::ready_nodes(row).into(),
         ],
@@ -313,12 +357,14 @@ fn pool_cells(ctx: &Context, name: Option<&PoolName>, widths: &[u16]) -> Vec<Lin
     };
 
     line.extend([
-        gauge::usage(theme, Resource::Cpu, usage.cpu, widths[3]),
-        gauge::usage(theme, Resource::Memory, usage.memory, widths[4]),
+        gauge::usage(theme, usage.cpu, widths[3]),
+        amounts(ctx, row, Resource::Cpu).into(),
+        gauge::usage(theme, usage.memory, widths[5]),
+        amounts(ctx, row, Resource::Memory).into(),
         row.and_then(|row| row.gpus)
-            .map(|gpus| gauge::gpus(theme, gpus.requested_ratio(), widths[5]))
+            .map(|gpus| gauge::gpus(theme, gpus.requested_ratio(), widths[7]))
             .unwrap_or_default(),
-        sparkline(&ctx.series(&scope, Resource::Cpu), widths[6], theme.cpu),
+        sparkline(&ctx.series(&scope, Resource::Cpu), widths[8], theme.cpu),
     ]);
 
     if let Some(row) = row {

@@ -363,7 +363,7 @@ pub fn subnet<'a>(
 
 /// Returns a gauge, which is greyed out if the latest probe failed or is overdue.
 pub fn usage(ctx: &Context, row: &ServerRow, resource: Resource, width: u16) -> Line<'static> {
-    let gauge = gauge::usage(ctx.theme(), resource, row.usage.get(resource), width);
+    let gauge = gauge::usage(ctx.theme(), row.usage.get(resource), width);
     let failed = ctx
         .status
         .snapshot

@@ -175,10 +175,7 @@ fn amounts(
 ) -> Vec<Line<'static>> {
     let amount = |value: Option<u64>| or_dash(value.map(|value| gauge::amount(resource, value)));
     let total = |total: Option<Total>| amount(total.map(|total| total.value));
-    let unit = match resource {
-        Resource::Cpu => "cores",
-        Resource::Memory | Resource::Disk => "GiB",
-    };
+    let (_, unit) = gauge::name_and_unit(resource);
 
     let basis = if ratio.is_some_and(|ratio| ratio.partial) {
         "reporting"

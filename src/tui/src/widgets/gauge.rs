@@ -10,6 +10,9 @@ use ratatui::{
 use super::cells;
 use crate::Theme;
 
+/// A bar beside a figure is omitted if it would be shorter than this.
+const MIN_BAR_WIDTH: u16 = 3;
+
 /// Returns `■■■■····`. The bar is empty only at 0% and full only from 100%.
 pub fn bar(theme: &Theme, percent: u64, width: u16, style: Style) -> Line<'static> {
     let width = usize::from(width);
@@ -35,40 +38,46 @@ pub fn percent(theme: &Theme, percent: Option<u64>, width: u16) -> Line<'static>
             .into();
     };
 
-    let mut line = bar(theme, percent, width.saturating_sub(5), theme.load(percent));
+    let bar_width = width.saturating_sub(5);
+    if bar_width < MIN_BAR_WIDTH {
+        return Span::styled(format!("{percent:>3}%"), theme.load(percent)).into();
+    }
+
+    let mut line = bar(theme, percent, bar_width, theme.load(percent));
     line.spans.insert(0, format!("{percent:>3}% ").into());
     line
 }
 
-/// Like [`percent`], followed by `used/total` if there is room. `*` marks a partial total.
-pub fn usage(theme: &Theme, resource: Resource, ratio: Option<Ratio>, width: u16) -> Line<'static> {
-    let figures_width: u16 = match width {
-        ..21 => 0,
-        21..30 => 10,
-        _ => 11,
-    };
-    let mut line = percent(
-        theme,
-        ratio.map(|ratio| ratio.percent().into()),
-        width - figures_width,
-    );
-    let Some(ratio) = ratio else {
-        return line;
-    };
-
-    if ratio.partial {
-        line.spans[0] = format!("{:>3}%*", ratio.percent()).into();
-    }
-
-    let text = format!(
-        " {}/{}",
-        amount(resource, ratio.used),
-        amount(resource, ratio.total)
-    );
-    if text.len() <= figures_width.into() {
-        line.push_span(theme.muted(text));
+/// Like [`percent`], with `*` after the percentage of a partial total.
+pub fn usage(theme: &Theme, ratio: Option<Ratio>, width: u16) -> Line<'static> {
+    let mut line = percent(theme, ratio.map(|ratio| ratio.percent().into()), width);
+    if let Some(ratio) = ratio
+        && ratio.partial
+    {
+        line.spans[0].content = format!("{:>3}%*", ratio.percent()).into();
     }
     line
+}
+
+/// Formats the used and total cores or GiB: `51/56`. If the usage is unknown, the total is
+/// `capacity`: `-/56`.
+pub fn used_of_total(resource: Resource, ratio: Option<Ratio>, capacity: Option<u64>) -> String {
+    match (ratio, capacity) {
+        (Some(Ratio { used, total, .. }), _) => {
+            format!("{}/{}", amount(resource, used), amount(resource, total))
+        }
+        (None, Some(total)) => format!("-/{}", amount(resource, total)),
+        (None, None) => "-".to_owned(),
+    }
+}
+
+/// Returns the short name of a resource and the unit of its [`amount`].
+pub const fn name_and_unit(resource: Resource) -> (&'static str, &'static str) {
+    match resource {
+        Resource::Cpu => ("CPU", "cores"),
+        Resource::Memory => ("MEM", "GiB"),
+        Resource::Disk => ("DISK", "GiB"),
+    }
 }
 
 /// Returns `■■■· 3/4` for the requested and installed GPUs, or `-` if the requests are unknown.
@@ -78,10 +87,14 @@ pub fn gpus(theme: &Theme, ratio: Option<Ratio>, width: u16) -> Line<'static> {
     };
 
     let mark = if ratio.partial { "*" } else { "" };
-    let figures = format!(" {}/{}{mark}", ratio.used, ratio.total);
-    let width = width.saturating_sub(cells(figures.len()).max(6));
+    let figures = format!("{}/{}{mark}", ratio.used, ratio.total);
+    let width = width.saturating_sub(cells(figures.len() + 1).max(6));
+    if width < MIN_BAR_WIDTH {
+        return figures.into();
+    }
+
     let mut line = bar(theme, ratio.percent().into(), width, theme.accent);
-    line.push_span(figures);
+    line.push_span(format!(" {figures}"));
     line
 }
 
