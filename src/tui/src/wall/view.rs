@@ -197,6 +197,9 @@ impl WallCaptain {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct WallUsage {
     pub current: Option<Ratio>,
+    /// A pool's millicores or bytes, which are known even if no worker reports its usage.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub capacity: Option<u64>,
     /// Percentages over the last hour, oldest first.
     pub trend: Vec<Option<u8>>,
 }
@@ -210,6 +213,7 @@ impl WallUsage {
     ) -> [Self; 2] {
         [Resource::Cpu, Resource::Memory].map(|resource| Self {
             current: current.get(resource),
+            capacity: None,
             trend: match history {
                 Some(history) => history.series(resource, HistoryRange::Hour, now),
                 None => Vec::new(),
@@ -274,8 +278,14 @@ impl WallPool {
                 .and_then(|cluster| cluster.last_seen)
                 .min(last_probe),
             interval_seconds: u32::try_from(interval.max(API_POLL_SECONDS)).unwrap_or(u32::MAX),
-            cpu,
-            memory,
+            cpu: WallUsage {
+                capacity: row.capacity(Resource::Cpu),
+                ..cpu
+            },
+            memory: WallUsage {
+                capacity: row.capacity(Resource::Memory),
+                ..memory
+            },
             gpus: row.gpus.and_then(|gpus| gpus.requested_ratio()),
         }
     }

@@ -6,7 +6,7 @@ use ratatui::{
     buffer::Buffer,
     layout::{Rect, Size},
     text::Line,
-    widgets::Widget,
+    widgets::{Block, Widget},
 };
 
 use super::{fade, font::Font, health_panel, render_large};
@@ -21,8 +21,8 @@ use crate::{
 /// The smallest tile with room for large digits.
 pub const MIN_SIZE: Size = Size::new(26, 7);
 
-/// A narrower GPU gauge is omitted.
-const MIN_GPU_GAUGE_WIDTH: u16 = 6;
+/// The rows that every tile keeps for a percentage and for the used and total amount.
+const USAGE_ROWS: u16 = 2;
 const MAX_GPU_GAUGE_WIDTH: u16 = 24;
 /// From this inner height, a tile has a blank row above and below its heading.
 const PADDED_HEIGHT: u16 = 20;
@@ -67,6 +67,10 @@ impl<'a> Tile<'a> {
                     format!("{ready}/{} Ready, {activity}", pool.nodes)
                 }
                 (None, None) if let Some(activity) = &pool.activity => activity.clone(),
+                // The GPUs need part of the border.
+                (None, Some(ready)) if pool.gpus.is_some() => {
+                    format!("{ready}/{} Ready", pool.nodes)
+                }
                 (None, Some(ready)) => format!("{ready}/{} nodes Ready", pool.nodes),
                 (None, None) => format::count(pool.nodes, "node"),
             },
@@ -96,29 +100,12 @@ impl<'a> Tile<'a> {
     /// Draws the frame, the heading, and below that the CPU and memory usage side by side.
     pub fn render(&self, area: Rect, buf: &mut Buffer) {
         let theme = self.model.theme();
-        let title = self
-            .env
-            .map_or(self.name.to_owned(), |env| format!("{} {env}", self.name));
-        let mut block = health_panel(
-            self.model,
-            self.health,
-            format::short(&title, usize::from(area.width - 4)),
-        )
-        .title_bottom(caption(self.note.clone()).right_aligned());
-
-        // The GPU gauge shares the bottom border with the note.
-        let free = area.width.saturating_sub(cells(self.note.len()) + 12);
-        if self.gpus.is_some() && free >= MIN_GPU_GAUGE_WIDTH {
-            let mut gpus = Line::from(theme.bold("GPU "));
-            gpus.extend(gauge::gpus(theme, self.gpus, free.min(MAX_GPU_GAUGE_WIDTH)));
-            block = block.title_bottom(caption(gpus));
-        }
-
-        let mut inner = render_panel(block, area, buf);
-        let digit_rows = self.render_heading(&mut inner, buf);
-
         let unknown = WallUsage::default();
         let [cpu, memory] = self.usage.unwrap_or([&unknown; 2]);
+
+        let mut inner = render_panel(self.frame(area.width), area, buf);
+        let digit_rows = self.render_heading(&mut inner, buf);
+
         let left = Rect {
             width: inner.width / 2 - 1,
             ..inner
@@ -133,6 +120,27 @@ impl<'a> Tile<'a> {
         if self.stale {
             fade(theme, inner, buf);
         }
+    }
+
+    /// Returns the border, with the name at the top and the GPUs and the note at the bottom.
+    fn frame(&self, width: u16) -> Block<'static> {
+        let theme = self.model.theme();
+        let title = self
+            .env
+            .map_or(self.name.to_owned(), |env| format!("{} {env}", self.name));
+        let title = format::short(&title, usize::from(width - 4));
+        let block = health_panel(self.model, self.health, title)
+            .title_bottom(caption(self.note.clone()).right_aligned());
+
+        // The corners, the label and the spaces around both captions take 10 cells.
+        let free = width.saturating_sub(cells(self.note.len()) + 10);
+        let mut gpus = gauge::gpus(theme, self.gpus, free.min(MAX_GPU_GAUGE_WIDTH));
+        if self.gpus.is_none() || gpus.width() > usize::from(free) {
+            return block;
+        }
+
+        gpus.spans.insert(0, theme.bold("GPU "));
+        block.title_bottom(caption(gpus))
     }
 
     /// Returns a word for the pool's health that is short enough for the largest letters.
@@ -162,7 +170,7 @@ impl<'a> Tile<'a> {
             Line::from(theme.badge(self.health, &self.status.to_uppercase())).centered();
 
         // The font is fitted to a fixed word, so that it is the same for every verdict.
-        let font = if height > min_font_rows {
+        let font = if height >= min_font_rows + USAGE_ROWS {
             let verdict_rows = (height * 3 / 10).max(min_font_rows);
             Font::fit("WARN", width, verdict_rows, model.has_half_blocks())
         } else {
@@ -182,7 +190,7 @@ impl<'a> Tile<'a> {
             buf,
         );
 
-        if area.height > 2 {
+        if area.height > USAGE_ROWS {
             // A state that repeats the verdict is left blank, but keeps its row.
             if self.status.eq_ignore_ascii_case(self.verdict()) {
                 state = Line::default();
@@ -192,14 +200,14 @@ impl<'a> Tile<'a> {
 
         let gap = u16::from(font.fills_last_row());
         let rows = (height / 6).max(min_font_rows).min(font.height());
-        if area.height > rows + gap {
+        if area.height >= rows + gap + USAGE_ROWS {
             render_large(model, self.name, theme.strong, take_top(area, rows), buf);
             take_top(area, gap.max(padding));
         }
         rows
     }
 
-    /// Draws one resource from top to bottom: its percentage, a label, a bar and the trend.
+    /// Draws one resource from top to bottom: its percentage, a label, the amounts, a bar and the trend.
     fn render_usage(
         &self,
         resource: Resource,
@@ -210,11 +218,7 @@ impl<'a> Tile<'a> {
     ) {
         let theme = self.model.theme();
         let Rect { width, height, .. } = area;
-        let (name, unit) = if resource == Resource::Cpu {
-            ("CPU", "cores")
-        } else {
-            ("MEM", "GiB")
-        };
+        let (name, _) = gauge::name_and_unit(resource);
 
         let percent = usage.current.map(|ratio| u64::from(ratio.percent()));
         let style = percent.map_or(theme.dim, |percent| theme.load(percent));
@@ -229,7 +233,7 @@ impl<'a> Tile<'a> {
         let font = Font::fit(
             "100",
             width,
-            digit_rows.min(height.saturating_sub(1)),
+            digit_rows.min(height.saturating_sub(USAGE_ROWS)),
             self.model.has_half_blocks(),
         );
         let text = if let Some(font) = font {
@@ -243,27 +247,21 @@ impl<'a> Tile<'a> {
         let mut label = Line::from(theme.bold(text));
         let free = width.saturating_sub(cells(label.width()));
 
-        // With few rows left, the bar shares the label's row. Otherwise the amounts take its place.
-        let is_compact = area.height <= 3;
+        // With few rows left, the bar shares the label's row.
+        let is_compact = area.height <= USAGE_ROWS + 2;
         let bar_width = if is_compact { free } else { width };
         let mut bar = match percent {
             Some(percent) => gauge::bar(theme, percent, bar_width, style),
             None => Line::default(),
         };
 
+        let amounts = self.amounts(resource, usage, width);
         if is_compact {
             label.extend(bar);
-            label.render(take_top(&mut area, 1), buf);
+            render_lines([label, amounts], take_top(&mut area, USAGE_ROWS), buf);
         } else {
-            if let Some(ratio) = usage.current {
-                let used = gauge::amount(resource, ratio.used);
-                let total = gauge::amount(resource, ratio.total);
-                let amounts = format!("{used}/{total} {unit}");
-                if amounts.len() <= free.into() {
-                    label.push_span(theme.muted(amounts));
-                }
-            }
-            label.centered().render(take_top(&mut area, 1), buf);
+            let lines = [label.centered(), amounts.centered()];
+            render_lines(lines, take_top(&mut area, USAGE_ROWS), buf);
 
             // Symbols that fill their cells let several rows form one thick bar.
             for span in &mut bar.spans {
@@ -277,6 +275,18 @@ impl<'a> Tile<'a> {
         }
 
         self.render_trend(resource, usage, area, buf);
+    }
+
+    /// Returns `51/56 cores`. The unit is abbreviated if `width` requires it: `51/56c`.
+    fn amounts(&self, resource: Resource, usage: &WallUsage, width: u16) -> Line<'static> {
+        let figures = gauge::used_of_total(resource, usage.current, usage.capacity);
+        let (_, unit) = gauge::name_and_unit(resource);
+        let suffix = if figures.len() + unit.len() < usize::from(width) {
+            format!(" {unit}")
+        } else {
+            unit[..1].to_owned()
+        };
+        Line::from(vec![figures.into(), self.model.theme().muted(suffix)])
     }
 
     /// Draws the chart of the last hour, with labels if there is room for them.
