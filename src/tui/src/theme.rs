@@ -152,9 +152,14 @@ impl Theme {
         }
     }
 
-    /// Returns the colour of the pool at `index`, which is never a warning colour.
-    pub const fn pool(&self, index: usize) -> Style {
-        [self.memory, self.cpu, self.disk, self.ok][index % 4]
+    /// Returns the colour of a pool, which is never a warning colour. It depends only on the name,
+    /// so that it stays the same when other pools are created or destroyed.
+    pub fn pool(&self, name: &str) -> Style {
+        let colours = [self.disk, self.cpu, self.memory, self.ok];
+        let hash = name
+            .bytes()
+            .fold(0_u8, |hash, byte| hash.wrapping_mul(31).wrapping_add(byte));
+        colours[usize::from(hash) % colours.len()]
     }
 
     /// Returns secondary text.

@@ -6,7 +6,7 @@ use pooldeck_model::{Role, usage::Ratio};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{FleetStatus, Health};
+use super::{FleetStatus, Health, ServerCondition};
 
 /// The content of the fleet map.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -25,6 +25,9 @@ pub struct MapServer {
     /// Index into [`FleetMap::pools`].
     pub pool: Option<usize>,
     pub control_plane: bool,
+    /// Distinguishes a shutdown from maintenance, which has the same health.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub shut_down: bool,
     /// CPU utilization in percent.
     pub cpu: Option<u8>,
 }
@@ -53,6 +56,7 @@ impl FleetMap {
                         .ok()
                 }),
                 control_plane: row.role == Some(Role::ControlPlane),
+                shut_down: row.condition == ServerCondition::ShutDown,
                 cpu: row.usage.cpu.map(Ratio::percent),
             };
             let zone = row.zone.clone().unwrap_or_default();

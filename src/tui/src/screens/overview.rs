@@ -33,7 +33,7 @@ use crate::{
     widgets::{
         PANEL_MARGIN, caption, cells,
         chart::sparkline,
-        fleet_map::FleetMapView,
+        fleet_map::{FleetMapView, LARGE_FLEET},
         gauge,
         input::Filter,
         panel, render_lines, render_panel, render_text_panel,
@@ -171,7 +171,9 @@ impl Screen for Overview {
 
         let is_large = area.width >= WIDE && area.height >= 26;
         if area.height >= 12 {
-            let height = if is_large {
+            let height = if is_large && ctx.status.enabled > LARGE_FLEET {
+                area.height / 4
+            } else if is_large {
                 area.height / 3
             } else {
                 area.height * 7 / 15
@@ -185,7 +187,10 @@ impl Screen for Overview {
         let shares = if is_large { [2, 1] } else { [3, 4] };
         let [mut left, mut right] = area.layout(&Layout::horizontal(shares.map(Constraint::Fill)));
         if is_large {
-            let height = area.height * 2 / 5;
+            // The map gets the rows that the alerts and the open runs do not need.
+            let alerts = ctx.status.alert_counts().unacknowledged;
+            let needed = cells(alerts.max(2 * ctx.status.open_runs().count())) + 2;
+            let height = needed.clamp((area.height * 2 / 5).min(11), area.height * 2 / 3);
             render_alerts_and_events(ctx, take_bottom(&mut left, height), buf);
             render_runs(ctx, take_bottom(&mut right, height), buf);
             self.render_busiest(ctx, right, buf);
@@ -194,7 +199,9 @@ impl Screen for Overview {
         }
 
         let inner = render_panel(panel(theme, fleet_title(ctx)), left, buf);
-        FleetMapView::new(theme, &self.map).render(inner, buf);
+        FleetMapView::new(theme, &self.map)
+            .with_amounts(&ctx.status.servers)
+            .render(inner, buf);
     }
 }
 

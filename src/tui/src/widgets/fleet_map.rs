@@ -1,12 +1,13 @@
 //! A map of all servers by zone, at the highest level of detail that fits.
 //!
 //! A server is a labelled tile, a symbol, or one of several behind a symbol. In the last case the
-//! least healthy one is drawn, so a failure is visible at any scale.
+//! least healthy one is drawn, so a failure is visible at any scale. Every level shows CPU load.
 
-use std::cmp::Reverse;
+use std::ops::RangeInclusive;
 
+use pooldeck_model::usage::Resource;
 use pooldeck_state::status::{
-    Health,
+    Health, ServerRow,
     fleet_map::{FleetMap, MapServer},
     format,
 };
@@ -18,30 +19,79 @@ use ratatui::{
     widgets::Widget,
 };
 
-use super::{cells, gauge, render_lines, take_bottom};
+use super::{cells, gauge, render_lines, take_bottom, text::truncate};
 use crate::Theme;
 
 const MAX_LABEL_WIDTH: usize = 11;
 const MAX_LEGEND_ROWS: u16 = 4;
+/// With more servers than this, screens give the map a larger panel.
+pub const LARGE_FLEET: usize = 100;
+/// A server's symbol and its load.
+const SYMBOL_WIDTH: usize = 2;
+/// The cells of a card beside its name and gauge: the symbol, `CPU`, the amounts and the gaps.
+const CARD_TEXT_WIDTH: usize = 24;
+/// CPU load in equal steps. A full block would touch the row above.
+const LOAD_SYMBOLS: [&str; 7] = ["▁", "▂", "▃", "▄", "▅", "▆", "▇"];
 
 /// The levels of detail, in the order in which they are tried.
-const DETAILS: [Detail; 6] = [
-    Detail::Gauge(21),
-    Detail::Gauge(16),
-    Detail::Gauge(11),
+const DETAILS: [Detail; 5] = [
+    Detail::SpacedCard,
+    Detail::Card,
+    Detail::Gauge,
     Detail::Name,
-    Detail::SpacedSymbol,
     Detail::Symbol,
 ];
 
 /// How much of each server is shown.
-#[derive(Clone, Copy, PartialEq)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Detail {
-    /// The name and a CPU gauge of this width.
-    Gauge(u16),
-    Name,
-    SpacedSymbol,
+    /// The symbol, and the CPU load in one cell.
     Symbol,
+    /// The same, followed by the name.
+    Name,
+    /// The name and a CPU gauge.
+    Gauge,
+    /// The name, and a row each for CPU and memory with their amounts.
+    Card,
+    /// A card above a blank row.
+    SpacedCard,
+}
+
+impl Detail {
+    /// Returns the widths that a server's tile can have, including the gap after it.
+    const fn widths(self, name_width: usize) -> RangeInclusive<usize> {
+        match self {
+            Self::Symbol => SYMBOL_WIDTH..=6,
+            Self::Name => name_width + 4..=name_width + 10,
+            Self::Gauge => name_width + 10..=name_width + 40,
+            Self::Card | Self::SpacedCard => {
+                let text = name_width + CARD_TEXT_WIDTH;
+                text + 9..=text + 48
+            }
+        }
+    }
+
+    const fn height(self) -> usize {
+        match self {
+            Self::Symbol | Self::Name | Self::Gauge => 1,
+            Self::Card => 2,
+            Self::SpacedCard => 3,
+        }
+    }
+}
+
+/// An arrangement in which every server has its own tile.
+#[derive(Clone, Copy)]
+struct Grid {
+    detail: Detail,
+    tile_width: usize,
+    per_row: usize,
+    /// Many small zones are placed side by side, in columns of this width.
+    column_width: usize,
+    /// The lines in one such column.
+    column_height: usize,
+    /// Whether a blank row follows each zone.
+    separates_zones: bool,
 }
 
 /// Neighbouring zones that share a label, because the map has too few rows for all zones.
@@ -56,6 +106,9 @@ pub struct FleetMapView<'a> {
     map: &'a FleetMap,
     /// The symbol of each pool.
     letters: Vec<char>,
+    name_width: usize,
+    /// The source of the cards' amounts. If it is empty, no cards are drawn.
+    rows: &'a [ServerRow],
 }
 
 impl<'a> FleetMapView<'a> {
@@ -80,7 +133,18 @@ impl<'a> FleetMapView<'a> {
             theme,
             map,
             letters,
+            name_width: map
+                .servers()
+                .map(|server| server.name.len())
+                .max()
+                .unwrap_or(0),
+            rows: &[],
         }
+    }
+
+    /// Shows the cores and memory of each server, from `rows`, if there is room.
+    pub fn with_amounts(self, rows: &'a [ServerRow]) -> Self {
+        Self { rows, ..self }
     }
 
     /// Returns the pool's letter for a healthy member, and a symbol for the state of any other
@@ -88,15 +152,15 @@ impl<'a> FleetMapView<'a> {
     fn symbol(&self, server: &MapServer) -> Span<'static> {
         let pool = server
             .pool
-            .and_then(|index| Some((index, self.letters.get(index)?)));
+            .and_then(|index| self.map.pools.get(index).zip(self.letters.get(index)));
         match (server.health, pool) {
-            (Health::Ok, Some((index, letter))) => {
+            (Health::Ok, Some((name, letter))) => {
                 let letter = if server.control_plane {
                     letter.to_ascii_uppercase()
                 } else {
                     *letter
                 };
-                Span::styled(letter.to_string(), self.theme.pool(index))
+                Span::styled(letter.to_string(), self.theme.pool(name))
             }
             (Health::Ok, None) => "○".into(),
             (Health::Down, _) => Span::styled(Health::Down.symbol(), self.theme.down.reversed()),
@@ -104,27 +168,79 @@ impl<'a> FleetMapView<'a> {
         }
     }
 
-    fn tile(&self, server: &MapServer, detail: Detail, name_width: usize) -> Line<'static> {
-        let mut line = Line::from(self.symbol(server));
-        if matches!(detail, Detail::Gauge(_) | Detail::Name) {
-            let style = if server.health == Health::Ok {
-                Style::new()
-            } else {
-                self.theme.health(server.health)
-            };
-            line.push_span(Span::styled(
-                format!(" {:name_width$} ", server.name),
-                style,
-            ));
+    /// Returns a member's CPU load as one cell. It is blank for other servers and an unknown load.
+    fn load(&self, server: &MapServer) -> Span<'static> {
+        let (Some(_), Some(percent)) = (server.pool, server.cpu) else {
+            return " ".into();
+        };
+        let step = usize::from(percent.min(99)) * LOAD_SYMBOLS.len() / 100;
+        Span::styled(LOAD_SYMBOLS[step], self.theme.load(percent.into()))
+    }
+
+    /// Returns a server's padded name between two spaces.
+    fn name(&self, server: &MapServer) -> Span<'static> {
+        let style = if server.health == Health::Ok {
+            Style::new()
+        } else {
+            self.theme.health(server.health)
+        };
+        Span::styled(format!(" {:1$} ", server.name, self.name_width), style)
+    }
+
+    /// Returns the line at `index` of a server's tile, padded to the tile's width.
+    fn tile_line(&self, server: &MapServer, grid: Grid, index: usize) -> Line<'static> {
+        let width = grid.tile_width;
+        let symbol = self.symbol(server);
+
+        let mut line = Line::default();
+        match (grid.detail, index) {
+            (Detail::Symbol, _) => line.extend([symbol, self.load(server)]),
+            (Detail::Name, _) => line.extend([symbol, self.load(server), self.name(server)]),
+            (Detail::Gauge, _) => {
+                line.extend([symbol, self.name(server)]);
+                let gauge_width = cells(width.saturating_sub(line.width() + 2));
+                line.extend(gauge::percent(
+                    self.theme,
+                    server.cpu.map(u64::from),
+                    gauge_width,
+                ));
+            }
+            (Detail::Card | Detail::SpacedCard, 0) => {
+                line.extend([symbol, self.name(server)]);
+                line.extend(self.card_usage(server, Resource::Cpu, width));
+            }
+            (Detail::Card | Detail::SpacedCard, 1) => {
+                line.push_span(" ".repeat(self.name_width + 3));
+                line.extend(self.card_usage(server, Resource::Memory, width));
+            }
+            (Detail::Card | Detail::SpacedCard, _) => {}
         }
 
-        if let Detail::Gauge(width) = detail {
-            line.extend(gauge::percent(self.theme, server.cpu.map(u64::from), width));
-            line.push_span("  ");
-        }
+        let mut line = truncate(line, width);
+        line.push_span(" ".repeat(width.saturating_sub(line.width())));
+        line
+    }
 
-        if detail != Detail::Symbol {
-            line.push_span(" ");
+    /// Returns `CPU  52% ■■■■···· 8.3/16 cores` for a card that is `card_width` wide.
+    fn card_usage(
+        &self,
+        server: &MapServer,
+        resource: Resource,
+        card_width: usize,
+    ) -> Line<'static> {
+        let row = self
+            .rows
+            .iter()
+            .find(|row| row.name.as_str() == server.name);
+        let ratio = row.and_then(|row| row.usage.get(resource));
+        let (name, unit) = gauge::name_and_unit(resource);
+        let gauge_width = cells(card_width - self.name_width - CARD_TEXT_WIDTH);
+
+        let mut line = Line::from(self.theme.muted(format!(" {name} ")));
+        line.extend(gauge::usage(self.theme, ratio, gauge_width));
+        if ratio.is_some() {
+            let amounts = gauge::used_of_total(resource, ratio, None);
+            line.push_span(self.theme.muted(format!(" {amounts} {unit}")));
         }
         line
     }
@@ -139,54 +255,86 @@ impl<'a> FleetMapView<'a> {
             .into()
     }
 
-    /// Draws every server, or draws nothing and returns `None` if they do not fit. Many small zones
-    /// are placed side by side.
-    fn render_detailed(&self, detail: Detail, area: Rect, buf: &mut Buffer) -> Option<()> {
+    /// Returns the grid with the widest tiles that fits in `area`, if any does.
+    fn grid(&self, detail: Detail, area: Rect) -> Option<Grid> {
         let zones = &self.map.zones;
-        let height = usize::from(area.height);
-        let label_width = label_width(zones.keys());
-        let name_width = self.map.servers().map(|server| server.name.len()).max()?;
-        let tile_width = self
-            .tile(self.map.servers().next()?, detail, name_width)
-            .width();
-
-        let columns = zones.len().div_ceil(height);
-        let column_width = (usize::from(area.width) + 1) / columns;
-        let per_row = column_width.checked_sub(label_width + 2)? / tile_width;
-        if per_row == 0 {
+        let tile_rows = usize::from(area.height) / detail.height();
+        if tile_rows == 0 || (detail >= Detail::Card && self.rows.is_empty()) {
             return None;
         }
 
-        let rows = |zone: &Vec<MapServer>| zone.len().div_ceil(per_row);
-        let spare_rows = (height * columns).checked_sub(zones.values().map(rows).sum())?;
+        let columns = zones.len().div_ceil(tile_rows);
+        let column_width = (usize::from(area.width) + 1) / columns;
+        let space = column_width.checked_sub(label_width(zones.keys()) + 2)?;
+        let largest = zones.values().map(Vec::len).max()?;
+        let widths = detail.widths(self.name_width);
+        let fewest = (space / widths.end()).min(largest).max(1);
+        let most = space / widths.start();
+
+        // Rows of equal length look best, so the even splits of the largest zone are tried first.
+        let rows_with = |per_row: usize| -> usize {
+            zones
+                .values()
+                .map(|zone| zone.len().div_ceil(per_row))
+                .sum()
+        };
+        let per_row = (1..=tile_rows)
+            .rev()
+            .map(|rows| largest.div_ceil(rows))
+            .chain([most])
+            .filter(|per_row| (fewest..=most).contains(per_row))
+            .find(|per_row| rows_with(*per_row) <= tile_rows * columns)?;
+
+        let spare_lines =
+            usize::from(area.height).saturating_sub(rows_with(per_row) * detail.height());
+        let separates_zones = spare_lines >= zones.len() && largest > per_row;
+        Some(Grid {
+            detail,
+            tile_width: (space / per_row).min(*widths.end()),
+            per_row,
+            column_width,
+            // A card must not be split between two columns.
+            column_height: if columns == 1 {
+                area.height.into()
+            } else {
+                tile_rows * detail.height()
+            },
+            separates_zones,
+        })
+    }
+
+    /// Draws every server. Returns the height that they take.
+    fn render_grid(&self, grid: Grid, area: Rect, buf: &mut Buffer) -> u16 {
+        let label_width = label_width(self.map.zones.keys());
 
         let mut lines = Vec::new();
         for (zone, servers) in self.map.sorted_zones() {
-            for (index, servers) in servers.chunks(per_row).enumerate() {
-                let mut line = self.label(if index == 0 { zone } else { "" }, label_width);
-                line.extend(
-                    servers
-                        .iter()
-                        .flat_map(|server| self.tile(server, detail, name_width)),
-                );
-                lines.push(line);
+            // Only the first line of a zone has its name.
+            let mut label = zone.as_str();
+            for row in servers.chunks(grid.per_row) {
+                for index in 0..grid.detail.height() {
+                    let mut line = self.label(std::mem::take(&mut label), label_width);
+                    line.extend(
+                        row.iter()
+                            .flat_map(|server| self.tile_line(server, grid, index)),
+                    );
+                    lines.push(line);
+                }
             }
-
-            // Zones are separated only if there is a spare row for each of them.
-            if spare_rows >= zones.len() && rows(servers) > 1 {
+            if grid.separates_zones {
                 lines.push(Line::default());
             }
         }
 
-        for (index, lines) in lines.chunks(height).enumerate() {
+        for (index, lines) in lines.chunks(grid.column_height).enumerate() {
             let column = Rect {
-                x: area.x + cells(index * column_width),
-                width: cells(column_width - 1),
+                x: area.x + cells(index * grid.column_width),
+                width: cells(grid.column_width - 1),
                 ..area
             };
             render_lines(lines.iter().cloned(), column, buf);
         }
-        Some(())
+        cells(lines.len().min(grid.column_height))
     }
 
     /// Merges neighbouring zones into at most `max_groups` groups, each sorted by pool.
@@ -211,9 +359,8 @@ impl<'a> FleetMapView<'a> {
         let height = usize::from(area.height);
         let groups = self.zone_groups(height);
         let label_width = label_width(groups.iter().map(|group| &group.label));
-        let per_row = usize::from(area.width)
-            .saturating_sub(label_width + 1)
-            .max(1);
+        let space = usize::from(area.width).saturating_sub(label_width + 1);
+        let per_row = (space / SYMBOL_WIDTH).max(1);
 
         // Each symbol stands for as few servers as the height allows.
         let scale = (1..=self.map.servers().count())
@@ -231,7 +378,8 @@ impl<'a> FleetMapView<'a> {
                 let mut line = self.label(if index == 0 { label } else { "" }, label_width);
                 line.extend(
                     row.chunks(scale)
-                        .filter_map(|cell| self.merged_symbol(cell)),
+                        .filter_map(representative)
+                        .flat_map(|server| [self.symbol(server), self.load(server)]),
                 );
                 lines.push(line);
             }
@@ -241,35 +389,27 @@ impl<'a> FleetMapView<'a> {
         scale
     }
 
-    /// Returns the symbol of the least healthy of `servers`.
-    fn merged_symbol(&self, servers: &[&MapServer]) -> Option<Span<'static>> {
-        // A server that is merely unavailable is not worth hiding its neighbours for.
-        let worst = servers
-            .iter()
-            .min_by_key(|server| Reverse(server.health.max(Health::Unavailable)))?;
-        Some(self.symbol(worst))
-    }
-
     /// Explains the symbols that occur, most important first.
-    fn legend(&self, note: Option<String>, width: u16) -> Vec<Line<'static>> {
+    fn legend(&self, detail: Detail, note: Option<String>, width: u16) -> Vec<Line<'static>> {
         let mut entries = Vec::new();
         if let Some(note) = note {
             entries.push(self.legend_entry(Span::default(), note));
         }
-        entries.extend(self.state_entries(&[
-            (Health::Down, "down"),
-            (Health::Degraded, "degraded"),
-            (Health::Ok, "spare"),
-        ]));
-        for (index, (name, letter)) in self.map.pools.iter().zip(&self.letters).enumerate() {
-            let symbol = Span::styled(letter.to_string(), self.theme.pool(index));
+        entries
+            .extend(self.state_entries(&[(Health::Down, "down"), (Health::Degraded, "degraded")]));
+        if detail < Detail::Gauge && !self.letters.is_empty() {
+            entries.push(self.legend_entry(Span::styled("▁▃▅", self.theme.ok), " CPU".to_owned()));
+        }
+        entries.extend(self.state_entries(&[(Health::Ok, "spare")]));
+        for (name, letter) in self.map.pools.iter().zip(&self.letters) {
+            let symbol = Span::styled(letter.to_string(), self.theme.pool(name));
             entries.push(self.legend_entry(symbol, format!(" {name}")));
         }
         entries.extend(self.state_entries(&[
             (Health::Unknown, "unknown"),
             (Health::Changing, "changing"),
             (Health::Unavailable, "unavailable"),
-            (Health::Maintenance, "maintenance"),
+            (Health::Maintenance, self.maintenance_label()),
         ]));
         if !self.letters.is_empty() {
             entries.push(self.legend_entry(Span::default(), "capital: control plane".to_owned()));
@@ -287,6 +427,19 @@ impl<'a> FleetMapView<'a> {
             }
         }
         lines
+    }
+
+    /// Names the states that occur among those that share the symbol for maintenance.
+    fn maintenance_label(&self) -> &'static str {
+        let mut servers = self.map.servers();
+        let has_maintenance =
+            servers.any(|server| server.health == Health::Maintenance && !server.shut_down);
+        let has_shutdown = self.map.servers().any(|server| server.shut_down);
+        match (has_maintenance, has_shutdown) {
+            (true, true) => "maintenance or shut down",
+            (false, true) => "shut down",
+            (_, false) => "maintenance",
+        }
     }
 
     /// Returns a legend entry for each of the labelled `states` whose symbol occurs.
@@ -309,6 +462,20 @@ impl<'a> FleetMapView<'a> {
     }
 }
 
+/// Returns the least healthy of `servers`, and among equals the busiest pool member.
+fn representative<'a>(servers: &[&'a MapServer]) -> Option<&'a MapServer> {
+    // A server that is merely unavailable is not worth hiding its neighbours for.
+    servers.iter().copied().max_by_key(|server| {
+        let is_member = server.pool.is_some();
+        (
+            server.health.max(Health::Unavailable),
+            is_member,
+            server.health == Health::Ok,
+            server.cpu,
+        )
+    })
+}
+
 fn label_width<'a>(labels: impl Iterator<Item = &'a String>) -> usize {
     labels
         .map(|label| label.chars().count())
@@ -318,31 +485,38 @@ fn label_width<'a>(labels: impl Iterator<Item = &'a String>) -> usize {
 }
 
 impl Widget for FleetMapView<'_> {
-    fn render(self, area: Rect, buf: &mut Buffer) {
+    fn render(self, mut area: Rect, buf: &mut Buffer) {
         if area.is_empty() || self.map.zones.is_empty() {
             return;
         }
 
         // The legend shrinks to one row before any servers are merged.
-        let legend = self.legend(None, area.width);
+        let legend = self.legend(Detail::Symbol, None, area.width);
         let legend_rows = cells(legend.len())
             .min(area.height / 2)
             .min(MAX_LEGEND_ROWS);
         for rows in (legend_rows.min(1)..=legend_rows).rev() {
             let mut map = area;
-            let below = take_bottom(&mut map, rows);
-            for detail in DETAILS {
-                if self.render_detailed(detail, map, buf).is_some() {
-                    return render_lines(legend, below, buf);
-                }
-            }
+            take_bottom(&mut map, rows);
+            let Some(grid) = DETAILS
+                .into_iter()
+                .find_map(|detail| self.grid(detail, map))
+            else {
+                continue;
+            };
+
+            // The legend can also use the rows that the servers leave.
+            let free = area.height - self.render_grid(grid, map, buf);
+            let legend = self.legend(grid.detail, None, area.width);
+            let below = take_bottom(&mut area, cells(legend.len()).min(free));
+            return render_lines(legend, below, buf);
         }
 
         let mut map = area;
         let below = take_bottom(&mut map, legend_rows.min(1));
         let scale = self.render_merged(map, buf);
-        let note = (scale > 1).then(|| format!("{scale} servers per cell"));
-        render_lines(self.legend(note, area.width), below, buf);
+        let note = (scale > 1).then(|| format!("worst of {scale}"));
+        render_lines(self.legend(Detail::Symbol, note, area.width), below, buf);
     }
 }
 
@@ -378,6 +552,7 @@ mod tests {
                             },
                             pool: Some(0),
                             control_plane: false,
+                            shut_down: false,
                             cpu: None,
                         });
                 }

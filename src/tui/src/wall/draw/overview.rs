@@ -24,8 +24,10 @@ use crate::{
         view::{WallAlert, WallRun},
     },
     widgets::{
-        PANEL_MARGIN, caption, cells, fleet_map::FleetMapView, gauge, panel, render_lines,
-        render_panel, take_bottom, take_top, text::Paragraphs,
+        PANEL_MARGIN, caption, cells,
+        fleet_map::{FleetMapView, LARGE_FLEET},
+        gauge, panel, render_lines, render_panel, take_bottom, take_top,
+        text::Paragraphs,
     },
 };
 
@@ -34,8 +36,6 @@ const MIN_PANEL_HEIGHT: u16 = 7;
 const ALERT_HEIGHT: u16 = 6;
 /// Height in rows of an alert in the smallest block letters, including its message.
 const MIN_ALERT_HEIGHT: u16 = 4;
-/// With more servers than this, the map gets a wider panel.
-const LARGE_FLEET: usize = 100;
 /// The approximate width of a server on the map, with its name and gauge.
 const MAP_SERVER_WIDTH: u16 = 24;
 
