@@ -384,7 +384,12 @@ impl App {
             (Some(command), _) => return self.on_command(command),
             (None, _) => {
                 let confirm = self.ctx.key(Command::Confirm);
-                if key.code.to_string().eq_ignore_ascii_case(&confirm) {
+                let (screen, ctx) = self.top();
+                let can_confirm = screen
+                    .hints(ctx)
+                    .iter()
+                    .any(|(command, _)| *command == Command::Confirm);
+                if can_confirm && key.code.to_string().eq_ignore_ascii_case(&confirm) {
                     self.ctx
                         .warn(&format!("Confirmations need a capital {confirm}."));
                 }

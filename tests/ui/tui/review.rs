@@ -101,6 +101,27 @@ fn stale_plan_must_be_planned_again() {
 }
 
 #[test]
+fn stale_review_keeps_its_reason_in_view() {
+    let mut ui = Driver::at(GROW);
+    ui.press("y").shows("need a capital Y");
+
+    ui.status(fixture::without("s24")).shows("has changed");
+    ui.press("End").shows("has changed");
+    ui.press("y").lacks("need a capital Y");
+    ui.press("Y").shows("Not applied. Press r").wrote_nothing();
+}
+
+#[test]
+fn small_review_shows_the_workloads_at_risk_and_names_the_change() {
+    Driver::at("jj R /s1 Enter Space j Space Enter")
+        .shows("Workloads at risk")
+        .shows("✕ debug/shell 1")
+        .shows("▲ db/pg 1")
+        .shows("Shrink web by 2 servers")
+        .lacks("✓");
+}
+
+#[test]
 fn planning_again_clears_the_typed_name() {
     let mut ui = Driver::at(SHRINK);
     ui.press("web Tab r Enter").wrote_nothing();

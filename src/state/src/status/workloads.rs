@@ -138,6 +138,11 @@ impl WorkloadTable {
 }
 
 impl WorkloadRow {
+    /// Returns whether the row lacks a check mark, which includes pods that are only likely to fit.
+    pub fn is_at_risk(&self) -> bool {
+        self.mark != Health::Ok.mark()
+    }
+
     fn predicted(impact: &WorkloadImpact, health: Health, result: &str) -> Self {
         let mut row = Self::new(impact, health, format::sentence(result));
         if health == Health::Ok && impact.result() == WorkloadResult::Likely {

@@ -18,7 +18,7 @@ use pooldeck_state::{
     status::{
         Health, format,
         review::{Change, PlanReview, RequestedShare, RequestedShares},
-        workloads::WorkloadTable,
+        workloads::{WorkloadRow, WorkloadTable},
     },
     store::command::CommandKind,
 };
@@ -38,15 +38,16 @@ use crate::{
     keymap::Command,
     planning::Planning,
     widgets::{
-        PANEL_MARGIN, cells, columns,
+        PANEL_MARGIN, caption, cells, columns,
         field::FieldNames,
         gauge,
         input::TextInput,
-        panel, render_text_panel, take_bottom,
+        panel, render_text_panel, take_bottom, take_top,
         text::{Paragraphs, ScrollView, Section},
     },
 };
 
+const ERROR_TITLE: &str = "Cannot apply";
 const CHANGE_LABEL_WIDTH: usize = 17;
 const MAX_DETAILS: usize = 200;
 const CHART_HEIGHT: u16 = 14;
@@ -218,6 +219,10 @@ impl Screen for Review {
     fn on_command(&mut self, ctx: &mut Context, command: Command) -> bool {
         match (command, self.applicable()) {
             (Command::Open | Command::Confirm, Some(_)) => self.confirm(ctx, command),
+            (Command::Confirm, None) if self.error.is_some() => {
+                let next = self.next_action(ctx);
+                ctx.warn(&format!("Not applied. {next}"));
+            }
             (Command::Copy, Some(plan)) => {
                 _ = ctx.emit(Effect::Copy(with_program(
                     &ctx.settings.program,
@@ -263,22 +268,41 @@ impl Screen for Review {
             charts.render(ctx, take_bottom(&mut area, CHART_HEIGHT), buf);
         }
 
-        let is_wide = area.width >= WIDE && self.plan.is_some();
-        let column_width = if is_wide { area.width / 2 } else { area.width };
-        let mut text = Paragraphs::new(theme, column_width - PANEL_MARGIN);
-        if let Some(error) = &self.error {
-            text.error(Health::Down, &self.names.error(error));
+        let mut error = Paragraphs::new(theme, area.width - PANEL_MARGIN);
+        if let Some(diagnostic) = &self.error {
+            error.error(Health::Down, &self.names.error(diagnostic));
+        }
+        let Some((first, review)) = &self.plan else {
+            return self.scroll[0].render(theme, vec![error.section(ERROR_TITLE)], area, buf);
+        };
+
+        // The reason why a plan is blocked stays in view while the plan scrolls.
+        if self.error.is_some() {
+            let lines = error.limit(area.height.saturating_sub(2).into());
+            let top = take_top(&mut area, cells(lines.len()) + 2);
+            render_text_panel(panel(theme, ERROR_TITLE), lines, top, buf);
         }
 
-        // The effects of all plans come before the steps and details of any.
-        let mut effects = vec![text.section("Cannot apply")];
+        let is_wide = area.width >= WIDE;
+        let column_width = if is_wide { area.width / 2 } else { area.width };
+        let mut text = Paragraphs::new(theme, column_width - PANEL_MARGIN);
+
+        // The risks of all plans come first, then their other effects, and then their steps.
+        let plans = || std::iter::once((&**first, review)).chain(review.following(first));
+        let mut effects = Vec::new();
         let mut steps = Vec::new();
-        if let Some((first, review)) = &self.plan {
-            for (plan, review) in std::iter::once((&**first, review)).chain(review.following(first))
-            {
-                effects.extend(self.effect_sections(ctx, plan, review, &mut text));
-                steps.extend(self.step_sections(theme, review, &mut text));
+        for (plan, review) in plans() {
+            let mut sections = self.risk_sections(theme, plan, review, &mut text);
+            if first.next.is_some() {
+                for section in &mut sections {
+                    section.title.push_span(format!(": {}", plan.summary.title));
+                }
             }
+            effects.extend(sections);
+        }
+        for (plan, review) in plans() {
+            effects.extend(effect_sections(ctx, plan, review, &mut text));
+            steps.extend(self.step_sections(theme, review, &mut text));
         }
 
         if is_wide {
@@ -442,7 +466,14 @@ impl Review {
 
         let (prompt, style) = self.prompt(ctx, area.width - PANEL_MARGIN);
         let below = take_bottom(area, cells(prompt.len()) + 2);
-        let block = panel(ctx.theme(), title).border_style(style);
+        let free = usize::from(area.width).saturating_sub(title.width() + 8);
+        let mut block = panel(ctx.theme(), title).border_style(style);
+
+        // Many risks can push the change itself off the screen.
+        if let Some(plan) = self.applicable() {
+            let change = format::cut(&format::sentence(&plan.summary.title), free);
+            block = block.title(caption(change).right_aligned());
+        }
         render_text_panel(block, prompt, below, buf);
     }
 
@@ -523,15 +554,14 @@ impl Review {
         lines
     }
 
-    /// Returns the risks of a plan, its changes to the pool and its effect on workloads.
-    fn effect_sections(
+    /// Returns the risks of a plan, and the workloads that are not certain to keep running.
+    fn risk_sections(
         &self,
-        ctx: &Context,
+        theme: &Theme,
         plan: &Plan,
         review: &PlanReview,
         text: &mut Paragraphs,
-    ) -> [Section; 3] {
-        let theme = ctx.theme();
+    ) -> [Section; 2] {
         let summary = &plan.summary;
 
         if let Some(reason) = &summary.cannot_shrink {
@@ -545,24 +575,10 @@ impl Review {
         }
         let risks = text.section("Risks");
 
-        describe_members(ctx, plan, text);
-        for effect in &review.effects {
-            text.hanging(theme.muted("· "), effect, Style::new());
-        }
-        describe_capacity(theme, review, text);
-        let changes = text.section(format::sentence(&summary.title));
-
-        workload_table(theme, &review.workloads, text);
-        for check in &review.checks {
-            text.finding(check.health, &check.text);
-        }
-        let workloads = text.section(if review.workloads.rows.is_empty() {
-            "Checks"
-        } else {
-            "Workloads"
-        });
-
-        [risks, changes, workloads]
+        let mut at_risk = review.workloads.clone();
+        at_risk.rows.retain(WorkloadRow::is_at_risk);
+        workload_table(theme, &at_risk, text);
+        [risks, text.section("Workloads at risk")]
     }
 
     /// Returns the phases of a plan with what happens on failure, and its details.
@@ -592,6 +608,37 @@ impl Review {
         }
         [steps, text.section("Details")]
     }
+}
+
+/// Returns a plan's changes to the pool, and the workloads and checks that raise no concern.
+fn effect_sections(
+    ctx: &Context,
+    plan: &Plan,
+    review: &PlanReview,
+    text: &mut Paragraphs,
+) -> [Section; 2] {
+    let theme = ctx.theme();
+
+    describe_members(ctx, plan, text);
+    for effect in &review.effects {
+        text.hanging(theme.muted("· "), effect, Style::new());
+    }
+    describe_capacity(theme, review, text);
+    let changes = text.section(format::sentence(&plan.summary.title));
+
+    let mut safe = review.workloads.clone();
+    safe.rows.retain(|row| !row.is_at_risk());
+    workload_table(theme, &safe, text);
+    for check in &review.checks {
+        text.finding(check.health, &check.text);
+    }
+
+    let title = match safe.rows.len() {
+        0 => "Checks",
+        count if count < review.workloads.rows.len() => "Other workloads",
+        _ => "Workloads",
+    };
+    [changes, text.section(title)]
 }
 
 /// Returns `Press KEY`, followed by `action`.
