@@ -9,8 +9,11 @@ use pooldeck_tui::wall::{WallEffect, WallMsg, WallView, update, view::WallPool};
 use proptest::prelude::*;
 use ratatui::style::{Color, Modifier};
 
-use super::{advance, model_with, render, text, view};
-use crate::tui::fixture::ago;
+use super::{advance, model_with, render, text, view, view_of};
+use crate::tui::{
+    fixture::ago,
+    widths::{WIDTHS, assert_amounts, large_pools},
+};
 
 fn with_pools(count: usize) -> WallView {
     let view = view();
@@ -53,6 +56,34 @@ fn pools_are_paged_only_if_they_do_not_fit() {
     view.pools[13].health = Health::Down;
     assert!(text(&model_with(view.clone()), 80, 24).contains(" p13 "));
     assert_eq!(shown(view, 80, 24, 4), 6, "an outage pins its page");
+}
+
+#[test]
+fn tiles_show_cores_and_gib_at_every_width() {
+    for (pools, height, console) in [
+        (3, 24, false),
+        (6, 24, false),
+        (6, 26, true),
+        (4, 45, false),
+    ] {
+        let (status, amounts) = large_pools(pools);
+        let mut view = view_of(&status);
+        for pool in &mut view.pools {
+            pool.last_seen = Some(ago(1));
+        }
+        let mut model = model_with(view);
+        model.console = console;
+
+        for width in WIDTHS {
+            let screen = text(&model, width, height);
+            assert_amounts(&screen, &amounts);
+            assert_eq!(
+                screen.matches("12/16 ").count(),
+                amounts.len() - 1,
+                "GPUs:\n{screen}"
+            );
+        }
+    }
 }
 
 #[test]

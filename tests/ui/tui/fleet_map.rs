@@ -1,0 +1,85 @@
+//! The fleet map on the overview.
+
+use pooldeck_model::usage::Ratio;
+use pooldeck_state::status::{FleetStatus, Health, ServerCondition};
+use ratatui::buffer::Cell;
+
+use super::{driver::Driver, fixture};
+
+/// Returns the lines inside the map's panel.
+fn map(status: FleetStatus, width: u16, height: u16) -> String {
+    let screen = Driver::on(status, "").text_at(width, height);
+    let lines: Vec<_> = screen
+        .lines()
+        .skip_while(|line| !line.starts_with("╭ Fleet:"))
+        .skip(1)
+        .map_while(|line| line.strip_prefix('│')?.split('│').next())
+        .collect();
+    lines.join("\n")
+}
+
+#[test]
+fn one_busy_server_among_300_is_visible() {
+    let mut status = fixture::world();
+    let worker = status.server(&fixture::name("s04")).unwrap().clone();
+    status.enabled = 300;
+    status.servers = vec![worker; 300];
+    for (index, row) in status.servers.iter_mut().enumerate() {
+        row.name = fixture::name(&format!("s{index:03}"));
+        row.zone = Some(format!("r{}", index / 24));
+        row.usage.cpu = Ratio::new(if index == 130 { 95 } else { 5 }, 100);
+    }
+
+    for (width, height) in [(80, 24), (120, 36), (160, 45), (240, 67)] {
+        let map = map(status.clone(), width, height);
+        assert_eq!(map.matches("w▇").count(), 1, "{map}");
+        assert!(map.contains("w▁") && map.contains("CPU"), "{map}");
+    }
+}
+
+#[test]
+fn large_map_fills_its_panel_with_cores_and_memory() {
+    let map = map(fixture::world(), 240, 67);
+    assert!(
+        map.contains("5.1/12 cores") && map.contains("15/47 GiB"),
+        "{map}"
+    );
+
+    let blank = map.lines().filter(|line| line.trim().is_empty()).count();
+    assert!(blank * 2 < map.lines().count(), "{map}");
+}
+
+#[test]
+fn legend_tells_a_shutdown_from_maintenance() {
+    for (mut status, expected) in [
+        (fixture::world(), "◆ shut down"),
+        (
+            fixture::in_maintenance("s05", 10),
+            "◆ maintenance or shut down",
+        ),
+    ] {
+        status.servers[3].health = Health::Maintenance;
+        status.servers[3].condition = ServerCondition::ShutDown;
+        let map = map(status, 160, 45);
+        assert!(map.contains(expected), "{map}");
+    }
+}
+
+#[test]
+fn new_pool_does_not_change_the_colours_of_the_others() {
+    let legend_colours = |status| {
+        let screen = Driver::on(status, "").draw(160, 45).content;
+        ["b batch ", "l lab ", "w web "].map(|label| {
+            let entry = screen
+                .windows(label.len())
+                .find(|cells| cells.iter().map(Cell::symbol).collect::<String>() == label);
+            entry.unwrap()[0].fg
+        })
+    };
+
+    let mut status = fixture::world();
+    let mut added = status.pools[0].clone();
+    added.name = "api".parse().unwrap();
+    status.pools.insert(0, added);
+    assert_eq!(legend_colours(status), legend_colours(fixture::world()));
+}
