@@ -154,7 +154,6 @@ fn with_limit(items: &[String], limit: SignedDuration) -> String {
 /// A change to some of the settings for gates, drains and OS patching.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, Args, JsonSchema)]
 #[schemars(deny_unknown_fields)]
-#[command(next_help_heading = "Gates")]
 pub struct PatchingUpdate {
     /// Start each batch only when the workloads are available again: true (initially) or false
     #[arg(long, value_name = "BOOL")]
@@ -172,14 +171,13 @@ pub struct PatchingUpdate {
     #[arg(long, value_name = "DURATION")]
     pub wait_limit: Option<Interval>,
     /// Maintenance window, such as 'Sun 02:00-06:00 Europe/Berlin'; an empty value removes it
-    #[arg(long, help_heading = "Patching")]
+    #[arg(long)]
     pub window: Option<String>,
     /// Update and reboot the servers that need it: off (initially), propose, or auto within the window
     #[arg(long, value_name = "MODE", hide_possible_values = true)]
-    #[arg(help_heading = "Patching")]
     pub auto_patch: Option<AutomationMode>,
     /// Raise an alert when a server has needed updates or a reboot for this long (initially 30d)
-    #[arg(long, value_name = "DURATION", help_heading = "Patching")]
+    #[arg(long, value_name = "DURATION")]
     pub patch_within: Option<Interval>,
 }
 

@@ -241,19 +241,15 @@ impl Pool {
     Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, Args, schemars::JsonSchema,
 )]
 #[schemars(deny_unknown_fields)]
-#[command(next_help_heading = "Autoscaling")]
 pub struct AutomationUpdate {
     /// Repair or replace NotReady workers: off, propose (initially) or auto
     #[arg(long, value_name = "MODE", hide_possible_values = true)]
-    #[arg(help_heading = "Auto-heal")]
     pub auto_heal: Option<AutomationMode>,
     /// Grace period before a NotReady worker is healed (initially 5m)
     #[arg(long, value_name = "DURATION")]
-    #[arg(help_heading = "Auto-heal")]
     pub heal_after: Option<Interval>,
     /// The pool with the higher priority gets the last spare (initially 0)
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
-    #[arg(help_heading = "Auto-heal")]
     pub priority: Option<i32>,
     /// Add and remove workers as pod requests change: off (initially), propose or auto
     #[arg(long, value_name = "MODE", hide_possible_values = true)]
@@ -294,7 +290,6 @@ pub struct AutomationUpdate {
     pub scale_down_delay_after_add: Option<Interval>,
     /// Renew certificates 30 days before they expire: off, propose (initially) or auto
     #[arg(long, value_name = "MODE", hide_possible_values = true)]
-    #[arg(help_heading = "Certificate renewal")]
     pub renew_certs: Option<AutomationMode>,
 }
 
@@ -362,7 +357,6 @@ impl AutomationUpdate {
 
 /// A change to the backup schedule.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, Args)]
-#[command(next_help_heading = "Backups")]
 pub struct BackupUpdate {
     /// Take scheduled backups and store them in this directory or `s3://BUCKET/PREFIX`
     #[arg(long, value_name = "DESTINATION")]

@@ -8,6 +8,7 @@ mod admit;
 mod arguments;
 mod authorize;
 mod fleet_power;
+mod groups;
 mod prepare;
 mod records;
 mod registry;
@@ -25,6 +26,7 @@ use pooldeck_planner::ops::Request;
 pub use self::{
     admit::{admit, admit_next, execute, permit, preview},
     authorize::Authorizer,
+    groups::{TaskGroup, command_groups, flag_groups, heading_of},
     prepare::{Preview, Work},
     registry::{find, registry},
     runs::require_no_regression,

@@ -13,7 +13,7 @@ use clap::{
 };
 use pooldeck_model::{Diagnostic, ErrorKind, Pool};
 
-use super::Arguments;
+use super::{Arguments, flag_groups, heading_of};
 
 type Parsed = Box<dyn Arguments>;
 
@@ -136,7 +136,16 @@ impl Spec {
     }
 
     pub fn fields(&self) -> Vec<Field> {
-        self.command().get_arguments().map(Field::new).collect()
+        let groups = flag_groups(self.path);
+        let mut fields = Vec::new();
+        for arg in self.command().get_arguments() {
+            let heading = arg.get_long().and_then(|long| heading_of(groups, long));
+            fields.push(Field {
+                section: heading.map(str::to_owned),
+                ..Field::new(arg)
+            });
+        }
+        fields
     }
 
     /// Assigns the arguments of a command line to the fields, without checking the values. Required ones may be
@@ -214,7 +223,7 @@ impl Field {
             required: arg.is_required_set(),
             default: default.map(|value| value.to_string_lossy().into_owned()),
             choices,
-            section: arg.get_help_heading().map(str::to_owned),
+            section: None,
             parser: arg.get_value_parser().clone(),
         }
     }
