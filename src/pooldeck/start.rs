@@ -89,6 +89,7 @@ pub fn main() -> ExitCode {
         Some(CliCommand::Captain(args)) => captain(ctx, args),
         Some(CliCommand::Completions { shell }) => cli::completions(ctx, *shell),
         Some(CliCommand::Man { directory }) => cli::man_pages(ctx, directory),
+        Some(CliCommand::Version) => ctx.print_all(Cli::command().render_version().lines()),
         Some(CliCommand::Schema { pools: true }) => ctx.print_json(&PoolFile::schema()),
         Some(CliCommand::Schema { pools: false }) => ctx.print_json(&cli::schema::<FeedMessage>()),
     };

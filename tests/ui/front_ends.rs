@@ -18,7 +18,7 @@ const EXEMPT: [(&str, &[&str]); 3] = [
         "addon list", "addon show", "addon sources", "alert list", "completions", "diff", "doctor", "fleet show",
         "pool export", "pool list", "pool list-backups", "pool show", "pool usage", "run list", "run logs",
         "run manual", "run show", "schema", "server list", "server show", "status", "store status", "token list",
-        "deadlines", "fleet capacity", "timeline", "top", "vm list", "wall", "what-if",
+        "deadlines", "fleet capacity", "timeline", "top", "version", "vm list", "wall", "what-if",
     ]),
     (LOCAL, &[
         "addon add", "apply", "captain", "demo", "init", "inventory check", "inventory enable", "inventory export",

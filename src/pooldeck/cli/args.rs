@@ -14,12 +14,13 @@ use pooldeck_state::commands::{self, Arguments, Spec, registry};
 use super::{
     filter::{ServerFilter, StateFilter},
     flags::{self, CommandFlags, DisplayFlags, GlobalFlags},
-    help,
+    help, tips,
 };
 
 const ABOUT: &str = "Manage on-premises servers as pools, each a kubeadm Kubernetes cluster
 
-Without a command, opens the dashboard.";
+Without a command, opens the dashboard.
+Each command has its own help, such as `pooldeck help pool create`.";
 
 const EXIT_CODES: &str = "Exit codes:
   0    Success
@@ -61,7 +62,7 @@ impl Cli {
             };
         }
 
-        help::grouped(root)
+        help::arrange(root, "")
     }
 
     /// Parses `args`, the first of which is the program name.
@@ -83,7 +84,7 @@ impl Cli {
 
         let matches = Self::command()
             .try_get_matches_from(&args)
-            .map_err(|error| help::suggest(&Self::command(), &args, error))?;
+            .map_err(|error| tips::suggest(&Self::command(), &args, error))?;
 
         // A subcommand belongs either to the registry or to `CliCommand`.
         let mut change = None;
@@ -157,7 +158,7 @@ fn find_change(root: &ArgMatches) -> Option<(&'static Spec, &ArgMatches)> {
 
 #[derive(Debug, Parser)]
 #[command(name = "pooldeck", version, about = ABOUT, long_about = None, after_help = EXIT_CODES)]
-#[command(max_term_width = 100, disable_help_subcommand = true)]
+#[command(max_term_width = 100, disable_help_flag = true, arg = flags::help())]
 #[command(arg = flags::output().help("Output format, for commands that have JSON output"))]
 struct RootArgs {
     #[command(subcommand)]
@@ -213,6 +214,9 @@ pub enum CliCommand {
         /// Output directory
         directory: PathBuf,
     },
+    /// Print the version of pooldeck
+    #[command(after_help = example("version"))]
+    Version,
 }
 
 /// Commands that inspect or change a fleet.
@@ -679,7 +683,6 @@ pub struct CaptainArgs {
 
 /// The flags that start the HTTP API.
 #[derive(Debug, Args)]
-#[command(next_help_heading = "HTTP API")]
 pub struct ListenArgs {
     /// Serve the HTTP API and metrics on this address, such as 127.0.0.1:7443
     #[arg(long, value_name = "ADDRESS")]

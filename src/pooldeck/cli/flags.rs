@@ -5,9 +5,10 @@ use std::{
     path::{self, PathBuf},
 };
 
-use clap::{Arg, ArgMatches, Args, arg, parser::ValueSource};
+use clap::{Arg, ArgAction, ArgMatches, Args, arg, parser::ValueSource};
 use pooldeck_planner::plan::command::{PROGRAM, quoted};
 
+const GLOBAL_HEADING: &str = "Global options";
 const STORE_VARIABLE: &str = "POOLDECK_STORE";
 
 /// The fewest characters to which a plan ID or a fleet ID can be abbreviated.
@@ -15,7 +16,7 @@ pub(super) const MIN_ID_PREFIX: usize = 4;
 
 /// Flags that select the fleet. They may appear before or after the subcommand.
 #[derive(Debug, Clone, Args)]
-#[command(next_help_heading = "Global options")]
+#[command(next_help_heading = GLOBAL_HEADING)]
 pub struct GlobalFlags {
     #[arg(
         long,
@@ -85,7 +86,6 @@ pub(super) fn shell_word(text: &str) -> String {
 
 /// Flags of the dashboard.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
-#[command(next_help_heading = "Dashboard options")]
 pub struct DisplayFlags {
     /// Colour theme: palette, light, dark, colour-blind, mono or a theme file
     #[arg(long, value_name = "NAME|FILE")]
@@ -196,6 +196,14 @@ pub(super) fn named(names: &str) -> Vec<Arg> {
     ];
     let named = all.into_iter().filter(|flag| has(flag.get_id().as_str()));
     named.chain([output()]).collect()
+}
+
+/// Returns `--help` as a global flag. clap's own would be listed above the groups of a command.
+pub(super) fn help() -> Arg {
+    arg!(-h --help "Print help")
+        .action(ArgAction::Help)
+        .global(true)
+        .help_heading(GLOBAL_HEADING)
 }
 
 pub(super) fn output() -> Arg {

@@ -52,6 +52,7 @@ mod style;
 mod support_bundle;
 mod table;
 mod timeline;
+mod tips;
 mod token;
 mod top;
 mod vm;

@@ -2,7 +2,7 @@
 
 use clap::Command;
 
-use super::Cli;
+use super::{Cli, help::OPTIONS_HEADING};
 
 const INTRODUCTION: &str = "# Command reference
 
@@ -39,6 +39,8 @@ fn add_sections(command: &Command, parents: &[&str], sections: &mut Vec<String>)
         .render_long_help()
         .to_string();
 
+    // A group of commands has only the global options, which are not repeated.
+    let help = help.trim_end().trim_end_matches(OPTIONS_HEADING);
     let lines: Vec<&str> = help.trim_end().lines().map(str::trim_end).collect();
     let level = "#".repeat(path.len().max(2));
     sections.push(format!(

@@ -128,7 +128,7 @@ const COMMANDS: [(&str, Requires); 94] = [
 ];
 
 /// Commands that do not change the fleet.
-const OTHERS: [&str; 19] = [
+const OTHERS: &[&str] = &[
     "pool create-backup-key",
     "notify test",
     "init",
@@ -136,6 +136,7 @@ const OTHERS: [&str; 19] = [
     "schema",
     "completions",
     "man",
+    "version",
     "inventory check",
     "inventory enable",
     "inventory import-host-keys",

@@ -3,8 +3,9 @@
 use std::{env, fs, path::Path};
 
 use pooldeck::cli::{Cli, reference};
+use pooldeck_state::commands::{TaskGroup, command_groups, flag_groups};
 
-use super::support::leaf_commands;
+use super::support::{leaf_commands, run};
 
 fn parse(line: &str) -> Result<Cli, clap::Error> {
     Cli::try_parse_from(shlex::split(line).unwrap())
@@ -35,6 +36,93 @@ fn every_command_has_an_example_that_parses() {
             "{example}"
         );
         parse(example).expect(example);
+    }
+}
+
+/// Asserts that `groups` lists each of `names` once and nothing else, unless the list is short.
+fn assert_grouped(path: &str, mut names: Vec<&str>, groups: &[TaskGroup], max_ungrouped: usize) {
+    if groups.is_empty() && names.len() <= max_ungrouped {
+        return;
+    }
+    let mut grouped: Vec<_> = groups
+        .iter()
+        .flat_map(|(_, names)| *names)
+        .copied()
+        .collect();
+    grouped.sort_unstable();
+    names.sort_unstable();
+    assert_eq!(grouped, names, "pooldeck {path}");
+}
+
+#[test]
+fn every_command_of_a_long_list_is_in_one_group() {
+    let root = Cli::command();
+    let parents = root
+        .get_subcommands()
+        .map(|parent| (parent.get_name(), parent));
+    for (path, parent) in parents.chain([("", &root)]) {
+        let names = parent.get_subcommands().map(clap::Command::get_name);
+        assert_grouped(path, names.collect(), command_groups(path), 10);
+    }
+}
+
+#[test]
+fn every_flag_of_a_long_list_is_in_one_group() {
+    for (path, command) in leaf_commands(&Cli::command()) {
+        let names = command
+            .get_arguments()
+            .filter(|flag| !flag.is_hide_set())
+            .filter(|flag| {
+                !matches!(
+                    flag.get_help_heading(),
+                    Some("Preview and confirmation" | "Output")
+                )
+            })
+            .filter_map(clap::Arg::get_long);
+        assert_grouped(&path, names.collect(), flag_groups(&path), 7);
+    }
+}
+
+#[test]
+fn help_lists_the_common_tasks_first() {
+    for (path, parts) in [
+        ("", ["Get started:", "Monitor:", "Administer:", "--help"]),
+        ("pool", ["  create ", "  resize ", "Inspect:", "  destroy "]),
+        ("pool create", ["Size:", "Network:", "Output:", "--help"]),
+        ("pool set", ["Backups:", "Gates:", "Preview and", "--yes"]),
+    ] {
+        let help = parse(&format!("pooldeck help {path}")).unwrap_err();
+        assert_eq!(help.exit_code(), 0, "{help}");
+
+        let help = help.to_string();
+        let positions = parts.map(|part| help.find(part).expect(part));
+        assert!(positions.is_sorted(), "{help}");
+        let by_flag = parse(&format!("pooldeck {path} --help")).unwrap_err();
+        assert_eq!(help, by_flag.to_string());
+    }
+}
+
+#[test]
+fn version_is_also_a_command() {
+    let dir = tempfile::tempdir().unwrap();
+    let expected = format!("pooldeck {}\n", env!("CARGO_PKG_VERSION"));
+    for line in ["version", "--version"] {
+        assert_eq!(run(line, &[], dir.path()).stdout, expected);
+    }
+}
+
+#[test]
+fn aliases_mean_the_same_as_their_flags() {
+    for line in [
+        "pooldeck pool create web --cores 8 --plan-only",
+        "pooldeck pool resize web --cores -8",
+        "pooldeck pool set web --min-cores 8 --max-cores=16 --plan-only",
+        "pooldeck vm create --cores 8",
+        "pooldeck apply -f pools.yaml --plan-only",
+    ] {
+        let aliased = line.replace("cores", "cpu").replace("plan-only", "dry-run");
+        let [expected, actual] = [line, &aliased].map(|line| format!("{:?}", parse(line).unwrap()));
+        assert_eq!(actual, expected);
     }
 }
 

@@ -18,7 +18,7 @@ pub fn command_groups(path: &str) -> &'static [TaskGroup] {
             ("Monitor", &["status", "alert", "deadlines", "timeline", "top", "what-if", "wall"]),
             ("Manage pools", &["pool", "addon", "apply", "diff", "run"]),
             ("Manage servers", &["server", "vm"]),
-            ("Troubleshoot", &["doctor", "support-bundle", "stop", "resume", "recover"]),
+            ("Troubleshoot", &["doctor", "support-bundle", "stop", "resume", "recover", "version"]),
             ("Administer", &["captain", "fleet", "store", "token", "notify"]),
             ("Generate files", &["completions", "man", "schema"]),
         ],
