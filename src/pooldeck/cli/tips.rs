@@ -3,12 +3,14 @@
 use std::ffi::OsString;
 
 use clap::{
-    Command,
+    Arg, Command,
     error::{ContextKind, ContextValue, ErrorKind},
 };
 use pooldeck_planner::plan::command::PROGRAM;
 
 /// Maps commands that do not exist, such as `server drain`, to the ones to suggest.
+///
+/// Where the choice is not obvious, a command is followed by ` # ` and its purpose.
 #[rustfmt::skip]
 const GUESSES: &[(&[&str], &[&str])] = &[
     (&["get", "list", "ls"], &["status", "pool list", "server list"]),
@@ -19,6 +21,17 @@ const GUESSES: &[(&[&str], &[&str])] = &[
     (&["drain", "cordon", "server drain", "server cordon"], &["server maintain NAME --until TIME --reason TEXT"]),
     (&["uncordon", "server uncordon"], &["server return NAME"]),
     (&["shutdown", "poweroff", "halt"], &["pool shutdown NAME", "fleet shutdown", "server shutdown NAME"]),
+    (&["start", "unstop", "continue"], &[
+        "resume # to undo `pooldeck stop`", "run resume ID # to continue a paused run",
+        "pool start NAME # to power on a pool", "server start NAME # to power on a spare", "fleet start # to power on everything",
+    ]),
+    (&["fleet stop"], &["fleet shutdown # to power everything off", "stop # to block new runs and halt automation"]),
+    (&["fleet resume"], &["fleet start # to power on everything", "resume # to undo `pooldeck stop`"]),
+    (&["pool resume"], &["pool start NAME # to power on a pool", "run resume ID # to continue a paused run"]),
+    (&["server enable", "server resume"], &["inventory enable NAME # to let pools use a server", "server return NAME # to end its maintenance or quarantine"]),
+    (&["server disable"], &["server maintain NAME --until TIME --reason TEXT # to take it out of service"]),
+    (&["pool grants"], &["pool list-grants NAME"]),
+    (&["run start", "run continue", "run retry"], &["run resume ID"]),
     (&["pool stop", "pool poweroff"], &["pool shutdown NAME"]),
     (&["server stop", "server poweroff"], &["server shutdown NAME", "server maintain NAME --until TIME --reason TEXT"]),
     (&["patch", "pool patch", "server patch", "server update"], &["pool reboot POOL --update-os --if-needed"]),
@@ -52,13 +65,125 @@ const SYNONYMS: &[(&[&str], &[&str])] = &[
     (&["edit", "update"], &["set"]),
 ];
 
-/// If `error` reports an unknown command in `args`, suggests the commands with that meaning.
+/// Maps flags that a command lacks to the ones with a similar meaning, which it may have.
+#[rustfmt::skip]
+const FLAG_SYNONYMS: &[(&[&str], &[&str])] = &[
+    (&["server", "servers", "node", "nodes", "host", "hosts", "worker", "workers"], &["server", "add", "remove"]),
+    (&["add"], &["server"]),
+    (&["size", "count", "replicas", "nodes", "workers"], &["cores", "memory"]),
+    (&["cores", "cpu", "cpus"], &["min-cores", "max-cores", "quota-cores"]),
+    (&["memory", "mem", "ram"], &["memory", "min-memory", "max-memory", "quota-memory"]),
+    (&["masters", "ha"], &["control-planes"]),
+    (&["since", "range", "from"], &["since", "range"]),
+    (&["force"], &["yes", "confirm"]),
+    (&["json", "format"], &["output"]),
+];
+
+/// Adds tips to `error` if it reports an unknown command, flag or argument in `args`.
 ///
-/// They replace clap's own suggestions, which are only similar in spelling. Of those, it keeps the ones for a typo.
-pub(super) fn suggest(root: &Command, args: &[OsString], mut error: clap::Error) -> clap::Error {
-    if error.kind() != ErrorKind::InvalidSubcommand {
-        return error;
+/// They replace clap's own suggestions, which are only similar in spelling.
+pub(super) fn suggest(root: &Command, args: &[OsString], error: clap::Error) -> clap::Error {
+    match error.kind() {
+        ErrorKind::InvalidSubcommand => suggest_command(root, args, error),
+        ErrorKind::UnknownArgument => suggest_argument(root, args, error),
+        _ => error,
     }
+}
+
+fn suggest_argument(root: &Command, args: &[OsString], mut error: clap::Error) -> clap::Error {
+    let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidArg).cloned() else {
+        return error;
+    };
+
+    let mut command = root;
+    let mut path = Vec::new();
+    for arg in args.iter().skip(1).take_while(|arg| *arg != word.as_str()) {
+        if let Some(subcommand) = command.find_subcommand(arg) {
+            command = subcommand;
+            path.push(subcommand.get_name());
+        }
+    }
+
+    let tips = match word.strip_prefix("--") {
+        Some(flag) => flag_tips(command, flag),
+        None if word.starts_with('-') => Vec::new(),
+        None => argument_tips(&path.join(" "), &word),
+    };
+    if !tips.is_empty() {
+        error.remove(ContextKind::SuggestedArg);
+        // The usage line includes the flag that clap suggests.
+        error.remove(ContextKind::Usage);
+        set_tips(&mut error, tips);
+    } else if !command.has_subcommands() && path != ["server", "ssh"] {
+        // clap suggests passing the flag as a value after `--`. Only a remote command has such values.
+        error.remove(ContextKind::Suggested);
+    }
+    error
+}
+
+/// Returns the tips for the long flag `name`, which `command` does not have.
+fn flag_tips(command: &Command, name: &str) -> Vec<String> {
+    if matches!(name, "plan-only" | "dry-run") {
+        return vec![if command.has_subcommands() {
+            format!("put `--{name}` after the command")
+        } else {
+            "this command has no dry run; nothing was changed".to_owned()
+        }];
+    }
+
+    let synonyms = FLAG_SYNONYMS
+        .iter()
+        .filter(|(names, _)| names.contains(&name))
+        .flat_map(|(_, synonyms)| *synonyms);
+    let mut tips = Vec::new();
+    for &synonym in synonyms {
+        let flag = command
+            .get_arguments()
+            .find(|flag| flag.get_long() == Some(synonym));
+        if let Some(help) = flag.and_then(Arg::get_help) {
+            tips.push(format!("use `--{synonym}`: {help}"));
+        }
+    }
+    tips
+}
+
+/// Returns the tips for a run ID or a name after `stop` or `resume`, which apply to the whole fleet.
+fn argument_tips(path: &str, word: &str) -> Vec<String> {
+    let is_run = word.parse::<u64>().is_ok();
+    let commands = match path {
+        "resume" if is_run => vec![format!("run resume {word} # to continue that run")],
+        "resume" => vec![
+            "run resume ID # to continue a paused run".to_owned(),
+            format!("pool start {word} # to power on a pool"),
+            format!("server return {word} # to end a server's maintenance"),
+        ],
+        "stop" if is_run => vec![format!("run pause {word}"), format!("run cancel {word}")],
+        "stop" => vec![
+            format!("pool shutdown {word} # to power off a pool"),
+            format!("server shutdown {word} # to power off a spare"),
+        ],
+        _ => Vec::new(),
+    };
+    commands
+        .iter()
+        .map(|command| command_tip(command))
+        .collect()
+}
+
+/// Formats a suggestion in the notation of [`GUESSES`].
+fn command_tip(suggestion: &str) -> String {
+    match suggestion.split_once(" # ") {
+        Some((command, purpose)) => format!("use `{PROGRAM} {command}` {purpose}"),
+        None => format!("use `{PROGRAM} {suggestion}`"),
+    }
+}
+
+fn set_tips(error: &mut clap::Error, tips: impl IntoIterator<Item = String>) {
+    let tips = tips.into_iter().map(Into::into).collect();
+    error.insert(ContextKind::Suggested, ContextValue::StyledStrs(tips));
+}
+
+fn suggest_command(root: &Command, args: &[OsString], mut error: clap::Error) -> clap::Error {
     let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidSubcommand) else {
         return error;
     };
@@ -86,12 +211,9 @@ pub(super) fn suggest(root: &Command, args: &[OsString], mut error: clap::Error)
 
     error.remove(ContextKind::SuggestedSubcommand);
     if !commands.is_empty() {
-        let tips = commands
-            .iter()
-            .map(|command| format!("use `{PROGRAM} {command}`").into());
-        error.insert(
-            ContextKind::Suggested,
-            ContextValue::StyledStrs(tips.collect()),
+        set_tips(
+            &mut error,
+            commands.iter().map(|command| command_tip(command)),
         );
     } else if !misspelled.is_empty() {
         error.insert(
@@ -140,7 +262,8 @@ mod tests {
     fn every_guess_suggests_commands_that_parse() {
         let parse = |line: &str| Cli::try_parse_from(format!("{PROGRAM} {line}").split(' '));
         for (guesses, commands) in GUESSES {
-            for command in *commands {
+            for suggestion in *commands {
+                let command = suggestion.split(" # ").next().unwrap();
                 let line = command
                     .replace(" ID", " 1")
                     .replace("--cores N", "--cores 1");

@@ -149,6 +149,12 @@ fn unknown_verb_suggests_its_synonym() {
         ("--store x vm destroy vm-01", "vm delete"),
         ("server describe s01", "server show"),
         ("resize web", "pool resize"),
+        ("help resize", "pool resize"),
+        ("server enable s01", "inventory enable NAME"),
+        ("start", "resume"),
+        ("resume 8", "run resume 8"),
+        ("--store x stop 8", "run cancel 8"),
+        ("stop web", "pool shutdown web"),
         ("shutdown", "pool shutdown NAME"),
         ("pool patch web", "pool reboot POOL --update-os --if-needed"),
         ("pool update web", "pool upgrade POOL --list"),
@@ -156,6 +162,29 @@ fn unknown_verb_suggests_its_synonym() {
         let error = parse(&format!("pooldeck {line}")).unwrap_err().to_string();
         assert!(
             error.contains(&format!("use `pooldeck {suggestion}`")),
+            "{error}"
+        );
+    }
+}
+
+#[test]
+fn unknown_flag_suggests_the_flag_with_that_meaning() {
+    for (line, expected, misleading) in [
+        ("pool resize web --server s01", "use `--add`", "--survive"),
+        (
+            "pool resize web --server=s01",
+            "use `--remove`",
+            "--survive",
+        ),
+        ("pool create web --add s01", "use `--server`", "--addon"),
+        ("top --since 1h", "use `--range`", "--server"),
+        ("run cancel 1 --dry-run", "has no dry run", "-- --dry-run"),
+        ("pool create web --memroy 1GiB", "'--memory'", "-- --memroy"),
+        ("pool show web --xyz", "unexpected argument", "-- --xyz"),
+    ] {
+        let error = parse(&format!("pooldeck {line}")).unwrap_err().to_string();
+        assert!(
+            error.contains(expected) && !error.contains(misleading),
             "{error}"
         );
     }
