@@ -97,3 +97,24 @@ fn pipe_gets_a_line_per_phase_and_script_output_only_if_verbose() {
         assert!(!reboot.stderr.contains(alarm), "{reboot:?}");
     }
 }
+
+#[test]
+fn preview_omits_the_figures_that_do_not_change() {
+    let fleet = CliFleet::new(&[(8, 32); 6]).probed();
+    fleet.run(CREATE);
+    fleet.await_healthy("web");
+
+    let preview = fleet
+        .run("pool resize web --control-planes 3 --plan-only")
+        .stdout;
+    assert!(preview.contains("1 → 3"), "{preview}");
+    for label in [
+        "  Cores",
+        "  Memory",
+        "  GPUs",
+        "  Workers",
+        "  CPU requested",
+    ] {
+        assert!(!preview.contains(label), "{preview}");
+    }
+}

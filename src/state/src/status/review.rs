@@ -102,12 +102,14 @@ pub struct RequestedShares {
 }
 
 impl RequestedShares {
-    /// Returns each share with its label, in display order.
-    pub const fn labeled(self) -> [(&'static str, RequestedShare); 2] {
+    /// Returns each share that changes with its label, in display order.
+    pub fn labeled(self) -> impl Iterator<Item = (&'static str, RequestedShare)> {
         [
             ("CPU requested", self.cpu),
             ("Memory requested", self.memory),
         ]
+        .into_iter()
+        .filter(|(_, share)| share.before != share.after)
     }
 }
 
@@ -122,6 +124,7 @@ pub struct PlanReview {
     /// What the run is meant to do, beyond its title. These are not risks.
     pub effects: Vec<String>,
     pub workloads: WorkloadTable,
+    /// Only the figures that change.
     pub changes: Vec<Change>,
     /// `None` if the plan does not predict how pods are rescheduled.
     pub requested: Option<RequestedShares>,
@@ -442,13 +445,11 @@ fn changes(plan: &Plan, temporary: bool) -> Vec<Change> {
             after.cores as usize,
         ));
         changes.push(Change::memory(before.memory, after.memory));
-        if before.gpus > 0 || after.gpus > 0 {
-            changes.push(Change::count(
-                "GPUs",
-                before.gpus as usize,
-                after.gpus as usize,
-            ));
-        }
+        changes.push(Change::count(
+            "GPUs",
+            before.gpus as usize,
+            after.gpus as usize,
+        ));
         changes.push(worker_change(plan, pool));
     }
 
@@ -459,9 +460,9 @@ fn changes(plan: &Plan, temporary: bool) -> Vec<Change> {
     } else {
         (quorum.before.1, quorum.after.1)
     };
-    if before != after {
-        changes.push(Change::count("Control planes", before.into(), after.into()));
-    }
+    changes.push(Change::count("Control planes", before.into(), after.into()));
+
+    changes.retain(|change| !change.delta.is_empty());
     changes
 }
 

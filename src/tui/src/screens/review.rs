@@ -682,7 +682,10 @@ fn describe_members(ctx: &Context, plan: &Plan, text: &mut Paragraphs) {
 
 /// Adds the pool's totals and the pods' requests, before and after the change.
 fn describe_capacity(theme: &Theme, review: &PlanReview, text: &mut Paragraphs) {
-    if review.temporary && (!review.changes.is_empty() || review.requested.is_some()) {
+    let has_shares = review
+        .requested
+        .is_some_and(|shares| shares.labeled().next().is_some());
+    if review.temporary && (!review.changes.is_empty() || has_shares) {
         text.styled("While servers are out of service:", theme.dim);
     }
     text.lines.extend(
