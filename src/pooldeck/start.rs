@@ -269,7 +269,7 @@ fn print_feed(ctx: &mut CliContext<'_>, source: wall::ViewSource) -> CliResult {
         });
         written.is_ok()
     });
-    written?;
+    cli::ignore_closed_pipe(written)?;
     Ok(CliExit::Success)
 }
 

@@ -97,38 +97,9 @@ impl PlannedChange {
     }
 }
 
-/// Discards the output once the reader has closed the pipe.
-struct IgnoreBrokenPipe<'a>(&'a mut dyn io::Write);
-
-impl io::Write for IgnoreBrokenPipe<'_> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        match self.0.write(bytes) {
-            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(bytes.len()),
-            result => result,
-        }
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        match self.0.flush() {
-            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
-            result => result,
-        }
-    }
-}
-
 /// Runs `pooldeck apply`. Stops at the first change that does not succeed. Except with
 /// `--plan-only`, it succeeds only if every pool is in sync at the end.
 pub fn apply(ctx: &mut CliContext<'_>, args: &ApplyArgs) -> CliResult {
-    // A closed pipe would otherwise end the command with status 0, although changes remain.
-    let ctx = &mut CliContext {
-        global: ctx.global.clone(),
-        flags: ctx.flags.clone(),
-        stdout: &mut IgnoreBrokenPipe(&mut *ctx.stdout),
-        stderr: &mut *ctx.stderr,
-        stdin: &mut *ctx.stdin,
-        interactive: ctx.interactive,
-    };
-
     if !ctx.flags.plan_only {
         ctx.require_writable()?;
     }

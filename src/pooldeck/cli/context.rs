@@ -136,7 +136,7 @@ impl CliContext<'_> {
     /// Prints a line to stdout.
     pub fn print(&mut self, line: impl Display) -> CliResult<()> {
         let line = self.render(line);
-        Ok(writeln!(self.stdout, "{line}")?)
+        self.write_stdout(format!("{line}\n").as_bytes())
     }
 
     /// Prints the result of a successful command as text.
@@ -149,7 +149,13 @@ impl CliContext<'_> {
 
     /// Prints the result of a successful command as JSON.
     pub fn print_json(&mut self, document: &impl Serialize) -> CliResult {
-        let json = serde_json::to_string_pretty(document).map_err(io::Error::from)?;
+        ignore_closed_pipe(self.write_json(document))?;
+        Ok(CliExit::Success)
+    }
+
+    /// Like [`Self::print_json`], but fails on a closed pipe, so that an endless stream can stop.
+    pub(super) fn write_json(&mut self, document: &impl Serialize) -> io::Result<()> {
+        let json = serde_json::to_string_pretty(document)?;
 
         // JSON does not require escaping above U+001F, but terminals interpret some of those too.
         let mut text = String::new();
@@ -161,8 +167,7 @@ impl CliContext<'_> {
             }
         }
 
-        writeln!(self.stdout, "{text}")?;
-        Ok(CliExit::Success)
+        writeln!(self.stdout, "{text}")
     }
 
     /// Prints a one-line result in the selected output format.
@@ -174,7 +179,7 @@ impl CliContext<'_> {
         self.print_all([message])
     }
 
-    /// Prints a line to stderr. A closed pipe (`2>&1 | head -1`) does not abort the command.
+    /// Prints a line to stderr.
     pub fn note(&mut self, line: impl Display) -> CliResult<()> {
         let line = self.render(line);
         self.write_stderr(format!("{line}\n").as_bytes())
@@ -194,7 +199,7 @@ impl CliContext<'_> {
     /// Prints styled lines to stdout.
     pub(super) fn print_styled(&mut self, lines: &[StyledLine]) -> CliResult<()> {
         let text = self.paint(OutputStyle::detect(&io::stdout()), lines);
-        Ok(writeln!(self.stdout, "{text}")?)
+        self.write_stdout(format!("{text}\n").as_bytes())
     }
 
     /// Prints styled lines to stderr.
@@ -228,10 +233,12 @@ impl CliContext<'_> {
 
     /// Writes output that is already sanitized.
     pub(super) fn write_stderr(&mut self, bytes: &[u8]) -> CliResult<()> {
-        match self.stderr.write_all(bytes) {
-            Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
-            _ => Ok(()),
-        }
+        ignore_closed_pipe(self.stderr.write_all(bytes))
+    }
+
+    /// Writes a result that is already sanitized.
+    pub(super) fn write_stdout(&mut self, bytes: &[u8]) -> CliResult<()> {
+        ignore_closed_pipe(self.stdout.write_all(bytes))
     }
 
     pub fn warn(&mut self, warning: impl Display) -> CliResult<()> {
@@ -268,10 +275,6 @@ impl CliContext<'_> {
             CliError::Failed(error) => (CliExit::Failure, vec![error]),
             CliError::Usage(error) => (CliExit::Usage, vec![error]),
             CliError::Inventory(errors) => (CliExit::Usage, errors),
-            // The reader has all that it wants, as in `pooldeck server list | head`.
-            CliError::Io(error) if error.kind() == io::ErrorKind::BrokenPipe => {
-                return CliExit::Success;
-            }
             CliError::Io(error) => {
                 let error = Diagnostic::new(ErrorKind::Io, "I/O error").with_cause(error);
                 (CliExit::Failure, vec![error])
@@ -291,6 +294,16 @@ impl CliContext<'_> {
     /// Adds `--store` and `--inventory` to quoted commands, so that a copied hint acts on this fleet.
     fn render(&self, text: impl Display) -> String {
         sanitize(&replace_program(&self.global.program(), &text.to_string()))
+    }
+}
+
+/// Ignores the failure of a write whose reader has left, as in `pooldeck server list | head`.
+///
+/// The command then continues, so that its exit status still says whether it succeeded.
+pub fn ignore_closed_pipe(written: io::Result<()>) -> CliResult<()> {
+    match written {
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
+        _ => Ok(()),
     }
 }
 

@@ -13,7 +13,7 @@ pub fn manual(ctx: &mut CliContext<'_>, id: RunId, script: bool) -> CliResult {
 
     if script {
         // `print` would rewrite commands and control characters inside the scripts.
-        ctx.stdout.write_all(procedure.script().as_bytes())?;
+        ctx.write_stdout(procedure.script().as_bytes())?;
         return Ok(CliExit::Success);
     }
     if ctx.flags.json {

@@ -64,7 +64,7 @@ pub use self::{
         CaptainArgs, Cli, CliCommand, DemoArgs, FleetCommand, ListenArgs, RecoverArgs, WallArgs,
     },
     command::execute,
-    context::{CliContext, CliError, CliExit, CliResult},
+    context::{CliContext, CliError, CliExit, CliResult, ignore_closed_pipe},
     flags::{CommandFlags, DisplayFlags, GlobalFlags},
     recover::recover,
     reference::reference,

@@ -17,7 +17,10 @@ use pooldeck_model::{
 use pooldeck_state::{status::time_zone, store::snapshot::Snapshot};
 use tokio::runtime::Runtime;
 
-use super::{CliContext, CliError, CliExit, CliResult, CommandFlags, GlobalFlags, session};
+use super::{
+    CliContext, CliError, CliExit, CliResult, CommandFlags, GlobalFlags, ignore_closed_pipe,
+    session,
+};
 
 #[derive(Debug, Args)]
 pub struct ServerLogsArgs {
@@ -41,30 +44,42 @@ pub fn logs(ctx: &mut CliContext<'_>, args: &ServerLogsArgs) -> CliResult {
     };
 
     let reader = log_reader(ctx)?;
-    let zone = time_zone::local();
     let mut query = args.query.clone();
     loop {
         let tail = reader.read(&opened.snapshot()?, &args.name, &query)?;
-        if !ctx.flags.json {
-            if let Some(gap) = &tail.gap {
-                ctx.warn(gap)?;
-            }
-            for line in &tail.lines {
-                let time = line
-                    .at
-                    .map(|at| zone.to_datetime(at).strftime("%F %T ").to_string());
-                writeln!(ctx.stdout, "{}{}", time.unwrap_or_default(), line.text)?;
-            }
-        } else if !tail.lines.is_empty() || !args.follow {
-            ctx.print_json(&tail)?;
+        if let Some(gap) = &tail.gap
+            && !ctx.flags.json
+        {
+            ctx.warn(gap)?;
         }
 
-        if !args.follow {
+        let written = if args.follow && tail.lines.is_empty() {
+            Ok(())
+        } else {
+            write_tail(ctx, &tail)
+        };
+        if written.is_err() || !args.follow {
+            ignore_closed_pipe(written)?;
             return Ok(CliExit::Success);
         }
         query.advance(&tail);
         thread::sleep(LogQuery::POLL_INTERVAL);
     }
+}
+
+fn write_tail(ctx: &mut CliContext<'_>, tail: &LogTail) -> io::Result<()> {
+    if ctx.flags.json {
+        return ctx.write_json(tail);
+    }
+
+    let zone = time_zone::local();
+    for line in &tail.lines {
+        let time = line
+            .at
+            .map(|at| zone.to_datetime(at).strftime("%F %T ").to_string());
+        writeln!(ctx.stdout, "{}{}", time.unwrap_or_default(), line.text)?;
+    }
+    Ok(())
 }
 
 /// Returns a reader that uses the operator's SSH login or, with `--api`, the captain's.

@@ -13,7 +13,7 @@ pub fn completions(ctx: &mut CliContext<'_>, shell: Shell) -> CliResult {
     // The generator panics on a write error, such as a closed pipe.
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Cli::command(), PROGRAM, &mut script);
-    ctx.stdout.write_all(&script)?;
+    ctx.write_stdout(&script)?;
     Ok(CliExit::Success)
 }
 

@@ -27,6 +27,7 @@ mod sources;
 mod spares;
 mod status;
 mod store_upgrade;
+mod streams;
 mod support;
 mod support_bundle;
 mod vms;
