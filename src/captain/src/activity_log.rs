@@ -14,7 +14,7 @@ use pooldeck_model::{
 use pooldeck_planner::plan::Step;
 use pooldeck_state::{
     run::{Event, EventKind, Run},
-    status::events,
+    status::{events, shown_errors::ShownErrors},
     store::{
         Commit, Revision,
         audit::{AUDIT_PREFIX, AuditEntry},
@@ -92,7 +92,7 @@ fn run_write(run: &Run, commit: &Commit, name: &str, value: &str) {
 
 fn run_event(run: &Run, event: &Event) {
     if let EventKind::Ended { outcome } = &event.kind {
-        let result = events::result_lines(run).join("\n");
+        let result = events::result_lines(run, &mut ShownErrors::default()).join("\n");
         if outcome.is_complete() && outcome.error().is_none() {
             info!("{result}");
         } else {

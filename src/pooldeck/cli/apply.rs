@@ -133,7 +133,7 @@ pub fn apply(ctx: &mut CliContext<'_>, args: &ApplyArgs) -> CliResult {
             exit = match apply.execute(ctx, change, &interrupted) {
                 // Do not return yet: the operator needs to see which changes remain.
                 Err(CliError::Failed(failure)) => {
-                    ctx.note(format!("error: {failure}"))?;
+                    ctx.note_error(&failure)?;
                     error = Some(failure);
                     CliExit::Failure
                 }

@@ -13,7 +13,7 @@ use serde::Serialize;
 
 use super::{
     CommandFlags, GlobalFlags,
-    style::{OutputStyle, StyledLine},
+    style::{OutputStyle, StyledLine, streams_are_merged},
 };
 use crate::json::{ErrorsJson, MessageJson};
 
@@ -269,6 +269,14 @@ impl CliContext<'_> {
         Ok(line.trim().to_owned())
     }
 
+    /// Prints an error to stderr, unless the same reader gets it in the command's JSON document.
+    pub(super) fn note_error(&mut self, error: &Diagnostic) -> CliResult<()> {
+        if self.flags.json && streams_are_merged() {
+            return Ok(());
+        }
+        self.note(format!("error: {error}"))
+    }
+
     /// Prints the error of a failed command and returns its exit status.
     pub fn report(&mut self, error: CliError) -> CliExit {
         let (exit, errors) = match error {
@@ -283,7 +291,7 @@ impl CliContext<'_> {
 
         // A failure to print an error cannot be reported anywhere.
         for error in &errors {
-            drop(self.note(format!("error: {error}")));
+            drop(self.note_error(error));
         }
         if self.flags.json {
             drop(self.print_json(&ErrorsJson { errors }));

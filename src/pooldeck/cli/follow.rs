@@ -17,6 +17,7 @@ use pooldeck_state::{
     status::{
         Health,
         events::{self, BriefLog},
+        shown_errors::ShownErrors,
     },
 };
 
@@ -25,7 +26,7 @@ use super::{
     progress::LiveProgress,
     session,
     slow_steps::{SAMPLE_INTERVAL, SlowSteps},
-    style::Tone,
+    style::{Tone, streams_are_merged},
 };
 use crate::json::{OperationJson, PlanJson};
 
@@ -65,19 +66,25 @@ pub fn follow(
     plan: Option<PlanJson>,
 ) -> CliResult {
     let interrupted = interrupt_flag()?;
-    let Some(RunUpdate { run, stopped, .. }) = &watch(ctx, opened, id, &interrupted)? else {
+    let Some((
+        RunUpdate {
+            ref run, stopped, ..
+        },
+        mut shown,
+    )) = watch(ctx, opened, id, &interrupted)?
+    else {
         return report_interrupt(ctx, opened, id);
     };
 
     // A plan that spans two pools continues in a second run, whose result is the command's.
     if let Some(next) = run.next {
-        ctx.note_all(events::result_lines(run))?;
+        ctx.note_all(events::result_lines(run, &mut shown))?;
         return follow(ctx, opened, next, plan);
     }
 
     if run.is_open() {
         ctx.note(format!("run {id} needs operator action"))?;
-        ctx.hint(if *stopped {
+        ctx.hint(if stopped {
             "clear the emergency stop with `pooldeck resume`".to_owned()
         } else if run.has_timed_out() {
             run.resume_hint().to_string()
@@ -92,7 +99,7 @@ pub fn follow(
             run: run.into(),
         })?;
     } else if run.outcome.is_some() {
-        ctx.print_all(events::result_lines(run))?;
+        ctx.print_all(events::result_lines(run, &mut shown))?;
     }
     if let Some(hint) = events::support_hint(run) {
         ctx.hint(hint)?;
@@ -127,7 +134,8 @@ pub fn follow_all(
     let mut failure = None;
 
     for &id in runs {
-        let Some(RunUpdate { run, .. }) = &watch(ctx, opened, id, &interrupted)? else {
+        let Some((RunUpdate { ref run, .. }, mut shown)) = watch(ctx, opened, id, &interrupted)?
+        else {
             ctx.note("\nthe runs continue; see `pooldeck run list`")?;
             return Ok(Some(CliExit::Cancelled));
         };
@@ -137,7 +145,7 @@ pub fn follow_all(
                 "run {id} needs operator action; see `pooldeck run show {id}`"
             ))?;
         } else if !ctx.flags.json {
-            ctx.print_all(events::result_lines(run))?;
+            ctx.print_all(events::result_lines(run, &mut shown))?;
         }
 
         let status = run.outcome.as_ref().map_or(CliExit::NeedsOperator, exit);
@@ -148,13 +156,15 @@ pub fn follow_all(
     Ok(failure)
 }
 
-/// Shows progress until the run ends or cannot continue. Returns `None` if interrupted.
+/// Shows progress until the run ends or cannot continue.
+///
+/// Returns its last state and the errors that the reader of stdout has seen, or `None` if interrupted.
 fn watch(
     ctx: &mut CliContext<'_>,
     opened: &OpenStore,
     id: RunId,
     interrupted: &AtomicBool,
-) -> CliResult<Option<RunUpdate>> {
+) -> CliResult<Option<(RunUpdate, ShownErrors)>> {
     let live = if !ctx.flags.json && LiveProgress::is_supported() {
         let timings = StepTimings::from_runs(&opened.snapshot()?.runs, Some(id));
         Some(LiveProgress::new(timings)?)
@@ -205,7 +215,12 @@ fn watch(
                 if let Some(live) = live {
                     live.finish(ctx, run)?;
                 }
-                return Ok(latest);
+                let shown = if streams_are_merged() {
+                    log.errors
+                } else {
+                    ShownErrors::default()
+                };
+                return Ok(latest.map(|update| (update, shown)));
             }
             if let Some(live) = &live {
                 live.draw(ctx, run);

@@ -10,6 +10,7 @@ use pooldeck_state::{
         events,
         format::{elapsed, exact_age},
         progress::RunProgress,
+        shown_errors::ShownErrors,
         workloads::WorkloadTable,
     },
     store::{command::CommandKind, snapshot::Snapshot},
@@ -182,17 +183,23 @@ fn show(ctx: &mut CliContext<'_>, id: RunId) -> CliResult {
 fn detail_lines(snapshot: &Snapshot, run: &Run, progress: &RunProgress) -> Vec<String> {
     let id = run.id();
     let plan = run.plan();
-    let mut lines = events::result_lines(run);
+    let mut shown = ShownErrors::default();
+    let mut lines = events::result_lines(run, &mut shown);
     lines.push(format!(
         "started by {}, plan {}: {}",
         run.record.by,
         plan.id.short(),
         plan.request
     ));
+    lines.extend(other_errors(run, progress, &mut shown));
 
     if run.is_open() {
         if let Some(pause) = &run.paused {
-            lines.push(format!("paused by {}: {}", pause.by(), pause.reason));
+            lines.push(format!(
+                "paused by {}: {}",
+                pause.by(),
+                shown.shorten(&pause.reason)
+            ));
             lines.push(format!("hint: {}", run.resume_hint()));
         }
         if let Some(captain) = &snapshot.captain
@@ -212,7 +219,6 @@ fn detail_lines(snapshot: &Snapshot, run: &Run, progress: &RunProgress) -> Vec<S
             lines.push(format!("{server} is waiting: {reason}"));
         }
     }
-    lines.extend(other_errors(run, progress));
     lines.extend(events::blocked_drain_lines(run));
     if let Some(pool) = plan.request.pool()
         && let Some(cluster) = snapshot.observed.pools.get(pool)
@@ -235,7 +241,7 @@ fn detail_lines(snapshot: &Snapshot, run: &Run, progress: &RunProgress) -> Vec<S
 }
 
 /// Describes the errors that are not shown as a wait, a blocked drain or the result of the run.
-fn other_errors(run: &Run, progress: &RunProgress) -> Vec<String> {
+fn other_errors(run: &Run, progress: &RunProgress, shown: &mut ShownErrors) -> Vec<String> {
     let mut lines = Vec::new();
     for server in &progress.servers {
         let name = &server.name;
@@ -251,7 +257,7 @@ fn other_errors(run: &Run, progress: &RunProgress) -> Vec<String> {
         if let Some(error) = &server.error
             && !is_shown
         {
-            lines.push(format!("{name}: {error}"));
+            lines.push(shown.describe(&error.clone().context(name)));
         }
     }
     lines

@@ -1,6 +1,10 @@
 //! Colour, symbols and wrapping, adapted to the terminal and the locale.
 
-use std::{env, io::IsTerminal, os::fd::AsFd};
+use std::{
+    env,
+    io::{self, IsTerminal},
+    os::fd::AsFd,
+};
 
 use crossterm::style::Stylize;
 use pooldeck_state::status::Health;
@@ -87,6 +91,19 @@ impl OutputStyle {
             Tone::Health(Health::Down) => text.dark_red().to_string(),
             Tone::Health(_) => text.dark_yellow().to_string(),
         }
+    }
+}
+
+/// Returns whether stdout and stderr lead to the same terminal, pipe or file, as after `2>&1`.
+pub fn streams_are_merged() -> bool {
+    match (
+        rustix::fs::fstat(io::stdout()),
+        rustix::fs::fstat(io::stderr()),
+    ) {
+        (Ok(stdout), Ok(stderr)) => {
+            (stdout.st_dev, stdout.st_ino) == (stderr.st_dev, stderr.st_ino)
+        }
+        _ => false,
     }
 }
 

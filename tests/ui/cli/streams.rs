@@ -77,3 +77,49 @@ fn prompt_that_cannot_be_written_fails_the_command() {
     assert!(matches!(error, cli::CliError::Io(_)), "{error}");
     assert_eq!(ctx.report(error), CliExit::Failure);
 }
+
+/// Returns the output of a command with `2>&1`.
+fn merged_output(fleet: &CliFleet, line: &str) -> String {
+    let (reader, writer) = io::pipe().unwrap();
+    let mut child = command(fleet, line)
+        .stdout(writer.try_clone().unwrap())
+        .stderr(writer)
+        .spawn()
+        .unwrap();
+    let output = io::read_to_string(reader).unwrap();
+    child.wait().unwrap();
+    output
+}
+
+#[test]
+fn error_of_a_step_is_printed_once() {
+    let fleet = failing_fleet();
+    let followed = merged_output(&fleet, &format!("{CREATE} --yes"));
+    let (_, failure) = followed.split_once("s02  join: failed: ").expect(&followed);
+    let message = failure.lines().next().unwrap();
+
+    for output in [&followed, &merged_output(&fleet, "run show 1")] {
+        assert_eq!(output.matches(message).count(), 1, "{output}");
+    }
+}
+
+#[test]
+fn redirected_result_quotes_the_error() {
+    let output = failing_fleet().run(&format!("{CREATE} --yes"));
+    let (_, failure) = output.stderr.split_once("s02  join: failed: ").unwrap();
+    let message = failure.lines().next().unwrap();
+    assert_eq!(output.stdout.matches(message).count(), 1, "{output:?}");
+}
+
+#[test]
+fn json_error_is_printed_once_for_each_reader() {
+    let fleet = CliFleet::new(&SIZES).probed();
+    let line = "pool show missing -o json";
+
+    let merged = merged_output(&fleet, line);
+    assert!(
+        merged.contains("\"errors\"") && !merged.contains("error: "),
+        "{merged}"
+    );
+    assert!(fleet.run(line).stderr.contains("error: "));
+}

@@ -8,7 +8,7 @@ use pooldeck_planner::{plan::StepId, steps::NodeEffect};
 
 use crate::{
     run::{Event, EventKind, RollbackCause, Run, RunActivity, StepProgress, StepState},
-    status::{drill, format::elapsed, time_zone},
+    status::{drill, format::elapsed, shown_errors::ShownErrors, time_zone},
 };
 
 /// Formats an event as `12:40:11  s08  drain: started`. Returns `None` if it is not shown.
@@ -116,6 +116,8 @@ pub struct BriefLog {
     statuses: BTreeMap<ServerName, String>,
     /// The last reason printed for retrying each step.
     retries: BTreeMap<StepId, String>,
+    /// The failures that the log has quoted.
+    pub errors: ShownErrors,
 }
 
 impl BriefLog {
@@ -124,6 +126,7 @@ impl BriefLog {
             show_phases,
             statuses: BTreeMap::new(),
             retries: BTreeMap::new(),
+            errors: ShownErrors::default(),
         }
     }
 
@@ -171,6 +174,14 @@ impl BriefLog {
                 }
                 return line(run, event);
             }
+            EventKind::Failed { reason, .. } | EventKind::UndoFailed { reason, .. } => {
+                self.errors.record(reason);
+                return line(run, event);
+            }
+            EventKind::Paused { by, reason } => {
+                let reason = self.errors.shorten(reason);
+                return Some(format!("{}  paused by {by}: {reason}", clock(event.at)));
+            }
             EventKind::Undone { .. } | EventKind::Blocked { .. } => return None,
             _ => return line(run, event),
         };
@@ -211,7 +222,9 @@ pub fn step_error(state: &StepState) -> Option<&Diagnostic> {
 }
 
 /// Describes the outcome of a run, including skipped and reverted servers.
-pub fn result_lines(run: &Run) -> Vec<String> {
+///
+/// Errors that are already `shown` are not quoted again.
+pub fn result_lines(run: &Run, shown: &mut ShownErrors) -> Vec<String> {
     let mut heading = format!(
         "run {}: {}: {}",
         run.id(),
@@ -236,16 +249,21 @@ pub fn result_lines(run: &Run) -> Vec<String> {
     let Some(outcome) = &run.outcome else {
         return lines;
     };
-    lines.extend(outcome.error().map(|error| format!("error: {error}")));
+    if let Some(error) = outcome.error() {
+        lines.push(format!("error: {}", shown.describe(error)));
+    }
     if !outcome.is_complete() {
         let workloads = run.reported_workloads().into_iter();
         lines.extend(workloads.map(|workload| format!("warning: {workload}")));
     }
     for (server, reason) in &run.skipped {
-        lines.push(format!("{server} was skipped: {reason}"));
+        lines.push(format!("{server} was skipped: {}", shown.describe(reason)));
     }
     for (server, reason) in &run.reverted {
-        lines.push(format!("{server} stays in its pool: {reason}"));
+        lines.push(format!(
+            "{server} stays in its pool: {}",
+            shown.describe(reason)
+        ));
     }
 
     let has_unconfirmed_risk = run

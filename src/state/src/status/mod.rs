@@ -33,6 +33,7 @@ pub mod review;
 pub mod runbook;
 mod runs;
 mod servers;
+pub mod shown_errors;
 pub mod time_zone;
 pub mod timeline;
 pub mod upgrades;
