@@ -22,7 +22,7 @@ const EXEMPT: [(&str, &[&str]); 3] = [
     ]),
     (LOCAL, &[
         "addon add", "apply", "captain", "demo", "init", "inventory check", "inventory enable", "inventory export",
-        "inventory import-host-keys", "man", "notify test", "pool logs", "recover", "server trust", "store forget",
+        "inventory import-host-keys", "man", "notify test", "pool logs", "recover", "server add", "server trust", "store forget",
         "store migrate", "store upgrade", "support-bundle", "server logs", "server ssh", "pool list-grants", "pool revoke-grant",
     ]),
     (SECRET, &["pool kubeconfig", "pool create-backup-key", "token create"]),

@@ -43,6 +43,7 @@ mod command;
 pub mod declarative;
 mod follow;
 mod freshness;
+mod inventory_edit;
 mod loan;
 mod logs;
 mod open;
@@ -61,6 +62,7 @@ pub use self::{
     command::{plan, preview, preview_within, send, stale_before_preview, submit, withdraw},
     follow::{RunFollower, RunUpdate, read_run, step_output},
     freshness::{await_observations, await_probes},
+    inventory_edit::edit_inventory,
     loan::suggest_move,
     logs::{LogReader, save_logs, take_logs, write_private},
     open::{OpenStore, StatusReader},

@@ -225,20 +225,11 @@ pub enum FleetCommand {
     /// Write a first inventory
     ///
     /// Creates inventory/hosts.yaml, or the path given with --inventory, and enables the servers for
-    /// use in pools. Connects to nothing, and fails if an inventory already exists.
+    /// use in pools. Connects to nothing, and fails if an inventory already exists. To extend one, use
+    /// `pooldeck server add`.
     #[command(arg = flags::output())]
     #[command(after_help = example("init s01=ops@10.0.0.11 s02=ops@10.0.0.12"))]
-    Init {
-        #[arg(
-            value_name = "HOST",
-            required = true,
-            help = "Server as [NAME=][USER@]HOST[:PORT], or a range such as ops@node[01:20]"
-        )]
-        hosts: Vec<String>,
-        /// List the servers without enabling them
-        #[arg(long)]
-        disabled: bool,
-    },
+    Init(HostArgs),
     /// Create, inspect and change pools
     #[command(subcommand)]
     Pool(PoolCommand),
@@ -418,6 +409,13 @@ pub enum ServerCommand {
     /// Exits with the status of the shell, or with 255 if it cannot connect. It does not work with --api or --read-only.
     #[command(after_help = example("server ssh s01 -- uptime"))]
     Ssh(super::server_ssh::ServerSshArgs),
+    /// Add servers to the inventory
+    ///
+    /// Extends the file that `pooldeck init` wrote, and enables the servers for use in pools. For any
+    /// other inventory, it changes nothing and prints the lines to add. Connects to nothing.
+    #[command(args = [flags::plan_only(), flags::output()])]
+    #[command(after_help = example("server add s04=ops@10.0.0.14"))]
+    Add(HostArgs),
     /// Show SSH host keys and add them to your known_hosts file
     #[command(args = [flags::yes(), flags::output()], after_help = example("server trust s01 s02"))]
     Trust {
@@ -543,6 +541,20 @@ pub enum NotifyCommand {
         #[arg(value_name = "RECEIVER")]
         receivers: Vec<String>,
     },
+}
+
+/// Arguments of `pooldeck init` and `pooldeck server add`.
+#[derive(Debug, Args)]
+pub struct HostArgs {
+    #[arg(
+        value_name = "HOST",
+        required = true,
+        help = "Server as [NAME=][USER@]HOST[:PORT], or a range such as ops@node[01:20]"
+    )]
+    pub hosts: Vec<String>,
+    /// List the servers without enabling them
+    #[arg(long)]
+    pub disabled: bool,
 }
 
 /// Arguments of `pooldeck recover`.

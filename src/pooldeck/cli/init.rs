@@ -2,16 +2,22 @@
 
 use std::{fs, io, path::Path};
 
-use pooldeck_model::{Diagnostic, ErrorKind, ServerName, inventory, text::plural::count};
+use pooldeck_model::{
+    Diagnostic, ErrorKind, ServerName,
+    inventory::{self, NewHost},
+    text::plural::count,
+};
 use pooldeck_state::store::atomic_write::{self, WriteOptions};
 
-use super::{CliContext, CliError, CliExit, CliResult, session};
+use super::{CliContext, CliError, CliExit, CliResult, args::HostArgs, session};
 use crate::json::InventoryJson;
 
-/// Writes an inventory of `hosts`, and prints the next steps. `enable` lets pools use the servers.
-pub fn init(ctx: &mut CliContext<'_>, hosts: &[String], enable: bool) -> CliResult {
+/// Writes an inventory of the hosts, and prints the next steps.
+pub fn init(ctx: &mut CliContext<'_>, args: &HostArgs) -> CliResult {
     ctx.require_writable()?;
-    let text = inventory::init::render(hosts, enable).map_err(CliError::Usage)?;
+    let enable = !args.disabled;
+    let hosts = NewHost::parse_all(&args.hosts, enable).map_err(CliError::Usage)?;
+    let text = inventory::init::render(&hosts);
     session::require_local(ctx)?;
 
     let root = session::inventory_path(ctx).unwrap_or_else(|| "inventory".into());
@@ -19,7 +25,7 @@ pub fn init(ctx: &mut CliContext<'_>, hosts: &[String], enable: bool) -> CliResu
         return Err(CliError::failed(
             ErrorKind::Conflict,
             format!("an inventory already exists at {}", root.display()),
-            "add the servers to it, or choose a new path with `--inventory`",
+            "add the servers with `pooldeck server add HOST...`, or choose a new path with `--inventory`",
         ));
     }
     validate(&text)?;
@@ -46,12 +52,19 @@ pub fn init(ctx: &mut CliContext<'_>, hosts: &[String], enable: bool) -> CliResu
     let state = if enable { "enabled" } else { "not enabled" };
     ctx.print(format!("wrote {}: {servers}, {state}", file.display()))?;
 
-    let names: Vec<_> = loaded.servers.keys().map(ServerName::as_str).collect();
-    ctx.hint(format!(
-        "if ssh does not know their host keys, run `pooldeck server trust {}`",
-        names.join(" ")
-    ))?;
-    ctx.hint("test the connections with `pooldeck server check`")?;
+    let names: Vec<_> = loaded.servers.into_keys().collect();
+    print_next_steps(ctx, &names, enable)
+}
+
+/// Prints what to do with servers that are new in the inventory.
+pub(super) fn print_next_steps(
+    ctx: &mut CliContext<'_>,
+    servers: &[ServerName],
+    enable: bool,
+) -> CliResult {
+    for step in inventory::add::next_steps(servers) {
+        ctx.hint(step)?;
+    }
     if !enable {
         ctx.hint("see which servers can be enabled with `pooldeck inventory enable`")?;
     }

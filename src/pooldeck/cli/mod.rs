@@ -41,6 +41,7 @@ mod reference;
 mod run;
 mod schema;
 mod server;
+mod server_add;
 mod server_logs;
 mod server_ssh;
 pub mod session;
@@ -76,7 +77,7 @@ pub use self::{
 /// Runs a command that is not in the registry.
 pub fn dispatch(ctx: &mut CliContext<'_>, command: &FleetCommand) -> CliResult {
     match command {
-        FleetCommand::Init { hosts, disabled } => init::init(ctx, hosts, !disabled),
+        FleetCommand::Init(args) => init::init(ctx, args),
         FleetCommand::Apply(args) => apply::apply(ctx, args),
         FleetCommand::Diff(args) => diff::diff(ctx, args),
         FleetCommand::Pool(command) => pool::dispatch(ctx, command),

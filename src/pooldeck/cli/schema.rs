@@ -16,9 +16,9 @@ use crate::json::{
     CandidateListJson, CapacityWeekJson, DeadlineListJson, DiffJson, DoctorJson, ErrorsJson,
     FleetRunsJson, InventoryJson, MessageJson, NewTokenJson, NotifyTestJson, OperationJson,
     PlanJson, PoolDetailJson, PoolListJson, PoolUsageJson, PowerJson, RunDetailJson, RunListJson,
-    RunLogsJson, ServerCheckJson, ServerDetailJson, ServerListJson, SettingsPreviewJson,
-    SourceListJson, StatusJson, TimelineJson, TokenListJson, UsageReportJson, UsageTotalsJson,
-    VmChangeJson, VmListJson, WhatIfJson,
+    RunLogsJson, ServerAddJson, ServerCheckJson, ServerDetailJson, ServerListJson,
+    SettingsPreviewJson, SourceListJson, StatusJson, TimelineJson, TokenListJson, UsageReportJson,
+    UsageTotalsJson, VmChangeJson, VmListJson, WhatIfJson,
 };
 
 /// Returns a JSON Schema that accepts every document. Each has its own entry in `$defs`.
@@ -69,6 +69,7 @@ pub fn schema<WallFeed: JsonSchema>() -> Schema {
         generator.subschema_for::<RunLogsJson>(),
         generator.subschema_for::<TimelineJson>(),
         generator.subschema_for::<InventoryJson>(),
+        generator.subschema_for::<ServerAddJson>(),
         generator.subschema_for::<CandidateListJson>(),
         generator.subschema_for::<AlertListJson>(),
         generator.subschema_for::<NotifyTestJson>(),

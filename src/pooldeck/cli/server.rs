@@ -34,6 +34,7 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &ServerCommand) -> CliResult 
         ServerCommand::Show { name } => show(ctx, name),
         ServerCommand::Logs(args) => super::server_logs::logs(ctx, args),
         ServerCommand::Ssh(args) => Ok(super::server_ssh::ssh(ctx, args)),
+        ServerCommand::Add(args) => super::server_add::add(ctx, args),
         ServerCommand::Trust { names } => host_keys::trust(ctx, names),
     }
 }

@@ -47,7 +47,7 @@ const GUESSES: &[(&[&str], &[&str])] = &[
     (&["pool top", "server top"], &["top --pool NAME", "top --server NAME"]),
     (&["config", "kubeconfig", "pool get-credentials"], &["pool kubeconfig NAME --merge"]),
     (&["backup", "pool backups"], &["pool backup NAME", "pool list-backups NAME"]),
-    (&["server add", "server join"], &["pool resize POOL --add NAME", "inventory enable NAME"]),
+    (&["add", "inventory add", "server create", "server new", "server join"], &["server add HOST # to add a server to the inventory", "pool resize POOL --add NAME # to add a spare to a pool"]),
     (&["server delete", "server remove", "server rm"], &["pool resize POOL --remove NAME"]),
     (&["server reboot"], &["pool reboot POOL --server NAME", "server power NAME cycle"]),
     (&["addon install"], &["addon enable POOL ADDON"]),

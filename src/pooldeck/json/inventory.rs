@@ -4,7 +4,11 @@ use std::path::PathBuf;
 
 use pooldeck_model::{
     Diagnostic, Fleet, FleetId, Server,
-    inventory::{Inventory, export},
+    inventory::{
+        Inventory,
+        add::{Addition, Method},
+        export,
+    },
 };
 use pooldeck_state::status::OnboardingRow;
 use schemars::JsonSchema;
@@ -62,6 +66,35 @@ impl From<&Server> for InventoryHostJson {
             proxy_jump: server.access.proxy_jump().map(str::to_owned),
             defined_at: server.location.to_string(),
             variables: export::host(&fleet, &server.name),
+        }
+    }
+}
+
+/// Output of `server add`.
+#[derive(Serialize, JsonSchema)]
+pub struct ServerAddJson {
+    /// The Kubernetes node names of the new servers.
+    servers: Vec<String>,
+    file: PathBuf,
+    /// The new entries, in the format of the inventory.
+    lines: String,
+    /// False with `--plan-only`, and for an inventory that pooldeck does not edit.
+    written: bool,
+    /// Where to add the lines, if pooldeck does not edit this inventory.
+    instruction: Option<String>,
+}
+
+impl ServerAddJson {
+    pub fn new(addition: Addition, written: bool) -> Self {
+        Self {
+            servers: addition.servers.iter().map(ToString::to_string).collect(),
+            file: addition.file,
+            lines: addition.lines,
+            written,
+            instruction: match addition.method {
+                Method::Edit { .. } => None,
+                Method::Manual(instruction) => Some(instruction),
+            },
         }
     }
 }

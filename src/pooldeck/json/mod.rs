@@ -37,7 +37,7 @@ pub use self::{
     deadline::DeadlineListJson,
     declarative::{AppliedChangeJson, ApplyJson, DiffJson, SettingsPreviewJson},
     health::{AlertListJson, DoctorJson, DoctorOverviewJson},
-    inventory::{CandidateListJson, InventoryJson},
+    inventory::{CandidateListJson, InventoryJson, ServerAddJson},
     notify::{NotifyTestJson, ReceiverJson},
     plan::PlanJson,
     pool::{BackupListJson, PoolDetailJson, PoolListJson},

@@ -132,6 +132,7 @@ const OTHERS: &[&str] = &[
     "pool create-backup-key",
     "notify test",
     "init",
+    "server add",
     "captain",
     "schema",
     "completions",

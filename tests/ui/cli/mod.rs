@@ -22,6 +22,7 @@ mod power;
 mod progress;
 mod recover;
 mod runs;
+mod server_add;
 mod shell_support;
 mod sources;
 mod spares;

@@ -117,6 +117,12 @@ pub(super) fn file_names(source: &Path) -> impl Iterator<Item = PathBuf> {
     })
 }
 
+/// Returns whether `file` has one of the names of [`file_names`].
+pub(super) fn is_generated(file: &Path) -> bool {
+    file.file_name()
+        .is_some_and(|name| name.to_string_lossy().contains(FILE_STEM))
+}
+
 /// Renders a file that enables the hosts with these inventory names.
 pub fn render<'n>(names: impl IntoIterator<Item = &'n str>) -> String {
     let names: BTreeSet<&str> = names.into_iter().collect();

@@ -293,6 +293,35 @@ impl Loader {
     }
 }
 
+/// The format of a file that lists hosts.
+pub(super) enum FileFormat {
+    Yaml,
+    Json,
+    Ini,
+    Toml,
+}
+
+/// Returns the format of an inventory file, or `None` for a script, plugin, vault or directory.
+pub(super) fn format_of(path: &Path) -> Option<FileFormat> {
+    let text = read_text(path).ok()?;
+    if is_program(path) || text.starts_with(VAULT_HEADER) || path.ends_with("ansible.cfg") {
+        return None;
+    }
+    if let Ok(Some(document)) = yaml::parse(&path.into(), &text)
+        && is_plugin_config(&document)
+    {
+        return None;
+    }
+
+    let extension = path.extension().and_then(OsStr::to_str).unwrap_or_default();
+    Some(match (Syntax::guess(&text), extension) {
+        (_, "toml") => FileFormat::Toml,
+        (Syntax::Yaml, "json") => FileFormat::Json,
+        (Syntax::Yaml, _) | (Syntax::Unknown, "yaml" | "yml") => FileFormat::Yaml,
+        _ => FileFormat::Ini,
+    })
+}
+
 /// Returns whether a YAML document names an inventory plugin instead of listing groups.
 fn is_plugin_config(document: &YamlNode) -> bool {
     let YamlValue::Map(entries) = &document.value else {

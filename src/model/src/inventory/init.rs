@@ -1,103 +1,77 @@
-//! Generates a first inventory for `pooldeck init`.
+//! The inventory file that `pooldeck init` writes and `pooldeck server add` extends.
 
-use std::{collections::BTreeSet, path::Path};
+use super::NewHost;
 
-use serde_json::json;
-
-use super::{
-    host_pattern, value,
-    yaml::{Position, YamlNode},
-};
-use crate::Diagnostic;
+/// The comment that identifies the file. An operator who removes it keeps pooldeck from editing it.
+const MARKER: &str = "# An Ansible inventory. Run `pooldeck inventory check` after editing it.";
 
 const HEADER: &str = "\
-# An Ansible inventory. Run `pooldeck inventory check` after editing it.
 # pooldeck changes only the servers with `pooldeck_use: true`.
 all:
   hosts:
 ";
 
-/// Renders a YAML inventory of `hosts`, each of the form `[NAME=][USER@]HOST[:PORT]`.
+/// The indentation of the host names below [`HEADER`].
+pub(super) const HOST_INDENT: usize = 4;
+
+/// Renders a YAML inventory of `hosts`.
+pub fn render(hosts: &[NewHost]) -> String {
+    format!("{MARKER}\n{HEADER}{}", entries(hosts))
+}
+
+/// Renders the lines of `hosts` in such an inventory.
+pub(super) fn entries(hosts: &[NewHost]) -> String {
+    hosts.iter().map(|host| host.yaml(HOST_INDENT)).collect()
+}
+
+/// Inserts `hosts` after the last host of the `all` group, and keeps every other line.
 ///
-/// # Errors
-/// If a host is malformed or listed twice.
-pub fn render(hosts: &[String], enable: bool) -> Result<String, Diagnostic> {
-    let mut text = HEADER.to_owned();
-    let mut names = BTreeSet::new();
-    for (number, argument) in (1..).zip(hosts) {
-        let entries = render_argument(argument, enable, &mut names).map_err(|cause| {
-            // The argument is not quoted, because it may contain a password.
-            let hint = "write `[NAME=][USER@]HOST[:PORT]`, such as `s01=ops@10.0.0.11`";
-            Diagnostic::invalid_input(format!("invalid host in argument {number}"), hint)
-                .with_cause(cause)
-        })?;
-        text.push_str(&entries);
+/// Returns `None` if `text` does not come from [`render`], or no longer has its layout.
+pub(super) fn extend(text: &str, hosts: &[NewHost]) -> Option<String> {
+    let lines: Vec<&str> = text.split_inclusive('\n').collect();
+    if lines.iter().all(|line| line.trim_end() != MARKER) {
+        return None;
     }
-    Ok(text)
+
+    let group_start = 1 + lines.iter().position(|line| content(line) == "all:")?;
+    let group = block(&lines[group_start..], 1);
+    let start = group_start + 1 + group.iter().position(|line| content(line) == "  hosts:")?;
+    let existing = block(&lines[start..], HOST_INDENT - 1);
+    let first_host = existing.iter().find(|line| !content(line).is_empty());
+    if first_host.is_some_and(|line| indentation(line) != HOST_INDENT) {
+        return None;
+    }
+
+    let newline = if text.contains("\r\n") { "\r\n" } else { "\n" };
+    let (before, after) = lines.split_at(start + existing.len());
+    let mut extended = before.concat();
+    if !extended.ends_with('\n') {
+        extended.push_str(newline);
+    }
+    extended.push_str(&entries(hosts).replace('\n', newline));
+    extended.push_str(&after.concat());
+    Some(extended)
 }
 
-/// Renders the hosts that one argument expands to, and adds them to the `names` in use. An error
-/// says why the argument is invalid.
-fn render_argument(
-    argument: &str,
-    enable: bool,
-    names: &mut BTreeSet<String>,
-) -> Result<String, String> {
-    let (name, destination) = match argument.split_once('=') {
-        Some((name, destination)) => (Some(name), destination),
-        None => (None, argument),
-    };
-    let (user, pattern) = value::split_user(destination);
-    let (addresses, port) = host_pattern::expand(pattern)?;
-    if name.is_some_and(|name| name.is_empty() || name.contains([':', '[', ',', ' '])) {
-        return Err("the name must be a single word".to_owned());
-    }
-
-    let mut lines = Vec::new();
-    for address in addresses {
-        check_destination(user, &address)?;
-        let name = name.unwrap_or(&address);
-        if !names.insert(name.to_owned()) {
-            return Err(format!("`{name}` is listed twice"));
-        }
-
-        let mut vars = Vec::new();
-        if name != address {
-            vars.push(("ansible_host", json!(address)));
-        }
-        if let Some(port) = port {
-            vars.push(("ansible_port", json!(port)));
-        }
-        if let Some(user) = user {
-            vars.push(("ansible_user", json!(user)));
-        }
-        if user != Some("root") {
-            vars.push(("ansible_become", json!(true)));
-        }
-        if enable {
-            vars.push(("pooldeck_use", json!(true)));
-        }
-
-        lines.push(format!("    {}:\n", json!(name)));
-        for (key, value) in vars {
-            lines.push(format!("      {key}: {value}\n"));
+/// Returns the leading `lines` that are indented by at least `indent`, with the blank lines and
+/// comments between them.
+fn block<'a>(lines: &'a [&'a str], indent: usize) -> &'a [&'a str] {
+    let mut length = 0;
+    for (index, line) in lines.iter().enumerate() {
+        if indentation(line) >= indent {
+            length = index + 1;
+        } else if !content(line).is_empty() {
+            break;
         }
     }
-    Ok(lines.concat())
+    &lines[..length]
 }
 
-/// Checks a user and an address by the rules for `ansible_host`.
-fn check_destination(user: Option<&str>, address: &str) -> Result<(), String> {
-    let destination = match user {
-        Some(user) => format!("{user}@{address}"),
-        None => address.to_owned(),
-    };
+/// Returns a line without its comment and trailing whitespace.
+fn content(line: &str) -> &str {
+    line.split('#').next().unwrap_or_default().trim_end()
+}
 
-    let at = Position::file(&Path::new("").into());
-    let mut errors = Vec::new();
-    value::destination("HOST", &YamlNode::string(&at, destination), &mut errors);
-    match errors.into_iter().next() {
-        Some(error) => Err(error.message),
-        None => Ok(()),
-    }
+fn indentation(line: &str) -> usize {
+    line.len() - line.trim_start_matches(' ').len()
 }

@@ -13,6 +13,7 @@
 //! A problem that concerns only some hosts is called a fault. It is an error if the host is enabled
 //! and otherwise a warning, because an inventory also lists machines that pooldeck does not manage.
 
+pub mod add;
 mod ansible;
 mod bmc;
 mod config;
@@ -25,6 +26,7 @@ mod groups;
 mod host_pattern;
 mod ini;
 pub mod init;
+mod new_host;
 mod overrides;
 mod project;
 mod proxmox;
@@ -47,6 +49,7 @@ use std::{
 
 pub use self::{
     environment::Environment,
+    new_host::NewHost,
     project::{find, find_selected, is_same, unused_files, watched_paths},
 };
 use self::{files::Loader, project::Project, value::Errors, yaml::Position};

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{Diagnostic, FileLocation, Server, ServerName, SshOption, SudoPassword};
 
-const DEFAULT_SSH_PORT: u16 = 22;
+pub(super) const DEFAULT_SSH_PORT: u16 = 22;
 
 /// A host whose variables are being evaluated.
 struct Draft<'h> {

@@ -35,7 +35,7 @@ pub fn command_groups(path: &str) -> &'static [TaskGroup] {
         ],
         "server" => &[
             ("Inspect", &["list", "show", "logs", "ssh"]),
-            ("Add and prepare", &["trust", "check", "prewarm"]),
+            ("Add and prepare", &["add", "trust", "check", "prewarm"]),
             ("Maintain", &["maintain", "return", "repair", "replace"]),
             ("Reuse", &["move", "clean", "release", "forget"]),
             ("Power", &["shutdown", "start", "power"]),

@@ -4,9 +4,11 @@ use std::{
     fs::{File, Permissions},
     io,
     io::Write,
-    os::unix::fs::{PermissionsExt, fchown},
+    os::unix::fs::{MetadataExt, PermissionsExt, fchown},
     path::Path,
 };
+
+use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
 
 /// Permissions and durability of the written file.
 #[derive(Debug, Clone, Copy)]
@@ -22,6 +24,49 @@ pub struct WriteOptions {
 
 /// Writes `bytes` to `path`. Readers see the old or the new contents, never a partial file.
 pub fn write(path: &Path, bytes: &[u8], options: WriteOptions) -> io::Result<()> {
+    write_with(path, bytes, options, |_| Ok(()))
+}
+
+/// Replaces the contents of an existing file, and keeps its owner, group, mode and ACL.
+///
+/// `path` must not be a symbolic link, because the link itself would be replaced.
+pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    // A rename needs no write permission on the file, so opening it checks that.
+    let original = File::options().write(true).open(path)?;
+    let metadata = original.metadata()?;
+
+    let options = WriteOptions {
+        mode: metadata.mode(),
+        group: Some(metadata.gid()),
+        overwrite: true,
+        sync: true,
+    };
+    write_with(path, bytes, options, |file| {
+        fchown(file, Some(metadata.uid()), None)?;
+        copy_acl(&original, file)
+    })
+}
+
+/// Copies the POSIX access ACL, which Linux stores as an extended attribute. See xattr(7).
+fn copy_acl(from: &File, to: &File) -> io::Result<()> {
+    const ATTRIBUTE: &str = "system.posix_acl_access";
+    const MAX_BYTES: usize = 65_536;
+
+    // Reading fails if the file has no ACL, or its file system does not support them.
+    let mut acl = vec![0_u8; MAX_BYTES];
+    if let Ok(length) = fgetxattr(from, ATTRIBUTE, &mut acl[..]) {
+        fsetxattr(to, ATTRIBUTE, &acl[..length], XattrFlags::empty())?;
+    }
+    Ok(())
+}
+
+/// Like [`write()`], and calls `prepare` on the temporary file.
+fn write_with(
+    path: &Path,
+    bytes: &[u8],
+    options: WriteOptions,
+    prepare: impl FnOnce(&File) -> io::Result<()>,
+) -> io::Result<()> {
     // A rename works only within one file system, so the temporary file goes next to `path`.
     let dir = match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
@@ -33,6 +78,7 @@ pub fn write(path: &Path, bytes: &[u8], options: WriteOptions) -> io::Result<()>
         .prefix(".pooldeck-")
         .tempfile_in(dir)?;
     file.write_all(bytes)?;
+    prepare(file.as_file())?;
 
     if let Some(group) = options.group {
         fchown(file.as_file(), None, Some(group))?;
