@@ -358,6 +358,7 @@ impl Target {
         actions.push(capacity);
 
         actions.push(crate::deadlines::action());
+        actions.push(crate::add_servers::action(ctx));
         actions.extend(crate::tokens::actions(ctx));
         actions
     }

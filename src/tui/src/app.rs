@@ -183,9 +183,14 @@ impl App {
             }
             Msg::Submitted(Err(error))
             | Msg::Finished(Err(error))
+            | Msg::ServersAdded(Err(error))
             | Msg::BackupKeyCreated(Err(error)) => self.fail(error),
             Msg::BackupKeyCreated(Ok((file, recipient))) => self.on_backup_key(&file, &recipient),
             Msg::Finished(Ok(message)) => self.finish(&message),
+            Msg::ServersAdded(Ok(addition)) => {
+                self.close_dialogs();
+                self.ctx.push(crate::add_servers::result(*addition));
+            }
             Msg::Issued(notes) => {
                 self.close_dialogs();
                 self.ctx.push(crate::access::issued(notes));

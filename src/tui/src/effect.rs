@@ -6,7 +6,7 @@ use pooldeck_model::{
     PoolName, RunId, ServerName,
     auth::access::AccessRequest,
     cluster::logs::LogQuery,
-    inventory::enable::EnableFile,
+    inventory::{NewHost, enable::EnableFile},
     usage::{HistoryRange, UsageScope},
 };
 use pooldeck_planner::{ops::Request, plan::StepId};
@@ -27,6 +27,8 @@ pub enum Effect {
     PreviewEnable(u64, BTreeSet<ServerName>),
     /// Writes the previewed file.
     Enable(BTreeSet<ServerName>, Box<EnableFile>),
+    /// Adds hosts to the inventory.
+    AddServers(Vec<NewHost>),
     /// Writes the log archive with this store key to the working directory.
     SaveLogs(String),
     /// Reads a server's log. It starts after `delay`.
@@ -70,6 +72,7 @@ impl Effect {
             Self::Submit(_)
                 | Self::Withdraw(_)
                 | Self::Enable(..)
+                | Self::AddServers(_)
                 | Self::SaveLogs(_)
                 | Self::CreateBackupKey(_)
                 | Self::SupportBundle { .. }

@@ -50,6 +50,7 @@
 
 mod access;
 mod actions;
+mod add_servers;
 mod addons;
 mod app;
 mod automation;

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use pooldeck_model::{
     Diagnostic, RunId,
     cluster::pool_usage::PoolUsage,
-    inventory::enable::EnableFile,
+    inventory::{add::Addition, enable::EnableFile},
     usage::{UsageHistory, UsageScope},
 };
 use pooldeck_planner::{ops::Plan, plan::StepId};
@@ -47,6 +47,7 @@ pub enum Msg {
     Predicted(u64, Result<Arc<WhatIf>, Diagnostic>),
     /// The result of `Effect::PreviewEnable` with this ticket.
     EnablePreviewed(u64, Result<Box<EnableFile>, Diagnostic>),
+    ServersAdded(Result<Box<Addition>, Diagnostic>),
     /// The result of `Effect::ReadLog` with this ticket.
     LogRead(
         u64,

@@ -33,6 +33,7 @@ const SYNONYMS: &[(&str, &[&str])] = &[
     ("autoscale", &["autoscaling"]),
     ("set edit", &["configure", "settings"]),
     ("describe info", &["details"]),
+    ("hosts machines register", &["add servers"]),
     ("check", &["probe"]),
     ("simulate what-if", &["what if"]),
 ];

@@ -74,3 +74,40 @@ fn enables_a_server_end_to_end() {
     pty.confirm_until("Wrote");
     assert_eq!(enabled(), [fixture::name("s01")]);
 }
+
+#[test]
+fn search_finds_the_form_that_adds_servers() {
+    for query in ["add server", "server add", "add host"] {
+        let mut ui = Driver::at(":");
+        ui.key(query).shows("▶ Add servers to the inventory");
+        ui.press("Enter n[1:2] Enter")
+            .shows("n1, n2")
+            .wrote_nothing();
+        let writes = ui.press("Y").writes();
+        assert!(matches!(&writes[..], [Effect::AddServers(hosts)] if hosts.len() == 2));
+    }
+}
+
+#[test]
+fn adds_a_server_end_to_end() {
+    let dir = tempfile::tempdir().unwrap();
+    let hosts = inventory::NewHost::parse_all(&["s01".to_owned()], false).unwrap();
+    fs::write(
+        dir.path().join("hosts.yaml"),
+        inventory::init::render(&hosts),
+    )
+    .unwrap();
+
+    let mut command = pty::dashboard("onboarding");
+    command.env("POOLDECK_TEST_INVENTORY", dir.path());
+    let mut pty = Pty::start(command);
+    pty.until("Get started");
+    pty.press(":register");
+    pty.until("Add servers to the inventory");
+    pty.press("\r");
+    pty.until("SSH address");
+    pty.press("s99\r");
+    pty.until("adds and enables s99");
+    pty.confirm_until("server trust s99");
+    assert!(inventory::read(dir.path()).unwrap().servers["s99"].enabled);
+}

@@ -11,6 +11,7 @@
 //! but neither reads input nor draws.
 
 mod access;
+mod add_servers;
 mod ansi;
 mod autostart;
 pub mod backend;
@@ -486,6 +487,9 @@ impl EventLoop {
                 let file = access::expand_home(&file);
                 pooldeck_client::create_backup_key(&file)
                     .map(|recipient| (std::path::absolute(&file).unwrap_or(file), recipient))
+            }),
+            Effect::AddServers(hosts) => self.worker.write(Msg::ServersAdded, move || {
+                add_servers::write(&inventory, &env(), &hosts).map(Box::new)
             }),
             Effect::Enable(names, previewed) => self.worker.write(Msg::Finished, move || {
                 enable_servers::write(&inventory, &env(), &names, &previewed)?;
