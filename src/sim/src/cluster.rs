@@ -72,9 +72,14 @@ pub struct SimNode {
 }
 
 impl SimNode {
+    /// Returns whether the node is Ready, and neither cordoned nor tainted.
+    pub(crate) fn is_schedulable(&self) -> bool {
+        self.ready && !self.startup_taint && self.cordoned.is_none() && self.taints.is_empty()
+    }
+
     /// Returns whether the node's state, taints and labels allow the pod, regardless of capacity.
     fn accepts(&self, pod: &SimPod) -> bool {
-        if !self.ready || self.startup_taint || self.cordoned.is_some() || !self.taints.is_empty() {
+        if !self.is_schedulable() {
             return false;
         }
 
@@ -547,6 +552,13 @@ impl SimCluster {
         {
             self.pods.remove(last);
         }
+    }
+
+    /// Returns the pods that are bound to `node`.
+    pub(crate) fn pods_on<'a>(&'a self, node: &'a str) -> impl Iterator<Item = &'a SimPod> {
+        self.pods
+            .iter()
+            .filter(move |pod| pod.node.as_deref() == Some(node))
     }
 
     /// Returns the sum of the pods' requests, by node.

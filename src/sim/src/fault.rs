@@ -100,6 +100,8 @@ pub struct ScheduledFault {
 #[expect(clippy::struct_excessive_bools, reason = "independent faults")]
 pub struct HostFaults {
     pub degraded_raid: bool,
+    /// The fractions of CPU and memory in use, whatever the pods request.
+    pub load: Option<(f64, f64)>,
     /// The disk holds a `local-path` volume that Kubernetes does not know.
     pub orphaned_volume: bool,
     /// The disk holds Longhorn replicas, which no cleanup deletes.

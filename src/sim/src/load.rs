@@ -1,11 +1,14 @@
-//! Simulated CPU and memory usage as a function of time, for live probes and the demo's history.
+//! Simulated CPU and memory usage for live probes and the demo's history.
+//!
+//! A worker's usage is proportional to the requests of its pods, by a factor that varies over time.
+//! The same pods therefore load a larger pool less.
 
 use std::f64::consts::TAU;
 
 use jiff::Timestamp;
-use pooldeck_model::Role;
+use pooldeck_model::{Role, usage::Ratio};
 
-use crate::{host::SimHost, prng::mix};
+use crate::{host::SimHost, prng::mix, simulator::SimState};
 
 const HOUR: i32 = 3600;
 const DAY: i32 = 24 * HOUR;
@@ -22,16 +25,37 @@ enum Workload {
     Batch,
 }
 
+impl Workload {
+    /// Returns the percentages of CPU and memory that pods request on a typical worker.
+    const fn typical_requests(self) -> (f64, f64) {
+        match self {
+            Self::Idle | Self::Light => (30.0, 35.0),
+            Self::Service => (65.0, 52.0),
+            Self::Batch => (85.0, 72.0),
+        }
+    }
+}
+
 /// A host's usage over time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LoadCurve {
     workload: Workload,
     variant: u64,
+    /// The percentages of a worker's CPU and memory that its pods request. `None` for a typical load.
+    requested: Option<(u8, u8)>,
 }
 
 impl LoadCurve {
-    /// Selects a curve by the host's role and the name of its pool.
-    pub fn of(host: &SimHost) -> Self {
+    /// Returns the curve of a host with the pods that it has now.
+    pub fn of(world: &SimState, host: &SimHost) -> Self {
+        Self {
+            requested: requested_percent(world, host),
+            ..Self::typical(host)
+        }
+    }
+
+    /// Returns the curve of a typical host with the same role and pool.
+    pub fn typical(host: &SimHost) -> Self {
         let node = host.disk.kubernetes.as_ref();
         let workload = match node.map(|kubeadm| (kubeadm.role, kubeadm.pool.as_str())) {
             Some((Role::Worker, "web")) => Workload::Service,
@@ -42,15 +66,7 @@ impl LoadCurve {
         Self {
             workload,
             variant: host.hardware.seed % VARIANTS,
-        }
-    }
-
-    /// Returns the curve of the same host without its workload.
-    #[must_use]
-    pub const fn idle(self) -> Self {
-        Self {
-            workload: Workload::Idle,
-            ..self
+            requested: None,
         }
     }
 
@@ -67,6 +83,31 @@ impl LoadCurve {
 
     /// Returns the fractions of CPU and memory in use, in a simulation that began at `start`.
     pub fn at(self, at: Timestamp, start: Timestamp) -> (f64, f64) {
+        let Some((cpu_percent, memory_percent)) = self.requested else {
+            return self.typical_at(at, start);
+        };
+
+        let idle = Self {
+            workload: Workload::Idle,
+            ..self
+        };
+        let (idle_cpu, idle_memory) = idle.typical_at(at, start);
+        let (cpu, memory) = self.per_request(at, start);
+        (
+            (idle_cpu + cpu * f64::from(cpu_percent) / 100.0).min(1.0),
+            (idle_memory + memory * f64::from(memory_percent) / 100.0).min(1.0),
+        )
+    }
+
+    /// Returns the fractions of their CPU and memory requests that pods use. They can exceed 1.
+    pub fn per_request(self, at: Timestamp, start: Timestamp) -> (f64, f64) {
+        let (cpu, memory) = self.typical_at(at, start);
+        let (cpu_percent, memory_percent) = self.workload.typical_requests();
+        (cpu * 100.0 / cpu_percent, memory * 100.0 / memory_percent)
+    }
+
+    /// Like [`Self::at`], for a host with typical requests.
+    fn typical_at(self, at: Timestamp, start: Timestamp) -> (f64, f64) {
         let elapsed = at.as_second() - start.as_second();
 
         // All hosts of a workload follow the `shared` noise, and differ by their `own`.
@@ -103,6 +144,28 @@ impl LoadCurve {
 
         (cpu.clamp(0.0, 1.0), memory.clamp(0.0, 1.0))
     }
+}
+
+/// Returns the percentages of its CPU and memory that a worker's pods request. `None` for other hosts.
+fn requested_percent(world: &SimState, host: &SimHost) -> Option<(u8, u8)> {
+    let kubeadm = host.disk.kubernetes.as_ref()?;
+    if kubeadm.role != Role::Worker {
+        return None;
+    }
+
+    let cluster = world.clusters.get(&kubeadm.cluster)?;
+    let (mut millicores, mut bytes) = (0, 0);
+    for pod in cluster.pods_on(host.hardware.name.as_str()) {
+        millicores += pod.millicores;
+        bytes += pod.memory.0;
+    }
+
+    let capacity = host.hardware.capacity;
+    let percent = |used, total| Ratio::new(used, total).map_or(0, Ratio::percent);
+    Some((
+        percent(millicores, u64::from(capacity.cores) * 1000),
+        percent(bytes, capacity.memory.0),
+    ))
 }
 
 /// Returns `fraction` of `total`.

@@ -89,10 +89,9 @@ fn usage_label<'a>(pool: &Pool, cluster: &'a SimCluster, namespace: &str) -> Opt
 fn load_per_request(world: &SimState, pool: &Pool, at: Timestamp) -> (f64, f64) {
     let mut workers = pool.with_role(Role::Worker);
     let host = workers.find_map(|(name, _)| world.machines.get(name));
-    let (cpu, memory) = host.map_or((0.0, 0.0), |host| {
-        LoadCurve::of(host).at(at, world.clock.start())
-    });
-    (cpu * 1.1, 0.25 + memory)
+    host.map_or((0.0, 0.0), |host| {
+        LoadCurve::typical(host).per_request(at, world.clock.start())
+    })
 }
 
 /// Returns what a pod uses: the given fractions of its requests, varied by workload.

@@ -18,7 +18,7 @@ const OUTPUT_CAPACITY: usize = 2048;
 
 /// Returns a server's probe output.
 pub fn text(world: &mut SimState, server: &ServerName, now: Timestamp) -> ProbeOutput {
-    let is_drained = is_drained(world, server);
+    let load = load(world, server, now);
     let Some(machine) = world.machines.get_mut(server) else {
         return ProbeOutput {
             text: String::new(),
@@ -29,7 +29,7 @@ pub fn text(world: &mut SimState, server: &ServerName, now: Timestamp) -> ProbeO
     let mut lines = ProbeWriter(String::with_capacity(OUTPUT_CAPACITY));
     lines.0.push_str("pooldeck-probe-1\n");
     machine_lines(&mut lines, machine, now);
-    usage_lines(&mut lines, machine, is_drained, now, world.clock.start());
+    usage_lines(&mut lines, machine, load, now);
     network_lines(&mut lines, machine);
     package_lines(&mut lines, machine);
     workload_lines(&mut lines, machine);
@@ -46,13 +46,13 @@ pub fn text(world: &mut SimState, server: &ServerName, now: Timestamp) -> ProbeO
 
 /// Returns a server's response to `assets/transport/sample.sh`.
 pub fn sample(world: &mut SimState, server: &ServerName, now: Timestamp) -> String {
-    let is_drained = is_drained(world, server);
+    let load = load(world, server, now);
     let Some(machine) = world.machines.get_mut(server) else {
         return String::new();
     };
 
     let mut lines = ProbeWriter(String::new());
-    usage_lines(&mut lines, machine, is_drained, now, world.clock.start());
+    usage_lines(&mut lines, machine, load, now);
 
     // The captain probes a server whose fingerprint has changed.
     let listeners = machine.foreign.listeners.iter();
@@ -288,31 +288,23 @@ fn pooldeck_lines(lines: &mut ProbeWriter, machine: &SimHost) {
     }
 }
 
-/// Returns whether the server is a cordoned worker that runs no pod of a Deployment.
-fn is_drained(world: &SimState, server: &ServerName) -> bool {
-    world.clusters.values().any(|cluster| {
-        let node = cluster.nodes.get(server.as_str());
-        node.is_some_and(|node| node.cordoned.is_some() && !node.control_plane)
-            && !cluster.pods.iter().any(|pod| {
-                pod.owner == crate::cluster::PodController::Deployment
-                    && pod.node.as_deref() == Some(server.as_str())
-            })
-    })
+/// Returns the fractions of its CPU and memory that the server uses.
+fn load(world: &SimState, server: &ServerName, now: Timestamp) -> (f64, f64) {
+    let Some(host) = world.machines.get(server) else {
+        return (0.0, 0.0);
+    };
+    host.faults
+        .load
+        .unwrap_or_else(|| LoadCurve::of(world, host).at(now, world.clock.start()))
 }
 
 /// Advances the host's CPU counters to `now` and reports its usage.
 fn usage_lines(
     lines: &mut ProbeWriter,
     machine: &mut SimHost,
-    is_drained: bool,
+    (cpu, memory): (f64, f64),
     now: Timestamp,
-    start: Timestamp,
 ) {
-    let mut curve = LoadCurve::of(machine);
-    if is_drained {
-        curve = curve.idle();
-    }
-    let (cpu, memory) = curve.at(now, start);
     let capacity = machine.hardware.capacity;
 
     // The counters add up to the uptime at the previous reading.

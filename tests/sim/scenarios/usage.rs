@@ -7,6 +7,7 @@ use pooldeck_model::{
     Bytes, Role, ServerName,
     usage::{HistoryRange, Resource, UsageHistory, UsageScope},
 };
+use pooldeck_planner::ops::Resize;
 use pooldeck_sim::{Clock, fleet};
 use pooldeck_state::{
     run::Outcome,
@@ -153,4 +154,35 @@ async fn pending_pods_degrade_a_pool_after_a_minute() {
         assert_eq!(after(5).await, (PoolState::Ok, false));
     }
     captain.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn load_falls_when_a_busy_pool_grows_and_rises_when_it_shrinks() {
+    let site = TestSite::uniform(&[("batch", 1)], 2);
+    site.sim
+        .deploy("batch", "ml/train", 13, None, (1000, Bytes::gib(1)));
+    site.captain();
+    let await_load = async |expected: std::ops::Range<u8>| {
+        site.wait_until("the load follows the size", |_| {
+            let cpu = status(&site).pools[0].usage.cpu?;
+            (!cpu.partial && expected.contains(&cpu.percent())).then_some(())
+        })
+        .await;
+    };
+    await_load(80..100).await;
+
+    let unchanged = Resize::unchanged("batch".parse().unwrap());
+    let grow = Resize {
+        add: [site.fleet.large[1].clone()].into(),
+        ..unchanged.clone()
+    };
+    site.expect_success(site.start(grow.into()).await).await;
+    await_load(35..55).await;
+
+    let shrink = Resize {
+        remove: [site.fleet.large[0].clone()].into(),
+        ..unchanged
+    };
+    site.expect_success(site.start(shrink.into()).await).await;
+    await_load(80..100).await;
 }

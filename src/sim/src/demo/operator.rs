@@ -1,44 +1,39 @@
-//! The demo's scripted activity: bursts of batch pods, outages of spares and a Deployment that scales.
+//! The demo's scripted activity: batch jobs, outages of spares and a Deployment that scales.
 
 use std::{sync::Arc, time::Duration};
 
-use pooldeck_model::{Bytes, ServerName};
+use jiff::Timestamp;
+use pooldeck_model::{Bytes, ServerName, usage::Ratio};
 use pooldeck_state::store::{Store, StoreError, snapshot::Snapshot};
 
-use crate::{Simulator, cluster::PodController, prng::Prng};
+use crate::{
+    Simulator,
+    cluster::{PodController, SimCluster},
+    prng::Prng,
+};
 
 /// Generates activity until the demo ends.
 pub async fn operate(sim: Simulator, store: Arc<dyn Store>, seed: u64) {
     let bursts = submit_bursts(&sim);
     let outages = power_cycle_spares(&sim, store.as_ref(), Prng::new(seed));
     let load = vary_load(&sim, Prng::new(seed ^ 0xff));
-    tokio::join!(bursts, outages, load);
+    let jobs = finish_jobs(&sim);
+    tokio::join!(bursts, jobs, outages, load);
 }
 
-/// Repeatedly gives `batch` slightly more pods than it has room for, and removes them again.
+/// Repeatedly gives `batch` a few pods that fit none of its initial workers, and removes them again.
+///
+/// Every burst has the same size, so that it does not fill the servers that the pool has gained.
 async fn submit_bursts(sim: &Simulator) {
     const WORKLOAD: &str = "ml/train";
-    const MILLICORES: u64 = 2000;
+
+    let Some((pods, millicores)) = sim.cluster("batch", |cluster| burst_size(cluster)) else {
+        return;
+    };
 
     sim.clock.sleep(Duration::from_secs(8)).await;
     loop {
-        sim.cluster("batch", |cluster| {
-            let requested = cluster.requested();
-            let workers = cluster.nodes.iter().filter(|(_, node)| !node.control_plane);
-            let free_slots = workers.map(|(name, node)| {
-                let allocatable = u64::from(node.allocatable.cores) * 1000;
-                let used = requested.get(name).map_or(0, |sum| sum.millicores);
-                allocatable.saturating_sub(used) / MILLICORES
-            });
-            for _ in 0..free_slots.sum::<u64>() + 5 {
-                cluster.add_pod(
-                    WORKLOAD,
-                    PodController::Deployment,
-                    MILLICORES,
-                    Bytes::gib(1),
-                );
-            }
-        });
+        sim.deploy("batch", WORKLOAD, pods, None, (millicores, Bytes::gib(4)));
         sim.clock.sleep(Duration::from_mins(2)).await;
 
         sim.cluster("batch", |cluster| {
@@ -46,6 +41,66 @@ async fn submit_bursts(sim: &Simulator) {
         });
         sim.clock.sleep(Duration::from_mins(2)).await;
     }
+}
+
+/// Returns the number of pods in a burst, and the millicores of each.
+fn burst_size(cluster: &SimCluster) -> (usize, u64) {
+    /// More than a control-plane server has, so that autoscale adds a large one.
+    const MIN_MILLICORES: u64 = 5000;
+
+    let workers = requested_cpu(cluster);
+    let free = workers
+        .iter()
+        .map(|(_, cpu)| cpu.total.saturating_sub(cpu.used));
+    let too_large = (free.max().unwrap_or(0) + 1).next_multiple_of(500);
+    (workers.len().div_ceil(4), too_large.max(MIN_MILLICORES))
+}
+
+/// Returns the requested and allocatable millicores of each schedulable worker.
+fn requested_cpu(cluster: &SimCluster) -> Vec<(String, Ratio)> {
+    let requested = cluster.requested();
+    let mut workers = Vec::new();
+    for (name, node) in &cluster.nodes {
+        if node.control_plane || !node.is_schedulable() {
+            continue;
+        }
+
+        let millicores = requested.get(name).map_or(0, |sum| sum.millicores);
+        if let Some(cpu) = Ratio::new(millicores, u64::from(node.allocatable.cores) * 1000) {
+            workers.push((name.clone(), cpu));
+        }
+    }
+    workers
+}
+
+/// Spreads the load of `batch` to new workers, as jobs do when they finish and the next ones start.
+async fn finish_jobs(sim: &Simulator) {
+    loop {
+        sim.clock.sleep(Duration::from_secs(2)).await;
+        sim.cluster("batch", |cluster| finish_job(cluster, sim.clock.now()));
+    }
+}
+
+/// Ends one pod on the fullest worker. A balanced pool is left alone, so that its previews stay valid.
+fn finish_job(cluster: &mut SimCluster, now: Timestamp) -> Option<()> {
+    /// In percentage points. More than one pod's share of a worker, so that no pod moves back.
+    const MAX_IMBALANCE: u8 = 20;
+
+    let mut workers = requested_cpu(cluster);
+    workers.sort_by_key(|(_, cpu)| cpu.percent());
+    let (_, lowest) = workers.first()?;
+    let (fullest, highest) = workers.last()?;
+    if highest.percent() - lowest.percent() <= MAX_IMBALANCE {
+        return None;
+    }
+
+    let mut jobs = cluster
+        .pods
+        .iter_mut()
+        .filter(|pod| pod.workload == "media/transcode");
+    let job = jobs.find(|pod| pod.node.as_ref() == Some(fullest))?;
+    job.terminates_at = Some(now);
+    Some(())
 }
 
 /// Occasionally powers a spare server off and on.

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, ops::Range};
 
-use jiff::{SignedDuration, Timestamp};
+use jiff::SignedDuration;
 use pooldeck_model::{
     Fleet, Role,
     usage::{HistoryRange, Ratio, UsageHistory, UsageScope, Utilization},
@@ -25,10 +25,9 @@ pub const GAP: Range<SignedDuration> =
 
 /// Returns the cache entries of every scope.
 pub fn entries(world: &SimState, fleet: &Fleet) -> BTreeMap<String, Option<String>> {
-    let now = world.clock.start();
     let enabled = fleet.servers.values().filter(|server| server.enabled);
     let hosts = enabled.filter_map(|server| world.machines.get(&server.name));
-    let mut entries = usage::entries(&UsageScope::Fleet, &history(hosts, now, None));
+    let mut entries = usage::entries(&UsageScope::Fleet, &history(world, hosts, None));
 
     for pool in fleet.pools.values() {
         let hosts = pool
@@ -36,7 +35,7 @@ pub fn entries(world: &SimState, fleet: &Fleet) -> BTreeMap<String, Option<Strin
             .filter_map(|(name, _)| world.machines.get(name));
         entries.extend(usage::entries(
             &UsageScope::Pool(pool.name.clone()),
-            &history(hosts, now, None),
+            &history(world, hosts, None),
         ));
     }
 
@@ -44,8 +43,8 @@ pub fn entries(world: &SimState, fleet: &Fleet) -> BTreeMap<String, Option<Strin
     let mut by_curve = BTreeMap::new();
     for (name, host) in &world.machines {
         let history = by_curve
-            .entry((LoadCurve::of(host), host.power))
-            .or_insert_with(|| history([host], now, None));
+            .entry((LoadCurve::of(world, host), host.power))
+            .or_insert_with(|| history(world, [host], None));
         entries.extend(usage::entries(&UsageScope::Server(name.clone()), history));
     }
 
@@ -53,7 +52,7 @@ pub fn entries(world: &SimState, fleet: &Fleet) -> BTreeMap<String, Option<Strin
     if let Some((name, host)) =
         failed_worker(fleet).and_then(|name| world.machines.get_key_value(name))
     {
-        let history = history([host], now, Some(&POWER_FAILURE));
+        let history = history(world, [host], Some(&POWER_FAILURE));
         entries.extend(usage::entries(&UsageScope::Server(name.clone()), &history));
     }
     entries
@@ -61,21 +60,22 @@ pub fn entries(world: &SimState, fleet: &Fleet) -> BTreeMap<String, Option<Strin
 
 /// Returns the combined history of `hosts`, without the samples whose age is in `outage`.
 fn history<'a>(
+    world: &SimState,
     hosts: impl IntoIterator<Item = &'a SimHost>,
-    now: Timestamp,
     outage: Option<&Range<SignedDuration>>,
 ) -> UsageHistory {
     // Sum the capacities by curve and power state, so that no curve is evaluated once per host.
     let mut capacities = BTreeMap::<_, [u64; 3]>::new();
     for host in hosts {
         let [cpu, memory, disk] = capacities
-            .entry((LoadCurve::of(host), host.power))
+            .entry((LoadCurve::of(world, host), host.power))
             .or_default();
         *cpu += u64::from(host.hardware.capacity.cores) * 1000;
         *memory += host.hardware.capacity.memory.0;
         *disk += host.hardware.disk.0;
     }
 
+    let now = world.clock.start();
     let mut history = UsageHistory::default();
     for (age, interval) in sample_ages() {
         if outage.is_some_and(|outage| outage.contains(&age)) {

@@ -171,8 +171,11 @@ fn automation(pool: &Pool) -> AutomationSettings {
             autoscale: AutomationMode::Auto,
             min: Capacity::new(cores, Bytes(0)),
             max: Capacity::new(cores * 2, Bytes(0)),
+            // Keeps the pool from shrinking back to the size at which it was overloaded.
+            headroom: 10,
             scale_down_unneeded_time: SignedDuration::from_secs(30),
-            scale_down_delay_after_add: SignedDuration::from_mins(1),
+            // Leaves time to look at the effect of a manual resize.
+            scale_down_delay_after_add: SignedDuration::from_mins(5),
             ..defaults
         },
         _ => defaults,
@@ -183,7 +186,7 @@ fn automation(pool: &Pool) -> AutomationSettings {
 fn observe(world: &mut SimState, server: &Server, pool: Option<&Pool>) -> Option<ServerStatus> {
     let now = world.clock.start();
     let host = world.machines.get(&server.name)?;
-    let curve = LoadCurve::of(host);
+    let curve = LoadCurve::of(world, host);
     let is_down = !host.power;
     let last_seen = if is_down { now - OUTAGE_AGE } else { now };
 

@@ -188,7 +188,7 @@ fn fill_disks(world: &mut SimState, pools: &[Pool]) {
     for host in world.machines.values_mut() {
         host.disk.free = Bytes(share(
             host.hardware.disk.0,
-            1.0 - LoadCurve::of(host).disk(),
+            1.0 - LoadCurve::typical(host).disk(),
         ));
         if host.clock_ahead > 30.0 {
             host.disk.findings = preflight_findings();
