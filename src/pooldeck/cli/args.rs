@@ -609,7 +609,7 @@ pub struct WallArgs {
 #[derive(Debug, Args)]
 pub struct DemoArgs {
     /// Number of simulated servers
-    #[arg(long, value_name = "N", default_value_t = 24, value_parser = value_parser!(u32).range(6..=10_000))]
+    #[arg(long, value_name = "N", default_value_t = 27, value_parser = value_parser!(u32).range(6..=10_000))]
     pub servers: u32,
     /// Random seed; the same seed produces the same fleet
     #[arg(long, default_value_t = 7)]

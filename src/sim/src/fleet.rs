@@ -95,7 +95,6 @@ pub(crate) fn generate_racks(
     for number in 0..servers {
         let rack = number / per_rack + 1;
         let unit = number % per_rack + 1;
-        let name: ServerName = format!("r{rack}-{unit:02}").parse()?;
 
         // Small servers are spread evenly; the others come in batches of four identical models.
         let small = number % small_every == 0;
@@ -105,21 +104,48 @@ pub(crate) fn generate_racks(
         }
         let model = if small { SMALL_MODEL } else { large_model };
 
-        let machine = generate_host(&name, model, rack, unit, clock, &mut prng);
-        let address = machine.hardware.address;
-        fleet.sim.add(machine);
+        let name = add_server(&mut fleet, model, rack, unit, &mut prng)?;
         if small {
-            fleet.small.push(name.clone());
+            fleet.small.push(name);
         } else {
-            fleet.large.push(name.clone());
+            fleet.large.push(name);
         }
-        fleet
-            .inventory
-            .insert(name.clone(), inventory_entry(name, address, rack));
     }
 
     shuffle(&mut fleet.large, &mut prng);
     Ok(fleet)
+}
+
+/// Adds a control-plane candidate at each `(rack, unit)`.
+pub(crate) fn add_small_servers(
+    fleet: &mut SimFleet,
+    positions: &[(usize, usize)],
+    seed: u64,
+) -> Result<(), Diagnostic> {
+    // The fleet's own stream would repeat the identities of its first servers.
+    let mut prng = Prng::new(!seed);
+    for &(rack, unit) in positions {
+        let name = add_server(fleet, SMALL_MODEL, rack, unit, &mut prng)?;
+        fleet.small.push(name);
+    }
+    Ok(())
+}
+
+/// Adds a server to the simulator and the inventory, and returns its name.
+fn add_server(
+    fleet: &mut SimFleet,
+    model: Model,
+    rack: usize,
+    unit: usize,
+    prng: &mut Prng,
+) -> Result<ServerName, Diagnostic> {
+    let name: ServerName = format!("r{rack}-{unit:02}").parse()?;
+    let host = generate_host(&name, model, rack, unit, fleet.sim.clock, prng);
+    let entry = inventory_entry(name.clone(), host.hardware.address, rack);
+
+    fleet.sim.add(host);
+    fleet.inventory.insert(name.clone(), entry);
+    Ok(name)
 }
 
 /// Generates a clean host with a random identity, uptime and slight clock skew.

@@ -102,8 +102,16 @@ pub fn populate_with_workloads(
     anomalies: &Anomalies,
     deploy: fn(&mut SimCluster, &Pool),
 ) -> Result<Vec<Pool>, StoreError> {
-    let before = Snapshot::read(store)?;
+    let pools = generate_pools(sim_fleet, templates, anomalies);
+    install_pools(sim_fleet, store, pools, deploy)
+}
 
+/// Builds the record of each pool, with one control plane, and applies the anomalies to other servers.
+pub(crate) fn generate_pools(
+    sim_fleet: &mut SimFleet,
+    templates: &[PoolTemplate],
+    anomalies: &Anomalies,
+) -> Vec<Pool> {
     // The pools take the large servers in order, and the anomalies take the next ones.
     let mut large = sim_fleet.large.clone().into_iter();
     let mut pools = Vec::new();
@@ -127,6 +135,17 @@ pub fn populate_with_workloads(
         pools.push(pool);
     }
     add_anomalies(sim_fleet, &mut large, anomalies);
+    pools
+}
+
+/// Stores the pools and creates their clusters. Returns the pools that the store then has.
+pub(crate) fn install_pools(
+    sim_fleet: &SimFleet,
+    store: &dyn Store,
+    mut pools: Vec<Pool>,
+    deploy: fn(&mut SimCluster, &Pool),
+) -> Result<Vec<Pool>, StoreError> {
+    let before = Snapshot::read(store)?;
 
     // A store that has been used keeps its pools, and the simulator is set up to match them.
     if before.fleet.pools.is_empty() && before.inventory.servers.is_empty() {
@@ -154,18 +173,7 @@ fn pool(
     let all = std::iter::once((control_plane, Role::ControlPlane))
         .chain(workers.iter().map(|name| (name, Role::Worker)));
     let members: BTreeMap<ServerName, Member> = all
-        .filter_map(|(name, role)| {
-            let hardware = sim_fleet
-                .sim
-                .machine(name, |machine| machine.hardware.clone())?;
-            let member = Member {
-                role,
-                machine: hardware.machine,
-                address: hardware.address.into(),
-                capacity: hardware.capacity,
-            };
-            Some((name.clone(), member))
-        })
+        .filter_map(|(name, role)| Some((name.clone(), member(sim_fleet, name, role)?)))
         .collect();
 
     let mut pool = Pool {
@@ -208,6 +216,16 @@ fn pool(
     pool
 }
 
+/// Builds the record of a member from its host.
+pub(crate) fn member(sim_fleet: &SimFleet, name: &ServerName, role: Role) -> Option<Member> {
+    sim_fleet.sim.machine(name, |host| Member {
+        role,
+        machine: host.hardware.machine.clone(),
+        address: host.hardware.address.into(),
+        capacity: host.hardware.capacity,
+    })
+}
+
 /// Returns the record of a completely installed built-in add-on.
 fn addon(
     pool: &Pool,
@@ -234,9 +252,14 @@ fn install(sim_fleet: &SimFleet, pool: &Pool, fleet: &FleetId, deploy: fn(&mut S
         };
 
         let id = world.create_cluster(pool.name.as_str(), control_plane);
+        if let Some(cluster) = world.clusters.get_mut(&id) {
+            let voters = pool.with_role(Role::ControlPlane);
+            cluster.etcd = voters.map(|(name, _)| (name.clone(), true)).collect();
+        }
+
         let now = world.now();
         for (name, member) in &pool.members {
-            install_member(world, pool, fleet, id, name, member, control_plane);
+            install_member(world, pool, fleet, id, name, member);
             world.register(name);
         }
 
@@ -314,7 +337,6 @@ fn install_member(
     cluster: u64,
     name: &ServerName,
     member: &Member,
-    control_plane: &ServerName,
 ) {
     let now = world.now();
     let Some(machine) = world.machines.get_mut(name) else {
@@ -334,13 +356,13 @@ fn install_member(
         ..Claim::default()
     });
 
-    let address = pool
-        .members
-        .get(control_plane)
-        .map(|control_plane| control_plane.address.to_string());
+    let addresses: Vec<_> = pool
+        .with_role(Role::ControlPlane)
+        .map(|(_, control_plane)| control_plane.address.to_string())
+        .collect();
     disk.prepared = Some(Prepared {
         version: pool.version.clone(),
-        endpoint: format!("{} {}", address.unwrap_or_default(), pool.internal_name()),
+        endpoint: format!("{} {}", addresses.join(" "), pool.internal_name()),
         role: member.role.as_str().to_owned(),
     });
     disk.packages = Some(pool.version.clone());

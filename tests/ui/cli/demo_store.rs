@@ -164,3 +164,21 @@ fn demo_opens_with_usage_history_and_past_runs() {
         }
     }
 }
+
+#[test]
+fn batch_has_a_control_plane_in_each_of_three_racks() {
+    for servers in [DemoOptions::default().servers, 60] {
+        let demo = demo(DemoOptions { servers, seed: 7 }, None).unwrap();
+        let status = FleetStatus::new(observed_snapshot(&demo), jiff::Timestamp::now());
+        let fleet = &status.snapshot.fleet;
+        assert_eq!(fleet.servers.len(), servers);
+
+        for (name, expected) in [("batch", 3), ("web", 1)] {
+            let pool = &fleet.pools[name];
+            let members = pool.members.keys();
+            let control_planes = members.filter(|member| pool.is_control_plane(member));
+            assert_eq!(status.zones(control_planes).len(), expected);
+            assert_eq!(status.pool(&pool.name).unwrap().state, PoolState::Ok);
+        }
+    }
+}

@@ -27,6 +27,9 @@ use tokio::{runtime::Runtime, task::JoinHandle};
 
 use crate::{clock::Clock, fleet::SimFleet};
 
+/// The default of `--servers`.
+const DEFAULT_SERVERS: usize = 27;
+
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Demo parameters, saved in the store so that the demo can be restarted.
@@ -40,7 +43,7 @@ pub struct DemoOptions {
 impl Default for DemoOptions {
     fn default() -> Self {
         Self {
-            servers: 24,
+            servers: DEFAULT_SERVERS,
             seed: 1,
         }
     }
@@ -93,6 +96,7 @@ pub fn demo(options: DemoOptions, store: Option<&str>) -> Result<Demo, StoreErro
 
         runtime.spawn(operator::operate(
             fleet.sim.clone(),
+            fleet.large.clone(),
             Arc::clone(&store),
             options.seed,
         ));

@@ -13,9 +13,11 @@ use crate::{
 };
 
 /// Generates activity until the demo ends.
-pub async fn operate(sim: Simulator, store: Arc<dyn Store>, seed: u64) {
+///
+/// Only `large` servers fail, so that the small spares are always available as control planes.
+pub async fn operate(sim: Simulator, large: Vec<ServerName>, store: Arc<dyn Store>, seed: u64) {
     let bursts = submit_bursts(&sim);
-    let outages = power_cycle_spares(&sim, store.as_ref(), Prng::new(seed));
+    let outages = power_cycle_spares(&sim, &large, store.as_ref(), Prng::new(seed));
     let load = vary_load(&sim, Prng::new(seed ^ 0xff));
     let jobs = finish_jobs(&sim);
     tokio::join!(bursts, jobs, outages, load);
@@ -104,13 +106,18 @@ fn finish_job(cluster: &mut SimCluster, now: Timestamp) -> Option<()> {
 }
 
 /// Occasionally powers a spare server off and on.
-async fn power_cycle_spares(sim: &Simulator, store: &dyn Store, mut prng: Prng) {
+async fn power_cycle_spares(
+    sim: &Simulator,
+    servers: &[ServerName],
+    store: &dyn Store,
+    mut prng: Prng,
+) {
     loop {
         sim.clock
             .sleep(Duration::from_secs(prng.between(45, 100)))
             .await;
 
-        let Ok(spare) = spare(sim, store) else {
+        let Ok(spare) = spare(sim, servers, store) else {
             return;
         };
         let chosen = spare.get(usize::try_from(prng.below(spare.len() as u64)).unwrap_or(0));
@@ -124,10 +131,14 @@ async fn power_cycle_spares(sim: &Simulator, store: &dyn Store, mut prng: Prng) 
     }
 }
 
-/// Returns the powered-on servers that are in no pool or run.
-fn spare(sim: &Simulator, store: &dyn Store) -> Result<Vec<ServerName>, StoreError> {
+/// Returns the powered-on `servers` that are in no pool or run.
+fn spare(
+    sim: &Simulator,
+    servers: &[ServerName],
+    store: &dyn Store,
+) -> Result<Vec<ServerName>, StoreError> {
     let fleet = Snapshot::read(store)?.fleet;
-    let free = fleet.servers.keys().filter(|server| {
+    let free = servers.iter().filter(|server| {
         fleet.pool_of(server).is_none()
             && !fleet.busy.contains_key(*server)
             && sim.machine(server, |machine| machine.power) == Some(true)

@@ -1,11 +1,13 @@
 //! The demo's servers, pools, workloads and faults.
 
+use std::collections::BTreeMap;
+
 use jiff::SignedDuration;
 use pooldeck_model::{Bytes, Diagnostic, Pool, PreflightFinding, Role, addon::Capability};
 use pooldeck_planner::plan::procedures::gpus::NVIDIA_ADDON;
 use pooldeck_state::store::{Store, StoreError, snapshot::Snapshot};
 
-use super::DemoOptions;
+use super::{DEFAULT_SERVERS, DemoOptions};
 use crate::{
     Clock,
     cluster::{PodController, SimCluster},
@@ -107,9 +109,7 @@ pub fn build(
     store: &dyn Store,
 ) -> Result<SimFleet, StoreError> {
     let servers = options.servers;
-    let per_rack = servers.div_ceil(2).min(fleet::rack_size(servers));
-    let mut fleet = fleet::generate_racks(servers, per_rack, options.seed, clock)
-        .map_err(StoreError::InvalidLocation)?;
+    let mut fleet = generate_servers(options, clock).map_err(StoreError::InvalidLocation)?;
 
     let mut templates = vec![
         pool_template("web", servers, 21, 2),
@@ -147,8 +147,9 @@ pub fn build(
             proxmox::restore(world, vm, stored.fleet.machines.get(name));
         }
     });
-    let pools =
-        populate::populate_with_workloads(&mut fleet, store, &templates, &anomalies, deploy)?;
+    let mut pools = populate::generate_pools(&mut fleet, &templates, &anomalies);
+    add_control_planes(&fleet, &mut pools);
+    let pools = populate::install_pools(&fleet, store, pools, deploy)?;
 
     fleet.sim.with(|world| {
         fill_disks(world, &pools);
@@ -158,6 +159,48 @@ pub fn build(
         }
     });
     Ok(fleet)
+}
+
+/// Generates the servers, in at least two racks.
+fn generate_servers(options: DemoOptions, clock: Clock) -> Result<SimFleet, Diagnostic> {
+    // The default fleet is two full racks, plus the small servers with which both `batch` and `web`
+    // can have a control plane in each of three racks.
+    let extra: &[_] = match options.servers {
+        DEFAULT_SERVERS => &[(2, 13), (3, 1), (3, 2)],
+        _ => &[],
+    };
+
+    let servers = options.servers - extra.len();
+    let per_rack = servers.div_ceil(2).min(fleet::rack_size(servers));
+    let mut fleet = fleet::generate_racks(servers, per_rack, options.seed, clock)?;
+    fleet::add_small_servers(&mut fleet, extra, options.seed)?;
+    Ok(fleet)
+}
+
+/// Gives `batch` three control planes, if two other racks have a free small server.
+///
+/// `web` keeps its single one, so that the demo has that alert to fix.
+fn add_control_planes(fleet: &SimFleet, pools: &mut [Pool]) -> Option<()> {
+    let mut free_by_zone = BTreeMap::new();
+    for name in &fleet.small {
+        if pools.iter().all(|pool| !pool.members.contains_key(name)) {
+            free_by_zone.insert(&fleet.inventory.get(name)?.zone, name);
+        }
+    }
+
+    let batch = pools
+        .iter_mut()
+        .find(|pool| pool.name.as_str() == "batch")?;
+    let (first, _) = batch.with_role(Role::ControlPlane).next()?;
+    free_by_zone.remove(&fleet.inventory.get(first)?.zone);
+
+    let mut free = free_by_zone.into_values();
+    for name in [free.next()?, free.next()?] {
+        let member = populate::member(fleet, name, Role::ControlPlane)?;
+        batch.members.insert(name.clone(), member);
+        batch.control_planes += 1;
+    }
+    Some(())
 }
 
 /// Returns a demo pool whose workers are `percent` of all `servers`.
