@@ -2,7 +2,10 @@
 //!
 //! It models only what the step scripts can observe.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    time::Duration,
+};
 
 use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::{
@@ -24,7 +27,7 @@ use crate::{drill::SimDrill, host::SimHost};
 
 /// Kubernetes' `node-monitor-grace-period`: a node without heartbeats for this long becomes
 /// NotReady.
-const NODE_MONITOR_GRACE: SignedDuration = SignedDuration::from_secs(40);
+pub(crate) const NODE_MONITOR_GRACE: SignedDuration = SignedDuration::from_secs(40);
 /// How long a pod stays on a dead node before Kubernetes replaces it.
 const NOT_READY_TOLERATION: SignedDuration = SignedDuration::from_mins(5);
 /// A running kubelet recreates its deleted Node after this long (measured on kubeadm 1.33).
@@ -32,6 +35,8 @@ const REREGISTER_DELAY: SignedDuration = SignedDuration::from_secs(8);
 
 /// How long a scheduled pod takes to become Ready.
 const POD_STARTUP: SignedDuration = SignedDuration::from_millis(900);
+
+const MAX_ENDED_PODS: usize = 200;
 
 /// The size of a compacted etcd database.
 pub const ETCD_SIZE: Bytes = Bytes(40 << 20);
@@ -204,6 +209,8 @@ pub struct SimCluster {
     pub broken_webhooks: Vec<BrokenWebhook>,
     pub nodes: BTreeMap<String, SimNode>,
     pub pods: Vec<SimPod>,
+    /// The pods that terminated last, oldest first, for the logs of their nodes.
+    pub ended_pods: VecDeque<SimPod>,
     /// PDBs, as `minAvailable` by workload.
     pub budgets: BTreeMap<String, usize>,
     /// Fault injection: what holds the pods of a workload until an operator forces them.
@@ -261,6 +268,7 @@ impl SimCluster {
             broken_webhooks: Vec::new(),
             nodes: BTreeMap::new(),
             pods: Vec::new(),
+            ended_pods: VecDeque::new(),
             budgets: BTreeMap::new(),
             holds: BTreeMap::new(),
             gates: BTreeMap::new(),
@@ -470,6 +478,11 @@ impl SimCluster {
             replacement.local = pod.local;
             replacement.gpus = pod.gpus;
             replacement.node_selector = pod.node_selector;
+        }
+
+        self.ended_pods.extend(ended);
+        while self.ended_pods.len() > MAX_ENDED_PODS {
+            self.ended_pods.pop_front();
         }
     }
 

@@ -163,7 +163,7 @@ fn etcd_lines(world: &SimState, id: u64, cluster: &SimCluster) -> Vec<String> {
 }
 
 /// Derives an etcd member ID from the host. The top bit is set because zero means "no leader".
-const fn member_id(host: &SimHost) -> u64 {
+pub const fn member_id(host: &SimHost) -> u64 {
     host.hardware.seed | 1 << 63
 }
 

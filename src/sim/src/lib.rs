@@ -51,6 +51,7 @@ pub mod fleet;
 pub mod host;
 mod inspection;
 mod load;
+mod logs;
 mod pool_usage;
 pub mod populate;
 pub mod prng;

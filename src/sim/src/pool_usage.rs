@@ -104,7 +104,7 @@ fn used(pod: &SimPod, (cpu, memory): (f64, f64), at: Timestamp) -> Resources {
     })
 }
 
-fn image(pod: &SimPod, kubernetes_version: &str) -> String {
+pub(crate) fn image(pod: &SimPod, kubernetes_version: &str) -> String {
     if let Some(name) = pod.workload.strip_prefix("kube-system/") {
         return format!("registry.k8s.io/{name}:{kubernetes_version}");
     }

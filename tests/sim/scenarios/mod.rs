@@ -20,6 +20,7 @@ mod health;
 mod idle_time;
 mod interference;
 mod lifecycle;
+mod logs;
 mod lost_workers;
 pub mod maintenance;
 mod manual;

@@ -150,7 +150,7 @@ fn logs_are_private_bounded_and_report_what_is_missing() {
         assert!(partial.stderr.contains(warning), "{partial:?}");
     }
     let files = unpack(&dir.join("partial.tar.gz"));
-    assert_eq!(files["s02/containerd.log"].lines().count(), 2);
+    assert!(files["s02/packages.log"].contains("kubelet"));
 
     for (flags, code) in [
         ("--server s01", 1),

@@ -14,6 +14,7 @@ use crate::{
     fleet::{self, Anomalies, MAX_SERVERS, SimFleet},
     host::SimWorkloads,
     load::{LoadCurve, share},
+    pool_usage::hash,
     populate::{self, MAX_WORKERS, PoolTemplate},
     proxmox,
     simulator::SimState,
@@ -154,6 +155,7 @@ pub fn build(
     fleet.sim.with(|world| {
         fill_disks(world, &pools);
         build_unmanaged_cluster(world);
+        backdate_pods(world);
         if let Some(lab) = pools.iter().find(|pool| pool.name.as_str() == "lab") {
             fail_worker(world, lab);
         }
@@ -251,6 +253,23 @@ fn fill_disks(world: &mut SimState, pools: &[Pool]) {
         if let Some(host) = world.machines.get_mut(name) {
             host.disk.os_updates = OS_UPDATES[..count].to_vec();
         }
+    }
+}
+
+/// Moves the start of each pod into the past, so that the logs have a history.
+fn backdate_pods(world: &mut SimState) {
+    let start = world.clock.start();
+    let pods = world
+        .clusters
+        .values_mut()
+        .flat_map(|cluster| &mut cluster.pods);
+    for pod in pods.filter(|pod| pod.node.is_some()) {
+        let age = match pod.owner {
+            // These are as old as their node, and no node is older.
+            PodController::Node => SignedDuration::from_hours(365 * 24),
+            _ => SignedDuration::from_millis((hash(&pod.name) % 3_600_000).cast_signed()),
+        };
+        pod.ready_at = start - age;
     }
 }
 

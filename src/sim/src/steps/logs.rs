@@ -1,21 +1,26 @@
 //! A model of `collect-logs.sh`.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::cluster::logs::LogSource;
 use secrecy::SecretString;
 
 use super::{ScriptCall, ScriptExit};
-use crate::{api, simulator::SimState};
+use crate::{
+    api,
+    host::SimHost,
+    logs::{self, LogEntry, SimLog},
+    simulator::SimState,
+};
 
-/// A followed log gains a line at this interval. A line's number is its Unix time divided by it.
-const TAIL_INTERVAL_SECONDS: i64 = 5;
-const MAX_TAIL_LINES: i64 = 50;
+/// The stream and tag that the container runtime writes after the time.
+const CONTAINER_PREFIX: &str = "stderr F";
 
 /// Returns the end of a log in base64, or the newest lines if `POOLDECK_LINES` is set.
 pub fn collect(world: &SimState, call: &ScriptCall) -> Result<SecretString, ScriptExit> {
+    let host = world.machines.get(&call.server);
+    let host = host.ok_or_else(|| ScriptExit::unknown("no such server"))?;
     if call.env("POOLDECK_LINES").parse::<u32>().is_ok() {
-        return tail(world, call);
+        return tail(world, host, call);
     }
 
     let source: LogSource = call
@@ -26,7 +31,8 @@ pub fn collect(world: &SimState, call: &ScriptCall) -> Result<SecretString, Scri
     let lines = match source {
         LogSource::Events => event_lines(world, call)?,
         LogSource::Denials => Vec::new(),
-        _ => component_lines(world, call, source, number("POOLDECK_SECONDS")),
+        LogSource::Packages => package_lines(host),
+        _ => component_lines(world, host, source, number("POOLDECK_SECONDS")),
     };
 
     let log = lines.concat().into_bytes();
@@ -53,91 +59,116 @@ fn event_lines(world: &SimState, call: &ScriptCall) -> Result<Vec<String>, Scrip
     Ok(lines.collect())
 }
 
-/// Returns one line for each minute of the last `seconds`. The kubelet also logs the host's injected
-/// lines, and quotes the cluster's bootstrap tokens.
-fn component_lines(
-    world: &SimState,
-    call: &ScriptCall,
-    source: LogSource,
-    seconds: u32,
-) -> Vec<String> {
-    let now = world.now();
-    let line =
-        |time: Timestamp, text: &str| format!("{time:.0} {} {source}: {text}\n", call.server);
-
-    let mut lines = Vec::new();
-    for age in (0..seconds).step_by(60).rev() {
-        let time = now - SignedDuration::from_secs(age.into());
-        lines.push(line(time, "simulated log entry"));
-    }
-    if source != LogSource::Kubelet {
-        return lines;
-    }
-
-    if let Some(host) = world.machines.get(&call.server) {
-        lines.extend(host.disk.kubelet_log.iter().map(|text| line(now, text)));
-    }
-    let cluster = world
-        .clusters
-        .values()
-        .find(|cluster| cluster.nodes.contains_key(call.server.as_str()));
-    if let Some(cluster) = cluster {
-        for token in cluster.tokens.keys() {
-            lines.push(line(now, &format!("bootstrap token {token}")));
-        }
+/// Returns the versions of the kernel and the Kubernetes packages.
+fn package_lines(host: &SimHost) -> Vec<String> {
+    let mut lines = vec!["--- installed versions\nLinux 6.1.0-31-amd64 x86_64\n".to_owned()];
+    if let Some(version) = &host.disk.packages {
+        let version = version.trim_start_matches('v');
+        lines.extend(
+            ["kubeadm", "kubectl", "kubelet"].map(|name| format!("{name}\t{version}-1.1\n")),
+        );
     }
     lines
 }
 
-/// Formats the line with this `number` as a container runtime or the journal would.
-fn tail_line(now: Timestamp, source: &str, number: i64, text: &str) -> String {
-    let time = now - SignedDuration::from_secs(now.as_second() - number * TAIL_INTERVAL_SECONDS);
-    match source {
-        "container" => format!("{time:.0} stderr F {text}\n"),
-        _ => format!("{time:.0} {source}[812]: {text}\n"),
+/// Returns the lines of the last `seconds`. To test redaction, the kubelet also logs the host's
+/// injected lines, and quotes the cluster's bootstrap tokens.
+fn component_lines(
+    world: &SimState,
+    host: &SimHost,
+    source: LogSource,
+    seconds: u32,
+) -> Vec<String> {
+    let now = world.now();
+    let name = &host.hardware.name;
+    let period = now.as_second() - i64::from(seconds)..=now.as_second();
+    let mut entries = SimLog::new(world, host, period).of_component(source);
+
+    if source == LogSource::Kubelet {
+        let clusters = world.clusters.values();
+        let tokens = clusters
+            .filter(|cluster| cluster.nodes.contains_key(name.as_str()))
+            .flat_map(|cluster| cluster.tokens.keys())
+            .map(|token| format!("bootstrap token {token}"));
+        let texts = host.disk.kubelet_log.iter().cloned().chain(tokens);
+        entries.extend(texts.map(|text| LogEntry { at: now, text }));
+    }
+
+    if LogSource::JOURNALS.contains(&source) {
+        format_lines(&entries, &format!("{name} {}", journal_prefix(source)))
+    } else {
+        format_lines(&entries, CONTAINER_PREFIX)
     }
 }
 
-/// Returns the lines after `POOLDECK_CURSOR`, followed by the new cursor. The log of an API server
-/// that cannot start ends with its error, and gains no more lines.
-fn tail(world: &SimState, call: &ScriptCall) -> Result<SecretString, ScriptExit> {
-    let source = call.env("POOLDECK_SOURCE");
-    let pod = call.env("POOLDECK_POD");
-    let is_api_server = pod.starts_with("kube-system_kube-apiserver-") && source == "container";
-    let error = match world.machines.get(&call.server) {
-        Some(host) if is_api_server => host.faults.api_server_error(),
-        _ => None,
+fn journal_prefix(source: LogSource) -> String {
+    match source {
+        LogSource::Kernel => "kernel:".to_owned(),
+        _ => format!("{source}[{}]:", logs::pid(source)),
+    }
+}
+
+fn format_lines(entries: &[LogEntry], prefix: &str) -> Vec<String> {
+    entries
+        .iter()
+        .map(|entry| format!("{:.6} {prefix} {}\n", entry.at, entry.text))
+        .collect()
+}
+
+/// Returns the lines after `POOLDECK_CURSOR`, followed by the new cursor, which is a Unix time.
+fn tail(world: &SimState, host: &SimHost, call: &ScriptCall) -> Result<SecretString, ScriptExit> {
+    let cursor = call.env("POOLDECK_CURSOR").rsplit([':', '=']).next();
+    let last_read: i64 = cursor.and_then(|number| number.parse().ok()).unwrap_or(0);
+    // The current second may still gain entries, so it is left for the next read.
+    let last = world.now().as_second() - 1;
+    let log = SimLog::new(world, host, last_read.saturating_add(1)..=last);
+
+    let (lines, cursor) = if let Ok(source) = call.env("POOLDECK_SOURCE").parse() {
+        (
+            format_lines(&log.of_component(source), &journal_prefix(source)),
+            format!("i={last}"),
+        )
+    } else {
+        let (container, entries) = container_log(log, host, call)?;
+        (
+            format_lines(&entries, CONTAINER_PREFIX),
+            format!("1-0.log:{last} {container} {container}"),
+        )
     };
+    Ok(STANDARD
+        .encode(format!("{}-- cursor: {cursor}\n", lines.concat()))
+        .into())
+}
+
+/// Returns the name and the entries of the container of `POOLDECK_POD`.
+fn container_log(
+    log: SimLog<'_>,
+    host: &SimHost,
+    call: &ScriptCall,
+) -> Result<(String, Vec<LogEntry>), ScriptExit> {
+    let pod = call.env("POOLDECK_POD").replacen('_', "/", 1);
+    let component = LogSource::COMPONENTS
+        .into_iter()
+        .find(|source| host.disk.etcd && pod.starts_with(&format!("kube-system/{source}-")));
 
     // Instance 1 is the container's latest run. Only one that keeps crashing has an earlier run.
-    if call.env("POOLDECK_INSTANCE") != "1" && error.is_none() {
+    let is_crashing = match component {
+        Some(LogSource::KubeApiserver) => host.faults.stops_api_server(),
+        Some(LogSource::Etcd) => host.faults.damaged_etcd,
+        _ => false,
+    };
+    if call.env("POOLDECK_INSTANCE") != "1" && !is_crashing {
         return Err(ScriptExit::unknown(
             "the kubelet has kept no log of a previous container",
         ));
     }
 
-    let last = world.now().as_second() / TAIL_INTERVAL_SECONDS;
-    let last_read = call
-        .env("POOLDECK_CURSOR")
-        .rsplit([':', '='])
-        .next()
-        .and_then(|number| number.parse().ok());
-
-    let line = |number, text: &str| tail_line(world.now(), source, number, text);
-    let mut lines: Vec<_> = match (error, last_read) {
-        (Some(error), None) => vec![
-            line(last, "simulated log entry"),
-            line(last, &format!("Error: {error}")),
-        ],
-        (Some(_), Some(_)) => Vec::new(),
-        (None, _) => (last_read.unwrap_or(0).max(last - MAX_TAIL_LINES) + 1..=last)
-            .map(|number| line(number, &format!("simulated log entry {}", number % 1000)))
-            .collect(),
-    };
-
-    lines.push(match source {
-        "container" => format!("-- cursor: 1-0.log:{last} main main\n"),
-        _ => format!("-- cursor: i={last}\n"),
-    });
-    Ok(STANDARD.encode(lines.concat()).into())
+    if let Some(source) = component {
+        return Ok((source.to_string(), log.of_component(source)));
+    }
+    let entries = log.of_pod(&pod).ok_or_else(|| {
+        ScriptExit::unknown("no container of this pod has started on this server")
+    })?;
+    let (workload, _suffix) = pod.rsplit_once('-').unwrap_or_default();
+    Ok((logs::container_name(workload).to_owned(), entries))
 }
