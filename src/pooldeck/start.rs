@@ -120,8 +120,8 @@ fn dashboard(ctx: &mut CliContext<'_>, display: &DisplayFlags) -> CliResult {
     if !options.settings.demo {
         options.pool_command = own_command(ctx, "pool")?;
         options.server_command = own_command(ctx, "server")?;
-        options.logs = Some(cli::log_reader(ctx)?);
     }
+    options.logs = Some(cli::log_reader(ctx, &opened)?);
     options.bundle_command = own_command(ctx, "support-bundle")?;
 
     pooldeck_tui::dashboard(Arc::clone(&opened.store), options).map_err(terminal_error)?;
@@ -185,6 +185,8 @@ fn demo(ctx: &mut CliContext<'_>, args: &DemoArgs) -> CliResult {
         runtime: demo.handle.clone(),
     });
     let _api = listen(ctx, &demo.store, &args.api, logs.clone())?;
+    // Without the socket, only other processes lack the logs, and they report that themselves.
+    drop(cli::demo_logs::serve(Arc::clone(&demo.store), logs.clone()));
 
     if args.headless {
         ctx.note("the simulated fleet is running; try `pooldeck pool list`")?;

@@ -17,6 +17,7 @@ mod command;
 mod confirm;
 mod context;
 mod deadlines;
+pub mod demo_logs;
 mod diff;
 mod doctor;
 mod filter;

@@ -8,7 +8,7 @@ use std::{
 
 use clap::Args;
 use pooldeck_captain::services::logs::SshLogReader;
-use pooldeck_client::LogReader;
+use pooldeck_client::{LogReader, OpenStore};
 use pooldeck_external::ssh::openssh::{OpenSsh, SshOptions};
 use pooldeck_model::{
     Diagnostic, ErrorKind, ServerName,
@@ -18,8 +18,8 @@ use pooldeck_state::{status::time_zone, store::snapshot::Snapshot};
 use tokio::runtime::Runtime;
 
 use super::{
-    CliContext, CliError, CliExit, CliResult, CommandFlags, GlobalFlags, ignore_closed_pipe,
-    session,
+    CliContext, CliError, CliExit, CliResult, CommandFlags, GlobalFlags, demo_logs::DemoLogReader,
+    ignore_closed_pipe, session,
 };
 
 #[derive(Debug, Args)]
@@ -40,10 +40,14 @@ pub fn logs(ctx: &mut CliContext<'_>, args: &ServerLogsArgs) -> CliResult {
     let opened = if ctx.global.api.is_some() {
         session::open(ctx)?
     } else {
-        session::open_for_ssh(ctx)?
+        session::open_writable(ctx)?
     };
+    // The reader would load these too, but without printing the inventory's warnings.
+    if ctx.global.api.is_none() && !opened.is_demo()? {
+        session::load_ssh_options(ctx, &opened.snapshot()?.fleet)?;
+    }
 
-    let reader = log_reader(ctx)?;
+    let reader = log_reader(ctx, &opened)?;
     let mut query = args.query.clone();
     loop {
         let tail = reader.read(&opened.snapshot()?, &args.name, &query)?;
@@ -83,9 +87,11 @@ fn write_tail(ctx: &mut CliContext<'_>, tail: &LogTail) -> io::Result<()> {
 }
 
 /// Returns a reader that uses the operator's SSH login or, with `--api`, the captain's.
-pub fn log_reader(ctx: &CliContext<'_>) -> CliResult<Arc<dyn LogReader>> {
+pub fn log_reader(ctx: &CliContext<'_>, opened: &OpenStore) -> CliResult<Arc<dyn LogReader>> {
     Ok(match session::api(ctx)? {
         Some(api) => Arc::new(api),
+        // A demo's addresses might belong to real machines.
+        None if opened.is_demo()? => Arc::new(DemoLogReader::new(&*opened.store)),
         None => Arc::new(OperatorLogReader {
             global: ctx.global.clone(),
             ssh: OnceLock::new(),

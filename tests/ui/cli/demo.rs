@@ -75,6 +75,21 @@ fn headless_demo_serves_other_processes() {
     let read_only = pooldeck("pool list --read-only");
     assert_eq!(read_only.code, 0, "{read_only:?}");
 
+    let etcd = pooldeck("server logs r1-01 etcd");
+    assert!(
+        etcd.stdout.contains("finished scheduled compaction"),
+        "{etcd:?}"
+    );
+    let [short, long] = ["2m", "2h"].map(|since| {
+        let output = pooldeck(&format!(
+            "pool logs web --since {since} --file {since}.tgz -o json"
+        ));
+        let manifest: serde_json::Value = serde_json::from_str(&output.stdout).unwrap();
+        let files = manifest["files"].as_array().unwrap().iter();
+        files.filter_map(|file| file["bytes"].as_u64()).sum::<u64>()
+    });
+    assert!(2 * short < long, "{short} and {long} bytes");
+
     eventually("the demo has scaled", || {
         pooldeck("run list")
             .stdout

@@ -44,7 +44,7 @@ pub fn start(
                     Some(reader) => reader.read(&read.status.snapshot, &read.server, &read.query),
                     None => Err(Diagnostic::new(
                         ErrorKind::Unavailable,
-                        "only the demo's own dashboard can read its simulated logs",
+                        "this dashboard has no access to logs",
                     )),
                 };
                 drop(events.send(UiEvent::Msg(Msg::LogRead(read.ticket, result))));
