@@ -4,6 +4,7 @@ mod captain;
 mod demo;
 mod external_tool;
 mod killed;
+mod readme;
 mod slow_link;
 mod terminal;
 
