@@ -146,6 +146,28 @@ async fn headroom_is_held_without_oscillation() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn busy_pool_keeps_its_workers_although_little_is_requested() {
+    let site = start(2, 0, |_| ());
+    let set_load = |load| {
+        for worker in site.workers("web") {
+            site.sim.machine(&worker, |host| host.faults.load = load);
+        }
+    };
+
+    for (load, reason) in [
+        ((0.93, 0.1), "90% of its CPU"),
+        ((0.1, 0.5), "90% of its memory"),
+    ] {
+        set_load(Some(load));
+        sleep_minutes(2).await;
+        site.expect_decision(Autoscale, Idle, reason).await;
+    }
+
+    set_load(None);
+    site.expect_runs(&["scale down"]).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn workers_with_local_data_stay() {
     let site = start(2, 0, |_| ());
     for worker in site.workers("web") {

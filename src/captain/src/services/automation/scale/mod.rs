@@ -14,7 +14,12 @@ use std::{cell::Cell, collections::BTreeMap};
 use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::{
     Automation, AutomationMode, Capacity, ClusterStatus, NodeStatus, Pool, Role, ServerName,
-    auth::token::Token, cluster::pods::Resources, hint, pool::schedule::Limits, suggest,
+    auth::token::Token,
+    cluster::pods::Resources,
+    hint,
+    pool::schedule::Limits,
+    suggest,
+    usage::{Ratio, Utilization},
 };
 use pooldeck_planner::{
     ops::{Request, Resize},
@@ -46,6 +51,9 @@ const SCALE_UP_DELAY: SignedDuration = SignedDuration::from_secs(15);
 /// A shrink must leave this many percentage points more than the headroom, so that a small
 /// increase in requests does not reverse it.
 const HYSTERESIS: u8 = 10;
+
+/// The measured usage, in percent, above which a pool is too busy to shrink.
+const MAX_USAGE_PERCENT: u8 = 90;
 
 /// Cluster Autoscaler's `--unremovable-node-recheck-timeout`.
 const RECHECK_TIMEOUT: SignedDuration = SignedDuration::from_mins(5);
@@ -768,10 +776,39 @@ impl<'a> Scaler<'_, 'a> {
                     "less than {headroom}% of the pool would be unrequested"
                 ));
             }
+
+            if let Some(limit) = self.usage_limit(capacity_left) {
+                return Some(limit);
+            }
         }
 
         self.reserved_by_calendar(name)
             .or_else(|| self.removal_obstacle(name))
+    }
+
+    /// Describes measured usage that is too high for a shrink to `capacity_left`. Pods can use far more
+    /// than they request.
+    fn usage_limit(&self, capacity_left: Capacity) -> Option<String> {
+        let workers = self.workers.keys().copied();
+        let usage = Utilization::of_servers(workers, &self.scan.snapshot.observed, self.scan.now);
+
+        // Pods keep the CPU that they request, so only a pool that is already saturated must stay.
+        if let Some(cpu) = usage.cpu
+            && cpu.percent() > MAX_USAGE_PERCENT
+        {
+            return Some(format!(
+                "the pool uses over {MAX_USAGE_PERCENT}% of its CPU"
+            ));
+        }
+
+        // A lack of memory kills pods, so what is in use must fit on the remaining workers.
+        let memory = Ratio::new(usage.memory?.used, capacity_left.memory.0)?;
+        if memory.percent() > MAX_USAGE_PERCENT {
+            return Some(format!(
+                "the pool would use over {MAX_USAGE_PERCENT}% of its memory"
+            ));
+        }
+        None
     }
 
     /// Returns a reason to keep the worker, whatever calls for its removal.
