@@ -201,9 +201,12 @@ pub(super) fn unused<'a>(
 
 /// Host paths that exist on every node and hold no pod data. Keep in sync with `drain-pods.gotmpl`
 /// and `testdata/drain-rule.yaml`.
-const SYSTEM_HOST_PATHS: [&str; 8] = [
+const SYSTEM_HOST_PATHS: [&str; 11] = [
     "/dev",
     "/etc/localtime",
+    "/etc/machine-id",
+    "/etc/os-release",
+    "/etc/timezone",
     "/proc",
     "/run/containerd/containerd.sock",
     "/run/docker.sock",

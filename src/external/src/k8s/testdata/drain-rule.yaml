@@ -96,6 +96,12 @@ pods:
             - {name: docker, mountPath: /f}
             - {name: old-docker, mountPath: /g}
             - {name: lock, mountPath: /h}
+  - metadata: {<<: *owned, name: machine-id, annotations: {expected: evict}}
+    spec: {<<: *spec, volumes: [{name: v, hostPath: {path: /etc/machine-id}}]}
+  - metadata: {<<: *owned, name: os-release, annotations: {expected: evict}}
+    spec: {<<: *spec, volumes: [{name: v, hostPath: {path: /etc/os-release}}]}
+  - metadata: {<<: *owned, name: timezone, annotations: {expected: evict}}
+    spec: {<<: *spec, volumes: [{name: v, hostPath: {path: /etc/timezone}}]}
   - metadata: {<<: *owned, name: below-system-path, annotations: {expected: local}}
     spec: {<<: *spec, volumes: [{name: v, hostPath: {path: /dev/shm/data}}]}
 
