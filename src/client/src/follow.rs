@@ -79,6 +79,19 @@ impl RunFollower {
         }
     }
 
+    /// Returns a follower that omits the events and output that the run has so far.
+    pub fn from_now(store: &dyn Store, id: RunId) -> Result<Self, Diagnostic> {
+        let mut follower = Self::new(id);
+        follower.poll(store)?;
+        // The caller's first poll must still return the run's state.
+        follower.store_version = None;
+        Ok(follower)
+    }
+
+    pub const fn id(&self) -> RunId {
+        self.id
+    }
+
     /// Returns the latest output of a step, as of the last poll.
     pub fn last_line(&self, step: StepId) -> Option<&OutputLine> {
         self.last_lines.get(&step)

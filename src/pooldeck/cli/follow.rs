@@ -65,13 +65,24 @@ pub fn follow(
     id: RunId,
     plan: Option<PlanJson>,
 ) -> CliResult {
+    follow_with(ctx, opened, RunFollower::new(id), plan)
+}
+
+/// Like [`follow`], but prints only what `follower` has not returned yet.
+pub fn follow_with(
+    ctx: &mut CliContext<'_>,
+    opened: &OpenStore,
+    follower: RunFollower,
+    plan: Option<PlanJson>,
+) -> CliResult {
+    let id = follower.id();
     let interrupted = interrupt_flag()?;
     let Some((
         RunUpdate {
             ref run, stopped, ..
         },
         mut shown,
-    )) = watch(ctx, opened, id, &interrupted)?
+    )) = watch(ctx, opened, follower, &interrupted)?
     else {
         return report_interrupt(ctx, opened, id);
     };
@@ -134,7 +145,8 @@ pub fn follow_all(
     let mut failure = None;
 
     for &id in runs {
-        let Some((RunUpdate { ref run, .. }, mut shown)) = watch(ctx, opened, id, &interrupted)?
+        let Some((RunUpdate { ref run, .. }, mut shown)) =
+            watch(ctx, opened, RunFollower::new(id), &interrupted)?
         else {
             ctx.note("\nthe runs continue; see `pooldeck run list`")?;
             return Ok(Some(CliExit::Cancelled));
@@ -162,11 +174,11 @@ pub fn follow_all(
 fn watch(
     ctx: &mut CliContext<'_>,
     opened: &OpenStore,
-    id: RunId,
+    mut follower: RunFollower,
     interrupted: &AtomicBool,
 ) -> CliResult<Option<(RunUpdate, ShownErrors)>> {
     let live = if !ctx.flags.json && LiveProgress::is_supported() {
-        let timings = StepTimings::from_runs(&opened.snapshot()?.runs, Some(id));
+        let timings = StepTimings::from_runs(&opened.snapshot()?.runs, Some(follower.id()));
         Some(LiveProgress::new(timings)?)
     } else {
         None
@@ -175,7 +187,6 @@ fn watch(
     // The live lines already show the phase of each server.
     let logs_phases = live.is_none();
     let mut log = BriefLog::new(logs_phases);
-    let mut follower = RunFollower::new(id);
     let mut latest = None;
     let mut had_captain = true;
     let mut slow_steps = SlowSteps::default();

@@ -336,6 +336,8 @@ pub fn control(
     // An unreadable run cannot be shown or followed. Look it up first, because cancelling discards
     // it.
     let is_unreadable = opened.snapshot()?.unreadable_runs.contains_key(&id);
+    // Earlier events would report the problem that this command answers as if it were new.
+    let follower = pooldeck_client::RunFollower::from_now(&*opened.store, id);
     let accepted = command::submit(ctx, opened, kind)?;
     if is_unreadable {
         return ctx.done(accepted.to_string());
@@ -364,7 +366,7 @@ pub fn control(
         return follow::detach(ctx, opened, id, None, &status);
     }
 
-    let exit = follow::follow(ctx, opened, id, None)?;
+    let exit = follow::follow_with(ctx, opened, follower?, None)?;
     let (run, _) = pooldeck_client::read_run(&*opened.store, id)?;
     // A rolled-back run normally counts as failed, but here it is the requested result.
     let succeeded =

@@ -92,3 +92,21 @@ fn resolving_a_blocked_drain_requires_confirmation() {
     let logs = fleet.run(&format!("run logs {id}")).stdout;
     assert!(logs.contains("s02  resolved by"), "{logs}");
 }
+
+#[test]
+fn resume_does_not_repeat_what_blocked_the_drain() {
+    let fleet = fleet_with_pdb();
+    let id = start_blocked_drain(&fleet)["id"].as_u64().unwrap();
+    assert_eq!(fleet.run(&format!("run pause {id}")).code, 0);
+    fleet.await_store("the attempt has ended", |snapshot| {
+        snapshot.runs.values().all(|run| !run.has_active_step())
+    });
+    fleet.rack.cluster("web", |cluster| cluster.budgets.clear());
+
+    let resumed = fleet.run(&format!("run resume {id} --yes --wait"));
+    assert_eq!(resumed.code, 0, "{resumed:?}");
+    assert!(resumed.stderr.contains("resumed"), "{resumed:?}");
+    for old in ["drain blocked", "paused by"] {
+        assert!(!resumed.stderr.contains(old), "{resumed:?}");
+    }
+}
