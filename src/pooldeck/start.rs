@@ -184,7 +184,11 @@ fn demo(ctx: &mut CliContext<'_>, args: &DemoArgs) -> CliResult {
         transport: demo.transport.clone(),
         runtime: demo.handle.clone(),
     });
-    let _api = listen(ctx, &demo.store, &args.api, logs.clone())?;
+    let api = listen(&demo.store, &args.api, logs.clone())?;
+    if let Some(server) = &api {
+        ctx.note(format!("serving the API at {}", server.url()))?;
+        ctx.hint("create a token with `pooldeck token create NAME --role admin`")?;
+    }
     // Without the socket, only other processes lack the logs, and they report that themselves.
     drop(cli::demo_logs::serve(Arc::clone(&demo.store), logs.clone()));
 
@@ -331,10 +335,13 @@ fn captain(ctx: &mut CliContext<'_>, args: &CaptainArgs) -> CliResult {
             transport: ssh.clone(),
             runtime: runtime.handle().clone(),
         };
-        listen(ctx, &opened.store, &args.api, Arc::new(logs))?
+        listen(&opened.store, &args.api, Arc::new(logs))?
     };
+    if let Some(server) = &api {
+        tracing::info!("serving the API at {}", server.url());
+    }
     if audit_log.is_some() && !args.until_idle {
-        ctx.note("audit entries are exported only while this captain is the active one; see `pooldeck status`")?;
+        tracing::info!("audit entries are exported only while this captain is the active one");
     }
 
     let api_certificate = if api.is_some() {
@@ -362,21 +369,27 @@ fn captain(ctx: &mut CliContext<'_>, args: &CaptainArgs) -> CliResult {
             .map_err(CliError::from)
     })?;
 
-    ctx.note(match reason {
-        ExitReason::AlreadyRunning => "exiting: another captain holds the lease",
-        ExitReason::Idle => "exiting: no open runs and no clients",
-        ExitReason::Terminated => "exiting on signal; steps in progress continue on their servers",
-        ExitReason::Fenced(cause) => {
-            let error = Diagnostic::new(ErrorKind::Conflict, "the captain lost its lease");
-            return Err(error.with_cause(cause).into());
+    Ok(log_exit(&reason))
+}
+
+/// Logs why the captain exits, and returns its exit status.
+fn log_exit(reason: &ExitReason) -> CliExit {
+    match reason {
+        ExitReason::AlreadyRunning => tracing::warn!("exiting: another captain holds the lease"),
+        ExitReason::Idle => tracing::info!("exiting: no open runs and no clients"),
+        ExitReason::Terminated => {
+            tracing::info!("exiting on signal; steps in progress continue on their servers");
         }
-    })?;
-    Ok(CliExit::Success)
+        ExitReason::Fenced(cause) => {
+            tracing::error!("exiting: the captain lost its lease: {cause}");
+            return CliExit::Failure;
+        }
+    }
+    CliExit::Success
 }
 
 /// Starts the HTTP API if `--listen` is set.
 fn listen(
-    ctx: &mut CliContext<'_>,
     store: &Arc<dyn Store>,
     args: &ListenArgs,
     logs: Arc<SshLogReader>,
@@ -399,8 +412,6 @@ fn listen(
         },
     )?;
 
-    ctx.note(format!("serving the API at {}", server.url()))?;
-    ctx.hint("create a token with `pooldeck token create NAME --role admin`")?;
     Ok(Some(server))
 }
 

@@ -11,7 +11,7 @@ use pooldeck_planner::{
     plan::Site,
 };
 use pooldeck_sim::{
-    Clock, ScriptFault,
+    ApiFault, Clock, ScriptFault,
     fleet::{self, Anomalies, SimFleet},
     populate::{PoolTemplate, populate_with},
     prng::CANARY,
@@ -97,6 +97,7 @@ async fn log_explains_a_failed_join_and_reports_an_outage_once() {
     let fleet = start_captain(&store);
     let spare = &fleet.large[1];
     sleep(Duration::from_secs(30)).await;
+    assert!(!log().contains("no recent data"), "{}", log());
 
     fleet
         .sim
@@ -131,4 +132,8 @@ async fn log_explains_a_failed_join_and_reports_an_outage_once() {
     let before = log();
     sleep(Duration::from_mins(2)).await;
     assert_eq!(log(), before);
+
+    fleet.sim.set_api_fault("web", Some(ApiFault::StaleWatch));
+    sleep(Duration::from_mins(1)).await;
+    assert_logged(&["pool{name=web}", "no recent data"]);
 }

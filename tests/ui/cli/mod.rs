@@ -6,6 +6,7 @@ mod automation;
 mod backups;
 mod blocked_drain;
 mod capacity;
+mod captain_log;
 mod confirmation;
 mod credentials;
 mod declarative;

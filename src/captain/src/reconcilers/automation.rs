@@ -101,9 +101,9 @@ pub fn obsolete_action(
 
 fn scan(scanner: &mut Scanner, state: &CaptainState, now: Timestamp) {
     let halted = state.conditions().hold(JobKind::NewRun).map(Hold::reason);
-    let previous = scanner.decisions().to_vec();
+    let previous = scanner.decisions_to_log();
     scanner.scan(&state.snapshot, &state.site, halted, now);
-    activity_log::decisions(&previous, scanner.decisions());
+    activity_log::decisions(&previous, &scanner.decisions_to_log());
 }
 
 fn due_actions(scanner: &Scanner) -> impl Iterator<Item = (&Decision, &AutomaticChange)> {

@@ -21,7 +21,7 @@ mod vms;
 use std::cmp::Reverse;
 
 use jiff::{SignedDuration, Timestamp};
-use pooldeck_model::{Automation, AutomationMode, Pool};
+use pooldeck_model::{Automation, AutomationMode, Pool, PoolName};
 use pooldeck_planner::plan::Site;
 use pooldeck_state::store::{decision::Decision, snapshot::Snapshot};
 
@@ -42,6 +42,8 @@ pub struct Scanner {
     timers: Timers,
     blockers: scale::Blockers,
     decisions: Vec<Decision>,
+    /// The pools whose watch was still connecting at the last scan.
+    connecting: Vec<PoolName>,
 }
 
 impl Scanner {
@@ -53,12 +55,20 @@ impl Scanner {
             timers: Timers::default(),
             blockers: scale::Blockers::new(),
             decisions: Vec::new(),
+            connecting: Vec::new(),
         }
     }
 
     /// Returns the result of the last scan, in the order in which actions should start.
     pub fn decisions(&self) -> &[Decision] {
         &self.decisions
+    }
+
+    /// Returns the decisions that are worth logging. Every captain starts without data on its pools.
+    pub fn decisions_to_log(&self) -> Vec<Decision> {
+        let mut decisions = self.decisions.clone();
+        decisions.retain(|decision| !self.connecting.contains(&decision.pool));
+        decisions
     }
 
     /// Returns whether to scan now. Always true at first, because a client may be waiting.
@@ -83,6 +93,9 @@ impl Scanner {
                 && !snapshot.fleet.power_runs.contains_key(&pool.name)
         });
         pools.sort_by_key(|pool| Reverse(pool.automation.priority));
+
+        let connecting = pools.iter().filter(|pool| scan.awaits_first_update(pool));
+        self.connecting = connecting.map(|pool| pool.name.clone()).collect();
 
         self.decisions.extend(restored::decide(&scan));
         // Healing comes first, so that it gets spares before any scale-up. It also fills

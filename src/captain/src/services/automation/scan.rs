@@ -116,6 +116,11 @@ impl<'a> Scan<'a> {
         is_current.then_some(cluster)
     }
 
+    /// Returns whether the captain has just started, and has no current data on the pool yet.
+    pub fn awaits_first_update(&self, pool: &Pool) -> bool {
+        self.is_within(self.started_at, MAX_CLUSTER_AGE) && self.current_cluster(pool).is_none()
+    }
+
     /// Returns the pool's cluster, or the reason why it must not be acted on.
     pub fn cluster(&self, pool: &Pool) -> Result<&'a ClusterStatus, Verdict> {
         let wait = |reason| Err(Verdict::waiting(reason, None));
