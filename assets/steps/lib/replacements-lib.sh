@@ -2,7 +2,7 @@
 # Follows the workloads that drain.sh evicts, and decides when waiting for them is pointless.
 #
 # A retry may use another control plane, so the drain keeps a record in the ConfigMap kube-system/pooldeck-drain-NODE.
-# The run's gates read it, and its final check deletes it. It has these lines:
+# The run's gates read it, and its final check or its rollback deletes it. It has these lines:
 #   started TIME                        the drain may have evicted pods since this RFC 3339 time
 #   workload WORKLOAD READY SUCCEEDED   its pods before the first eviction
 #   job WORKLOAD UNSEEN FAILED          a pod of this Job was evicted; see drain-next-pods.awk

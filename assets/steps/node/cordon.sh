@@ -2,6 +2,7 @@
 # Cordons a node and annotates it with the run and operator. Runs on a control plane.
 # Undo removes only this run's cordon, never one set by an operator. A missing node counts as cordoned.
 # POOLDECK_EXCLUSIVE=1 fails on a cordon that this run did not set, because the run could not remove it later.
+# POOLDECK_ROLLING_BACK=1: undo also deletes the records of the run's drains, because no final check will.
 node_state() {
     k get node "$POOLDECK_NODE" --ignore-not-found \
         -o 'jsonpath={.metadata.name}/{.spec.unschedulable}/{.metadata.annotations.pooldeck/cordoned}'
@@ -50,6 +51,11 @@ apply() {
 undo() {
     ! pool_is_destroyed || { say 'the cluster no longer exists'; return 0; }
     state=$(node_state) || retry_later 'cannot read from the API server'
+    if [ -n "${POOLDECK_ROLLING_BACK:-}" ]; then
+        # Other runs ignore these records, so a failure must not keep the node cordoned.
+        k -n kube-system delete configmaps -l "pooldeck/drain=$POOLDECK_RUN" --wait=false ||
+            say 'failed to delete the records of the drains'
+    fi
     case $state in
         */"$POOLDECK_RUN") ;;
         *) say 'not cordoned by this run; unchanged'; return 0 ;;

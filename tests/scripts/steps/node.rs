@@ -62,6 +62,27 @@ fn undo_removes_the_cordon_after_any_fault() {
 }
 
 #[test]
+fn only_a_rollback_deletes_the_drain_records_of_its_run() {
+    let mut host = cordoned_by(Some("7"));
+    let records = [("pooldeck-drain-s01", "7"), ("pooldeck-drain-s02", "5")];
+    for (name, run) in records {
+        host.system.cluster.add(json!({
+            "kind": "ConfigMap",
+            "metadata": {"namespace": "kube-system", "name": name, "labels": {"pooldeck/drain": run}},
+        }));
+    }
+
+    for (rolling_back, expected) in [("", [true, true]), ("1", [false, true])] {
+        let undo = Step::new("cordon")
+            .with("ROLLING_BACK", rolling_back)
+            .undo();
+        host.execute(&undo).assert_done();
+        let exists = records.map(|(name, _)| host.system.cluster.get("ConfigMap", name).is_some());
+        assert_eq!(exists, expected);
+    }
+}
+
+#[test]
 fn cordon_and_its_undo_keep_the_cordon_of_others() {
     for run in [None, Some("5")] {
         let cordon = Step::new("cordon");

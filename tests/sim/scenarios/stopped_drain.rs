@@ -225,3 +225,20 @@ async fn continuing_needs_the_name_if_the_server_has_gained_replicas() {
     let result = site.submit(CommandKind::Decide(answer)).await;
     assert!(matches!(result, CommandResult::Rejected(_)), "{result:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn record_of_a_stopped_drain_stays_until_the_run_is_cancelled() {
+    let (site, workers) = start().await;
+    let records = || site.sim.cluster(POOL, |cluster| cluster.drains.len());
+    remove_image(&site);
+    let run = remove(&site, &workers[..1]).await;
+    await_stop(&site, run, 1).await;
+    // This is longer than the timeout of the undo.
+    sleep_minutes(10).await;
+    assert_eq!(records(), Some(1));
+
+    site.submit(CommandKind::Cancel(run)).await;
+    assert_eq!(site.wait_for_outcome(run).await, Outcome::Cancelled);
+    assert_eq!(records(), Some(0));
+    site.assert_consistent();
+}

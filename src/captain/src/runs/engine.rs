@@ -356,6 +356,11 @@ impl Engine {
             }
         }
 
+        if step.effect() == NodeEffect::Cordons && run.rollback.is_some() {
+            step.env
+                .insert("POOLDECK_ROLLING_BACK".to_owned(), "1".to_owned());
+        }
+
         // The planned timeout of such a step is for starting pods, and applies only to `apply`.
         if job.verb == ScriptVerb::Undo && step.action.spec().awaits_pods {
             step.timeout_s = step.action.spec().timeout_s;

@@ -349,8 +349,12 @@ pub async fn undo_cordon(shell: &Shell) -> Result<(), ScriptExit> {
 
     let run = shell.env("POOLDECK_RUN");
     let ours = shell.world(|world| {
-        let found = node(cluster(world, &shell.call).map_err(retryable)?, &shell.call);
-        if let Some(node) = found
+        let cluster = cluster(world, &shell.call).map_err(retryable)?;
+        if shell.call.is_set("POOLDECK_ROLLING_BACK") {
+            cluster.drains.retain(|_, drain| drain.run != run);
+        }
+
+        if let Some(node) = node(cluster, &shell.call)
             && node.cordoned.as_deref() == Some(run)
         {
             node.cordoned = None;

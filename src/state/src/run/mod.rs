@@ -40,6 +40,7 @@
 //! | `Resumed` | The last verified gate, if its batch has not started | `Retrying` |
 //! | `WaitEnded`, after `AwaitingOperator` | The server's verified cordon and drain, unless its removal or uncordon has begun | `Retrying` |
 //! | The end of the wait after `DrainStopped` | The cordons that were undone for it | `Retrying` |
+//! | `UndoStarted` in a rollback after `DrainStopped` | The undone cordon of that server | `Undoing` |
 //! | `MembersChanged` | An active step that waits for a member that has left | `Pending` |
 //!
 //! # States of a run
@@ -168,6 +169,8 @@ pub struct Run {
     pub awaiting_operator: BTreeSet<ServerName>,
     /// The subset of `awaiting_operator` whose drain has done harm.
     stopped_drains: BTreeSet<ServerName>,
+    /// The steps that the rollback must undo even if they have been undone before.
+    repeated_undos: BTreeSet<StepId>,
     /// The latest report of each blocked drain.
     pub blocked: BTreeMap<StepId, DrainReport>,
     /// Operator answers, oldest first.
@@ -420,6 +423,7 @@ impl Run {
             waiting: BTreeMap::new(),
             awaiting_operator: BTreeSet::new(),
             stopped_drains: BTreeSet::new(),
+            repeated_undos: BTreeSet::new(),
             blocked: BTreeMap::new(),
             answers: Vec::new(),
             proposed: None,
@@ -532,10 +536,14 @@ impl Run {
             } => {
                 // A pending step can be undone too: an earlier step may have created what its undo
                 // removes.
-                let progress = self.transition(*step, "undone", |state| {
-                    !matches!(state, Running | Undoing | Undone | UndoFailed { .. })
+                let is_repeated = self.repeated_undos.contains(step);
+                let progress = self.transition(*step, "undone", |state| match state {
+                    Running | Undoing | UndoFailed { .. } => false,
+                    Undone => is_repeated,
+                    _ => true,
                 })?;
                 progress.start_undo(*attempt, executor.clone(), at);
+                self.repeated_undos.remove(step);
             }
             EventKind::Undone { step } => {
                 let progress = self.transition(*step, "undone", |state| *state == Undoing)?;
@@ -694,6 +702,7 @@ impl Run {
                     cause: *cause,
                     by: by.clone(),
                 });
+                self.repeat_undo_of_lifted_cordons();
                 // An automatic rollback must not override an operator's pause.
                 if *cause != RollbackCause::Failure {
                     self.paused = None;

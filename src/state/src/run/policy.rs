@@ -833,13 +833,13 @@ impl Run {
     /// Returns whether the step has undo work left, and no attempt of it is running.
     fn needs_undo(&self, step: &Step) -> bool {
         self.has_undo_work(step)
-            && self.progress_of(step.id).is_some_and(|progress| {
-                !progress.is_active()
-                    && !matches!(
-                        progress.state,
-                        StepState::Undone | StepState::UndoFailed { .. }
-                    )
-            })
+            && self
+                .progress_of(step.id)
+                .is_some_and(|progress| match progress.state {
+                    StepState::Undone => self.repeated_undos.contains(&step.id),
+                    StepState::UndoFailed { .. } => false,
+                    _ => !progress.is_active(),
+                })
     }
 
     /// Returns whether the step holds up those that are undone after it.

@@ -76,6 +76,18 @@ impl Run {
         self.stopped_drains.contains(server) || !self.has_started(server, NodeEffect::Evicts)
     }
 
+    /// Makes a rollback undo the cordon of each stopped drain once more. That deletes the records of the
+    /// run's drains, which the first undo had to keep for a resume.
+    pub(super) fn repeat_undo_of_lifted_cordons(&mut self) {
+        for (step, progress) in self.record.plan.steps.iter().zip(&mut self.steps) {
+            if step.effect() == NodeEffect::Cordons && self.stopped_drains.contains(&step.target) {
+                // The wait for the operator must not count towards the timeout.
+                progress.undo_started_at = None;
+                self.repeated_undos.insert(step.id);
+            }
+        }
+    }
+
     /// Schedules the cordons again that were undone for a drain which is no longer stopped.
     pub(super) fn restore_cordons(&mut self, at: Timestamp) {
         let lifted: Vec<_> = self
