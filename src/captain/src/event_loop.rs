@@ -336,7 +336,6 @@ impl Captain {
                 }
                 self.commands.on_pool_observed();
                 self.on_cluster_update(&pool, &status, now)?;
-                workload_outcome::record(&mut self.state, &pool, &status, now)?;
             }
             CaptainInput::Inspected { pool, inspection } => {
                 self.inspections.finish(&pool);
@@ -422,6 +421,8 @@ impl Captain {
         self.packages
             .tick(&mut self.state, &mut self.cache, &self.transport, now)?;
 
+        // Only the latest run of a pool gets a result, so this precedes the start of another.
+        workload_outcome::record(&mut self.state, now)?;
         automation::close_windows(&mut self.state, now)?;
         paused_runs::tick(&mut self.state, now)?;
         automation::submit_due(&mut self.scanner, &mut self.state, now)?;

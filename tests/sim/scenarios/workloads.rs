@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use pooldeck_model::{Bytes, Role, RunId};
 use pooldeck_planner::ops::Resize;
-use pooldeck_sim::cluster::PodController;
+use pooldeck_sim::{ApiFault, cluster::PodController};
 use pooldeck_state::{run::Outcome, status::workloads::WorkloadTable};
 
 use crate::support::site::TestSite;
 
-/// Removes the only worker that can run `shop/db`.
-async fn remove_database_host(site: &TestSite) -> RunId {
+/// Removes the only worker that can run `shop/db`. The API has `fault` while the run is open.
+async fn remove_database_host(site: &TestSite, fault: Option<ApiFault>) -> RunId {
     let pool = site.pool("web").unwrap();
     let (worker, _) = pool.with_role(Role::Worker).next().unwrap();
     site.sim.cluster("web", |cluster| {
@@ -29,7 +29,9 @@ async fn remove_database_host(site: &TestSite) -> RunId {
         ..Resize::unchanged(pool.name.clone())
     };
     let run = site.start(request.into()).await;
+    site.sim.set_api_fault("web", fault);
     assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
+    site.sim.set_api_fault("web", None);
     run
 }
 
@@ -43,7 +45,7 @@ fn result(site: &TestSite, run: RunId, workload: &str) -> String {
 async fn actual_result_is_recorded_across_a_restart() {
     let site = TestSite::small();
     let first = site.captain();
-    let run = remove_database_host(&site).await;
+    let run = remove_database_host(&site, Some(ApiFault::StaleWatch)).await;
     let ended = site.run(run).last_event_at;
     first.abort();
     let _second = site.captain();
@@ -63,7 +65,7 @@ async fn actual_result_is_recorded_across_a_restart() {
 async fn actual_result_is_unknown_without_a_timely_observation() {
     let site = TestSite::small();
     let first = site.captain();
-    let run = remove_database_host(&site).await;
+    let run = remove_database_host(&site, Some(ApiFault::StaleWatch)).await;
     first.abort();
     site.idle_for(Duration::from_mins(6)).await;
     let (_second, restarted) = (site.captain(), site.sim.clock.now());
@@ -77,4 +79,25 @@ async fn actual_result_is_unknown_without_a_timely_observation() {
         result(&site, run, "shop/db"),
         "1 unschedulable not observed"
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn result_that_matches_the_prediction_is_recorded_when_the_run_ends() {
+    let site = TestSite::small().at_production_rates();
+    site.captain();
+    let run = remove_database_host(&site, None).await;
+    // A quiet cluster sends no further update for several seconds.
+    site.sim.set_api_fault("web", Some(ApiFault::StaleWatch));
+
+    site.wait_until("pods settled", |snapshot| {
+        snapshot.runs[&run].actual_pods.clone()
+    })
+    .await;
+    let delay = site
+        .sim
+        .clock
+        .now()
+        .duration_since(site.run(run).last_event_at);
+    assert!(delay.as_secs() < 3, "{delay}");
+    assert_eq!(result(&site, run, "shop/db"), "1 unschedulable 1 Pending");
 }

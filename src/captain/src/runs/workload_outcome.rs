@@ -2,9 +2,10 @@
 
 use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::{
-    ClusterStatus, PoolName, RunId,
+    PoolName, RunId,
     cluster::{control_plane::Inspection, unavailable_workload::UnavailableWorkload},
 };
+use pooldeck_planner::plan::pods::{ActualPods, WorkloadImpact, WorkloadResult};
 use pooldeck_state::{run::EventKind, store::StoreError};
 
 use crate::state::CaptainState;
@@ -14,40 +15,52 @@ const SETTLE_TIME: SignedDuration = SignedDuration::from_secs(30);
 /// A later observation says little about the run, so the result stays unknown.
 const MAX_DELAY: SignedDuration = SignedDuration::from_mins(5);
 
-/// Journals the result of the pool's latest run, if it is complete and its pods have settled.
-pub fn record(
-    state: &mut CaptainState,
-    pool: &PoolName,
-    status: &ClusterStatus,
-    now: Timestamp,
-) -> Result<(), StoreError> {
-    match settled(state, pool, status, now) {
-        Some((run, event)) => state.record(run, &[event], now),
-        None => Ok(()),
+/// Journals the result of each pool's latest run, if it is complete and its pods have settled.
+pub fn record(state: &mut CaptainState, now: Timestamp) -> Result<(), StoreError> {
+    let pools = state.snapshot.fleet.pools.keys();
+    let results: Vec<_> = pools.filter_map(|pool| settled(state, pool, now)).collect();
+    for (run, event) in results {
+        state.record(run, &[event], now)?;
     }
+    Ok(())
 }
 
-/// Returns the pool's latest run and its result, once its pods are available or have had time to be.
-fn settled(
-    state: &CaptainState,
-    pool: &PoolName,
-    status: &ClusterStatus,
-    now: Timestamp,
-) -> Option<(RunId, EventKind)> {
+/// Returns the pool's latest run and its result, once its pods have settled or have had time to.
+fn settled(state: &CaptainState, pool: &PoolName, now: Timestamp) -> Option<(RunId, EventKind)> {
     let mut runs = state.snapshot.runs.values();
     let run = runs.rfind(|run| run.plan().request.pool() == Some(pool))?;
     let age = now.duration_since(run.last_event_at);
     if !run.is_complete() || run.actual_pods.is_some() || age > MAX_DELAY {
         return None;
     }
-
     let predicted = run.plan().rescheduling()?;
+
+    // The pods usually settle before the run ends, so any observation after its last drain will do.
+    let status = state.snapshot.observed.pools.get(pool)?;
+    let observed_at = status.last_attempt?;
+    let drains = run.progress().filter(|(step, _)| step.evicts());
+    let drained_at = drains.filter_map(|(_, progress)| progress.ended_at).max();
+    if status.error.is_some() || observed_at < drained_at.unwrap_or(run.last_event_at) {
+        return None;
+    }
+
     let workloads = predicted.observe(status);
-    let available: u32 = workloads.iter().map(|workload| workload.available()).sum();
-    if available < predicted.pods && age < SETTLE_TIME {
+    let mut results = predicted.workloads.iter().zip(&workloads);
+    let is_final = results.all(|(impact, actual)| is_accounted_for(impact, *actual));
+    if !is_final && observed_at.duration_since(run.last_event_at) < SETTLE_TIME {
         return None;
     }
     Some((run.id(), EventKind::PodsSettled { workloads }))
+}
+
+/// Returns whether each evicted pod is available again, or is Pending or gone as predicted.
+fn is_accounted_for(impact: &WorkloadImpact, actual: ActualPods) -> bool {
+    let pending = actual
+        .pending
+        .min(impact.pods_with(WorkloadResult::Unschedulable));
+    let gone =
+        impact.pods_with(WorkloadResult::Deleted) + impact.pods_with(WorkloadResult::JobFails);
+    actual.available() + pending + gone >= impact.pods
 }
 
 /// Returns whether `inspection` found that the workload has its pods back.

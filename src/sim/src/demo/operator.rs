@@ -4,7 +4,10 @@ use std::{sync::Arc, time::Duration};
 
 use jiff::Timestamp;
 use pooldeck_model::{Bytes, ServerName, usage::Ratio};
-use pooldeck_state::store::{Store, StoreError, snapshot::Snapshot};
+use pooldeck_state::{
+    run::Run,
+    store::{Store, StoreError, snapshot::Snapshot},
+};
 
 use crate::{
     Simulator,
@@ -18,7 +21,7 @@ use crate::{
 pub async fn operate(sim: Simulator, large: Vec<ServerName>, store: Arc<dyn Store>, seed: u64) {
     let bursts = submit_bursts(&sim);
     let outages = power_cycle_spares(&sim, &large, store.as_ref(), Prng::new(seed));
-    let load = vary_load(&sim, Prng::new(seed ^ 0xff));
+    let load = vary_load(&sim, store.as_ref(), Prng::new(seed ^ 0xff));
     let jobs = finish_jobs(&sim);
     tokio::join!(bursts, jobs, outages, load);
 }
@@ -147,13 +150,21 @@ fn spare(
 }
 
 /// Randomly scales a Deployment up and down.
-async fn vary_load(sim: &Simulator, mut prng: Prng) {
+async fn vary_load(sim: &Simulator, store: &dyn Store, mut prng: Prng) {
     // Bounded, so that the pool never fills up.
     let mut extra_pods = 0;
     loop {
         sim.clock
             .sleep(Duration::from_secs(prng.between(6, 15)))
             .await;
+
+        // A pod that is scaled away during a drain would be reported as not replaced.
+        let Ok(snapshot) = Snapshot::read_durable(store) else {
+            return;
+        };
+        if snapshot.runs.values().any(Run::is_open) {
+            continue;
+        }
 
         let scales_up = extra_pods == 0 || extra_pods < 3 && prng.chance(50);
         extra_pods += if scales_up { 1 } else { -1 };
