@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use jiff::tz::TimeZone;
 use pooldeck::cli::Cli;
-use pooldeck_state::commands::{Spec, Values, registry};
+use pooldeck_state::commands::{self, Intent, Spec, State, Values, registry};
 
-use crate::tui::driver::Driver;
+use crate::tui::{driver::Driver, fixture};
 
 const READS: &str = "only reads; the API and the dashboard have views instead";
 const LOCAL: &str = "uses the files, SSH keys or terminal of the host that it runs on";
@@ -46,7 +47,7 @@ fn ids(spec: &Spec) -> BTreeSet<String> {
 fn cli_has_only_registered_and_exempt_commands() {
     let (mut registered, mut others) = (0, BTreeSet::new());
     for (path, command) in leaves(&Cli::command(), "") {
-        let Some(spec) = pooldeck_state::commands::find(&path) else {
+        let Some(spec) = commands::find(&path) else {
             others.insert(path);
             continue;
         };
@@ -102,6 +103,54 @@ fn dashboard_offers_every_command_and_option() {
 }
 
 #[test]
+fn window_without_a_zone_is_stored_and_previewed_with_the_callers() {
+    let snapshot = &fixture::world().snapshot;
+    let now = fixture::now();
+    let berlin = TimeZone::get("Europe/Berlin").unwrap();
+    let unnamed = TimeZone::fixed(jiff::tz::offset(2));
+
+    for (path, arguments) in [
+        ("pool schedule", "web exam --min-cores 8 --during"),
+        ("pool set", "web --window"),
+    ] {
+        let preview = |window: &str, zone: &TimeZone| {
+            let spec = commands::find(path).unwrap();
+            let words: Vec<_> = arguments
+                .split(' ')
+                .chain([window])
+                .map(str::to_owned)
+                .collect();
+            let parsed = spec.parse(&spec.values(&words).unwrap()).unwrap();
+            let Intent::Command(kind) = parsed
+                .resolve(&State {
+                    snapshot,
+                    now,
+                    zone,
+                })
+                .ok()?
+            else {
+                panic!("{path} starts a run");
+            };
+            Some(
+                commands::preview(snapshot, &kind, now)
+                    .unwrap()
+                    .details
+                    .concat(),
+            )
+        };
+
+        let assumed = preview("Tue 14:00-16:00", &berlin).unwrap();
+        assert!(
+            assumed.contains("Tue 14:00-16:00 Europe/Berlin"),
+            "{assumed}"
+        );
+        let named = preview("Tue 14:00-16:00 Asia/Tokyo", &berlin).unwrap();
+        assert!(named.contains("Tue 14:00-16:00 Asia/Tokyo"), "{named}");
+        assert_eq!(preview("Tue 14:00-16:00", &unnamed), None);
+    }
+}
+
+#[test]
 fn invalid_values_name_their_field_and_are_not_quoted() {
     for (path, values, field, message) in [
         (
@@ -141,10 +190,7 @@ fn invalid_values_name_their_field_and_are_not_quoted() {
         let values: Values = pairs
             .map(|(id, it)| (id.to_owned(), vec![it.to_owned()]))
             .collect();
-        let invalid = pooldeck_state::commands::find(path)
-            .unwrap()
-            .parse(&values)
-            .unwrap_err();
+        let invalid = commands::find(path).unwrap().parse(&values).unwrap_err();
         let text = invalid.error.to_string();
         assert!(text.contains(message) && !text.contains("canary"), "{text}");
         assert_eq!(invalid.id.as_deref(), field, "{text}");

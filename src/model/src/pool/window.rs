@@ -33,6 +33,40 @@ pub struct Window {
 }
 
 impl Window {
+    /// Checks the syntax of a command's argument, which may omit the time zone, and returns it unchanged.
+    pub fn check_argument(text: &str) -> Result<String, Diagnostic> {
+        Self::parse(text, Some("UTC"))?;
+        Ok(text.to_owned())
+    }
+
+    /// Parses a window. Without `default_zone`, the text must name its time zone.
+    pub fn parse(text: &str, default_zone: Option<&str>) -> Result<Self, Diagnostic> {
+        if text.len() > MAX_BYTES {
+            return Err(invalid("", "it is too long"));
+        }
+
+        let words: Vec<_> = text.split_whitespace().collect();
+        let (days, times, zone) = match (&words[..], default_zone) {
+            (&[days, times, zone], _) | (&[days, times], Some(zone)) => (days, times, zone),
+            ([_, _], None) => return Err(invalid(text, "expected days, times and a time zone")),
+            _ => return Err(invalid(text, "expected days and times")),
+        };
+
+        let (start, end) = parse_times(times)
+            .ok_or_else(|| invalid(text, "the times must be from 00:00 to 23:59"))?;
+        if start == end {
+            return Err(invalid(text, "it starts and ends at the same time"));
+        }
+
+        Ok(Self {
+            text: format!("{days} {times} {zone}"),
+            days: parse_days(days).ok_or_else(|| invalid(text, "unknown day"))?,
+            start,
+            end,
+            zone: zone.to_owned(),
+        })
+    }
+
     /// Returns the occurrence that contains `now`, or else the next one.
     ///
     /// # Errors
@@ -128,28 +162,7 @@ impl FromStr for Window {
     type Err = Diagnostic;
 
     fn from_str(text: &str) -> Result<Self, Diagnostic> {
-        if text.len() > MAX_BYTES {
-            return Err(invalid("", "it is too long"));
-        }
-
-        let words: Vec<_> = text.split_whitespace().collect();
-        let [days, times, zone] = words[..] else {
-            return Err(invalid(text, "expected days, times and a time zone"));
-        };
-
-        let (start, end) = parse_times(times)
-            .ok_or_else(|| invalid(text, "the times must be from 00:00 to 23:59"))?;
-        if start == end {
-            return Err(invalid(text, "it starts and ends at the same time"));
-        }
-
-        Ok(Self {
-            text: words.join(" "),
-            days: parse_days(days).ok_or_else(|| invalid(text, "unknown day"))?,
-            start,
-            end,
-            zone: zone.to_owned(),
-        })
+        Self::parse(text, None)
     }
 }
 

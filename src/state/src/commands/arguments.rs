@@ -23,6 +23,7 @@ use pooldeck_model::{
     pool::{
         fit::Fit,
         labels::{LabelSelector, PoolScheduling},
+        window::Window,
     },
     suggest,
 };
@@ -34,7 +35,7 @@ use pooldeck_planner::{
 use super::{Arguments, Intent, State, runs};
 use crate::{
     run::{AnswerRequest, Reply},
-    status::FleetStatus,
+    status::{FleetStatus, time_zone},
     store::{
         command::{BackupQuery, CommandKind},
         metadata::{AlertId, MetadataUpdate},
@@ -59,6 +60,13 @@ fn update(update: MetadataUpdate) -> Resolved {
 }
 
 impl State<'_> {
+    /// Parses a weekly window. One without a time zone gets the caller's, so that it means the same on
+    /// the captain's host.
+    pub(super) fn window(&self, text: Option<&str>) -> Result<Option<Window>, Diagnostic> {
+        text.map(|text| Window::parse(text, time_zone::name(self.zone).as_deref()))
+            .transpose()
+    }
+
     /// Parses an optional time, which is local unless it has an offset.
     pub(super) fn moment(&self, text: Option<&str>) -> Result<Option<Timestamp>, Diagnostic> {
         text.map(|text| parse_moment(text, self.now, self.zone))
@@ -307,14 +315,21 @@ impl Arguments for ops::Restore {
 }
 
 impl Arguments for PoolUpdate {
-    fn resolve(&self, _: &State<'_>) -> Resolved {
+    fn resolve(&self, state: &State<'_>) -> Resolved {
         if *self == Self::new(self.pool.clone()) {
             return Err(Diagnostic::invalid_input(
                 "no change requested",
                 "give at least one setting; `pooldeck pool set --help` lists them",
             ));
         }
-        command(CommandKind::SetPool(Box::new(self.clone())))
+
+        // A blank window removes the current one.
+        let mut update = self.clone();
+        let text = self.patching.window.as_deref();
+        if let Some(window) = state.window(text.filter(|text| !text.trim().is_empty()))? {
+            update.patching.window = Some(window.into());
+        }
+        command(CommandKind::SetPool(Box::new(update)))
     }
 }
 

@@ -261,6 +261,11 @@ fn preview_pool_update(context: &Context<'_>, update: &PoolUpdate) -> Result<Pre
     if updated.backups.is_some() && updated.backups != pool.backups {
         preview.explain(&format!("Backups: {}", updated.describe_backups()));
     }
+    if let Some(window) = &updated.patching.window
+        && updated.patching.window != pool.patching.window
+    {
+        preview.explain(&format!("Maintenance window: {window}"));
+    }
     super::schedule::preview(context, &updated, update, &mut preview)?;
     Ok(preview)
 }

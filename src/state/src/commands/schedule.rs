@@ -30,9 +30,9 @@ pub struct SetSchedule {
     /// Schedule name; an existing schedule is replaced
     #[arg(value_name = "NAME")]
     name: ScheduleName,
-    /// Weekly window, such as 'Mon-Fri 08:00-18:00 Europe/Berlin'
-    #[arg(long, value_name = "WINDOW")]
-    during: Option<Window>,
+    /// Weekly window, such as 'Mon-Fri 08:00-18:00' (local time) or 'Sat 08:00-12:00 Europe/Berlin'
+    #[arg(long, value_name = "WINDOW", value_parser = Window::check_argument)]
+    during: Option<String>,
     /// Start, such as 2027-01-11 or "2027-01-11 08:00" [default: now]
     #[arg(long, value_name = "TIME")]
     from: Option<String>,
@@ -97,7 +97,7 @@ impl SetSchedule {
     /// Builds and validates the schedule. Sizes such as `+100` are relative to `current`.
     fn read(&self, state: &State<'_>, current: Capacity) -> Result<Schedule, Diagnostic> {
         let schedule = Schedule {
-            during: self.during.clone(),
+            during: state.window(self.during.as_deref())?,
             from: state.moment(self.from.as_deref())?,
             until: state.moment(self.until.as_deref())?,
             lead: self.lead.map_or(Schedule::default().lead, |lead| lead.0),
