@@ -19,7 +19,7 @@ use pooldeck_external::{
     ssh::Transport,
 };
 use pooldeck_model::{
-    Actor, Diagnostic, ErrorKind, PoolName, ServerName,
+    Actor, BackupLocation, Diagnostic, ErrorKind, PoolName, ServerName,
     auth::token::TokenRole,
     cluster::{control_plane::Inspection, logs::LogManifest, replacement::CHECK_LIFETIME},
     hint,
@@ -90,6 +90,8 @@ struct ProbeWait {
 /// The result of a command's job.
 enum Answer {
     Downloaded,
+    /// The directory for a pool's backups exists and is writable.
+    DirectoryChecked,
     Sources(source_checks::Reports),
     Logs(LogManifest, Vec<u8>),
     Result(CommandResult),
@@ -248,6 +250,7 @@ impl Handler<'_> {
             None if progress.job.is_some() => return Ok(()),
             None => (),
             Some(Ok(Answer::Downloaded)) => progress.has_downloads = true,
+            Some(Ok(Answer::DirectoryChecked)) => return self.commit(key, command, now),
             Some(Ok(Answer::Sources(reports))) => {
                 source_checks::record(self.state, self.cache, reports);
                 progress.has_sources = true;
@@ -330,6 +333,10 @@ impl Handler<'_> {
                 });
                 Ok(())
             }
+            kind if let Some(directory) = kind.backup_directory() => {
+                progress.job = self.check_backup_directory(directory.clone());
+                Ok(())
+            }
             CommandKind::Forget(server) => {
                 self.commit(key, command, now)?;
                 // Pin the new machine ID without waiting for the next periodic probe.
@@ -338,6 +345,14 @@ impl Handler<'_> {
             }
             _ => self.commit(key, command, now),
         }
+    }
+
+    /// Starts the job that checks whether backups can be written to `directory`.
+    fn check_backup_directory(&self, directory: BackupLocation) -> Option<Job<Answer>> {
+        self.state.start_job(JobKind::BackupListing, async move {
+            storage::check_destination(&directory).await?;
+            Ok(Answer::DirectoryChecked)
+        })
     }
 
     /// Completes a command that has no other writes to commit.

@@ -234,8 +234,14 @@ impl CaptainState {
             CommandResult::Rejected(reason) => Some(reason.summary()),
             _ => None,
         };
+
+        // As when a client commits it, a change of settings is recorded with the new values.
+        let action = match (&command.kind, &result) {
+            (CommandKind::SetPool(_), CommandResult::Done(settings)) => Some(settings.clone()),
+            (kind, _) => kind.describe(),
+        };
         // A run's journal records the commands that concern it.
-        if let Some(action) = command.kind.describe()
+        if let Some(action) = action
             && !matches!(result, CommandResult::Run(_))
         {
             AuditEntry::new(&command.by, command.at, action, rejection.as_deref())

@@ -39,6 +39,11 @@ async fn schedule(site: &TestSite, dir: &BackupDir) {
 }
 
 async fn schedule_pool(site: &TestSite, dir: &BackupDir, pool: &str) {
+    let result = try_schedule(site, dir, pool).await;
+    assert!(matches!(result, CommandResult::Done(_)), "{result:?}");
+}
+
+async fn try_schedule(site: &TestSite, dir: &BackupDir, pool: &str) -> CommandResult {
     let update = PoolUpdate {
         backups: BackupUpdate::to(Some(BackupSettings {
             target: dir.target.clone(),
@@ -47,8 +52,7 @@ async fn schedule_pool(site: &TestSite, dir: &BackupDir, pool: &str) {
         })),
         ..PoolUpdate::new(pool.parse().unwrap())
     };
-    let result = site.submit(CommandKind::SetPool(Box::new(update))).await;
-    assert!(matches!(result, CommandResult::Done(_)), "{result:?}");
+    site.submit(CommandKind::SetPool(Box::new(update))).await
 }
 
 fn last_scheduled(snapshot: &Snapshot) -> Option<BackupLocation> {
@@ -499,4 +503,15 @@ async fn other_keys_and_a_shorter_retention_need_confirmation() {
     }
     let settings = site.pool("web").unwrap().describe_settings();
     assert!(settings.contains(&dir.target.recipients[0].to_string()[..16]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn schedule_with_a_missing_directory_is_rejected() {
+    let (site, dir) = (TestSite::uniform(&[("web", 1)], 0), BackupDir::new());
+    let _captain = site.captain();
+    fs::remove_dir(dir.path()).unwrap();
+
+    let result = try_schedule(&site, &dir, "web").await;
+    assert!(matches!(result, CommandResult::Rejected(_)), "{result:?}");
+    assert_eq!(site.pool("web").unwrap().backups, None);
 }

@@ -31,10 +31,13 @@ fn scheduled_backup_is_listed_verified_and_restored() {
         ("--backup-to backups", 2),
         ("--backup-to backups --backup-recipient age1no", 2),
         (&format!("{schedule} --backup-keep 0"), 2),
+        (&schedule.replace("to backups", "to missing"), 1),
         (&schedule, 0),
     ] {
         assert_eq!(fleet.run(&format!("pool set web {options}")).code, code);
     }
+    let timeline = fleet.json("timeline").to_string();
+    assert!(timeline.contains("backups every 6h to"), "{timeline}");
     let listed = eventually("a backup is listed", || {
         Some(fleet.json("pool list-backups web")).filter(|it| it["backups"][0].is_object())
     });

@@ -64,7 +64,8 @@ fn apply_moves_capacity_between_pools_after_typed_confirmation() {
     );
 
     let key = "age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p";
-    let backups = format!("api: {{backups: {{to: /srv/backups, recipients: [{key}]}}}}");
+    let directory = fleet.dir.path().display();
+    let backups = format!("api: {{backups: {{to: {directory}, recipients: [{key}]}}}}");
     let output = with_file(&fleet, "apply --yes", &backups);
     assert_output(&output, 0, "api: in sync");
     let no_backups = "api: {backups: {enabled: false}}";

@@ -81,6 +81,23 @@ impl BackupKind {
     }
 }
 
+/// Checks that `location` can be opened and, if it is a directory, that a file can be created in it.
+pub async fn check_destination(location: &BackupLocation) -> Result<(), Diagnostic> {
+    // A network mount can block for minutes.
+    let destination = location.clone();
+    let check = tokio::task::spawn_blocking(move || -> Result<(), Diagnostic> {
+        Storage::open(&destination)?;
+        if let BackupLocation::Path(path) = &destination {
+            tempfile::tempfile_in(path)
+                .map_err(|error| failure("write to", &destination, &error))?;
+        }
+        Ok(())
+    });
+    check
+        .await
+        .map_err(|error| failure("open", location, &error))?
+}
+
 /// A directory or S3 prefix.
 pub struct Storage {
     store: Arc<dyn ObjectStore>,

@@ -236,8 +236,22 @@ impl CommandKind {
         Submission { kind: self, typed }
     }
 
+    /// Returns the directory that the command makes a pool's backup destination.
+    pub fn backup_directory(&self) -> Option<&BackupLocation> {
+        let Self::SetPool(update) = self else {
+            return None;
+        };
+        let destination = update.backups.backup_to.as_ref()?;
+        matches!(destination, BackupLocation::Path(_)).then_some(destination)
+    }
+
     /// Returns whether the client commits the command itself, so that it works without a captain.
-    pub const fn is_direct(&self) -> bool {
+    pub fn is_direct(&self) -> bool {
+        // Only the captain can check a directory on its host.
+        if self.backup_directory().is_some() {
+            return false;
+        }
+
         matches!(
             self,
             Self::SetPool(_)
