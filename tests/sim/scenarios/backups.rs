@@ -515,3 +515,45 @@ async fn schedule_with_a_missing_directory_is_rejected() {
     assert!(matches!(result, CommandResult::Rejected(_)), "{result:?}");
     assert_eq!(site.pool("web").unwrap().backups, None);
 }
+
+#[tokio::test(start_paused = true)]
+async fn failure_alert_lasts_until_a_backup_to_the_new_destination_succeeds() {
+    let (site, old) = (TestSite::uniform(&[("web", 1)], 0), BackupDir::new());
+    let _captain = site.captain();
+    schedule(&site, &old).await;
+    next_scheduled(&site).await;
+    fs::remove_dir_all(old.path()).unwrap();
+
+    let alert = site
+        .wait_until("failure", |snapshot| {
+            let alerts = FleetStatus::new(snapshot.clone(), site.sim.clock.now()).alerts;
+            alerts
+                .into_iter()
+                .find(|alert| alert.headline == Some("backup failed"))
+        })
+        .await;
+    assert_eq!(
+        alert.hint.remedies()[0].to_string(),
+        "pool set web --backup-to DIR"
+    );
+
+    // A nearly full disk keeps the next backup from starting.
+    *site.store.free.lock().unwrap() = Some(100_000_000);
+    site.idle_for(Duration::from_mins(1)).await;
+    let new = BackupDir::new();
+    schedule(&site, &new).await;
+    assert!(backup_alert(&site).is_some());
+    site.wait_until("new target", |snapshot| {
+        last_scheduled(snapshot).is_none().then_some(())
+    })
+    .await;
+    assert!(
+        backup_alert(&site)
+            .unwrap()
+            .contains("waiting for the first backup")
+    );
+
+    *site.store.free.lock().unwrap() = None;
+    next_scheduled(&site).await;
+    assert_eq!(backup_alert(&site), None);
+}

@@ -1,6 +1,6 @@
 //! Opening the command that an alert or a refusal suggests.
 
-use pooldeck_model::{AutomationMode, Diagnostic, ErrorKind, Hint};
+use pooldeck_model::{AutomationMode, BackupSettings, BackupTarget, Diagnostic, ErrorKind, Hint};
 use pooldeck_planner::ops::Request;
 use pooldeck_state::store::command::{CommandKind, CommandResult};
 use pooldeck_tui::Msg;
@@ -138,4 +138,20 @@ fn first_backup_schedule_creates_its_key() {
     ))))
     .press("Enter");
     assert!(format!("{:?}", ui.submitted()).contains(&key));
+}
+
+#[test]
+fn backup_alert_does_not_clear_when_backups_are_only_scheduled() {
+    let scheduled = fixture::changed(|snapshot| {
+        let target = BackupTarget {
+            destination: "/backups".parse().unwrap(),
+            recipients: Vec::new(),
+        };
+        snapshot.fleet.pools.get_mut("lab").unwrap().backups = Some(BackupSettings::new(target));
+    });
+    Driver::at("4 /lab/backup Enter")
+        .shows("Never backed up")
+        .status(scheduled)
+        .lacks("has cleared")
+        .shows("waiting for the first backup");
 }

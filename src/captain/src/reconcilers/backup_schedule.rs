@@ -110,11 +110,23 @@ impl BackupSchedule {
     ) -> Vec<ServerName> {
         let snapshot = &state.snapshot;
 
-        // A new target starts with an empty status, which makes its first backup due.
         self.status.retain(|name, status| {
             let pool = snapshot.fleet.pools.get(name);
-            pool.and_then(|pool| pool.backups.as_ref())
-                .is_some_and(|settings| settings.target == status.target)
+            let Some(settings) = pool.and_then(|pool| pool.backups.as_ref()) else {
+                return false;
+            };
+
+            // A new target starts without a backup, which makes one due. A failure is kept, so that its
+            // alert lasts until a backup succeeds.
+            if settings.target != status.target {
+                let failure = status.failure.take();
+                *status = ScheduleStatus::new(settings.target.clone(), now);
+                status.failure = failure.map(|failure| BackupFailure {
+                    count: 0,
+                    ..failure
+                });
+            }
+            true
         });
 
         let backed_up = self.collect(now);
@@ -151,16 +163,7 @@ impl BackupSchedule {
             let status = self
                 .status
                 .entry(pool.name.clone())
-                .or_insert_with(|| ScheduleStatus {
-                    target: settings.target.clone(),
-                    since: now,
-                    last: None,
-                    started: None,
-                    free_bytes: None,
-                    failure: None,
-                    loss: None,
-                    rejected_test: None,
-                });
+                .or_insert_with(|| ScheduleStatus::new(settings.target.clone(), now));
             // Commands are pruned after an hour, so the status keeps the latest rejection.
             status.rejected_test = (snapshot.commands.values())
                 .filter_map(|command| command.rejected_restore_test(&pool.name))
@@ -294,7 +297,7 @@ fn has_passed(at: Timestamp, wait: SignedDuration, now: Timestamp) -> bool {
 
 fn is_due(settings: &BackupSettings, status: &ScheduleStatus, now: Timestamp) -> bool {
     let last = status.last.as_ref();
-    let failure = status.failure.as_ref();
+    let failure = status.current_failure();
     last.is_none_or(|backup| has_passed(backup.at, settings.every, now))
         && failure.is_none_or(|failure| has_passed(failure.at, retry_delay(failure, settings), now))
 }

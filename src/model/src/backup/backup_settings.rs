@@ -301,6 +301,27 @@ pub struct ScheduleStatus {
     pub rejected_test: Option<RejectedRestoreTest>,
 }
 
+impl ScheduleStatus {
+    /// Returns the status of a target to which no backup has been attempted.
+    pub const fn new(target: BackupTarget, since: Timestamp) -> Self {
+        Self {
+            target,
+            since,
+            last: None,
+            started: None,
+            free_bytes: None,
+            failure: None,
+            loss: None,
+            rejected_test: None,
+        }
+    }
+
+    /// Returns the failure of the latest attempt, unless that had another target.
+    pub fn current_failure(&self) -> Option<&BackupFailure> {
+        self.failure.as_ref().filter(|failure| failure.count > 0)
+    }
+}
+
 /// A `pool restore --verify-only` that could not read its backup, and so started no run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RejectedRestoreTest {
@@ -312,7 +333,7 @@ pub struct RejectedRestoreTest {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BackupFailure {
     pub at: Timestamp,
-    /// Number of consecutive failures.
+    /// Number of consecutive failures. 0 if the destination or the keys have changed since.
     pub count: u32,
     pub error: Diagnostic,
 }

@@ -1,7 +1,9 @@
 //! The state of a pool's scheduled backups.
 
 use jiff::{SignedDuration, Timestamp};
-use pooldeck_model::{Hint, Pool, RejectedRestoreTest, ScheduleStatus, hint, suggest};
+use pooldeck_model::{
+    Diagnostic, ErrorKind, Hint, Pool, RejectedRestoreTest, ScheduleStatus, hint, suggest,
+};
 use pooldeck_planner::ops::Request;
 
 use super::{FleetStatus, format};
@@ -55,11 +57,26 @@ pub fn last_verification<'a>(status: &'a FleetStatus, pool: &'a Pool) -> Option<
         .max_by_key(RestoreTest::at)
 }
 
-/// Describes why the schedule needs attention, with a hint.
+/// Why a pool's backups need attention.
+pub(super) struct Problem {
+    /// The problem in two or three words.
+    pub headline: &'static str,
+    pub message: String,
+    pub hint: Hint,
+}
+
+/// Returns whether the latest scheduled backup failed, even if the pool has another target by now.
+pub(super) fn has_failed(snapshot: &Snapshot, pool: &Pool) -> bool {
+    let captain = snapshot.captain.as_ref();
+    let status = captain.and_then(|captain| captain.backups.get(&pool.name));
+    status.is_some_and(|status| status.failure.is_some())
+}
+
+/// Describes why the schedule needs attention.
 ///
 /// A single failure is tolerated once the schedule has worked, because the next attempt follows
 /// within minutes.
-pub fn problem(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Option<(String, Hint)> {
+pub(super) fn problem(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Option<Problem> {
     let every = pool.backups.as_ref()?.every;
     let status = schedule(snapshot, pool)?;
 
@@ -67,38 +84,70 @@ pub fn problem(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Option<(Stri
     let overdue = (age > every + every.min(MAX_GRACE))
         .then(|| format!("backup overdue: none for {}", format::age(age)));
 
-    if let Some(failure) = &status.failure
+    if let Some(failure) = status.current_failure()
         && (failure.count > 1 || status.last.is_none() || overdue.is_some())
     {
         let state = overdue.as_deref().unwrap_or("scheduled backup failed");
-        let hint = failure.error.hint.clone().unwrap_or_else(|| {
-            hint!(
-                "run {} for details",
-                suggest!("pool backup", "{}", pool.name)
-            )
+        return Some(Problem {
+            headline: "backup failed",
+            message: format!("{state}: {}", failure.error.summary()),
+            hint: failure_hint(pool, &failure.error),
         });
-        return Some((format!("{state}: {}", failure.error.summary()), hint));
     }
 
     if let Some(message) = overdue {
         let hint = "check that a captain is running, and the pool's open runs";
-        return Some((message, hint.into()));
+        return Some(Problem {
+            headline: "backup due",
+            message,
+            hint: hint.into(),
+        });
     }
 
     loss(pool, status).or_else(|| low_space(status))
 }
 
-fn loss(pool: &Pool, status: &ScheduleStatus) -> Option<(String, Hint)> {
+/// Returns the advice of a failed backup's error, followed by the commands that can help.
+fn failure_hint(pool: &Pool, error: &Diagnostic) -> Hint {
+    let advice = error.hint.clone().unwrap_or_else(|| "fix the cause".into());
+    let back_up = suggest!("pool backup", "{}", pool.name);
+    let relocate = suggest!("pool set", "{} --backup-to DIR", pool.name);
+
+    // These are the kinds of a destination that is missing, unwritable or lacks credentials. Another
+    // backup to it would fail in the same way.
+    if matches!(
+        error.kind,
+        ErrorKind::NotFound | ErrorKind::Io | ErrorKind::FailedPrecondition
+    ) {
+        return hint!(
+            "{}, or choose another destination with {}; the captain retries by itself, and {} takes a backup now",
+            advice,
+            relocate,
+            back_up
+        );
+    }
+    hint!(
+        "{}; the captain retries by itself, and {} takes a backup now",
+        advice,
+        back_up
+    )
+}
+
+fn loss(pool: &Pool, status: &ScheduleStatus) -> Option<Problem> {
     let message = status.loss.as_ref()?.summary();
     let hint = hint!(
         "check the backup destination, then run {}",
         suggest!("pool backup", "{}", pool.name)
     );
-    Some((message, hint))
+    Some(Problem {
+        headline: "backup lost",
+        message,
+        hint,
+    })
 }
 
 /// Describes a destination that has room for only a few more backups.
-fn low_space(status: &ScheduleStatus) -> Option<(String, Hint)> {
+fn low_space(status: &ScheduleStatus) -> Option<Problem> {
     const SPARE_BACKUPS: u64 = 10;
 
     let free = status.free_bytes?;
@@ -113,5 +162,9 @@ fn low_space(status: &ScheduleStatus) -> Option<(String, Hint)> {
         "only {megabytes} MB free at {destination}, which is less than {SPARE_BACKUPS} backups"
     );
     let hint = "free up space or lower `--backup-keep`; the backups of an earlier pool with this name are never deleted";
-    Some((message, hint.into()))
+    Some(Problem {
+        headline: "backup space low",
+        message,
+        hint: hint.into(),
+    })
 }

@@ -11,7 +11,7 @@ use pooldeck_model::{
 use pooldeck_state::{
     run::Run,
     status::{
-        Alert, AlertKind, FleetStatus, Health, PoolRow,
+        Alert, FleetStatus, Health, PoolRow,
         fleet_map::{FleetMap, MapServer},
         format,
         progress::RunProgress,
@@ -306,9 +306,9 @@ impl WallAlert {
         Self {
             health: alert.health,
             subject: alert.subject.clone(),
-            label: match &alert.kind {
-                AlertKind::Backup => "backup due".to_owned(),
-                kind => redactor.redact(&kind.to_string()).replace('-', " "),
+            label: match alert.headline {
+                Some(headline) => headline.to_owned(),
+                None => redactor.redact(&alert.kind.to_string()).replace('-', " "),
             },
             text: redactor.redact(format::first_line(&alert.message)),
         }

@@ -226,6 +226,8 @@ pub struct Alert {
     /// Display name of the target.
     pub subject: String,
     pub message: String,
+    /// The condition in two or three words, for a kind that covers several.
+    pub headline: Option<&'static str>,
     /// The operator's next action.
     pub hint: Hint,
     pub since: Option<Timestamp>,
@@ -249,6 +251,7 @@ impl Alert {
             target,
             subject,
             message: message.into(),
+            headline: None,
             hint: hint.into(),
             since: None,
             acknowledged: None,
@@ -258,6 +261,14 @@ impl Alert {
     #[must_use]
     pub fn with_health(self, health: Health) -> Self {
         Self { health, ..self }
+    }
+
+    #[must_use]
+    pub fn with_headline(self, headline: &'static str) -> Self {
+        Self {
+            headline: Some(headline),
+            ..self
+        }
     }
 
     #[must_use]

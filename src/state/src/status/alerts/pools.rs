@@ -104,28 +104,42 @@ pub(super) fn detect(snapshot: &Snapshot, row: &PoolRow, now: Timestamp) -> Vec<
     alerts
 }
 
-/// Reports a problem with the pool's backup schedule or, if it has none, an overdue backup.
+/// Reports a problem with the pool's backup schedule or, until that has taken a backup, an overdue one.
 fn backup_problem(
     snapshot: &Snapshot,
     pool: &Pool,
     row: &PoolRow,
     now: Timestamp,
 ) -> Option<Alert> {
-    if pool.backups.is_some() {
-        let (message, hint) = backups::problem(snapshot, pool, now)?;
-        return Some(alert(pool, AlertKind::Backup, message, &hint));
+    if let Some(problem) = backups::problem(snapshot, pool, now) {
+        let alert = alert(pool, AlertKind::Backup, problem.message, problem.hint);
+        return Some(alert.with_headline(problem.headline));
+    }
+    if backups::schedule(snapshot, pool).is_some_and(|schedule| schedule.last.is_some()) {
+        return None;
     }
 
-    let message = backup_overdue(&row.backup, now)?;
-    let hint = hint!(
-        "run {}",
-        suggest!(
+    let Some(settings) = &pool.backups else {
+        let message = backup_overdue(&row.backup, now)?;
+        let schedule = suggest!(
             "pool set",
             "{} --backup-to DIR --backup-recipient KEY",
             pool.name
-        )
-    );
-    Some(alert(pool, AlertKind::Backup, message, &hint))
+        );
+        let alert = alert(pool, AlertKind::Backup, message, hint!("run {}", schedule));
+        return Some(alert.with_headline("backup due"));
+    };
+
+    // New settings prove nothing, so the alert that prompted them lasts until a backup is stored.
+    let (headline, state) = if backups::has_failed(snapshot, pool) {
+        ("backup failed", "the last backup failed".to_owned())
+    } else {
+        ("backup due", backup_overdue(&row.backup, now)?)
+    };
+    let destination = &settings.target.destination;
+    let message = format!("{state}; waiting for the first backup to {destination}");
+    let hint = "wait for that backup; this alert clears when it succeeds";
+    Some(alert(pool, AlertKind::Backup, message, hint).with_headline(headline))
 }
 
 fn alert(pool: &Pool, kind: AlertKind, message: String, hint: impl Into<Hint>) -> Alert {
