@@ -186,13 +186,17 @@ fn production_pool_that_one_zone_takes_down_raises_an_alert() {
         resilience(&zoned("1231231")),
         ("any one zone".to_owned(), None)
     );
-    for (zones, outage) in [
-        ("1121231", "loses etcd quorum"),
-        ("1231111", "leaves no node for pods"),
+    for (zones, cause, outage) in [
+        (
+            "1121231",
+            "2 of 3 control planes are in zone r1: losing it",
+            "loses etcd quorum",
+        ),
+        ("1231111", "losing zone r1", "leaves no node for pods"),
     ] {
         let mut fixture = zoned(zones);
         let survives = format!("any one server; losing r1 {outage}");
-        let alert = format!("losing zone r1 {outage}");
+        let alert = format!("{cause} {outage}");
         assert_eq!(resilience(&fixture), (survives.clone(), Some(alert)));
         fixture.fleet.pools.get_mut("web").unwrap().env = None;
         assert_eq!(resilience(&fixture), (survives, None));

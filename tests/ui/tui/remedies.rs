@@ -1,6 +1,8 @@
 //! Opening the command that an alert or a refusal suggests.
 
-use pooldeck_model::{AutomationMode, BackupSettings, BackupTarget, Diagnostic, ErrorKind, Hint};
+use pooldeck_model::{
+    AutomationMode, BackupSettings, BackupTarget, Diagnostic, Endpoint, ErrorKind, Hint, Role,
+};
 use pooldeck_planner::ops::Request;
 use pooldeck_state::store::command::{CommandKind, CommandResult};
 use pooldeck_tui::Msg;
@@ -154,4 +156,53 @@ fn backup_alert_does_not_clear_when_backups_are_only_scheduled() {
         .status(scheduled)
         .lacks("has cleared")
         .shows("waiting for the first backup");
+}
+
+#[test]
+fn alert_for_a_single_control_plane_adds_two_more() {
+    let production = |has_endpoint: bool| {
+        fixture::changed(|snapshot| {
+            let pool = snapshot.fleet.pools.get_mut("lab").unwrap();
+            pool.env = Some("prod".to_owned());
+            if !has_endpoint {
+                pool.endpoint = Endpoint::Direct(pool.members["s19"].address);
+            }
+        })
+    };
+
+    let mut ui = Driver::on(production(true), "4 /lab/zone Enter");
+    ui.shows("Only 1 control plane: losing s19")
+        .press("Enter")
+        .shows("Nodes: only 1 control plane, 3 workers")
+        .press("Esc F")
+        .shows("from 1 to 3 control planes");
+
+    Driver::on(production(false), "4 /lab/zone Enter").shows("F reviews pool set-endpoint lab");
+}
+
+#[test]
+fn fix_for_a_crowded_zone_adds_a_server_elsewhere() {
+    for role in [Role::ControlPlane, Role::Worker] {
+        let status = fixture::changed(|snapshot| {
+            let fleet = &mut snapshot.fleet;
+            for (name, server) in &mut fleet.servers {
+                let member = fleet.pools["web"].members.get(name);
+                let is_crowded = member.is_some_and(|member| member.role == role);
+                server.zone = Some(if is_crowded {
+                    "crowded".to_owned()
+                } else {
+                    name.to_string()
+                });
+            }
+        });
+
+        let mut ui = Driver::on(status, "4 /web/zone Enter F");
+        let confirmation = if role == Role::Worker {
+            "Y"
+        } else {
+            "web Enter"
+        };
+        let plan = ui.press(confirmation).submitted_plan();
+        assert_eq!(plan.policy.joining.len(), 1);
+    }
 }

@@ -249,10 +249,33 @@ fn members_by_zone<'a>(fleet: &'a Fleet, pool: &'a Pool) -> BTreeMap<&'a str, Ve
     zones
 }
 
-/// Describes a zone whose failure takes the pool down even while every other member is healthy.
+/// What a pool loses with a zone.
+#[derive(Clone, Copy)]
+pub(super) enum ZoneLoss<'a> {
+    /// Too many control planes: `count` of them, including `member`.
+    ControlPlanes {
+        count: usize,
+        member: &'a ServerName,
+    },
+    Endpoint,
+    Nodes,
+}
+
+impl ZoneLoss<'_> {
+    /// Describes the outage, as the end of a sentence that starts with "losing".
+    pub(super) const fn outage(self, pool: &Pool) -> &'static str {
+        match self {
+            Self::ControlPlanes { .. } => control_plane_outage(pool),
+            Self::Endpoint => NO_ENDPOINT,
+            Self::Nodes => NO_NODE,
+        }
+    }
+}
+
+/// Returns a zone whose failure takes the pool down even while every other member is healthy.
 ///
 /// This depends only on where the members are, so it does not change during a reboot or an outage.
-pub(super) fn fatal_zone(fleet: &Fleet, pool: &Pool) -> Option<String> {
+pub(super) fn fatal_zone<'a>(fleet: &'a Fleet, pool: &'a Pool) -> Option<(&'a str, ZoneLoss<'a>)> {
     let control_planes = pool.with_role(Role::ControlPlane).count();
     let needed = if pool.external_etcd {
         1
@@ -267,16 +290,24 @@ pub(super) fn fatal_zone(fleet: &Fleet, pool: &Pool) -> Option<String> {
         let lost_control_planes = roles().filter(|role| *role == Role::ControlPlane).count();
         let lost_nodes = roles().filter(|role| pool.runs_workloads(*role)).count();
 
-        let outage = if lost_control_planes > 0 && control_planes - lost_control_planes < needed {
-            control_plane_outage(pool)
+        let loss = if control_planes - lost_control_planes < needed
+            && let Some(member) = names
+                .iter()
+                .copied()
+                .rfind(|name| pool.is_control_plane(name))
+        {
+            ZoneLoss::ControlPlanes {
+                count: lost_control_planes,
+                member,
+            }
         } else if endpoint.is_some_and(|owner| names.contains(&owner)) {
-            NO_ENDPOINT
+            ZoneLoss::Endpoint
         } else if nodes > 0 && lost_nodes == nodes {
-            NO_NODE
+            ZoneLoss::Nodes
         } else {
             continue;
         };
-        return Some(format!("losing zone {zone} {outage}"));
+        return Some((zone, loss));
     }
     None
 }

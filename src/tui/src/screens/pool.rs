@@ -226,7 +226,7 @@ impl PoolPage {
 
         self.nodes.render(
             theme,
-            panel(theme, "Nodes"),
+            panel(theme, nodes_title(ctx, &self.name)),
             &columns,
             area,
             buf,
@@ -254,6 +254,24 @@ impl PoolPage {
             },
         );
     }
+}
+
+/// Counts the pool's nodes by role, and marks a production pool's only control plane as a risk.
+fn nodes_title(ctx: &Context, name: &PoolName) -> Line<'static> {
+    let Some(row) = ctx.status.pool(name) else {
+        return "Nodes".into();
+    };
+
+    let count = format::count(row.control_planes, "control plane");
+    let is_production = ctx.status.snapshot.fleet.pools[name].is_production();
+    let control_planes = if is_production && row.control_planes == 1 {
+        Span::styled(format!("only {count}"), ctx.theme().degraded)
+    } else {
+        count.into()
+    };
+
+    let workers = format!(", {}", format::count(row.workers, "worker"));
+    Line::from(vec!["Nodes: ".into(), control_planes, workers.into()])
 }
 
 /// Returns the pool's name, followed by its environment tag.

@@ -14,6 +14,7 @@ mod runs;
 mod servers;
 mod skipped;
 mod vms;
+mod zone_risk;
 
 use std::cmp::Reverse;
 

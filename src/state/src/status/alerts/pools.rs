@@ -17,7 +17,7 @@ use pooldeck_planner::{
 
 use super::{Alert, AlertKind, AlertTarget};
 use crate::{
-    status::{PoolRow, PoolState, backups, downtime, format, resilience},
+    status::{PoolRow, PoolState, backups, downtime, format},
     store::snapshot::Snapshot,
 };
 
@@ -78,7 +78,7 @@ pub(super) fn detect(snapshot: &Snapshot, row: &PoolRow, now: Timestamp) -> Vec<
 
     // These operations pass through placements that the operator did not ask for.
     if !matches!(request, Some(Request::Create(_) | Request::Destroy(_))) {
-        alerts.extend(zone_risk(snapshot, pool));
+        alerts.extend(super::zone_risk::detect(&snapshot.fleet, pool));
     }
 
     if !downtime::is_incomplete(snapshot, pool)
@@ -262,35 +262,6 @@ fn incomplete_control_planes(pool: &Pool, row: &PoolRow) -> Option<Alert> {
         suggest!("pool resize", "{} --control-planes {wanted}", pool.name)
     );
     Some(alert(pool, AlertKind::Quorum, message, &hint))
-}
-
-/// Reports a production pool that the failure of one zone takes down.
-fn zone_risk(snapshot: &Snapshot, pool: &Pool) -> Option<Alert> {
-    if !pool.is_production() {
-        return None;
-    }
-    let message = resilience::fatal_zone(&snapshot.fleet, pool)?;
-
-    let enabled = snapshot
-        .fleet
-        .servers
-        .values()
-        .filter(|server| server.enabled);
-    let zones: std::collections::BTreeSet<_> =
-        enabled.filter_map(|server| server.zone.as_ref()).collect();
-
-    let hint = if zones.len() < 3 && !pool.external_etcd {
-        format!(
-            "etcd needs 3 zones to survive the loss of any one, but the fleet has {}; add servers in another zone, or keep backups off-site and acknowledge this alert",
-            zones.len()
-        ).into()
-    } else {
-        hint!(
-            "spread the workers and at least 3 control planes over 3 zones with {}",
-            suggest!("pool resize", "{}", pool.name)
-        )
-    };
-    Some(alert(pool, AlertKind::ZoneRisk, message, &hint))
 }
 
 fn pending_pods(pool: &Pool, cluster: &ClusterStatus, now: Timestamp) -> Option<Alert> {
