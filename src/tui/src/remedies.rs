@@ -31,6 +31,22 @@ pub fn for_target(ctx: &Context, target: &Target) -> Vec<SuggestedCommand> {
     remedies
 }
 
+/// Returns the remedies of `target` or, if it has none, of the worst unacknowledged alert that has any.
+pub fn for_target_or_worst_alert(ctx: &Context, target: &Target) -> Vec<SuggestedCommand> {
+    let own = for_target(ctx, target);
+    if !own.is_empty() {
+        return own;
+    }
+
+    // The alerts are sorted by severity.
+    let alerts = ctx.status.alerts.iter();
+    alerts
+        .filter(|alert| alert.acknowledged.is_none())
+        .map(|alert| for_target(ctx, &Target::Alert(alert.id.clone())))
+        .find(|remedies| !remedies.is_empty())
+        .unwrap_or_default()
+}
+
 /// Returns the hints of the alerts and errors that concern `target`, the most specific first.
 fn hints(ctx: &Context, target: &Target) -> Vec<Hint> {
     match target {

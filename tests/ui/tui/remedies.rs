@@ -206,3 +206,24 @@ fn fix_for_a_crowded_zone_adds_a_server_elsewhere() {
         assert_eq!(plan.policy.joining.len(), 1);
     }
 }
+
+#[test]
+fn overview_falls_back_to_the_worst_alert_that_has_a_fix() {
+    // None of these concerns the selected pool. The first has no fix.
+    let mut status = fixture::in_maintenance("s05", -5);
+    let ids = [
+        "lab/pods-pending",
+        "s05/maintenance-expired",
+        "web/certificate",
+    ];
+    status.alerts = ids
+        .map(|id| status.alert(&id.parse().unwrap()).unwrap().clone())
+        .to_vec();
+
+    let mut ui = Driver::on(status.clone(), "");
+    let plan = ui.shows("F fix").press("F Y").submitted_plan();
+    assert!(matches!(plan.request, Request::Return(_)));
+
+    status.alerts[1].acknowledged = Some(fixture::note(60));
+    Driver::on(status, "F").shows("certificates");
+}

@@ -91,6 +91,10 @@ impl Screen for Overview {
             .map_or(Target::Fleet, |name| Target::Pool(name.clone(), None))
     }
 
+    fn remedies(&self, ctx: &Context) -> Vec<pooldeck_model::SuggestedCommand> {
+        crate::remedies::for_target_or_worst_alert(ctx, &self.target(ctx))
+    }
+
     fn subscription(&self, _: &Context) -> Subscription {
         let pools = self
             .pools
