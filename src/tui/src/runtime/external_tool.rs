@@ -8,7 +8,7 @@ use std::{
     io::{Read, Write},
     os::unix::fs::PermissionsExt,
     path::PathBuf,
-    process::{ChildStderr, Command, Stdio},
+    process::{ChildStderr, Command, ExitStatus, Stdio},
     sync::{
         Arc, Mutex, PoisonError,
         atomic::{AtomicBool, Ordering},
@@ -101,17 +101,9 @@ pub fn support_bundle(command: &[OsString], masks_names: bool) -> Result<String,
 /// Runs `pooldeck server ssh`. `command` is `pooldeck server` without a subcommand.
 ///
 /// # Errors
-/// If ssh fails or the connection is lost. The cause is the end of ssh's error output.
+/// If the session ends with any status but 0. The cause is the end of ssh's error output.
 pub fn shell(command: &[OsString], server: &ServerName) -> Result<(), Diagnostic> {
-    /// ssh(1), EXIT STATUS. Any other status is that of the remote shell's last command.
-    const SSH_ERROR: i32 = 255;
-
-    let failed = || {
-        Diagnostic::new(
-            ErrorKind::Unavailable,
-            format!("the SSH session on {server} failed"),
-        )
-    };
+    let failed = || session_failure(server);
     let (program, args) = command.split_first().ok_or_else(failed)?;
 
     let mut out = terminal::open().map_err(|error| failed().with_cause(error))?;
@@ -142,13 +134,42 @@ pub fn shell(command: &[OsString], server: &ServerName) -> Result<(), Diagnostic
     let status = child.wait().map_err(|error| failed().with_cause(error))?;
     // The thread is not joined, because a control master can keep the pipe open.
     _ = relay_finished.recv_timeout(STDERR_TIMEOUT);
-    if status.code().is_some_and(|code| code != SSH_ERROR) {
-        return Ok(());
-    }
 
     let tail = tail.lock().unwrap_or_else(PoisonError::into_inner);
-    let cause = last_lines(&tail).unwrap_or_else(|| status.to_string());
-    Err(failed().with_cause(cause))
+    check_session(server, status, &tail)
+}
+
+fn session_failure(server: &ServerName) -> Diagnostic {
+    Diagnostic::new(
+        ErrorKind::Unavailable,
+        format!("the SSH session on {server} failed"),
+    )
+}
+
+/// Fails unless a session ended with status 0. `stderr` is the end of ssh's error output.
+fn check_session(server: &ServerName, status: ExitStatus, stderr: &[u8]) -> Result<(), Diagnostic> {
+    /// ssh(1), EXIT STATUS. Any other status is that of the remote shell.
+    const SSH_ERROR: i32 = 255;
+
+    let cause = last_lines(stderr);
+    match status.code() {
+        Some(0) => Ok(()),
+        Some(SSH_ERROR) | None => {
+            Err(session_failure(server).with_cause(cause.unwrap_or_else(|| status.to_string())))
+        }
+        // This may only be the status of the user's last command. But `nologin` and an expired password
+        // end a session in the same way, and the dashboard has already covered their message.
+        Some(code) => {
+            let message = format!("the shell on {server} exited with status {code}");
+            let error = Diagnostic {
+                cause,
+                ..Diagnostic::new(ErrorKind::Unavailable, message)
+            };
+            Err(error.with_hint(format!(
+                "if it did not open, run `pooldeck server ssh {server}` to see why"
+            )))
+        }
+    }
 }
 
 /// Copies `stderr` to the terminal until it closes, and keeps up to 2 KiB of its end in `tail`.
@@ -263,4 +284,23 @@ fn on_path(name: &str) -> bool {
     env::split_paths(&path)
         .filter_map(|dir| fs::metadata(dir.join(OsStr::new(name))).ok())
         .any(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::process::ExitStatusExt;
+
+    use super::*;
+
+    #[test]
+    fn every_unsuccessful_session_is_reported_with_its_last_message() {
+        let server: ServerName = "s01".parse().unwrap();
+        let check =
+            |code: i32| check_session(&server, ExitStatus::from_raw(code << 8), b"denied\n");
+
+        assert!(check(0).is_ok());
+        for code in [1, 254, 255] {
+            assert_eq!(check(code).unwrap_err().cause.as_deref(), Some("denied"));
+        }
+    }
 }
