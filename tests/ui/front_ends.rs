@@ -85,18 +85,45 @@ fn api_offers_every_command_and_option() {
     }
 }
 
+/// Returns the lines of each paragraph of the open form: its text, its fields and their help.
+fn paragraphs(ui: &mut Driver) -> Vec<Vec<String>> {
+    let mut lines = Vec::new();
+    for line in ui.text_at(80, 60).lines() {
+        let cells: Vec<char> = line.chars().collect();
+        if cells.get(4) == Some(&'│') && cells.get(75) == Some(&'│') {
+            lines.push(String::from_iter(&cells[5..75]).trim().to_owned());
+        }
+    }
+    let paragraphs = lines
+        .split(String::is_empty)
+        .filter(|lines| !lines.is_empty());
+    paragraphs.map(<[String]>::to_vec).collect()
+}
+
 #[test]
 fn dashboard_offers_every_command_and_option() {
     for (index, spec) in registry().iter().enumerate() {
         let mut ui = Driver::at("jj");
         ui.choose("All commands")
             .press(&"Down ".repeat(index))
-            .press("Enter")
-            .shows(spec.path);
-        for field in spec.fields() {
-            let label = field.id.replace('_', " ");
-            let text = ui.text_at(80, 24).to_lowercase().replace('-', " ");
-            assert!(text.contains(&format!("│ {label} ")), "{label}:\n{text}");
+            .shows(&format!("▶ {}", spec.path))
+            .press("Enter");
+        let count = spec.fields().len();
+        if count == 0 {
+            continue;
+        }
+
+        let rows = paragraphs(&mut ui).remove(1);
+        assert!(rows.len() <= 7, "{} starts with {rows:?}", spec.path);
+        if rows.len() < count {
+            ui.press("Up Enter");
+        }
+
+        for _ in 0..count {
+            let form = paragraphs(&mut ui);
+            assert_eq!(form[1].len(), count, "{form:#?}");
+            let has_short_help = form.get(2).is_some_and(|help| help.len() <= 2);
+            assert!(has_short_help, "see forms/wording.rs: {form:#?}");
             ui.press("Tab");
         }
     }

@@ -103,7 +103,7 @@ fn issue_fields() -> [Field; 5] {
         Field::choice("Role", "", roles),
         Field::text("Namespace", "all")
             .checked(move |namespace| AccessRequest::new("user", role, Some(namespace), ttl)),
-        Field::text("TTL", &format!("{ttl:#}"))
+        Field::text("Valid for", &format!("{ttl:#}"))
             .with_help("Time until the access expires, from 10m to 30d")
             .checked(move |text| AccessRequest::new("user", role, None, parse_duration(text)?)),
         Field::text("File", "POOL-USER.conf in the current directory"),

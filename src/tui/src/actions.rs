@@ -24,7 +24,7 @@ use pooldeck_state::{
 use crate::{
     Effect, access, addons, automation,
     context::Context,
-    forms,
+    forms::{self, catalog},
     keymap::Command,
     screens::{
         Screen,
@@ -42,20 +42,24 @@ use crate::{
 };
 
 /// A heading of the action menu. Groups appear in this order.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, strum::Display)]
+///
+/// Those from `Size` to `Delete` are the headings of `pool --help`, and parse from them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, strum::Display, strum::EnumString)]
 pub enum Group {
     /// Responds to a run, an alert or a proposal.
     Respond,
-    Size,
-    Software,
-    Access,
-    Inspect,
-    Maintain,
-    Power,
-    Settings,
-    Backups,
     /// Acts on the node that is selected on a pool's page.
     Node,
+    #[strum(to_string = "Size", serialize = "Create and resize")]
+    Size,
+    Inspect,
+    Access,
+    Maintain,
+    #[strum(to_string = "Backups", serialize = "Back up and restore")]
+    Backups,
+    Configure,
+    Troubleshoot,
+    Power,
     Delete,
     Fleet,
     Commands,
@@ -63,8 +67,32 @@ pub enum Group {
 }
 
 impl Group {
-    /// The length of the longest heading.
-    pub const WIDTH: u16 = 8;
+    /// Returns the group under which `--help` lists the command at `path`.
+    pub fn of_command(path: &str) -> Self {
+        let (noun, verb) = path.split_once(' ').unwrap_or(("", path));
+        let heading = commands::heading_of(commands::command_groups(noun), verb);
+        heading
+            .and_then(|heading| heading.parse().ok())
+            .unwrap_or(Self::Commands)
+    }
+
+    /// Says what the group has in the menu of a pool.
+    pub const fn summary(self) -> &'static str {
+        match self {
+            Self::Node => "actions on the selected server",
+            Self::Size => "schedules, control planes, loans",
+            Self::Inspect => "usage, pods, logs, what if",
+            Self::Access => "issue and revoke kubeconfigs",
+            Self::Maintain => "upgrade, patch, reboot, certificates",
+            Self::Backups => "take, schedule, restore",
+            Self::Configure => "auto-heal, autoscaling, add-ons",
+            Self::Troubleshoot => "test, repair, drill, collect logs",
+            Self::Power => "shut down, start",
+            Self::Delete => "destroy the pool",
+            Self::Fleet => "new pool, capacity, all commands",
+            Self::Respond | Self::Commands | Self::Runs => "",
+        }
+    }
 
     /// Puts each of `actions` in this group.
     fn of(self, actions: impl IntoIterator<Item = Action>) -> impl Iterator<Item = Action> {
@@ -254,8 +282,12 @@ impl Target {
         actions.extend(Group::Inspect.of(crate::logs::for_target(ctx, self)));
         actions.push(forms::all_commands(ctx, self).group(Group::Fleet));
 
-        // The sort is stable, so each group keeps the order in which its actions were added.
-        actions.sort_by_key(|action| action.group);
+        // The common actions are those with a key. The sort is stable, so the others keep the order in
+        // which they were added, and so do responses, whose order is their urgency.
+        actions.sort_by_key(|action| {
+            let is_rare = action.shortcut.is_none() && action.group != Some(Group::Respond);
+            (action.group, is_rare)
+        });
         actions
     }
 
@@ -270,7 +302,7 @@ impl Target {
         match self {
             Self::Fleet => (),
             Self::Addon(pool, name) => {
-                return Group::Software
+                return Group::Maintain
                     .of(addons::actions(ctx, pool, name))
                     .collect();
             }
@@ -338,16 +370,14 @@ impl Target {
     fn fleet_actions(&self, ctx: &Context) -> Vec<Action> {
         let mut actions = Vec::new();
 
-        let label = "New pool to fit pods".to_owned();
-        let fields = ["pool", "fit", "survive", "control_planes", "vip"];
-        actions.extend(forms::named(ctx, label, "pool create", &[], &fields));
+        actions.extend(forms::action(ctx, &catalog::CREATE_TO_FIT, &[]));
 
         for (label, path) in [
             ("Fleet settings", "fleet set"),
             ("Shut down the fleet", "fleet shutdown"),
             ("Start the fleet", "fleet start"),
         ] {
-            actions.extend(forms::named(ctx, label.to_owned(), path, &[], &[]));
+            actions.extend(forms::named(ctx, label.to_owned(), path, &[]));
         }
 
         // With no pool selected, the usage key opens this page, which has the usage of all pools.
@@ -420,18 +450,17 @@ fn for_pool(ctx: &Context, name: &PoolName) -> Vec<Action> {
     actions.extend(forms::for_pool(pool));
 
     let addons = Action::new(format!("Add-ons of {name}"), AddonsPage::new(name.clone()));
-    actions.extend(Group::Software.of([
-        crate::upgrades::action(ctx, pool),
-        addons.key(Command::Addons),
-    ]));
+    actions.push(addons.key(Command::Addons).group(Group::Configure));
+    actions.push(crate::upgrades::action(ctx, pool).group(Group::Maintain));
     let reboot = suggest!("pool reboot", "{name} --update-os --if-needed");
-    actions.extend(Group::Software.of(patch(ctx, name.as_str(), &reboot)));
+    actions.extend(Group::Maintain.of(patch(ctx, name.as_str(), &reboot)));
 
     actions.extend(Group::Backups.of(test_backup(ctx, pool)));
-    actions.extend(Group::Size.of(size_forms(ctx, name)));
+    actions.extend(Group::Size.of(lend_workers(ctx, name)));
     actions.extend(Group::Inspect.of(inspect_pool(name)));
+    actions.push(crate::logs::action(name).group(Group::Troubleshoot));
     actions.extend(Group::Access.of(access::actions(ctx, name)));
-    actions.push(toggle_protection(ctx, pool).group(Group::Settings));
+    actions.push(toggle_protection(ctx, pool).group(Group::Configure));
     actions
 }
 
@@ -443,41 +472,21 @@ fn test_backup(ctx: &Context, pool: &Pool) -> Option<Action> {
         ("from", backups.target.destination.to_string()),
         ("verify_only", String::new()),
     ];
-    let label = format!("Test the latest backup of {}", pool.name);
-    forms::named(ctx, label, "pool restore", &fixed, &["identity"])
+    forms::action(ctx, &catalog::TEST_BACKUP, &fixed)
 }
 
-/// Returns the forms that change a pool's size without the server picker.
-fn size_forms(ctx: &Context, name: &PoolName) -> Vec<Action> {
-    let fixed = [("pool", name.to_string())];
-    let mut actions = Vec::new();
-
-    let label = format!("Change control planes of {name}");
-    let shown = ["control_planes"];
-    actions.extend(forms::named(ctx, label, "pool resize", &fixed, &shown));
-
-    for (label, shown) in [
-        (
-            format!("Resize {name} to fit pods"),
-            ["fit", "survive", "shrink", "keep_until"],
-        ),
-        (
-            format!("Resize {name} until a time"),
-            ["cores", "memory", "gpus", "keep_until"],
-        ),
-    ] {
-        actions.extend(forms::named(ctx, label, "pool resize", &fixed, &shown));
+/// Returns the form that lends workers, if there is another pool.
+fn lend_workers(ctx: &Context, name: &PoolName) -> Option<Action> {
+    if ctx.status.pools.len() < 2 {
+        return None;
     }
 
-    if ctx.status.pools.len() > 1 {
-        let label = format!("Lend workers of {name} until a date");
-        actions.extend(forms::named(ctx, label, "server move", &fixed, &[]));
-    }
-    actions
+    let label = format!("Lend workers of {name} until a date");
+    forms::named(ctx, label, "server move", &[("pool", name.to_string())])
 }
 
-/// Returns the actions that show a pool's details, usage and pods, and collect its logs.
-fn inspect_pool(name: &PoolName) -> [Action; 4] {
+/// Returns the actions that show a pool's details, usage and pods.
+fn inspect_pool(name: &PoolName) -> [Action; 3] {
     let details = pool::details_page(name.clone());
     let usage = PoolUsagePage::new(name.clone());
 
@@ -488,7 +497,6 @@ fn inspect_pool(name: &PoolName) -> [Action; 4] {
             format!("Show pods of {name}"),
             PodsPage::new(name.clone(), PodScope::All),
         ),
-        crate::logs::action(name),
     ]
 }
 
@@ -550,7 +558,7 @@ fn for_servers(
         let fixed = [("pool", pool.to_string()), ("servers", names.join(" "))];
         if status.pools.len() > 1 && rows.iter().all(|row| row.role == Some(Role::Worker)) {
             let label = format!("Lend {subject} until a date");
-            actions.extend(Group::Size.of(forms::named(ctx, label, "server move", &fixed, &[])));
+            actions.extend(Group::Size.of(forms::named(ctx, label, "server move", &fixed)));
         }
 
         let reboot = suggest!(
@@ -561,7 +569,7 @@ fn for_servers(
         upkeep.extend(patch(ctx, &subject, &reboot));
 
         let label = format!("Reboot {subject}");
-        upkeep.extend(forms::named(ctx, label, "pool reboot", &fixed, &[]));
+        upkeep.extend(forms::named(ctx, label, "pool reboot", &fixed));
     }
 
     actions.extend(Group::Power.of(spare_power(&rows)));
@@ -704,13 +712,7 @@ fn adopt(ctx: &Context, row: &ServerRow) -> Option<Action> {
     }
 
     let label = format!("Adopt the cluster of {}", row.name);
-    forms::named(
-        ctx,
-        label,
-        "pool adopt",
-        &[("from", row.name.to_string())],
-        &[],
-    )
+    forms::named(ctx, label, "pool adopt", &[("from", row.name.to_string())])
 }
 
 /// Returns the actions that enable the disabled servers among `rows`, or show what prevents that.
@@ -786,7 +788,7 @@ fn maintenance(ctx: &Context, row: &ServerRow) -> Vec<Action> {
 fn maintenance_form(ctx: &Context, verb: &str, name: &ServerName) -> Option<Action> {
     let label = format!("{verb} maintenance of {name}");
     let fixed = [("server", name.to_string())];
-    forms::named(ctx, label, "server maintain", &fixed, &[])
+    forms::named(ctx, label, "server maintain", &fixed)
 }
 
 /// Returns the actions that release or clean a server, or resolve an error about its identity.
@@ -835,7 +837,6 @@ fn acknowledgement(ctx: &Context, alert: &Alert) -> Option<Action> {
             format!("Acknowledge {id}"),
             "alert ack",
             &[("alert", id.to_string())],
-            &[],
         );
     }
 

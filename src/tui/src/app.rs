@@ -577,13 +577,16 @@ impl App {
     fn on_backup_key(&mut self, file: &std::path::Path, recipient: &pooldeck_model::Recipient) {
         self.stack.pop();
         let (form, ctx) = self.top();
-        form.fill(&crate::backup_key::field_label(), &recipient.to_string());
+        form.fill(crate::backup_key::field_label(), &recipient.to_string());
 
         ctx.pending = None;
         ctx.restart_guard();
         ctx.notify(
             Health::Ok,
-            &format!("Wrote {}. Keep a copy on another host.", file.display()),
+            &format!(
+                "Wrote {}. Keep a copy on another host. Enter submits the form.",
+                file.display()
+            ),
         );
     }
 

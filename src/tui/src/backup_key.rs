@@ -12,8 +12,8 @@ use crate::{
 /// The ID of the field of `pool set` that takes public keys.
 pub const FIELD: &str = "backup_recipient";
 
-pub fn field_label() -> String {
-    crate::forms::label(FIELD)
+pub fn field_label() -> &'static str {
+    crate::forms::wording::label("pool set", FIELD)
 }
 
 /// Returns the dialog if `values` start a backup schedule for `pool` without a key.

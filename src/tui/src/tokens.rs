@@ -11,7 +11,7 @@ pub fn actions(ctx: &Context) -> Vec<Action> {
 
     let mut actions = vec![Action::new("Show API tokens and quotas", page())];
     let label = "Revoke an API token".to_owned();
-    actions.extend(forms::named(ctx, label, "token revoke", &[], &[]));
+    actions.extend(forms::named(ctx, label, "token revoke", &[]));
     actions
 }
 

@@ -35,7 +35,7 @@ pub fn action(ctx: &Context, pool: &Pool) -> Action {
     choices.push(Action::command(
         ctx,
         format!("Check the repositories ({checked})"),
-        "The members read their package lists. Open this menu again when they have finished.",
+        "Open this menu again when the check has finished.",
         CommandKind::CheckPackages(pool.name.clone()),
     ));
 

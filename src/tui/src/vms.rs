@@ -19,7 +19,7 @@ pub fn actions(ctx: &Context, target: &Target) -> Vec<Action> {
     let snapshot = &ctx.status.snapshot;
     match target {
         Target::Fleet | Target::Pool(_, None) if snapshot.proxmox().is_ok() => {
-            let create = forms::named(ctx, "Create a VM".to_owned(), "vm create", &[], &[]);
+            let create = forms::named(ctx, "Create a VM".to_owned(), "vm create", &[]);
             create
                 .into_iter()
                 .chain([Action::new("Show VMs", page())])

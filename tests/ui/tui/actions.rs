@@ -29,7 +29,7 @@ const BACKUP_KEY: &str = "age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9
 #[test]
 fn backup_schedule_needs_a_recipient() {
     let mut ui = Driver::at("jj");
-    ui.choose("Configure backups of web")
+    ui.choose("Schedule backups of web")
         .send(Msg::Paste("/backups".to_owned()))
         .press("Enter")
         .shows("Create a backup key")
@@ -53,7 +53,7 @@ fn confirmation_of_a_backup_schedule_shows_its_settings() {
         snapshot.fleet.pools.get_mut("web").unwrap().backups = Some(BackupSettings::new(target));
     });
     Driver::on(status, "jj")
-        .choose("Configure backups of web")
+        .choose("Schedule backups of web")
         .press("Up Up 2 Enter")
         .shows("deletes all but the newest 2")
         .shows("to /backups, keeping 2")
@@ -71,7 +71,7 @@ fn turning_backups_off_needs_the_pool_name() {
         it.fleet.pools.get_mut("web").unwrap().backups = Some(BackupSettings::new(target));
     });
     let mut ui = Driver::on(status, "jj");
-    ui.choose("Configure backups of web")
+    ui.choose("Schedule backups of web")
         .press("Up yes Enter")
         .shows("scheduled backups stop")
         .press("Enter")
@@ -123,7 +123,7 @@ fn vm_is_previewed_before_it_is_created_and_needs_its_name_to_be_deleted() {
     });
     let mut ui = Driver::on(status.clone(), "jj");
     ui.choose("Create a VM")
-        .press("Tab Tab Tab 2 Enter")
+        .press("2 Enter")
         .shows("Size: 2 cores, 64 GiB memory")
         .wrote_nothing();
     let CommandKind::Vm(VmCommand::Create(request)) = ui.wait(1000).press("Y").submitted() else {
@@ -152,7 +152,7 @@ fn reboot_is_reviewed_first() {
         (
             "jj",
             "Reboot web",
-            "2 Up s06 Space Left Space Enter",
+            "2 Up Enter Tab Tab s06 Space Left Space Enter",
             (2, false, vec![name("s06"), name("s05")]),
         ),
         (
@@ -366,7 +366,7 @@ fn upgrade_and_reconfigure_are_reviewed_first() {
     for (label, input, command) in [
         (
             "Upgrade web",
-            "1.37.99 Tab Tab Tab Tab Tab 2 Enter",
+            "1.37.99 Tab 2 Enter",
             "upgrade web --version 1.37.99 --max-unavailable 2",
         ),
         ("Reconfigure web", "Enter", "reconfigure web"),
@@ -430,14 +430,14 @@ fn all_errors_are_shown_and_the_first_gets_the_focus() {
 #[test]
 fn hints_name_fields_instead_of_flags() {
     Driver::at("jj")
-        .choose("Configure backups of web")
+        .choose("Schedule backups of web")
         .press("Tab Tab 6h Enter")
-        .shows("set Backup to")
+        .shows("set Destination")
         .lacks("--backup-to");
     Driver::at("jj")
         .choose("Set API endpoint of web")
         .press("192.0.2.9 Enter")
-        .shows("set Endpoint")
+        .shows("set Load balancer")
         .lacks("--endpoint");
 }
 
@@ -548,4 +548,30 @@ fn addon_settings_are_validated_and_reviewed() {
         ui.press("Y").submitted_plan().request.to_string(),
         "pooldeck addon enable web metallb --set addresses=10.9.0.5"
     );
+}
+
+#[test]
+fn rare_fields_are_behind_more() {
+    let mut ui = Driver::at("jj");
+    ui.choose("Schedule the size of web")
+        .shows("More ›")
+        .lacks("Max cores [")
+        .press("night Tab")
+        .key("Tue 14:00-16:00")
+        .press("Up Up q Enter")
+        .lacks("More ›")
+        .shows("Max cores [");
+    ui.press("Tab Tab Tab Tab 64 Enter")
+        .shows("Tue 14:00-16:00 UTC")
+        .wrote_nothing();
+}
+
+#[test]
+fn maintenance_window_is_previewed_with_its_zone() {
+    Driver::at("jj")
+        .choose("Configure patching of web")
+        .key("Sun 02:00-06:00")
+        .press("Enter")
+        .shows("Sun 02:00-06:00 UTC")
+        .wrote_nothing();
 }

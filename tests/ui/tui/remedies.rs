@@ -50,7 +50,8 @@ fn form_asks_only_for_what_the_command_lacks() {
     )))));
     ui.press("F")
         .shows("Until")
-        .lacks("Reason")
+        .shows("Reason: new disk")
+        .lacks("Reason [")
         .press("2h Enter");
     assert!(format!("{:?}", ui.submitted()).contains("new disk"));
 }
@@ -122,6 +123,8 @@ fn first_backup_schedule_creates_its_key() {
         "lab --backup-to DIR --backup-recipient KEY",
     )))));
     ui.press("F")
+        .shows("Schedule backups of lab")
+        .lacks("autoscal")
         .shows("leave empty to create a key")
         .press("/srv Enter")
         .shows("Create a backup key")
@@ -226,4 +229,35 @@ fn overview_falls_back_to_the_worst_alert_that_has_a_fix() {
 
     status.alerts[1].acknowledged = Some(fixture::note(60));
     Driver::on(status, "F").shows("certificates");
+}
+
+#[test]
+fn confirmation_says_what_the_command_will_do() {
+    let server = fixture::name("s17");
+    let status = fixture::changed(|snapshot| {
+        snapshot.fleet.servers.get_mut(&server).unwrap().bmc =
+            Some(pooldeck_sim::bmc::settings(&server).into());
+    });
+
+    for (command, arguments, title, effect) in [
+        ("server power", "s17 on", "Power on s17", "Switches s17 on"),
+        (
+            "pool set",
+            "web --min-cores 8",
+            "Change the settings of web",
+            "Min cores: 8",
+        ),
+        (
+            "pool upgrade",
+            "web --list",
+            "Check the repositories of web",
+            "Nothing is installed",
+        ),
+    ] {
+        Driver::on(status.clone(), "")
+            .send(Msg::Notice(Err(refusal(Hint::command(command, arguments)))))
+            .press("F")
+            .shows(title)
+            .shows(effect);
+    }
 }

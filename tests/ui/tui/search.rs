@@ -18,7 +18,7 @@ fn verbs_of_the_cli_and_synonyms_find_their_actions() {
         ("loan web", "▶ Lend workers of web"),
         ("ssh s06", "▶ Open a shell on s06"),
         ("renew-certs lab", "▶ pooldeck pool renew-certs lab"),
-        ("schedule back web", "Configure web"),
+        ("schedule back web", "▶ Schedule backups of web"),
         ("run 12", "▶ Run 12"),
     ] {
         Driver::on(fixture::in_maintenance("s05", 60), ":")

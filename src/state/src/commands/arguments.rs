@@ -1,5 +1,5 @@
 //! The arguments of the commands that are not simply the request of an operation. Doc comments on
-//! fields are the help text in the CLI, the API and the dashboard.
+//! fields are the help text in the CLI and the API.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

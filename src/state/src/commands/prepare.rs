@@ -24,7 +24,7 @@ use super::{
 use crate::{
     run::{EventKind, RollbackCause},
     status::{
-        power::{PowerPreview, describe_bmc},
+        power::{PowerPreview, describe_bmc, describe_effect},
         vms::VmPreview,
     },
     store::{Commit, command::CommandKind, metadata::MetadataUpdate, snapshot::Snapshot},
@@ -375,6 +375,7 @@ fn preview_job(
     match kind {
         CommandKind::Power { server, action } => {
             let power = PowerPreview::new(snapshot, server, *action, now)?;
+            preview.explain(&describe_effect(server, *action));
             if let Some(bmc) = describe_bmc(snapshot, server, now) {
                 preview.details.push(format!("BMC: {bmc}"));
             }
@@ -392,6 +393,9 @@ fn preview_job(
             preview = preview_vm(VmPreview::delete(snapshot, name, *forget)?);
             let reason = preview.warnings.first().cloned().unwrap_or_default();
             preview.require_name(name, &reason);
+        }
+        CommandKind::CheckPackages(_) => {
+            preview.explain("The members read their package lists. Nothing is installed.");
         }
         CommandKind::CollectLogs(request) => request.validate()?,
         _ => (),

@@ -52,7 +52,14 @@ impl Writer<'_> {
     pub fn set_pool(&mut self, update: &PoolUpdate) -> Message {
         let pool = update.applied_to(super::find_pool(self.snapshot, &update.pool)?.clone())?;
         self.put(key::pool(&pool.name), &pool)?;
-        Ok(if update.schedules.is_empty() {
+
+        let only_backups = PoolUpdate {
+            backups: update.backups.clone(),
+            ..PoolUpdate::new(update.pool.clone())
+        };
+        Ok(if *update == only_backups {
+            format!("set {}: backups {}", pool.name, pool.describe_backups())
+        } else if update.schedules.is_empty() {
             format!("set {}", pool.describe_settings())
         } else {
             format!("{} has {}", pool.name, pool.describe_schedules())

@@ -33,6 +33,16 @@ pub fn describe_bmc(snapshot: &Snapshot, name: &ServerName, now: Timestamp) -> O
     ))
 }
 
+/// Says in one sentence what `action` does to a server.
+pub fn describe_effect(name: &ServerName, action: PowerAction) -> String {
+    match action {
+        PowerAction::Status => format!("Asks the BMC whether {name} is on, and changes nothing."),
+        PowerAction::On => format!("Switches {name} on through its BMC, so that it boots."),
+        PowerAction::Off => format!("Cuts the power of {name} through its BMC."),
+        PowerAction::Cycle => format!("Switches {name} off and on again through its BMC."),
+    }
+}
+
 /// What a power change would do.
 #[derive(Debug)]
 pub struct PowerPreview {

@@ -1,6 +1,6 @@
 //! A popup that explains an action, collects its arguments and asks for confirmation.
 
-use crossterm::event::Event;
+use crossterm::event::{Event, KeyModifiers};
 use pooldeck_model::{Diagnostic, SuggestedCommand, suggest};
 use pooldeck_planner::ops::Request;
 use pooldeck_state::{
@@ -69,6 +69,8 @@ pub struct Dialog {
     /// The command whose preview the text shows.
     command: Option<CommandKind>,
     fields: Vec<Field>,
+    /// How many of the last fields are behind the row "More", which has the index of the first of them.
+    hidden: usize,
     names: FieldNames,
     /// Text that must be typed, not pasted, into the only field to confirm.
     typed: Option<String>,
@@ -93,6 +95,7 @@ impl Dialog {
             describe: None,
             command: None,
             fields: Vec::new(),
+            hidden: 0,
             names: FieldNames::default(),
             typed: None,
             focus: 0,
@@ -105,7 +108,7 @@ impl Dialog {
 
     /// Returns a dialog that shows `text` and the command's current preview, and submits the command
     /// with the confirmation that it requires now.
-    pub fn command(ctx: &Context, title: String, text: &'static str, command: CommandKind) -> Self {
+    pub fn command(ctx: &Context, title: String, text: &str, command: CommandKind) -> Self {
         let current = preview(&ctx.status.snapshot, &command, ctx.now).unwrap_or_default();
         let typed = current.required_name().map(|(name, _)| name.to_owned());
         let submission = command.clone().typed(typed.clone());
@@ -114,7 +117,8 @@ impl Dialog {
 
         let mut dialog = Self::new(title, "", submit);
         dialog.command = Some(command.clone());
-        dialog.describe = Some(Box::new(move |ctx| preview_text(ctx, text, &command)));
+        let text = text.to_owned();
+        dialog.describe = Some(Box::new(move |ctx| preview_text(ctx, &text, &command)));
         if typed.is_some() {
             dialog.typed = typed;
             dialog.fields.push(Field::text("", ""));
@@ -137,6 +141,30 @@ impl Dialog {
     pub fn field(mut self, field: Field) -> Self {
         self.fields.push(field);
         self
+    }
+
+    /// Puts all but the first `count` fields behind "More". None of those may be required.
+    pub fn showing_first(self, count: usize) -> Self {
+        // "More" must save a row. Nor can it be the only row, because Enter would not submit the form.
+        let hidden = self.fields.len().saturating_sub(count);
+        if count == 0 || hidden == 1 {
+            return self;
+        }
+        Self { hidden, ..self }
+    }
+
+    /// Returns the number of fields that are not behind "More".
+    const fn shown(&self) -> usize {
+        self.fields.len() - self.hidden
+    }
+
+    /// Returns the number of rows that can have the focus.
+    fn row_count(&self) -> usize {
+        self.shown() + usize::from(self.hidden > 0)
+    }
+
+    const fn is_more_focused(&self) -> bool {
+        self.hidden > 0 && self.focus == self.shown()
     }
 
     /// Makes errors, help texts and the review name the fields instead of CLI flags.
@@ -209,14 +237,36 @@ impl Dialog {
 
         if let Some(index) = self.errors.iter().find_map(|invalid| invalid.field) {
             self.focus = index;
+            if index >= self.shown() {
+                self.hidden = 0;
+            }
+        }
+    }
+
+    /// Returns the row "More", which names as many of the hidden fields as fit.
+    fn more_line(&self, ctx: &Context, label_width: usize, width: usize) -> Line<'static> {
+        let theme = ctx.theme();
+        let hidden = &self.fields[self.shown()..];
+        let labels: Vec<_> = hidden.iter().map(|field| field.label.clone()).collect();
+        let label = format!("{:label_width$}", "More › ");
+        let space = width.saturating_sub(label.chars().count());
+        let list = format::listed(&labels, labels.len(), space);
+
+        if self.is_more_focused() {
+            Line::from(vec![
+                Span::styled(label, theme.accent),
+                Span::styled(list, theme.cursor),
+            ])
+        } else {
+            Line::from(vec![label.into(), theme.muted(list)])
         }
     }
 
     /// Adds the fields and their errors in at most `rows` lines, scrolled to the focus.
     fn field_lines(&self, ctx: &Context, rows: usize, form: &mut Paragraphs) {
         let theme = ctx.theme();
-        let label_width = self
-            .fields
+        let fields = &self.fields[..self.shown()];
+        let label_width = fields
             .iter()
             .map(|field| field.label.len() + 1)
             .max()
@@ -224,7 +274,7 @@ impl Dialog {
 
         let mut text = Paragraphs::new(theme, form.width);
         let mut focused = 0..0;
-        for (index, field) in self.fields.iter().enumerate() {
+        for (index, field) in fields.iter().enumerate() {
             let start = text.lines.len();
             text.line(field.line(theme, label_width, form.width.into(), index == self.focus));
             for error in self.errors_at(Some(index)) {
@@ -238,6 +288,13 @@ impl Dialog {
             }
         }
 
+        if self.is_more_focused() {
+            focused = text.lines.len()..text.lines.len() + 1;
+        }
+        if self.hidden > 0 {
+            text.line(self.more_line(ctx, label_width, form.width.into()));
+        }
+
         // Scroll to the last error of the focused field, but never past the field itself.
         let is_cut = text.lines.len() > rows;
         let first = focused.end.saturating_sub(rows).min(focused.start);
@@ -245,7 +302,7 @@ impl Dialog {
             .extend(text.lines.into_iter().skip(first).take(rows));
 
         if is_cut {
-            let position = format!("field {} of {}", self.focus + 1, self.fields.len());
+            let position = format!("field {} of {}", self.focus + 1, self.row_count());
             let errors = match self.errors.len() {
                 0 => String::new(),
                 count => format!(", {}", format::count(count, "error")),
@@ -273,7 +330,12 @@ impl Dialog {
             // A constant height keeps the fields in place while the focus moves.
             let end = form.lines.len() + 3;
             form.line("");
-            form.styled(&self.names.text(&self.fields[self.focus].help), theme.dim);
+            let help = if self.is_more_focused() {
+                format!("Enter shows {} more fields", self.hidden)
+            } else {
+                self.names.text(&self.fields[self.focus].help)
+            };
+            form.styled(&help, theme.dim);
             form.lines
                 .resize(end.max(form.lines.len()), Line::default());
         }
@@ -312,6 +374,10 @@ impl Screen for Dialog {
     }
 
     fn hints(&self, ctx: &Context) -> Vec<KeyHint> {
+        if self.is_more_focused() {
+            return vec![(Command::Open, "show more"), (Command::Next, "next field")];
+        }
+
         let mut hints = match (self.fields.len(), self.next_missing()) {
             (0, _) => vec![(Command::Confirm, "confirm")],
             (1, _) => vec![(Command::Open, "submit")],
@@ -367,6 +433,13 @@ impl Screen for Dialog {
     }
 
     fn on_text(&mut self, _: &mut Context, event: &Event) -> bool {
+        // Letters must not act as commands here: `q` would discard the form.
+        if self.is_more_focused() {
+            return event.as_key_event().is_some_and(|key| {
+                key.code.as_char().is_some_and(|letter| letter != ' ')
+                    && !key.modifiers.contains(KeyModifiers::CONTROL)
+            });
+        }
         if self.typed.is_some() && matches!(event, Event::Paste(_)) {
             return false;
         }
@@ -384,7 +457,8 @@ impl Screen for Dialog {
     }
 
     fn on_command(&mut self, ctx: &mut Context, command: Command) -> bool {
-        match (command, self.fields.len()) {
+        match (command, self.row_count()) {
+            (Command::Open | Command::Mark, _) if self.is_more_focused() => self.hidden = 0,
             // Enter may have opened this dialog, so a repeated Enter must not confirm it.
             (Command::Open, 0) => {
                 ctx.warn(&format!("Press {} to confirm.", ctx.key(Command::Confirm)));

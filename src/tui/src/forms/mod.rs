@@ -4,14 +4,19 @@
 //! submission, the command's [`Spec`] parses the inputs and resolves them to an [`Intent`]: a run,
 //! which opens the review of its plan, or a command that needs no plan.
 //!
+//! The [`catalog`] says which fields a form shows first, and [`wording`] what they are called.
+//!
 //! A *fixed* value, such as the selected pool, is sent without being shown. An *initial* value
 //! prefills an input that the operator can edit.
+
+pub mod catalog;
+pub mod wording;
 
 use std::collections::BTreeMap;
 
 use jiff::{Timestamp, tz::TimeZone};
 use pooldeck_model::{
-    Diagnostic, ErrorKind, Pool, Role, SuggestedCommand,
+    BackupSettings, Diagnostic, ErrorKind, Pool, Role, SuggestedCommand,
     fleet::note::{parse_expiry, parse_moment},
     name::natural_cmp,
     pool::{patching::PatchingUpdate, pool_update::AutomationUpdate},
@@ -19,17 +24,17 @@ use pooldeck_model::{
 };
 use pooldeck_planner::plan::procedures::control_planes::CONTROL_PLANES;
 use pooldeck_state::{
-    commands::{Field, FieldKind, Intent, InvalidField, Spec, State, Values, find, registry},
+    commands::{Field, FieldKind, Intent, InvalidField, Spec, State, Values, preview, registry},
     status::{format, upgrades::AvailableUpgrades},
     store::command::CommandKind,
 };
 use serde_json::{Value, json};
 
+use self::catalog::{FORMS, Form};
 use crate::{
     actions::{Action, Activation, Group, Target},
     backup_key,
     context::Context,
-    keymap::Command,
     screens::{
         dialog::{Dialog, Outcome},
         menu::Menu,
@@ -41,88 +46,60 @@ use crate::{
     },
 };
 
-/// Returns the pool's entries of the action menu. A command has one for each section of its options.
+/// Returns the pool's entries of the action menu.
 pub fn for_pool(pool: &Pool) -> Vec<Action> {
-    let name = &pool.name;
-    let mut actions: Vec<Action> = Vec::new();
-
-    for spec in registry() {
-        let Some(verb) = spec.menu else {
+    let mut actions = Vec::new();
+    for form in FORMS.iter().filter(|form| form.is_in_menu) {
+        let fixed = fixed_values(&[("pool", pool.name.to_string())]);
+        let Some(builder) = FormBuilder::new(form, fixed) else {
             continue;
         };
 
-        for fields in spec.fields().chunk_by(|a, b| a.section == b.section) {
-            let section = fields[0].section.clone();
-            let label = match &section {
-                Some(section) => format!("{verb} {} of {name}", section.to_lowercase()),
-                None => format!("{verb} {name}"),
-            };
-            // A section whose fields are not adjacent has several chunks.
-            if actions.iter().any(|action| action.label == label) {
-                continue;
-            }
-
-            let (group, shortcut) = placement(spec, section.as_deref());
-            let fixed = [("pool", name.to_string())];
-            let title = label.clone();
-            let activation = Activation::Lazy(Box::new(move |ctx| {
-                action(ctx, title, spec, &fixed, |field| field.section == section)
-            }));
-            actions.push(Action {
-                label,
-                shortcut,
-                group: Some(group),
-                activation,
-            });
-        }
+        // The backup schedule is a setting, but users look for it beside the backups.
+        let group = if builder
+            .essential
+            .iter()
+            .any(|field| field.id == backup_key::FIELD)
+        {
+            Group::Backups
+        } else {
+            Group::of_command(form.path)
+        };
+        actions.push(Action {
+            label: builder.title.clone(),
+            shortcut: form.shortcut,
+            group: Some(group),
+            activation: Activation::Lazy(Box::new(move |ctx| builder.action(ctx))),
+        });
     }
     actions
 }
 
-/// Returns the menu group and the key of one section of a pool's command.
-fn placement(spec: &Spec, section: Option<&str>) -> (Group, Option<Command>) {
-    match (spec.path, section) {
-        ("pool upgrade", _) => (Group::Software, Some(Command::Upgrade)),
-        ("pool backup", _) => (Group::Backups, Some(Command::Backup)),
-        ("pool restore", _) | ("pool set", Some("Backups")) => (Group::Backups, None),
-        ("pool set", Some("Auto-heal")) => (Group::Settings, Some(Command::AutoHeal)),
-        ("pool destroy", _) => (Group::Delete, None),
-        ("pool shutdown" | "pool start", _) => (Group::Power, None),
-        ("pool schedule", _) => (Group::Size, None),
-        (path, _) if path.starts_with("pool set") => (Group::Settings, None),
-        _ => (Group::Maintain, None),
-    }
+/// Returns the action that opens `form`. `fixed` holds the values that the selection determines.
+pub fn action(ctx: &Context, form: &Form, fixed: &[(&str, String)]) -> Option<Action> {
+    Some(FormBuilder::new(form, fixed_values(fixed))?.action(ctx))
 }
 
-/// Returns the form of the command at `path` with the fields in `shown`, or with all if that is
-/// empty. `fixed` holds the values that the selection determines.
-pub fn named(
-    ctx: &Context,
-    label: String,
-    path: &str,
-    fixed: &[(&str, String)],
-    shown: &[&str],
-) -> Option<Action> {
-    let is_shown = |field: &Field| shown.is_empty() || shown.contains(&field.id.as_str());
-    Some(action(ctx, label, find(path)?, fixed, is_shown))
+/// Returns the action that opens [`dialog`].
+pub fn named(ctx: &Context, title: String, path: &str, fixed: &[(&str, String)]) -> Option<Action> {
+    dialog(ctx, title, path, fixed).map(Action::dialog)
 }
 
-/// Returns the form of the command at `path` with every field that is not `fixed`.
+/// Returns the general form of the command at `path` under another title, without the `fixed` fields.
 pub fn dialog(
     ctx: &Context,
     title: String,
     path: &str,
     fixed: &[(&str, String)],
 ) -> Option<Dialog> {
-    let spec = find(path)?;
-    let mut fields = spec.fields();
-    fields.retain(|field| fixed.iter().all(|(id, _)| field.id != *id));
-    Some(form(ctx, title, spec, fixed_values(fixed), &fields, &[]))
+    let builder = FormBuilder::new(Form::general(path)?, fixed_values(fixed))?;
+    Some(FormBuilder { title, ..builder }.dialog(ctx, &[]))
 }
 
 /// Returns the action that opens the review of `command`. If the command lacks a value, it opens a form for that.
 pub fn suggested(ctx: &Context, command: &SuggestedCommand) -> Option<Action> {
-    let spec = find(&command.command)?;
+    let general = Form::general(&command.command)?;
+    let spec = general.spec()?;
     let label = command.to_string();
     let (placeholders, given): (Values, Values) = spec
         .values(&command.arguments)
@@ -134,30 +111,63 @@ pub fn suggested(ctx: &Context, command: &SuggestedCommand) -> Option<Action> {
                 .any(|word| SuggestedCommand::is_placeholder(word))
         });
 
-    let mut fields = spec.fields();
-    fields.retain(|field| field.id != "list" && !given.contains_key(&field.id));
-    let is_missing = |field: &Field| field.required || placeholders.contains_key(&field.id);
-
-    if fields.iter().any(is_missing) {
-        fields.retain(is_missing);
-    } else {
-        match resolve(ctx, spec, &given) {
-            Ok(Intent::Run(request)) => return Some(Action::new(label, Review::new(request))),
-            Ok(Intent::Command(kind)) => {
-                return Some(Action::command(ctx, label, spec.summary(), kind));
-            }
-            // The arguments are valid, so a form for more of them would not help.
-            Err(InvalidField { error, .. })
-                if spec.parse(&given).is_ok() && error.kind != ErrorKind::InvalidInput =>
-            {
-                return Some(Action::dialog(Dialog::refusal(label, error)));
-            }
-            // The command needs one of its optional fields.
-            Err(_) => (),
-        }
+    let mut missing = spec.fields();
+    missing.retain(|field| {
+        placeholders.contains_key(&field.id) || (field.required && !given.contains_key(&field.id))
+    });
+    if let Some(first) = missing.first() {
+        let mut builder = FormBuilder::new(Form::for_field(spec.path, &first.id)?, given)?;
+        builder.ask_for(missing);
+        return Some(Action::new(label, builder.dialog(ctx, &[])));
     }
 
-    Some(Action::dialog(form(ctx, label, spec, given, &fields, &[])))
+    let builder = FormBuilder::new(general, given.clone())?;
+    let dialog = match resolve(ctx, spec, &given) {
+        Ok(Intent::Run(request)) => return Some(Action::new(label, Review::new(request))),
+        Ok(Intent::Command(kind)) => {
+            let text = builder.text + &describe_options(spec, &given);
+            confirmation(ctx, builder.title, &text, kind)
+        }
+        // The arguments are valid, so a form for more of them would not help.
+        Err(InvalidField { error, .. })
+            if spec.parse(&given).is_ok() && error.kind != ErrorKind::InvalidInput =>
+        {
+            Dialog::refusal(builder.title, error)
+        }
+        // The command needs one of its optional fields.
+        Err(_) => builder.dialog(ctx, &[]),
+    };
+    Some(Action::new(label, dialog))
+}
+
+/// Returns the dialog that confirms a command. `title` and `text` are used only if the command and its
+/// preview do not say what will happen, which they do more exactly.
+fn confirmation(ctx: &Context, title: String, text: &str, kind: CommandKind) -> Dialog {
+    let title = match (&kind, kind.describe()) {
+        (_, Some(description)) => format::sentence(&description),
+        (CommandKind::CheckPackages(pool), None) => format!("Check the repositories of {pool}"),
+        (_, None) => title,
+    };
+
+    let current = preview(&ctx.status.snapshot, &kind, ctx.now).unwrap_or_default();
+    let text = if current.details.is_empty() { text } else { "" };
+    Dialog::command(ctx, title, text, kind)
+}
+
+/// Lists the `values` that are not positional, such as `Min cores: 8`. A line break precedes each.
+fn describe_options(spec: &Spec, values: &Values) -> String {
+    let mut text = String::new();
+    for field in spec.fields().iter().filter(|field| field.flag.is_some()) {
+        let Some(words) = values.get(&field.id) else {
+            continue;
+        };
+        let value = match field.kind {
+            FieldKind::Flag => "yes".to_owned(),
+            FieldKind::Value | FieldKind::List => words.join(", "),
+        };
+        text.extend(["\n", wording::label(spec.path, &field.id), ": ", &value]);
+    }
+    text
 }
 
 /// Returns a menu of every command with all of its options, prefilled from the selection.
@@ -165,16 +175,18 @@ pub fn all_commands(ctx: &Context, target: &Target) -> Action {
     let selection = selection_values(ctx, target);
 
     let menu = Menu::lazy("All commands", move |ctx| {
+        let builders = registry()
+            .iter()
+            .filter_map(|spec| FormBuilder::new(Form::general(spec.path)?, Values::new()));
+
         let mut actions = Vec::new();
-        for spec in registry() {
+        for builder in builders {
+            let spec = builder.spec;
             let mut initial = selection.clone();
             if names_new_pool(spec) {
                 initial.retain(|(id, _)| *id != "pool");
             }
-
-            let title = spec.path.to_owned();
-            let dialog = form(ctx, title, spec, Values::new(), &spec.fields(), &initial);
-            actions.push(Action::dialog(dialog));
+            actions.push(Action::new(spec.path, builder.dialog(ctx, &initial)));
         }
         actions
     });
@@ -206,94 +218,153 @@ fn names_new_pool(spec: &Spec) -> bool {
     matches!(spec.path, "pool create" | "pool adopt")
 }
 
-/// Returns the action that opens the command's form, or the review if a run needs no input.
-fn action(
-    ctx: &Context,
-    label: String,
+/// A [`Form`] for one subject, from which its dialog is built.
+struct FormBuilder {
     spec: &'static Spec,
-    fixed: &[(&str, String)],
-    is_shown: impl Fn(&Field) -> bool,
-) -> Action {
-    let mut fields = spec.fields();
-    // The menu has its own entry for listing upgrades.
-    fields.retain(|field| {
-        field.id != "list" && is_shown(field) && fixed.iter().all(|(id, _)| field.id != *id)
-    });
-
-    if fields.is_empty()
-        && let Ok(Intent::Run(request)) = resolve(ctx, spec, &fixed_values(fixed))
-    {
-        return Action::new(label, Review::new(request));
-    }
-
-    Action::dialog(form(ctx, label, spec, fixed_values(fixed), &fields, &[]))
+    title: String,
+    text: String,
+    /// The options that a suggested command has fixed, for display.
+    chosen: String,
+    fixed: Values,
+    essential: Vec<Field>,
+    more: Vec<Field>,
 }
 
-/// Builds the dialog that asks for `fields`, prefilled from `initial`, and submits them with `fixed`.
-fn form(
-    ctx: &Context,
-    title: String,
-    spec: &'static Spec,
-    mut fixed: Values,
-    fields: &[Field],
-    initial: &[(&str, String)],
-) -> Dialog {
-    let pool = selected_pool(ctx, &fixed);
-    // For a command that takes no pool, the pool only limits the choices.
-    if spec.fields().iter().all(|field| field.id != "pool") {
-        fixed.remove("pool");
+impl FormBuilder {
+    /// Returns `None` if the form's command is not registered.
+    fn new(form: &Form, fixed: Values) -> Option<Self> {
+        let spec = form.spec()?;
+        let (mut essential, mut more) = form.fields(spec);
+
+        // A command's first positional argument is what it acts on.
+        let positional = essential
+            .iter()
+            .chain(&more)
+            .find(|field| field.flag.is_none());
+        let subject = positional.and_then(|field| Some(fixed.get(&field.id)?.join(", ")));
+
+        essential.retain(|field| !fixed.contains_key(&field.id));
+        more.retain(|field| !fixed.contains_key(&field.id));
+        Some(Self {
+            spec,
+            title: form.title(subject.as_deref()),
+            text: form.text.to_owned(),
+            chosen: String::new(),
+            fixed,
+            essential,
+            more,
+        })
     }
 
-    let text = match spec.current.zip(pool) {
-        Some((describe, pool)) => format!("{}.\nNow: {}.", spec.summary(), describe(pool)),
-        None => format!("{}.", spec.summary()),
-    };
-    let settings = match pool {
-        Some(pool) if spec.path == "pool set" => current_settings(pool),
-        _ => BTreeMap::new(),
-    };
+    /// Puts the fields that a suggested command lacks first.
+    fn ask_for(&mut self, mut missing: Vec<Field>) {
+        // Other fields could contradict the options that the suggestion has already chosen.
+        let chosen = describe_options(self.spec, &self.fixed);
+        let is_offered =
+            |field: &Field| chosen.is_empty() && missing.iter().all(|other| other.id != field.id);
+        self.essential.retain(is_offered);
+        self.more.retain(is_offered);
 
-    let handler = FormHandler {
-        spec,
-        title: title.clone(),
-        fixed,
-        fields: fields.to_vec(),
-        settings: settings.clone(),
-    };
-    let mut dialog = Dialog::new(title, &text, move |ctx, texts| handler.submit(ctx, texts));
+        missing.append(&mut self.essential);
+        self.essential = missing;
+        self.chosen = chosen;
+    }
 
-    for field in fields {
-        let options = options(ctx, spec, field, pool);
-        let creates_key =
-            field.id == backup_key::FIELD && pool.is_some_and(|pool| pool.backups.is_none());
-        let placeholder = match settings.get(&field.id) {
-            Some(current) => Some(current.as_str()),
-            None if creates_key => Some("leave empty to create a key"),
-            None => None,
+    /// Returns the action that opens the dialog, or the review if a run needs no input.
+    fn action(self, ctx: &Context) -> Action {
+        if self.essential.is_empty()
+            && self.more.is_empty()
+            && let Ok(Intent::Run(request)) = resolve(ctx, self.spec, &self.fixed)
+        {
+            return Action::new(self.title, Review::new(request));
+        }
+        Action::dialog(self.dialog(ctx, &[]))
+    }
+
+    /// Builds the dialog, prefilled from `initial`.
+    fn dialog(mut self, ctx: &Context, initial: &[(&str, String)]) -> Dialog {
+        let spec = self.spec;
+        let pool = selected_pool(ctx, &self.fixed);
+        // For a command that takes no pool, the pool only limits the choices.
+        if spec.fields().iter().all(|field| field.id != "pool") {
+            self.fixed.remove("pool");
+        }
+
+        let mut text = self.text.clone() + &self.chosen;
+        if let Some((describe, pool)) = spec.current.zip(pool) {
+            text.extend(["\nNow: ", &describe(pool), "."]);
+        }
+        let settings = match pool {
+            Some(pool) if spec.path == "pool set" => current_settings(pool),
+            _ => BTreeMap::new(),
         };
 
-        let mut input = input(ctx, field, options, placeholder);
-        if spec.path == "pool upgrade" && field.id == "version" && input.as_choice().is_none() {
-            input.help += ". No newer one is known; \"Available upgrades\" in the menu checks.";
+        // A pool without a backup schedule has none to turn off.
+        if pool.is_some_and(|pool| pool.backups.is_none()) {
+            self.more.retain(|field| field.id != "no_backups");
         }
-        if let Some((_, value)) = initial.iter().find(|(id, _)| *id == field.id) {
-            input = input.with_value(value);
-        }
-        dialog = dialog.field(input);
-    }
 
-    // Messages name options by their CLI flags or IDs, which the dialog replaces with its labels.
-    let names = fields.iter().flat_map(|field| {
-        let names = field.flag.iter().chain([&field.id]);
-        names.map(|name| (name, label(&field.id)))
-    });
-    dialog.naming(FieldNames::new(names))
+        // A prefilled value is submitted, so it must not be hidden.
+        let prefill = |field: &Field| initial.iter().find(|(id, _)| *id == field.id);
+        let mut fields = self.essential;
+        fields.extend(self.more.extract_if(.., |field| prefill(field).is_some()));
+        let shown = fields.len();
+        fields.extend(self.more);
+
+        let handler = FormHandler {
+            spec,
+            title: self.title.clone(),
+            text: self.text,
+            fixed: self.fixed,
+            fields: fields.clone(),
+            settings: settings.clone(),
+        };
+        let mut dialog = Dialog::new(self.title, &text, move |ctx, texts| {
+            handler.submit(ctx, texts)
+        });
+
+        for field in &fields {
+            let current = settings
+                .get(&field.id)
+                .cloned()
+                .or_else(|| backup_placeholder(pool?, field));
+            let mut input = input(ctx, spec, field, pool, current.as_deref());
+            if spec.path == "pool upgrade" && field.id == "version" && input.as_choice().is_none() {
+                input.help += ". No newer one is known; \"Available upgrades\" in the menu checks.";
+            }
+            if let Some((_, value)) = prefill(field) {
+                input = input.with_value(value);
+            }
+            dialog = dialog.field(input);
+        }
+
+        // Messages name options by their CLI flags or IDs, which the dialog replaces with its labels.
+        let names = fields.iter().flat_map(|field| {
+            let names = field.flag.iter().chain([&field.id]);
+            names.map(|name| (name, wording::label(spec.path, &field.id)))
+        });
+        dialog.showing_first(shown).naming(FieldNames::new(names))
+    }
+}
+
+/// Returns what an empty field of the backup schedule stands for, if it has no current value to show.
+fn backup_placeholder(pool: &Pool, field: &Field) -> Option<String> {
+    Some(match field.id.as_str() {
+        backup_key::FIELD => match &pool.backups {
+            Some(backups) => backups.target.describe_keys(),
+            None => "leave empty to create a key".to_owned(),
+        },
+        "backup_every" => format!("{:#}", BackupSettings::DEFAULT_INTERVAL),
+        "backup_keep" => BackupSettings::DEFAULT_KEEP.to_string(),
+        _ => return None,
+    })
 }
 
 /// Turns the inputs of a completed form into a command.
 struct FormHandler {
     spec: &'static Spec,
     title: String,
+    text: String,
     fixed: Values,
     /// The fields that the dialog shows, in order.
     fields: Vec<Field>,
@@ -322,7 +393,7 @@ impl FormHandler {
 
         match resolve(ctx, self.spec, &values) {
             Ok(Intent::Run(request)) => Ok(Outcome::Review(Box::new(request))),
-            Ok(Intent::Command(kind)) => self.apply_or_confirm(ctx, kind),
+            Ok(Intent::Command(kind)) => self.apply_or_confirm(ctx, &values, kind),
             Err(invalid) => Ok(self.reject(invalid)),
         }
     }
@@ -351,17 +422,24 @@ impl FormHandler {
     }
 
     /// Submits the command, unless its preview has a warning or requires a confirmation.
-    fn apply_or_confirm(&self, ctx: &Context, kind: CommandKind) -> Result<Outcome, Diagnostic> {
-        let preview = pooldeck_state::commands::preview(&ctx.status.snapshot, &kind, ctx.now)?;
-        if preview.confirm.is_none() && preview.warnings.is_empty() {
+    fn apply_or_confirm(
+        &self,
+        ctx: &Context,
+        values: &Values,
+        kind: CommandKind,
+    ) -> Result<Outcome, Diagnostic> {
+        let preview = preview(&ctx.status.snapshot, &kind, ctx.now)?;
+
+        // A maintenance window is always previewed, because its time zone may have been assumed.
+        if preview.confirm.is_none()
+            && preview.warnings.is_empty()
+            && !values.contains_key("window")
+        {
             return Ok(kind.into());
         }
 
-        let title = match kind.describe() {
-            Some(description) => format::sentence(&description),
-            None => self.title.clone(),
-        };
-        let dialog = Dialog::command(ctx, title, "", kind);
+        let text = self.text.clone() + &describe_options(self.spec, values);
+        let dialog = confirmation(ctx, self.title.clone(), &text, kind);
         Ok(Outcome::Confirm(Box::new(dialog)))
     }
 }
@@ -472,21 +550,23 @@ fn options(ctx: &Context, spec: &Spec, field: &Field, pool: Option<&Pool>) -> Ve
 /// Returns the form's field for an option of a command.
 ///
 /// The `current` value, or else the option's default, is the placeholder of a text field and the
-/// initial choice among `options`. Without either, the choices start with "not set".
+/// initial choice among its [`options`]. Without either, the choices start with "not set".
 fn input(
     ctx: &Context,
+    spec: &Spec,
     field: &Field,
-    options: Vec<String>,
+    pool: Option<&Pool>,
     current: Option<&str>,
 ) -> field::Field {
-    let label = label(&field.id);
+    let label = wording::label(spec.path, &field.id);
+    let options = options(ctx, spec, field, pool);
     let default = current.or(field.default.as_deref());
 
     let input = match field.kind {
-        FieldKind::Flag => field::Field::choice(&label, "", Choice::one(["no", "yes"])),
+        FieldKind::Flag => field::Field::choice(label, "", Choice::one(["no", "yes"])),
         _ if options.is_empty() => {
             let placeholder = if field.required { "required" } else { "" };
-            field::Field::text(&label, default.unwrap_or(placeholder))
+            field::Field::text(label, default.unwrap_or(placeholder))
         }
         FieldKind::List => {
             let placeholder = if field.required {
@@ -494,7 +574,7 @@ fn input(
             } else {
                 "not set"
             };
-            field::Field::choice(&label, placeholder, Choice::many(options))
+            field::Field::choice(label, placeholder, Choice::many(options))
         }
         FieldKind::Value => {
             let placeholder = if field.required {
@@ -504,8 +584,7 @@ fn input(
             };
             let not_set = default.is_none().then(String::new);
             let choice = Choice::one(not_set.into_iter().chain(options));
-            field::Field::choice(&label, placeholder, choice)
-                .with_value(default.unwrap_or_default())
+            field::Field::choice(label, placeholder, choice).with_value(default.unwrap_or_default())
         }
     };
 
@@ -513,7 +592,7 @@ fn input(
     let now = ctx.now;
     let zone = ctx.settings.zone.clone();
     input
-        .with_help(&field.help)
+        .with_help(wording::help(spec.path, &field.id))
         .required(field.required)
         .checked(move |text| validate(&field, text, now, &zone))
 }
@@ -567,21 +646,4 @@ fn resolve(ctx: &Context, spec: &Spec, values: &Values) -> Result<Intent, Invali
     };
     let resolved = spec.parse(values)?.resolve(&state);
     resolved.map_err(|error| InvalidField { id: None, error })
-}
-
-/// Converts `max_unavailable` to `Max unavailable`, and `pod_cidr` to `Pod CIDR`.
-pub fn label(id: &str) -> String {
-    if id == "auto_heal" || id == "auto_patch" {
-        return format::sentence(&id.replace('_', "-"));
-    }
-
-    let words = id.split('_').map(|word| match word {
-        "cidr" | "cni" | "id" | "os" | "pdb" | "url" | "vip" | "vrrp" => word.to_uppercase(),
-        "apis" => "APIs".to_owned(),
-        _ => word.to_owned(),
-    });
-    let text = words.collect::<Vec<_>>().join(" ");
-
-    let (first, rest) = text.split_at(1);
-    first.to_uppercase() + rest
 }
