@@ -372,14 +372,6 @@ impl Target {
 
         actions.extend(forms::action(ctx, &catalog::CREATE_TO_FIT, &[]));
 
-        for (label, path) in [
-            ("Fleet settings", "fleet set"),
-            ("Shut down the fleet", "fleet shutdown"),
-            ("Start the fleet", "fleet start"),
-        ] {
-            actions.extend(forms::named(ctx, label.to_owned(), path, &[]));
-        }
-
         // With no pool selected, the usage key opens this page, which has the usage of all pools.
         let mut capacity = crate::capacity::action();
         if matches!(self, Self::Fleet) {
@@ -390,6 +382,14 @@ impl Target {
         actions.push(crate::deadlines::action());
         actions.push(crate::add_servers::action(ctx));
         actions.extend(crate::tokens::actions(ctx));
+
+        for (label, path) in [
+            ("Fleet settings", "fleet set"),
+            ("Shut down the fleet", "fleet shutdown"),
+            ("Start the fleet", "fleet start"),
+        ] {
+            actions.extend(forms::named(ctx, label.to_owned(), path, &[]));
+        }
         actions
     }
 }

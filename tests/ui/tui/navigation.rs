@@ -104,10 +104,29 @@ fn find_offers_the_actions_of_any_pool_or_server() {
 
 #[test]
 fn tab_jumps_between_the_groups_of_the_menu() {
-    Driver::at("jj A Tab Tab")
-        .shows("Software ▶ Upgrade web U")
-        .press("Shift-Tab Shift-Tab Shift-Tab")
-        .shows("Fleet ▶ New pool N");
+    Driver::at("jj A Tab")
+        .shows("Common ▶ Resize web R")
+        .press("Shift-Tab Shift-Tab")
+        .shows("More ▶ Size");
+}
+
+#[test]
+fn menu_of_a_pool_fits_one_screen_and_opens_its_groups() {
+    let mut ui = Driver::at("jj A");
+    ui.shows("Resize web")
+        .shows("Fleet new pool")
+        .lacks("Restore web")
+        .lacks("Commands");
+
+    ui.press("Shift-Tab jjjj Enter")
+        .shows("Backups ▶ Back up web")
+        .shows("Schedule backups of web")
+        .shows("Restore web")
+        .lacks("Resize web");
+    ui.press("Esc")
+        .shows("▶ Backups")
+        .press("H")
+        .shows("Heal after");
 }
 
 #[test]

@@ -33,6 +33,35 @@ use crate::{
 /// How many servers a partial name may match before the search omits their actions.
 const MAX_NAMED_SERVERS: usize = 10;
 
+/// The keys of the actions that a pool's menu lists before its groups.
+const COMMON: [Command; 5] = [
+    Command::Resize,
+    Command::Details,
+    Command::Kubeconfig,
+    Command::Upgrade,
+    Command::Backup,
+];
+
+/// The width of a group's name in its row, which is that of the longest.
+const GROUP_WIDTH: usize = 12;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Row {
+    /// An index into the menu's items.
+    Item(usize),
+    /// Opens the items of a group.
+    Group(Group),
+}
+
+/// Which items a menu lists while it has no filter. A filter and the keys reach all of them.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Level {
+    All,
+    /// The responses, the common actions and a row for each group.
+    Summary,
+    Group(Group),
+}
+
 type Load = dyn FnOnce(&Context) -> Vec<Action>;
 
 /// A list of screens to open. It does not follow the fleet while it is open; the screens check the
@@ -43,8 +72,8 @@ pub struct Menu {
     /// Creates the items when the menu is first shown.
     load: Option<Box<Load>>,
     search: Option<Search>,
-    /// Indexes into `items`.
-    table: KeyedTable<usize>,
+    level: Level,
+    table: KeyedTable<Row>,
     filter: Filter,
 }
 
@@ -63,6 +92,7 @@ impl Menu {
             items,
             load: None,
             search: None,
+            level: Level::All,
             table: KeyedTable::default(),
             filter: Filter::default(),
         }
@@ -79,7 +109,20 @@ impl Menu {
     pub fn actions(ctx: &Context, target: &Target) -> Self {
         let mut title = Line::from(format!("Actions: {}", target.name()));
         title.extend(pool::env_tag(ctx, target.pool(&ctx.status).as_ref()));
-        Self::new(title, target.actions(ctx))
+
+        // A pool has over 50 actions, and its alerts inherit them.
+        let is_pool = match target {
+            Target::Alert(id) => ctx
+                .status
+                .alert(id)
+                .is_some_and(|alert| matches!(alert.target, AlertTarget::Pool(_))),
+            Target::Pool(name, _) => ctx.status.pool(name).is_some(),
+            _ => false,
+        };
+        Self {
+            level: if is_pool { Level::Summary } else { Level::All },
+            ..Self::new(title, target.actions(ctx))
+        }
     }
 
     /// Returns the search over all pools, servers and runs, and the actions of `target`.
@@ -169,58 +212,133 @@ impl Menu {
         }
     }
 
-    /// Returns the group of the item in a row, if the menu shows groups.
-    fn group(&self, row: usize) -> Option<Group> {
+    fn visible_level(&self) -> Level {
+        if self.filter.input.value().is_empty() {
+            self.level
+        } else {
+            Level::All
+        }
+    }
+
+    fn show(&mut self, ctx: &mut Context, level: Level) {
+        self.level = level;
+        self.refresh(ctx);
+        self.table.on_command(Command::Top);
+    }
+
+    fn rows_where(&self, is_listed: impl Fn(&Action) -> bool) -> Vec<Row> {
+        let indexes = (0..self.items.len()).filter(|index| is_listed(&self.items[*index]));
+        indexes.map(Row::Item).collect()
+    }
+
+    /// Returns the rows of [`Level::Summary`].
+    fn summary_rows(&self) -> Vec<Row> {
+        let mut rows = self.rows_where(|item| {
+            item.group == Some(Group::Respond)
+                || item.shortcut.is_some_and(|key| COMMON.contains(&key))
+        });
+
+        let mut groups: BTreeSet<_> = self.items.iter().filter_map(|item| item.group).collect();
+        groups.remove(&Group::Respond);
+        rows.extend(groups.into_iter().map(Row::Group));
+        rows
+    }
+
+    /// Returns the items that match the filter.
+    fn matching_rows(&self) -> Vec<Row> {
+        let query = self.filter.input.value().to_lowercase();
+        let mut rows: Vec<_> = self
+            .items
+            .iter()
+            .enumerate()
+            .filter_map(|(index, item)| Some((rank(item, &query)?, index)))
+            .collect();
+        let has_phrase =
+            |(_, index): &(_, usize)| self.items[*index].label.to_lowercase().contains(&query);
+        if self.search.is_some() {
+            rows.sort_unstable();
+        } else if rows.iter().any(has_phrase) {
+            // The groups fix the order, so looser matches would push the wanted one down.
+            rows.retain(has_phrase);
+        }
+
+        rows.into_iter()
+            .map(|(_, index)| Row::Item(index))
+            .collect()
+    }
+
+    /// Returns the heading under which a row is listed, if the menu shows headings.
+    fn heading(&self, row: Row) -> Option<String> {
         if self.search.is_some() {
             return None;
         }
-        self.items.get(*self.table.keys().get(row)?)?.group
-    }
-
-    /// Returns the items that start a group.
-    fn group_starts(&self) -> Vec<usize> {
-        let rows = self.table.keys().iter().enumerate();
-        let starts = rows.filter(|(row, _)| {
-            self.group(*row) != row.checked_sub(1).and_then(|above| self.group(above))
-        });
-        starts.map(|(_, item)| *item).collect()
-    }
-
-    /// Moves the cursor to the nearest start of a group in `direction`, wrapping around.
-    fn select_group(&mut self, direction: Direction) {
-        let selected = self.table.selected().copied();
-        let starts = self.group_starts();
-        let start = match direction {
-            Direction::Forward => starts
-                .iter()
-                .find(|start| Some(**start) > selected)
-                .or(starts.first()),
-            Direction::Backward => starts
-                .iter()
-                .rfind(|start| Some(**start) < selected)
-                .or(starts.last()),
+        let Row::Item(index) = row else {
+            return Some("More".to_owned());
         };
 
-        if let Some(start) = start {
-            self.table.select_at_top(start);
+        let group = self.items.get(index)?.group?;
+        if self.visible_level() == Level::Summary && group != Group::Respond {
+            return Some("Common".to_owned());
         }
+        Some(group.to_string())
     }
 
-    /// Returns a line for each visible row, which names its group if the row above has another.
-    fn group_headings(&self, ctx: &Context) -> Vec<Line<'static>> {
-        let mut headings = Vec::new();
+    /// Splits the rows into those of each heading.
+    fn sections(&self) -> Vec<&[Row]> {
+        let rows = self.table.keys();
+        rows.chunk_by(|above, below| self.heading(*above) == self.heading(*below))
+            .collect()
+    }
+
+    /// Moves the cursor to the first row of the next heading in `direction`, wrapping around.
+    fn select_section(&mut self, direction: Direction) {
+        let sections = self.sections();
+        let Some(selected) = self.table.selected() else {
+            return;
+        };
+        let Some(current) = sections.iter().position(|rows| rows.contains(selected)) else {
+            return;
+        };
+
+        let first = sections[direction.step(current, sections.len())][0];
+        self.table.select_at_top(&first);
+    }
+
+    /// Returns a line for each visible row, which has its heading if the row above has another.
+    fn visible_headings(&self, ctx: &Context) -> Vec<Line<'static>> {
+        let mut lines = Vec::new();
         let mut above = None;
-        for row in self.table.visible_rows() {
-            let group = self.group(row);
-            let name = match group {
-                Some(group) if Some(group) != above => group.to_string(),
+        for position in self.table.visible_rows() {
+            let heading = self.heading(self.table.keys()[position]);
+            let text = match &heading {
+                Some(text) if heading != above => text.clone(),
                 _ => String::new(),
             };
-            headings.push(ctx.theme().bold(name).into());
-            above = group;
+            lines.push(ctx.theme().bold(text).into());
+            above = heading;
         }
-        headings
+        lines
     }
+}
+
+/// Returns the label and the key of a row.
+fn row_cells(ctx: &Context, items: &[Action], row: Row) -> Option<Vec<Line<'static>>> {
+    let theme = ctx.theme();
+    let (label, key) = match row {
+        Row::Item(index) => {
+            let item = items.get(index)?;
+            let key = item.shortcut.map(|command| ctx.key(command));
+            (Line::from(item.label.clone()), key.unwrap_or_default())
+        }
+        Row::Group(group) => {
+            let name = format!("{group:GROUP_WIDTH$}  ");
+            (
+                Line::from(vec![name.into(), theme.muted(group.summary())]),
+                "›".to_owned(),
+            )
+        }
+    };
+    Some(vec![label, Span::styled(key, theme.accent).into()])
 }
 
 /// The order of search results, before the quality of their match.
@@ -289,7 +407,7 @@ impl Screen for Menu {
             (Command::Down, "move"),
             (Command::Open, "open"),
         ];
-        if self.group(0).is_some() {
+        if self.sections().len() > 1 {
             hints.push((Command::Next, "next group"));
         }
         if !self.filter.editing {
@@ -308,35 +426,35 @@ impl Screen for Menu {
         }
         self.extend_search(ctx);
 
-        let query = self.filter.input.value().to_lowercase();
-        let mut rows: Vec<_> = self
-            .items
-            .iter()
-            .enumerate()
-            .filter_map(|(index, item)| Some((rank(item, &query)?, index)))
-            .collect();
-        let has_phrase =
-            |(_, index): &(_, usize)| self.items[*index].label.to_lowercase().contains(&query);
-        if self.search.is_some() {
-            rows.sort_unstable();
-        } else if rows.iter().any(has_phrase) {
-            // The groups fix the order, so looser matches would push the wanted one down.
-            rows.retain(has_phrase);
-        }
-
-        self.table
-            .set_rows(rows.into_iter().map(|(_, index)| index));
+        let rows = match self.visible_level() {
+            Level::All => self.matching_rows(),
+            Level::Summary => self.summary_rows(),
+            Level::Group(group) => self.rows_where(|item| item.group == Some(group)),
+        };
+        self.table.set_rows(rows);
     }
 
     fn on_command(&mut self, ctx: &mut Context, command: Command) -> bool {
         let chosen = match command {
-            Command::Open => self.table.selected().copied(),
+            Command::Open => match self.table.selected().copied() {
+                Some(Row::Group(group)) => {
+                    self.show(ctx, Level::Group(group));
+                    return true;
+                }
+                Some(Row::Item(index)) => Some(index),
+                None => None,
+            },
+            Command::Back if let Level::Group(group) = self.visible_level() => {
+                self.show(ctx, Level::Summary);
+                self.table.select(&Row::Group(group));
+                return true;
+            }
             Command::Next => {
-                self.select_group(Direction::Forward);
+                self.select_section(Direction::Forward);
                 return true;
             }
             Command::Previous => {
-                self.select_group(Direction::Backward);
+                self.select_section(Direction::Backward);
                 return true;
             }
             _ => self
@@ -367,11 +485,14 @@ impl Screen for Menu {
         }
         let mut block = panel(theme, title).border_style(theme.accent);
 
-        self.table.gutter = if self.group(0).is_some() {
-            Group::WIDTH + 2
-        } else {
-            0
-        };
+        let headings = self
+            .table
+            .keys()
+            .iter()
+            .filter_map(|row| self.heading(*row));
+        let gutter = headings.map(|heading| heading.len() + 2).max();
+        self.table.gutter = cells(gutter.unwrap_or(0));
+
         let (width, rows) = if self.search.is_some() {
             let help = "Type an action and a pool or server: upgrade web";
             block = block.title_bottom(caption(theme.muted(help)));
@@ -379,23 +500,28 @@ impl Screen for Menu {
         } else {
             let longest = self.items.iter().map(|item| item.label.len()).max();
             let width = cells(longest.unwrap_or(0) + 9) + self.table.gutter;
-            (width.max(52), cells(self.items.len()))
+
+            // The height stays the same while a filter is typed.
+            match self.level {
+                Level::All => (width.max(52), cells(self.items.len())),
+                Level::Group(_) if !self.filter.editing => {
+                    (width.max(68), cells(self.table.keys().len()))
+                }
+                Level::Summary | Level::Group(_) => {
+                    (width.max(68), cells(self.summary_rows().len()))
+                }
+            }
         };
         let area = popup(area, width, rows + 2, buf);
 
         let columns = [Column::text("", 20).grow(200), Column::number("", 3)];
         self.table
-            .render(theme, block, &columns, area, buf, |index, _| {
-                let item = self.items.get(*index)?;
-                let key = item.shortcut.map(|command| ctx.key(command));
-                Some(vec![
-                    item.label.clone().into(),
-                    Span::styled(key.unwrap_or_default(), theme.accent).into(),
-                ])
+            .render(theme, block, &columns, area, buf, |row, _| {
+                row_cells(ctx, &self.items, *row)
             });
 
         // The headings go in the table's gutter, once it has scrolled to the cursor.
-        let headings = self.group_headings(ctx);
+        let headings = self.visible_headings(ctx);
         render_lines(headings, area.inner(Margin::new(2, 1)), buf);
     }
 }
