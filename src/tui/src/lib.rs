@@ -69,6 +69,7 @@ mod planning;
 mod remedies;
 pub mod runtime;
 mod screens;
+mod shell_commands;
 pub mod theme;
 mod tokens;
 mod upgrades;

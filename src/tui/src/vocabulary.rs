@@ -35,6 +35,7 @@ const SYNONYMS: &[(&str, &[&str])] = &[
     ("set edit", &["configure", "settings"]),
     ("describe info", &["details"]),
     ("hosts machines register", &["add servers"]),
+    ("kiosk noc monitor", &["wall display"]),
     ("check", &["probe"]),
     ("simulate what-if", &["what if"]),
 ];

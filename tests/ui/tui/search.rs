@@ -66,3 +66,8 @@ fn review_of_a_loan_marks_a_production_destination() {
         .press("Enter Space Tab web Enter")
         .shows("to web PROD");
 }
+
+#[test]
+fn feature_outside_the_dashboard_shows_its_command() {
+    Driver::at(":wall Enter").shows("pooldeck wall");
+}

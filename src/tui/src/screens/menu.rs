@@ -21,7 +21,7 @@ use crate::{
     actions::{Action, Group, Target},
     context::Context,
     keymap::Command,
-    remedies, vocabulary,
+    remedies, shell_commands, vocabulary,
     widgets::{
         Direction, caption, cells,
         input::Filter,
@@ -144,6 +144,7 @@ impl Menu {
         items.sort_by(|a, b| natural_cmp(&a.label, &b.label));
 
         items.extend(target.actions(ctx));
+        items.extend(shell_commands::actions());
         items.extend(status.snapshot.runs.values().rev().map(|run| {
             let label = format!("Run {}: {}", run.id(), runs::title(run));
             Action::new(label, RunPage::new(run.id())).group(Group::Runs)
