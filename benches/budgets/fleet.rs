@@ -246,6 +246,7 @@ fn pool(n: usize, names: &[ServerName]) -> Pool {
         loans: std::collections::BTreeMap::new(),
         schedules: std::collections::BTreeMap::new(),
         resized_by_schedule: false,
+        automatic_size: pooldeck_model::pool::target::AutomaticSize::default(),
         external_etcd: false,
         version: "v1.37.3".to_owned(),
         pod_cidr: "10.16.0.0/16".parse().unwrap(),

@@ -519,7 +519,7 @@ async fn attack() {
         only: pooldeck_model::pool::labels::LabelSelector::default(),
         fit: None,
         keep_until: None,
-        scheduled: false,
+        cause: pooldeck_model::pool::target::ResizeCause::Operator,
         pool: "batch".parse().unwrap(),
         cores: Some("+4".parse().unwrap()),
         memory: None,

@@ -53,6 +53,7 @@ async fn watch_reports_closed_ssh_connection() {
         usage_label: None,
         schedules: BTreeMap::new(),
         resized_by_schedule: false,
+        automatic_size: pooldeck_model::pool::target::AutomaticSize::default(),
         loans: BTreeMap::new(),
         security: pooldeck_model::pool::security::PoolSecurity::default(),
         generation: 1,

@@ -933,15 +933,7 @@ impl CaptainState {
         };
 
         let before = pool.clone();
-        pool.members.retain(|name, _| !departed.contains(name));
-        for (_, change) in run.state_changes() {
-            change.apply_to(&mut pool);
-        }
-        pool.loans.retain(|name, _| pool.members.contains_key(name));
-        if !run.is_open() {
-            pool.desired = run.desired_at_end(&pool);
-            pool.resized_by_schedule &= !pool.has_desired_size();
-        }
+        run.update_pool(&self.snapshot.fleet, &mut pool, departed);
 
         if pool.members.is_empty() {
             commit.writes.insert(key::pool(&pool.name), None);

@@ -5,7 +5,7 @@ use pooldeck_model::{
     BackupFailure, BackupStatus, Cni, Diagnostic, Pool, Repos, StoredBackup, SuggestedCommand,
     cluster::{cluster_health::WarningEvent, etcd::EtcdStatus},
     health::{Fault, FaultKind},
-    pool::patching::PatchingUpdate,
+    pool::{patching::PatchingUpdate, target::Target},
     usage::Ratio,
 };
 use pooldeck_planner::plan::pods::PendingCauses;
@@ -16,6 +16,7 @@ use pooldeck_state::{
         backups::{self, RestoreTest},
         certificate_expiries,
         resilience::Resilience,
+        target::{self, SizeReason},
         upgrades::AvailableUpgrades,
     },
 };
@@ -156,7 +157,12 @@ impl LastBackupJson {
 pub struct PoolDetailJson {
     #[serde(flatten)]
     summary: PoolJson,
+    /// The size that an operator has asked for, with installed memory.
     desired: DesiredJson,
+    /// `desired` with autoscaling, loans and schedules applied. A schedule's `fit` may need more.
+    target: DesiredJson,
+    /// What makes `target` differ from `desired`, in the order in which it is applied.
+    target_reasons: Vec<SizeReason>,
     version: String,
     pod_cidr: String,
     service_cidr: String,
@@ -226,6 +232,8 @@ impl PoolDetailJson {
         Self {
             summary: row.into(),
             desired: pool.desired.into(),
+            target: Target::of(&status.snapshot.fleet, pool, now).size.into(),
+            target_reasons: target::reasons(&status.snapshot.fleet, pool, now),
             version: pool.version.clone(),
             pod_cidr: pool.pod_cidr.to_string(),
             service_cidr: pool.service_cidr.to_string(),

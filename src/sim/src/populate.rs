@@ -199,6 +199,7 @@ fn pool(
         usage_label: None,
         schedules: BTreeMap::new(),
         resized_by_schedule: false,
+        automatic_size: pooldeck_model::pool::target::AutomaticSize::default(),
         loans: BTreeMap::new(),
         security: pooldeck_model::pool::security::PoolSecurity {
             is_unverified: false,
@@ -211,7 +212,7 @@ fn pool(
     };
 
     // The desired size is the actual one, rounded down to whole GiB.
-    let capacity = pool.capacity();
+    let capacity = pool.installed_capacity();
     pool.desired = Capacity::new(capacity.cores, Bytes(capacity.memory.0 >> 30 << 30));
     pool
 }

@@ -56,7 +56,7 @@ fn is_in_order(site: &TestSite, broken: &ServerName) -> bool {
         .values()
         .filter(|run| run.is_open())
         .all(Run::needs_operator)
-        && pool.capacity().covers(pool.desired)
+        && pool.installed_capacity().covers(pool.base_size())
         && others.all(|name| {
             cluster
                 .nodes

@@ -388,7 +388,7 @@ fn resize(pool: PoolName, change: impl FnOnce(&mut Resize)) -> Request {
         only: pooldeck_model::pool::labels::LabelSelector::default(),
         fit: None,
         keep_until: None,
-        scheduled: false,
+        cause: pooldeck_model::pool::target::ResizeCause::Operator,
         pool,
         cores: None,
         memory: None,

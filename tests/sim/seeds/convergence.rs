@@ -112,7 +112,8 @@ fn check_pool(
         .values()
         .filter(|run| run.plan().request.pool() == Some(&pool.name));
     let reached = runs.all(|run| run.outcome == Some(Outcome::Succeeded));
-    let (actual, desired) = (pool.capacity(), pool.desired);
+    let actual = pool.installed_capacity() + snapshot.fleet.lent_capacity(&pool.name);
+    let desired = pool.base_size_with_borrowed();
     if reached && (actual.cores < desired.cores || actual.memory < desired.memory) {
         mismatches.push(format!(
             "{}: desired {desired:?}, actual {actual:?}",

@@ -100,7 +100,7 @@ fn resizes() -> impl Strategy<Value = Request> {
                 only: pooldeck_model::pool::labels::LabelSelector::default(),
                 fit: None,
                 keep_until: None,
-                scheduled: false,
+                cause: pooldeck_model::pool::target::ResizeCause::Operator,
                 pool,
                 cores,
                 memory,

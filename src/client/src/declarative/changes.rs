@@ -500,7 +500,7 @@ impl Comparison<'_> {
             return Some("autoscaling manages the size, so `cores` and `memory` are not compared");
         }
 
-        if pool.resized_by_schedule || !pool.loans.is_empty() || is_lender(self.fleet, pool) {
+        if pool.has_temporary_size(self.fleet) {
             return Some(
                 "a schedule or a loan has changed the size, so `cores` and `memory` are not compared",
             );
@@ -537,7 +537,7 @@ impl Comparison<'_> {
 
         // Whole servers overshoot, so a surplus counts only below the size that was last requested.
         // `Resize` has the same rule.
-        let stored = pool.desired;
+        let stored = pool.base_size();
         let reached = stored.min(actual);
         let target = spec.size_or(reached);
         let is_lowered = !target.covers(reached);
@@ -875,15 +875,6 @@ impl Comparison<'_> {
             self.diff.changes.rotate_right(1);
         }
     }
-}
-
-/// Returns whether another pool has borrowed a worker from `pool`.
-fn is_lender(fleet: &Fleet, pool: &Pool) -> bool {
-    fleet
-        .pools
-        .values()
-        .flat_map(|other| other.loans.values())
-        .any(|loan| loan.lender == pool.name)
 }
 
 /// Returns whether a pool of the `actual` size can lose some worker and still provide `size`.

@@ -54,9 +54,9 @@ fn remove_nulls(value: &mut Value) {
 }
 
 /// Returns the desired size, lowered to the actual one so that applying it does not grow the pool.
-fn exported_size(pool: &Pool) -> Capacity {
-    let desired = pool.desired;
-    if pool.resized_by_schedule {
+fn exported_size(pool: &Pool, fleet: &Fleet) -> Capacity {
+    let desired = pool.automatic_size.autoscaled.unwrap_or(pool.desired);
+    if pool.has_temporary_size(fleet) {
         return desired;
     }
 
@@ -90,7 +90,7 @@ fn unless_default<T: Default + PartialEq>(value: T) -> Option<T> {
 
 /// Describes one pool, omitting unset values and a number of control planes that a file cannot have.
 fn describe(pool: &Pool, fleet: &Fleet, observed: &Observed) -> PoolSpec {
-    let size = exported_size(pool);
+    let size = exported_size(pool, fleet);
     let control_planes = u8::try_from(pool.with_role(Role::ControlPlane).count()).ok();
     let schedules: BTreeMap<_, _> = pool
         .schedules

@@ -29,6 +29,17 @@ pub enum Automation {
     AutoRenew,
     /// Installs OS updates and reboots.
     AutoPatch,
+    /// Resizes a pool when a schedule starts or ends.
+    Schedule,
+    /// Returns a borrowed worker.
+    Loan,
+}
+
+impl Automation {
+    /// Returns whether it changes a pool's size. Those that do share one decision for each pool.
+    pub const fn resizes(self) -> bool {
+        matches!(self, Self::Autoscale | Self::Schedule | Self::Loan)
+    }
 }
 
 /// `propose` raises an alert with a plan. Only `auto` acts without confirmation.

@@ -5,7 +5,8 @@
 //!
 //! - How the cluster is built: [`release`], [`repos`], [`overrides`], [`cni`], [`endpoint`] and
 //!   [`security`].
-//! - Which servers it gets, and when: [`labels`], [`fit`], [`schedule`] and [`automation`].
+//! - Which servers it gets, and when: [`labels`], [`fit`], [`schedule`], [`loan`] and [`automation`].
+//!   [`target`] derives one size from them.
 //! - When its nodes may be disrupted: [`patching`], [`gate`] and [`window`].
 //!
 //! [`pool_update`] changes the settings that need no run, and [`drill`] has the result of a drill.
@@ -17,6 +18,7 @@ pub mod endpoint;
 pub mod fit;
 pub mod gate;
 pub mod labels;
+pub mod loan;
 pub mod overrides;
 pub mod patching;
 pub mod pool_update;
@@ -24,6 +26,7 @@ pub mod release;
 pub mod repos;
 pub mod schedule;
 pub mod security;
+pub mod target;
 pub mod window;
 
 use std::{collections::BTreeMap, fmt, net::IpAddr};
@@ -42,10 +45,12 @@ use crate::{
         cni::{Cni, FlannelRelease},
         endpoint::{API_PORT, Endpoint, HostPort, VIP_PORT},
         labels::PoolScheduling,
+        loan::Loan,
         patching::PatchingSettings,
         repos::Repos,
-        schedule::{Loan, Schedule},
+        schedule::Schedule,
         security::PoolSecurity,
+        target::AutomaticSize,
     },
     units::capacity::{Bytes, Capacity},
 };
@@ -95,7 +100,8 @@ impl fmt::Display for Role {
 #[expect(clippy::struct_excessive_bools, reason = "independent settings")]
 pub struct Pool {
     pub name: PoolName,
-    /// Desired [`Pool::installed_capacity`]. Zero means unconstrained.
+    /// The [`Pool::installed_capacity`] that an operator has asked for. Zero means unconstrained.
+    /// Autoscaling, schedules and loans never change it; see [`target::Target`].
     pub desired: Capacity,
     /// Desired number of control planes. The members can differ after a failed run.
     pub control_planes: u8,
@@ -135,9 +141,11 @@ pub struct Pool {
     pub usage_label: Option<String>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub schedules: BTreeMap<ScheduleName, Schedule>,
-    /// Set while a schedule keeps the pool from its desired size, to which it returns afterwards.
+    /// Set while a schedule keeps the pool from its base size, to which it returns afterwards.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub resized_by_schedule: bool,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub automatic_size: AutomaticSize,
     /// The workers that the pool has borrowed until a date.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub loans: BTreeMap<ServerName, Loan>,

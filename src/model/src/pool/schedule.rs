@@ -1,4 +1,4 @@
-//! Capacity that follows the calendar: a pool's schedules, the limits that result, and its borrowed servers.
+//! Capacity that follows the calendar: a pool's schedules, and the limits that result.
 
 use std::ops::Range;
 
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{fit::Fit, window::Window};
 use crate::{
-    AutomationMode, Bytes, Capacity, Diagnostic, Pool, PoolName, Role,
+    AutomationMode, Bytes, Capacity, Diagnostic, Pool,
     name::ScheduleName,
     units::{Interval, Memory},
 };
@@ -33,9 +33,9 @@ pub struct Schedule {
     pub until: Option<Timestamp>,
     /// How long before each start the minimum applies, so that the servers have joined by then.
     pub lead: SignedDuration,
-    /// The least hardware capacity of the workers.
+    /// The least hardware capacity of the workers, with installed memory.
     pub min: Capacity,
-    /// The most hardware capacity of the workers. A zero component is unlimited.
+    /// The most hardware capacity of the workers, with usable memory. A zero component is unlimited.
     pub max: Capacity,
     /// Pods that must fit, as a further minimum.
     pub fit: Option<Fit>,
@@ -70,7 +70,8 @@ impl Schedule {
         }
     }
 
-    /// Returns the schedule that keeps automation from reversing a resize from `before` to `after`.
+    /// Returns the schedule that keeps automation from reversing a resize from `before` to `after`,
+    /// both with installed memory.
     pub fn for_resize(before: Capacity, after: Capacity, until: Timestamp) -> Self {
         const GIB: u64 = Bytes::gib(1).0;
 
@@ -329,13 +330,6 @@ fn to_limit(cores: Option<u32>, memory: Option<Memory>, gpus: Option<u32>) -> Ca
     }
 }
 
-/// Records that a worker belongs to another pool, to which it moves back.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Loan {
-    pub lender: PoolName,
-    pub until: Timestamp,
-}
-
 /// The limits that a pool's schedules impose at one time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Limits<'a> {
@@ -431,29 +425,6 @@ impl Pool {
                 .schedules
                 .values()
                 .any(|schedule| schedule.until.is_none_or(|until| now < until))
-    }
-
-    /// Returns the capacity that autoscale restores when a schedule ends: the desired size, less 1% of its memory.
-    pub fn return_size(&self) -> Capacity {
-        // The servers that it gets back may report a little less memory.
-        Capacity {
-            memory: Bytes(self.desired.memory.0 / 100 * 99),
-            ..self.desired
-        }
-    }
-
-    /// Returns whether the pool has its desired size, and no worker beyond that.
-    pub fn has_desired_size(&self) -> bool {
-        self.capacity().covers(self.return_size()) && !self.has_surplus_worker()
-    }
-
-    /// Returns whether the pool would have its desired size without one of its workers.
-    pub fn has_surplus_worker(&self) -> bool {
-        let capacity = self.capacity();
-        self.with_role(Role::Worker).any(|(_, worker)| {
-            let rest = capacity.saturating_sub(worker.capacity);
-            rest.cores > 0 && rest.covers(self.return_size())
-        })
     }
 
     /// Removes and returns the schedules of earlier kept resizes whose limits contradict those of `schedule`.

@@ -274,6 +274,7 @@ impl Adopt {
             usage_label: None,
             schedules: BTreeMap::new(),
             resized_by_schedule: false,
+            automatic_size: pooldeck_model::pool::target::AutomaticSize::default(),
             loans: BTreeMap::new(),
             security: pooldeck_model::pool::security::PoolSecurity::default(),
             generation: 0,
@@ -287,7 +288,7 @@ impl Adopt {
             .with_role(Role::ControlPlane)
             .all(|(name, _)| is_untainted(name));
         pool.scheduling.schedule_on_control_planes = runs_workloads;
-        pool.desired = pool.capacity();
+        pool.desired = pool.installed_capacity();
 
         let pods = pool.pod_cidr;
         let services = pool.service_cidr;

@@ -5,7 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
-use pooldeck_model::{PoolName, ServerName, pool::schedule::Loan};
+use pooldeck_model::{
+    PoolName, ServerName,
+    pool::{loan::Loan, target::ResizeCause},
+};
 use serde::{Deserialize, Serialize};
 
 use super::{Draft, Operation, Request, Resize};
@@ -42,6 +45,7 @@ impl Operation for Move {
         let mut removals = Vec::new();
         for (index, (from, remove)) in sources.into_iter().enumerate() {
             let removal = Resize {
+                cause: self.removal_cause(context, &remove),
                 remove,
                 ..Resize::unchanged(from.clone())
             };
@@ -197,6 +201,31 @@ impl Move {
         loan.map_or(&self.servers[server], |loan| &loan.lender)
     }
 
+    /// Returns those of `servers` that change their owner, as opposed to being lent or returned.
+    fn given_away<'s>(
+        &self,
+        context: &PlanContext<'_>,
+        servers: &'s BTreeSet<ServerName>,
+    ) -> Vec<&'s ServerName> {
+        servers
+            .iter()
+            .filter(|server| self.until.is_none() && *self.owner(context, server) != self.to)
+            .collect()
+    }
+
+    /// Returns the cause of the resize that removes `servers`.
+    fn removal_cause(
+        &self,
+        context: &PlanContext<'_>,
+        servers: &BTreeSet<ServerName>,
+    ) -> ResizeCause {
+        if self.given_away(context, servers).is_empty() {
+            ResizeCause::Loan
+        } else {
+            ResizeCause::Operator
+        }
+    }
+
     /// Explains why the worker could not return, if the destination's tenants would restrict it.
     fn return_obstacle(&self, context: &PlanContext<'_>, server: &ServerName) -> Option<String> {
         let owner = self.owner(context, server);
@@ -244,12 +273,26 @@ impl Move {
             ..*context
         };
 
-        let add = self.servers.keys().cloned().collect();
+        // Workers that return must not raise the desired size, even if others move with them.
+        let add: BTreeSet<_> = self.servers.keys().cloned().collect();
+        let gained = self.given_away(context, &add);
+        let includes_loan = gained.len() < add.len();
         let mut draft = Resize {
-            add,
+            add: add.clone(),
+            cause: if includes_loan {
+                ResizeCause::Loan
+            } else {
+                ResizeCause::Operator
+            },
             ..Resize::unchanged(self.to.clone())
         }
         .plan(&after)?;
+        if includes_loan
+            && !gained.is_empty()
+            && let Some(pool) = &mut draft.pool
+        {
+            pool.set_desired_size(pool.base_size() + pool.installed_capacity_of(gained));
+        }
 
         // Record each loan together with the membership. A worker that returns to its owner is not
         // borrowed.

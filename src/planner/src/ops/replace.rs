@@ -10,6 +10,7 @@ use pooldeck_model::{
     fleet::idle_run::UrgentWork,
     hint,
     host::power::{Fencing, fencing},
+    pool::target::Target,
     suggest,
 };
 use serde::{Deserialize, Serialize};
@@ -29,7 +30,7 @@ use crate::plan::{
     procedures::{control_planes::ControlPlaneChange, warm},
     sizing::{
         candidates::{Candidate, Survey},
-        placement,
+        lending, placement,
         workers::{self, WorkerQuery},
     },
 };
@@ -80,7 +81,6 @@ impl Operation for Replace {
         );
         cidr::check_capacity(&next)?;
         let remaining = next.capacity().saturating_sub(pool.members[name].capacity);
-        next.desired = pool.desired.min(remaining);
 
         let repos = ResolvedRepos::of(&pool.repos, &parse_version(&next.version)?)?;
         let joining: Vec<_> = spares
@@ -118,10 +118,11 @@ impl Operation for Replace {
         } else {
             remaining
         };
-        draft.summary.desired = next.desired;
         draft.summary.pods = impact;
 
         self.describe(&mut draft, pool, &incoming);
+        self.compare_with_target(&mut draft, context, pool, &next);
+        lending::warn_of_lost_loans(&mut draft, context, |_| true);
         if !incoming.is_empty() {
             draft.describe_joining(context, &survey, &repos);
         }
@@ -241,11 +242,26 @@ impl Replace {
         summary.cautions.push(format!(
             "{name} is quarantined until `pooldeck server return {name}`"
         ));
-        if summary.desired != pool.desired {
-            summary.cautions.push(format!(
-                "the desired capacity of {} drops to {}",
+    }
+
+    /// Warns if smaller spares leave the pool below its target. A replacement never lowers that.
+    fn compare_with_target(
+        &self,
+        draft: &mut Draft,
+        context: &PlanContext<'_>,
+        pool: &Pool,
+        next: &Pool,
+    ) {
+        let target = Target::of(context.fleet, pool, context.now).size;
+        let replaced = pool.installed_capacity_of([&self.server]);
+        let remaining = next.installed_capacity().saturating_sub(replaced);
+
+        draft.summary.desired = target.min(remaining);
+        if !remaining.covers(target.min(pool.installed_capacity())) {
+            draft.summary.cautions.push(format!(
+                "{} is then {} short of its target size",
                 pool.name,
-                summary.desired.format_desired()
+                format::amount(target.saturating_sub(remaining))
             ));
         }
     }
@@ -290,7 +306,7 @@ impl Replace {
     }
 }
 
-/// Returns the part of a worker's capacity that no earlier run has replaced.
+/// Returns the part of a worker's installed capacity that no earlier run has replaced.
 ///
 /// If the worker recovered and failed again much later, its replacement may have left the pool.
 pub fn missing_capacity(context: &PlanContext<'_>, pool: &Pool, worker: &ServerName) -> Capacity {
@@ -311,6 +327,7 @@ pub fn missing_capacity(context: &PlanContext<'_>, pool: &Pool, worker: &ServerN
     pool.members[worker]
         .capacity
         .max(previous.unwrap_or_default())
+        .installed()
 }
 
 /// The share of a server's memory that its replacement must have. Servers with the same DIMMs report
@@ -324,7 +341,7 @@ pub fn sufficient(desired: Capacity) -> Capacity {
 }
 
 /// Selects spares with the worker's capacity, preferring those with its labels. Failing that, it
-/// settles for the pool's desired capacity. `None` if the spares provide neither. A GPU worker is
+/// settles for the pool's target size. `None` if the spares provide neither. A GPU worker is
 /// replaced only by as many GPUs of the same model.
 pub fn select(
     context: &PlanContext<'_>,
@@ -368,13 +385,13 @@ pub fn select(
         return Some(names);
     }
 
-    // The spares cannot match the worker. Settle for what the pool lacks of its desired capacity.
+    // The spares cannot match the worker. Settle for what the pool lacks of its target.
     let working = pool
         .workload_nodes()
         .filter(|(name, _)| *name != worker && !context.fleet.quarantined.contains_key(*name));
-    let shortfall = pool
-        .desired
-        .saturating_sub(working.map(|(_, capacity)| capacity).sum())
+    let shortfall = Target::of(context.fleet, pool, context.now)
+        .size
+        .saturating_sub(pool.installed_capacity_of(working.map(|(name, _)| name)))
         .with_gpus(missing.gpus);
     if shortfall == Capacity::default() {
         return None;

@@ -39,12 +39,9 @@ impl Surge {
         batches: &[Vec<ServerName>],
         version: String,
     ) -> Result<Self, PlanError> {
-        let sizes = batches.iter().map(|batch| {
-            let sizes = batch
-                .iter()
-                .map(|name| pool.members[name].capacity.installed());
-            sizes.sum::<Capacity>()
-        });
+        let sizes = batches
+            .iter()
+            .map(|batch| pool.installed_capacity_of(batch));
         let largest = sizes.fold(Capacity::default(), Capacity::max);
 
         let mut survey = context.survey();
@@ -122,7 +119,9 @@ impl Surge {
         let mut draft = Draft::for_pool(request, pool, steps);
         draft.baseline(context, &self.pool);
         // If the pool is already below its desired size, the preview must not report that as new.
-        draft.summary.desired = draft.summary.desired.min(self.own_capacity());
+        let spares = self.pool.installed_capacity_of(&self.spares);
+        let installed = self.pool.installed_capacity().saturating_sub(spares);
+        draft.summary.desired = draft.summary.desired.min(installed);
         draft
     }
 

@@ -376,6 +376,9 @@ impl<R> Draft<R> {
             steps: self.steps,
             policy: RunPolicy {
                 desired_before: stored.map(|pool| pool.desired).unwrap_or_default(),
+                automatic_size_before: stored
+                    .map(|pool| pool.automatic_size.clone())
+                    .unwrap_or_default(),
                 ..self.policy
             },
             next: self.next,

@@ -15,7 +15,7 @@ use pooldeck_model::{
     addon::{AddonName, Chart, InstalledAddon, Manifest},
     host::power::PowerGoal,
     name::ScheduleName,
-    pool::schedule::{Loan, Schedule},
+    pool::{loan::Loan, schedule::Schedule, target::AutomaticSize},
 };
 use serde::{Deserialize, Serialize};
 
@@ -72,9 +72,19 @@ pub struct RunPolicy {
     pub node_networks: Vec<Ipv4Net>,
     /// The pool's desired capacity before the run, restored if the run changes no member.
     pub desired_before: Capacity,
+    /// The pool's other sizes before the run, restored likewise.
+    #[serde(skip_serializing_if = "is_default")]
+    pub automatic_size_before: AutomaticSize,
     /// Set if the run shuts its servers down or starts them.
     #[serde(skip_serializing_if = "is_default")]
     pub power: Option<PowerGoal>,
+}
+
+impl RunPolicy {
+    /// Returns the servers that leave, and one that is replaced but keeps its Node.
+    pub fn replaced_or_leaving(&self) -> BTreeSet<&ServerName> {
+        self.leaving.iter().chain(&self.replaces).collect()
+    }
 }
 
 /// What a cancellation or rollback does once any irreversible step has started.
@@ -289,14 +299,7 @@ impl StateChange {
             Self::SetFlannel(release) => pool.flannel = *release,
             Self::SetEndpoint(endpoint) => pool.endpoint = endpoint.clone(),
             Self::SetControlPlanes(count) => pool.control_planes = *count,
-            Self::ScheduleOnControlPlanes(on) => {
-                // The desired size drops with the capacity, but an existing shortfall remains.
-                let shortfall = pool.desired.saturating_sub(pool.capacity());
-                pool.scheduling.schedule_on_control_planes = *on;
-                pool.desired = pool
-                    .desired
-                    .min([pool.capacity(), shortfall].into_iter().sum());
-            }
+            Self::ScheduleOnControlPlanes(on) => schedule_on_control_planes(pool, *on),
             Self::SetAddon(name, Some(addon)) => {
                 pool.addons.insert(name.clone(), (**addon).clone());
             }
@@ -305,7 +308,7 @@ impl StateChange {
             }
             Self::KeepSize(name, schedule) => {
                 pool.remove_contradicted(schedule);
-                let schedule = schedule.relaxed_to(pool.capacity());
+                let schedule = schedule.relaxed_to(pool.installed_capacity());
                 pool.schedules.insert(name.clone(), schedule);
             }
             Self::SetLoan(server, loan) => {
@@ -314,6 +317,22 @@ impl StateChange {
             _ => (),
         }
     }
+}
+
+/// Sets whether the control planes run workloads. The pool's sizes drop with its capacity, but an
+/// existing shortfall remains.
+fn schedule_on_control_planes(pool: &mut Pool, on: bool) {
+    let temporary = pool.borrowed_capacity()
+        + pool.installed_capacity_of(&pool.automatic_size.added_by_schedule);
+    let before = pool.installed_capacity().saturating_sub(temporary);
+    pool.scheduling.schedule_on_control_planes = on;
+    let after = pool.installed_capacity().saturating_sub(temporary);
+
+    let lowered = |size: Capacity| size.min(after + size.saturating_sub(before));
+    pool.desired = lowered(pool.desired);
+    let automatic = &mut pool.automatic_size;
+    automatic.autoscaled = automatic.autoscaled.map(lowered);
+    automatic.before_schedule = automatic.before_schedule.map(lowered);
 }
 
 /// When a rollback undoes a reversible step.

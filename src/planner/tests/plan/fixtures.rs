@@ -336,7 +336,7 @@ pub fn resize(text: &str, cores: &str, memory: &str) -> Resize {
         only: pooldeck_model::pool::labels::LabelSelector::default(),
         fit: None,
         keep_until: None,
-        scheduled: false,
+        cause: pooldeck_model::pool::target::ResizeCause::Operator,
         pool: pool(text),
         cores: (!cores.is_empty()).then(|| cores.parse().unwrap()),
         memory: (!memory.is_empty()).then(|| memory.parse().unwrap()),

@@ -9,6 +9,7 @@ mod certainty;
 mod compare;
 mod control_planes;
 mod create;
+mod desired_size;
 mod drill;
 mod fixtures;
 mod lint;

@@ -68,7 +68,7 @@ fn remove_and_add(
     // Apply the effects of the first run, so that the planner sees the worker as a clean spare.
     let pool = fleet.pools.get_mut(&name)?;
     pool.members.remove(&worker);
-    pool.desired = pool.capacity();
+    pool.desired = pool.installed_capacity();
     observed.pools.get_mut(&name)?.nodes.remove(worker.as_str());
     let facts = observed.servers.get_mut(&worker)?.facts.as_mut()?;
     facts.claim = None;
@@ -86,7 +86,7 @@ fn resize(pool: &PoolName, add: BTreeSet<ServerName>, remove: BTreeSet<ServerNam
     Request::Resize(Resize {
         fit: None,
         keep_until: None,
-        scheduled: false,
+        cause: pooldeck_model::pool::target::ResizeCause::Operator,
         pool: pool.clone(),
         cores: None,
         memory: None,

@@ -300,7 +300,7 @@ impl Arguments for Resize {
             if_blocked: self.if_blocked,
             fit: self.fit.read(),
             keep_until: state.moment(self.keep_until.as_deref())?,
-            scheduled: false,
+            cause: pooldeck_model::pool::target::ResizeCause::Operator,
         }))
     }
 }

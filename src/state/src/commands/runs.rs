@@ -104,6 +104,7 @@ pub(super) fn rebase(snapshot: &Snapshot, next: &Plan) -> Result<Plan, Diagnosti
 
     let pool = Pool {
         desired: planned.desired,
+        automatic_size: planned.automatic_size.clone(),
         version: planned.version.clone(),
         members,
         ..current.clone()

@@ -1,17 +1,22 @@
 //! `pool schedule`: its arguments, and the preview of a change to a pool's schedules.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use clap::{ArgGroup, Args};
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use pooldeck_model::{
-    AutomationMode, Bytes, Capacity, Diagnostic, Pool, PoolName, PoolUpdate, SizeChange,
+    AutomationMode, Bytes, Capacity, Diagnostic, Fleet, Pool, PoolName, PoolUpdate, SizeChange,
     name::ScheduleName,
     pool::{pool_update::AutomationUpdate, schedule::Schedule, window::Window},
     units::Interval,
 };
-use pooldeck_planner::plan::{
-    Confirmation, PlanContext, format,
-    pods::PodCapacity,
-    sizing::forecast::{self, Forecast},
+use pooldeck_planner::{
+    ops::replace,
+    plan::{
+        Confirmation, PlanContext, format,
+        pods::PodCapacity,
+        sizing::forecast::{self, Forecast},
+    },
 };
 
 use super::{
@@ -19,7 +24,7 @@ use super::{
     arguments::FitArgs,
     prepare::{Context, Preview},
 };
-use crate::store::command::CommandKind;
+use crate::{status::capacity::overlap, store::command::CommandKind};
 
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("removal").arg("remove").conflicts_with_all(["during", "from", "until", "lead", "fit", "min_cores", "min_memory", "min_gpus", "max_cores", "max_memory", "max_gpus"]))]
@@ -86,7 +91,7 @@ impl Arguments for SetSchedule {
         let schedule = if self.remove {
             None
         } else {
-            Some(self.read(state, pool.capacity())?)
+            Some(self.read(state, pool)?)
         };
         update.schedules.insert(self.name.clone(), schedule);
         Ok(Intent::Command(CommandKind::SetPool(Box::new(update))))
@@ -94,15 +99,17 @@ impl Arguments for SetSchedule {
 }
 
 impl SetSchedule {
-    /// Builds and validates the schedule. Sizes such as `+100` are relative to `current`.
-    fn read(&self, state: &State<'_>, current: Capacity) -> Result<Schedule, Diagnostic> {
+    /// Builds and validates the schedule. Sizes such as `+100` are relative to the pool's current one.
+    fn read(&self, state: &State<'_>, pool: &Pool) -> Result<Schedule, Diagnostic> {
+        let current = pool.installed_capacity();
+        let max_memory = self.max_memory.map(|change| usable_maximum(pool, change));
         let schedule = Schedule {
             during: state.window(self.during.as_deref())?,
             from: state.moment(self.from.as_deref())?,
             until: state.moment(self.until.as_deref())?,
             lead: self.lead.map_or(Schedule::default().lead, |lead| lead.0),
             min: resolve_limit(current, self.min_cores, self.min_memory, self.min_gpus)?,
-            max: resolve_limit(current, self.max_cores, self.max_memory, self.max_gpus)?,
+            max: resolve_limit(current, self.max_cores, max_memory, self.max_gpus)?,
             fit: self.fit.read(),
         };
 
@@ -115,6 +122,20 @@ impl SetSchedule {
         }
         Ok(schedule)
     }
+}
+
+/// Converts a decrease of installed memory into a maximum of usable memory, so that `-128GiB` is met
+/// by removing one server that reports 125 GiB.
+fn usable_maximum(pool: &Pool, change: SizeChange<Bytes>) -> SizeChange<Bytes> {
+    let SizeChange::Less(decrease) = change else {
+        return change;
+    };
+    let decrease = Capacity::new(0, decrease);
+    let installed = pool.installed_capacity().saturating_sub(decrease);
+    let usable = pool
+        .capacity()
+        .saturating_sub(replace::sufficient(decrease));
+    SizeChange::To(installed.min(usable).memory)
 }
 
 /// Resolves a scheduled minimum or maximum against the pool's `current` size.
@@ -176,30 +197,45 @@ pub(super) fn preview(
         simulates_drains: true,
     };
     let forecast = Forecast::new(&planning, snapshot.tokens.values());
+    let unchanged = PlanContext {
+        fleet: &snapshot.fleet,
+        ..planning
+    };
+    let baseline = Forecast::new(&unchanged, snapshot.tokens.values());
 
+    let mut effective_from = BTreeSet::new();
     for (name, schedule) in &update.schedules {
         let Some(schedule) = schedule else {
             preview.explain(&format!("Removes schedule {name}."));
+            effective_from.insert(now);
             continue;
         };
         preview.explain(&format!("Schedule {name}: {}.", schedule.describe()));
         if let Some(period) = schedule.next(now) {
             describe(&forecast, pool, schedule, period.start.max(now), preview);
+            let lead_start = period.start.saturating_sub(schedule.lead);
+            effective_from.insert(lead_start.unwrap_or(now).max(now));
         }
     }
+    preview.warnings.extend(overbooking_warnings(
+        &forecast,
+        &baseline,
+        pool,
+        &effective_from,
+    ));
 
     preview.explain(&match pool.automation.autoscale {
         AutomationMode::Auto => "Outside its schedules, autoscaling sizes the pool.".to_owned(),
         _ if pool.resized_by_schedule => format!(
             "Outside its schedules, the pool returns to {}.",
-            pool.desired.format_desired()
+            pool.base_size().format_desired()
         ),
         _ => "Outside its schedules, the pool returns to its current size.".to_owned(),
     });
     Ok(())
 }
 
-/// Describes the first period of `schedule`, which begins at `start`, and any shortage in the week that follows.
+/// Describes the first period of `schedule`, which begins at `start`.
 fn describe(
     forecast: &Forecast<'_>,
     pool: &Pool,
@@ -222,24 +258,26 @@ fn describe(
         preview.explain("Evicted pods may stay Pending. A worker whose drain would lose data or violate a PodDisruptionBudget stays, with an alert.");
     }
 
-    preview
-        .warnings
-        .extend(overbooking_warning(forecast, pool, schedule, start));
-
     if let Some(fit) = schedule.fit
         && own.shortfall.is_none()
         && let Some(cluster) = forecast.context.observed.reachable_cluster(&pool.name)
     {
         let pod_capacity = PodCapacity::of(&forecast.context, pool, cluster);
+        let workers: Vec<_> = own
+            .workers
+            .iter()
+            .map(|(name, capacity)| (name, *capacity))
+            .collect();
         preview
             .warnings
-            .extend(pod_capacity.crowding(fit, &own.workers));
+            .extend(pod_capacity.crowding(fit, &workers));
     }
 
     // A scoped token has root on the servers that join its pool, which restricts their later use.
-    let added = own.workers.iter().filter(|(name, _)| {
-        !pool.members.contains_key(*name) && !fleet.tenancies.contains_key(*name)
-    });
+    let added = own
+        .workers
+        .keys()
+        .filter(|name| !pool.members.contains_key(*name) && !fleet.tenancies.contains_key(*name));
     let count = added.count();
     if count > 0
         && let Some(scope) = fleet.scopes_of(&pool.name).first()
@@ -249,36 +287,59 @@ fn describe(
     }
 }
 
-/// Describes the first shortfall of any pool within a week of when `schedule` begins to add servers,
-/// which is its lead time before `start`.
-fn overbooking_warning(
+/// Describes the first shortfall of each pool in the weeks from `starts`. A shortfall that the change to
+/// `pool` causes or worsens takes precedence over one that `baseline` has too.
+fn overbooking_warnings(
     forecast: &Forecast<'_>,
+    baseline: &Forecast<'_>,
     pool: &Pool,
-    schedule: &Schedule,
-    start: Timestamp,
-) -> Option<String> {
-    let from = start
-        .saturating_sub(schedule.lead.max(SignedDuration::ZERO))
-        .unwrap_or(start)
-        .max(forecast.context.now);
+    starts: &BTreeSet<Timestamp>,
+) -> Vec<String> {
+    let weeks = || starts.iter().map(|start| *start..*start + forecast::WEEK);
+    let before: Vec<_> = weeks().flat_map(|week| baseline.periods(week)).collect();
 
-    for (period, prediction) in forecast.periods(from..from + forecast::WEEK) {
-        for (name, predicted) in &prediction.pools {
+    let mut warnings = BTreeMap::new();
+    let mut harms = BTreeMap::new();
+    for (period, prediction) in weeks().flat_map(|week| forecast.periods(week)) {
+        for (name, predicted) in prediction.pools {
             let Some(shortfall) = &predicted.shortfall else {
                 continue;
             };
+            let time = period.start.strftime("%a %F %R UTC");
+            let subject = visible_name(forecast.context.fleet, &pool.name, &name);
 
-            // Other pools are not named, because a scoped token may not see them.
-            let subject = if **name == pool.name {
-                name.as_str()
+            let was_larger = before
+                .iter()
+                .filter(|(other, _)| overlap(other, &period))
+                .filter_map(|(_, earlier)| earlier.pools.get(&name))
+                .any(|earlier| !predicted.capacity().covers(earlier.capacity()));
+            if was_larger && name != pool.name {
+                let text = format!(
+                    "overbooked from {time}: because of this change, {subject} {shortfall}"
+                );
+                harms.entry(name).or_insert(text);
             } else {
-                "another pool"
-            };
-            return Some(format!(
-                "overbooked from {}: {subject} {shortfall}; see `pooldeck fleet capacity`",
-                period.start.strftime("%a %F %R UTC")
-            ));
+                let text = format!("overbooked from {time}: {subject} {shortfall}");
+                warnings.entry(name).or_insert(text);
+            }
         }
     }
-    None
+
+    warnings.extend(harms);
+    let own = warnings.remove(&pool.name);
+    let mut warnings: Vec<_> = own.into_iter().chain(warnings.into_values()).collect();
+    if let Some(last) = warnings.last_mut() {
+        last.push_str("; see `pooldeck fleet capacity`");
+    }
+    warnings
+}
+
+/// Returns the name of `other`, unless a token that can see the preview for `pool` may not see it.
+fn visible_name<'a>(fleet: &Fleet, pool: &PoolName, other: &'a PoolName) -> &'a str {
+    let mut scopes = fleet.read_scopes.iter();
+    if scopes.any(|scope| scope.covers(pool) && !scope.covers(other)) {
+        "another pool"
+    } else {
+        other.as_str()
+    }
 }

@@ -170,9 +170,11 @@ impl Snapshot {
         automation: Automation,
         now: Timestamp,
     ) -> Option<String> {
-        let latest = self
-            .recent_runs(pool, now)
-            .find(|run| run.automation() == Some(automation))?;
+        let latest = self.recent_runs(pool, now).find(|run| {
+            run.automation().is_some_and(|other| {
+                other == automation || (other.resizes() && automation.resizes())
+            })
+        })?;
         let rollback = latest.rollback.as_ref()?;
         if rollback.cause == RollbackCause::Failure {
             return None;

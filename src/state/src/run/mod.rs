@@ -98,6 +98,7 @@ pub mod manual;
 pub mod operator;
 mod pause;
 mod policy;
+mod pool_record;
 mod result;
 mod schedule;
 mod stopped_drain;

@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 use pooldeck_model::{
-    Capacity, Diagnostic, ErrorKind, Hint, Pool, PoolName, Quarantine, ServerName, hint,
+    Diagnostic, ErrorKind, Hint, PoolName, Quarantine, ServerName, hint,
     host::power::{PowerGoal, PoweredOff},
     suggest,
 };
@@ -975,7 +975,10 @@ impl Run {
             pool: pool.name.clone(),
             run: self.id(),
             since: self.record.accepted,
-            missing: failed.iter().map(|name| pool.members[*name].capacity).sum(),
+            missing: failed
+                .iter()
+                .map(|name| pool.members[*name].capacity.installed())
+                .sum(),
         };
         Some((server, quarantine))
     }
@@ -1108,40 +1111,6 @@ impl Run {
         };
         Departure::NeedsCleanup(server.clone(), reason)
     }
-
-    /// Returns the desired capacity of `pool` after the run has ended.
-    ///
-    /// This is the requested size on success, the previous size if membership is unchanged, and
-    /// otherwise the size reached, clamped between the two.
-    pub fn desired_at_end(&self, pool: &Pool) -> Capacity {
-        let before = self.plan().policy.desired_before;
-        let requested = self
-            .plan()
-            .pool_after()
-            .map_or_else(Capacity::default, |after| after.desired);
-
-        // A run that does not resize the pool must keep the size that an urgent run has set meanwhile.
-        if self.is_complete() || requested == before {
-            return pool.desired;
-        }
-        if self.has_original_members(pool) {
-            return before;
-        }
-
-        let reached = pool.capacity();
-        Capacity::new(
-            clamp_between(reached.cores, before.cores, requested.cores),
-            clamp_between(reached.memory, before.memory, requested.memory),
-        )
-        .with_gpus(clamp_between(reached.gpus, before.gpus, requested.gpus))
-    }
-
-    fn has_original_members(&self, pool: &Pool) -> bool {
-        let planned = self.plan().pool.iter().flat_map(|pool| pool.members.keys());
-        planned
-            .filter(|name| !self.is_joining(name))
-            .eq(pool.members.keys())
-    }
 }
 
 /// Whether a server's steps are applied or undone.
@@ -1169,8 +1138,4 @@ pub enum Departure {
     Free(ServerName),
     /// Not verified clean, with the reason.
     NeedsCleanup(ServerName, String),
-}
-
-fn clamp_between<T: Ord + Copy>(value: T, a: T, b: T) -> T {
-    value.clamp(a.min(b), a.max(b))
 }

@@ -31,8 +31,12 @@ pub fn explain(verdict: &Verdict, now: Timestamp) -> String {
     }
 }
 
-/// Returns labelled lines with the schedules and the borrowed workers of a pool.
-pub fn calendar_fields(pool: &Pool, now: Timestamp) -> Vec<(&'static str, String)> {
+/// Returns labelled lines with a pool's schedules and loans, and the captain's decision on them.
+pub fn calendar_fields(
+    snapshot: &Snapshot,
+    pool: &Pool,
+    now: Timestamp,
+) -> Vec<(&'static str, String)> {
     let mut fields = Vec::new();
     for (name, schedule) in &pool.schedules {
         let state = if schedule.until.is_some_and(|until| until <= now) {
@@ -45,6 +49,7 @@ pub fn calendar_fields(pool: &Pool, now: Timestamp) -> Vec<(&'static str, String
             format!("{name}{state}: {}", schedule.describe()),
         ));
     }
+    fields.extend(decision_fields(snapshot, pool, Automation::Schedule, now));
 
     for (name, loan) in &pool.loans {
         fields.push((
@@ -55,6 +60,34 @@ pub fn calendar_fields(pool: &Pool, now: Timestamp) -> Vec<(&'static str, String
                 format::local_time(loan.until)
             ),
         ));
+    }
+    fields.extend(decision_fields(snapshot, pool, Automation::Loan, now));
+
+    for lent in snapshot.fleet.lent_workers(&pool.name) {
+        let until = format::local_time(lent.until);
+        fields.push((
+            "Lent",
+            format!("{} to {} until {until}", lent.server, lent.borrower),
+        ));
+    }
+    fields
+}
+
+fn decision_fields(
+    snapshot: &Snapshot,
+    pool: &Pool,
+    automation: Automation,
+    now: Timestamp,
+) -> Vec<(&'static str, String)> {
+    let mut fields = Vec::new();
+    for decision in decisions(snapshot, now) {
+        if decision.pool != pool.name || decision.automation != automation {
+            continue;
+        }
+        fields.push(("  Decision", explain(&decision.verdict, now)));
+        if let Some(hint) = &decision.verdict.hint {
+            fields.push(("  Next step", hint.to_string()));
+        }
     }
     fields
 }
@@ -85,15 +118,7 @@ pub fn fields(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Vec<(&'static
     let mut fields = Vec::new();
     for (label, automation, text) in automations {
         fields.push((label, text));
-        for decision in decisions(snapshot, now) {
-            if decision.pool != pool.name || decision.automation != automation {
-                continue;
-            }
-            fields.push(("  Decision", explain(&decision.verdict, now)));
-            if let Some(hint) = &decision.verdict.hint {
-                fields.push(("  Next step", hint.to_string()));
-            }
-        }
+        fields.extend(decision_fields(snapshot, pool, automation, now));
     }
 
     fields.push((

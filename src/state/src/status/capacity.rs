@@ -33,20 +33,20 @@ pub struct Period {
 }
 
 impl Period {
-    fn new(time: Range<Timestamp>, prediction: Prediction<'_>) -> Self {
+    fn new(time: Range<Timestamp>, prediction: Prediction) -> Self {
         let mut pools = BTreeMap::new();
         for (name, pool) in prediction.pools {
             let size = PoolSize {
                 capacity: pool.capacity(),
                 shortfall: pool.shortfall,
             };
-            pools.insert(name.clone(), size);
+            pools.insert(name, size);
         }
 
         Self {
             time,
             pools,
-            free: forecast::total(&prediction.spares),
+            free: prediction.spares.values().copied().sum(),
             spares: prediction.spares.len(),
         }
     }
@@ -56,7 +56,7 @@ impl Period {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PoolSize {
     pub capacity: Capacity,
-    /// What a scheduled minimum lacks, such as `is 32 cores short`.
+    /// What the pool lacks of its target, and why.
     pub shortfall: Option<String>,
 }
 
@@ -116,6 +116,15 @@ impl CapacityWeek {
                 } else {
                     format!("overbooked: {shortfall}")
                 };
+
+                // A shortage may outlast a change in another pool.
+                let ongoing = entries.iter_mut().find(|entry| {
+                    entry.time.end == period.time.start && entry.pool == *pool && entry.text == text
+                });
+                if let Some(entry) = ongoing {
+                    entry.time.end = period.time.end;
+                    continue;
+                }
                 entries.push(Entry {
                     time: period.time.clone(),
                     pool: pool.clone(),

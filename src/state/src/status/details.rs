@@ -11,6 +11,7 @@ use super::{
     format::{self, count, exact_age},
     hardware,
     power::describe_bmc,
+    target,
     upgrades::describe_updates,
 };
 use crate::store::snapshot::Snapshot;
@@ -265,7 +266,7 @@ pub fn pool_state(
     if let Some(gpus) = hardware::describe_gpus(row) {
         fields.push(("GPUs", gpus));
     }
-    fields.push(("Desired", pool.desired.format_desired()));
+    fields.extend(target::fields(&status.snapshot.fleet, pool, now));
     if let Some(cluster) = status.cluster(&pool.name, now)
         && cluster.pending > 0
     {
@@ -279,7 +280,7 @@ pub fn pool_state(
     fields.extend(worst_for_pods.map(|text| ("Worst case", text)));
     fields.push(("Workers", status.describe_zones(workers)));
 
-    fields.extend(automation::calendar_fields(pool, now));
+    fields.extend(automation::calendar_fields(&status.snapshot, pool, now));
     for row in addons::rows(&status.snapshot, pool, now) {
         fields.push((
             "Add-on",

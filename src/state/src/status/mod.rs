@@ -34,6 +34,7 @@ pub mod runbook;
 mod runs;
 mod servers;
 pub mod shown_errors;
+pub mod target;
 pub mod time_zone;
 pub mod timeline;
 pub mod upgrades;

@@ -12,7 +12,7 @@ use std::{collections::BTreeMap, panic::resume_unwind, thread};
 
 use jiff::Timestamp;
 use pooldeck_model::{
-    ConnectErrorKind, Diagnostic, Fleet, Observed, PoolName, RunId, Server, ServerName,
+    ConnectErrorKind, Diagnostic, Fleet, Observed, Pool, PoolName, RunId, Server, ServerName,
     auth::{access::GrantRecord, tenancy::Scope, token::Token},
     cluster::unavailable_workload::Disruption,
     host::{
@@ -501,6 +501,15 @@ impl Snapshot {
         self.runs
             .values()
             .rfind(|run| run.is_open() && run.plan().request.pool() == Some(pool))
+    }
+
+    /// Returns the open move that lends a worker of `pool` or brings it one. Meanwhile, the worker
+    /// may be in no pool's record, so the pool's target is not reliable.
+    pub fn open_move_for(&self, pool: &Pool) -> Option<&Run> {
+        self.runs.values().filter(|run| run.is_open()).find(|run| {
+            let mut later = run.plan().pools().skip(1);
+            later.any(|other| other.name == pool.name) || run.plan().lends_from(pool)
+        })
     }
 
     /// Like [`Self::open_run_of`], but ignores a run that needs an operator, which may take weeks.

@@ -497,7 +497,7 @@ impl<'a> Failure<'_, 'a> {
             && let Some(vm) = NewVm::allowed(scan, pool)
         {
             let spares = scan.spares(pool, Automation::AutoHeal);
-            let available = spares.iter().map(|spare| spare.capacity).sum();
+            let available = spares.iter().map(|spare| spare.capacity.installed()).sum();
             let needed = vm.count_for(replace::sufficient(missing).saturating_sub(available));
             return vm.decide(scan, pool, Automation::AutoHeal, is_auto, needed, &shortage);
         }

@@ -22,7 +22,7 @@ use std::cmp::Reverse;
 
 use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::{Automation, AutomationMode, Pool, PoolName};
-use pooldeck_planner::plan::Site;
+use pooldeck_planner::plan::{Site, sizing::scaling};
 use pooldeck_state::store::{decision::Decision, snapshot::Snapshot};
 
 use self::{repair::HealVerdict, scan::Scan, timers::Timers};
@@ -130,20 +130,13 @@ impl Scanner {
         scaled.retain(|pool| {
             pool.automation.autoscale != AutomationMode::Off || pool.follows_calendar(scan.now)
         });
-
-        // Within a priority, pools with a scheduled minimum go first: a server that one pool's
-        // schedule has released must reach the pool whose schedule needs it.
-        scaled.sort_by_cached_key(|pool| {
-            (
-                Reverse(pool.automation.priority),
-                pool.limits_at(scan.now).raised_by.is_empty(),
-            )
-        });
+        scaled.sort_by_cached_key(|pool| scaling::precedence(pool, scan.now));
 
         for pool in scaled {
-            let verdict = scale::decide(scan, &mut self.timers, &mut self.blockers, pool);
+            let (automation, verdict) =
+                scale::decide(scan, &mut self.timers, &mut self.blockers, pool);
             self.decisions.push(Decision {
-                automation: Automation::Autoscale,
+                automation,
                 pool: pool.name.clone(),
                 server: None,
                 verdict: scan.check(verdict),

@@ -11,7 +11,7 @@ use pooldeck_planner::{
     ops::{self, Plan, Request},
     plan::{
         ControlPlaneCount, PlanContext, Site,
-        sizing::{candidates::Candidate, placement},
+        sizing::{candidates::Candidate, placement, scaling},
     },
 };
 pub(super) use pooldeck_state::rules::heal::HISTORY;
@@ -409,12 +409,9 @@ impl<'a> Scan<'a> {
             !failed.contains(spare.name()) && holder.is_none_or(|holder| *holder == requester)
         });
 
-        survey.candidates.sort_by_key(|spare| {
-            (
-                self.snapshot.fleet.is_in_standby(spare.name()),
-                !spare.is_warm_for(pool),
-            )
-        });
+        survey
+            .candidates
+            .sort_by_cached_key(|spare| scaling::readiness(&self.context, pool, spare.name()));
         survey.candidates
     }
 

@@ -50,10 +50,10 @@ impl NewVm {
         })
     }
 
-    /// Returns how many VMs provide `missing`, and at least one.
+    /// Returns how many VMs provide the `missing` installed capacity, and at least one.
     pub fn count_for(&self, missing: Capacity) -> usize {
         let by_cores = u64::from(missing.cores.div_ceil(self.capacity.cores.max(1)));
-        let by_memory = missing.memory.0.div_ceil(self.capacity.memory.0.max(1));
+        let by_memory = missing.memory.0.div_ceil(self.nominal.memory.0.max(1));
         usize::try_from(by_cores.max(by_memory).max(1)).unwrap_or(usize::MAX)
     }
 

@@ -20,9 +20,8 @@ use pooldeck_model::{
     },
     name::{ScheduleName, TokenName},
     pool::{
-        patching::PatchingSettings,
-        schedule::{Loan, Schedule},
-        security::PoolSecurity,
+        loan::Loan, patching::PatchingSettings, schedule::Schedule, security::PoolSecurity,
+        target::AutomaticSize,
     },
     text::json_bytes,
 };
@@ -120,6 +119,8 @@ pub struct PoolConfiguration {
     #[serde(default)]
     resized_by_schedule: bool,
     #[serde(default)]
+    automatic_size: AutomaticSize,
+    #[serde(default)]
     loans: BTreeMap<ServerName, Loan>,
 }
 
@@ -196,6 +197,7 @@ impl PoolConfiguration {
             security: pool.security.clone(),
             schedules: pool.schedules.clone(),
             resized_by_schedule: pool.resized_by_schedule,
+            automatic_size: pool.automatic_size.clone(),
             loans: pool.loans.clone(),
         }
     }
@@ -213,6 +215,7 @@ impl PoolConfiguration {
             security: pool.security,
             schedules: pool.schedules,
             resized_by_schedule: pool.resized_by_schedule,
+            automatic_size: pool.automatic_size,
             loans: pool.loans,
         } = self;
 

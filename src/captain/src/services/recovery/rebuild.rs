@@ -488,6 +488,7 @@ impl<'a> PoolEvidence<'a> {
             usage_label: None,
             schedules: BTreeMap::new(),
             resized_by_schedule: false,
+            automatic_size: pooldeck_model::pool::target::AutomaticSize::default(),
             loans: BTreeMap::new(),
             security: PoolSecurity::UNKNOWN,
             generation: recovery.revision,
@@ -499,7 +500,7 @@ impl<'a> PoolEvidence<'a> {
         }
         pool.desired = match self.backup {
             Some(backup) => backup.desired,
-            None => pool.capacity(),
+            None => pool.installed_capacity(),
         };
 
         let recovered = RecoveredPool {

@@ -552,6 +552,7 @@ fn new_pool(
         usage_label: None,
         schedules: BTreeMap::new(),
         resized_by_schedule: false,
+        automatic_size: pooldeck_model::pool::target::AutomaticSize::default(),
         loans: BTreeMap::new(),
         security: PoolSecurity::default(),
         generation: 0,

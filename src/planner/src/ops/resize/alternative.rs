@@ -205,7 +205,7 @@ fn plan_retaining(
     let mut fleet = context.fleet.clone();
     if let Some(pool) = fleet.pools.get_mut(&request.pool) {
         // Workers are removed only if the request lowers the desired size.
-        pool.desired = pool.installed_capacity();
+        pool.set_desired_size(pool.installed_capacity());
     }
 
     // A resource that followed the original selection must be free to follow this one.

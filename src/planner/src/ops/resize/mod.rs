@@ -12,6 +12,7 @@
 //! 2. `selection` selects the workers that the pool will have, and `decrease` checks that a shrink
 //!    removes about as much as was asked.
 //! 3. `resolution` derives the joining and leaving servers, the pool's record and the steps.
+//!    `stored_size` decides which size that record gets.
 //! 4. `keep_until` adds the schedule that keeps automation from reversing the change.
 //! 5. `preview` explains the result.
 //!
@@ -24,6 +25,7 @@ mod keep_until;
 mod preview;
 mod resolution;
 mod selection;
+mod stored_size;
 mod totals;
 
 use std::collections::BTreeSet;
@@ -31,8 +33,9 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 use pooldeck_model::{
     Bytes, Capacity, Pool, PoolName, ServerName, SizeChange,
+    cluster::scheduling::is_default,
     error::Diagnostic,
-    pool::{fit::Fit, labels::LabelSelector},
+    pool::{fit::Fit, labels::LabelSelector, target::ResizeCause},
 };
 use serde::{Deserialize, Serialize};
 
@@ -74,9 +77,8 @@ pub struct Resize {
     /// Keeps automation from reversing the change before this time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep_until: Option<Timestamp>,
-    /// Set if a schedule makes the change. The desired size is then kept, so that the pool can return to it.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub scheduled: bool,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub cause: ResizeCause,
 }
 
 impl Resize {
@@ -95,7 +97,7 @@ impl Resize {
             if_blocked: IfBlocked::Revert,
             fit: None,
             keep_until: None,
-            scheduled: false,
+            cause: ResizeCause::Operator,
         }
     }
 
@@ -265,7 +267,7 @@ pub(super) fn resize(context: &PlanContext<'_>, request: &Resize) -> Result<Draf
         .caution(context.fleet, context.observed, &request.add);
     summary.cautions.extend(selector_caution);
     draft.note_survey(&survey);
-    preview::note_desired_change(&mut draft.summary, &resolution, stored_desired);
+    preview::note_desired_change(&mut draft.summary, context, &resolution, stored_desired);
 
     if !resolution.incoming.is_empty() {
         draft.note_repos(context, &repos);

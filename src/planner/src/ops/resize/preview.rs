@@ -2,7 +2,8 @@
 
 use pooldeck_model::{
     AutomationMode, Capacity, Diagnostic, ErrorKind, Hint, Pool, ServerName, hint,
-    pool::schedule::Schedule, suggest,
+    pool::{schedule::Schedule, target::ResizeCause},
+    suggest,
 };
 
 use super::resolution::{Resolution, last_worker_hint};
@@ -84,26 +85,31 @@ pub(super) fn note_allocatable(
     }
 }
 
-/// Notes that the desired capacity becomes `stored`, if the operator gave no size and so may not
-/// expect it.
+/// Notes that the desired capacity becomes `stored`, if the operator may not expect that figure.
 pub(super) fn note_desired_change(
     summary: &mut PlanSummary,
+    context: &PlanContext<'_>,
     resolution: &Resolution<'_>,
     stored: Capacity,
 ) {
-    let Resolution { pool, request, .. } = *resolution;
-    if resolution.totals.is_none()
-        && !request.scheduled
-        && stored != pool.desired
-        && !resolution.keeps_membership()
-    {
-        let before = pool.desired.format_desired();
-        let now = stored.format_desired();
-        let note = format!(
-            "the desired capacity of {} changes from {before} to {now}",
-            pool.name
-        );
-        summary.notes.push(note);
+    let pool = resolution.pool;
+    let is_temporary = pool.has_temporary_size(context.fleet);
+    let is_as_requested = resolution.totals.is_some() && !is_temporary;
+    if stored == pool.desired || resolution.keeps_membership() || is_as_requested {
+        return;
+    }
+
+    let before = pool.desired.format_desired();
+    let now = stored.format_desired();
+    let name = &pool.name;
+    if is_temporary {
+        summary.effects.push(format!(
+            "after its schedules and loans, {name} returns to {now} instead of {before}"
+        ));
+    } else {
+        summary.notes.push(format!(
+            "the desired capacity of {name} changes from {before} to {now}"
+        ));
     }
 }
 
@@ -115,7 +121,10 @@ pub(super) fn note_automation(
     resolution: &Resolution<'_>,
 ) {
     let Resolution { pool, request, .. } = *resolution;
-    if request.keep_until.is_none() && !resolution.keeps_membership() && !request.scheduled {
+    if request.keep_until.is_none()
+        && !resolution.keeps_membership()
+        && request.cause == ResizeCause::Operator
+    {
         summary.cautions.extend(autoscale_caution(pool));
     }
 

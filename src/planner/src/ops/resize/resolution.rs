@@ -3,7 +3,7 @@
 use pooldeck_model::{Capacity, Hint, Pool, Role, ServerName, SizeChange, hint, suggest};
 
 use super::{
-    Resize,
+    Resize, stored_size,
     totals::{ResizeTotals, amount_to_remove},
 };
 use crate::plan::{
@@ -117,9 +117,6 @@ impl<'a> Resolution<'a> {
             };
         }
 
-        next.desired = self.desired_to_store();
-        next.resized_by_schedule |= self.request.scheduled;
-
         for name in &self.incoming {
             if let Some(spare) = survey.candidates.iter().find(|spare| spare.name() == name) {
                 next.members
@@ -127,59 +124,20 @@ impl<'a> Resolution<'a> {
             }
         }
         cidr::check_capacity(&next)?;
+
+        stored_size::record(context.fleet, self, &mut next);
         Ok(next)
-    }
-
-    /// Returns the desired capacity for the pool's record.
-    fn desired_to_store(&self) -> Capacity {
-        let pool = self.pool;
-        if let Some(totals) = &self.totals {
-            return totals.to_store(pool, self.request, self.capacity_after());
-        }
-        if self.keeps_membership() {
-            return pool.desired;
-        }
-
-        // A schedule stores the size to which the pool returns afterwards. That is its size before
-        // the first scheduled change, even if more or less was desired then.
-        if self.request.scheduled {
-            if pool.resized_by_schedule {
-                return pool.desired;
-            }
-            if pool.has_surplus_worker() {
-                return pool.capacity();
-            }
-            return pool.desired.min(pool.capacity());
-        }
-
-        let after = self.capacity_after();
-        if self.request.fit.is_some() {
-            return after;
-        }
-
-        // Servers added by name raise the desired capacity; removals cap it at what remains.
-        // What a scheduled maximum has taken still counts as remaining.
-        let withheld = if pool.resized_by_schedule {
-            pool.desired.saturating_sub(pool.capacity())
-        } else {
-            Capacity::default()
-        };
-        (pool.desired + self.added()).min(after + withheld)
     }
 
     /// Returns the capacity that this resize aims for, given the desired capacity in the new
     /// record.
     pub fn target_capacity(&self, stored: Capacity) -> Capacity {
-        let desired = match &self.totals {
-            Some(totals) if !totals.others_follow => totals.desired,
-            _ => stored,
-        };
-
-        // A schedule leaves the desired size in the record, but does not aim for it.
-        if self.request.scheduled || (self.pool.resized_by_schedule && self.totals.is_none()) {
-            desired.min(self.capacity_after())
-        } else {
-            desired
+        let after = self.installed_after();
+        match &self.totals {
+            Some(totals) if totals.others_follow => totals.to_store(self.pool, self.request, after),
+            Some(totals) => totals.desired,
+            // Automation and loans leave the desired size in the record, but do not aim for it.
+            None => stored.min(after),
         }
     }
 
@@ -216,11 +174,6 @@ impl<'a> Resolution<'a> {
             .filter(|worker| !worker.member)
             .map(|worker| (worker.name, worker.usable))
             .collect()
-    }
-
-    fn added(&self) -> Capacity {
-        let joining = self.workers.iter().filter(|worker| !worker.member);
-        select::total(joining)
     }
 
     /// Builds the steps. `next` is the pool's record during the run.

@@ -45,8 +45,8 @@ impl ResizeTotals {
 
         // These apply to the dimensions that the request omits. An existing shortfall in one of
         // them stays in the record, but this resize does not make it up.
-        let mut default_desired = pool.desired.min(current);
-        let mut default_stored = pool.desired;
+        let mut default_stored = pool.base_size_with_borrowed();
+        let mut default_desired = default_stored.min(current);
         if only_gpus {
             // Only GPU servers leave, and their cores and memory leave with them.
             let others = pool
@@ -215,14 +215,15 @@ pub(super) fn requested_decrease(pool: &Pool, request: &Resize) -> Capacity {
 
     // Servers are whole, so a pool is larger than its last request. Repeating that request must not
     // remove the surplus, and neither must a request that adds another resource.
-    let is_repeated = requested_capacity(pool, request, pool.desired) == pool.desired;
+    let previous = pool.base_size_with_borrowed();
+    let is_repeated = requested_capacity(pool, request, previous) == previous;
     let mut decrease = current.saturating_sub(totals);
     if is_repeated || !current.covers(totals) {
-        decrease = decrease.only_resources_of(pool.desired.saturating_sub(totals));
+        decrease = decrease.only_resources_of(previous.saturating_sub(totals));
     }
 
     // A total of zero is no minimum. It lowers only a resource that has one.
-    let has_minimum = totals + pool.desired;
+    let has_minimum = totals + previous;
     decrease = decrease.only_resources_of(has_minimum.with_gpus(current.gpus));
 
     let mut relative = request.relative_decrease();

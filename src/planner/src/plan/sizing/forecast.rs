@@ -1,372 +1,464 @@
 //! Predicts which servers each pool will have at a later time, from its schedules and loans.
 //!
-//! It assumes that every drain succeeds, and that autoscaling leaves each pool as it is now.
+//! It makes the captain's changes on a copy of the fleet, in the order of their times, and selects the
+//! servers with [`Scaling`] as the captain does. A pool therefore keeps what it got first.
+//!
+//! It assumes that every drain succeeds at once, that the load stays as it is, and that an autoscaled
+//! pool returns to its current size after a schedule.
 
 use std::{
-    cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     ops::Range,
 };
 
 use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::{
-    AutomationMode, Capacity, Pool, PoolName, ServerName, auth::token::Token,
-    pool::schedule::Limits,
+    AutomationMode, Capacity, Fleet, Member, NodeStatus, Pool, PoolName, Role, ServerName,
+    auth::token::Token,
 };
 
 use super::{
-    lending,
-    workers::{self, Budget, Worker},
+    lending, placement,
+    scaling::{self, Scaling},
+    workers::{Budget, Worker},
 };
-use crate::plan::{PlanContext, pods::PodCapacity};
+use crate::plan::{PlanContext, format, pods::PodCapacity};
 
 pub const WEEK: SignedDuration = SignedDuration::from_hours(7 * 24);
 
 /// The fleet at one time.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Prediction<'a> {
-    pub pools: BTreeMap<&'a PoolName, PoolPrediction<'a>>,
+pub struct Prediction {
+    pub pools: BTreeMap<PoolName, PoolPrediction>,
     /// The servers that are in no pool, including the reserve for auto-heal.
-    pub spares: Vec<(&'a ServerName, Capacity)>,
+    pub spares: BTreeMap<ServerName, Capacity>,
 }
 
 /// One pool at one time.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PoolPrediction<'a> {
+pub struct PoolPrediction {
     /// The nodes that run workloads.
-    pub workers: Vec<(&'a ServerName, Capacity)>,
-    /// What a scheduled minimum lacks, such as `is 32 cores short`.
+    pub workers: BTreeMap<ServerName, Capacity>,
+    /// What the pool lacks of its target, and why: `is 32 cores short (no spare is left)`.
     pub shortfall: Option<String>,
 }
 
-impl PoolPrediction<'_> {
+impl PoolPrediction {
     pub fn capacity(&self) -> Capacity {
-        total(&self.workers)
+        self.workers.values().copied().sum()
     }
 }
 
 /// The current state from which predictions are derived.
 pub struct Forecast<'a> {
     pub context: PlanContext<'a>,
-    spares: Vec<Worker<'a>>,
-    /// The tokens with a quota.
-    quotas: Vec<&'a Token>,
+    /// The current spares, each with the record that it would have as a worker.
+    spares: BTreeMap<ServerName, Member>,
+    /// Those of `spares` that can join each pool.
+    compatible: BTreeMap<&'a PoolName, BTreeSet<&'a ServerName>>,
+    tokens: Vec<&'a Token>,
     /// Covers only the pools with a schedule that requires pods to fit.
     pod_capacity: BTreeMap<&'a PoolName, PodCapacity<'a>>,
 }
 
 impl<'a> Forecast<'a> {
     pub fn new(context: &PlanContext<'a>, tokens: impl Iterator<Item = &'a Token>) -> Self {
-        let candidates = context.survey().candidates;
+        let survey = context.survey();
 
-        let sized_by_pods = context.fleet.pools.values().filter(|pool| {
-            pool.schedules
+        let mut compatible = BTreeMap::new();
+        let mut pod_capacity = BTreeMap::new();
+        for pool in context.fleet.pools.values() {
+            let mut suitable = survey.clone();
+            placement::retain_compatible(context, pool, &mut suitable);
+            suitable.exclude(|spare| placement::worker_objection(&pool.scheduling, spare, true));
+            let names = suitable.candidates.iter().map(|spare| &spare.server.name);
+            compatible.insert(&pool.name, names.collect());
+
+            if pool
+                .schedules
                 .values()
                 .any(|schedule| schedule.fit.is_some())
-        });
-        let pod_capacity = sized_by_pods.map(|pool| {
-            let pod_capacity = match context.observed.reachable_cluster(&pool.name) {
-                Some(cluster) => PodCapacity::of(context, pool, cluster),
-                None => PodCapacity::of_new_pool(
-                    context,
-                    &pool.repos,
-                    u32::try_from(pool.addons.len()).unwrap_or_default(),
-                ),
-            };
-            (&pool.name, pod_capacity)
-        });
+            {
+                pod_capacity.insert(&pool.name, measure(context, pool));
+            }
+        }
 
         Self {
             context: *context,
-            spares: candidates
+            spares: survey
+                .candidates
                 .iter()
-                .map(|spare| (&spare.server.name, spare.capacity))
+                .map(|spare| (spare.name().clone(), spare.to_member(Role::Worker)))
                 .collect(),
-            quotas: tokens.filter(|token| token.has_quota()).collect(),
-            pod_capacity: pod_capacity.collect(),
+            compatible,
+            tokens: tokens.collect(),
+            pod_capacity,
         }
     }
 
-    /// Returns the start of `range`, and the times at which a limit changes or a loan ends. Some of
-    /// them may be outside `range`.
-    fn period_starts(&self, range: &Range<Timestamp>) -> BTreeSet<Timestamp> {
-        let mut starts = BTreeSet::from([range.start]);
+    /// Predicts the fleet at `time`.
+    pub fn at(&self, time: Timestamp) -> Prediction {
+        self.simulate_until(time).prediction()
+    }
+
+    /// Divides `range` at each time at which the prediction changes.
+    pub fn periods(&self, range: Range<Timestamp>) -> Vec<(Range<Timestamp>, Prediction)> {
+        let mut simulation = self.simulate_until(range.start);
+        let mut periods = vec![(range.clone(), simulation.prediction())];
+        for start in self.change_times(range.clone()) {
+            simulation.advance_to(start);
+            let prediction = simulation.prediction();
+            if let Some((last_period, last_prediction)) = periods.last_mut()
+                && *last_prediction != prediction
+            {
+                last_period.end = start;
+                periods.push((start..range.end, prediction));
+            }
+        }
+        periods
+    }
+
+    /// Makes all changes from now up to and including `end`.
+    fn simulate_until(&self, end: Timestamp) -> Simulation<'_> {
+        let now = self.context.now;
+
+        // Windows repeat weekly, so only their last week is needed. `end` may be years away.
+        let mut times = self.change_times(now.max(end - WEEK)..end);
         for pool in self.context.fleet.pools.values() {
-            starts.extend(pool.loans.values().map(|loan| loan.until));
+            for schedule in pool.schedules.values() {
+                times.extend(schedule.from.into_iter().chain(schedule.until));
+            }
+        }
+        times.retain(|time| (now..end).contains(time));
+        times.extend([now, end]);
+
+        let mut simulation = Simulation::new(self);
+        for time in times {
+            simulation.advance_to(time);
+        }
+        simulation
+    }
+
+    /// Returns the times in `range` at which a limit changes, or a loan or maintenance ends.
+    fn change_times(&self, range: Range<Timestamp>) -> BTreeSet<Timestamp> {
+        let fleet = self.context.fleet;
+        let maintenance = fleet.maintenance_windows.values();
+        let mut times: BTreeSet<_> = maintenance.map(|window| window.note.until).collect();
+
+        for pool in fleet.pools.values() {
+            times.extend(pool.loans.values().map(|loan| loan.until));
             for schedule in pool.schedules.values() {
                 for period in schedule.periods(range.start..range.end + schedule.lead) {
-                    starts.extend([period.start, period.end]);
+                    times.extend([period.start, period.end]);
 
                     // A minimum takes effect earlier, by the schedule's lead time.
                     if schedule.has_minimum()
                         && let Ok(early) = period.start.checked_sub(schedule.lead)
                     {
-                        starts.insert(early);
+                        times.insert(early);
                     }
                 }
             }
         }
-        starts
+
+        times.retain(|time| range.contains(time));
+        times
     }
 
-    /// Divides `range` at each time at which a limit or the end of a loan changes the prediction.
-    pub fn periods(&self, range: Range<Timestamp>) -> Vec<(Range<Timestamp>, Prediction<'a>)> {
-        let mut periods: Vec<(Range<Timestamp>, Prediction<'a>)> = Vec::new();
-        for &start in self.period_starts(&range).range(range.clone()) {
-            let prediction = self.at(start);
-            if let Some((last_period, last_prediction)) = periods.last_mut() {
-                if *last_prediction == prediction {
-                    continue;
-                }
-                last_period.end = start;
-            }
-            periods.push((start..range.end, prediction));
+    /// Returns whether a member is expected to be schedulable at `time`. One that is not now stays so,
+    /// unless a run or a maintenance window explains it.
+    fn is_schedulable(&self, pool: &Pool, member: &ServerName, time: Timestamp) -> bool {
+        let PlanContext {
+            fleet, observed, ..
+        } = self.context;
+        let cluster = observed.reachable_cluster(&pool.name);
+        let node = cluster.and_then(|cluster| cluster.nodes.get(member.as_str()));
+        if node.is_none_or(NodeStatus::is_schedulable) {
+            return true;
         }
-        periods
+
+        match fleet.maintenance_windows.get(member) {
+            Some(window) => self.context.now < window.note.until && window.note.until <= time,
+            None => fleet.changed_by(member).is_some() && !fleet.quarantined.contains_key(member),
+        }
+    }
+}
+
+/// Measures the room for pods in `pool`, or estimates it if the cluster is unreachable.
+fn measure<'a>(context: &PlanContext<'a>, pool: &'a Pool) -> PodCapacity<'a> {
+    if let Some(cluster) = context.observed.reachable_cluster(&pool.name) {
+        return PodCapacity::of(context, pool, cluster);
+    }
+    let addons = u32::try_from(pool.addons.len()).unwrap_or_default();
+    PodCapacity::of_new_pool(context, &pool.repos, addons)
+}
+
+/// One change that the captain would make to a pool.
+enum Change {
+    EndLoan(ServerName),
+    Remove(ServerName),
+    Add(Vec<ServerName>),
+}
+
+/// The fleet as it is expected to be at `time`.
+struct Simulation<'a> {
+    forecast: &'a Forecast<'a>,
+    time: Timestamp,
+    fleet: Fleet,
+    spares: BTreeMap<ServerName, Member>,
+}
+
+impl<'a> Simulation<'a> {
+    fn new(forecast: &'a Forecast<'a>) -> Self {
+        let PlanContext { fleet, now, .. } = forecast.context;
+
+        // Autoscaling is expected to release the workers that a current schedule has added.
+        let mut copy = fleet.clone();
+        for pool in copy.pools.values_mut() {
+            if pool.automation.autoscale == AutomationMode::Auto
+                && !pool.resized_by_schedule
+                && !pool.limits_at(now).raised_by.is_empty()
+            {
+                let added = pool.installed_capacity_of(&pool.automatic_size.added_by_schedule);
+                let before = pool.own_capacity(fleet).saturating_sub(added);
+                pool.automatic_size.before_schedule = Some(before);
+                pool.resized_by_schedule = true;
+            }
+        }
+
+        Self {
+            forecast,
+            time: now,
+            fleet: copy,
+            spares: forecast.spares.clone(),
+        }
     }
 
-    /// Predicts the fleet at `time`: ends the expired loans, shrinks the pools, and then grows them.
-    pub fn at(&self, time: Timestamp) -> Prediction<'a> {
-        // The autoscaler's order: by priority, and then the pools with a scheduled minimum first.
-        let mut pools: Vec<_> = self
-            .context
-            .fleet
-            .pools
-            .values()
-            .map(|pool| (pool, pool.limits_at(time)))
+    /// Makes the changes that are due at `time`.
+    fn advance_to(&mut self, time: Timestamp) {
+        /// A server can return from a loan, be released, join a pool and turn out to be surplus there.
+        const MAX_CHANGES_PER_SERVER: usize = 4;
+
+        self.time = time;
+        let current = self.forecast.context.fleet;
+        let mut order: Vec<_> = current.pools.values().collect();
+        order.retain(|pool| !current.is_shut_down(pool));
+        order.sort_by_cached_key(|pool| scaling::precedence(pool, time));
+
+        for _ in 0..current.servers.len() * MAX_CHANGES_PER_SERVER {
+            let pools = || order.iter().map(|pool| &self.fleet.pools[&pool.name]);
+
+            // The captain waits before it grows a pool, but not before it releases a worker.
+            let next = pools()
+                .find_map(|pool| Some((pool, self.release(pool)?)))
+                .or_else(|| pools().find_map(|pool| Some((pool, self.growth(pool)?))));
+            let Some((pool, change)) = next else { break };
+            self.apply(pool.clone(), change);
+        }
+    }
+
+    fn scaling<'s>(&'s self, pool: &'s Pool) -> Scaling<'s> {
+        let forecast = self.forecast;
+        let pod_capacity = forecast.pod_capacity.get(&pool.name);
+        Scaling::new(&self.fleet, pool, self.time, pod_capacity, |name| {
+            forecast.is_schedulable(pool, name, self.time)
+        })
+    }
+
+    /// Returns the change by which the next worker leaves `pool`.
+    fn release(&self, pool: &Pool) -> Option<Change> {
+        if !pool.follows_calendar(self.time) {
+            return None;
+        }
+        let scaling = self.scaling(pool);
+        if scaling.schedulable.len() <= 1 {
+            return None;
+        }
+
+        for (name, loan) in &pool.loans {
+            let lender = self.fleet.pools.get(&loan.lender);
+            let can_return = lender.is_none_or(|lender| !self.fleet.is_shut_down(lender));
+            if loan.until <= self.time && can_return {
+                return Some(Change::EndLoan(name.clone()));
+            }
+        }
+
+        // Automation never drains a worker with storage replicas, or one that is in maintenance.
+        let context = &self.forecast.context;
+        let cluster = context.observed.reachable_cluster(&pool.name);
+        let mut unwanted = scaling
+            .above_maximum(cluster)
+            .chain(scaling.surplus(cluster));
+        let worker = unwanted.find(|name| {
+            !context.holds_replicas(name) && self.fleet.maintenance(name, self.time).is_none()
+        })?;
+        Some(Change::Remove(worker.clone()))
+    }
+
+    /// Returns the change by which the next spares join `pool`.
+    fn growth(&self, pool: &Pool) -> Option<Change> {
+        let scaling = self.scaling(pool);
+        let is_short = scaling.shortfall(&scaling.schedulable).is_some()
+            || scaling.missing_after_schedule().is_some()
+            || scaling.missing_for_autoscale().is_some();
+        if !is_short {
+            return None;
+        }
+
+        let spares = self.spares_for(pool, scaling.needs_gpus());
+        let budget = scaling.budget(&spares, self.forecast.tokens.iter().copied());
+        let selected = select(pool, &scaling, &spares, budget);
+        (!selected.is_empty()).then_some(Change::Add(selected))
+    }
+
+    /// Returns the spares that can join `pool`, in the order in which the captain prefers them.
+    fn spares_for(&self, pool: &Pool, may_have_gpus: bool) -> Vec<Worker<'_>> {
+        let forecast = self.forecast;
+        let context = PlanContext {
+            fleet: &self.fleet,
+            ..forecast.context
+        };
+
+        // Only a server that is a spare now has been probed as one.
+        let is_compatible = |name: &ServerName| {
+            !forecast.spares.contains_key(name) || forecast.compatible[&pool.name].contains(name)
+        };
+        let mut spares: Vec<_> = self
+            .spares
+            .iter()
+            .filter(|(_, spare)| may_have_gpus || spare.capacity.gpus == 0)
+            .filter(|(name, _)| is_compatible(name) && lending::can_join(&context, name, pool))
+            .map(|(name, spare)| (name, spare.capacity))
             .collect();
-        pools.sort_by_key(|(pool, limits)| {
-            (
-                Reverse(pool.automation.priority),
-                limits.raised_by.is_empty(),
-            )
+        spares.sort_by_cached_key(|(name, _)| scaling::readiness(&context, pool, name));
+        spares
+    }
+
+    /// Records `change` as the run that makes it would.
+    fn apply(&mut self, mut pool: Pool, change: Change) {
+        match change {
+            Change::EndLoan(name) => {
+                let new_owner = match self.fleet.pools.get_mut(&pool.loans[&name].lender) {
+                    Some(lender) => &mut lender.members,
+                    None => &mut self.spares,
+                };
+                new_owner.extend(pool.remove_member(&name).map(|member| (name, member)));
+            }
+            Change::Remove(name) => {
+                pool.begin_scheduled_resize(&self.fleet);
+                self.spares
+                    .extend(pool.remove_member(&name).map(|member| (name, member)));
+            }
+            Change::Add(names) => {
+                pool.begin_scheduled_resize(&self.fleet);
+                for name in names {
+                    pool.members.extend(self.spares.remove_entry(&name));
+                    pool.automatic_size.added_by_schedule.insert(name);
+                }
+            }
+        }
+        pool.end_scheduled_resize(&self.fleet);
+        self.fleet.pools.insert(pool.name.clone(), pool);
+
+        // A server that has joined the pool of a scoped token cannot join others afterwards.
+        let restricted = self.fleet.unrecorded_tenancies();
+        self.fleet.tenancies.extend(restricted);
+    }
+
+    fn prediction(&self) -> Prediction {
+        let pools = self.fleet.pools.values().map(|pool| {
+            let prediction = PoolPrediction {
+                workers: pool
+                    .workload_nodes()
+                    .map(|(name, capacity)| (name.clone(), capacity))
+                    .collect(),
+                shortfall: self.shortfall(pool),
+            };
+            (pool.name.clone(), prediction)
         });
 
-        let mut members: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        let mut spares = self.spares.clone();
-        for (pool, _) in &pools {
-            for (name, capacity) in pool.workload_nodes() {
-                let servers = match self.owner_at(pool, name, time) {
-                    Some(owner) => members.entry(&owner.name).or_default(),
-                    None => &mut spares,
-                };
-                servers.push((name, capacity));
-            }
-        }
-
-        // All pools shrink before any grows, so that one can use the servers that another releases.
-        for (pool, limits) in &pools {
-            spares.extend(self.shrink(pool, limits, members.entry(&pool.name).or_default()));
-        }
-        let mut predictions = BTreeMap::new();
-        for (pool, limits) in &pools {
-            let mut workers = members.remove(&pool.name).unwrap_or_default();
-            let shortfall = self.grow(pool, limits, &mut workers, &mut spares);
-            predictions.insert(&pool.name, PoolPrediction { workers, shortfall });
-        }
-
         Prediction {
-            pools: predictions,
-            spares,
-        }
-    }
-
-    /// Returns the pool that a worker of `pool` is in at `time`, or `None` if its loan has ended and
-    /// the lender no longer exists.
-    fn owner_at(&self, pool: &'a Pool, worker: &ServerName, time: Timestamp) -> Option<&'a Pool> {
-        let fleet = self.context.fleet;
-        match pool.loans.get(worker) {
-            Some(loan) if loan.until <= time && !fleet.is_shut_down(pool) => {
-                fleet.pools.get(&loan.lender)
-            }
-            _ => Some(pool),
-        }
-    }
-
-    /// Returns the size that the pool keeps without a schedule, if one has changed its current size.
-    fn base(&self, pool: &Pool) -> Option<Capacity> {
-        if pool.automation.autoscale != AutomationMode::Auto {
-            return pool.resized_by_schedule.then(|| pool.return_size());
-        }
-        let is_raised = !pool.limits_at(self.context.now).raised_by.is_empty();
-        is_raised.then_some(pool.automation.min)
-    }
-
-    /// Removes and returns the workers that are above the maximum, or no longer needed.
-    fn shrink(
-        &self,
-        pool: &Pool,
-        limits: &Limits<'_>,
-        workers: &mut Vec<Worker<'a>>,
-    ) -> Vec<Worker<'a>> {
-        let base = self.base(pool);
-        let mut removed = Vec::new();
-        if self.context.fleet.is_shut_down(pool) {
-            return removed;
-        }
-
-        for worker in workers.clone().into_iter().rev() {
-            let (name, capacity) = worker;
-            if pool.is_control_plane(name) {
-                continue;
-            }
-
-            let others: Vec<_> = workers
+            pools: pools.collect(),
+            spares: self
+                .spares
                 .iter()
-                .copied()
-                .filter(|other| *other != worker)
-                .collect();
-            let excess = total(workers).saturating_sub(limits.max);
-            let reduces_excess = excess.min(capacity) != Capacity::default();
-            let is_unwanted =
-                reduces_excess || base.is_some_and(|base| total(&others).covers(base));
-
-            // Even above its maximum, a pool keeps one worker and its scheduled minimums.
-            if is_unwanted
-                && !others.is_empty()
-                && shortfall(self.pod_capacity.get(&pool.name), limits, &others).is_none()
-            {
-                *workers = others;
-                removed.push(worker);
-            }
+                .map(|(name, spare)| (name.clone(), spare.capacity))
+                .collect(),
         }
-        removed
     }
 
-    /// Moves spares to `workers` for the pool's minimums, and returns what the scheduled ones still lack.
-    fn grow(
-        &self,
-        pool: &Pool,
-        limits: &Limits<'_>,
-        workers: &mut Vec<Worker<'a>>,
-        spares: &mut Vec<Worker<'a>>,
-    ) -> Option<String> {
-        if self.context.fleet.is_shut_down(pool) {
-            let has_scheduled_minimum = !limits.raised_by.is_empty();
+    /// Describes what `pool` lacks of a scheduled minimum, or of the size to which it returns.
+    fn shortfall(&self, pool: &Pool) -> Option<String> {
+        let scaling = self.scaling(pool);
+        if self.fleet.is_shut_down(pool) {
+            let has_scheduled_minimum = !scaling.target.limits.raised_by.is_empty();
             return has_scheduled_minimum.then(|| "is shut down".to_owned());
         }
 
-        let pod_capacity = self.pod_capacity.get(&pool.name);
-        let reserve = self.context.fleet.settings.reserve_spares as usize;
-        let max = self.growth_limit(pool, limits);
-
-        // Meet the scheduled minimums first, and then return to the size without a schedule.
-        let returning = Limits {
-            min: self.base(pool).unwrap_or_default(),
-            fits: Vec::new(),
-            ..limits.clone()
+        let shortfall = match scaling.shortfall(&scaling.schedulable) {
+            Some(shortfall) => shortfall,
+            // An autoscaled pool is not promised its earlier size.
+            None if pool.automation.autoscale == AutomationMode::Auto => return None,
+            None => {
+                let missing = format::amount(scaling.missing_after_schedule()?);
+                format!("is {missing} short of its usual size")
+            }
         };
-        for wanted in [limits, &returning] {
-            while shortfall(pod_capacity, wanted, workers).is_some() {
-                let suitable: Vec<_> = spares
-                    .iter()
-                    .copied()
-                    .filter(|(name, _)| lending::can_join(&self.context, name, pool))
-                    .collect();
-                let max_servers = suitable.len().saturating_sub(reserve);
-                let room = max.saturating_sub(total(workers));
-                let added = select(
-                    pod_capacity,
-                    wanted,
-                    workers,
-                    &suitable,
-                    Budget {
-                        servers: max_servers,
-                        room,
-                    },
-                );
-                if added.is_empty() {
-                    break;
-                }
+        Some(format!("{shortfall} ({})", self.obstacle(pool, &scaling)))
+    }
 
-                spares.retain(|spare| !added.contains(spare));
-                workers.extend(added);
-            }
+    /// Explains why a pool that is short gets none of the remaining spares.
+    fn obstacle(&self, pool: &Pool, scaling: &Scaling<'_>) -> String {
+        if self.spares.is_empty() {
+            return "no spare is left".to_owned();
         }
 
-        shortfall(pod_capacity, limits, workers)
-    }
-
-    /// Returns the largest size that `limits`, the autoscaling limit and the token quotas allow.
-    fn growth_limit(&self, pool: &Pool, limits: &Limits<'_>) -> Capacity {
-        let mut max = limits.max.min(pool.autoscaling_limit());
-        for token in &self.quotas {
-            if token.covers(pool.name.as_str()) {
-                let room = token.room(self.context.fleet);
-                // An unlimited component of the room is close to its type's maximum, so cap it first.
-                max = pool.capacity() + room.min(max.saturating_sub(pool.capacity()));
-            }
+        let usable = self.spares_for(pool, scaling.needs_gpus());
+        let budget = scaling.budget(&usable, self.forecast.tokens.iter().copied());
+        let one_helps = |room| !select(pool, scaling, &usable, Budget::one_server(room)).is_empty();
+        let is_reserve_in_the_way = one_helps(budget.room);
+        if !is_reserve_in_the_way && one_helps(Capacity::UNLIMITED) {
+            return "another server would exceed its maximum or a quota".to_owned();
         }
-        max.min(limits.max)
-    }
-}
 
-pub fn total(workers: &[Worker<'_>]) -> Capacity {
-    workers.iter().map(|(_, capacity)| *capacity).sum()
-}
-
-/// Describes what `workers` lack for the minimums of `limits`: `is 32 cores short`. `pod_capacity` is needed only if
-/// pods must fit.
-pub fn shortfall(
-    pod_capacity: Option<&PodCapacity<'_>>,
-    limits: &Limits<'_>,
-    workers: &[Worker<'_>],
-) -> Option<String> {
-    if let Some(missing) = limits.min.saturating_sub(total(workers)).format_nonzero() {
-        return Some(format!("is {missing} short"));
-    }
-
-    let pod_capacity = pod_capacity?;
-    for fit in &limits.fits {
-        let count = pod_capacity.count(*fit, workers.iter().copied());
-        if count < fit.pods {
-            return Some(format!("has room for {count} of {}", fit.describe()));
-        }
-    }
-    None
-}
-
-/// Selects spares for the first minimum of `limits` that `workers` do not meet and that a spare helps with.
-pub fn select<'a>(
-    pod_capacity: Option<&PodCapacity<'_>>,
-    limits: &Limits<'_>,
-    workers: &[Worker<'a>],
-    spares: &[Worker<'a>],
-    budget: Budget,
-) -> Vec<Worker<'a>> {
-    if let Some(pod_capacity) = pod_capacity {
-        for fit in &limits.fits {
-            let added = workers::select_to_fit(pod_capacity, *fit, workers, spares, budget);
-            if !added.is_empty() {
-                return added;
-            }
-        }
-    }
-
-    select_for_minimum(limits.min, total(workers), spares, budget)
-}
-
-/// Selects spares that raise `capacity` to `min`. GPU servers come first, because they also provide cores and
-/// memory.
-pub fn select_for_minimum<'a>(
-    min: Capacity,
-    capacity: Capacity,
-    spares: &[Worker<'a>],
-    budget: Budget,
-) -> Vec<Worker<'a>> {
-    let lacks_gpus = capacity.gpus < min.gpus;
-    let min = if lacks_gpus {
-        Capacity::default().with_gpus(min.gpus)
-    } else {
-        min
-    };
-
-    let spares: Vec<_> = spares
-        .iter()
-        .copied()
-        .filter(|(_, spare)| (spare.gpus > 0) == lacks_gpus)
+        let reserved = if is_reserve_in_the_way {
+            usable.len()
+        } else {
+            0
+        };
+        let with_gpus = self.spares_for(pool, true).len() - usable.len();
+        let unsuitable = self.spares.len() - reserved - with_gpus;
+        let groups: Vec<_> = [
+            (reserved, "reserved for auto-heal"),
+            (with_gpus, "kept for GPU requests"),
+            (unsuitable, "unsuitable for it"),
+        ]
+        .into_iter()
+        .filter(|(count, _)| *count > 0)
+        .map(|(count, state)| format!("{} {state}", format::count(count, "spare")))
         .collect();
-    workers::select_until(&spares, budget, workers::hardware_size, &|added| {
-        (capacity + total(added)).covers(min)
-    })
+        groups.join(", ")
+    }
+}
+
+/// Selects spares for the pool's most urgent need that they can help with.
+fn select(
+    pool: &Pool,
+    scaling: &Scaling<'_>,
+    spares: &[Worker<'_>],
+    budget: Budget,
+) -> Vec<ServerName> {
+    let mut selected = scaling.select_for_schedules(spares, budget);
+    if selected.is_empty()
+        && let Some(missing) = scaling.missing_after_schedule()
+    {
+        selected = scaling.select(missing, spares, budget);
+    }
+    if selected.is_empty()
+        && pool.automation.autoscale == AutomationMode::Auto
+        && let Some(missing) = scaling.missing_for_autoscale()
+    {
+        selected = scaling.select(missing, spares, budget);
+    }
+    selected.iter().map(|(name, _)| (*name).clone()).collect()
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use pooldeck_model::{
-    AutomationMode, Capacity, NodeStatus, Pool, PoolName, Role, ServerName,
-    pool::{labels::LabelSelector, schedule::Loan},
+    Capacity, NodeStatus, Pool, PoolName, Role, ServerName,
+    pool::{labels::LabelSelector, loan::Loan, target::Target},
 };
 
 use crate::plan::{
@@ -121,7 +121,7 @@ pub fn offers(
         servers.push(server.clone());
         let capacity: Capacity = servers.iter().map(|name| pool.members[name].capacity).sum();
         let remaining = pool.capacity().saturating_sub(capacity);
-        if remaining.cores == 0 || !keeps_minimum(context, pool, remaining) {
+        if remaining.cores == 0 || !keeps_minimum(context, pool, &servers) {
             continue;
         }
 
@@ -206,29 +206,37 @@ fn suitable_workers<'a>(
     workers
 }
 
-/// Returns whether automation would leave the pool at `capacity`.
-fn keeps_minimum(context: &PlanContext<'_>, pool: &Pool, capacity: Capacity) -> bool {
-    let limits = pool.limits_at(context.now);
-    let autoscales = pool.automation.autoscale != AutomationMode::Off;
-    limits.fits.is_empty()
-        && capacity.covers(limits.min)
-        && (!autoscales || capacity.covers(pool.automation.min))
+/// Returns whether automation would leave the pool as it is without the `lent` workers.
+fn keeps_minimum(context: &PlanContext<'_>, pool: &Pool, lent: &[ServerName]) -> bool {
+    let target = Target::of(context.fleet, pool, context.now);
+    let remaining = pool
+        .installed_capacity()
+        .saturating_sub(pool.installed_capacity_of(lent));
+    target.limits.fits.is_empty() && remaining.covers(target.limits.min.max(target.autoscale_min))
 }
 
-/// Adds a caution for each borrowed worker that leaves its pool, if `is_lost` accepts its loan.
+/// Says which workers take over the loan of a borrowed one. Adds a caution for each one that leaves
+/// its pool without a successor, if `is_lost` accepts its loan.
 pub(crate) fn warn_of_lost_loans<R>(
     draft: &mut Draft<R>,
     context: &PlanContext<'_>,
     is_lost: impl Fn(&Loan) -> bool,
 ) {
-    for name in &draft.policy.leaving {
-        let loan = context
-            .fleet
-            .pool_of(name)
-            .and_then(|pool| pool.loans.get(name));
-        let Some(loan) = loan else {
+    let Some(pool) = &draft.pool else { return };
+    let policy = &draft.policy;
+    let successors = pool.loan_successors(policy.replaced_or_leaving(), &policy.joining);
+    for (old, new) in &successors {
+        let Loan { lender, until } = &pool.loans[*old];
+        draft.summary.effects.push(format!(
+            "{new} takes over the loan of {old}, and moves to {lender} from {}",
+            until.strftime("%F %R UTC")
+        ));
+    }
+
+    for (name, loan) in &pool.loans {
+        if !policy.leaving.contains(name) || successors.iter().any(|(old, _)| *old == name) {
             continue;
-        };
+        }
 
         let lender = &loan.lender;
         if is_lost(loan) && context.fleet.pools.contains_key(lender) {

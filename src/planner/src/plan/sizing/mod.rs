@@ -2,7 +2,8 @@
 //!
 //! [`candidates`] finds the spares, and [`placement`] keeps those that suit the pool. [`workers`]
 //! chooses among them with the search in [`select`]. If they are too few, [`lending`] looks for workers
-//! of other pools. [`forecast`] predicts the pools' servers at a later time.
+//! of other pools. [`scaling`] selects the servers that automation adds and removes, and [`forecast`]
+//! predicts them for a later time.
 
 pub mod candidates;
 pub(crate) mod closest;
@@ -10,5 +11,6 @@ pub(crate) mod combinations;
 pub mod forecast;
 pub mod lending;
 pub mod placement;
+pub mod scaling;
 pub mod select;
 pub mod workers;

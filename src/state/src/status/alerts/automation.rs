@@ -15,8 +15,10 @@ pub(super) fn detect(snapshot: &Snapshot, now: Timestamp) -> impl Iterator<Item 
         let kind = match (decision.automation, verdict.state) {
             (Automation::AutoHeal, DecisionState::Proposed) => AlertKind::HealProposed,
             (Automation::AutoHeal, DecisionState::Blocked) => AlertKind::HealBlocked,
-            (Automation::Autoscale, DecisionState::Proposed) => AlertKind::ScaleProposed,
-            (Automation::Autoscale, DecisionState::Blocked) => AlertKind::ScaleBlocked,
+            (automation, DecisionState::Proposed) if automation.resizes() => {
+                AlertKind::ScaleProposed
+            }
+            (automation, DecisionState::Blocked) if automation.resizes() => AlertKind::ScaleBlocked,
             (Automation::AutoPatch, DecisionState::Proposed) => AlertKind::PatchProposed,
             (Automation::AutoPatch, DecisionState::Blocked) => AlertKind::PatchBlocked,
             _ => return None,

@@ -6,7 +6,7 @@ use pooldeck_model::{
     health::{Explanation, FaultKind, PoolHealth},
     hint,
     host::preflight::pool_keys,
-    pool::gate::Gate,
+    pool::{gate::Gate, target::Target},
     suggest,
     usage::Utilization,
 };
@@ -53,12 +53,7 @@ pub(super) fn detect(snapshot: &Snapshot, row: &PoolRow, now: Timestamp) -> Vec<
 
     // An open run, even a paused one, has an alert of its own and explains these.
     if snapshot.open_run_of(&row.name).is_none() {
-        // A schedule's maximum keeps the pool below its desired size on purpose.
-        if let Some(alert) = below_desired(pool)
-            && pool.limits_at(now).lowered_by.is_empty()
-        {
-            alerts.push(alert);
-        }
+        alerts.extend(below_desired(snapshot, pool, now));
         alerts.extend(incomplete_control_planes(pool, row));
         alerts.extend(version_skew(pool, row));
     }
@@ -318,18 +313,26 @@ const fn falls_short(actual: u64, desired: u64) -> bool {
 }
 
 /// Reports a pool with fewer cores, less memory or fewer GPUs than desired.
-fn below_desired(pool: &Pool) -> Option<Alert> {
-    let actual = pool.capacity();
-    let desired = pool.desired;
+///
+/// A scheduled minimum that is not met has an alert of its own.
+fn below_desired(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Option<Alert> {
+    // A schedule's maximum keeps the pool below its desired size on purpose.
+    let target = Target::of(&snapshot.fleet, pool, now);
+    if !target.limits.lowered_by.is_empty() {
+        return None;
+    }
+
+    let actual = pool.installed_capacity();
+    let desired = target.unscheduled;
     let is_short = falls_short(actual.cores.into(), desired.cores.into())
         || falls_short(actual.memory.0, desired.memory.0)
         || actual.gpus < desired.gpus;
-    if !is_short {
+    if !is_short || snapshot.open_move_for(pool).is_some() {
         return None;
     }
 
     let cpus = actual.cpus();
-    let memory = actual.memory;
+    let memory = pool.capacity().memory;
     let desired = desired.format_desired();
     let message = format!(
         "has {cpus}, {memory}{}, below the desired {desired}",

@@ -2,21 +2,22 @@
 //! an operator has confirmed each schedule and loan.
 
 use jiff::SignedDuration;
-use pooldeck_model::{Capacity, ServerName, hint, pool::schedule::Limits, suggest};
+use pooldeck_model::{ServerName, hint, pool::schedule::Limits, suggest};
 use pooldeck_planner::{
-    ops::{Move, Resize},
+    ops::Move,
     plan::{
         format,
-        pods::{self, Eviction},
+        pods::Eviction,
         sizing::{
-            forecast::{self, Forecast},
+            forecast::Forecast,
+            scaling,
             workers::{Budget, Worker},
         },
     },
 };
 use pooldeck_state::store::decision::Verdict;
 
-use super::{Blockers, Demand, MAX_LISTED, Scaler, Simulation, Trigger};
+use super::{Blockers, Demand, MAX_LISTED, Response, Scaler, Simulation, Trigger};
 
 /// How long before a scheduled minimum starts an alert says that it cannot be met.
 const NOTICE: SignedDuration = SignedDuration::from_hours(24);
@@ -30,88 +31,69 @@ enum Removal<'a> {
     NoCandidate,
 }
 
-impl<'a> Scaler<'_, 'a> {
-    /// Returns the size that the pool regains now that a schedule has ended, or zero.
-    pub(super) fn return_size(&self) -> Capacity {
-        if self.pool.resized_by_schedule {
-            self.pool.return_size()
-        } else {
-            Capacity::default()
-        }
-    }
-
+impl Scaler<'_, '_> {
     /// Returns the scheduled minimum and the size to which the pool returns, if they are not met.
     pub(super) fn scheduled_demands(&self, spares: &[Worker<'_>], budget: Budget) -> Vec<Demand> {
-        let members = self.schedulable();
+        let scaling = &self.scaling;
         let mut demands = Vec::new();
 
-        if let Some(shortfall) = self.shortfall(&members) {
+        if let Some(shortfall) = scaling.shortfall(&scaling.schedulable) {
             let reason = format!(
                 "for schedule {}, the pool {shortfall}",
-                format::list(&self.limits.raised_by, MAX_LISTED)
+                format::list(&scaling.target.limits.raised_by, MAX_LISTED)
             );
-            let selected = forecast::select(
-                Some(&self.pod_capacity),
-                &self.limits,
-                &members,
-                spares,
-                budget,
-            );
+            let selected = scaling.select_for_schedules(spares, budget);
             demands.push(Demand::new(reason, &selected, Trigger::Schedule));
         }
 
-        // Under a scheduled maximum, a smaller spare could take the place of the worker that has just left.
-        if self.limits.lowered_by.is_empty() && !self.capacity().covers(self.return_size()) {
-            let reason = format!(
-                "a schedule has ended, and the pool returns to {}",
-                format::amount(self.pool.desired)
-            );
-            let selected =
-                forecast::select_for_minimum(self.return_size(), self.capacity(), spares, budget);
-            demands.push(Demand::new(reason, &selected, Trigger::Schedule));
+        if let Some(missing) = scaling.missing_after_schedule() {
+            let selected = scaling.select(missing, spares, budget);
+            demands.push(Demand::new(
+                self.describe_return(),
+                &selected,
+                Trigger::Schedule,
+            ));
         }
 
         demands
     }
 
-    /// Describes how `workers` fall short of the scheduled minimum, if they do.
-    fn shortfall(&self, workers: &[Worker<'_>]) -> Option<String> {
-        forecast::shortfall(Some(&self.pod_capacity), &self.limits, workers)
+    /// Says why the pool gives up or regains what a schedule has changed.
+    fn describe_return(&self) -> String {
+        let target = &self.scaling.target;
+        match target.limits.raised_by.first() {
+            Some(name) => format!("the pool returns to its size during schedule {name}"),
+            None => format!(
+                "a schedule has ended, and the pool returns to {}",
+                format::amount(target.unscheduled)
+            ),
+        }
     }
 
     /// Returns a verdict if a scheduled maximum is what keeps the pool from growing. Pending pods are then
     /// expected, and raise no alert of autoscale.
     pub(super) fn held_at_maximum(&self, reason: &str, spares: &[Worker<'_>]) -> Option<Verdict> {
-        let name = self.limits.lowered_by.first()?;
+        let name = self.scaling.target.limits.lowered_by.first()?;
 
         // The maximum is not the obstacle if it has room for a server like a spare or a member.
-        let room = self.limits.max.saturating_sub(self.capacity());
-        let mut servers = spares.iter().copied().chain(self.members());
-        if servers.any(|(_, size)| room.covers(size)) {
+        let members = &self.scaling.members;
+        let room = self
+            .scaling
+            .target
+            .limits
+            .max
+            .saturating_sub(scaling::total(members));
+        let mut servers = spares.iter().chain(members);
+        if servers.any(|(_, size)| room.covers(*size)) {
             return None;
         }
 
         let reason = format!("{reason}, but schedule {name} limits the pool");
-        if self.shortfall(&self.members()).is_some() {
+        if self.scaling.shortfall(members).is_some() {
             // The maximum keeps the pool from reaching a scheduled minimum.
             return Some(Verdict::blocked(reason, "raise that schedule's maximum"));
         }
         Some(Verdict::idle(reason))
-    }
-
-    /// Returns why a schedule or a loan needs the worker to stay.
-    pub(super) fn reserved_by_calendar(&self, name: &ServerName) -> Option<String> {
-        if let Some(loan) = self.pool.loans.get(name) {
-            return Some(format!("it is borrowed from {}", loan.lender));
-        }
-
-        let schedule = self.limits.raised_by.first()?;
-        let mut others = self.schedulable();
-        others.retain(|(other, _)| *other != name);
-        if self.shortfall(&others).is_some() {
-            return Some(format!("schedule {schedule} needs it"));
-        }
-        None
     }
 
     /// Moves a borrowed worker back once its loan has ended, or removes it if the lender is gone.
@@ -135,12 +117,8 @@ impl<'a> Scaler<'_, 'a> {
         let lender = &pool.loans[name].lender;
         let reason = format!("the loan of {name} from {lender} has ended");
         let Some(lender) = scan.snapshot.fleet.pools.get(lender) else {
-            let request = Resize {
-                remove: [name.clone()].into(),
-                ..Resize::unchanged(pool.name.clone())
-            };
             let reason = format!("{reason}, and that pool no longer exists: remove it");
-            return Some(self.change(request, Trigger::Schedule, reason));
+            return Some(self.remove(name, Trigger::Loan, reason));
         };
 
         if let Some(run) = scan.snapshot.open_run_of(&lender.name) {
@@ -153,11 +131,7 @@ impl<'a> Scaler<'_, 'a> {
         // A move that cannot start must not hold up the pool's other changes.
         let request = Move::one(name.clone(), pool.name.clone(), lender.name.clone());
         Some(match scan.plan(&request.clone().into()) {
-            Ok(_) => self.change(
-                request,
-                Trigger::Schedule,
-                format!("{reason}: move it back"),
-            ),
+            Ok(_) => self.change(request, Trigger::Loan, format!("{reason}: move it back")),
             Err(error) => Verdict::blocked(
                 format!("{reason}, but {}", error.summary()),
                 error
@@ -169,15 +143,11 @@ impl<'a> Scaler<'_, 'a> {
 
     /// Removes a worker while the schedulable ones are above a scheduled maximum.
     pub(super) fn shrink_to_maximum(&self, blockers: &mut Blockers) -> Option<Verdict> {
-        let excess = forecast::total(&self.schedulable()).saturating_sub(self.limits.max);
-        let amount = excess.format_nonzero()?;
-        let schedule = self.limits.lowered_by.first()?;
+        let amount = self.scaling.excess().format_nonzero()?;
+        let schedule = self.scaling.target.limits.lowered_by.first()?;
         let reason = format!("the pool is {amount} above the maximum of schedule {schedule}");
 
-        // Removing a worker helps only if it has some of the resource that is in excess.
-        let mut workers = self.emptiest_workers();
-        workers.retain(|name| excess.min(self.pool.members[*name].capacity) != Capacity::default());
-
+        let workers = self.scaling.above_maximum(Some(self.cluster));
         let verdict = match self.first_removable(workers, Eviction::MayStayPending, blockers) {
             Removal::Possible(name) => {
                 self.remove(name, Trigger::Schedule, format!("{reason}: remove {name}"))
@@ -191,23 +161,9 @@ impl<'a> Scaler<'_, 'a> {
     }
 
     /// Removes a worker that only a schedule needed, once its pods fit elsewhere.
-    pub(super) fn return_to_desired(&self, blockers: &mut Blockers) -> Option<Verdict> {
-        if !self.pool.resized_by_schedule {
-            return None;
-        }
-
-        let working = forecast::total(&self.schedulable());
-        let mut workers = self.emptiest_workers();
-        workers.retain(|name| {
-            working
-                .saturating_sub(self.pool.members[*name].capacity)
-                .covers(self.return_size())
-        });
-
-        let reason = format!(
-            "a schedule has ended, and the pool returns to {}",
-            format::amount(self.pool.desired)
-        );
+    pub(super) fn release_surplus(&self, blockers: &mut Blockers) -> Option<Verdict> {
+        let workers = self.scaling.surplus(Some(self.cluster));
+        let reason = self.describe_return();
         match self.first_removable(workers, Eviction::MustReschedule, blockers) {
             Removal::Possible(name) => {
                 Some(self.remove(name, Trigger::Schedule, format!("{reason}: remove {name}")))
@@ -217,22 +173,8 @@ impl<'a> Scaler<'_, 'a> {
         }
     }
 
-    /// Returns the workers that neither a schedule nor a loan needs, emptiest first.
-    fn emptiest_workers(&self) -> Vec<&'a ServerName> {
-        let mut workers: Vec<_> = self
-            .workers
-            .keys()
-            .copied()
-            .filter(|name| {
-                !self.pool.is_control_plane(name) && self.reserved_by_calendar(name).is_none()
-            })
-            .collect();
-        workers.sort_by_cached_key(|name| pods::node_utilization(self.cluster, name.as_str()));
-        workers
-    }
-
     /// Finds the first of `workers` that can be drained.
-    fn first_removable(
+    fn first_removable<'a>(
         &self,
         workers: impl IntoIterator<Item = &'a ServerName>,
         eviction: Eviction,
@@ -301,35 +243,37 @@ impl<'a> Scaler<'_, 'a> {
     }
 
     /// Describes what a pool without autoscaling is waiting for.
-    pub(super) fn describe_calendar(&self) -> Verdict {
+    pub(super) fn describe_calendar(&self) -> Response {
         let Limits {
             raised_by,
             lowered_by,
             ..
-        } = &self.limits;
+        } = &self.scaling.target.limits;
         if let Some(name) = raised_by.iter().chain(lowered_by).next() {
-            return Verdict::idle(format!("the pool has the size of schedule {name}"));
+            let reason = format!("the pool has the size of schedule {name}");
+            return (Trigger::Schedule, Verdict::idle(reason));
         }
 
         let starts = self.pool.schedules.iter().filter_map(|(name, schedule)| {
-            Some((
-                schedule.next(self.scan.now)?.start,
-                format!("schedule {name} starts"),
-            ))
+            let start = schedule.next(self.scan.now)?.start;
+            Some((start, Trigger::Schedule, format!("schedule {name} starts")))
         });
-        let ends = self
-            .pool
-            .loans
-            .iter()
-            .map(|(name, loan)| (loan.until, format!("the loan of {name} ends")));
+        let ends = self.pool.loans.iter().map(|(name, loan)| {
+            (
+                loan.until,
+                Trigger::Loan,
+                format!("the loan of {name} ends"),
+            )
+        });
 
-        match starts.chain(ends).min() {
-            Some((due, reason)) => Verdict {
-                due: Some(due),
-                ..Verdict::idle(reason)
-            },
-            None => Verdict::idle("no schedule applies"),
-        }
+        let Some((due, trigger, reason)) = starts.chain(ends).min_by_key(|(due, ..)| *due) else {
+            return (Trigger::Schedule, Verdict::idle("no schedule applies"));
+        };
+        let verdict = Verdict {
+            due: Some(due),
+            ..Verdict::idle(reason)
+        };
+        (trigger, verdict)
     }
 }
 

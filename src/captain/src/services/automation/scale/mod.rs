@@ -14,10 +14,9 @@ use std::{cell::Cell, collections::BTreeMap};
 use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::{
     Automation, AutomationMode, Capacity, ClusterStatus, NodeStatus, Pool, Role, ServerName,
-    auth::token::Token,
     cluster::pods::Resources,
     hint,
-    pool::schedule::Limits,
+    pool::target::ResizeCause,
     suggest,
     usage::{Ratio, Utilization},
 };
@@ -28,7 +27,8 @@ use pooldeck_planner::{
         pods::{self, Eviction, PodCapacity},
         procedures::gpus::NVIDIA_ADDON,
         sizing::{
-            forecast, placement,
+            placement,
+            scaling::Scaling,
             workers::{self, Budget, Worker},
         },
     },
@@ -70,35 +70,43 @@ pub(super) struct Blocker {
     recheck_at: Timestamp,
 }
 
-/// Returns the verdict of autoscale on `pool`.
+/// Returns the verdict on the size of `pool`, and the automation that it is attributed to.
 pub(super) fn decide<'a>(
     scan: &mut Scan<'a>,
     timers: &mut Timers,
     blockers: &mut Blockers,
     pool: &'a Pool,
-) -> Verdict {
+) -> (Automation, Verdict) {
     let cluster = match scan.cluster(pool) {
         Ok(cluster) => cluster,
-        Err(verdict) => return verdict,
+        Err(verdict) => return (Trigger::usual(pool).into(), verdict),
     };
 
-    let workers = pool
+    let workers: BTreeMap<_, _> = pool
         .workload_nodes()
         .filter_map(|(name, _)| Some((name, cluster.nodes.get(name.as_str())?)))
         .filter(|(_, node)| node.is_schedulable() && !node.startup_taint)
         .collect();
     blockers.retain(|_, blocker| scan.now < blocker.recheck_at);
 
+    let pod_capacity = PodCapacity::of(&scan.context, pool, cluster);
+    let scaling = Scaling::new(
+        scan.context.fleet,
+        pool,
+        scan.now,
+        Some(&pod_capacity),
+        |name| workers.contains_key(name),
+    );
     let mut scaler = Scaler {
-        limits: pool.limits_at(scan.now),
-        pod_capacity: PodCapacity::of(&scan.context, pool, cluster),
+        scaling,
         simulations: Cell::new(0),
         scan,
         pool,
         cluster,
         workers,
     };
-    scaler.decide(timers, blockers).unwrap_or_else(|wait| wait)
+    let (trigger, verdict) = scaler.decide(timers, blockers);
+    (trigger.into(), verdict)
 }
 
 /// The inputs of the decision on one pool.
@@ -108,9 +116,7 @@ struct Scaler<'s, 'a> {
     cluster: &'a ClusterStatus,
     /// The schedulable members that run workloads.
     workers: BTreeMap<&'a ServerName, &'a NodeStatus>,
-    /// The limits of the schedules that apply now.
-    limits: Limits<'a>,
-    pod_capacity: PodCapacity<'a>,
+    scaling: Scaling<'s>,
     /// The number of removals that this decision has simulated.
     simulations: Cell<usize>,
 }
@@ -118,12 +124,40 @@ struct Scaler<'s, 'a> {
 /// What calls for a change.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Trigger {
-    /// The start or end of a schedule, or the end of a loan. The operator has confirmed those, so
-    /// the change is automatic in every mode.
+    /// The start or end of a schedule. The operator has confirmed it, so the change is automatic in
+    /// every mode.
     Schedule,
+    /// The end of a loan, which is automatic likewise.
+    Loan,
     /// The pool's pods or autoscaling settings. The change is automatic only in `auto` mode.
     Autoscale,
 }
+
+impl Trigger {
+    /// Returns what a verdict is attributed to if it concerns no particular change.
+    fn usual(pool: &Pool) -> Self {
+        if pool.automation.autoscale != AutomationMode::Off {
+            Self::Autoscale
+        } else if pool.schedules.is_empty() && !pool.resized_by_schedule {
+            Self::Loan
+        } else {
+            Self::Schedule
+        }
+    }
+}
+
+impl From<Trigger> for Automation {
+    fn from(trigger: Trigger) -> Self {
+        match trigger {
+            Trigger::Schedule => Self::Schedule,
+            Trigger::Loan => Self::Loan,
+            Trigger::Autoscale => Self::Autoscale,
+        }
+    }
+}
+
+/// A verdict and what it responds to.
+type Response = (Trigger, Verdict);
 
 /// The total resources of the schedulable workers.
 #[derive(Clone, Copy, Default)]
@@ -177,72 +211,90 @@ impl Demand {
 }
 
 impl<'a> Scaler<'_, 'a> {
-    /// Returns the next change, or as an error what it has to wait for.
-    fn decide(&mut self, timers: &mut Timers, blockers: &mut Blockers) -> Result<Verdict, Verdict> {
+    /// Returns the next change, or what it has to wait for.
+    fn decide(&mut self, timers: &mut Timers, blockers: &mut Blockers) -> Response {
         let Self { pool, cluster, .. } = *self;
+        let usual = Trigger::usual(pool);
         let failed = self.scan.failed_members(pool, cluster, Role::Worker);
         if let Some(outage) = self.scan.mass_failure(pool, cluster, &failed) {
-            return Err(Verdict::waiting(format!("stopped because {outage}"), None));
+            return (
+                usual,
+                Verdict::waiting(format!("stopped because {outage}"), None),
+            );
         }
 
         // Observe the workers before waiting, or each run would reset their timers.
         let underused = self.underused(timers);
-        self.await_other_changes()?;
+        if let Err(wait) = self.await_other_changes() {
+            return (usual, wait);
+        }
 
         // A loan or a maximum that cannot be enforced now does not hold up other changes.
-        let mut verdicts = Vec::new();
-        verdicts.extend(self.end_loans(blockers));
-        verdicts.extend(self.shrink_to_maximum(blockers));
-        if let Some(verdict) = verdicts
-            .iter()
-            .find(|verdict| verdict.state == DecisionState::Acting)
-        {
-            return Ok(verdict.clone());
+        let is_acting = |(_, verdict): &Response| verdict.state == DecisionState::Acting;
+        let for_schedule = |verdict| (Trigger::Schedule, verdict);
+        let mut responses = Vec::new();
+        responses.extend(
+            self.end_loans(blockers)
+                .map(|verdict| (Trigger::Loan, verdict)),
+        );
+        responses.extend(self.shrink_to_maximum(blockers).map(for_schedule));
+        if let Some(index) = responses.iter().position(is_acting) {
+            return responses.swap_remove(index);
         }
 
-        let growth = self.grow(timers)?;
-        if let Some(verdict) = &growth
-            && verdict.state == DecisionState::Acting
-        {
-            return Ok(verdict.clone());
-        }
+        let growth = match self.grow(timers) {
+            Ok(Some(growth)) if is_acting(&growth) => return growth,
+            Ok(growth) => growth,
+            Err(wait) => return wait,
+        };
 
         let shrink = if let Some(name) = failed.first() {
-            Verdict::idle(format!("no scale-down while {name} is NotReady"))
-        } else if let Some(verdict) = self.return_to_desired(blockers) {
-            verdict
+            (
+                usual,
+                Verdict::idle(format!("no scale-down while {name} is NotReady")),
+            )
+        } else if let Some(verdict) = self.release_surplus(blockers) {
+            for_schedule(verdict)
         } else if pool.automation.autoscale == AutomationMode::Off {
             self.describe_calendar()
         } else {
-            self.shrink(&underused, blockers)
+            (Trigger::Autoscale, self.shrink(&underused, blockers))
         };
 
         // Proposed growth holds back a shrink, but blocked growth does not: a pod that fits no
         // server at all must not prevent scale-down forever.
         let is_growth_proposed = growth
             .as_ref()
-            .is_some_and(|verdict| verdict.action.is_some());
-        if shrink.state == DecisionState::Acting && !is_growth_proposed {
-            return Ok(shrink);
+            .is_some_and(|(_, verdict)| verdict.action.is_some());
+        if is_acting(&shrink) && !is_growth_proposed {
+            return shrink;
         }
 
         // Nothing starts. A verdict with a hint raises an alert, so it takes precedence.
-        verdicts.extend(growth);
-        verdicts.extend(self.warn_of_shortage());
-        verdicts.push(shrink);
-        let urgent = verdicts.iter().position(|verdict| verdict.hint.is_some());
-        Ok(verdicts.swap_remove(urgent.unwrap_or(0)))
+        responses.extend(growth);
+        responses.extend(self.warn_of_shortage().map(for_schedule));
+        responses.push(shrink);
+        let urgent = responses
+            .iter()
+            .position(|(_, verdict)| verdict.hint.is_some());
+        responses.swap_remove(urgent.unwrap_or(0))
     }
 
     /// Waits for the pool's runs, for the backoff after a failed resize, and for auto-heal.
     fn await_other_changes(&self) -> Result<(), Verdict> {
         let pool = self.pool;
         self.scan.await_run(pool, self.cluster)?;
+        if let Some(run) = self.scan.snapshot.open_move_for(pool) {
+            return Err(Verdict::waiting(
+                format!("run {} is moving one of its workers", run.id()),
+                None,
+            ));
+        }
 
         if let Some(run) = self
             .scan
             .runs(pool)
-            .find(|run| run.automation() == Some(Automation::Autoscale))
+            .find(|run| run.automation().is_some_and(Automation::resizes))
             && run.outcome != Some(Outcome::Succeeded)
             && self.scan.is_within(run.last_event_at, FAILURE_BACKOFF)
         {
@@ -265,7 +317,7 @@ impl<'a> Scaler<'_, 'a> {
 
     /// Returns whether the pool's mode lets `trigger` start a change without confirmation.
     fn is_automatic(&self, trigger: Trigger) -> bool {
-        trigger == Trigger::Schedule || self.pool.automation.autoscale == AutomationMode::Auto
+        trigger != Trigger::Autoscale || self.pool.automation.autoscale == AutomationMode::Auto
     }
 
     /// Executes or proposes a change. After a recent cancellation, every change is only proposed.
@@ -296,33 +348,17 @@ impl<'a> Scaler<'_, 'a> {
     }
 
     fn empty_resize(&self, trigger: Trigger) -> Resize {
+        let cause = match trigger {
+            Trigger::Schedule => ResizeCause::Schedule,
+            Trigger::Loan => ResizeCause::Loan,
+            Trigger::Autoscale if self.is_automatic(trigger) => ResizeCause::Autoscale,
+            // An operator who accepts a proposal chooses that size.
+            Trigger::Autoscale => ResizeCause::Operator,
+        };
         Resize {
-            // In `auto` mode, the pool has no size to which it would return.
-            scheduled: trigger == Trigger::Schedule
-                && self.pool.automation.autoscale != AutomationMode::Auto,
+            cause,
             ..Resize::unchanged(self.pool.name.clone())
         }
-    }
-
-    /// Returns the members that run workloads, without dead ones that have already been replaced.
-    fn members(&self) -> Vec<Worker<'a>> {
-        let quarantined = &self.scan.snapshot.fleet.quarantined;
-        self.pool
-            .workload_nodes()
-            .filter(|(name, _)| self.workers.contains_key(name) || !quarantined.contains_key(*name))
-            .collect()
-    }
-
-    /// Returns the members that run workloads and are schedulable.
-    fn schedulable(&self) -> Vec<Worker<'a>> {
-        self.pool
-            .workload_nodes()
-            .filter(|(name, _)| self.workers.contains_key(name))
-            .collect()
-    }
-
-    fn capacity(&self) -> Capacity {
-        forecast::total(&self.members())
     }
 
     fn load(&self) -> Load {
@@ -337,7 +373,7 @@ impl<'a> Scaler<'_, 'a> {
 
     /// Decides how to meet the most urgent demand. Returns `None` if the pool needs no more
     /// capacity, and as an error the wait for [`SCALE_UP_DELAY`].
-    fn grow(&mut self, timers: &mut Timers) -> Result<Option<Verdict>, Verdict> {
+    fn grow(&mut self, timers: &mut Timers) -> Result<Option<Response>, Response> {
         let pool = self.pool;
         let now = self.scan.now;
 
@@ -360,12 +396,9 @@ impl<'a> Scaler<'_, 'a> {
             .map(|spare| (spare.name(), spare.capacity))
             .collect();
 
-        let heal_reserve = self.scan.snapshot.fleet.settings.reserve_spares as usize;
-        let room = self.room();
-        let budget = Budget {
-            servers: spares.len().saturating_sub(heal_reserve),
-            room,
-        };
+        let budget = self
+            .scaling
+            .budget(&spares, self.scan.snapshot.tokens.values());
         let Some(Demand {
             reason,
             servers,
@@ -380,35 +413,29 @@ impl<'a> Scaler<'_, 'a> {
         self.scan.hold(pool, Automation::Autoscale, &servers);
         let due = timers.observe(Condition::NeedsCapacity(pool.name.clone()), now) + SCALE_UP_DELAY;
         if now < due {
-            return Err(Verdict::waiting(format!("{reason}; deciding"), Some(due)));
+            return Err((
+                trigger,
+                Verdict::waiting(format!("{reason}; deciding"), Some(due)),
+            ));
         }
 
         if !servers.is_empty() {
             let reason = format!("{reason}: add {}", format::list(&servers, MAX_LISTED));
-            return Ok(Some(self.add(&servers, trigger, reason)));
+            return Ok(Some((trigger, self.add(&servers, trigger, reason))));
         }
-        if let Some(verdict) = self.create_vm(&spares, room) {
-            return Ok(Some(verdict));
-        }
-        Ok(Some(self.explain_no_growth(&reason, &spares, room)))
-    }
-
-    /// Returns the capacity that the pool may gain under its maximum, its schedules and all quotas.
-    fn room(&self) -> Capacity {
-        let maximum = self.pool.autoscaling_limit().min(self.limits.max);
-        let below_maximum = maximum.saturating_sub(self.capacity());
-        self.quotas()
-            .fold(below_maximum, |room, (_, left)| room.min(left))
+        let verdict = self
+            .create_vm(&spares, budget.room)
+            .unwrap_or_else(|| self.explain_no_growth(&reason, &spares, budget.room));
+        Ok(Some((trigger, verdict)))
     }
 
     /// Returns whether the pool should get more GPUs.
     fn needs_gpus(&self) -> bool {
-        let settings = &self.pool.automation;
-        let minimum = settings.min.max(self.limits.min).max(self.return_size());
-        if self.capacity().gpus < minimum.gpus || self.limits.fits.iter().any(|fit| fit.gpus > 0) {
+        if self.scaling.needs_gpus() {
             return true;
         }
-        if !pods::awaits_gpus(self.cluster) {
+        if self.pool.automation.autoscale == AutomationMode::Off || !pods::awaits_gpus(self.cluster)
+        {
             return false;
         }
 
@@ -418,17 +445,6 @@ impl<'a> Scaler<'_, 'a> {
             self.pool.members[*name].capacity.gpus > 0 && node.allocatable_gpus() == 0
         });
         !is_node_starting
-    }
-
-    /// Returns each API token whose quota covers the pool, with the room that it leaves. Expired
-    /// tokens count, because expiry must not lift a limit.
-    fn quotas(&self) -> impl Iterator<Item = (&Token, Capacity)> {
-        let snapshot = &self.scan.snapshot;
-        snapshot
-            .tokens
-            .values()
-            .filter(|token| token.has_quota() && token.covers(self.pool.name.as_str()))
-            .map(|token| (token, token.room(&snapshot.fleet)))
     }
 
     /// Decides on creating a VM. Returns `None` unless VMs are allowed and one that fits into `room`
@@ -515,7 +531,7 @@ impl<'a> Scaler<'_, 'a> {
 
     /// Names the quota, or else the pool's maximum, that has no room for a spare that would help.
     fn explain_lack_of_room(&self, reason: &str, spares: &[Worker<'_>]) -> Verdict {
-        for (token, room) in self.quotas() {
+        for (token, room) in self.scaling.quotas(self.scan.snapshot.tokens.values()) {
             if !self.one_spare_helps(spares, room) {
                 return Verdict::blocked(
                     format!(
@@ -592,17 +608,12 @@ impl<'a> Scaler<'_, 'a> {
 
     /// Returns a demand if the pool is below the minimum of its autoscaling settings.
     fn minimum_demand(&self, spares: &[Worker<'_>], budget: Budget) -> Option<Demand> {
-        let minimum = self.pool.automation.min;
-        let capacity = self.capacity();
-        if capacity.covers(minimum) {
-            return None;
-        }
-
+        let missing = self.scaling.missing_for_autoscale()?;
         let reason = format!(
             "the pool is below its minimum of {}",
-            format::amount(minimum)
+            format::amount(self.pool.automation.min)
         );
-        let selected = forecast::select_for_minimum(minimum, capacity, spares, budget);
+        let selected = self.scaling.select(missing, spares, budget);
         Some(Demand::new(reason, &selected, Trigger::Autoscale))
     }
 
@@ -670,12 +681,7 @@ impl<'a> Scaler<'_, 'a> {
             .filter(|run| self.scan.is_within(run.last_event_at, cooldown));
 
         let load = self.load();
-        let capacity = self
-            .workers
-            .keys()
-            .map(|name| &pool.members[*name])
-            .map(|member| member.role.usable(member.capacity))
-            .sum();
+        let capacity = self.scaling.installed(&self.scaling.schedulable);
 
         let mut first_obstacle = None;
         for &Underused { name, percent, due } in underused {
@@ -763,7 +769,8 @@ impl<'a> Scaler<'_, 'a> {
 
         // For the only worker, `removal_obstacle` has the more specific reason.
         if self.workers.len() > 1 {
-            let capacity_left = capacity.saturating_sub(self.pool.members[name].capacity);
+            let capacity_left =
+                capacity.saturating_sub(self.pool.members[name].installed_capacity());
             if !capacity_left.covers(settings.min) {
                 return Some(format!("the minimum is {}", format::amount(settings.min)));
             }
@@ -782,7 +789,8 @@ impl<'a> Scaler<'_, 'a> {
             }
         }
 
-        self.reserved_by_calendar(name)
+        self.scaling
+            .reason_to_keep(name)
             .or_else(|| self.removal_obstacle(name))
     }
 

@@ -1,0 +1,284 @@
+//! Selects the servers that automation adds and removes to bring a pool to its [`Target`].
+//!
+//! The captain calls these functions for the present, and the forecast for each later time, so the two
+//! cannot select by different rules.
+
+use std::cmp::Reverse;
+
+use jiff::Timestamp;
+use pooldeck_model::{
+    Capacity, ClusterStatus, Fleet, Member, Pool, ServerName, auth::token::Token,
+    pool::target::Target,
+};
+
+use super::workers::{self, Budget, Worker};
+use crate::plan::{
+    PlanContext,
+    pods::{self, PodCapacity},
+    procedures::warm,
+};
+
+/// Returns the sort key of the order in which pools get spares.
+///
+/// Within a priority, pools with a scheduled minimum go first: a server that one pool's schedule has
+/// released must reach the pool whose schedule needs it.
+pub fn precedence(pool: &Pool, now: Timestamp) -> (Reverse<i32>, bool) {
+    (
+        Reverse(pool.automation.priority),
+        pool.limits_at(now).raised_by.is_empty(),
+    )
+}
+
+/// Returns the sort key for spares of one size: warm ones first, and those in standby last.
+pub fn readiness(context: &PlanContext<'_>, pool: &Pool, spare: &ServerName) -> (bool, bool) {
+    let is_warm = context
+        .facts(spare)
+        .is_some_and(|facts| warm::is_warm_for(pool, facts));
+    (context.fleet.is_in_standby(spare), !is_warm)
+}
+
+/// Returns the total capacity of `workers`, with usable memory.
+pub fn total(workers: &[Worker<'_>]) -> Capacity {
+    workers.iter().map(|(_, capacity)| *capacity).sum()
+}
+
+/// A pool and its target at one time.
+pub struct Scaling<'a> {
+    pub target: Target<'a>,
+    /// The members that run workloads, without dead ones that have already been replaced.
+    pub members: Vec<Worker<'a>>,
+    /// Those of `members` that are schedulable. Only they count for a schedule.
+    pub schedulable: Vec<Worker<'a>>,
+    fleet: &'a Fleet,
+    pool: &'a Pool,
+    /// Needed only if a schedule requires pods to fit.
+    pod_capacity: Option<&'a PodCapacity<'a>>,
+}
+
+impl<'a> Scaling<'a> {
+    pub fn new(
+        fleet: &'a Fleet,
+        pool: &'a Pool,
+        now: Timestamp,
+        pod_capacity: Option<&'a PodCapacity<'a>>,
+        is_schedulable: impl Fn(&ServerName) -> bool,
+    ) -> Self {
+        Self {
+            target: Target::of(fleet, pool, now),
+            members: pool
+                .workload_nodes()
+                .filter(|(name, _)| is_schedulable(name) || !fleet.quarantined.contains_key(*name))
+                .collect(),
+            schedulable: pool
+                .workload_nodes()
+                .filter(|(name, _)| is_schedulable(name))
+                .collect(),
+            fleet,
+            pool,
+            pod_capacity,
+        }
+    }
+
+    /// Returns the total capacity of members or spares, with installed memory.
+    pub fn installed(&self, workers: &[Worker<'_>]) -> Capacity {
+        workers
+            .iter()
+            .map(|(name, capacity)| {
+                let member = self.pool.members.get(*name);
+                member.map_or_else(|| capacity.installed(), Member::installed_capacity)
+            })
+            .sum()
+    }
+
+    /// Describes what `workers` lack for the scheduled minimums: `is 32 cores short`.
+    pub fn shortfall(&self, workers: &[Worker<'_>]) -> Option<String> {
+        let limits = &self.target.limits;
+        let missing = limits.min.saturating_sub(self.installed(workers));
+        if let Some(missing) = missing.format_nonzero() {
+            return Some(format!("is {missing} short"));
+        }
+
+        let pod_capacity = self.pod_capacity?;
+        for fit in &limits.fits {
+            let count = pod_capacity.count(*fit, workers.iter().copied());
+            if count < fit.pods {
+                return Some(format!("has room for {count} of {}", fit.describe()));
+            }
+        }
+        None
+    }
+
+    /// Returns what the pool still has to regain now that a scheduled maximum has ended.
+    pub fn missing_after_schedule(&self) -> Option<Capacity> {
+        // Under a maximum, a smaller spare could take the place of the worker that has just left.
+        if !self.pool.resized_by_schedule || !self.target.limits.lowered_by.is_empty() {
+            return None;
+        }
+        self.missing_for(self.target.unscheduled)
+    }
+
+    /// Returns what the pool lacks of the minimum of autoscaling.
+    pub fn missing_for_autoscale(&self) -> Option<Capacity> {
+        self.missing_for(self.target.autoscale_min)
+    }
+
+    fn missing_for(&self, size: Capacity) -> Option<Capacity> {
+        let missing = size.saturating_sub(self.installed(&self.members));
+        (missing != Capacity::default()).then_some(missing)
+    }
+
+    /// Returns whether the target calls for GPU servers. Otherwise they neither join nor count
+    /// towards the reserve for auto-heal.
+    pub fn needs_gpus(&self) -> bool {
+        let limits = &self.target.limits;
+        let missing = [self.missing_after_schedule(), self.missing_for_autoscale()];
+        total(&self.schedulable).gpus < limits.min.gpus
+            || limits.fits.iter().any(|fit| fit.gpus > 0)
+            || missing.iter().flatten().any(|missing| missing.gpus > 0)
+    }
+
+    /// Returns each of `tokens` whose quota covers the pool, with the room that it leaves. Expired
+    /// tokens count, because expiry must not lift a limit.
+    pub fn quotas<'t>(
+        &self,
+        tokens: impl Iterator<Item = &'t Token>,
+    ) -> Vec<(&'t Token, Capacity)> {
+        tokens
+            .filter(|token| token.has_quota() && token.covers(self.pool.name.as_str()))
+            .map(|token| (token, token.room(self.fleet)))
+            .collect()
+    }
+
+    /// Returns how much of `spares` the pool may take, given the reserve for auto-heal, its maximums
+    /// and the quotas of `tokens`.
+    pub fn budget<'t>(
+        &self,
+        spares: &[Worker<'_>],
+        tokens: impl Iterator<Item = &'t Token>,
+    ) -> Budget {
+        let maximum = self.pool.autoscaling_limit().min(self.target.limits.max);
+        let mut room = maximum.saturating_sub(total(&self.members));
+        for (_, left) in self.quotas(tokens) {
+            room = room.min(left);
+        }
+
+        let reserve = self.fleet.settings.reserve_spares as usize;
+        Budget {
+            servers: spares.len().saturating_sub(reserve),
+            room,
+        }
+    }
+
+    /// Selects spares for the first scheduled minimum that is not met and that a spare helps with.
+    pub fn select_for_schedules<'w>(&self, spares: &[Worker<'w>], budget: Budget) -> Vec<Worker<'w>>
+    where
+        'a: 'w,
+    {
+        let limits = &self.target.limits;
+        if let Some(pod_capacity) = self.pod_capacity {
+            for fit in &limits.fits {
+                let added =
+                    workers::select_to_fit(pod_capacity, *fit, &self.schedulable, spares, budget);
+                if !added.is_empty() {
+                    return added;
+                }
+            }
+        }
+
+        let missing = limits.min.saturating_sub(self.installed(&self.schedulable));
+        self.select(missing, spares, budget)
+    }
+
+    /// Selects spares that provide `missing`. GPU servers come first, because they also provide cores
+    /// and memory.
+    pub fn select<'w>(
+        &self,
+        missing: Capacity,
+        spares: &[Worker<'w>],
+        budget: Budget,
+    ) -> Vec<Worker<'w>> {
+        let lacks_gpus = missing.gpus > 0;
+        let wanted = if lacks_gpus {
+            Capacity::default().with_gpus(missing.gpus)
+        } else {
+            missing
+        };
+
+        let mut spares = spares.to_vec();
+        spares.retain(|(_, spare)| (spare.gpus > 0) == lacks_gpus);
+        workers::select_until(&spares, budget, workers::hardware_size, &|added| {
+            self.installed(added).covers(wanted)
+        })
+    }
+
+    /// Returns by how much the schedulable workers exceed the scheduled maximum.
+    pub fn excess(&self) -> Capacity {
+        total(&self.schedulable).saturating_sub(self.target.limits.max)
+    }
+
+    /// Returns the workers of which one should leave for a scheduled maximum, best first.
+    pub fn above_maximum(
+        &self,
+        cluster: Option<&ClusterStatus>,
+    ) -> impl Iterator<Item = &'a ServerName> {
+        // Removing a worker helps only if it has some of the resource that is in excess.
+        let excess = self.excess();
+        self.removable(cluster, move |worker| {
+            excess.min(worker.capacity) != Capacity::default()
+        })
+    }
+
+    /// Returns the workers of which one should leave because only a schedule needed it, best first.
+    pub fn surplus(&self, cluster: Option<&ClusterStatus>) -> impl Iterator<Item = &'a ServerName> {
+        let is_returning = self.pool.resized_by_schedule;
+        let needed = self.target.unscheduled.max(self.target.autoscale_min);
+        let capacity = self.installed(&self.schedulable);
+        self.removable(cluster, move |worker| {
+            let rest = capacity.saturating_sub(worker.installed_capacity());
+            is_returning && rest.covers(needed)
+        })
+    }
+
+    /// Returns the unwanted workers that neither a schedule nor a loan needs.
+    ///
+    /// Those that a schedule has added come first, so that the pool returns to the same servers
+    /// whatever its load is by then. Within each group, the emptiest come first.
+    fn removable(
+        &self,
+        cluster: Option<&ClusterStatus>,
+        is_unwanted: impl Fn(&Member) -> bool,
+    ) -> impl Iterator<Item = &'a ServerName> {
+        let pool = self.pool;
+        let mut workers: Vec<&'a ServerName> = self
+            .schedulable
+            .iter()
+            .map(|(name, _)| *name)
+            .filter(|name| !pool.is_control_plane(name) && is_unwanted(&pool.members[*name]))
+            .collect();
+        workers.sort_by_cached_key(|name| {
+            let utilization =
+                cluster.and_then(|cluster| pods::node_utilization(cluster, name.as_str()));
+            (
+                !pool.automatic_size.added_by_schedule.contains(*name),
+                utilization.unwrap_or(0),
+            )
+        });
+
+        workers
+            .into_iter()
+            .filter(move |name| self.reason_to_keep(name).is_none())
+    }
+
+    /// Returns why a schedule or a loan needs the worker to stay.
+    pub fn reason_to_keep(&self, name: &ServerName) -> Option<String> {
+        if let Some(loan) = self.pool.loans.get(name) {
+            return Some(format!("it is borrowed from {}", loan.lender));
+        }
+
+        let schedule = self.target.limits.raised_by.first()?;
+        let mut others = self.schedulable.clone();
+        others.retain(|(other, _)| *other != name);
+        self.shortfall(&others)
+            .map(|_| format!("schedule {schedule} needs it"))
+    }
+}
