@@ -70,7 +70,7 @@ fn page_shows_schedules_shortages_and_usage() {
 #[test]
 fn overdue_loan_is_listed() {
     let status = fixture::changed(|snapshot| {
-        let loan = pooldeck_model::pool::schedule::Loan {
+        let loan = pooldeck_model::pool::loan::Loan {
             lender: "lab".parse().unwrap(),
             until: fixture::ago(60),
         };
@@ -85,4 +85,19 @@ fn overdue_loan_is_listed() {
     Driver::on(status, "")
         .choose("Show capacity and schedules")
         .shows("overdue to return s05 to lab");
+}
+
+#[test]
+fn pool_page_says_why_the_pool_has_its_size() {
+    let status = fixture::changed(|snapshot| {
+        let exam = Schedule {
+            until: Some(fixture::now() + SignedDuration::from_hours(2)),
+            min: Capacity::new(96, Bytes(0)),
+            ..Schedule::default()
+        };
+        for pool in snapshot.fleet.pools.values_mut() {
+            pool.schedules.insert("exam".parse().unwrap(), exam.clone());
+        }
+    });
+    Driver::on(status, "Enter").shows("schedule exam keeps at least 96 cores");
 }

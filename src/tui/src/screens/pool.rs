@@ -8,7 +8,7 @@ use pooldeck_model::{
 };
 use pooldeck_state::status::{
     AlertKind, AlertTarget, Health, PoolRow, PoolState, ResourceTotals, addons::AddonState,
-    automation, certificate_expiries, details, format,
+    automation, certificate_expiries, details, format, target,
 };
 use ratatui::{
     buffer::Buffer,
@@ -119,6 +119,7 @@ impl Screen for PoolPage {
 
         let total = area.height;
         render_lines([summary(ctx, row)], take_top(&mut area, 1), buf);
+        render_size_reasons(ctx, &self.name, &mut area, buf);
 
         // The charts take a third of the page, and more if the table of nodes is short.
         let chart_height = if total < 20 {
@@ -421,6 +422,26 @@ fn summary(ctx: &Context, row: &PoolRow) -> Line<'static> {
         ]);
     }
     line
+}
+
+/// Says why the pool's size is not the desired one, in the top lines of `area`.
+fn render_size_reasons(ctx: &Context, name: &PoolName, area: &mut Rect, buf: &mut Buffer) {
+    const MAX_LINES: u16 = 3;
+
+    let fleet = &ctx.status.snapshot.fleet;
+    let pool = &fleet.pools[name];
+    let reasons = target::reasons(fleet, pool, ctx.now);
+    if reasons.is_empty() {
+        return;
+    }
+
+    let reasons: Vec<_> = reasons.iter().map(target::SizeReason::describe).collect();
+    let message = format!("{}; {}", pool.desired.format_desired(), reasons.join("; "));
+    let mut text = Paragraphs::new(ctx.theme(), area.width);
+    text.hanging(ctx.theme().muted(" desired "), &message, Style::new());
+
+    let height = u16::try_from(text.lines.len()).unwrap_or(MAX_LINES);
+    render_lines(text.lines, take_top(area, height.min(MAX_LINES)), buf);
 }
 
 /// Lists the cluster's warning events that `wanted` accepts.
