@@ -30,7 +30,11 @@ struct Recorded(TempDir);
 
 impl Recorded {
     fn new(format: u32) -> Self {
-        let name = format!("tests/stores/format-{format}.db.gz");
+        Self::named(&format!("format-{format}"))
+    }
+
+    fn named(name: &str) -> Self {
+        let name = format!("tests/stores/{name}.db.gz");
         let recorded = File::open(Path::new(env!("CARGO_MANIFEST_DIR")).join(name));
         let recorded = recorded.expect("record each format with tests/stores/record");
         let dir = tempfile::tempdir().unwrap();
@@ -188,4 +192,33 @@ fn undecodable_record_prevents_the_upgrade() {
         store.assert_refuses(&format!("store upgrade {flag}"), "pool/web");
     }
     assert_eq!(store.open().format().unwrap(), OLDEST_FORMAT);
+}
+
+#[test]
+fn upgrade_restores_the_desired_sizes_at_every_stage_of_a_loan() {
+    let upgraded = |stage: &str| {
+        let store = Recorded::named(&format!("loan/{stage}"));
+        store.json("store upgrade --yes");
+        Snapshot::read(&store.open()).unwrap()
+    };
+    let before = upgraded("scheduled").fleet.pools;
+
+    for stage in [
+        "leaving-lender",
+        "joining-borrower",
+        "lent",
+        "leaving-borrower",
+        "joining-lender",
+    ] {
+        let snapshot = upgraded(stage);
+        let open = snapshot.runs.values().filter(|run| run.is_open());
+        let planned = open.flat_map(|run| run.plan().pools());
+        for pool in snapshot.fleet.pools.values().chain(planned) {
+            assert_eq!(
+                pool.desired, before[&pool.name].desired,
+                "{stage}: {}",
+                pool.name
+            );
+        }
+    }
 }

@@ -3,6 +3,8 @@
 //! Any change to a stored record needs a new format version and a migration. See "Change the store's
 //! format" in `docs/contributing.md`.
 
+mod loans;
+
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
@@ -29,10 +31,11 @@ type Migration = fn(&mut BTreeMap<String, String>) -> Result<(), StoreError>;
 pub(super) const OLDEST_FORMAT: u32 = 19;
 
 /// The version of the store's record format that this build reads and writes.
-pub const FORMAT: u32 = 20;
+pub const FORMAT: u32 = 21;
 
 /// One migration for each format after [`OLDEST_FORMAT`], in order.
-const MIGRATIONS: [Migration; (FORMAT - OLDEST_FORMAT) as usize] = [mark_replicas_unknown];
+const MIGRATIONS: [Migration; (FORMAT - OLDEST_FORMAT) as usize] =
+    [mark_replicas_unknown, loans::restore_desired_sizes];
 
 /// Migrates to format 20, in which a server record without `data` means that it holds none.
 ///
