@@ -801,6 +801,10 @@ impl InvariantChecker {
             return;
         }
         let pool = &fleet.pools[plan.request.pool().unwrap()];
+        limit(
+            pool.desired == plan.policy.desired_before,
+            "changes the desired size",
+        );
         let (scheduled, is_continued) = (
             pool.limits_at(now),
             view.snapshot
@@ -845,7 +849,10 @@ impl InvariantChecker {
             );
         } else {
             limit(
-                plan.summary.after.covers(settings.min.max(scheduled.min)),
+                plan.pool_after()
+                    .unwrap()
+                    .installed_capacity()
+                    .covers(settings.min.max(scheduled.min)),
                 "below the minimum",
             );
             limit(plan.summary.pods.losing().next().is_none(), "loses data");

@@ -4,6 +4,7 @@ mod drill;
 mod driver;
 mod manual;
 mod policy;
+mod pool_sizes;
 mod progress;
 mod retries;
 

@@ -4,14 +4,16 @@ use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::{
-    Automation::Autoscale,
+    Automation::{Autoscale, Loan, Schedule},
     AutomationMode, Bytes, Capacity, Diagnostic,
     auth::token::{Token, TokenRole},
 };
+use pooldeck_planner::ops::Replace;
 use pooldeck_sim::cluster::PodController;
 use pooldeck_state::{
     commands::{self, Intent},
-    status::capacity::CapacityWeek,
+    run::Run,
+    status::{FleetStatus, capacity::CapacityWeek, details},
     store::{
         command::CommandKind,
         decision::DecisionState::{Blocked, Idle},
@@ -189,7 +191,7 @@ async fn blocked_shrink_raises_an_alert_and_is_never_forced() {
         &[("until", "2h"), ("max_cores", "-16")],
     )
     .unwrap();
-    site.expect_decision(Autoscale, Blocked, "db/main would not reschedule")
+    site.expect_decision(Schedule, Blocked, "db/main would not reschedule")
         .await;
     assert!(site.has_alert("batch/scale-blocked"));
 
@@ -201,7 +203,7 @@ async fn blocked_shrink_raises_an_alert_and_is_never_forced() {
             .filter(|pod| pod.workload == "db/main")
             .for_each(|pod| pod.owner = PodController::None);
     });
-    site.expect_decision(Autoscale, Blocked, "has no controller")
+    site.expect_decision(Schedule, Blocked, "has no controller")
         .await;
     assert_eq!(site.automatic_runs(), [""; 0]);
 
@@ -209,7 +211,7 @@ async fn blocked_shrink_raises_an_alert_and_is_never_forced() {
         cluster.pods.retain(|pod| pod.workload != "db/main");
     });
     await_sizes(&site, [1, 1]).await;
-    site.expect_decision(Autoscale, Idle, "the size of schedule day")
+    site.expect_decision(Schedule, Idle, "the size of schedule day")
         .await;
     assert_eq!(site.alerts(), [""; 0]);
     schedule(&site, "batch", "day", &[("remove", "")]).unwrap();
@@ -228,7 +230,7 @@ async fn overbooking_is_previewed_and_alerted_in_advance() {
         "{warnings:?}"
     );
     site.expect_decision(
-        Autoscale,
+        Schedule,
         Blocked,
         "starts on Tue 08:00 UTC, the pool is 32 cores short",
     )
@@ -241,10 +243,7 @@ async fn overbooking_is_previewed_and_alerted_in_advance() {
         &[("during", "Tue 08:00-12:00 UTC"), ("max_cores", "16")],
     )
     .unwrap();
-    assert!(
-        late.concat().contains("another pool is 32 cores short"),
-        "{late:?}"
-    );
+    assert!(late.concat().contains("web is 32 cores short"), "{late:?}");
     assert_eq!(
         schedule(
             &site,
@@ -254,7 +253,7 @@ async fn overbooking_is_previewed_and_alerted_in_advance() {
         ),
         Ok(Vec::new())
     );
-    site.expect_decision(Autoscale, Idle, "schedule class starts")
+    site.expect_decision(Schedule, Idle, "schedule class starts")
         .await;
     let week = CapacityWeek::new(&site.snapshot(), site.sim.clock.now());
     let cores: Vec<_> = week
@@ -303,7 +302,7 @@ async fn schedule_respects_the_reserve_and_the_quota_and_ends_with_its_token() {
         warnings.contains("48 cores short") && warnings.contains("restricts 1 more server"),
         "{warnings}"
     );
-    site.expect_decision(Autoscale, Blocked, "quota of token")
+    site.expect_decision(Schedule, Blocked, "quota of token")
         .await;
     assert_eq!(site.workers("web").len(), 2);
     pooldeck_client::send(
@@ -499,8 +498,7 @@ async fn loan_that_cannot_return_does_not_hold_up_a_schedule() {
     let shutdown = site.request("pool shutdown", &[("pool", "batch")]);
     site.expect_success(site.start(shutdown).await).await;
     sleep_until(&site, "2026-01-05T09:12:00Z".parse().unwrap()).await;
-    site.expect_decision(Autoscale, Blocked, "is shut down")
-        .await;
+    site.expect_decision(Loan, Blocked, "is shut down").await;
     let class = [("until", "2h"), ("min_cores", "48")];
     schedule(&site, "web", "class", &class).unwrap();
     await_sizes(&site, [3, 1]).await;
@@ -618,5 +616,165 @@ async fn selector_that_excludes_no_server_is_a_risk() {
     assert!(
         cautions.concat().contains("excludes no server"),
         "{cautions:?}"
+    );
+}
+
+/// Returns the fields of `pool show` as text.
+fn shown(site: &TestSite, pool: &str) -> String {
+    let now = site.sim.clock.now();
+    let status = FleetStatus::new(site.snapshot(), now);
+    let pool = site.pool(pool).unwrap();
+    let fields = details::pool_state(&status, &pool, status.pool(&pool.name).unwrap(), false, now);
+    let lines: Vec<_> = fields
+        .iter()
+        .map(|(label, text)| format!("{label} {text}"))
+        .collect();
+    lines.join("\n")
+}
+
+fn forecast_cores(site: &TestSite) -> Vec<[u32; 2]> {
+    let week = CapacityWeek::new(&site.snapshot(), site.sim.clock.now());
+    week.periods
+        .iter()
+        .map(|period| ["web", "batch"].map(|pool| period.pools[pool].capacity.cores))
+        .collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn pool_keeps_the_servers_that_it_got_first_as_forecast() {
+    let site = TestSite::uniform(&[("web", 1), ("batch", 1)], 3);
+    site.captain();
+    sleep_minutes(1).await;
+
+    let later = [
+        ("from", "09:07"),
+        ("until", "09:22"),
+        ("lead", "0s"),
+        ("min_cores", "48"),
+    ];
+    assert_eq!(schedule(&site, "batch", "job", &later), Ok(Vec::new()));
+    let class = [("until", "09:10"), ("min_cores", "64")];
+    let warnings = schedule(&site, "web", "class", &class).unwrap();
+    assert!(
+        warnings[0].contains("web is 16 cores short (1 spare reserved for auto-heal)")
+            && warnings[1].contains("because of this change, batch is 32 cores short"),
+        "{warnings:?}"
+    );
+    assert_eq!(
+        forecast_cores(&site),
+        [[48, 16], [48, 16], [16, 48], [16, 16]]
+    );
+
+    site.expect_decision(
+        Schedule,
+        Blocked,
+        "for schedule job, the pool is 32 cores short",
+    )
+    .await;
+    assert_eq!(sizes(&site), [3, 1]);
+    await_sizes(&site, [1, 3]).await;
+    await_sizes(&site, [1, 1]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn loan_during_a_schedule_leaves_both_pools_at_their_sizes() {
+    let site = TestSite::uniform(&[("web", 2), ("batch", 1)], 3);
+    site.captain();
+    let lent = site.workers("web")[0].to_string();
+    schedule(
+        &site,
+        "web",
+        "class",
+        &[("until", "09:20"), ("min_cores", "48")],
+    )
+    .unwrap();
+    await_sizes(&site, [3, 1]).await;
+
+    let loan = [("servers", &*lent), ("to", "batch"), ("until", "09:13")];
+    site.start(site.request("server move", &loan)).await;
+    await_sizes(&site, [3, 2]).await;
+    let text = shown(&site, "web");
+    for line in [
+        "Desired 32 cores",
+        "Target 48 cores",
+        "because it lends 1 worker with 16 cores",
+        "because schedule class keeps at least 48 cores",
+    ] {
+        assert!(text.contains(line), "{text}");
+    }
+    assert_eq!(forecast_cores(&site), [[48, 32], [48, 16], [32, 16]]);
+
+    await_sizes(&site, [3, 1]).await;
+    await_sizes(&site, [2, 1]).await;
+    assert!(!shown(&site, "web").contains("Target"));
+    let runs = site.snapshot().runs;
+    let mut actors: Vec<_> = runs.values().filter_map(Run::automation).collect();
+    actors.dedup();
+    assert_eq!(actors, [Schedule, Loan, Schedule]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn loan_follows_its_worker_through_every_replacement_while_the_captain_crashes() {
+    let site = TestSite::uniform(&[("web", 2), ("batch", 2)], 3);
+    site.configure("batch", |settings| {
+        settings.auto_heal = AutomationMode::Auto;
+        settings.heal_after = SignedDuration::from_secs(30);
+    });
+    site.restarting_captain();
+    site.crash_every(29);
+    let borrowed = || {
+        let mut loans = site.pool("batch").unwrap().loans;
+        assert_eq!(loans.len(), 1);
+        loans.pop_first().unwrap().0
+    };
+
+    let first = site.workers("web")[0].clone();
+    let loan = [
+        ("servers", first.as_str()),
+        ("to", "batch"),
+        ("until", "09:30"),
+    ];
+    site.start(site.request("server move", &loan)).await;
+    await_sizes(&site, [1, 3]).await;
+    assert!(!site.has_alert("web/below-desired"));
+
+    site.sim.break_down(&first);
+    site.expect_runs(&["heal: replace", "heal: release"]).await;
+    let replacement = Replace::new("batch".parse().unwrap(), borrowed());
+    site.expect_success(site.start(replacement.into()).await)
+        .await;
+
+    let third = borrowed();
+    let swap = [
+        ("pool", "batch"),
+        ("remove", third.as_str()),
+        ("cores", "48"),
+    ];
+    site.expect_success(site.start(site.request("pool resize", &swap)).await)
+        .await;
+
+    let last = borrowed();
+    await_sizes(&site, [2, 2]).await;
+    assert!(last != third && site.workers("web").contains(&last));
+    for pool in site.snapshot().fleet.pools.values() {
+        assert_eq!((pool.desired.cores, pool.loans.len()), (32, 0));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn preview_for_a_tenant_does_not_name_the_pool_that_it_harms() {
+    let site = TestSite::uniform(&[("web", 1), ("batch", 1)], 2);
+    create_token(&site, "web", 0);
+    site.captain();
+    sleep_minutes(1).await;
+    let weekly = [("during", "Wed 08:00-12:00 UTC"), ("min_cores", "32")];
+    assert_eq!(schedule(&site, "batch", "job", &weekly), Ok(Vec::new()));
+
+    // The spare is free again by Wednesday, but then restricted to the tenant.
+    let class = [("until", "2h"), ("min_cores", "32")];
+    let warnings = schedule(&site, "web", "class", &class).unwrap().concat();
+    assert!(
+        warnings.contains("another pool is 16 cores short") && !warnings.contains("batch"),
+        "{warnings}"
     );
 }

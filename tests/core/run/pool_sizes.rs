@@ -1,0 +1,335 @@
+//! Properties of schedules and loans on random fleets. The captain's scanner makes the decisions, and the
+//! real plans and runs update the pools.
+
+use std::collections::BTreeMap;
+
+use jiff::{SignedDuration, Timestamp};
+use pooldeck_captain::services::automation::Scanner;
+use pooldeck_model::{
+    AutomationMode, Bytes, Capacity, Pool, Role, ServerName,
+    cluster::control_plane::Inspection,
+    pool::{schedule::Schedule, target::Target},
+};
+use pooldeck_planner::{
+    ops::{self, Move, Replace, Request},
+    plan::{PlanContext, lint::lint, sizing::forecast::Forecast},
+};
+use pooldeck_state::store::{decision::DecisionState, memory::MemoryStore, snapshot::Snapshot};
+use proptest::{collection::vec, prelude::*, sample::Index};
+
+use super::driver::RunDriver;
+use crate::plan::fixtures::{self, TestFleet, TestServer, fleet_of, server};
+
+const POOLS: [&str; 3] = ["batch", "lab", "web"];
+
+/// The cores, usable MiB and GPUs of servers with 32 to 256 GiB installed.
+const MODELS: [(u32, u64, u32); 5] = [
+    (8, 32_050, 0),
+    (16, 64_205, 0),
+    (32, 128_512, 0),
+    (24, 257_300, 0),
+    (32, 128_512, 4),
+];
+
+/// Something that an operator does to one pool.
+#[derive(Debug, Clone)]
+enum Action {
+    MinCores(u32),
+    MinGib(u64),
+    MinGpus,
+    Fit(u32),
+    MaxCores(u32),
+    Lend { worker: Index, to: usize },
+    Replace { worker: Index, keep_node: bool },
+    Wait,
+}
+
+/// An action, the index of its pool, the hours until it starts, and the hours for which it lasts.
+type Step = (Action, usize, i64, i64);
+
+fn steps() -> impl Strategy<Value = Vec<Step>> {
+    let action = prop_oneof![
+        3 => (40_u32..160).prop_map(Action::MinCores),
+        2 => (2_u64..12).prop_map(|count| Action::MinGib(count * 64)),
+        1 => Just(Action::MinGpus),
+        1 => (30_u32..120).prop_map(Action::Fit),
+        3 => (16_u32..64).prop_map(Action::MaxCores),
+        4 => (any::<Index>(), 0..POOLS.len()).prop_map(|(worker, to)| Action::Lend { worker, to }),
+        3 => any::<(Index, bool)>().prop_map(|(worker, keep_node)| Action::Replace { worker, keep_node }),
+        1 => Just(Action::Wait),
+    ];
+    vec((action, 0..POOLS.len(), 0_i64..3, 1_i64..5), 2..9)
+}
+
+/// Three pools with three workers each, and some spares.
+#[derive(Debug, Clone)]
+struct Layout {
+    /// Each server's index in [`MODELS`], and how many MiB less than that it reports.
+    servers: Vec<(usize, u64)>,
+    reserve: u32,
+    priorities: [bool; 3],
+}
+
+fn layouts() -> impl Strategy<Value = Layout> {
+    let servers = vec((0..MODELS.len(), 0_u64..200), 10..18);
+    (servers, 0_u32..3, any::<[bool; 3]>()).prop_map(|(servers, reserve, priorities)| Layout {
+        servers,
+        reserve,
+        priorities,
+    })
+}
+
+fn worker(number: usize, (model, deviation): (usize, u64)) -> TestServer {
+    let (cores, mib, gpus) = MODELS[model];
+    let mut worker = server(&format!("s{number}"));
+    worker.status.facts.as_mut().unwrap().capacity =
+        Capacity::new(cores, Bytes((mib - deviation) << 20)).with_gpus(gpus);
+    worker
+}
+
+/// A fleet without pods or faults, in which runs take no time.
+struct World {
+    state: TestFleet,
+    now: Timestamp,
+}
+
+impl World {
+    fn new(layout: &Layout) -> Self {
+        let servers = (10..).zip(&layout.servers);
+        let mut state = fleet_of(servers.map(|(number, hardware)| worker(number, *hardware)));
+        state.fleet.settings.reserve_spares = layout.reserve;
+
+        for (index, name) in POOLS.into_iter().enumerate() {
+            let control_plane = format!("s0{index}");
+            state.add(server(&control_plane).size(4, 16));
+            let workers = [10, 11, 12].map(|first| format!("s{}", first + 3 * index));
+            state = state.pool(
+                name,
+                &control_plane,
+                &workers.each_ref().map(String::as_str),
+            );
+
+            let settings = &mut state.fleet.pools.get_mut(name).unwrap().automation;
+            settings.priority = layout.priorities[index].into();
+            settings.auto_heal = AutomationMode::Off;
+        }
+
+        let mut world = Self {
+            state,
+            now: fixtures::now(),
+        };
+        world.observe();
+        world
+    }
+
+    fn pools(&self) -> impl Iterator<Item = &Pool> {
+        self.state.fleet.pools.values()
+    }
+
+    /// Makes all observations current.
+    fn observe(&mut self) {
+        let now = Some(self.now);
+        for status in self.state.observed.servers.values_mut() {
+            (status.last_attempt, status.last_seen, status.facts_at) = (now, now, now);
+        }
+        for (name, cluster) in &mut self.state.observed.pools {
+            (cluster.last_attempt, cluster.last_seen) = (now, now);
+            cluster.inspection = Some(Inspection::healthy(&self.state.fleet.pools[name], self.now));
+            for node in cluster.nodes.values_mut() {
+                node.placed.clear();
+                (node.pods, node.requested_millicores, node.requested_memory) = (0, 0, Bytes(0));
+            }
+        }
+    }
+
+    /// Executes all runs of `request`. Returns false if the planner rejects it.
+    fn execute(&mut self, request: &Request) -> bool {
+        let TestFleet {
+            fleet,
+            observed,
+            site,
+        } = &self.state;
+        let Ok(first) = ops::plan(fleet, observed, request, self.now, site) else {
+            return false;
+        };
+        assert_eq!(lint(&first), [""; 0], "{request}");
+
+        for plan in std::iter::successors(Some(&first), |plan| plan.next.as_deref()) {
+            let mut driver = RunDriver::new(plan.clone());
+            driver.run_to_end(&[]);
+            let mut pool = plan.pool.clone().unwrap();
+            let departed = plan.policy.leaving.iter().collect();
+            driver
+                .run
+                .update_pool(&self.state.fleet, &mut pool, &departed);
+
+            self.state = self.state.clone().apply(plan);
+            self.state.fleet.pools.insert(pool.name.clone(), pool);
+            if let Some((server, record)) = driver.run.quarantine() {
+                self.state.fleet.quarantined.insert(server.clone(), record);
+            }
+        }
+        self.observe();
+        true
+    }
+
+    /// Returns the first run that a newly started captain would submit.
+    fn decide(&self) -> Option<Request> {
+        let mut snapshot = Snapshot::empty(&MemoryStore::new().unwrap());
+        snapshot.fleet = self.state.fleet.clone();
+        snapshot
+            .inventory
+            .servers
+            .clone_from(&snapshot.fleet.servers);
+        snapshot.observed = self.state.observed.clone();
+
+        // Growth starts only in the second scan, after its delay.
+        let mut scanner = Scanner::new(self.now);
+        [0, 15].into_iter().find_map(|seconds| {
+            let now = self.now + SignedDuration::from_secs(seconds);
+            scanner.scan(&snapshot, &self.state.site, None, now);
+            let mut verdicts = scanner.decisions().iter().map(|decision| &decision.verdict);
+            verdicts
+                .find(|verdict| verdict.state == DecisionState::Acting)?
+                .request()
+                .cloned()
+        })
+    }
+
+    /// Lets the captain act until it has nothing to do.
+    fn settle(&mut self) {
+        self.observe();
+        for _ in 0..60 {
+            let Some(request) = self.decide() else { return };
+            assert!(self.execute(&request), "{request}");
+        }
+        panic!("the captain does not stop resizing");
+    }
+
+    fn advance_one_hour(&mut self) {
+        self.now += SignedDuration::from_hours(1);
+        self.settle();
+    }
+
+    /// Performs a step, unless pooldeck refuses it.
+    fn perform(&mut self, (action, pool, delay, hours): &Step) {
+        let mut pool = self.state.fleet.pools[POOLS[*pool]].clone();
+        let workers: Vec<_> = pool
+            .with_role(Role::Worker)
+            .map(|(name, _)| name.clone())
+            .collect();
+        let from = self.now + SignedDuration::from_hours(*delay);
+        let until = Some(from + SignedDuration::from_hours(*hours));
+        let mut schedule = Schedule {
+            from: Some(from),
+            until,
+            lead: SignedDuration::from_hours(1),
+            ..Schedule::default()
+        };
+
+        match action {
+            Action::MinCores(cores) => schedule.min.cores = *cores,
+            Action::MinGib(gib) => schedule.min.memory = Bytes::gib(*gib),
+            Action::MinGpus => schedule.min.gpus = 8,
+            Action::Fit(pods) => schedule.fit = Some(format!("{pods}x900m,1GiB").parse().unwrap()),
+            Action::MaxCores(cores) => schedule.max.cores = *cores,
+            Action::Wait => return self.advance_one_hour(),
+            Action::Replace { worker, keep_node } => {
+                return self.replace(&pool, *worker, *keep_node);
+            }
+            Action::Lend { worker, to } => {
+                // A pool that has only borrowed workers could not return the last one.
+                if workers.len() - pool.loans.len() > 1 {
+                    let request = Move::one(
+                        worker.get(&workers).clone(),
+                        pool.name,
+                        fixtures::pool(POOLS[*to]),
+                    );
+                    self.execute(&Move { until, ..request }.into());
+                }
+                return;
+            }
+        }
+
+        let name = format!("number-{}", pool.schedules.len());
+        pool.schedules.insert(name.parse().unwrap(), schedule);
+        if pool.validate_schedules(self.now).is_ok() {
+            self.state.fleet.pools.insert(pool.name.clone(), pool);
+        }
+    }
+
+    /// Replaces a worker, and a borrowed one if the pool has any. Auto-heal keeps the Node at first.
+    fn replace(&mut self, pool: &Pool, worker: Index, keep_node: bool) {
+        let mut workers: Vec<_> = pool.loans.keys().collect();
+        if workers.is_empty() {
+            workers.extend(pool.with_role(Role::Worker).map(|(name, _)| name));
+        }
+
+        let request = Replace::new(pool.name.clone(), (*worker.get(&workers)).clone());
+        let first = Replace {
+            keep_node,
+            ..request.clone()
+        };
+        if self.execute(&first.into()) && keep_node {
+            assert!(self.execute(&request.into()));
+        }
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 32, failure_persistence: None, ..ProptestConfig::default() })]
+
+    #[test]
+    fn captain_delivers_what_the_forecast_promised(layout in layouts(), steps in steps()) {
+        let mut world = World::new(&layout);
+        for step in &steps {
+            world.perform(step);
+        }
+
+        let TestFleet { fleet, observed, site } = &world.state;
+        let context = PlanContext { fleet, observed, site, now: world.now, simulates_drains: true };
+        let end = world.now + SignedDuration::from_hours(7);
+        let periods = Forecast::new(&context, std::iter::empty()).periods(world.now..end);
+
+        world.settle();
+        while world.now < end {
+            let (_, prediction) = periods.iter().find(|(time, _)| time.contains(&world.now)).unwrap();
+            for pool in world.pools() {
+                let promised = &prediction.pools[&pool.name];
+                let actual: BTreeMap<ServerName, Capacity> =
+                    pool.workload_nodes().map(|(name, size)| (name.clone(), size)).collect();
+                prop_assert_eq!(&actual, &promised.workers, "{} at {}", pool.name, world.now);
+
+                let has_minimum = pool.installed_capacity().covers(pool.limits_at(world.now).min);
+                prop_assert!(has_minimum || promised.shortfall.is_some());
+            }
+            world.advance_one_hour();
+        }
+    }
+
+    #[test]
+    fn pools_return_to_the_operators_size(layout in layouts(), steps in steps()) {
+        let mut world = World::new(&layout);
+        // With enough spares of every model, nothing excuses a pool that stays short.
+        for number in 40..100 {
+            world.state.add(worker(number, (number % MODELS.len(), 0)));
+        }
+        let desired = |world: &World| world.pools().map(|pool| pool.desired).collect::<Vec<_>>();
+        let before = desired(&world);
+
+        for step in &steps {
+            world.perform(step);
+            world.settle();
+            prop_assert_eq!(&desired(&world), &before);
+        }
+        for _ in 0..7 {
+            world.advance_one_hour();
+        }
+
+        for (pool, size) in world.pools().zip(before) {
+            prop_assert_eq!(Target::of(&world.state.fleet, pool, world.now).size, size);
+            prop_assert!(!pool.follows_calendar(world.now), "{:?}", pool);
+            prop_assert!(pool.installed_capacity().covers(size), "{:?}", pool);
+        }
+    }
+}
