@@ -170,11 +170,14 @@ impl<'a> FleetMapView<'a> {
 
     /// Returns a member's CPU load as one cell. It is blank for other servers and an unknown load.
     fn load(&self, server: &MapServer) -> Span<'static> {
-        let (Some(_), Some(percent)) = (server.pool, server.cpu) else {
+        let pool = server.pool.and_then(|index| self.map.pools.get(index));
+        let (Some(pool), Some(percent)) = (pool, server.cpu) else {
             return " ".into();
         };
+
+        // Red blocks for busy servers would hide the one that is down.
         let step = usize::from(percent.min(99)) * LOAD_SYMBOLS.len() / 100;
-        Span::styled(LOAD_SYMBOLS[step], self.theme.load(percent.into()))
+        Span::styled(LOAD_SYMBOLS[step], self.theme.pool(pool))
     }
 
     /// Returns a server's padded name between two spaces.
@@ -398,7 +401,7 @@ impl<'a> FleetMapView<'a> {
         entries
             .extend(self.state_entries(&[(Health::Down, "down"), (Health::Degraded, "degraded")]));
         if detail < Detail::Gauge && !self.letters.is_empty() {
-            entries.push(self.legend_entry(Span::styled("▁▃▅", self.theme.ok), " CPU".to_owned()));
+            entries.push(self.legend_entry(self.theme.muted("▁▃▅"), " CPU".to_owned()));
         }
         entries.extend(self.state_entries(&[(Health::Ok, "spare")]));
         for (name, letter) in self.map.pools.iter().zip(&self.letters) {
