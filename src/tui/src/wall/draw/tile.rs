@@ -23,6 +23,8 @@ pub const MIN_SIZE: Size = Size::new(26, 7);
 
 /// The rows that every tile keeps for a percentage and for the used and total amount.
 const USAGE_ROWS: u16 = 2;
+/// The width of the longest amounts with their unit: `1111/1600 cores`.
+const FULL_UNIT_WIDTH: u16 = 15;
 const MAX_GPU_GAUGE_WIDTH: u16 = 24;
 /// From this inner height, a tile has a blank row above and below its heading.
 const PADDED_HEIGHT: u16 = 20;
@@ -67,11 +69,7 @@ impl<'a> Tile<'a> {
                     format!("{ready}/{} Ready, {activity}", pool.nodes)
                 }
                 (None, None) if let Some(activity) = &pool.activity => activity.clone(),
-                // The GPUs need part of the border.
-                (None, Some(ready)) if pool.gpus.is_some() => {
-                    format!("{ready}/{} Ready", pool.nodes)
-                }
-                (None, Some(ready)) => format!("{ready}/{} nodes Ready", pool.nodes),
+                (None, Some(ready)) => format!("{ready}/{} Ready", pool.nodes),
                 (None, None) => format::count(pool.nodes, "node"),
             },
             stale: age.is_some(),
@@ -277,11 +275,11 @@ impl<'a> Tile<'a> {
         self.render_trend(resource, usage, area, buf);
     }
 
-    /// Returns `51/56 cores`. The unit is abbreviated if `width` requires it: `51/56c`.
+    /// Returns `51/56 cores`. The unit is abbreviated on a narrow tile: `51/56c`.
     fn amounts(&self, resource: Resource, usage: &WallUsage, width: u16) -> Line<'static> {
         let figures = gauge::used_of_total(resource, usage.current, usage.capacity);
         let (_, unit) = gauge::name_and_unit(resource);
-        let suffix = if figures.len() + unit.len() < usize::from(width) {
+        let suffix = if width >= FULL_UNIT_WIDTH {
             format!(" {unit}")
         } else {
             unit[..1].to_owned()
