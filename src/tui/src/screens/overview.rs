@@ -315,7 +315,7 @@ fn pool_columns(ctx: &Context, panel_width: u16) -> [Column<'static>; 13] {
         Column::text("CORES", cores_width),
         Column::text(" MEM", 5).grow(10).stretch(50),
         Column::text("GiB", memory_width),
-        Column::text("GPU REQ", cells(gpu_width.unwrap_or(0)).max(7))
+        Column::number("GPU REQ", cells(gpu_width.unwrap_or(0)).max(7))
             .stretch(if panel_width >= WIDE { 14 } else { 0 })
             .from(80)
             .only_if(gpu_width.is_some()),

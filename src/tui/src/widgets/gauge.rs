@@ -94,7 +94,7 @@ pub fn gpus(theme: &Theme, ratio: Option<Ratio>, width: u16) -> Line<'static> {
     }
 
     let mut line = bar(theme, ratio.percent().into(), width, theme.accent);
-    line.push_span(format!(" {figures}"));
+    line.push_span(format!(" {figures:>5}"));
     line
 }
 
