@@ -117,6 +117,16 @@ fn widening_removes_nothing_from_a_table() {
 }
 
 #[test]
+fn disk_chart_does_not_shorten_the_other_titles() {
+    let mut ui = Driver::on(large_pools(2).0, "j");
+    for width in [119, 120, 171] {
+        let screen = ui.text_at(width, 24);
+        assert!(screen.contains("Memory 50%, requested 50%"), "{screen}");
+        assert_eq!(screen.contains("Disk"), width == 171, "{screen}");
+    }
+}
+
+#[test]
 fn narrow_server_list_offers_sorting() {
     Driver::at("2").shows("> sort").press("End").shows("> sort");
 }

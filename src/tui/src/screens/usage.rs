@@ -23,6 +23,8 @@ use crate::{
 
 /// Optional charts are left out if fewer rows than this are free.
 pub const MIN_CHART_HEIGHT: u16 = 6;
+/// The panel width that `Memory 100%, requested 100%` needs.
+const TITLE_WIDTH: usize = 31;
 
 /// What a panel shows besides its chart.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -45,7 +47,9 @@ pub struct UsagePanels {
 impl UsagePanels {
     /// Draws the CPU and memory charts side by side, and the disk chart if `area` is wide.
     pub fn render(&self, ctx: &Context, area: Rect, buf: &mut Buffer) {
-        let areas = if area.width >= WIDE {
+        // The third chart must not shorten the titles of the others.
+        let titles_fit = usize::from(area.width / 3) >= self.subject().len() + TITLE_WIDTH;
+        let areas = if area.width >= WIDE && titles_fit {
             columns::<3>(area).to_vec()
         } else {
             columns::<2>(area).to_vec()
@@ -116,12 +120,7 @@ impl UsagePanels {
         series: &[Option<u8>],
         width: u16,
     ) -> Line<'static> {
-        let subject = match &self.scope {
-            _ if self.detail == ChartDetail::WithTotals => String::new(),
-            UsageScope::Fleet => "Fleet: ".to_owned(),
-            UsageScope::Pool(name) => format!("{name}: "),
-            UsageScope::Server(name) => format!("{name}: "),
-        };
+        let subject = self.subject();
         let name = match resource {
             Resource::Cpu => "CPU",
             Resource::Memory => "Memory",
@@ -146,6 +145,16 @@ impl UsagePanels {
             }
         }
         title
+    }
+
+    /// Returns the start of each title, such as `web: `.
+    fn subject(&self) -> String {
+        match &self.scope {
+            _ if self.detail == ChartDetail::WithTotals => String::new(),
+            UsageScope::Fleet => "Fleet: ".to_owned(),
+            UsageScope::Pool(name) => format!("{name}: "),
+            UsageScope::Server(name) => format!("{name}: "),
+        }
     }
 
     fn totals_of(&self, resource: Resource) -> Option<&ResourceTotals> {
