@@ -620,10 +620,10 @@ fn effect_sections(
     let theme = ctx.theme();
 
     describe_members(ctx, plan, text);
+    describe_capacity(theme, review, text);
     for effect in &review.effects {
         text.hanging(theme.muted("· "), effect, Style::new());
     }
-    describe_capacity(theme, review, text);
     let changes = text.section(format::sentence(&plan.summary.title));
 
     let mut safe = review.workloads.clone();
