@@ -621,6 +621,10 @@ fn effect_sections(
 
     describe_members(ctx, plan, text);
     describe_capacity(theme, review, text);
+    if review.temporary && !review.effects.is_empty() {
+        // The effects are lasting, so they must not appear to belong to the temporary figures.
+        text.gap();
+    }
     for effect in &review.effects {
         text.hanging(theme.muted("· "), effect, Style::new());
     }
