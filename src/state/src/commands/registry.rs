@@ -20,7 +20,7 @@ const ROLL_BACK: &str = "yes confirm wait no-wait verbose";
 /// The shared flags of `fleet shutdown` and `fleet start`.
 const FLEET_POWER: &str = "plan-only yes confirm wait no-wait verbose";
 
-/// Returns every command, in the order of `--help` and of the action menu.
+/// Returns every command, in the order of "All commands" in the dashboard.
 pub fn registry() -> &'static [Spec] {
     static ALL: LazyLock<Vec<Spec>> = LazyLock::new(commands);
     &ALL
@@ -47,25 +47,25 @@ fn commands() -> Vec<Spec> {
         Spec::new::<args::Create>("pool create", PLAN, "Create a pool from spare servers", "web --cores 48 --memory 192GiB"),
         operation::<ops::Adopt>("pool adopt", "Take over an existing kubeadm cluster without restarting anything", "legacy --from s01 --plan-only"),
         Spec::new::<args::Resize>("pool resize", PLAN, "Resize a pool by cores, memory, pods, control planes or specific servers", "web --cores +16 --plan-only"),
-        operation::<ops::Backup>("pool backup", "Back up etcd, the cluster certificates and the configuration now", "web --yes --wait").menu("Back up").current(backups),
-        Spec::new::<ops::Restore>("pool restore", PLAN, "Restore etcd from a backup, on the same control planes or on spares", "web --from s3://backups/web --identity backup.key --plan-only").menu("Restore").current(backups),
-        operation::<ops::Reboot>("pool reboot", "Drain, reboot and uncordon a pool's servers in turn", "web --update-os").menu("Reboot"),
-        operation::<ops::Restart>("pool restart", "Restart containerd and the kubelet on a pool's servers in turn, without stopping containers", "web").menu("Restart the kubelets of"),
-        operation::<ops::TestPool>("pool test", "Test the system pods, GPUs and network of a pool's nodes", "web --server s03").menu("Test"),
-        operation::<ops::RenewCerts>("pool renew-certs", "Renew the control planes' certificates, even if they have expired", "web").menu("Renew certificates of"),
-        operation::<ops::RepairPool>("pool repair", "Repair etcd (compact, defragment, clear alarms, remove stale members), the virtual IP or Flannel", "web --plan-only").menu("Repair"),
-        Spec::new::<super::schedule::SetSchedule>("pool schedule", "plan-only yes", "Raise a pool's minimum or lower its maximum, for a weekly window or until a date", "hub class --during 'Mon-Fri 08:00-18:00 Europe/Berlin' --fit 60x1,4GiB").menu("Schedule the size of").current(Pool::describe_schedules),
-        Spec::new::<PoolUpdate>("pool set", "plan-only yes confirm", "Configure a pool's auto-heal, autoscaling, backups, gates, patching, selectors, protection, environment tag and usage label", "web --auto-heal auto --autoscale auto --min-cores 32 --max-cores 128").menu("Configure"),
-        operation::<ops::SetEndpoint>("pool set-endpoint", "Serve a pool's API on a virtual IP or through a load balancer\n\nWithout --vip or --endpoint, applies the current endpoint to every node again.", "web --vip 10.0.0.100").menu("Set API endpoint of").current(endpoint),
-        operation::<ops::SetSources>("pool set-sources", "Apply the inventory's repositories, proxy, CAs and registry settings to a pool", "web --plan-only").menu("Set sources of"),
-        operation::<ops::SetScheduling>("pool set-scheduling", "Apply the inventory's labels and taints to a pool's nodes, or change whether its control planes run workloads", "web --schedule-on-control-planes").menu("Set labels and taints of"),
-        operation::<ops::Reconfigure>("pool reconfigure", "Roll the inventory's kubeadm, kubelet, kube-proxy and containerd settings through a pool, or change its hardening or single sign-on", "web --plan-only").menu("Reconfigure").current(security),
-        operation::<ops::RotateEncryptionKey>("pool rotate-encryption-key", "Encrypt every Secret with a new key, without restarting anything", "web --plan-only").menu("Rotate the encryption key of"),
-        Spec::new::<args::Upgrade>("pool upgrade", PLAN, "Upgrade Kubernetes, containerd, runc, Flannel or the API's load balancer, with a canary worker", "web --version 1.37.4 --plan-only").menu("Upgrade").current(version),
-        operation::<ops::Drill>("pool drill", "Reboot a server or cut its power under load, and report errors, latency and recovery time", "web --server s03 --wait").menu("Run a drill on"),
-        operation::<ops::Shutdown>("pool shutdown", "Back up a pool, stop its workloads without evicting them, and power its servers off", "web --confirm web").menu("Shut down"),
-        operation::<ops::Start>("pool start", "Power a pool on after a shutdown or a power failure, and verify its workloads", "web --wait").menu("Start"),
-        operation::<ops::Destroy>("pool destroy", "Delete a pool's cluster and return its servers to the spares", "web --confirm web").menu("Destroy"),
+        operation::<ops::Backup>("pool backup", "Back up etcd, the cluster certificates and the configuration now", "web --yes --wait").current(backups),
+        Spec::new::<ops::Restore>("pool restore", PLAN, "Restore etcd from a backup, on the same control planes or on spares", "web --from s3://backups/web --identity backup.key --plan-only").current(backups),
+        operation::<ops::Reboot>("pool reboot", "Drain, reboot and uncordon a pool's servers in turn", "web --update-os"),
+        operation::<ops::Restart>("pool restart", "Restart containerd and the kubelet on a pool's servers in turn, without stopping containers", "web"),
+        operation::<ops::TestPool>("pool test", "Test the system pods, GPUs and network of a pool's nodes", "web --server s03"),
+        operation::<ops::RenewCerts>("pool renew-certs", "Renew the control planes' certificates, even if they have expired", "web"),
+        operation::<ops::RepairPool>("pool repair", "Repair etcd (compact, defragment, clear alarms, remove stale members), the virtual IP or Flannel", "web --plan-only"),
+        Spec::new::<super::schedule::SetSchedule>("pool schedule", "plan-only yes", "Raise a pool's minimum or lower its maximum, for a weekly window or until a date", "hub class --during 'Mon-Fri 08:00-18:00 Europe/Berlin' --fit 60x1,4GiB").current(Pool::describe_schedules),
+        Spec::new::<PoolUpdate>("pool set", "plan-only yes confirm", "Configure a pool's auto-heal, autoscaling, backups, gates, patching, selectors, protection, environment tag and usage label", "web --auto-heal auto --autoscale auto --min-cores 32 --max-cores 128"),
+        operation::<ops::SetEndpoint>("pool set-endpoint", "Serve a pool's API on a virtual IP or through a load balancer\n\nWithout --vip or --endpoint, applies the current endpoint to every node again.", "web --vip 10.0.0.100").current(endpoint),
+        operation::<ops::SetSources>("pool set-sources", "Apply the inventory's repositories, proxy, CAs and registry settings to a pool", "web --plan-only"),
+        operation::<ops::SetScheduling>("pool set-scheduling", "Apply the inventory's labels and taints to a pool's nodes, or change whether its control planes run workloads", "web --schedule-on-control-planes"),
+        operation::<ops::Reconfigure>("pool reconfigure", "Roll the inventory's kubeadm, kubelet, kube-proxy and containerd settings through a pool, or change its hardening or single sign-on", "web --plan-only").current(security),
+        operation::<ops::RotateEncryptionKey>("pool rotate-encryption-key", "Encrypt every Secret with a new key, without restarting anything", "web --plan-only"),
+        Spec::new::<args::Upgrade>("pool upgrade", PLAN, "Upgrade Kubernetes, containerd, runc, Flannel or the API's load balancer, with a canary worker", "web --version 1.37.4 --plan-only").current(version),
+        operation::<ops::Drill>("pool drill", "Reboot a server or cut its power under load, and report errors, latency and recovery time", "web --server s03 --wait"),
+        operation::<ops::Shutdown>("pool shutdown", "Back up a pool, stop its workloads without evicting them, and power its servers off", "web --confirm web"),
+        operation::<ops::Start>("pool start", "Power a pool on after a shutdown or a power failure, and verify its workloads", "web --wait"),
+        operation::<ops::Destroy>("pool destroy", "Delete a pool's cluster and return its servers to the spares", "web --confirm web"),
 
         operation::<ops::EnableAddons>("addon enable", "Install add-ons in a pool, or change their settings", "web metallb traefik --set metallb.addresses=10.0.0.200-10.0.0.220"),
         operation::<ops::UpgradeAddons>("addon upgrade", "Upgrade a pool's add-ons to their current definitions", "web --plan-only"),

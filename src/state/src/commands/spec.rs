@@ -31,8 +31,6 @@ pub struct Spec {
     pub example: &'static str,
     /// The CLI's shared flags that the command honours, such as `yes`, separated by spaces.
     pub flags: &'static str,
-    /// The label in a pool's action menu, before the pool's name.
-    pub menu: Option<&'static str>,
     /// Describes the current state in a pool's form.
     pub current: Option<fn(&Pool) -> String>,
     augment: fn(clap::Command) -> clap::Command,
@@ -92,17 +90,9 @@ impl Spec {
             about,
             example,
             flags,
-            menu: None,
             current: None,
             augment: T::augment_args,
             parse: |matches| Ok(Box::new(T::from_arg_matches(matches)?)),
-        }
-    }
-
-    pub(super) const fn menu(self, label: &'static str) -> Self {
-        Self {
-            menu: Some(label),
-            ..self
         }
     }
 
