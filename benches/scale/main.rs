@@ -184,10 +184,7 @@ fn large_cluster(report: &mut Report) {
     let url = format!("sqlite:{}", path.display());
     for (name, arguments) in [
         ("remove one worker", format!("--remove {worker}")),
-        (
-            "shrink by 320 cores",
-            "--cores -320 --memory -3000GiB".to_owned(),
-        ),
+        ("shrink by 320 cores", "--cores -320".to_owned()),
     ] {
         let command = format!("pool resize web {arguments} --plan-only");
         measure(

@@ -149,6 +149,17 @@ fn impossible_change_offers_the_nearest_sizes() {
 }
 
 #[test]
+fn large_mixed_pool_is_offered_its_smallest_size() {
+    let error = change(&fleet(&MODELS.repeat(10), &[]), "-9000", "-90TiB").unwrap_err();
+    assert!(
+        error
+            .to_string()
+            .contains("smallest size is 4 cores and 16 GiB"),
+        "{error}"
+    );
+}
+
+#[test]
 fn result_that_is_far_from_the_request_is_explained() {
     let fixture = fleet(&[SMALL; 4], &[SMALL, LARGE]);
     let cautions = [

@@ -88,7 +88,7 @@ fn nearest_decreases(
     let nodes = selector.pool.workload_nodes().count();
 
     let mut decreases: Vec<Capacity> = combinations::around(amount, &workers, |_| true)
-        .unwrap_or_default()
+        .unwrap_or_else(|| combinations::largest_first(&workers))
         .into_iter()
         .filter(|combination| combination.servers.len() < nodes)
         .map(|combination| combination.total)

@@ -2,7 +2,7 @@
 //!
 //! An *amount* is the capacity to add or remove. Its zero resources were not requested, and are ignored.
 
-use std::collections::BTreeMap;
+use std::{cmp::Reverse, collections::BTreeMap};
 
 use pooldeck_model::Capacity;
 
@@ -73,6 +73,23 @@ pub(crate) fn around(
 
     by_total.retain(|_, combination| !combination.servers.is_empty());
     Some(by_total.into_values().collect())
+}
+
+/// Returns the largest server, the two largest, and so on. These stand in for [`around`] if that finds
+/// too many totals.
+pub(crate) fn largest_first(servers: &[WorkerOption<'_>]) -> Vec<Combination> {
+    let mut by_size: Vec<_> = servers.iter().enumerate().collect();
+    by_size.sort_by_key(|(_, server)| Reverse((server.capacity.cores, server.capacity.memory)));
+
+    let mut combinations = Vec::new();
+    let mut next = Combination::default();
+    for (index, server) in by_size {
+        next.servers.push(index);
+        next.total = next.total + server.capacity;
+        next.disrupted_pods += server.disrupted_pods;
+        combinations.push(next.clone());
+    }
+    combinations
 }
 
 /// Returns whether `total` differs from `amount` by at most `percent` in each requested resource.
