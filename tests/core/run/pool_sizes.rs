@@ -7,7 +7,10 @@ use jiff::{SignedDuration, Timestamp};
 use pooldeck_captain::services::automation::Scanner;
 use pooldeck_model::{
     AutomationMode, Bytes, Capacity, Pool, Role, ServerName,
-    cluster::control_plane::Inspection,
+    cluster::{
+        control_plane::Inspection,
+        scheduling::{PodTemplate, Workload},
+    },
     pool::{schedule::Schedule, target::Target},
 };
 use pooldeck_planner::{
@@ -95,7 +98,12 @@ struct World {
 
 impl World {
     fn new(layout: &Layout) -> Self {
-        let servers = (10..).zip(&layout.servers);
+        // The pools start without GPU servers, which are the last model.
+        let mut servers = layout.servers.clone();
+        for (model, _) in &mut servers[..3 * POOLS.len()] {
+            *model %= MODELS.len() - 1;
+        }
+        let servers = (10..).zip(&servers);
         let mut state = fleet_of(servers.map(|(number, hardware)| worker(number, *hardware)));
         state.fleet.settings.reserve_spares = layout.reserve;
 
@@ -135,6 +143,15 @@ impl World {
         for (name, cluster) in &mut self.state.observed.pools {
             (cluster.last_attempt, cluster.last_seen) = (now, now);
             cluster.inspection = Some(Inspection::healthy(&self.state.fleet.pools[name], self.now));
+
+            // web has no device plugin, so it must not be promised GPUs.
+            if name.as_str() != "web" {
+                let plugin = PodTemplate {
+                    workload: Workload::new("DaemonSet", "gpu/nvidia-device-plugin"),
+                    ..PodTemplate::default()
+                };
+                cluster.templates = vec![plugin].into();
+            }
             for node in cluster.nodes.values_mut() {
                 node.placed.clear();
                 (node.pods, node.requested_millicores, node.requested_memory) = (0, 0, Bytes(0));
@@ -279,6 +296,7 @@ impl World {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 32, failure_persistence: None, ..ProptestConfig::default() })]
 
+    /// Each decision is that of a new scanner, so all drains end before a pool grows, as the forecast assumes.
     #[test]
     fn captain_delivers_what_the_forecast_promised(layout in layouts(), steps in steps()) {
         let mut world = World::new(&layout);

@@ -31,7 +31,7 @@ pub fn explain(verdict: &Verdict, now: Timestamp) -> String {
     }
 }
 
-/// Returns labelled lines with a pool's schedules and loans, and the captain's decision on them.
+/// Returns labelled lines with a pool's schedules and loans.
 pub fn calendar_fields(
     snapshot: &Snapshot,
     pool: &Pool,
@@ -49,7 +49,6 @@ pub fn calendar_fields(
             format!("{name}{state}: {}", schedule.describe()),
         ));
     }
-    fields.extend(decision_fields(snapshot, pool, Automation::Schedule, now));
 
     for (name, loan) in &pool.loans {
         fields.push((
@@ -61,7 +60,6 @@ pub fn calendar_fields(
             ),
         ));
     }
-    fields.extend(decision_fields(snapshot, pool, Automation::Loan, now));
 
     for lent in snapshot.fleet.lent_workers(&pool.name) {
         let until = format::local_time(lent.until);
@@ -119,6 +117,17 @@ pub fn fields(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Vec<(&'static
     for (label, automation, text) in automations {
         fields.push((label, text));
         fields.extend(decision_fields(snapshot, pool, automation, now));
+    }
+
+    for (label, automation, count) in [
+        ("Schedules", Automation::Schedule, pool.schedules.len()),
+        ("Loans", Automation::Loan, pool.loans.len()),
+    ] {
+        let decision = decision_fields(snapshot, pool, automation, now);
+        if !decision.is_empty() {
+            fields.push((label, count.to_string()));
+            fields.extend(decision);
+        }
     }
 
     fields.push((

@@ -139,6 +139,19 @@ pub(super) fn note_automation(
     }
 
     let limits = pool.limits_at(context.now);
+
+    // The new workers count towards the minimum, so the schedule needs fewer of its own.
+    if let Some(name) = limits.raised_by.first()
+        && pool.resized_by_schedule
+        && request.cause == ResizeCause::Operator
+        && request.keep_until.is_none()
+        && !resolution.incoming.is_empty()
+    {
+        summary.cautions.push(format!(
+            "schedule {name} may then release workers that it has added; prevent that with `--keep-until`"
+        ));
+    }
+
     let mut opposing_schedules = Vec::new();
     if !resolution.incoming.is_empty() && !limits.max.covers(summary.after) {
         opposing_schedules.extend(limits.lowered_by);

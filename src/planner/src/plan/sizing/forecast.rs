@@ -22,7 +22,7 @@ use super::{
     scaling::{self, Scaling},
     workers::{Budget, Worker},
 };
-use crate::plan::{PlanContext, format, pods::PodCapacity};
+use crate::plan::{PlanContext, config::cidr, format, pods::PodCapacity};
 
 pub const WEEK: SignedDuration = SignedDuration::from_hours(7 * 24);
 
@@ -308,7 +308,30 @@ impl<'a> Simulation<'a> {
         let spares = self.spares_for(pool, scaling.needs_gpus());
         let budget = scaling.budget(&spares, self.forecast.tokens.iter().copied());
         let selected = select(pool, &scaling, &spares, budget);
-        (!selected.is_empty()).then_some(Change::Add(selected))
+        if selected.is_empty() || self.rejection(pool, &selected).is_some() {
+            return None;
+        }
+        Some(Change::Add(selected))
+    }
+
+    /// Returns why the planner would reject adding the `selected` spares to `pool`.
+    fn rejection(&self, pool: &Pool, selected: &[ServerName]) -> Option<&'static str> {
+        let has_gpus = selected
+            .iter()
+            .any(|name| self.spares[name].capacity.gpus > 0);
+        if has_gpus && !self.forecast.context.observed.has_device_plugin(pool) {
+            return Some("it has no GPU device plugin");
+        }
+
+        let mut grown = pool.clone();
+        for name in selected {
+            grown
+                .members
+                .insert(name.clone(), self.spares[name].clone());
+        }
+        cidr::check_capacity(&grown)
+            .is_err()
+            .then_some("its pod CIDR is too small")
     }
 
     /// Returns the spares that can join `pool`, in the order in which the captain prefers them.
@@ -415,6 +438,11 @@ impl<'a> Simulation<'a> {
 
         let usable = self.spares_for(pool, scaling.needs_gpus());
         let budget = scaling.budget(&usable, self.forecast.tokens.iter().copied());
+        if let Some(reason) = self.rejection(pool, &select(pool, scaling, &usable, budget)) {
+            return reason.to_owned();
+        }
+
+        // Lift the limits in turn to find the one that is in the way, starting with the reserve.
         let one_helps = |room| !select(pool, scaling, &usable, Budget::one_server(room)).is_empty();
         let is_reserve_in_the_way = one_helps(budget.room);
         if !is_reserve_in_the_way && one_helps(Capacity::UNLIMITED) {
