@@ -287,7 +287,7 @@ impl Screen for Review {
         let column_width = if is_wide { area.width / 2 } else { area.width };
         let mut text = Paragraphs::new(theme, column_width - PANEL_MARGIN);
 
-        // The risks of all plans come first, then their other effects, and then their steps.
+        // The risks of all plans come first, then their changes, and then their checks and steps.
         let plans = || std::iter::once((&**first, review)).chain(review.following(first));
         let mut effects = Vec::new();
         let mut steps = Vec::new();
@@ -301,7 +301,9 @@ impl Screen for Review {
             effects.extend(sections);
         }
         for (plan, review) in plans() {
-            effects.extend(effect_sections(ctx, plan, review, &mut text));
+            let [changes, checks] = effect_sections(ctx, plan, review, &mut text);
+            effects.push(changes);
+            steps.push(checks);
             steps.extend(self.step_sections(theme, review, &mut text));
         }
 
