@@ -1,10 +1,14 @@
 //! Opening the command that an alert or a refusal suggests.
 
 use pooldeck_model::{
-    AutomationMode, BackupSettings, BackupTarget, Diagnostic, Endpoint, ErrorKind, Hint, Role,
+    AutomationMode, BackupSettings, BackupStatus, BackupTarget, Diagnostic, Endpoint, ErrorKind,
+    Hint, Role,
 };
 use pooldeck_planner::ops::Request;
-use pooldeck_state::store::command::{CommandKind, CommandResult};
+use pooldeck_state::store::{
+    command::{CommandKind, CommandResult},
+    snapshot::Snapshot,
+};
 use pooldeck_tui::Msg;
 
 use super::{
@@ -147,14 +151,21 @@ fn first_backup_schedule_creates_its_key() {
 
 #[test]
 fn backup_alert_does_not_clear_when_backups_are_only_scheduled() {
+    fn neglect(snapshot: &mut Snapshot) {
+        let server = snapshot.observed.servers.get_mut("s19").unwrap();
+        let since = fixture::ago(3 * 24 * 3600);
+        server.facts.as_mut().unwrap().backup = BackupStatus::Never { since };
+    }
+
     let scheduled = fixture::changed(|snapshot| {
+        neglect(snapshot);
         let target = BackupTarget {
             destination: "/backups".parse().unwrap(),
             recipients: Vec::new(),
         };
         snapshot.fleet.pools.get_mut("lab").unwrap().backups = Some(BackupSettings::new(target));
     });
-    Driver::at("4 /lab/backup Enter")
+    Driver::on(fixture::changed(neglect), "4 /lab/backup Enter")
         .shows("Never backed up")
         .status(scheduled)
         .lacks("has cleared")
