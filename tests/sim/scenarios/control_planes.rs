@@ -2,10 +2,14 @@
 
 use pooldeck_captain::ExitReason;
 use pooldeck_model::{Role, RunId, ScriptVerb, ServerName};
-use pooldeck_planner::{ops::Request, plan::Action};
+use pooldeck_planner::{
+    ops::{Request, ResizeControlPlanes},
+    plan::Action,
+};
 use pooldeck_sim::{Clock, ScriptFault, fleet};
 use pooldeck_state::{
     run::{Outcome, StepState},
+    status::{AlertKind, FleetStatus},
     store::{StoreError, command::CommandKind},
 };
 use tokio::task::JoinHandle;
@@ -217,4 +221,25 @@ async fn step_fails_over_to_another_control_plane() {
     );
     site.assert_consistent();
     captain.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn alert_for_one_control_plane_lasts_until_the_others_have_joined() {
+    let site = TestSite::uniform(&[("web", 2)], 2);
+    let _captain = site.captain();
+    let is_at_risk = || {
+        let mut snapshot = site.snapshot();
+        snapshot.fleet.pools.get_mut("web").unwrap().env = Some("prod".to_owned());
+        for (name, server) in &mut snapshot.fleet.servers {
+            server.zone = Some(name.to_string());
+        }
+        let alerts = FleetStatus::new(snapshot, site.sim.clock.now()).alerts;
+        alerts.iter().any(|alert| alert.kind == AlertKind::ZoneRisk)
+    };
+
+    let request = Request::from(ResizeControlPlanes::new("web".parse().unwrap(), 3));
+    let run = site.start(request).await;
+    assert!(is_at_risk());
+    site.expect_success(run).await;
+    assert!(!is_at_risk());
 }

@@ -2,6 +2,7 @@
 
 use pooldeck_model::usage::UsageScope;
 use pooldeck_state::{
+    run::Run,
     status::{Alert, AlertTarget, Health, format},
     store::metadata::AlertId,
 };
@@ -107,6 +108,20 @@ impl AlertList {
     }
 }
 
+/// Says why an alert is no longer listed. A run suppresses some alerts before it has fixed anything.
+fn describe_removal(ctx: &Context, id: &AlertId) -> String {
+    let fleet = &ctx.status.snapshot.fleet;
+    let run = match fleet.pools.get(id.subject()) {
+        Some(pool) => ctx.status.open_run_of(&pool.name).map(Run::id),
+        None => fleet.busy.get(id.subject()).copied(),
+    };
+
+    match run {
+        Some(run) => format!("The alert {id} is gone for now. Run {run} may still affect it."),
+        None => format!("The alert {id} has cleared."),
+    }
+}
+
 impl Screen for AlertList {
     fn hints(&self, ctx: &Context) -> Vec<KeyHint> {
         if self.table.selected().is_none() {
@@ -166,7 +181,8 @@ impl Screen for AlertList {
         if let Some(id) = selected
             && ctx.status.alert(&id).is_none()
         {
-            ctx.notify(Health::Ok, &format!("The alert {id} has cleared."));
+            let notice = describe_removal(ctx, &id);
+            ctx.notify(Health::Ok, &notice);
         }
     }
 

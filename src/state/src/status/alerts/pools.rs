@@ -73,7 +73,7 @@ pub(super) fn detect(snapshot: &Snapshot, row: &PoolRow, now: Timestamp) -> Vec<
 
     // These operations pass through placements that the operator did not ask for.
     if !matches!(request, Some(Request::Create(_) | Request::Destroy(_))) {
-        alerts.extend(super::zone_risk::detect(&snapshot.fleet, pool));
+        alerts.extend(super::zone_risk::detect(snapshot, pool));
     }
 
     if !downtime::is_incomplete(snapshot, pool)

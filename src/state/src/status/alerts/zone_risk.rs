@@ -3,17 +3,43 @@
 use std::collections::BTreeSet;
 
 use pooldeck_model::{Endpoint, Fleet, Hint, Pool, Role, ServerName, hint, suggest};
+use pooldeck_planner::ops::Request;
 
 use super::{Alert, AlertKind, AlertTarget};
-use crate::status::resilience::{self, ZoneLoss};
+use crate::{
+    status::resilience::{self, ZoneLoss},
+    store::snapshot::Snapshot,
+};
 
 /// The fewest etcd members that keep quorum after losing one, and likewise the fewest zones.
 const REDUNDANT: usize = 3;
 
-pub(super) fn detect(fleet: &Fleet, pool: &Pool) -> Option<Alert> {
+pub(super) fn detect(snapshot: &Snapshot, pool: &Pool) -> Option<Alert> {
     if !pool.is_production() {
         return None;
     }
+
+    // Servers are members from the start of their run, but protect nothing until they have joined.
+    if let Some(run) = snapshot.open_run_of(&pool.name)
+        && let Request::ResizeControlPlanes(request) = &run.plan().request
+        && request.count > 1
+        && let (_, 1) = run.plan().summary.quorum.before
+    {
+        let mut before = pool.clone();
+        before
+            .members
+            .retain(|name, _| !run.plan().policy.joining.contains(name));
+        let hint = format!("wait for run {}, which adds control planes", run.id()).into();
+        return Some(Alert {
+            hint,
+            ..assess(&snapshot.fleet, &before)?
+        });
+    }
+    assess(&snapshot.fleet, pool)
+}
+
+/// Returns the alert for the placement of the pool's members, if one zone has too many.
+fn assess(fleet: &Fleet, pool: &Pool) -> Option<Alert> {
     let (zone, loss) = resilience::fatal_zone(fleet, pool)?;
 
     let outage = loss.outage(pool);
