@@ -189,7 +189,8 @@ fn alert_for_a_single_control_plane_adds_two_more() {
         .press("Enter")
         .shows("Nodes: only 1 control plane, 3 workers")
         .press("Esc F")
-        .shows("from 1 to 3 control planes");
+        .shows("from 1 to 3 control planes")
+        .shows("set-endpoint");
 
     Driver::on(production(false), "4 /lab/zone Enter").shows("F reviews pool set-endpoint lab");
 }

@@ -266,9 +266,18 @@ pub(crate) fn note_fault_tolerance<R>(
     }
 
     if pool.endpoint == Endpoint::Hosts {
-        summary.cautions.push(
-            "nodes fail over, but a kubeconfig names one control plane; for a stable address, set a virtual IP (`--vip`) or a load balancer (`--endpoint`)".to_owned(),
-        );
+        // Only `pool create` takes the endpoint as an option.
+        let advice = if context.fleet.pools.contains_key(&pool.name) {
+            format!(
+                "run `pooldeck pool set-endpoint {} --vip ADDRESS`",
+                pool.name
+            )
+        } else {
+            "set a virtual IP (`--vip`) or a load balancer (`--endpoint`)".to_owned()
+        };
+        summary.cautions.push(format!(
+            "nodes fail over, but a kubeconfig names one control plane; for a stable address, {advice}"
+        ));
     }
 }
 
