@@ -456,7 +456,7 @@ async fn unreadable_backup_replaces_the_result_of_an_earlier_restore_test() {
         // The result must outlast its command.
         snapshot.commands.clear();
         let (status, pool) = (FleetStatus::new(snapshot, now), site.pool("web").unwrap());
-        let fields = details::pool_state(&status, &pool, &status.pools[0], false, now);
+        let fields = details::pool_state(&status, &pool, &status.pools[0], None, false, now);
         fields
             .into_iter()
             .find(|(name, _)| *name == "Restore test")

@@ -624,7 +624,14 @@ fn shown(site: &TestSite, pool: &str) -> String {
     let now = site.sim.clock.now();
     let status = FleetStatus::new(site.snapshot(), now);
     let pool = site.pool(pool).unwrap();
-    let fields = details::pool_state(&status, &pool, status.pool(&pool.name).unwrap(), false, now);
+    let fields = details::pool_state(
+        &status,
+        &pool,
+        status.pool(&pool.name).unwrap(),
+        None,
+        false,
+        now,
+    );
     let lines: Vec<_> = fields
         .iter()
         .map(|(label, text)| format!("{label} {text}"))
