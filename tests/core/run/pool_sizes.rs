@@ -134,6 +134,17 @@ impl World {
         self.state.fleet.pools.values()
     }
 
+    fn forecast(&self) -> Forecast<'_> {
+        let context = PlanContext {
+            fleet: &self.state.fleet,
+            observed: &self.state.observed,
+            site: &self.state.site,
+            now: self.now,
+            simulates_drains: true,
+        };
+        Forecast::new(&context, std::iter::empty())
+    }
+
     /// Makes all observations current.
     fn observe(&mut self) {
         let now = Some(self.now);
@@ -293,6 +304,59 @@ impl World {
     }
 }
 
+/// Returns pools of 8-core workers, of which `web` has priority, and spares of these models.
+fn world_with_spares(models: &[usize], reserve: u32) -> World {
+    World::new(&Layout {
+        servers: [0; 9]
+            .iter()
+            .chain(models)
+            .map(|model| (*model, 0))
+            .collect(),
+        reserve,
+        priorities: [false, false, true],
+    })
+}
+
+#[test]
+fn gpu_spare_is_not_the_reserve_of_a_pool_without_gpus() {
+    let mut world = world_with_spares(&[1, 1, 4], 1);
+    world.perform(&(Action::MinCores(56), 2, 0, 1));
+
+    let promised = world.forecast().at(world.now).pools["web"].clone();
+    world.settle();
+
+    assert_eq!(
+        world.state.fleet.pools["web"].capacity(),
+        promised.capacity()
+    );
+    assert_eq!(
+        promised.shortfall.unwrap(),
+        "is 16 cores short (1 spare reserved for auto-heal, 1 spare kept for GPU requests)"
+    );
+}
+
+#[test]
+fn pool_does_not_hold_a_spare_that_it_cannot_add() {
+    let mut world = world_with_spares(&[4], 0);
+    world.perform(&(Action::MinGpus, 2, 0, 1));
+    world.perform(&(Action::MinGpus, 0, 0, 1));
+
+    world.settle();
+
+    assert_eq!(world.state.fleet.pools["batch"].capacity().gpus, 4);
+}
+
+#[test]
+fn scheduled_minimum_is_met_by_installed_memory() {
+    let mut world = world_with_spares(&[1, 1], 0);
+    world.perform(&(Action::MinGib(160), 2, 0, 1));
+
+    world.settle();
+
+    let web = &world.state.fleet.pools["web"];
+    assert_eq!(web.installed_capacity().memory, Bytes::gib(160));
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 32, failure_persistence: None, ..ProptestConfig::default() })]
 
@@ -304,10 +368,8 @@ proptest! {
             world.perform(step);
         }
 
-        let TestFleet { fleet, observed, site } = &world.state;
-        let context = PlanContext { fleet, observed, site, now: world.now, simulates_drains: true };
         let end = world.now + SignedDuration::from_hours(7);
-        let periods = Forecast::new(&context, std::iter::empty()).periods(world.now..end);
+        let periods = world.forecast().periods(world.now..end);
 
         world.settle();
         while world.now < end {

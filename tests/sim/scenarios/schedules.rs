@@ -5,7 +5,7 @@ use std::time::Duration;
 use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::{
     Automation::{Autoscale, Loan, Schedule},
-    AutomationMode, Bytes, Capacity, Diagnostic,
+    AutomationMode, Bytes, Capacity, Diagnostic, Pool,
     auth::token::{Token, TokenRole},
 };
 use pooldeck_planner::ops::Replace;
@@ -17,6 +17,7 @@ use pooldeck_state::{
     store::{
         command::CommandKind,
         decision::DecisionState::{Blocked, Idle},
+        replica::Entry,
     },
 };
 
@@ -784,4 +785,29 @@ async fn preview_for_a_tenant_does_not_name_the_pool_that_it_harms() {
         warnings.contains("another pool is 16 cores short") && !warnings.contains("batch"),
         "{warnings}"
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn lender_is_not_short_for_a_token_that_cannot_see_the_borrower() {
+    let site = two_pools(2, 1);
+    site.captain();
+    let lent = site.workers("web")[0].to_string();
+    let loan = [("servers", &*lent), ("to", "batch"), ("until", "1d")];
+    site.start(site.request("server move", &loan)).await;
+    await_sizes(&site, [1, 2]).await;
+    create_token(&site, "web", 0);
+
+    let snapshot = site.snapshot();
+    let entry = Entry {
+        key: "pool/web".to_owned(),
+        revision: Some(1),
+        value: serde_json::to_string(&snapshot.fleet.pools["web"])
+            .unwrap()
+            .into(),
+    };
+    let visibility = commands::Visibility::new(&snapshot.tokens["team"], &snapshot);
+    let visible = visibility.redact(&entry).unwrap().unwrap();
+
+    let pool: Pool = serde_json::from_str(&visible.value).unwrap();
+    assert_eq!(pool.base_size(), pool.installed_capacity());
 }

@@ -329,13 +329,12 @@ impl<'a> Scaler<'_, 'a> {
         Verdict::execute_if(self.is_automatic(trigger), reason, request)
     }
 
-    /// Returns the verdict that adds `spares` to the pool.
-    fn add(&self, spares: &[ServerName], trigger: Trigger, reason: String) -> Verdict {
-        let request = Resize {
+    /// Returns the request that adds `spares` to the pool.
+    fn addition(&self, spares: &[ServerName], trigger: Trigger) -> Resize {
+        Resize {
             add: spares.iter().cloned().collect(),
             ..self.empty_resize(trigger)
-        };
-        self.change(request, trigger, reason)
+        }
     }
 
     /// Returns the verdict that removes `worker` from the pool.
@@ -410,7 +409,15 @@ impl<'a> Scaler<'_, 'a> {
         };
 
         // Hold the spares during the delay too, so that no pool with a lower priority takes them.
-        self.scan.hold(pool, Automation::Autoscale, &servers);
+        // A pool that cannot add them, such as one without a device plugin, must not block the others.
+        if !servers.is_empty()
+            && self
+                .scan
+                .plan(&self.addition(&servers, trigger).into())
+                .is_ok()
+        {
+            self.scan.hold(pool, Automation::Autoscale, &servers);
+        }
         let due = timers.observe(Condition::NeedsCapacity(pool.name.clone()), now) + SCALE_UP_DELAY;
         if now < due {
             return Err((
@@ -421,7 +428,8 @@ impl<'a> Scaler<'_, 'a> {
 
         if !servers.is_empty() {
             let reason = format!("{reason}: add {}", format::list(&servers, MAX_LISTED));
-            return Ok(Some((trigger, self.add(&servers, trigger, reason))));
+            let request = self.addition(&servers, trigger);
+            return Ok(Some((trigger, self.change(request, trigger, reason))));
         }
         let verdict = self
             .create_vm(&spares, budget.room)
