@@ -77,13 +77,56 @@ fn resize_during_a_schedule_does_not_keep_the_scheduled_part() {
         for (request, count) in [
             (resize("web", "+8", ""), 4),
             (resize("web", "", "+32GiB"), 4),
-            (resize("web", "-8", ""), 2),
             (by_name("web", &["s10"], &[], ResizeCause::Operator), 4),
             (by_name("web", &["s10"], &["s02"], ResizeCause::Operator), 3),
         ] {
             let resized = after(&fleet, request.clone());
             assert_eq!(desired(&resized, "web"), workers(count), "{request:?}");
         }
+    }
+}
+
+#[test]
+fn shrink_during_a_schedule_takes_the_scheduled_part_first() {
+    let raised = after(
+        &fleet(),
+        by_name("web", &["s08", "s09"], &[], ResizeCause::Schedule),
+    );
+    let lowered = after(
+        &fleet(),
+        by_name("web", &[], &["s04"], ResizeCause::Schedule),
+    );
+
+    for (fleet, cores, count) in [
+        (&raised, "-8", 3),
+        (&raised, "32", 3),
+        (&raised, "-24", 2),
+        (&raised, "8", 1),
+        (&lowered, "-8", 2),
+    ] {
+        let request = Resize {
+            shrink: true,
+            ..resize("web", cores, "")
+        };
+        assert_eq!(
+            desired(&after(fleet, request), "web"),
+            workers(count),
+            "{cores}"
+        );
+    }
+}
+
+#[test]
+fn repeating_the_desired_size_during_a_loan_changes_nothing() {
+    for (pool, cores) in [("web", "24"), ("lab", "16")] {
+        let request = Resize {
+            shrink: true,
+            ..resize(pool, cores, "")
+        };
+        assert!(
+            with_loan().plan(&request.into()).unwrap().is_empty(),
+            "{pool}"
+        );
     }
 }
 

@@ -131,6 +131,16 @@ impl Resize {
 
 impl Operation for Resize {
     fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
+        if stored_size::is_restated(context.fleet, context.pool(&self.pool)?, self) {
+            let mut draft = resize(context, &Self::unchanged(self.pool.clone()))?;
+            draft.request = self.clone().into();
+            draft.summary.cautions.push(format!(
+                "this is already the size to which {} returns after its schedules and loans; to change it now, use `+N` or `-N`",
+                self.pool
+            ));
+            return Ok(draft);
+        }
+
         let mut draft = resize(context, self)?;
         lending::warn_of_lost_loans(&mut draft, context, |_| true);
         Ok(draft)

@@ -2,10 +2,10 @@
 //! what a schedule or a loan has added or taken.
 
 use pooldeck_model::{
-    AutomationMode, Bytes, Capacity, Fleet, Pool, SizeChange, pool::target::ResizeCause,
+    AutomationMode, Capacity, Fleet, Pool, SizeChange, pool::target::ResizeCause,
 };
 
-use super::resolution::Resolution;
+use super::{Resize, resolution::Resolution};
 
 /// Updates the sizes in `next`, which is the pool's record with both joining and leaving members.
 pub(super) fn record(fleet: &Fleet, resolution: &Resolution<'_>, next: &mut Pool) {
@@ -74,40 +74,52 @@ fn desired_size(fleet: &Fleet, resolution: &Resolution<'_>, next: &Pool) -> Capa
         return requested;
     }
 
-    // The resources that the request omits follow the servers.
-    let removed = before.saturating_sub(after);
-    let followed = by_servers.min((base + after.saturating_sub(before)).saturating_sub(removed));
-    let mut size = followed.only_resources_of(base);
-
-    let total = without_loans(requested).only_resources_of(requested);
-    let to_u32 = |amount| u32::try_from(amount).unwrap_or(u32::MAX);
-    if let Some(cores) = named_amount(pool, request.cores, base.cores, total.cores) {
-        size.cores = to_u32(cores);
+    // A change counts only by the servers that it moves, so a shrink first takes what a schedule has
+    // added. Only a total above the current size replaces the desired one.
+    let mut size = by_servers
+        .only_resources_of(base)
+        .with_gpus(by_servers.gpus);
+    let total = without_loans(requested);
+    let current = pool.installed_capacity();
+    if is_total_above(request.cores, current.cores) {
+        size.cores = total.cores;
     }
-    if let Some(memory) = named_amount(pool, request.memory, base.memory, total.memory) {
-        size.memory = Bytes(memory);
+    if is_total_above(request.memory, current.memory) {
+        size.memory = total.memory;
     }
-    if let Some(gpus) = named_amount(pool, request.gpus, base.gpus, total.gpus) {
-        size.gpus = to_u32(gpus);
+    if is_total_above(request.gpus, current.gpus) {
+        size.gpus = total.gpus;
     }
     size
 }
 
-/// Returns the amount to store for a resource, or `None` if the request omits it. `total` is what the
-/// request adds up to, without loans.
-fn named_amount<T: Copy + Into<u64>>(
-    pool: &Pool,
-    change: Option<SizeChange<T>>,
-    base: T,
-    total: T,
-) -> Option<u64> {
-    let change = change?;
+fn is_total_above<T: Ord + Copy>(change: Option<SizeChange<T>>, current: T) -> bool {
+    matches!(change, Some(SizeChange::To(total)) if total > current)
+}
 
-    // The current size includes the schedule's part, so a relative change counts from the base size.
-    if pool.resized_by_schedule && !matches!(change, SizeChange::To(_)) {
-        return Some(change.total(base.into()));
+/// Returns whether `request` only repeats the size to which the pool returns after its schedules and
+/// loans. A script that applies a size again must not work against them.
+pub(super) fn is_restated(fleet: &Fleet, pool: &Pool, request: &Resize) -> bool {
+    let desired = pool.desired;
+    let has_size = request.cores.is_some() || request.memory.is_some() || request.gpus.is_some();
+    let is_same = request
+        .cores
+        .is_none_or(|cores| cores == SizeChange::To(desired.cores))
+        && request
+            .memory
+            .is_none_or(|memory| memory == SizeChange::To(desired.memory))
+        && request
+            .gpus
+            .is_none_or(|gpus| gpus == SizeChange::To(desired.gpus));
+    let asks_for_more =
+        !request.add.is_empty() || !request.remove.is_empty() || request.keep_until.is_some();
+    if !has_size || !is_same || asks_for_more {
+        return false;
     }
-    Some(total.into())
+
+    let returns_to_it = pool.base_size() == desired
+        && (pool.resized_by_schedule || pool.own_capacity(fleet).covers(desired));
+    pool.has_temporary_size(fleet) && returns_to_it
 }
 
 /// Returns the installed capacity of the workers that are borrowed after the resize.
