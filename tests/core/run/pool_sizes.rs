@@ -266,15 +266,12 @@ impl World {
                 return self.replace(&pool, *worker, *keep_node);
             }
             Action::Lend { worker, to } => {
-                // A pool that has only borrowed workers could not return the last one.
-                if workers.len() - pool.loans.len() > 1 {
-                    let request = Move::one(
-                        worker.get(&workers).clone(),
-                        pool.name,
-                        fixtures::pool(POOLS[*to]),
-                    );
-                    self.execute(&Move { until, ..request }.into());
-                }
+                let request = Move::one(
+                    worker.get(&workers).clone(),
+                    pool.name,
+                    fixtures::pool(POOLS[*to]),
+                );
+                self.execute(&Move { until, ..request }.into());
                 return;
             }
         }
@@ -410,6 +407,14 @@ proptest! {
             prop_assert_eq!(Target::of(&world.state.fleet, pool, world.now).size, size);
             prop_assert!(!pool.follows_calendar(world.now), "{:?}", pool);
             prop_assert!(pool.installed_capacity().covers(size), "{:?}", pool);
+
+            // Only a replacement that is larger than its predecessor may leave a worker to spare.
+            if !steps.iter().any(|(action, ..)| matches!(action, Action::Replace { .. })) {
+                for (name, worker) in pool.with_role(Role::Worker) {
+                    let rest = pool.installed_capacity().saturating_sub(worker.installed_capacity());
+                    prop_assert!(!rest.covers(size), "{} does not need {}", pool.name, name);
+                }
+            }
         }
     }
 }

@@ -54,6 +54,14 @@ impl Pool {
         self.installed_capacity_of(self.loans.keys())
     }
 
+    /// Returns whether `workers` are all borrowed. A pool with only those could never return the last one.
+    pub fn are_all_borrowed<'n>(&self, workers: impl IntoIterator<Item = &'n ServerName>) -> bool {
+        !self.loans.is_empty()
+            && workers
+                .into_iter()
+                .all(|name| self.loans.contains_key(name))
+    }
+
     /// Pairs each borrowed worker in `replaced` with the `joining` workers that take over its loan:
     /// as many as provide its capacity. All of them must be members.
     pub fn loan_successors<'n>(

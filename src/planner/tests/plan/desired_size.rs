@@ -161,6 +161,17 @@ fn resize_during_a_loan_does_not_keep_the_loan() {
 }
 
 #[test]
+fn borrower_keeps_a_worker_of_its_own() {
+    let error = with_loan()
+        .plan(&resize("lab", "-16", "").into())
+        .unwrap_err();
+    assert!(
+        error.to_string().contains("only borrowed workers"),
+        "{error}"
+    );
+}
+
+#[test]
 fn move_counts_only_the_workers_that_change_their_owner() {
     let mut request = Move::one(name("s02"), pool("lab"), pool("web"));
     request.servers.insert(name("s06"), pool("lab"));

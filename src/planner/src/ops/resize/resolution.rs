@@ -73,6 +73,17 @@ impl<'a> Resolution<'a> {
             .map(|worker| worker.name.clone())
             .collect();
 
+        let removes_own = outgoing.iter().any(|name| !pool.loans.contains_key(name));
+        if removes_own && pool.are_all_borrowed(workers.iter().map(|worker| worker.name)) {
+            return Err(PlanError::precondition(
+                format!(
+                    "pool \"{}\" would have only borrowed workers, so it could not return them",
+                    pool.name
+                ),
+                "keep one of its own workers, or first return the borrowed ones with `pooldeck server move`",
+            ));
+        }
+
         // `--cores 8` may be a typo for `--cores +8`, so it needs `--shrink` to remove anything.
         let totals = ResizeTotals::of(pool, request);
         let removes_unnamed = outgoing.iter().any(|name| !request.remove.contains(name));

@@ -275,9 +275,16 @@ impl<'a> Scaling<'a> {
             return Some(format!("it is borrowed from {}", loan.lender));
         }
 
-        let schedule = self.target.limits.raised_by.first()?;
         let mut others = self.schedulable.clone();
         others.retain(|(other, _)| *other != name);
+        if self
+            .pool
+            .are_all_borrowed(others.iter().map(|(other, _)| *other))
+        {
+            return Some("the other workers are borrowed".to_owned());
+        }
+
+        let schedule = self.target.limits.raised_by.first()?;
         self.shortfall(&others)
             .map(|_| format!("schedule {schedule} needs it"))
     }
