@@ -149,6 +149,15 @@ fn impossible_change_offers_the_nearest_sizes() {
 }
 
 #[test]
+fn decrease_never_succeeds_by_adding_that_resource() {
+    let error = change(&fleet(&[SMALL; 3], &[SMALL]), "-16", "+64GiB").unwrap_err();
+    assert!(
+        error.message.starts_with("cannot remove 16 cores"),
+        "{error}"
+    );
+}
+
+#[test]
 fn large_mixed_pool_is_offered_its_smallest_size() {
     let error = change(&fleet(&MODELS.repeat(10), &[]), "-9000", "-90TiB").unwrap_err();
     assert!(

@@ -71,6 +71,22 @@ pub(super) fn check(
     }))
 }
 
+/// Fails unless the selection has `removed` some of each resource that the request gives as `-N`.
+pub(super) fn require_any(request: &Resize, removed: Capacity) -> Result<(), PlanError> {
+    let requested = request.relative_decrease();
+    let unmet = requested.saturating_sub(requested.only_resources_of(removed));
+    match unmet.format_nonzero() {
+        Some(unmet) => Err(PlanError::precondition(
+            format!(
+                "cannot remove {unmet} from {} while meeting the rest of the request",
+                request.pool
+            ),
+            "change one resource and let the others follow, or name the servers with `--add` and `--remove`",
+        )),
+        None => Ok(()),
+    }
+}
+
 /// Returns whether the pool has the request's totals after `decrease`.
 fn leaves_enough(selector: &Selector<'_, '_>, decrease: Capacity) -> bool {
     let after = selector.pool.installed_capacity().saturating_sub(decrease);

@@ -198,15 +198,18 @@ impl<'a> Selector<'_, 'a> {
             decrease::check(self, Capacity::default())?;
         }
 
-        // With named or exchanged servers, the size is only a limit.
         let mut selection = self.select()?;
         let resolution = &selection.resolution;
+        let removed = self
+            .pool
+            .installed_capacity()
+            .saturating_sub(resolution.installed_after());
+
+        // With named or exchanged servers, the amount is only a limit.
         if resolution.incoming.is_empty() && self.request.remove.is_empty() {
-            let removed = self
-                .pool
-                .installed_capacity()
-                .saturating_sub(resolution.installed_after());
             selection.mismatch = decrease::check(self, removed)?;
+        } else {
+            decrease::require_any(self.request, removed)?;
         }
         Ok(selection)
     }
