@@ -809,5 +809,10 @@ async fn lender_is_not_short_for_a_token_that_cannot_see_the_borrower() {
     let visible = visibility.redact(&entry).unwrap().unwrap();
 
     let pool: Pool = serde_json::from_str(&visible.value).unwrap();
-    assert_eq!(pool.base_size(), pool.installed_capacity());
+    assert_eq!(pool.desired, snapshot.fleet.pools["web"].desired);
+
+    let mut fleet = snapshot.fleet.clone();
+    fleet.pools = [(pool.name.clone(), pool.clone())].into();
+    assert_eq!(pool.own_capacity(&fleet), pool.desired);
+    assert!(pool.has_temporary_size(&fleet));
 }

@@ -44,7 +44,14 @@ impl Fleet {
     /// Returns the installed capacity of the workers that `lender` has lent.
     pub fn lent_capacity(&self, lender: &PoolName) -> Capacity {
         let lent = self.lent_workers(lender);
-        lent.iter().map(|worker| worker.capacity).sum()
+        let hidden = self
+            .pools
+            .get(lender)
+            .map(|pool| pool.automatic_size.lent_out_of_scope);
+        lent.iter()
+            .map(|worker| worker.capacity)
+            .chain(hidden)
+            .sum()
     }
 }
 

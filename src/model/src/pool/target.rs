@@ -14,7 +14,10 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::schedule::Limits;
-use crate::{AutomationMode, Capacity, Fleet, Member, Pool, Role, ServerName};
+use crate::{
+    AutomationMode, Capacity, Fleet, Member, Pool, Role, ServerName,
+    cluster::scheduling::is_default,
+};
 
 /// What a resize is made for, which decides how it is recorded.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -40,6 +43,10 @@ pub struct AutomaticSize {
     pub before_schedule: Option<Capacity>,
     /// The workers that joined for a schedule, which are the first to leave.
     pub added_by_schedule: BTreeSet<ServerName>,
+    /// What the pool has lent to pools that the reader may not see. It is never stored: the API sets
+    /// it for a scoped token.
+    #[serde(skip_serializing_if = "is_default")]
+    pub lent_out_of_scope: Capacity,
 }
 
 /// The size that a pool should have at one time. A zero component is unconstrained.
@@ -126,7 +133,7 @@ impl Pool {
     pub fn has_temporary_size(&self, fleet: &Fleet) -> bool {
         self.resized_by_schedule
             || !self.loans.is_empty()
-            || !fleet.lent_workers(&self.name).is_empty()
+            || fleet.lent_capacity(&self.name) != Capacity::default()
     }
 
     fn is_own(&self, fleet: &Fleet, member: &ServerName) -> bool {

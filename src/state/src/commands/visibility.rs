@@ -276,7 +276,7 @@ impl<'a> Visibility<'a> {
             // Only the borrower records a loan, so the client would report the lender as too small.
             name if entry.revision.is_some() && self.hidden_loans(name) != Capacity::default() => {
                 let mut pool: Pool = decode(name, &entry.value)?;
-                pool.set_desired_size(pool.base_size().saturating_sub(self.hidden_loans(name)));
+                pool.automatic_size.lent_out_of_scope = self.hidden_loans(name);
                 json(&pool)?
             }
             key::INVENTORY => {

@@ -79,8 +79,11 @@ pub fn reasons(fleet: &Fleet, pool: &Pool, now: Timestamp) -> Vec<SizeReason> {
     let lent = fleet.lent_workers(&pool.name);
     if let Some(until) = lent.iter().map(|worker| worker.until).max() {
         let workers = count(lent.len(), "worker");
-        let size = amount(fleet.lent_capacity(&pool.name));
+        let size = amount(lent.iter().map(|worker| worker.capacity).sum());
         add(Lent, format!("it lends {workers} with {size}"), Some(until));
+    }
+    if let Some(size) = pool.automatic_size.lent_out_of_scope.format_nonzero() {
+        add(Lent, format!("it lends {size} to other pools"), None);
     }
 
     if !target.unscheduled.covers(target.autoscale_min) {
