@@ -354,6 +354,16 @@ fn scheduled_minimum_is_met_by_installed_memory() {
     assert_eq!(web.installed_capacity().memory, Bytes::gib(160));
 }
 
+#[test]
+fn schedule_prefers_two_small_spares_to_one_that_is_far_too_large() {
+    let mut world = world_with_spares(&[0, 0, 2], 0);
+    world.perform(&(Action::MinCores(40), 2, 0, 1));
+
+    world.settle();
+
+    assert_eq!(world.state.fleet.pools["web"].capacity().cores, 40);
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 32, failure_persistence: None, ..ProptestConfig::default() })]
 

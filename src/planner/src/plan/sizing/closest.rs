@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 use pooldeck_model::Capacity;
 
 use super::{
-    combinations::{self, deviation, is_within},
+    combinations::{self, Combination, deviation, is_within},
     select::{self, WorkerOption},
-    workers::{self, WorkerQuery, WorkerSelection},
+    workers::{self, Budget, Worker, WorkerQuery, WorkerSelection},
 };
 use crate::plan::{NearMatch, format};
 
@@ -56,6 +56,27 @@ impl Change {
         (excess, servers, deviation)
     }
 
+    /// Returns the combinations of the `eligible` servers that rank better than `moved`, best first.
+    /// Returns none if `moved` is close enough.
+    fn closer_than(
+        &self,
+        moved: &[WorkerOption<'_>],
+        servers: &[WorkerOption<'_>],
+        eligible: impl Fn(&WorkerOption<'_>) -> bool,
+    ) -> Vec<Combination> {
+        let total = select::total(moved);
+        if self.is_close(total) {
+            return Vec::new();
+        }
+
+        let to_beat = self.rank(total, moved.len());
+        let rank = |other: &Combination| self.rank(other.total, other.servers.len());
+        let mut closer = combinations::around(self.amount, servers, eligible).unwrap_or_default();
+        closer.retain(|other| rank(other) < to_beat);
+        closer.sort_by_cached_key(rank);
+        closer
+    }
+
     fn is_close(&self, moved: Capacity) -> bool {
         let percent = if self.removes {
             SHRINK_PERCENT
@@ -88,7 +109,7 @@ fn closer_moves(
     let change = Change::of(query)?;
     let moved = moved_servers(query, &fewest.workers);
     let is_near_match = !select::total(&fewest.workers).covers(query.desired);
-    if is_near_match || change.is_close(select::total(&moved)) {
+    if is_near_match {
         return None;
     }
 
@@ -102,13 +123,8 @@ fn closer_moves(
 
     let is_eligible =
         |server: &WorkerOption<'_>| server.member == change.removes && server.capacity.gpus == 0;
-    let to_beat = change.rank(select::total(&moved), moved.len());
-    let mut closer = combinations::around(change.amount, query.movable, is_eligible)?;
-    closer.retain(|other| {
-        other.disrupted_pods <= fewest.rank.disrupted_pods
-            && change.rank(other.total, other.servers.len()) < to_beat
-    });
-    closer.sort_by_cached_key(|other| change.rank(other.total, other.servers.len()));
+    let mut closer = change.closer_than(&moved, query.movable, is_eligible);
+    closer.retain(|other| other.disrupted_pods <= fewest.rank.disrupted_pods);
 
     let goal = query.goal(query.desired);
     let best = closer
@@ -126,6 +142,44 @@ fn closer_moves(
         return Some(balanced);
     }
     Some(best)
+}
+
+/// Applies the rule of [`choose`] to automation: returns spares within `budget` that provide `amount`
+/// with less surplus than `selected`, if that is far too large. Of equal spares, it takes the first.
+pub(crate) fn closer_spares<'a>(
+    amount: Capacity,
+    selected: &[Worker<'a>],
+    spares: &[Worker<'a>],
+    budget: Budget,
+) -> Option<Vec<Worker<'a>>> {
+    let options = |servers: &[Worker<'a>]| -> Vec<_> {
+        servers
+            .iter()
+            .map(|(name, usable)| WorkerOption::spare(name, *usable))
+            .collect()
+    };
+    let change = Change {
+        before: Capacity::default(),
+        amount,
+        removes: false,
+    };
+
+    change
+        .closer_than(&options(selected), &options(spares), |_| true)
+        .into_iter()
+        .filter(|other| other.total.covers(amount) && other.servers.len() <= budget.servers)
+        .map(|other| {
+            other
+                .servers
+                .iter()
+                .map(|index| spares[*index])
+                .collect::<Vec<_>>()
+        })
+        .find(|added| {
+            budget
+                .room
+                .covers(added.iter().map(|(_, usable)| *usable).sum())
+        })
 }
 
 /// Returns the movable servers that join or leave if the pool is to have `workers`.

@@ -248,14 +248,9 @@ fn zone_count(candidate: &Candidate<'_>, chosen: &[&Candidate<'_>], occupied: &[
 
 pub(crate) fn worker_option<'a>(candidate: &Candidate<'a>) -> WorkerOption<'a> {
     WorkerOption {
-        name: &candidate.server.name,
-        capacity: candidate.capacity.installed(),
-        usable: candidate.capacity,
         zone: candidate.server.zone.as_deref(),
-        member: false,
         is_restricted: candidate.is_restricted,
-        unschedulable: false,
-        disrupted_pods: 0,
+        ..WorkerOption::spare(&candidate.server.name, candidate.capacity)
     }
 }
 

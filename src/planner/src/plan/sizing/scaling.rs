@@ -11,7 +11,10 @@ use pooldeck_model::{
     pool::target::Target,
 };
 
-use super::workers::{self, Budget, Worker};
+use super::{
+    closest,
+    workers::{self, Budget, Worker},
+};
 use crate::plan::{
     PlanContext,
     pods::{self, PodCapacity},
@@ -206,9 +209,14 @@ impl<'a> Scaling<'a> {
 
         let mut spares = spares.to_vec();
         spares.retain(|(_, spare)| (spare.gpus > 0) == lacks_gpus);
-        workers::select_until(&spares, budget, workers::hardware_size, &|added| {
+        let fewest = workers::select_until(&spares, budget, workers::hardware_size, &|added| {
             self.installed(added).covers(wanted)
-        })
+        });
+
+        if lacks_gpus || !self.installed(&fewest).covers(wanted) {
+            return fewest;
+        }
+        closest::closer_spares(wanted, &fewest, &spares, budget).unwrap_or(fewest)
     }
 
     /// Returns by how much the schedulable workers exceed the scheduled maximum.

@@ -39,7 +39,21 @@ pub(crate) struct WorkerOption<'a> {
     pub disrupted_pods: usize,
 }
 
-impl WorkerOption<'_> {
+impl<'a> WorkerOption<'a> {
+    /// Returns an unrestricted spare without a zone.
+    pub fn spare(name: &'a ServerName, usable: Capacity) -> Self {
+        Self {
+            name,
+            capacity: usable.installed(),
+            usable,
+            zone: None,
+            member: false,
+            is_restricted: false,
+            unschedulable: false,
+            disrupted_pods: 0,
+        }
+    }
+
     /// Returns a key that groups servers of equal capacity.
     const fn size_key(&self) -> (u32, Bytes, u32) {
         (
