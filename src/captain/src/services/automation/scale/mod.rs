@@ -28,7 +28,7 @@ use pooldeck_planner::{
         procedures::gpus::NVIDIA_ADDON,
         sizing::{
             placement,
-            scaling::Scaling,
+            scaling::{self, Scaling},
             workers::{self, Budget, Worker},
         },
     },
@@ -792,7 +792,7 @@ impl<'a> Scaler<'_, 'a> {
                 ));
             }
 
-            if let Some(limit) = self.usage_limit(capacity_left) {
+            if let Some(limit) = self.usage_limit(name) {
                 return Some(limit);
             }
         }
@@ -802,9 +802,9 @@ impl<'a> Scaler<'_, 'a> {
             .or_else(|| self.removal_obstacle(name))
     }
 
-    /// Describes measured usage that is too high for a shrink to `capacity_left`. Pods can use far more
+    /// Describes measured usage that is too high to remove the worker `name`. Pods can use far more
     /// than they request.
-    fn usage_limit(&self, capacity_left: Capacity) -> Option<String> {
+    fn usage_limit(&self, name: &ServerName) -> Option<String> {
         let workers = self.workers.keys().copied();
         let usage = Utilization::of_servers(workers, &self.scan.snapshot.observed, self.scan.now);
 
@@ -818,7 +818,9 @@ impl<'a> Scaler<'_, 'a> {
         }
 
         // A lack of memory kills pods, so what is in use must fit on the remaining workers.
-        let memory = Ratio::new(usage.memory?.used, capacity_left.memory.0)?;
+        let usable_left = scaling::total(&self.scaling.schedulable)
+            .saturating_sub(self.pool.members[name].capacity);
+        let memory = Ratio::new(usage.memory?.used, usable_left.memory.0)?;
         if memory.percent() > MAX_USAGE_PERCENT {
             return Some(format!(
                 "the pool would use over {MAX_USAGE_PERCENT}% of its memory"
