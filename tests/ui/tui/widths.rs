@@ -74,6 +74,16 @@ fn overview_shows_cores_and_gib_at_every_width() {
 }
 
 #[test]
+fn total_includes_the_workers_that_do_not_report() {
+    let mut status = fixture::world();
+    status.pools[2].usage.cpu = Ratio::new(9_990, 24_000).map(|ratio| Ratio {
+        partial: true,
+        ..ratio
+    });
+    Driver::on(status, "").shows("10*/96");
+}
+
+#[test]
 fn similar_long_pool_names_stay_distinct() {
     Driver::on(large_pools(3).0, "")
         .shows("-01 PROD")

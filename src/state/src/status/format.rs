@@ -60,10 +60,10 @@ pub fn moment(at: Timestamp, now: Timestamp, zone: &TimeZone) -> String {
 
 /// Formats `value / unit`, with one decimal place for fractions below ten.
 pub fn amount(value: u64, unit: u64) -> String {
-    if value >= unit * 10 || value.is_multiple_of(unit) {
+    let tenths = value.saturating_mul(10).saturating_add(unit / 2) / unit;
+    if tenths >= 100 || value.is_multiple_of(unit) {
         ((value + unit / 2) / unit).to_string()
     } else {
-        let tenths = (value * 10 + unit / 2) / unit;
         format!("{}.{}", tenths / 10, tenths % 10)
     }
 }

@@ -60,9 +60,16 @@ pub fn usage(theme: &Theme, ratio: Option<Ratio>, width: u16) -> Line<'static> {
 }
 
 /// Formats the used and total cores or GiB: `51/56`. If the usage is unknown, the total is
-/// `capacity`: `-/56`.
+/// `capacity`: `-/56`. The same holds if only some servers report it: `12*/56`.
 pub fn used_of_total(resource: Resource, ratio: Option<Ratio>, capacity: Option<u64>) -> String {
     match (ratio, capacity) {
+        (Some(ratio), Some(total)) if ratio.partial => {
+            format!(
+                "{}*/{}",
+                amount(resource, ratio.used),
+                amount(resource, total)
+            )
+        }
         (Some(Ratio { used, total, .. }), _) => {
             format!("{}/{}", amount(resource, used), amount(resource, total))
         }
