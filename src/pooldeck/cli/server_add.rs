@@ -36,7 +36,7 @@ pub fn add(ctx: &mut CliContext<'_>, args: &HostArgs) -> CliResult {
     let state = if enable { "enabled" } else { "not enabled" };
     match &addition.method {
         Method::Edit { .. } if written => {
-            ctx.print(format!("added {servers} to {file}, {state}"))?
+            ctx.print(format!("added {servers} to {file}, {state}"))?;
         }
         Method::Edit { .. } => {
             ctx.note(format!("would add {servers} to {file}, {state}:"))?;

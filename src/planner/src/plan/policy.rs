@@ -329,10 +329,10 @@ fn schedule_on_control_planes(pool: &mut Pool, on: bool) {
     let after = pool.installed_capacity().saturating_sub(temporary);
 
     let lowered = |size: Capacity| size.min(after + size.saturating_sub(before));
-    pool.desired = lowered(pool.desired);
     let automatic = &mut pool.automatic_size;
     automatic.autoscaled = automatic.autoscaled.map(lowered);
     automatic.before_schedule = automatic.before_schedule.map(lowered);
+    pool.desired = lowered(pool.desired);
 }
 
 /// When a rollback undoes a reversible step.

@@ -64,13 +64,13 @@ impl<'a> SimLog<'a> {
             (LogSource::Containerd, Some(cluster)) => node::containerd(&mut self, cluster),
             (LogSource::Etcd, Some(cluster)) => control_plane::etcd(&mut self, cluster),
             (LogSource::KubeApiserver, Some(cluster)) => {
-                control_plane::api_server(&mut self, cluster)
+                control_plane::api_server(&mut self, cluster);
             }
             (LogSource::KubeScheduler, Some(cluster)) => {
-                control_plane::scheduler(&mut self, cluster)
+                control_plane::scheduler(&mut self, cluster);
             }
             (LogSource::KubeControllerManager, Some(cluster)) => {
-                control_plane::controller_manager(&mut self, cluster)
+                control_plane::controller_manager(&mut self, cluster);
             }
             _ => (),
         }

@@ -245,7 +245,7 @@ impl<'a> Scaler<'_, 'a> {
         let growth = match self.grow(timers) {
             Ok(Some(growth)) if is_acting(&growth) => return growth,
             Ok(growth) => growth,
-            Err(wait) => return wait,
+            Err(wait) => return *wait,
         };
 
         let shrink = if let Some(name) = failed.first() {
@@ -372,7 +372,7 @@ impl<'a> Scaler<'_, 'a> {
 
     /// Decides how to meet the most urgent demand. Returns `None` if the pool needs no more
     /// capacity, and as an error the wait for [`SCALE_UP_DELAY`].
-    fn grow(&mut self, timers: &mut Timers) -> Result<Option<Response>, Response> {
+    fn grow(&mut self, timers: &mut Timers) -> Result<Option<Response>, Box<Response>> {
         let pool = self.pool;
         let now = self.scan.now;
 
@@ -420,10 +420,8 @@ impl<'a> Scaler<'_, 'a> {
         }
         let due = timers.observe(Condition::NeedsCapacity(pool.name.clone()), now) + SCALE_UP_DELAY;
         if now < due {
-            return Err((
-                trigger,
-                Verdict::waiting(format!("{reason}; deciding"), Some(due)),
-            ));
+            let wait = Verdict::waiting(format!("{reason}; deciding"), Some(due));
+            return Err(Box::new((trigger, wait)));
         }
 
         if !servers.is_empty() {
