@@ -219,7 +219,7 @@ async fn preview_refreshes_joining_affected_and_rejected_servers() {
 #[tokio::test(start_paused = true)]
 async fn shrink_probes_its_targets_before_drains_are_simulated() {
     let (site, _, _) = start().await;
-    let request = resize("batch", "-4");
+    let request = resize("batch", "-16");
     let plan = site.plan(&request).await.unwrap();
     tokio::time::sleep(Duration::from_secs(10)).await;
     let stale = stale_before_preview(&site.snapshot(), &request, site.sim.clock.now()).servers;

@@ -490,8 +490,8 @@ async fn loan_that_cannot_return_does_not_hold_up_a_schedule() {
     site.start(site.request("server move", &loan)).await;
     await_sizes(&site, [2, 1]).await;
 
-    let shrink = site.plan(&resize("web", "-16")).await.unwrap();
-    assert!(!shrink.policy.leaving.contains(&*lent));
+    // A size selects neither the borrowed worker nor the pool's last own one.
+    assert!(site.plan(&resize("web", "-16")).await.is_err());
     let removal = site.request("pool resize", &[("pool", "web"), ("remove", &lent)]);
     let cautions = site.plan(&removal).await.unwrap().summary.cautions.concat();
     assert!(cautions.contains("does not return to batch"), "{cautions}");
