@@ -158,6 +158,17 @@ fn decrease_never_succeeds_by_adding_that_resource() {
 }
 
 #[test]
+fn size_never_selects_the_last_healthy_worker() {
+    let mut fixture = fleet(&[MEDIUM, (24, 256)], &[]);
+    let cluster = fixture.observed.pools.get_mut("web").unwrap();
+    cluster.nodes.get_mut("s0").unwrap().ready = false;
+
+    let error = change(&fixture, "-30", "").unwrap_err();
+    assert!(error.message.ends_with("accept no pods: s0"), "{error}");
+    assert_eq!(change(&fixture, "-32", "").unwrap().summary.after.cores, 24);
+}
+
+#[test]
 fn large_mixed_pool_is_offered_its_smallest_size() {
     let error = change(&fleet(&MODELS.repeat(10), &[]), "-9000", "-90TiB").unwrap_err();
     assert!(

@@ -15,6 +15,7 @@ use super::{
 use crate::plan::{
     NearMatch, PlanContext, PlanError,
     error::Shortage,
+    format,
     pods::{
         PodCapacity,
         risk::{self, Certainty, JointRisk},
@@ -205,6 +206,8 @@ impl<'a> Selector<'_, 'a> {
             .installed_capacity()
             .saturating_sub(resolution.installed_after());
 
+        self.require_schedulable_worker(resolution)?;
+
         // With named or exchanged servers, the amount is only a limit.
         if resolution.incoming.is_empty() && self.request.remove.is_empty() {
             selection.mismatch = decrease::check(self, removed)?;
@@ -212,6 +215,33 @@ impl<'a> Selector<'_, 'a> {
             decrease::require_any(self.request, removed)?;
         }
         Ok(selection)
+    }
+
+    /// Fails if a size has selected the last schedulable workers. They leave only by name.
+    fn require_schedulable_worker(&self, resolution: &Resolution<'_>) -> Result<(), PlanError> {
+        if resolution
+            .workers
+            .iter()
+            .any(|worker| !worker.unschedulable)
+        {
+            return Ok(());
+        }
+        if self
+            .member_options(None)
+            .iter()
+            .all(|worker| worker.unschedulable)
+        {
+            return Ok(());
+        }
+
+        let remaining = resolution.workers.iter().map(|worker| worker.name);
+        Err(PlanError::precondition(
+            format!(
+                "that size would leave only workers that accept no pods: {}",
+                format::list(remaining, 5)
+            ),
+            "repair them first, or name the workers to remove with `--remove`",
+        ))
     }
 
     /// Returns the workers that this request may select for removal.
