@@ -5,6 +5,7 @@ use pooldeck_model::{
     Note, RunId,
     cluster::cluster_health::{Pressure, PressureKind},
     host::power::PowerAction,
+    pool::loan::Loan,
 };
 use pooldeck_state::{
     run::{Outcome, Pause, PauseCause},
@@ -228,4 +229,24 @@ fn server_that_was_just_powered_on_is_given_time_to_boot() {
         let hint = hint(snapshot, "s22/down");
         assert!(hint.contains(expected), "{hint}");
     }
+}
+
+#[test]
+fn short_pool_is_offered_a_resize_unless_a_loan_is_overdue() {
+    let mut snapshot = fixture::world().snapshot;
+    snapshot.fleet.pools.get_mut("lab").unwrap().desired.cores = 48;
+    assert!(hint(snapshot.clone(), "lab/below-desired").contains("pool resize lab --cores 48`"));
+
+    let loan = Loan {
+        lender: "lab".parse().unwrap(),
+        until: ago(3600),
+    };
+    snapshot
+        .fleet
+        .pools
+        .get_mut("web")
+        .unwrap()
+        .loans
+        .insert(name("s04"), loan);
+    assert!(hint(snapshot, "lab/below-desired").contains("has not returned"));
 }

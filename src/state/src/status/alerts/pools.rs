@@ -2,7 +2,8 @@
 
 use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::{
-    AutomationMode, BackupStatus, Bytes, ClusterStatus, Hint, NodeStatus, Pool, Role, ServerStatus,
+    AutomationMode, BackupStatus, Bytes, Capacity, ClusterStatus, Hint, NodeStatus, Pool, Role,
+    ServerStatus, SizeChange,
     health::{Explanation, FaultKind, PoolHealth},
     hint,
     host::preflight::pool_keys,
@@ -11,7 +12,7 @@ use pooldeck_model::{
     usage::Utilization,
 };
 use pooldeck_planner::{
-    ops::Request,
+    ops::{Request, Resize},
     plan::{pods::PendingCauses, procedures::control_planes},
 };
 
@@ -20,6 +21,9 @@ use crate::{
     status::{PoolRow, PoolState, backups, downtime, format},
     store::snapshot::Snapshot,
 };
+
+/// How long after the end of its loan a worker may still be waiting for other runs.
+const LOAN_RETURN_TIME: SignedDuration = SignedDuration::from_mins(30);
 
 /// A new pool is assumed to be in setup, with nothing worth backing up, for this long.
 const FIRST_BACKUP_DUE: SignedDuration = SignedDuration::from_hours(24);
@@ -323,13 +327,27 @@ fn below_desired(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Option<Ale
     }
 
     let actual = pool.installed_capacity();
-    let desired = target.unscheduled;
+
+    // A worker that should have returned counts as missing.
+    let mut overdue = snapshot.fleet.lent_workers(&pool.name);
+    overdue.retain(|worker| now.duration_since(worker.until) > LOAN_RETURN_TIME);
+    let owed: Capacity = overdue.iter().map(|worker| worker.capacity).sum();
+    let desired = (target.unscheduled + owed).min(pool.base_size_with_borrowed());
     let is_short = falls_short(actual.cores.into(), desired.cores.into())
         || falls_short(actual.memory.0, desired.memory.0)
         || actual.gpus < desired.gpus;
     if !is_short || snapshot.open_move_for(pool).is_some() {
         return None;
     }
+
+    let hint = if overdue.is_empty() {
+        hint!(
+            "run {}, or lower the desired size",
+            &growth_to(pool, desired)
+        )
+    } else {
+        "a lent worker has not returned; see `pooldeck fleet capacity`".into()
+    };
 
     let cpus = actual.cpus();
     let memory = pool.capacity().memory;
@@ -338,8 +356,19 @@ fn below_desired(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Option<Ale
         "has {cpus}, {memory}{}, below the desired {desired}",
         actual.gpu_suffix()
     );
-    let hint = "add a server, or lower the desired size";
     Some(alert(pool, AlertKind::BelowDesired, message, hint))
+}
+
+/// Returns the resize that raises each resource of the pool that is below `size`.
+fn growth_to(pool: &Pool, size: Capacity) -> Request {
+    let size = size.only_resources_of(size.saturating_sub(pool.installed_capacity()));
+    let (cores, memory) = size.constraints();
+    Request::from(Resize {
+        cores: cores.map(SizeChange::To),
+        memory: memory.map(SizeChange::To),
+        gpus: (size.gpus > 0).then_some(SizeChange::To(size.gpus)),
+        ..Resize::unchanged(pool.name.clone())
+    })
 }
 
 fn version_skew(pool: &Pool, row: &PoolRow) -> Option<Alert> {
