@@ -71,3 +71,14 @@ fn review_of_a_loan_marks_a_production_destination() {
 fn feature_outside_the_dashboard_shows_its_command() {
     Driver::at(":wall Enter").shows("pooldeck wall");
 }
+
+#[test]
+fn exact_match_precedes_a_fix_with_the_same_words() {
+    let short = super::fixture::changed(|snapshot| {
+        snapshot.fleet.pools.get_mut("web").unwrap().desired.cores = 112
+    });
+    Driver::on(short, ":")
+        .key("resize web")
+        .shows("Fix: pool resize web")
+        .shows("▶ Resize web");
+}

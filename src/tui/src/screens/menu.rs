@@ -345,7 +345,7 @@ fn row_cells(ctx: &Context, items: &[Action], row: Row) -> Option<Vec<Line<'stat
 /// The order of search results, before the quality of their match.
 #[derive(PartialEq, Eq, PartialOrd, Ord, Clone, Copy)]
 enum Tier {
-    /// The run of a query such as `run 11`.
+    /// An exact match, or the run of a query such as `run 11`.
     Named,
     Other,
     Run,
@@ -356,7 +356,7 @@ enum Tier {
 fn rank(item: &Action, query: &str) -> Option<(Tier, vocabulary::Match)> {
     let found = vocabulary::matches(&item.label, query)?;
     let is_named_run = item.label.to_lowercase().starts_with(&format!("{query}:"));
-    if is_named_run {
+    if is_named_run || item.label.to_lowercase() == query {
         return Some((Tier::Named, found));
     }
 
