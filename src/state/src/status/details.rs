@@ -276,8 +276,8 @@ pub fn pool_state(
     let workers = pool.with_role(Role::Worker).map(|(name, _)| name);
     fields.push(("Kubernetes", row.version_label()));
     fields.push(("etcd", row.describe_etcd(pool)));
-    fields.push(("Survives", row.describe_resilience()));
-    fields.extend(worst_for_pods.map(|text| ("Worst case", text)));
+    fields.push(("API survives", row.describe_resilience()));
+    fields.extend(worst_for_pods.map(|text| ("Risk to pods", text)));
     fields.push(("Workers", status.describe_zones(workers)));
 
     fields.extend(automation::calendar_fields(&status.snapshot, pool, now));

@@ -510,7 +510,7 @@ fn details(ctx: &Context, name: &PoolName, text: &mut Paragraphs) {
     if let Some(row) = status.pool(name) {
         // A prediction is too slow for each frame, and has its own screen.
         let worst_for_pods = format!(
-            "press {} on the overview to see what a failure does to the pods",
+            "press {} on the overview to predict a failure",
             ctx.key(Command::WhatIf)
         );
         for (label, value) in

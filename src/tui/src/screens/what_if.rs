@@ -191,7 +191,7 @@ impl WhatIfPage {
         for row in &ctx.status.pools {
             text.field(row.name.as_str(), &row.describe_resilience());
         }
-        sections.push(text.section("Each pool survives"));
+        sections.push(text.section("Each pool's API survives"));
         sections
     }
 }
