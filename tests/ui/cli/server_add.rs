@@ -116,6 +116,15 @@ fn writes_nothing_if_any_host_is_rejected() {
 }
 
 #[test]
+fn subnet_is_not_a_host() {
+    let parse = |argument: &str| {
+        pooldeck_model::inventory::NewHost::parse_all(&[argument.to_owned()], true)
+    };
+    assert!(parse("rack=10.0.1.0/24").is_err());
+    assert_eq!(parse("10.0.1.[1:20]").unwrap().len(), 20);
+}
+
+#[test]
 fn does_not_overwrite_a_concurrent_edit() {
     let (_dir, file, text) = initialized();
     let error = pooldeck_client::edit_inventory(&file, "outdated", "new").unwrap_err();

@@ -128,6 +128,10 @@ impl NewHost {
 
 /// Checks a user and an address by the rules for `ansible_host`.
 fn check_destination(user: Option<&str>, address: &str) -> Result<(), String> {
+    if address.contains('/') {
+        return Err("a subnet is not a host; write a range, such as `10.0.1.[1:20]`".to_owned());
+    }
+
     let destination = match user {
         Some(user) => format!("{user}@{address}"),
         None => address.to_owned(),
