@@ -143,7 +143,7 @@ pub fn parse_expiry(text: &str, now: Timestamp, zone: &TimeZone) -> Result<Times
     }
 }
 
-/// Parses `2h`, `1h30m` or `3d`.
+/// Parses `90s`, `2h`, `1h30m` or `3d`.
 fn parse_duration(text: &str) -> Option<SignedDuration> {
     /// Five digits cover two months in minutes and cannot overflow.
     const MAX_DIGITS: usize = 5;
@@ -152,7 +152,7 @@ fn parse_duration(text: &str) -> Option<SignedDuration> {
         return None;
     }
 
-    let mut minutes = 0;
+    let mut seconds = 0;
     let mut rest = text;
     while !rest.is_empty() {
         let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
@@ -161,17 +161,18 @@ fn parse_duration(text: &str) -> Option<SignedDuration> {
         }
 
         let number: i64 = rest[..digits].parse().ok()?;
-        let minutes_per_unit = match rest[digits..].chars().next()? {
-            'm' => 1,
-            'h' => 60,
-            'd' => 24 * 60,
+        let seconds_per_unit = match rest[digits..].chars().next()? {
+            's' => 1,
+            'm' => 60,
+            'h' => 60 * 60,
+            'd' => 24 * 60 * 60,
             _ => return None,
         };
-        minutes += number * minutes_per_unit;
+        seconds += number * seconds_per_unit;
         rest = &rest[digits + 1..];
     }
 
-    Some(SignedDuration::from_mins(minutes))
+    Some(SignedDuration::from_secs(seconds))
 }
 
 /// Parses what [`parse_time`] does, or `Mon 08:00` as its next occurrence. A weekday alone means its midnight.
@@ -271,6 +272,7 @@ mod tests {
     #[test]
     fn parses_duration_time_and_date() {
         for (text, at) in [
+            ("90s", "2026-11-21T12:42:37Z"),
             ("30m", "2026-11-21T13:11:07Z"),
             ("2h", "2026-11-21T14:41:07Z"),
             (" 1h30m ", "2026-11-21T14:11:07Z"),
