@@ -155,7 +155,7 @@ async fn audit_log_outlives_commands() {
     site.wait_for_outcome(run).await;
     let lines = audit_log(&site);
     let prefixes = [
-        "ops1@jump1 done: change the settings of lab".to_owned(),
+        "ops1@jump1 done: set lab: no tag, protected".to_owned(),
         format!("ops1@jump1 done: put {spare} into maintenance until 5 Jan "),
         format!("ops1@jump1 done: end the maintenance of {spare}"),
         format!("ops1@jump1 rejected: forget the machine ID of {member} (`{member}` is in pool"),
