@@ -161,6 +161,16 @@ fn resize_during_a_loan_does_not_keep_the_loan() {
 }
 
 #[test]
+fn request_for_the_temporary_size_says_that_it_stays_temporary() {
+    let plan = with_loan().plan(&resize("lab", "24", "").into()).unwrap();
+    let cautions = plan.summary.cautions.concat();
+    assert!(
+        cautions.contains("lab still returns to 16 cores"),
+        "{cautions}"
+    );
+}
+
+#[test]
 fn borrower_keeps_a_worker_of_its_own() {
     let error = with_loan()
         .plan(&resize("lab", "-16", "").into())

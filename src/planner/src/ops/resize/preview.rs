@@ -94,6 +94,16 @@ pub(super) fn note_desired_change(
 ) {
     let pool = resolution.pool;
     let is_temporary = pool.has_temporary_size(context.fleet);
+
+    // A plan without steps stores nothing, so it cannot make a temporary size permanent.
+    if is_temporary && resolution.totals.is_some() && resolution.keeps_membership() {
+        summary.cautions.push(format!(
+            "no server moves, so {} still returns to {} after its schedules and loans; resize it again then",
+            pool.name,
+            pool.base_size().format_desired()
+        ));
+    }
+
     let is_as_requested = resolution.totals.is_some() && !is_temporary;
     if stored == pool.desired || resolution.keeps_membership() || is_as_requested {
         return;
