@@ -34,6 +34,16 @@ fn minus_removes_exactly_one_server_and_never_swaps() {
 }
 
 #[test]
+fn plus_does_not_take_a_tiny_spare_for_its_zone() {
+    let status = fixture::changed(|snapshot| {
+        snapshot.fleet.servers.get_mut("s23").unwrap().zone = Some("new".to_owned());
+        let probed = snapshot.observed.servers.get_mut("s23").unwrap();
+        probed.facts.as_mut().unwrap().capacity.cores = 2;
+    });
+    Driver::on(status, "jj R +").shows("96 → 112");
+}
+
+#[test]
 fn plus_and_minus_cancel_each_other() {
     let plan = Driver::at("jj R -+++- Enter Y").submitted_plan();
     assert_eq!(plan.summary.incoming.len(), 1);

@@ -165,7 +165,8 @@ impl Picker {
 
     /// Returns the spare to add, among the listed ones without GPUs.
     ///
-    /// Prefers a spare without leftover data, then the zone with the fewest workers, then a size like theirs.
+    /// Prefers a spare without leftover data, then one with at least half the cores of an average worker,
+    /// then the zone with the fewest workers, then a size like theirs.
     fn best_addition<'a>(&self, status: &'a FleetStatus) -> Option<&'a ServerName> {
         let zones = status.zones(self.workers.iter().chain(self.added()));
         let mean_cores =
@@ -189,6 +190,7 @@ impl Picker {
                 let cores = row.capacity.unwrap_or_default().cores as usize;
                 (
                     !status.snapshot.fleet.leftovers(&row.name).is_empty(),
+                    cores < mean_cores / 2,
                     zones.get(row.zone.as_deref().unwrap_or_default()),
                     cores.abs_diff(mean_cores),
                 )
