@@ -40,7 +40,10 @@ use pooldeck_model::{
 use serde::{Deserialize, Serialize};
 
 pub(super) use self::preview::autoscale_caution;
-use self::selection::{Selection, Selector};
+use self::{
+    resolution::Resolution,
+    selection::{Selection, Selector},
+};
 use super::{Draft, Operation, Plan, Request};
 use crate::plan::{
     IfBlocked, PlanContext, PlanError,
@@ -225,26 +228,7 @@ pub(super) fn resize(context: &PlanContext<'_>, request: &Resize) -> Result<Draf
     let next = resolution.pool_during_run(context, &survey)?;
     let repos = ResolvedRepos::of(&pool.repos, &repos::parse_version(&next.version)?)?;
     let lost = resolution.lost(context);
-
-    let mut pods = PodImpact::of(
-        context,
-        pool,
-        &resolution.outgoing,
-        &lost,
-        &resolution.joining(),
-    );
-    if let Some(risk) = &joint_risk {
-        pods.certain_size = alternative::certain_size(&selector, &resolution, risk);
-    }
-
-    // If removing one worker puts pods at risk, the preview offers a safer one.
-    let is_uncertain = pods.workloads().iter().any(|impact| impact.uncertain > 0);
-    if let Some(server) = resolution.single_removal()
-        && context.simulates_drains
-        && (is_uncertain || pods.confirmation_reason().is_some() || context.holds_replicas(server))
-    {
-        pods.safer_removal = risk::safer_removal(context, pool, server);
-    }
+    let pods = pod_impact(&selector, &resolution, &lost, joint_risk.as_ref());
 
     let mut steps = resolution.steps(context, &next, &repos, &lost, &pods);
     let schedule_effect = keep_until::add_schedule(context, &resolution, &mut steps)?;
@@ -293,4 +277,34 @@ pub(super) fn resize(context: &PlanContext<'_>, request: &Resize) -> Result<Draf
     }
     preview::note_kept_replicas(&mut draft.summary, context, &resolution);
     Ok(draft)
+}
+
+/// Predicts what becomes of the evicted pods, and looks for a safer size or worker if they are at risk.
+fn pod_impact(
+    selector: &Selector<'_, '_>,
+    resolution: &Resolution<'_>,
+    lost: &[ServerName],
+    joint_risk: Option<&risk::JointRisk>,
+) -> PodImpact {
+    let Selector { context, pool, .. } = *selector;
+    let mut pods = PodImpact::of(
+        context,
+        pool,
+        &resolution.outgoing,
+        lost,
+        &resolution.joining(),
+    );
+    if let Some(risk) = joint_risk {
+        pods.certain_size = alternative::certain_size(selector, resolution, risk);
+    }
+
+    // If removing one worker puts pods at risk, the preview offers a safer one.
+    let is_uncertain = pods.workloads().iter().any(|impact| impact.uncertain > 0);
+    if let Some(server) = resolution.single_removal()
+        && context.simulates_drains
+        && (is_uncertain || pods.confirmation_reason().is_some() || context.holds_replicas(server))
+    {
+        pods.safer_removal = risk::safer_removal(context, pool, server);
+    }
+    pods
 }
