@@ -361,7 +361,9 @@ fn schedule_prefers_two_small_spares_to_one_that_is_far_too_large() {
 
     world.settle();
 
-    assert_eq!(world.state.fleet.pools["web"].capacity().cores, 40);
+    let workers = world.state.fleet.pools["web"].workload_nodes();
+    let cores: Vec<_> = workers.map(|(_, size)| size.cores).collect();
+    assert_eq!(cores, [8; 5]);
 }
 
 proptest! {
