@@ -75,7 +75,7 @@ fn feature_outside_the_dashboard_shows_its_command() {
 #[test]
 fn exact_match_precedes_a_fix_with_the_same_words() {
     let short = super::fixture::changed(|snapshot| {
-        snapshot.fleet.pools.get_mut("web").unwrap().desired.cores = 112
+        snapshot.fleet.pools.get_mut("web").unwrap().desired.cores = 112;
     });
     Driver::on(short, ":")
         .key("resize web")
