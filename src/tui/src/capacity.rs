@@ -1,12 +1,16 @@
 //! The capacity page: the coming week by pool, and past usage by team.
 
-use std::ops::Range;
+use std::{
+    cell::RefCell,
+    ops::Range,
+    sync::{Arc, Weak},
+};
 
 use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::{Capacity, PoolName, cluster::pool_usage::Metric};
 use pooldeck_planner::plan::sizing::forecast::WEEK;
 use pooldeck_state::status::{
-    Health,
+    FleetStatus, Health,
     capacity::{CapacityWeek, Entry, EntryKind, Period, overlap},
     format,
     usage_totals::UsageTotals,
@@ -26,10 +30,37 @@ const NAME_WIDTH: usize = 10;
 const RANGE_WIDTH: usize = 10;
 const BARS: [&str; 8] = ["▁", "▂", "▃", "▄", "▅", "▆", "▇", "█"];
 
+/// A forecast is repeated after this long even without a new status, because its week moves.
+const FORECAST_LIFETIME: SignedDuration = SignedDuration::from_mins(1);
+
+/// The latest forecast. That of a large fleet is too slow to repeat for each key.
+struct CachedWeek {
+    status: Weak<FleetStatus>,
+    at: Timestamp,
+    week: CapacityWeek,
+}
+
+/// Returns the forecast for the current status, and keeps it in `cache`.
+fn current_week(ctx: &Context, cache: &mut Option<CachedWeek>) -> CapacityWeek {
+    let status = Arc::downgrade(&ctx.status);
+    cache.take_if(|cached| {
+        !cached.status.ptr_eq(&status)
+            || ctx.now.duration_since(cached.at).abs() > FORECAST_LIFETIME
+    });
+
+    let cached = cache.get_or_insert_with(|| CachedWeek {
+        status,
+        at: ctx.now,
+        week: CapacityWeek::new(&ctx.status.snapshot, ctx.now),
+    });
+    cached.week.clone()
+}
+
 /// Returns the action that opens the page.
 pub fn action() -> Action {
-    let page = TextPage::new("Capacity", |ctx, text, filter| {
-        let mut week = CapacityWeek::new(&ctx.status.snapshot, ctx.now);
+    let cache = RefCell::new(None);
+    let page = TextPage::new("Capacity", move |ctx, text, filter| {
+        let mut week = current_week(ctx, &mut cache.borrow_mut());
         week.retain_pools(|pool| filter.matches(&[pool.as_str()]));
 
         chart(ctx, &week, text);

@@ -82,8 +82,10 @@ fn overdue_loan_is_listed() {
             .loans
             .insert(fixture::name("s05"), loan);
     });
-    Driver::on(status, "")
+    Driver::at("")
         .choose("Show capacity and schedules")
+        .lacks("overdue")
+        .status(status)
         .shows("overdue to return s05 to lab");
 }
 
