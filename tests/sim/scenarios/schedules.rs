@@ -816,3 +816,26 @@ async fn lender_is_not_short_for_a_token_that_cannot_see_the_borrower() {
     assert_eq!(pool.own_capacity(&fleet), pool.desired);
     assert!(pool.has_temporary_size(&fleet));
 }
+
+#[tokio::test(start_paused = true)]
+async fn cancelling_a_loan_warns_that_the_worker_does_not_return() {
+    let site = two_pools(2, 1);
+    site.captain();
+    let lent = site.workers("web")[0].to_string();
+    let loan = [("servers", &*lent), ("to", "batch"), ("until", "1d")];
+    let first = site.start(site.request("server move", &loan)).await;
+    let join = site
+        .wait_until("the worker joins batch", |snapshot| {
+            snapshot.runs.keys().copied().find(|id| *id > first)
+        })
+        .await;
+
+    let preview = commands::preview(
+        &site.snapshot(),
+        &CommandKind::Cancel(join),
+        site.sim.clock.now(),
+    );
+
+    let warnings = preview.unwrap().warnings.concat();
+    assert!(warnings.contains("does not return"), "{warnings}");
+}

@@ -281,6 +281,13 @@ pub(super) fn roll_back(context: &Context<'_>, id: RunId, cause: RollbackCause) 
         preview.require_name(pool, "new nodes are reset without a drain");
     }
 
+    let mut pools = context.snapshot.fleet.pools.values();
+    if pools.any(|pool| run.plan().lends_from(pool)) {
+        let warning =
+            "a worker that has already left its pool becomes a spare, and does not return";
+        preview.warnings.push(warning.to_owned());
+    }
+
     if run.halts_on_cancel() {
         let warning = "nothing is undone, so the pool may stay down until it is restored again";
         preview.warnings.push(warning.to_owned());
