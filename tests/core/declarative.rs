@@ -329,6 +329,11 @@ fn lender_does_not_replace_a_worker_that_it_has_lent() {
     state.plan(&removal.into(), now()).unwrap();
     assert!(!compare(&state, "web", "cores: 16").is_in_sync());
 
+    let addition = Resize {
+        add: [lent.clone()].into(),
+        ..Resize::unchanged(pool("batch"))
+    };
+    state.plan(&addition.into(), now()).unwrap();
     let loan = pooldeck_model::pool::loan::Loan {
         lender: pool("web"),
         until: now(),
