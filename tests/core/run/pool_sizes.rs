@@ -366,6 +366,37 @@ fn schedule_prefers_two_small_spares_to_one_that_is_far_too_large() {
     assert_eq!(cores, [8; 5]);
 }
 
+#[test]
+fn scheduled_worker_that_is_on_loan_when_the_schedule_ends_leaves_after_its_return() {
+    // The pools have 16-core workers, so none of them can leave in place of the 8-core spare.
+    let mut servers = vec![(1, 0); 9];
+    servers.push((0, 0));
+    servers.push((0, 0));
+    let mut world = World::new(&Layout {
+        servers,
+        reserve: 0,
+        priorities: [false; 3],
+    });
+    world.perform(&(Action::MinCores(56), 2, 0, 1));
+    world.settle();
+
+    let loan = Move {
+        until: Some(world.now + SignedDuration::from_hours(3)),
+        ..Move::one(
+            fixtures::name("s19"),
+            fixtures::pool("web"),
+            fixtures::pool("lab"),
+        )
+    };
+    assert!(world.execute(&loan.into()));
+    world.settle();
+    for _ in 0..4 {
+        world.advance_one_hour();
+    }
+
+    assert_eq!(world.state.fleet.pools["web"].capacity().cores, 48);
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 32, failure_persistence: None, ..ProptestConfig::default() })]
 

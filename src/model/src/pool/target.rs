@@ -144,10 +144,19 @@ impl Pool {
     fn has_base_size(&self, fleet: &Fleet) -> bool {
         let base = self.base_size();
         let capacity = self.own_capacity(fleet);
-        let has_surplus_worker = self.with_role(Role::Worker).any(|(name, worker)| {
-            let rest = capacity.saturating_sub(worker.installed_capacity());
-            self.is_own(fleet, name) && rest.cores > 0 && rest.covers(base)
-        });
+        let is_surplus = |worker: Capacity| {
+            let rest = capacity.saturating_sub(worker);
+            rest.cores > 0 && rest.covers(base)
+        };
+
+        // A lent worker counts too, because the pool can release it only after its return.
+        let lent = fleet.lent_workers(&self.name);
+        let has_surplus_worker = self
+            .with_role(Role::Worker)
+            .filter(|(name, _)| self.is_own(fleet, name))
+            .map(|(_, worker)| worker.installed_capacity())
+            .chain(lent.iter().map(|worker| worker.capacity))
+            .any(is_surplus);
         capacity.covers(base) && !has_surplus_worker
     }
 
