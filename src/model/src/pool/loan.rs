@@ -83,11 +83,11 @@ impl Pool {
                 continue;
             }
 
-            let mut owed = self.installed_capacity_of([borrowed]);
-            while owed != Capacity::default()
+            let mut missing = self.installed_capacity_of([borrowed]);
+            while missing != Capacity::default()
                 && let Some(successor) = joining.next()
             {
-                owed = owed.saturating_sub(self.installed_capacity_of([successor]));
+                missing = missing.saturating_sub(self.installed_capacity_of([successor]));
                 pairs.push((borrowed, successor));
             }
         }

@@ -50,7 +50,8 @@ pub(crate) struct WorkerSelection<'a> {
 }
 
 impl<'a> WorkerSelection<'a> {
-    /// Returns the result of `moves`, which are indices into `movable`.
+    /// Returns the workers that the pool has after some servers join or leave. `moves` holds their
+    /// indices in `movable`.
     pub(super) fn new(
         goal: &SelectionGoal<'_, 'a>,
         movable: &[WorkerOption<'a>],

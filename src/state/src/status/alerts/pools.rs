@@ -331,8 +331,8 @@ fn below_desired(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Option<Ale
     // A worker that should have returned counts as missing.
     let mut overdue = snapshot.fleet.lent_workers(&pool.name);
     overdue.retain(|worker| now.duration_since(worker.until) > LOAN_RETURN_TIME);
-    let owed: Capacity = overdue.iter().map(|worker| worker.capacity).sum();
-    let desired = (target.unscheduled + owed).min(pool.base_size_with_borrowed());
+    let missing: Capacity = overdue.iter().map(|worker| worker.capacity).sum();
+    let desired = (target.unscheduled + missing).min(pool.base_size_with_borrowed());
     let is_short = falls_short(actual.cores.into(), desired.cores.into())
         || falls_short(actual.memory.0, desired.memory.0)
         || actual.gpus < desired.gpus;
