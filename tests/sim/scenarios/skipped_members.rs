@@ -5,12 +5,14 @@ use std::time::Duration;
 use pooldeck_model::{AutomationMode, ScriptVerb, ServerName};
 use pooldeck_planner::{
     ops::{Request, Restart, Upgrade},
-    plan::Action,
+    plan::{Action, Site},
 };
 use pooldeck_sim::ScriptFault;
 use pooldeck_state::{
-    run::{AnswerRequest, Outcome, Reply},
-    store::command::CommandKind,
+    commands::{Work, admit},
+    rules::hold::Conditions,
+    run::{AnswerRequest, EventKind, Outcome, Reply},
+    store::command::{Command, CommandKind},
 };
 
 use super::patching::{automatic_run, configure, cordoned, reboot, started};
@@ -83,6 +85,39 @@ async fn operator_skips_a_worker_that_does_not_come_back() {
     );
     assert_eq!(started(&site, run, Action::Reboot), workers);
     assert!(site.has_alert(ALERT));
+}
+
+#[tokio::test(start_paused = true)]
+async fn skip_records_a_change_of_members_only_once() {
+    let (site, workers) = site();
+    let _captain = site.captain();
+    let run = site.start(reboot(&workers)).await;
+    site.wait_until("a reboot", |_| started(&site, run, Action::Reboot).pop())
+        .await;
+    site.sim.break_down(&workers[0]);
+    site.idle_until("paused", |snapshot| snapshot.runs[&run].paused.clone())
+        .await;
+
+    // Another run has just removed a member, which the captain has yet to journal.
+    let mut snapshot = site.snapshot();
+    let pool = snapshot.fleet.pools.get_mut("web").unwrap();
+    pool.members.remove(&workers[2]);
+
+    let now = site.sim.clock.now();
+    let answer = AnswerRequest {
+        run,
+        server: workers[0].clone(),
+        reply: Reply::Skip,
+    };
+    let command = Command::new("ops1@jump1".into(), now, CommandKind::Decide(answer));
+    let work = admit(&Conditions::of(&snapshot), &Site::default(), &command, now).unwrap();
+    let Work::Control(_, events) = work else {
+        panic!("not a change of the run")
+    };
+    let changes = events
+        .iter()
+        .filter(|event| matches!(event, EventKind::MembersChanged { .. }));
+    assert_eq!(changes.count(), 1);
 }
 
 /// Publishes an update for every worker, makes it fail on `failing`, and opens a window.

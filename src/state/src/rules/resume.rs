@@ -78,8 +78,9 @@ impl ResumeCheck {
         };
 
         // Each check works on a copy of the run that includes the events decided so far.
+        let run = with_events(run, decided);
         let mut events = Vec::from_iter(run.member_changes(fleet));
-        let run = with_events(&with_events(run, &events), decided);
+        let run = with_events(&run, &events);
 
         // Without the API, the state of the nodes is not known.
         let reachable_pool = run
