@@ -111,16 +111,18 @@ pub fn preview(call: &Call, snapshot: &Snapshot, request: &Request) -> ApiResult
         Note::new("", Timestamp::now(), maintain.until, &maintain.reason)?;
     }
 
-    if snapshot.inventory.blocking_error().is_some() {
+    let Ok(inventory_warning) = snapshot.check_inventory(request) else {
         let error = Diagnostic::new(ErrorKind::FailedPrecondition, "the inventory is invalid");
         let hint = "an administrator must run `pooldeck inventory check` on the captain's host";
         return Err(error.with_hint(hint).into());
-    }
+    };
 
     let planned = pooldeck_client::preview_within(snapshot, request, Timestamp::now(), &|pool| {
         call.token.covers(pool.as_str())
     });
     let mut plan = planned.map_err(ApiError::refused)?;
+    let cautions = &mut plan.summary.cautions;
+    cautions.extend(inventory_warning.map(str::to_owned));
 
     // The captain enforces the quota when the plan is applied.
     if let Err(error) = call.token.check_quota(&snapshot.fleet, plan.pools()) {

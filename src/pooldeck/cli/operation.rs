@@ -82,8 +82,8 @@ pub fn current_plan(
     request: &Request,
 ) -> CliResult<Result<Plan, Diagnostic>> {
     let snapshot = reader.snapshot();
-    if let Some(error) = snapshot.inventory.blocking_error() {
-        return Err(CliError::Usage(error));
+    if let Some(warning) = snapshot.check_inventory(request).map_err(CliError::Usage)? {
+        ctx.warn(warning)?;
     }
 
     // Probe first, because simulating drains is slow on a large cluster.

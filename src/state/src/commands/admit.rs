@@ -262,9 +262,8 @@ fn gate(conditions: &Conditions<'_>, kind: &CommandKind) -> Result<(), Diagnosti
     use CommandKind as Kind;
 
     let job = match kind {
-        Kind::Confirm(plan) if plan.request.switches_power() => JobKind::NewPowerRun,
+        Kind::Confirm(plan) => JobKind::of_request(&plan.request),
         Kind::ShutdownFleet(_) | Kind::StartFleet(_) => JobKind::NewPowerRun,
-        Kind::Confirm(_) => JobKind::NewRun,
         Kind::Power {
             action: PowerAction::Status,
             ..

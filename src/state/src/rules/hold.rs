@@ -1,6 +1,7 @@
 //! The conditions that hold back each kind of work. The table is in `docs/protocol.md`.
 
 use pooldeck_model::{Diagnostic, ErrorKind, hint, suggest};
+use pooldeck_planner::ops::Request;
 
 use crate::{
     run::Run,
@@ -9,6 +10,9 @@ use crate::{
         snapshot::Snapshot,
     },
 };
+
+/// The warning for work that an invalid inventory does not hold back.
+pub const USES_LAST_INVENTORY: &str = "the inventory is invalid, so its last valid version is used";
 
 /// A fleet-wide condition under which some work does not start. Work in progress finishes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, strum::EnumIter)]
@@ -69,9 +73,11 @@ impl JobKind {
                 &[StopAll, Partition, LowDisk]
             }
             // A power outage looks like a partition, and powering servers on is how it ends.
-            Self::PowerChange | Self::NewPowerRun => &[Stop, InvalidInventory],
+            Self::PowerChange => &[Stop, InvalidInventory],
+            // A UPS cannot wait for someone to correct the inventory, and a dynamic inventory may have
+            // lost power too. A shutdown and a start therefore use the last valid one.
+            Self::NewPowerRun | Self::TokenKubeconfig => &[Stop],
             Self::PowerRunStep => &[StopAll],
-            Self::TokenKubeconfig => &[Stop],
             Self::PackageCheck => &[StopAll, Partition],
             Self::BackupInspection | Self::LogCollection => &[LowDisk],
             // A revocation is part of an emergency. The next two record the fleet's state, including a
@@ -84,6 +90,15 @@ impl JobKind {
             | Self::SourceCheck
             | Self::BmcQuery
             | Self::ProxmoxQuery => &[],
+        }
+    }
+
+    /// Returns the kind of work that accepting `request` is.
+    pub const fn of_request(request: &Request) -> Self {
+        if request.switches_power() {
+            Self::NewPowerRun
+        } else {
+            Self::NewRun
         }
     }
 
@@ -186,6 +201,20 @@ impl<'a> Conditions<'a> {
 }
 
 impl Snapshot {
+    /// Fails if the inventory is invalid and that holds `request` back. Otherwise returns the warning
+    /// for a preview that uses the last valid inventory, if it does.
+    pub fn check_inventory(&self, request: &Request) -> Result<Option<&'static str>, Diagnostic> {
+        let Some(error) = self.inventory.blocking_error() else {
+            return Ok(None);
+        };
+
+        let holds = JobKind::of_request(request).holds();
+        if holds.contains(&Hold::InvalidInventory) || self.inventory.loaded_at.is_none() {
+            return Err(error);
+        }
+        Ok(Some(USES_LAST_INVENTORY))
+    }
+
     /// Returns the emergency stop if it halts this run.
     pub fn stop_of(&self, run: &Run) -> Option<&EmergencyStop> {
         let stop = self.stop.as_ref()?;
