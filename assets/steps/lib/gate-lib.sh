@@ -3,6 +3,11 @@
 # Evaluates the pool's own gates, and reads the availability of workloads. Runs on a control plane.
 # POOLDECK_GATES: the gates, one per line; see src/model/src/pool/gate.rs.
 
+GATE_STATE_PREFIX=pooldeck-gate-run-
+# Prints the name of the ConfigMap in kube-system in which the run's gates record the available pods. Only a run from
+# before store format 22 has POOLDECK_GATE_STATE.
+gate_state_name() { say "${POOLDECK_GATE_STATE:-$GATE_STATE_PREFIX$POOLDECK_RUN}"; }
+
 # Prints the state of each object that the gate in `kind namespace name type selector path value` selects:
 #   open|closed TEXT   the object passes the gate, or does not
 #   unset TEXT         the object has no value at the gate's path

@@ -12,6 +12,15 @@ SHUTDOWN_RECORD=pooldeck-shutdown
 # Otherwise each call of ctr repeats them in the step's log.
 export CONTAINERD_SUPPRESS_DEPRECATION_WARNINGS=1
 
+# Fails unless this host still has a boot ID in POOLDECK_CONFIRMED_BOOTS. A power failure can interrupt a shutdown,
+# which must not continue when the power returns. Runs from before store format 22 lack the variable.
+require_confirmed_boot() {
+    [ -n "${POOLDECK_CONFIRMED_BOOTS:-}" ] || return 0
+    case " $POOLDECK_CONFIRMED_BOOTS " in *" $(cat /proc/sys/kernel/random/boot_id) "*) return 0 ;; esac
+    fail 'the shutdown was not confirmed for this boot of the server, so it keeps running' \
+        'if the power has returned, run `pooldeck fleet start`; otherwise repeat the shutdown'
+}
+
 # Prints the names of the shutdown's objects and labelled nodes.
 shutdown_marks() {
     k -n kube-system get configmap "$SHUTDOWN_RECORD" --ignore-not-found -o name &&

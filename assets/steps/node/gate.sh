@@ -12,13 +12,14 @@
 # POOLDECK_FORCED=1: an operator has opened this gate. POOLDECK_UNNEEDED=1: its whole batch was skipped.
 # POOLDECK_OVERRIDE: the causes that the operator has forced in earlier drains; see drain.sh.
 # POOLDECK_SKIPPED: the nodes that the run leaves out. Their DaemonSet pods need not be available.
+# POOLDECK_PASSED_RUNS: the earlier runs that are still open. The final check deletes the state of all others.
 #
-# The result is stored in the ConfigMap POOLDECK_GATE_STATE, because the next gate may run on another control plane. It
+# The result is stored in a ConfigMap of this run, because the next gate may run on another control plane. It
 # counts for a minute, so that a run that is resumed later checks again.
 # include: gate-lib rollout-lib workload-cause-lib workloads-lib
 # include: evicted-jobs.awk gate-other-controllers.awk gate-result.awk gate-unavailable-workloads.awk
 work=/run/pooldeck/gate-$POOLDECK_RUN
-state_name=${POOLDECK_GATE_STATE:-pooldeck-gate}
+state_name=$(gate_state_name)
 stored() { k -n kube-system get configmap "$state_name" --ignore-not-found -o "jsonpath={.data.$1}"; }
 is_final() { [ -n "${POOLDECK_FINAL:-}" ]; }
 is_first() { ! is_final && [ "${opened%% *}" != "$POOLDECK_RUN" ]; }
@@ -65,12 +66,25 @@ apply() {
             --from-literal="opened=$POOLDECK_RUN $POOLDECK_STEP $(date +%s)" |
             k apply --server-side --force-conflicts --validate=false -f - 2>&1
     ) || write_failed 'record the state of the workloads' "$response"
-    is_final || say "the gate for $POOLDECK_BATCH is open"
+    if is_final; then delete_ended_states; else say "the gate for $POOLDECK_BATCH is open"; fi
 
     # After a failure the records stay, because a repeated check must find the same Jobs.
     if is_final && [ -s "$work/record" ] && ! grep -q '^[^ ]*/Job/' "$work/unavailable"; then
         k -n kube-system delete configmaps -l "pooldeck/drain=$POOLDECK_RUN" --wait=false >/dev/null 2>&1 || :
     fi
+}
+
+# Deletes the ConfigMaps of runs that have ended. A run cannot delete its own, because its last check reads that. Later
+# runs are left alone, because one may have passed this run. If this fails, the next run tries again.
+delete_ended_states() {
+    states=$(k -n kube-system get configmaps -o name 2>/dev/null) || return 0
+    for state in $states; do
+        owner=${state#"configmap/$GATE_STATE_PREFIX"}
+        case $owner in '' | *[!0-9]*) continue ;; esac
+        case " ${POOLDECK_PASSED_RUNS:-} " in *" $owner "*) continue ;; esac
+        [ "$owner" -lt "$POOLDECK_RUN" ] || continue
+        k -n kube-system delete "$state" --ignore-not-found --wait=false >/dev/null 2>&1 || return 0
+    done
 }
 
 # Prints one line for each reason to wait.

@@ -17,6 +17,7 @@ check() {
 }
 
 apply() {
+    require_confirmed_boot
     # After an interrupted shutdown, the workloads lack pods because of it.
     recorded=$(k -n kube-system get configmap "$SHUTDOWN_RECORD" --ignore-not-found -o name) ||
         keep_waiting 'waiting for the API server'

@@ -20,6 +20,7 @@ apply() {
     # The shutdown terminates this script.
     trap 'exit 75' TERM HUP
     [ "$(systemctl is-system-running)" != stopping ] || return 0
+    require_confirmed_boot
     if [ -z "${POOLDECK_GRACE:-}" ]; then
         [ ! -e "$STATE/claim" ] || fail "this server is claimed for pool \`$(claim_value pool)\`" 'create a new plan'
     else

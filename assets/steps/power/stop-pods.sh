@@ -11,6 +11,7 @@ check() {
 }
 
 apply() {
+    require_confirmed_boot
     require_our_cluster
     # The kubelet would restart the containers.
     systemctl stop kubelet || retry_later 'failed to stop the kubelet' 'check `systemctl status kubelet`'

@@ -5,7 +5,7 @@
 # missing before the shutdown. After an unplanned outage there is no such record, so every pod is expected.
 # include: gate-lib shutdown-lib
 
-state_name=${POOLDECK_GATE_STATE:-pooldeck-gate}
+state_name=$(gate_state_name)
 
 # Prints the ID of the run that last wrote the state of the gates.
 gate_owner() {

@@ -19,7 +19,7 @@ use pooldeck_external::{
     ssh::Transport,
 };
 use pooldeck_model::{
-    Actor, BackupLocation, Diagnostic, ErrorKind, PoolName, ServerName,
+    Actor, BackupLocation, Diagnostic, ErrorKind, PoolName, ServerName, ServerStatus,
     auth::token::TokenRole,
     cluster::{control_plane::Inspection, logs::LogManifest, replacement::CHECK_LIFETIME},
     hint,
@@ -291,6 +291,8 @@ impl Handler<'_> {
             CommandKind::Decide(answer) if resumes_stopped_drain(self.state, answer) => {
                 self.advance_probes(key, command, progress, now)
             }
+            // The plans name each server's boot ID, and those of the previous captain may be outdated.
+            CommandKind::ShutdownFleet(_) if self.awaits_first_probes(now) => Ok(()),
             CommandKind::CheckPackages(pool) => self.check_packages(key, pool, progress, now),
             CommandKind::Trust(server) => {
                 self.transport.clear_host_key_error(server);
@@ -345,6 +347,21 @@ impl Handler<'_> {
             }
             _ => self.commit(key, command, now),
         }
+    }
+
+    /// Returns whether this captain has only just started, and has yet to contact an enabled server.
+    fn awaits_first_probes(&self, now: Timestamp) -> bool {
+        let state = &*self.state;
+        if now.duration_since(state.started_at).abs() >= MEMBER_PROBE_WAIT {
+            return false;
+        }
+
+        let servers = state.snapshot.fleet.servers.values();
+        servers.filter(|server| server.enabled).any(|server| {
+            let status = state.snapshot.observed.servers.get(&server.name);
+            let probed_at = status.and_then(ServerStatus::probed_at);
+            probed_at.is_none_or(|at| !state.is_in_epoch(at, now))
+        })
     }
 
     /// Starts the job that checks whether backups can be written to `directory`.

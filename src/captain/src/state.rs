@@ -258,8 +258,8 @@ impl CaptainState {
         Ok(())
     }
 
-    /// Adds a new run to `commit`, and pauses the open runs of its pools in the same commit, so that
-    /// two runs never change a pool at once.
+    /// Adds a new run to `commit`. The same commit ends the runs that it supersedes and pauses the
+    /// other open runs of its pools, so that two runs never change a pool at once.
     pub fn create_run(
         &self,
         commit: &mut Commit,
@@ -267,9 +267,18 @@ impl CaptainState {
         by: &Actor,
         now: Timestamp,
     ) -> Result<RunId, StoreError> {
+        // This comes first, so that the released servers pass to the new run.
+        let superseding = Run::superseding_events(self.next_run_id(commit));
+        for superseded in &plan.policy.supersedes {
+            let ending = self.build_commit(*superseded, &superseding, now)?;
+            commit.reads.extend(ending.reads);
+            commit.writes.extend(ending.writes);
+        }
+
         let open = self.snapshot.runs.values().filter(|run| run.is_open());
         let passed: Vec<_> = open
             .filter(|run| run.paused.is_none() && run.plan().shares_pool_with(&plan))
+            .filter(|run| !plan.policy.supersedes.contains(&run.id()))
             .collect();
 
         let id = self.add_run(commit, plan, by, now)?;

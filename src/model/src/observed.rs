@@ -599,6 +599,9 @@ impl ClusterStatus {
 pub struct NodeStatus {
     pub ready: bool,
     pub cordoned: bool,
+    /// The node has the label with which a shutdown marks its cordons for the next start.
+    #[serde(skip_serializing_if = "is_default")]
+    pub cordoned_by_shutdown: bool,
     /// kubelet version.
     pub version: String,
     /// The version of the running containerd.

@@ -21,7 +21,7 @@ use pooldeck_model::{
 use secrecy::{ExposeSecret, SecretString};
 
 use crate::{
-    cluster::{SimCluster, SimNode, SimPod},
+    cluster::{SHUTDOWN_CORDON, SimCluster, SimNode, SimPod},
     fault::ApiFault,
     pool_usage,
     simulator::{SimState, Simulator},
@@ -285,6 +285,7 @@ fn nodes(cluster: &SimCluster, now: Timestamp) -> BTreeMap<String, NodeStatus> {
         let status = NodeStatus {
             ready: node.ready,
             cordoned: node.cordoned.is_some(),
+            cordoned_by_shutdown: node.cordoned.as_deref() == Some(SHUTDOWN_CORDON),
             version: node.version.clone(),
             machine: node.machine.clone(),
             allocatable_millicores: u64::from(node.allocatable.cores) * 1000,

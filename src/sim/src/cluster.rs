@@ -41,6 +41,9 @@ const MAX_ENDED_PODS: usize = 200;
 /// The size of a compacted etcd database.
 pub const ETCD_SIZE: Bytes = Bytes(40 << 20);
 
+/// The value of [`SimNode::cordoned`] that stands for the label with which a shutdown marks its cordons.
+pub(crate) const SHUTDOWN_CORDON: &str = "shutdown";
+
 /// A Node object.
 #[derive(Debug, Clone, Default)]
 #[expect(

@@ -225,6 +225,8 @@ pub struct BootState {
     pub restarting_until: Timestamp,
     /// Whether kubelet is running.
     pub kubelet: bool,
+    /// `systemctl poweroff` has been called.
+    pub is_stopping: bool,
     /// `/run/pooldeck/restart-failed`.
     pub restart_failed: Option<Timestamp>,
     /// The last run that restarted containerd and the kubelet.
@@ -361,6 +363,7 @@ impl BootState {
             cpu_times: CpuTimes::default(),
             restarting_until: Timestamp::MIN,
             kubelet: false,
+            is_stopping: false,
             restart_failed: None,
             restarted_in: String::new(),
             keepalived_stopped: false,

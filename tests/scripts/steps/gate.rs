@@ -171,7 +171,7 @@ fn records_the_available_pods_after_any_fault() {
     set_available(&mut host.system, 3);
     FaultSearch::new(host, [gate(&[LONGHORN])])
         .when_done(|host| {
-            let record = host.system.cluster.get("ConfigMap", "pooldeck-gate");
+            let record = host.system.cluster.get("ConfigMap", "pooldeck-gate-run-7");
             let available = &record.unwrap()["data"]["available"];
             assert_eq!(available, "shop/Deployment/page 3 3\n");
         })
@@ -216,6 +216,44 @@ pub fn final_result(host: &mut Host, predicted: &str) -> Vec<UnavailableWorkload
     let mut lines = outcome.output.lines().rev();
     let result = lines.find_map(|line| line.strip_prefix("::result:: "));
     serde_json::from_str(result.unwrap()).unwrap()
+}
+
+#[test]
+fn gate_keeps_its_record_while_a_start_passes_its_run() {
+    let mut host = after_drain(2);
+    host.execute(&Step::new("uncordon-pool").with("RUN", "8"))
+        .assert_done();
+    let final_check = gate(&[]).with("RUN", "8").with("FINAL", "1");
+    host.execute(&final_check.with("PASSED_RUNS", "7"))
+        .assert_done();
+
+    host.execute(&gate(&[]).with("STEP", "5"))
+        .assert_stopped("2 of 3 pods available");
+}
+
+#[test]
+fn final_check_deletes_only_the_records_of_ended_runs() {
+    let mut host = after_drain(3);
+    let names = [
+        ("pooldeck-gate-run-3", false),
+        ("pooldeck-gate-run-4", false),
+        ("pooldeck-gate-run-5", true),
+        ("pooldeck-gate-run-10", true),
+        ("pooldeck-gate-run-x", true),
+        ("coredns", true),
+    ];
+    for (name, _) in names {
+        let metadata = json!({"namespace": "kube-system", "name": name});
+        let object = json!({"kind": "ConfigMap", "metadata": metadata});
+        host.system.cluster.add(object);
+    }
+
+    let step = gate(&[]).with("FINAL", "1").with("PASSED_RUNS", "5 44");
+    host.execute(&step.with("STEP", "9")).assert_done();
+    for (name, stays) in names {
+        let exists = host.system.cluster.get("ConfigMap", name).is_some();
+        assert_eq!(exists, stays, "{name}");
+    }
 }
 
 #[test]

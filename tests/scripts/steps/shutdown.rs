@@ -95,6 +95,28 @@ fn member_stops_its_services_before_it_powers_off() {
 }
 
 #[test]
+fn shutdown_steps_refuse_a_boot_that_was_not_confirmed() {
+    for name in ["cordon-pool", "stop-pods", "power-off"] {
+        let step = Step::new(name).with("GRACE", "5");
+        let mut host = host();
+        let refused = step.clone().with("CONFIRMED_BOOTS", "b00 0b007 unknown");
+        let output = host.run(&refused, pooldeck_model::ScriptVerb::Apply);
+        assert_eq!(output.code, 1, "{name}");
+        assert!(host.system.systemd.is_active("kubelet"), "{name}");
+        assert!(
+            !host.called("poweroff") && !host.called("kubectl"),
+            "{name}"
+        );
+    }
+
+    let mut host = host();
+    let step = Step::new("power-off").with("GRACE", "5");
+    let confirmed = step.with("CONFIRMED_BOOTS", "a1 b007");
+    host.run(&confirmed, pooldeck_model::ScriptVerb::Apply);
+    assert!(host.called("systemctl poweroff"));
+}
+
+#[test]
 fn standby_refuses_a_claimed_server() {
     let mut host = host();
     host.execute(&Step::new("power-off"))

@@ -19,6 +19,7 @@ mod hardware;
 mod health;
 mod idle_time;
 mod interference;
+mod interrupted_shutdown;
 mod lifecycle;
 mod logs;
 mod lost_workers;

@@ -15,11 +15,14 @@ use pooldeck_sim::ScriptFault;
 use pooldeck_state::{
     run::{Outcome, StepState},
     status::{FleetStatus, power::PowerPreview},
-    store::{StoreError, command::CommandKind},
+    store::{
+        StoreError,
+        command::{CommandKind, CommandResult},
+    },
 };
 use tokio::task::JoinHandle;
 
-use super::recovery::recover_store;
+use super::{recovery::recover_store, shutdown::switch_fleet};
 use crate::{
     crash::{
         remove_worker,
@@ -463,4 +466,76 @@ async fn restore_mounts_the_file_of_the_admission_flag_that_it_sets() {
         .unwrap();
     assert!(edits.contains("/etc/kubernetes/apiserver/admission.yaml"));
     assert!(edits.contains(r#""mountPath":"/etc/kubernetes/apiserver""#));
+}
+
+#[tokio::test(start_paused = true)]
+async fn restore_survives_a_shutdown_and_start_that_leave_the_old_control_plane_off() {
+    let fixture = Fixture::new(1, 1).await;
+    let (site, old) = (&fixture.site, &fixture.old[0]);
+    site.lose(&fixture.old, &[]).await;
+    let restore = fixture.start().await;
+    site.wait_until("the control plane is restored", |snapshot| {
+        let mut steps = snapshot.runs[&restore].progress();
+        steps
+            .any(|(step, progress)| {
+                step.action == Action::RestoreControlPlane && progress.attempt > 0
+            })
+            .then_some(())
+    })
+    .await;
+    site.submit(CommandKind::Pause(restore)).await;
+    site.idle_for(Duration::from_mins(2)).await;
+
+    for verb in ["start", "shutdown", "start"] {
+        let request = site.request(&format!("pool {verb}"), &[("pool", POOL)]);
+        // An ordinary plan would wait for the API, which the workers cannot reach yet.
+        let now = site.sim.clock.now();
+        let plan = pooldeck_client::preview(&site.snapshot(), &request, now).unwrap();
+        let changes_cluster = plan.steps.iter().any(|step| {
+            !matches!(
+                step.action,
+                Action::StopPods | Action::PowerOff | Action::PowerOn
+            )
+        });
+        assert!(!changes_cluster && !plan.targets().contains(old), "{verb}");
+
+        let confirm = CommandKind::Confirm(Box::new(plan)).typed(Some(POOL.to_owned()));
+        let CommandResult::Run(run) = site.submit(confirm).await else {
+            panic!("the {verb} was rejected")
+        };
+        site.expect_success(run).await;
+        assert!(site.sim.powered_off().contains(old), "{verb}");
+    }
+
+    site.submit(CommandKind::Resume(restore)).await;
+    site.expect_success(restore).await;
+    switch_fleet(site, "start", &[]).await;
+    assert_eq!(site.sim.powered_off(), fixture.old);
+    fixture.assert_restored(1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn start_omits_the_old_control_plane_after_a_cancelled_restore() {
+    let fixture = Fixture::new(3, 1).await;
+    let (site, old) = (&fixture.site, &fixture.old);
+    site.lose(&old[..1], &[]).await;
+    let fault = ScriptFault::Fails(1);
+    site.sim.inject_fault(
+        &old[1],
+        "restore-control-plane",
+        ScriptVerb::Apply,
+        fault,
+        1,
+    );
+    let restore = fixture.start().await;
+    fixture.wait_for_pause(restore).await;
+    site.submit(site.with_pool_name(CommandKind::Cancel(restore)))
+        .await;
+    site.wait_for_outcome(restore).await;
+
+    let start = site.request("pool start", &[("pool", POOL)]);
+    let plan = site.plan(&start).await.unwrap();
+    assert!(!plan.targets().contains(&old[0]));
+    let cautions = plan.summary.cautions.concat();
+    assert!(cautions.contains("old cluster's data"), "{cautions}");
 }

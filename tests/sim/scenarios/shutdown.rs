@@ -13,7 +13,7 @@ use crate::support::{
     site::{TestSite, describe_run, reboot, resize},
 };
 
-fn site(pools: &[(&'static str, usize)], spares: usize) -> TestSite {
+pub(super) fn site(pools: &[(&'static str, usize)], spares: usize) -> TestSite {
     let site = TestSite::uniform(pools, spares);
     for (name, _) in pools {
         site.configure(name, |settings| settings.auto_heal = AutomationMode::Auto);
@@ -36,7 +36,7 @@ fn pods(site: &TestSite) -> Vec<(String, Option<String>)> {
         .unwrap()
 }
 
-async fn switch(site: &TestSite, verb: &str, options: &[(&str, &str)]) -> RunId {
+pub(super) async fn switch(site: &TestSite, verb: &str, options: &[(&str, &str)]) -> RunId {
     site.start(site.request(
         &format!("pool {verb}"),
         &[&[("pool", "web")], options].concat(),
@@ -279,11 +279,12 @@ async fn start_ends_the_shutdown_although_a_member_was_disabled_meanwhile() {
 async fn fleet_shutdown_waits_for_a_shutdown_that_is_already_open() {
     let site = site(&[("web", 2)], 0);
     site.captain();
-    switch(&site, "shutdown", &[]).await;
+    let first = switch(&site, "shutdown", &[("deadline", "5m")]).await;
     assert_eq!(
         switch_fleet(&site, "shutdown", &[("deadline", "5m")]).await,
         [Outcome::Succeeded]
     );
+    assert_eq!(site.snapshot().last_run(), first);
 }
 
 #[tokio::test(start_paused = true)]

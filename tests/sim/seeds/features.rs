@@ -119,7 +119,9 @@ async fn pass_paused_run(simulation: &Simulation, mut prng: Prng, dir: &BackupDi
         }
         for _ in 0..prng.between(1, 2) {
             simulation
-                .wait(Duration::from_mins(1), |it| !it.fleet.idle_runs.is_empty())
+                .wait(Duration::from_mins(1), |it| {
+                    it.fleet.open_runs.values().any(|run| run.is_idle)
+                })
                 .await;
             let workers = site.workers(POOL);
             let (label, request) = match (

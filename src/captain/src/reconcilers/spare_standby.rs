@@ -98,7 +98,7 @@ fn may_wake_spares(fleet: &Fleet, now: Timestamp) -> bool {
 
     // Only a running pool needs the reserve, and a shutdown may precede a power cut.
     let mut pools = fleet.pools.values();
-    pools.any(|pool| !fleet.is_shut_down(pool) && !fleet.power_runs.contains_key(&pool.name))
+    pools.any(|pool| !fleet.is_shut_down(pool) && !fleet.is_switching_power(&pool.name))
 }
 
 fn is_warm(fleet: &Fleet, spare: &Candidate<'_>) -> bool {

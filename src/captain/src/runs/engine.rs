@@ -31,6 +31,7 @@ use tokio::{
     sync::{mpsc, watch},
     task::JoinSet,
 };
+use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
 use super::{
@@ -58,13 +59,20 @@ struct Attempt {
     resumed: bool,
 }
 
+/// The ways to end a task early.
+struct TaskControl {
+    /// Ends a drain, a wait or a power cut. The task still journals its outcome.
+    interrupt: watch::Sender<bool>,
+    /// Stops the task and its unit, whatever they are doing.
+    abandon: CancellationToken,
+}
+
 /// Schedules step tasks and tracks the running ones.
 pub struct Engine {
     transport: Arc<dyn Transport>,
     sender: mpsc::Sender<CaptainInput>,
     tasks: JoinSet<()>,
-    /// The running tasks, each with the sender that interrupts it.
-    running: BTreeMap<(RunId, StepId), watch::Sender<bool>>,
+    running: BTreeMap<(RunId, StepId), TaskControl>,
     clock: Clock,
     downloader: Arc<dyn Downloader>,
     bmcs: Arc<dyn BmcConnector>,
@@ -125,7 +133,7 @@ impl Engine {
             let is_power_run = run.plan().policy.power.is_some();
             let is_held = (suspended && !is_power_run) || state.snapshot.stop_of(run).is_some();
             let mut attempts = self.orphaned_attempts(run);
-            if !is_held {
+            if !is_held && !self.has_superseded_tasks(run) {
                 attempts.extend(self.new_attempts(run, now));
             }
 
@@ -166,7 +174,12 @@ impl Engine {
         let job = task.job;
         let span = activity_log::step_span(run, &task.step, job.attempt);
         let run = run.id();
-        self.running.insert((run, job.step), task.interrupt.clone());
+        let abandon = CancellationToken::new();
+        let control = TaskControl {
+            interrupt: task.interrupt.clone(),
+            abandon: abandon.clone(),
+        };
+        self.running.insert((run, job.step), control);
 
         let sender = self.sender.clone();
         let reporter = task.reporter.clone();
@@ -174,7 +187,7 @@ impl Engine {
         let work = AssertUnwindSafe(async move {
             match fence_error {
                 Some(reason) => task.fail_unfenced(reason).await,
-                None => Box::pin(task.run()).await,
+                None => Box::pin(task.run(abandon)).await,
             }
         });
 
@@ -190,16 +203,28 @@ impl Engine {
         });
     }
 
-    /// Interrupts the drains, waits and power cuts that their runs no longer want to finish.
+    /// Interrupts the drains, waits and power cuts that their runs no longer want to finish, and
+    /// abandons the tasks of superseded runs.
     fn interrupt_obsolete_tasks(&self, state: &CaptainState) {
-        for ((run, step), interrupt) in &self.running {
-            if let Some(run) = state.snapshot.runs.get(run)
-                && let Some(step) = run.plan().step(*step)
+        for ((run, step), control) in &self.running {
+            let Some(run) = state.snapshot.runs.get(run) else {
+                continue;
+            };
+            if run.superseded_by.is_some() {
+                control.abandon.cancel();
+            } else if let Some(step) = run.plan().step(*step)
                 && run.should_interrupt(step)
             {
-                interrupt.send_replace(true);
+                control.interrupt.send_replace(true);
             }
         }
+    }
+
+    /// Returns whether a run that `run` has superseded still has a task. A start could otherwise
+    /// verify a server that is about to be powered off.
+    fn has_superseded_tasks(&self, run: &Run) -> bool {
+        let superseded = &run.plan().policy.supersedes;
+        self.running.keys().any(|(id, _)| superseded.contains(id))
     }
 
     fn is_running(&self, run: &Run, step: StepId) -> bool {

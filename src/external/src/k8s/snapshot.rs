@@ -33,6 +33,9 @@ use super::{
 
 const MAX_IDENTIFIER_CHARS: usize = 64;
 
+/// The label of a node that a shutdown has cordoned. See `assets/steps/lib/shutdown-lib.sh`.
+const SHUTDOWN_LABEL: &str = "pooldeck/shutdown";
+
 /// Converts a Node. The pod totals are filled in by `build_status`.
 pub(super) fn summarize_node(node: &Node) -> NodeStatus {
     let spec = node.spec.as_ref();
@@ -57,6 +60,7 @@ pub(super) fn summarize_node(node: &Node) -> NodeStatus {
     NodeStatus {
         ready: ready.is_some_and(|ready| ready.status == "True"),
         cordoned: spec.and_then(|spec| spec.unschedulable).unwrap_or(false),
+        cordoned_by_shutdown: node.labels().contains_key(SHUTDOWN_LABEL),
         version: info
             .map(|info| short(&info.kubelet_version))
             .unwrap_or_default(),

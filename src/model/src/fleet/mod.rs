@@ -6,15 +6,17 @@
 //! - [`server_state`] decides whether a server is a spare and, if not, why.
 //! - [`note`] and [`quarantine`] record why a server is out of service.
 //! - [`data_record`] remembers the data on a server's disks.
-//! - [`idle_run`] describes the open runs that urgent work may pass.
+//! - [`open_run`] says which new run may pass which open one.
+//! - [`stay_off`] names the servers that must not be powered on.
 //! - [`settings`] has the fleet-wide settings.
 
 pub mod data_record;
-pub mod idle_run;
 pub mod note;
+pub mod open_run;
 pub mod quarantine;
 pub mod server_state;
 pub mod settings;
+pub mod stay_off;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -57,8 +59,8 @@ pub struct Fleet {
     pub generations: BTreeMap<ServerName, u64>,
     /// The latest open run that has reserved each server.
     pub busy: BTreeMap<ServerName, RunId>,
-    /// The open runs that urgent work can pass.
-    pub idle_runs: BTreeMap<RunId, idle_run::IdleRun>,
+    #[serde(default)]
+    pub open_runs: BTreeMap<RunId, open_run::OpenRun>,
     /// Since when each member has needed OS updates or a reboot.
     pub updates_due: BTreeMap<ServerName, Timestamp>,
     /// The members whose last OS update failed.
@@ -85,8 +87,9 @@ pub struct Fleet {
     pub read_scopes: BTreeSet<tenancy::Scope>,
     /// Servers that are off on purpose.
     pub powered_off: BTreeMap<ServerName, power::PoweredOff>,
-    /// The latest open run that shuts down or starts each pool.
-    pub power_runs: BTreeMap<PoolName, power::PowerRun>,
+    /// The restore that replaces each old control plane, until that is cleaned.
+    #[serde(default)]
+    pub replaced_control_planes: BTreeMap<ServerName, RunId>,
 }
 
 impl Fleet {
@@ -120,7 +123,7 @@ impl Fleet {
             machines: BTreeMap::new(),
             generations: BTreeMap::new(),
             busy: BTreeMap::new(),
-            idle_runs: BTreeMap::new(),
+            open_runs: BTreeMap::new(),
             updates_due: BTreeMap::new(),
             failed_updates: BTreeSet::new(),
             duplicates: BTreeMap::new(),
@@ -132,7 +135,7 @@ impl Fleet {
             scopes: BTreeSet::new(),
             read_scopes: BTreeSet::new(),
             powered_off: BTreeMap::new(),
-            power_runs: BTreeMap::new(),
+            replaced_control_planes: BTreeMap::new(),
         }
     }
 

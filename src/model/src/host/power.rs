@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::hardware_id::Ownership;
 use crate::{
-    Diagnostic, ErrorKind, Fleet, Observed, Pool, RunId, ServerName, auth::credentials::Credentials,
+    Diagnostic, ErrorKind, Fleet, Observed, Pool, ServerName, auth::credentials::Credentials,
 };
 
 /// How long a server may take from power-on until SSH works. Memory tests make some take this long.
@@ -116,13 +116,6 @@ pub enum OffReason {
 pub enum PowerGoal {
     Off(OffReason),
     On,
-}
-
-/// An open run that shuts down or starts a pool.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PowerRun {
-    pub run: RunId,
-    pub goal: PowerGoal,
 }
 
 impl Fleet {

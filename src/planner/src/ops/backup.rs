@@ -2,7 +2,7 @@
 
 use pooldeck_model::{
     BackupLocation, BackupSettings, BackupTarget, Pool, PoolName, Recipient, Role, ServerName,
-    fleet::idle_run::UrgentWork,
+    fleet::open_run::NewRun,
 };
 use serde::{Deserialize, Serialize};
 
@@ -58,7 +58,7 @@ impl Backup {
 
 impl Operation for Backup {
     fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
-        let pool = context.pool_for(&self.pool, Some(UrgentWork::Backup))?;
+        let pool = context.pool_for(&self.pool, NewRun::Backup)?;
         pool.require_stacked_etcd()?;
         let source = source(context, pool)?;
 

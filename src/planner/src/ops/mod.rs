@@ -216,14 +216,6 @@ impl Request {
         }
     }
 
-    /// Returns whether a repair must not start while this request's run is open, even if it is paused.
-    pub const fn excludes_repairs(&self) -> bool {
-        matches!(
-            self,
-            Self::SetEndpoint(_) | Self::Drill(_) | Self::Shutdown(_) | Self::Start(_)
-        )
-    }
-
     /// Returns whether the request shuts servers down or starts them.
     pub const fn switches_power(&self) -> bool {
         matches!(

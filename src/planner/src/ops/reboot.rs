@@ -5,9 +5,7 @@
 use std::num::NonZeroUsize;
 
 use jiff::Timestamp;
-use pooldeck_model::{
-    Pool, PoolName, Role, ServerName, fleet::idle_run::UrgentWork, hint, suggest,
-};
+use pooldeck_model::{Pool, PoolName, Role, ServerName, fleet::open_run::NewRun, hint, suggest};
 use serde::{Deserialize, Serialize};
 
 use super::{Draft, Operation, Request};
@@ -53,7 +51,12 @@ pub struct Reboot {
 impl Operation for Reboot {
     fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
         // Patching in a window may pass idle runs, so that a forgotten one cannot prevent it.
-        let pool = context.pool_for(&self.pool, self.in_window.then_some(UrgentWork::Repair))?;
+        let kind = if self.in_window {
+            NewRun::Repair
+        } else {
+            NewRun::Ordinary
+        };
+        let pool = context.pool_for(&self.pool, kind)?;
         let until = self.window_end(context, pool)?;
 
         let (mut targets, skipped) = self.select(context, pool)?;

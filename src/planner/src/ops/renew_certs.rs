@@ -4,7 +4,7 @@
 //! majority is renewed. Those are therefore all renewed before the first is verified.
 
 use pooldeck_model::{
-    Member, Pool, PoolName, Role, ServerName, fleet::idle_run::UrgentWork, observed::NodeStatus,
+    Member, Pool, PoolName, Role, ServerName, fleet::open_run::NewRun, observed::NodeStatus,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -43,7 +43,7 @@ struct Targets<'a> {
 
 impl Operation for RenewCerts {
     fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
-        let pool = context.pool_for(&self.pool, Some(UrgentWork::Repair))?;
+        let pool = context.pool_for(&self.pool, NewRun::Repair)?;
         require_usable_cas(context, pool)?;
 
         let targets = Targets::of(context, pool);

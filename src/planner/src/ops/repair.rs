@@ -2,7 +2,7 @@
 
 use pooldeck_model::{
     ConnectErrorKind, Hint, Pool, PoolName, ServerName,
-    fleet::idle_run::UrgentWork,
+    fleet::open_run::NewRun,
     health::{Explanation, Fault, FaultKind, NodeRemedy},
     hint,
     host::evidence::HostChange,
@@ -30,7 +30,7 @@ pub struct Repair {
 
 impl Operation for Repair {
     fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
-        let pool = context.pool_for(&self.pool, Some(UrgentWork::Repair))?;
+        let pool = context.pool_for(&self.pool, NewRun::Repair)?;
         let name = &self.server;
         self.require_access(context, pool)?;
         if has_new_machine(context, name) {

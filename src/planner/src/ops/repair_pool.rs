@@ -3,7 +3,7 @@
 use pooldeck_model::{
     Hint, Pool, PoolName, Role, ServerName,
     cluster::etcd::{EtcdMember, EtcdStatus},
-    fleet::idle_run::UrgentWork,
+    fleet::open_run::NewRun,
     health::{ETCD_SIZE_WARNING_PERCENT, FaultKind, Remedy},
 };
 use serde::{Deserialize, Serialize};
@@ -31,7 +31,7 @@ pub struct RepairPool {
 
 impl Operation for RepairPool {
     fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
-        let pool = context.pool_for(&self.pool, Some(UrgentWork::Repair))?;
+        let pool = context.pool_for(&self.pool, NewRun::Repair)?;
         let mut faults = context.health(pool).pool_faults();
         faults.retain(|fault| matches!(fault.remedy, Remedy::Pool(_)));
         let has = |kind| faults.iter().any(|fault| fault.kind == kind);

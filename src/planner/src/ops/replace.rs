@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use jiff::SignedDuration;
 use pooldeck_model::{
     Bytes, Capacity, Pool, PoolName, Role, ServerName,
-    fleet::idle_run::UrgentWork,
+    fleet::open_run::NewRun,
     hint,
     host::power::{Fencing, fencing},
     pool::target::Target,
@@ -51,7 +51,7 @@ pub struct Replace {
 
 impl Operation for Replace {
     fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
-        let pool = context.pool_for(&self.pool, Some(UrgentWork::Repair))?;
+        let pool = context.pool_for(&self.pool, NewRun::Repair)?;
         let name = &self.server;
         if pool.is_control_plane(name) {
             return self.plan_control_plane(context, pool);

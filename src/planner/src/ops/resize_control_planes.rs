@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use pooldeck_model::{PoolName, ServerName, fleet::idle_run::UrgentWork};
+use pooldeck_model::{PoolName, ServerName, fleet::open_run::NewRun};
 use serde::{Deserialize, Serialize};
 
 use super::{Draft, Operation};
@@ -26,11 +26,15 @@ pub struct ResizeControlPlanes {
 }
 
 impl ResizeControlPlanes {
-    /// Returns the urgency of a request that only completes a failed replacement.
-    fn urgency(&self, context: &PlanContext<'_>) -> Option<UrgentWork> {
-        let pool = context.fleet.pools.get(&self.pool)?;
-        (self.count == pool.intended_control_planes() && self.remove.is_empty())
-            .then_some(UrgentWork::Repair)
+    /// Classifies the request. One that only completes a failed replacement is a repair.
+    fn kind(&self, context: &PlanContext<'_>) -> NewRun {
+        let pool = context.fleet.pools.get(&self.pool);
+        let is_intended = pool.is_some_and(|pool| self.count == pool.intended_control_planes());
+        if is_intended && self.remove.is_empty() {
+            NewRun::Repair
+        } else {
+            NewRun::Ordinary
+        }
     }
 
     /// Returns a request that leaves the choice of servers to the planner.
@@ -48,7 +52,7 @@ impl Operation for ResizeControlPlanes {
     fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
         control_planes::require_valid_count(self.count)?;
         let change = ControlPlaneChange {
-            pool: context.pool_for(&self.pool, self.urgency(context))?,
+            pool: context.pool_for(&self.pool, self.kind(context))?,
             count: self.count.into(),
             add: &self.add,
             remove: &self.remove,

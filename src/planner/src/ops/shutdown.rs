@@ -6,6 +6,7 @@ use jiff::SignedDuration;
 use pooldeck_model::{
     Pool, PoolName, Role, ServerName,
     cluster::cluster_health::KubeletCertificate,
+    fleet::open_run::NewRun,
     host::power::{BmcStatus, OffReason, PowerAction, PowerGoal, PowerState},
     units::Interval,
 };
@@ -14,11 +15,11 @@ use serde::{Deserialize, Serialize};
 use super::{Draft, Operation};
 use crate::plan::{
     Action, OnFailure, PlanContext, PlanError, StepId, StepScope, WarningKind,
-    builder::StepBuilder,
+    builder::{self, StepBuilder},
     command::CommandLine,
     format,
     procedures::{
-        backup,
+        backup, passing,
         power::{self, LISTED_SERVERS},
     },
     script::env::{self, Env},
@@ -107,6 +108,14 @@ impl ShutdownOptions {
         }
     }
 
+    /// Returns the shutdown's column in the table of which run may pass which.
+    pub const fn kind(&self) -> NewRun {
+        match self.deadline {
+            Some(_) => NewRun::UrgentShutdown,
+            None => NewRun::Shutdown,
+        }
+    }
+
     /// Limits `step` to a share of the deadline, if there is one, and makes the run continue without it.
     pub(super) fn apply_deadline(self, builder: &mut StepBuilder, step: StepId, percent: u32) {
         if let Some(deadline) = self.deadline {
@@ -121,17 +130,20 @@ impl ShutdownOptions {
 impl Operation for Shutdown {
     fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
         self.options.validate()?;
-        let pool = self.find_pool(context)?;
-        let (targets, omitted): (Vec<_>, Vec<_>) = pool.members.keys().partition(|name| {
-            let status = context.observed.servers.get(*name);
-            let error = status.and_then(|status| status.error.as_ref());
-            context.server(name).is_ok_and(|server| server.enabled)
-                && error.is_none_or(|error| !error.kind.is_offline())
-        });
+        let pool = power::find_pool(context, &self.pool)?;
+        let passed = passing::check(context.fleet, pool, self.options.kind())?;
+        let (targets, omitted): (Vec<_>, Vec<_>) = pool
+            .members
+            .keys()
+            .partition(|name| obstacle(context, name).is_none());
 
         let mut draft = Draft::for_pool(self.clone().into(), pool.clone(), Vec::new());
         draft.baseline(context, pool);
         if targets.is_empty() {
+            // An empty plan supersedes nothing, so a start would go on to power the servers on.
+            if let Some(run) = passed.superseded.first() {
+                return Err(passing::conflict(context.fleet, pool, *run));
+            }
             if !context.fleet.is_shut_down(pool) {
                 let message = format!(
                     "no server of pool \"{}\" is enabled and reachable",
@@ -146,12 +158,25 @@ impl Operation for Shutdown {
             return Ok(draft);
         }
 
-        draft.control_planes.retain(|name| targets.contains(&name));
+        draft.control_planes = power::running_control_planes(context, pool);
+        if draft.control_planes.is_empty() {
+            draft.control_planes = builder::control_planes(pool);
+        }
+
         let mut builder = StepBuilder::new(OnFailure::RollBack);
-        let prepared = self.prepare(&mut builder, &mut draft, context, pool);
+        let prepared = if let Some(run) = passed.owns_cluster {
+            // A backup of a cluster that is half restored would become the newest one.
+            let caution = format!("the pool is neither backed up nor cordoned during run {run}");
+            draft.summary.cautions.push(caution);
+            None
+        } else {
+            self.prepare(&mut builder, &mut draft, context, pool)
+        };
         self.stop_servers(&mut builder, pool, &targets, prepared);
         draft.steps = builder.steps;
+        bind_to_boots(&mut draft, context);
 
+        draft.policy.supersedes = passed.superseded;
         draft.policy.power = Some(PowerGoal::Off(OffReason::Shutdown));
         draft.policy.works_without_api = true;
         // Once one server has powered off, a cancellation no longer stops the others.
@@ -161,13 +186,15 @@ impl Operation for Shutdown {
             .must_be_enabled
             .clone_from(&draft.policy.decisive);
 
-        let running = omitted
-            .into_iter()
-            .filter(|name| !is_known_off(context, name));
-        let reason = "it is disabled or unreachable, so it was not shut down";
-        draft.policy.omitted = running
-            .map(|name| (name.clone(), reason.to_owned()))
-            .collect();
+        for name in omitted {
+            if let Some(reason) = obstacle(context, name)
+                && !is_known_off(context, name)
+            {
+                let message = format!("{name} may keep running: {reason}");
+                draft.summary.warn(WarningKind::Disruption, name, message);
+                draft.policy.omitted.insert(name.clone(), reason.to_owned());
+            }
+        }
 
         self.describe(&mut draft, context, pool, &targets);
         Ok(draft)
@@ -193,26 +220,6 @@ impl Operation for Shutdown {
 }
 
 impl Shutdown {
-    /// Returns the pool, unless an open run keeps it from being shut down.
-    fn find_pool<'a>(&self, context: &PlanContext<'a>) -> Result<&'a Pool, PlanError> {
-        let fleet = context.fleet;
-        let pool = power::find_pool(context, &self.pool)?;
-        if let Some(open) = fleet.power_runs.get(&pool.name)
-            && matches!(open.goal, PowerGoal::Off(_))
-        {
-            return Err(power::conflict(pool, open.run, "shutting down"));
-        }
-
-        // With a deadline, active runs are paused instead of blocking the shutdown.
-        let mut runs = pool.members.keys().filter_map(|name| fleet.busy.get(name));
-        match runs.find(|run| !fleet.idle_runs.contains_key(*run)) {
-            Some(run) if self.options.deadline.is_none() => {
-                Err(power::conflict(pool, run, "changing"))
-            }
-            _ => Ok(pool),
-        }
-    }
-
     /// Adds the backup and the cordon, if the pool's state allows them. Returns the last of these steps.
     fn prepare(
         &self,
@@ -221,8 +228,8 @@ impl Shutdown {
         context: &PlanContext<'_>,
         pool: &Pool,
     ) -> Option<StepId> {
-        let (Ok(source), Ok(_)) = (super::backup::source(context, pool), context.cluster(pool))
-        else {
+        let running = power::running_control_planes(context, pool);
+        let (Some(api_host), Ok(_)) = (running.first(), context.cluster(pool)) else {
             let message =
                 "the Kubernetes API is unreachable, so the pool is neither backed up nor cordoned";
             draft.summary.warn(
@@ -240,16 +247,27 @@ impl Shutdown {
                 .cautions
                 .push("etcd is external: back it up, and stop it after this run".to_owned());
         } else if !self.options.no_backup {
-            let step = backup::step(builder, pool, source, &[]);
-            self.options.apply_deadline(builder, step, BACKUP_PERCENT);
-            backed_up = Some(step);
-            draft
-                .summary
-                .effects
-                .push(format!("backs up etcd; {}", backup::describe(pool, source)));
+            if let Ok(source) = super::backup::source(context, pool) {
+                let step = backup::step(builder, pool, source, &[]);
+                self.options.apply_deadline(builder, step, BACKUP_PERCENT);
+                backed_up = Some(step);
+                let effect = format!("backs up etcd; {}", backup::describe(pool, source));
+                draft.summary.effects.push(effect);
+            } else {
+                let subject = format!("{}/backup", pool.name);
+                let message = "no running control plane is enabled, so the pool is not backed up";
+                draft
+                    .summary
+                    .warn(WarningKind::Disruption, &subject, message);
+            }
         }
 
-        let cordon = builder.add(Action::CordonPool, source, backed_up.as_slice(), Env::new());
+        let cordon = builder.add(
+            Action::CordonPool,
+            api_host,
+            backed_up.as_slice(),
+            Env::new(),
+        );
         builder.policy(cordon).scope = StepScope::Pool;
         // etcd may reject writes, which is no reason to keep the servers running.
         builder.policy(cordon).on_failure = OnFailure::Proceed;
@@ -313,7 +331,6 @@ impl Shutdown {
     ) {
         let name = &pool.name;
         draft.require_name(name, format!("every workload of {name} stops"));
-        power::note_passed_runs(draft, context, pool);
         draft.note_rollback(match self.options.deadline {
             Some(deadline) => format!(
                 "the run ends within {:#}, and continues after any step that fails",
@@ -321,7 +338,7 @@ impl Shutdown {
             ),
             None => "a failed backup ends the run before anything stops".to_owned(),
         });
-        draft.note_rollback("cancelling restarts the pods until the first server powers off, and then has no effect");
+        draft.note_rollback("cancelling restarts the pods until the first server powers off; after that, start the pool");
 
         let summary = &mut draft.summary;
         summary.title = format!(
@@ -341,10 +358,6 @@ impl Shutdown {
                 .to_owned(),
         );
 
-        for server in draft.policy.omitted.keys() {
-            let message = format!("{server} is disabled or unreachable, so it may keep running");
-            summary.warn(WarningKind::Disruption, server, message);
-        }
         if let Some(names) = power::without_bmc(context, targets.iter().copied()) {
             summary.cautions.push(format!(
                 "someone must switch these servers on again, because they have no verified BMC: {names}"
@@ -353,6 +366,32 @@ impl Shutdown {
         summary
             .cautions
             .extend(expiring_certificates(context, pool));
+    }
+}
+
+/// Returns why a member cannot be shut down, if it cannot.
+fn obstacle(context: &PlanContext<'_>, name: &ServerName) -> Option<&'static str> {
+    // The captain could not record that its own host is off, nor finish the other servers.
+    if context.site.is_on(context.fleet, name) {
+        return Some("the captain runs on it, so shut it down after this run");
+    }
+    if !context.server(name).is_ok_and(|server| server.enabled) {
+        return Some("it is not enabled");
+    }
+
+    let error = context.observed.servers.get(name)?.error.as_ref()?;
+    error.kind.is_offline().then_some("it is unreachable")
+}
+
+/// Limits each step that takes something out of service to the boots that the operator confirms.
+fn bind_to_boots(draft: &mut Draft, context: &PlanContext<'_>) {
+    for step in &mut draft.steps {
+        let hosts = match step.action {
+            Action::CordonPool => draft.control_planes.clone(),
+            Action::StopPods | Action::PowerOff => vec![step.target.clone()],
+            _ => continue,
+        };
+        power::bind_to_boots(step, context, &hosts);
     }
 }
 

@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use pooldeck_model::{
-    PoolName, ServerName, ServerState, hint,
+    PoolName, ServerName, ServerState,
+    fleet::open_run::{NewRun, Passage},
+    hint,
     host::power::{OffReason, PowerGoal, require_verified_bmc},
     server_state, suggest,
     units::Interval,
@@ -97,6 +99,7 @@ impl Operation for ShutdownSpares {
                 builder.policy(step).accepted_workloads = Some(BTreeSet::new());
             }
             options.apply_deadline(&mut builder, step, 100);
+            power::bind_to_boots(&mut builder.steps[step.index()], context, [name]);
         }
 
         let names = format::list(builder.steps.iter().map(|step| &step.target), 3);
@@ -158,6 +161,8 @@ impl Operation for StartSpares {
             .power_on(&mut builder, context, &off, &[], |_| Env::new());
         let title = format!("start {}", format::list(&off, 3));
         let mut draft = draft(self.clone().into(), builder.steps, PowerGoal::On, title);
+        let reserved = off.iter().filter_map(|name| context.fleet.busy.get(*name));
+        draft.policy.supersedes = reserved.copied().collect();
 
         // A server that answers needs nobody to switch it on.
         off.retain(|name| context.observed.current_facts(name).is_none());
@@ -212,8 +217,8 @@ fn last_use(context: &PlanContext<'_>, name: &ServerName) -> Option<ServerState>
 }
 
 impl StartSpares {
-    /// Returns whether `server start` may power the server on: it is a spare, pooldeck powered it off, or it
-    /// is unreachable and its last probe found no other workload or cluster on it.
+    /// Returns whether `server start` may power the server on: it is a spare, pooldeck is powering it off
+    /// or has done so, or it is unreachable and its last probe found no other workload or cluster on it.
     ///
     /// A spare that seems to be running is included, because its last probe may be from before an outage.
     pub fn is_startable(context: &PlanContext<'_>, name: &ServerName) -> bool {
@@ -223,6 +228,11 @@ impl StartSpares {
 
         match state(context, name) {
             Ok(ServerState::Spare | ServerState::Standby | ServerState::ShutDown) => true,
+            Ok(ServerState::Busy(run)) => {
+                context.fleet.pool_of(name).is_none()
+                    && context.fleet.passage(run, NewRun::Start) == Some(Passage::Supersede)
+                    && may_start(context, name)
+            }
             Ok(ServerState::Unknown(_)) => {
                 may_be_off
                     && last_use(context, name).is_none()

@@ -2,8 +2,9 @@
 
 use jiff::SignedDuration;
 use pooldeck_model::{
-    Pool, PoolName, ServerName,
-    host::power::{PowerGoal, PowerRun, require_verified_bmc},
+    Pool, PoolName, Role, RunId, ServerName,
+    fleet::open_run::NewRun,
+    host::power::{PowerGoal, require_verified_bmc},
     units::Interval,
 };
 use serde::{Deserialize, Serialize};
@@ -15,7 +16,7 @@ use crate::plan::{
     command::CommandLine,
     format,
     procedures::{
-        gates,
+        gates, passing,
         power::{self, LISTED_SERVERS},
     },
     script::env::{self, Env},
@@ -99,21 +100,8 @@ impl StartOptions {
 impl Operation for Start {
     fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
         self.options.validate()?;
-        let fleet = context.fleet;
         let pool = power::find_pool(context, &self.pool)?;
-        match fleet.power_runs.get(&pool.name) {
-            Some(PowerRun {
-                run,
-                goal: PowerGoal::On,
-            }) => return Err(power::conflict(pool, run, "starting")),
-            Some(PowerRun {
-                run,
-                goal: PowerGoal::Off(_),
-            }) => {
-                return Err(power::conflict(pool, run, "shutting down"));
-            }
-            None => (),
-        }
+        let passed = passing::check(context.fleet, pool, NewRun::Start)?;
 
         let (targets, omitted): (Vec<_>, Vec<_>) = pool
             .members
@@ -123,23 +111,25 @@ impl Operation for Start {
             .iter()
             .copied()
             .partition(|name| pool.is_control_plane(name));
-        let Some(&first) = control_planes.first() else {
-            let message = format!(
-                "every control plane of pool \"{}\" is disabled, quarantined or in maintenance",
-                pool.name
-            );
-            return Err(PlanError::precondition(
-                message,
-                format!("see `pooldeck pool show {}`", pool.name),
-            ));
+
+        // A control plane that is not started can still run kubectl, as the captain's host does.
+        let mut api_hosts: Vec<_> = control_planes.iter().copied().cloned().collect();
+        if api_hosts.is_empty() {
+            api_hosts = power::running_control_planes(context, pool);
+        }
+        let Some(first) = api_hosts.first() else {
+            return Err(no_control_plane(context, pool));
         };
 
-        // A server that another run is adding or removing may not be a node.
+        // A server that another run is adding or removing may not be a node, and that run may have
+        // stopped its kubelet on purpose.
+        let is_node =
+            |name: &ServerName| passed.owns_cluster.is_none() && !is_moving(context, name);
         let variables = |name: &ServerName| {
-            if is_moving(context, pool, name) {
-                Env::new()
-            } else {
+            if is_node(name) {
                 env::node_name(name)
+            } else {
+                Env::new()
             }
         };
         let mut builder = StepBuilder::new(OnFailure::SkipServer);
@@ -151,34 +141,25 @@ impl Operation for Start {
                 .power_on(&mut builder, context, &workers, &started, variables),
         );
 
-        // Uncordon only after all workers have started, or every Pending pod would go to the first.
-        let uncordon = builder.add(Action::UncordonPool, first, &started, Env::new());
-        let moving = targets
-            .iter()
-            .copied()
-            .filter(|name| is_moving(context, pool, name));
-        let exempt = env::verify(pool, omitted.iter().copied().chain(moving));
-        let verify = builder.add(Action::VerifyPool, first, &[uncordon], exempt);
-        for step in [uncordon, verify] {
-            builder.policy(step).scope = StepScope::Pool;
-            builder.policy(step).on_failure = OnFailure::Stop;
+        if passed.owns_cluster.is_none() {
+            let moving = targets.iter().copied().filter(|name| !is_node(name));
+            let exempt = env::verify(pool, omitted.iter().copied().chain(moving));
+            return_to_service(&mut builder, pool, first, &started, exempt);
         }
-        gates::final_check(&mut builder, pool, first, &[verify]);
 
         let mut draft = Draft::for_pool(self.clone().into(), pool.clone(), builder.steps);
         draft.baseline(context, pool);
 
         // The run needs a majority of all control planes, but cannot require more than it starts.
         let quorum = (draft.control_planes.len() / 2 + 1).min(control_planes.len());
-        draft
-            .control_planes
-            .retain(|name| control_planes.contains(&name));
+        draft.control_planes = api_hosts;
         let policy = &mut draft.policy;
         policy.groups = vec![ServerGroup::at_least(
             quorum,
             control_planes.iter().copied(),
         )];
         policy.power = Some(PowerGoal::On);
+        policy.supersedes = passed.superseded;
         policy.works_without_api = true;
         policy.awaits_cni = context.observed.awaits_cni(pool);
         policy.must_be_enabled = targets.iter().map(|name| (*name).clone()).collect();
@@ -187,7 +168,8 @@ impl Operation for Start {
             .map(|name| ((*name).clone(), "it was not started".to_owned()))
             .collect();
 
-        describe(&mut draft, context, pool, &targets, &omitted);
+        describe(&mut draft, context, pool, &targets, passed.owns_cluster);
+        describe_omitted(&mut draft, context, &omitted);
         Ok(draft)
     }
 
@@ -205,31 +187,68 @@ impl Operation for Start {
     }
 }
 
+/// Adds the steps that uncordon the nodes and verify the pool, after all servers have `started`.
+/// Otherwise every Pending pod would go to the first worker.
+fn return_to_service(
+    builder: &mut StepBuilder,
+    pool: &Pool,
+    control_plane: &ServerName,
+    started: &[StepId],
+    verify_env: Env,
+) {
+    let uncordon = builder.add(Action::UncordonPool, control_plane, started, Env::new());
+    let verify = builder.add(Action::VerifyPool, control_plane, &[uncordon], verify_env);
+    for step in [uncordon, verify] {
+        builder.policy(step).scope = StepScope::Pool;
+        builder.policy(step).on_failure = OnFailure::Stop;
+    }
+    gates::final_check(builder, pool, control_plane, &[verify]);
+}
+
+/// Returns the error for a pool of which no control plane runs or may be started.
+fn no_control_plane(context: &PlanContext<'_>, pool: &Pool) -> PlanError {
+    let hint = format!("see `pooldeck pool show {}`", pool.name);
+    for (name, _) in pool.with_role(Role::ControlPlane) {
+        if let Some(reason) = context.fleet.must_stay_off(name) {
+            return PlanError::cannot("start", name, reason, hint);
+        }
+    }
+
+    let message = format!(
+        "every control plane of pool \"{}\" is disabled, quarantined or in maintenance",
+        pool.name
+    );
+    PlanError::precondition(message, hint)
+}
+
 /// Returns whether a start may power the server on. One in maintenance or quarantine may be off for a reason,
 /// unless a shutdown has powered it off.
 pub(crate) fn may_start(context: &PlanContext<'_>, name: &ServerName) -> bool {
     let fleet = context.fleet;
+    let is_enabled = context.server(name).is_ok_and(|server| server.enabled);
+    if !is_enabled || fleet.must_stay_off(name).is_some() {
+        return false;
+    }
+
     let is_out_of_service =
         fleet.maintenance_windows.contains_key(name) || fleet.quarantined.contains_key(name);
-    context.server(name).is_ok_and(|server| server.enabled)
-        && (fleet.powered_off.contains_key(name) || !is_out_of_service)
+    fleet.powered_off.contains_key(name) || !is_out_of_service
 }
 
-/// Returns whether an open run may be adding the member to its cluster, or removing it.
-fn is_moving(context: &PlanContext<'_>, pool: &Pool, name: &ServerName) -> bool {
-    let cluster = context.observed.pools.get(&pool.name);
-    let lacks_node = cluster.is_none_or(|cluster| !cluster.nodes.contains_key(name.as_str()));
-    context.fleet.moved_by(name).is_some() || (context.fleet.busy.contains_key(name) && lacks_node)
+/// Returns whether an open run is adding the member to its cluster, or removing it.
+fn is_moving(context: &PlanContext<'_>, name: &ServerName) -> bool {
+    let mut runs = context.fleet.open_runs.values();
+    runs.any(|run| run.moving.contains(name))
 }
 
+/// Writes the preview. `owns_cluster` is the run that limits this one to powering servers on.
 fn describe(
     draft: &mut Draft,
     context: &PlanContext<'_>,
     pool: &Pool,
     targets: &[&ServerName],
-    omitted: &[&ServerName],
+    owns_cluster: Option<RunId>,
 ) {
-    power::note_passed_runs(draft, context, pool);
     draft.note_rollback(
         "the run continues without a server that does not start; cancelling powers nothing off",
     );
@@ -242,10 +261,13 @@ fn describe(
     );
     // The last readings are from before the pool stopped.
     summary.quorum.lowest.0 = 0;
-    summary.effects.push(
-        "powers on the control planes and then the workers, and verifies the nodes and workloads"
-            .to_owned(),
-    );
+    let afterwards = match owns_cluster {
+        Some(run) => format!("leaves the cluster to run {run}"),
+        None => "verifies the nodes and workloads".to_owned(),
+    };
+    summary.effects.push(format!(
+        "powers on the control planes and then the workers, and {afterwards}"
+    ));
 
     let off = targets
         .iter()
@@ -256,9 +278,23 @@ fn describe(
             "switch these servers on by hand, because they have no verified BMC: {names}"
         ));
     }
-    if !omitted.is_empty() {
-        let names = format::list(omitted, LISTED_SERVERS);
-        summary.cautions.push(format!(
+}
+
+/// Names the members that the run does not power on.
+fn describe_omitted(draft: &mut Draft, context: &PlanContext<'_>, omitted: &[&ServerName]) {
+    let cautions = &mut draft.summary.cautions;
+    let mut out_of_service = Vec::new();
+    for name in omitted {
+        if let Some(reason) = context.fleet.must_stay_off(name) {
+            cautions.push(format!("{name} is not started: {reason}"));
+        } else if !context.site.is_on(context.fleet, name) {
+            out_of_service.push(name);
+        }
+    }
+
+    if !out_of_service.is_empty() {
+        let names = format::list(out_of_service, LISTED_SERVERS);
+        cautions.push(format!(
             "not started (disabled, quarantined or in maintenance): {names}"
         ));
     }

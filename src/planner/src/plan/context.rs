@@ -6,9 +6,9 @@ use ipnet::Ipv4Net;
 use jiff::Timestamp;
 use pooldeck_model::{
     ClusterStatus, ConnectError, Endpoint, Facts, Fleet, NodeStatus, Observed, Pool, PoolName,
-    PreflightFinding, Role, RunId, Server, ServerName, ServerState,
+    PreflightFinding, Role, Server, ServerName, ServerState,
     error::{Diagnostic, ErrorKind},
-    fleet::{data_record::DataRecord, idle_run::UrgentWork},
+    fleet::{data_record::DataRecord, open_run::NewRun},
     health::PoolHealth,
     hint, suggest,
 };
@@ -19,7 +19,7 @@ use super::{
     config::repos::parse_version,
     procedures::{
         control_planes::{api_unreachable_hint, options_without_quorum},
-        endpoint, power,
+        endpoint, passing, power,
     },
     sizing::candidates::{self, Survey},
 };
@@ -171,15 +171,11 @@ impl<'a> PlanContext<'a> {
 
     /// Looks up a pool. Fails if it does not exist or has an open run.
     pub fn pool(&self, name: &PoolName) -> Result<&'a Pool, PlanError> {
-        self.pool_for(name, None)
+        self.pool_for(name, NewRun::Ordinary)
     }
 
-    /// Like [`Self::pool`], but accepts the idle runs that admit `work`.
-    pub fn pool_for(
-        &self,
-        name: &PoolName,
-        work: Option<UrgentWork>,
-    ) -> Result<&'a Pool, PlanError> {
+    /// Like [`Self::pool`], but accepts the open runs that `new` may pass.
+    pub fn pool_for(&self, name: &PoolName, new: NewRun) -> Result<&'a Pool, PlanError> {
         let fleet = self.fleet;
         let pool = fleet.pools.get(name).ok_or_else(|| {
             let message = format!("pool \"{name}\" not found");
@@ -189,22 +185,8 @@ impl<'a> PlanContext<'a> {
             return Err(power::shut_down_error(pool).into());
         }
 
-        let mut reserved = pool
-            .members
-            .keys()
-            .filter_map(|member| fleet.busy.get(member));
-        if let Some(run) = reserved.find(|run| !fleet.idle_runs.contains_key(*run)) {
-            return Err(run_conflict(name, *run, "in progress", "wait for it"));
-        }
-
-        // An idle run blocks all ordinary work, and urgent work beyond what it admits.
-        let blocking = fleet
-            .idle_runs_of(name)
-            .filter(|(_, run)| work.is_none_or(|work| run.admits < work));
-        match blocking.last() {
-            Some((run, _)) => Err(run_conflict(name, run, "paused or waiting", "finish it")),
-            None => Ok(pool),
-        }
+        passing::check(fleet, pool, new)?;
+        Ok(pool)
     }
 
     /// Returns the observed cluster. Fails if its API is unreachable.
@@ -403,15 +385,6 @@ impl<'a> PlanContext<'a> {
             None => format!("{fallback}; see `pooldeck server show {name}`"),
         }
     }
-}
-
-/// Returns the error for a pool that has an open run. `action` is the alternative to cancelling it.
-fn run_conflict(pool: &PoolName, run: RunId, state: &str, action: &str) -> PlanError {
-    PlanError::new(
-        ErrorKind::Conflict,
-        format!("run {run} is {state} on pool \"{pool}\""),
-        format!("{action} (`pooldeck run show {run}`) or cancel it (`pooldeck run cancel {run}`)"),
-    )
 }
 
 /// Returns the version that the nodes report, which differs from the record after a manual `kubeadm

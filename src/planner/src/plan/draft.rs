@@ -14,7 +14,7 @@ use super::{
         reservation::Reservation,
     },
     format,
-    procedures::gates,
+    procedures::{gates, passing},
     script::env,
     sizing::candidates::Survey,
 };
@@ -335,25 +335,16 @@ impl<R> Draft<R> {
         }
     }
 
-    fn note_idle_runs(&mut self, fleet: &Fleet) {
-        let Some(pool) = &self.pool else { return };
-        for (run, _) in fleet.idle_runs_of(&pool.name) {
-            self.summary.cautions.push(format!(
-                "run {run} is paused or waiting, and cannot continue until this run has ended"
-            ));
-        }
-    }
-
     /// Applies the fleet's settings, records the current generations and computes the plan ID.
     pub fn finish(mut self, fleet: &Fleet) -> Plan<R>
     where
         R: PlanRequest,
     {
-        // The final check is added first, because it is one of the steps that `separate_state` changes.
+        // The final check is added first, because it is the step that `keep_passed_state` changes.
         gates::add_final_check(&mut self);
-        gates::separate_state(&mut self, fleet);
+        gates::keep_passed_state(&mut self, fleet);
 
-        self.note_idle_runs(fleet);
+        passing::describe(&mut self, fleet);
         self.apply_ready_timeout(fleet.settings.ready_timeout);
         self.note_previous_pools(fleet);
         self.summary.fleet = fleet.label();

@@ -256,6 +256,14 @@ impl<R: PlanRequest> Plan<R> {
         phases.into_iter().collect()
     }
 
+    /// Returns whether every member joins the pool.
+    pub fn creates_pool(&self) -> bool {
+        let joining = self.policy.joining.len();
+        self.pool
+            .as_ref()
+            .is_some_and(|pool| pool.members.len() == joining)
+    }
+
     /// Returns whether every member leaves the pool.
     pub fn destroys_pool(&self) -> bool {
         let leaving = self.policy.leaving.len();

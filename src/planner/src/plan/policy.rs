@@ -11,7 +11,8 @@ use std::{
 use ipnet::Ipv4Net;
 use jiff::Timestamp;
 use pooldeck_model::{
-    BackupLocation, BackupTarget, Capacity, Endpoint, FlannelRelease, Pool, Repos, ServerName,
+    BackupLocation, BackupTarget, Capacity, Endpoint, FlannelRelease, Pool, Repos, RunId,
+    ServerName,
     addon::{AddonName, Chart, InstalledAddon, Manifest},
     host::power::PowerGoal,
     name::ScheduleName,
@@ -78,6 +79,9 @@ pub struct RunPolicy {
     /// Set if the run shuts its servers down or starts them.
     #[serde(skip_serializing_if = "is_default")]
     pub power: Option<PowerGoal>,
+    /// The open runs that end as cancelled in the commit that creates this one.
+    #[serde(skip_serializing_if = "is_default")]
+    pub supersedes: BTreeSet<RunId>,
 }
 
 impl RunPolicy {

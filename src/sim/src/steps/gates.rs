@@ -46,9 +46,28 @@ pub(super) fn workloads(cluster: &SimCluster, now: Timestamp) -> BTreeMap<String
     all
 }
 
-/// Returns the record of the gate that opened last, which may be from another run.
+/// Returns the key of the run's record in [`SimCluster::gates`].
+pub(super) fn state_name(call: &ScriptCall) -> &str {
+    if call.is_set("POOLDECK_GATE_STATE") {
+        call.env("POOLDECK_GATE_STATE")
+    } else {
+        call.env("POOLDECK_RUN")
+    }
+}
+
+/// Deletes the records of the earlier runs that have ended.
+fn delete_ended_states(cluster: &mut SimCluster, call: &ScriptCall) {
+    let own: Option<u64> = call.env("POOLDECK_RUN").parse().ok();
+    cluster.gates.retain(|name, _| {
+        let is_earlier = name.parse::<u64>().is_ok_and(|run| Some(run) < own);
+        let mut passed = call.env("POOLDECK_PASSED_RUNS").split(' ');
+        !is_earlier || passed.any(|run| run == name)
+    });
+}
+
+/// Returns the record of the run's gate that opened last.
 fn stored<'a>(cluster: &'a SimCluster, call: &ScriptCall) -> Option<&'a SimGate> {
-    cluster.gates.get(call.env("POOLDECK_GATE_STATE"))
+    cluster.gates.get(state_name(call))
 }
 
 pub fn is_open(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
@@ -292,9 +311,10 @@ fn record_opening(
         available: counts.collect(),
         result,
     };
-    cluster
-        .gates
-        .insert(call.env("POOLDECK_GATE_STATE").to_owned(), gate);
+    cluster.gates.insert(state_name(call).to_owned(), gate);
+    if is_final(call) {
+        delete_ended_states(cluster, call);
+    }
     Ok(())
 }
 

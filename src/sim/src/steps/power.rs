@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use pooldeck_model::ScriptVerb;
+use pooldeck_planner::plan::procedures::power::CONFIRMED_BOOTS;
 
 use super::{
     ScriptCall, gates, generic,
@@ -11,12 +12,26 @@ use super::{
     shell::{ScriptExit, Shell},
 };
 use crate::{
-    cluster::{AvailablePods, SimGate},
+    cluster::{AvailablePods, SHUTDOWN_CORDON, SimGate},
     simulator::SimState,
 };
 
-/// Stands for the label with which a shutdown marks its cordons.
-const MARK: &str = "shutdown";
+/// Fails unless the host still has a boot ID that the shutdown was confirmed for.
+fn require_confirmed_boot(shell: &Shell) -> Result<(), ScriptExit> {
+    let confirmed = shell.call.env(CONFIRMED_BOOTS);
+    let is_confirmed = shell.machine(|machine| {
+        let mut boots = confirmed.split(' ');
+        boots.any(|boot| boot == machine.boot.id.0)
+    });
+    if confirmed.is_empty() || is_confirmed == Some(true) {
+        return Ok(());
+    }
+
+    Err(ScriptExit::fail(
+        "the shutdown was not confirmed for this boot of the server, so it keeps running",
+        "if the power has returned, run `pooldeck fleet start`; otherwise repeat the shutdown",
+    ))
+}
 
 pub fn is_cordoned(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
     let cluster = cluster(world, call)?;
@@ -31,6 +46,7 @@ pub fn is_cordoned(world: &mut SimState, call: &ScriptCall) -> Result<(), Script
 
 /// Cordons every node, and records the pods that each workload already lacks.
 pub async fn cordon(shell: &Shell) -> Result<(), ScriptExit> {
+    require_confirmed_boot(shell)?;
     shell.sleep(400).await;
     shell.world(|world| {
         let now = world.now();
@@ -41,7 +57,8 @@ pub async fn cordon(shell: &Shell) -> Result<(), ScriptExit> {
         cluster.shutdown.get_or_insert_with(|| missing.collect());
 
         for node in cluster.nodes.values_mut() {
-            node.cordoned.get_or_insert_with(|| MARK.to_owned());
+            node.cordoned
+                .get_or_insert_with(|| SHUTDOWN_CORDON.to_owned());
         }
         Ok(())
     })
@@ -50,7 +67,7 @@ pub async fn cordon(shell: &Shell) -> Result<(), ScriptExit> {
 pub fn is_uncordoned(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
     let cluster = cluster(world, call)?;
     ScriptExit::require(cluster.shutdown.is_none(), "the nodes are still cordoned")?;
-    let gate = cluster.gates.get(call.env("POOLDECK_GATE_STATE"));
+    let gate = cluster.gates.get(gates::state_name(call));
     ScriptExit::require(
         gate.is_some_and(|gate| gate.run == call.env("POOLDECK_RUN")),
         "the expected pods are not recorded",
@@ -66,7 +83,7 @@ pub async fn uncordon(shell: &Shell) -> Result<(), ScriptExit> {
         let cluster = cluster(world, call).map_err(retryable)?;
         let missing = cluster.shutdown.take().unwrap_or_default();
         for node in cluster.nodes.values_mut() {
-            node.cordoned.take_if(|by| by == MARK);
+            node.cordoned.take_if(|by| by == SHUTDOWN_CORDON);
         }
 
         // All pods are expected back, except those that were missing before the shutdown.
@@ -91,7 +108,7 @@ pub async fn uncordon(shell: &Shell) -> Result<(), ScriptExit> {
         };
 
         // A repeated attempt no longer knows what was missing, so it keeps the first one's record.
-        let name = call.env("POOLDECK_GATE_STATE");
+        let name = gates::state_name(call);
         if call.verb == ScriptVerb::Apply
             && cluster
                 .gates
@@ -105,6 +122,7 @@ pub async fn uncordon(shell: &Shell) -> Result<(), ScriptExit> {
 }
 
 pub async fn stop_pods(shell: &Shell) -> Result<(), ScriptExit> {
+    require_confirmed_boot(shell)?;
     shell.machine(|machine| machine.boot.kubelet = false);
     shell.sleep(3_000).await;
     Ok(())
@@ -121,6 +139,7 @@ pub async fn start_kubelet(shell: &Shell) -> Result<(), ScriptExit> {
 /// Shuts the host down shortly after the script ends. `POOLDECK_GRACE` is unset if the plan expects a
 /// spare, so a claim then means that the plan is outdated.
 pub async fn power_off(shell: &Shell) -> Result<(), ScriptExit> {
+    require_confirmed_boot(shell)?;
     let is_claimed = shell.machine(|machine| machine.disk.claim.is_some()) == Some(true);
     if is_claimed && !shell.call.is_set("POOLDECK_GRACE") {
         return Err(ScriptExit::fail(
@@ -130,17 +149,31 @@ pub async fn power_off(shell: &Shell) -> Result<(), ScriptExit> {
     }
 
     shell.print("powering off");
+    shell.machine(|machine| machine.boot.is_stopping = true);
     let sim = shell.sim.clone();
     let server = shell.call.server.clone();
     tokio::spawn(async move {
         sim.clock.sleep(Duration::from_secs(2)).await;
-        sim.power_off(&server);
+        // The power may have failed meanwhile, and a new boot has no pending shutdown.
+        if sim.machine(&server, |machine| machine.boot.is_stopping) == Some(true) {
+            sim.power_off(&server);
+        }
     });
     shell.sleep(100).await;
     Ok(())
 }
 
 pub fn has_booted(world: &SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
+    let host = world.machines.get(&call.server);
+    let is_stopping = host.is_some_and(|host| host.boot.is_stopping);
+    ScriptExit::require(!is_stopping, "the server is starting or shutting down")?;
+
+    let has_kubelet = host.is_some_and(|host| host.boot.kubelet);
+    ScriptExit::require(
+        has_kubelet || !call.is_set("POOLDECK_NODE"),
+        "the kubelet is not running",
+    )?;
+
     let needs_node = call.is_set("POOLDECK_NODE") && !call.is_set("POOLDECK_AWAITS_CNI");
     ScriptExit::require(
         !needs_node || generic::is_ready(world, call),

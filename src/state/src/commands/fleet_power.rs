@@ -5,7 +5,9 @@
 use std::collections::BTreeMap;
 
 use pooldeck_model::{
-    Diagnostic, ErrorKind, RunId, ServerState, host::power::PowerGoal, server_state,
+    Diagnostic, ErrorKind, Fleet, PoolName, RunId, ServerState,
+    fleet::open_run::{NewRun, OpenRun, RunKind},
+    server_state,
 };
 use pooldeck_planner::{
     ops::{self, Plan, Request, shutdown::ShutdownOptions, start::StartOptions},
@@ -13,7 +15,7 @@ use pooldeck_planner::{
 };
 
 use super::prepare::{Context, Preview, Work};
-use crate::store::Commit;
+use crate::{rules::hold::USES_LAST_INVENTORY, store::Commit};
 
 /// The word that confirms a shutdown. It does not depend on the inventory's path, so a UPS hook keeps working.
 const CONFIRMATION: &str = "fleet";
@@ -35,6 +37,7 @@ pub(super) fn shut_down(
         match server_state(fleet, observed.servers.get(name), name, context.now) {
             ServerState::Spare if !context.site.is_on(fleet, name) => spares.push(name.clone()),
             ServerState::Disabled => (),
+            ServerState::Busy(run) if is_shutdown(fleet, run) => (),
             _ => {
                 if observed.current_facts(name).is_some() {
                     running.push(name);
@@ -45,17 +48,12 @@ pub(super) fn shut_down(
 
     // The command also waits for shutdowns that are already open. Otherwise a UPS hook would stop
     // the captain in the middle of one.
-    let open: BTreeMap<_, _> = fleet
-        .power_runs
-        .iter()
-        .filter(|(_, open)| open.goal != PowerGoal::On)
-        .map(|(pool, open)| (pool, open.run))
-        .collect();
+    let open = same_work(fleet, options.kind(), RunKind::is_shutdown);
 
     let mut requests: Vec<Request> = fleet
         .pools
         .keys()
-        .filter(|pool| !open.contains_key(pool))
+        .filter(|pool| !is_covered(&open, pool))
         .cloned()
         .map(|pool| ops::Shutdown { pool, options }.into())
         .collect();
@@ -69,7 +67,7 @@ pub(super) fn shut_down(
     let (mut preview, work) = plan_all(
         context,
         requests,
-        open.values().copied().collect(),
+        open.into_keys().collect(),
         "every pool and spare is already off",
     )?;
 
@@ -124,9 +122,11 @@ pub(super) fn start(
         }
     }
 
+    let open = same_work(fleet, NewRun::Start, |kind| kind == RunKind::Start);
     let mut requests: Vec<Request> = fleet
         .pools
         .keys()
+        .filter(|pool| !is_covered(&open, pool))
         .cloned()
         .map(|pool| ops::Start { pool, options }.into())
         .collect();
@@ -136,7 +136,7 @@ pub(super) fn start(
     let (mut preview, work) = plan_all(
         context,
         requests,
-        Vec::new(),
+        open.into_keys().collect(),
         "the fleet has no pool, and no spare is off",
     )?;
 
@@ -147,6 +147,32 @@ pub(super) fn start(
         ));
     }
     Ok((preview, work))
+}
+
+fn is_shutdown(fleet: &Fleet, id: RunId) -> bool {
+    let run = fleet.open_runs.get(&id);
+    run.is_some_and(|run| run.kind.is_shutdown())
+}
+
+/// Returns the open runs that already do the work of `new`, and that it does not supersede.
+fn same_work(
+    fleet: &Fleet,
+    new: NewRun,
+    is_same: fn(RunKind) -> bool,
+) -> BTreeMap<RunId, &OpenRun> {
+    let mut runs = BTreeMap::new();
+    for (id, run) in &fleet.open_runs {
+        // A new shutdown takes only spares that are free, so it supersedes no shutdown of spares.
+        let keeps_spares = run.pools.is_empty() && run.kind.is_shutdown() && !run.is_idle;
+        if is_same(run.kind) && (run.passage(new).is_none() || keeps_spares) {
+            runs.insert(*id, run);
+        }
+    }
+    runs
+}
+
+fn is_covered(open: &BTreeMap<RunId, &OpenRun>, pool: &PoolName) -> bool {
+    open.values().any(|run| run.pools.contains(pool))
 }
 
 /// Plans each request. `open` has the runs that already do a part of the work. `idle` is the message if there is nothing to do.
@@ -160,6 +186,15 @@ fn plan_all(
     idle: &str,
 ) -> Result<(Preview, Work), Diagnostic> {
     let mut preview = Preview::default();
+    let inventory = &context.snapshot.inventory;
+    if let Some(error) = inventory.blocking_error() {
+        // Without an earlier inventory, the fleet would seem to be empty and so already off.
+        if inventory.loaded_at.is_none() {
+            return Err(error);
+        }
+        preview.warnings.push(USES_LAST_INVENTORY.to_owned());
+    }
+
     let mut plans = Vec::new();
     let mut failures = Vec::new();
     for request in requests {

@@ -93,6 +93,10 @@ pub enum EventKind {
     Yielded {
         to: RunId,
     },
+    /// The run `by` takes this one's place. Its attempts are stopped, and nothing is undone. `Ended` follows.
+    Superseded {
+        by: RunId,
+    },
     /// Other runs have changed the pool while this one was paused. No step runs on a member that left.
     MembersChanged {
         left: BTreeSet<ServerName>,

@@ -66,29 +66,12 @@
 //!
 //! # Which run may pass which
 //!
-//! Only one run changes a pool at a time, but an urgent run can *pass* an open one, that is, start
-//! before it has ended. This mostly requires the open run to be [idle](Run::idle): paused, or only
-//! waiting for a gate, pods, a server or an operator. The planner enforces these rules:
+//! The planner applies the table in [`pooldeck_model::fleet::open_run`]. In the commit that creates
+//! the new run:
 //!
-//! | New run | Open run is idle | Idle, but admits only backups | Not idle |
-//! |---|---|---|---|
-//! | Backup | passes | passes | rejected |
-//! | Repair | passes | rejected | rejected |
-//! | Shutdown | passes | passes | passes with `--deadline` |
-//! | Start | passes | passes | passes |
-//! | Any other | rejected | rejected | rejected |
-//!
-//! - Repairs include replacements, certificate renewal, patching in a maintenance window, and
-//!   restoring the intended number of control planes. They cannot change a server that the idle
-//!   run is adding or removing.
-//! - A run admits only backups if it adds or removes a control plane, changes the endpoint or
-//!   rejoins a member, or if it is a drill, a shutdown or a start.
-//! - An adoption, a restore and a destroy never count as idle.
-//! - A shutdown does not pass a shutdown, and a start passes neither a shutdown nor a start.
-//!
-//! The passed run gets a `Yielded` event, unless it is already paused. It cannot be resumed,
-//! resolved or cancelled until the other run has ended. The captain then resumes a run that has
-//! yielded, unless its remaining steps have become worse.
+//! - A passed run gets a `Yielded` event, unless it is already paused. The captain resumes it after
+//!   the new run, unless its remaining steps have become worse.
+//! - A superseded run gets `Superseded`, which returns its active steps to `Pending`, and `Ended`.
 
 pub mod drain;
 pub mod estimate;
@@ -96,6 +79,7 @@ pub mod event;
 mod gate;
 pub mod manual;
 pub mod operator;
+mod passing;
 mod pause;
 mod policy;
 mod pool_record;
@@ -180,6 +164,8 @@ pub struct Run {
     pub proposed: Option<Diagnostic>,
     /// The run that executes the plan's next plan.
     pub next: Option<RunId>,
+    /// The run that has ended this one and taken its place.
+    pub superseded_by: Option<RunId>,
     pub paused: Option<Pause>,
     /// Who has asked for a pause after the current servers.
     pub pause_requested: Option<String>,
@@ -429,6 +415,7 @@ impl Run {
             answers: Vec::new(),
             proposed: None,
             next: None,
+            superseded_by: None,
             paused: None,
             pause_requested: None,
             left: BTreeSet::new(),
@@ -691,6 +678,7 @@ impl Run {
                     at,
                 });
             }
+            EventKind::Superseded { by } => self.abandon_steps(*by),
             EventKind::MembersChanged { left, joined } => self.follow_members(left, joined),
             EventKind::Resumed { .. } => {
                 self.paused = None;

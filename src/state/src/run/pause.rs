@@ -6,12 +6,9 @@ use std::{
 };
 
 use jiff::{SignedDuration, Timestamp};
-use pooldeck_model::{
-    Fleet, Member, RunId, ServerName,
-    fleet::idle_run::{IdleRun, UrgentWork},
-};
+use pooldeck_model::{Fleet, Member, RunId, ServerName};
 use pooldeck_planner::{
-    plan::{OnCancel, StateChange, Step, procedures::gates::FINAL_CHECK},
+    plan::{Step, procedures::gates::FINAL_CHECK},
     steps::NodeEffect,
 };
 
@@ -66,53 +63,8 @@ pub(crate) fn is_same_member(first: Option<&Member>, second: Option<&Member>) ->
 }
 
 impl Run {
-    /// Describes the run if it is changing nothing, and its pool can take other work meanwhile.
-    pub fn idle(&self) -> Option<IdleRun> {
-        let plan = self.plan();
-        if !self.is_open() || !self.is_waiting() || plan.pool.is_none() {
-            return None;
-        }
-        // A destroy, an adoption and a restore admit neither backups nor repairs.
-        if plan.destroys_pool() || plan.policy.adopts || plan.policy.on_cancel == OnCancel::Halt {
-            return None;
-        }
-
-        let mut moving = &plan.policy.joining | &plan.policy.leaving;
-        // A repair would plan with an endpoint or an etcd membership that is only partly in effect.
-        let changes_api = plan.request.excludes_repairs()
-            || plan.policy.rejoins.is_some()
-            || plan
-                .pools()
-                .any(|pool| moving.iter().any(|name| pool.is_control_plane(name)));
-
-        // A released server is free for other runs, unless a next plan may still need it.
-        moving.retain(|name| plan.next.is_some() || !self.has_released(name));
-
-        Some(IdleRun {
-            pools: plan.pools().map(|pool| pool.name.clone()).collect(),
-            moving,
-            admits: if changes_api {
-                UrgentWork::Backup
-            } else {
-                UrgentWork::Repair
-            },
-        })
-    }
-
-    /// Returns whether the server has become a spare or is pending cleanup.
-    fn has_released(&self, server: &ServerName) -> bool {
-        self.steps_on(server).any(|(step, progress)| {
-            let changes = match progress.state {
-                StepState::Verified => &step.policy.on_success,
-                StepState::Undone => &step.policy.on_undo,
-                _ => return false,
-            };
-            changes.contains(&StateChange::Release) || changes.contains(&StateChange::ForceRemove)
-        })
-    }
-
     /// Returns whether every step that has started or could start is paused or only waits.
-    fn is_waiting(&self) -> bool {
+    pub(super) fn is_waiting(&self) -> bool {
         // Running attempts finish even in a paused run, so check them first.
         let is_working = self
             .progress()

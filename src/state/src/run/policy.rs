@@ -25,6 +25,7 @@ use pooldeck_model::{
     suggest,
 };
 use pooldeck_planner::{
+    ops::Request,
     plan::{IfBlocked, OnCancel, OnFailure, StateChange, Step, StepId, StepScope, Undo, UndoRule},
     steps::{AppliesTo, NodeEffect},
 };
@@ -329,6 +330,16 @@ impl Run {
         let id = self.id();
         let resume = suggest!("run resume", "{id}");
         let cancel = suggest!("run cancel", "{id}");
+
+        // Once a server has powered off, a cancellation would power off the others too.
+        if let Request::Shutdown(shutdown) = &self.plan().request {
+            let start = suggest!("pool start", "{}", shutdown.pool);
+            return hint!(
+                "bring the pool back with {}, or finish the shutdown with {}",
+                start,
+                resume
+            );
+        }
 
         // Gates and node tests precede other timeouts and failures, because they can also be forced.
         if let Some(gate) = self.held_steps().find(|held| held.step.is_gate())
@@ -649,6 +660,10 @@ impl Run {
             return Some(format!("continued in run {next}").into());
         }
 
+        if let Some(later) = self.superseded_by {
+            return Some(format!("superseded by run {later}").into());
+        }
+
         // A next plan that has not started by the end of the run is left to the operator.
         if let Some(next) = &self.plan().next {
             if self.is_open() {
@@ -683,6 +698,12 @@ impl Run {
         }
 
         let pool = self.plan().pool.as_ref()?;
+        let is_start = self.plan().policy.power == Some(PowerGoal::On);
+        if is_start && !self.is_open() && self.rollback.is_some() {
+            let start = &self.plan().request;
+            return Some(hint!("to finish the start, run {}", start));
+        }
+
         let succeeded = matches!(
             self.outcome,
             Some(Outcome::Succeeded | Outcome::SucceededWithout(_))

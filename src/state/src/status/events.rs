@@ -58,6 +58,7 @@ pub fn describe(run: &Run, event: &Event) -> Option<String> {
             format!("{by} requested a pause after the current servers")
         }
         EventKind::Yielded { to } => format!("paused until run {to} has ended"),
+        EventKind::Superseded { by } => format!("superseded by run {by}"),
         EventKind::MembersChanged { left, joined } => {
             let changes = left
                 .iter()

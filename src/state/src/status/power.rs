@@ -3,6 +3,7 @@
 use jiff::Timestamp;
 use pooldeck_model::{
     AutomationMode, Diagnostic, Pool, Role, ServerName,
+    fleet::stay_off::StayOff,
     health::PoolHealth,
     host::{
         hardware_id::Ownership,
@@ -10,7 +11,7 @@ use pooldeck_model::{
     },
 };
 
-use super::{format, runbook};
+use super::format;
 use crate::store::snapshot::Snapshot;
 
 /// Describes a server's BMC and its latest reading on one line. `None` if it has no BMC.
@@ -128,9 +129,11 @@ impl PowerPreview {
 
     /// Adds the effects of starting a server that still has the configuration of its former pool.
     fn warn_of_boot(&mut self, snapshot: &Snapshot, name: &ServerName) {
-        if let Some(warning) = runbook::replaced_control_plane(snapshot, name) {
-            self.risk = Some("the nodes may connect to the old cluster".to_owned());
-            self.warnings.push(warning);
+        if let Some(reason) = snapshot.fleet.must_stay_off(name) {
+            if matches!(reason, StayOff::Replaced(_)) {
+                self.risk = Some("the nodes may connect to the old cluster".to_owned());
+            }
+            self.warnings.push(reason.to_string());
         } else if let Some(cleanup) = snapshot.fleet.pending_cleanups.get(name) {
             self.warnings.push(format!(
                 "its kubelet may register with pool {} again until it is cleaned",

@@ -7,7 +7,7 @@ use pooldeck_model::{
     host::power::{BmcStatus, Fencing, fencing},
     suggest,
 };
-use pooldeck_planner::{ops::Request, plan::Action};
+use pooldeck_planner::plan::Action;
 
 use super::{FleetStatus, ServerCondition};
 use crate::store::snapshot::Snapshot;
@@ -34,47 +34,14 @@ pub fn for_server(status: &FleetStatus, name: &ServerName) -> Vec<Hint> {
     }
 }
 
-/// Warns against starting a control plane that a restore has replaced, until it is cleaned.
-///
-/// It has the CA and the virtual IP of the restored cluster, so the nodes would trust both.
-pub fn replaced_control_plane(snapshot: &Snapshot, name: &ServerName) -> Option<String> {
-    let run = snapshot.runs.values().rev().find(|run| {
-        let plan = run.plan();
-        matches!(plan.request, Request::Restore(_))
-            && run.halts_on_cancel()
-            && plan
-                .pool
-                .as_ref()
-                .is_some_and(|pool| pool.is_control_plane(name))
-    })?;
-    if !run.plan().policy.leaving.contains(name) {
-        return None;
-    }
-
-    let fleet = &snapshot.fleet;
-    let is_released = fleet
-        .released_at
-        .get(name)
-        .is_some_and(|at| *at >= run.last_event_at);
-    let is_dirty = fleet.pending_cleanups.contains_key(name) || fleet.pool_of(name).is_some();
-    if !is_dirty || is_released {
-        return None;
-    }
-
-    Some(format!(
-        "run {} replaced it, and it still has the old cluster's data and keys; erase it, or start only one such server at a time, after the restore is complete",
-        run.id()
-    ))
-}
-
-/// Returns the operator's hint for an unreachable server: a warning if it is a control plane that a
-/// restore replaced, or else the power-on command if its BMC last reported it off.
+/// Returns the operator's hint for an unreachable server: a warning if it must stay off, or else
+/// the power-on command if its BMC last reported it off.
 pub fn power_on(snapshot: &Snapshot, name: &ServerName) -> Option<Hint> {
     let error = snapshot.observed.servers.get(name)?.error.as_ref()?;
     if error.kind.is_offline()
-        && let Some(warning) = replaced_control_plane(snapshot, name)
+        && let Some(reason) = snapshot.fleet.must_stay_off(name)
     {
-        return Some(warning.into());
+        return Some(reason.to_string().into());
     }
 
     // Judge the reading as of its own time, because even an old one is a useful hint.

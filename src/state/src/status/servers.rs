@@ -630,11 +630,10 @@ fn is_cordoned_by_run(snapshot: &Snapshot, name: &ServerName, now: Timestamp) ->
     let runs = &snapshot.runs;
 
     // `busy` names only the latest run, which may have passed an idle one that holds the cordon.
-    let mut idle = snapshot
-        .fleet
-        .idle_runs
-        .keys()
-        .filter_map(|id| runs.get(id));
+    let open = snapshot.fleet.open_runs.iter();
+    let mut idle = open
+        .filter(|(_, run)| run.is_idle)
+        .filter_map(|(id, _)| runs.get(id));
     if idle.any(|run| run.cordoned().contains(name)) {
         return true;
     }

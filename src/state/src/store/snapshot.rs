@@ -15,12 +15,10 @@ use pooldeck_model::{
     ConnectErrorKind, Diagnostic, Fleet, Observed, Pool, PoolName, RunId, Server, ServerName,
     auth::{access::GrantRecord, tenancy::Scope, token::Token},
     cluster::unavailable_workload::Disruption,
-    host::{
-        power::PowerRun,
-        vm::{Vm, VmPhase},
-    },
+    host::vm::{Vm, VmPhase},
     name::TokenName,
 };
+use pooldeck_planner::plan::OnCancel;
 use serde::de::DeserializeOwned;
 
 use super::{
@@ -160,28 +158,43 @@ impl Snapshot {
 
     /// Derives the parts of [`Snapshot::fleet`] that depend on the state of runs.
     fn index_runs(&mut self) {
-        self.fleet.power_runs.clear();
+        self.fleet.open_runs = self
+            .runs
+            .iter()
+            .filter_map(|(id, run)| Some((*id, run.as_open()?)))
+            .collect();
+        self.fleet.replaced_control_planes = self.find_replaced_control_planes();
+    }
+
+    /// Returns the control planes that a restore replaces and that still have the old cluster's data.
+    fn find_replaced_control_planes(&self) -> BTreeMap<ServerName, RunId> {
+        let mut replaced = BTreeMap::new();
         for run in self.runs.values() {
-            if run.is_open()
-                && run.yielded_to().is_none()
-                && let Some(pool) = run.plan().request.pool()
-                && let Some(goal) = run.plan().policy.power
-            {
-                self.fleet.power_runs.insert(
-                    pool.clone(),
-                    PowerRun {
-                        run: run.id(),
-                        goal,
-                    },
-                );
+            let policy = &run.plan().policy;
+
+            // Only a clean server joins a pool.
+            for name in &policy.joining {
+                replaced.remove(name);
+            }
+
+            // A restore that ended before it changed the cluster has replaced nothing.
+            let is_restore = policy.on_cancel == OnCancel::Halt;
+            if !is_restore || !(run.is_open() || run.halts_on_cancel()) {
+                continue;
+            }
+            for name in &run.plan().control_planes {
+                replaced.remove(name);
+            }
+            for name in &policy.leaving {
+                replaced.insert(name.clone(), run.id());
             }
         }
 
-        self.fleet.idle_runs = self
-            .runs
-            .iter()
-            .filter_map(|(id, run)| Some((*id, run.idle()?)))
-            .collect();
+        let fleet = &self.fleet;
+        replaced.retain(|name, _| {
+            fleet.pending_cleanups.contains_key(name) || fleet.pool_of(name).is_some()
+        });
+        replaced
     }
 
     /// Decodes the durable record with the key `name` into its field; `None` deletes it. Unknown keys

@@ -53,6 +53,7 @@ use tokio::{
     sync::{Notify, watch},
     time::{sleep, timeout},
 };
+use tokio_util::sync::CancellationToken;
 
 use super::{power_cut::PowerCut, step_bmc::StepBmc, transfer};
 use crate::{
@@ -84,6 +85,8 @@ const FAILOVER_AFTER: Duration = Duration::from_secs(15);
 const SSH_DEAD_PEER_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);
 /// A resumed step that is past its deadline still gets this long to read its result.
 const MIN_FOLLOW_TIME: Duration = Duration::from_secs(10);
+/// How long an abandoned task tries to stop its unit.
+const ABANDON_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// One attempt to apply or undo a step. It owns its data, so it runs independently of the event
 /// loop.
@@ -166,8 +169,16 @@ enum CheckOutcome {
 }
 
 impl StepTask {
-    /// Runs the attempt and journals its outcome.
-    pub async fn run(mut self) {
+    /// Runs the attempt and journals its outcome, unless `abandon` is cancelled first.
+    pub async fn run(mut self, abandon: CancellationToken) {
+        let finished = abandon.run_until_cancelled(Box::pin(self.attempt())).await;
+        if finished.is_none() {
+            // Best effort: a server that does not respond is probably off, and then runs no unit.
+            drop(timeout(ABANDON_TIMEOUT, self.clean_up(&self.unit())).await);
+        }
+    }
+
+    async fn attempt(&mut self) {
         let done = match self.job.verb {
             ScriptVerb::Undo => self.undo().await,
             _ => match secrets::attach(&mut self.check).and(secrets::attach(&mut self.script)) {

@@ -1,7 +1,9 @@
 //! Decides when to renew a pool's control-plane certificates.
 
 use jiff::{SignedDuration, Timestamp};
-use pooldeck_model::{AutomationMode, Pool, Role, cluster::cluster_health::RENEW_BEFORE};
+use pooldeck_model::{
+    AutomationMode, Pool, Role, cluster::cluster_health::RENEW_BEFORE, fleet::open_run::NewRun,
+};
 use pooldeck_planner::ops::{RenewCerts, Request};
 use pooldeck_state::{
     run::{Outcome, Run},
@@ -31,8 +33,8 @@ pub(super) fn decide<'a>(scan: &Scan<'a>, pool: &'a Pool) -> Option<Verdict> {
     }
 
     let fleet = &scan.snapshot.fleet;
-    let mut reserved = pool.members.keys().filter_map(|name| fleet.busy.get(name));
-    if let Some(run) = reserved.find(|run| !fleet.idle_runs.contains_key(*run)) {
+    let mut open = fleet.runs_of(pool).into_iter().rev();
+    if let Some(run) = open.find(|run| fleet.passage(*run, NewRun::Repair).is_none()) {
         return Some(Verdict::waiting(format!("run {run} is in progress"), None));
     }
 

@@ -89,8 +89,7 @@ impl Scanner {
         let mut scan = Scan::new(snapshot, site, halted, self.started_at, now);
         let mut pools: Vec<_> = snapshot.fleet.pools.values().collect();
         pools.retain(|pool| {
-            !snapshot.fleet.is_shut_down(pool)
-                && !snapshot.fleet.power_runs.contains_key(&pool.name)
+            !snapshot.fleet.is_shut_down(pool) && !snapshot.fleet.is_switching_power(&pool.name)
         });
         pools.sort_by_key(|pool| Reverse(pool.automation.priority));
 

@@ -6,10 +6,7 @@ use pooldeck_model::{
     host::power::{Fencing, fencing},
     suggest,
 };
-use pooldeck_state::{
-    status::runbook::replaced_control_plane,
-    store::decision::{AutomaticChange, Decision, Verdict},
-};
+use pooldeck_state::store::decision::{AutomaticChange, Decision, Verdict};
 
 use super::scan::Scan;
 
@@ -39,7 +36,7 @@ fn decision(scan: &Scan<'_>, name: &ServerName) -> Option<Decision> {
 
     let can_power_off = snapshot.is_enabled(name)
         && fencing(fleet, &snapshot.observed, name, scan.now) == Fencing::On;
-    if !can_power_off || replaced_control_plane(snapshot, name).is_none() {
+    if !can_power_off || !fleet.replaced_control_planes.contains_key(name) {
         return None;
     }
 

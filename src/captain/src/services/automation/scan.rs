@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::{
     Automation, ClusterStatus, Diagnostic, ErrorKind, Pool, PoolName, Role, ServerName,
-    ServerStatus, pool::automation::is_mass_failure,
+    ServerStatus, fleet::open_run::NewRun, pool::automation::is_mass_failure,
 };
 use pooldeck_planner::{
     ops::{self, Plan, Request},
@@ -334,7 +334,7 @@ impl<'a> Scan<'a> {
 
     /// Like [`Self::await_run`], but passes the idle runs for which `may_pass` holds.
     ///
-    /// An idle run is an open one that urgent work can pass, such as a paused run.
+    /// This concerns only the open runs that a repair can pass, such as a paused reboot.
     pub fn await_runs(
         &self,
         pool: &'a Pool,
@@ -344,20 +344,12 @@ impl<'a> Scan<'a> {
         let fleet = &self.snapshot.fleet;
         let runs = &self.snapshot.runs;
 
-        // Find the run to wait for: one that has reserved a member, an idle one, or else the newest.
-        // The first need not be among the pool's own runs, because a move reserves its second pool
-        // while its first run is open.
-        let reserved = pool
-            .members
-            .keys()
-            .filter_map(|name| runs.get(fleet.busy.get(name)?));
-        let idle = fleet
-            .idle_runs_of(&pool.name)
-            .filter_map(|(id, _)| runs.get(&id));
-        let mut candidates = reserved.chain(idle).chain(self.runs(pool));
-        let Some(run) =
-            candidates.find(|run| !(fleet.idle_runs.contains_key(&run.id()) && may_pass(run)))
-        else {
+        // Find the run to wait for: an open one, or else the newest. An open one need not be among
+        // the pool's own runs, because a move reserves its second pool while its first run is open.
+        let open = fleet.runs_of(pool).into_iter().rev();
+        let mut candidates = open.filter_map(|id| runs.get(&id)).chain(self.runs(pool));
+        let is_passable = |run: &Run| fleet.passage(run.id(), NewRun::Repair).is_some();
+        let Some(run) = candidates.find(|run| !(is_passable(run) && may_pass(run))) else {
             return Ok(());
         };
 

@@ -21,6 +21,7 @@ use crate::plan::{
     draft::Draft,
     format,
     pods::PodImpact,
+    procedures::passing,
     script::{
         RunEnv,
         env::{self, Env},
@@ -129,20 +130,17 @@ pub(crate) fn final_check(
     builder.steps[id.index()].timeout_s = timeout(pool.patching.gate_timeout);
 }
 
-/// Gives a run that passes others its own record of the workloads, so that it does not overwrite theirs.
-pub(crate) fn separate_state<R>(draft: &mut Draft<R>, fleet: &Fleet) {
-    let Some(pool) = &draft.pool else { return };
-    let passed = fleet.idle_runs_of(&pool.name).count();
-    if passed == 0 {
+/// Tells the final check which runs are still open. It deletes the gate state of all others.
+pub(crate) fn keep_passed_state<R>(draft: &mut Draft<R>, fleet: &Fleet) {
+    let paused = passing::paused_runs(draft, fleet);
+    if paused.is_empty() {
         return;
     }
 
     for step in &mut draft.steps {
-        if WORKLOAD_REPORTERS.contains(&step.action) || step.action == Action::UncordonPool {
-            step.env.extend(env::env([(
-                "GATE_STATE",
-                format!("pooldeck-gate-{passed}"),
-            )]));
+        if step.action == FINAL_CHECK {
+            let runs = env::space_separated(&paused);
+            step.env.extend(env::env([("PASSED_RUNS", runs)]));
         }
     }
 }

@@ -6,6 +6,7 @@ pub mod endpoint;
 pub mod gates;
 pub mod gpus;
 pub(crate) mod node_test;
+pub(crate) mod passing;
 pub mod power;
 pub(crate) mod rollout;
 pub mod warm;

@@ -1,19 +1,22 @@
 //! Building blocks for the plans that power servers off and on.
 
-use std::collections::BTreeSet;
-
 use pooldeck_model::{
-    Diagnostic, ErrorKind, Pool, PoolName, ServerName, hint, host::power::require_verified_bmc,
-    suggest,
+    Diagnostic, ErrorKind, Pool, PoolName, Role, ServerName, hint,
+    host::power::require_verified_bmc, suggest,
 };
 
 use crate::plan::{
-    Action, PlanContext, PlanError, Step, StepId, StepPolicy, UndoRule, draft::Draft, format,
-    script::env::Env,
+    Action, PlanContext, PlanError, Step, StepId, StepPolicy, UndoRule,
+    draft::Draft,
+    format,
+    script::env::{Env, space_separated},
 };
 
 /// Set on a step that fails if the BMC cannot power its server on, instead of waiting for someone to do that.
 pub const NEEDS_BMC: &str = "POOLDECK_NEEDS_BMC";
+
+/// The variable that lists the boot IDs on which a step of a shutdown may run.
+pub const CONFIRMED_BOOTS: &str = "POOLDECK_CONFIRMED_BOOTS";
 
 /// How many servers a preview names in one sentence.
 pub const LISTED_SERVERS: usize = 12;
@@ -37,15 +40,32 @@ pub(crate) fn find_pool<'a>(
     pool.ok_or_else(|| Diagnostic::not_found("pool", name).into())
 }
 
-/// Returns the error for a pool that `run` is already shutting down or starting.
-pub(crate) fn conflict(pool: &Pool, run: impl std::fmt::Display, activity: &str) -> PlanError {
-    PlanError::new(
-        ErrorKind::Conflict,
-        format!("run {run} is {activity} pool \"{}\"", pool.name),
-        format!(
-            "wait for it (`pooldeck run show {run}`) or cancel it (`pooldeck run cancel {run}`)"
-        ),
-    )
+/// Limits `step` to the current boots of `servers`, on one of which it runs.
+///
+/// A power failure can interrupt a shutdown. When the power returns, its remaining steps must not stop
+/// the servers again. A server whose boot ID is unknown is therefore never stopped.
+pub(crate) fn bind_to_boots<'a>(
+    step: &mut Step,
+    context: &PlanContext<'_>,
+    servers: impl IntoIterator<Item = &'a ServerName>,
+) {
+    let boots = servers.into_iter().map(|name| {
+        let boot = context.facts(name).and_then(|facts| facts.boot.as_ref());
+        boot.map_or_else(|| "unknown".to_owned(), ToString::to_string)
+    });
+    step.env
+        .insert(CONFIRMED_BOOTS.to_owned(), space_separated(boots));
+}
+
+/// Returns the control planes that respond and can run kubectl, including those that a shutdown or
+/// a start leaves alone, such as the captain's host.
+pub(crate) fn running_control_planes(context: &PlanContext<'_>, pool: &Pool) -> Vec<ServerName> {
+    pool.with_role(Role::ControlPlane)
+        .map(|(name, _)| name)
+        .filter(|name| context.observed.current_facts(name).is_some())
+        .filter(|name| context.fleet.must_stay_off(name).is_none())
+        .cloned()
+        .collect()
 }
 
 /// Names those of `servers` that pooldeck cannot power on, or returns `None` if there are none.
@@ -58,22 +78,6 @@ pub(crate) fn without_bmc<'a>(
         .filter(|name| require_verified_bmc(context.fleet, context.observed, name).is_err());
     let names = format::list(manual, LISTED_SERVERS);
     (!names.is_empty()).then_some(names)
-}
-
-/// Describes the open runs of the pool, which a shutdown or a start pauses.
-pub(crate) fn note_passed_runs<R>(draft: &mut Draft<R>, context: &PlanContext<'_>, pool: &Pool) {
-    let runs: BTreeSet<_> = pool
-        .members
-        .keys()
-        .filter_map(|name| context.fleet.busy.get(name))
-        .collect();
-
-    for run in runs {
-        if !context.fleet.idle_runs.contains_key(run) {
-            let caution = format!("run {run} is paused until the pool has started");
-            draft.summary.cautions.push(caution);
-        }
-    }
 }
 
 /// Puts a step that powers the server on before the claim of each spare that is in standby.

@@ -219,13 +219,9 @@ fn add_pool_env<R: PlanRequest>(script: &mut Env, step: &Step, plan: &Plan<R>, e
         script.insert("POOLDECK_SINGLE_NODE".to_owned(), "1".to_owned());
     }
     if step.action == Action::Preflight {
-        script.extend(preflight(pool, creates_pool(plan, pool)));
+        script.extend(preflight(pool, plan.creates_pool()));
     }
     script.extend(action_env(pool, step, plan, env));
-}
-
-fn creates_pool<R>(plan: &Plan<R>, pool: &Pool) -> bool {
-    plan.policy.joining.len() == pool.members.len()
 }
 
 /// Returns the pool-wide variables that the script of this step's action reads.
@@ -280,7 +276,7 @@ fn action_env<R: PlanRequest>(pool: &Pool, step: &Step, plan: &Plan<R>, env: &Ru
             variables([("NODES", nodes.join(" ")), ("ADDED", added.join(" "))])
         }
         Action::Cordon | Action::Drain | Action::RemoveNode | Action::AwaitReady
-            if plan.destroys_pool() || creates_pool(plan, pool) =>
+            if plan.destroys_pool() || plan.creates_pool() =>
         {
             // Rolling back a create also destroys the pool.
             variables([("ENDS", control_plane_addresses(pool))])

@@ -150,7 +150,7 @@ fn alert(pool: &Pool, kind: AlertKind, message: String, hint: impl Into<Hint>) -
 fn not_started(snapshot: &Snapshot, pool: &Pool) -> Option<Alert> {
     let name = &pool.name;
     let since = snapshot.fleet.shut_down_since(pool)?;
-    if snapshot.fleet.power_runs.contains_key(name) {
+    if snapshot.fleet.is_switching_power(name) {
         return None;
     }
 

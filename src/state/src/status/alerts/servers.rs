@@ -164,6 +164,16 @@ fn repair_hint(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Hint {
     if let Some(hint) = runbook::power_on(snapshot, name) {
         return hint;
     }
+
+    // The shutdown may also have stopped the kubelet, and `kubectl uncordon` would leave its labels.
+    let is_reachable = snapshot.observed.current_facts(name).is_some();
+    if is_reachable && let Some(pool) = awaits_start(snapshot, name) {
+        return hint!(
+            "its pool has not been started since a shutdown; run {}",
+            suggest!("pool start", "{pool}")
+        );
+    }
+
     if let Some(fault) = &row.fault {
         return fault.hint();
     }
@@ -211,6 +221,18 @@ fn repair_hint(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Hint {
     runbook::for_condition(row.condition, name)
 }
 
+/// Returns the server's pool if its node still has the cordon of a shutdown.
+fn awaits_start<'a>(snapshot: &'a Snapshot, name: &ServerName) -> Option<&'a PoolName> {
+    let pool = &snapshot.fleet.pool_of(name)?.name;
+    let node = snapshot
+        .observed
+        .pools
+        .get(pool)?
+        .nodes
+        .get(name.as_str())?;
+    node.cordoned_by_shutdown.then_some(pool)
+}
+
 /// Returns what the operator must do before a server can be cleaned, or else the command to clean it.
 fn cleanup_hint(snapshot: &Snapshot, name: &ServerName) -> Hint {
     let observed = snapshot.observed.servers.get(name);
@@ -220,9 +242,10 @@ fn cleanup_hint(snapshot: &Snapshot, name: &ServerName) -> Hint {
     if !snapshot.is_enabled(name) {
         "enable the server so that it can be cleaned".into()
     } else if observed.is_none_or(|status| status.error.is_some()) {
-        runbook::replaced_control_plane(snapshot, name)
-            .unwrap_or_else(|| "restore SSH access so that it can be cleaned".to_owned())
-            .into()
+        match snapshot.fleet.must_stay_off(name) {
+            Some(reason) => reason.to_string().into(),
+            None => "restore SSH access so that it can be cleaned".into(),
+        }
     } else if cleanup.is_some_and(|(cleanup, facts)| cleanup.may_be_obsolete(facts)) {
         format!("a later run has claimed it; check `kubectl get node {name}` before cleaning")
             .into()
