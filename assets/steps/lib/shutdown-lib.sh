@@ -3,12 +3,22 @@
 #
 # Facts: the node lifecycle controller evicts nothing while every node that it counts is NotReady, and it does not count
 # a node with the label exclude-disruption. `ctr containers info` prints the CRI's metadata of a container in base64.
+# The kubelet's own graceful node shutdown is no alternative: it fails every pod, which deletes its emptyDir data.
+# include: prestop-lib
+# include: container-metadata.awk unclean-stops.awk
 
 # Labels the nodes that the shutdown has cordoned, so that a start leaves other cordons in place.
 CORDONED=pooldeck/shutdown
 EXCLUDED=node.kubernetes.io/exclude-disruption
-# The ConfigMap with a line of `WORKLOAD PODS` for each workload that lacked pods before the shutdown.
+# The ConfigMap that describes the workloads before the shutdown. `missing` has a line of `WORKLOAD PODS` for each one
+# that lacked pods, and `stopped` is the output of pods_to_follow.
 SHUTDOWN_RECORD=pooldeck-shutdown
+# Has the file `pods` (see read_pod_specs), and the metadata of each container while it stops.
+STOP_DIRECTORY=/run/pooldeck/shutdown-$POOLDECK_RUN
+# The input of unclean-stops.awk.
+UNCLEAN_STOPS=$STOP_DIRECTORY/unclean-${POOLDECK_STEP:-}
+# The IDs of the containers that containerd must forget. A later run finishes that if this one cannot.
+INTERRUPTED=/run/pooldeck/interrupted-containers
 # Otherwise each call of ctr repeats them in the step's log.
 export CONTAINERD_SUPPRESS_DEPRECATION_WARNINGS=1
 
@@ -44,6 +54,7 @@ running_containers() {
 }
 
 # Prints the running containers outside the namespaces of the cluster's network, storage and control plane.
+# src/model/src/cluster/termination.rs has the same rule.
 application_containers() {
     namespaces='^(kube-.*|.*-system|rook-.*|openebs|piraeus-.*|tigera-.*)$'
     services=$(running_containers "labels.\"io.kubernetes.pod.namespace\"~=\"$namespaces\"") &&
@@ -53,29 +64,127 @@ application_containers() {
 
 has_exited() { tasks=$(ctr -n k8s.io tasks ls) && ! say "$tasks" | grep -q "^$1 .* RUNNING"; }
 
-# stop_container SECONDS ID: sends the image's stop signal, and SIGKILL after the pod's grace period or SECONDS.
-stop_container() {
-    metadata=$(ctr -n k8s.io containers info "$2" | sed -n 's/^ *"value": "\(.*\)".*/\1/p' | base64 -d 2>/dev/null |
-        tr -cd '[:print:]') || :
-    signal=$(say "$metadata" | sed -n 's/.*"StopSignal":"\([A-Za-z0-9+]\{1,16\}\)".*/\1/p')
-    grace=$(say "$metadata" | sed -n 's/.*"io.kubernetes.pod.terminationGracePeriod":"\([0-9]\{1,9\}\)".*/\1/p')
+# Saves `NAMESPACE/NAME RESTART_POLICY =IP SIDECAR...` for each pod of this node, if the API server responds. containerd
+# has everything else that is needed to stop a container.
+read_pod_specs() {
+    spec_columns='{.metadata.namespace}/{.metadata.name} {.spec.restartPolicy} ={.status.podIP}'
+    spec_columns=$spec_columns' {.spec.initContainers[?(@.restartPolicy=="Always")].name}'
+    [ -n "${POOLDECK_NODE:-}" ] && specs=$(timeout 5 kubectl --kubeconfig /etc/kubernetes/kubelet.conf get pods -A \
+        "--field-selector=spec.nodeName=$POOLDECK_NODE" \
+        -o "jsonpath={range .items[*]}$spec_columns{\"\\n\"}{end}" 2>/dev/null) || return
+    mkdir -p "$STOP_DIRECTORY" && say "$specs" >"$STOP_DIRECTORY/pods"
+}
+
+# save_metadata ID: writes the output of container-metadata.awk to a file that is named after the container.
+save_metadata() {
+    ctr -n k8s.io containers info "$1" | sed -n 's/^ *"value": "\(.*\)".*/\1/p' | base64 -d |
+        awk "$CONTAINER_METADATA_AWK" >"$STOP_DIRECTORY/$1" &&
+        [ "$(grep -cE '^(pod|name) ' "$STOP_DIRECTORY/$1")" = 2 ]
+}
+container_value() { metadata_values "$STOP_DIRECTORY/$1" "$2"; }
+
+# stop_containers SECONDS IDS: stops the containers' pods in parallel, each within its grace period or SECONDS.
+stop_containers() {
+    mkdir -p "$STOP_DIRECTORY"
+    : >>"$STOP_DIRECTORY/pods"
+    stopping=$(for container in $2; do
+        # Without its metadata, a container may miss a hook, which then counts as failed.
+        wait_until 2 save_metadata "$container" ||
+            printf 'pod unknown/%.12s\nname unknown\nhook unsupported\n' "$container" >"$STOP_DIRECTORY/$container"
+        say "$(container_value "$container" pod) $container"
+    done)
+
+    for pod in $(say "$stopping" | cut -d ' ' -f 1 | sort -u); do
+        stop_pod "$1" "$(say "$stopping" | awk -v pod="$pod" '$1 == pod { print $2 }')" &
+    done
+    wait
+    for container in $2; do rm -f "$STOP_DIRECTORY/$container"; done
+}
+
+# stop_pod SECONDS IDS: stops the containers of `pod` in the kubelet's order. All hooks start at once. A container gets
+# its stop signal after its own hook, but a sidecar only after the main containers and the later sidecars have exited.
+stop_pod() {
+    # A failure must not leave the pod's other containers running.
+    set +e
+    read -r _ restart_policy pod_ip sidecars <<END
+$(awk -v pod="$pod" '$1 == pod' "$STOP_DIRECTORY/pods")
+END
+    grace=$(container_value "$(say "$2" | head -n 1)" grace)
     [ "${grace:=30}" -le "$1" ] || grace=$1
-    ctr -n k8s.io tasks kill -s "${signal:-SIGTERM}" "$2" 2>/dev/null || :
     kill_at=$(($(uptime_seconds) + grace))
-    until has_exited "$2"; do
-        if [ "$(uptime_seconds)" -ge "$kill_at" ]; then
-            pod=$(say "$metadata" | sed -n 's/.*"io.kubernetes.pod.name":"\([a-z0-9.-]*\)".*/\1/p')
-            say "killing a container of pod ${pod:-unknown} after ${grace}s"
-            ctr -n k8s.io tasks kill -s SIGKILL "$2" 2>/dev/null || :
-            wait_until 5 has_exited "$2" || :
-            return 0
-        fi
-        sleep 1
+    [ "$restart_policy" = Always ] || say "$2" >>"$INTERRUPTED"
+
+    for container in $2; do
+        case " $sidecars " in
+            *" $(container_value "$container" name) "*) prepare_container "$container" & ;;
+            *) { prepare_container "$container"; stop_container "$container"; } & ;;
+        esac
+    done
+    wait
+
+    for sidecar in $(say "$sidecars" | tr ' ' '\n' | tac); do
+        for container in $2; do
+            [ "$(container_value "$container" name)" != "$sidecar" ] || stop_container "$container"
+        done
     done
 }
 
-# stop_containers SECONDS IDS: stops the containers in parallel.
-stop_containers() {
-    for container in $2; do stop_container "$1" "$container" & done
-    wait
+# prepare_container ID: runs its preStop hook, unless the pod has no grace period.
+prepare_container() {
+    [ "$grace" -gt 0 ] || return 0
+    # A hook that stops the application ends together with its container.
+    run_prestop_hook "$1" "$STOP_DIRECTORY/$1" "$grace" "${pod_ip#=}" || wait_until 1 has_exited "$1" ||
+        record_unclean_stop "$1" hook-failed 'its preStop hook failed'
+}
+
+# stop_container ID: sends its stop signal, and SIGKILL at `kill_at`. As in the kubelet, it gets at least two seconds.
+stop_container() {
+    signal=$(container_value "$1" signal)
+    wait_until 2 send_signal "${signal:-SIGTERM}" "$1"
+    earliest=$(($(uptime_seconds) + 2))
+    until has_exited "$1"; do
+        if [ "$(uptime_seconds)" -ge $((kill_at > earliest ? kill_at : earliest)) ]; then
+            # A pod without a grace period asks to be killed.
+            [ "$grace" = 0 ] || record_unclean_stop "$1" killed "killed after ${grace}s"
+            wait_until 2 send_signal SIGKILL "$1"
+            wait_until 5 has_exited "$1"
+            break
+        fi
+        sleep 1
+    done
+
+    # The power may fail before the other pods have stopped.
+    [ "$restart_policy" = Always ] || wait_until 5 remove_container "$1"
+}
+send_signal() { ctr -n k8s.io tasks kill -s "$1" "$2" || has_exited "$2"; }
+
+# record_unclean_stop ID CAUSE TEXT
+record_unclean_stop() {
+    container_name=$(container_value "$1" name)
+    say "container $container_name of pod $pod: $3"
+    # The API server keeps no data, and waits for its watches until it is killed.
+    [ "${pod%%/*} $container_name" = 'kube-system kube-apiserver' ] || say "$pod $container_name $2" >>"$UNCLEAN_STOPS"
+}
+# Prints the step's result, if a container was killed or its hook failed.
+report_unclean_stops() { [ ! -s "$UNCLEAN_STOPS" ] || report result "$(awk "$UNCLEAN_STOPS_AWK" "$UNCLEAN_STOPS")"; }
+
+# remove_container ID: deletes a container that has exited, and with it its exit status.
+#
+# The kubelet would take status 0 for finished work: it would complete the pod or its Job, and delete its emptyDir data.
+# It treats a container that is missing as one that has failed, as after a power failure. It therefore restarts it in
+# the same pod or, with `restartPolicy: Never`, fails the pod, which a Job then replaces.
+remove_container() {
+    ctr -n k8s.io containers delete "$1" ||
+        { remaining=$(ctr -n k8s.io containers ls -q) && ! say "$remaining" | grep -qxF "$1"; }
+}
+# Finishes the removal of the interrupted containers. containerd reports them to the kubelet until it restarts, which
+# does not affect running containers.
+forget_interrupted_containers() {
+    [ -e "$INTERRUPTED" ] || return 0
+    systemctl start containerd || return
+    is_complete=true
+    for container in $(sort -u "$INTERRUPTED"); do
+        remove_container "$container" >/dev/null 2>&1 || is_complete=false
+    done
+    systemctl restart containerd && "$is_complete" && rm "$INTERRUPTED"
 }

@@ -28,6 +28,8 @@ apply() {
         # The API server needs etcd to finish its requests. It would then wait a minute for open watches.
         stop_containers 5 "$(running_containers 'labels."io.kubernetes.container.name"==kube-apiserver')"
         stop_containers "$POOLDECK_GRACE" "$(running_containers)"
+        # The captain must read the result before the connection ends.
+        if report_unclean_stops | grep .; then sleep 2; fi
     fi
     say 'powering off'
     systemctl poweroff || [ "$(systemctl is-system-running)" = stopping ] ||

@@ -11,4 +11,5 @@ pub mod pool_usage;
 pub mod replacement;
 pub mod scheduling;
 pub mod serving_request;
+pub mod termination;
 pub mod unavailable_workload;

@@ -102,6 +102,7 @@ mod pool_record;
 mod result;
 mod schedule;
 mod stopped_drain;
+mod unclean_stops;
 mod workloads;
 
 use std::{
@@ -113,6 +114,7 @@ use jiff::{SignedDuration, Timestamp};
 pub use pooldeck_model::cluster::blocked_pod::{BlockCause, BlockedPod};
 use pooldeck_model::{
     Automation, Diagnostic, Epoch, ErrorKind, FleetId, RunId, ScriptVerb, ServerName,
+    cluster::termination::UncleanStops,
 };
 use pooldeck_planner::{
     ops::Plan,
@@ -200,6 +202,8 @@ pub struct Run {
     recovered: BTreeSet<String>,
     /// The latest result of each kind of step.
     pub results: BTreeMap<pooldeck_planner::steps::Action, StepResult>,
+    /// What the servers of a shutdown have reported about their containers. Each has its own result.
+    unclean_stops: Vec<UncleanStops>,
     /// When steps continued after a pause, a wait or a change of captain.
     continued_at: Vec<Timestamp>,
     /// Number of events applied, which is also the next sequence number.
@@ -441,6 +445,7 @@ impl Run {
             causes: Vec::new(),
             recovered: BTreeSet::new(),
             results: BTreeMap::new(),
+            unclean_stops: Vec::new(),
             continued_at: Vec::new(),
             events: 0,
             last_event_at: record.accepted,
@@ -739,6 +744,7 @@ impl Run {
                 if result.lists_workloads() {
                     self.recovered.clear();
                 }
+                self.unclean_stops.extend(result.unclean_stops());
                 self.results.insert(result.action, result.clone());
             }
             EventKind::Continued { run } => self.next = Some(*run),

@@ -60,6 +60,7 @@ impl Run {
                 return Vec::new();
             }
             EventKind::Reported(result) if self.repeats_workloads(result) => return Vec::new(),
+            EventKind::Reported(result) if self.repeats_unclean_stops(result) => return Vec::new(),
             EventKind::Reported(result) => {
                 let reboot_seconds = self.reboot_seconds();
                 return vec![EventKind::Reported(super::StepResult {

@@ -161,13 +161,17 @@ impl Run {
         Some(Diagnostic::new(ErrorKind::FailedPrecondition, message))
     }
 
-    /// Combines the failures after which a shutdown has continued into one error.
+    /// Combines the failures after which a shutdown has continued, and its unclean stops, into one error.
     fn shutdown_error(&self) -> Option<Diagnostic> {
         // The last failure is the most relevant: a server that is still running.
         let mut failures = self.shutdown_failures();
-        let mut error = failures.pop()?;
+        let unclean = self.unclean_stop_error();
+        let Some(mut error) = failures.pop() else {
+            return unclean;
+        };
 
         let mut causes = Vec::from_iter(error.cause.take());
+        causes.extend(unclean.and_then(|unclean| unclean.cause));
         causes.extend(
             failures
                 .iter()

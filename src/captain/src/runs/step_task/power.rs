@@ -242,6 +242,7 @@ impl StepTask {
             .await;
         let text = output.text();
         text.lines().for_each(|line| self.reporter.line(line));
+        self.record_result(&text).await?;
 
         Ok(match state {
             Ok(UnitState::Finished {

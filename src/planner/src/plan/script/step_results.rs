@@ -1,9 +1,15 @@
 //! The type of the result that each step reports.
 
-use pooldeck_model::{cluster::unavailable_workload::GateFinding, pool::drill::DrillReport};
+use pooldeck_model::{
+    cluster::{termination::UncleanStops, unavailable_workload::GateFinding},
+    pool::drill::DrillReport,
+};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{plan::procedures::gates::WORKLOAD_REPORTERS, steps::Action};
+
+/// The steps whose result is an [`UncleanStops`].
+pub const CONTAINER_STOPPERS: [Action; 2] = [Action::StopPods, Action::PowerOff];
 
 /// Parses `json` as the result type of `action`, which drops unknown fields and bounds the depth.
 ///
@@ -11,6 +17,7 @@ use crate::{plan::procedures::gates::WORKLOAD_REPORTERS, steps::Action};
 pub fn normalize(action: Action, json: &str) -> Option<serde_json::Value> {
     match action {
         Action::MeasureDrill => round_trip::<DrillReport>(json),
+        _ if CONTAINER_STOPPERS.contains(&action) => round_trip::<UncleanStops>(json),
         _ if WORKLOAD_REPORTERS.contains(&action) => round_trip::<Vec<GateFinding>>(json),
         _ => None,
     }
