@@ -3,6 +3,7 @@
 # one. Runs on a control plane. Its result lists the workloads that have lost available pods during the run.
 #
 # The workloads are the controllers of any kind, operators' PodDisruptionBudgets, and the Jobs that the run has evicted.
+# After a shutdown, they also include the pods that uncordon-pool.sh has stored as `stopped`.
 #
 # POOLDECK_WORKLOAD_GATE=1: each workload must have as many available pods as when the run's previous gate opened, or
 # all that it wants now. POOLDECK_PREDICTED_LOSSES lists exceptions as NAMESPACE/KIND/NAME=PODS.
@@ -15,7 +16,7 @@
 #
 # The result is stored in the ConfigMap POOLDECK_GATE_STATE, because the next gate may run on another control plane. It
 # counts for a minute, so that a run that is resumed later checks again.
-# include: gate-lib rollout-lib workload-cause-lib workloads-lib
+# include: gate-lib rollout-lib stopped-pods-lib workload-cause-lib workloads-lib
 # include: evicted-jobs.awk gate-other-controllers.awk gate-result.awk gate-unavailable-workloads.awk
 work=/run/pooldeck/gate-$POOLDECK_RUN
 state_name=${POOLDECK_GATE_STATE:-pooldeck-gate}
@@ -45,6 +46,8 @@ apply() {
     drain_records >"$work/record" || keep_waiting 'waiting for the API server'
     { opened=$(stored opened) && stored available >"$work/before"; } || keep_waiting 'waiting for the API server'
     [ "${opened%% *}" = "$POOLDECK_RUN" ] || : >"$work/before"
+    : >"$work/stopped"
+    ! is_final || lacks_record || stored stopped >"$work/stopped" || keep_waiting 'waiting for the API server'
     ! lacks_record || say 'no gate of this run has recorded the available pods, so all pods are expected'
     if [ -n "${POOLDECK_FORCED:-}" ]; then
         say 'the operator has ended the wait'
@@ -55,13 +58,15 @@ apply() {
             time_out "timed out $waiting" '' "repair what the gate waits for, or correct the pool's gates"
     fi
     delete_jobs
+    # The result has room for only some of them.
+    sed -n 's/ 0 1 1 ended /: /p' "$work/missing"
     ! is_final || awk "$GATE_RESULT_AWK" "$work/closed" "$work/unavailable" >"$work/result"
     awk 'FILENAME ~ /before$/ { most[$1] = $3 > $2 ? $3 : $2; next }
         $3 > most[$1] + 0 { most[$1] = $3 }
         most[$1] > 0 || $1 ~ /\/Job\// { print $1, $3, most[$1] }' "$work/before" "$work/now" >"$work/available"
     response=$(
         k -n kube-system create configmap "$state_name" --from-file="$work/available" --dry-run=client -o json \
-            --from-literal="result=$(cat "$work/result")" \
+            --from-file="$work/stopped" --from-literal="result=$(cat "$work/result")" \
             --from-literal="opened=$POOLDECK_RUN $POOLDECK_STEP $(date +%s)" |
             k apply --server-side --force-conflicts --validate=false -f - 2>&1
     ) || write_failed 'record the state of the workloads' "$response"
@@ -109,7 +114,9 @@ describe_workloads() {
 # Whether waiting longer for the workloads is pointless. A crash gets more time, because an application often exits
 # until the services that it needs have started, and then waits for the kubelet's restart backoff.
 keep_failing() {
-    states=$(head -n 3 "$work/unavailable" | cut -d ' ' -f 5 | xargs)
+    # The pods that a shutdown has ended must not hide those that are starting.
+    states=$(grep -vxF -f "$work/missing" "$work/unavailable" | head -n 3 | cut -d ' ' -f 5 | xargs)
+    [ -n "$states" ] || [ ! -s "$work/unavailable" ] || return 0
     case $states in
         '' | *starting*) return 1 ;;
         *crash* | *restarted* | *dependent* | *missing*) patience=180 ;;
@@ -121,6 +128,7 @@ keep_failing() {
 
 # Writes these files, and reports the result if it has changed:
 #   now           NAMESPACE/KIND/NAME WANTED AVAILABLE, for each workload
+#   missing       the output of missing_pods
 #   unavailable   the input of gate-result.awk, with a reason for the first three
 #   result        its output
 observe_workloads() {
@@ -134,12 +142,13 @@ observe_workloads() {
     { other_controllers && operator_budgets -A && evicted_jobs; } >>"$work/now" || return
     ! is_final || discount_restarted_pods || return
     ! lacks_record || awk '{ print $1, $2, $2 }' "$work/now" >"$work/before"
+    missing_pods "$work" >"$work/missing" || return
     awk -v predicted="${POOLDECK_PREDICTED_LOSSES:-}" "$GATE_UNAVAILABLE_WORKLOADS_AWK" "$work/before" "$work/now" |
-        sort -k 2,2n -k 1,1 | {
+        cat - "$work/missing" | sort -k 2,2n -k 1,1 | {
         rank=0
-        while read -r workload counts; do
-            if [ $((rank += 1)) -le 3 ]; then cause=$(cached_cause "$workload" </dev/null); else cause=starting; fi
-            say "$workload $counts $cause"
+        while read -r workload available needed required cause; do
+            [ -n "$cause" ] || [ $((rank += 1)) -gt 3 ] || cause=$(cached_cause "$workload" </dev/null)
+            say "$workload $available $needed $required ${cause:-starting}"
         done
     } >"$work/unavailable"
     result=$(awk "$GATE_RESULT_AWK" "$work/unavailable")

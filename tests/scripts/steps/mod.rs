@@ -42,6 +42,7 @@ mod shutdown;
 mod single_sign_on;
 mod sources;
 mod startup;
+mod stopped_pods;
 mod upgrade;
 mod upgrade_containerd;
 mod upgrade_packages;
