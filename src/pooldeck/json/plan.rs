@@ -94,7 +94,7 @@ impl From<&Plan> for PlanJson {
             warnings: summary.disruptions(),
             affected_pods: summary.pods.affected.iter().map(Into::into).collect(),
             rescheduling: summary.pods.rescheduling.as_ref().map(Into::into),
-            workloads: summary.pods.workloads().iter().map(Into::into).collect(),
+            workloads: summary.pods.listed_workloads().map(Into::into).collect(),
             safer_removal: summary.pods.safer_removal.as_ref().map(ToString::to_string),
             certain_size: summary.pods.certain_size.as_ref().map(Into::into),
             capacity,

@@ -7,9 +7,12 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta},
 };
-use pooldeck_model::cluster::scheduling::{
-    AffinityTerm, HostPort, NodeAffinity, NodeTerm, PodTemplate, Requirement, Selector,
-    SpreadConstraint, Toleration, Unmodelled, Workload,
+use pooldeck_model::cluster::{
+    scheduling::{
+        AffinityTerm, HostPort, NodeAffinity, NodeTerm, PodTemplate, Requirement, Selector,
+        SpreadConstraint, Toleration, Unmodelled, Workload,
+    },
+    termination::Termination,
 };
 
 use super::{requests, volumes};
@@ -66,8 +69,20 @@ pub(super) fn template(workload: Workload, meta: &ObjectMeta, spec: &PodSpec) ->
         safe_to_evict: autoscaler_annotation(meta, "safe-to-evict")
             .and_then(|value| value.parse().ok()),
         needs_local_data: needs_local_data(meta, spec),
+        termination: termination(spec),
         workload,
         ..PodTemplate::default()
+    }
+}
+
+fn termination(spec: &PodSpec) -> Termination {
+    let grace_seconds = match spec.termination_grace_period_seconds {
+        Some(seconds) => u32::try_from(seconds.max(0)).unwrap_or(u32::MAX),
+        None => Termination::default().grace_seconds,
+    };
+    Termination {
+        grace_seconds,
+        never_restarts: spec.restart_policy.as_deref() == Some("Never"),
     }
 }
 
@@ -302,4 +317,30 @@ fn requirement(key: &str, operator: &str, values: Option<&[String]>) -> Option<R
         operator: operator.parse().ok()?,
         values: values.unwrap_or_default().to_vec(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn template_has_the_grace_period_and_the_restart_policy() {
+        for (seconds, policy, grace_seconds, never_restarts) in [
+            (None, "OnFailure", 30, false),
+            (Some(0), "Always", 0, false),
+            (Some(i64::MAX), "Never", u32::MAX, true),
+        ] {
+            let spec = PodSpec {
+                termination_grace_period_seconds: seconds,
+                restart_policy: Some(policy.to_owned()),
+                ..PodSpec::default()
+            };
+            let pod = template(Workload::default(), &ObjectMeta::default(), &spec);
+            let expected = Termination {
+                grace_seconds,
+                never_restarts,
+            };
+            assert_eq!(pod.termination, expected);
+        }
+    }
 }

@@ -7,7 +7,7 @@ use std::{cmp::Ordering, collections::BTreeMap, fmt};
 
 use serde::{Deserialize, Serialize};
 
-use super::pods::Resources;
+use super::{pods::Resources, termination::Termination};
 
 pub type Labels = BTreeMap<String, String>;
 
@@ -122,6 +122,8 @@ pub struct PodTemplate {
     /// The pod has local data that `safe-to-evict-local-volumes` does not list.
     #[serde(skip_serializing_if = "is_default")]
     pub needs_local_data: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    pub termination: Termination,
 }
 
 impl PodTemplate {

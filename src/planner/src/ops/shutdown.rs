@@ -16,7 +16,7 @@ use crate::plan::{
     Action, OnFailure, PlanContext, PlanError, StepId, StepScope, WarningKind,
     builder::StepBuilder,
     command::CommandLine,
-    format,
+    format, pods,
     procedures::{
         backup,
         power::{self, LISTED_SERVERS},
@@ -32,9 +32,6 @@ const EXPIRY_NOTICE: SignedDuration = SignedDuration::from_hours(60 * 24);
 // The shares of a deadline, in percent. With those of `STAGES`, they add up to 100.
 const BACKUP_PERCENT: u32 = 20;
 const CORDON_PERCENT: u32 = 10;
-
-/// The longest grace period of a power-off step, in seconds.
-const MAX_POWER_OFF_GRACE_S: u32 = 60;
 
 /// One action, applied to all servers of one role in parallel.
 struct Stage {
@@ -149,7 +146,7 @@ impl Operation for Shutdown {
         draft.control_planes.retain(|name| targets.contains(&name));
         let mut builder = StepBuilder::new(OnFailure::RollBack);
         let prepared = self.prepare(&mut builder, &mut draft, context, pool);
-        self.stop_servers(&mut builder, pool, &targets, prepared);
+        self.stop_servers(&mut builder, context, pool, &targets, prepared);
         draft.steps = builder.steps;
 
         draft.policy.power = Some(PowerGoal::Off(OffReason::Shutdown));
@@ -261,10 +258,12 @@ impl Shutdown {
     fn stop_servers(
         &self,
         builder: &mut StepBuilder,
+        context: &PlanContext<'_>,
         pool: &Pool,
         targets: &[&ServerName],
         prepared: Option<StepId>,
     ) {
+        let cluster = context.observed.pools.get(&pool.name);
         let mut previous = Vec::from_iter(prepared);
         let mut unused_percent = 0;
         for Stage {
@@ -276,20 +275,21 @@ impl Shutdown {
             let servers = targets
                 .iter()
                 .filter(|name| pool.members[**name].role == role);
+            let timeout_s = pods::shutdown::timeout(action, cluster);
             let mut stage = Vec::new();
             for name in servers {
                 let id = builder.add(action, name, &previous, Env::new());
                 builder.policy(id).on_failure = OnFailure::Proceed;
+                builder.steps[id.index()].timeout_s = timeout_s;
                 self.options
                     .apply_deadline(builder, id, percent + unused_percent);
 
                 let step = &mut builder.steps[id.index()];
-                // The rest of the time is for flushing the disks, or for the operating system.
-                let grace = match action {
-                    Action::StopPods => step.timeout_s * 2 / 3,
-                    _ => (step.timeout_s / 4).min(MAX_POWER_OFF_GRACE_S),
-                };
+                let grace = pods::shutdown::grace_limit(step);
                 step.env = env::env([("GRACE", grace.to_string())]);
+                if action == Action::StopPods {
+                    step.env.extend(env::node_name(name));
+                }
                 stage.push(id);
             }
 
@@ -336,10 +336,8 @@ impl Shutdown {
         summary
             .effects
             .push("stops the pods without evicting them, then powers off the workers and the control planes".to_owned());
-        summary.notes.push(
-            "preStop hooks do not run, and a pod with `restartPolicy: Never` does not start again"
-                .to_owned(),
-        );
+        let cluster = context.observed.pools.get(name);
+        pods::shutdown::describe(summary, cluster, &draft.steps);
 
         for server in draft.policy.omitted.keys() {
             let message = format!("{server} is disabled or unreachable, so it may keep running");

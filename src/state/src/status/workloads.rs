@@ -36,13 +36,12 @@ impl WorkloadTable {
     /// Longer names shift their row instead of widening the table.
     const MAX_NAME_WIDTH: usize = 28;
 
-    /// Describes what the drains of a plan would do to each workload.
+    /// Describes what the drains or the shutdown of a plan would do to each workload.
     pub fn predicted(plan: &Plan) -> Self {
         let rows = plan
             .summary
             .pods
-            .workloads()
-            .iter()
+            .listed_workloads()
             .map(|impact| WorkloadRow::predicted(impact, health(impact), &impact.describe()));
         Self::new(rows.collect(), "RESULT".to_owned())
     }

@@ -7,6 +7,7 @@ use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 use pooldeck_model::cluster::{
     pods::Resources,
     scheduling::{PodTemplate, Workload},
+    termination::Termination,
 };
 use serde_json::Value;
 
@@ -58,6 +59,7 @@ fn placement(pod: &Pod) -> PodTemplate {
     let spec = pod.spec.as_ref().unwrap_or(&empty);
     PodTemplate {
         requests: Resources::default(),
+        termination: Termination::default(),
         // These come from annotations, which operators also set on running pods.
         safe_to_evict: None,
         needs_local_data: false,

@@ -21,6 +21,7 @@ mod replacement;
 mod rescheduling;
 pub mod risk;
 mod scaling;
+pub(crate) mod shutdown;
 mod verdict;
 mod workload;
 
@@ -71,6 +72,10 @@ pub struct PodImpact {
     pub temporary: bool,
     /// `None` if pod requests are unknown or the pool is destroyed.
     pub rescheduling: Option<Rescheduling>,
+    /// The workloads that a shutdown puts at risk, worst first. A change to these does not invalidate
+    /// a confirmation, because a new Job must not keep a pool running until its UPS is empty.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub stopped: Vec<WorkloadImpact>,
     /// A worker that could be removed instead, without harming any pod.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub safer_removal: Option<ServerName>,
@@ -208,6 +213,11 @@ impl PodImpact {
         self.rescheduling
             .as_ref()
             .map_or(&[], |rescheduling| &rescheduling.workloads)
+    }
+
+    /// Returns the workloads that a preview lists, whether their pods are evicted or stopped.
+    pub fn listed_workloads(&self) -> impl Iterator<Item = &WorkloadImpact> {
+        self.workloads().iter().chain(&self.stopped)
     }
 
     /// Returns how many evicted pods are known to stay Pending.

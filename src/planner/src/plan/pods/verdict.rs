@@ -29,6 +29,8 @@ pub enum WorkloadResult {
     Waits,
     /// The pods lose an `emptyDir` or other local data.
     LosesData,
+    /// A shutdown's deadline leaves the pods less than their grace period.
+    MayBeKilled,
     /// The pods fit in every simulated placement order, but that is no proof.
     Likely,
     /// The pods are evicted, recreated, admitted and scheduled, and their data follows.
@@ -70,7 +72,9 @@ impl WorkloadResult {
             | Self::CannotStart
             | Self::Unschedulable
             | Self::LeavesData => WorkloadVerdict::Fails,
-            Self::Blocked | Self::Waits | Self::LosesData => WorkloadVerdict::Warning,
+            Self::Blocked | Self::Waits | Self::LosesData | Self::MayBeKilled => {
+                WorkloadVerdict::Warning
+            }
             Self::Uncertain => WorkloadVerdict::Unknown,
             Self::Likely => WorkloadVerdict::Likely,
             Self::Reschedules => WorkloadVerdict::Ok,
@@ -119,6 +123,7 @@ impl Concern {
             WorkloadResult::Unschedulable => "unschedulable",
             WorkloadResult::Uncertain => "uncertain",
             WorkloadResult::Waits => "down until its server returns",
+            WorkloadResult::MayBeKilled => "may be killed",
             WorkloadResult::Likely => "likely",
             WorkloadResult::LeavesData
             | WorkloadResult::Blocked

@@ -25,6 +25,9 @@ pub struct WorkloadImpact {
     pub workload: Workload,
     /// Evicted pods.
     pub pods: u32,
+    /// The pods are stopped on their nodes instead, so only `other_concerns` applies.
+    #[serde(skip_serializing_if = "is_default")]
+    pub stops_in_place: bool,
     /// Its scheduled pods on all other nodes.
     pub unaffected: u32,
     #[serde(skip_serializing_if = "is_default")]
@@ -111,7 +114,7 @@ impl WorkloadImpact {
     /// Returns every reason why the workload does not simply reschedule, worst first.
     pub fn concerns(&self) -> Vec<Concern> {
         let mut concerns = self.budget_concerns();
-        if self.workload.is_bare_pod() {
+        if self.workload.is_bare_pod() && !self.stops_in_place {
             concerns.push(Concern::new(
                 WorkloadResult::Deleted,
                 self.pods,
@@ -231,6 +234,9 @@ impl WorkloadImpact {
 
     /// Returns how many pods are certain to run on another node, with their persistent data.
     pub fn rescheduled(&self) -> u32 {
+        if self.stops_in_place {
+            return 0;
+        }
         self.pods - self.pods_where(|result| result != WorkloadResult::LosesData)
     }
 
