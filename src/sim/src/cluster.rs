@@ -17,6 +17,7 @@ use pooldeck_model::{
         pods::{BudgetStatus, EvictablePods, NamedPod, Resources},
         replacement::ReplacementProblem,
         scheduling::{PodTemplate, Selector, Taint, Toleration, Workload},
+        termination::Termination,
     },
     host::devices::GpuVendor,
     pool::labels::LabelSelector,
@@ -157,6 +158,8 @@ pub struct SimGate {
     pub opened_at: Timestamp,
     /// By `NAMESPACE/KIND/NAME`.
     pub available: BTreeMap<String, AvailablePods>,
+    /// The pods that a shutdown has ended, as `NAMESPACE/Pod/NAME`.
+    pub failed_pods: Vec<String>,
     /// The step's result record.
     pub result: String,
 }
@@ -220,6 +223,14 @@ pub struct SimCluster {
     pub drains: BTreeMap<String, SimDrain>,
     /// The pods that each workload lacked when a shutdown cordoned the nodes, until the pool is started.
     pub shutdown: Option<BTreeMap<String, usize>>,
+    /// The grace period and restart policy of the workloads that do not have the defaults.
+    pub terminations: BTreeMap<String, Termination>,
+    /// Fault injection: how many seconds the pods of a workload take to exit after their stop signal.
+    pub exit_seconds: BTreeMap<String, u32>,
+    /// The result record of each step that had to kill a container, by run and step.
+    pub unclean_stops: BTreeMap<(String, String), String>,
+    /// The pods that a shutdown has ended, as `NAMESPACE/Pod/NAME`, until a start takes them over.
+    pub failed_pods: Vec<String>,
     /// The names of the objects and Jobs that keep a pool's gate closed, and since when.
     pub closed_gates: BTreeMap<String, Timestamp>,
     /// The names of objects that a pool's gate selects, but that do not exist.
@@ -274,6 +285,10 @@ impl SimCluster {
             gates: BTreeMap::new(),
             drains: BTreeMap::new(),
             shutdown: None,
+            terminations: BTreeMap::new(),
+            exit_seconds: BTreeMap::new(),
+            unclean_stops: BTreeMap::new(),
+            failed_pods: Vec::new(),
             closed_gates: BTreeMap::new(),
             missing_objects: Vec::new(),
             missing_images: BTreeMap::new(),
@@ -771,8 +786,14 @@ impl SimPod {
                 .contains_key(&self.workload)
                 .then(|| self.workload.clone()),
             needs_local_data: self.local,
+            termination: self.termination(cluster),
             ..PodTemplate::default()
         }
+    }
+
+    pub(crate) fn termination(&self, cluster: &SimCluster) -> Termination {
+        let termination = cluster.terminations.get(&self.workload);
+        termination.copied().unwrap_or_default()
     }
 
     /// Converts the pod to the form used in previews.

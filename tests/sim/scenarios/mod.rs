@@ -41,6 +41,7 @@ mod results;
 pub mod rollout;
 mod schedules;
 mod shutdown;
+mod shutdown_pods;
 mod simulator;
 mod skipped_members;
 mod slow_nodes;

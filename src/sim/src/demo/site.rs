@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 
 use jiff::SignedDuration;
-use pooldeck_model::{Bytes, Diagnostic, Pool, PreflightFinding, Role, addon::Capability};
+use pooldeck_model::{
+    Bytes, Diagnostic, Pool, PreflightFinding, Role, addon::Capability,
+    cluster::termination::Termination,
+};
 use pooldeck_planner::plan::procedures::gpus::NVIDIA_ADDON;
 use pooldeck_state::store::{Store, StoreError, snapshot::Snapshot};
 
@@ -382,6 +385,16 @@ fn deploy_web_extras(cluster: &mut SimCluster, pool: &Pool) {
     }
     let database = cluster.add_pod("shop/db", PodController::Deployment, 500, Bytes::gib(2));
     database.node_selector = Some(("disk", "ssd"));
+
+    // It takes a while to stop, so a shutdown with a short deadline has to kill it.
+    let termination = Termination {
+        grace_seconds: 120,
+        never_restarts: false,
+    };
+    cluster
+        .terminations
+        .insert("shop/db".to_owned(), termination);
+    cluster.exit_seconds.insert("shop/db".to_owned(), 25);
 }
 
 /// Adds the labels and volume claims of the pool's [`NAMESPACES`].

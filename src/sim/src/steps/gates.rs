@@ -168,12 +168,28 @@ pub(super) fn failure_reason(cluster: &SimCluster, workload: &str) -> Option<Str
     None
 }
 
+/// Returns the pods that the shutdown before this run has ended.
+fn failed_pods<'a>(cluster: &'a SimCluster, call: &ScriptCall) -> &'a [String] {
+    let gate = stored(cluster, call).filter(|gate| gate.run == call.env("POOLDECK_RUN"));
+    gate.map_or(&[], |gate| &gate.failed_pods)
+}
+
 /// Returns the step's result record, which lists the workloads that have lost pods.
 fn result(cluster: &SimCluster, call: &ScriptCall, now: Timestamp) -> String {
-    let mut findings: Vec<_> = shortfalls(cluster, call, now)
-        .into_iter()
+    let failed = failed_pods(cluster, call)
+        .iter()
+        .map(|pod| UnavailableWorkload {
+            workload: pod.clone(),
+            available: 0,
+            needed: 1,
+            failing: true,
+            reason: "it has failed and does not start again; recreate it".to_owned(),
+        });
+    let shortfalls = shortfalls(cluster, call, now).into_iter();
+    let mut findings: Vec<_> = failed
+        .chain(shortfalls.map(|shortfall| shortfall.report))
         .take(MAX_REPORTED_WORKLOADS)
-        .map(|shortfall| GateFinding::Workload(shortfall.report))
+        .map(GateFinding::Workload)
         .collect();
     if is_final(call) {
         let closed = closed_pool_gates(cluster, call).into_iter();
@@ -290,6 +306,7 @@ fn record_opening(
         step: call.env("POOLDECK_STEP").to_owned(),
         opened_at: now,
         available: counts.collect(),
+        failed_pods: failed_pods(cluster, call).to_vec(),
         result,
     };
     cluster

@@ -12,6 +12,7 @@ mod addons;
 mod adopt;
 pub mod backup;
 mod certificates;
+mod containers;
 mod drain;
 mod drill;
 mod endpoint;
@@ -251,6 +252,9 @@ fn check_output(sim: &Simulator, call: &ScriptCall) -> String {
             .unwrap_or_default(),
         ScriptKind::Step(Action::Gate) => sim
             .with(|world| gates::result_record(world, call))
+            .unwrap_or_default(),
+        ScriptKind::Step(Action::StopPods) => sim
+            .with(|world| containers::result_record(world, call))
             .unwrap_or_default(),
         ScriptKind::HostHistory => sim
             .machine(&call.server, |machine| recovery::host_evidence(machine))

@@ -6,7 +6,9 @@ use jiff::Timestamp;
 use pooldeck_model::ScriptVerb;
 
 use super::{
-    ScriptCall, gates, generic,
+    ScriptCall,
+    containers::{self, Stage},
+    gates, generic,
     node::{cluster, retryable},
     shell::{ScriptExit, Shell},
 };
@@ -87,6 +89,7 @@ pub async fn uncordon(shell: &Shell) -> Result<(), ScriptExit> {
             step: call.env("POOLDECK_STEP").to_owned(),
             opened_at: Timestamp::UNIX_EPOCH,
             available: expected.collect(),
+            failed_pods: std::mem::take(&mut cluster.failed_pods),
             result: String::new(),
         };
 
@@ -107,6 +110,7 @@ pub async fn uncordon(shell: &Shell) -> Result<(), ScriptExit> {
 pub async fn stop_pods(shell: &Shell) -> Result<(), ScriptExit> {
     shell.machine(|machine| machine.boot.kubelet = false);
     shell.sleep(3_000).await;
+    containers::stop(shell, Stage::Applications).await;
     Ok(())
 }
 
@@ -127,6 +131,13 @@ pub async fn power_off(shell: &Shell) -> Result<(), ScriptExit> {
             "this server is claimed for a pool",
             "create a new plan",
         ));
+    }
+
+    if is_claimed {
+        containers::stop(shell, Stage::Services).await;
+    }
+    if let Some(record) = shell.world(|world| containers::result_record(world, &shell.call)) {
+        shell.print(&record);
     }
 
     shell.print("powering off");
