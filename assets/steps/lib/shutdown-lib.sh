@@ -47,7 +47,8 @@ store_config_map() {
 
 # running_containers [FILTER]: prints the IDs of the pods' running containers, without sandboxes. FILTER is ctr's.
 running_containers() {
-    systemctl -q is-active containerd || return 0
+    # systemctl exits 3 or 4 if the unit is inactive or missing, and 1 if it does not know.
+    systemctl -q is-active containerd || { [ $? -ge 3 ]; return; }
     tasks=$(ctr -n k8s.io tasks ls) &&
         listed=$(ctr -n k8s.io containers ls -q "labels.\"io.cri-containerd.kind\"==container${1:+,$1}") || return
     say "$listed" | grep -xF "$(say "$tasks" | awk '$3 == "RUNNING" { print $1 } END { print "none" }')" || :

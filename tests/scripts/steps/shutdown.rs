@@ -303,6 +303,14 @@ fn warning_of_ctr_is_not_taken_for_a_container() {
 }
 
 #[test]
+fn failure_of_systemctl_is_not_taken_for_a_stopped_runtime() {
+    let mut host = host();
+    host.reply("is-active containerd", Reply::error("Connection timed out"));
+    host.execute(&stop_pods("3"))
+        .assert_stopped("cannot list the containers");
+}
+
+#[test]
 fn stopping_pods_recovers_from_a_fault_at_any_call() {
     let mut host = host_with_hook(Some(exec_hook()));
     add_pod(&mut host, "OnFailure", &[]);
