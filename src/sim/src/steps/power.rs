@@ -7,7 +7,9 @@ use pooldeck_model::ScriptVerb;
 use pooldeck_planner::plan::procedures::power::CONFIRMED_BOOTS;
 
 use super::{
-    ScriptCall, gates, generic,
+    ScriptCall,
+    containers::{self, Stage},
+    gates, generic,
     node::{cluster, retryable},
     shell::{ScriptExit, Shell},
 };
@@ -104,6 +106,7 @@ pub async fn uncordon(shell: &Shell) -> Result<(), ScriptExit> {
             step: call.env("POOLDECK_STEP").to_owned(),
             opened_at: Timestamp::UNIX_EPOCH,
             available: expected.collect(),
+            failed_pods: std::mem::take(&mut cluster.failed_pods),
             result: String::new(),
         };
 
@@ -125,6 +128,7 @@ pub async fn stop_pods(shell: &Shell) -> Result<(), ScriptExit> {
     require_confirmed_boot(shell)?;
     shell.machine(|machine| machine.boot.kubelet = false);
     shell.sleep(3_000).await;
+    containers::stop(shell, Stage::Applications).await;
     Ok(())
 }
 
@@ -146,6 +150,13 @@ pub async fn power_off(shell: &Shell) -> Result<(), ScriptExit> {
             "this server is claimed for a pool",
             "create a new plan",
         ));
+    }
+
+    if is_claimed {
+        containers::stop(shell, Stage::Services).await;
+    }
+    if let Some(record) = shell.world(|world| containers::result_record(world, &shell.call)) {
+        shell.print(&record);
     }
 
     shell.print("powering off");
