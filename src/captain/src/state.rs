@@ -724,7 +724,7 @@ impl CaptainState {
         if outcome == Outcome::Succeeded
             && let Some(next) = &run.plan().next
         {
-            // Holds, the token and its quota may have changed since the chain was confirmed.
+            // Holds, the token and the quotas may have changed since the chain was confirmed.
             let by = &run.record.by;
             let event = match admit_next(&self.conditions(), by, next, now) {
                 Ok(plan) => {

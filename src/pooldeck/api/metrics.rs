@@ -3,11 +3,7 @@
 use std::{collections::BTreeMap, sync::atomic::AtomicU64};
 
 use jiff::Timestamp;
-use pooldeck_model::{
-    BackupStatus, Diagnostic, ErrorKind,
-    auth::token::{Token, TokenRole},
-    usage::Ratio,
-};
+use pooldeck_model::{BackupStatus, Diagnostic, ErrorKind, auth::token::Token, usage::Ratio};
 use pooldeck_state::{
     commands::Visibility,
     status::{
@@ -273,18 +269,18 @@ impl Metrics {
             let metric = ("token_expiry_timestamp_seconds", "When the token expires");
             self.add(metric, &[name], seconds(token.expires));
 
-            if token.role != TokenRole::Operator {
+            let Some(quota) = snapshot.fleet.quota_of_token(token) else {
                 continue;
-            }
+            };
 
-            let used = token.usage(&snapshot.fleet);
+            let used = snapshot.fleet.usage_of_token(token);
             let cores = ("token_quota_cores", "A token's core quota");
             let memory = ("token_quota_memory_bytes", "A token's memory quota");
             let gpus = ("token_quota_gpus", "A token's GPU quota");
             for (metric, limit, used) in [
-                (cores, token.quota.cores.into(), used.cores.into()),
-                (memory, token.quota.memory.0, used.memory.0),
-                (gpus, token.quota.gpus.into(), used.gpus.into()),
+                (cores, quota.limit.cores.into(), used.cores.into()),
+                (memory, quota.limit.memory.0, used.memory.0),
+                (gpus, quota.limit.gpus.into(), used.gpus.into()),
             ] {
                 if limit > 0 {
                     self.add(metric, &[name, ("kind", "limit")], float(limit));

@@ -101,7 +101,7 @@ impl PlanCache {
     }
 }
 
-/// Plans a request that the token may make, and warns if its quota would refuse the plan.
+/// Plans a request that the token may make, and warns if its networks do not allow the plan.
 pub fn preview(call: &Call, snapshot: &Snapshot, request: &Request) -> ApiResult<Plan> {
     call.authorize().request(request)?;
 
@@ -122,8 +122,11 @@ pub fn preview(call: &Call, snapshot: &Snapshot, request: &Request) -> ApiResult
     });
     let mut plan = planned.map_err(ApiError::refused)?;
 
-    // The captain enforces the quota when the plan is applied.
-    if let Err(error) = call.token.check_quota(&snapshot.fleet, plan.pools()) {
+    // The captain enforces this when the plan is applied.
+    let addresses = plan
+        .pools()
+        .try_for_each(|pool| call.token.check_addresses(&snapshot.fleet, pool));
+    if let Err(error) = addresses {
         plan.summary.cautions.insert(0, error.summary());
     }
     Ok(plan)

@@ -264,7 +264,7 @@ impl Apply<'_> {
         Ok(changes)
     }
 
-    /// Plans one run, adds its result to `projection`, and checks the quota of this client's token.
+    /// Plans one run, adds its result to `projection`, and checks the networks of this client's token.
     fn plan_run(
         &self,
         ctx: &CliContext<'_>,
@@ -273,8 +273,8 @@ impl Apply<'_> {
         request: &Request,
         is_first_run: bool,
     ) -> Result<Plan, Diagnostic> {
-        // The quota check needs the fleet as it is before this run.
-        let quota = self
+        // That check needs the fleet as it is before this run.
+        let rights = self
             .opened
             .rights(snapshot)
             .map(|token| (token, projection.fleet.clone()));
@@ -290,8 +290,9 @@ impl Apply<'_> {
             _ => projection.plan(request, ctx.now())?,
         };
 
-        if let Some((token, fleet_before)) = quota {
-            token.check_quota(&fleet_before, plan.pools())?;
+        if let Some((token, fleet_before)) = rights {
+            plan.pools()
+                .try_for_each(|pool| token.check_addresses(&fleet_before, pool))?;
         }
         Ok(plan)
     }

@@ -340,12 +340,17 @@ fn restored(recovery: &Recovery) -> Vec<NamedDetail> {
     }));
     items.extend(details(saved.tokens.iter().flatten(), |token| {
         format!(
-            "API token, {} of {}, quota {}; revoke it again if you did so after the backup",
+            "API token, {} of {}; revoke it again if you did so after the backup",
             token.role,
-            token.scope(),
-            token.limit()
+            token.scope()
         )
     }));
+    items.extend(
+        saved
+            .lasting_quotas()
+            .iter()
+            .map(|quota| detail(&"quota", quota.describe())),
+    );
     items.extend(details(saved.ready_vms(), |vm| format!("VM {}", vm.vmid)));
     items.extend(
         saved
@@ -370,7 +375,13 @@ fn not_restored(evidence: &Evidence, recovery: &Recovery) -> Vec<NamedDetail> {
         ));
     }
     if saved.is_some_and(|saved| saved.tokens.is_none()) {
-        items.push(detail(&"tokens", "this backup has no usable ones, so automatic autoscaling changes to `propose` until you set the quotas again"));
+        items.push(detail(
+            &"tokens",
+            "this backup has no usable ones; create them again",
+        ));
+    }
+    if saved.is_some_and(|saved| saved.quotas.is_none()) {
+        items.push(detail(&"quotas", "this backup has none, so automatic autoscaling changes to `propose` until you set them again"));
     }
 
     for name in recovery.pools.keys() {

@@ -5,6 +5,7 @@ use jiff::SignedDuration;
 use pooldeck_model::{
     Bytes, Capacity, Fleet, PoolName,
     auth::{
+        quota::{Quota, QuotaUsage},
         tenancy::Scope,
         token::{PoolPattern, Token, TokenRole},
     },
@@ -22,7 +23,7 @@ use super::{
     flags, session,
     table::{field, left_aligned, table},
 };
-use crate::json::{NewTokenJson, TokenJson, TokenListJson};
+use crate::json::{NewTokenJson, QuotaJson, TokenJson, TokenListJson};
 
 const MAX_TTL: SignedDuration = SignedDuration::from_hours(24 * 3650);
 
@@ -32,10 +33,12 @@ const MAX_LISTED_POOLS: usize = 5;
 #[derive(Debug, Subcommand)]
 pub enum TokenCommand {
     /// Create a token and print its secret, which cannot be shown again
+    ///
+    /// A quota belongs to the scope, and applies to every change of its pools, whoever makes it. A new token for the same scope keeps that quota, unless it sets another or passes --no-quota.
     #[command(args = [flags::plan_only(), flags::output()])]
     #[command(after_help = example("token create shop --role operator --pool shop --quota-cores 64"))]
     Create(CreateTokenArgs),
-    /// List tokens with their scope, quota and expiry
+    /// List tokens with their scope, quota and expiry, and the quotas of revoked ones
     #[command(arg = flags::output(), after_help = example("token list"))]
     List,
 }
@@ -59,7 +62,7 @@ pub struct CreateTokenArgs {
     /// Most GPUs that these pools may have in total [default: none, if there is another quota]
     #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..))]
     quota_gpus: Option<u32>,
-    /// Let a scoped operator token take, and so restrict, any number of spares
+    /// Let these pools take, and so restrict, any number of spares; ends the quota that their scope has
     #[arg(long, conflicts_with_all = ["quota_cores", "quota_memory", "quota_gpus"])]
     no_quota: bool,
     /// IPv4 range for the virtual IPs, load-balancer addresses and large CIDRs of these pools (repeatable)
@@ -92,7 +95,7 @@ fn create(ctx: &mut CliContext<'_>, args: &CreateTokenArgs) -> CliResult {
     }
 
     let secret = Token::secret(&args.name, host::random()?);
-    let token = Token {
+    let mut token = Token {
         name: args.name.clone(),
         role: args.role,
         pools: args.pool.clone(),
@@ -108,15 +111,20 @@ fn create(ctx: &mut CliContext<'_>, args: &CreateTokenArgs) -> CliResult {
     };
 
     token.validate().map_err(CliError::Usage)?;
-    if Scope::of(&token).is_some() && !token.has_quota() && !args.no_quota {
-        return Err(CliError::usage(
-            "a scoped operator token needs a quota, because every server that it takes is restricted to its pools",
-            "pass `--quota-cores` or `--quota-memory`, or `--no-quota` to let it take every spare",
-        ));
-    }
 
     let opened = session::open(ctx)?;
-    let fleet = opened.snapshot()?.fleet;
+    let mut fleet = opened.snapshot()?.fleet;
+    let previous = fleet.quota_of_token(&token).cloned();
+    if Scope::of(&token).is_some() && Quota::set_by(&token).is_none() && !args.no_quota {
+        let Some(previous) = &previous else {
+            return Err(CliError::usage(
+                "a scoped operator token needs a quota, because every server that it takes is restricted to its pools",
+                "pass `--quota-cores` or `--quota-memory`, or `--no-quota` to let it take every spare",
+            ));
+        };
+        token.quota = previous.limit;
+    }
+
     let secret = if ctx.flags.plan_only {
         None
     } else {
@@ -125,11 +133,19 @@ fn create(ctx: &mut CliContext<'_>, args: &CreateTokenArgs) -> CliResult {
         Some(secret)
     };
 
+    // The output describes the fleet with the new token, also for `--plan-only`.
+    if let Some(scope) = Scope::of(&token) {
+        match Quota::set_by(&token) {
+            Some(quota) => fleet.quotas.insert(scope.id(), quota),
+            None => fleet.quotas.remove(&scope.id()),
+        };
+    }
+
     if ctx.flags.json {
         let token = TokenJson::new(&token, &fleet);
         return ctx.print_json(&NewTokenJson { token, secret });
     }
-    let lines = describe(&token, &fleet);
+    let lines = describe(&token, &fleet, previous.as_ref());
     let Some(secret) = secret else {
         return ctx.print_all(lines);
     };
@@ -140,8 +156,9 @@ fn create(ctx: &mut CliContext<'_>, args: &CreateTokenArgs) -> CliResult {
     ctx.print_all([secret])
 }
 
-/// Formats a token's settings, and what they allow its holder to do.
-fn describe(token: &Token, fleet: &Fleet) -> Vec<String> {
+/// Formats a token's settings, and what they allow its holder to do. `previous` is the quota that
+/// its scope had before.
+fn describe(token: &Token, fleet: &Fleet, previous: Option<&Quota>) -> Vec<String> {
     let pools = fleet.pools.keys().map(PoolName::as_str);
     let existing: Vec<&str> = pools.filter(|pool| token.covers(pool)).collect();
     let existing = match &existing[..] {
@@ -149,16 +166,22 @@ fn describe(token: &Token, fleet: &Fleet) -> Vec<String> {
         names => format!(
             "{} ({})",
             pooldeck_planner::plan::format::list(names, MAX_LISTED_POOLS),
-            used(token, fleet)
+            format_used(fleet.usage_of_token(token))
         ),
     };
+
+    let mut limit = Quota::format_limit(fleet.quota_of_token(token));
+    if previous.is_some_and(|previous| previous.limit != token.quota) {
+        let old = Quota::format_limit(previous);
+        limit = format!("{limit}, instead of {old}, for every token with this scope");
+    }
 
     let mut lines = vec![
         field("Token", &token.name),
         field("Role", token.role),
         field("Scope", token.scope()),
         field("Matches", existing),
-        field("Quota", token.limit()),
+        field("Quota", limit),
         field("Expires", local_time(token.expires)),
     ];
     if !token.networks.is_empty() {
@@ -179,9 +202,8 @@ fn describe(token: &Token, fleet: &Fleet) -> Vec<String> {
     lines
 }
 
-/// Formats the cores and memory that count against the token's quota.
-fn used(token: &Token, fleet: &Fleet) -> String {
-    let used = token.usage(fleet);
+/// Formats the cores and memory that count against a quota.
+fn format_used(used: Capacity) -> String {
     format!("{}, {}", used.cpus(), used.memory)
 }
 
@@ -192,7 +214,9 @@ fn list(ctx: &mut CliContext<'_>) -> CliResult {
     let now = ctx.now();
     if ctx.flags.json {
         let tokens = tokens.map(|token| TokenJson::new(token, fleet)).collect();
-        return ctx.print_json(&TokenListJson { tokens });
+        let quotas = fleet.quotas.values();
+        let quotas = quotas.map(|quota| QuotaJson::new(quota, fleet)).collect();
+        return ctx.print_json(&TokenListJson { tokens, quotas });
     }
 
     let rows = tokens.map(|token| {
@@ -205,11 +229,25 @@ fn list(ctx: &mut CliContext<'_>) -> CliResult {
             token.name.to_string(),
             token.role.to_string(),
             token.scope(),
-            token.limit(),
-            used(token, fleet),
+            Quota::format_limit(fleet.quota_of_token(token)),
+            format_used(fleet.usage_of_token(token)),
             expires,
         ]
     });
+    let mut rows: Vec<_> = rows.collect();
+    for quota in fleet.quotas.values() {
+        if quota.revoked {
+            rows.push([
+                "(revoked)".to_owned(),
+                "-".to_owned(),
+                quota.scope.to_string(),
+                Quota::format_limit(Some(quota)),
+                format_used(QuotaUsage::new(quota, fleet).used()),
+                "with the last `server release`".to_owned(),
+            ]);
+        }
+    }
+
     let heading = left_aligned(["NAME", "ROLE", "POOLS", "QUOTA", "USED", "EXPIRES"]);
-    ctx.print_all(table(heading, &rows.collect::<Vec<_>>()))
+    ctx.print_all(table(heading, &rows))
 }

@@ -47,7 +47,7 @@ pub use self::{
     server::{ServerCheckJson, ServerDetailJson, ServerListJson},
     status::StatusJson,
     timeline::TimelineJson,
-    token::{NewTokenJson, TokenJson, TokenListJson},
+    token::{NewTokenJson, QuotaJson, TokenJson, TokenListJson},
     usage::UsageReportJson,
     vm::{VmChangeJson, VmListJson},
     what_if::WhatIfJson,

@@ -142,7 +142,7 @@ impl World {
             now: self.now,
             simulates_drains: true,
         };
-        Forecast::new(&context, std::iter::empty())
+        Forecast::new(&context)
     }
 
     /// Makes all observations current.

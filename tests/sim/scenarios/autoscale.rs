@@ -107,12 +107,12 @@ async fn growth_stops_at_a_token_quota_until_the_token_is_replaced() {
         expires: now,
         sha256: String::new(),
     };
-    token.quota.cores = token.usage(&site.snapshot().fleet).cores + 31;
+    token.quota.cores = site.snapshot().fleet.usage_of_token(&token).cores + 31;
     let apply =
         |kind: CommandKind| pooldeck_client::send(&*site.store, &"ops1".into(), kind, now).unwrap();
     apply(CommandKind::CreateToken(token.clone()));
     set_pods(&site, 3, 10);
-    site.expect_decision(Autoscale, Blocked, "quota of token \"shop\"")
+    site.expect_decision(Autoscale, Blocked, "quota of 63 cores for w*")
         .await;
     assert_eq!(site.workers("web").len(), 2);
     apply(CommandKind::CreateToken(Token {

@@ -33,6 +33,7 @@ mod power;
 mod preflight;
 mod probes;
 mod quarter;
+mod quotas;
 mod reboot;
 mod recovery;
 mod replacements;

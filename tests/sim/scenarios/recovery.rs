@@ -690,7 +690,8 @@ async fn recovery_with_the_key_restores_every_record_that_it_does_not_list() {
         expires: now + Duration::from_hours(2400),
         sha256: "0".repeat(64),
     };
-    site.write(key::token(&token.name), &token);
+    let create = CommandKind::CreateToken(token.clone());
+    pooldeck_client::send(&*site.store, &"ops1".into(), create, now).unwrap();
     site.write(key::kubeconfig(&"web".parse().unwrap()), &token.expires);
     site.configure("web", |settings| {
         (settings.autoscale, settings.min.cores, settings.max.cores) =
@@ -721,6 +722,7 @@ async fn recovery_with_the_key_restores_every_record_that_it_does_not_list() {
     .unwrap();
 
     let after = site.store.list("").unwrap();
+    assert!(after.contains_key("quota/web"));
     // These only order runs and probes, or are read from the inventory again.
     let comparable = |text: &str| {
         let mut value: serde_json::Value = serde_json::from_str(text).unwrap();
@@ -785,6 +787,31 @@ async fn settings_survive_a_recovery_without_the_key() {
     let original = saved(first).configuration;
     assert_eq!(original.settings.reserve_spares, 7);
     assert!(original.tokens.is_none(), "they may have been revoked");
+}
+
+#[tokio::test(start_paused = true)]
+async fn quota_of_a_revoked_token_is_recovered() {
+    let mut site = TestSite::uniform(&[("shop", 1)], 1);
+    let captain = site.captain();
+    let token = super::quotas::set_quota(&site, "team", 32).await;
+    let (revoke, now) = (CommandKind::RevokeToken(token.name), site.sim.clock.now());
+    pooldeck_client::send(&*site.store, &"ops1".into(), revoke, now).unwrap();
+    captain.abort();
+    let before = site.snapshot().fleet.quotas;
+    let directory = tempfile::tempdir().unwrap();
+    let keys = [back_up_and_lose_store(&mut site, &directory.path().join("key")).await];
+
+    let (evidence, mut rebuilt) = collect_and_rebuild(&site).await;
+    rebuilt.configure(SavedConfiguration::newest(&evidence, &keys).unwrap().0);
+    let revision = site.store.revision().unwrap();
+    write(&*site.store, revision, &evidence, &rebuilt, "ops1").unwrap();
+
+    assert!(before["shop*"].revoked);
+    let stored = site.store.get("quota/shop*").unwrap().unwrap();
+    assert_eq!(
+        stored.value,
+        serde_json::to_string(&before["shop*"]).unwrap()
+    );
 }
 
 #[tokio::test(start_paused = true)]

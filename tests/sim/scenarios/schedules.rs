@@ -291,7 +291,7 @@ async fn overbooking_is_previewed_and_alerted_in_advance() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn schedule_respects_the_reserve_and_the_quota_and_ends_with_its_token() {
+async fn schedule_respects_the_reserve_and_the_quota_and_continues_when_that_ends() {
     let site = TestSite::uniform(&[("web", 1)], 4);
     create_token(&site, "web", 48);
     site.captain();
@@ -303,7 +303,7 @@ async fn schedule_respects_the_reserve_and_the_quota_and_ends_with_its_token() {
         warnings.contains("48 cores short") && warnings.contains("restricts 1 more server"),
         "{warnings}"
     );
-    site.expect_decision(Schedule, Blocked, "quota of token")
+    site.expect_decision(Schedule, Blocked, "quota of 48 cores")
         .await;
     assert_eq!(site.workers("web").len(), 2);
     pooldeck_client::send(
@@ -313,7 +313,13 @@ async fn schedule_respects_the_reserve_and_the_quota_and_ends_with_its_token() {
         site.sim.clock.now(),
     )
     .unwrap();
-    site.expect_runs(&["scale up", "scale down"]).await;
+    sleep_minutes(2).await;
+    assert_eq!(site.workers("web").len(), 2);
+
+    create_token(&site, "web", 0);
+    site.expect_runs(&["scale up", "scale up"]).await;
+    site.expect_decision(Schedule, Blocked, "reserved for auto-heal")
+        .await;
 }
 
 #[tokio::test(start_paused = true)]

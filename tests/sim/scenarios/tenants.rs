@@ -23,11 +23,12 @@ use pooldeck_state::{
     store::{
         Commit, Store,
         command::{Command, CommandKind, CommandResult},
-        decision::DecisionState::{Blocked, Idle, Proposed},
+        decision::DecisionState::{Blocked, Idle},
         record::key,
     },
 };
 
+use super::quotas::set_quota;
 use crate::support::{
     backups::BackupDir,
     site::{TestSite, create, resize},
@@ -123,8 +124,7 @@ fn enable_auto_heal(site: &TestSite, pool: &str) {
 async fn quota_ignores_a_smaller_report_and_counts_pending_cleanups() {
     let site = TestSite::uniform(&[("shop", 2)], 1);
     site.captain();
-    let mut token = shop_token(&site).await;
-    token.quota.cores = 63;
+    let token = set_quota(&site, "shop", 63).await;
     let worker = site.workers("shop").remove(0);
     site.sim.machine(&worker, |it| {
         it.hardware.capacity = Capacity::new(1, Bytes::gib(2));
@@ -133,10 +133,13 @@ async fn quota_ignores_a_smaller_report_and_counts_pending_cleanups() {
         (it.fleet.pools["shop"].members[&worker].capacity.cores == 1).then_some(())
     })
     .await;
-    let plan = site.plan(&resize("shop", "+16")).await.unwrap();
+    let error = refusal(&site, resize("shop", "+16")).await;
+    assert!(error.contains("would have 64 cores"), "{error}");
     let mut fleet = site.snapshot().fleet;
-    assert_eq!(token.usage(&fleet), Capacity::new(48, Bytes::gib(192)));
-    assert!(token.check_quota(&fleet, plan.pools()).is_err());
+    assert_eq!(
+        fleet.usage_of_token(&token),
+        Capacity::new(48, Bytes::gib(192))
+    );
 
     let pool = fleet.pools.get_mut("shop").unwrap();
     let cleanup = PendingCleanup {
@@ -147,9 +150,9 @@ async fn quota_ignores_a_smaller_report_and_counts_pending_cleanups() {
         reason: "unreachable".to_owned(),
     };
     fleet.pending_cleanups.insert(worker, cleanup);
-    assert_eq!(token.usage(&fleet).cores, 48);
+    assert_eq!(fleet.usage_of_token(&token).cores, 48);
     fleet.pending_cleanups.clear();
-    assert_eq!(token.usage(&fleet).cores, 32);
+    assert_eq!(fleet.usage_of_token(&token).cores, 32);
 }
 
 #[tokio::test(start_paused = true)]
@@ -324,8 +327,7 @@ async fn server_cannot_take_the_hardware_id_of_another() {
 async fn token_cannot_restrict_more_spares_than_its_quota() {
     let site = TestSite::uniform(&[("shop", 2)], 2);
     site.captain();
-    let mut token = shop_token(&site).await;
-    token.quota.cores = 48;
+    set_quota(&site, "shop", 48).await;
     let used = remove_worker(&site, "shop").await;
     let fleet = site.snapshot().fleet;
     let mut spares = fleet
@@ -334,12 +336,10 @@ async fn token_cannot_restrict_more_spares_than_its_quota() {
         .filter(|it| fleet.pool_of(it).is_none());
     let shared = spares.find(|it| **it != used).unwrap();
 
-    let plan = site.plan(&change("shop", &[shared], &[])).await.unwrap();
-    let error = token.check_quota(&fleet, plan.pools()).unwrap_err();
-    assert!(error.hint.unwrap().contains(used.as_str()));
+    let error = refusal(&site, change("shop", &[shared], &[])).await;
+    assert!(error.contains(used.as_str()), "{error}");
     let plan = site.plan(&resize("shop", "+16")).await.unwrap();
     assert_eq!(plan.policy.joining, [used].into());
-    token.check_quota(&fleet, plan.pools()).unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -459,24 +459,6 @@ async fn unreadable_run_affects_only_itself() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn faked_failures_take_only_one_spare_above_the_quota() {
-    let site = TestSite::uniform(&[("shop", 2)], 3);
-    site.configure_fleet(|settings| settings.reserve_spares = 0);
-    site.captain();
-    let mut token = shop_token(&site).await;
-    token.quota.cores = 48;
-    site.write(key::token(&token.name), &token);
-    enable_auto_heal(&site, "shop");
-    let workers = site.workers("shop");
-    site.sim.break_down(&workers[0]);
-    site.expect_runs(&["heal: replace", "heal: release"]).await;
-    site.sim.break_down(&workers[1]);
-    site.expect_decision(AutoHeal, Proposed, "exceed its quota")
-        .await;
-    assert_eq!(site.automatic_runs().len(), 2);
-}
-
-#[tokio::test(start_paused = true)]
 async fn token_cannot_reserve_address_space_that_is_not_assigned_to_it() {
     let site = TestSite::uniform(&[("shop", 1)], 2);
     site.captain();
@@ -489,13 +471,17 @@ async fn token_cannot_reserve_address_space_that_is_not_assigned_to_it() {
         site.plan(&request.into()).await.unwrap(),
         site.snapshot().fleet,
     );
-    let error = token.check_quota(&fleet, plan.pools()).unwrap_err();
+    let error = token
+        .check_addresses(&fleet, plan.pool.as_ref().unwrap())
+        .unwrap_err();
     assert!(
         error.message.contains("100.64.0.0/10 is not assigned"),
         "{error}"
     );
     token.networks.push("100.64.0.0/10".parse().unwrap());
-    token.check_quota(&fleet, plan.pools()).unwrap();
+    token
+        .check_addresses(&fleet, plan.pool.as_ref().unwrap())
+        .unwrap();
 }
 
 #[tokio::test(start_paused = true)]

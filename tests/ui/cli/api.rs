@@ -198,7 +198,7 @@ fn team_creates_and_grows_a_pool_up_to_its_quota() {
 
     let resize = |cores| json!({"operation": "pool-resize", "pool": "shop-a", "cores": cores});
     api.fleet.await_healthy("shop-a");
-    let (status, refused) = api.plan_and_apply(&shop, &resize(24));
+    let (status, refused) = api.post(&shop, "/v1/plans", &resize(24));
     assert_eq!(status, 403, "{refused}");
     assert!(refused.to_string().contains("26 cores"), "{refused}");
     assert_eq!(api.snapshot().runs.len(), 1);
@@ -210,13 +210,11 @@ fn team_creates_and_grows_a_pool_up_to_its_quota() {
     assert_eq!(token["used"]["cores"], 18);
     // The quota covers all pools in scope.
     let second = json!({"operation": "pool-create", "pool": "shop-b", "cores": 8});
-    assert_eq!(api.plan_and_apply(&shop, &second).0, 403);
+    assert_eq!(api.post(&shop, "/v1/plans", &second).0, 403);
 
     let destroy = json!({"operation": "pool-destroy", "pool": "shop-a"});
     let (status, unconfirmed) = api.plan_and_apply(&shop, &destroy);
     assert_eq!(status, 409, "{unconfirmed}");
-    let history = api.get(&shop, "/v1/timeline").1;
-    assert!(history.contains("exceeds the quota"), "{history}");
 
     let metrics = api.get(&shop, "/metrics").1;
     for sample in [
@@ -510,28 +508,42 @@ fn apply_changes_nothing_if_the_token_may_not_finish() {
 }
 
 #[test]
-fn revoking_the_last_quota_stops_automatic_growth() {
+fn quota_outlives_its_tokens_and_stays_visible() {
     let api = Api::new();
     api.create_other_pool();
+    api.token("old --role operator --pool other --quota-cores 10");
+    // Without options, a new token keeps the quota of its scope.
+    let new = api.token("new --role operator --pool other");
+    assert!(api.cli(&new, "token list").stdout.contains("10 cores"));
+    let stranger = api.token("shop --role operator --pool shop --no-quota");
+    let replica = api.post(&stranger, "/internal/replica", &json!({})).1;
+    assert!(!replica.to_string().contains("quota/other"));
+    let autoscale = api.fleet.run("pool set other --autoscale auto --yes");
+    assert_eq!(autoscale.code, 0);
+    eventually("the members are restricted", || {
+        (api.snapshot().fleet.tenancies.len() == 2).then_some(())
+    });
+
     for name in ["old", "new"] {
-        api.token(&format!(
-            "{name} --role operator --pool other --quota-cores 10"
-        ));
-    }
-    assert_eq!(
-        api.fleet.run("pool set other --autoscale auto --yes").code,
-        0
-    );
-    for (name, mode) in [
-        ("old", AutomationMode::Auto),
-        ("new", AutomationMode::Propose),
-    ] {
         assert_eq!(api.fleet.run(&format!("token revoke {name} --yes")).code, 0);
-        assert_eq!(
-            api.snapshot().fleet.pools["other"].automation.autoscale,
-            mode
-        );
     }
+
+    let automation = api.snapshot().fleet.pools["other"].automation;
+    assert_eq!(automation.autoscale, AutomationMode::Auto);
+    for (line, expected) in [
+        ("token list", "(revoked)"),
+        ("pool show other", "10 cores for other"),
+    ] {
+        let shown = api.fleet.run(line).stdout;
+        assert!(shown.contains(expected), "{shown}");
+    }
+    api.fleet.await_healthy("other");
+    let grow = "pool resize other --cores +8 --plan-only";
+    let refused = api.fleet.run(grow).stderr;
+    let (_, remedy) = refused.split_once("`pooldeck token create").unwrap();
+    let (arguments, _) = remedy.split_once('`').unwrap();
+    api.token(&arguments.replace("NAME", "larger").replace('\'', ""));
+    assert_eq!(api.fleet.run(grow).code, 0);
 }
 
 #[test]

@@ -87,6 +87,7 @@ fn every_format_keeps_its_records_and_finishes_its_open_run() {
             snapshot.vms.len(),
         ];
         assert_eq!(counts, [1, 1, 1]);
+        assert_eq!(fleet.quotas["team-*"].limit.cores, 64);
         let mut incidents = snapshot.incidents.values();
         assert!(incidents.len() > 0 && incidents.all(|it| it.cleared == it.ended_at.is_some()));
 

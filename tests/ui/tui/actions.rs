@@ -226,14 +226,21 @@ fn tokens_are_shown_and_revoked_after_a_preview() {
         "expires": "2027-01-01T00:00:00Z", "sha256": "",
     });
     let mut status = fixture::world();
-    let tokens = &mut status.snapshot.tokens;
-    tokens.insert(
+    let snapshot = &mut status.snapshot;
+    snapshot.tokens.insert(
         "shop".parse().unwrap(),
         serde_json::from_value(token).unwrap(),
     );
+    for (scope, cores, revoked) in [("web*", 999, false), ("lab", 24, true)] {
+        let limit = json!({"cores": cores, "memory": 0});
+        let quota = json!({"scope": [scope], "limit": limit, "revoked": revoked});
+        let quota = serde_json::from_value(quota).unwrap();
+        snapshot.fleet.quotas.insert(scope.to_owned(), quota);
+    }
     Driver::on(status.clone(), "jj")
         .choose("Show API tokens and quotas")
-        .shows("999 cores");
+        .shows("999 cores")
+        .shows("lab (token revoked)");
 
     let mut ui = Driver::on(status, "jj");
     ui.choose("Revoke an API token")

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Automation, name::TokenName};
 
-/// The author of a command. It determines the authorization, the quota and the holds that apply.
+/// The author of a command. It determines the authorization and the holds that apply.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Actor {

@@ -34,6 +34,20 @@ impl Scope {
         Some(Self(token.pools.iter().cloned().collect()))
     }
 
+    pub(super) fn whole_fleet() -> Self {
+        Self([PoolPattern::any()].into())
+    }
+
+    /// Returns the sorted patterns, separated by commas. It identifies the scope in the store.
+    pub fn id(&self) -> String {
+        let patterns: Vec<String> = self.patterns().map(ToString::to_string).collect();
+        patterns.join(",")
+    }
+
+    pub fn patterns(&self) -> impl Iterator<Item = &PoolPattern> {
+        self.0.iter()
+    }
+
     pub fn covers(&self, pool: &PoolName) -> bool {
         self.0.iter().any(|pattern| pattern.matches(pool.as_str()))
     }
@@ -150,8 +164,19 @@ impl Fleet {
             .find(|scope| servers.iter().all(|name| self.has_had_root(scope, name)))
     }
 
+    /// Returns each server whose [`Tenancy`] records `scope`, with its recorded capacity.
+    pub fn restricted_servers<'a>(
+        &'a self,
+        scope: &Scope,
+    ) -> impl Iterator<Item = (&'a ServerName, Capacity)> {
+        self.tenancies
+            .iter()
+            .filter(|(_, tenancy)| tenancy.scopes.contains(scope))
+            .map(|(name, tenancy)| (name, tenancy.capacity))
+    }
+
     /// Returns whether the server's [`Tenancy`] records `scope`.
-    pub(super) fn has_had_root(&self, scope: &Scope, server: &ServerName) -> bool {
+    fn has_had_root(&self, scope: &Scope, server: &ServerName) -> bool {
         self.tenancies
             .get(server)
             .is_some_and(|tenancy| tenancy.scopes.contains(scope))

@@ -1,6 +1,6 @@
-//! Bearer tokens of the HTTP API: roles, pool scopes and quotas.
+//! Bearer tokens of the HTTP API: roles, pool scopes and networks.
 
-use std::{collections::BTreeMap, fmt, str::FromStr};
+use std::{fmt, str::FromStr};
 
 use ipnet::Ipv4Net;
 use jiff::Timestamp;
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::tenancy::Scope;
 use crate::{
-    Capacity, Diagnostic, Endpoint, ErrorKind, Fleet, Pool, PoolName, ServerName,
+    Capacity, Diagnostic, Endpoint, ErrorKind, Fleet, Pool, PoolName,
     addon::AddressRange,
     name::{TokenName, is_label},
     text::checksum,
@@ -55,6 +55,11 @@ pub enum TokenRole {
 pub struct PoolPattern(String);
 
 impl PoolPattern {
+    /// Returns the pattern `*`, which matches every pool.
+    pub(super) fn any() -> Self {
+        Self("*".to_owned())
+    }
+
     pub fn matches(&self, pool: &str) -> bool {
         match self.0.strip_suffix('*') {
             Some(prefix) => pool.starts_with(prefix),
@@ -110,8 +115,8 @@ pub struct Token {
     pub role: TokenRole,
     /// The pools that the token can see and change. Empty means the whole fleet.
     pub pools: Vec<PoolPattern>,
-    /// Limit on the total hardware of those pools, including control planes. A zero component is
-    /// unlimited.
+    /// The limit that the token's creation gave its scope, or zero for none. A later token can change
+    /// that, so the limit in force is [`Fleet::quota_of_token`].
     pub quota: Capacity,
     /// The CIDRs from which a scoped token's pools may take addresses. See `check_addresses`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -147,16 +152,17 @@ impl Token {
 
     /// Rejects a scope or quota that the role would ignore.
     pub fn validate(&self) -> Result<(), Diagnostic> {
+        let has_quota = self.quota != Capacity::default();
         let (message, hint) = match self.role {
-            TokenRole::Admin if !self.pools.is_empty() || self.has_quota() => (
+            TokenRole::Admin if !self.pools.is_empty() || has_quota => (
                 "an admin token cannot have a pool scope or a quota",
                 "use `--role operator`",
             ),
-            TokenRole::Viewer if self.has_quota() => (
+            TokenRole::Viewer if has_quota => (
                 "a viewer token cannot have a quota",
                 "use `--role operator`",
             ),
-            TokenRole::Operator if self.has_quota() && self.pools.is_empty() => (
+            TokenRole::Operator if has_quota && self.pools.is_empty() => (
                 "a quota needs a pool scope",
                 "name the pools that count against it with `--pool`",
             ),
@@ -167,20 +173,6 @@ impl Token {
             _ => return Ok(()),
         };
         Err(Diagnostic::invalid_input(message, hint))
-    }
-
-    pub fn has_quota(&self) -> bool {
-        self.quota != Capacity::default()
-    }
-
-    /// Returns the most that the pools may have. A quota that names no GPUs allows none.
-    fn ceiling(&self) -> Capacity {
-        let ceiling = self.quota.or_unlimited();
-        if self.has_quota() {
-            ceiling.with_gpus(self.quota.gpus)
-        } else {
-            ceiling
-        }
     }
 
     /// Returns whether the pool is in scope. It need not exist.
@@ -199,13 +191,6 @@ impl Token {
             .map(|pattern| pattern.0.as_str())
             .collect();
         patterns.join(", ")
-    }
-
-    /// Formats the quota: `64 cores and 256 GiB` or `unlimited`.
-    pub fn limit(&self) -> String {
-        self.quota
-            .format_nonzero()
-            .unwrap_or_else(|| "unlimited".to_owned())
     }
 
     /// Fails with `PermissionDenied` unless the token has at least `role`. `action` is an
@@ -235,110 +220,11 @@ impl Token {
             .with_hint(format!("use a pool that matches {}", self.scope())))
     }
 
-    /// Returns the total hardware of the pools in scope, including servers that are still joining,
-    /// leaving or pending cleanup.
-    pub fn usage(&self, fleet: &Fleet) -> Capacity {
-        self.charges(fleet, fleet.pools.values())
-            .into_values()
-            .sum()
-    }
-
-    /// Returns the unused part of the quota. An unlimited component is close to its type's maximum.
-    pub fn room(&self, fleet: &Fleet) -> Capacity {
-        self.ceiling().saturating_sub(self.usage(fleet))
-    }
-
-    /// Fails with `PermissionDenied` if the `planned` pool records add a server and thereby exceed
-    /// the quota. Pools that are already over it can still be changed in other ways.
-    ///
-    /// A plan that takes a server from the shared spares is also charged for the spares that are
-    /// restricted to this scope. Otherwise a token could restrict every spare, one after another.
-    pub fn check_quota<'a>(
-        &self,
-        fleet: &'a Fleet,
-        planned: impl IntoIterator<Item = &'a Pool>,
-    ) -> Result<(), Diagnostic> {
-        let planned: Vec<_> = planned.into_iter().collect();
-        for pool in &planned {
-            self.check_addresses(fleet, pool)?;
-        }
-
-        // Current and planned members both count, so a server that the plan removes frees nothing.
-        let before = self.charges(fleet, fleet.pools.values());
-        let during = self.charges(fleet, fleet.pools.values().chain(planned));
-        let added: Vec<_> = during
-            .keys()
-            .filter(|name| !before.contains_key(*name))
-            .collect();
-        if added.is_empty() {
-            return Ok(());
-        }
-
-        let takes_shared_spare = added.iter().any(|name| !self.has_restricted(fleet, name));
-        let mut charged_spares = BTreeMap::new();
-        if takes_shared_spare {
-            charged_spares = self.restricted_servers(fleet);
-            charged_spares.retain(|name, _| !during.contains_key(name));
-        }
-
-        let total = during
-            .values()
-            .chain(charged_spares.values())
-            .copied()
-            .sum();
-        if self.ceiling().covers(total) {
-            return Ok(());
-        }
-
-        let spare_names: Vec<_> = charged_spares.keys().map(|name| name.as_str()).collect();
-        Err(self.quota_error(total, &spare_names))
-    }
-
-    /// Explains that `total`, which includes the restricted `spares`, exceeds the quota.
-    fn quota_error(&self, total: Capacity, spares: &[&str]) -> Diagnostic {
-        let hint = if spares.is_empty() {
-            "request less, shrink another pool, or ask for a larger quota".to_owned()
-        } else {
-            let names = spares.join(", ");
-            format!(
-                "spares that its pools have used count too; use {names} first, or ask an admin to release them"
-            )
-        };
-
-        let message = format!("the plan exceeds the quota of token \"{}\"", self.name);
-        Diagnostic::new(ErrorKind::PermissionDenied, message)
-            .with_cause(format!(
-                "its pools would have {}, including control planes; the quota is {}",
-                total.format_nonzero().unwrap_or_default(),
-                self.limit()
-            ))
-            .with_hint(hint)
-    }
-
-    /// Returns whether the quota is already exceeded, counting the spares that are restricted to this
-    /// scope, and `joining` would take another of the shared spares.
-    ///
-    /// Auto-heal may go above a quota once, so that a pool at its quota still heals. A tenant can fake
-    /// failures, so it must not do so again.
-    pub fn forbids_replacement<'a>(
-        &self,
-        fleet: &Fleet,
-        joining: impl IntoIterator<Item = &'a ServerName>,
-    ) -> bool {
-        let mut charges = self.charges(fleet, fleet.pools.values());
-        for (name, capacity) in self.restricted_servers(fleet) {
-            charges.entry(name).or_insert(capacity);
-        }
-
-        let takes_shared_spare = joining.into_iter().any(|name| !charges.contains_key(name));
-        takes_shared_spare && !self.ceiling().covers(charges.into_values().sum())
-    }
-
     /// Fails with `PermissionDenied` if the `planned` pool takes address space that other pools may need.
     ///
     /// A scoped token's pod and service CIDRs must be in its networks, or no larger than the default. Its
     /// virtual IPs and load-balancer addresses must be in its networks or, if it has none, be few.
-    fn check_addresses(&self, fleet: &Fleet, planned: &Pool) -> Result<(), Diagnostic> {
+    pub fn check_addresses(&self, fleet: &Fleet, planned: &Pool) -> Result<(), Diagnostic> {
         if Scope::of(self).is_none() {
             return Ok(());
         }
@@ -403,48 +289,6 @@ impl Token {
         Diagnostic::new(ErrorKind::PermissionDenied, message)
             .with_cause(cause)
             .with_hint("choose other addresses, or ask an admin for a token with `--network`")
-    }
-
-    /// Returns the recorded capacity of each server in the fleet that is restricted to this scope.
-    fn restricted_servers<'a>(&self, fleet: &'a Fleet) -> BTreeMap<&'a ServerName, Capacity> {
-        fleet
-            .tenancies
-            .iter()
-            .filter(|(name, _)| {
-                self.has_restricted(fleet, name) && fleet.servers.contains_key(*name)
-            })
-            .map(|(name, tenancy)| (name, tenancy.capacity))
-            .collect()
-    }
-
-    /// Returns whether the server is restricted to this token's scope.
-    fn has_restricted(&self, fleet: &Fleet, server: &ServerName) -> bool {
-        Scope::of(self).is_some_and(|scope| fleet.has_had_root(&scope, server))
-    }
-
-    /// Returns what each member of `pools` and each pending cleanup counts for, if it is in scope.
-    fn charges<'a>(
-        &self,
-        fleet: &'a Fleet,
-        pools: impl Iterator<Item = &'a Pool>,
-    ) -> BTreeMap<&'a ServerName, Capacity> {
-        let members = pools
-            .filter(|pool| self.covers(pool.name.as_str()))
-            .flat_map(|pool| &pool.members)
-            .map(|(name, member)| (name, member.capacity));
-
-        // A pending cleanup has no member record, so it counts for what its tenancy recorded.
-        let cleanups = fleet
-            .pending_cleanups
-            .iter()
-            .filter(|(_, cleanup)| self.covers(cleanup.pool.as_str()))
-            .map(|(name, _)| (name, Capacity::default()));
-
-        // Of several entries for one server, the last wins.
-        cleanups
-            .chain(members)
-            .map(|(name, reported)| (name, fleet.charged_capacity(name, reported)))
-            .collect()
     }
 }
 

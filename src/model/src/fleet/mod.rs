@@ -26,7 +26,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     FleetId, FleetLabel, FleetSettings, MachineId, Maintenance, PendingCleanup, Pool, PoolName,
-    Quarantine, Repos, Role, RunId, Script, Server, ServerName, addon, auth::tenancy, host::power,
+    Quarantine, Repos, Role, RunId, Script, Server, ServerName, addon,
+    auth::{quota::Quota, tenancy},
+    host::power,
 };
 
 /// Fleet-wide rate limit: 1,000 servers are each sampled every 20 seconds.
@@ -83,6 +85,9 @@ pub struct Fleet {
     /// The scopes of the stored tokens of every role.
     #[serde(default)]
     pub read_scopes: BTreeSet<tenancy::Scope>,
+    /// The quota of each scope that has one, by [`tenancy::Scope::id`].
+    #[serde(default)]
+    pub quotas: BTreeMap<String, Quota>,
     /// Servers that are off on purpose.
     pub powered_off: BTreeMap<ServerName, power::PoweredOff>,
     /// The latest open run that shuts down or starts each pool.
@@ -131,6 +136,7 @@ impl Fleet {
             tenancies: BTreeMap::new(),
             scopes: BTreeSet::new(),
             read_scopes: BTreeSet::new(),
+            quotas: BTreeMap::new(),
             powered_off: BTreeMap::new(),
             power_runs: BTreeMap::new(),
         }

@@ -49,7 +49,9 @@ use pooldeck_model::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::plan::{self, PlanContext, PlanError, PlanRequest, Site, command::CommandLine};
+use crate::plan::{
+    self, PlanContext, PlanError, PlanRequest, Site, checks::quota, command::CommandLine,
+};
 
 pub type Plan = plan::Plan<Request>;
 pub(crate) type Draft = plan::draft::Draft<Request>;
@@ -77,7 +79,11 @@ pub fn plan(
 
 /// Like [`plan()`], with the inputs in `context`.
 pub fn plan_in(context: &PlanContext<'_>, request: &Request) -> Result<Plan, PlanError> {
-    plan::complete(request.operation().plan(context)?, context)
+    let plan = plan::complete(request.operation().plan(context)?, context)?;
+
+    // This is not part of `complete`, because the plans of a chain are charged together.
+    quota::check(context.fleet, &plan)?;
+    Ok(plan)
 }
 
 /// Implemented by the arguments of each operation.

@@ -8,7 +8,10 @@ use pooldeck_model::{
 };
 use pooldeck_planner::{
     ops::Plan,
-    plan::{Confirmation, PlanContext, Site, checks::stored_data},
+    plan::{
+        Confirmation, PlanContext, Site,
+        checks::{quota, stored_data},
+    },
 };
 
 use super::{
@@ -34,7 +37,8 @@ const MAX_CONFLICT_RETRIES: u32 = 5;
 /// Decides whether a command may proceed now, and returns its work.
 ///
 /// Checks the authorization and the holds, prepares the command again from the current state, and
-/// then checks the typed confirmation and the token's quota.
+/// then checks the typed confirmation and the token's networks. Planning checks the quotas; the captain
+/// admits one plan at a time, so two cannot both use the same room.
 pub fn admit(
     conditions: &Conditions<'_>,
     site: &Site,
@@ -68,13 +72,13 @@ pub fn admit(
     }
 
     if let Work::Run(plan) = &work {
-        check_quota(snapshot, by, plan)?;
+        check_addresses(snapshot, by, plan)?;
     }
     Ok(work)
 }
 
 /// Admits the `next` plan of a run by `by` that has just succeeded, and returns it with the current
-/// record of its pool. It was confirmed with that run, but the holds, the token and its quota apply again.
+/// record of its pool. It was confirmed with that run, but the holds, the token and the quotas apply again.
 pub fn admit_next(
     conditions: &Conditions<'_>,
     by: &Actor,
@@ -84,7 +88,8 @@ pub fn admit_next(
     let plan = runs::rebase(conditions.snapshot, next)?;
     let confirm = CommandKind::Confirm(Box::new(plan.clone()));
     permit(conditions, &Command::new(by.clone(), now, confirm))?;
-    check_quota(conditions.snapshot, by, &plan)?;
+    check_addresses(conditions.snapshot, by, &plan)?;
+    quota::check(&conditions.snapshot.fleet, &plan)?;
     require_no_new_replicas(conditions.snapshot, &plan, now)?;
     Ok(plan)
 }
@@ -111,20 +116,13 @@ fn require_no_new_replicas(
     Ok(())
 }
 
-/// Checks a token's quota. The captain admits one plan at a time, so two cannot both use the same room.
-fn check_quota(snapshot: &Snapshot, by: &Actor, plan: &Plan) -> Result<(), Diagnostic> {
-    // Automation has no token, but is bound by the quotas of the tokens that cover the pool.
-    if by.automation().is_some()
-        && let Some(pool) = &plan.pool
-        && let Some(reason) = snapshot.exceeded_quota(pool, &plan.policy.joining)
-    {
-        return Err(Diagnostic::new(ErrorKind::PermissionDenied, reason));
-    }
-
-    match by.token().and_then(|name| snapshot.tokens.get(name)) {
-        Some(token) => token.check_quota(&snapshot.fleet, plan.pools()),
-        None => Ok(()),
-    }
+/// Fails if a token's plan takes addresses that are not assigned to it.
+fn check_addresses(snapshot: &Snapshot, by: &Actor, plan: &Plan) -> Result<(), Diagnostic> {
+    let Some(token) = by.token().and_then(|name| snapshot.tokens.get(name)) else {
+        return Ok(());
+    };
+    plan.pools()
+        .try_for_each(|pool| token.check_addresses(&snapshot.fleet, pool))
 }
 
 /// Checks only the authorization and the holds, before any slow preparation for [`admit`] starts.

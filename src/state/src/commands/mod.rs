@@ -15,6 +15,7 @@ mod registry;
 mod runs;
 mod schedule;
 mod spec;
+mod tokens;
 mod visibility;
 
 use std::fmt;

@@ -20,6 +20,7 @@ use super::{
     LISTED_NAMES, fleet_power,
     records::{self, Writer},
     runs::{self, PauseAfter},
+    tokens,
 };
 use crate::{
     run::{EventKind, RollbackCause},
@@ -294,10 +295,13 @@ fn metadata_warning(snapshot: &Snapshot, update: &MetadataUpdate) -> Option<Stri
 /// Describes the side effects of revoking `token`, and what its holder can still do afterwards.
 fn revocation_warnings(snapshot: &Snapshot, token: &Token) -> Vec<String> {
     let mut warnings = Vec::new();
-    if token.has_quota() {
-        let limit = token.limit();
-        let scope = token.scope();
-        warnings.push(format!("its quota of {limit} ends; in {scope}, automatic autoscaling changes to `propose` and scheduled minimums are removed, unless another quota applies"));
+    if let Some(quota) = snapshot.fleet.quota_of_token(token) {
+        let effect = if tokens::quota_survives_revocation(snapshot, quota, &token.name) {
+            "stays while another token has that scope, or a server is restricted to it"
+        } else {
+            "ends, because no server is restricted to that scope"
+        };
+        warnings.push(format!("the quota of {} {effect}", quota.describe()));
     }
 
     if token.role >= TokenRole::Operator {

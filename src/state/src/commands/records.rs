@@ -5,16 +5,11 @@ use std::{collections::BTreeSet, net::IpAddr};
 
 use jiff::Timestamp;
 use pooldeck_model::{
-    Actor, AutomationMode, ConnectErrorKind, Diagnostic, ErrorKind, Fleet, FleetSettingsUpdate,
-    Maintenance, Note, PendingCleanup, Pool, PoolName, PoolUpdate, RunId, ServerName,
+    Actor, ConnectErrorKind, Diagnostic, ErrorKind, Fleet, FleetSettingsUpdate, Maintenance, Note,
+    PendingCleanup, Pool, PoolName, PoolUpdate, RunId, ServerName,
     addon::{AddonCatalog, AddonDefinition, AddonName, Assignment, Capability},
-    auth::{
-        access::{AccessChange, GrantRecord, parse_subject},
-        token::Token,
-    },
-    hint,
-    name::TokenName,
-    suggest,
+    auth::access::{AccessChange, GrantRecord, parse_subject},
+    hint, suggest,
 };
 use pooldeck_planner::plan::{addons, format};
 use serde::Serialize;
@@ -29,7 +24,7 @@ use crate::store::{
 /// Each grant has a record until it expires, so this bounds a token's share of the store.
 const MAX_GRANTS_PER_TOKEN: usize = 500;
 
-type Message = Result<String, Diagnostic>;
+pub(super) type Message = Result<String, Diagnostic>;
 
 /// A commit in preparation. It conflicts if a record that it writes has changed since `snapshot`.
 pub(super) struct Writer<'a> {
@@ -40,12 +35,12 @@ pub(super) struct Writer<'a> {
 }
 
 impl Writer<'_> {
-    fn put(&mut self, key: String, value: &impl Serialize) -> Result<(), Diagnostic> {
+    pub(super) fn put(&mut self, key: String, value: &impl Serialize) -> Result<(), Diagnostic> {
         self.commit.put(self.snapshot, key, Some(json(value)?));
         Ok(())
     }
 
-    fn delete(&mut self, key: String) {
+    pub(super) fn delete(&mut self, key: String) {
         self.commit.put(self.snapshot, key, None);
     }
 
@@ -146,28 +141,6 @@ impl Writer<'_> {
         Ok(format!("deleted the unreadable run {run}"))
     }
 
-    pub fn create_token(&mut self, token: &Token) -> Message {
-        token.validate()?;
-        let name = &token.name;
-        if self.snapshot.tokens.contains_key(name) {
-            let message = format!("token \"{name}\" already exists");
-            let hint = hint!(
-                "choose another name, or run {} first",
-                suggest!("token revoke", "{name}")
-            );
-            return Err(Diagnostic::new(ErrorKind::Conflict, message).with_hint(hint));
-        }
-
-        self.put(key::token(name), token)?;
-        Ok(format!(
-            "created {} token {name}: pools {}; quota {}; expires {}",
-            token.role,
-            token.scope(),
-            token.limit(),
-            token.expires.strftime("%F %R UTC")
-        ))
-    }
-
     /// Forgets a retired captain or etcd member. If it still has one of the `members` addresses, its next
     /// probe reserves it again.
     pub fn forget_host(&mut self, host: &str, members: Option<&BTreeSet<IpAddr>>) -> Message {
@@ -185,57 +158,6 @@ impl Writer<'_> {
         }
         self.put(key::FAILOVER.to_owned(), &record)?;
         Ok(format!("forgot {host}"))
-    }
-
-    /// Deletes the token, revokes its grants, and ends the automatic growth of each pool that only
-    /// its quota limited. Otherwise, revoking a leaked token would let its pools take every spare.
-    pub fn revoke_token(&mut self, name: &TokenName) -> Message {
-        let Snapshot { tokens, fleet, .. } = self.snapshot;
-        let token = tokens
-            .get(name)
-            .ok_or_else(|| Diagnostic::not_found("token", name))?;
-        self.delete(key::token(name));
-        let revoked = self.revoke_grants(|_, grant| grant.by.token() == Some(name))?;
-
-        let mut switched = Vec::new();
-        let mut unscheduled = Vec::new();
-        for pool in fleet.pools.values() {
-            let has_other_quota = tokens
-                .values()
-                .any(|other| other.name != *name && has_quota_for(other, pool));
-            if !has_quota_for(token, pool) || has_other_quota {
-                continue;
-            }
-
-            let limited = without_automatic_growth(pool);
-            if limited == *pool {
-                continue;
-            }
-            self.put(key::pool(&pool.name), &limited)?;
-            if limited.automation != pool.automation {
-                switched.push(pool.name.to_string());
-            }
-            if limited.schedules != pool.schedules {
-                unscheduled.push(pool.name.to_string());
-            }
-        }
-
-        let mut parts = vec![format!("revoked token {name}")];
-        if revoked > 0 {
-            let grants = format::count(revoked, "grant");
-            parts.push(format!(
-                "the captain deletes its {grants} from the clusters"
-            ));
-        }
-        if !switched.is_empty() {
-            let pools = switched.join(", ");
-            parts.push(format!("autoscaling is now `propose` in {pools}"));
-        }
-        if !unscheduled.is_empty() {
-            let pools = unscheduled.join(", ");
-            parts.push(format!("removed the scheduled minimums of {pools}"));
-        }
-        Ok(parts.join("; "))
     }
 
     /// Records a grant or its revocation. The audit entry is the record of an admin download.
@@ -287,7 +209,7 @@ impl Writer<'_> {
 
     /// Marks the selected grants as revoked, and returns their number. The records stay until the
     /// captain has deleted the grants from their clusters.
-    fn revoke_grants(
+    pub(super) fn revoke_grants(
         &mut self,
         is_selected: impl Fn(&String, &GrantRecord) -> bool,
     ) -> Result<usize, Diagnostic> {
@@ -423,7 +345,7 @@ impl Writer<'_> {
             return Err(Diagnostic::new(ErrorKind::FailedPrecondition, message).with_hint(hint));
         }
 
-        for name in servers {
+        for &name in &servers {
             let mut record = records.get(name).cloned().unwrap_or_default();
             record.tenancy = None;
             if name == server {
@@ -431,10 +353,13 @@ impl Writer<'_> {
             }
             self.put(key::server(name), &record)?;
         }
-        Ok(match pool {
+
+        let mut parts = vec![match pool {
             Some(pool) => format!("released every server of pool {}", pool.name),
             None => format!("released {server}; any pool can use it"),
-        })
+        }];
+        parts.extend(self.end_released_quotas(&servers)?);
+        Ok(parts.join("; "))
     }
 
     /// Stores the add-on catalog after `change` has modified it.
@@ -555,20 +480,6 @@ pub(super) fn remove_addon(catalog: &mut AddonCatalog, fleet: &Fleet, name: &Add
     }
 
     Ok(format!("removed the definition of add-on {name}"))
-}
-
-fn has_quota_for(token: &Token, pool: &Pool) -> bool {
-    token.has_quota() && token.covers(pool.name.as_str())
-}
-
-/// Returns the pool with autoscaling reduced from `auto` to `propose`, and without scheduled minimums.
-fn without_automatic_growth(pool: &Pool) -> Pool {
-    let mut pool = pool.clone();
-    if pool.automation.autoscale == AutomationMode::Auto {
-        pool.automation.autoscale = AutomationMode::Propose;
-    }
-    pool.schedules.retain(|_, schedule| !schedule.has_minimum());
-    pool
 }
 
 /// Formats the end of a note with its date, because a time of day that has just passed means tomorrow.

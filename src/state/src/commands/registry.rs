@@ -101,7 +101,7 @@ fn commands() -> Vec<Spec> {
         Spec::new::<FleetSettingsUpdate>("fleet set", "", "Change the fleet's settings", "--warm-spares 2"),
         Spec::new::<ShutdownOptions>("fleet shutdown", FLEET_POWER, "Shut down all pools at once, and the spares\n\nWith --deadline, it suits the shutdown hook of a UPS daemon.", "--deadline 5m --confirm fleet --wait"),
         Spec::new::<StartOptions>("fleet start", FLEET_POWER, "Start all pools and spares, after a shutdown or a power failure", "--yes --wait"),
-        Spec::new::<args::RevokeToken>("token revoke", "yes", "Revoke a token at once, and end its quota", "shop"),
+        Spec::new::<args::RevokeToken>("token revoke", "yes", "Revoke a token at once\n\nThe quota of its scope stays until `pooldeck server release` has released every server of that scope.", "shop"),
         Spec::new::<args::Stop>("stop", "", "Emergency stop: block new runs and halt automation\n\nIt lasts until `pooldeck resume`, even across restarts.", "--all"),
         Spec::new::<args::ClearStop>("resume", "", "Clear the emergency stop\n\nTo continue one paused run, use `pooldeck run resume`.", ""),
     ]

@@ -196,12 +196,12 @@ pub(super) fn preview(
         site: context.site,
         simulates_drains: true,
     };
-    let forecast = Forecast::new(&planning, snapshot.tokens.values());
+    let forecast = Forecast::new(&planning);
     let unchanged = PlanContext {
         fleet: &snapshot.fleet,
         ..planning
     };
-    let baseline = Forecast::new(&unchanged, snapshot.tokens.values());
+    let baseline = Forecast::new(&unchanged);
 
     let mut effective_from = BTreeSet::new();
     for (name, schedule) in &update.schedules {

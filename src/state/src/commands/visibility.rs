@@ -8,7 +8,10 @@ use std::{collections::BTreeSet, sync::Arc};
 use pooldeck_model::{
     Actor, Capacity, Pool, RunId, ServerName, ServerStatus,
     addon::AddonCatalog,
-    auth::token::{Token, TokenRole},
+    auth::{
+        tenancy::Scope,
+        token::{Token, TokenRole},
+    },
 };
 
 use crate::{
@@ -167,7 +170,22 @@ impl<'a> Visibility<'a> {
             Audience::Subject => first == "fleet" || self.key(rest),
             Audience::Actor => self.audit_entry(rest),
             Audience::Incident => self.incident(rest),
+            Audience::Scope => self.quota(rest),
         }
+    }
+
+    /// Returns whether the quota with this scope ID is the token's own, or limits one of its pools.
+    fn quota(&self, id: &str) -> bool {
+        let fleet = &self.snapshot.fleet;
+        let Some(quota) = fleet.quotas.get(id) else {
+            return false;
+        };
+        if Scope::readable_by(self.token).as_ref() == Some(&quota.scope) {
+            return true;
+        }
+
+        let mut pools = fleet.pools.keys();
+        pools.any(|pool| quota.scope.covers(pool) && self.pool(pool.as_str()))
     }
 
     fn is_own_token(&self, actor: &Actor) -> bool {

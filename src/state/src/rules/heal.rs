@@ -118,26 +118,6 @@ impl Snapshot {
         })
     }
 
-    /// Describes a quota that keeps auto-heal from adding the `joining` servers to the pool.
-    pub fn exceeded_quota<'a>(
-        &self,
-        pool: &Pool,
-        joining: impl IntoIterator<Item = &'a ServerName>,
-    ) -> Option<String> {
-        let joining: Vec<_> = joining.into_iter().collect();
-        let token = self.tokens.values().find(|token| {
-            token.has_quota()
-                && token.covers(pool.name.as_str())
-                && token.forbids_replacement(&self.fleet, joining.iter().copied())
-        })?;
-
-        Some(format!(
-            "the servers that token \"{}\" uses or has restricted exceed its quota of {}",
-            token.name,
-            token.limit()
-        ))
-    }
-
     /// Describes the pool's hourly limit if it forbids healing `server` after `earlier` other repairs.
     pub fn repair_limit(
         &self,

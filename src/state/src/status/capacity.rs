@@ -93,7 +93,7 @@ impl CapacityWeek {
             simulates_drains: true,
         };
         let week = now..now + forecast::WEEK;
-        let periods: Vec<_> = Forecast::new(&context, snapshot.tokens.values())
+        let periods: Vec<_> = Forecast::new(&context)
             .periods(week.clone())
             .into_iter()
             .map(|(time, prediction)| Period::new(time, prediction))

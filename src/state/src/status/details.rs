@@ -362,6 +362,20 @@ pub fn pool_settings(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Vec<Fi
         fields.push(("Adopted", adopted.to_owned()));
     }
 
+    for usage in snapshot.fleet.quotas_of(&pool.name) {
+        let used = usage.used();
+        let mut text = format!(
+            "{}; {} and {} in use",
+            usage.quota.describe(),
+            used.cpus(),
+            used.memory
+        );
+        if usage.quota.revoked {
+            text.push_str("; kept from a revoked token until `server release`");
+        }
+        fields.push(("Quota", text));
+    }
+
     fields.extend(hardware::scheduling_fields(pool));
     fields.extend(automation::fields(snapshot, pool, now));
 

@@ -27,6 +27,7 @@ pub enum RecordKind {
     Audit,
     Incident,
     Token,
+    Quota,
     Kubeconfig,
     Grant,
     Captain,
@@ -60,6 +61,8 @@ pub enum Audience {
     Actor,
     /// Tokens that can see the pool that the record names, or its server if it names no pool.
     Incident,
+    /// Tokens that have the scope that the record names, or can see one of its pools.
+    Scope,
     /// The token itself, and admins.
     Owner,
 }
@@ -118,7 +121,8 @@ impl RecordKind {
             Self::Command | Self::Logs => (Audience::Submitter, Regenerated),
             Self::Audit => (Audience::Actor, Lost("the audit log")),
             Self::Incident => (Audience::Incident, Lost("past outages and alerts")),
-            Self::Token => (Audience::Owner, WithKey("API tokens and their quotas")),
+            Self::Token => (Audience::Owner, WithKey("API tokens")),
+            Self::Quota => (Audience::Scope, WithKey("quotas")),
             Self::Grant => (Audience::Unscoped, WithKey("who issued each kubeconfig")),
             Self::Kubeconfig => (
                 Audience::Pool,

@@ -25,7 +25,7 @@ use super::{Commit, StoreError, snapshot::Snapshot};
 
 /// Keys of durable records.
 pub mod key {
-    use pooldeck_model::{PoolName, RunId, ServerName, name::TokenName};
+    use pooldeck_model::{PoolName, RunId, ServerName, auth::tenancy::Scope, name::TokenName};
 
     /// Key of [`super::InventoryRecord`].
     pub const INVENTORY: &str = "inventory";
@@ -55,6 +55,11 @@ pub mod key {
 
     pub fn token(name: &TokenName) -> String {
         format!("{TOKENS}{name}")
+    }
+
+    /// Key of a [`pooldeck_model::auth::quota::Quota`].
+    pub fn quota(scope: &Scope) -> String {
+        format!("quota/{}", scope.id())
     }
 
     /// Key of the time at which the pool's last downloaded admin kubeconfig expires.

@@ -235,6 +235,7 @@ impl Snapshot {
             RecordKind::Audit => apply(&mut self.audit_log, name, rest, value)?,
             RecordKind::Incident => apply(&mut self.incidents, name, rest, value)?,
             RecordKind::Token => apply(&mut self.tokens, name, rest, value)?,
+            RecordKind::Quota => apply(&mut fleet.quotas, name, rest, value)?,
             RecordKind::Kubeconfig => apply(&mut self.kubeconfigs, name, rest, value)?,
             RecordKind::Grant => apply(&mut self.grants, name, rest, value)?,
             RecordKind::Run => self.apply_run_entry(name, rest, value)?,

@@ -12,7 +12,9 @@ use std::collections::BTreeSet;
 
 use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::{
-    Automation, AutomationMode, Capacity, ClusterStatus, Pool, Role, ServerName, ServerStatus,
+    Automation, AutomationMode, Capacity, ClusterStatus, Diagnostic, Pool, Role, ServerName,
+    ServerStatus,
+    auth::quota::Joining,
     health::{Explanation, FaultKind, NodeRemedy, Remedy},
     hint,
     host::power::{BOOT_TIME, Fencing, PowerAction, fencing},
@@ -278,14 +280,10 @@ fn complete_control_planes<'a>(
         ));
     };
 
-    let quota = scan.snapshot.exceeded_quota(pool, &add);
-    let reason = explain(
-        &shortage,
-        &format!("add {}", format::list(&add, MAX_LISTED)),
-        quota.as_deref(),
-    );
+    let remedy = format!("add {}", format::list(&add, MAX_LISTED));
+    let reason = explain(&shortage, &remedy, None);
     Some(Verdict::execute_if(
-        is_auto && quota.is_none(),
+        is_auto,
         reason,
         ResizeControlPlanes {
             add,
@@ -313,8 +311,32 @@ fn select_spares<'a>(
 
     let spares = scan.spares(pool, Automation::AutoHeal);
     let selected = replace::select(&scan.context, pool, name, &spares)?;
-    scan.hold(pool, Automation::AutoHeal, &selected);
+
+    // Spares that the pool may not take must stay available to the others.
+    if check_quotas(scan, pool, &with_capacities(scan, &selected), name).is_ok() {
+        scan.hold(pool, Automation::AutoHeal, &selected);
+    }
     Some(selected)
+}
+
+fn with_capacities<'n>(scan: &Scan<'_>, spares: &'n BTreeSet<ServerName>) -> Vec<Joining<'n>> {
+    spares
+        .iter()
+        .filter_map(|name| Some((name, scan.context.facts(name)?.capacity)))
+        .collect()
+}
+
+/// Fails if a quota of `pool` does not allow `joining` in place of the `failed` member.
+fn check_quotas(
+    scan: &Scan<'_>,
+    pool: &Pool,
+    joining: &[Joining<'_>],
+    failed: &ServerName,
+) -> Result<(), Diagnostic> {
+    let quotas = scan.snapshot.fleet.quotas_of(&pool.name);
+    quotas
+        .iter()
+        .try_for_each(|usage| usage.check(joining, Some(failed)))
 }
 
 /// What a current probe says about a NotReady member.
@@ -457,17 +479,23 @@ impl<'a> Failure<'_, 'a> {
         Ok(())
     }
 
-    /// Replaces the member with `spares`. An `inhibitor` or an exceeded quota makes it a proposal.
+    /// Replaces the member with `spares`. An `inhibitor` makes it a proposal.
     fn replace_with(
         &self,
         spares: BTreeSet<ServerName>,
         symptom: &str,
         inhibitor: Option<String>,
     ) -> Verdict {
-        let inhibitor = inhibitor.or_else(|| self.scan.snapshot.exceeded_quota(self.pool, &spares));
-        let is_auto = self.pool.automation.auto_heal == AutomationMode::Auto && inhibitor.is_none();
-
         let remedy = format!("replace it with {}", format::list(&spares, MAX_LISTED));
+        let joining = with_capacities(self.scan, &spares);
+        if let Err(error) = check_quotas(self.scan, self.pool, &joining, self.name) {
+            return Verdict::blocked(
+                format!("{symptom}; cannot {remedy}: {}", error.summary()),
+                error.hint.unwrap_or_default(),
+            );
+        }
+
+        let is_auto = self.pool.automation.auto_heal == AutomationMode::Auto && inhibitor.is_none();
         let reason = explain(symptom, &remedy, inhibitor.as_deref());
         let request = Replace {
             with: spares,
@@ -489,12 +517,11 @@ impl<'a> Failure<'_, 'a> {
             format::size(missing)
         );
 
-        // A new VM has no GPUs. For a token's quota, it counts like any server that is in none of
-        // the token's pools, so check the quota as if any server of the fleet could join.
-        let all_servers = scan.snapshot.fleet.servers.keys();
+        // A new VM has no GPUs, and is of no use if the quotas do not let it join.
         if missing.gpus == 0
-            && scan.snapshot.exceeded_quota(pool, all_servers).is_none()
             && let Some(vm) = NewVm::allowed(scan, pool)
+            && let size = vm.capacity.max(replace::sufficient(missing))
+            && check_quotas(scan, pool, &[(&vm.name, size)], name).is_ok()
         {
             let spares = scan.spares(pool, Automation::AutoHeal);
             let available = spares.iter().map(|spare| spare.capacity.installed()).sum();

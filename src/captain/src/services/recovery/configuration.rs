@@ -10,7 +10,12 @@ use pooldeck_model::{
     AutomationSettings, BackupSettings, FleetSettings, MachineId, Pool, PoolName, Server,
     ServerName,
     addon::AddonCatalog,
-    auth::{access::GrantRecord, tenancy::Tenancy, token::Token},
+    auth::{
+        access::GrantRecord,
+        quota::Quota,
+        tenancy::{Scope, Tenancy},
+        token::Token,
+    },
     fleet::data_record::DataRecord,
     host::{
         hardware_id::HardwareId,
@@ -41,6 +46,10 @@ pub struct Configuration {
     /// `None` in a backup from before store format 16.
     #[serde(default)]
     pub tokens: Option<BTreeMap<TokenName, Token>>,
+    /// `None` in a backup from before store format 22, until it is decrypted. It stays so if that has
+    /// no tokens either.
+    #[serde(default)]
+    pub quotas: Option<BTreeMap<String, Quota>>,
     #[serde(default)]
     pub servers: BTreeMap<ServerName, ServerHistory>,
     #[serde(default)]
@@ -156,6 +165,7 @@ impl Configuration {
             vms: snapshot.vms.clone(),
             tenancies: fleet.tenancies.clone(),
             tokens: Some(snapshot.tokens.clone()),
+            quotas: Some(fleet.quotas.clone()),
             servers: snapshot
                 .records
                 .iter()
@@ -169,6 +179,38 @@ impl Configuration {
                 .iter()
                 .map(|(name, pool)| (name.clone(), PoolConfiguration::of(pool)))
                 .collect(),
+        }
+    }
+
+    /// Returns the quotas that are restored: those that a restored token or restriction keeps.
+    pub fn lasting_quotas(&self) -> Vec<Quota> {
+        let tokens = self.tokens.iter().flat_map(BTreeMap::values);
+        let token_scopes: Vec<_> = tokens.filter_map(Scope::of).collect();
+
+        let mut lasting = Vec::new();
+        for quota in self.quotas.iter().flat_map(BTreeMap::values) {
+            let revoked = !token_scopes.contains(&quota.scope);
+            let mut tenancies = self.tenancies.values();
+            if !revoked || tenancies.any(|tenancy| tenancy.scopes.contains(&quota.scope)) {
+                lasting.push(Quota {
+                    revoked,
+                    ..quota.clone()
+                });
+            }
+        }
+        lasting
+    }
+
+    /// Derives the quotas of a backup that has them only in its tokens, as the store's upgrade does.
+    fn derive_missing_quotas(&mut self) {
+        if self.quotas.is_none()
+            && let Some(tokens) = &self.tokens
+        {
+            // Of several quotas for one scope, the last wins.
+            let mut oldest_first = Vec::from_iter(tokens.values());
+            oldest_first.sort_by_key(|token| token.created);
+            let quotas = oldest_first.into_iter().filter_map(Quota::set_by);
+            self.quotas = Some(quotas.map(|quota| (quota.scope.id(), quota)).collect());
         }
     }
 
@@ -261,7 +303,8 @@ impl SavedConfiguration {
     ) -> Option<(Self, &'a RecoveryKey)> {
         keys.iter().find_map(|key| {
             let plain = key.decrypt(&evidence.fleet, text)?;
-            let saved = json_bytes::parse::<Self>(&plain).ok()?;
+            let mut saved = json_bytes::parse::<Self>(&plain).ok()?;
+            saved.configuration.derive_missing_quotas();
             Some((saved, key))
         })
     }

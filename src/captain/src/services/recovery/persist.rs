@@ -112,6 +112,9 @@ fn add_configuration(
     for (name, token) in saved.tokens.iter().flatten() {
         records.insert(key::token(name), json(token)?);
     }
+    for quota in &saved.lasting_quotas() {
+        records.insert(key::quota(&quota.scope), json(quota)?);
+    }
     for (pool, expires) in &saved.kubeconfigs {
         if recovery.pools.contains_key(pool) {
             records.insert(key::kubeconfig(pool), json(expires)?);

@@ -169,9 +169,9 @@ impl Recovery {
                 settings.clone().apply_to(&mut recovered.pool);
             }
 
-            // Without the tokens, a quota that limited the pool would be lost.
+            // A quota that limited the pool may have been lost.
             let autoscale = &mut recovered.pool.automation.autoscale;
-            if saved.configuration.tokens.is_none() && *autoscale == AutomationMode::Auto {
+            if saved.configuration.quotas.is_none() && *autoscale == AutomationMode::Auto {
                 *autoscale = AutomationMode::Propose;
             }
 

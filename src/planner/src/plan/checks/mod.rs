@@ -4,6 +4,7 @@ pub(crate) mod availability;
 pub mod health;
 pub(crate) mod local_volumes;
 pub mod preflight;
+pub mod quota;
 pub mod removal;
 pub mod skip;
 pub mod stored_data;

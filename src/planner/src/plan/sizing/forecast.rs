@@ -14,7 +14,6 @@ use std::{
 use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::{
     AutomationMode, Capacity, Fleet, Member, NodeStatus, Pool, PoolName, Role, ServerName,
-    auth::token::Token,
 };
 
 use super::{
@@ -56,13 +55,12 @@ pub struct Forecast<'a> {
     spares: BTreeMap<ServerName, Member>,
     /// Those of `spares` that can join each pool.
     compatible: BTreeMap<&'a PoolName, BTreeSet<&'a ServerName>>,
-    tokens: Vec<&'a Token>,
     /// Covers only the pools with a schedule that requires pods to fit.
     pod_capacity: BTreeMap<&'a PoolName, PodCapacity<'a>>,
 }
 
 impl<'a> Forecast<'a> {
-    pub fn new(context: &PlanContext<'a>, tokens: impl Iterator<Item = &'a Token>) -> Self {
+    pub fn new(context: &PlanContext<'a>) -> Self {
         let survey = context.survey();
 
         let mut compatible = BTreeMap::new();
@@ -91,7 +89,6 @@ impl<'a> Forecast<'a> {
                 .map(|spare| (spare.name().clone(), spare.to_member(Role::Worker)))
                 .collect(),
             compatible,
-            tokens: tokens.collect(),
             pod_capacity,
         }
     }
@@ -306,7 +303,7 @@ impl<'a> Simulation<'a> {
         }
 
         let spares = self.spares_for(pool, scaling.needs_gpus());
-        let budget = scaling.budget(&spares, self.forecast.tokens.iter().copied());
+        let budget = scaling.budget(&spares);
         let selected = select(pool, &scaling, &spares, budget);
         if selected.is_empty() || self.rejection(pool, &selected).is_some() {
             return None;
@@ -437,7 +434,7 @@ impl<'a> Simulation<'a> {
         }
 
         let usable = self.spares_for(pool, scaling.needs_gpus());
-        let budget = scaling.budget(&usable, self.forecast.tokens.iter().copied());
+        let budget = scaling.budget(&usable);
         if let Some(reason) = self.rejection(pool, &select(pool, scaling, &usable, budget)) {
             return reason.to_owned();
         }
@@ -445,7 +442,9 @@ impl<'a> Simulation<'a> {
         // Lift the limits in turn to find the one that is in the way, starting with the reserve.
         let one_helps = |room| !select(pool, scaling, &usable, Budget::one_server(room)).is_empty();
         let is_reserve_in_the_way = one_helps(budget.room);
-        if !is_reserve_in_the_way && one_helps(Capacity::UNLIMITED) {
+        let one_server = Budget::one_server(Capacity::UNLIMITED);
+        let helps_without_limits = !select_among(pool, scaling, &usable, one_server).is_empty();
+        if !is_reserve_in_the_way && helps_without_limits {
             return "another server would exceed its maximum or a quota".to_owned();
         }
 
@@ -469,8 +468,21 @@ impl<'a> Simulation<'a> {
     }
 }
 
-/// Selects spares for the pool's most urgent need that they can help with.
+/// Like [`select_among`], within the pool's quotas.
 fn select(
+    pool: &Pool,
+    scaling: &Scaling<'_>,
+    spares: &[Worker<'_>],
+    budget: Budget,
+) -> Vec<ServerName> {
+    let allowed = scaling.allowed_by_quotas(spares);
+    let mut selected = select_among(pool, scaling, &allowed, budget);
+    scaling.trim_to_quotas(&mut selected, &allowed);
+    selected
+}
+
+/// Selects spares for the pool's most urgent need that they can help with.
+fn select_among(
     pool: &Pool,
     scaling: &Scaling<'_>,
     spares: &[Worker<'_>],

@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 
 use jiff::Timestamp;
 use pooldeck_model::{
-    Capacity, ClusterStatus, Fleet, Member, Pool, ServerName, auth::token::Token,
+    Capacity, ClusterStatus, Fleet, Member, Pool, ServerName, auth::quota::QuotaUsage,
     pool::target::Target,
 };
 
@@ -140,30 +140,40 @@ impl<'a> Scaling<'a> {
             || missing.iter().flatten().any(|missing| missing.gpus > 0)
     }
 
-    /// Returns each of `tokens` whose quota covers the pool, with the room that it leaves. Expired
-    /// tokens count, because expiry must not lift a limit.
-    pub fn quotas<'t>(
-        &self,
-        tokens: impl Iterator<Item = &'t Token>,
-    ) -> Vec<(&'t Token, Capacity)> {
-        tokens
-            .filter(|token| token.has_quota() && token.covers(self.pool.name.as_str()))
-            .map(|token| (token, token.room(self.fleet)))
-            .collect()
+    /// Returns the usage of each quota that covers the pool.
+    pub fn quotas(&self) -> Vec<QuotaUsage<'a>> {
+        self.fleet.quotas_of(&self.pool.name)
     }
 
-    /// Returns how much of `spares` the pool may take, given the reserve for auto-heal, its maximums
-    /// and the quotas of `tokens`.
-    pub fn budget<'t>(
-        &self,
-        spares: &[Worker<'_>],
-        tokens: impl Iterator<Item = &'t Token>,
-    ) -> Budget {
+    /// Returns those of `spares` that the pool's quotas allow, each by itself.
+    pub fn allowed_by_quotas<'w>(&self, spares: &[Worker<'w>]) -> Vec<Worker<'w>> {
+        let quotas = self.quotas();
+        let mut allowed = spares.to_vec();
+        allowed.retain(|spare| quotas.iter().all(|usage| usage.allows(&[*spare], None)));
+        allowed
+    }
+
+    /// Drops those of the `selected` spares that the pool's quotas do not allow together with the
+    /// earlier ones. `spares` has their capacities.
+    pub fn trim_to_quotas(&self, selected: &mut Vec<ServerName>, spares: &[Worker<'_>]) {
+        let quotas = self.quotas();
+        let mut kept = Vec::new();
+        selected.retain(|name| {
+            let mut joining = kept.clone();
+            joining.extend(spares.iter().copied().find(|(spare, _)| *spare == name));
+
+            let is_allowed = quotas.iter().all(|usage| usage.allows(&joining, None));
+            if is_allowed {
+                kept = joining;
+            }
+            is_allowed
+        });
+    }
+
+    /// Returns how much of `spares` the pool may take, given the reserve for auto-heal and its maximums.
+    pub fn budget(&self, spares: &[Worker<'_>]) -> Budget {
         let maximum = self.pool.autoscaling_limit().min(self.target.limits.max);
-        let mut room = maximum.saturating_sub(total(&self.members));
-        for (_, left) in self.quotas(tokens) {
-            room = room.min(left);
-        }
+        let room = maximum.saturating_sub(total(&self.members));
 
         let reserve = self.fleet.settings.reserve_spares as usize;
         Budget {

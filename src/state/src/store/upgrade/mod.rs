@@ -4,6 +4,7 @@
 //! format" in `docs/contributing.md`.
 
 mod loans;
+mod quotas;
 
 use std::{
     collections::BTreeMap,
@@ -31,11 +32,14 @@ type Migration = fn(&mut BTreeMap<String, String>) -> Result<(), StoreError>;
 pub(super) const OLDEST_FORMAT: u32 = 19;
 
 /// The version of the store's record format that this build reads and writes.
-pub const FORMAT: u32 = 21;
+pub const FORMAT: u32 = 22;
 
 /// One migration for each format after [`OLDEST_FORMAT`], in order.
-const MIGRATIONS: [Migration; (FORMAT - OLDEST_FORMAT) as usize] =
-    [mark_replicas_unknown, loans::restore_desired_sizes];
+const MIGRATIONS: [Migration; (FORMAT - OLDEST_FORMAT) as usize] = [
+    mark_replicas_unknown,
+    loans::restore_desired_sizes,
+    migrate_to_22,
+];
 
 /// Migrates to format 20, in which a server record without `data` means that it holds none.
 ///
@@ -50,6 +54,11 @@ fn mark_replicas_unknown(records: &mut BTreeMap<String, String>) -> Result<(), S
         }
     }
     Ok(())
+}
+
+/// Migrates to format 22. Its other new fields have defaults.
+fn migrate_to_22(records: &mut BTreeMap<String, String>) -> Result<(), StoreError> {
+    quotas::record_for_scopes(records)
 }
 
 /// Returns the error for a store at `location` whose `format` is not [`FORMAT`].

@@ -225,9 +225,7 @@ impl Scaler<'_, '_> {
             };
 
             let prediction = forecast
-                .get_or_insert_with(|| {
-                    Forecast::new(&self.scan.context, self.scan.snapshot.tokens.values())
-                })
+                .get_or_insert_with(|| Forecast::new(&self.scan.context))
                 .at(start);
             if let Some(problem) = &prediction.pools[&pool.name].shortfall {
                 return Some(Verdict::blocked(
@@ -235,7 +233,7 @@ impl Scaler<'_, '_> {
                         "when schedule {name} starts on {}, the pool {problem}",
                         start.strftime("%a %R UTC")
                     ),
-                    "see `pooldeck fleet capacity`; enable more servers, raise a token's quota, or schedule a lower maximum for another pool",
+                    "see `pooldeck fleet capacity`; enable more servers, raise a quota, or schedule a lower maximum for another pool",
                 ));
             }
         }

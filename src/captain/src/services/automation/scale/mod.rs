@@ -395,18 +395,18 @@ impl<'a> Scaler<'_, 'a> {
             .map(|spare| (spare.name(), spare.capacity))
             .collect();
 
-        let budget = self
-            .scaling
-            .budget(&spares, self.scan.snapshot.tokens.values());
+        let budget = self.scaling.budget(&spares);
+        let allowed = self.scaling.allowed_by_quotas(&spares);
         let Some(Demand {
             reason,
-            servers,
+            mut servers,
             trigger,
             ..
-        }) = self.demand(&spares, budget)
+        }) = self.demand(&allowed, budget)
         else {
             return Ok(None);
         };
+        self.scaling.trim_to_quotas(&mut servers, &allowed);
 
         // Hold the spares during the delay too, so that no pool with a lower priority takes them.
         // A pool that cannot add them, such as one without a device plugin, must not block the others.
@@ -454,9 +454,16 @@ impl<'a> Scaler<'_, 'a> {
     }
 
     /// Decides on creating a VM. Returns `None` unless VMs are allowed and one that fits into `room`
-    /// would help.
+    /// and the quotas would help.
     fn create_vm(&self, spares: &[Worker<'_>], room: Capacity) -> Option<Verdict> {
         let vm = NewVm::allowed(self.scan, self.pool).filter(|vm| room.covers(vm.nominal))?;
+        if self
+            .scaling
+            .allowed_by_quotas(&[(&vm.name, vm.nominal)])
+            .is_empty()
+        {
+            return None;
+        }
         let demand = self.demand(&[(&vm.name, vm.capacity)], Budget::one_server(room))?;
         if !demand.has_servers() {
             return None;
@@ -511,7 +518,7 @@ impl<'a> Scaler<'_, 'a> {
         }
 
         // Lift the limits in turn to find the one that is in the way, starting with the reserve.
-        if self.one_spare_helps(spares, room) {
+        if self.one_spare_helps(&self.scaling.allowed_by_quotas(spares), room) {
             return Verdict::blocked(
                 format!("{reason}, but the remaining spares are reserved for auto-heal"),
                 hint!(
@@ -537,16 +544,26 @@ impl<'a> Scaler<'_, 'a> {
 
     /// Names the quota, or else the pool's maximum, that has no room for a spare that would help.
     fn explain_lack_of_room(&self, reason: &str, spares: &[Worker<'_>]) -> Verdict {
-        for (token, room) in self.scaling.quotas(self.scan.snapshot.tokens.values()) {
-            if !self.one_spare_helps(spares, room) {
-                return Verdict::blocked(
-                    format!(
-                        "{reason}, but another server would exceed the quota of token \"{}\" ({})",
-                        token.name,
-                        token.limit()
-                    ),
-                    "shrink another pool in its scope, or replace the token",
-                );
+        let one_server = Budget::one_server(Capacity::UNLIMITED);
+        let wanted = self.demand(spares, one_server);
+        let mut joining = spares.to_vec();
+        joining.retain(|(name, _)| {
+            wanted
+                .as_ref()
+                .is_some_and(|demand| demand.servers.contains(name))
+        });
+
+        // If a spare that the quotas allow would help, they are not the obstacle.
+        let allowed = self.scaling.allowed_by_quotas(spares);
+        if !self.one_spare_helps(&allowed, Capacity::UNLIMITED) {
+            for usage in self.scaling.quotas() {
+                if let Err(error) = usage.check(&joining, None) {
+                    let quota = usage.quota.describe();
+                    return Verdict::blocked(
+                        format!("{reason}, but another server would exceed the quota of {quota}"),
+                        error.hint.unwrap_or_default(),
+                    );
+                }
             }
         }
 
