@@ -14,9 +14,10 @@ use pooldeck_model::{
         token::{Token, TokenRole},
     },
     cluster::logs::LogRequest,
-    pool::pool_update::BackupUpdate,
+    host::vm::{VmCommand, VmRequest},
+    pool::{pool_update::BackupUpdate, target::ResizeCause},
 };
-use pooldeck_planner::ops::{Backup, Move, Request};
+use pooldeck_planner::ops::{Backup, Move, Request, Resize};
 use pooldeck_sim::LinkFault;
 use pooldeck_state::{
     run::Outcome,
@@ -420,6 +421,58 @@ async fn backups_of_a_token_do_not_displace_those_of_an_admin() {
     let names = files.iter().map(|file| file.to_string_lossy());
     let count = |kind| names.clone().filter(|name| name.contains(kind)).count();
     assert_eq!((count(".manual."), count(".token.")), (1, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_captain_sets_the_cause_of_a_resize() {
+    let site = TestSite::uniform(&[("shop", 2)], 0);
+    site.captain();
+    let token = shop_token(&site).await;
+
+    for cause in [
+        ResizeCause::Schedule,
+        ResizeCause::Autoscale,
+        ResizeCause::Loan,
+    ] {
+        let request = Resize {
+            remove: [site.workers("shop").remove(0)].into(),
+            cause,
+            ..Resize::unchanged("shop".parse().unwrap())
+        };
+        let plan = site.plan(&request.into()).await.unwrap();
+        let confirm = CommandKind::Confirm(Box::new(plan));
+        let by_token = submit_as(&site, &token, confirm.clone()).await;
+        for result in [by_token, site.submit(confirm).await] {
+            assert!(
+                matches!(&result, CommandResult::Rejected(error) if error.message.contains("only the captain")),
+                "{result:?}"
+            );
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn client_forges_neither_an_automatic_vm_nor_the_summary_of_a_backup() {
+    let (site, dir) = (TestSite::uniform(&[("shop", 1)], 0), BackupDir::new());
+    site.captain();
+    let pool = "shop".parse().unwrap();
+    let vm = CommandKind::Vm(VmCommand::Create(VmRequest::for_pool(&pool)));
+    let result = site.submit(vm).await;
+    assert!(
+        matches!(&result, CommandResult::Rejected(error) if error.message.contains("only the captain")),
+        "{result:?}"
+    );
+
+    let backup = Backup {
+        pool,
+        to: Some(dir.target.destination.clone()),
+        recipients: dir.target.recipients.clone(),
+    };
+    succeed(&site, backup.into()).await;
+    let mut restore = site.inspect(dir.restore("shop")).await.unwrap();
+    restore.archive.as_mut().unwrap().taken_at -= SignedDuration::from_secs(1);
+    let error = site.try_start(&restore.into()).await.unwrap_err();
+    assert!(error.message.contains("has not verified"), "{error}");
 }
 
 /// Submits a command as `token`, and waits for its result.

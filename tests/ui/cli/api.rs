@@ -8,6 +8,7 @@ use pooldeck_model::{
     auth::token::Token,
     cluster::logs::{LogLine, LogQuery, LogTail},
 };
+use pooldeck_planner::ops::Resize;
 use pooldeck_state::store::{Store, command::CommandKind, snapshot::Snapshot, sqlite::SqliteStore};
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -490,6 +491,11 @@ fn operator_cannot_bypass_the_limits_of_the_cli() {
         reply["errors"][0]["kind"] == "invalid-input"
     };
     assert!(maintain(24 * 3650) && !maintain(1));
+
+    let mut resize = json!(Resize::unchanged("other".parse().unwrap()));
+    resize["cause"] = json!("schedule");
+    let (status, error) = api.post(&ops, "/internal/plans", &json!({"resize": resize}));
+    assert_eq!(status, 400, "{error}");
 
     let cancel = json!({"kind": {"cancel": 1}});
     let accepted = (0..=300).take_while(|_| api.post(&ops, "/internal/changes", &cancel).0 == 200);

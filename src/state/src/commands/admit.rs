@@ -17,7 +17,7 @@ use pooldeck_planner::{
 use super::{
     Authorizer, Preview, Work,
     prepare::{Context, prepare},
-    runs,
+    reserved_fields, runs,
 };
 use crate::{
     rules::hold::{Conditions, JobKind},
@@ -49,6 +49,10 @@ pub fn admit(
 
     let snapshot = conditions.snapshot;
     let by = &command.by;
+    if !by.is_automatic() {
+        reserved_fields::check_command(snapshot, &command.kind)?;
+    }
+
     let context = Context {
         snapshot,
         site,

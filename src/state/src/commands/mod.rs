@@ -12,6 +12,7 @@ mod groups;
 mod prepare;
 mod records;
 mod registry;
+pub mod reserved_fields;
 mod runs;
 mod schedule;
 mod spec;

@@ -322,11 +322,18 @@ impl<'a> Scaler<'_, 'a> {
 
     /// Executes or proposes a change. After a recent cancellation, every change is only proposed.
     fn change(&self, request: impl Into<Request>, trigger: Trigger, reason: String) -> Verdict {
-        if let Some(cancellation) = self.scan.cancellation(self.pool, Automation::Autoscale) {
-            let reason = format!("{reason} (not automatic because {cancellation})");
-            return Verdict::propose(reason, request);
+        let mut request = request.into();
+        let reason = match self.scan.cancellation(self.pool, Automation::Autoscale) {
+            Some(cancellation) => format!("{reason} (not automatic because {cancellation})"),
+            None if self.is_automatic(trigger) => return Verdict::execute(reason, request),
+            None => reason,
+        };
+
+        // An operator who accepts a proposal chooses that size.
+        if let Request::Resize(resize) = &mut request {
+            resize.cause = ResizeCause::Operator;
         }
-        Verdict::execute_if(self.is_automatic(trigger), reason, request)
+        Verdict::propose(reason, request)
     }
 
     /// Returns the request that adds `spares` to the pool.
@@ -350,9 +357,7 @@ impl<'a> Scaler<'_, 'a> {
         let cause = match trigger {
             Trigger::Schedule => ResizeCause::Schedule,
             Trigger::Loan => ResizeCause::Loan,
-            Trigger::Autoscale if self.is_automatic(trigger) => ResizeCause::Autoscale,
-            // An operator who accepts a proposal chooses that size.
-            Trigger::Autoscale => ResizeCause::Operator,
+            Trigger::Autoscale => ResizeCause::Autoscale,
         };
         Resize {
             cause,
