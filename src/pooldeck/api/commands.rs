@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use jiff::{Timestamp, tz::TimeZone};
-use pooldeck_model::{Diagnostic, RunId, ServerName, auth::token::TokenRole};
+use pooldeck_model::{Diagnostic, auth::token::TokenRole};
 use pooldeck_state::{
     commands::{self, FieldKind, Intent, Preview, Spec, State, Values, registry},
     store::command::CommandResult,
@@ -34,10 +34,17 @@ impl CommandBody {
             .ok_or_else(|| invalid_command("unknown `operation`"))?;
         let values = argument_values(spec, self.fields)?;
 
-        // Errors from resolving describe the objects, so hidden ones must not get that far.
-        require_visible(call, spec, &values)?;
+        let (arguments, names) = spec
+            .parse_with_names(&values)
+            .map_err(|invalid| invalid.error)?;
 
-        let arguments = spec.parse(&values).map_err(|invalid| invalid.error)?;
+        // Errors from resolving describe the objects, so hidden ones must not get that far. A new VM
+        // is resolved against Proxmox, even if the command names nothing.
+        if spec.path.starts_with("vm ") && !call.visible().is_global() {
+            call.token.require_role(TokenRole::Admin, "manage VMs")?;
+        }
+        call.authorize().names(&names)?;
+
         let state = State {
             snapshot: call.snapshot(),
             now: Timestamp::now(),
@@ -81,50 +88,6 @@ fn argument_text(value: &Value) -> Option<String> {
         Value::Number(number) if !number.is_f64() => Some(number.to_string()),
         _ => None,
     }
-}
-
-/// Rejects a command that addresses a VM, server, run or alert outside the token's scope.
-///
-/// The values have not been parsed yet, so server names are normalized here as their parser does.
-/// Otherwise another spelling of a hidden name would pass.
-fn require_visible(call: &Call, spec: &Spec, values: &Values) -> ApiResult<()> {
-    let visible = call.visible();
-    if spec.path.starts_with("vm ") && !visible.is_global() {
-        call.token.require_role(TokenRole::Admin, "manage VMs")?;
-    }
-
-    for (id, words) in values {
-        let Some(text) = words.first() else {
-            continue;
-        };
-        match id.as_str() {
-            // A hidden server must get the same error as one that does not exist.
-            "server" if !visible.server(ServerName::derive(text).as_str()) => {
-                return Err(Diagnostic::not_found(id, ServerName::derive(text)).into());
-            }
-            "run" if text.parse().is_ok_and(|run| !visible.run_id(RunId(run))) => {
-                return Err(ApiError::not_found(id, text));
-            }
-            "alert" if text.parse().is_ok_and(|alert| !visible.owns_alert(&alert)) => {
-                return Err(ApiError::not_found(id, text));
-            }
-            _ => {}
-        }
-    }
-
-    // Unknown servers are rejected here too, so that they cannot be told from hidden ones.
-    if matches!(spec.path, "server check" | "server move")
-        && let Some(servers) = values.get("servers")
-    {
-        for text in servers {
-            let name = ServerName::derive(text);
-            let exists = call.snapshot().fleet.servers.contains_key(&name);
-            if !exists || !visible.server(name.as_str()) {
-                return Err(ApiError::not_found("server", text));
-            }
-        }
-    }
-    Ok(())
 }
 
 fn invalid_command(message: &str) -> ApiError {

@@ -13,7 +13,7 @@ use jiff::Timestamp;
 use pooldeck_model::{Diagnostic, ErrorKind, Note, name::TokenName};
 use pooldeck_planner::ops::{Plan, Request};
 use pooldeck_state::{
-    commands::{Intent, reserved_fields},
+    commands::{Intent, Names, reserved_fields},
     store::{
         command::{CommandKind, CommandResult, PlanConfirmation, StaleFacts},
         snapshot::Snapshot,
@@ -104,6 +104,7 @@ impl PlanCache {
 /// Plans a request that the token may make, and warns if its networks do not allow the plan.
 pub fn preview(call: &Call, snapshot: &Snapshot, request: &Request) -> ApiResult<Plan> {
     call.authorize().request(request)?;
+    call.authorize().names(&Names::in_request(request))?;
     reserved_fields::check_request(snapshot, request)?;
 
     // The note is built only to validate its end and reason. The CLI and the dashboard do that when

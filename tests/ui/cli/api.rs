@@ -686,6 +686,43 @@ fn spelling_of_a_hidden_server_reveals_nothing() {
 }
 
 #[test]
+fn errors_do_not_depend_on_a_hidden_pool_or_server() {
+    let api = Api::new();
+    api.create_other_pool();
+    let shop = api.token("shop --role operator --pool shop --no-quota");
+    // Returns the response for a name, without that name.
+    let respond = |path: &str, body: &Value, name: &str| {
+        let body = body.to_string().replace("NAME", name).parse().unwrap();
+        let (status, error) = api.post(&shop, path, &body);
+        (status, error.to_string().replace(name, "NAME"))
+    };
+
+    // The pool has 8 cores, so only the first of these schedules contradicts itself.
+    let schedule = |max_cores| {
+        json!({"operation": "pool-schedule", "pool": "NAME", "name": "s", "until": "1d",
+            "min_cores": "+1", "max_cores": max_cores})
+    };
+    let versions = json!({"operation": "pool-upgrade", "pool": "NAME", "list": true});
+    for command in [schedule(8), schedule(9), versions] {
+        let body = json!({"command": command});
+        let hidden = respond("/v1/commands", &body, "other");
+        assert_eq!(hidden, respond("/v1/commands", &body, "absent"));
+        assert_eq!(hidden.0, 403);
+    }
+
+    let create = json!({"operation": "pool-create", "pool": "shop", "servers": ["NAME"]});
+    let internal = json!({"repair": {"pool": "shop", "server": "NAME", "reboot": false}});
+    for (path, body) in [("/v1/plans", create), ("/internal/plans", internal)] {
+        let hidden = respond(path, &body, "s03");
+        assert_eq!(hidden, respond(path, &body, "s99"));
+        assert!(
+            hidden.1.contains(r#"server \"NAME\" not found"#),
+            "{hidden:?}"
+        );
+    }
+}
+
+#[test]
 fn only_an_admin_who_types_the_name_gets_the_admin_certificate() {
     let api = Api::new();
     api.create_other_pool();

@@ -609,7 +609,7 @@ impl Arguments for DeleteVm {
 pub struct Pause {
     /// Run ID
     #[arg(value_name = "ID")]
-    run: u64,
+    run: RunId,
     /// First finish and uncordon the servers that are being changed
     #[arg(long)]
     after_server: bool,
@@ -617,7 +617,7 @@ pub struct Pause {
 
 impl Arguments for Pause {
     fn resolve(&self, _: &State<'_>) -> Resolved {
-        let run = RunId(self.run);
+        let run = self.run;
         if self.after_server {
             command(CommandKind::PauseAfterServer(run))
         } else {
@@ -644,9 +644,9 @@ macro_rules! simple_commands {
 }
 
 simple_commands! {
-    Resume(run: u64, "ID", "Run ID") => |id| CommandKind::Resume(RunId(id)),
-    Cancel(run: u64, "ID", "Run ID") => |id| CommandKind::Cancel(RunId(id)),
-    Rollback(run: u64, "ID", "Run ID") => |id| CommandKind::Rollback(RunId(id)),
+    Resume(run: RunId, "ID", "Run ID") => CommandKind::Resume,
+    Cancel(run: RunId, "ID", "Run ID") => CommandKind::Cancel,
+    Rollback(run: RunId, "ID", "Run ID") => CommandKind::Rollback,
     Forget(server: ServerName, "NAME", "Server name") => CommandKind::Forget,
     Release(server: ServerName, "NAME", "Server name") => CommandKind::Release,
     RemoveAddon(addon: AddonName, "ADDON", "Add-on name") => CommandKind::RemoveAddon,
@@ -673,7 +673,7 @@ enum ResolveAction {
 pub struct Resolve {
     /// Run ID
     #[arg(value_name = "ID")]
-    run: u64,
+    run: RunId,
     /// Server that blocks the run
     server: ServerName,
     /// How to continue
@@ -688,7 +688,7 @@ impl Resolve {
     /// Returns the reply that forces what holds the server now: a held step, such as a gate, or else
     /// the blockers of its drain. The reply lists them, so it does not cover any that appear later.
     fn force_reply(&self, state: &State<'_>) -> Result<Reply, Diagnostic> {
-        let id = RunId(self.run);
+        let id = self.run;
         let server = &self.server;
         let run = runs::open_run(state.snapshot, id)?;
 
@@ -723,7 +723,7 @@ impl Arguments for Resolve {
             ));
         }
 
-        let run = RunId(self.run);
+        let run = self.run;
         let server = self.server.clone();
         let reply = match self.action {
             ResolveAction::Wait => Reply::Wait,

@@ -15,7 +15,7 @@ use pooldeck_model::{
 };
 use pooldeck_planner::ops::Request;
 
-use super::visibility::Visibility;
+use super::{Names, visibility::Visibility};
 use crate::{
     run::AnswerRequest,
     store::{
@@ -44,6 +44,32 @@ pub struct Authorizer<'a> {
 type Verdict = Result<(), Diagnostic>;
 
 impl Authorizer<'_> {
+    /// Checks that the token may use each of `names`. The error is the same whether an object is
+    /// hidden or does not exist.
+    pub fn names(&self, names: &Names) -> Verdict {
+        let visible = Visibility::new(self.token, self.snapshot);
+        if visible.is_global() {
+            return Ok(());
+        }
+
+        for pool in &names.pools {
+            self.token.require_pool(pool)?;
+        }
+        for server in &names.servers {
+            let exists = self.snapshot.fleet.servers.contains_key(server);
+            if !exists || !visible.server(server.as_str()) {
+                return Err(Diagnostic::not_found("server", server));
+            }
+        }
+        if let Some(run) = names.runs.iter().find(|run| !visible.run_id(**run)) {
+            return Err(Diagnostic::not_found("run", run));
+        }
+        if let Some(alert) = names.alerts.iter().find(|alert| !visible.owns_alert(alert)) {
+            return Err(Diagnostic::not_found("alert", alert));
+        }
+        Ok(())
+    }
+
     /// Checks that the token may preview `request`. A viewer may preview what an operator may
     /// apply.
     pub fn request(&self, request: &Request) -> Verdict {

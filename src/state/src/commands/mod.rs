@@ -9,6 +9,7 @@ mod arguments;
 mod authorize;
 mod fleet_power;
 mod groups;
+mod names;
 mod prepare;
 mod records;
 mod registry;
@@ -29,6 +30,7 @@ pub use self::{
     admit::{admit, admit_next, execute, permit, preview},
     authorize::Authorizer,
     groups::{TaskGroup, command_groups, flag_groups, heading_of},
+    names::Names,
     prepare::{Preview, Work},
     registry::{find, registry},
     runs::require_no_regression,

@@ -13,7 +13,7 @@ use clap::{
 };
 use pooldeck_model::{Diagnostic, ErrorKind, Pool};
 
-use super::{Arguments, flag_groups, heading_of};
+use super::{Arguments, Names, flag_groups, heading_of};
 
 type Parsed = Box<dyn Arguments>;
 
@@ -179,13 +179,20 @@ impl Spec {
 
     /// Parses the values of a form or an API body.
     pub fn parse(&self, values: &Values) -> Result<Parsed, InvalidField> {
+        let (arguments, _names) = self.parse_with_names(values)?;
+        Ok(arguments)
+    }
+
+    /// Like [`Self::parse`], and also returns the names that must be authorized before the arguments
+    /// are resolved.
+    pub fn parse_with_names(&self, values: &Values) -> Result<(Parsed, Names), InvalidField> {
         let mut command = self.command().no_binary_name(true).disable_help_flag(true);
         command.build();
 
         let words = command_line(&command, values)?;
         command
             .try_get_matches_from_mut(words)
-            .and_then(|matches| self.arguments(&matches))
+            .and_then(|matches| Ok((self.arguments(&matches)?, Names::in_arguments(&matches))))
             .map_err(|error| describe_error(&command, &error))
     }
 }
