@@ -106,7 +106,13 @@ impl From<&Plan> for PlanJson {
             excluded: summary.excluded.iter().map(Into::into).collect(),
             rollback: summary.rollback.clone(),
             unknown: summary.unknown.clone(),
-            notes: [&summary.effects[..], &summary.cautions, &summary.notes].concat(),
+            notes: [
+                &summary.effects[..],
+                &summary.preview_cautions,
+                &summary.cautions,
+                &summary.notes,
+            ]
+            .concat(),
             near_match: summary.near_match.as_ref().map(Into::into),
             confirm: summary.confirm.clone().into(),
             steps: plan.steps.iter().map(Into::into).collect(),

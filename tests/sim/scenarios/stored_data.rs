@@ -6,7 +6,7 @@ use jiff::SignedDuration;
 use pooldeck_model::{
     Automation::AutoHeal, AutomationMode, ServerName, fleet::data_record::DataRecord,
 };
-use pooldeck_planner::ops::{Destroy, Replace};
+use pooldeck_planner::ops::{Destroy, Move, Replace};
 use pooldeck_state::{
     commands::Visibility,
     store::{
@@ -176,7 +176,7 @@ async fn data_of_a_destroyed_pool_is_remembered_until_released() {
         );
     }
     let plan = site.plan(&change("db", &[&worker], &[])).await.unwrap();
-    assert!(plan.summary.cautions.concat().contains(PATH));
+    assert!(plan.summary.preview_cautions.concat().contains(PATH));
 
     site.submit(CommandKind::Release(worker.clone())).await;
     site.idle_for(Duration::from_mins(15)).await;
@@ -210,4 +210,22 @@ async fn other_tenant_sees_only_the_kind_of_leftover_data() {
     let record: serde_json::Value = serde_json::from_str(&redacted.value).unwrap();
     let expected = serde_json::json!([{"kind": "longhorn", "detail": ""}]);
     assert_eq!(record["data"]["leftovers"][0]["data"], expected);
+}
+
+/// A token for the second pool can be created at any later time, and then reads its runs.
+#[tokio::test(start_paused = true)]
+async fn stored_run_does_not_describe_the_data_of_another_pool() {
+    let site = TestSite::uniform(&[("web", 2), ("shop", 1)], 0);
+    let worker = add_replicas(&site);
+    site.captain();
+    await_record(&site, &worker).await;
+    let request = Move::one(worker, "web".parse().unwrap(), "shop".parse().unwrap()).into();
+    let previewed = site.plan(&request).await.unwrap().next;
+    assert!(json(&previewed).unwrap().contains(PATH));
+
+    let leave = site.start(request).await;
+    site.expect_success(leave).await;
+
+    let join = site.run(site.run(leave).next.unwrap());
+    assert!(!json(&join.record).unwrap().contains(PATH));
 }

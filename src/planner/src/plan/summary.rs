@@ -46,6 +46,10 @@ pub struct PlanSummary {
     pub cannot_shrink: Option<Diagnostic>,
     /// Advice to read before confirming. Unlike a warning, a new one does not invalidate the plan.
     pub cautions: Vec<String>,
+    /// Cautions that describe the data of other pools. They are not stored with the run, because a
+    /// token that is created later can read that.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub preview_cautions: Vec<String>,
     /// What the run is meant to do, beyond its title, such as `installs metallb 0.15.2`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub effects: Vec<String>,

@@ -50,6 +50,12 @@ pub(super) fn start(context: &Context<'_>, previewed: &Plan) -> Prepared {
     }
     require_no_regression(previewed, &fresh)?;
 
+    let mut next = Some(&mut fresh);
+    while let Some(plan) = next {
+        plan.summary.preview_cautions.clear();
+        next = plan.next.as_deref_mut();
+    }
+
     if let Some(automation) = context.by.automation() {
         fresh.summary.title = format!("{automation}: {}", fresh.summary.title);
     }

@@ -231,6 +231,7 @@ fn risks(plan: &Plan) -> Vec<Finding> {
     {
         degraded.push(format!("less than requested: {}", near_match.text));
     }
+    degraded.extend_from_slice(&summary.preview_cautions);
     degraded.extend_from_slice(&summary.cautions);
 
     let mut risks = Vec::new();

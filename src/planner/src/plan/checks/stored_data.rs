@@ -154,7 +154,7 @@ fn note_staying_data<R>(draft: &mut Draft<R>, context: &PlanContext<'_>) {
 
 /// Names the data that other pools left on the joining servers.
 fn note_leftovers<R>(draft: &mut Draft<R>, context: &PlanContext<'_>, pool: &PoolName) {
-    // Every token that covers the pool can read its plans.
+    // Every token that covers the pool can preview its plans.
     let is_visible = |owner: &PoolName| {
         let mut scopes = context.fleet.read_scopes.iter();
         scopes.all(|scope| !scope.covers(pool) || scope.covers(owner))
@@ -163,7 +163,7 @@ fn note_leftovers<R>(draft: &mut Draft<R>, context: &PlanContext<'_>, pool: &Poo
     for server in &draft.policy.joining {
         for mut leftover in foreign_leftovers(context, server, pool) {
             leftover.redact(is_visible);
-            draft.summary.cautions.push(format!(
+            draft.summary.preview_cautions.push(format!(
                 "{server} still has data of {}, which {pool} can read: {}",
                 leftover.owner(),
                 leftover.data

@@ -4,6 +4,7 @@
 //! format" in `docs/contributing.md`.
 
 mod loans;
+mod previews;
 mod quotas;
 
 use std::{
@@ -58,6 +59,7 @@ fn mark_replicas_unknown(records: &mut BTreeMap<String, String>) -> Result<(), S
 
 /// Migrates to format 22. Its other new fields have defaults.
 fn migrate_to_22(records: &mut BTreeMap<String, String>) -> Result<(), StoreError> {
+    previews::remove_leftover_cautions(records);
     quotas::record_for_scopes(records)
 }
 
