@@ -497,6 +497,14 @@ fn operator_cannot_bypass_the_limits_of_the_cli() {
     let (status, error) = api.post(&ops, "/internal/plans", &json!({"resize": resize}));
     assert_eq!(status, 400, "{error}");
 
+    api.fleet.await_healthy("other");
+    let keep_until = |time: &str| {
+        let body =
+            json!({"operation": "pool-resize", "pool": "other", "cores": "+8", "keep_until": time});
+        api.post(&ops, "/v1/plans", &body).0
+    };
+    assert_eq!([keep_until("1d"), keep_until("9999-01-01")], [200, 400]);
+
     let cancel = json!({"kind": {"cancel": 1}});
     let accepted = (0..=300).take_while(|_| api.post(&ops, "/internal/changes", &cancel).0 == 200);
     assert_eq!(accepted.count(), 300);

@@ -227,3 +227,27 @@ fn upgrade_restores_the_desired_sizes_at_every_stage_of_a_loan() {
         }
     }
 }
+
+#[test]
+fn upgrade_keeps_a_schedule_that_is_out_of_bounds() {
+    let store = Recorded::new(21);
+    let stored = store.open().get("pool/web").unwrap().unwrap();
+    let mut pool: Value = serde_json::from_str(&stored.value).unwrap();
+    pool["schedules"]["huge"] = serde_json::json!({
+        "until": "9999-01-01T00:00:00Z", "lead": "PT30M",
+        "min": {"cores": 0, "memory": 0}, "max": {"cores": 0, "memory": 0},
+        "fit": {"pods": u32::MAX, "requests": [u64::MAX, 1], "gpus": 0, "survive": 0},
+    });
+    let commit = Commit {
+        writes: [("pool/web".to_owned(), Some(pool.to_string()))].into(),
+        ..Commit::default()
+    };
+    store.open().commit(&commit).unwrap();
+
+    store.json("store upgrade --yes");
+
+    let fleet = Snapshot::read(&store.open()).unwrap().fleet;
+    let schedule = &fleet.pools["web"].schedules["huge"];
+    assert_eq!(schedule.fit.unwrap().pods, 150_000);
+    assert_eq!(schedule.until, "2200-01-01T00:00:00Z".parse().ok());
+}

@@ -14,8 +14,12 @@ use crate::{
 /// Kubernetes supports 150,000 pods in a cluster.
 const MAX_PODS: u32 = 150_000;
 
+const PODS_OUT_OF_RANGE: &str = "the number of pods must be from 1 to 150000";
+
 /// A number of equal pods, and how many server failures they must outlast.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(try_from = "UncheckedFit")]
+#[non_exhaustive]
 pub struct Fit {
     pub pods: u32,
     /// The requests of one pod.
@@ -24,6 +28,36 @@ pub struct Fit {
     pub gpus: u32,
     /// The pods must still fit after any this many servers have failed.
     pub survive: u8,
+}
+
+/// The fields of a [`Fit`] as they were parsed, stored or sent by a client.
+#[derive(Deserialize)]
+struct UncheckedFit {
+    pods: u32,
+    requests: Resources,
+    gpus: u32,
+    survive: u8,
+}
+
+/// The only constructor, which parsing and deserialization both use.
+impl TryFrom<UncheckedFit> for Fit {
+    type Error = &'static str;
+
+    fn try_from(fit: UncheckedFit) -> Result<Self, Self::Error> {
+        if !(1..=MAX_PODS).contains(&fit.pods) {
+            return Err(PODS_OUT_OF_RANGE);
+        }
+        if fit.requests.millicores > u64::from(u32::MAX) {
+            return Err("the CPU request is too large");
+        }
+
+        Ok(Self {
+            pods: fit.pods,
+            requests: fit.requests,
+            gpus: fit.gpus,
+            survive: fit.survive,
+        })
+    }
 }
 
 impl Fit {
@@ -97,23 +131,19 @@ impl FromStr for Fit {
         let memory: Bytes = memory
             .parse()
             .map_err(|error: Diagnostic| invalid(&error.message))?;
-        let Ok(pods @ 1..=MAX_PODS) = pods.parse() else {
-            return Err(invalid("the number of pods must be from 1 to 150000"));
-        };
+        let pods = pods.parse().map_err(|_| invalid(PODS_OUT_OF_RANGE))?;
         let millicores = parse_milli(cpu)
-            .and_then(|millicores| u32::try_from(millicores).ok())
+            .and_then(|millicores| u64::try_from(millicores).ok())
             .ok_or_else(|| invalid("the CPU request is malformed"))?;
         let gpus = gpus.ok_or_else(|| invalid("the number of GPUs is malformed"))?;
 
-        Ok(Self {
+        let unchecked = UncheckedFit {
             pods,
-            requests: Resources {
-                millicores: millicores.into(),
-                memory,
-            },
+            requests: Resources { millicores, memory },
             gpus,
             survive: 0,
-        })
+        };
+        unchecked.try_into().map_err(invalid)
     }
 }
 

@@ -26,6 +26,7 @@ const OVERLAP_HORIZON: SignedDuration = SignedDuration::from_hours(366 * 24);
 
 /// A minimum or maximum size that applies during a weekly window, until a date, or both.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "UncheckedSchedule")]
 pub struct Schedule {
     /// `None` if the schedule applies without interruption.
     pub during: Option<Window>,
@@ -39,6 +40,36 @@ pub struct Schedule {
     pub max: Capacity,
     /// Pods that must fit, as a further minimum.
     pub fit: Option<Fit>,
+}
+
+/// The fields of a [`Schedule`] as they were stored or sent by a client.
+#[derive(Deserialize)]
+struct UncheckedSchedule {
+    during: Option<Window>,
+    from: Option<Timestamp>,
+    until: Option<Timestamp>,
+    lead: SignedDuration,
+    min: Capacity,
+    max: Capacity,
+    fit: Option<Fit>,
+}
+
+impl TryFrom<UncheckedSchedule> for Schedule {
+    type Error = String;
+
+    fn try_from(unchecked: UncheckedSchedule) -> Result<Self, String> {
+        let schedule = Self {
+            during: unchecked.during,
+            from: unchecked.from,
+            until: unchecked.until,
+            lead: unchecked.lead,
+            min: unchecked.min,
+            max: unchecked.max,
+            fit: unchecked.fit,
+        };
+        schedule.check_times().map_err(|error| error.message)?;
+        Ok(schedule)
+    }
 }
 
 impl Default for Schedule {
@@ -188,49 +219,62 @@ impl Schedule {
         parts.join("; ")
     }
 
-    /// Checks the schedule by itself.
+    /// Checks the bounds that hold for every schedule, including one that is deserialized.
     ///
-    /// # Errors
-    /// If it has no limit, no times, or values that contradict each other.
-    pub fn validate(&self) -> Result<(), Diagnostic> {
-        // Check the time zone first, or an unknown one would be reported as "never applies".
-        let start = self.from.unwrap_or(Timestamp::UNIX_EPOCH);
-        if let Some(window) = &self.during {
-            window.next(start)?;
-        }
-
-        let (message, hint) = if !self.has_minimum() && !self.has_maximum() {
-            (
-                "the schedule has no limit",
-                "give a minimum, a maximum or the pods that must fit",
-            )
-        } else if self.during.is_none() && self.until.is_none() {
+    /// The rest of [`Self::validate`] must not make a store unreadable: a host may lack the time zone,
+    /// and [`Self::relaxed_to`] can leave a schedule without a limit.
+    fn check_times(&self) -> Result<(), Diagnostic> {
+        let (message, hint) = if self.during.is_none() && self.until.is_none() {
             (
                 "the schedule never ends",
                 "give a weekly window or an end; `pooldeck pool set` has the permanent limits",
             )
         } else if self.from.max(self.until) > Some(LATEST_TIME) {
             ("the schedule is too far in the future", "check the year")
-        } else if self.next(start).is_none() {
-            (
-                "the schedule never applies",
-                "move its end after its start, and include a day of its window",
-            )
         } else if !(SignedDuration::ZERO..=MAX_LEAD).contains(&self.lead) {
             (
                 "the lead time is out of range",
                 "use a duration from 0s to 24h",
-            )
-        } else if !self.allows(self.lower_bound()) {
-            (
-                "the schedule's minimum is above its maximum",
-                "lower the minimum, or raise the maximum",
             )
         } else {
             return Ok(());
         };
 
         Err(Diagnostic::invalid_input(message, hint))
+    }
+
+    /// Checks a new schedule by itself.
+    ///
+    /// # Errors
+    /// If it has no limit, no times, or values that contradict each other.
+    pub fn validate(&self) -> Result<(), Diagnostic> {
+        if !self.has_minimum() && !self.has_maximum() {
+            return Err(Diagnostic::invalid_input(
+                "the schedule has no limit",
+                "give a minimum, a maximum or the pods that must fit",
+            ));
+        }
+        self.check_times()?;
+
+        // Check the time zone first, or an unknown one would be reported as "never applies".
+        let start = self.from.unwrap_or(Timestamp::UNIX_EPOCH);
+        if let Some(window) = &self.during {
+            window.next(start)?;
+        }
+        if self.next(start).is_none() {
+            return Err(Diagnostic::invalid_input(
+                "the schedule never applies",
+                "move its end after its start, and include a day of its window",
+            ));
+        }
+
+        if !self.allows(self.lower_bound()) {
+            return Err(Diagnostic::invalid_input(
+                "the schedule's minimum is above its maximum",
+                "lower the minimum, or raise the maximum",
+            ));
+        }
+        Ok(())
     }
 
     /// Returns whether both schedules apply at some time after `now`.
@@ -489,6 +533,30 @@ fn limit_conflict(min: &str, max: &str) -> Diagnostic {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn deserialization_checks_the_bounds_but_not_the_time_zone() {
+        let schedule = Schedule {
+            during: Some("Mon 08:00-18:00 Mars/Olympus".parse().unwrap()),
+            fit: Some("60x1,4GiB".parse().unwrap()),
+            ..Schedule::default()
+        };
+        let valid = serde_json::json!(schedule);
+        assert_eq!(Schedule::deserialize(&valid).unwrap(), schedule);
+
+        for (field, value) in [
+            ("/until", serde_json::json!("9999-01-01T00:00:00Z")),
+            ("/during", serde_json::Value::Null),
+            ("/lead", "PT25H".into()),
+            ("/fit/pods", u32::MAX.into()),
+            ("/fit/pods", 0.into()),
+            ("/fit/requests/0", u64::MAX.into()),
+        ] {
+            let mut invalid = valid.clone();
+            *invalid.pointer_mut(field).unwrap() = value;
+            assert!(Schedule::deserialize(&invalid).is_err(), "{invalid}");
+        }
+    }
 
     #[test]
     fn resize_that_fell_short_keeps_the_size_reached() {

@@ -31,7 +31,7 @@ use pooldeck_model::{
     text::json_bytes,
 };
 use pooldeck_state::store::{Revision, record::ServerRecord, snapshot::Snapshot};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::{Evidence, RecoveryKey, pool_state::PoolState};
 
@@ -123,7 +123,7 @@ pub struct PoolConfiguration {
     usage_label: Option<String>,
     #[serde(default)]
     security: PoolSecurity,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "valid_schedules")]
     schedules: BTreeMap<ScheduleName, Schedule>,
     #[serde(default)]
     resized_by_schedule: bool,
@@ -131,6 +131,18 @@ pub struct PoolConfiguration {
     automatic_size: AutomaticSize,
     #[serde(default)]
     loans: BTreeMap<ServerName, Loan>,
+}
+
+/// Omits the schedules that are out of bounds. A backup from before store format 22 can have some, and
+/// they must not cost the rest of the configuration.
+fn valid_schedules<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<BTreeMap<ScheduleName, Schedule>, D::Error> {
+    let stored = BTreeMap::<ScheduleName, serde_json::Value>::deserialize(deserializer)?;
+    Ok(stored
+        .into_iter()
+        .filter_map(|(name, value)| Some((name, Schedule::deserialize(value).ok()?)))
+        .collect())
 }
 
 /// A [`Configuration`], and the store revision and time at which it was saved.
@@ -307,5 +319,44 @@ impl SavedConfiguration {
             saved.configuration.derive_missing_quotas();
             Some((saved, key))
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pooldeck_state::store::memory::MemoryStore;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn configuration_of_format_21_keeps_its_quotas_and_valid_schedules() {
+        let schedule = |until: &str| Schedule {
+            until: until.parse().ok(),
+            ..Schedule::default()
+        };
+        let snapshot = Snapshot::empty(&MemoryStore::new().unwrap());
+        let mut old = json!(Configuration::of(&snapshot));
+        old.as_object_mut().unwrap().remove("quotas");
+        old["tokens"]["team"] = json!({
+            "name": "team", "role": "operator", "pools": ["web"], "quota": {"cores": 64, "memory": 0},
+            "expires": "2027-01-01T00:00:00Z", "sha256": "",
+        });
+        old["pools"]["web"] = json!({
+            "protected": true,
+            "automation": AutomationSettings::default(),
+            "patching": PatchingSettings::default(),
+            "schedules": {
+                "soon": schedule("2027-01-01T00:00:00Z"),
+                "far": schedule("9999-01-01T00:00:00Z"),
+            },
+        });
+
+        let mut configuration = Configuration::deserialize(old).unwrap();
+        configuration.derive_missing_quotas();
+
+        assert_eq!(configuration.lasting_quotas()[0].limit.cores, 64);
+        let schedules = &configuration.pools["web"].schedules;
+        assert!(schedules.len() == 1 && schedules.contains_key("soon"));
     }
 }

@@ -46,6 +46,7 @@ pub(super) fn add_schedule(
 
     let size = resolution.installed_after();
     let schedule = Schedule::for_resize(pool.installed_capacity(), size, until);
+    schedule.validate()?;
     check_autoscale_minimum(pool, &schedule, size)?;
 
     // Try the change on a copy, so that a conflict between schedules is found before the run.

@@ -6,6 +6,7 @@
 mod loans;
 mod previews;
 mod quotas;
+mod schedules;
 
 use std::{
     collections::BTreeMap,
@@ -60,6 +61,7 @@ fn mark_replicas_unknown(records: &mut BTreeMap<String, String>) -> Result<(), S
 /// Migrates to format 22. Its other new fields have defaults.
 fn migrate_to_22(records: &mut BTreeMap<String, String>) -> Result<(), StoreError> {
     previews::remove_leftover_cautions(records);
+    schedules::clamp_to_bounds(records);
     quotas::record_for_scopes(records)
 }
 
