@@ -20,7 +20,7 @@ use pooldeck_state::{
         timeline::TimelineFilter,
         what_if::{Failure, WhatIf, ZoneCapacity},
     },
-    store::record::key,
+    store::{audit::AuditEntry, record::key},
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -251,7 +251,24 @@ fn server_log(call: &Call, query: LogQuery) -> ApiResult<LogTail> {
         let message = "this process cannot read logs";
         return Err(Diagnostic::new(ErrorKind::Unavailable, message).into());
     };
+
+    // This bypasses the cluster's own audit log, so nothing is read without an entry here.
+    query.validate()?;
+    audit_log_read(call, &name, &query)?;
     Ok(reader.read(call.snapshot(), &name, &query)?)
+}
+
+/// Records that the token reads a log, unless a recent entry says so.
+fn audit_log_read(call: &Call, server: &ServerName, query: &LogQuery) -> ApiResult<()> {
+    let snapshot = call.snapshot();
+    let now = Timestamp::now();
+    let entry = AuditEntry::log_read(&call.token.actor(), now, snapshot, server, query);
+    if entry.is_repeated_read(&snapshot.audit_log) {
+        return Ok(());
+    }
+
+    call.authorize().another_log(now)?;
+    Ok(entry.write(call.store())?)
 }
 
 fn pools(call: &Call) -> ApiResult<PoolListJson> {

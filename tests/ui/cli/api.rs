@@ -183,6 +183,37 @@ fn logs_follow_the_role_and_scope_and_no_token_gets_a_shell() {
 }
 
 #[test]
+fn each_log_that_a_token_reads_is_audited_once() {
+    let api = Api::new();
+    api.create_other_pool();
+    let [first, second] = ["first", "second"]
+        .map(|name| api.token(&format!("{name} --role operator --pool other --no-quota")));
+    let read = |token: &str, server: &str, query: Value| {
+        api.post(token, &format!("/v1/servers/{server}/logs"), &query)
+            .0
+    };
+
+    for _ in 0..2 {
+        read(&first, "s01", json!({}));
+        read(&first, "s01", json!({"source": "etcd"}));
+        read(&first, "s03", json!({}));
+        read(&first, "s03", json!({"pod": "db/pg-0"}));
+        read(&second, "s03", json!({}));
+    }
+
+    let timeline = api.fleet.run("timeline --pool other").stdout;
+    assert_eq!(timeline.matches("read the log of").count(), 5, "{timeline}");
+    assert!(timeline.contains("pod db/pg-0 on s03"), "{timeline}");
+
+    // The entries are bounded, and do not use up the allowance for changes.
+    let read_pod = |number| read(&second, "s03", json!({"pod": format!("db/pg-{number}")}));
+    let accepted = (0..250).take_while(|number| read_pod(*number) == 200);
+    assert_eq!(accepted.count(), 199);
+    assert_eq!(read_pod(0), 200);
+    assert_eq!(api.cli(&second, "pool set other --env DEV").code, 0);
+}
+
+#[test]
 fn team_creates_and_grows_a_pool_up_to_its_quota() {
     let api = Api::new();
     let shop = api.token("shop --role operator --pool shop-* --quota-cores 18");

@@ -107,6 +107,8 @@ fn json_line(id: &str, entry: &AuditEntry, run: Option<RunId>) -> String {
         rejection,
         pool,
         server,
+        // `action` names it too.
+        log: _,
     } = entry;
 
     let line = json!({

@@ -164,6 +164,14 @@ impl LogQuery {
     /// The pause between two reads of a log that is followed.
     pub const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_secs(2);
 
+    /// Names the log without the part of it to read: `kubelet`, or `pod shop/web-0`.
+    pub fn log_name(&self) -> String {
+        match &self.pod {
+            Some(pod) => format!("pod {pod}"),
+            None => self.source.to_string(),
+        }
+    }
+
     /// Returns whether the log is that of a container, and not in the journal.
     pub fn is_container_log(&self) -> bool {
         self.pod.is_some() || LogSource::COMPONENTS.contains(&self.source)

@@ -19,6 +19,7 @@ use super::{Names, visibility::Visibility};
 use crate::{
     run::AnswerRequest,
     store::{
+        audit::recent_log_reads,
         command::{BackupQuery, CommandKind},
         metadata::MetadataUpdate,
         snapshot::Snapshot,
@@ -34,6 +35,9 @@ const MAX_STORED_BYTES: usize = 1 << 20;
 
 /// Maximum number of direct commands per token and hour, which are counted in the audit log.
 const MAX_DIRECT_COMMANDS: usize = 200;
+
+/// Maximum number of different logs per token and hour, each of which gets an audit entry.
+const MAX_LOGS: usize = 200;
 
 /// Checks the actions of one token.
 pub struct Authorizer<'a> {
@@ -141,6 +145,7 @@ impl Authorizer<'_> {
             let recent = snapshot
                 .audit_log
                 .values()
+                .filter(|entry| entry.log.is_none())
                 .filter(|entry| entry.by == actor && now.duration_since(entry.at).as_hours() < 1);
             if recent.count() >= MAX_DIRECT_COMMANDS {
                 return Some(format!("{MAX_DIRECT_COMMANDS} commands"));
@@ -234,6 +239,18 @@ impl Authorizer<'_> {
             Some(pool) => self.token.require_pool(&pool.name),
             None => self.admin("read the logs of a server outside pools"),
         }
+    }
+
+    /// Checks that the token may read a log that it has not read within the last hour.
+    pub fn another_log(&self, now: Timestamp) -> Verdict {
+        let actor = self.token.actor();
+        let recent = recent_log_reads(&self.snapshot.audit_log, &actor, now);
+        if self.token.role == TokenRole::Admin || recent.count() < MAX_LOGS {
+            return Ok(());
+        }
+
+        let message = format!("the token has read {MAX_LOGS} different logs within an hour");
+        Err(Diagnostic::new(ErrorKind::FailedPrecondition, message).with_hint("retry later"))
     }
 
     /// Limits a probe to distinct servers that the token can see, which also bounds its size.

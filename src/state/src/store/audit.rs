@@ -3,7 +3,7 @@
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use jiff::{SignedDuration, Timestamp};
-use pooldeck_model::{Actor, PoolName, ServerName, host::vm::VmCommand};
+use pooldeck_model::{Actor, PoolName, ServerName, cluster::logs::LogQuery, host::vm::VmCommand};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -36,6 +36,9 @@ pub struct AuditEntry {
     pub pool: Option<PoolName>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub server: Option<ServerName>,
+    /// Set if the action only read a log of `server`. See [`LogQuery::log_name`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub log: Option<String>,
 }
 
 impl AuditEntry {
@@ -49,7 +52,32 @@ impl AuditEntry {
             rejection: rejection.map(|line| sanitize(line.to_owned())),
             pool: None,
             server: None,
+            log: None,
         }
+    }
+
+    /// Creates the entry for reading a log of `server`.
+    pub fn log_read(
+        by: &Actor,
+        at: Timestamp,
+        snapshot: &Snapshot,
+        server: &ServerName,
+        query: &LogQuery,
+    ) -> Self {
+        let log = query.log_name();
+        let action = format!("read the log of {log} on {server}");
+        let pool = snapshot.fleet.pool_of(server).map(|pool| &pool.name);
+        Self {
+            log: Some(log),
+            ..Self::new(by, at, action, None).about(pool, Some(server))
+        }
+    }
+
+    /// Returns whether `entries` already record this read. A followed log is read every few seconds,
+    /// so each actor, server and log gets one entry per hour.
+    pub fn is_repeated_read(&self, entries: &BTreeMap<String, Self>) -> bool {
+        recent_log_reads(entries, &self.by, self.at)
+            .any(|earlier| earlier.server == self.server && earlier.log == self.log)
     }
 
     /// Sets the pool and the server that the timeline lists the entry under.
@@ -128,6 +156,17 @@ impl AuditEntry {
     }
 }
 
+/// Returns the entries for the logs that `by` has read within the last hour.
+pub fn recent_log_reads<'a>(
+    entries: &'a BTreeMap<String, AuditEntry>,
+    by: &'a Actor,
+    now: Timestamp,
+) -> impl Iterator<Item = &'a AuditEntry> {
+    entries.values().filter(move |entry| {
+        entry.log.is_some() && entry.by == *by && now.duration_since(entry.at).as_hours() < 1
+    })
+}
+
 /// Truncates `text` and replaces its control characters, because a newline in a rejected request
 /// would look like another entry.
 fn sanitize(mut text: String) -> String {
@@ -145,10 +184,11 @@ pub fn expired(entries: &BTreeMap<String, AuditEntry>, now: Timestamp) -> Vec<&s
     let mut counts: BTreeMap<_, usize> = BTreeMap::new();
     let mut expired = Vec::new();
     for (name, entry) in newest {
-        // A token's rejected requests are counted separately, so that they do not displace its
-        // changes. All other actors share one allowance.
+        // A token's rejected requests and its reads are counted separately, so that they do not
+        // displace its changes. All other actors share one allowance.
+        let kind = (entry.rejection.is_some(), entry.log.is_some());
         let (allowance, limit) = match entry.by.token() {
-            Some(token) => (Some((token, entry.rejection.is_some())), MAX_TOKEN_ENTRIES),
+            Some(token) => (Some((token, kind)), MAX_TOKEN_ENTRIES),
             None => (None, MAX_ENTRIES),
         };
         let count = counts.entry(allowance).or_default();
@@ -177,6 +217,26 @@ mod tests {
         assert_eq!(expired(&few, now), ["2161"]);
         let many: BTreeMap<String, AuditEntry> = (0..1002).map(entry_aged).collect();
         assert_eq!(expired(&many, now), ["1000", "1001"]);
+    }
+
+    #[test]
+    fn log_read_is_recorded_again_after_an_hour_and_displaces_no_change() {
+        let at = |second| Timestamp::from_second(second).unwrap();
+        let snapshot = Snapshot::empty(&crate::store::memory::MemoryStore::new().unwrap());
+        let token = Actor::Token("a".parse().unwrap());
+        let server = "s01".parse().unwrap();
+        let read = |second| {
+            AuditEntry::log_read(&token, at(second), &snapshot, &server, &LogQuery::default())
+        };
+        let change = AuditEntry::new(&token, at(0), "protect web".to_owned(), None);
+        let mut entries = BTreeMap::from([("0".to_owned(), change), ("1".to_owned(), read(1))]);
+
+        assert!(read(3600).is_repeated_read(&entries));
+        assert!(!read(3601).is_repeated_read(&entries));
+
+        entries.extend((2..300).map(|second| (second.to_string(), read(second))));
+        let expired = expired(&entries, at(300));
+        assert!(expired.contains(&"1") && !expired.contains(&"0"));
     }
 
     #[test]
