@@ -13,7 +13,7 @@ use jiff::Timestamp;
 use pooldeck_model::{Diagnostic, ErrorKind, Note, name::TokenName};
 use pooldeck_planner::ops::{Plan, Request};
 use pooldeck_state::{
-    commands::Intent,
+    commands::{Intent, Names, reserved_fields},
     store::{
         command::{CommandKind, CommandResult, PlanConfirmation, StaleFacts},
         snapshot::Snapshot,
@@ -101,9 +101,11 @@ impl PlanCache {
     }
 }
 
-/// Plans a request that the token may make, and warns if its quota would refuse the plan.
+/// Plans a request that the token may make, and warns if its networks do not allow the plan.
 pub fn preview(call: &Call, snapshot: &Snapshot, request: &Request) -> ApiResult<Plan> {
     call.authorize().request(request)?;
+    call.authorize().names(&Names::in_request(request))?;
+    reserved_fields::check_request(snapshot, request)?;
 
     // The note is built only to validate its end and reason. The CLI and the dashboard do that when
     // they read their input.
@@ -124,8 +126,11 @@ pub fn preview(call: &Call, snapshot: &Snapshot, request: &Request) -> ApiResult
     let cautions = &mut plan.summary.cautions;
     cautions.extend(inventory_warning.map(str::to_owned));
 
-    // The captain enforces the quota when the plan is applied.
-    if let Err(error) = call.token.check_quota(&snapshot.fleet, plan.pools()) {
+    // The captain enforces this when the plan is applied.
+    let addresses = plan
+        .pools()
+        .try_for_each(|pool| call.token.check_addresses(&snapshot.fleet, pool));
+    if let Err(error) = addresses {
         plan.summary.cautions.insert(0, error.summary());
     }
     Ok(plan)

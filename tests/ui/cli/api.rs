@@ -8,6 +8,7 @@ use pooldeck_model::{
     auth::token::Token,
     cluster::logs::{LogLine, LogQuery, LogTail},
 };
+use pooldeck_planner::ops::Resize;
 use pooldeck_state::store::{Store, command::CommandKind, snapshot::Snapshot, sqlite::SqliteStore};
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -182,6 +183,37 @@ fn logs_follow_the_role_and_scope_and_no_token_gets_a_shell() {
 }
 
 #[test]
+fn each_log_that_a_token_reads_is_audited_once() {
+    let api = Api::new();
+    api.create_other_pool();
+    let [first, second] = ["first", "second"]
+        .map(|name| api.token(&format!("{name} --role operator --pool other --no-quota")));
+    let read = |token: &str, server: &str, query: Value| {
+        api.post(token, &format!("/v1/servers/{server}/logs"), &query)
+            .0
+    };
+
+    for _ in 0..2 {
+        read(&first, "s01", json!({}));
+        read(&first, "s01", json!({"source": "etcd"}));
+        read(&first, "s03", json!({}));
+        read(&first, "s03", json!({"pod": "db/pg-0"}));
+        read(&second, "s03", json!({}));
+    }
+
+    let timeline = api.fleet.run("timeline --pool other").stdout;
+    assert_eq!(timeline.matches("read the log of").count(), 5, "{timeline}");
+    assert!(timeline.contains("pod db/pg-0 on s03"), "{timeline}");
+
+    // The entries are bounded, and do not use up the allowance for changes.
+    let read_pod = |number| read(&second, "s03", json!({"pod": format!("db/pg-{number}")}));
+    let accepted = (0..250).take_while(|number| read_pod(*number) == 200);
+    assert_eq!(accepted.count(), 199);
+    assert_eq!(read_pod(0), 200);
+    assert_eq!(api.cli(&second, "pool set other --env DEV").code, 0);
+}
+
+#[test]
 fn team_creates_and_grows_a_pool_up_to_its_quota() {
     let api = Api::new();
     let shop = api.token("shop --role operator --pool shop-* --quota-cores 18");
@@ -198,7 +230,7 @@ fn team_creates_and_grows_a_pool_up_to_its_quota() {
 
     let resize = |cores| json!({"operation": "pool-resize", "pool": "shop-a", "cores": cores});
     api.fleet.await_healthy("shop-a");
-    let (status, refused) = api.plan_and_apply(&shop, &resize(24));
+    let (status, refused) = api.post(&shop, "/v1/plans", &resize(24));
     assert_eq!(status, 403, "{refused}");
     assert!(refused.to_string().contains("26 cores"), "{refused}");
     assert_eq!(api.snapshot().runs.len(), 1);
@@ -210,13 +242,11 @@ fn team_creates_and_grows_a_pool_up_to_its_quota() {
     assert_eq!(token["used"]["cores"], 18);
     // The quota covers all pools in scope.
     let second = json!({"operation": "pool-create", "pool": "shop-b", "cores": 8});
-    assert_eq!(api.plan_and_apply(&shop, &second).0, 403);
+    assert_eq!(api.post(&shop, "/v1/plans", &second).0, 403);
 
     let destroy = json!({"operation": "pool-destroy", "pool": "shop-a"});
     let (status, unconfirmed) = api.plan_and_apply(&shop, &destroy);
     assert_eq!(status, 409, "{unconfirmed}");
-    let history = api.get(&shop, "/v1/timeline").1;
-    assert!(history.contains("exceeds the quota"), "{history}");
 
     let metrics = api.get(&shop, "/metrics").1;
     for sample in [
@@ -493,6 +523,19 @@ fn operator_cannot_bypass_the_limits_of_the_cli() {
     };
     assert!(maintain(24 * 3650) && !maintain(1));
 
+    let mut resize = json!(Resize::unchanged("other".parse().unwrap()));
+    resize["cause"] = json!("schedule");
+    let (status, error) = api.post(&ops, "/internal/plans", &json!({"resize": resize}));
+    assert_eq!(status, 400, "{error}");
+
+    api.fleet.await_healthy("other");
+    let keep_until = |time: &str| {
+        let body =
+            json!({"operation": "pool-resize", "pool": "other", "cores": "+8", "keep_until": time});
+        api.post(&ops, "/v1/plans", &body).0
+    };
+    assert_eq!([keep_until("1d"), keep_until("9999-01-01")], [200, 400]);
+
     let cancel = json!({"kind": {"cancel": 1}});
     let accepted = (0..=300).take_while(|_| api.post(&ops, "/internal/changes", &cancel).0 == 200);
     assert_eq!(accepted.count(), 300);
@@ -510,28 +553,42 @@ fn apply_changes_nothing_if_the_token_may_not_finish() {
 }
 
 #[test]
-fn revoking_the_last_quota_stops_automatic_growth() {
+fn quota_outlives_its_tokens_and_stays_visible() {
     let api = Api::new();
     api.create_other_pool();
+    api.token("old --role operator --pool other --quota-cores 10");
+    // Without options, a new token keeps the quota of its scope.
+    let new = api.token("new --role operator --pool other");
+    assert!(api.cli(&new, "token list").stdout.contains("10 cores"));
+    let stranger = api.token("shop --role operator --pool shop --no-quota");
+    let replica = api.post(&stranger, "/internal/replica", &json!({})).1;
+    assert!(!replica.to_string().contains("quota/other"));
+    let autoscale = api.fleet.run("pool set other --autoscale auto --yes");
+    assert_eq!(autoscale.code, 0);
+    eventually("the members are restricted", || {
+        (api.snapshot().fleet.tenancies.len() == 2).then_some(())
+    });
+
     for name in ["old", "new"] {
-        api.token(&format!(
-            "{name} --role operator --pool other --quota-cores 10"
-        ));
-    }
-    assert_eq!(
-        api.fleet.run("pool set other --autoscale auto --yes").code,
-        0
-    );
-    for (name, mode) in [
-        ("old", AutomationMode::Auto),
-        ("new", AutomationMode::Propose),
-    ] {
         assert_eq!(api.fleet.run(&format!("token revoke {name} --yes")).code, 0);
-        assert_eq!(
-            api.snapshot().fleet.pools["other"].automation.autoscale,
-            mode
-        );
     }
+
+    let automation = api.snapshot().fleet.pools["other"].automation;
+    assert_eq!(automation.autoscale, AutomationMode::Auto);
+    for (line, expected) in [
+        ("token list", "(revoked)"),
+        ("pool show other", "10 cores for other"),
+    ] {
+        let shown = api.fleet.run(line).stdout;
+        assert!(shown.contains(expected), "{shown}");
+    }
+    api.fleet.await_healthy("other");
+    let grow = "pool resize other --cores +8 --plan-only";
+    let refused = api.fleet.run(grow).stderr;
+    let (_, remedy) = refused.split_once("`pooldeck token create").unwrap();
+    let (arguments, _) = remedy.split_once('`').unwrap();
+    api.token(&arguments.replace("NAME", "larger").replace('\'', ""));
+    assert_eq!(api.fleet.run(grow).code, 0);
 }
 
 #[test]
@@ -663,6 +720,43 @@ fn spelling_of_a_hidden_server_reveals_nothing() {
         assert_eq!(
             (status, error.to_string()),
             (404, missing.replace("s99", "s03"))
+        );
+    }
+}
+
+#[test]
+fn errors_do_not_depend_on_a_hidden_pool_or_server() {
+    let api = Api::new();
+    api.create_other_pool();
+    let shop = api.token("shop --role operator --pool shop --no-quota");
+    // Returns the response for a name, without that name.
+    let respond = |path: &str, body: &Value, name: &str| {
+        let body = body.to_string().replace("NAME", name).parse().unwrap();
+        let (status, error) = api.post(&shop, path, &body);
+        (status, error.to_string().replace(name, "NAME"))
+    };
+
+    // The pool has 8 cores, so only the first of these schedules contradicts itself.
+    let schedule = |max_cores| {
+        json!({"operation": "pool-schedule", "pool": "NAME", "name": "s", "until": "1d",
+            "min_cores": "+1", "max_cores": max_cores})
+    };
+    let versions = json!({"operation": "pool-upgrade", "pool": "NAME", "list": true});
+    for command in [schedule(8), schedule(9), versions] {
+        let body = json!({"command": command});
+        let hidden = respond("/v1/commands", &body, "other");
+        assert_eq!(hidden, respond("/v1/commands", &body, "absent"));
+        assert_eq!(hidden.0, 403);
+    }
+
+    let create = json!({"operation": "pool-create", "pool": "shop", "servers": ["NAME"]});
+    let internal = json!({"repair": {"pool": "shop", "server": "NAME", "reboot": false}});
+    for (path, body) in [("/v1/plans", create), ("/internal/plans", internal)] {
+        let hidden = respond(path, &body, "s03");
+        assert_eq!(hidden, respond(path, &body, "s99"));
+        assert!(
+            hidden.1.contains(r#"server \"NAME\" not found"#),
+            "{hidden:?}"
         );
     }
 }

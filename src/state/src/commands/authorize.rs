@@ -15,10 +15,11 @@ use pooldeck_model::{
 };
 use pooldeck_planner::ops::Request;
 
-use super::visibility::Visibility;
+use super::{Names, visibility::Visibility};
 use crate::{
     run::AnswerRequest,
     store::{
+        audit::recent_log_reads,
         command::{BackupQuery, CommandKind},
         metadata::MetadataUpdate,
         snapshot::Snapshot,
@@ -35,6 +36,9 @@ const MAX_STORED_BYTES: usize = 1 << 20;
 /// Maximum number of direct commands per token and hour, which are counted in the audit log.
 const MAX_DIRECT_COMMANDS: usize = 200;
 
+/// Maximum number of different logs per token and hour, each of which gets an audit entry.
+const MAX_LOGS: usize = 200;
+
 /// Checks the actions of one token.
 pub struct Authorizer<'a> {
     pub token: &'a Token,
@@ -44,6 +48,32 @@ pub struct Authorizer<'a> {
 type Verdict = Result<(), Diagnostic>;
 
 impl Authorizer<'_> {
+    /// Checks that the token may use each of `names`. The error is the same whether an object is
+    /// hidden or does not exist.
+    pub fn names(&self, names: &Names) -> Verdict {
+        let visible = Visibility::new(self.token, self.snapshot);
+        if visible.is_global() {
+            return Ok(());
+        }
+
+        for pool in &names.pools {
+            self.token.require_pool(pool)?;
+        }
+        for server in &names.servers {
+            let exists = self.snapshot.fleet.servers.contains_key(server);
+            if !exists || !visible.server(server.as_str()) {
+                return Err(Diagnostic::not_found("server", server));
+            }
+        }
+        if let Some(run) = names.runs.iter().find(|run| !visible.run_id(**run)) {
+            return Err(Diagnostic::not_found("run", run));
+        }
+        if let Some(alert) = names.alerts.iter().find(|alert| !visible.owns_alert(alert)) {
+            return Err(Diagnostic::not_found("alert", alert));
+        }
+        Ok(())
+    }
+
     /// Checks that the token may preview `request`. A viewer may preview what an operator may
     /// apply.
     pub fn request(&self, request: &Request) -> Verdict {
@@ -115,6 +145,7 @@ impl Authorizer<'_> {
             let recent = snapshot
                 .audit_log
                 .values()
+                .filter(|entry| entry.log.is_none())
                 .filter(|entry| entry.by == actor && now.duration_since(entry.at).as_hours() < 1);
             if recent.count() >= MAX_DIRECT_COMMANDS {
                 return Some(format!("{MAX_DIRECT_COMMANDS} commands"));
@@ -208,6 +239,18 @@ impl Authorizer<'_> {
             Some(pool) => self.token.require_pool(&pool.name),
             None => self.admin("read the logs of a server outside pools"),
         }
+    }
+
+    /// Checks that the token may read a log that it has not read within the last hour.
+    pub fn another_log(&self, now: Timestamp) -> Verdict {
+        let actor = self.token.actor();
+        let recent = recent_log_reads(&self.snapshot.audit_log, &actor, now);
+        if self.token.role == TokenRole::Admin || recent.count() < MAX_LOGS {
+            return Ok(());
+        }
+
+        let message = format!("the token has read {MAX_LOGS} different logs within an hour");
+        Err(Diagnostic::new(ErrorKind::FailedPrecondition, message).with_hint("retry later"))
     }
 
     /// Limits a probe to distinct servers that the token can see, which also bounds its size.

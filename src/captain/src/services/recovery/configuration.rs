@@ -10,7 +10,12 @@ use pooldeck_model::{
     AutomationSettings, BackupSettings, FleetSettings, MachineId, Pool, PoolName, Server,
     ServerName,
     addon::AddonCatalog,
-    auth::{access::GrantRecord, tenancy::Tenancy, token::Token},
+    auth::{
+        access::GrantRecord,
+        quota::Quota,
+        tenancy::{Scope, Tenancy},
+        token::Token,
+    },
     fleet::data_record::DataRecord,
     host::{
         hardware_id::HardwareId,
@@ -26,7 +31,7 @@ use pooldeck_model::{
     text::json_bytes,
 };
 use pooldeck_state::store::{Revision, record::ServerRecord, snapshot::Snapshot};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::{Evidence, RecoveryKey, pool_state::PoolState};
 
@@ -41,6 +46,10 @@ pub struct Configuration {
     /// `None` in a backup from before store format 16.
     #[serde(default)]
     pub tokens: Option<BTreeMap<TokenName, Token>>,
+    /// `None` in a backup from before store format 22, until it is decrypted. It stays so if that has
+    /// no tokens either.
+    #[serde(default)]
+    pub quotas: Option<BTreeMap<String, Quota>>,
     #[serde(default)]
     pub servers: BTreeMap<ServerName, ServerHistory>,
     #[serde(default)]
@@ -114,7 +123,7 @@ pub struct PoolConfiguration {
     usage_label: Option<String>,
     #[serde(default)]
     security: PoolSecurity,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "valid_schedules")]
     schedules: BTreeMap<ScheduleName, Schedule>,
     #[serde(default)]
     resized_by_schedule: bool,
@@ -122,6 +131,18 @@ pub struct PoolConfiguration {
     automatic_size: AutomaticSize,
     #[serde(default)]
     loans: BTreeMap<ServerName, Loan>,
+}
+
+/// Omits the schedules that are out of bounds. A backup from before store format 22 can have some, and
+/// they must not cost the rest of the configuration.
+fn valid_schedules<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<BTreeMap<ScheduleName, Schedule>, D::Error> {
+    let stored = BTreeMap::<ScheduleName, serde_json::Value>::deserialize(deserializer)?;
+    Ok(stored
+        .into_iter()
+        .filter_map(|(name, value)| Some((name, Schedule::deserialize(value).ok()?)))
+        .collect())
 }
 
 /// A [`Configuration`], and the store revision and time at which it was saved.
@@ -156,6 +177,7 @@ impl Configuration {
             vms: snapshot.vms.clone(),
             tenancies: fleet.tenancies.clone(),
             tokens: Some(snapshot.tokens.clone()),
+            quotas: Some(fleet.quotas.clone()),
             servers: snapshot
                 .records
                 .iter()
@@ -169,6 +191,38 @@ impl Configuration {
                 .iter()
                 .map(|(name, pool)| (name.clone(), PoolConfiguration::of(pool)))
                 .collect(),
+        }
+    }
+
+    /// Returns the quotas that are restored: those that a restored token or restriction keeps.
+    pub fn lasting_quotas(&self) -> Vec<Quota> {
+        let tokens = self.tokens.iter().flat_map(BTreeMap::values);
+        let token_scopes: Vec<_> = tokens.filter_map(Scope::of).collect();
+
+        let mut lasting = Vec::new();
+        for quota in self.quotas.iter().flat_map(BTreeMap::values) {
+            let revoked = !token_scopes.contains(&quota.scope);
+            let mut tenancies = self.tenancies.values();
+            if !revoked || tenancies.any(|tenancy| tenancy.scopes.contains(&quota.scope)) {
+                lasting.push(Quota {
+                    revoked,
+                    ..quota.clone()
+                });
+            }
+        }
+        lasting
+    }
+
+    /// Derives the quotas of a backup that has them only in its tokens, as the store's upgrade does.
+    fn derive_missing_quotas(&mut self) {
+        if self.quotas.is_none()
+            && let Some(tokens) = &self.tokens
+        {
+            // Of several quotas for one scope, the last wins.
+            let mut oldest_first = Vec::from_iter(tokens.values());
+            oldest_first.sort_by_key(|token| token.created);
+            let quotas = oldest_first.into_iter().filter_map(Quota::set_by);
+            self.quotas = Some(quotas.map(|quota| (quota.scope.id(), quota)).collect());
         }
     }
 
@@ -261,8 +315,48 @@ impl SavedConfiguration {
     ) -> Option<(Self, &'a RecoveryKey)> {
         keys.iter().find_map(|key| {
             let plain = key.decrypt(&evidence.fleet, text)?;
-            let saved = json_bytes::parse::<Self>(&plain).ok()?;
+            let mut saved = json_bytes::parse::<Self>(&plain).ok()?;
+            saved.configuration.derive_missing_quotas();
             Some((saved, key))
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pooldeck_state::store::memory::MemoryStore;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn configuration_of_format_21_keeps_its_quotas_and_valid_schedules() {
+        let schedule = |until: &str| Schedule {
+            until: until.parse().ok(),
+            ..Schedule::default()
+        };
+        let snapshot = Snapshot::empty(&MemoryStore::new().unwrap());
+        let mut old = json!(Configuration::of(&snapshot));
+        old.as_object_mut().unwrap().remove("quotas");
+        old["tokens"]["team"] = json!({
+            "name": "team", "role": "operator", "pools": ["web"], "quota": {"cores": 64, "memory": 0},
+            "expires": "2027-01-01T00:00:00Z", "sha256": "",
+        });
+        old["pools"]["web"] = json!({
+            "protected": true,
+            "automation": AutomationSettings::default(),
+            "patching": PatchingSettings::default(),
+            "schedules": {
+                "soon": schedule("2027-01-01T00:00:00Z"),
+                "far": schedule("9999-01-01T00:00:00Z"),
+            },
+        });
+
+        let mut configuration = Configuration::deserialize(old).unwrap();
+        configuration.derive_missing_quotas();
+
+        assert_eq!(configuration.lasting_quotas()[0].limit.cores, 64);
+        let schedules = &configuration.pools["web"].schedules;
+        assert!(schedules.len() == 1 && schedules.contains_key("soon"));
     }
 }

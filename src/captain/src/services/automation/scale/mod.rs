@@ -322,11 +322,18 @@ impl<'a> Scaler<'_, 'a> {
 
     /// Executes or proposes a change. After a recent cancellation, every change is only proposed.
     fn change(&self, request: impl Into<Request>, trigger: Trigger, reason: String) -> Verdict {
-        if let Some(cancellation) = self.scan.cancellation(self.pool, Automation::Autoscale) {
-            let reason = format!("{reason} (not automatic because {cancellation})");
-            return Verdict::propose(reason, request);
+        let mut request = request.into();
+        let reason = match self.scan.cancellation(self.pool, Automation::Autoscale) {
+            Some(cancellation) => format!("{reason} (not automatic because {cancellation})"),
+            None if self.is_automatic(trigger) => return Verdict::execute(reason, request),
+            None => reason,
+        };
+
+        // An operator who accepts a proposal chooses that size.
+        if let Request::Resize(resize) = &mut request {
+            resize.cause = ResizeCause::Operator;
         }
-        Verdict::execute_if(self.is_automatic(trigger), reason, request)
+        Verdict::propose(reason, request)
     }
 
     /// Returns the request that adds `spares` to the pool.
@@ -350,9 +357,7 @@ impl<'a> Scaler<'_, 'a> {
         let cause = match trigger {
             Trigger::Schedule => ResizeCause::Schedule,
             Trigger::Loan => ResizeCause::Loan,
-            Trigger::Autoscale if self.is_automatic(trigger) => ResizeCause::Autoscale,
-            // An operator who accepts a proposal chooses that size.
-            Trigger::Autoscale => ResizeCause::Operator,
+            Trigger::Autoscale => ResizeCause::Autoscale,
         };
         Resize {
             cause,
@@ -395,18 +400,18 @@ impl<'a> Scaler<'_, 'a> {
             .map(|spare| (spare.name(), spare.capacity))
             .collect();
 
-        let budget = self
-            .scaling
-            .budget(&spares, self.scan.snapshot.tokens.values());
+        let budget = self.scaling.budget(&spares);
+        let allowed = self.scaling.allowed_by_quotas(&spares);
         let Some(Demand {
             reason,
-            servers,
+            mut servers,
             trigger,
             ..
-        }) = self.demand(&spares, budget)
+        }) = self.demand(&allowed, budget)
         else {
             return Ok(None);
         };
+        self.scaling.trim_to_quotas(&mut servers, &allowed);
 
         // Hold the spares during the delay too, so that no pool with a lower priority takes them.
         // A pool that cannot add them, such as one without a device plugin, must not block the others.
@@ -454,9 +459,16 @@ impl<'a> Scaler<'_, 'a> {
     }
 
     /// Decides on creating a VM. Returns `None` unless VMs are allowed and one that fits into `room`
-    /// would help.
+    /// and the quotas would help.
     fn create_vm(&self, spares: &[Worker<'_>], room: Capacity) -> Option<Verdict> {
         let vm = NewVm::allowed(self.scan, self.pool).filter(|vm| room.covers(vm.nominal))?;
+        if self
+            .scaling
+            .allowed_by_quotas(&[(&vm.name, vm.nominal)])
+            .is_empty()
+        {
+            return None;
+        }
         let demand = self.demand(&[(&vm.name, vm.capacity)], Budget::one_server(room))?;
         if !demand.has_servers() {
             return None;
@@ -511,7 +523,7 @@ impl<'a> Scaler<'_, 'a> {
         }
 
         // Lift the limits in turn to find the one that is in the way, starting with the reserve.
-        if self.one_spare_helps(spares, room) {
+        if self.one_spare_helps(&self.scaling.allowed_by_quotas(spares), room) {
             return Verdict::blocked(
                 format!("{reason}, but the remaining spares are reserved for auto-heal"),
                 hint!(
@@ -537,16 +549,26 @@ impl<'a> Scaler<'_, 'a> {
 
     /// Names the quota, or else the pool's maximum, that has no room for a spare that would help.
     fn explain_lack_of_room(&self, reason: &str, spares: &[Worker<'_>]) -> Verdict {
-        for (token, room) in self.scaling.quotas(self.scan.snapshot.tokens.values()) {
-            if !self.one_spare_helps(spares, room) {
-                return Verdict::blocked(
-                    format!(
-                        "{reason}, but another server would exceed the quota of token \"{}\" ({})",
-                        token.name,
-                        token.limit()
-                    ),
-                    "shrink another pool in its scope, or replace the token",
-                );
+        let one_server = Budget::one_server(Capacity::UNLIMITED);
+        let wanted = self.demand(spares, one_server);
+        let mut joining = spares.to_vec();
+        joining.retain(|(name, _)| {
+            wanted
+                .as_ref()
+                .is_some_and(|demand| demand.servers.contains(name))
+        });
+
+        // If a spare that the quotas allow would help, they are not the obstacle.
+        let allowed = self.scaling.allowed_by_quotas(spares);
+        if !self.one_spare_helps(&allowed, Capacity::UNLIMITED) {
+            for usage in self.scaling.quotas() {
+                if let Err(error) = usage.check(&joining, None) {
+                    let quota = usage.quota.describe();
+                    return Verdict::blocked(
+                        format!("{reason}, but another server would exceed the quota of {quota}"),
+                        error.hint.unwrap_or_default(),
+                    );
+                }
             }
         }
 
