@@ -83,6 +83,8 @@ impl PowerSwitch for SimSwitch {
             match (self.read().await?, position) {
                 (PowerState::Off, SwitchPosition::On) if !is_broken => {
                     self.sim.power_on(&self.server);
+                    self.sim
+                        .with(|world| world.bmc_starts.push(self.server.clone()));
                 }
                 (PowerState::On, SwitchPosition::Off) => self.sim.power_off(&self.server),
                 _ => (),

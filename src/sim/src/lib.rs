@@ -37,7 +37,7 @@
 //!
 //! Latencies, step durations and IDs are drawn from a seeded [`Prng`](prng::Prng), so a seed
 //! reproduces a test exactly. Adding, removing or reordering a draw changes all later ones, and a
-//! regression seed may then no longer reach the bug that it was recorded for.
+//! seed may then no longer reach a bug that it has found.
 
 pub mod addons;
 mod api;

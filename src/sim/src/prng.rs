@@ -1,6 +1,4 @@
 //! A deterministic random number generator (`SplitMix64`, public domain). Not cryptographic.
-//!
-//! Changing the algorithm invalidates the regression seeds.
 
 /// Embedded in every simulated secret, so that tests can detect leaks.
 pub const CANARY: &str = "canary";

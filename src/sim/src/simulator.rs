@@ -272,6 +272,19 @@ pub struct SimState {
     pub completed_steps: BTreeSet<[String; 3]>,
     /// `(run, pod owner)` for each eviction that lost data.
     pub data_losses: Vec<(String, String)>,
+    /// The boots that a script has powered off, or whose pods it has stopped.
+    pub stopped_boots: Vec<StoppedBoot>,
+    /// The hosts that were switched on through their BMCs.
+    pub bmc_starts: Vec<ServerName>,
+}
+
+/// A boot of a host on which a step of a shutdown has taken effect.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StoppedBoot {
+    pub server: ServerName,
+    pub boot: BootId,
+    pub script: &'static str,
+    pub run: String,
 }
 
 /// A unit that passed its host's claim and epoch checks.
@@ -311,6 +324,8 @@ impl SimState {
             started: Vec::new(),
             completed_steps: BTreeSet::new(),
             data_losses: Vec::new(),
+            stopped_boots: Vec::new(),
+            bmc_starts: Vec::new(),
         }
     }
 

@@ -11,12 +11,20 @@ use crate::support::site::{TestSite, describe_run};
 
 /// Returns everything a crash must not affect. Omits timestamps, epochs and repeated kubectl steps.
 pub fn dump_state(site: &TestSite, run: RunId, ends_early: bool) -> String {
+    let mut text = dump_fleet(site, ends_early);
+    for run in site.store.current().runs.values() {
+        writeln!(text, "run {} {:?}", run.id(), run.outcome).unwrap();
+    }
+    if !ends_early {
+        steps(site, &site.run(run), &mut text);
+    }
+    text
+}
+
+/// Like [`dump_state`], without the runs.
+pub fn dump_fleet(site: &TestSite, ends_early: bool) -> String {
     let mut text = String::new();
     membership(site, &mut text);
-    let run = site.run(run);
-    if !ends_early {
-        steps(site, &run, &mut text);
-    }
     site.sim.with(|world| {
         world.advance();
         machines(world, ends_early, &mut text);
@@ -48,8 +56,8 @@ fn membership(site: &TestSite, text: &mut String) {
         let (until, reason) = (it.note.until, &it.note.reason);
         writeln!(text, "maintained {server} {until} {reason} {:?}", it.run).unwrap();
     }
-    for run in snapshot.runs.values() {
-        writeln!(text, "run {} {:?}", run.id(), run.outcome).unwrap();
+    for server in snapshot.fleet.powered_off.keys() {
+        writeln!(text, "powered off {server}").unwrap();
     }
 }
 

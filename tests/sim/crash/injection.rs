@@ -22,6 +22,7 @@ use pooldeck_state::store::Store;
 use secrecy::SecretString;
 use tokio::{sync::Notify, task::JoinHandle};
 
+use super::power::Outage;
 use crate::{
     invariants::Invariant,
     support::{site::TestSite, transport::CheckedTransport},
@@ -65,7 +66,7 @@ pub struct CrashSequence {
 }
 
 impl CrashSequence {
-    pub fn start(site: &TestSite, crashes: &[CrashPoint]) -> Self {
+    pub fn start(site: &TestSite, crashes: &[CrashPoint], outage: Option<Outage>) -> Self {
         let counters = Arc::<Counters>::default();
         let (store, sim) = (Arc::clone(&site.store), site.sim.clone());
         let (options, shared) = (site.options(), Arc::clone(&counters));
@@ -101,6 +102,9 @@ impl CrashSequence {
                     by_store || exit.is_none(),
                     || format!("the captain exited unexpectedly: {exit:?}"),
                 );
+                if let Some(outage) = outage {
+                    outage.strike(&sim, &store).await;
+                }
             }
         });
         Self { counters, task }

@@ -9,6 +9,7 @@
 pub mod control_planes;
 pub mod final_state;
 mod injection;
+mod power;
 mod restore;
 pub mod runner;
 pub mod scenario;
@@ -204,6 +205,12 @@ fn etcd_removal_is_refused_while_it_would_lose_quorum() {
 #[test]
 fn crash_during_backup_or_restore_reaches_baseline_state() {
     let scenarios = restore::Recovery::ALL.map(Scenario::Recovery);
+    check_crashes(&scenarios, usize::MAX, 30);
+}
+
+#[test]
+fn crash_during_shutdown_or_start_reaches_baseline_state() {
+    let scenarios = power::PowerCycle::ALL.map(Scenario::Power);
     check_crashes(&scenarios, usize::MAX, 30);
 }
 

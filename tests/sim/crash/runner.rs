@@ -62,7 +62,7 @@ fn run_trial(
     let all = runtime.block_on(async {
         let site = scenario.setup().await;
         let before = site.store.commits.load(Ordering::SeqCst);
-        let sequence = CrashSequence::start(&site, crashes);
+        let sequence = CrashSequence::start(&site, crashes, scenario.outage());
         let run = scenario.run(&site).await;
         // Unit files are removed shortly after the run ends.
         tokio::time::sleep(Duration::from_secs(2)).await;
@@ -72,7 +72,11 @@ fn run_trial(
         tokio::time::sleep(Duration::from_mins(1)).await;
         site.assert_consistent();
         sequence.task.abort();
-        let state = final_state::dump_state(&site, run, scenario.ends_early());
+        // An outage decides which runs there are, and how they end.
+        let state = match scenario.outage() {
+            Some(_) => final_state::dump_fleet(&site, false),
+            None => final_state::dump_state(&site, run, scenario.ends_early()),
+        };
         let injected = sequence.lived(&site, before).injected;
         let difference = expected.map_or_else(String::new, |expected| {
             final_state::difference(expected, &state, &site.run(run))

@@ -20,7 +20,12 @@ use pooldeck_state::{
 };
 use tokio::time::sleep;
 
-use super::{control_planes::Change, remove_worker, restore::Recovery};
+use super::{
+    control_planes::Change,
+    power::{Outage, PowerCycle},
+    remove_worker,
+    restore::Recovery,
+};
 use crate::support::requests::{addon_selection, enable_addons};
 use crate::{
     scenarios::{
@@ -84,6 +89,7 @@ pub enum Scenario {
     Large,
     ControlPlanes(Change),
     Recovery(Recovery),
+    Power(PowerCycle),
 }
 
 const ADDONS: &str = "metrics-server traefik metallb metallb.addresses=198.18.0.240";
@@ -215,6 +221,7 @@ impl Scenario {
             | Self::HaReconfigure => build_site(12, 3, 2, false),
             Self::ControlPlanes(change) => change.setup().await,
             Self::Recovery(recovery) => recovery.setup().await,
+            Self::Power(_) => PowerCycle::setup().await,
             Self::Adopt | Self::AdoptCancelled => adopt::unmanaged_site(3),
             Self::RenewCerts | Self::RenewExpired => certificates::pool_site(5).await,
             Self::FiveUpgrade => build_site(30, 5, 1, false),
@@ -382,6 +389,7 @@ impl Scenario {
             }
             Self::ControlPlanes(change) => change.request(site),
             Self::Recovery(_) => Recovery::request(site),
+            Self::Power(cycle) => cycle.request(site),
             Self::Large => create("fast", 1_400, 2_000),
             Self::HaCreate | Self::HaCancelled => create_ha("fast", 4, 4),
             Self::HaGrow => resize("fast", "+4"),
@@ -404,6 +412,10 @@ impl Scenario {
 
     /// Submits the request, waits for the run and asserts its outcome.
     pub async fn run(self, site: &TestSite) -> RunId {
+        if let Self::Power(cycle) = self {
+            return cycle.run(site).await;
+        }
+
         let run = if self == Self::Clean {
             site.wait_until("cleanup finished", |snapshot| {
                 snapshot.runs.keys().next().copied()
@@ -493,6 +505,14 @@ impl Scenario {
                     .await;
             }
             _ => (),
+        }
+    }
+
+    /// Returns the outage that accompanies each crash, if any.
+    pub const fn outage(self) -> Option<Outage> {
+        match self {
+            Self::Power(PowerCycle::WithOutage(outage)) => Some(outage),
+            _ => None,
         }
     }
 

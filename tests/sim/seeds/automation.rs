@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
-use jiff::SignedDuration;
+use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::{AutomationMode, AutomationSettings, Bytes};
 use pooldeck_sim::{cluster::PodController, prng::Prng};
+use pooldeck_state::store::snapshot::Snapshot;
 use tokio::time::sleep;
 
 use super::{
     faults::{clear_faults, random_index},
-    simulation::Simulation,
+    simulation::{MAIN_POOL, Simulation},
 };
 use crate::invariants::Invariant;
 
-const POOL: &str = "web";
 const BURST: &str = "ml/train";
 
 fn pools(simulation: &Simulation) -> Vec<String> {
@@ -53,7 +53,7 @@ pub async fn provoke(simulation: &Simulation, mut prng: Prng) {
     let sim = &simulation.site.sim;
     while prng.chance(25) {
         sleep(Duration::from_secs(prng.between(3, 15))).await;
-        let workers = simulation.site.workers(POOL);
+        let workers = simulation.site.workers(MAIN_POOL);
         let Some(worker) = workers.get(random_index(&mut prng, workers.len())) else {
             return;
         };
@@ -63,7 +63,7 @@ pub async fn provoke(simulation: &Simulation, mut prng: Prng) {
             0 => sim.break_down(worker),
             1 => drop(sim.machine(worker, |it| it.faults.partitioned = true)),
             2 => drop(sim.machine(worker, |it| it.boot.kubelet = false)),
-            _ => drop(sim.cluster(POOL, |cluster| {
+            _ => drop(sim.cluster(MAIN_POOL, |cluster| {
                 let millicores = 1000 * prng.between(2, 20);
                 for _ in 0..prng.between(1, 8) {
                     cluster.add_pod(BURST, PodController::Deployment, millicores, Bytes::gib(2));
@@ -76,15 +76,46 @@ pub async fn provoke(simulation: &Simulation, mut prng: Prng) {
             sim.machine(worker, |it| it.boot.kubelet = it.disk.kubelet);
         }
         if prng.chance(60) {
-            sim.cluster(POOL, |it| it.pods.retain(|pod| pod.workload != BURST));
+            sim.cluster(MAIN_POOL, |it| it.pods.retain(|pod| pod.workload != BURST));
         }
+    }
+}
+
+/// Returns when the last schedule or loan ends.
+fn last_calendar_entry(snapshot: &Snapshot) -> Option<Timestamp> {
+    let ends = snapshot.fleet.pools.values().flat_map(|pool| {
+        let schedules = pool
+            .schedules
+            .values()
+            .filter_map(|schedule| schedule.until);
+        schedules.chain(pool.loans.values().map(|loan| loan.until))
+    });
+    ends.max()
+}
+
+/// Waits until every schedule and loan has ended, and the captain has had time to react.
+pub async fn await_calendar(simulation: &Simulation) {
+    let site = &simulation.site;
+    if let Some(end) = site.store.with(last_calendar_entry) {
+        let left = end.duration_since(site.sim.clock.now());
+        sleep(Duration::try_from(left).unwrap_or_default() + Duration::from_secs(10)).await;
     }
 }
 
 /// Sometimes lets automation continue under a constant load, then turns it off.
 pub async fn settle(simulation: &Simulation, mut prng: Prng) {
     let site = &simulation.site;
-    let is_steady = !simulation.large && simulation.lost.lock().unwrap().is_empty();
+    // A server that is off needs an operator, and the end of a schedule or a loan changes the load.
+    let is_steady = !simulation.large
+        && simulation.lost.lock().unwrap().is_empty()
+        && site.store.with(|snapshot| {
+            let off = site.sim.powered_off();
+            let mut runs = snapshot.runs.values();
+            off.iter()
+                .all(|name| snapshot.fleet.pool_of(name).is_none())
+                && runs.all(|run| run.plan().policy.power.is_none())
+                && last_calendar_entry(snapshot).is_none()
+        });
     if is_steady && prng.chance(25) && simulation.wait_until_idle().await {
         let earlier = site.automatic_runs().len();
         // Longer than any delay that `enable` sets.

@@ -100,6 +100,8 @@ pub struct Supervisor {
     pub sim: Simulator,
     pub options: CaptainOptions,
     pub running: Arc<Mutex<Vec<Arc<CaptainHandle>>>>,
+    /// Whether the captains' hosts have power.
+    pub has_power: watch::Sender<bool>,
     tasks: JoinSet<()>,
 }
 
@@ -111,16 +113,31 @@ impl Supervisor {
             sim,
             options,
             running,
+            has_power: watch::Sender::new(true),
             tasks,
         }
+    }
+
+    /// Kills every captain, and starts none until [`Self::restore_power`].
+    pub fn cut_power(&self) {
+        self.has_power.send_replace(false);
+        for handle in self.running.lock().unwrap().iter() {
+            handle.kill_after(0);
+            handle.resume();
+        }
+    }
+
+    pub fn restore_power(&self) {
+        self.has_power.send_replace(true);
     }
 
     /// Adds a captain that is restarted whenever it exits.
     pub fn spawn(&mut self) {
         let (store, sim) = (Arc::clone(&self.store), self.sim.clone());
         let (options, running) = (self.options.clone(), Arc::clone(&self.running));
+        let mut has_power = self.has_power.subscribe();
         self.tasks.spawn(async move {
-            loop {
+            while has_power.wait_for(|has_power| *has_power).await.is_ok() {
                 let handle = Arc::new(CaptainHandle::default());
                 running.lock().unwrap().push(Arc::clone(&handle));
                 let future = AssertUnwindSafe(run_captain(&store, &sim, &options, &handle));

@@ -39,7 +39,8 @@ fn check_pool(
     pool: &Pool,
     mismatches: &mut Vec<String>,
 ) {
-    let (sim, lost) = (&simulation.site.sim, simulation.lost.lock().unwrap());
+    let sim = &simulation.site.sim;
+    let lost = simulation.lost.lock().unwrap().clone();
     let claims = sim.claims();
     for member in pool.members.keys() {
         let claim = claims.get(member).map(|claim| claim.pool.as_str());
@@ -79,34 +80,7 @@ fn check_pool(
             pool.name
         ));
     }
-    let bad: Option<Vec<String>> = sim.cluster(pool.name.as_str(), |cluster| {
-        let nodes = cluster
-            .nodes
-            .iter()
-            .filter(|(name, _)| !lost.contains(name.as_str()));
-        let in_maintenance = |name: &str| snapshot.fleet.maintenance_windows.contains_key(name);
-        // A node that fails its test must not get pods, even if its run ends.
-        let failed_test = |name: &str| {
-            let mut steps = snapshot.runs.values().flat_map(Run::progress);
-            steps.any(|(step, progress)| {
-                step.is_node_test()
-                    && step.target.as_str() == name
-                    && matches!(progress.state, StepState::Failed { .. })
-            })
-        };
-        let bad = nodes.filter(|(name, node)| {
-            let may_be_cordoned = in_maintenance(name) || failed_test(name);
-            !node.ready || node.startup_taint || node.cordoned.is_some() && !may_be_cordoned
-        });
-        bad.map(|(name, node)| {
-            format!(
-                "node {name} is ready: {}, tainted: {}, cordoned: {:?}",
-                node.ready, node.startup_taint, node.cordoned
-            )
-        })
-        .collect()
-    });
-    mismatches.extend(bad.into_iter().flatten());
+    mismatches.extend(unready_nodes(simulation, snapshot, pool).unwrap_or_default());
     let mut runs = snapshot
         .runs
         .values()
@@ -120,6 +94,51 @@ fn check_pool(
             pool.name
         ));
     }
+}
+
+/// Describes the members whose nodes cannot run pods, without a reason that the operator has accepted.
+/// Returns `None` if the pool's API is down.
+pub fn unready_nodes(
+    simulation: &Simulation,
+    snapshot: &Snapshot,
+    pool: &Pool,
+) -> Option<Vec<String>> {
+    let sim = &simulation.site.sim;
+    let off = sim.powered_off();
+    let nodes = sim.cluster(pool.name.as_str(), |cluster| cluster.nodes.clone())?;
+
+    let mut problems = Vec::new();
+    for name in pool.members.keys() {
+        // The operator of a server in maintenance decides when it runs.
+        let is_in_maintenance = snapshot.fleet.maintenance_windows.contains_key(name);
+        if simulation.is_lost(name) || is_in_maintenance && off.contains(name) {
+            continue;
+        }
+        let Some(node) = nodes.get(name.as_str()) else {
+            problems.push(format!("{name} has no node"));
+            continue;
+        };
+
+        // A node that fails its test must not get pods, even if its run ends.
+        let mut steps = snapshot.runs.values().flat_map(Run::progress);
+        let has_failed_test = steps.any(|(step, progress)| {
+            step.is_node_test()
+                && step.target == *name
+                && matches!(progress.state, StepState::Failed { .. })
+        });
+        let is_cordoned = node.cordoned.is_some() && !is_in_maintenance && !has_failed_test;
+
+        // A node stays Ready for a while after its kubelet has stopped.
+        let has_kubelet = sim.machine(name, |host| host.power && host.boot.kubelet) == Some(true);
+        let is_ready = node.ready && has_kubelet;
+        if !is_ready || node.startup_taint || is_cordoned {
+            problems.push(format!(
+                "node {name} is ready: {is_ready}, tainted: {}, cordoned: {:?}",
+                node.startup_taint, node.cordoned
+            ));
+        }
+    }
+    Some(problems)
 }
 
 fn check_servers(
@@ -140,7 +159,7 @@ fn check_servers(
         if member && record.pending_cleanup.is_some() {
             mismatches.push(format!("{name} is both a member and pending cleanup"));
         }
-        let reachable = !simulation.stays_off(name);
+        let reachable = !simulation.is_lost(name);
         if record.pending_cleanup.is_some() && reachable {
             mismatches.push(format!(
                 "{name} is reachable but still pending cleanup: {:?}",

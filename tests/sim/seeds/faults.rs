@@ -76,10 +76,11 @@ fn inject_fault<'a>(simulation: &'a Simulation, prng: &mut Prng) -> ActiveFault<
             simulation.record_fault("reboot");
         }
         10 | 11 => {
+            let was_on = !sim.powered_off().contains(&server);
             sim.power_off(&server);
             simulation.record_fault("power lost");
             return revert_after(simulation, duration, move |simulation| {
-                if !simulation.stays_off(&server) {
+                if was_on && !simulation.is_lost(&server) {
                     simulation.site.sim.power_on(&server);
                 }
             });
@@ -192,7 +193,7 @@ fn pick_server(simulation: &Simulation, prng: &mut Prng) -> ServerName {
             it.fleet
                 .busy
                 .keys()
-                .filter(|it| simulation.initial.contains_key(*it))
+                .filter(|name| simulation.site.fleet.inventory.contains_key(*name))
                 .cloned()
                 .collect(),
             simulation.site.fleet.inventory.keys().cloned().collect(),
@@ -226,7 +227,7 @@ async fn suspend_captain(simulation: &Simulation, commits: u64, seconds: u64) {
     let handle = {
         let mut supervisor = simulation.supervisor.lock().unwrap();
         let handle = supervisor.running.lock().unwrap().first().cloned();
-        if supervisor.running.lock().unwrap().len() < 2 {
+        if supervisor.running.lock().unwrap().len() == 1 {
             supervisor.spawn();
         }
         handle
@@ -254,8 +255,7 @@ fn inject_inventory_fault<'a>(
 ) -> ActiveFault<'a> {
     let label = match prng.below(4) {
         0 => {
-            let alert = "hosts.yaml:3:1: unknown key".to_owned();
-            drop(simulation.inventory.send_replace(Err(vec![alert])));
+            break_inventory(simulation);
             "inventory broken"
         }
         1 => {
@@ -279,6 +279,24 @@ fn inject_inventory_fault<'a>(
     revert_after(simulation, duration, |simulation| {
         simulation.edit_inventory(|_| ());
     })
+}
+
+fn break_inventory(simulation: &Simulation) {
+    let alert = "hosts.yaml:3:1: unknown key".to_owned();
+    drop(simulation.inventory.send_replace(Err(vec![alert])));
+}
+
+/// Sometimes leaves the inventory invalid for long enough that several commands meet it.
+pub async fn leave_inventory_invalid(simulation: &Simulation, mut prng: Prng) {
+    if !prng.chance(simulation.theme.invalid_inventory) {
+        return;
+    }
+
+    sleep(Duration::from_millis(prng.between(100, 20_000))).await;
+    break_inventory(simulation);
+    simulation.record_fault("inventory broken");
+    sleep(Duration::from_secs(prng.between(30, 120))).await;
+    simulation.edit_inventory(|_| ());
 }
 
 fn edit_server(
@@ -320,30 +338,23 @@ pub fn random_index(prng: &mut Prng, len: usize) -> usize {
     usize::try_from(prng.below(len as u64)).unwrap()
 }
 
-/// Reverts every fault except permanent power loss.
+/// Reverts every fault except permanent power loss. Servers that a command or an outage has powered
+/// off stay off.
 pub fn clear_faults(simulation: &Simulation) {
     let sim = &simulation.site.sim;
     *simulation.site.store.free.lock().unwrap() = None;
-    let lost = simulation.lost.lock().unwrap().clone();
     for server in simulation.site.fleet.inventory.keys() {
-        let (off, ahead) = simulation.initial[server];
-        sim.machine(server, |machine| {
-            machine.faults = HostFaults::default();
-            machine.clock_ahead = ahead;
-        });
         simulation.restore_disk(server);
-        let on = sim.machine(server, |machine| machine.power).unwrap();
-        if !on && !off && !lost.contains(server) {
-            sim.power_on(server);
-        }
-        if on && off {
-            sim.power_off(server);
-        }
+        sim.set_clock_skew(server, simulation.clock_offsets[server]);
     }
-    for vm in simulation.site.snapshot().vms.into_keys() {
-        sim.machine(&vm, |machine| machine.faults = HostFaults::default());
-        if sim.machine(&vm, |machine| machine.power) == Some(false) && !lost.contains(&vm) {
-            sim.power_on(&vm);
+    let servers: Vec<ServerName> = sim.with(|world| world.machines.keys().cloned().collect());
+    for server in servers {
+        let is_broken = sim.machine(&server, |machine| {
+            machine.faults = HostFaults::default();
+            machine.is_broken
+        });
+        if is_broken == Some(true) && !simulation.is_lost(&server) {
+            sim.power_on(&server);
         }
     }
     sim.with(|world| {

@@ -1,6 +1,9 @@
-//! Seeded simulations: random fleets, requests and faults.
+//! Seeded simulations: random fleets, commands and faults.
 //!
 //! `POOLDECK_SEEDS=N` runs N seeds. `POOLDECK_SEED=N` replays one seed and prints its trace.
+//!
+//! A seed's simulation changes with every generator, and with the timing of the captain. So a seed is
+//! no regression test: give each defect that one finds a scenario of its own.
 
 #![expect(
     clippy::print_stdout,
@@ -10,11 +13,16 @@
 mod actors;
 mod automation;
 mod captains;
+mod client;
 mod convergence;
 pub mod faults;
 mod features;
+mod generators;
+mod outage;
+mod remedies;
 mod simulation;
 mod stats;
+mod themes;
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -29,18 +37,9 @@ use self::{
 
 const THREADS: usize = 2;
 /// Small enough to keep `cargo test` fast.
-const DEFAULT_SEEDS: u64 = 8;
+const DEFAULT_SEEDS: u64 = 12;
 /// Stop after this many failing seeds, unless `POOLDECK_MAX_FAILURES` is set.
 const MAX_FAILURES: u64 = 5;
-
-/// Seeds that found a bug in the past.
-fn regression_seeds() -> Vec<u64> {
-    let lines = include_str!("regressions.txt").lines();
-    let seeds = lines.filter(|line| !line.starts_with('#'));
-    seeds
-        .map(|line| line.split(' ').next().unwrap().parse().unwrap())
-        .collect()
-}
 
 pub fn print_trace(text: &str) {
     println!("{text}");
@@ -81,16 +80,12 @@ fn check_seed(seed: u64, verbose: bool, totals: &Mutex<SimulationStats>) -> Opti
 
 #[test]
 fn invariants_hold_under_random_faults() {
-    let (regressions, first, count) = match env_number("POOLDECK_SEED") {
-        Some(seed) => (Vec::new(), seed, env_number("POOLDECK_SEEDS").unwrap_or(1)),
-        None => (
-            regression_seeds(),
-            0,
-            env_number("POOLDECK_SEEDS").unwrap_or(DEFAULT_SEEDS),
-        ),
-    };
-    let verbose = env_number("POOLDECK_SEED").is_some() && count == 1;
-    let seeds = Mutex::new(regressions.into_iter().chain(first..first + count));
+    let first = env_number("POOLDECK_SEED");
+    let default_count = if first.is_some() { 1 } else { DEFAULT_SEEDS };
+    let count = env_number("POOLDECK_SEEDS").unwrap_or(default_count);
+    let verbose = first.is_some() && count == 1;
+    let first = first.unwrap_or(0);
+    let seeds = Mutex::new(first..first + count);
     let totals = Mutex::new(SimulationStats::default());
     let violations = Mutex::new(Vec::new());
     let max_failures = env_number("POOLDECK_MAX_FAILURES").unwrap_or(MAX_FAILURES);
@@ -133,7 +128,7 @@ fn same_seed_produces_identical_commits() {
     for seed in (0..count).chain([99]) {
         let (left, right) = (run_seed(seed, false), run_seed(seed, false).log);
         // Backups use a temporary directory, random keys and real threads.
-        if left.stats.request_kinds.contains_key("backup") {
+        if left.has_backups {
             continue;
         }
         let left = left.log;

@@ -2,17 +2,16 @@
 //! convergence.
 
 use std::{
-    cell::OnceCell,
     collections::{BTreeMap, BTreeSet},
     sync::{
-        Mutex,
+        Mutex, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
 };
 
 use pooldeck_captain::InventoryProvider;
-use pooldeck_model::{Actor, Bytes, PoolName, Server, ServerName};
+use pooldeck_model::{Actor, Bytes, Diagnostic, ErrorKind, PoolName, Server, ServerName};
 use pooldeck_sim::{
     Clock,
     fleet::{self, Anomalies},
@@ -28,30 +27,40 @@ use pooldeck_state::{
         snapshot::Snapshot,
     },
 };
-use tokio::{sync::watch, time::sleep};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
 
 use super::{
-    actors::{create_pods, finish_cleanup, interrupt_runs, submit_requests, unblock_runs},
+    actors::{create_pods, enter_commands, finish_cleanup, interrupt_runs, unblock_runs},
     automation,
     captains::Supervisor,
     convergence::find_mismatches,
-    faults::{clear_faults, inject_faults},
-    features,
+    faults::{clear_faults, inject_faults, leave_inventory_invalid},
+    features, outage,
+    remedies::follow_remedies,
     stats::SimulationStats,
+    themes::{self, Theme},
 };
 use crate::{
     invariants::Invariant,
-    support::site::{TestSite, describe_run},
+    support::{
+        backups::BackupDir,
+        site::{TestSite, describe_run},
+    },
 };
 
 type InventoryResult = Result<BTreeMap<ServerName, Server>, Vec<String>>;
 
 pub const OPERATOR: &str = "ops1@jump1";
+/// The pool that every fleet starts with.
+pub const MAIN_POOL: &str = "web";
 
 /// One seed in this many uses a large fleet.
 const LARGE_FLEET_EVERY: u64 = 100;
 /// Every run must finish within this time after faults stop.
-const RUN_TIMEOUT: Duration = Duration::from_hours(2);
+pub const RUN_TIMEOUT: Duration = Duration::from_hours(2);
 /// Long enough to outlast any sequence of injected captain crashes.
 const COMMAND_TIMEOUT: Duration = Duration::from_mins(10);
 
@@ -59,15 +68,17 @@ const COMMAND_TIMEOUT: Duration = Duration::from_mins(10);
 pub struct Simulation {
     pub site: TestSite,
     pub large: bool,
+    pub theme: &'static Theme,
     pub supervisor: Mutex<Supervisor>,
     pub inventory: watch::Sender<InventoryResult>,
     /// Servers that lost power permanently.
     pub lost: Mutex<BTreeSet<ServerName>>,
-    /// Initial state per server: whether it was powered off, and its clock offset in seconds.
-    pub initial: BTreeMap<ServerName, (bool, f64)>,
+    /// The initial clock offset of each server, in seconds.
+    pub clock_offsets: BTreeMap<ServerName, f64>,
     /// A paused run that the simulated operator does not resume for now.
     pub forgotten: Mutex<Option<pooldeck_model::RunId>>,
     disks: BTreeMap<ServerName, Bytes>,
+    backups: OnceLock<BackupDir>,
     stats: Mutex<SimulationStats>,
     next_command: AtomicU64,
     verbose: bool,
@@ -77,10 +88,11 @@ impl Simulation {
     fn new(seed: u64, verbose: bool) -> Self {
         let mut prng = Prng::new(seed ^ 0x0007_a6e5);
         let large = seed % LARGE_FLEET_EVERY == LARGE_FLEET_EVERY - 1;
+        let theme = themes::pick(&mut prng);
         let mut site = if large {
             TestSite::new(18, seed)
         } else {
-            small_site(seed, &mut prng)
+            small_site(seed, theme, &mut prng)
         };
         site = site.at_production_rates();
         site.unreachable_timeout = Duration::from_secs(if large { 180 } else { 45 });
@@ -103,22 +115,24 @@ impl Simulation {
         let machine = |name: &ServerName| {
             let found = site
                 .sim
-                .machine(name, |it| (it.power, it.clock_ahead, it.disk.free));
+                .machine(name, |host| (host.clock_ahead, host.disk.free));
             found.unwrap()
         };
         let names = || site.fleet.inventory.keys();
         Self {
             large,
+            theme,
             supervisor: Mutex::new(supervisor),
             inventory,
             lost: Mutex::default(),
             forgotten: Mutex::default(),
-            initial: names()
-                .map(|name| (name.clone(), (!machine(name).0, machine(name).1)))
+            clock_offsets: names()
+                .map(|name| (name.clone(), machine(name).0))
                 .collect(),
             disks: names()
-                .map(|name| (name.clone(), machine(name).2))
+                .map(|name| (name.clone(), machine(name).1))
                 .collect(),
+            backups: OnceLock::new(),
             stats: Mutex::default(),
             next_command: AtomicU64::new(0),
             verbose,
@@ -135,17 +149,24 @@ impl Simulation {
         self.stats.lock().unwrap().record_fault(kind);
     }
 
-    pub fn record_request(&self, label: &'static str) {
-        self.trace(|| format!("request: {label}"));
+    pub fn record_command(&self, path: &'static str, is_accepted: bool) {
         let mut stats = self.stats.lock().unwrap();
-        stats.requests += 1;
-        *stats.request_kinds.entry(label).or_default() += 1;
+        *stats.tried.entry(path).or_default() += 1;
+        *stats.accepted.entry(path).or_default() += u64::from(is_accepted);
     }
 
-    /// Returns whether the server was powered off at the start, or has lost power permanently.
-    pub fn stays_off(&self, server: &ServerName) -> bool {
+    /// Returns whether the server has lost power permanently.
+    pub fn is_lost(&self, server: &ServerName) -> bool {
         self.lost.lock().unwrap().contains(server)
-            || self.initial.get(server).is_some_and(|it| it.0)
+    }
+
+    pub fn has_violation(&self) -> bool {
+        !self.site.store.violations.lock().unwrap().is_empty()
+    }
+
+    /// Returns the directory for backups, which is created on first use.
+    pub fn backups(&self) -> &BackupDir {
+        self.backups.get_or_init(BackupDir::new)
     }
 
     /// Prints a trace line when a single seed is replayed.
@@ -167,57 +188,68 @@ impl Simulation {
         drop(self.inventory.send_replace(Ok(inventory)));
     }
 
-    /// Waits for `condition`. Returns false on timeout or an invariant violation.
+    /// Waits until an outage has ended. Clients run on the captain's host, so it stops them too.
+    pub async fn wait_for_power(&self) {
+        let mut has_power = self.supervisor.lock().unwrap().has_power.subscribe();
+        drop(has_power.wait_for(|has_power| *has_power).await);
+    }
+
+    /// Waits for `condition`. Returns false on timeout or an invariant violation. An outage does not
+    /// count towards the timeout.
     pub async fn wait(&self, timeout: Duration, condition: impl Fn(&Snapshot) -> bool) -> bool {
-        let deadline = tokio::time::Instant::now() + timeout;
-        while self.site.store.violations.lock().unwrap().is_empty() {
+        let mut deadline = Instant::now() + timeout;
+        while !self.has_violation() {
             if self.site.store.with(&condition) {
                 return true;
             }
-            if tokio::time::Instant::now() >= deadline {
+            if Instant::now() >= deadline {
                 return false;
             }
             sleep(Duration::from_millis(500)).await;
+
+            let before = Instant::now();
+            self.wait_for_power().await;
+            deadline += before.elapsed();
         }
         false
     }
 
-    /// Queues an operator's command and waits for its result.
-    pub async fn submit(&self, submission: impl Into<Submission>) -> Option<CommandResult> {
-        self.submit_as(OPERATOR.into(), submission).await
-    }
-
-    pub async fn submit_as(
+    /// Commits a direct command, or queues any other one and waits for its result.
+    pub async fn submit(
         &self,
-        by: Actor,
-        submission: impl Into<Submission>,
-    ) -> Option<CommandResult> {
+        by: &Actor,
+        submission: Submission,
+    ) -> Result<CommandResult, Diagnostic> {
+        let store = &self.site.store;
+        let now = self.site.sim.clock.now();
+        if submission.kind.is_direct() {
+            let sent = pooldeck_client::send(&**store, by, submission, now)?;
+            return Ok(CommandResult::Done(sent.into_text()));
+        }
+
+        // A real key counts the commands of the whole process, so it would differ in a replay.
         let number = self.next_command.fetch_add(1, Ordering::SeqCst);
-        let name = key::command(&format!("test-{number}"));
-        let command = Command::new(by, self.site.sim.clock.now(), submission);
+        let name = key::command(&format!("test-{number:05}"));
+        let command = Command::new(by.clone(), now, submission);
         let mut commit = Commit::default();
         commit
             .writes
             .insert(name.clone(), Some(serde_json::to_string(&command).unwrap()));
-        while let Err(error) = self.site.store.commit(&commit) {
+        while let Err(error) = store.commit(&commit) {
             assert!(matches!(error, StoreError::Full { .. }), "{error}");
             sleep(Duration::from_secs(1)).await;
         }
-        let has_result = |it: &Snapshot| {
-            it.commands
-                .get(&name)
-                .is_none_or(|command| command.result.is_some())
+
+        let has_result = |snapshot: &Snapshot| {
+            let stored = snapshot.commands.get(&name);
+            stored.is_none_or(|command| command.result.is_some())
         };
-        let completed = self.wait(COMMAND_TIMEOUT, has_result).await;
-        let violated = !self.site.store.violations.lock().unwrap().is_empty();
-        self.site
-            .store
-            .require(Invariant::CommandsComplete, completed || violated, || {
-                format!("{:?} got no result", command.kind)
-            });
-        self.site
-            .store
-            .with(|it| it.commands.get(&name)?.result.clone())
+        let is_complete = self.wait(COMMAND_TIMEOUT, has_result).await || self.has_violation();
+        store.require(Invariant::CommandsComplete, is_complete, || {
+            format!("{:?} got no result", command.kind)
+        });
+        let result = store.with(|snapshot| snapshot.commands.get(&name)?.result.clone());
+        result.ok_or_else(|| Diagnostic::new(ErrorKind::Timeout, "the command got no result"))
     }
 
     /// Waits until no run is open. A timeout is an invariant violation.
@@ -225,7 +257,7 @@ impl Simulation {
         let idle = self
             .wait(RUN_TIMEOUT, |it| !it.runs.values().any(Run::is_open))
             .await;
-        let violated = !self.site.store.violations.lock().unwrap().is_empty();
+        let violated = self.has_violation();
         let open = || {
             self.site.store.with(|it| {
                 it.runs
@@ -243,24 +275,33 @@ impl Simulation {
     }
 }
 
-/// Creates a fleet with one pool, a few spares and one unusable server.
-fn small_site(seed: u64, prng: &mut Prng) -> TestSite {
-    let clock = Clock::starting("2026-01-05T09:00:00Z".parse().unwrap(), 1);
-    let size = usize::try_from(prng.between(6, 9)).unwrap();
-    let generated = fleet::generate(size, seed, clock).unwrap();
-    let wanted = PoolTemplate {
+/// Creates a fleet with one or two pools, a few spares and one unusable server.
+fn small_site(seed: u64, theme: &Theme, prng: &mut Prng) -> TestSite {
+    let mut size = usize::try_from(prng.between(6, 9)).unwrap();
+    let mut pools = vec![PoolTemplate {
         addons: &[],
-        name: "web",
+        name: MAIN_POOL,
         env: None,
         protected: prng.chance(50),
         workers: usize::try_from(prng.between(1, 3)).unwrap(),
-    };
+    }];
+    if prng.chance(theme.second_pool) {
+        size += 3;
+        pools.push(PoolTemplate {
+            name: "team",
+            workers: usize::try_from(prng.between(1, 2)).unwrap(),
+            ..pools[0]
+        });
+    }
+
+    let clock = Clock::starting("2026-01-05T09:00:00Z".parse().unwrap(), 1);
+    let generated = fleet::generate(size, seed, clock).unwrap();
     let unusable = Anomalies {
         kinds: vec![usize::try_from(prng.below(4)).unwrap()],
         disabled: usize::from(size > 8),
     };
     TestSite::populated(generated, |generated, store| {
-        populate::populate_with(generated, store, &[wanted], &unusable).unwrap()
+        populate::populate_with(generated, store, &pools, &unusable).unwrap()
     })
 }
 
@@ -272,46 +313,79 @@ fn is_reconciled(it: &Snapshot) -> bool {
 pub struct SimulationResult {
     pub stats: SimulationStats,
     pub violations: Vec<String>,
+    /// Whether a backup directory was used.
+    pub has_backups: bool,
     pub log: Vec<BTreeMap<String, Option<String>>>,
+}
+
+/// Runs the operators, the cluster's users and the faults concurrently, until all have finished.
+async fn disturb(simulation: &Simulation, fork_prng: impl Fn(u64) -> Prng) {
+    let mut prng = fork_prng(0);
+    let (fewest, most) = simulation.theme.length;
+    let first = prng.between(fewest, most);
+    let second = if prng.chance(25) {
+        prng.between(1, 2)
+    } else {
+        0
+    };
+    let operator = OPERATOR.into();
+    let token = features::create_token(simulation, fork_prng(11));
+
+    tokio::join!(
+        inject_faults(simulation, fork_prng(1)),
+        enter_commands(simulation, &operator, fork_prng(2), first),
+        enter_commands(simulation, &operator, fork_prng(3), second),
+        interrupt_runs(simulation, fork_prng(4)),
+        create_pods(simulation, fork_prng(6)),
+        automation::provoke(simulation, fork_prng(8)),
+        features::exercise(simulation, fork_prng(10)),
+        features::use_token(simulation, token, fork_prng(12)),
+        outage::cut_power(simulation, fork_prng(13)),
+        leave_inventory_invalid(simulation, fork_prng(14)),
+    );
+}
+
+/// Stops the faults, and does what an operator would to bring the fleet to rest.
+async fn recover(simulation: &Simulation, prng: Prng) {
+    clear_faults(simulation);
+    simulation.trace(|| "faults stopped".to_owned());
+    automation::settle(simulation, prng).await;
+    automation::await_calendar(simulation).await;
+    follow_remedies(simulation).await;
+    if !simulation.wait_until_idle().await {
+        return;
+    }
+
+    // Give servers time to boot and the captain time to run automatic cleanups.
+    sleep(Duration::from_secs(10)).await;
+    let api_is_up = |pool: &PoolName| simulation.site.sim.nodes(pool.as_str()).is_some();
+    let is_healthy =
+        |snapshot: &Snapshot| is_reconciled(snapshot) && snapshot.fleet.pools.keys().all(api_is_up);
+    simulation.wait(Duration::from_secs(15), is_healthy).await;
+    simulation.wait_until_idle().await;
+    finish_cleanup(simulation).await;
+    features::await_vms(simulation).await;
+
+    // The end of a schedule or a loan may have started another run meanwhile.
+    follow_remedies(simulation).await;
 }
 
 pub async fn simulate(seed: u64, verbose: bool) -> SimulationResult {
     let simulation = Simulation::new(seed, verbose);
     let fork_prng = |salt: u64| Prng::new(pooldeck_sim::prng::mix(seed) ^ salt);
-    let mut prng = fork_prng(0);
-    let (first, second) = (prng.between(1, 2), prng.below(4) / 3);
+    simulation.trace(|| format!("theme: {}", simulation.theme.name));
     automation::enable(&simulation, fork_prng(7));
-    let backups = OnceCell::new();
+
     let scenario = async {
-        tokio::join!(
-            inject_faults(&simulation, fork_prng(1)),
-            submit_requests(&simulation, fork_prng(2), first),
-            submit_requests(&simulation, fork_prng(3), second * first),
-            interrupt_runs(&simulation, fork_prng(4)),
-            create_pods(&simulation, fork_prng(6)),
-            automation::provoke(&simulation, fork_prng(8)),
-            features::exercise(&simulation, fork_prng(10), &backups),
-        );
-        clear_faults(&simulation);
-        simulation.trace(|| "faults stopped".to_owned());
-        automation::settle(&simulation, fork_prng(9)).await;
-        if simulation.wait_until_idle().await {
-            // Give servers time to boot and the captain time to run automatic cleanups.
-            sleep(Duration::from_secs(10)).await;
-            let api_is_up = |pool: &PoolName| simulation.site.sim.nodes(pool.as_str()).is_some();
-            let is_healthy =
-                |it: &Snapshot| is_reconciled(it) && it.fleet.pools.keys().all(api_is_up);
-            simulation.wait(Duration::from_secs(15), is_healthy).await;
-            simulation.wait_until_idle().await;
-            finish_cleanup(&simulation).await;
-            features::await_vms(&simulation).await;
-        }
+        Box::pin(disturb(&simulation, fork_prng)).await;
+        Box::pin(recover(&simulation, fork_prng(9))).await;
     };
     tokio::select! {
         biased;
         () = scenario => (),
         () = unblock_runs(&simulation, fork_prng(5)) => (),
     }
+
     let store = &simulation.site.store;
     if store.violations.lock().unwrap().is_empty() {
         let mismatches = find_mismatches(&simulation);
@@ -341,7 +415,7 @@ pub async fn simulate(seed: u64, verbose: bool) -> SimulationResult {
             let label = run.outcome.as_ref().map_or("open", |it| it.label());
             *stats.outcomes.entry(label).or_default() += 1;
             if let Some(kind) = crate::support::automation::kind(run) {
-                *stats.request_kinds.entry(kind).or_default() += 1;
+                *stats.automatic_runs.entry(kind).or_default() += 1;
             }
         }
     });
@@ -353,6 +427,7 @@ pub async fn simulate(seed: u64, verbose: bool) -> SimulationResult {
     SimulationResult {
         stats,
         violations,
+        has_backups: simulation.backups.get().is_some(),
         log,
     }
 }

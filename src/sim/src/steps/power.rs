@@ -105,6 +105,7 @@ pub async fn uncordon(shell: &Shell) -> Result<(), ScriptExit> {
 }
 
 pub async fn stop_pods(shell: &Shell) -> Result<(), ScriptExit> {
+    shell.record_stop();
     shell.machine(|machine| machine.boot.kubelet = false);
     shell.sleep(3_000).await;
     Ok(())
@@ -130,11 +131,15 @@ pub async fn power_off(shell: &Shell) -> Result<(), ScriptExit> {
     }
 
     shell.print("powering off");
+    let boot = shell.record_stop();
     let sim = shell.sim.clone();
     let server = shell.call.server.clone();
     tokio::spawn(async move {
         sim.clock.sleep(Duration::from_secs(2)).await;
-        sim.power_off(&server);
+        // The request does not survive a reset.
+        if sim.machine(&server, |machine| machine.boot.id.clone()) == boot {
+            sim.power_off(&server);
+        }
     });
     shell.sleep(100).await;
     Ok(())

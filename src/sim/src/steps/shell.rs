@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use pooldeck_external::ssh::UnitName;
-use pooldeck_model::script::{exit, script_output::RecordTag};
+use pooldeck_model::{
+    BootId,
+    script::{exit, script_output::RecordTag},
+};
 use pooldeck_planner::steps::Action;
 use tokio::sync::OwnedMutexGuard;
 
@@ -11,7 +14,7 @@ use super::{ScriptCall, ScriptKind, api_delay, host, step};
 use crate::{
     fault::ScriptFault,
     host::SimHost,
-    simulator::{SimState, Simulator, StartedUnit},
+    simulator::{SimState, Simulator, StartedUnit, StoppedBoot},
 };
 
 const LOCK_TIMEOUT: Duration = Duration::from_secs(20);
@@ -127,6 +130,19 @@ impl Shell {
 
     pub fn env(&self, key: &str) -> &str {
         self.call.env(key)
+    }
+
+    /// Records that the script stops the current boot of its host, and returns that boot.
+    pub fn record_stop(&self) -> Option<BootId> {
+        let boot = self.machine(|machine| machine.boot.id.clone())?;
+        let stopped = StoppedBoot {
+            server: self.call.server.clone(),
+            boot: boot.clone(),
+            script: self.call.script,
+            run: self.env("POOLDECK_RUN").to_owned(),
+        };
+        self.sim.with(|world| world.stopped_boots.push(stopped));
+        Some(boot)
     }
 
     /// Runs `f` on the script's host.

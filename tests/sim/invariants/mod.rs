@@ -1,5 +1,8 @@
 //! Safety properties, checked against the simulated servers after every commit and remote command.
 
+mod power;
+mod quota;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Mutex,
@@ -8,7 +11,6 @@ use std::{
 use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::{
     Automation, AutomationMode, Epoch, PoolName, Role, RunId, Script, ServerName,
-    host::power::{OffReason, PowerGoal},
 };
 use pooldeck_planner::{
     ops::Request,
@@ -28,6 +30,8 @@ use pooldeck_state::{
     },
 };
 use secrecy::ExposeSecret;
+
+use self::{power::PowerHistory, quota::Quota};
 
 /// Longest delay between a check and the commit of its result. A suspended captain can still
 /// commit until its lease expires.
@@ -92,6 +96,9 @@ pub enum Invariant {
     /// A token starts runs only while it exists, only in its own pools, and adds servers only within
     /// its quota.
     Authorized,
+    /// The servers that are claimed for a scope's pools stay within its quota, whoever acts, and also
+    /// after its token is revoked. A replacement may exceed it by one server.
+    WithinQuota,
     /// Every VM that pooldeck cloned has a record.
     NoOrphanedVm,
     /// A server on which a scoped API token has had root joins only pools within that token's scope.
@@ -100,12 +107,19 @@ pub enum Invariant {
     OffOnPurpose,
     /// A control plane is powered off after the workers, and a worker is started after a control plane.
     PowerOrder,
+    /// A shutdown stops the pods of, and powers off, only the boot that it was confirmed for.
+    ConfirmedBoot,
+    /// pooldeck starts a control plane that a restore is replacing or has replaced only after a typed
+    /// confirmation.
+    ReplacedStaysOff,
     /// Only a clean, unclaimed spare with a BMC enters standby.
     Standby,
     /// Every command gets a result.
     CommandsComplete,
     /// Every run finishes once faults stop.
     RunsFinish,
+    /// Once faults stop, the commands that alerts and errors suggest make every recoverable pool ready.
+    RemediesWork,
     /// At the end, servers and clusters match the store.
     Converges,
 }
@@ -115,6 +129,8 @@ pub enum Invariant {
 pub struct InvariantChecker {
     pub evaluations: Mutex<BTreeMap<Invariant, u64>>,
     tracked: Mutex<TrackedState>,
+    power: Mutex<PowerHistory>,
+    quota: Mutex<Option<Quota>>,
 }
 
 #[derive(Default)]
@@ -184,6 +200,8 @@ impl InvariantChecker {
         self.check_executions(view);
         self.check_evictions(view);
         self.check_quorum(view);
+        self.check_stopped_boots(view);
+        self.check_quota(view);
         let require = |invariant, holds, describe: &dyn Fn() -> String| {
             self.require(invariant, view.violations, holds, describe);
         };
@@ -457,6 +475,7 @@ impl InvariantChecker {
         let require = |invariant, holds, describe: &dyn Fn() -> String| {
             self.require(invariant, view.violations, holds, describe);
         };
+        self.check_bmc_starts(view);
         for (name, value) in writes {
             let text = value.as_deref().unwrap_or_default();
             require(Invariant::NoSecret, !text.contains(CANARY), &|| {
@@ -555,7 +574,7 @@ impl InvariantChecker {
                 if run.plan().step(*step).unwrap().action == Action::PowerOff =>
             {
                 let name = &run.plan().step(*step).unwrap().target;
-                let is_off = view.sim.powered_off().contains(name);
+                let is_off = self.has_ended_confirmed_boot(view, run, name);
                 require(Invariant::Verified, is_off, &|| {
                     format!("{name} is still running")
                 });
@@ -705,48 +724,6 @@ impl InvariantChecker {
         }
     }
 
-    /// Checks the order of a shutdown or a start, and which servers enter standby.
-    fn check_power_step(&self, view: &CheckContext<'_>, run: &Run, step: &Step) {
-        let (name, off) = (&step.target, view.sim.powered_off());
-        let has_failed = |server: &ServerName| {
-            run.steps_on(server)
-                .any(|(_, progress)| progress.has_failed)
-        };
-        let with_role = |role| {
-            run.plan().targets().into_iter().filter(move |server| {
-                run.plan()
-                    .pool
-                    .as_ref()
-                    .is_some_and(|pool| pool.members[*server].role == role)
-            })
-        };
-        let (invariant, holds) = match (step.action, run.plan().policy.power) {
-            (Action::PowerOff, Some(PowerGoal::Off(OffReason::Standby))) => {
-                let has_bmc = view.snapshot.fleet.servers[name].bmc.is_some();
-                (
-                    Invariant::Standby,
-                    has_bmc && view.sim.claim(name).is_none() && view.sim.traces(name).is_empty(),
-                )
-            }
-            (Action::PowerOff, _) if is_control_plane(view, run, name) => (
-                Invariant::PowerOrder,
-                with_role(Role::Worker).all(|worker| off.contains(worker) || has_failed(worker)),
-            ),
-            (Action::PowerOn, Some(PowerGoal::On))
-                if run.plan().pool.is_some() && !is_control_plane(view, run, name) =>
-            {
-                (
-                    Invariant::PowerOrder,
-                    with_role(Role::ControlPlane).any(|server| !off.contains(server)),
-                )
-            }
-            _ => return,
-        };
-        self.require(invariant, view.violations, holds, || {
-            format!("{} of {name}", step.action.name())
-        });
-    }
-
     fn check_automatic_run(&self, view: &CheckContext<'_>, run: &Run, automation: Automation) {
         let (fleet, plan, now) = (&view.snapshot.fleet, run.plan(), run.record.accepted);
         let settings = fleet.pools[plan.request.pool().unwrap()].automation;
@@ -869,6 +846,7 @@ impl InvariantChecker {
     }
 
     pub fn check_new_run(&self, view: &CheckContext<'_>, run: &Run) {
+        self.record_confirmed_state(view, run);
         if let Some(automation) = run.automation() {
             self.check_automatic_run(view, run, automation);
         }
