@@ -126,6 +126,7 @@ pub async fn uncordon(shell: &Shell) -> Result<(), ScriptExit> {
 
 pub async fn stop_pods(shell: &Shell) -> Result<(), ScriptExit> {
     require_confirmed_boot(shell)?;
+    shell.record_stop();
     shell.machine(|machine| machine.boot.kubelet = false);
     shell.sleep(3_000).await;
     containers::stop(shell, Stage::Applications).await;
@@ -161,12 +162,13 @@ pub async fn power_off(shell: &Shell) -> Result<(), ScriptExit> {
 
     shell.print("powering off");
     shell.machine(|machine| machine.boot.is_stopping = true);
+    let boot = shell.record_stop();
     let sim = shell.sim.clone();
     let server = shell.call.server.clone();
     tokio::spawn(async move {
         sim.clock.sleep(Duration::from_secs(2)).await;
-        // The power may have failed meanwhile, and a new boot has no pending shutdown.
-        if sim.machine(&server, |machine| machine.boot.is_stopping) == Some(true) {
+        // The request does not survive a reset.
+        if sim.machine(&server, |machine| machine.boot.id.clone()) == boot {
             sim.power_off(&server);
         }
     });
