@@ -2,6 +2,10 @@
 # The files and checks of a pool's security settings. See src/planner/src/plan/config/security.rs.
 # POOLDECK_API_SERVER_FILES: one `NAME JSON` per line. POOLDECK_OIDC_ISSUER, POOLDECK_OIDC_CA: the provider to verify.
 
+# A merge patch that lets the deletion of an object finish.
+# shellcheck disable=SC2034 # for the scripts that include this file
+NO_FINALIZERS='{"metadata":{"finalizers":null}}'
+
 # each_api_server_file COMMAND: calls it with each file's path and text, until it fails.
 each_api_server_file() {
     while read -r security_name security_text; do

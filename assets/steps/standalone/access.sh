@@ -1,10 +1,10 @@
 # shellcheck shell=sh
-# Issues, lists, revokes or deletes grants, or prints the cluster's CA, as POOLDECK_ACCESS says. Runs on a control
+# Issues, lists or deletes grants, or prints the cluster's CA, as POOLDECK_ACCESS says. Runs on a control
 # plane, outside a run. POOLDECK_GRANT is the ID to issue, or the IDs to delete.
 #
 # Each grant is a ServiceAccount with a name that is never reused, and bindings with that name as a label. The token
-# must never reach argv, a log or a disk. Results go to stdout as parsed by src/client/src/access/mod.rs, and everything
-# else to stderr.
+# must never reach argv, a log or a disk. Results go to stdout as parsed by src/client/src/access/mod.rs and
+# src/model/src/auth/access.rs, and everything else to stderr.
 #
 # Facts: `edit` and `admin` can act as any ServiceAccount of a namespace in which they are bound, so they are never
 # bound cluster-wide or in a system namespace. Deleting a ServiceAccount invalidates its tokens. The API server may
@@ -19,8 +19,7 @@ fetch() {
         case $POOLDECK_ACCESS in
             issue) issue ;;
             list) list ;;
-            revoke) revoke ;;
-            delete) for id in $POOLDECK_GRANT; do delete_grant "$id" || api_failed "failed to delete $id"; done ;;
+            delete) delete_and_report ;;
             authority) read_authority && result "authority $ca" ;;
         esac
     } 4>&1 >&2
@@ -38,23 +37,54 @@ read_grants() {
     grants=$(say "$grants" |
         awk -v subject="${POOLDECK_SUBJECT:-}" 'NF && (subject == "" || $1 "" == subject || $2 "" == subject)')
 }
-print_grants() { say "$grants" | while read -r grant; do [ -z "$grant" ] || result "grant $grant"; done; }
-# The account goes first, because that ends the access even if a binding was copied.
-delete_grant() {
-    k -n "$accounts" delete serviceaccount "$1" --ignore-not-found &&
-        k delete clusterrolebindings,rolebindings --all-namespaces -l "pooldeck/grant=$1"
-}
 
 list() {
     read_grants
-    print_grants
+    say "$grants" | while read -r grant; do [ -z "$grant" ] || result "grant $grant"; done
 }
 
-revoke() {
-    read_grants
-    for id in $(say "$grants" | cut -d ' ' -f 1); do delete_grant "$id" || api_failed "failed to revoke $id"; done
-    print_grants
+# Prints `deleted ID` or `kept ID REASON` for each grant.
+delete_and_report() {
+    # shellcheck disable=SC2086 # IDs are single words
+    delete_grants $POOLDECK_GRANT || api_failed "cannot read from the API server: $(one_line "$existing")"
+    for id in $POOLDECK_GRANT; do
+        if say "$kept" | grep -qxF "$id"; then
+            # The rejection of an admission webhook does not name the object.
+            reason=$(say "$errors" | grep -F "\"$id\"") || reason=$errors
+            result "kept $id $(one_line "${reason:-its ServiceAccount still exists}")"
+        else
+            result "deleted $id"
+        fi
+    done
 }
+
+# delete_grants ID...: sets `kept` to the grants whose account still exists, and `errors` to kubectl's errors. Fails if
+# it cannot tell which exist.
+#
+# Deleting the account ends the access, even if a binding was copied. The bindings are only cleanup: their subject may
+# be able to add finalizers to them or multiply them, so they go last and their result is ignored.
+delete_grants() {
+    errors=$(k_briefly -n "$accounts" delete serviceaccounts "$@" --ignore-not-found --wait=false 2>&1 >/dev/null)
+    find_kept "$@" || return
+    if [ -n "$kept" ]; then
+        # A token outlives the deletion of its account by a minute if that has a finalizer.
+        # shellcheck disable=SC2086 # IDs are single words
+        errors="$errors
+$(k_briefly -n "$accounts" patch serviceaccounts $kept --type=merge -p "$NO_FINALIZERS" 2>&1 >/dev/null)"
+        errors=$(say "$errors" | awk 'NF && !seen[$0]++')
+        find_kept "$@" || return
+    fi
+    k_briefly delete clusterrolebindings,rolebindings --all-namespaces --wait=false \
+        -l "pooldeck/grant in ($(printf '%s\n' "$@" | paste -sd ,))" >/dev/null 2>&1 || :
+}
+# Ignores labels and annotations, which a cluster administrator can remove from its own account.
+find_kept() {
+    existing=$(k -n "$accounts" get serviceaccounts -o 'jsonpath={range .items[*]}{.metadata.name}{"\n"}{end}' 2>&1) ||
+        return
+    kept=$(for account in "$@"; do say "$existing" | grep -xF "$account" || :; done)
+}
+# Like k, but limits all requests of a command together, so that three such commands fit into the time of a `fetch`.
+k_briefly() { timeout 8 kubectl --kubeconfig /etc/kubernetes/admin.conf "$@"; }
 
 read_authority() {
     ca=$(base64 -w 0 /etc/kubernetes/pki/ca.crt) ||
@@ -63,15 +93,15 @@ read_authority() {
 
 issue() {
     read_grants
-    for id in $(say "$grants" | awk -v now="$(date -u +%FT%TZ)" 'NF == 5 && $5 < now { print $1 }'); do
-        delete_grant "$id" || :
-    done
+    expired=$(say "$grants" | awk -v now="$(date -u +%FT%TZ)" 'NF == 5 && $5 < now { print $1 }')
+    # shellcheck disable=SC2086 # IDs are single words
+    [ -z "$expired" ] || delete_grants $expired || :
     select_namespaces
     read_authority
     id=$POOLDECK_GRANT
     grant="$POOLDECK_USER $POOLDECK_CLUSTER_ROLE $(say "$namespaces" | paste -sd ,)"
     if ! create_grant; then
-        delete_grant "$id" || :
+        delete_grants "$id" || :
         api_failed 'failed to create the grant'
     fi
     result "grant $id $grant ${token%% *}"

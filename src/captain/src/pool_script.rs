@@ -6,11 +6,13 @@ use jiff::Timestamp;
 use pooldeck_external::ssh::Transport;
 use pooldeck_model::{Diagnostic, ErrorKind, Pool, Role, RunId, ScriptVerb};
 use pooldeck_planner::plan::RunsOn;
+use secrecy::SecretString;
 
 use crate::state::CaptainState;
 
-/// Returns a job that calls the script's `fetch` on each control plane in turn, until one succeeds.
-/// It omits those that are disabled, unreachable or in maintenance, and fails with the last error.
+/// Returns a job that calls the script's `fetch` on each control plane in turn, until one succeeds, and
+/// returns its output. It omits those that are disabled, unreachable or in maintenance, and fails with
+/// the last error.
 pub fn run(
     state: &CaptainState,
     transport: &Arc<dyn Transport>,
@@ -19,7 +21,7 @@ pub fn run(
     variables: &[(&str, String)],
     holder: &str,
     now: Timestamp,
-) -> impl Future<Output = Result<(), Diagnostic>> + Send + use<> {
+) -> impl Future<Output = Result<SecretString, Diagnostic>> + Send + use<> {
     let snapshot = &state.snapshot;
     let transport = Arc::clone(transport);
     let env = state.env(RunId(0), Some(pool.name.clone()), holder, now);
@@ -41,7 +43,7 @@ pub fn run(
         let mut error = Diagnostic::new(ErrorKind::Unavailable, "no control plane is available");
         for (server, script) in attempts {
             match transport.fetch(&server, &script).await {
-                Ok(_) => return Ok(()),
+                Ok(output) => return Ok(output),
                 Err(cause) => error = Diagnostic::from(cause).context(&server.name),
             }
         }

@@ -413,9 +413,8 @@ fn create_grant(call: &Call, body: GrantRequest) -> ApiResult<KubeconfigJson> {
         .user
         .unwrap_or_else(|| AccessRequest::user_for(call.token.name.as_str()));
 
-    // The grant expires with the token at the latest, unless that is sooner than Kubernetes allows.
     let request = AccessRequest::new(&user, body.role, body.namespace.as_deref(), ttl)?
-        .limited_to(call.token.expires.duration_since(Timestamp::now()));
+        .limited_to(call.token.expires.duration_since(Timestamp::now()))?;
     with_pool_access(call, |access| access.issue(&request))
 }
 

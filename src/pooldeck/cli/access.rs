@@ -263,16 +263,18 @@ pub fn revoke(ctx: &mut CliContext<'_>, name: &PoolName, subject: &str) -> CliRe
     };
     let revoked: GrantListJson = perform(ctx, name, &call, |access| access.revoke(subject))?;
 
-    if revoked
-        .grants
-        .iter()
-        .any(|grant| grant.role != AccessRole::View)
-    {
+    // A cluster administrator can hide its grant from the listing. It is revoked all the same.
+    let is_unlisted = revoked.grants.is_empty();
+    let could_write = |grant: &Grant| grant.role != AccessRole::View;
+    if is_unlisted || revoked.grants.iter().any(could_write) {
         ctx.warn("whatever the user has created stays, including other credentials; see \"After a leak\" in the security guide")?;
     }
 
     if ctx.flags.json {
         return ctx.print_json(&revoked);
+    }
+    if is_unlisted {
+        return ctx.print_all([format!("revoked the grants of {subject}")]);
     }
     let ids: Vec<&str> = revoked
         .grants

@@ -207,6 +207,8 @@ pub struct SimCluster {
     pub etcd_size: Bytes,
     /// Fault injection: they are reported, but reject nothing.
     pub broken_webhooks: Vec<BrokenWebhook>,
+    /// Fault injection: the IDs of the grants whose deletion an admission policy denies.
+    pub protected_grants: Vec<String>,
     pub nodes: BTreeMap<String, SimNode>,
     pub pods: Vec<SimPod>,
     /// The pods that terminated last, oldest first, for the logs of their nodes.
@@ -266,6 +268,7 @@ impl SimCluster {
             etcd_alarm: None,
             etcd_size: ETCD_SIZE,
             broken_webhooks: Vec::new(),
+            protected_grants: Vec::new(),
             nodes: BTreeMap::new(),
             pods: Vec::new(),
             ended_pods: VecDeque::new(),

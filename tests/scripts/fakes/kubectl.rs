@@ -20,6 +20,9 @@ const WITH_VALUE: [&str; 9] = [
     "-p",
 ];
 
+/// Marks an object that `kubectl delete` has deleted. It stays as long as it has finalizers.
+const DELETED_AT: &str = "2001-01-01T00:00:00Z";
+
 /// The objects in an API server.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Cluster {
@@ -84,6 +87,17 @@ pub(super) fn reply(call: &Call, system: &mut System, root: &Root) -> Option<Rep
             };
             merge(&mut object, &patch);
             print(call, &object)
+        }
+        [verb @ ("delete" | "patch"), resource, names @ ..] if names.len() > 1 => {
+            // kubectl continues after an error.
+            let mut result = Reply::ok();
+            for name in names {
+                let reply = act_on_objects(call, verb, resource, &[name], cluster)?;
+                if !matches!(reply, Reply::Exit { code: 0, .. }) {
+                    result = reply;
+                }
+            }
+            Some(result)
         }
         ["taint", "node", name, taint] => Some(set_taint(cluster, name, taint)),
         ["create", "configmap", name] if call.has("--dry-run=client") => {
@@ -167,10 +181,7 @@ fn act_on_objects(
     let patch = match verb {
         "get" if name.is_some() => return print(call, selected[0]),
         "get" => return print(call, &json!({"kind": "List", "items": selected})),
-        "delete" => {
-            cluster.objects.retain(|object| !is_selected(object));
-            return Some(Reply::ok());
-        }
+        "delete" => json!({"metadata": {"deletionTimestamp": DELETED_AT}}),
         "patch" => serde_yaml::from_str(call.option("-p").unwrap_or(&call.stdin)).ok()?,
         "label" => json!({"metadata": {"labels": key_value_patch(changes)}}),
         _ => json!({"metadata": {"annotations": key_value_patch(changes)}}),
@@ -179,6 +190,14 @@ fn act_on_objects(
         if is_selected(object) {
             merge(object, &patch);
         }
+    }
+
+    cluster.objects.retain(|object| {
+        let metadata = &object["metadata"];
+        metadata["deletionTimestamp"] != DELETED_AT || metadata["finalizers"].is_array()
+    });
+    if verb == "delete" && !call.has("--wait=false") && cluster.objects.iter().any(is_selected) {
+        return Some(Reply::error("error: timed out waiting for the condition"));
     }
     Some(Reply::ok())
 }

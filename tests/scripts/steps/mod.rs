@@ -1,5 +1,6 @@
 //! The tests, with one module for each step or group of steps.
 
+mod access;
 mod addons;
 mod adopt;
 mod api_certificate;

@@ -558,6 +558,53 @@ async fn grants_of_a_revoked_token_are_deleted_once_the_cluster_responds() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn protected_grants_do_not_delay_the_others_and_the_alert_names_the_cause() {
+    let site = TestSite::uniform(&[("shop", 1)], 0);
+    site.captain();
+    let token = shop_token(&site).await;
+
+    // They fill more than one batch, and sort before the other grant.
+    let protected: Vec<_> = (10..35).map(|number| format!("ann-{number}")).collect();
+    for id in protected.iter().map(String::as_str).chain(["ann-99"]) {
+        let command = Command::new(token.actor(), site.sim.clock.now(), grant(id));
+        pooldeck_state::commands::execute(&*site.store, &command).unwrap();
+    }
+    site.sim.cluster("shop", |cluster| {
+        cluster.protected_grants.clone_from(&protected)
+    });
+
+    apply(&site, CommandKind::RevokeToken(token.name));
+    site.wait_until("only the protected grants are left", |snapshot| {
+        snapshot.grants.keys().eq(&protected).then_some(())
+    })
+    .await;
+
+    site.idle_for(Duration::from_mins(2)).await;
+    let status = pooldeck_state::status::FleetStatus::new(site.snapshot(), site.sim.clock.now());
+    let mut alerts = status.alerts.iter();
+    let alert = alerts
+        .find(|alert| alert.id.as_str() == "shop/revocation")
+        .unwrap();
+    assert!(
+        alert.message.ends_with("denied by an admission policy"),
+        "{}",
+        alert.message
+    );
+    assert!(
+        alert.hint.contains("their ServiceAccounts"),
+        "{}",
+        alert.hint
+    );
+
+    site.sim
+        .cluster("shop", |cluster| cluster.protected_grants.clear());
+    site.wait_until("no grant is left", |snapshot| {
+        snapshot.grants.is_empty().then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn token_cannot_displace_its_entries_from_the_exported_audit_log() {
     let (site, directory) = (
         TestSite::uniform(&[("shop", 1)], 0),

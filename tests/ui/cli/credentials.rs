@@ -31,6 +31,7 @@ case "$(cat input)" in
   echo '#pooldeck-access'
   sed -n "s/^export POOLDECK_GRANT='\(.*\)'/\1/p" script | grep . >issued && mv issued id
   echo "grant $(cat id) ann edit shop 2031-01-01T00:00:00Z"
+  if [ -e protected ]; then echo "kept $(cat id) denied by a policy"; else echo "deleted $(cat id)"; fi
   echo 'unconfined shop'
   echo "credentials QUJD $(cat token)"
   [ ! -e drop ]
@@ -132,6 +133,11 @@ fn token_is_printed_only_on_stdout_and_grants_are_audited() {
         ScriptFault::Hangs,
         u32::MAX,
     );
+    fs::write(file("protected"), "").unwrap();
+    let kept = fleet.run("pool revoke-grant web ann");
+    let result = format!("{id}: denied by a policy");
+    assert!(kept.code == 1 && kept.stderr.contains(&result), "{kept:?}");
+    fs::remove_file(file("protected")).unwrap();
     let revoked = fleet.json("pool revoke-grant web ann");
     assert_eq!(revoked["grants"].as_array().unwrap().len(), 1);
     // The fake cluster keeps the grant.

@@ -13,7 +13,9 @@ use jiff::Timestamp;
 use pooldeck_external::ssh;
 use pooldeck_model::{
     Diagnostic, ErrorKind, Member, Pool, RunId, Script, ScriptVerb, Server,
-    auth::access::{AccessChange, AccessRequest, Grant, GrantRecord},
+    auth::access::{
+        AccessChange, AccessRequest, Deletions, Grant, GrantRecord, MAX_DELETIONS, parse_deletions,
+    },
     hint,
     script::script_output,
     suggest,
@@ -238,21 +240,23 @@ impl PoolAccess<'_> {
 
     /// Lists the grants of `subject`, a user or a grant ID. Lists all if it is empty.
     pub fn list(&self, subject: &str) -> Result<GrantListJson, Diagnostic> {
-        Ok(self.with_records(self.select("list", "list the grants of", subject)?))
+        Ok(self.with_records(self.read_grants(subject)?))
     }
 
     /// Revokes the grants of `subject`, a user or a grant ID, and returns them. If the cluster is
-    /// unreachable, this fails, and the captain deletes them later.
+    /// unreachable or keeps a grant, this fails, and the captain keeps trying.
     pub fn revoke(&self, subject: &str) -> Result<GrantListJson, Diagnostic> {
         let name = &self.pool.name;
-        let is_recorded = self
-            .snapshot
-            .grants
-            .iter()
-            .any(|(id, grant)| grant.pool == *name && (id == subject || grant.user == subject));
+        let mut ids = BTreeSet::new();
+        for (id, grant) in &self.snapshot.grants {
+            if grant.pool == *name && (id == subject || grant.user == subject) {
+                ids.insert(id.clone());
+            }
+        }
+        let is_recorded = !ids.is_empty();
 
         // Listing first keeps the result complete, although the captain starts to delete them too.
-        let listed = self.select("list", "list the grants of", subject);
+        let listed = self.read_grants(subject);
 
         // Without a record in the store, only the cluster can tell whether the grant exists.
         if !is_recorded && listed.as_ref().map_err(Clone::clone)?.is_empty() {
@@ -263,22 +267,40 @@ impl PoolAccess<'_> {
 
         // Record the revocation even if the listing failed, so that the captain completes it.
         self.admit(AccessChange::Revoke(subject.to_owned()), None)?;
-        let revoked = listed.and_then(|grants| {
-            self.select("revoke", "revoke access to", subject)?;
-            Ok(grants)
+        let attempt = listed.and_then(|grants| {
+            // The listing alone is not enough, because a cluster administrator can hide from it.
+            ids.extend(grants.iter().map(|grant| grant.id.clone()));
+            Ok((grants, self.delete(&Vec::from_iter(ids))?))
         });
-
-        match revoked {
-            Ok(grants) => Ok(GrantListJson {
-                pending_revocations: BTreeSet::new(),
-                ..self.with_records(grants)
-            }),
+        let (grants, deletions) = match attempt {
+            Ok(result) => result,
             Err(error) if is_recorded => {
                 let hint = "the revocation is recorded; a running captain completes it once the cluster responds";
-                Err(error.with_hint(hint))
+                return Err(error.with_hint(hint));
             }
-            Err(error) => Err(error),
+            Err(error) => return Err(error),
+        };
+
+        require_deleted(&deletions)?;
+        Ok(GrantListJson {
+            pending_revocations: BTreeSet::new(),
+            ..self.with_records(grants)
+        })
+    }
+
+    /// Deletes grants from the cluster.
+    fn delete(&self, ids: &[String]) -> Result<Deletions, Diagnostic> {
+        let mut deletions = Deletions::new();
+        for batch in ids.chunks(MAX_DELETIONS) {
+            let words = batch.join(" ");
+            let variables = [("POOLDECK_ACCESS", "delete"), ("POOLDECK_GRANT", &words)];
+            deletions.extend(
+                self.run_script("revoke access to", &variables, |output, _| {
+                    Some(parse_deletions(output, batch))
+                })?,
+            );
         }
+        Ok(deletions)
     }
 
     /// Adds what the store has recorded about `grants`.
@@ -304,11 +326,12 @@ impl PoolAccess<'_> {
         }
     }
 
-    /// Runs the access script in `mode` (`list` or `revoke`) and returns the grants that it prints.
-    /// `action` describes the operation in errors.
-    fn select(&self, mode: &str, action: &str, subject: &str) -> Result<Vec<Grant>, Diagnostic> {
-        let variables = [("POOLDECK_ACCESS", mode), ("POOLDECK_SUBJECT", subject)];
-        self.run_script(action, &variables, |output, _| Some(grants(output)))
+    /// Reads the grants of `subject` from the cluster, or all if it is empty.
+    fn read_grants(&self, subject: &str) -> Result<Vec<Grant>, Diagnostic> {
+        let variables = [("POOLDECK_ACCESS", "list"), ("POOLDECK_SUBJECT", subject)];
+        self.run_script("list the grants of", &variables, |output, _| {
+            Some(grants(output))
+        })
     }
 
     /// Fails while the run that creates the pool has not started its first control plane.
@@ -392,6 +415,26 @@ impl PoolAccess<'_> {
             })
         })
     }
+}
+
+/// Fails with the result for each grant, unless all of them were deleted.
+fn require_deleted(deletions: &Deletions) -> Result<(), Diagnostic> {
+    let kept = deletions.values().filter(|result| result.is_err()).count();
+    if kept == 0 {
+        return Ok(());
+    }
+
+    let lines: Vec<_> = deletions
+        .iter()
+        .map(|(id, result)| match result {
+            Ok(()) => format!("{id}: revoked"),
+            Err(reason) => format!("{id}: {reason}"),
+        })
+        .collect();
+    let message = format!("failed to revoke {kept} of {} grants", deletions.len());
+    Err(Diagnostic::new(ErrorKind::FailedPrecondition, message)
+        .with_cause(lines.join("\n"))
+        .with_hint("remove what protects their ServiceAccounts in the namespace pooldeck-access, such as an admission policy, and retry"))
 }
 
 /// Returns the rest of each output line that starts with the word `kind`.

@@ -1,13 +1,17 @@
 //! Personal, expiring and revocable access to a pool's cluster. `assets/steps/standalone/access.sh` implements it.
 
-use std::{fmt, str::FromStr};
+use std::{collections::BTreeMap, fmt, str::FromStr};
 
 use jiff::{SignedDuration, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Actor, Diagnostic, PoolName, name::is_label};
+use crate::{Actor, Diagnostic, ErrorKind, PoolName, name::is_label};
 
+/// How many grants one call of the script deletes. It makes a request for each, within seconds.
+pub const MAX_DELETIONS: usize = 20;
+
+const MAX_REASON_CHARS: usize = 400;
 /// The TokenRequest API rejects shorter lifetimes.
 const MIN_TTL: SignedDuration = SignedDuration::from_mins(10);
 const MAX_TTL: SignedDuration = SignedDuration::from_hours(30 * 24);
@@ -125,13 +129,22 @@ impl AccessRequest {
         }
     }
 
-    /// Shortens the lifetime to `limit`, or as close to it as Kubernetes allows.
-    pub fn limited_to(self, limit: SignedDuration) -> Self {
-        let seconds = self.ttl.min(limit).max(MIN_TTL).as_secs();
-        Self {
-            ttl: SignedDuration::from_secs(seconds),
-            ..self
+    /// Shortens the lifetime to `remaining`, that of the API token which makes the request.
+    ///
+    /// # Errors
+    /// If Kubernetes cannot issue a token that expires so soon.
+    pub fn limited_to(self, remaining: SignedDuration) -> Result<Self, Diagnostic> {
+        if remaining < MIN_TTL {
+            let message =
+                format!("the token expires within {MIN_TTL:#}, the shortest lifetime of a grant");
+            return Err(Diagnostic::new(ErrorKind::FailedPrecondition, message)
+                .with_hint("use a token that expires later"));
         }
+
+        Ok(Self {
+            ttl: SignedDuration::from_secs(self.ttl.min(remaining).as_secs()),
+            ..self
+        })
     }
 
     /// Describes the access for a preview, as labels and values.
@@ -223,6 +236,43 @@ pub struct GrantRecord {
     pub expires: Timestamp,
     /// When it was revoked. The record stays until the grant has been deleted from the cluster.
     pub revoked: Option<Timestamp>,
+    /// Why the captain could not delete it, if it has tried.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<DeletionFailure>,
+}
+
+/// A failed attempt to delete a grant from its cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeletionFailure {
+    pub at: Timestamp,
+    /// Whether the API server responded, and kept the grant.
+    pub is_rejected: bool,
+    pub cause: String,
+}
+
+/// The result of deleting each grant, by its ID. An error is the reason why the grant still exists.
+pub type Deletions = BTreeMap<String, Result<(), String>>;
+
+/// Parses the script's lines `deleted ID` and `kept ID REASON`. The result has an entry for each of
+/// `ids` and no other, so a control plane cannot answer for the grants of another pool.
+pub fn parse_deletions(output: &str, ids: &[String]) -> Deletions {
+    let result_of = |id: &str| {
+        if output
+            .lines()
+            .any(|line| line.strip_prefix("deleted ") == Some(id))
+        {
+            return Ok(());
+        }
+
+        let prefix = format!("kept {id} ");
+        let reason = output
+            .lines()
+            .find_map(|line| line.strip_prefix(&prefix))
+            .unwrap_or("the control plane reported no result");
+        let printable = reason.chars().filter(|c| !c.is_control());
+        Err(printable.take(MAX_REASON_CHARS).collect::<String>())
+    };
+    ids.iter().map(|id| (id.clone(), result_of(id))).collect()
 }
 
 /// A change to the credentials of a pool.
@@ -290,6 +340,27 @@ impl fmt::Display for Grant {
 #[cfg(test)]
 mod tests {
     use super::{AccessRole::*, *};
+
+    #[test]
+    fn grant_never_outlives_its_token() {
+        let ttl_within = |minutes| {
+            let request = AccessRequest::new("ann", View, None, AccessRequest::DEFAULT_TTL);
+            let limited = request
+                .unwrap()
+                .limited_to(SignedDuration::from_mins(minutes));
+            limited.ok().map(|request| request.ttl.as_mins())
+        };
+        assert_eq!([9, 10, 9000].map(ttl_within), [None, Some(10), Some(480)]);
+    }
+
+    #[test]
+    fn only_requested_grants_have_a_result_and_silence_is_a_failure() {
+        let ids = ["a-1", "a-2", "a-3"].map(str::to_owned);
+        let output = "deleted a-1\nkept a-2 denied\u{1b}\ndeleted a-30\ndeleted b-1\n";
+        let results: Vec<_> = parse_deletions(output, &ids).into_values().collect();
+        let silent = "the control plane reported no result".to_owned();
+        assert_eq!(results, [Ok(()), Err("denied".to_owned()), Err(silent)]);
+    }
 
     #[test]
     fn rejects_escalation_injection_and_extreme_lifetimes() {

@@ -8,6 +8,7 @@
 //! runs in a unit. It sleeps between its changes, so a reboot can leave it half done. Both read the
 //! same `POOLDECK_*` variables as the scripts.
 
+mod access;
 mod addons;
 mod adopt;
 pub mod backup;
@@ -274,8 +275,9 @@ pub async fn fetch(sim: &Simulator, call: &ScriptCall) -> Result<SecretString, S
     sim.with(|world| {
         begin_fetch(world, call)?;
         match call.kind {
-            // The simulated clusters have no accounts, so these need only a working API server.
-            ScriptKind::Access | ScriptKind::Step(Action::CopyEncryptionKeys) => {
+            ScriptKind::Access => access::delete(world, call),
+            // The simulated clusters have no keys, so this needs only a working API server.
+            ScriptKind::Step(Action::CopyEncryptionKeys) => {
                 node::cluster(world, call).map(|_| SecretString::from(String::new()))
             }
             ScriptKind::ApproveCertificates => addons::approve(world, call),

@@ -279,6 +279,7 @@ impl Writer<'_> {
                     by: self.by.clone(),
                     expires: self.now + request.ttl,
                     revoked: None,
+                    failure: None,
                 };
                 self.put(key::grant(id), &record)
             }

@@ -1,7 +1,7 @@
 //! The alert for revoked grants that are still valid in their cluster.
 
 use jiff::{SignedDuration, Timestamp};
-use pooldeck_model::PoolName;
+use pooldeck_model::{PoolName, auth::access::GrantRecord};
 use pooldeck_planner::plan::format::list;
 
 use super::{Alert, AlertKind, AlertTarget};
@@ -18,25 +18,51 @@ pub(super) fn detect(snapshot: &Snapshot, now: Timestamp) -> impl Iterator<Item 
         .filter_map(move |pool| overdue_revocations(snapshot, pool, now))
 }
 
-/// Reports the unexpired grants of a pool that were revoked at least [`GRACE`] ago.
-fn overdue_revocations(snapshot: &Snapshot, pool: &PoolName, now: Timestamp) -> Option<Alert> {
-    let overdue = snapshot.grants.iter().filter(|(_, grant)| {
-        grant.pool == *pool
-            && now < grant.expires
-            && grant.revoked.is_some_and(|at| at + GRACE <= now)
-    });
-    let since = overdue
-        .clone()
-        .filter_map(|(_, grant)| grant.revoked)
-        .min()?;
+/// Returns when a grant was revoked or expired, if it may still give access.
+fn valid_since_end(grant: &GrantRecord, now: Timestamp) -> Option<Timestamp> {
+    // Whoever can keep an account from being deleted can also request new tokens for it.
+    if grant
+        .failure
+        .as_ref()
+        .is_some_and(|failure| failure.is_rejected)
+    {
+        return Some(grant.revoked.unwrap_or(grant.expires));
+    }
+    grant.revoked.filter(|_| now < grant.expires)
+}
 
-    let message = format!(
-        "revoked grants may still be valid: {}",
-        list(overdue.map(|(id, _)| id), 3)
-    );
-    let hint = format!(
-        "the captain deletes them once it reaches the API server; see `pooldeck pool show {pool}`"
-    );
+/// Reports the grants of a pool that ended at least [`GRACE`] ago, and may still give access.
+fn overdue_revocations(snapshot: &Snapshot, pool: &PoolName, now: Timestamp) -> Option<Alert> {
+    let mut overdue = Vec::new();
+    for (id, grant) in &snapshot.grants {
+        if grant.pool == *pool
+            && let Some(ended) = valid_since_end(grant, now)
+            && ended + GRACE <= now
+        {
+            overdue.push((ended, id, grant.failure.as_ref()));
+        }
+    }
+    let since = overdue.iter().map(|(ended, ..)| *ended).min()?;
+
+    let ids = list(overdue.iter().map(|(_, id, _)| id), 3);
+    let failures = overdue.iter().filter_map(|(.., failure)| *failure);
+    let failure = failures.max_by_key(|failure| failure.at);
+    let message = match failure {
+        Some(failure) => format!(
+            "revoked grants may still be valid: {ids}; {}",
+            failure.cause
+        ),
+        None => format!("revoked grants may still be valid: {ids}"),
+    };
+    let hint = match failure {
+        Some(failure) if failure.is_rejected => {
+            "remove what protects their ServiceAccounts in the namespace pooldeck-access, such as an admission policy; the captain keeps trying".to_owned()
+        }
+        Some(_) => format!(
+            "the captain deletes them once it reaches the API server; see `pooldeck pool show {pool}`"
+        ),
+        None => "check that a captain is running; it has not tried to delete them".to_owned(),
+    };
     let alert = Alert::new(
         AlertTarget::Pool(pool.clone()),
         AlertKind::Revocation,
