@@ -108,7 +108,7 @@ install_chart() {
     released=
     [ -z "$release" ] || released=$(release_objects) || retry_later "cannot read the Helm release $POOLDECK_ADDON"
     # Helm refuses to continue after it was interrupted.
-    k_write 'delete an interrupted Helm release' -n "$namespace" delete secrets \
+    k_write 'delete an interrupted Helm release' -n "$namespace" delete secrets --timeout=20s \
         -l "owner=helm,name=$POOLDECK_ADDON,status in (pending-install,pending-upgrade)"
     say "${POOLDECK_HELM_VALUES:-}" >"$addon_dir/values.yaml"
     if [ -n "$previous$released" ]; then

@@ -16,7 +16,8 @@ apply() {
     if [ -n "$namespace" ]; then uninstall_chart; else delete_objects "$objects"; fi
     await 30 all_gone || keep_waiting "$(say "$reason" | tail -n 1)" 'check the finalizers of that object'
     delete_unbound_claims
-    k_write "delete the add-on's record" -n kube-system delete configmap "$addon_record" --ignore-not-found
+    k_write "delete the add-on's record" -n kube-system delete configmap "$addon_record" --ignore-not-found \
+        --timeout=20s
     rm -rf "$addon_dir"
     say "removed $POOLDECK_ADDON"
 }

@@ -27,7 +27,7 @@ obsolete_nodes() {
 apply() {
     nodes=$(list_nodes) || keep_waiting 'cannot read from the API server'
     for node in $(say "$nodes" | obsolete_nodes "$POOLDECK_NODES"); do
-        k_local delete node "$node" --ignore-not-found || retry_later 'failed to delete a Node'
+        k_local delete node "$node" --ignore-not-found --timeout=20s || retry_later 'failed to delete a Node'
         # The pod garbage collector would take a minute.
         k_local delete pods -A --field-selector "spec.nodeName=$node" \
             --force --grace-period=0 --wait=false >/dev/null 2>&1 || :
@@ -42,10 +42,11 @@ apply() {
     store_cluster_configuration <"$RESTORE/cluster.yaml" || retry_later 'failed to update kubeadm-config'
     [ -z "${POOLDECK_UPGRADED:-}" ] || repeat_upgrade
     # A join may have been in progress during the backup.
-    k_local -n kube-system delete secrets -l pooldeck/joins >/dev/null ||
+    k_local -n kube-system delete secrets -l pooldeck/joins --timeout=20s >/dev/null ||
         retry_later 'failed to delete old bootstrap tokens'
-    k_local delete serviceaccounts,clusterrolebindings,rolebindings --all-namespaces -l pooldeck/grant >/dev/null ||
-        retry_later 'failed to delete the old grants'
+    # A finalizer on the binding of a grant must not hold up the restore.
+    k_local delete serviceaccounts,clusterrolebindings,rolebindings --all-namespaces -l pooldeck/grant \
+        --wait=false >/dev/null || retry_later 'failed to delete the old grants'
     set_marker "restore-reconciled-$POOLDECK_RUN"
 }
 
@@ -75,7 +76,8 @@ repeat_upgrade() {
     kubeadm_run /run/pooldeck/init init phase bootstrap-token --skip-token-print --config "$RESTORE/init.yaml" ||
         kubeadm_failed 'init phase bootstrap-token' retry_later
     rm -rf /run/pooldeck/init
-    k_local -n kube-system delete secrets --field-selector=type=bootstrap.kubernetes.io/token >/dev/null &&
+    k_local -n kube-system delete secrets --field-selector=type=bootstrap.kubernetes.io/token \
+        --timeout=20s >/dev/null &&
         proxy=$(k_local -n kube-system get daemonset kube-proxy --ignore-not-found -o name) &&
         {
             [ -z "$proxy" ] ||

@@ -25,7 +25,8 @@ remove_shutdown_marks() {
         k_write 'unlabel the nodes' label nodes -l "$CORDONED" "$CORDONED-"
     fi
     k_write 'unlabel the control planes' label nodes -l "$EXCLUDED=pooldeck" "$EXCLUDED-"
-    k_write 'delete the record of the shutdown' -n kube-system delete configmap "$SHUTDOWN_RECORD" --ignore-not-found
+    k_write 'delete the record of the shutdown' -n kube-system delete configmap "$SHUTDOWN_RECORD" --ignore-not-found \
+        --timeout=20s
 }
 
 # store_config_map NAME ARGUMENT...: creates or updates a ConfigMap in kube-system.

@@ -61,7 +61,7 @@ apply() {
     set_labels '"pooldeck/joined":"true"'
     # A registered node no longer needs its bootstrap token. Delete it while waiting for Ready.
     if [ "$POOLDECK_ROLE" != control-plane ]; then
-        k -n kube-system delete secrets -l "pooldeck/joins=$POOLDECK_NODE" --ignore-not-found >/dev/null &
+        k -n kube-system delete secrets -l "pooldeck/joins=$POOLDECK_NODE" --ignore-not-found --timeout=20s >/dev/null &
         token=$!
     fi
     [ -z "${POOLDECK_ETCD:-}" ] || delete_join_secrets
@@ -83,8 +83,8 @@ delete_join_secrets() {
     # shellcheck disable=SC2086 # none, or one word
     expiry=$(k -n kube-system get secret kubeadm-certs --ignore-not-found \
         -o 'jsonpath={.metadata.ownerReferences[0].name}') &&
-        k -n kube-system delete secret kubeadm-certs $expiry --ignore-not-found >/dev/null &&
-        k -n kube-system delete secrets -l "pooldeck/joins=$POOLDECK_NODE" --ignore-not-found >/dev/null ||
+        k -n kube-system delete secret kubeadm-certs $expiry --ignore-not-found --timeout=20s >/dev/null &&
+        k -n kube-system delete secrets -l "pooldeck/joins=$POOLDECK_NODE" --ignore-not-found --timeout=20s >/dev/null ||
         retry_later 'failed to delete the bootstrap token and uploaded certificates'
 }
 # wait_for CONDITION SECONDS
@@ -135,7 +135,7 @@ undo() {
     machine=$(k get node "$POOLDECK_NODE" --ignore-not-found -o 'jsonpath={.status.nodeInfo.machineID}') ||
         retry_later 'cannot read from the API server'
     [ "$machine" = "$POOLDECK_MACHINE_ID" ] || { say "this machine has no Node object"; return 0; }
-    k_write 'delete the node' delete node "$POOLDECK_NODE" --ignore-not-found
+    k_write 'delete the node' delete node "$POOLDECK_NODE" --ignore-not-found --timeout=20s
     # The pod garbage collector would take a minute to remove them, including the pod of an interrupted smoke test.
     k -n kube-system delete pods --field-selector "spec.nodeName=$POOLDECK_NODE" \
         --force --grace-period=0 --wait=false >/dev/null 2>&1 || :

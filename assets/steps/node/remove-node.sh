@@ -22,7 +22,7 @@ apply() {
             "power it off, then run \`pooldeck server replace $POOLDECK_NODE\`"
 
     if [ -n "${POOLDECK_LOST:-}" ] && [ -n "${POOLDECK_POWERED_OFF:-}" ]; then detach_volumes; fi
-    k_write 'delete the node' delete node "$POOLDECK_NODE" --ignore-not-found
+    k_write 'delete the node' delete node "$POOLDECK_NODE" --ignore-not-found --timeout=20s
     delete_pods
 }
 

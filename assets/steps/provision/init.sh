@@ -37,7 +37,7 @@ apply() {
     [ -z "${failed:-}" ] || kubeadm_failed init fail
     wait_until 60 k get --raw=/readyz ||
         retry_later 'the API is not ready yet' 'check the logs in /var/log/pods on the server'
-    k -n kube-system delete secrets --field-selector=type=bootstrap.kubernetes.io/token >/dev/null || :
+    k -n kube-system delete secrets --field-selector=type=bootstrap.kubernetes.io/token --timeout=20s >/dev/null || :
     restrict_kubelet_files
     set_marker initialised
     sync -d "$STATE/made"

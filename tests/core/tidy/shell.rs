@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, process::Command};
 
 use pooldeck_planner::steps;
+use regex::Regex;
 
 use super::{
     assert_none,
@@ -48,6 +49,19 @@ fn script_lines_are_wrapped() {
     assert_none(&long_lines(&read("assets", &EXTENSIONS)));
 }
 
+/// By default, kubectl waits for finalizers, which anyone who can edit an object can add.
+#[test]
+fn deletions_do_not_wait_indefinitely() {
+    let script =
+        "k delete pod a\nk_write 'x' -n b delete pod a \\\n --wait=false\nip link delete a";
+    assert_eq!(
+        unbounded_deletions(&sample("a.sh", script)),
+        ["a.sh: add --wait=false or --timeout to `k delete pod a`"]
+    );
+
+    assert_none(&unbounded_deletions(&read("assets/steps", &["sh"])));
+}
+
 #[test]
 fn lab_tests_assemble_scripts_like_the_captain() {
     let mut render = Command::new("sh");
@@ -56,6 +70,22 @@ fn lab_tests_assemble_scripts_like_the_captain() {
     let parts = steps::parts(steps::source, "prepare").unwrap();
     let expected: String = parts.into_iter().map(|part| part.code).collect();
     assert!(rendered == expected, "tests/steps/render is out of date");
+}
+
+fn unbounded_deletions(files: &Files) -> Vec<String> {
+    let deletion =
+        Regex::new(r"(?:^|[ (])(?:k|k_[a-z]+|kubectl|on_objects) (?:[^|&;]* )?delete ").unwrap();
+    let bounds = ["--wait=false", "--timeout=", "--raw"];
+    let mut violations = Vec::new();
+    for (path, text) in files {
+        for line in text.replace("\\\n", "").lines().map(str::trim) {
+            let is_bounded = bounds.iter().any(|bound| line.contains(bound));
+            if !line.starts_with('#') && deletion.is_match(line) && !is_bounded {
+                violations.push(format!("{path}: add --wait=false or --timeout to `{line}`"));
+            }
+        }
+    }
+    violations
 }
 
 fn long_lines(files: &Files) -> Vec<String> {
