@@ -1,5 +1,7 @@
 //! `prepare-api-server.sh` and `bind-groups.sh`.
 
+use serde_json::{Value, json};
+
 use crate::harness::{Host, Reply, Step};
 
 fn prepare(file: &str) -> Step {
@@ -41,4 +43,46 @@ fn group_cannot_write_to_the_namespace_of_an_add_on() {
     let step = Step::new("bind-groups").with("BINDINGS", "traefik/name {}");
     host.execute(&step.with("WRITABLE", "shop traefik"))
         .assert_stopped("an add-on runs in");
+}
+
+/// Returns a binding in `shop` without a label.
+fn binding(name: &str, group: &str) -> Value {
+    json!({
+        "kind": "RoleBinding",
+        "metadata": {"namespace": "shop", "name": name},
+        "subjects": [{"kind": "Group", "name": group}],
+    })
+}
+
+#[test]
+fn binding_is_deleted_without_its_label_and_despite_a_finalizer() {
+    let mut host = Host::control_plane();
+    let mut own = binding("pooldeck-oidc-0a1b", "oidc:dev");
+    own["metadata"]["finalizers"] = json!(["example.com/keep"]);
+    host.system.cluster.add(own);
+    let mut imitation = binding("--all", "oidc:ops");
+    imitation["metadata"]["labels"] = json!({"pooldeck/oidc": "true"});
+    host.system.cluster.add(imitation);
+
+    host.execute(&Step::new("bind-groups").with("BINDINGS", ""))
+        .assert_done();
+    let exists = |name| host.system.cluster.get("RoleBinding", name).is_some();
+    assert!(!exists("pooldeck-oidc-0a1b") && exists("--all"));
+}
+
+#[test]
+fn copied_binding_of_a_removed_group_stops_the_step() {
+    let mut host = Host::control_plane();
+    host.system
+        .cluster
+        .add(binding("copy$(id)", "oidc:dev team"));
+    host.system.cluster.add(binding("other", "oidc:dev"));
+    let step = Step::new("bind-groups")
+        .with("BINDINGS", "")
+        .with("REMOVED", "oidc:qa\noidc:dev team");
+    host.execute(&step)
+        .assert_stopped("did not create: shop/copy??id?\n");
+
+    host.system.cluster.remove("RoleBinding", "copy$(id)");
+    host.execute(&step).assert_done();
 }

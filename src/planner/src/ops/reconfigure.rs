@@ -269,7 +269,8 @@ fn reconfigure_control_planes(
     let old = &rollout.pool.security;
     let new = &target.security;
     if old.oidc.is_some() || new.oidc.is_some() || old.is_unverified {
-        let variables = security::writable_env(old, new);
+        let mut variables = security::writable_env(old, new);
+        variables.extend(security::removed_env(old, new));
         let bound = security::bind_groups(builder, target, &rollout.coordinator, &needs, variables);
         // If only the groups change, this step alone puts the new settings into effect.
         if updated.is_none() {

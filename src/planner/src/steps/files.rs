@@ -75,6 +75,7 @@ const PROGRAMS: &[ScriptFile] = &[
     program!("addon-foreign-objects.awk"),
     program!("addon-rollout.awk"),
     program!("addon-without.awk"),
+    program!("bindings-of-groups.awk"),
     program!("crashed-containers.awk"),
     program!("failed-plugin.awk"),
     program!("describe-nodes.gotmpl"),

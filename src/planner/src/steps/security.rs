@@ -22,7 +22,7 @@ pub(super) const PREPARE_API_SERVER: StepSpec = StepSpec {
 pub(super) const BIND_GROUPS: StepSpec = StepSpec {
     description: "Give the OIDC groups their roles, and remove those of former groups",
     label: "updating",
-    hint: "check `kubectl get clusterrolebindings,rolebindings -A -l pooldeck/oidc`",
+    hint: "check `kubectl get clusterrolebindings,rolebindings -A -o wide` for the groups",
     timeout_s: 300,
     ..StepSpec::new(
         script!("security", "bind-groups"),

@@ -93,6 +93,20 @@ fn single_sign_on_changes_the_flags_only_when_the_provider_changes() {
             .contains(&"revokes dev=edit@shop".to_owned())
     );
 
+    let removed = |groups| {
+        let plan = plan(&fixture, &reconfigure(None, Some(groups)));
+        let script = script_for(&plan, Action::BindGroups, "c1", &env());
+        script
+            .env
+            .get("POOLDECK_REMOVED")
+            .cloned()
+            .unwrap_or_default()
+    };
+    assert_eq!(
+        ["ops=view", "dev=view", ""].map(removed),
+        ["oidc:dev", "", ""]
+    );
+
     let disabled = plan(&fixture, &reconfigure(None, Some("")));
     assert_eq!(count(&disabled, Action::UpdateConfigMap), 1);
     assert_eq!(count(&disabled, Action::BindGroups), 1);

@@ -336,6 +336,21 @@ pub(crate) fn writable_env(old: &PoolSecurity, new: &PoolSecurity) -> Env {
     env([("WRITABLE", namespaces.join(" "))])
 }
 
+/// Returns the variable that lists the groups which lose all of their roles.
+pub(crate) fn removed_env(old: &PoolSecurity, new: &PoolSecurity) -> Env {
+    // Without single sign-on, nobody is a member of these groups.
+    if new.oidc.is_none() {
+        return Env::new();
+    }
+
+    let removed: BTreeSet<_> = old
+        .groups()
+        .filter(|binding| new.groups().all(|kept| kept.group != binding.group))
+        .map(|binding| format!("{OIDC_PREFIX}{}", binding.group))
+        .collect();
+    env([("REMOVED", Vec::from_iter(removed).join("\n"))])
+}
+
 /// Returns the variables with which a step verifies that the pool's provider responds, if it has one.
 pub(crate) fn provider_env(pool: &Pool) -> Env {
     let Some(provider) = provider(&pool.security) else {
@@ -366,7 +381,8 @@ pub(crate) fn bind_groups(
     step
 }
 
-/// Returns `NAMESPACE/NAME JSON`. A binding's role cannot change, so its name depends on it.
+/// Returns `NAMESPACE/NAME JSON`. A binding's role cannot change, so its name depends on it. The
+/// script recognizes pooldeck's bindings by the form of this name.
 fn binding(binding: &GroupBinding) -> String {
     let name = format!(
         "pooldeck-oidc-{}",
