@@ -53,6 +53,7 @@ mod usage_totals;
 
 use std::time::Duration;
 
+pub use pooldeck_external::ssh::client_command as ssh_command;
 pub use pooldeck_state::store::{pool_usage::read as pool_usage, usage::read as usage_history};
 
 pub use self::{

@@ -92,6 +92,17 @@ fn pure_modules_do_no_io() {
     assert_none(&impure(&read("src", &["rs"])));
 }
 
+/// Any other would forward what the user's configuration enables, such as Kerberos tickets.
+#[test]
+fn one_function_creates_every_ssh_command() {
+    let sources = read("src", &["rs"]);
+    let callers: Vec<_> = sources
+        .iter()
+        .flat_map(|(path, text)| text.matches(r#"new("ssh")"#).map(move |_| path.as_str()))
+        .collect();
+    assert_eq!(callers, ["src/external/src/ssh/connection.rs"]);
+}
+
 #[test]
 fn every_file_has_a_module_doc() {
     let bad = sample("src/a.rs", "\n//! Late.");

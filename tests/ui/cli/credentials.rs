@@ -62,7 +62,7 @@ fn downloads_use_strict_ssh_and_are_audited() {
     );
     let args = fs::read_to_string(dir.join("ssh-args")).unwrap();
     for option in [
-        " -a ",
+        "-a -x -k ",
         "StrictHostKeyChecking=yes",
         "ClearAllForwardings=yes",
     ] {

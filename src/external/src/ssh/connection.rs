@@ -27,9 +27,13 @@ use super::{TransportError, error, pinned_keys, sampler::Sampler, spawn};
 /// Covers authentication too. `ConnectTimeout` only covers the TCP connection and banner.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Disables the forwarding of the agent, X11, Kerberos tickets and ports, whatever the user's
+/// configuration says. A pool's users are root on its servers, and could use any of them.
+const NO_FORWARDING: [&str; 5] = ["-a", "-x", "-k", "-o", "ClearAllForwardings=yes"];
+
 /// Options that override the user's configuration. `UpdateHostKeys` would let 64 processes rewrite
 /// `known_hosts` at once.
-const OPTIONS: [&str; 11] = [
+const OPTIONS: [&str; 10] = [
     "StrictHostKeyChecking=yes",
     "UpdateHostKeys=no",
     "ControlPersist=no",
@@ -37,7 +41,6 @@ const OPTIONS: [&str; 11] = [
     "ConnectionAttempts=1",
     "ServerAliveInterval=15",
     "ServerAliveCountMax=3",
-    "ClearAllForwardings=yes",
     "PermitLocalCommand=no",
     "RemoteCommand=none",
     "VisualHostKey=no",
@@ -167,10 +170,17 @@ impl Drop for SshConnection {
     }
 }
 
-/// Returns `ssh` with strict host key checking, no terminal and no agent, X11 or port forwarding.
-fn base_command() -> std::process::Command {
+/// Returns `ssh` with all forwarding disabled. Every ssh command starts from this.
+pub fn client_command() -> std::process::Command {
     let mut command = std::process::Command::new("ssh");
-    command.args(["-T", "-a", "-x"]);
+    command.args(NO_FORWARDING);
+    command
+}
+
+/// Returns [`client_command`] with strict host key checking and no terminal.
+fn base_command() -> std::process::Command {
+    let mut command = client_command();
+    command.arg("-T");
     for option in OPTIONS {
         command.args(["-o", option]);
     }
@@ -191,7 +201,7 @@ pub fn operator_command(access: &SshAccess, remote: &str) -> std::process::Comma
 /// Returns an `ssh` command for the operator's own session.
 ///
 /// Apart from the host key check and the timeouts, the operator's configuration applies. Nothing is
-/// forwarded, because a pool's users are root on its servers and could use the agent.
+/// forwarded.
 ///
 /// # Errors
 /// If the server's options, such as its bastion, are not available.
@@ -199,11 +209,9 @@ pub fn interactive_command(access: &SshAccess) -> Result<std::process::Command, 
     let config = super::openssh::SshOptions::from_env().config;
     option_arguments(access, config.as_deref())?;
 
-    let mut command = std::process::Command::new("ssh");
-    command.args(["-a", "-x"]);
+    let mut command = client_command();
     for option in [
         "StrictHostKeyChecking=yes",
-        "ClearAllForwardings=yes",
         "ConnectTimeout=10",
         "ServerAliveInterval=15",
         "ServerAliveCountMax=3",
@@ -389,7 +397,7 @@ pub(super) async fn no_fork_option() -> Option<&'static str> {
 }
 
 async fn supports_no_fork() -> bool {
-    let mut command = Command::new("ssh");
+    let mut command = Command::from(client_command());
     command.arg("-V");
     let Some(output) = query_client(command).await else {
         return false;
@@ -409,7 +417,7 @@ fn parse_version(output: &str) -> Option<(u32, u32)> {
 /// Returns whether `ProxyJump` or `ProxyCommand` applies to this server. Runs `ssh -G`, which takes
 /// a few milliseconds.
 pub(super) async fn uses_proxy(access: &SshAccess, config: Option<&Path>) -> bool {
-    let mut command = Command::new("ssh");
+    let mut command = Command::from(client_command());
     command.arg("-G");
     destination(command.as_std_mut(), access, config);
     let output = query_client(command).await;
@@ -454,6 +462,7 @@ mod tests {
         for argument in [
             "-a",
             "-x",
+            "-k",
             "ClearAllForwardings=yes",
             "StrictHostKeyChecking=yes",
         ] {

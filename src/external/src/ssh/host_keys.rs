@@ -111,7 +111,7 @@ fn record_key(
     config: Option<&Path>,
     scratch_file: &Path,
 ) -> Result<String, TransportError> {
-    let mut ssh = Command::new("ssh");
+    let mut ssh = connection::client_command();
     // ssh records the key before authenticating. With no authentication method enabled, it never
     // logs in.
     for option in [
@@ -174,7 +174,7 @@ fn configured_file(settings: &str) -> io::Result<PathBuf> {
 
 /// Returns the output of `ssh -G` for this server.
 fn effective_config(server: &Server, config: Option<&Path>) -> io::Result<String> {
-    let mut ssh = Command::new("ssh");
+    let mut ssh = connection::client_command();
     ssh.arg("-G");
     let result = output(connection::destination(&mut ssh, &server.access, config))?;
     if result.stdout.is_empty() {

@@ -44,7 +44,7 @@ use secrecy::SecretString;
 use serde::{Deserialize, Serialize};
 
 pub use self::{
-    connection::{interactive_command, operator_command},
+    connection::{client_command, interactive_command, operator_command},
     error::{TransportError, transport_error},
     output_tail::OutputTail,
 };

@@ -295,7 +295,7 @@ fn versions() -> String {
         .find_map(|line| line.strip_prefix("PRETTY_NAME="));
     let kernel = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
 
-    let ssh = match Command::new("ssh").arg("-V").output() {
+    let ssh = match pooldeck_client::ssh_command().arg("-V").output() {
         Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
         Err(error) => format!("ssh: {error}"),
     };

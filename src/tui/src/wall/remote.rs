@@ -5,7 +5,7 @@
 use std::{
     hash::{BuildHasher, Hasher, RandomState},
     io::{BufRead, BufReader, Read},
-    process::{Child, Command, Stdio},
+    process::{Child, Stdio},
     str::FromStr,
     sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel, sync_channel},
     thread,
@@ -131,10 +131,9 @@ fn read_session(via: &Via, mut on_message: impl FnMut(FeedMessage) -> bool) -> D
 
 /// Starts the feed on `host` through an ssh that never prompts and forwards nothing.
 fn spawn(host: &str) -> std::io::Result<Child> {
-    Command::new("ssh")
+    pooldeck_client::ssh_command()
         .args(["-o", "BatchMode=yes", "-o", "ConnectTimeout=15"])
         .args(["-o", "ServerAliveInterval=5", "-o", "ServerAliveCountMax=3"])
-        .args(["-a", "-x", "-o", "ClearAllForwardings=yes"])
         .args([host, "pooldeck", "wall", "--feed"])
         // Only the render loop may notify the systemd watchdog.
         .env_remove("NOTIFY_SOCKET")
