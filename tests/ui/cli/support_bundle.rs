@@ -3,8 +3,17 @@
 use std::{collections::BTreeMap, fs, os::unix::fs::PermissionsExt, path::Path, process::Command};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
-use pooldeck_model::ScriptVerb;
+use pooldeck_captain::services::logs::{KnownSecrets, Redactor};
+use pooldeck_model::{
+    Actor, ScriptVerb,
+    auth::access::{AccessChange, AccessRequest, AccessRole},
+    host::evidence::Evidence,
+};
 use pooldeck_sim::ScriptFault;
+use pooldeck_state::{
+    commands,
+    store::{command::{self, CommandKind}, sqlite::SqliteStore},
+};
 use serde_json::Value;
 
 use super::{
@@ -29,20 +38,11 @@ const SECRET_FILES: [(&str, &str); 7] = [
     ("store.recovery.key", "c4n4ryRecoveryKey="),
 ];
 
-/// Log lines with a credential that is in no settings file, so only a redaction pattern can mask it.
-const SECRET_LINES: [&str; 11] = [
-    "join with abcdef.c4n4ry0123456789",
-    "sent eyJhbGci.c4n4ryeyJzdWIi.c2ln",
-    "-----BEGIN EC PRIVATE KEY-----\nMHcCc4n4ry\n-----END EC PRIVATE KEY-----",
-    "client-key-data: LS0tLS1CRUdJTiBSU0Ec4n4ry",
-    "AGE-SECRET-KEY-1C4N4RY",
-    "via http://other:c4n4ry@proxy.example",
-    "Authorization: Bearer c4n4ry",
-    "password: c4n4ry",
-    "--oidc-client-secret=c4n4ry",
-    "GET /backup?X-Amz-Signature=c4n4ry",
-    "POST https://hooks.slack.com/services/c4n4ry",
-];
+/// Lines with a credential that is in no settings file, so only a redaction pattern can mask it.
+const SECRET_LINES: &str = include_str!("../../support/secrets.txt");
+
+const PRIVATE_KEY: &str =
+    "-----BEGIN EC PRIVATE KEY-----\nMHcCc4n4ry\n-----END EC PRIVATE KEY-----";
 
 fn bundle(fleet: &CliFleet, flags: &str) -> (Value, BTreeMap<String, String>) {
     let result = fleet.json(&format!("support-bundle {flags}"));
@@ -100,7 +100,11 @@ fn no_kind_of_secret_is_in_the_bundle() {
     let token = token.as_str().unwrap();
     let encoded = BASE64_STANDARD.encode("robot:c4n4ry registry");
     let certificate_key = "c4".repeat(32);
-    let mut lines = SECRET_LINES.map(str::to_owned).to_vec();
+    let mut lines: Vec<_> = SECRET_LINES
+        .lines()
+        .chain([PRIVATE_KEY])
+        .map(str::to_owned)
+        .collect();
     let bare = SECRET_FILES.iter().map(|(_, secret)| *secret);
     let bare = bare.chain([
         token,
@@ -205,6 +209,53 @@ fn names_and_addresses_are_masked_on_request() {
             names.is_empty() && !text.contains("10.20.1."),
             "{path}: {text}"
         );
+    }
+}
+
+#[test]
+fn no_kind_of_secret_is_in_the_evidence_of_a_node() {
+    let redactor = Redactor::new(KnownSecrets::default()).unwrap();
+    for line in SECRET_LINES.lines() {
+        let output = format!("log kubelet {line}\nend");
+        let evidence = Evidence::parse(&output, |text| redactor.redact(text)).unwrap();
+        let shown = evidence.lines().concat().to_lowercase();
+        assert!(
+            shown.contains("(redacted)") && !shown.contains(CANARY),
+            "{shown}"
+        );
+    }
+}
+
+#[test]
+fn names_of_tokens_scopes_and_grant_users_are_masked() {
+    let fleet = fleet();
+    fleet.json("token create skunkworks --role viewer --pool moonshot-*");
+    assert_eq!(fleet.run("token revoke skunkworks --yes").code, 0);
+    let request = AccessRequest::new(
+        "gwendolyn",
+        AccessRole::View,
+        None,
+        AccessRequest::DEFAULT_TTL,
+    )
+    .unwrap();
+    let id = "gwendolyn-1".to_owned();
+    let store = SqliteStore::open(&fleet.dir.path().join("store.db")).unwrap();
+    for change in [
+        AccessChange::Issue { id, request },
+        AccessChange::Revoke("barnaby".to_owned()),
+    ] {
+        let kind = CommandKind::Access("web".parse().unwrap(), change);
+        let command = command::Command::new(Actor::from("ops1"), jiff::Timestamp::now(), kind);
+        commands::execute(&store, &command).unwrap();
+    }
+
+    let (_, plain) = bundle(&fleet, "--file plain.tar.gz");
+    let (_, masked) = bundle(&fleet, "--mask-names");
+    for name in ["skunkworks", "moonshot", "gwendolyn", "barnaby"] {
+        assert!(plain["timeline.txt"].contains(name), "{name}");
+        for (path, text) in &masked {
+            assert!(!text.contains(name), "{name} is in {path}");
+        }
     }
 }
 

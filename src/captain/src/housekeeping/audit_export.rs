@@ -107,6 +107,7 @@ fn json_line(id: &str, entry: &AuditEntry, run: Option<RunId>) -> String {
         rejection,
         pool,
         server,
+        ..
     } = entry;
 
     let line = json!({

@@ -34,6 +34,10 @@ impl Scope {
         Some(Self(token.pools.iter().cloned().collect()))
     }
 
+    pub fn patterns(&self) -> impl Iterator<Item = &PoolPattern> {
+        self.0.iter()
+    }
+
     pub fn covers(&self, pool: &PoolName) -> bool {
         self.0.iter().any(|pattern| pattern.matches(pool.as_str()))
     }

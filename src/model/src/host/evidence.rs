@@ -258,6 +258,8 @@ fn sanitize(text: &str, redact: &impl Fn(&str) -> String) -> String {
     // Redact more than is kept: a secret that is cut off might no longer match a pattern.
     let printable: String = text
         .trim()
+        // Without its tab, a key and its secret would become one word.
+        .replace('\t', " ")
         .chars()
         .filter(|c| !c.is_control())
         .take(4 * MAX_TEXT_CHARS)

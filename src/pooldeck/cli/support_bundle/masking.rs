@@ -3,11 +3,17 @@
 use std::io;
 
 use pooldeck_captain::services::logs::{KnownSecrets, NameKind, Pseudonyms};
-use pooldeck_model::{Actor, Repos, Server, auth::credentials::PasswordSource};
+use pooldeck_model::{
+    Actor, Repos, Server,
+    auth::{credentials::PasswordSource, token::PoolPattern},
+};
 use pooldeck_state::{
     run::Run,
     status::FleetStatus,
-    store::{NOTIFICATIONS_FILE, RECOVERY_KEY_FILE, actor::actor, location::StoreLocation},
+    store::{
+        NOTIFICATIONS_FILE, RECOVERY_KEY_FILE, actor::actor, location::StoreLocation,
+        snapshot::Snapshot,
+    },
 };
 
 use super::{Bundle, Settings};
@@ -58,6 +64,7 @@ pub fn mask_names(
     }
     if let Some(status) = status {
         add_fleet_names(&mut names, status);
+        add_credential_names(&mut names, &status.snapshot);
     }
     for server in &settings.servers {
         add_server_names(&mut names, server);
@@ -111,6 +118,36 @@ fn add_fleet_names(names: &mut Pseudonyms, status: &FleetStatus) {
     }
     if let Some(lease) = &snapshot.lease {
         add_login(names, lease.holder.split(' ').next().unwrap_or_default());
+    }
+}
+
+/// Adds the names and scopes of API tokens, and the users of grants, including former ones.
+fn add_credential_names(names: &mut Pseudonyms, snapshot: &Snapshot) {
+    for token in snapshot.tokens.values() {
+        names.add(NameKind::User, token.name.as_str());
+        add_scope(names, &token.pools);
+    }
+    for grant in snapshot.grants.values() {
+        names.add(NameKind::User, &grant.user);
+    }
+    for entry in snapshot.audit_log.values() {
+        names.add(NameKind::User, entry.subject.as_deref().unwrap_or_default());
+        add_scope(names, &entry.scope);
+    }
+    for tenancy in snapshot.fleet.tenancies.values() {
+        for scope in &tenancy.scopes {
+            add_scope(names, scope.patterns());
+        }
+    }
+}
+
+/// Adds `shop` for the pattern `shop-*`.
+fn add_scope<'a>(names: &mut Pseudonyms, patterns: impl IntoIterator<Item = &'a PoolPattern>) {
+    for pattern in patterns {
+        names.add(
+            NameKind::Pool,
+            pattern.to_string().trim_end_matches(['*', '-']),
+        );
     }
 }
 

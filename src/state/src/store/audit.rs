@@ -3,7 +3,11 @@
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use jiff::{SignedDuration, Timestamp};
-use pooldeck_model::{Actor, PoolName, ServerName, host::vm::VmCommand};
+use pooldeck_model::{
+    Actor, PoolName, ServerName,
+    auth::{access::AccessChange, token::PoolPattern},
+    host::vm::VmCommand,
+};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -36,6 +40,12 @@ pub struct AuditEntry {
     pub pool: Option<PoolName>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub server: Option<ServerName>,
+    /// The API token, user or grant that `action` names.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub subject: Option<String>,
+    /// The pools of the API token that the action creates.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub scope: Vec<PoolPattern>,
 }
 
 impl AuditEntry {
@@ -49,6 +59,8 @@ impl AuditEntry {
             rejection: rejection.map(|line| sanitize(line.to_owned())),
             pool: None,
             server: None,
+            subject: None,
+            scope: Vec::new(),
         }
     }
 
@@ -62,7 +74,7 @@ impl AuditEntry {
         }
     }
 
-    /// Sets the entry's pool and server to those that the command affects.
+    /// Sets the entry's pool, server, subject and scope to those that the command affects.
     #[must_use]
     pub fn about_command(self, kind: &CommandKind, snapshot: &Snapshot) -> Self {
         use CommandKind as Kind;
@@ -108,7 +120,24 @@ impl AuditEntry {
             (None, Some(server)) => fleet.pool_of(server).map(|pool| &pool.name),
             _ => pool,
         };
-        self.about(pool, server)
+        self.about(pool, server).about_credentials(kind)
+    }
+
+    /// Records the names in a command about a token or a grant, so that a support bundle can mask
+    /// them after their own records are gone.
+    fn about_credentials(mut self, kind: &CommandKind) -> Self {
+        let subject = match kind {
+            CommandKind::CreateToken(token) => {
+                self.scope.clone_from(&token.pools);
+                token.name.as_str()
+            }
+            CommandKind::RevokeToken(name) => name.as_str(),
+            CommandKind::Access(_, AccessChange::Issue { request, .. }) => &request.user,
+            CommandKind::Access(_, AccessChange::Revoke(subject)) => subject,
+            _ => return self,
+        };
+        self.subject = Some(sanitize(subject.to_owned()));
+        self
     }
 
     /// Commits the entry by itself, for an action that does not change the store.

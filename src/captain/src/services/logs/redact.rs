@@ -7,12 +7,13 @@ use regex::Regex;
 use super::KnownSecrets;
 
 /// Stands for `@KEY` in [`RULES`]: the end of a name that suggests a secret value.
-const SECRET_KEY: &str = "(?i-u:passw(?:or)?d|passphrase|secret|token|authorization|auth|signature|credential\
-                          |(?:api|access|secret|private)[_-]?key|key-data)";
+const SECRET_KEY: &str = "(?i-u:passw(?:or)?d|passphrase|secret|token|authorization|auth|signature|credentials?\
+                          |(?:account|api|access|secret|private)[_-]?key|key-data\
+                          |(?:\\b|_)pass|_pwd|(?:[?&]|u0026)sig)";
 
 /// The patterns of credentials. If one has a capture group, only that is removed. Quotes may be escaped,
 /// because logs and JSON documents quote JSON.
-const RULES: [&str; 19] = [
+const RULES: [&str; 20] = [
     // A private key in PEM format: whole, without its end, and without its start. The first cannot
     // cross another marker, which would make the search quadratic.
     r"-----BEGIN [A-Z ]*PRIVATE KEY-----(?:[^-]|-[^-])*-----END [A-Z ]*PRIVATE KEY-----",
@@ -34,13 +35,14 @@ const RULES: [&str; 19] = [
     r#"://([^/ \n"]*)@"#,
     r"(?:Bearer|Basic) ([A-Za-z0-9._~+/-]{16,}=*)",
     r#"(?i-u:authorization): [A-Za-z]+ ([^ \n"'\\]+)"#,
-    // A quoted value, a value after `=`, and the value of a flag.
-    r#"@KEY\\*["']? ?[=:] ?\\*["']([^"'\\\n]+)"#,
+    // A quoted value, a value after `=` without and with spaces, and the value of a flag.
+    r#"@KEY\\*["']?[ \t]*[=:][ \t]*\\*["']([^"'\\\n]+)"#,
     r#"@KEY=([^ \n"'\\&]+)"#,
+    r#"@KEY(?:[ \t]+=[ \t]*|=[ \t]+)([^= \t\n"'\\][^ \n"'\\]*)"#,
     r#"--[a-z-]*(?:password|secret|token) ([^- \n"'\\][^ \n"'\\]*)"#,
     // An unquoted value in YAML. After most keys, a short word is more likely prose.
-    r#"(?i-u:passw(?:or)?d|passphrase): ([^ \n"'\\]+)"#,
-    r"@KEY: ([A-Za-z0-9._~+/=-]{16,})",
+    r#"(?i-u:passw(?:or)?d|passphrase|_pass|_pwd)[ \t]*:[ \t]+([^ \n"'\\]+)"#,
+    r"@KEY[ \t]*:[ \t]+([A-Za-z0-9._~+/=-]{16,})",
     // An entry of `env` or `extraArgs`.
     r#""name\\*": ?\\*"[^"]*@KEY[^"]*",[ \n]*\\*"value\\*": ?\\*"([^"\\]+)"#,
 ];
@@ -134,7 +136,8 @@ mod tests {
             assert_eq!(redactor.redact(text), expected);
         }
         let harmless = "kubelet.go:42] https://registry.k8s.io/pause@sha256:0123456789abcdef01 \
-                        failed to fetch token: dial tcp \"sudo_password\": true, \"password_file\": \"/etc/a\"";
+                        failed to fetch token: dial tcp \"sudo_password\": true, \"password_file\": \"/etc/a\" \
+                        bypass=true PWD=/root sig=15 if token == nil";
         assert_eq!(redactor.redact(harmless), harmless);
     }
 
