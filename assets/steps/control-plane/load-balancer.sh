@@ -142,7 +142,7 @@ allow_haproxy_in_selinux() {
     for boolean in $(blocking_booleans); do
         set_marker "selinux-$boolean"
         error=$(setsebool -P "$boolean" on 2>&1) || fail "failed to set the SELinux boolean $boolean
-$error" "run \`setsebool -P $boolean on\` on the server"
+$error" "run $(as_command setsebool -P "$boolean" on) on the server"
     done
 }
 is_serving() {
@@ -197,7 +197,7 @@ stop_services() {
     systemctl -q stop kube-api-keepalived kube-api-haproxy 2>/dev/null && return 0
     for name in keepalived haproxy; do
         ! systemctl -q is-active "kube-api-$name" ||
-            retry_later "failed to stop kube-api-$name" "check \`journalctl -u kube-api-$name\`"
+            retry_later "failed to stop kube-api-$name" "check $(as_command journalctl -u "kube-api-$name")"
     done
 }
 not_running() {

@@ -161,8 +161,9 @@ $apt_unavailable" 'run `apt-get update` on the server, and fix its sources or pr
 # If that fails too, as on a full disk, sets holds_hint to the remedy.
 apt_restore_holds() {
     holds_hint=
+    # shellcheck disable=SC2086 # one word for each package
     [ -z "$held_before" ] || (apt_set_holds "$held_before") >/dev/null 2>&1 ||
-        holds_hint="; if you cancel the run, run \`apt-mark hold $held_before\` there"
+        holds_hint="; if you cancel the run, run $(as_command apt-mark hold $held_before) there"
 }
 
 # Prints `NAME install|hold` for each of HELD_PACKAGES that is installed.

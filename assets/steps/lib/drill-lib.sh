@@ -12,5 +12,5 @@ delete_drill() {
     # Pods on a node that is down never finish terminating. They have no state, so removing them is safe.
     k_drill delete pods --all --force --grace-period=0 --wait=false >/dev/null 2>&1 || :
     keep_waiting "namespace $(drill_namespace) is still terminating" \
-        "see \`kubectl describe namespace $(drill_namespace)\`"
+        "see $(as_command kubectl describe namespace "$(drill_namespace)")"
 }

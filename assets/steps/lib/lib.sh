@@ -19,6 +19,20 @@ export KUBECACHEDIR=/run/pooldeck/kubectl
 say() { printf '%s\n' "$*"; }
 # report TAG TEXT: prints each line of TEXT as a record for src/model/src/script/script_output.rs.
 report() { printf '%s\n' "$2" | while IFS= read -r record_line; do say "::$1:: $record_line"; done; }
+# as_command WORD...: prints a command for a hint, between backticks and with each word quoted for the operator's shell.
+# Use it for any value but the captain's POOLDECK_* variables. Like `shell!` in src/model/src/hint.rs.
+as_command() (
+    words=
+    for word in "$@"; do
+        case $word in
+            '' | =* | *[!A-Za-z0-9_./:=,+@-]*)
+                word="'$(printf %s "$word" | tr '`[:cntrl:]' '[?*]' | sed "s/'/'\\\\''/g")'"
+                ;;
+        esac
+        words="$words $word"
+    done
+    printf '`%s`' "${words# }"
+)
 # exit_with CODE MESSAGE [HINT]
 exit_with() {
     report error "$2"

@@ -73,9 +73,9 @@ pod_hint() {
         read -r _ pod_namespace pod_name pod_uid pod_state || exit 1
         case $pod_state:$(last_pod_event "$pod_namespace" "$pod_uid") in
             image:*) say "check the image's name, and that the node can reach and log in to its registry" ;;
-            crash:*) say "see \`kubectl -n $pod_namespace logs $pod_name --all-containers\`" ;;
+            crash:*) say "see $(as_command kubectl -n "$pod_namespace" logs "$pod_name" --all-containers)" ;;
             *FailedCreatePodSandBox) say 'check the CNI plugins and `journalctl -u containerd` on the server' ;;
-            *) say "see \`kubectl -n $pod_namespace describe pod $pod_name\`" ;;
+            *) say "see $(as_command kubectl -n "$pod_namespace" describe pod "$pod_name")" ;;
         esac
     }
 }

@@ -86,7 +86,7 @@ END
         crash:*)
             # Its log is not quoted, because it can contain secrets.
             problem="keeps crashing${exit_status:+ with exit status ${exit_status%% *}}"
-            problem="$problem (see \`kubectl -n $workload_namespace logs --previous $pod\`)"
+            problem="$problem (see $(as_command kubectl -n "$workload_namespace" logs --previous "$pod"))"
             ;;
         failed:*) problem='cannot start' ;;
         *::FailedScheduling*)

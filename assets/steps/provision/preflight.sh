@@ -82,12 +82,12 @@ check_directory() {
     check_writable "$parent"
     case $options in
         *,noexec,*) "$2" mount-noexec "$mount is mounted noexec, so $3 in $1 cannot run" \
-            "run \`mount -o remount,bind,exec $mount\` and remove noexec from /etc/fstab" ;;
+            "run $(as_command mount -o remount,bind,exec "$mount") and remove noexec from /etc/fstab" ;;
     esac
 }
 check_writable() {
     [ ! -e "$1" ] || [ -w "$1" ] ||
-        blocker read-only "$1 is read-only or immutable" "remount it read-write, or run \`chattr -i $1\`"
+        blocker read-only "$1 is read-only or immutable" "remount it read-write, or run $(as_command chattr -i "$1")"
 }
 # Nothing is executed from /tmp or /run.
 check_mounts() {
@@ -278,7 +278,7 @@ check_interfaces() {
     for link in cni0 flannel.1 cilium_host cilium_vxlan vxlan.calico weave kube-bridge kube-ipvs0; do
         [ ! -e "/sys/class/net/$link" ] ||
             blocker cni-interface "interface $link is left from another pod network" \
-                "run \`ip link delete $link\`, or reboot"
+                "run $(as_command ip link delete "$link"), or reboot"
     done
 }
 # Any server may be selected as a control plane, so all ports must be free.

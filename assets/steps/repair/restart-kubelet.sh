@@ -71,7 +71,7 @@ $reason" "fix /etc/containerd/config.toml on $POOLDECK_NODE"
     for unit in containerd kubelet; do
         reason=$(enable_unit "$unit" 2>&1 && timeout 120 systemctl restart "$unit" 2>&1) ||
             fail "failed to restart $unit
-$reason" "check \`journalctl -u $unit\` on $POOLDECK_NODE"
+$reason" "check $(as_command journalctl -u "$unit") on $POOLDECK_NODE"
     done
     limit=60
     [ -z "${POOLDECK_ETCD:-}" ] || limit=120

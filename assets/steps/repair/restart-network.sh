@@ -69,7 +69,7 @@ remove_stale_interfaces() {
     for link in cni0 flannel.1; do
         [ -e "/sys/class/net/$link" ] || continue
         addresses=$(ip -o -4 addr show dev "$link") && in_cidr=$(ip -o -4 addr show dev "$link" to "$cidr") ||
-            retry_later "cannot read the addresses of $link" "run \`ip addr show dev $link\` on the server"
+            retry_later "cannot read the addresses of $link" "run $(as_command ip addr show dev "$link") on the server"
         [ "$addresses" = "$in_cidr" ] || is_stale=yes
     done
     [ -n "${is_stale:-}" ] || return 0

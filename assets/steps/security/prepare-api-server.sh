@@ -35,5 +35,6 @@ require_compliant_pods() {
         write_failed 'check the running pods' "$warnings"
     [ -z "$warnings" ] || fail "running pods would be rejected once they are recreated
 $(say "$warnings" | sed 's/^Warning: //' | head -n 12)" \
-        "fix them, or exempt their namespace with \`kubectl label namespace NAME $level=privileged\`, and resume"
+        "fix them, or exempt their namespace with $(as_command \
+            kubectl label namespace NAME "$level=privileged"), and resume"
 }

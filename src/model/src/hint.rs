@@ -2,6 +2,9 @@
 //!
 //! A suggested command is data, so the dashboard can open its review and a script can run it. Text that a
 //! server supplies never becomes one.
+//!
+//! Operators paste commands into a shell, so every value in one passes through [`shell_word`]. Use
+//! [`suggest!`](crate::suggest) for a remedy, and [`shell!`](crate::shell) for any other command.
 
 use std::{fmt, ops::Deref};
 
@@ -28,6 +31,21 @@ macro_rules! suggest {
     };
 }
 
+/// Formats a command for the operator's shell, between backticks. Each `{}` becomes one quoted word,
+/// or several for [`Words`].
+///
+/// `shell!("kubectl drain {}", node)` reads `` `kubectl drain s03` ``. A template that captures a
+/// variable, such as `{node}`, does not compile, because that value would not be quoted.
+#[macro_export]
+macro_rules! shell {
+    ($template:literal $(, $argument:expr)+ $(,)?) => {
+        $crate::hint::in_backticks(&format!(
+            concat!($template, "")
+            $(, $crate::hint::ShellArguments::to_shell(&$argument))+
+        ))
+    };
+}
+
 /// Formats a [`Hint`] that keeps the suggested commands of its positional arguments, which `format!` would drop.
 #[macro_export]
 macro_rules! hint {
@@ -36,6 +54,58 @@ macro_rules! hint {
             format!($template $(, $crate::Hint::from($part).split_into(remedies))+)
         })
     };
+}
+
+/// Quotes `text` as one shell word.
+pub fn quoted(text: &str) -> String {
+    format!("'{}'", text.replace('\'', "'\\''"))
+}
+
+/// Returns `text` as one shell word, with quotes only if a shell would not read it literally.
+pub fn shell_word(text: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:=,+@".contains(c);
+    // zsh expands a leading `=`.
+    if text.is_empty() || text.starts_with('=') || !text.chars().all(is_plain) {
+        return quoted(text);
+    }
+    text.to_owned()
+}
+
+/// Encloses a quoted command in backticks. A backtick or line break in one of its values would hide
+/// where it ends, so those become `?`.
+#[doc(hidden)]
+pub fn in_backticks(command: &str) -> String {
+    let is_misleading = |c: char| c == '`' || c.is_control();
+    format!("`{}`", command.replace(is_misleading, "?"))
+}
+
+/// One or more arguments of a command.
+pub trait ShellArguments {
+    /// Returns the arguments, each quoted by [`shell_word`].
+    fn to_shell(&self) -> String;
+}
+
+impl<T: fmt::Display + ?Sized> ShellArguments for T {
+    fn to_shell(&self) -> String {
+        shell_word(&self.to_string())
+    }
+}
+
+/// Several arguments of a command.
+#[derive(Debug, Clone)]
+pub struct Words(Vec<String>);
+
+impl Words {
+    pub fn new(words: impl IntoIterator<Item: fmt::Display>) -> Self {
+        Self(words.into_iter().map(|word| word.to_string()).collect())
+    }
+}
+
+impl ShellArguments for Words {
+    fn to_shell(&self) -> String {
+        let words: Vec<_> = self.0.iter().map(|word| shell_word(word)).collect();
+        words.join(" ")
+    }
 }
 
 /// A command that fixes a problem: `pooldeck COMMAND ARGUMENTS...`.
@@ -84,14 +154,23 @@ pub struct Hint {
 
 impl Hint {
     /// Returns a hint that quotes one command. `arguments` has shell quoting.
+    ///
+    /// The text is made from the parsed arguments, so nothing in them is shell code. If they cannot
+    /// be parsed, they become one word, and the command is not suggested.
     pub fn command(command: &str, arguments: &str) -> Self {
-        let line = format!("{PROGRAM} {command} {arguments}");
-        let remedy = shlex::split(arguments).map(|arguments| SuggestedCommand {
+        let parsed = shlex::split(arguments);
+        let words = match &parsed {
+            Some(words) => Words::new(words),
+            None => Words::new([arguments]),
+        };
+        let line = format!("{PROGRAM} {command} {}", words.to_shell());
+
+        let remedy = parsed.map(|arguments| SuggestedCommand {
             command: command.to_owned(),
             arguments,
         });
         Self {
-            text: format!("`{}`", line.trim_end()).into(),
+            text: in_backticks(line.trim_end()).into(),
             remedies: remedy.into_iter().collect(),
         }
     }
@@ -188,7 +267,28 @@ impl fmt::Display for Hint {
 
 #[cfg(test)]
 mod tests {
+    use super::Words;
     use crate::Diagnostic;
+
+    #[test]
+    fn values_never_become_shell_code() {
+        for (value, word) in [
+            ("s03.example", "s03.example"),
+            ("", "''"),
+            ("x$(id>pwned)", "'x$(id>pwned)'"),
+            ("a;b|c&", "'a;b|c&'"),
+            ("it's", r"'it'\''s'"),
+            ("a`id`", "'a?id?'"),
+        ] {
+            assert_eq!(shell!("ls {}", value), format!("`ls {word}`"));
+            let expected = format!("`pooldeck server show {word}`");
+            assert!(value.is_empty() || suggest!("server show", "{value}") == expected.as_str());
+        }
+        assert_eq!(
+            shell!("ls {}", Words::new(["a b", "c\nd", "e"])),
+            "`ls 'a b' 'c?d' e`"
+        );
+    }
 
     #[test]
     fn nested_hints_keep_their_commands_and_quoted_text_adds_none() {

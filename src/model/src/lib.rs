@@ -96,7 +96,7 @@ pub use self::{
         sudo_password::SudoPassword,
     },
     id::{BootId, Epoch, FleetId, FleetLabel, MachineId, PlanId, RunId},
-    name::{PoolName, ServerName},
+    name::{PoolName, RemoteName, ServerName},
     observed::{ClusterStatus, Facts, NodeStatus, Observed, ServerStatus, Usage},
     pool::{
         CONTROL_PLANE_RESERVE, Member, Pool, Role,

@@ -1,6 +1,7 @@
-//! Validated server and pool names.
+//! Validated names.
 //!
-//! They follow RFC 1123 because they are used in node names, file names and systemd unit names.
+//! pooldeck's own follow RFC 1123 because they are used in node names, file names and systemd unit
+//! names. A [`RemoteName`] is one that a server or a cluster reports.
 
 use std::{borrow::Borrow, cmp::Ordering, fmt, str::FromStr};
 
@@ -124,6 +125,50 @@ name!(
     ScheduleName,
     validate_label
 );
+
+/// A name or path that a server or cluster reports, such as that of a Node, pod, unit or disk.
+///
+/// A pool's users control both. The name therefore has a bounded length, no space, quote or control
+/// character and nothing that a shell would run, and cannot be mistaken for an option.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RemoteName(String);
+
+impl RemoteName {
+    /// Returns `None` unless `text` is a valid name.
+    pub fn parse(text: &str) -> Option<Self> {
+        let name = Self::sanitize(text);
+        (name.0 == text).then_some(name)
+    }
+
+    /// Truncates `text`, and replaces each invalid character with `_`. Use it where dropping the
+    /// object would hide a problem. No name that pooldeck assigns has a `_`, so the result cannot
+    /// impersonate a member.
+    pub fn sanitize(text: &str) -> Self {
+        let characters = text.chars().take(MAX_DNS_NAME_LEN).enumerate();
+        let replace = |(position, c): (usize, char)| match c {
+            '-' | '~' if position == 0 => '_',
+            _ if c.is_ascii_alphanumeric() || "-_./:,+@~".contains(c) => c,
+            _ => '_',
+        };
+        Self(characters.map(replace).collect())
+    }
+
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl From<RemoteName> for String {
+    fn from(name: RemoteName) -> Self {
+        name.0
+    }
+}
+
+impl fmt::Display for RemoteName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(&self.0)
+    }
+}
 
 impl ServerName {
     /// Derives the node name from an inventory name, such as `web-01` from `Web_01`.
@@ -249,6 +294,27 @@ mod tests {
         names.reverse();
         names.sort_by(|a, b| natural_cmp(a, b));
         assert_eq!(names, sorted);
+    }
+
+    #[test]
+    fn remote_name_is_neither_shell_code_nor_an_option() {
+        for good in [
+            "s01.example",
+            "system:node",
+            "/dev/bus/0:megaraid,4",
+            "etcd.yaml~",
+        ] {
+            assert_eq!(RemoteName::parse(good).unwrap().as_str(), good);
+        }
+        for (bad, sanitized) in [
+            ("x$(id>a)", "x__id_a_"),
+            ("--all", "_-all"),
+            ("a b\n`", "a_b__"),
+        ] {
+            assert_eq!(RemoteName::parse(bad), None);
+            assert_eq!(RemoteName::sanitize(bad).as_str(), sanitized);
+        }
+        assert_eq!(RemoteName::parse(&"x".repeat(254)), None);
     }
 
     #[test]

@@ -1,9 +1,9 @@
 //! Confirmation by prompt, `--yes` or `--confirm`.
 
-use pooldeck_model::{Diagnostic, ErrorKind};
+use pooldeck_model::{Diagnostic, ErrorKind, hint::shell_word};
 use pooldeck_planner::{ops::Plan, plan::Confirmation};
 
-use super::{CliContext, CliError, CliResult, flags::shell_word};
+use super::{CliContext, CliError, CliResult};
 
 /// Obtains the confirmation that `plan` requires. Returns the name, if the operator gave one.
 pub fn plan(ctx: &mut CliContext<'_>, plan: &Plan) -> CliResult<Option<String>> {

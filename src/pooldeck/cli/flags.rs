@@ -6,7 +6,8 @@ use std::{
 };
 
 use clap::{Arg, ArgAction, ArgMatches, Args, arg, parser::ValueSource};
-use pooldeck_planner::plan::command::{PROGRAM, quoted};
+use pooldeck_model::hint::shell_word;
+use pooldeck_planner::plan::command::PROGRAM;
 
 const GLOBAL_HEADING: &str = "Global options";
 const STORE_VARIABLE: &str = "POOLDECK_STORE";
@@ -71,16 +72,6 @@ impl GlobalFlags {
                 .map(|arg| shell_word(&arg.to_string_lossy())),
         );
         words.join(" ")
-    }
-}
-
-/// Quotes `text` if a shell would not read it as one literal word.
-pub(super) fn shell_word(text: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:=".contains(c);
-    if text.chars().all(is_plain) {
-        text.to_owned()
-    } else {
-        quoted(text)
     }
 }
 

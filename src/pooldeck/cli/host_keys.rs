@@ -125,7 +125,7 @@ fn reject_conflicts(added: &KeyImport, host: &str, file: &Path) -> Result<(), Cl
     Err(CliError::failed(
         ErrorKind::Conflict,
         format!("{file} has a different host key for {hosts}"),
-        format!("if the server was reinstalled, run `ssh-keygen -R '{host}' -f {file}` and retry"),
+        format!("if the server was reinstalled, run `ssh-keygen -R {host} -f {file}` and retry"),
     ))
 }
 

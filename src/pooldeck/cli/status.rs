@@ -1,6 +1,6 @@
 //! `pooldeck status`: the captain, pools, spares, open runs and alerts on one screen.
 
-use pooldeck_model::text::plural::count;
+use pooldeck_model::{hint::Words, shell, text::plural::count};
 use pooldeck_state::status::{
     FleetStatus,
     format::{exact_age, local_time},
@@ -111,8 +111,9 @@ fn section(noun: &str, mut table: Vec<String>, command: &str) -> Vec<String> {
         rows => {
             table.truncate(MAX_ROWS + 1);
             table.push(format!(
-                "and {} more; see `pooldeck {command}`",
-                rows - MAX_ROWS
+                "and {} more; see {}",
+                rows - MAX_ROWS,
+                shell!("pooldeck {}", Words::new(command.split(' ')))
             ));
         }
     }

@@ -305,3 +305,13 @@ fn node_test_does_not_wait_for_coredns_on_a_dead_node() {
         assert_eq!(host.called("kubectl exec"), is_tested, "{output}");
     }
 }
+
+#[test]
+fn command_in_a_hint_quotes_the_names_from_the_cluster() {
+    let commands = r#"as_command kubectl -n shop logs 'x$(id)' "it's" '' 'a`b'"#;
+    let output = Host::new().shell(&Step::new("await-pods"), commands);
+    assert_eq!(
+        output.text,
+        r"`kubectl -n shop logs 'x$(id)' 'it'\''s' '' 'a?b'`"
+    );
+}

@@ -12,7 +12,10 @@ use pooldeck_model::{
 use pooldeck_sim::ScriptFault;
 use pooldeck_state::{
     commands,
-    store::{command::{self, CommandKind}, sqlite::SqliteStore},
+    store::{
+        command::{self, CommandKind},
+        sqlite::SqliteStore,
+    },
 };
 use serde_json::Value;
 

@@ -3,7 +3,7 @@
 use pooldeck_model::{
     Bytes, ConnectError, ConnectErrorKind, Diagnostic, ErrorKind, ExpectedHardware, Maintenance,
     Note, RunId,
-    cluster::cluster_health::{Pressure, PressureKind},
+    cluster::cluster_health::{BrokenWebhook, Pressure, PressureKind},
     host::power::PowerAction,
     pool::loan::Loan,
 };
@@ -216,6 +216,45 @@ fn every_kind_of_alert_has_a_next_action() {
         .iter()
         .find(|it| it.id.as_str().ends_with("-blocked"));
     assert_actionable("blocked", &blocked.unwrap().hint);
+}
+
+/// The names are planted in the observations, behind the validation of their parsers.
+#[test]
+fn hostile_names_are_quoted_in_commands() {
+    const HOSTILE: &str = "x$(id>pwned)";
+    let mut snapshot = fixture::world().snapshot;
+    let healthy = node(&mut snapshot).clone();
+    let lab = snapshot.observed.pools.get_mut("lab").unwrap();
+    lab.nodes.insert(HOSTILE.to_owned(), healthy);
+    lab.broken_webhooks = Some(vec![BrokenWebhook {
+        configuration: format!("validatingwebhookconfiguration {HOSTILE}"),
+        name: "policy".to_owned(),
+        problem: "it does not respond".to_owned(),
+        rejects_pods: true,
+    }]);
+    let server = snapshot.observed.servers.get_mut("s22").unwrap();
+    let facts = server.facts.as_mut().unwrap();
+    facts.units = vec![format!(
+        "pooldeck-{HOSTILE}-1-1-1-apply.service active/running"
+    )];
+
+    let alerts = FleetStatus::new(snapshot, fixture::now()).alerts;
+    let mut commands: Vec<_> = alerts
+        .iter()
+        .flat_map(|alert| alert.hint.split('`').skip(1).step_by(2))
+        .filter(|command| command.contains(HOSTILE))
+        .collect();
+    commands.sort_unstable();
+    assert_eq!(
+        commands,
+        [
+            "kubectl delete node 'x$(id>pwned)'",
+            "kubectl delete validatingwebhookconfiguration 'x$(id>pwned)'",
+            "kubectl drain 'x$(id>pwned)'",
+            "systemctl status 'pooldeck-x$(id>pwned)-1-1-1-apply.service'",
+            "systemctl stop 'pooldeck-x$(id>pwned)-1-1-1-apply.service'",
+        ]
+    );
 }
 
 #[test]

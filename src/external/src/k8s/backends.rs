@@ -23,7 +23,7 @@ use kube::{
     api::{ListParams, PostParams},
     core::{Request, Selector},
 };
-use pooldeck_model::{ClusterStatus, cluster::cluster_health::BrokenWebhook};
+use pooldeck_model::{ClusterStatus, RemoteName, cluster::cluster_health::BrokenWebhook};
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
@@ -161,7 +161,8 @@ async fn list_webhooks(client: &Client) -> Option<Vec<Webhook>> {
     macro_rules! add_webhooks {
         ($kind:ty, $resource:literal) => {
             for object in list::<$kind>(client, ListParams::default()).await? {
-                let configuration = format!("{} {}", $resource, object.name_any());
+                let configuration =
+                    format!("{} {}", $resource, RemoteName::sanitize(&object.name_any()));
                 for webhook in object.webhooks.unwrap_or_default() {
                     let policy = webhook.failure_policy.as_deref();
                     let rules = webhook.rules.as_deref().unwrap_or_default();

@@ -6,6 +6,7 @@ use std::{
 };
 
 use kube::{Resource, ResourceExt, runtime::watcher::Event};
+use pooldeck_model::RemoteName;
 
 /// Limit on one summary. That of a typical pod takes about 1 KiB.
 const MAX_SUMMARY_BYTES: usize = 64 * 1024;
@@ -143,11 +144,12 @@ impl<T: PartialEq + Debug> WatchCache<T> {
     }
 }
 
-/// Returns the cache key of an object.
+/// Returns the cache key of an object, under which it is also displayed.
 pub(super) fn name(object: &impl Resource) -> String {
+    let name = RemoteName::sanitize(&object.name_any());
     match object.namespace() {
-        Some(namespace) => format!("{namespace}/{}", object.name_any()),
-        None => object.name_any(),
+        Some(namespace) => format!("{}/{name}", RemoteName::sanitize(&namespace)),
+        None => name.into(),
     }
 }
 
@@ -182,6 +184,16 @@ mod tests {
     fn unknown_until_first_list_completes() {
         let (cache, _) = replay(vec![Event::Init, Event::InitApply(node("a", false))]);
         assert!(cache.items().is_none());
+    }
+
+    #[test]
+    fn hostile_name_is_sanitized() {
+        let hostile = Event::InitApply(node("x$(id)", false));
+        let (cache, _) = replay(vec![Event::Init, hostile, Event::InitDone]);
+        assert_eq!(
+            cache.items().unwrap().keys().collect::<Vec<_>>(),
+            ["x__id_"]
+        );
     }
 
     #[test]

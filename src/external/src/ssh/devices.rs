@@ -3,11 +3,12 @@
 use std::str::FromStr;
 
 use pooldeck_model::{
-    Bytes, PreflightFinding,
+    Bytes, PreflightFinding, RemoteName,
     host::{
         devices::{Devices, Disk, Gpu, LocalVolumes},
         stored_data::{DataItem, DataKind, StoredData},
     },
+    shell,
 };
 
 use super::probe::ProbeValues;
@@ -129,7 +130,7 @@ fn disk(line: &str) -> Option<Disk> {
     }
 
     Some(Disk {
-        name: name.to_owned(),
+        name: RemoteName::sanitize(name).into(),
         kind: kind.parse().ok()?,
         size: Bytes(size),
     })
@@ -142,12 +143,16 @@ fn raid(line: &str) -> Option<PreflightFinding> {
         return None;
     }
 
+    let name = RemoteName::sanitize(name);
     Some(if action == "recover" {
         let message = format!("RAID array {name} is rebuilding");
         PreflightFinding::warning("raid", &message, "follow its progress in /proc/mdstat")
     } else {
         let message = format!("RAID array {name} is degraded");
-        let remedy = format!("replace the failed disk that `mdadm --detail /dev/{name}` lists");
+        let remedy = format!(
+            "replace the failed disk that {} lists",
+            shell!("mdadm --detail /dev/{}", name)
+        );
         PreflightFinding::error("raid", &message, &remedy)
     })
 }
@@ -242,17 +247,21 @@ fn smart(line: &str) -> Option<PreflightFinding> {
     let [name, words] = fields(line)?;
     let problem = SmartValues(words).problem()?;
 
-    let command = format!("smartctl -x {}", name.replace(':', " -d "));
+    let name = RemoteName::sanitize(name);
+    let command = match name.as_str().split_once(':') {
+        Some((device, kind)) => shell!("smartctl -x {} -d {}", device, kind),
+        None => shell!("smartctl -x {}", name),
+    };
     Some(match problem {
         DiskProblem::Failing(problem) => PreflightFinding::error(
             "smart",
             &format!("disk {name} {problem}"),
-            &format!("replace the disk (see `{command}`)"),
+            &format!("replace the disk (see {command})"),
         ),
         DiskProblem::Suspect(problem) => PreflightFinding::warning(
             "smart",
             &format!("disk {name} {problem}"),
-            &format!("check `{command}`"),
+            &format!("check {command}"),
         ),
     })
 }

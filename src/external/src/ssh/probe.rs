@@ -7,7 +7,8 @@ use std::{borrow::Cow, str::FromStr};
 
 use jiff::Timestamp;
 use pooldeck_model::{
-    BackupStatus, BootId, Bytes, Capacity, Claim, Diagnostic, ErrorKind, Facts, MachineId, Usage,
+    BackupStatus, BootId, Bytes, Capacity, Claim, Diagnostic, ErrorKind, Facts, MachineId,
+    RemoteName, Usage,
     cluster::cluster_health::{Certificate, KubeletCertificate},
     host::hardware_id::HardwareId,
     usage::CpuTimes,
@@ -98,7 +99,7 @@ pub fn parse(text: &str, now: Timestamp) -> Result<(Facts, Usage), ProbeError> {
         cluster: values.optional("cluster"),
         cluster_ca: values.optional("cluster_ca"),
         marks: values.list("mark"),
-        units: values.list("unit"),
+        units: values.list("unit").iter().map(|line| unit(line)).collect(),
         claim: values.claim(),
         manual_procedure: values.optional("manual_procedure"),
         reboot_required: values.first("reboot_required") == "1",
@@ -117,6 +118,16 @@ pub fn parse(text: &str, now: Timestamp) -> Result<(Facts, Usage), ProbeError> {
     };
 
     Ok((facts, values.usage()))
+}
+
+/// Sanitizes both words of `UNIT ACTIVE/SUB`.
+fn unit(line: &str) -> String {
+    let (name, state) = line.split_once(' ').unwrap_or((line, "unknown"));
+    format!(
+        "{} {}",
+        RemoteName::sanitize(name),
+        RemoteName::sanitize(state)
+    )
 }
 
 /// One response of `assets/transport/sample.sh`.

@@ -2,7 +2,7 @@
 //!
 //! Scripts and variables are sent on stdin, so secrets never appear in `ps`.
 
-use pooldeck_model::SshAccess;
+use pooldeck_model::{SshAccess, hint::quoted};
 
 /// Loads the HTTP proxy variables. Sent before [`EXEC`] and [`START`].
 pub(super) const PROXIES: &str = include_str!("../../../../assets/transport/proxies.sh");
@@ -96,11 +96,6 @@ fn is_valid_key(key: &str) -> bool {
 /// Appends the line `KEY='value'`.
 fn assign(text: &mut String, key: &str, value: &str) {
     text.extend([key, "=", &quoted(value), "\n"]);
-}
-
-/// Quotes `value` for a POSIX shell.
-fn quoted(value: &str) -> String {
-    format!("'{}'", value.replace('\'', r"'\''"))
 }
 
 #[cfg(test)]

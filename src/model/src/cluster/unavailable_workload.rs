@@ -69,8 +69,13 @@ impl UnavailableWorkload {
     pub fn hint(&self) -> String {
         let (namespace, object) = self.workload.split_once('/').unwrap_or_default();
         format!(
-            "see `kubectl -n {namespace} describe {}` and `kubectl -n {namespace} get events`",
-            object.to_lowercase()
+            "see {} and {}",
+            shell!(
+                "kubectl -n {} describe {}",
+                namespace,
+                object.to_lowercase()
+            ),
+            shell!("kubectl -n {} get events", namespace)
         )
     }
 }

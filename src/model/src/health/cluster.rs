@@ -6,6 +6,7 @@ use super::{Diagnosis, ETCD_SIZE_WARNING_PERCENT, Fault, FaultKind, PoolHealth, 
 use crate::{
     ClusterStatus, Cni, Role,
     cluster::etcd::{EtcdAlarm, EtcdStatus},
+    hint::Words,
 };
 
 impl PoolHealth<'_> {
@@ -304,8 +305,11 @@ fn webhooks(cluster: &ClusterStatus) -> Option<Diagnosis> {
     );
 
     let hint = format!(
-        "repair its backend, or run `kubectl delete {}` if it is no longer used",
-        webhook.configuration
+        "repair its backend, or run {} if it is no longer used",
+        shell!(
+            "kubectl delete {}",
+            Words::new(webhook.configuration.splitn(2, ' '))
+        )
     );
     Some(Diagnosis::manual(FaultKind::Webhook, cause, hint))
 }

@@ -340,8 +340,8 @@ impl NodeCheck<'_> {
                 suggest!("server replace", "{name}")
             );
             let hint = hint!(
-                "run `etcdctl member promote {}`, or {}",
-                format!("{:x}", member.id),
+                "run {}, or {}",
+                shell!("etcdctl member promote {}", format!("{:x}", member.id)),
                 replace
             );
             return Some(Diagnosis::manual(kind, cause, hint));

@@ -6,6 +6,8 @@ use ipnet::Ipv4Net;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use crate::RemoteName;
+
 /// The static pods of a control plane. Each depends on the one before it, or on the API server.
 pub const CONTROL_PLANE_COMPONENTS: [&str; 4] = [
     "etcd",
@@ -25,7 +27,6 @@ pub const NETWORK_CONTAINERS: [&str; 6] = [
 
 const MAX_LINES: usize = 120;
 const MAX_TEXT_CHARS: usize = 400;
-const MAX_NAME_BYTES: usize = 200;
 const MANIFESTS: &str = "/etc/kubernetes/manifests/";
 
 /// The state of a node's services, system containers, configuration and network at one moment.
@@ -269,11 +270,7 @@ fn sanitize(text: &str, redact: &impl Fn(&str) -> String) -> String {
 
 /// Returns a name or path, unless it is too long or has unusual characters.
 fn plain_name(name: &str) -> Option<String> {
-    let is_plain = name.len() <= MAX_NAME_BYTES
-        && name
-            .chars()
-            .all(|c| c.is_ascii_alphanumeric() || "/._-~+".contains(c));
-    is_plain.then(|| name.to_owned())
+    RemoteName::parse(name).map(String::from)
 }
 
 impl HostChange {

@@ -16,7 +16,7 @@ use super::{
     servers::DEFAULT_SSH_PORT,
     yaml,
 };
-use crate::{Diagnostic, ErrorKind, FileLocation, ServerName};
+use crate::{Diagnostic, ErrorKind, FileLocation, ServerName, hint::Words};
 
 /// The lines that add servers to an inventory.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -73,8 +73,7 @@ pub fn generate(
 
 /// Returns what to do once `servers` are in the inventory.
 pub fn next_steps(servers: &[ServerName]) -> [String; 2] {
-    let names: Vec<_> = servers.iter().map(ServerName::as_str).collect();
-    let names = names.join(" ");
+    let names = Words::new(servers);
     [
         format!("if ssh does not know the host keys, run `pooldeck server trust {names}`"),
         format!("test the connections with `pooldeck server check {names}`"),

@@ -8,9 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Draft, Operation};
 use crate::plan::{
-    OnFailure, PlanContext, PlanError,
-    builder::StepBuilder,
-    command::{CommandLine, quoted},
+    OnFailure, PlanContext, PlanError, builder::StepBuilder, command::CommandLine,
     procedures::backup,
 };
 
@@ -91,10 +89,7 @@ impl Operation for Backup {
 
     fn command(&self) -> CommandLine {
         CommandLine::new("pool backup", &self.pool)
-            .option(
-                "to",
-                self.to.iter().map(|location| quoted(&location.to_string())),
-            )
+            .option("to", &self.to)
             .option("recipient", &self.recipients)
     }
 

@@ -20,7 +20,7 @@ use crate::{
         OnFailure, PlanContext, PlanError, Step, StepId, WarningKind,
         builder::{self, StepBuilder},
         checks::removal,
-        command::{CommandLine, quoted},
+        command::CommandLine,
         pods::{self, PodImpact},
         script::env::{self, Env},
     },
@@ -155,7 +155,7 @@ impl Operation for Drill {
         CommandLine::new("pool drill", &self.pool)
             .option("server", &self.server)
             .option("max-duration", duration.map(seconds))
-            .option("url", self.url.as_deref().map(quoted))
+            .option("url", &self.url)
             .option("rate", Some(self.rate).filter(|rate| *rate != DEFAULT_RATE))
             .option(
                 "concurrency",

@@ -15,7 +15,7 @@ use super::{Draft, Operation, Request};
 use crate::plan::{
     IfBlocked, OnFailure, PlanError, StateChange, Step, WarningKind, builder,
     checks::{health, removal},
-    command::{CommandLine, quoted},
+    command::CommandLine,
     context::PlanContext,
     pods::{self, PodImpact},
 };
@@ -38,7 +38,7 @@ impl Operation for Maintain {
     fn command(&self) -> CommandLine {
         CommandLine::new("server maintain", &self.server)
             .option("until", [self.until])
-            .option("reason", [quoted(&self.reason)])
+            .option("reason", [&self.reason])
     }
 
     fn pool(&self) -> Option<&PoolName> {

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 use pooldeck_model::{
     PoolName, ServerName,
+    hint::Words,
     pool::{loan::Loan, target::ResizeCause},
 };
 use serde::{Deserialize, Serialize};
@@ -14,7 +15,6 @@ use serde::{Deserialize, Serialize};
 use super::{Draft, Operation, Request, Resize};
 use crate::plan::{
     self, Confirmation, PlanContext, PlanError, StateChange, command::CommandLine, format,
-    script::env,
 };
 
 /// Moves workers between pools.
@@ -84,7 +84,7 @@ impl Operation for Move {
     }
 
     fn command(&self) -> CommandLine {
-        CommandLine::new("server move", &env::space_separated(self.servers.keys()))
+        CommandLine::new("server move", &Words::new(self.servers.keys()))
             .option("to", [&self.to])
             .option("until", self.until)
     }

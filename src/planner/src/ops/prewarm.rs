@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use pooldeck_model::{ErrorKind, PoolName, ServerName};
+use pooldeck_model::{ErrorKind, PoolName, ServerName, hint::Words};
 use serde::{Deserialize, Serialize};
 
 use super::{Draft, Operation};
@@ -97,8 +97,7 @@ impl Operation for Prewarm {
     }
 
     fn command(&self) -> CommandLine {
-        let names: Vec<_> = self.servers.iter().map(ServerName::as_str).collect();
-        CommandLine::new("server prewarm", &names.join(" ")).option("pool", &self.pool)
+        CommandLine::new("server prewarm", &Words::new(&self.servers)).option("pool", &self.pool)
     }
 
     fn pool(&self) -> Option<&PoolName> {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use pooldeck_model::{
     PoolName, ServerName, ServerState, hint,
+    hint::Words,
     host::power::{OffReason, PowerGoal, require_verified_bmc},
     server_state, suggest,
     units::Interval,
@@ -16,12 +17,8 @@ use super::{
     start::{StartOptions, may_start},
 };
 use crate::plan::{
-    Action, OnFailure, PlanContext, PlanError, PlanSummary, RunPolicy, Step,
-    builder::StepBuilder,
-    command::CommandLine,
-    format,
-    procedures::power,
-    script::env::{self, Env},
+    Action, OnFailure, PlanContext, PlanError, PlanSummary, RunPolicy, Step, builder::StepBuilder,
+    command::CommandLine, format, procedures::power, script::env::Env,
 };
 
 /// Shuts spares down.
@@ -126,7 +123,7 @@ impl Operation for ShutdownSpares {
     }
 
     fn command(&self) -> CommandLine {
-        CommandLine::new("server shutdown", &env::space_separated(&self.servers))
+        CommandLine::new("server shutdown", &Words::new(&self.servers))
             .flag("standby", self.standby)
             .option(
                 "deadline",
@@ -170,10 +167,8 @@ impl Operation for StartSpares {
     }
 
     fn command(&self) -> CommandLine {
-        self.options.add_option(CommandLine::new(
-            "server start",
-            &env::space_separated(&self.servers),
-        ))
+        self.options
+            .add_option(CommandLine::new("server start", &Words::new(&self.servers)))
     }
 
     fn pool(&self) -> Option<&PoolName> {

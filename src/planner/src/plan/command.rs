@@ -5,6 +5,7 @@ use std::fmt;
 pub use pooldeck_model::hint::PROGRAM;
 use pooldeck_model::{
     Hint,
+    hint::ShellArguments,
     pool::{fit::Fit, labels::LabelSelector},
 };
 
@@ -32,29 +33,25 @@ impl<R: PlanRequest> Plan<R> {
     pub fn command_line(&self) -> String {
         let confirm = match &self.summary.confirm {
             Confirmation::Yes => "--yes".to_owned(),
-            Confirmation::TypeName { name, .. } => format!("--confirm {name}"),
+            Confirmation::TypeName { name, .. } => format!("--confirm {}", name.to_shell()),
         };
         format!("{} --plan {} {confirm}", self.request, self.id.short())
     }
 }
 
-/// Quotes `text` as one shell word.
-pub fn quoted(text: &str) -> String {
-    format!("'{}'", text.replace('\'', "'\\''"))
-}
-
-/// Builds a `pooldeck` command line. Free text must be [`quoted`] by the caller.
+/// Builds a `pooldeck` command line, and quotes its arguments.
 pub struct CommandLine(Vec<String>);
 
 impl CommandLine {
-    pub fn new(subcommand: &str, argument: &impl fmt::Display) -> Self {
-        Self(vec![subcommand.to_owned(), argument.to_string()])
+    pub fn new(subcommand: &str, arguments: &impl ShellArguments) -> Self {
+        Self(vec![subcommand.to_owned(), arguments.to_shell()])
     }
 
     /// Appends `--name VALUE` once per value, so `None` appends nothing.
     pub fn option(mut self, name: &str, values: impl IntoIterator<Item: fmt::Display>) -> Self {
-        self.0
-            .extend(values.into_iter().map(|value| format!("--{name} {value}")));
+        for value in values {
+            self.0.push(format!("--{name} {}", value.to_shell()));
+        }
         self
     }
 
@@ -71,7 +68,7 @@ impl CommandLine {
         if selector.is_empty() {
             return self;
         }
-        self.option(name, [quoted(&selector.to_string())])
+        self.option(name, [selector])
     }
 
     /// Appends `--name` if `set` is true.

@@ -5,10 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use pooldeck_model::{Epoch, Fleet, RunId, Script, ScriptVerb, ServerName};
+use pooldeck_model::{Epoch, Fleet, RunId, Script, ScriptVerb, ServerName, hint::quoted};
 use pooldeck_planner::{
     ops::clean,
-    plan::{StateChange, Step, UndoRule, command::quoted, script},
+    plan::{StateChange, Step, UndoRule, script},
     steps::{self, Action, NodeEffect, RunsOn, Undo},
 };
 use schemars::JsonSchema;

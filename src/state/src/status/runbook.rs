@@ -4,8 +4,9 @@ use pooldeck_model::{
     ConnectErrorKind, Hint, Server, ServerName, ServerState,
     cluster::cluster_health::PressureKind,
     hint,
+    hint::Words,
     host::power::{BmcStatus, Fencing, fencing},
-    suggest,
+    shell, suggest,
 };
 use pooldeck_planner::{ops::Request, plan::Action};
 
@@ -138,8 +139,9 @@ pub fn for_connect_error(kind: ConnectErrorKind, server: &Server) -> Vec<Hint> {
                 ),
                 "a rejected password is not tried again until then".into(),
                 format!(
-                    "on the server, check `sudo -l -U {0}` and `faillock --user {0}`",
-                    user.unwrap_or("USER")
+                    "on the server, check {} and {}",
+                    shell!("sudo -l -U {}", user.unwrap_or("USER")),
+                    shell!("faillock --user {}", user.unwrap_or("USER"))
                 )
                 .into(),
             ];
@@ -186,12 +188,20 @@ pub fn sudoers_line(user: Option<&str>) -> String {
 }
 
 /// Formats the port and destination, for example `-p 2222 ops@10.0.0.5`.
-fn ssh_arguments(server: &Server) -> String {
+fn ssh_arguments(server: &Server) -> Words {
     let access = &server.access;
-    let port = access.port.map(|port| format!("-p {port} "));
-    let user = access.user.as_ref().map(|user| format!("{user}@"));
-    let jump = access.proxy_jump().map(|hosts| format!("-J {hosts} "));
-    jump.unwrap_or_default() + &port.unwrap_or_default() + &user.unwrap_or_default() + &access.host
+    let mut words = Vec::new();
+    if let Some(hosts) = access.proxy_jump() {
+        words.extend(["-J".to_owned(), hosts.to_owned()]);
+    }
+    if let Some(port) = access.port {
+        words.extend(["-p".to_owned(), port.to_string()]);
+    }
+    words.push(match &access.user {
+        Some(user) => format!("{user}@{}", access.host),
+        None => access.host.clone(),
+    });
+    Words::new(words)
 }
 
 /// Returns the steps that make a reachable server available; empty if none are needed.

@@ -4,7 +4,7 @@ mod disable;
 mod enable;
 mod upgrade;
 
-use pooldeck_model::{Pool, PoolName, Role, ServerName, addon::AddonName, suggest};
+use pooldeck_model::{Pool, PoolName, Role, ServerName, addon::AddonName, hint::Words, suggest};
 
 pub use self::{disable::DisableAddons, enable::EnableAddons, upgrade::UpgradeAddons};
 use crate::{
@@ -196,5 +196,5 @@ fn require_enabled(pool: &Pool, names: &[AddonName]) -> Result<(), PlanError> {
 
 fn command(subcommand: &str, pool: &PoolName, addons: &[AddonName]) -> CommandLine {
     let words = std::iter::once(pool.as_str()).chain(addons.iter().map(AddonName::as_str));
-    CommandLine::new(subcommand, &env::space_separated(words))
+    CommandLine::new(subcommand, &Words::new(words))
 }

@@ -21,7 +21,7 @@ use self::{
 use super::{Draft, Operation, backup};
 use crate::plan::{
     OnCancel, PlanContext, PlanError, WarningKind,
-    command::{CommandLine, quoted},
+    command::CommandLine,
     config::{
         cidr,
         repos::{ResolvedRepos, parse_version},
@@ -108,11 +108,8 @@ impl Operation for Restore {
     fn command(&self) -> CommandLine {
         let identity = self.identity.iter();
         CommandLine::new("pool restore", &self.pool)
-            .option("from", [quoted(&self.from.to_string())])
-            .option(
-                "identity",
-                identity.map(|path| quoted(&path.to_string_lossy())),
-            )
+            .option("from", [&self.from])
+            .option("identity", identity.map(|path| path.display().to_string()))
             .flag("verify-only", self.verify_only)
             .option("control-planes", self.control_planes)
             .option("control-plane-server", &self.control_plane_servers)

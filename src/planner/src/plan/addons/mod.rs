@@ -13,11 +13,7 @@ use pooldeck_model::{
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::installation::{Installation, Installations, warn_about_local_data};
-use super::{
-    PlanContext, PlanError,
-    command::{CommandLine, quoted},
-    format,
-};
+use super::{PlanContext, PlanError, command::CommandLine, format};
 
 /// The add-ons that `pool create` is asked for.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize, clap::Args)]
@@ -130,12 +126,5 @@ pub fn qualify(set: &[Assignment], names: &[AddonName]) -> Result<Vec<Assignment
 
 /// Appends `--set` for each setting.
 pub(crate) fn add_settings(command: CommandLine, set: &[Assignment]) -> CommandLine {
-    let words = set.iter().map(|setting| {
-        let word = setting.to_string();
-        let is_plain = word
-            .chars()
-            .all(|c| c.is_ascii_alphanumeric() || "=.,:/_-".contains(c));
-        if is_plain { word } else { quoted(&word) }
-    });
-    command.option("set", words)
+    command.option("set", set)
 }

@@ -27,7 +27,7 @@ use super::{
 use crate::plan::{
     Action, PlanContext, PlanError, PlanSummary, StepId, StepScope,
     builder::StepBuilder,
-    command::{CommandLine, quoted},
+    command::CommandLine,
     format,
     script::env::{Env, env},
 };
@@ -410,8 +410,8 @@ pub(crate) fn add_options(command: CommandLine, request: &SecurityRequest) -> Co
     match request.oidc_groups.as_deref() {
         None => command,
         // An empty value removes all groups, whereas omitting the flag keeps them.
-        Some([]) => command.option("oidc-group", [quoted("")]),
-        Some(groups) => command.option("oidc-group", groups.iter().map(|group| quoted(group))),
+        Some([]) => command.option("oidc-group", [""]),
+        Some(groups) => command.option("oidc-group", groups),
     }
 }
 

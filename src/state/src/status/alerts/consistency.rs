@@ -3,7 +3,7 @@
 //! Servers and pools that a run is changing, or has changed since they were observed, are skipped.
 
 use jiff::{SignedDuration, Timestamp};
-use pooldeck_model::{Facts, Hint, Pool, RunId, ServerName, hint, suggest};
+use pooldeck_model::{Facts, Hint, Pool, RunId, ServerName, hint, hint::Words, shell, suggest};
 use pooldeck_planner::plan::format::list;
 
 use super::{Alert, AlertKind, AlertTarget};
@@ -131,8 +131,9 @@ fn unmanaged_nodes(snapshot: &Snapshot, pool: &Pool) -> Option<Alert> {
         ),
     };
     let hint = format!(
-        "find out who joined {node}; to remove it, run `kubectl drain {node}` and \
-         `kubectl delete node {node}`"
+        "find out who joined {node}; to remove it, run {} and {}",
+        shell!("kubectl drain {}", node),
+        shell!("kubectl delete node {}", node)
     );
     let target = AlertTarget::Pool(name.clone());
     Some(Alert::new(target, AlertKind::UnmanagedNode, message, hint).critical())
@@ -290,13 +291,12 @@ fn orphaned_units(snapshot: &Snapshot, server: &Probed<'_>) -> Option<Alert> {
     };
     let message = format!("orphaned unit {unit} ({state}) from {owner}{more}");
 
-    let all = orphans
-        .iter()
-        .map(|orphan| orphan.unit)
-        .take(MAX_LISTED)
-        .collect::<Vec<_>>()
-        .join(" ");
-    let hint = format!("check `systemctl status {unit}`, then run `systemctl stop {all}`");
+    let all = Words::new(orphans.iter().map(|orphan| orphan.unit).take(MAX_LISTED));
+    let hint = format!(
+        "check {}, then run {}",
+        shell!("systemctl status {}", unit),
+        shell!("systemctl stop {}", all)
+    );
     let alert = on_server(&server.row.name, AlertKind::OrphanedUnit, message, &hint);
     Some(if *is_running { alert.critical() } else { alert })
 }

@@ -1,6 +1,8 @@
 //! Fleet-wide alerts: emergency stop, inventory errors, signing keys, the store and network partitions.
 
-use pooldeck_model::{AutomationMode, hint, host::preflight::expiring_keys, suggest};
+use pooldeck_model::{
+    AutomationMode, hint, hint::Words, host::preflight::expiring_keys, shell, suggest,
+};
 use pooldeck_planner::plan::format::list;
 
 use super::{Alert, AlertKind, AlertTarget::Fleet};
@@ -185,13 +187,10 @@ pub fn store_files(files: &[StoreFile]) -> Vec<Alert> {
     if let Some(file) = exposed.first() {
         let path = file.path.display();
         let message = format!("`{path}` is accessible to all users (mode {:o})", file.mode);
-        let paths: Vec<_> = exposed
-            .iter()
-            .map(|file| file.path.to_string_lossy())
-            .collect();
+        let paths = Words::new(exposed.iter().map(|file| file.path.display()));
         let hint = format!(
-            "run `chmod o-rwx {}` and find out who changed the mode",
-            paths.join(" ")
+            "run {} and find out who changed the mode",
+            shell!("chmod o-rwx {}", paths)
         );
         alerts.push(Alert::new(
             Fleet,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use pooldeck_model::{Endpoint, Fleet, Hint, Pool, Role, ServerName, hint, suggest};
+use pooldeck_model::{Endpoint, Fleet, Hint, Pool, Role, ServerName, hint, hint::quoted, suggest};
 use pooldeck_planner::ops::Request;
 
 use super::{Alert, AlertKind, AlertTarget};
@@ -63,7 +63,7 @@ fn assess(fleet: &Fleet, pool: &Pool) -> Option<Alert> {
         ZoneLoss::Endpoint => hint!("serve the API on a virtual IP with {}", set_endpoint(pool)),
         ZoneLoss::Nodes => hint!(
             "add a worker in another zone with {}",
-            suggest!("pool resize", "{} --cores +1 --only 'zone!={zone}'", pool.name)
+            suggest!("pool resize", "{} --cores +1 --only {}", pool.name, quoted(&format!("zone!={zone}")))
         ),
     };
 
