@@ -26,7 +26,7 @@ use pooldeck_external::{
     k8s::watch::KubeApi,
     ssh::openssh::{OpenSsh, SshOptions},
 };
-use pooldeck_model::{Diagnostic, ErrorKind, auth::token::TokenRole};
+use pooldeck_model::{Diagnostic, ErrorKind, auth::token::TokenRole, shell};
 use pooldeck_sim::demo::{self, DemoOptions};
 use pooldeck_state::{
     status::time_zone,
@@ -130,7 +130,10 @@ fn dashboard(ctx: &mut CliContext<'_>, display: &DisplayFlags) -> CliResult {
     for run in snapshot.runs.values().filter(|run| run.is_open()) {
         let (id, status) = (run.id(), snapshot.detached_status(run));
         ctx.note(format!("run {id} {status}: {}", run.plan().summary.title))?;
-        ctx.hint(format!("follow it with `pooldeck run show {id} --wait`"))?;
+        ctx.hint(format!(
+            "follow it with {}",
+            shell!("pooldeck run show {} --wait", id)
+        ))?;
     }
     Ok(CliExit::Success)
 }

@@ -10,7 +10,7 @@ use std::{
 };
 
 use futures::future::BoxFuture;
-use pooldeck_model::{Diagnostic, ErrorKind, addon::Chart, text::checksum};
+use pooldeck_model::{Diagnostic, ErrorKind, addon::Chart, shell, text::checksum};
 use pooldeck_planner::plan::policy::{Download, Downloads};
 use reqwest::{Certificate, Url, redirect::Policy};
 use tokio::{fs, process::Command, time::timeout};
@@ -237,7 +237,7 @@ fn helm_path() -> Result<PathBuf, Diagnostic> {
 async fn helm(arguments: &[&OsStr]) -> Result<Vec<u8>, Diagnostic> {
     let failed = Diagnostic::new(
         ErrorKind::InvalidInput,
-        format!("`helm {}` failed", arguments[0].display()),
+        format!("{} failed", shell!("helm {}", arguments[0].display())),
     );
 
     let mut command = Command::new(helm_path()?);

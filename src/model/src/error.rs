@@ -84,8 +84,10 @@ impl Diagnostic {
 
     /// Reports a missing object. `noun` is the command that lists such objects, such as `pool`.
     pub fn not_found(noun: &str, name: impl fmt::Display) -> Self {
-        Self::new(ErrorKind::NotFound, format!("{noun} \"{name}\" not found"))
-            .with_hint(format!("list {noun}s with `pooldeck {noun} list`"))
+        Self::new(ErrorKind::NotFound, format!("{noun} \"{name}\" not found")).with_hint(format!(
+            "list {noun}s with {}",
+            shell!("pooldeck {} list", noun)
+        ))
     }
 
     #[must_use]

@@ -7,6 +7,7 @@ use pooldeck_model::{
     Diagnostic, PoolName,
     auth::access::{AccessChange, AccessRequest, AccessRole, Grant},
     pool::automation::parse_duration,
+    shell,
 };
 use pooldeck_state::store::{
     actor::{actor, login},
@@ -137,7 +138,8 @@ pub fn kubeconfig(ctx: &mut CliContext<'_>, args: &KubeconfigArgs) -> CliResult 
     let exit = ctx.done(format!("merged context \"{name}\" into {path}"))?;
     if !context.is_current {
         ctx.hint(format!(
-            "switch to it with `kubectl config use-context {name}`"
+            "switch to it with {}",
+            shell!("kubectl config use-context {}", name)
         ))?;
     }
     Ok(exit)

@@ -21,7 +21,7 @@ use pooldeck_client::{
     declarative::{self, Change, Effect, PoolDiff, PoolFile, Projection},
     stale_for_preview,
 };
-use pooldeck_model::{Diagnostic, ErrorKind, PoolName, RunId, text::plural::count};
+use pooldeck_model::{Diagnostic, ErrorKind, PoolName, RunId, shell, text::plural::count};
 use pooldeck_planner::{
     ops::{Plan, Request},
     plan::{Confirmation, compare},
@@ -332,7 +332,7 @@ impl Apply<'_> {
             Ok(plan) => plan.summary.cannot_shrink.unwrap_or_else(|| {
                 Diagnostic::new(ErrorKind::FailedPrecondition, "no run can make this change")
                     .with_cause(plan.summary.title)
-                    .with_hint(format!("see `pooldeck pool show {pool}`"))
+                    .with_hint(format!("see {}", shell!("pooldeck pool show {}", pool)))
             }),
             Err(error) => error,
         };

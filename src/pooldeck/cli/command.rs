@@ -1,7 +1,7 @@
 //! Runs the commands of the registry: resolves the arguments, previews, confirms and submits.
 
 use pooldeck_client::OpenStore;
-use pooldeck_model::{Diagnostic, ErrorKind};
+use pooldeck_model::{Diagnostic, ErrorKind, shell};
 use pooldeck_state::{
     commands::{self, Arguments, Intent, Preview, Spec, State},
     run::Run,
@@ -245,7 +245,10 @@ fn stop(ctx: &mut CliContext<'_>, arguments: &dyn Arguments) -> CliResult {
         let id = run.id();
         let title = &run.plan().summary.title;
         ctx.note(if snapshot.stop.is_some() {
-            format!("run {id} is halted: {title}; to undo it, run `pooldeck run cancel {id}`")
+            format!(
+                "run {id} is halted: {title}; to undo it, run {}",
+                shell!("pooldeck run cancel {}", id)
+            )
         } else {
             format!("run {id} continues: {title}")
         })?;

@@ -10,7 +10,7 @@ use pooldeck_client::{
     OpenStore,
     declarative::{self, Difference, PoolDiff, PoolFile},
 };
-use pooldeck_model::{Diagnostic, ErrorKind, PoolName};
+use pooldeck_model::{Diagnostic, ErrorKind, PoolName, shell};
 use pooldeck_state::status::{FleetStatus, Health};
 
 use super::{
@@ -171,7 +171,8 @@ pub fn export(ctx: &mut CliContext<'_>, names: &[PoolName]) -> CliResult {
         if !diff.is_in_sync() {
             let name = &diff.pool;
             ctx.warn(format!(
-                "pool \"{name}\" is unreachable or has an unfinished change; see `pooldeck pool show {name}`"
+                "pool \"{name}\" is unreachable or has an unfinished change; see {}",
+                shell!("pooldeck pool show {}", name)
             ))?;
         }
     }

@@ -11,7 +11,7 @@ use std::{
 };
 
 use pooldeck_client::{OpenStore, POLL_INTERVAL, RunFollower, RunUpdate};
-use pooldeck_model::RunId;
+use pooldeck_model::{RunId, shell};
 use pooldeck_state::{
     run::{EventKind, Outcome, StepTimings},
     status::{
@@ -51,9 +51,12 @@ pub fn detach(
 
     ctx.print(format!("run {id} {status}"))?;
     ctx.hint(if run.paused.is_some() {
-        format!("continue with `pooldeck run resume {id}`")
+        format!("continue with {}", shell!("pooldeck run resume {}", id))
     } else {
-        format!("follow it with `pooldeck run show {id} --wait`")
+        format!(
+            "follow it with {}",
+            shell!("pooldeck run show {} --wait", id)
+        )
     })?;
     Ok(CliExit::Success)
 }
@@ -100,7 +103,7 @@ pub fn follow_with(
         } else if run.has_timed_out() {
             run.resume_hint().to_string()
         } else {
-            format!("see `pooldeck run show {id}`")
+            format!("see {}", shell!("pooldeck run show {}", id))
         })?;
     }
 
@@ -128,7 +131,9 @@ fn report_interrupt(ctx: &mut CliContext<'_>, opened: &OpenStore, id: RunId) -> 
 
     ctx.note(format!("\nrun {id} {status}"))?;
     ctx.hint(format!(
-        "use `pooldeck run show {id}` or `pooldeck run cancel {id}`"
+        "use {} or {}",
+        shell!("pooldeck run show {}", id),
+        shell!("pooldeck run cancel {}", id)
     ))?;
     Ok(CliExit::Cancelled)
 }
@@ -154,7 +159,8 @@ pub fn follow_all(
 
         if run.is_open() {
             ctx.note(format!(
-                "run {id} needs operator action; see `pooldeck run show {id}`"
+                "run {id} needs operator action; see {}",
+                shell!("pooldeck run show {}", id)
             ))?;
         } else if !ctx.flags.json {
             ctx.print_all(events::result_lines(run, &mut shown))?;

@@ -11,7 +11,8 @@ use pooldeck_external::ssh::{
     openssh::SshOptions,
 };
 use pooldeck_model::{
-    Diagnostic, ErrorKind, Server, ServerName, SshAccess, host::vm::VmCommand, text::plural::count,
+    Diagnostic, ErrorKind, Server, ServerName, SshAccess, host::vm::VmCommand, shell,
+    text::plural::count,
 };
 use pooldeck_state::store::command::CommandKind;
 
@@ -125,7 +126,10 @@ fn reject_conflicts(added: &KeyImport, host: &str, file: &Path) -> Result<(), Cl
     Err(CliError::failed(
         ErrorKind::Conflict,
         format!("{file} has a different host key for {hosts}"),
-        format!("if the server was reinstalled, run `ssh-keygen -R {host} -f {file}` and retry"),
+        format!(
+            "if the server was reinstalled, run {} and retry",
+            shell!("ssh-keygen -R {} -f {}", host, file)
+        ),
     ))
 }
 

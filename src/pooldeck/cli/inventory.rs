@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, env};
 use pooldeck_model::{
     Diagnostic, ErrorKind, Server, ServerName, ServerState,
     inventory::{self, Environment, enable, export, salt},
-    server_state,
+    server_state, shell,
     text::plural::count,
 };
 use pooldeck_state::{
@@ -130,7 +130,7 @@ fn print_enable_yaml(ctx: &mut CliContext<'_>, names: &[ServerName]) -> CliResul
                     "{} (SSH: {}, sudo: {})",
                     row.findings, row.ssh, row.sudo
                 ))
-                .with_hint(format!("see `pooldeck server show {name}`"));
+                .with_hint(format!("see {}", shell!("pooldeck server show {}", name)));
             return Err(error.into());
         }
     }

@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use pooldeck_client::{OpenStore, declarative::Difference};
 use pooldeck_model::{
-    AutomationMode, Fleet, Pool, PoolName, PoolUpdate, Role, name::natural_cmp,
+    AutomationMode, Fleet, Pool, PoolName, PoolUpdate, Role, name::natural_cmp, shell,
     text::plural::count, usage::Ratio,
 };
 use pooldeck_planner::ops::Request;
@@ -78,7 +78,10 @@ pub fn explain_settings(
     for run in automatic_runs {
         let id = run.id();
         let title = &run.plan().summary.title;
-        ctx.warn(format!("automatic run {id} continues with the old settings: {title}; to stop it, run `pooldeck run cancel {id}`"))?;
+        ctx.warn(format!(
+            "automatic run {id} continues with the old settings: {title}; to stop it, run {}",
+            shell!("pooldeck run cancel {}", id)
+        ))?;
     }
 
     if !pool.needs_captain() {

@@ -2,7 +2,7 @@
 
 use jiff::Timestamp;
 use pooldeck_client::OpenStore;
-use pooldeck_model::{Diagnostic, PoolName, RunId};
+use pooldeck_model::{Diagnostic, PoolName, RunId, shell};
 use pooldeck_state::{
     commands,
     run::{Outcome, PRUNED, Run, StepState},
@@ -264,7 +264,10 @@ fn other_errors(run: &Run, progress: &RunProgress, shown: &mut ShownErrors) -> V
 }
 
 pub fn manual_hint(id: RunId) -> String {
-    format!("`pooldeck run manual {id}` shows how to continue manually")
+    format!(
+        "{} shows how to continue manually",
+        shell!("pooldeck run manual {}", id)
+    )
 }
 
 fn step_table(run: &Run) -> Vec<String> {

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
-use pooldeck_model::{PreflightFinding, ServerName, ServerState, SourceReport, name::natural_cmp};
+use pooldeck_model::{
+    PreflightFinding, ServerName, ServerState, SourceReport, name::natural_cmp, shell,
+};
 use pooldeck_planner::plan::format;
 use pooldeck_state::{
     status::{FleetStatus, ServerRow, details, format::exact_age, runbook},
@@ -170,7 +172,10 @@ fn show(ctx: &mut CliContext<'_>, name: &ServerName) -> CliResult {
         ),
         None => lines.push(field(
             "Probe",
-            format!("no data yet; run `pooldeck server check {name}`"),
+            format!(
+                "no data yet; run {}",
+                shell!("pooldeck server check {}", name)
+            ),
         )),
     }
     ctx.print_all(lines)

@@ -1,4 +1,4 @@
-//! Every command that a hint, a message or a script suggests must exist.
+//! Every command that a hint, a message or a script suggests must exist, and quote its values.
 
 use pooldeck::cli::Cli;
 use pooldeck_model::SuggestedCommand;
@@ -49,7 +49,7 @@ fn invalid_suggestions(files: &Files) -> (Vec<String>, usize) {
 /// Returns the quoted commands in `files` that name an unknown subcommand or option.
 fn invalid_mentions(files: &Files) -> Vec<String> {
     let (mention, mut root) = (
-        Regex::new(r"`pooldeck ([a-z][^`\n]*)`").unwrap(),
+        Regex::new(r#"(?:`|shell!\([ \n]*")pooldeck ([a-z][^`"\n]*)[`"]"#).unwrap(),
         Cli::command(),
     );
     root.build();
@@ -76,6 +76,58 @@ fn invalid_mentions(files: &Files) -> Vec<String> {
         }
     }
     violations
+}
+
+/// Returns the commands between backticks that match `pattern`, outside comments and tests.
+fn commands_matching(files: &Files, pattern: &str) -> Vec<String> {
+    let pattern = Regex::new(pattern).unwrap();
+    let mut violations = Vec::new();
+    for (path, text) in files {
+        let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
+        for line in code.replace("\\\n", "").lines().map(str::trim) {
+            let is_comment = line.starts_with("//") || line.starts_with('#');
+            let quoted = line.split('`').skip(1).step_by(2);
+            for command in quoted.filter(|command| !is_comment && pattern.is_match(command)) {
+                violations.push(format!("{path}: `{command}` has an unquoted value"));
+            }
+        }
+    }
+    violations
+}
+
+#[test]
+fn rust_builds_commands_with_the_shell_macro() {
+    const INTERPOLATION: &str = r"^[a-z][a-z0-9-]* .*\{";
+    let bad = r#"format!("node `{node}`: run `kubectl get nodes`, then `kubectl drain {node}`")"#;
+    assert_eq!(
+        commands_matching(&super::sample("src/a.rs", bad), INTERPOLATION),
+        ["src/a.rs: `kubectl drain {node}` has an unquoted value"]
+    );
+
+    // The simulator imitates the output of servers.
+    let mut sources = read("src", &["rs"]);
+    sources.retain(|path, _| !path.starts_with("src/sim/") && !path.contains("/tests"));
+    // These interpolate only the name of a pool.
+    sources.remove("src/planner/src/ops/shutdown.rs");
+    sources.remove("src/planner/src/ops/start.rs");
+    super::assert_none(&commands_matching(&sources, INTERPOLATION));
+}
+
+#[test]
+fn scripts_build_commands_with_as_command() {
+    // The captain's variables, which start with a capital P, are validated. A final backslash shows
+    // that the command is between double quotes.
+    const EXPANSION: &str = r"^[a-z][a-z0-9-]* .*\$\{?[^P{].*\\$";
+    let bad = r#"say "run \`kubectl uncordon $POOLDECK_NODE\` or \`kubectl logs ${pod}\`""#;
+    assert_eq!(
+        commands_matching(&super::sample("a.sh", bad), EXPANSION).len(),
+        1
+    );
+
+    super::assert_none(&commands_matching(
+        &read("assets/steps", &["sh"]),
+        EXPANSION,
+    ));
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-use pooldeck_model::{Diagnostic, ErrorKind, Fleet, PoolName, RunId, ServerName};
+use pooldeck_model::{Diagnostic, ErrorKind, Fleet, PoolName, RunId, ServerName, shell};
 use pooldeck_planner::{plan::Step, steps::NodeEffect};
 use pooldeck_state::{
     run::{Event, Outcome, Run},
@@ -49,8 +49,8 @@ pub fn journal_error(snapshot: &Snapshot, run: &Run, limit: usize) -> Option<Dia
         limit / 1024
     );
     let hint = format!(
-        "see why its steps were retried so often with `pooldeck run logs {}`",
-        run.id()
+        "see why its steps were retried so often with {}",
+        shell!("pooldeck run logs {}", run.id())
     );
     Some(Diagnostic::new(ErrorKind::StepFailed, message).with_hint(hint))
 }

@@ -15,7 +15,7 @@ use pooldeck_external::{
 };
 use pooldeck_model::{
     BackupFailure, BackupSettings, BackupTarget, Diagnostic, ErrorKind, Pool, PoolName, Role,
-    RunId, ScheduleStatus, Script, ScriptVerb, Server, ServerName, StoredBackup,
+    RunId, ScheduleStatus, Script, ScriptVerb, Server, ServerName, StoredBackup, shell,
 };
 use pooldeck_planner::plan::{self, RunsOn};
 use pooldeck_state::rules::hold::JobKind;
@@ -365,7 +365,7 @@ async fn take_backup(
         ErrorKind::Unavailable,
         "no control plane is enabled and reachable",
     )
-    .with_hint(format!("see `pooldeck pool show {pool}`"));
+    .with_hint(format!("see {}", shell!("pooldeck pool show {}", pool)));
 
     for Source {
         server,

@@ -18,7 +18,7 @@ use pooldeck_model::{
     },
     hint,
     script::script_output,
-    suggest,
+    shell, suggest,
     text::checksum,
 };
 use pooldeck_planner::{
@@ -261,8 +261,12 @@ impl PoolAccess<'_> {
         // Without a record in the store, only the cluster can tell whether the grant exists.
         if !is_recorded && listed.as_ref().map_err(Clone::clone)?.is_empty() {
             let message = format!("pool \"{name}\" has no grant for `{subject}`");
-            return Err(Diagnostic::new(ErrorKind::NotFound, message)
-                .with_hint(format!("see `pooldeck pool list-grants {name}`")));
+            return Err(
+                Diagnostic::new(ErrorKind::NotFound, message).with_hint(format!(
+                    "see {}",
+                    shell!("pooldeck pool list-grants {}", name)
+                )),
+            );
         }
 
         // Record the revocation even if the listing failed, so that the captain completes it.
@@ -352,7 +356,10 @@ impl PoolAccess<'_> {
 
         let id = run.id();
         let message = format!("run {id} is still creating pool \"{name}\"");
-        let hint = format!("try again when it has ended; see `pooldeck run show {id}`");
+        let hint = format!(
+            "try again when it has ended; see {}",
+            shell!("pooldeck run show {}", id)
+        );
         Err(Diagnostic::new(ErrorKind::InProgress, message).with_hint(hint))
     }
 

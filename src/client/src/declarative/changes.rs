@@ -22,7 +22,7 @@ use pooldeck_model::{
         schedule::Schedule,
         security::SecurityRequest,
     },
-    suggest,
+    shell, suggest,
 };
 use pooldeck_planner::{
     ops::{
@@ -461,8 +461,10 @@ impl Comparison<'_> {
 
         if self.observed.reachable_cluster(&pool.name).is_none() {
             let message = "cannot verify the version: the Kubernetes API is unreachable";
-            let error = Diagnostic::new(ErrorKind::Unavailable, message)
-                .with_hint(format!("see `pooldeck pool show {}`", pool.name));
+            let error = Diagnostic::new(ErrorKind::Unavailable, message).with_hint(format!(
+                "see {}",
+                shell!("pooldeck pool show {}", pool.name)
+            ));
             self.diff.problems.push(error);
         }
 

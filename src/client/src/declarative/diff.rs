@@ -2,7 +2,7 @@
 
 use std::mem::discriminant;
 
-use pooldeck_model::{Diagnostic, ErrorKind, PoolName};
+use pooldeck_model::{Diagnostic, ErrorKind, PoolName, shell};
 use pooldeck_planner::ops::Request;
 use pooldeck_state::{
     run::Run,
@@ -79,7 +79,10 @@ fn unfinished_runs(pool: &PoolName, status: &FleetStatus) -> Vec<Diagnostic> {
         let plan = run.plan();
         if run.is_open() {
             let message = format!("run {id} is in progress: {}", plan.summary.title);
-            let hint = format!("follow it with `pooldeck run show {id} --wait`");
+            let hint = format!(
+                "follow it with {}",
+                shell!("pooldeck run show {} --wait", id)
+            );
             problems.push(Diagnostic::new(ErrorKind::Conflict, message).with_hint(hint));
             continue;
         }

@@ -26,6 +26,7 @@ use pooldeck_model::{
         schedule::{Schedule, ScheduleSpec},
         window::Window,
     },
+    shell,
 };
 use pooldeck_planner::plan::procedures::control_planes::CONTROL_PLANES;
 
@@ -91,7 +92,10 @@ impl PoolFile {
                         Some(setting) => setting.parse(value).err(),
                         None => Some(Diagnostic::invalid_input(
                             format!("add-on {name} has no setting `{key}`"),
-                            format!("list its settings with `pooldeck addon show {name}`"),
+                            format!(
+                                "list its settings with {}",
+                                shell!("pooldeck addon show {}", name)
+                            ),
                         )),
                     };
                     if let Some(error) = error {

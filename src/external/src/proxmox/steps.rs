@@ -11,7 +11,7 @@ use pooldeck_model::{
         proxmox::ProxmoxSettings,
         vm::{Vm, VmConnection, VmPhase, parse_public_key},
     },
-    suggest,
+    shell, suggest,
 };
 
 use super::{Change, Guest, ProxmoxApi};
@@ -125,7 +125,8 @@ async fn occupant(api: &dyn ProxmoxApi, vm: &Vm) -> Result<Occupant, Diagnostic>
         let message = format!("VM {vmid} is locked ({lock})");
         return Err(
             Diagnostic::new(ErrorKind::InProgress, message).with_hint(format!(
-                "if no task is using it, run `qm unlock {vmid}` on {}",
+                "if no task is using it, run {} on {}",
+                shell!("qm unlock {}", vmid),
                 guest.node
             )),
         );
@@ -164,8 +165,10 @@ async fn start(
     if !guest.has_cloud_init {
         let template = vm.spec.template.vmid;
         let message = format!("template {template} has no cloud-init drive");
-        let error = Diagnostic::new(ErrorKind::FailedPrecondition, message)
-            .with_hint(format!("run `qm set {template} --ide2 STORAGE:cloudinit`"));
+        let error = Diagnostic::new(ErrorKind::FailedPrecondition, message).with_hint(format!(
+            "run {}",
+            shell!("qm set {} --ide2 STORAGE:cloudinit", template)
+        ));
         return Ok(Progress::Failed(error));
     }
 

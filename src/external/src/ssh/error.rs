@@ -1,7 +1,7 @@
 //! [`TransportError`], and its classification from the stderr of ssh and sudo.
 
 use jiff::Timestamp;
-use pooldeck_model::{ConnectError, ConnectErrorKind as Kind, Diagnostic, Hint, Server};
+use pooldeck_model::{ConnectError, ConnectErrorKind as Kind, Diagnostic, Hint, Server, shell};
 
 /// A failure to run a command on a server. Retryable unless the host key changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -150,7 +150,10 @@ pub fn transport_error(server: &Server, kind: Kind, cause: &str) -> TransportErr
     let (message, hint) = match kind {
         Kind::Unreachable => (
             format!("{name} is unreachable over SSH"),
-            format!("check that the server is powered on and `ssh {host}` works"),
+            format!(
+                "check that the server is powered on and {} works",
+                shell!("ssh {}", host)
+            ),
         ),
         Kind::Refused => (
             format!("{name} refused the SSH connection"),
@@ -159,7 +162,8 @@ pub fn transport_error(server: &Server, kind: Kind, cause: &str) -> TransportErr
         Kind::Authentication => (
             format!("SSH authentication to {name} failed"),
             format!(
-                "`ssh {host}` must work without a prompt; check `ansible_user` and `ssh-add -l`"
+                "{} must work without a prompt; check `ansible_user` and `ssh-add -l`",
+                shell!("ssh {}", host)
             ),
         ),
         Kind::CredentialsLost => (
@@ -169,13 +173,15 @@ pub fn transport_error(server: &Server, kind: Kind, cause: &str) -> TransportErr
         Kind::HostKeyUnknown => (
             format!("the host key of {name} is not trusted"),
             format!(
-                "verify the fingerprint and run `pooldeck server trust {name}`, or `pooldeck inventory import-host-keys FILE`"
+                "verify the fingerprint and run {}, or `pooldeck inventory import-host-keys FILE`",
+                shell!("pooldeck server trust {}", name)
             ),
         ),
         Kind::HostKeyChanged => (
             format!("the host key of {name} has changed"),
             format!(
-                "if the server was reinstalled, run `pooldeck server trust {name}`; otherwise suspect a man-in-the-middle attack"
+                "if the server was reinstalled, run {}; otherwise suspect a man-in-the-middle attack",
+                shell!("pooldeck server trust {}", name)
             ),
         ),
         Kind::SudoRefused => (
@@ -192,11 +198,17 @@ pub fn transport_error(server: &Server, kind: Kind, cause: &str) -> TransportErr
         ),
         Kind::InvalidResponse => (
             format!("unexpected response from {name}"),
-            format!("run `ssh {host} true` and check its output"),
+            format!(
+                "run {} and check its output",
+                shell!("ssh {} true", host)
+            ),
         ),
         Kind::MachineIdMismatch => (
             format!("the machine ID of {name} has changed"),
-            format!("if the server was replaced, run `pooldeck server forget {name}`"),
+            format!(
+                "if the server was replaced, run {}",
+                shell!("pooldeck server forget {}", name)
+            ),
         ),
     };
 

@@ -117,7 +117,10 @@ impl AddonDefinition {
         {
             return Err(Diagnostic::invalid_input(
                 format!("add-on {name} has no setting `{key}`"),
-                format!("list its settings with `pooldeck addon show {name}`"),
+                format!(
+                    "list its settings with {}",
+                    shell!("pooldeck addon show {}", name)
+                ),
             ));
         }
 

@@ -64,8 +64,9 @@ impl Tenancy {
     pub fn describe(&self, server: &ServerName) -> String {
         let scopes: Vec<String> = self.scopes.iter().map(ToString::to_string).collect();
         format!(
-            "a token for {} had root on it; reinstall it, then run `pooldeck server release {server}`",
-            scopes.join(" and one for ")
+            "a token for {} had root on it; reinstall it, then run {}",
+            scopes.join(" and one for "),
+            shell!("pooldeck server release {}", server)
         )
     }
 

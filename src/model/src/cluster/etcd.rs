@@ -231,7 +231,11 @@ impl EtcdStatus {
                 suggest!("pool repair", "{name}")
             )
         } else {
-            format!("repair or replace that control plane; see `pooldeck pool show {name}`").into()
+            format!(
+                "repair or replace that control plane; see {}",
+                shell!("pooldeck pool show {}", name)
+            )
+            .into()
         }
     }
 }

@@ -167,7 +167,7 @@ impl NodeCheck<'_> {
                 Cause::new(failure, Remedy::Node(remedy))
             }
             FailureState::Masked => {
-                let action = format!("run `systemctl unmask {}`", failure.component);
+                let action = format!("run {}", shell!("systemctl unmask {}", failure.component));
                 Cause::new(failure, self.fix_first(&action, NodeRemedy::Restart))
             }
             _ => self.failed_start(evidence, failure),
@@ -313,7 +313,7 @@ impl NodeCheck<'_> {
 
         let mut changes = evidence.host.iter();
         if let Some(change) = changes.find(|change| matches!(change, HostChange::Hostname(_))) {
-            let action = format!("run `hostnamectl set-hostname {}`", self.name);
+            let action = format!("run {}", shell!("hostnamectl set-hostname {}", self.name));
             return Some(Cause::new(
                 change,
                 self.fix_first(&action, NodeRemedy::Restart),

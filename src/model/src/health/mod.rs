@@ -302,7 +302,9 @@ impl Fault {
             // These two special cases must precede the general arm for `Remedy::Node`.
             (Remedy::Node(_), Some(server)) if self.explanation == Explanation::Unknown => {
                 hint!(
-                    "see the evidence in `pooldeck server show {server}` and `pooldeck server logs {server}`, or try {}",
+                    "see the evidence in {} and {}, or try {}",
+                    shell!("pooldeck server show {}", server),
+                    shell!("pooldeck server logs {}", server),
                     suggest!("server repair", "{server}")
                 )
             }

@@ -528,8 +528,11 @@ impl NodeCheck<'_> {
                 format!(
                     "{symptom}; the cause is unknown: its routes exist, and its firewall drops nothing"
                 ),
-                format!("{check}, for example with `tcpdump -ni any udp port {port}` on both")
-                    .into(),
+                format!(
+                    "{check}, for example with {} on both",
+                    shell!("tcpdump -ni any udp port {}", port)
+                )
+                .into(),
             ),
             None => (symptom, check.into()),
         };

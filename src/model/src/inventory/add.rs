@@ -75,8 +75,14 @@ pub fn generate(
 pub fn next_steps(servers: &[ServerName]) -> [String; 2] {
     let names = Words::new(servers);
     [
-        format!("if ssh does not know the host keys, run `pooldeck server trust {names}`"),
-        format!("test the connections with `pooldeck server check {names}`"),
+        format!(
+            "if ssh does not know the host keys, run {}",
+            shell!("pooldeck server trust {}", names)
+        ),
+        format!(
+            "test the connections with {}",
+            shell!("pooldeck server check {}", names)
+        ),
     ]
 }
 

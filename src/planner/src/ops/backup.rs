@@ -2,7 +2,7 @@
 
 use pooldeck_model::{
     BackupLocation, BackupSettings, BackupTarget, Pool, PoolName, Recipient, Role, ServerName,
-    fleet::idle_run::UrgentWork,
+    fleet::idle_run::UrgentWork, shell,
 };
 use serde::{Deserialize, Serialize};
 
@@ -123,7 +123,7 @@ pub(super) fn source<'a>(
                     "no control plane of pool \"{}\" is enabled and reachable",
                     pool.name
                 ),
-                format!("see `pooldeck pool show {}`", pool.name),
+                format!("see {}", shell!("pooldeck pool show {}", pool.name)),
             )
         })
 }

@@ -1,6 +1,8 @@
 //! `pool destroy`: removes every member and returns the servers to the spare state.
 
-use pooldeck_model::{BackupStatus, Diagnostic, Pool, PoolName, Role, ServerName, hint, suggest};
+use pooldeck_model::{
+    BackupStatus, Diagnostic, Pool, PoolName, Role, ServerName, hint, shell, suggest,
+};
 use serde::{Deserialize, Serialize};
 
 use super::{Draft, Operation, Request};
@@ -127,7 +129,8 @@ fn describe_contents(context: &PlanContext<'_>, pool: &Pool) -> String {
             let at = at.strftime("%-d %b %H:%M UTC");
             let name = &pool.name;
             format!(
-                "last backup {at} (`pooldeck pool list-backups {name}` shows whether it still exists)"
+                "last backup {at} ({} shows whether it still exists)",
+                shell!("pooldeck pool list-backups {}", name)
             )
         }
     };
@@ -146,8 +149,8 @@ fn warn_undrainable_workers(summary: &mut PlanSummary, context: &PlanContext<'_>
         let alternative = match workers.len() {
             1 => String::new(),
             _ => format!(
-                ", or first run `pooldeck pool resize {} --remove {name}`",
-                pool.name
+                ", or first run {}",
+                shell!("pooldeck pool resize {} --remove {}", pool.name, name)
             ),
         };
         let message = format!(

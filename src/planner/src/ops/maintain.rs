@@ -7,7 +7,7 @@
 use jiff::Timestamp;
 use pooldeck_model::{
     Capacity, Hint, Maintenance, Pool, PoolName, Role, ServerName,
-    cluster::etcd::REDUNDANT_CONTROL_PLANES, hint, suggest,
+    cluster::etcd::REDUNDANT_CONTROL_PLANES, hint, shell, suggest,
 };
 use serde::{Deserialize, Serialize};
 
@@ -98,7 +98,8 @@ fn maintain(context: &PlanContext<'_>, request: &Maintain) -> Result<Draft, Plan
     let until = request.until.strftime("%-d %b %H:%M UTC");
     summary.notes = vec![format!("until {until}: {}", request.reason)];
     summary.effects = vec![format!(
-        "{name} stays cordoned until you run `pooldeck server return {name}`"
+        "{name} stays cordoned until you run {}",
+        shell!("pooldeck server return {}", name)
     )];
 
     removal::warn_stalled_drains(summary, context, pool, &drained);
@@ -138,7 +139,11 @@ fn end_maintenance(context: &PlanContext<'_>, request: &Return) -> Result<Draft,
     else {
         return Err(reject(
             "it is not in maintenance".to_owned(),
-            format!("if it was cordoned manually, run `kubectl uncordon {name}`").into(),
+            format!(
+                "if it was cordoned manually, run {}",
+                shell!("kubectl uncordon {}", name)
+            )
+            .into(),
         ));
     };
 
@@ -245,7 +250,11 @@ fn check_drainable(
     if !has_destination {
         return Err(reject(
             "no other worker is schedulable",
-            format!("check `pooldeck pool show {}`, or add a worker", pool.name).into(),
+            format!(
+                "check {}, or add a worker",
+                shell!("pooldeck pool show {}", pool.name)
+            )
+            .into(),
         ));
     }
 
@@ -270,7 +279,7 @@ fn workload_capacity(pool: &Pool, name: &ServerName, verb: &str) -> Result<Capac
             verb,
             name,
             reason,
-            format!("see `pooldeck pool show {pool}`"),
+            format!("see {}", shell!("pooldeck pool show {}", pool)),
         ));
     }
 
@@ -305,7 +314,7 @@ fn require_quorum_without(
         Err(cause) => {
             return reject(
                 format!("the state of etcd is unknown: {cause}"),
-                format!("see `pooldeck pool show {pool_name}`").into(),
+                format!("see {}", shell!("pooldeck pool show {}", pool_name)).into(),
             );
         }
     };

@@ -6,7 +6,7 @@ use std::num::NonZeroUsize;
 
 use jiff::Timestamp;
 use pooldeck_model::{
-    Pool, PoolName, Role, ServerName, fleet::idle_run::UrgentWork, hint, suggest,
+    Pool, PoolName, Role, ServerName, fleet::idle_run::UrgentWork, hint, shell, suggest,
 };
 use serde::{Deserialize, Serialize};
 
@@ -252,7 +252,7 @@ impl Reboot {
         context: &PlanContext<'_>,
         pool: &Pool,
     ) -> Result<(Vec<ServerName>, Skipped), PlanError> {
-        let show_pool = format!("see `pooldeck pool show {}`", pool.name);
+        let show_pool = format!("see {}", shell!("pooldeck pool show {}", pool.name));
         if let Some(name) = self
             .servers
             .iter()

@@ -10,7 +10,7 @@ use std::num::NonZeroUsize;
 use pooldeck_model::{
     Pool, PoolName, Repos, ServerName, hint,
     pool::security::{PoolSecurity, SecurityRequest},
-    suggest,
+    shell, suggest,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -466,8 +466,8 @@ fn effects(pool: &Pool, target: &Pool, wanted: &Repos) -> Vec<String> {
     }
     if !new.changes(wanted).is_empty() {
         lines.push(format!(
-            "other settings differ too; apply them with `pooldeck pool set-sources {}`",
-            pool.name
+            "other settings differ too; apply them with {}",
+            shell!("pooldeck pool set-sources {}", pool.name)
         ));
     }
     lines

@@ -4,7 +4,8 @@
 //! remain valid, and a failed attempt can be repeated.
 
 use pooldeck_model::{
-    Member, Pool, Role, ServerName, cluster::cluster_health::KubeletCertificate, hint, suggest,
+    Member, Pool, Role, ServerName, cluster::cluster_health::KubeletCertificate, hint, shell,
+    suggest,
 };
 
 use super::{Draft, Repair};
@@ -45,7 +46,7 @@ impl<'a> Rejoin<'a> {
     ) -> Result<Self, PlanError> {
         let name = &repair.server;
         let recorded = &stored.members[name];
-        let show = format!("see `pooldeck server show {name}`");
+        let show = format!("see {}", shell!("pooldeck server show {}", name));
         let facts = context
             .facts(name)
             .ok_or_else(|| repair.reject("not probed yet", &show))?;
@@ -190,7 +191,7 @@ impl<'a> Rejoin<'a> {
 
         context.require_managed_control_plane(pool)?;
         if context.health(pool).etcd_majority_without(name).is_none() {
-            let hint = format!("see `pooldeck pool show {}`", pool.name);
+            let hint = format!("see {}", shell!("pooldeck pool show {}", pool.name));
             return Err(self
                 .repair
                 .reject("not all other etcd members are healthy", &hint));

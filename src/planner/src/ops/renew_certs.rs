@@ -5,6 +5,7 @@
 
 use pooldeck_model::{
     Member, Pool, PoolName, Role, ServerName, fleet::idle_run::UrgentWork, observed::NodeStatus,
+    shell,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -56,8 +57,8 @@ impl Operation for RenewCerts {
                     format::list(&targets.skipped, LISTED_SERVERS)
                 ),
                 format!(
-                    "restore SSH access first; see `pooldeck pool show {}`",
-                    pool.name
+                    "restore SSH access first; see {}",
+                    shell!("pooldeck pool show {}", pool.name)
                 ),
             ));
         }
@@ -234,8 +235,8 @@ impl<'a> Targets<'a> {
             ));
         }
         summary.cautions.push(format!(
-            "copies of admin.conf keep their old expiry; fetch a new one with `pooldeck pool kubeconfig {} --admin`",
-            pool.name
+            "copies of admin.conf keep their old expiry; fetch a new one with {}",
+            shell!("pooldeck pool kubeconfig {} --admin", pool.name)
         ));
         if pool.external_etcd {
             summary

@@ -6,7 +6,7 @@ use pooldeck_model::{
     health::{Explanation, Fault, FaultKind, NodeRemedy},
     hint,
     host::evidence::HostChange,
-    suggest,
+    shell, suggest,
 };
 use serde::{Deserialize, Serialize};
 
@@ -212,7 +212,10 @@ impl Repair {
         let is_enabled = context.server(name)?.enabled;
         if !pool.members.contains_key(name) {
             let reason = format!("it is not a member of pool \"{}\"", pool.name);
-            return Err(self.reject(&reason, format!("see `pooldeck pool show {}`", pool.name)));
+            return Err(self.reject(
+                &reason,
+                format!("see {}", shell!("pooldeck pool show {}", pool.name)),
+            ));
         }
         if !is_enabled {
             return Err(self.reject(

@@ -5,6 +5,7 @@ use pooldeck_model::{
     cluster::etcd::{EtcdMember, EtcdStatus},
     fleet::idle_run::UrgentWork,
     health::{ETCD_SIZE_WARNING_PERCENT, FaultKind, Remedy},
+    shell,
 };
 use serde::{Deserialize, Serialize};
 
@@ -146,7 +147,7 @@ impl<'a> EtcdRepair<'a> {
     ) -> Result<Self, PlanError> {
         pool.require_stacked_etcd()?;
         let health = context.health(pool);
-        let show = format!("see `pooldeck pool show {}`", pool.name);
+        let show = format!("see {}", shell!("pooldeck pool show {}", pool.name));
         let reject = |reason: &str, hint: Hint| {
             PlanError::precondition(
                 format!("cannot repair pool \"{}\": {reason}", pool.name),

@@ -11,7 +11,7 @@ use pooldeck_model::{
     hint,
     host::power::{Fencing, fencing},
     pool::target::Target,
-    suggest,
+    shell, suggest,
 };
 use serde::{Deserialize, Serialize};
 
@@ -182,7 +182,8 @@ impl Replace {
         let mut draft = change.plan(context, self.clone().into())?;
         draft.policy.replaces = Some(name.clone());
         draft.summary.cautions.push(format!(
-            "{name} is quarantined until `pooldeck server return {name}`"
+            "{name} is quarantined until {}",
+            shell!("pooldeck server return {}", name)
         ));
         Ok(draft)
     }
@@ -236,11 +237,13 @@ impl Replace {
 
         if self.keep_node {
             summary.cautions.push(format!(
-                "{name} keeps its Node and its pods until `pooldeck server replace {name}`"
+                "{name} keeps its Node and its pods until {}",
+                shell!("pooldeck server replace {}", name)
             ));
         }
         summary.cautions.push(format!(
-            "{name} is quarantined until `pooldeck server return {name}`"
+            "{name} is quarantined until {}",
+            shell!("pooldeck server return {}", name)
         ));
     }
 

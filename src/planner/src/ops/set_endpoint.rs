@@ -3,7 +3,7 @@
 //! The old endpoint works until every node has left it. The pool's record changes once a control
 //! plane has reached the new one, so repeating the command completes a cancelled run.
 
-use pooldeck_model::{Endpoint, Pool, PoolName, Role, hint, suggest};
+use pooldeck_model::{Endpoint, Pool, PoolName, Role, hint, shell, suggest};
 use serde::{Deserialize, Serialize};
 
 use super::{Draft, Operation};
@@ -79,7 +79,8 @@ impl Operation for SetEndpoint {
 
         summary.title = format!("move the endpoint of {name} to {}", new.api());
         summary.cautions.push(format!(
-            "reissues the API server certificates and restarts the workers' kubelets; afterwards, run `pooldeck pool kubeconfig {name}` again"
+            "reissues the API server certificates and restarts the workers' kubelets; afterwards, run {} again",
+            shell!("pooldeck pool kubeconfig {}", name)
         ));
 
         if let Some(vip) = old.endpoint.vip() {

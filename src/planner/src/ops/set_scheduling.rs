@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use pooldeck_model::{ClusterStatus, Pool, PoolName, Role, ServerName, hint, suggest};
+use pooldeck_model::{ClusterStatus, Pool, PoolName, Role, ServerName, hint, shell, suggest};
 use serde::{Deserialize, Serialize};
 
 use super::{Draft, Operation};
@@ -52,7 +52,7 @@ impl Operation for SetScheduling {
                         "change",
                         name,
                         reason,
-                        format!("see `pooldeck server show {name}`"),
+                        format!("see {}", shell!("pooldeck server show {}", name)),
                     ));
                 }
                 _ => {

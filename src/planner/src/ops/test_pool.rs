@@ -1,6 +1,6 @@
 //! `pool test`: runs the test that follows every change to a node, without changing anything else.
 
-use pooldeck_model::{Pool, PoolName, ServerName};
+use pooldeck_model::{Pool, PoolName, ServerName, shell};
 use serde::{Deserialize, Serialize};
 
 use super::{Draft, Operation};
@@ -72,7 +72,7 @@ impl TestPool {
         context: &PlanContext<'_>,
         pool: &'a Pool,
     ) -> Result<(Vec<&'a ServerName>, Vec<&'a ServerName>), PlanError> {
-        let show = format!("see `pooldeck pool show {}`", pool.name);
+        let show = format!("see {}", shell!("pooldeck pool show {}", pool.name));
         let nodes = &context.cluster(pool)?.nodes;
         let is_testable = |name: &ServerName| {
             pool.members.contains_key(name)

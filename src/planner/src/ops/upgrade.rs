@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, num::NonZeroUsize};
 use jiff::SignedDuration;
 use pooldeck_model::{
     Cni, FlannelRelease, Observed, Pool, PoolName, Repos, Role, ServerName, hint,
-    host::packages::ContainerdVersion, pool::release, suggest,
+    host::packages::ContainerdVersion, pool::release, shell, suggest,
 };
 use semver::Version;
 use serde::{Deserialize, Serialize};
@@ -342,8 +342,8 @@ impl Upgrade {
         }
 
         Some(format!(
-            "the repository had no containerd {wanted} at the last check; see `pooldeck pool upgrade {} --list`",
-            pool.name
+            "the repository had no containerd {wanted} at the last check; see {}",
+            shell!("pooldeck pool upgrade {} --list", pool.name)
         ))
     }
 

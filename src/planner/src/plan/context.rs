@@ -10,7 +10,7 @@ use pooldeck_model::{
     error::{Diagnostic, ErrorKind},
     fleet::{data_record::DataRecord, idle_run::UrgentWork},
     health::PoolHealth,
-    hint, suggest,
+    hint, shell, suggest,
 };
 
 use super::{
@@ -295,7 +295,7 @@ impl<'a> PlanContext<'a> {
             verb,
             name,
             format!("it is not a worker of pool \"{pool}\""),
-            format!("see `pooldeck pool show {pool}`"),
+            format!("see {}", shell!("pooldeck pool show {}", pool)),
         ))
     }
 
@@ -400,7 +400,10 @@ impl<'a> PlanContext<'a> {
         let error = status.and_then(|status| status.error.as_ref());
         match error.and_then(ConnectError::hint) {
             Some(hint) => hint.to_owned(),
-            None => format!("{fallback}; see `pooldeck server show {name}`"),
+            None => format!(
+                "{fallback}; see {}",
+                shell!("pooldeck server show {}", name)
+            ),
         }
     }
 }
@@ -410,7 +413,11 @@ fn run_conflict(pool: &PoolName, run: RunId, state: &str, action: &str) -> PlanE
     PlanError::new(
         ErrorKind::Conflict,
         format!("run {run} is {state} on pool \"{pool}\""),
-        format!("{action} (`pooldeck run show {run}`) or cancel it (`pooldeck run cancel {run}`)"),
+        format!(
+            "{action} ({}) or cancel it ({})",
+            shell!("pooldeck run show {}", run),
+            shell!("pooldeck run cancel {}", run)
+        ),
     )
 }
 

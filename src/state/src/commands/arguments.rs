@@ -25,7 +25,7 @@ use pooldeck_model::{
         labels::{LabelSelector, PoolScheduling},
         window::Window,
     },
-    suggest,
+    shell, suggest,
 };
 use pooldeck_planner::{
     ops::{self, Request},
@@ -89,7 +89,7 @@ impl State<'_> {
                 ErrorKind::FailedPrecondition,
                 format!("{server} is not in a pool"),
             )
-            .with_hint(format!("see `pooldeck server show {server}`"))
+            .with_hint(format!("see {}", shell!("pooldeck server show {}", server)))
         })
     }
 }

@@ -14,7 +14,7 @@ use pooldeck_model::{
     },
     hint,
     name::TokenName,
-    suggest,
+    shell, suggest,
 };
 use pooldeck_planner::plan::{addons, format};
 use serde::Serialize;
@@ -341,7 +341,8 @@ impl Writer<'_> {
                 if !snapshot.fleet.quarantined.contains_key(server) {
                     let message = format!("`{server}` is not quarantined");
                     let error = Diagnostic::new(ErrorKind::FailedPrecondition, message);
-                    return Err(error.with_hint(format!("see `pooldeck server show {server}`")));
+                    return Err(error
+                        .with_hint(format!("see {}", shell!("pooldeck server show {}", server))));
                 }
 
                 self.delete(metadata::quarantine_key(server));
@@ -420,7 +421,7 @@ impl Writer<'_> {
 
         if let Some(obstacle) = release_obstacle(fleet, server, &servers) {
             let message = format!("cannot release {server}: {obstacle}");
-            let hint = format!("see `pooldeck server show {server}`");
+            let hint = format!("see {}", shell!("pooldeck server show {}", server));
             return Err(Diagnostic::new(ErrorKind::FailedPrecondition, message).with_hint(hint));
         }
 
@@ -525,7 +526,10 @@ pub(super) fn define_addon(
 pub(super) fn remove_addon(catalog: &mut AddonCatalog, fleet: &Fleet, name: &AddonName) -> Message {
     catalog.find(name)?;
     if catalog.custom.remove(name).is_none() {
-        let hint = format!("to remove it from a pool, run `pooldeck addon disable POOL {name}`");
+        let hint = format!(
+            "to remove it from a pool, run {}",
+            shell!("pooldeck addon disable POOL {}", name)
+        );
         let message = format!("cannot remove {name}: it is built in");
         return Err(Diagnostic::invalid_input(message, hint));
     }
@@ -652,7 +656,8 @@ fn check_start_maintenance(
             format!("`{server}` is in use by run {run}"),
         )
         .with_hint(format!(
-            "wait for it to finish; see `pooldeck run show {run}`"
+            "wait for it to finish; see {}",
+            shell!("pooldeck run show {}", run)
         )));
     }
 
@@ -685,7 +690,7 @@ fn check_end_maintenance(snapshot: &Snapshot, server: &ServerName) -> Result<(),
             ErrorKind::FailedPrecondition,
             format!("`{server}` is not in maintenance"),
         )
-        .with_hint(format!("see `pooldeck server show {server}`"))),
+        .with_hint(format!("see {}", shell!("pooldeck server show {}", server)))),
         Some(_) if fleet.pool_of(server).is_some() => Err(Diagnostic::new(
             ErrorKind::FailedPrecondition,
             format!("`{server}` is still cordoned"),

@@ -1,6 +1,6 @@
 //! Prepares the commands that start and control runs.
 
-use pooldeck_model::{Diagnostic, ErrorKind, Pool, RunId, hint, suggest};
+use pooldeck_model::{Diagnostic, ErrorKind, Pool, RunId, hint, shell, suggest};
 use pooldeck_planner::{
     ops::{Plan, plan},
     plan::{Confirmation, compare, format, lint},
@@ -155,7 +155,8 @@ pub(super) fn pause(context: &Context<'_>, id: RunId, after: PauseAfter) -> Prep
             String::new()
         } else {
             format!(
-                "; to finish the current server first, run `pooldeck run pause {id} --after-server`"
+                "; to finish the current server first, run {}",
+                shell!("pooldeck run pause {} --after-server", id)
             )
         };
         preview.warnings.push(format!(
@@ -222,7 +223,7 @@ fn continuation(
     // A rollback may always resume; otherwise it could never finish.
     if run.rollback.is_none() && !rest.blockers.is_empty() {
         let message = format!("cannot resume run {id}: {}", rest.blockers.join("; "));
-        let hint = format!("fix this, or run `pooldeck run cancel {id}`");
+        let hint = format!("fix this, or run {}", shell!("pooldeck run cancel {}", id));
         preview.blocker = Some(Diagnostic::new(ErrorKind::Conflict, message).with_hint(hint));
     }
 
@@ -354,8 +355,8 @@ fn preview_answer(snapshot: &Snapshot, run: &Run, answer: &AnswerRequest) -> Pre
             }
             if run.paused.is_some() {
                 preview.warnings.push(format!(
-                    "the run stays paused until `pooldeck run resume {}`",
-                    run.id()
+                    "the run stays paused until {}",
+                    shell!("pooldeck run resume {}", run.id())
                 ));
             }
             let name = run.force_confirmation(server, snapshot.is_protected(run));
@@ -417,5 +418,5 @@ fn control(id: RunId, preview: Preview, events: Vec<EventKind>) -> Prepared {
 
 pub(super) fn refusal(id: RunId, reason: &str) -> Diagnostic {
     Diagnostic::new(ErrorKind::FailedPrecondition, format!("run {id} {reason}"))
-        .with_hint(format!("see `pooldeck run show {id}`"))
+        .with_hint(format!("see {}", shell!("pooldeck run show {}", id)))
 }

@@ -8,6 +8,7 @@ use pooldeck_model::{
     AutomationMode, Bytes, Capacity, Diagnostic, Fleet, Pool, PoolName, PoolUpdate, SizeChange,
     name::ScheduleName,
     pool::{pool_update::AutomationUpdate, schedule::Schedule, window::Window},
+    shell,
     units::Interval,
 };
 use pooldeck_planner::{
@@ -76,7 +77,10 @@ impl Arguments for SetSchedule {
     fn resolve(&self, state: &State<'_>) -> Result<Intent, Diagnostic> {
         let pool = super::find_pool(state.snapshot, &self.pool)?;
         if self.remove && !pool.schedules.contains_key(&self.name) {
-            let hint = format!("`pooldeck pool show {}` lists the schedules", pool.name);
+            let hint = format!(
+                "{} lists the schedules",
+                shell!("pooldeck pool show {}", pool.name)
+            );
             return Err(Diagnostic::not_found("schedule", &self.name).with_hint(hint));
         }
 

@@ -2,7 +2,7 @@
 
 use jiff::Timestamp;
 use pooldeck_model::{
-    Diagnostic, ErrorKind, Observed, Pool, ServerName, cluster::scheduling::Taint,
+    Diagnostic, ErrorKind, Observed, Pool, ServerName, cluster::scheduling::Taint, shell,
 };
 use pooldeck_planner::{
     ops::Request,
@@ -52,7 +52,9 @@ pub fn require_turn(snapshot: &Snapshot, run: &Run) -> Result<(), Diagnostic> {
     let message = format!("run {} cannot continue while run {other} is open", run.id());
     Err(
         Diagnostic::new(ErrorKind::Conflict, message).with_hint(format!(
-            "wait for it (`pooldeck run show {other}`) or cancel it (`pooldeck run cancel {other}`)"
+            "wait for it ({}) or cancel it ({})",
+            shell!("pooldeck run show {}", other),
+            shell!("pooldeck run cancel {}", other)
         )),
     )
 }

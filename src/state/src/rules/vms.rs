@@ -9,7 +9,7 @@ use pooldeck_model::{
         proxmox::{Catalog, ProxmoxNode, ProxmoxSettings, StaticRange, Template},
         vm::{StaticNetwork, Vm, VmPhase, VmRequest, VmSize, VmSpec},
     },
-    suggest,
+    shell, suggest,
 };
 
 use crate::store::snapshot::Snapshot;
@@ -287,7 +287,7 @@ impl Snapshot {
 
         if let Some(run) = self.fleet.busy.get(name) {
             let reason = format!("run {run} is changing it");
-            let hint = format!("wait for it; see `pooldeck run show {run}`");
+            let hint = format!("wait for it; see {}", shell!("pooldeck run show {}", run));
             return Err(cannot_delete(name, &reason, hint));
         }
         if let Some(pool) = self.fleet.pool_of(name).map(|pool| &pool.name) {

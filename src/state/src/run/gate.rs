@@ -2,7 +2,7 @@
 //! maintenance window closes.
 
 use jiff::Timestamp;
-use pooldeck_model::{Diagnostic, ErrorKind, ServerName};
+use pooldeck_model::{Diagnostic, ErrorKind, ServerName, shell};
 use pooldeck_planner::{
     plan::{
         OnFailure, Step,
@@ -74,7 +74,8 @@ impl Run {
         let server = &held.step.target;
         let effect = held.describe_force();
         Diagnostic::new(ErrorKind::InProgress, held.reason).with_hint(format!(
-            "to {effect}, run `pooldeck run resolve {id} {server} force`"
+            "to {effect}, run {}",
+            shell!("pooldeck run resolve {} {} force", id, server)
         ))
     }
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 use pooldeck_model::{
     Diagnostic, ErrorKind, Fleet, Hint, Observed, RunId, ServerName, ServerState, hint,
-    server_state, suggest,
+    server_state, shell, suggest,
 };
 use pooldeck_planner::{plan::format, steps::NodeEffect};
 use schemars::JsonSchema;
@@ -278,7 +278,7 @@ impl Run {
 
     fn rejection(&self, message: String) -> Diagnostic {
         Diagnostic::new(ErrorKind::FailedPrecondition, message)
-            .with_hint(format!("see `pooldeck run show {}`", self.id()))
+            .with_hint(format!("see {}", shell!("pooldeck run show {}", self.id())))
     }
 
     fn require_blocked(&self, server: &ServerName) -> Result<BlockedDrain<'_>, Diagnostic> {

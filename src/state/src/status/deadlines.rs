@@ -9,7 +9,7 @@ use pooldeck_model::{
     cluster::cluster_health::{KubeletCertificate, RENEW_BEFORE},
     hint,
     pool::release,
-    suggest,
+    shell, suggest,
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -322,8 +322,8 @@ impl Collector<'_> {
 
         let notice = (self.now.duration_since(at) <= UNUSED_AFTER).then_some(RENEW_BEFORE);
         let hint = format!(
-            "once the pool's certificates are renewed, replace every copy with `pooldeck pool kubeconfig {} --admin`",
-            pool.name
+            "once the pool's certificates are renewed, replace every copy with {}",
+            shell!("pooldeck pool kubeconfig {} --admin", pool.name)
         );
         self.add(
             DeadlineKind::Kubeconfig,

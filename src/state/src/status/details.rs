@@ -2,7 +2,7 @@
 
 use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::{
-    BackupSettings, BackupStatus, Facts, Pool, Role, Server, fleet::data_record::DataRecord,
+    BackupSettings, BackupStatus, Facts, Pool, Role, Server, fleet::data_record::DataRecord, shell,
 };
 use pooldeck_planner::plan::pods::PendingCauses;
 
@@ -136,9 +136,10 @@ fn data_fields(status: &FleetStatus, row: &ServerRow) -> Vec<Field> {
     }
     for leftover in &record.leftovers {
         let text = format!(
-            "of {}: {}; delete it, then run `pooldeck server release {name}`",
+            "of {}: {}; delete it, then run {}",
             leftover.owner(),
-            leftover.data
+            leftover.data,
+            shell!("pooldeck server release {}", name)
         );
         fields.push(("Old data", text));
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
-use pooldeck_model::{Diagnostic, ErrorKind, ServerName};
+use pooldeck_model::{Diagnostic, ErrorKind, ServerName, shell};
 use pooldeck_planner::{plan::StepId, steps::NodeEffect};
 
 use crate::{
@@ -271,8 +271,8 @@ pub fn result_lines(run: &Run, shown: &mut ShownErrors) -> Vec<String> {
         .any(|(predicted, actual)| predicted.reason.is_some() && actual.is_none());
     if has_unconfirmed_risk {
         lines.push(format!(
-            "hint: once pods have settled, `pooldeck run show {}` compares them with the preview",
-            run.id()
+            "hint: once pods have settled, {} compares them with the preview",
+            shell!("pooldeck run show {}", run.id())
         ));
     }
     lines.extend(run.follow_up().map(|hint| format!("hint: {hint}")));

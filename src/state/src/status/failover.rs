@@ -1,5 +1,6 @@
 //! Which captain is active, and whether a standby could take over.
 
+use pooldeck_model::shell;
 use pooldeck_planner::plan::format::list;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -114,7 +115,10 @@ pub fn findings(
     } in captains
     {
         if *role == CaptainRole::Down {
-            let hint = format!("start it, or run `pooldeck store forget {host}` if it is retired");
+            let hint = format!(
+                "start it, or run {} if it is retired",
+                shell!("pooldeck store forget {}", host)
+            );
             add(format!("the captain on {host} is down"), &hint);
         }
 

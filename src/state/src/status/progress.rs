@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use jiff::{SignedDuration, Timestamp};
-use pooldeck_model::{Diagnostic, ErrorKind, ServerName};
+use pooldeck_model::{Diagnostic, ErrorKind, ServerName, shell};
 use pooldeck_planner::plan::{Phase, Step, StepId, StepScope};
 
 use super::Health;
@@ -246,9 +246,9 @@ impl ServerProgress {
             .or_else(|| relevant?.error())
             .or_else(|| run.skipped.get(name).or(run.reverted.get(name)).cloned());
         if let Some(error) = &mut error {
-            error
-                .hint
-                .get_or_insert_with(|| format!("see `pooldeck run logs {}`", run.id()).into());
+            error.hint.get_or_insert_with(|| {
+                format!("see {}", shell!("pooldeck run logs {}", run.id())).into()
+            });
         }
 
         Self {

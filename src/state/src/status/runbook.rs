@@ -102,7 +102,7 @@ pub fn for_connect_error(kind: ConnectErrorKind, server: &Server) -> Vec<Hint> {
     let mut steps: Vec<Hint> = match kind {
         ConnectErrorKind::Unreachable => vec![
             "check power and network".into(),
-            format!("run `ssh {ssh} true` on the captain's host").into(),
+            format!("run {} on the captain's host", shell!("ssh {} true", ssh)).into(),
             "a timeout suggests a firewall or no power; no route, a wrong address".into(),
         ],
         ConnectErrorKind::Refused => vec![
@@ -110,8 +110,16 @@ pub fn for_connect_error(kind: ConnectErrorKind, server: &Server) -> Vec<Hint> {
             "if sshd uses another port, set `ansible_port` in the inventory".into(),
         ],
         ConnectErrorKind::Authentication => vec![
-            format!("check that `ssh {ssh} true` logs in without a prompt").into(),
-            format!("run `ssh-copy-id {ssh}` on the captain's host to install its key").into(),
+            format!(
+                "check that {} logs in without a prompt",
+                shell!("ssh {} true", ssh)
+            )
+            .into(),
+            format!(
+                "run {} on the captain's host to install its key",
+                shell!("ssh-copy-id {}", ssh)
+            )
+            .into(),
             "check `ansible_user` and `ansible_ssh_private_key_file`".into(),
         ],
         ConnectErrorKind::CredentialsLost => vec![
@@ -119,7 +127,11 @@ pub fn for_connect_error(kind: ConnectErrorKind, server: &Server) -> Vec<Hint> {
             "waiting runs then continue automatically".into(),
         ],
         ConnectErrorKind::HostKeyUnknown => vec![
-            format!("run `pooldeck server trust {name}` to review the key and trust it").into(),
+            format!(
+                "run {} to review the key and trust it",
+                shell!("pooldeck server trust {}", name)
+            )
+            .into(),
             "verify it on the console: `ssh-keygen -lf /etc/ssh/ssh_host_ed25519_key.pub`".into(),
             "for many servers, run `pooldeck inventory import-host-keys FILE`".into(),
             "`@cert-authority` lines in known_hosts are also accepted".into(),
@@ -127,8 +139,11 @@ pub fn for_connect_error(kind: ConnectErrorKind, server: &Server) -> Vec<Hint> {
         ],
         ConnectErrorKind::HostKeyChanged => vec![
             "find out why: this could be a man-in-the-middle attack".into(),
-            format!("after a reinstall, `pooldeck server trust {name}` names the key to remove")
-                .into(),
+            format!(
+                "after a reinstall, {} names the key to remove",
+                shell!("pooldeck server trust {}", name)
+            )
+            .into(),
         ],
         // This returns early, because the automatic retry mentioned below does not apply.
         ConnectErrorKind::SudoRefused if server.access.sudo_password => {
@@ -154,10 +169,14 @@ pub fn for_connect_error(kind: ConnectErrorKind, server: &Server) -> Vec<Hint> {
         ],
         ConnectErrorKind::Disconnected => vec![
             "wait for the automatic reconnect; running steps continue".into(),
-            format!("if it happens often, check the network and `ssh {ssh} uptime`").into(),
+            format!(
+                "if it happens often, check the network and {}",
+                shell!("ssh {} uptime", ssh)
+            )
+            .into(),
         ],
         ConnectErrorKind::InvalidResponse => vec![
-            format!("check that `ssh {ssh} true` succeeds").into(),
+            format!("check that {} succeeds", shell!("ssh {} true", ssh)).into(),
             "check the login scripts, the key file and the SSH configuration".into(),
         ],
         ConnectErrorKind::MachineIdMismatch => vec![hint!(
@@ -172,7 +191,7 @@ pub fn for_connect_error(kind: ConnectErrorKind, server: &Server) -> Vec<Hint> {
         ConnectErrorKind::SudoRefused | ConnectErrorKind::Authentication
     ) {
         if user.is_none() {
-            steps.push(format!("`ssh -G {host}` shows the login USER").into());
+            steps.push(format!("{} shows the login USER", shell!("ssh -G {}", host)).into());
         }
         steps.push(hint!(
             "then run {}, or wait up to 3 minutes for a retry",
@@ -252,7 +271,7 @@ pub(super) fn for_condition(condition: ServerCondition, name: &ServerName) -> Hi
         ServerCondition::Pressure(PressureKind::Disk) => "check `du -xhd1 /var/lib`",
         ServerCondition::Pressure(PressureKind::Pid) => "check `ps -eLf` for a process leak",
         ServerCondition::Pressure(PressureKind::Network) => "check the CNI pod on the node",
-        _ => return format!("see `pooldeck server show {name}`").into(),
+        _ => return format!("see {}", shell!("pooldeck server show {}", name)).into(),
     };
     step.into()
 }

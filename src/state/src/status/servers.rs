@@ -12,7 +12,7 @@ use pooldeck_model::{
     ServerState,
     cluster::cluster_health::PressureKind,
     health::{Explanation, Fault, FaultKind, PoolHealth, Remedy},
-    hint, server_state, suggest,
+    hint, server_state, shell, suggest,
     usage::{MAX_AGE, Utilization},
 };
 use pooldeck_planner::{
@@ -545,7 +545,8 @@ fn failed_test(snapshot: &Snapshot, pool: &PoolName, name: &ServerName) -> Optio
         server: Some(name.clone()),
         cause: format!("it failed its test in run {id}: {}", reason.message),
         remedy: Remedy::Manual(hint!(
-            "fix the cause in `pooldeck run show {id}`, then run {}",
+            "fix the cause in {}, then run {}",
+            shell!("pooldeck run show {}", id),
             suggest!("pool test", "{pool} --server {name}")
         )),
         explanation: Explanation::None,
@@ -593,10 +594,11 @@ fn without_failed_remedy(
         _ => pooldeck_model::Hint::default(),
     };
     let text = hint!(
-        "{}run {id} has already tried to {}; see `pooldeck run show {id}` and `pooldeck pool logs {}`, or run {}",
+        "{}run {id} has already tried to {}; see {} and {}, or run {}",
         prerequisite,
         remedy.label().to_string(),
-        fault.pool.to_string(),
+        shell!("pooldeck run show {}", id),
+        shell!("pooldeck pool logs {}", fault.pool),
         suggest!("server replace", "{name}")
     );
     Fault {

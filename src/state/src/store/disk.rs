@@ -9,6 +9,8 @@ use std::{
 use rustix::fs::statfs;
 use serde::{Deserialize, Serialize};
 
+use pooldeck_model::shell;
+
 use super::{
     FREE_TO_COMMIT, StoreError,
     sqlite::{cache_path, wal_path},
@@ -61,7 +63,10 @@ pub fn check_directory(dir: &Path) -> Result<(), StoreError> {
     if meta.permissions().mode() & OTHERS_WRITE != 0 {
         return Err(StoreError::location(
             format!("store directory `{shown}` is world-writable"),
-            format!("use a private directory (`mkdir -m 700 DIR`), or run `chmod o-w {shown}`"),
+            format!(
+                "use a private directory (`mkdir -m 700 DIR`), or run {}",
+                shell!("chmod o-w {}", shown)
+            ),
         ));
     }
 

@@ -8,7 +8,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use pooldeck_model::{Diagnostic, ErrorKind, PoolName, auth::access::AccessRequest};
+use pooldeck_model::{Diagnostic, ErrorKind, PoolName, auth::access::AccessRequest, shell};
 
 /// Writes a kubeconfig, or the operator's own if there is no `request`, to a new file with mode
 /// 0600. Returns a message for the operator.
@@ -73,7 +73,12 @@ fn run(
     flags: &[String],
     stdout: Stdio,
 ) -> Result<String, Diagnostic> {
-    let failed = || Diagnostic::new(ErrorKind::Io, format!("`pool {subcommand}` failed"));
+    let failed = || {
+        Diagnostic::new(
+            ErrorKind::Io,
+            format!("{} failed", shell!("pool {}", subcommand)),
+        )
+    };
     let (program, args) = command.split_first().ok_or_else(failed)?;
 
     let output = Command::new(program)

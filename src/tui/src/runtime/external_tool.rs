@@ -18,7 +18,9 @@ use std::{
     time::Duration,
 };
 
-use pooldeck_model::{Diagnostic, ErrorKind, PoolName, ServerName, fleet::note::is_unprintable};
+use pooldeck_model::{
+    Diagnostic, ErrorKind, PoolName, ServerName, fleet::note::is_unprintable, shell,
+};
 
 use super::{UiEvent, terminal};
 use crate::Msg;
@@ -166,7 +168,8 @@ fn check_session(server: &ServerName, status: ExitStatus, stderr: &[u8]) -> Resu
                 ..Diagnostic::new(ErrorKind::Unavailable, message)
             };
             Err(error.with_hint(format!(
-                "if it did not open, run `pooldeck server ssh {server}` to see why"
+                "if it did not open, run {} to see why",
+                shell!("pooldeck server ssh {}", server)
             )))
         }
     }

@@ -3,6 +3,7 @@
 use pooldeck_model::{
     Diagnostic, PoolName,
     cluster::pool_usage::{Grouping, Metric, OTHER, StartupTimes, UNLABELLED, UsageSample, step},
+    shell,
     usage::UsageScope,
 };
 use pooldeck_state::status::{
@@ -340,8 +341,9 @@ fn notes(ctx: &Context, pool: &PoolName, report: &UsageReport, width: u16) -> Ve
 
     if matches!(&report.groups[..], [only] if only.name == UNLABELLED) {
         let message = format!(
-            "Nothing has the label {}; choose another with `pooldeck pool set {pool} --usage-label KEY`",
-            report.label
+            "Nothing has the label {}; choose another with {}",
+            report.label,
+            shell!("pooldeck pool set {} --usage-label KEY", pool)
         );
         text.finding(Health::Unknown, &ctx.hint(&message));
     }

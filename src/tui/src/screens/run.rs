@@ -1,7 +1,7 @@
 //! The page of one run: progress, servers by phase, what blocks it and the choices, and the log.
 
 use jiff::Timestamp;
-use pooldeck_model::{RunId, ServerName};
+use pooldeck_model::{RunId, ServerName, shell};
 use pooldeck_state::{
     run::{BlockedDrain, Outcome, PRUNED, Run},
     status::{
@@ -432,8 +432,8 @@ fn explain(ctx: &Context, run: &Run, selected: Option<&ServerProgress>, text: &m
     if matches!(run.outcome, Some(Outcome::Stuck(_))) || run.is_open() && ctx.is_stale() {
         text.styled(
             &ctx.hint(&format!(
-                "To finish by hand, see `pooldeck run manual {}`.",
-                run.id()
+                "To finish by hand, see {}.",
+                shell!("pooldeck run manual {}", run.id())
             )),
             theme.dim,
         );

@@ -19,7 +19,7 @@ use std::{
 
 use jiff::Timestamp;
 use pooldeck_client::{StatusReader, usage_history};
-use pooldeck_model::usage::UsageScope;
+use pooldeck_model::{shell, usage::UsageScope};
 use pooldeck_state::store::{
     Store, StoreError,
     atomic_write::{self, WriteOptions},
@@ -320,7 +320,7 @@ fn group_id(group: &str) -> Result<u32, StoreError> {
     location::group_id(group).ok_or_else(|| {
         StoreError::location(
             format!("group `{group}` does not exist"),
-            format!("create it with `groupadd --system {group}`"),
+            format!("create it with {}", shell!("groupadd --system {}", group)),
         )
     })
 }

@@ -37,7 +37,7 @@ use pooldeck_model::{
         exit,
         script_output::{self, RecordTag, diagnose_on},
     },
-    suggest,
+    shell, suggest,
 };
 use pooldeck_planner::{
     plan::{
@@ -961,9 +961,10 @@ impl StepTask {
             let etcd = etcd.map_err(|cause| {
                 let message = format!("cannot restart {name}: the state of etcd is unknown");
                 let error = Diagnostic::new(ErrorKind::StepFailed, message).with_cause(cause);
-                self.retry_or_fail(
-                    error.with_hint(format!("see `pooldeck pool show {}`", pool.name)),
-                )
+                self.retry_or_fail(error.with_hint(format!(
+                    "see {}",
+                    shell!("pooldeck pool show {}", pool.name)
+                )))
             })?;
 
             let remaining = etcd.voters_without(pool, &[name]);

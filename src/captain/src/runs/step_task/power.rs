@@ -10,6 +10,7 @@ use pooldeck_model::{
     Diagnostic, ErrorKind,
     host::power::{PowerAction, PowerState},
     script::exit,
+    shell,
 };
 use pooldeck_planner::{plan::procedures::power::NEEDS_BMC, steps::NodeEffect};
 use pooldeck_state::run::EventKind;
@@ -66,8 +67,13 @@ impl StepTask {
             if let Err(mut event) = self.require_accepted_workloads().await {
                 // The default hint is about confirming a cleanup.
                 if let EventKind::Failed { reason, .. } = &mut event {
-                    reason.hint =
-                        Some(format!("see `pooldeck server show {}`", self.target.name).into());
+                    reason.hint = Some(
+                        format!(
+                            "see {}",
+                            shell!("pooldeck server show {}", self.target.name)
+                        )
+                        .into(),
+                    );
                 }
                 return self.reporter.record(vec![event]).await;
             }

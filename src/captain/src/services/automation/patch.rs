@@ -6,6 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::{
     Automation, AutomationMode, ClusterStatus, Diagnostic, Pool, Role, ServerName,
     pool::{gate::GateState, window::Window},
+    shell,
 };
 use pooldeck_planner::{
     ops::{Reboot, Request},
@@ -39,7 +40,10 @@ pub(super) fn decide<'a>(scan: &Scan<'a>, pool: &'a Pool) -> Verdict {
             "the open maintenance window has patched nothing: {}",
             verdict.reason
         );
-        return Verdict::blocked(reason, format!("see `pooldeck pool show {}`", pool.name));
+        return Verdict::blocked(
+            reason,
+            format!("see {}", shell!("pooldeck pool show {}", pool.name)),
+        );
     }
 
     verdict
@@ -143,7 +147,10 @@ fn next_action<'a>(scan: &Scan<'a>, pool: &'a Pool) -> Result<Verdict, Verdict> 
         if plan.summary.pods_may_not_start || lacks_room {
             return Ok(Verdict::blocked(
                 format!("{reason}, but evicted pods might not start again"),
-                format!("repair the faults in `pooldeck pool show {}`", pool.name),
+                format!(
+                    "repair the faults in {}",
+                    shell!("pooldeck pool show {}", pool.name)
+                ),
             ));
         }
         if let Some(impact) = broken_workload(&plan.summary.pods) {
@@ -154,8 +161,8 @@ fn next_action<'a>(scan: &Scan<'a>, pool: &'a Pool) -> Result<Verdict, Verdict> 
                     impact.describe()
                 ),
                 format!(
-                    "review and confirm it with `pooldeck pool reboot {} --update-os`",
-                    pool.name
+                    "review and confirm it with {}",
+                    shell!("pooldeck pool reboot {} --update-os", pool.name)
                 ),
             ));
         }

@@ -4,7 +4,7 @@ use jiff::SignedDuration;
 use pooldeck_model::{
     Automation, Bytes, Capacity, Pool, ServerName, hint,
     host::vm::{Vm, VmPhase, VmRequest},
-    suggest,
+    shell, suggest,
 };
 use pooldeck_planner::plan::format;
 use pooldeck_state::store::decision::{AutomaticChange, DecisionState, Verdict};
@@ -161,7 +161,10 @@ fn await_last_vm(
         if is_unusable && vm.is_automatic() {
             return Some(Verdict::blocked(
                 format!("{shortage}; the new VM {name} cannot join the pool"),
-                format!("see `pooldeck server show {name}`; fix it, or delete it"),
+                format!(
+                    "see {}; fix it, or delete it",
+                    shell!("pooldeck server show {}", name)
+                ),
             ));
         }
     }

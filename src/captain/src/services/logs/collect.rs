@@ -10,6 +10,7 @@ use pooldeck_model::{
     ConnectErrorKind, Diagnostic, Epoch, ErrorKind, Fleet, Pool, Role, Script, ScriptVerb, Server,
     ServerName,
     cluster::logs::{LogManifest, LogRequest, LogSource},
+    shell,
 };
 use secrecy::ExposeSecret;
 use tokio::time::{Instant, timeout_at};
@@ -194,8 +195,12 @@ fn select_members<'a>(
     if let Some(server) = named.iter().find(|name| !pool.members.contains_key(*name)) {
         let name = &pool.name;
         let message = format!("{server} is not a member of pool \"{name}\"");
-        return Err(Diagnostic::new(ErrorKind::NotFound, message)
-            .with_hint(format!("list its members with `pooldeck pool show {name}`")));
+        return Err(
+            Diagnostic::new(ErrorKind::NotFound, message).with_hint(format!(
+                "list its members with {}",
+                shell!("pooldeck pool show {}", name)
+            )),
+        );
     }
 
     let mut selected: Vec<_> = pool

@@ -18,6 +18,7 @@ use pooldeck_model::{
     PendingCleanup, Pool, PoolName, Quarantine, Role, RunId, ServerName,
     addon::{self, AddonCatalog, Addons},
     pool::{patching::PatchingSettings, security::PoolSecurity},
+    shell,
 };
 use pooldeck_planner::{ops::Create, plan::procedures::control_planes::CONTROL_PLANES};
 use pooldeck_state::store::{Revision, record::EmergencyStop};
@@ -368,8 +369,8 @@ impl<'a> PoolEvidence<'a> {
                 if self.claimed.iter().any(|host| host.facts.runs_kubelet()) =>
             {
                 let finding = format!(
-                    "has no control plane left (see `pooldeck pool restore {}`)",
-                    self.name
+                    "has no control plane left (see {})",
+                    shell!("pooldeck pool restore {}", self.name)
                 );
                 self.leave_to_operator(&finding, recovery);
             }
@@ -763,8 +764,8 @@ impl<'a> PoolEvidence<'a> {
             .peekable();
         if hosts.peek().is_some() && !hosts.any(|host| host.facts.runs_kubelet()) {
             let resolution = format!(
-                "kept; run `systemctl enable --now kubelet` there, or `pooldeck pool destroy {} --without-drain`",
-                self.name
+                "kept; run `systemctl enable --now kubelet` there, or {}",
+                shell!("pooldeck pool destroy {} --without-drain", self.name)
             );
             recovery.add_conflict(
                 self.name,

@@ -3,7 +3,7 @@
 use pooldeck_model::{
     PoolName,
     addon::{AddonName, Assignment, InstalledAddon},
-    hint, suggest,
+    hint, shell, suggest,
 };
 use serde::{Deserialize, Serialize};
 
@@ -90,7 +90,10 @@ impl Operation for EnableAddons {
         };
         draft.summary.cautions.extend(outdated.iter().map(|name| {
             let pool = &self.pool;
-            format!("{name} can be upgraded with `pooldeck addon upgrade {pool} {name}`")
+            format!(
+                "{name} can be upgraded with {}",
+                shell!("pooldeck addon upgrade {} {}", pool, name)
+            )
         }));
         Ok(draft)
     }

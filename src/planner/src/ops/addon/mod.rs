@@ -4,7 +4,9 @@ mod disable;
 mod enable;
 mod upgrade;
 
-use pooldeck_model::{Pool, PoolName, Role, ServerName, addon::AddonName, hint::Words, suggest};
+use pooldeck_model::{
+    Pool, PoolName, Role, ServerName, addon::AddonName, hint::Words, shell, suggest,
+};
 
 pub use self::{disable::DisableAddons, enable::EnableAddons, upgrade::UpgradeAddons};
 use crate::{
@@ -42,7 +44,7 @@ impl<'a> AddonChange<'a> {
             .ok_or_else(|| {
                 PlanError::precondition(
                     format!("no control plane of pool \"{name}\" is enabled and Ready"),
-                    format!("see `pooldeck pool show {name}`"),
+                    format!("see {}", shell!("pooldeck pool show {}", name)),
                 )
             })?;
 
@@ -189,7 +191,7 @@ fn require_enabled(pool: &Pool, names: &[AddonName]) -> Result<(), PlanError> {
         None => Ok(()),
         Some(name) => Err(PlanError::precondition(
             format!("add-on {name} is not enabled in pool \"{}\"", pool.name),
-            format!("see `pooldeck addon list {}`", pool.name),
+            format!("see {}", shell!("pooldeck addon list {}", pool.name)),
         )),
     }
 }

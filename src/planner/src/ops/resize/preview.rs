@@ -3,7 +3,7 @@
 use pooldeck_model::{
     AutomationMode, Capacity, Diagnostic, ErrorKind, Hint, Pool, ServerName, hint,
     pool::{schedule::Schedule, target::ResizeCause},
-    suggest,
+    shell, suggest,
 };
 
 use super::resolution::{Resolution, last_worker_hint};
@@ -176,8 +176,8 @@ pub(super) fn note_automation(
             continue;
         }
         summary.cautions.push(format!(
-            "schedule {name} will reverse this; remove it with `pooldeck pool schedule {} {name} --remove`",
-            pool.name
+            "schedule {name} will reverse this; remove it with {}",
+            shell!("pooldeck pool schedule {} {} --remove", pool.name, name)
         ));
     }
 }

@@ -1,6 +1,6 @@
 //! Derives the membership change, the pool's record and the steps from the selected workers.
 
-use pooldeck_model::{Capacity, Hint, Pool, Role, ServerName, SizeChange, hint, suggest};
+use pooldeck_model::{Capacity, Hint, Pool, Role, ServerName, SizeChange, hint, shell, suggest};
 
 use super::{
     Resize, stored_size,
@@ -242,7 +242,8 @@ pub(super) fn last_worker_hint(pool: &Pool) -> Hint {
     };
 
     hint!(
-        "{}, or delete the pool with `pooldeck pool destroy {name}`",
-        alternative
+        "{}, or delete the pool with {}",
+        alternative,
+        shell!("pooldeck pool destroy {}", name)
     )
 }

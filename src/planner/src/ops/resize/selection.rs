@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use pooldeck_model::{Capacity, Pool, Role, ServerName, pool::fit::Fit};
+use pooldeck_model::{Capacity, Pool, Role, ServerName, pool::fit::Fit, shell};
 
 use super::{
     Resize, decrease,
@@ -100,7 +100,8 @@ pub(super) fn check_names(
         let pool = &pool.name;
         let reason = format!("it is {relation} of pool \"{pool}\"");
         let hint = format!(
-            "to remove a control plane, add `--control-planes N`; see `pooldeck pool show {pool}`"
+            "to remove a control plane, add `--control-planes N`; see {}",
+            shell!("pooldeck pool show {}", pool)
         );
         return Err(PlanError::cannot("remove", name, reason, hint));
     }

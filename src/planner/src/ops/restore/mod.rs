@@ -10,7 +10,7 @@ use std::{collections::BTreeSet, path::PathBuf};
 
 use pooldeck_model::{
     ArchiveSummary, BackupLocation, Endpoint, ErrorKind, Pool, PoolName, Role, ServerName, hint,
-    suggest,
+    shell, suggest,
 };
 use serde::{Deserialize, Serialize};
 
@@ -361,7 +361,8 @@ fn describe(draft: &mut Draft, restoration: &Restoration<'_>, old: &OldCluster) 
         summary.quorum.before.0 = 0;
         if let Some(server) = old.reusable().next() {
             summary.cautions.push(format!(
-                "etcd on {server} may have newer data; if it still runs, first try `pooldeck pool backup {name}`"
+                "etcd on {server} may have newer data; if it still runs, first try {}",
+                shell!("pooldeck pool backup {}", name)
             ));
         }
     }
@@ -419,7 +420,8 @@ fn describe(draft: &mut Draft, restoration: &Restoration<'_>, old: &OldCluster) 
     }
     if pool.workload_nodes().next().is_none() {
         summary.cautions.push(format!(
-            "no worker was found; add some with `pooldeck pool resize {name}`"
+            "no worker was found; add some with {}",
+            shell!("pooldeck pool resize {}", name)
         ));
     }
 

@@ -7,7 +7,7 @@ use pooldeck_model::{
     addon::{self, AddonCatalog},
     hint,
     host::power::{Fencing, fencing},
-    suggest,
+    shell, suggest,
 };
 
 use crate::plan::{
@@ -232,8 +232,8 @@ fn confirm_identity(
             pool.name
         ),
         format!(
-            "choose a backup of this cluster; `pooldeck pool list-backups {}` lists them",
-            pool.name
+            "choose a backup of this cluster; {} lists them",
+            shell!("pooldeck pool list-backups {}", pool.name)
         ),
     ))
 }

@@ -8,7 +8,7 @@ use pooldeck_model::{
         AddonDefinition, AddonName, Assignment, Capability, InstalledAddon, RenderedAddon,
         SettingSpec,
     },
-    hint, suggest,
+    hint, shell, suggest,
 };
 
 use super::addresses;
@@ -362,7 +362,8 @@ fn check_requirements(
         let name = installation.name();
         let hint = match context.fleet.addons.providers(requirement).next() {
             Some(provider) => format!(
-                "see the settings in `pooldeck addon show {name}`, or enable {provider} too"
+                "see the settings in {}, or enable {provider} too",
+                shell!("pooldeck addon show {}", name)
             ),
             None => "define such an add-on with `pooldeck addon add FILE`".to_owned(),
         };

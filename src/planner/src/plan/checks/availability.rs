@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use pooldeck_model::{ConnectErrorKind, Role, ServerName, ServerStatus};
+use pooldeck_model::{ConnectErrorKind, Role, ServerName, ServerStatus, shell};
 
 use crate::plan::{
     Action, PlanError, RunsOn, Step, context::PlanContext, draft::Draft, script::env,
@@ -28,7 +28,10 @@ pub(crate) fn check_idle_runs<R>(
                 "change",
                 name,
                 format!("run {run} is adding or removing it"),
-                format!("resume or cancel that run; see `pooldeck run show {run}`"),
+                format!(
+                    "resume or cancel that run; see {}",
+                    shell!("pooldeck run show {}", run)
+                ),
             ));
         }
     }

@@ -6,6 +6,7 @@ use pooldeck_model::{
     Diagnostic, ErrorKind, Pool, ServerName,
     cluster::etcd::{EtcdAlarm, EtcdStatus, Voters},
     health::{Fault, FaultKind},
+    shell,
 };
 
 use crate::{
@@ -46,7 +47,7 @@ pub(crate) fn check_quorum<R>(
 
     let etcd = context.health(pool).etcd().map_err(|cause| {
         let message = format!("cannot restart {first}: the state of etcd is unknown");
-        let hint = format!("see `pooldeck pool show {}`", pool.name);
+        let hint = format!("see {}", shell!("pooldeck pool show {}", pool.name));
         Diagnostic::new(ErrorKind::Unavailable, message)
             .with_cause(cause)
             .with_hint(hint)
@@ -243,9 +244,10 @@ fn list_faults(summary: &mut PlanSummary, pool: &Pool, faults: &[&Fault]) {
 
     if faults.len() > LISTED_FAULTS {
         let more = format::count(faults.len() - LISTED_FAULTS, "more fault");
-        summary
-            .cautions
-            .push(format!("{more}; see `pooldeck pool show {}`", pool.name));
+        summary.cautions.push(format!(
+            "{more}; see {}",
+            shell!("pooldeck pool show {}", pool.name)
+        ));
     }
 }
 

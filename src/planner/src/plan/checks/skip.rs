@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use pooldeck_model::{Hint, Pool, Role, ServerName, hint, suggest};
+use pooldeck_model::{Hint, Pool, Role, ServerName, hint, shell, suggest};
 
 use crate::plan::{ControlPlaneCount, PlanContext, PlanError, WarningKind, draft::Draft};
 
@@ -115,8 +115,8 @@ fn control_plane_obstacle(context: &PlanContext<'_>, pool: &Pool) -> Option<Obst
 
     let ControlPlaneCount { ready, total } = context.healthy(pool);
     let show = format!(
-        "repair the control planes first; see `pooldeck pool show {}`",
-        pool.name
+        "repair the control planes first; see {}",
+        shell!("pooldeck pool show {}", pool.name)
     );
     if ready < total {
         return Some(Obstacle::new(

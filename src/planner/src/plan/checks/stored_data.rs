@@ -1,6 +1,6 @@
 //! Protects the servers that hold data, and previews the data that stays on a server between pools.
 
-use pooldeck_model::{ClusterStatus, PoolName, ServerName, fleet::data_record::Leftover};
+use pooldeck_model::{ClusterStatus, PoolName, ServerName, fleet::data_record::Leftover, shell};
 
 use crate::plan::{Plan, PlanContext, WarningKind, draft::Draft, format, pods};
 
@@ -37,7 +37,8 @@ pub(crate) fn selection_obstacle(
 ) -> Option<String> {
     let owner = foreign_leftovers(context, server, pool).last()?.owner();
     Some(format!(
-        "has data of {owner}; name it, or run `pooldeck server release {server}`"
+        "has data of {owner}; name it, or run {}",
+        shell!("pooldeck server release {}", server)
     ))
 }
 
@@ -147,8 +148,9 @@ fn note_staying_data<R>(draft: &mut Draft<R>, context: &PlanContext<'_>) {
         _ => "NAME",
     };
     summary.cautions.push(format!(
-        "other pools do not select {} automatically until `pooldeck server release {argument}`",
-        format::list(holders, LISTED_SERVERS)
+        "other pools do not select {} automatically until {}",
+        format::list(holders, LISTED_SERVERS),
+        shell!("pooldeck server release {}", argument)
     ));
 }
 

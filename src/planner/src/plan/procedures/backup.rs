@@ -1,6 +1,6 @@
 //! The step that backs up a pool, for `pool backup` and for operations that take a backup first.
 
-use pooldeck_model::{ArchivedPool, Pool, ServerName};
+use pooldeck_model::{ArchivedPool, Pool, ServerName, shell};
 use serde_json::json;
 
 use crate::plan::{
@@ -36,8 +36,12 @@ pub(crate) fn describe(pool: &Pool, control_plane: &ServerName) -> String {
             settings.target.destination
         ),
         None => format!(
-            "the pool has no backup destination, so the backup stays unencrypted on {control_plane}; restore it with `pooldeck pool restore {} --from server:{control_plane}`",
-            pool.name
+            "the pool has no backup destination, so the backup stays unencrypted on {control_plane}; restore it with {}",
+            shell!(
+                "pooldeck pool restore {} --from server:{}",
+                pool.name,
+                control_plane
+            )
         ),
     }
 }

@@ -8,7 +8,7 @@ use std::{cmp::Reverse, collections::BTreeSet};
 use jiff::Timestamp;
 use pooldeck_model::{
     Bytes, Capacity, ConnectErrorKind, Endpoint, Hint, Observed, Pool, Role, ServerName, hint,
-    suggest,
+    shell, suggest,
 };
 
 use super::endpoint;
@@ -269,8 +269,8 @@ pub(crate) fn note_fault_tolerance<R>(
         // Only `pool create` takes the endpoint as an option.
         let advice = if context.fleet.pools.contains_key(&pool.name) {
             format!(
-                "run `pooldeck pool set-endpoint {} --vip ADDRESS`",
-                pool.name
+                "run {}",
+                shell!("pooldeck pool set-endpoint {} --vip ADDRESS", pool.name)
             )
         } else {
             "set a virtual IP (`--vip`) or a load balancer (`--endpoint`)".to_owned()
@@ -644,9 +644,9 @@ impl ControlPlaneChange<'_> {
 
         if !outgoing.is_empty() && pool.endpoint == Endpoint::Hosts {
             let message = format!(
-                "kubeconfigs that name {} stop working; afterwards, run `pooldeck pool kubeconfig {}` again",
+                "kubeconfigs that name {} stop working; afterwards, run {} again",
                 format::list(&outgoing, 3),
-                pool.name
+                shell!("pooldeck pool kubeconfig {}", pool.name)
             );
             summary.warn(WarningKind::Disruption, &pool.name, message);
         }

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use ipnet::Ipv4Net;
 use pooldeck_model::{
     Cni, Diagnostic, Endpoint, Facts, HostPort, Pool, PoolName, Role, ServerName,
-    pool::endpoint::API_PORT,
+    pool::endpoint::API_PORT, shell,
 };
 use serde::{Deserialize, Serialize};
 
@@ -488,8 +488,8 @@ fn describe_client_update<R>(draft: &mut Draft<R>, context: &PlanContext<'_>, po
     if !skipped.is_empty() {
         let names = format::list(skipped, usize::MAX);
         let message = format!(
-            "skips {names} (disabled, unreachable or in maintenance); run `pooldeck pool set-endpoint {}` later",
-            pool.name
+            "skips {names} (disabled, unreachable or in maintenance); run {} later",
+            shell!("pooldeck pool set-endpoint {}", pool.name)
         );
         draft.summary.warn(WarningKind::Disruption, &names, message);
     }

@@ -1,6 +1,6 @@
 //! The steps and checks for servers that join a pool with GPUs.
 
-use pooldeck_model::{Pool, ServerName};
+use pooldeck_model::{Pool, ServerName, shell};
 
 use crate::plan::{
     Action, PlanContext, PlanError, StepId, builder::StepBuilder, draft::Draft, script::env,
@@ -64,8 +64,8 @@ pub(crate) fn require_device_plugin<R>(
 
     let remedy = if context.fleet.pools.contains_key(&pool.name) {
         format!(
-            "run `pooldeck addon enable {} {NVIDIA_ADDON}`, or install your own plugin",
-            pool.name
+            "run {}, or install your own plugin",
+            shell!("pooldeck addon enable {} {}", pool.name, NVIDIA_ADDON)
         )
     } else {
         "pass `--addon` with an add-on that provides `gpu`, or add the server once the pool has a plugin".to_owned()

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use pooldeck_model::{
     Diagnostic, ErrorKind, Pool, PoolName, ServerName, hint, host::power::require_verified_bmc,
-    suggest,
+    shell, suggest,
 };
 
 use crate::plan::{
@@ -43,7 +43,9 @@ pub(crate) fn conflict(pool: &Pool, run: impl std::fmt::Display, activity: &str)
         ErrorKind::Conflict,
         format!("run {run} is {activity} pool \"{}\"", pool.name),
         format!(
-            "wait for it (`pooldeck run show {run}`) or cancel it (`pooldeck run cancel {run}`)"
+            "wait for it ({}) or cancel it ({})",
+            shell!("pooldeck run show {}", run),
+            shell!("pooldeck run cancel {}", run)
         ),
     )
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use pooldeck_model::{
     Capacity, NodeStatus, Pool, PoolName, Role, ServerName,
     pool::{labels::LabelSelector, loan::Loan, target::Target},
+    shell,
 };
 
 use crate::plan::{
@@ -241,7 +242,8 @@ pub(crate) fn warn_of_lost_loans<R>(
         let lender = &loan.lender;
         if is_lost(loan) && context.fleet.pools.contains_key(lender) {
             draft.summary.cautions.push(format!(
-                "{name} is borrowed, and does not return to {lender}; to return it, run `pooldeck server move {name} --to {lender}`"
+                "{name} is borrowed, and does not return to {lender}; to return it, run {}",
+                shell!("pooldeck server move {} --to {}", name, lender)
             ));
         }
     }

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, net::Ipv4Addr};
 
 use pooldeck_model::{
-    Bytes, Capacity, Pool, PoolName, Role, ServerName, pool::labels::PoolScheduling,
+    Bytes, Capacity, Pool, PoolName, Role, ServerName, pool::labels::PoolScheduling, shell,
 };
 
 use super::{
@@ -89,8 +89,8 @@ pub(crate) fn retain_compatible_with(
         }
         let reason = repos::incompatibility(version.as_ref()?, &pool.repos, candidate.facts)?;
         Some(format!(
-            "{reason} and run `pooldeck pool set-sources {}`",
-            pool.name
+            "{reason} and run {}",
+            shell!("pooldeck pool set-sources {}", pool.name)
         ))
     });
 }

@@ -207,7 +207,10 @@ pub fn store_files(files: &[StoreFile]) -> Vec<Alert> {
         let path = file.path.display();
         let megabytes = file.bytes / MB;
         let message = format!("WAL `{path}` is {megabytes} MB: a reader blocks checkpoints");
-        let hint = format!("find the process with `fuser {path}` and restart it");
+        let hint = format!(
+            "find the process with {} and restart it",
+            shell!("fuser {}", path)
+        );
         alerts.push(Alert::new(Fleet, AlertKind::LargeWal, message, hint));
     }
     alerts

@@ -1,7 +1,7 @@
 //! The alert for revoked grants that are still valid in their cluster.
 
 use jiff::{SignedDuration, Timestamp};
-use pooldeck_model::{PoolName, auth::access::GrantRecord};
+use pooldeck_model::{PoolName, auth::access::GrantRecord, shell};
 use pooldeck_planner::plan::format::list;
 
 use super::{Alert, AlertKind, AlertTarget};
@@ -59,7 +59,8 @@ fn overdue_revocations(snapshot: &Snapshot, pool: &PoolName, now: Timestamp) -> 
             "remove what protects their ServiceAccounts in the namespace pooldeck-access, such as an admission policy; the captain keeps trying".to_owned()
         }
         Some(_) => format!(
-            "the captain deletes them once it reaches the API server; see `pooldeck pool show {pool}`"
+            "the captain deletes them once it reaches the API server; see {}",
+            shell!("pooldeck pool show {}", pool)
         ),
         None => "check that a captain is running; it has not tried to delete them".to_owned(),
     };

@@ -1,7 +1,7 @@
 //! Alerts for work that a running captain should have done: probes, state backups and run steps.
 
 use jiff::{SignedDuration, Timestamp};
-use pooldeck_model::{Pool, hint, suggest};
+use pooldeck_model::{Pool, hint, shell, suggest};
 use pooldeck_planner::plan::format::list;
 
 use super::{Alert, AlertKind, AlertTarget};
@@ -172,7 +172,8 @@ pub fn stalled_run(run: &Run, now: Timestamp) -> Alert {
     let minutes = now.duration_since(run.last_event_at).as_mins().max(0);
     let message = format!("{title}: no progress for {minutes} min");
     let hint = hint!(
-        "see `pooldeck run show {id}`; with a captain running, use {} or {}",
+        "see {}; with a captain running, use {} or {}",
+        shell!("pooldeck run show {}", id),
         suggest!("run resume", "{id}"),
         suggest!("run cancel", "{id}")
     );

@@ -8,7 +8,7 @@ use pooldeck_model::{
     hint,
     host::preflight::pool_keys,
     pool::{gate::Gate, target::Target},
-    suggest,
+    shell, suggest,
     usage::Utilization,
 };
 use pooldeck_planner::{
@@ -233,8 +233,8 @@ fn quorum(
     }
 
     let hint = format!(
-        "repair or replace the failed control plane; see `pooldeck pool show {}`",
-        pool.name
+        "repair or replace the failed control plane; see {}",
+        shell!("pooldeck pool show {}", pool.name)
     );
     Some(alert(pool, AlertKind::Quorum, message, &hint))
 }

@@ -3,7 +3,7 @@
 use std::mem::discriminant;
 
 use jiff::{SignedDuration, Timestamp};
-use pooldeck_model::{hint, suggest};
+use pooldeck_model::{hint, shell, suggest};
 use pooldeck_planner::{
     ops::Request,
     plan::{Action, Phase},
@@ -71,7 +71,8 @@ pub(super) fn detect(snapshot: &Snapshot, run: &Run, now: Timestamp) -> Vec<Aler
     let id = run.id();
     let message = format!("{kind}: {}", error.summary());
     let hint = hint!(
-        "see `pooldeck run show {id}`; once fixed, run {}",
+        "see {}; once fixed, run {}",
+        shell!("pooldeck run show {}", id),
         suggest!("alert ack", "run-{id}/{kind} --until 7d --reason TEXT")
     );
     let alert = Alert::new(AlertTarget::Run(id), kind, message, hint)
@@ -112,8 +113,9 @@ pub(super) fn left_cordoned(snapshot: &Snapshot, run: &Run) -> Vec<Alert> {
 
         let message = format!("{name} is still cordoned, because it failed its test in run {id}");
         let hint = hint!(
-            "once {} passes, run `kubectl uncordon {name}`",
-            suggest!("pool test", "{pool} --server {name}")
+            "once {} passes, run {}",
+            suggest!("pool test", "{pool} --server {name}"),
+            shell!("kubectl uncordon {}", name)
         );
         let kind = AlertKind::LeftCordoned(name.clone());
         let alert = Alert::new(AlertTarget::Run(id), kind, message, hint);
@@ -284,7 +286,11 @@ fn blockers(run: &Run) -> Vec<Alert> {
         } else {
             "the run continues once this clears".into()
         };
-        let hint = hint!("{}; `pooldeck run cancel {id}` cancels it", next);
+        let hint = hint!(
+            "{}; {} cancels it",
+            next,
+            shell!("pooldeck run cancel {}", id)
+        );
         alerts.push(alert(AlertKind::Waiting(server.clone()), message, hint));
     }
 

@@ -10,7 +10,7 @@ use pooldeck_model::{
         hardware_id::Ownership,
         power::{BOOT_TIME, BmcStatus, PowerAction},
     },
-    suggest,
+    shell, suggest,
 };
 
 use super::{Alert, AlertKind, AlertTarget};
@@ -224,8 +224,11 @@ fn cleanup_hint(snapshot: &Snapshot, name: &ServerName) -> Hint {
             .unwrap_or_else(|| "restore SSH access so that it can be cleaned".to_owned())
             .into()
     } else if cleanup.is_some_and(|(cleanup, facts)| cleanup.may_be_obsolete(facts)) {
-        format!("a later run has claimed it; check `kubectl get node {name}` before cleaning")
-            .into()
+        format!(
+            "a later run has claimed it; check {} before cleaning",
+            shell!("kubectl get node {}", name)
+        )
+        .into()
     } else if facts.is_some_and(|facts| facts.devices.local_volumes.is_some()) {
         hint!(
             "copy what you need from its /var/lib/pooldeck-volumes; {} then deletes those volumes",

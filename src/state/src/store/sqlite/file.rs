@@ -12,7 +12,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use pooldeck_model::error::{Diagnostic, ErrorKind};
+use pooldeck_model::{
+    error::{Diagnostic, ErrorKind},
+    shell,
+};
 use rusqlite::{
     Connection, ErrorCode, OpenFlags, Transaction, TransactionBehavior, config::DbConfig,
 };
@@ -266,7 +269,10 @@ fn check_file(path: &Path) -> Result<Inode, StoreError> {
     if meta.permissions().mode() & disk::OTHERS_WRITE != 0 {
         return Err(StoreError::location(
             format!("store file `{shown}` is world-writable"),
-            format!("verify that it was not tampered with, then run `chmod o-w {shown}`"),
+            format!(
+                "verify that it was not tampered with, then run {}",
+                shell!("chmod o-w {}", shown)
+            ),
         ));
     }
 

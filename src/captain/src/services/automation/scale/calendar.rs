@@ -2,7 +2,7 @@
 //! an operator has confirmed each schedule and loan.
 
 use jiff::SignedDuration;
-use pooldeck_model::{ServerName, hint, pool::schedule::Limits, suggest};
+use pooldeck_model::{ServerName, hint, pool::schedule::Limits, shell, suggest};
 use pooldeck_planner::{
     ops::Move,
     plan::{
@@ -134,9 +134,9 @@ impl Scaler<'_, '_> {
             Ok(_) => self.change(request, Trigger::Loan, format!("{reason}: move it back")),
             Err(error) => Verdict::blocked(
                 format!("{reason}, but {}", error.summary()),
-                error
-                    .hint
-                    .unwrap_or_else(|| format!("see `pooldeck pool show {}`", lender.name).into()),
+                error.hint.unwrap_or_else(|| {
+                    format!("see {}", shell!("pooldeck pool show {}", lender.name)).into()
+                }),
             ),
         })
     }
