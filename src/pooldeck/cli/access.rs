@@ -7,6 +7,7 @@ use pooldeck_model::{
     Diagnostic, PoolName,
     auth::access::{AccessChange, AccessRequest, AccessRole, Grant},
     pool::automation::parse_duration,
+    shell,
 };
 use pooldeck_state::store::{
     actor::{actor, login},
@@ -137,7 +138,8 @@ pub fn kubeconfig(ctx: &mut CliContext<'_>, args: &KubeconfigArgs) -> CliResult 
     let exit = ctx.done(format!("merged context \"{name}\" into {path}"))?;
     if !context.is_current {
         ctx.hint(format!(
-            "switch to it with `kubectl config use-context {name}`"
+            "switch to it with {}",
+            shell!("kubectl config use-context {}", name)
         ))?;
     }
     Ok(exit)
@@ -263,16 +265,18 @@ pub fn revoke(ctx: &mut CliContext<'_>, name: &PoolName, subject: &str) -> CliRe
     };
     let revoked: GrantListJson = perform(ctx, name, &call, |access| access.revoke(subject))?;
 
-    if revoked
-        .grants
-        .iter()
-        .any(|grant| grant.role != AccessRole::View)
-    {
+    // A cluster administrator can hide its grant from the listing. It is revoked all the same.
+    let is_unlisted = revoked.grants.is_empty();
+    let could_write = |grant: &Grant| grant.role != AccessRole::View;
+    if is_unlisted || revoked.grants.iter().any(could_write) {
         ctx.warn("whatever the user has created stays, including other credentials; see \"After a leak\" in the security guide")?;
     }
 
     if ctx.flags.json {
         return ctx.print_json(&revoked);
+    }
+    if is_unlisted {
+        return ctx.print_all([format!("revoked the grants of {subject}")]);
     }
     let ids: Vec<&str> = revoked
         .grants

@@ -98,7 +98,8 @@ async fn pass_paused_run(simulation: &Simulation, mut prng: Prng) {
         }
 
         for _ in 0..prng.between(1, 2) {
-            let has_idle_run = |snapshot: &Snapshot| snapshot.fleet.open_runs.values().any(|run| run.is_idle);
+            let has_idle_run =
+                |snapshot: &Snapshot| snapshot.fleet.open_runs.values().any(|run| run.is_idle);
             simulation.wait(Duration::from_mins(1), has_idle_run).await;
 
             let work = async {

@@ -252,7 +252,11 @@ impl Draw<'_> {
         let fleet = &self.snapshot.fleet;
         let mut off = self.powered_off();
         off.extend(fleet.powered_off.keys().cloned());
-        !fleet.power_runs.is_empty() || off.iter().any(|name| fleet.pool_of(name).is_some())
+        fleet
+            .pools
+            .keys()
+            .any(|pool| fleet.is_switching_power(pool))
+            || off.iter().any(|name| fleet.pool_of(name).is_some())
     }
 
     /// Returns a time that passes during the simulation.

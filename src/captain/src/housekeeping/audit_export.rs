@@ -107,8 +107,7 @@ fn json_line(id: &str, entry: &AuditEntry, run: Option<RunId>) -> String {
         rejection,
         pool,
         server,
-        // `action` names it too.
-        log: _,
+        ..
     } = entry;
 
     let line = json!({

@@ -8,7 +8,9 @@ use std::{collections::BTreeMap, fmt::Write as _};
 use serde::{Deserialize, Serialize};
 
 use super::{tenancy::Scope, token::Token};
-use crate::{Bytes, Capacity, Diagnostic, ErrorKind, Fleet, PoolName, ServerName};
+use crate::{
+    Bytes, Capacity, Diagnostic, ErrorKind, Fleet, PoolName, ServerName, hint::Words, shell,
+};
 
 /// How many restricted spares an error names.
 const LISTED_SPARES: usize = 8;
@@ -59,24 +61,27 @@ impl Quota {
     /// Tells an admin how to raise the quota to `needed`, and how to end it.
     fn change_hint(&self, needed: Capacity) -> String {
         let raised = self.limit.max(needed);
-        let mut options = String::new();
+        let mut options = Vec::new();
         for pattern in self.scope.patterns() {
-            let _ = write!(options, " --pool '{pattern}'");
+            options.extend(["--pool".to_owned(), pattern.to_string()]);
         }
         if self.limit.cores > 0 {
-            let _ = write!(options, " --quota-cores {}", raised.cores);
+            options.extend(["--quota-cores".to_owned(), raised.cores.to_string()]);
         }
         if self.limit.memory > Bytes(0) {
             let gib = raised.memory.0.div_ceil(Bytes::gib(1).0);
-            let _ = write!(options, " --quota-memory {gib}GiB");
+            options.extend(["--quota-memory".to_owned(), format!("{gib}GiB")]);
         }
         if raised.gpus > 0 {
-            let _ = write!(options, " --quota-gpus {}", raised.gpus);
+            options.extend(["--quota-gpus".to_owned(), raised.gpus.to_string()]);
         }
 
-        let mut hint = format!(
-            "an admin can set the quota with `pooldeck token create NAME --role operator{options}`, or end it with `--no-quota`"
+        let command = shell!(
+            "pooldeck token create NAME --role operator {}",
+            Words::new(options)
         );
+        let mut hint =
+            format!("an admin can set the quota with {command}, or end it with `--no-quota`");
         if self.revoked {
             hint.push_str(
                 "; its tokens are revoked, so it also ends with the last `server release`",

@@ -340,8 +340,8 @@ impl NodeCheck<'_> {
                 suggest!("server replace", "{name}")
             );
             let hint = hint!(
-                "run `etcdctl member promote {}`, or {}",
-                format!("{:x}", member.id),
+                "run {}, or {}",
+                shell!("etcdctl member promote {}", format!("{:x}", member.id)),
                 replace
             );
             return Some(Diagnosis::manual(kind, cause, hint));
@@ -528,8 +528,11 @@ impl NodeCheck<'_> {
                 format!(
                     "{symptom}; the cause is unknown: its routes exist, and its firewall drops nothing"
                 ),
-                format!("{check}, for example with `tcpdump -ni any udp port {port}` on both")
-                    .into(),
+                format!(
+                    "{check}, for example with {} on both",
+                    shell!("tcpdump -ni any udp port {}", port)
+                )
+                .into(),
             ),
             None => (symptom, check.into()),
         };

@@ -2,15 +2,13 @@
 
 use pooldeck_model::{
     BackupLocation, BackupSettings, BackupTarget, Pool, PoolName, Recipient, Role, ServerName,
-    fleet::open_run::NewRun,
+    fleet::open_run::NewRun, shell,
 };
 use serde::{Deserialize, Serialize};
 
 use super::{Draft, Operation};
 use crate::plan::{
-    OnFailure, PlanContext, PlanError,
-    builder::StepBuilder,
-    command::{CommandLine, quoted},
+    OnFailure, PlanContext, PlanError, builder::StepBuilder, command::CommandLine,
     procedures::backup,
 };
 
@@ -91,10 +89,7 @@ impl Operation for Backup {
 
     fn command(&self) -> CommandLine {
         CommandLine::new("pool backup", &self.pool)
-            .option(
-                "to",
-                self.to.iter().map(|location| quoted(&location.to_string())),
-            )
+            .option("to", &self.to)
             .option("recipient", &self.recipients)
     }
 
@@ -128,7 +123,7 @@ pub(super) fn source<'a>(
                     "no control plane of pool \"{}\" is enabled and reachable",
                     pool.name
                 ),
-                format!("see `pooldeck pool show {}`", pool.name),
+                format!("see {}", shell!("pooldeck pool show {}", pool.name)),
             )
         })
 }

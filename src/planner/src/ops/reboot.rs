@@ -5,7 +5,9 @@
 use std::num::NonZeroUsize;
 
 use jiff::Timestamp;
-use pooldeck_model::{Pool, PoolName, Role, ServerName, fleet::open_run::NewRun, hint, suggest};
+use pooldeck_model::{
+    Pool, PoolName, Role, ServerName, fleet::open_run::NewRun, hint, shell, suggest,
+};
 use serde::{Deserialize, Serialize};
 
 use super::{Draft, Operation, Request};
@@ -255,7 +257,7 @@ impl Reboot {
         context: &PlanContext<'_>,
         pool: &Pool,
     ) -> Result<(Vec<ServerName>, Skipped), PlanError> {
-        let show_pool = format!("see `pooldeck pool show {}`", pool.name);
+        let show_pool = format!("see {}", shell!("pooldeck pool show {}", pool.name));
         if let Some(name) = self
             .servers
             .iter()

@@ -10,7 +10,7 @@ use std::num::NonZeroUsize;
 use pooldeck_model::{
     Pool, PoolName, Repos, ServerName, hint,
     pool::security::{PoolSecurity, SecurityRequest},
-    suggest,
+    shell, suggest,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -269,7 +269,8 @@ fn reconfigure_control_planes(
     let old = &rollout.pool.security;
     let new = &target.security;
     if old.oidc.is_some() || new.oidc.is_some() || old.is_unverified {
-        let variables = security::writable_env(old, new);
+        let mut variables = security::writable_env(old, new);
+        variables.extend(security::removed_env(old, new));
         let bound = security::bind_groups(builder, target, &rollout.coordinator, &needs, variables);
         // If only the groups change, this step alone puts the new settings into effect.
         if updated.is_none() {
@@ -465,8 +466,8 @@ fn effects(pool: &Pool, target: &Pool, wanted: &Repos) -> Vec<String> {
     }
     if !new.changes(wanted).is_empty() {
         lines.push(format!(
-            "other settings differ too; apply them with `pooldeck pool set-sources {}`",
-            pool.name
+            "other settings differ too; apply them with {}",
+            shell!("pooldeck pool set-sources {}", pool.name)
         ));
     }
     lines

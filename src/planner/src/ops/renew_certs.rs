@@ -4,7 +4,7 @@
 //! majority is renewed. Those are therefore all renewed before the first is verified.
 
 use pooldeck_model::{
-    Member, Pool, PoolName, Role, ServerName, fleet::open_run::NewRun, observed::NodeStatus,
+    Member, Pool, PoolName, Role, ServerName, fleet::open_run::NewRun, observed::NodeStatus, shell,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -56,8 +56,8 @@ impl Operation for RenewCerts {
                     format::list(&targets.skipped, LISTED_SERVERS)
                 ),
                 format!(
-                    "restore SSH access first; see `pooldeck pool show {}`",
-                    pool.name
+                    "restore SSH access first; see {}",
+                    shell!("pooldeck pool show {}", pool.name)
                 ),
             ));
         }
@@ -234,8 +234,8 @@ impl<'a> Targets<'a> {
             ));
         }
         summary.cautions.push(format!(
-            "copies of admin.conf keep their old expiry; fetch a new one with `pooldeck pool kubeconfig {} --admin`",
-            pool.name
+            "copies of admin.conf keep their old expiry; fetch a new one with {}",
+            shell!("pooldeck pool kubeconfig {} --admin", pool.name)
         ));
         if pool.external_etcd {
             summary

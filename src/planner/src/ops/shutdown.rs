@@ -8,6 +8,7 @@ use pooldeck_model::{
     cluster::cluster_health::KubeletCertificate,
     fleet::open_run::NewRun,
     host::power::{BmcStatus, OffReason, PowerAction, PowerGoal, PowerState},
+    shell,
     units::Interval,
 };
 use serde::{Deserialize, Serialize};
@@ -148,7 +149,7 @@ impl Operation for Shutdown {
                 );
                 return Err(PlanError::precondition(
                     message,
-                    format!("see `pooldeck pool show {}`", pool.name),
+                    format!("see {}", shell!("pooldeck pool show {}", pool.name)),
                 ));
             }
             draft.summary.title = format!("{} is already shut down", pool.name);
@@ -347,7 +348,8 @@ impl Shutdown {
         );
         summary.quorum.lowest.0 = 0;
         let message = format!(
-            "all workloads and the Kubernetes API are down until `pooldeck pool start {name}`"
+            "all workloads and the Kubernetes API are down until {}",
+            shell!("pooldeck pool start {}", name)
         );
         summary.warn(WarningKind::Disruption, name, message);
         summary
@@ -407,7 +409,10 @@ fn is_known_off(context: &PlanContext<'_>, name: &ServerName) -> bool {
 /// Describes the certificates that could expire while the pool is off, which would keep it from starting.
 fn expiring_certificates(context: &PlanContext<'_>, pool: &Pool) -> Vec<String> {
     let mut cautions = Vec::new();
-    let renew = format!("run `pooldeck pool renew-certs {}` first", pool.name);
+    let renew = format!(
+        "run {} first",
+        shell!("pooldeck pool renew-certs {}", pool.name)
+    );
     cautions.extend(expiry_caution(
         context,
         pool,

@@ -6,6 +6,7 @@ use pooldeck_model::{
     PoolName, ServerName, ServerState,
     fleet::open_run::{NewRun, Passage},
     hint,
+    hint::Words,
     host::power::{OffReason, PowerGoal, require_verified_bmc},
     server_state, suggest,
     units::Interval,
@@ -18,12 +19,8 @@ use super::{
     start::{StartOptions, may_start},
 };
 use crate::plan::{
-    Action, OnFailure, PlanContext, PlanError, PlanSummary, RunPolicy, Step,
-    builder::StepBuilder,
-    command::CommandLine,
-    format,
-    procedures::power,
-    script::env::{self, Env},
+    Action, OnFailure, PlanContext, PlanError, PlanSummary, RunPolicy, Step, builder::StepBuilder,
+    command::CommandLine, format, procedures::power, script::env::Env,
 };
 
 /// Shuts spares down.
@@ -129,7 +126,7 @@ impl Operation for ShutdownSpares {
     }
 
     fn command(&self) -> CommandLine {
-        CommandLine::new("server shutdown", &env::space_separated(&self.servers))
+        CommandLine::new("server shutdown", &Words::new(&self.servers))
             .flag("standby", self.standby)
             .option(
                 "deadline",
@@ -175,10 +172,8 @@ impl Operation for StartSpares {
     }
 
     fn command(&self) -> CommandLine {
-        self.options.add_option(CommandLine::new(
-            "server start",
-            &env::space_separated(&self.servers),
-        ))
+        self.options
+            .add_option(CommandLine::new("server start", &Words::new(&self.servers)))
     }
 
     fn pool(&self) -> Option<&PoolName> {

@@ -5,6 +5,7 @@ use pooldeck_model::{
     Pool, PoolName, Role, RunId, ServerName,
     fleet::open_run::NewRun,
     host::power::{PowerGoal, require_verified_bmc},
+    shell,
     units::Interval,
 };
 use serde::{Deserialize, Serialize};
@@ -207,7 +208,7 @@ fn return_to_service(
 
 /// Returns the error for a pool of which no control plane runs or may be started.
 fn no_control_plane(context: &PlanContext<'_>, pool: &Pool) -> PlanError {
-    let hint = format!("see `pooldeck pool show {}`", pool.name);
+    let hint = format!("see {}", shell!("pooldeck pool show {}", pool.name));
     for (name, _) in pool.with_role(Role::ControlPlane) {
         if let Some(reason) = context.fleet.must_stay_off(name) {
             return PlanError::cannot("start", name, reason, hint);

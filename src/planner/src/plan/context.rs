@@ -10,7 +10,7 @@ use pooldeck_model::{
     error::{Diagnostic, ErrorKind},
     fleet::{data_record::DataRecord, open_run::NewRun},
     health::PoolHealth,
-    hint, suggest,
+    hint, shell, suggest,
 };
 
 use super::{
@@ -277,7 +277,7 @@ impl<'a> PlanContext<'a> {
             verb,
             name,
             format!("it is not a worker of pool \"{pool}\""),
-            format!("see `pooldeck pool show {pool}`"),
+            format!("see {}", shell!("pooldeck pool show {}", pool)),
         ))
     }
 
@@ -382,7 +382,10 @@ impl<'a> PlanContext<'a> {
         let error = status.and_then(|status| status.error.as_ref());
         match error.and_then(ConnectError::hint) {
             Some(hint) => hint.to_owned(),
-            None => format!("{fallback}; see `pooldeck server show {name}`"),
+            None => format!(
+                "{fallback}; see {}",
+                shell!("pooldeck server show {}", name)
+            ),
         }
     }
 }

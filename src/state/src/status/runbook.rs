@@ -4,8 +4,9 @@ use pooldeck_model::{
     ConnectErrorKind, Hint, Server, ServerName, ServerState,
     cluster::cluster_health::PressureKind,
     hint,
+    hint::Words,
     host::power::{BmcStatus, Fencing, fencing},
-    suggest,
+    shell, suggest,
 };
 use pooldeck_planner::plan::Action;
 
@@ -68,7 +69,7 @@ pub fn for_connect_error(kind: ConnectErrorKind, server: &Server) -> Vec<Hint> {
     let mut steps: Vec<Hint> = match kind {
         ConnectErrorKind::Unreachable => vec![
             "check power and network".into(),
-            format!("run `ssh {ssh} true` on the captain's host").into(),
+            format!("run {} on the captain's host", shell!("ssh {} true", ssh)).into(),
             "a timeout suggests a firewall or no power; no route, a wrong address".into(),
         ],
         ConnectErrorKind::Refused => vec![
@@ -76,8 +77,16 @@ pub fn for_connect_error(kind: ConnectErrorKind, server: &Server) -> Vec<Hint> {
             "if sshd uses another port, set `ansible_port` in the inventory".into(),
         ],
         ConnectErrorKind::Authentication => vec![
-            format!("check that `ssh {ssh} true` logs in without a prompt").into(),
-            format!("run `ssh-copy-id {ssh}` on the captain's host to install its key").into(),
+            format!(
+                "check that {} logs in without a prompt",
+                shell!("ssh {} true", ssh)
+            )
+            .into(),
+            format!(
+                "run {} on the captain's host to install its key",
+                shell!("ssh-copy-id {}", ssh)
+            )
+            .into(),
             "check `ansible_user` and `ansible_ssh_private_key_file`".into(),
         ],
         ConnectErrorKind::CredentialsLost => vec![
@@ -85,7 +94,11 @@ pub fn for_connect_error(kind: ConnectErrorKind, server: &Server) -> Vec<Hint> {
             "waiting runs then continue automatically".into(),
         ],
         ConnectErrorKind::HostKeyUnknown => vec![
-            format!("run `pooldeck server trust {name}` to review the key and trust it").into(),
+            format!(
+                "run {} to review the key and trust it",
+                shell!("pooldeck server trust {}", name)
+            )
+            .into(),
             "verify it on the console: `ssh-keygen -lf /etc/ssh/ssh_host_ed25519_key.pub`".into(),
             "for many servers, run `pooldeck inventory import-host-keys FILE`".into(),
             "`@cert-authority` lines in known_hosts are also accepted".into(),
@@ -93,8 +106,11 @@ pub fn for_connect_error(kind: ConnectErrorKind, server: &Server) -> Vec<Hint> {
         ],
         ConnectErrorKind::HostKeyChanged => vec![
             "find out why: this could be a man-in-the-middle attack".into(),
-            format!("after a reinstall, `pooldeck server trust {name}` names the key to remove")
-                .into(),
+            format!(
+                "after a reinstall, {} names the key to remove",
+                shell!("pooldeck server trust {}", name)
+            )
+            .into(),
         ],
         // This returns early, because the automatic retry mentioned below does not apply.
         ConnectErrorKind::SudoRefused if server.access.sudo_password => {
@@ -105,8 +121,9 @@ pub fn for_connect_error(kind: ConnectErrorKind, server: &Server) -> Vec<Hint> {
                 ),
                 "a rejected password is not tried again until then".into(),
                 format!(
-                    "on the server, check `sudo -l -U {0}` and `faillock --user {0}`",
-                    user.unwrap_or("USER")
+                    "on the server, check {} and {}",
+                    shell!("sudo -l -U {}", user.unwrap_or("USER")),
+                    shell!("faillock --user {}", user.unwrap_or("USER"))
                 )
                 .into(),
             ];
@@ -119,10 +136,14 @@ pub fn for_connect_error(kind: ConnectErrorKind, server: &Server) -> Vec<Hint> {
         ],
         ConnectErrorKind::Disconnected => vec![
             "wait for the automatic reconnect; running steps continue".into(),
-            format!("if it happens often, check the network and `ssh {ssh} uptime`").into(),
+            format!(
+                "if it happens often, check the network and {}",
+                shell!("ssh {} uptime", ssh)
+            )
+            .into(),
         ],
         ConnectErrorKind::InvalidResponse => vec![
-            format!("check that `ssh {ssh} true` succeeds").into(),
+            format!("check that {} succeeds", shell!("ssh {} true", ssh)).into(),
             "check the login scripts, the key file and the SSH configuration".into(),
         ],
         ConnectErrorKind::MachineIdMismatch => vec![hint!(
@@ -137,7 +158,7 @@ pub fn for_connect_error(kind: ConnectErrorKind, server: &Server) -> Vec<Hint> {
         ConnectErrorKind::SudoRefused | ConnectErrorKind::Authentication
     ) {
         if user.is_none() {
-            steps.push(format!("`ssh -G {host}` shows the login USER").into());
+            steps.push(format!("{} shows the login USER", shell!("ssh -G {}", host)).into());
         }
         steps.push(hint!(
             "then run {}, or wait up to 3 minutes for a retry",
@@ -153,12 +174,20 @@ pub fn sudoers_line(user: Option<&str>) -> String {
 }
 
 /// Formats the port and destination, for example `-p 2222 ops@10.0.0.5`.
-fn ssh_arguments(server: &Server) -> String {
+fn ssh_arguments(server: &Server) -> Words {
     let access = &server.access;
-    let port = access.port.map(|port| format!("-p {port} "));
-    let user = access.user.as_ref().map(|user| format!("{user}@"));
-    let jump = access.proxy_jump().map(|hosts| format!("-J {hosts} "));
-    jump.unwrap_or_default() + &port.unwrap_or_default() + &user.unwrap_or_default() + &access.host
+    let mut words = Vec::new();
+    if let Some(hosts) = access.proxy_jump() {
+        words.extend(["-J".to_owned(), hosts.to_owned()]);
+    }
+    if let Some(port) = access.port {
+        words.extend(["-p".to_owned(), port.to_string()]);
+    }
+    words.push(match &access.user {
+        Some(user) => format!("{user}@{}", access.host),
+        None => access.host.clone(),
+    });
+    Words::new(words)
 }
 
 /// Returns the steps that make a reachable server available; empty if none are needed.
@@ -209,7 +238,7 @@ pub(super) fn for_condition(condition: ServerCondition, name: &ServerName) -> Hi
         ServerCondition::Pressure(PressureKind::Disk) => "check `du -xhd1 /var/lib`",
         ServerCondition::Pressure(PressureKind::Pid) => "check `ps -eLf` for a process leak",
         ServerCondition::Pressure(PressureKind::Network) => "check the CNI pod on the node",
-        _ => return format!("see `pooldeck server show {name}`").into(),
+        _ => return format!("see {}", shell!("pooldeck server show {}", name)).into(),
     };
     step.into()
 }

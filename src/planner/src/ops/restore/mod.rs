@@ -10,7 +10,7 @@ use std::{collections::BTreeSet, path::PathBuf};
 
 use pooldeck_model::{
     ArchiveSummary, BackupLocation, Endpoint, ErrorKind, Pool, PoolName, Role, ServerName, hint,
-    suggest,
+    shell, suggest,
 };
 use serde::{Deserialize, Serialize};
 
@@ -21,7 +21,7 @@ use self::{
 use super::{Draft, Operation, backup};
 use crate::plan::{
     OnCancel, PlanContext, PlanError, WarningKind,
-    command::{CommandLine, quoted},
+    command::CommandLine,
     config::{
         cidr,
         repos::{ResolvedRepos, parse_version},
@@ -108,11 +108,8 @@ impl Operation for Restore {
     fn command(&self) -> CommandLine {
         let identity = self.identity.iter();
         CommandLine::new("pool restore", &self.pool)
-            .option("from", [quoted(&self.from.to_string())])
-            .option(
-                "identity",
-                identity.map(|path| quoted(&path.to_string_lossy())),
-            )
+            .option("from", [&self.from])
+            .option("identity", identity.map(|path| path.display().to_string()))
             .flag("verify-only", self.verify_only)
             .option("control-planes", self.control_planes)
             .option("control-plane-server", &self.control_plane_servers)
@@ -364,7 +361,8 @@ fn describe(draft: &mut Draft, restoration: &Restoration<'_>, old: &OldCluster) 
         summary.quorum.before.0 = 0;
         if let Some(server) = old.reusable().next() {
             summary.cautions.push(format!(
-                "etcd on {server} may have newer data; if it still runs, first try `pooldeck pool backup {name}`"
+                "etcd on {server} may have newer data; if it still runs, first try {}",
+                shell!("pooldeck pool backup {}", name)
             ));
         }
     }
@@ -422,7 +420,8 @@ fn describe(draft: &mut Draft, restoration: &Restoration<'_>, old: &OldCluster) 
     }
     if pool.workload_nodes().next().is_none() {
         summary.cautions.push(format!(
-            "no worker was found; add some with `pooldeck pool resize {name}`"
+            "no worker was found; add some with {}",
+            shell!("pooldeck pool resize {}", name)
         ));
     }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use pooldeck_model::{
     ErrorKind, Fleet, Pool, RunId,
     fleet::open_run::{NewRun, Passage, RunKind},
+    shell,
 };
 
 use crate::plan::{PlanError, draft::Draft};
@@ -48,7 +49,11 @@ pub(crate) fn conflict(fleet: &Fleet, pool: &Pool, id: RunId) -> PlanError {
     PlanError::new(
         ErrorKind::Conflict,
         format!("run {id} is {state} pool \"{}\"", pool.name),
-        format!("{action} (`pooldeck run show {id}`) or cancel it (`pooldeck run cancel {id}`)"),
+        format!(
+            "{action} ({}) or cancel it ({})",
+            shell!("pooldeck run show {}", id),
+            shell!("pooldeck run cancel {}", id)
+        ),
     )
 }
 
