@@ -3,6 +3,7 @@
 //! Any change to a stored record needs a new format version and a migration. See "Change the store's
 //! format" in `docs/contributing.md`.
 
+mod gates;
 mod loans;
 mod previews;
 mod quotas;
@@ -60,6 +61,7 @@ fn mark_replicas_unknown(records: &mut BTreeMap<String, String>) -> Result<(), S
 
 /// Migrates to format 22. Its other new fields have defaults.
 fn migrate_to_22(records: &mut BTreeMap<String, String>) -> Result<(), StoreError> {
+    gates::keep_shared_state(records);
     previews::remove_leftover_cautions(records);
     schedules::clamp_to_bounds(records);
     quotas::record_for_scopes(records)
