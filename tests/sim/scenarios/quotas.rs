@@ -107,11 +107,10 @@ async fn operator_is_refused_with_the_command_that_raises_the_quota() {
     set_quota(&site, "team", 48).await;
 
     let (web, shop) = ("web".parse().unwrap(), "shop".parse().unwrap());
-    let surge = [("pool", "shop"), ("containerd", "2.3.7"), ("surge", "")];
     for request in [
         create("shop-b", 16, 1),
         Move::one(site.workers("web").remove(0), web, shop).into(),
-        site.request("pool upgrade", &surge),
+        super::rollout::upgrade("shop", true),
     ] {
         assert_exceeds_quota(&site.try_start(&request).await.unwrap_err());
     }

@@ -2,7 +2,8 @@
 
 use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::{
-    BackupSettings, BackupStatus, Facts, Pool, Role, Server, fleet::data_record::DataRecord, shell,
+    BackupSettings, BackupStatus, Facts, Pool, Role, Server, auth::quota::QuotaUsage,
+    fleet::data_record::DataRecord, shell,
 };
 use pooldeck_planner::plan::pods::PendingCauses;
 
@@ -268,6 +269,9 @@ pub fn pool_state(
         fields.push(("GPUs", gpus));
     }
     fields.extend(target::fields(&status.snapshot.fleet, pool, now));
+    for usage in status.snapshot.fleet.quotas_of(&pool.name) {
+        fields.push(("Quota", describe_quota(&usage)));
+    }
     if let Some(cluster) = status.cluster(&pool.name, now)
         && cluster.pending > 0
     {
@@ -302,6 +306,20 @@ pub fn pool_state(
 
     drop_empty(&mut fields);
     fields
+}
+
+fn describe_quota(usage: &QuotaUsage<'_>) -> String {
+    let used = usage.used();
+    let mut text = format!(
+        "{}; {} and {} in use",
+        usage.quota.describe(),
+        used.cpus(),
+        used.memory
+    );
+    if usage.quota.revoked {
+        text.push_str("; kept from a revoked token until `server release`");
+    }
+    text
 }
 
 fn describe_restore_test(test: backups::RestoreTest<'_>, now: Timestamp) -> String {
@@ -361,20 +379,6 @@ pub fn pool_settings(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Vec<Fi
             "yes"
         };
         fields.push(("Adopted", adopted.to_owned()));
-    }
-
-    for usage in snapshot.fleet.quotas_of(&pool.name) {
-        let used = usage.used();
-        let mut text = format!(
-            "{}; {} and {} in use",
-            usage.quota.describe(),
-            used.cpus(),
-            used.memory
-        );
-        if usage.quota.revoked {
-            text.push_str("; kept from a revoked token until `server release`");
-        }
-        fields.push(("Quota", text));
     }
 
     fields.extend(hardware::scheduling_fields(pool));
