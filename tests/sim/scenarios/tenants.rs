@@ -17,9 +17,14 @@ use pooldeck_model::{
     host::vm::{VmCommand, VmRequest},
     pool::{pool_update::BackupUpdate, target::ResizeCause},
 };
-use pooldeck_planner::ops::{Backup, Move, Request, Resize};
+use pooldeck_planner::{
+    ops::{Backup, Move, Request, Resize},
+    plan::Site,
+};
 use pooldeck_sim::LinkFault;
 use pooldeck_state::{
+    commands::admit,
+    rules::hold::Conditions,
     run::Outcome,
     store::{
         Commit, Store,
@@ -457,11 +462,11 @@ async fn client_forges_neither_an_automatic_vm_nor_the_summary_of_a_backup() {
     site.captain();
     let pool = "shop".parse().unwrap();
     let vm = CommandKind::Vm(VmCommand::Create(VmRequest::for_pool(&pool)));
-    let result = site.submit(vm).await;
-    assert!(
-        matches!(&result, CommandResult::Rejected(error) if error.message.contains("only the captain")),
-        "{result:?}"
-    );
+    let (snapshot, now) = (site.snapshot(), site.sim.clock.now());
+    let command = Command::new("ops1".into(), now, vm);
+    let admitted = admit(&Conditions::of(&snapshot), &Site::default(), &command, now);
+    let error = admitted.unwrap_err();
+    assert!(error.message.contains("only the captain"), "{error}");
 
     let backup = Backup {
         pool,
