@@ -250,19 +250,20 @@ impl StepTask {
         text.lines().for_each(|line| self.reporter.line(line));
         self.record_result(&text).await?;
 
-        Ok(match state {
+        let event = match state {
             Ok(UnitState::Finished {
                 code: exit::FENCED, ..
-            }) => Some(self.on_fenced(self.diagnose(&text)).await?),
+            }) => return self.on_fenced(self.diagnose(&text)).await.map(Some),
             Ok(UnitState::Finished {
                 code: exit::UNSATISFIED | exit::FOREIGN_CLAIM | exit::MACHINE_ID_MISMATCH,
                 ..
             }) => Some(self.failed(self.diagnose(&text))),
-            _ => {
-                // Otherwise the next request would only read this result.
-                self.clean_up(&unit).await;
-                None
-            }
-        })
+            _ => None,
+        };
+
+        // Otherwise the next request would only read this result, and a server that keeps running
+        // would keep the unit. These scripts can be repeated, so a new captain does not need it.
+        self.clean_up(&unit).await;
+        Ok(event)
     }
 }
