@@ -158,7 +158,7 @@ fn job_without_retries_fails_and_its_server_ranks_last() {
     assert!(is_s03_riskier(&fixture));
 
     let summary = summary(&fixture.plan(&request).unwrap());
-    let offer = "`pooldeck pool set web --wait-for 'batch.kubernetes.io/job-name=train'`";
+    let offer = "`pooldeck pool set web --wait-for batch.kubernetes.io/job-name=train`";
     assert!(summary.contains(offer), "{summary}");
 }
 

@@ -238,7 +238,8 @@ fn matches_options(object: &Value, call: &Call) -> bool {
         (actual == value) != path.ends_with('!')
     };
     let namespace = object["metadata"]["namespace"].as_str();
-    (call.has("-A") || namespace.is_none_or(|own| own == call.option("-n").unwrap_or("default")))
+    let is_anywhere = call.has("-A") || call.has("--all-namespaces");
+    (is_anywhere || namespace.is_none_or(|own| own == call.option("-n").unwrap_or("default")))
         && terms(&["-l", "--selector"]).iter().all(has_label)
         && terms(&["--field-selector"]).iter().all(has_field)
 }

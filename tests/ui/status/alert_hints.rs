@@ -4,6 +4,7 @@ use pooldeck_model::{
     Bytes, ConnectError, ConnectErrorKind, Diagnostic, ErrorKind, ExpectedHardware, Maintenance,
     Note, RunId,
     cluster::cluster_health::{BrokenWebhook, Pressure, PressureKind},
+    health::PoolHealth,
     host::power::PowerAction,
     pool::loan::Loan,
 };
@@ -238,10 +239,19 @@ fn hostile_names_are_quoted_in_commands() {
         "pooldeck-{HOSTILE}-1-1-1-apply.service active/running"
     )];
 
+    // A fault becomes an alert only after it has lasted for some time.
+    let pool = &snapshot.fleet.pools["lab"];
+    let health = PoolHealth::new(&snapshot.fleet, &snapshot.observed, pool, fixture::now());
+    let mut hints = Vec::new();
+    for fault in health.pool_faults() {
+        hints.push(fault.hint());
+    }
     let alerts = FleetStatus::new(snapshot, fixture::now()).alerts;
-    let mut commands: Vec<_> = alerts
+    hints.extend(alerts.into_iter().map(|alert| alert.hint));
+
+    let mut commands: Vec<_> = hints
         .iter()
-        .flat_map(|alert| alert.hint.split('`').skip(1).step_by(2))
+        .flat_map(|hint| hint.split('`').skip(1).step_by(2))
         .filter(|command| command.contains(HOSTILE))
         .collect();
     commands.sort_unstable();

@@ -132,7 +132,8 @@ fn url_needs_no_room_on_the_target_and_gets_a_path() {
         let request = changed("w4", |it| it.url = Some(given.to_owned()));
         let plan = fixture.plan(&request).unwrap();
         assert_eq!(plan.steps[0].env["POOLDECK_URL"], used);
-        assert!(request.to_string().ends_with(&format!("--url '{given}'")));
+        let url = pooldeck_model::hint::shell_word(given);
+        assert!(request.to_string().ends_with(&format!("--url {url}")));
     }
 }
 
