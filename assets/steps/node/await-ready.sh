@@ -84,7 +84,7 @@ delete_join_secrets() {
     expiry=$(k -n kube-system get secret kubeadm-certs --ignore-not-found \
         -o 'jsonpath={.metadata.ownerReferences[0].name}') &&
         k -n kube-system delete secret kubeadm-certs $expiry --ignore-not-found --timeout=20s >/dev/null &&
-        k -n kube-system delete secrets -l "pooldeck/joins=$POOLDECK_NODE" --ignore-not-found --timeout=20s >/dev/null ||
+        k -n kube-system delete secrets -l "pooldeck/joins=$POOLDECK_NODE" --timeout=20s >/dev/null ||
         retry_later 'failed to delete the bootstrap token and uploaded certificates'
 }
 # wait_for CONDITION SECONDS
