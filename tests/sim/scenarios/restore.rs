@@ -329,6 +329,33 @@ async fn cancelling_a_failed_restore_keeps_all_data_and_a_second_restore_finishe
 }
 
 #[tokio::test(start_paused = true)]
+async fn cancelled_restore_onto_a_named_spare_is_finished_by_the_same_command() {
+    let fixture = Fixture::new(1, 1).await;
+    let site = &fixture.site;
+    let members = site.pool(POOL).unwrap().members;
+    let mut servers = site.fleet.inventory.keys();
+    let spare = servers.find(|name| !members.contains_key(*name)).unwrap();
+    let request = Restore {
+        control_plane_servers: vec![spare.clone()],
+        ..fixture.dir.restore(POOL)
+    };
+    let request: Request = site.inspect(request).await.unwrap().into();
+
+    let fault = ScriptFault::Fails(1);
+    site.sim
+        .inject_fault(spare, "restore-control-plane", ScriptVerb::Apply, fault, 1);
+    let run = site.start(request.clone()).await;
+    fixture.wait_for_pause(run).await;
+    site.submit(site.with_pool_name(CommandKind::Cancel(run)))
+        .await;
+    assert_eq!(site.wait_for_outcome(run).await, Outcome::Cancelled);
+
+    site.expect_success(site.start(request).await).await;
+    assert_eq!(site.control_planes(POOL), std::slice::from_ref(spare));
+    fixture.assert_restored(1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn worker_that_does_not_reconnect_stays_a_member() {
     let it = Fixture::new(1, 0).await;
     let site = &it.site;

@@ -174,7 +174,7 @@ impl Restore {
         Ok(draft)
     }
 
-    /// Plans the restore. The new control planes are the named spares, then the old ones that can
+    /// Plans the restore. The new control planes are the named servers, then the old ones that can
     /// be reused, then further spares.
     fn plan_restoration(
         &self,
@@ -190,7 +190,17 @@ impl Restore {
             let message = format!("{} servers are named for {planes}", named.len());
             PlanError::invalid(message, "name fewer servers, or pass `--control-planes`")
         })?;
-        let reused: Vec<ServerName> = old.reusable().take(room).cloned().collect();
+
+        // A cancelled restore has made its spares members, and the same command must finish it.
+        let (named_members, named): (BTreeSet<_>, BTreeSet<_>) = named
+            .into_iter()
+            .partition(|name| old.is(name, Shutdown::Stop));
+        let others = old.reusable().filter(|name| !named_members.contains(*name));
+        let reused: Vec<ServerName> = named_members
+            .iter()
+            .chain(others.take(room))
+            .cloned()
+            .collect();
 
         // A control plane that was erased is as good as any spare.
         let mut fleet = context.fleet.clone();
