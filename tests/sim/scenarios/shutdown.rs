@@ -119,6 +119,14 @@ async fn fleet_starts_after_an_outage_that_includes_the_captain() {
     site.idle_for(Duration::from_hours(1)).await;
     site.captain();
     sleep_minutes(1).await;
+
+    let alerts =
+        pooldeck_state::status::FleetStatus::new(site.snapshot(), site.sim.clock.now()).alerts;
+    let mut remedies = alerts.iter().flat_map(|alert| alert.hint.remedies());
+    assert!(
+        remedies.any(|remedy| remedy.command == "fleet start"),
+        "{alerts:?}"
+    );
     assert_eq!(
         switch_fleet(&site, "start", &[]).await,
         vec![Outcome::Succeeded; 3]
@@ -142,6 +150,8 @@ async fn fleet_starts_after_an_outage_that_includes_the_captain() {
 async fn deadline_holds_although_a_step_hangs_and_another_run_is_open() {
     let site = site(&[("web", 3)], 1);
     site.captain();
+    // A server that rebooted after the confirmation would keep running.
+    site.delay_next_cordon("web");
     let rolling = site.start(reboot("web", 1, false)).await;
     site.sim.inject_fault(
         &site.workers("web")[2],

@@ -232,7 +232,11 @@ fn partition(captain: &CaptainStatus, servers: &[ServerRow]) -> Option<Alert> {
     let gateway = gateway_down.map_or_else(String::new, |(address, _)| {
         format!(", gateway {address} first")
     });
-    let hint = format!("check the captain's network{gateway}; runs are suspended");
+    // A power failure looks the same, and this alert hides those of the servers that are off.
+    let hint = hint!(
+        "check the captain's network{gateway}; runs are suspended; after a power failure, run {}",
+        suggest!("fleet start")
+    );
 
     let since = affected
         .filter_map(|row| row.since)
