@@ -208,9 +208,11 @@ impl InvariantChecker {
         let mut busy: BTreeSet<&ServerName> = BTreeSet::new();
         for run in view.snapshot.runs.values().filter(|run| run.is_open()) {
             let mut control_planes = 0;
-            let is_passed = view.snapshot.passing_run(run).is_some();
+            let passing = view.snapshot.passing_run(run);
+            // A shutdown or a start cannot wait for the attempts in progress.
+            let may_finish = passing.is_some_and(|other| other.plan().policy.power.is_some());
             for (step, progress) in run.progress() {
-                if is_passed && progress.is_active() {
+                if passing.is_some() && progress.is_active() {
                     let only_waits = step.is_gate()
                         || step.action == Action::VerifyWorkloads
                         || step.precedes_drain()
@@ -218,7 +220,7 @@ impl InvariantChecker {
                         || run.needs_operator();
                     require(
                         Invariant::OneStep,
-                        run.paused.is_some() && only_waits,
+                        run.paused.is_some() && (only_waits || may_finish),
                         &|| {
                             format!(
                                 "run {} changes {} while a later run of its pool is open",
@@ -574,8 +576,11 @@ impl InvariantChecker {
                 if run.plan().step(*step).unwrap().action == Action::PowerOff =>
             {
                 let name = &run.plan().step(*step).unwrap().target;
-                let is_off = self.has_ended_confirmed_boot(view, run, name);
-                require(Invariant::Verified, is_off, &|| {
+                // The power may have returned between the reading and the commit.
+                let was_off = view.sim.machine(name, |host| {
+                    !host.power || now.duration_since(host.boot.since) <= MAX_COMMIT_DELAY
+                });
+                require(Invariant::Verified, was_off == Some(true), &|| {
                     format!("{name} is still running")
                 });
             }

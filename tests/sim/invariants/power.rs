@@ -85,7 +85,7 @@ impl InvariantChecker {
     }
 
     /// Returns whether the server is off, or has booted again since `run` was confirmed.
-    pub(super) fn has_ended_confirmed_boot(
+    fn has_ended_confirmed_boot(
         &self,
         view: &CheckContext<'_>,
         run: &Run,

@@ -15,7 +15,9 @@ use super::{
     simulation::{OPERATOR, Simulation},
 };
 
-const SUBMIT_ATTEMPTS: u32 = 3;
+/// How many commands an operator tries, until one is accepted.
+const MAX_CHOICES: u32 = 3;
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// A run is cancelled after this many resumes or answers, so that it terminates.
 const MAX_INTERVENTIONS: usize = 12;
@@ -31,45 +33,59 @@ const INTERRUPTIONS: &Weights = &[
 /// Enters `count` random commands in sequence. Most belong to the simulation's theme.
 pub async fn enter_commands(simulation: &Simulation, by: &Actor, mut prng: Prng, count: u64) {
     let all = all_commands();
+    let preferred = simulation.theme.commands;
     for _ in 0..count {
         sleep(Duration::from_millis(prng.between(100, 3_000))).await;
         simulation.wait_for_power().await;
 
-        let preferred = simulation.theme.commands;
         let commands = if preferred.is_empty() || prng.chance(15) {
             &all
         } else {
             preferred
         };
-        if let Some(line) = generate(simulation, commands, &mut prng) {
-            enter_and_wait(simulation, by, &line, &mut prng).await;
+        for _ in 0..MAX_CHOICES {
+            if let Some(line) = generate(simulation, commands, &mut prng)
+                && enter_and_wait(simulation, by, &line, &mut prng).await
+            {
+                break;
+            }
         }
     }
 }
 
-/// Enters a command with retries, and waits for a random time or until its runs have ended.
+/// Enters a command, and waits for a random time or until its runs have ended. Returns whether it was
+/// accepted.
 pub async fn enter_and_wait(
     simulation: &Simulation,
     by: &Actor,
     line: &CommandLine,
     prng: &mut Prng,
-) {
-    for _ in 0..SUBMIT_ATTEMPTS {
-        match simulation.enter_as(by, line).await {
-            Ok(runs) => {
-                let have_ended = |snapshot: &Snapshot| {
-                    let mut runs = runs.iter().filter_map(|id| snapshot.runs.get(id));
-                    !runs.any(Run::is_open)
-                };
-                let longest = if prng.chance(30) { 25 } else { 90 };
-                let timeout = Duration::from_secs(prng.between(2, longest));
-                simulation.wait(timeout, have_ended).await;
-                return;
-            }
-            Err(error) if error.kind == ErrorKind::PermissionDenied => return,
-            Err(_) => sleep(Duration::from_secs(5)).await,
-        }
+) -> bool {
+    let mut reply = simulation.enter_as(by, line).await;
+    if let Err(error) = &reply
+        && matches!(error.kind, ErrorKind::Conflict | ErrorKind::Unavailable)
+    {
+        sleep(RETRY_DELAY).await;
+        reply = simulation.enter_as(by, line).await;
     }
+    let Ok(runs) = reply else {
+        sleep(Duration::from_secs(1)).await;
+        return false;
+    };
+
+    let have_ended = |snapshot: &Snapshot| {
+        let mut runs = runs.iter().filter_map(|id| snapshot.runs.get(id));
+        !runs.any(Run::is_open)
+    };
+    let seconds = if prng.chance(simulation.theme.overlap) {
+        prng.between(1, 25)
+    } else {
+        prng.between(25, 90)
+    };
+    simulation
+        .wait(Duration::from_secs(seconds), have_ended)
+        .await;
+    true
 }
 
 /// Randomly pauses, resumes, cancels, rolls back or resolves open runs.

@@ -53,6 +53,19 @@ pub async fn exercise(simulation: &Simulation, mut prng: Prng) {
     }
 }
 
+/// Takes the backup that the theme starts with, if any.
+pub async fn take_first_backup(simulation: &Simulation, mut prng: Prng) {
+    if !simulation.theme.starts_with_backup {
+        return;
+    }
+
+    // The captain first has to probe the servers.
+    sleep(Duration::from_secs(2)).await;
+    if let Some(line) = generate(simulation, &[("pool backup", 1)], &mut prng) {
+        enter_and_wait(simulation, &OPERATOR.into(), &line, &mut prng).await;
+    }
+}
+
 /// Gives the pool a gate, and keeps it closed until [`open_gate`].
 async fn close_gate(simulation: &Simulation) {
     let gate = "cephcluster/storage --for jsonpath={.status.health}=ok";

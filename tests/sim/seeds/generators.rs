@@ -269,8 +269,9 @@ fn create(draw: &mut Draw<'_>) -> Option<String> {
     let name = draw.pick(["fast", "tmp"])?;
     let cores = draw.prng.between(1, 40);
     let control_planes = if draw.chance(25) { 3 } else { 1 };
+    let hardened = draw.chance(20);
     Some(format!(
-        "{name} --cores {cores} --memory 4GiB --control-planes {control_planes}"
+        "{name} --cores {cores} --memory 4GiB --control-planes {control_planes} --hardened={hardened}"
     ))
 }
 
@@ -306,7 +307,6 @@ fn resize(draw: &mut Draw<'_>) -> Option<String> {
 }
 
 fn backup(draw: &mut Draw<'_>) -> Option<String> {
-    draw.prefer(backed_up_pools(&draw.snapshot).is_empty())?;
     let target = &draw.simulation.backups().target;
     Some(format!(
         "{} --to '{}' --recipient {}",
@@ -328,6 +328,9 @@ fn backed_up_pools(snapshot: &Snapshot) -> Vec<PoolName> {
 /// Restores a pool that has a backup, even if it has been destroyed since.
 fn restore(draw: &mut Draw<'_>) -> Option<String> {
     let pool = draw.pick_from(backed_up_pools)?;
+    let is_down = draw.simulation.site.sim.nodes(pool.as_str()).is_none();
+    draw.prefer(is_down && draw.snapshot.open_run_of(&pool).is_none())?;
+
     let option = match draw.prng.below(8) {
         0 => "--verify-only".to_owned(),
         1 => format!("--control-plane-server {}", draw.spare()?),
@@ -351,7 +354,7 @@ fn schedule(draw: &mut Draw<'_>) -> Option<String> {
     }
 
     let name = draw.pick(["class", "night"])?;
-    let limit = draw.pick(["--min-cores +8", "--min-cores +40", "--max-cores -8"])?;
+    let limit = draw.pick(["--min-cores +8", "--min-cores +24", "--max-cores -8"])?;
     Some(format!(
         "{} {name} {limit} --until {}",
         pool.name,
@@ -422,7 +425,7 @@ fn power(draw: &mut Draw<'_>) -> Option<String> {
         return Some(format!("{server} on"));
     }
 
-    let server = if draw.chance(60) {
+    let server = if draw.chance(70) {
         draw.member(Role::ControlPlane)?
     } else {
         draw.server()?

@@ -164,6 +164,12 @@ impl Simulation {
         !self.site.store.violations.lock().unwrap().is_empty()
     }
 
+    async fn wait_for_violation(&self) {
+        while !self.has_violation() {
+            sleep(Duration::from_secs(1)).await;
+        }
+    }
+
     /// Returns the directory for backups, which is created on first use.
     pub fn backups(&self) -> &BackupDir {
         self.backups.get_or_init(BackupDir::new)
@@ -330,6 +336,7 @@ async fn disturb(simulation: &Simulation, fork_prng: impl Fn(u64) -> Prng) {
     };
     let operator = OPERATOR.into();
     let token = features::create_token(simulation, fork_prng(11));
+    features::take_first_backup(simulation, fork_prng(15)).await;
 
     tokio::join!(
         inject_faults(simulation, fork_prng(1)),
@@ -384,6 +391,7 @@ pub async fn simulate(seed: u64, verbose: bool) -> SimulationResult {
         biased;
         () = scenario => (),
         () = unblock_runs(&simulation, fork_prng(5)) => (),
+        () = simulation.wait_for_violation() => (),
     }
 
     let store = &simulation.site.store;

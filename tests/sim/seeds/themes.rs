@@ -14,6 +14,10 @@ pub struct Theme {
     pub commands: &'static Weights,
     /// The fewest and the most commands of the first operator.
     pub length: (u64, u64),
+    /// Whether the main pool is backed up first.
+    pub starts_with_backup: bool,
+    /// The probability that an operator enters the next command without waiting for a run to end.
+    pub overlap: u64,
     /// The probability that the fleet starts with two pools.
     pub second_pool: u64,
     /// The probability that a scoped token with a quota also sends commands.
@@ -27,7 +31,9 @@ pub struct Theme {
 pub const GENERAL: Theme = Theme {
     name: "general",
     commands: &[],
-    length: (1, 3),
+    length: (1, 2),
+    starts_with_backup: false,
+    overlap: 20,
     second_pool: 10,
     token: 15,
     outage: 4,
@@ -50,6 +56,8 @@ const POWER: Theme = Theme {
         ("server move", 1),
     ],
     length: (2, 4),
+    starts_with_backup: false,
+    overlap: 50,
     second_pool: 25,
     token: 0,
     outage: 50,
@@ -59,15 +67,18 @@ const POWER: Theme = Theme {
 const RESTORE: Theme = Theme {
     name: "restore",
     commands: &[
-        ("pool backup", 20),
-        ("pool restore", 8),
+        ("pool backup", 1),
+        ("pool restore", 12),
         ("server power", 6),
-        ("pool start", 3),
+        ("pool start", 4),
         ("fleet start", 2),
         ("server start", 1),
         ("pool shutdown", 1),
     ],
-    length: (3, 6),
+    length: (3, 5),
+    starts_with_backup: true,
+    overlap: 70,
+    token: 0,
     outage: 10,
     ..GENERAL
 };
