@@ -269,8 +269,7 @@ fn reconfigure_control_planes(
     let old = &rollout.pool.security;
     let new = &target.security;
     if old.oidc.is_some() || new.oidc.is_some() || old.is_unverified {
-        let mut variables = security::writable_env(old, new);
-        variables.extend(security::removed_env(old, new));
+        let variables = security::writable_env(old, new);
         let bound = security::bind_groups(builder, target, &rollout.coordinator, &needs, variables);
         // If only the groups change, this step alone puts the new settings into effect.
         if updated.is_none() {
@@ -282,6 +281,15 @@ fn reconfigure_control_planes(
     for name in rollout.control_planes.iter().flatten() {
         let step = (Action::ReconfigureControlPlane, rollout.node_env(name));
         needs = builder.chain(name, &needs, [step]);
+    }
+
+    // Any namespace admin can bind a removed group again. The search for such bindings has a step of
+    // its own, so that cancelling the run there does not leave the group in the pool's settings.
+    if let Some(removed) = security::removed_env(old, new) {
+        let server = &rollout.coordinator;
+        needs = vec![security::bind_groups(
+            builder, target, server, &needs, removed,
+        )];
     }
     needs
 }

@@ -95,12 +95,13 @@ fn single_sign_on_changes_the_flags_only_when_the_provider_changes() {
 
     let removed = |groups| {
         let plan = plan(&fixture, &reconfigure(None, Some(groups)));
-        let script = script_for(&plan, Action::BindGroups, "c1", &env());
-        script
-            .env
-            .get("POOLDECK_REMOVED")
-            .cloned()
-            .unwrap_or_default()
+        let mut steps = plan.steps.iter();
+        let Some(search) = steps.find(|step| step.env.contains_key("POOLDECK_REMOVED")) else {
+            return String::new();
+        };
+        // A binding that someone else has made must not keep the new groups from being recorded.
+        assert!(search.policy.on_success.is_empty());
+        search.env["POOLDECK_REMOVED"].clone()
     };
     assert_eq!(
         ["ops=view", "dev=view", ""].map(removed),

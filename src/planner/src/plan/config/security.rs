@@ -336,19 +336,20 @@ pub(crate) fn writable_env(old: &PoolSecurity, new: &PoolSecurity) -> Env {
     env([("WRITABLE", namespaces.join(" "))])
 }
 
-/// Returns the variable that lists the groups which lose all of their roles.
-pub(crate) fn removed_env(old: &PoolSecurity, new: &PoolSecurity) -> Env {
+/// Returns the variable that lists the groups which lose all of their roles, if there are any.
+pub(crate) fn removed_env(old: &PoolSecurity, new: &PoolSecurity) -> Option<Env> {
     // Without single sign-on, nobody is a member of these groups.
-    if new.oidc.is_none() {
-        return Env::new();
-    }
+    new.oidc.as_ref()?;
 
     let removed: BTreeSet<_> = old
         .groups()
         .filter(|binding| new.groups().all(|kept| kept.group != binding.group))
         .map(|binding| format!("{OIDC_PREFIX}{}", binding.group))
         .collect();
-    env([("REMOVED", Vec::from_iter(removed).join("\n"))])
+    if removed.is_empty() {
+        return None;
+    }
+    Some(env([("REMOVED", Vec::from_iter(removed).join("\n"))]))
 }
 
 /// Returns the variables with which a step verifies that the pool's provider responds, if it has one.
