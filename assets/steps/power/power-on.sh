@@ -3,6 +3,7 @@
 # its BMC (src/captain/src/runs/step_task/power.rs).
 #
 # Apply only starts the kubelet, which an interrupted shutdown can leave stopped on a running server.
+# include: shutdown-lib
 
 may_run_unclaimed() { true; }
 
@@ -19,5 +20,16 @@ check() {
 apply() {
     [ -n "${POOLDECK_NODE:-}" ] && [ "$(systemctl is-system-running)" != stopping ] || return 0
     require_our_cluster
+    systemctl -q is-active kubelet || finish_interrupted_stop
     systemctl start --no-block kubelet
+}
+
+# Finishes the pods that a superseded stop-pods.sh has begun to stop. The kubelet would take their exit for completion.
+finish_interrupted_stop() {
+    [ -s "$INTERRUPTED" ] || return 0
+    containers=$(running_containers) || retry_later 'cannot list the containers' 'check `systemctl status containerd`'
+    # Half of the step's time is left for the node to become Ready.
+    stop_containers $((${POOLDECK_LIMIT:-600} / 2)) "$(say "$containers" | grep -xFf "$INTERRUPTED" || :)"
+    forget_interrupted_containers ||
+        retry_later 'failed to remove the stopped containers' 'check `systemctl status containerd`'
 }

@@ -379,6 +379,26 @@ fn shutdown_steps_refuse_a_boot_that_was_not_confirmed() {
 }
 
 #[test]
+fn start_finishes_a_stop_that_it_has_superseded() {
+    let mut host = host();
+    host.system.systemd.active.remove("kubelet");
+    host.root()
+        .write("/run/pooldeck/interrupted-containers", "postgres\n");
+
+    host.run(&Step::new("power-on"), ScriptVerb::Apply);
+    assert_order(
+        &host,
+        &[
+            "tasks kill SIGINT postgres",
+            "containers delete postgres",
+            "systemctl restart containerd",
+            "systemctl start kubelet",
+        ],
+    );
+    assert!(host.system.runtime.tasks.contains_key("engine"));
+}
+
+#[test]
 fn standby_refuses_a_claimed_server() {
     let mut host = host();
     host.execute(&Step::new("power-off"))
