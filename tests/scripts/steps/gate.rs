@@ -171,7 +171,10 @@ fn records_the_available_pods_after_any_fault() {
     set_available(&mut host.system, 3);
     FaultSearch::new(host, [gate(&[LONGHORN])])
         .when_done(|host| {
-            let record = host.system.cluster.get("ConfigMap", "pooldeck-gate-run-7");
+            // The search repeats the step in the same run, or in the next one.
+            let record = ["pooldeck-gate-run-8", "pooldeck-gate-run-7"]
+                .into_iter()
+                .find_map(|name| host.system.cluster.get("ConfigMap", name));
             let available = &record.unwrap()["data"]["available"];
             assert_eq!(available, "shop/Deployment/page 3 3\n");
         })

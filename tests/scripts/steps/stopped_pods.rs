@@ -218,10 +218,10 @@ fn record_of_the_pods_survives_a_fault_at_any_call() {
     let steps = [Step::new("cordon-pool"), Step::new("uncordon-pool")];
     FaultSearch::new(host(&[("train", None)]), steps)
         .when_done(|host| {
-            let state = host
-                .system
-                .cluster
-                .get("ConfigMap", "pooldeck-gate")
+            // The search repeats a step in the same run, or in the next one.
+            let state = ["pooldeck-gate-run-7", "pooldeck-gate-run-8"]
+                .into_iter()
+                .find_map(|name| host.system.cluster.get("ConfigMap", name))
                 .unwrap();
             assert_eq!(state["data"]["stopped"], "ml/Pod/train train ready\n");
         })

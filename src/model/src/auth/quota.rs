@@ -8,9 +8,7 @@ use std::{collections::BTreeMap, fmt::Write as _};
 use serde::{Deserialize, Serialize};
 
 use super::{tenancy::Scope, token::Token};
-use crate::{
-    Bytes, Capacity, Diagnostic, ErrorKind, Fleet, PoolName, ServerName, hint::Words, shell,
-};
+use crate::{Bytes, Capacity, Diagnostic, ErrorKind, Fleet, PoolName, ServerName, hint::Words};
 
 /// How many restricted spares an error names.
 const LISTED_SPARES: usize = 8;
