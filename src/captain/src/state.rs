@@ -777,6 +777,7 @@ impl CaptainState {
         // Plan against the fleet as it will be after this commit.
         let mut fleet = self.snapshot.fleet.clone();
         fleet.busy.retain(|_, by| *by != run.id());
+        fleet.open_runs.remove(&run.id());
         fleet
             .pools
             .get_mut(plan.request.pool()?)?

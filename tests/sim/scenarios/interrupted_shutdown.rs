@@ -10,7 +10,7 @@ use pooldeck_state::{
     commands::{self, Intent},
     run::{Outcome, StepState},
     status::FleetStatus,
-    store::command::{CommandKind, CommandResult},
+    store::command::CommandKind,
 };
 use tokio::sync::watch;
 
@@ -301,20 +301,49 @@ async fn alerts_after_a_cancelled_start_suggest_another_start() {
     }
 }
 
+/// Shuts `web` down, and returns a start once it is powering `server` on.
+async fn start_until_booting(site: &TestSite, server: &ServerName) -> RunId {
+    site.expect_success(switch(site, "shutdown", &[]).await)
+        .await;
+    let start = switch(site, "start", &[]).await;
+    site.wait_for_step(start, Action::PowerOn, server, &StepState::Running)
+        .await;
+    start
+}
+
 #[tokio::test(start_paused = true)]
-async fn fleet_start_waits_for_a_start_that_is_already_open() {
+async fn start_supersedes_one_that_a_second_outage_has_interrupted() {
     let site = site(&[("web", 1)], 0);
     site.captain();
-    site.expect_success(switch(&site, "shutdown", &[]).await)
-        .await;
-    let first = switch(&site, "start", &[]).await;
+    let first = start_until_booting(&site, &site.workers("web")[0]).await;
+    lose_power_for(&site, 1).await;
 
-    let Ok(Intent::Command(kind)) = site.resolve("fleet start", &[]) else {
-        panic!("not a command")
-    };
-    let expected = CommandResult::Runs {
-        started: vec![first],
-        failures: Vec::new(),
-    };
-    assert_eq!(site.submit(kind).await, expected);
+    let outcomes = switch_fleet(&site, "start", &[]).await;
+    assert_eq!(outcomes, [Outcome::Succeeded]);
+    assert_eq!(site.run(first).outcome, Some(Outcome::Cancelled));
+    assert_stays_up(&site).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn shutdown_ends_a_start_and_names_a_server_that_may_be_booting() {
+    for is_control_plane in [true, false] {
+        let site = site(&[("web", 1)], 0);
+        site.captain();
+        let booting = if is_control_plane {
+            site.control_planes("web")[0].clone()
+        } else {
+            site.workers("web")[0].clone()
+        };
+        let start = start_until_booting(&site, &booting).await;
+        let slow_boot = site.sim.clock.now() + Duration::from_mins(10);
+        site.sim.machine(&booting, |host| host.up_from = slow_boot);
+
+        let outcomes = switch_fleet(&site, "shutdown", &[("deadline", "3m")]).await;
+        let [Outcome::Degraded(reason)] = &outcomes[..] else {
+            panic!("{outcomes:?}")
+        };
+        assert!(reason.to_string().contains(booting.as_str()), "{reason}");
+        assert_eq!(site.run(start).outcome, Some(Outcome::Cancelled));
+        assert_eq!(site.sim.powered_off().len(), 1);
+    }
 }

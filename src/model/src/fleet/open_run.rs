@@ -22,6 +22,8 @@ pub struct OpenRun {
     pub moving: BTreeSet<ServerName>,
     /// The members that it removes without contacting them, and which must therefore stay off.
     pub force_removed: BTreeSet<ServerName>,
+    /// The servers that it has begun to power on. One that does not respond may be booting.
+    pub powered_on: BTreeSet<ServerName>,
 }
 
 /// The kinds of open runs: the rows of the table.
@@ -77,8 +79,8 @@ enum Rule {
 impl OpenRun {
     /// Returns how `new` gets past this run, or `None` if it has to wait.
     ///
-    /// A power failure can interrupt any run, so an urgent shutdown and a start wait only for a run
-    /// that is already doing their work.
+    /// A power failure can interrupt any run, even a start. A start therefore never waits, and an
+    /// urgent shutdown waits only for another that is in progress.
     pub fn passage(&self, new: NewRun) -> Option<Passage> {
         use Passage::{Pass, PowerOnly, Supersede};
         use Rule::{Always, IfIdle, Never};
@@ -91,7 +93,7 @@ impl OpenRun {
             RunKind::Lifecycle      => [Never,        Never,        IfIdle(PowerOnly), Always(PowerOnly), Always(PowerOnly)],
             RunKind::Shutdown       => [Never,        Never,        IfIdle(Supersede), Always(Supersede), Always(Supersede)],
             RunKind::UrgentShutdown => [Never,        Never,        IfIdle(Supersede), IfIdle(Supersede), Always(Supersede)],
-            RunKind::Start          => [Never,        Never,        IfIdle(Supersede), Always(Supersede), IfIdle(Supersede)],
+            RunKind::Start          => [Never,        Never,        IfIdle(Supersede), Always(Supersede), Always(Supersede)],
         };
         let rule = match new {
             NewRun::Ordinary => Never,

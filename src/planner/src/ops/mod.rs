@@ -31,6 +31,7 @@ pub mod resize_control_planes;
 pub mod restart;
 pub mod restore;
 pub mod rotate_encryption_key;
+mod run_kind;
 pub mod set_endpoint;
 pub mod set_scheduling;
 pub mod set_sources;

@@ -130,18 +130,23 @@ impl Operation for Shutdown {
         self.options.validate()?;
         let pool = power::find_pool(context, &self.pool)?;
         let passed = passing::check(context.fleet, pool, self.options.kind())?;
-        let (targets, omitted): (Vec<_>, Vec<_>) = pool
+        let (mut targets, mut omitted): (Vec<_>, Vec<_>) = pool
             .members
             .keys()
             .partition(|name| obstacle(context, name).is_none());
 
+        // Even if no server responds, an open start must end, or it would go on to power them on.
+        // The run then only verifies that they are off.
+        let only_verifies = targets.is_empty() && !passed.superseded.is_empty();
+        if only_verifies {
+            (targets, omitted) = omitted
+                .into_iter()
+                .partition(|name| context.server(name).is_ok_and(|server| server.enabled));
+        }
+
         let mut draft = Draft::for_pool(self.clone().into(), pool.clone(), Vec::new());
         draft.baseline(context, pool);
         if targets.is_empty() {
-            // An empty plan supersedes nothing, so a start would go on to power the servers on.
-            if let Some(run) = passed.superseded.first() {
-                return Err(passing::conflict(context.fleet, pool, *run));
-            }
             if !context.fleet.is_shut_down(pool) {
                 let message = format!(
                     "no server of pool \"{}\" is enabled and reachable",
@@ -162,15 +167,17 @@ impl Operation for Shutdown {
         }
 
         let mut builder = StepBuilder::new(OnFailure::RollBack);
-        let prepared = if let Some(run) = passed.owns_cluster {
+        if only_verifies {
+            self.verify_off(&mut builder, &targets);
+        } else if let Some(run) = passed.owns_cluster {
             // A backup of a cluster that is half restored would become the newest one.
             let caution = format!("the pool is neither backed up nor cordoned during run {run}");
             draft.summary.cautions.push(caution);
-            None
+            self.stop_servers(&mut builder, context, pool, &targets, None);
         } else {
-            self.prepare(&mut builder, &mut draft, context, pool)
-        };
-        self.stop_servers(&mut builder, context, pool, &targets, prepared);
+            let prepared = self.prepare(&mut builder, &mut draft, context, pool);
+            self.stop_servers(&mut builder, context, pool, &targets, prepared);
+        }
         draft.steps = builder.steps;
         bind_to_boots(&mut draft, context);
 
@@ -271,6 +278,19 @@ impl Shutdown {
         builder.policy(cordon).on_failure = OnFailure::Proceed;
         self.options.apply_deadline(builder, cordon, CORDON_PERCENT);
         Some(cordon)
+    }
+
+    /// Adds a power-off for each of these unreachable servers. It succeeds if the BMC reports it off.
+    fn verify_off(&self, builder: &mut StepBuilder, servers: &[&ServerName]) {
+        for name in servers {
+            let id = builder.add(Action::PowerOff, name, &[], Env::new());
+            builder.policy(id).on_failure = OnFailure::Proceed;
+            self.options.apply_deadline(builder, id, 100);
+
+            let step = &mut builder.steps[id.index()];
+            let grace = pods::shutdown::grace_limit(step);
+            step.env = env::env([("GRACE", grace.to_string())]);
+        }
     }
 
     /// Adds four stages, each of which waits for the whole of the previous one.
@@ -400,6 +420,13 @@ fn is_known_off(context: &PlanContext<'_>, name: &ServerName) -> bool {
     let PlanContext {
         fleet, observed, ..
     } = *context;
+
+    // Both would be out of date for a server that a start has just switched on.
+    let mut runs = fleet.open_runs.values();
+    if runs.any(|run| run.powered_on.contains(name)) {
+        return false;
+    }
+
     let reading = BmcStatus::of(fleet, observed, name)
         .and_then(|bmc| bmc.permit(name, PowerAction::Off).ok());
     fleet.powered_off.contains_key(name)

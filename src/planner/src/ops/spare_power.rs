@@ -161,6 +161,16 @@ impl Operation for StartSpares {
         let reserved = off.iter().filter_map(|name| context.fleet.busy.get(*name));
         draft.policy.supersedes = reserved.copied().collect();
 
+        let abandoned =
+            context.fleet.busy.iter().filter(|(name, run)| {
+                draft.policy.supersedes.contains(*run) && !off.contains(name)
+            });
+        let names = format::list(abandoned.map(|(name, _)| name), power::LISTED_SERVERS);
+        if !names.is_empty() {
+            let caution = format!("the cancelled run leaves these servers as they are: {names}");
+            draft.summary.cautions.push(caution);
+        }
+
         // A server that answers needs nobody to switch it on.
         off.retain(|name| context.observed.current_facts(name).is_none());
         if let Some(names) = power::without_bmc(context, off) {

@@ -25,6 +25,7 @@ use crate::{
         Commit, Store, StoreError,
         audit::AuditEntry,
         command::{BackupQuery, Command, CommandKind, Sent},
+        heartbeat::CaptainStatus,
         json,
         record::{key, unique_name},
         snapshot::Snapshot,
@@ -160,9 +161,10 @@ pub fn preview(
     gate(&Conditions::of(snapshot), kind)?;
 
     // The work is discarded, so it needs no real actor.
+    let site = snapshot.captain.as_ref().map(CaptainStatus::site);
     let context = Context {
         snapshot,
-        site: &Site::default(),
+        site: &site.unwrap_or_default(),
         by: &"".into(),
         now,
     };

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use pooldeck_model::{
     Diagnostic, ErrorKind, Fleet, PoolName, RunId, ServerState,
-    fleet::open_run::{NewRun, OpenRun, RunKind},
+    fleet::open_run::{NewRun, OpenRun},
     server_state,
 };
 use pooldeck_planner::{
@@ -48,7 +48,7 @@ pub(super) fn shut_down(
 
     // The command also waits for shutdowns that are already open. Otherwise a UPS hook would stop
     // the captain in the middle of one.
-    let open = same_work(fleet, options.kind(), RunKind::is_shutdown);
+    let open = awaited_shutdowns(fleet, options.kind());
 
     let mut requests: Vec<Request> = fleet
         .pools
@@ -122,11 +122,9 @@ pub(super) fn start(
         }
     }
 
-    let open = same_work(fleet, NewRun::Start, |kind| kind == RunKind::Start);
     let mut requests: Vec<Request> = fleet
         .pools
         .keys()
-        .filter(|pool| !is_covered(&open, pool))
         .cloned()
         .map(|pool| ops::Start { pool, options }.into())
         .collect();
@@ -136,7 +134,7 @@ pub(super) fn start(
     let (mut preview, work) = plan_all(
         context,
         requests,
-        open.into_keys().collect(),
+        Vec::new(),
         "the fleet has no pool, and no spare is off",
     )?;
 
@@ -154,17 +152,13 @@ fn is_shutdown(fleet: &Fleet, id: RunId) -> bool {
     run.is_some_and(|run| run.kind.is_shutdown())
 }
 
-/// Returns the open runs that already do the work of `new`, and that it does not supersede.
-fn same_work(
-    fleet: &Fleet,
-    new: NewRun,
-    is_same: fn(RunKind) -> bool,
-) -> BTreeMap<RunId, &OpenRun> {
+/// Returns the open shutdowns that continue beside `new`, another shutdown.
+fn awaited_shutdowns(fleet: &Fleet, new: NewRun) -> BTreeMap<RunId, &OpenRun> {
     let mut runs = BTreeMap::new();
     for (id, run) in &fleet.open_runs {
         // A new shutdown takes only spares that are free, so it supersedes no shutdown of spares.
-        let keeps_spares = run.pools.is_empty() && run.kind.is_shutdown() && !run.is_idle;
-        if is_same(run.kind) && (run.passage(new).is_none() || keeps_spares) {
+        let keeps_spares = run.pools.is_empty() && !run.is_idle;
+        if run.kind.is_shutdown() && (run.passage(new).is_none() || keeps_spares) {
             runs.insert(*id, run);
         }
     }

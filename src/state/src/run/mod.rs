@@ -1187,6 +1187,7 @@ impl Event {
             EventKind::Skipped { .. }
                 | EventKind::RemovalReverted { .. }
                 | EventKind::Paused { .. }
+                | EventKind::Superseded { .. }
                 | EventKind::MembersChanged { .. }
                 | EventKind::Resumed { .. }
                 | EventKind::RollingBack { .. }

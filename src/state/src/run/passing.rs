@@ -1,16 +1,8 @@
-//! Classifies an open run for the table of [`pooldeck_model::fleet::open_run`], and ends a run that
+//! Describes an open run for the table of [`pooldeck_model::fleet::open_run`], and ends a run that
 //! another has superseded.
 
-use std::collections::BTreeSet;
-
-use pooldeck_model::{
-    RunId, ServerName,
-    fleet::open_run::{OpenRun, RunKind},
-};
-use pooldeck_planner::{
-    ops::{Request, Shutdown, ShutdownSpares},
-    plan::{OnCancel, StateChange},
-};
+use pooldeck_model::{RunId, ServerName, fleet::open_run::OpenRun};
+use pooldeck_planner::{plan::StateChange, steps::NodeEffect};
 
 use super::{EventKind, Outcome, Run, StepState};
 
@@ -25,7 +17,6 @@ impl Run {
 
         let mut moving = &policy.joining | &policy.leaving;
         moving.extend(policy.rejoins.clone());
-        let kind = self.kind(&moving);
 
         // The steps of a paused run finish, which matters only if it is passed and not superseded.
         let is_idle = self.is_waiting() || (policy.power.is_some() && self.paused.is_some());
@@ -44,46 +35,22 @@ impl Run {
             .cloned()
             .collect();
 
+        let powered_on = self
+            .progress()
+            .filter(|(step, progress)| {
+                step.effect() == NodeEffect::PowersOn && progress.attempt > 0
+            })
+            .map(|(step, _)| step.target.clone())
+            .collect();
+
         Some(OpenRun {
-            kind,
+            kind: plan.run_kind(),
             is_idle,
             pools: plan.pools().map(|pool| pool.name.clone()).collect(),
             moving,
             force_removed,
+            powered_on,
         })
-    }
-
-    /// Returns the run's row in the table. `moving` has all the servers that it adds or removes.
-    fn kind(&self, moving: &BTreeSet<ServerName>) -> RunKind {
-        let plan = self.plan();
-        let policy = &plan.policy;
-
-        let deadline = match &plan.request {
-            Request::Start(_) | Request::StartSpares(_) => return RunKind::Start,
-            Request::SetEndpoint(_) | Request::Drill(_) => return RunKind::Delicate,
-            Request::Shutdown(Shutdown { options, .. }) => Some(options.deadline),
-            Request::ShutdownSpares(ShutdownSpares { deadline, .. }) => Some(*deadline),
-            _ => None,
-        };
-        match deadline {
-            Some(Some(_)) => return RunKind::UrgentShutdown,
-            Some(None) => return RunKind::Shutdown,
-            None => (),
-        }
-
-        let is_restore = policy.on_cancel == OnCancel::Halt;
-        if plan.creates_pool() || policy.adopts || is_restore || plan.destroys_pool() {
-            return RunKind::Lifecycle;
-        }
-
-        let moves_control_plane = plan
-            .pools()
-            .any(|pool| moving.iter().any(|name| pool.is_control_plane(name)));
-        if moves_control_plane || policy.rejoins.is_some() {
-            RunKind::Delicate
-        } else {
-            RunKind::Ordinary
-        }
     }
 
     /// Returns whether the server has become a spare or is pending cleanup.

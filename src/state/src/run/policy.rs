@@ -25,7 +25,6 @@ use pooldeck_model::{
     suggest,
 };
 use pooldeck_planner::{
-    ops::Request,
     plan::{IfBlocked, OnCancel, OnFailure, StateChange, Step, StepId, StepScope, Undo, UndoRule},
     steps::{AppliesTo, NodeEffect},
 };
@@ -333,8 +332,10 @@ impl Run {
         let cancel = suggest!("run cancel", "{id}");
 
         // Once a server has powered off, a cancellation would power off the others too.
-        if let Request::Shutdown(shutdown) = &self.plan().request {
-            let start = suggest!("pool start", "{}", shutdown.pool);
+        if let Some(PowerGoal::Off(_)) = self.plan().policy.power
+            && let Some(pool) = &self.plan().pool
+        {
+            let start = suggest!("pool start", "{}", pool.name);
             return hint!(
                 "bring the pool back with {}, or finish the shutdown with {}",
                 start,
