@@ -306,8 +306,10 @@ async fn start_until_booting(site: &TestSite, server: &ServerName) -> RunId {
     site.expect_success(switch(site, "shutdown", &[]).await)
         .await;
     let start = switch(site, "start", &[]).await;
-    site.wait_for_step(start, Action::PowerOn, server, &StepState::Running)
-        .await;
+    site.wait_until("the server has power", |_| {
+        (!site.sim.powered_off().contains(server)).then_some(())
+    })
+    .await;
     start
 }
 

@@ -151,7 +151,10 @@ async fn deadline_holds_although_a_step_hangs_and_another_run_is_open() {
     let site = site(&[("web", 3)], 1);
     site.captain();
     // A server that rebooted after the confirmation would keep running.
-    site.delay_next_cordon("web");
+    let control_plane = &site.control_planes("web")[0];
+    let delay = ScriptFault::Slow(10);
+    site.sim
+        .inject_fault(control_plane, "gate", ScriptVerb::Apply, delay, 1);
     let rolling = site.start(reboot("web", 1, false)).await;
     site.sim.inject_fault(
         &site.workers("web")[2],

@@ -585,7 +585,7 @@ fn quota_outlives_its_tokens_and_stays_visible() {
     api.fleet.await_healthy("other");
     let grow = "pool resize other --cores +8 --plan-only";
     let refused = api.fleet.run(grow).stderr;
-    let (_, remedy) = refused.split_once("`pooldeck token create").unwrap();
+    let (_, remedy) = refused.split_once(" token create").expect(&refused);
     let (arguments, _) = remedy.split_once('`').unwrap();
     api.token(&arguments.replace("NAME", "larger").replace('\'', ""));
     assert_eq!(api.fleet.run(grow).code, 0);

@@ -148,9 +148,8 @@ fn remote_feed_reconnects() {
         thread::sleep(Duration::from_millis(20));
     }
     let first = calls().lines().next().unwrap().to_owned();
-    assert!(
-        first.starts_with("-o BatchMode=yes") && first.ends_with(" jump1 pooldeck wall --feed")
-    );
+    assert!(first.starts_with("-a -x -k ") && first.contains("-o BatchMode=yes"));
+    assert!(first.ends_with(" jump1 pooldeck wall --feed"));
     assert!(!pty.screen().contents().contains("203.0.113"));
     pty.press("q");
     assert!(pty.ended().success());
