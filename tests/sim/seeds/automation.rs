@@ -12,7 +12,7 @@ use super::{
     faults::{clear_faults, random_index},
     simulation::{MAIN_POOL, Simulation},
 };
-use crate::invariants::Invariant;
+use crate::{invariants::Invariant, support::automation::kind};
 
 const BURST: &str = "ml/train";
 
@@ -102,43 +102,66 @@ pub async fn await_calendar(simulation: &Simulation) {
     }
 }
 
+/// Returns whether the load is constant, and automation can work without an operator.
+fn is_steady(simulation: &Simulation) -> bool {
+    if simulation.large || !simulation.lost.lock().unwrap().is_empty() {
+        return false;
+    }
+
+    let off = simulation.site.sim.powered_off();
+    simulation.site.store.with(|snapshot| {
+        let mut runs = snapshot.runs.values();
+        off.iter()
+            .all(|name| snapshot.fleet.pool_of(name).is_none())
+            && runs.all(|run| run.plan().policy.power.is_none())
+            && last_calendar_entry(snapshot).is_none()
+    })
+}
+
+/// Lets automation work until it starts no more runs, and requires that no pool shrinks and grows again.
+async fn check_oscillation(simulation: &Simulation) {
+    let store = &simulation.site.store;
+    let earlier = store.with(|snapshot| snapshot.runs.len());
+    for _ in 0..10 {
+        let count = store.with(|snapshot| snapshot.runs.len());
+        let has_new_run = |snapshot: &Snapshot| snapshot.runs.len() > count;
+        // Longer than any delay that `enable` sets.
+        if !simulation.wait(Duration::from_secs(75), has_new_run).await {
+            break;
+        }
+        simulation.wait_until_idle().await;
+    }
+
+    for pool in pools(simulation) {
+        let kinds: Vec<_> = store.with(|snapshot| {
+            let later = snapshot.runs.values().skip(earlier);
+            let own = later.filter(|run| {
+                let name = run.plan().request.pool();
+                name.is_some_and(|name| name.as_str() == pool)
+            });
+            own.filter_map(kind).collect()
+        });
+        let reverses = kinds
+            .windows(2)
+            .any(|pair| pair == ["scale down", "scale up"]);
+        store.require(Invariant::NoOscillation, !reverses, || {
+            format!("{pool} under constant load: {kinds:?}")
+        });
+    }
+}
+
 /// Sometimes lets automation continue under a constant load, then turns it off.
 pub async fn settle(simulation: &Simulation, mut prng: Prng) {
     let site = &simulation.site;
-    // A server that is off needs an operator, and the end of a schedule or a loan changes the load.
-    let is_steady = !simulation.large
-        && simulation.lost.lock().unwrap().is_empty()
-        && site.store.with(|snapshot| {
-            let off = site.sim.powered_off();
-            let mut runs = snapshot.runs.values();
-            off.iter()
-                .all(|name| snapshot.fleet.pool_of(name).is_none())
-                && runs.all(|run| run.plan().policy.power.is_none())
-                && last_calendar_entry(snapshot).is_none()
-        });
-    if is_steady && prng.chance(25) && simulation.wait_until_idle().await {
-        let earlier = site.automatic_runs().len();
-        // Longer than any delay that `enable` sets.
-        for _ in 0..10 {
-            let count = site.store.with(|it| it.runs.len());
-            if !simulation
-                .wait(Duration::from_secs(75), |it| it.runs.len() > count)
-                .await
-            {
-                break;
-            }
-            simulation.wait_until_idle().await;
-        }
-        let runs = site.automatic_runs().split_off(earlier);
-        let turns = runs
-            .windows(2)
-            .filter(|it| *it == ["scale down", "scale up"])
-            .count();
-        site.store
-            .require(Invariant::NoOscillation, turns == 0, || {
-                format!("under constant load: {runs:?}")
-            });
+    // The runs that are still open can start a loan or shut a pool down, so check again after them.
+    if prng.chance(25)
+        && is_steady(simulation)
+        && simulation.wait_until_idle().await
+        && is_steady(simulation)
+    {
+        check_oscillation(simulation).await;
     }
+
     for pool in pools(simulation) {
         site.configure(&pool, |it| *it = AutomationSettings::default());
     }

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use pooldeck_model::{Pool, ServerName};
+use pooldeck_model::{Pool, ServerName, pool::target::ResizeCause};
+use pooldeck_planner::ops::Request;
 use pooldeck_state::{
     run::{Outcome, Run, StepState},
+    status::{AlertKind, AlertTarget, FleetStatus},
     store::snapshot::Snapshot,
 };
 
@@ -12,7 +14,7 @@ use super::simulation::Simulation;
 
 /// Returns every mismatch. Skips the pools and servers of stuck runs, which need an operator.
 pub fn find_mismatches(simulation: &Simulation) -> Vec<String> {
-    let snapshot = simulation.site.store.with(Clone::clone);
+    let snapshot = simulation.site.snapshot();
     // A cancelled restore undoes nothing, as its preview says.
     let stuck = |run: &&Run| {
         matches!(run.outcome, Some(Outcome::Stuck(_)))
@@ -81,19 +83,47 @@ fn check_pool(
         ));
     }
     mismatches.extend(unready_nodes(simulation, snapshot, pool).unwrap_or_default());
-    let mut runs = snapshot
-        .runs
-        .values()
-        .filter(|run| run.plan().request.pool() == Some(&pool.name));
-    let reached = runs.all(|run| run.outcome == Some(Outcome::Succeeded));
+    mismatches.extend(missing_capacity(simulation, snapshot, pool));
+}
+
+/// Describes a pool that is below its desired size, although all of its runs have succeeded.
+fn missing_capacity(simulation: &Simulation, snapshot: &Snapshot, pool: &Pool) -> Option<String> {
+    let mut runs: Vec<&Run> = snapshot.runs.values().collect();
+    runs.retain(|run| run.plan().request.pool() == Some(&pool.name));
+    let has_succeeded = |run: &&Run| run.outcome == Some(Outcome::Succeeded);
     let actual = pool.installed_capacity() + snapshot.fleet.lent_capacity(&pool.name);
     let desired = pool.base_size_with_borrowed();
-    if reached && (actual.cores < desired.cores || actual.memory < desired.memory) {
-        mismatches.push(format!(
-            "{}: desired {desired:?}, actual {actual:?}",
-            pool.name
-        ));
+    let reaches = |percent: u32| {
+        actual.cores * 100 >= desired.cores * percent
+            && actual.memory.0 * 100 >= desired.memory.0 * u64::from(percent)
+    };
+    if reaches(100) || !runs.iter().all(has_succeeded) {
+        return None;
     }
+
+    // After a schedule, the reserve or a quota can keep the pool from growing again. A pool that is
+    // restored after its destruction has no workers. An alert must then report more than 5% missing.
+    let may_fall_short = runs.iter().any(|run| match &run.plan().request {
+        Request::Resize(resize) => resize.cause == ResizeCause::Schedule,
+        request => matches!(request, Request::Restore(_)),
+    });
+    if may_fall_short {
+        let status = FleetStatus::new(snapshot.clone(), simulation.site.sim.clock.now());
+        let is_reported = status.alerts.iter().any(|alert| {
+            alert.target == AlertTarget::Pool(pool.name.clone())
+                && matches!(
+                    alert.kind,
+                    AlertKind::BelowDesired | AlertKind::ScaleBlocked
+                )
+        });
+        if is_reported || reaches(95) {
+            return None;
+        }
+    }
+    Some(format!(
+        "{}: desired {desired:?}, actual {actual:?}",
+        pool.name
+    ))
 }
 
 /// Describes the members whose nodes cannot run pods, without a reason that the operator has accepted.
