@@ -536,8 +536,10 @@ fn operator_cannot_bypass_the_limits_of_the_cli() {
     };
     assert_eq!([keep_until("1d"), keep_until("9999-01-01")], [200, 400]);
 
+    // A preview can queue a probe, which would count against the limit of its token.
+    let new = api.token("new --role operator");
     let cancel = json!({"kind": {"cancel": 1}});
-    let accepted = (0..=300).take_while(|_| api.post(&ops, "/internal/changes", &cancel).0 == 200);
+    let accepted = (0..=300).take_while(|_| api.post(&new, "/internal/changes", &cancel).0 == 200);
     assert_eq!(accepted.count(), 300);
 }
 
