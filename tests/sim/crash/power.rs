@@ -49,10 +49,14 @@ impl Outage {
         }
 
         let servers: Vec<ServerName> = sim.with(|world| world.machines.keys().cloned().collect());
-        servers.iter().for_each(|server| sim.power_off(server));
+        for server in &servers {
+            sim.power_off(server);
+        }
         sleep(Duration::from_mins(self.minutes)).await;
         if self.servers_boot {
-            servers.iter().for_each(|server| sim.power_on(server));
+            for server in &servers {
+                sim.power_on(server);
+            }
         }
     }
 }

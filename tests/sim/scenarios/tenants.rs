@@ -614,7 +614,7 @@ async fn protected_grants_do_not_delay_the_others_and_the_alert_names_the_cause(
         pooldeck_state::commands::execute(&*site.store, &command).unwrap();
     }
     site.sim.cluster("shop", |cluster| {
-        cluster.protected_grants.clone_from(&protected)
+        cluster.protected_grants.clone_from(&protected);
     });
 
     apply(&site, CommandKind::RevokeToken(token.name));

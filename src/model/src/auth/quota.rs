@@ -3,7 +3,7 @@
 //! A quota belongs to its scope, and binds every actor. [`QuotaUsage::allows`] is the only rule: the
 //! planner rejects a plan by it, and automation and the forecast select spares by it.
 
-use std::{collections::BTreeMap, fmt::Write as _};
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
@@ -157,7 +157,7 @@ impl<'a> QuotaUsage<'a> {
             .collect();
         if self.takes_shared_spare(joining) && !spares.is_empty() {
             let names = spares.join(", ");
-            let _ = write!(cause, " and the spares restricted to them ({names})");
+            cause = format!("{cause} and the spares restricted to them ({names})");
             advice = "use the restricted spares first, or have them reinstalled and released";
         }
 

@@ -81,6 +81,7 @@ impl OpenRun {
     ///
     /// A power failure can interrupt any run, even a start. A start therefore never waits, and an
     /// urgent shutdown waits only for another that is in progress.
+    #[expect(clippy::match_same_arms, reason = "one row for each kind of run")]
     pub fn passage(&self, new: NewRun) -> Option<Passage> {
         use Passage::{Pass, PowerOnly, Supersede};
         use Rule::{Always, IfIdle, Never};

@@ -417,7 +417,7 @@ impl<'a> Failure<'_, 'a> {
         }
 
         if let Some(spares) = spares {
-            return Ok(self.replace_with(spares, &symptom, inhibitor));
+            return Ok(self.replace_with(spares, &symptom, inhibitor.as_deref()));
         }
         if is_worker {
             return Ok(self.without_spares(&symptom, is_auto));
@@ -484,7 +484,7 @@ impl<'a> Failure<'_, 'a> {
         &self,
         spares: BTreeSet<ServerName>,
         symptom: &str,
-        inhibitor: Option<String>,
+        inhibitor: Option<&str>,
     ) -> Verdict {
         let remedy = format!("replace it with {}", format::list(&spares, MAX_LISTED));
         let joining = with_capacities(self.scan, &spares);
@@ -496,7 +496,7 @@ impl<'a> Failure<'_, 'a> {
         }
 
         let is_auto = self.pool.automation.auto_heal == AutomationMode::Auto && inhibitor.is_none();
-        let reason = explain(symptom, &remedy, inhibitor.as_deref());
+        let reason = explain(symptom, &remedy, inhibitor);
         let request = Replace {
             with: spares,
             // A worker may only be cut off, so its Node stays until `fence_and_release` deletes it.

@@ -219,7 +219,7 @@ impl Configuration {
             && let Some(tokens) = &self.tokens
         {
             // Of several quotas for one scope, the last wins.
-            let mut oldest_first = Vec::from_iter(tokens.values());
+            let mut oldest_first: Vec<_> = tokens.values().collect();
             oldest_first.sort_by_key(|token| token.created);
             let quotas = oldest_first.into_iter().filter_map(Quota::set_by);
             self.quotas = Some(quotas.map(|quota| (quota.scope.id(), quota)).collect());

@@ -1,4 +1,4 @@
-//! Keeps the runs of format 21 on the ConfigMap that their gates have been using.
+//! Keeps the runs of format 21 on the `ConfigMap` that their gates have been using.
 //!
 //! From format 22, each run has its own. An open run would otherwise lose its record of the available
 //! pods, and its next gate would open at once.
