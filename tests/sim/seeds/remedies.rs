@@ -73,7 +73,10 @@ pub async fn follow_remedies(simulation: &Simulation) {
 fn unready_pools(simulation: &Simulation, snapshot: &Snapshot) -> BTreeMap<PoolName, Vec<String>> {
     let mut unready = BTreeMap::new();
     for pool in snapshot.fleet.pools.values() {
-        if !is_recoverable(simulation, snapshot, pool) {
+        // Even in a pool that may not recover, a run that a shutdown has paused can end only after a start.
+        let blocks_run =
+            snapshot.fleet.is_shut_down(pool) && runs_of(snapshot, &pool.name).any(Run::is_open);
+        if !blocks_run && !is_recoverable(simulation, snapshot, pool) {
             continue;
         }
 
