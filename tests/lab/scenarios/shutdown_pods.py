@@ -8,7 +8,7 @@ import unittest
 
 from harness.health import HealthScenario
 from harness.lab import eventually
-from harness.manifests import IMAGE, manifest, with_namespace
+from harness.manifests import IMAGE, in_namespace, manifest, namespace
 
 CONTROL_PLANE, WORKERS = "s01", ("s02", "s03")
 MEMBERS = (CONTROL_PLANE, *WORKERS)
@@ -70,8 +70,8 @@ def web_server() -> dict:
 class ShutdownPods(HealthScenario):
     servers = 3
 
-    def apply(self, *objects: dict):
-        self.k("apply", "-f", "-", stdin=json.dumps({"apiVersion": "v1", "kind": "List", "items": objects}))
+    def apply(self, *objects: dict) -> str:
+        return self.k("apply", "-f", "-", stdin=json.dumps({"apiVersion": "v1", "kind": "List", "items": objects}))
 
     def off(self) -> set[str]:
         return {line.split()[0] for line in self.lab.ctl("list").splitlines() if line.split()[-1] == "off"}
@@ -145,7 +145,9 @@ class ShutdownPods(HealthScenario):
 
     def test_6_start_supersedes_a_shutdown_that_lost_power(self):
         # A storage service that takes minutes to stop holds the run in its power-off stage.
-        self.apply(*with_namespace("storage-system", pod("engine", WORKERS[1], container("app", IGNORES_SIGTERM), grace=300)))
+        engine = pod("engine", WORKERS[1], container("app", IGNORES_SIGTERM), grace=300)
+        objects = namespace("storage-system"), *in_namespace("storage-system", engine)
+        eventually("the namespace has its ServiceAccount", lambda: self.apply(*objects))
         self.k("-n", "storage-system", "wait", "--for=condition=Ready", "pod/engine", "--timeout=90s")
         self.await_healthy()
         self.lab.pooldeck("fleet", "shutdown", "--no-backup", "--confirm", "fleet", "--no-wait")
