@@ -143,7 +143,7 @@ class ShutdownPods(HealthScenario):
         self.assertCountEqual(self.log("postgres-0").split(), ["start", *CYCLE * 2])
         self.assertEqual(self.log("web").count("url:/quit"), 2)
 
-    def test_6_start_supersedes_a_shutdown_that_lost_power(self):
+    def test_6_shutdown_that_lost_power_stops_nothing_after_the_boot(self):
         # A storage service that takes minutes to stop holds the run in its power-off stage.
         engine = pod("engine", WORKERS[1], container("app", IGNORES_SIGTERM), grace=300)
         objects = namespace("storage-system"), *in_namespace("storage-system", engine)
