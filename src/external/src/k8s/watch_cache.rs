@@ -229,7 +229,13 @@ mod tests {
         cache.apply(Event::Apply(node("a", false)), cordoned);
         cache.apply(Event::Delete(node("b", true)), cordoned);
         assert_eq!(cache.measure("nodes", 1), Ok("afalse".len()));
-        cache.apply(Event::Apply(node(&"c".repeat(70_000), true)), cordoned);
+    }
+
+    #[test]
+    fn oversized_summary_exceeds_the_limits() {
+        let mut cache = WatchCache::new();
+        let event = Event::InitApply(node("a", true));
+        cache.apply(event, |_| "x".repeat(MAX_SUMMARY_BYTES));
         assert!(cache.measure("nodes", 2).is_err());
     }
 
