@@ -34,7 +34,7 @@ const MAX_LISTED_POOLS: usize = 5;
 pub enum TokenCommand {
     /// Create a token and print its secret, which cannot be shown again
     ///
-    /// A quota belongs to the scope, and applies to every change of its pools, whoever makes it. A new token for the same scope keeps that quota, unless it sets another or passes --no-quota.
+    /// A quota belongs to the scope, and applies to changes by tokens, operators and the captain's automation. A new token for the same scope keeps that quota, unless it sets another or passes --no-quota.
     #[command(args = [flags::plan_only(), flags::output()])]
     #[command(after_help = example("token create shop --role operator --pool shop --quota-cores 64"))]
     Create(CreateTokenArgs),

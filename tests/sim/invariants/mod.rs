@@ -96,7 +96,7 @@ pub enum Invariant {
     /// A token starts runs only while it exists, only in its own pools, and adds servers only within
     /// its quota.
     Authorized,
-    /// The servers that are claimed for a scope's pools stay within its quota, whoever acts, and also
+    /// The servers that are claimed for a scope's pools stay within its quota, for every actor, even
     /// after its token is revoked. A replacement may exceed it by one server.
     WithinQuota,
     /// Every VM that pooldeck cloned has a record.

@@ -203,7 +203,7 @@ impl Draw<'_> {
         self.pick_from(|snapshot| snapshot.fleet.pools.values().cloned().collect())
     }
 
-    /// Returns the name of a pool, followed by one of `options`.
+    /// Returns command arguments: a random pool's name, and a random entry of `options`.
     fn pool_with(&mut self, options: &[&str]) -> Option<String> {
         Some(format!("{} {}", self.pool()?.name, self.pick(options)?))
     }

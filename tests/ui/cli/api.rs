@@ -562,8 +562,8 @@ fn quota_outlives_its_tokens_and_stays_visible() {
     // Without options, a new token keeps the quota of its scope.
     let new = api.token("new --role operator --pool other");
     assert!(api.cli(&new, "token list").stdout.contains("10 cores"));
-    let stranger = api.token("shop --role operator --pool shop --no-quota");
-    let replica = api.post(&stranger, "/internal/replica", &json!({})).1;
+    let out_of_scope = api.token("shop --role operator --pool shop --no-quota");
+    let replica = api.post(&out_of_scope, "/internal/replica", &json!({})).1;
     assert!(!replica.to_string().contains("quota/other"));
     let autoscale = api.fleet.run("pool set other --autoscale auto --yes");
     assert_eq!(autoscale.code, 0);

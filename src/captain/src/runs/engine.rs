@@ -203,8 +203,8 @@ impl Engine {
         });
     }
 
-    /// Interrupts the drains, waits and power cuts that their runs no longer want to finish, and
-    /// abandons the tasks of superseded runs.
+    /// Interrupts the drains, waits and power cuts that a rollback or an operator has made obsolete, and
+    /// cancels the tasks of superseded runs.
     fn interrupt_obsolete_tasks(&self, state: &CaptainState) {
         for ((run, step), control) in &self.running {
             let Some(run) = state.snapshot.runs.get(run) else {

@@ -161,6 +161,7 @@ impl Operation for Shutdown {
             return Ok(draft);
         }
 
+        // Only a running control plane can run kubectl. If none runs, the plan has no kubectl step.
         draft.control_planes = power::running_control_planes(context, pool);
         if draft.control_planes.is_empty() {
             draft.control_planes = builder::control_planes(pool);
@@ -191,6 +192,7 @@ impl Operation for Shutdown {
             .must_be_enabled
             .clone_from(&draft.policy.decisive);
 
+        // A member that may keep running makes the run degraded, so that it is not taken for off.
         for name in omitted {
             if let Some(reason) = obstacle(context, name)
                 && !is_known_off(context, name)

@@ -281,7 +281,7 @@ fn describe(
     }
 }
 
-/// Names the members that the run does not power on.
+/// Adds a caution to the preview for the members that stay off, with the reason.
 fn describe_omitted(draft: &mut Draft, context: &PlanContext<'_>, omitted: &[&ServerName]) {
     let cautions = &mut draft.summary.cautions;
     let mut out_of_service = Vec::new();

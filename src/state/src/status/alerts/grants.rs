@@ -20,7 +20,7 @@ pub(super) fn detect(snapshot: &Snapshot, now: Timestamp) -> impl Iterator<Item 
 
 /// Returns when a grant was revoked or expired, if it may still give access.
 fn valid_since_end(grant: &GrantRecord, now: Timestamp) -> Option<Timestamp> {
-    // Whoever can keep an account from being deleted can also request new tokens for it.
+    // A user who can block the deletion of a ServiceAccount can also request new tokens for it.
     if grant
         .failure
         .as_ref()

@@ -1,4 +1,6 @@
-//! Removes what the stored plans of format 21 say about the data that other pools left on a server.
+//! Removes the cautions about other pools' leftover data from the stored plans of format 21.
+//!
+//! They name volume claims that a scoped token must not be able to read.
 
 use std::collections::BTreeMap;
 
