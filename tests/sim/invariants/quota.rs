@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use pooldeck_model::{RunId, ServerName};
 use pooldeck_planner::ops::Request;
+use pooldeck_state::run::Run;
 
 use super::{CheckContext, Invariant, InvariantChecker};
 
@@ -37,6 +38,21 @@ fn claimed_servers(sim: &pooldeck_sim::Simulator, prefix: &str) -> Vec<ClaimedSe
     })
 }
 
+/// Returns the cores of the largest server that `run` makes up for, or 0 if it heals nothing.
+fn healed_cores(view: &CheckContext<'_>, run: &Run) -> u32 {
+    let plan = run.plan();
+    let healed: Vec<&ServerName> = match &plan.request {
+        Request::Replace(replace) => vec![&replace.server],
+        Request::Restore(_) => plan.policy.leaving.iter().collect(),
+        // This completes the replacement of a control plane whose successor failed to join.
+        Request::ResizeControlPlanes(_) => view.snapshot.fleet.quarantined.keys().collect(),
+        _ => Vec::new(),
+    };
+
+    let cores = |name| view.sim.machine(name, |host| host.hardware.capacity.cores);
+    healed.into_iter().filter_map(cores).max().unwrap_or(0)
+}
+
 impl InvariantChecker {
     /// Limits the pools whose names start with `prefix` to `room` more cores than they have now.
     /// Returns that quota.
@@ -66,9 +82,7 @@ impl InvariantChecker {
             }
 
             let run = new.run.and_then(|id| view.snapshot.runs.get(&id));
-            let request = run.map(|run| &run.plan().request);
-            let heals = matches!(request, Some(Request::Replace(_)));
-            let allowance = if heals { new.cores } else { 0 };
+            let allowance = run.map_or(0, |run| healed_cores(view, run));
             let holds = used <= quota.cores + allowance;
             self.require(Invariant::WithinQuota, view.violations, holds, || {
                 format!(

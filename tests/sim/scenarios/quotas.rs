@@ -12,6 +12,7 @@ use pooldeck_planner::ops::{Move, Replace};
 use pooldeck_state::{
     commands::{self, Intent},
     run::Outcome,
+    status::{AlertKind, FleetStatus},
     store::{
         command::{CommandKind, CommandResult},
         decision::DecisionState::Blocked,
@@ -19,7 +20,11 @@ use pooldeck_state::{
 };
 
 use super::tenants::{change, remove_worker, succeed};
-use crate::support::site::{TestSite, create, resize};
+use crate::support::{
+    backups::BackupDir,
+    control_planes::{VIP, create_with},
+    site::{TestSite, create, resize},
+};
 
 fn site_without_reserve(pools: &[(&'static str, usize)], spares: usize) -> TestSite {
     let site = TestSite::uniform(pools, spares);
@@ -92,6 +97,12 @@ fn restricted_cores(site: &TestSite) -> u32 {
         .values()
         .map(|tenancy| tenancy.capacity.cores)
         .sum()
+}
+
+fn is_above_quota(site: &TestSite) -> bool {
+    let status = FleetStatus::new(site.snapshot(), site.sim.clock.now());
+    let mut kinds = status.alerts.iter().map(|alert| &alert.kind);
+    kinds.any(|kind| *kind == AlertKind::AboveQuota)
 }
 
 #[track_caller]
@@ -238,6 +249,8 @@ async fn faked_failures_take_only_one_spare_above_a_revoked_quota() {
     let workers = site.workers("shop");
     site.sim.break_down(&workers[0]);
     site.expect_runs(&["heal: replace", "heal: release"]).await;
+    assert!(is_above_quota(&site));
+
     site.sim.break_down(&workers[1]);
     site.expect_decision(AutoHeal, Blocked, "exceeds the quota")
         .await;
@@ -259,6 +272,39 @@ async fn replacement_is_exempt_only_by_the_size_of_the_replaced_server() {
     let too_large = replace_with(&spares).into();
     assert_exceeds_quota(&site.try_start(&too_large).await.unwrap_err());
     succeed(&site, replace_with(&spares[..1]).into()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn alert_lasts_while_the_quota_would_prevent_a_replacement() {
+    let site = site_without_reserve(&[("shop", 2)], 1);
+    site.captain();
+    let replace = || Replace::new("shop".parse().unwrap(), site.workers("shop").remove(0)).into();
+
+    set_quota(&site, "lowered", 32).await;
+    assert!(is_above_quota(&site));
+    assert_exceeds_quota(&site.try_start(&replace()).await.unwrap_err());
+
+    set_quota(&site, "raised", 48).await;
+    assert!(!is_above_quota(&site));
+    succeed(&site, replace()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn pool_at_its_quota_is_restored_onto_a_spare() {
+    let site = site_without_reserve(&[], 4);
+    site.captain();
+    succeed(&site, create_with("shop", 1, Some(VIP))).await;
+    let backups = BackupDir::new();
+    succeed(&site, backups.request("shop")).await;
+    let members = site.pool("shop").unwrap().members;
+    let cores = members.values().map(|member| member.capacity.cores).sum();
+    set_quota(&site, "team", cores).await;
+
+    site.lose(&site.control_planes("shop"), &[]).await;
+    let restore = site.inspect(backups.restore("shop")).await.unwrap();
+    let run = site.start(restore.into()).await;
+    site.wait_for_outcome(run).await;
+    assert!(site.sim.nodes("shop").is_some());
 }
 
 #[tokio::test(start_paused = true)]

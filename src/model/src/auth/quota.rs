@@ -57,7 +57,7 @@ impl Quota {
     }
 
     /// Tells an admin how to raise the quota to `needed`, and how to end it.
-    fn change_hint(&self, needed: Capacity) -> String {
+    pub fn change_hint(&self, needed: Capacity) -> String {
         let raised = self.limit.max(needed);
         let mut options = Vec::new();
         for pattern in self.scope.patterns() {
@@ -166,6 +166,19 @@ impl<'a> QuotaUsage<'a> {
         Err(Diagnostic::new(ErrorKind::PermissionDenied, message)
             .with_cause(cause)
             .with_hint(format!("{advice}; {change}")))
+    }
+
+    /// Returns what the pools and their quarantined servers have, if that is above the quota. A
+    /// failed server cannot be replaced then.
+    pub fn excess_total(&self) -> Option<Capacity> {
+        let quarantined: Capacity = self
+            .restricted_spares
+            .iter()
+            .filter(|(name, _)| self.fleet.quarantined.contains_key(**name))
+            .map(|(_, capacity)| *capacity)
+            .sum();
+        let total = self.used() + quarantined;
+        (!self.quota.ceiling().covers(total)).then_some(total)
     }
 
     /// Returns what counts against the quota once `joining` have joined, or `None` if all of them

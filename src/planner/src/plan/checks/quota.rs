@@ -2,7 +2,7 @@
 
 use pooldeck_model::{Diagnostic, Fleet, Role, ServerName, auth::quota::QuotaUsage};
 
-use crate::plan::{Plan, PlanRequest};
+use crate::plan::{Action, Plan, PlanRequest};
 
 /// Fails with `PermissionDenied` if `plan` and its successors together exceed a quota.
 pub fn check<R: PlanRequest>(fleet: &Fleet, plan: &Plan<R>) -> Result<(), Diagnostic> {
@@ -26,9 +26,16 @@ fn healed_server<'a, R>(fleet: &'a Fleet, plan: &'a Plan<R>) -> Option<&'a Serve
         return Some(replaced);
     }
 
+    // A restore can replace several control planes, but only the largest is exempt.
+    let planned = plan.pool.as_ref()?;
+    let mut actions = plan.steps.iter().map(|step| step.action);
+    if actions.any(|action| action == Action::RestoreControlPlane) {
+        let cores = |name: &&ServerName| Some(planned.members.get(*name)?.capacity.cores);
+        return plan.policy.leaving.iter().max_by_key(cores);
+    }
+
     // A failed control plane leaves before its replacement joins. If that join fails, a later run
     // adds the missing one.
-    let planned = plan.pool.as_ref()?;
     let pool = fleet.pools.get(&planned.name)?;
     let intended = usize::from(pool.intended_control_planes());
     let completes_control_planes = pool.with_role(Role::ControlPlane).count() < intended

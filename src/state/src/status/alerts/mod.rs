@@ -88,6 +88,7 @@ pub enum AlertKind {
     Gate,
     MemoryOveruse,
     BelowDesired,
+    AboveQuota,
     Certificate,
     CaExpiry,
     KubeletCertificate,
@@ -167,6 +168,7 @@ impl AlertKind {
             | Self::Gate
             | Self::MemoryOveruse
             | Self::BelowDesired
+            | Self::AboveQuota
             | Self::Certificate
             | Self::CaExpiry
             | Self::KubeletCertificate

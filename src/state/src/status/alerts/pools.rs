@@ -58,6 +58,7 @@ pub(super) fn detect(snapshot: &Snapshot, row: &PoolRow, now: Timestamp) -> Vec<
     // An open run, even a paused one, has an alert of its own and explains these.
     if snapshot.open_run_of(&row.name).is_none() {
         alerts.extend(below_desired(snapshot, pool, now));
+        alerts.extend(above_quota(snapshot, pool));
         alerts.extend(incomplete_control_planes(pool, row));
         alerts.extend(version_skew(pool, row));
     }
@@ -357,6 +358,30 @@ fn below_desired(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Option<Ale
         actual.gpu_suffix()
     );
     Some(alert(pool, AlertKind::BelowDesired, message, hint))
+}
+
+/// Warns before a failure that a quota will prevent the replacement of the failed server.
+fn above_quota(snapshot: &Snapshot, pool: &Pool) -> Option<Alert> {
+    let usages = snapshot.fleet.quotas_of(&pool.name);
+    let (quota, total) = usages
+        .iter()
+        .find_map(|usage| Some((usage.quota, usage.excess_total()?)))?;
+
+    // A run that heals another pool of the scope exceeds the quota only until it ends.
+    let mut pools = snapshot.fleet.pools.keys();
+    if pools.any(|name| quota.scope.covers(name) && snapshot.open_run_of(name).is_some()) {
+        return None;
+    }
+
+    let message = format!(
+        "above the quota of {}, so a failed server cannot be replaced",
+        quota.describe()
+    );
+    let hint = format!(
+        "shrink one of those pools, or reinstall and release their failed servers; {}",
+        quota.change_hint(total)
+    );
+    Some(alert(pool, AlertKind::AboveQuota, message, hint))
 }
 
 /// Returns the resize that raises each resource of the pool that is below `size`.
