@@ -62,6 +62,21 @@ async fn unprotect_requires_typed_pool_name() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn alert_cannot_be_acknowledged_as_critical_in_advance() {
+    let site = TestSite::small();
+    site.captain();
+    let update = MetadataUpdate::Acknowledge {
+        alert: "web/quorum".parse().unwrap(),
+        severity: Severity::Critical,
+        until: site.sim.clock.now() + SignedDuration::from_hours(1),
+        reason: "known".to_owned(),
+    };
+
+    let result = site.submit(CommandKind::UpdateMetadata(update)).await;
+    assert_rejected(&result, "is not critical now");
+}
+
+#[tokio::test(start_paused = true)]
 async fn acknowledgement_records_author_and_expires() {
     let site = TestSite::small();
     let captain = site.captain();

@@ -51,7 +51,7 @@ pub fn admit(
     let snapshot = conditions.snapshot;
     let by = &command.by;
     if !by.is_automatic() {
-        reserved_fields::check_command(snapshot, &command.kind)?;
+        reserved_fields::check_command(snapshot, &command.kind, now)?;
     }
 
     let context = Context {

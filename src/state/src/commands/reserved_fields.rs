@@ -2,24 +2,38 @@
 //!
 //! The CLI's parser and `/v1` cannot set them. The internal endpoints and the store take whole requests.
 
+use jiff::Timestamp;
 use pooldeck_model::{
     ArchiveSummary, Diagnostic, ErrorKind, host::vm::VmCommand, pool::target::ResizeCause,
 };
 use pooldeck_planner::ops::Request;
 
-use crate::store::{
-    command::{CommandKind, CommandResult},
-    snapshot::Snapshot,
+use crate::{
+    status::{Alert, FleetStatus},
+    store::{
+        command::{CommandKind, CommandResult},
+        metadata::{AlertId, MetadataUpdate, Severity},
+        snapshot::Snapshot,
+    },
 };
 
 /// Fails if a client's command sets a field that is reserved for the captain.
-pub(super) fn check_command(snapshot: &Snapshot, kind: &CommandKind) -> Result<(), Diagnostic> {
+pub(super) fn check_command(
+    snapshot: &Snapshot,
+    kind: &CommandKind,
+    now: Timestamp,
+) -> Result<(), Diagnostic> {
     match kind {
         CommandKind::Confirm(plan) => check_request(snapshot, &plan.request),
         // It would count the VM as one that automation has created.
         CommandKind::Vm(VmCommand::Create(request)) if request.pool.is_some() => {
             Err(reserved("pool"))
         }
+        CommandKind::UpdateMetadata(MetadataUpdate::Acknowledge {
+            alert,
+            severity: Severity::Critical,
+            ..
+        }) => require_critical(snapshot, alert, now),
         _ => Ok(()),
     }
 }
@@ -39,6 +53,17 @@ pub fn check_request(snapshot: &Snapshot, request: &Request) -> Result<(), Diagn
         },
         _ => Ok(()),
     }
+}
+
+/// Fails unless the alert is critical now. Otherwise, a client could silence it before it becomes critical.
+fn require_critical(snapshot: &Snapshot, id: &AlertId, now: Timestamp) -> Result<(), Diagnostic> {
+    let status = FleetStatus::new(snapshot.clone(), now);
+    if status.alert(id).map(Alert::severity) == Some(Severity::Critical) {
+        return Ok(());
+    }
+
+    let message = format!("`{id}` is not critical now");
+    Err(Diagnostic::new(ErrorKind::Conflict, message).with_hint("acknowledge it again"))
 }
 
 /// Returns whether the captain has answered an inspection with this summary. The client only passes it back.
