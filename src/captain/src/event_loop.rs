@@ -103,7 +103,7 @@ pub struct Captain {
     diagnoses: Diagnoses,
     packages: PackageChecks,
     fences: JoinSet<()>,
-    /// Servers pending cleanup that were not fenced at startup (disabled or in maintenance).
+    /// Servers that could not be fenced at startup: unlisted, disabled or in maintenance.
     deferred_fences: BTreeSet<ServerName>,
     commands: CommandQueue,
     inventory: inventory_watch::InventoryLoader,
@@ -279,10 +279,8 @@ impl Captain {
 
         self.fence_servers(&fence::servers_to_fence(&self.state));
         let pending_cleanup = self.state.snapshot.fleet.pending_cleanups.keys();
-        self.deferred_fences = pending_cleanup
-            .filter(|name| !self.state.unfenced.contains_key(*name))
-            .cloned()
-            .collect();
+        let deferred = pending_cleanup.filter(|name| !self.state.unfenced.contains_key(*name));
+        self.deferred_fences.extend(deferred.cloned());
 
         let previous = self.state.snapshot.captain.as_ref();
         let previous_error = previous.and_then(|heartbeat| heartbeat.notification_error.clone());
@@ -946,6 +944,12 @@ impl Captain {
     fn fence_servers(&mut self, names: &BTreeSet<ServerName>) {
         let waiting = names.iter().map(|name| (name.clone(), None));
         self.state.unfenced.extend(waiting);
+
+        // A server that is missing from the inventory has no address yet.
+        let servers = &self.state.snapshot.fleet.servers;
+        let unlisted = names.iter().filter(|name| !servers.contains_key(*name));
+        self.deferred_fences.extend(unlisted.cloned());
+
         fence::spawn_fences(
             &mut self.fences,
             &self.transport,
@@ -956,9 +960,13 @@ impl Captain {
         );
     }
 
-    /// Fences deferred servers that have since been enabled or returned from maintenance.
+    /// Fences deferred servers that have since been listed, enabled or returned from maintenance.
     fn fence_deferred(&mut self, now: Timestamp) {
-        let due: BTreeSet<ServerName> = fence::fenceable_cleanups(&self.state, now)
+        let servers = &self.state.snapshot.fleet.servers;
+        let unfenced = self.state.unfenced.keys();
+        let due: BTreeSet<ServerName> = unfenced
+            .filter(|name| servers.contains_key(*name))
+            .chain(fence::fenceable_cleanups(&self.state, now))
             .filter(|name| self.deferred_fences.contains(*name))
             .cloned()
             .collect();

@@ -3,13 +3,13 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::Path,
-    sync::atomic::Ordering,
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use pooldeck_captain::{
-    InventoryProvider,
+    CaptainOptions, InventoryProvider, captain,
     services::recovery::{
         BackupFile, Evidence, Recovery, RecoveryKey, SavedConfiguration, collect::collect_evidence,
         rebuild, require_empty, write,
@@ -24,14 +24,17 @@ use pooldeck_sim::ScriptFault;
 use pooldeck_state::{
     run::Outcome,
     store::{
-        Store,
+        Commit, Store,
         command::{CommandKind, CommandResult},
         kind::{self, RecordKind},
+        record::{RecoveryRecord, key},
     },
 };
+use tokio::sync::watch;
 
 use super::{
     adopt::{inspect, servers, unmanaged_site},
+    interference::edit_inventory,
     state_backup::{await_backups, backups, maintenance},
 };
 use crate::{
@@ -854,4 +857,39 @@ async fn recovery_key_exposes_an_impostor_control_plane() {
         "{reason}"
     );
     assert_eq!(rebuild(&evidence).pools["web"].pool.members, web.members);
+}
+
+#[tokio::test(start_paused = true)]
+async fn server_that_was_unlisted_at_takeover_is_fenced_once_it_is_listed() {
+    let site = TestSite::uniform(&[("web", 1)], 1);
+    let mut listed = inventory_of(&site);
+    let (spare, _) = listed.pop_last().unwrap();
+    let recovered = RecoveryRecord {
+        at: site.sim.clock.now(),
+        by: "ops1".to_owned(),
+        run: RunId(0),
+        unfenced: [spare.clone()].into(),
+        lost_notifications: false,
+        undecrypted: None,
+    };
+    let mut commit = Commit::default();
+    let record = serde_json::to_string(&recovered).unwrap();
+    commit
+        .writes
+        .insert(key::RECOVERED.to_owned(), Some(record));
+    site.store.commit(&commit).unwrap();
+    edit_inventory(&site, |all| drop(all.remove(&spare)));
+
+    let (inventory, edited) = watch::channel(Ok(listed));
+    let options = CaptainOptions {
+        source: InventoryProvider::Dynamic(edited),
+        ..site.options()
+    };
+    let sim = Arc::new(site.sim.clone());
+    tokio::spawn(captain(site.store.clone(), sim.clone(), sim, options));
+    site.idle_for(Duration::from_mins(1)).await;
+
+    drop(inventory.send_replace(Ok(inventory_of(&site))));
+    site.idle_for(Duration::from_mins(1)).await;
+    assert_eq!(site.snapshot().recovered.unwrap().unfenced, BTreeSet::new());
 }
