@@ -34,6 +34,8 @@ find_cause() {
     case $pod:$workload_kind in
         # These report their errors. They can also wait, for a Job's backoff or for minReadySeconds.
         :Deployment | :StatefulSet | :DaemonSet | :Job) ;;
+        # A pod without an owner has no controller to blame.
+        :Pod) ;;
         :*) say 'missing its controller has not created a new pod' ;;
         *) say "$of_pod" ;;
     esac

@@ -175,6 +175,15 @@ fn start_names_the_jobs_that_failed_or_count_interrupted_work() {
 }
 
 #[test]
+fn start_names_a_job_that_was_deleted_when_it_ended() {
+    let mut host = host(&[("a", Some("expired"))]);
+    host.execute(&Step::new("cordon-pool")).assert_done();
+
+    host.system.cluster.remove("Pod", "a");
+    assert_named(&start(&mut host), &[("ml/Job/expired", "was deleted")]);
+}
+
+#[test]
 fn start_without_a_record_names_only_the_pods_that_the_outage_ended() {
     let mut host = host(&[("back", None)]);
     set_pod(
