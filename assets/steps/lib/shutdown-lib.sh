@@ -17,6 +17,8 @@ SHUTDOWN_RECORD=pooldeck-shutdown
 STOP_DIRECTORY=/run/pooldeck/shutdown-$POOLDECK_RUN
 # The input of unclean-stops.awk.
 UNCLEAN_STOPS=$STOP_DIRECTORY/unclean-${POOLDECK_STEP:-}
+# The IDs of the containers whose preStop hook or stop has begun. A start that supersedes the shutdown finishes that.
+STOPPING=/run/pooldeck/stopping-containers
 # The IDs of the containers that containerd must forget. A later run finishes that if this one cannot.
 INTERRUPTED=/run/pooldeck/interrupted-containers
 # Otherwise each call of ctr repeats them in the step's log.
@@ -123,6 +125,7 @@ END
     grace=$(container_value "$(say "$2" | head -n 1)" grace)
     [ "${grace:=30}" -le "$1" ] || grace=$1
     kill_at=$(($(uptime_seconds) + grace))
+    say "$2" >>"$STOPPING"
     [ "$restart_policy" = Always ] || say "$2" >>"$INTERRUPTED"
 
     for container in $2; do

@@ -24,12 +24,14 @@ apply() {
     systemctl start --no-block kubelet
 }
 
-# Finishes the pods that a superseded stop-pods.sh has begun to stop. The kubelet would take their exit for completion.
+# Finishes the pods that a superseded stop-pods.sh has begun to stop. The kubelet would take their exit for completion,
+# and would not restart a container that a preStop hook has taken out of service.
 finish_interrupted_stop() {
-    [ -s "$INTERRUPTED" ] || return 0
+    [ -s "$STOPPING" ] || return 0
     containers=$(running_containers) || retry_later 'cannot list the containers' 'check `systemctl status containerd`'
+    read_pod_specs || say 'warning: cannot read the pods from the API server, so sidecars may not stop last'
     # Half of the step's time is left for the node to become Ready.
-    stop_containers $((${POOLDECK_LIMIT:-600} / 2)) "$(say "$containers" | grep -xFf "$INTERRUPTED" || :)"
+    stop_containers $((${POOLDECK_LIMIT:-600} / 2)) "$(say "$containers" | grep -xFf "$STOPPING" || :)"
     forget_interrupted_containers ||
         retry_later 'failed to remove the stopped containers' 'check `systemctl status containerd`'
 }

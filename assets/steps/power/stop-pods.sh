@@ -32,6 +32,6 @@ apply() {
 
 undo() {
     forget_interrupted_containers || say 'warning: an interrupted pod may be reported as completed'
-    rm -rf "$INTERRUPTED" "$STOP_DIRECTORY"
+    rm -rf "$STOPPING" "$INTERRUPTED" "$STOP_DIRECTORY"
     systemctl start kubelet || retry_later 'failed to start the kubelet' 'check `systemctl status kubelet`'
 }

@@ -378,13 +378,20 @@ fn shutdown_steps_refuse_a_boot_that_was_not_confirmed() {
     assert!(host.called("systemctl poweroff"));
 }
 
+/// Returns a host on which `stop-pods` was ended between the hook and the stop signal.
+fn host_with_superseded_stop(restart_policy: &str) -> Host {
+    let mut host = host_with_hook(Some(exec_hook()));
+    add_pod(&mut host, restart_policy, &[]);
+    host.system.systemd.active.remove("kubelet");
+    let commands = "stop_container() { :; }; read_pod_specs; stop_containers 90 postgres";
+    host.shell(&stop_pods("90"), commands);
+    assert!(host.system.runtime.tasks.contains_key("postgres"));
+    host
+}
+
 #[test]
 fn start_finishes_a_stop_that_it_has_superseded() {
-    let mut host = host();
-    host.system.systemd.active.remove("kubelet");
-    host.root()
-        .write("/run/pooldeck/interrupted-containers", "postgres\n");
-
+    let mut host = host_with_superseded_stop("OnFailure");
     host.run(&Step::new("power-on"), ScriptVerb::Apply);
     assert_order(
         &host,
@@ -396,6 +403,16 @@ fn start_finishes_a_stop_that_it_has_superseded() {
         ],
     );
     assert!(host.system.runtime.tasks.contains_key("engine"));
+}
+
+#[test]
+fn start_restarts_a_container_whose_hook_has_begun() {
+    let mut host = host_with_superseded_stop("Always");
+    host.run(&Step::new("power-on"), ScriptVerb::Apply);
+    assert_order(
+        &host,
+        &["tasks kill SIGINT postgres", "systemctl start kubelet"],
+    );
 }
 
 #[test]
