@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use pooldeck_captain::{CaptainOptions, captain};
-use pooldeck_model::{AutomationMode, Bytes, RunId, ScriptVerb};
+use pooldeck_model::{AutomationMode, Bytes, ConnectErrorKind, RunId, ScriptVerb};
 use pooldeck_sim::fault::ScriptFault;
 use pooldeck_state::{commands::Intent, run::Outcome, store::command::CommandResult};
 
@@ -378,6 +378,27 @@ async fn fleet_shutdown_warns_of_a_missing_backup_also_in_a_pool_named_api() {
         warnings.contains("neither backed up nor cordoned"),
         "{warnings}"
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn fleet_shutdown_fails_for_an_unreachable_spare_that_is_on() {
+    let site = site(&[], 3);
+    site.captain();
+    sleep_minutes(1).await;
+    let servers: Vec<_> = site.fleet.inventory.keys().collect();
+    let unreachable = Some(ConnectErrorKind::Unreachable);
+    site.sim.set_connect_error(servers[0], unreachable);
+    site.idle_for(Duration::from_mins(2)).await;
+
+    let Ok(Intent::Command(kind)) = site.resolve("fleet shutdown", &[]) else {
+        panic!("not a command")
+    };
+    let result = site.submit(kind.typed(Some("fleet".to_owned()))).await;
+    let CommandResult::Runs { started, failures } = result else {
+        panic!("{result:?}")
+    };
+    assert_eq!((started.len(), failures.len()), (1, 1));
+    assert!(failures[0].message.ends_with(servers[0].as_str()));
 }
 
 #[tokio::test(start_paused = true)]

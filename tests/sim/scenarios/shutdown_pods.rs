@@ -112,6 +112,17 @@ async fn preview_names_the_pods_whose_grace_period_exceeds_the_deadline() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn storage_gets_the_default_grace_period_with_the_options_for_a_ups() {
+    let site = TestSite::uniform(&[("web", 2)], 0);
+    add_pod(&site, "rook-ceph/osd", 0, grace(30), 28);
+    site.captain();
+
+    let run = shut_down(&site, &[("deadline", "5m"), ("no_backup", "")]).await;
+    assert_eq!(predicted(&site, run), []);
+    site.expect_success(run).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn preview_and_start_name_a_pod_that_does_not_return() {
     let site = TestSite::uniform(&[("web", 2)], 0);
     let never = Termination {

@@ -7,7 +7,7 @@ use pooldeck_model::{
     Pool, PoolName, Role, ServerName,
     cluster::cluster_health::KubeletCertificate,
     fleet::open_run::NewRun,
-    host::power::{BmcStatus, OffReason, PowerAction, PowerGoal, PowerState},
+    host::power::{OffReason, PowerGoal},
     shell,
     units::Interval,
 };
@@ -195,7 +195,7 @@ impl Operation for Shutdown {
         // A member that may keep running makes the run degraded, so that it is not taken for off.
         for name in omitted {
             if let Some(reason) = obstacle(context, name)
-                && !is_known_off(context, name)
+                && !power::is_known_off(context, name)
             {
                 let message = format!("{name} may keep running: {reason}");
                 draft.summary.warn(WarningKind::Disruption, name, message);
@@ -317,6 +317,12 @@ impl Shutdown {
                 .iter()
                 .filter(|name| pool.members[**name].role == role);
             let timeout_s = pods::shutdown::timeout(action, cluster);
+
+            // The time of a skipped backup goes to the storage services, which otherwise get the least.
+            if self.options.no_backup && (action, role) == (Action::PowerOff, Role::Worker) {
+                unused_percent += BACKUP_PERCENT;
+            }
+
             let mut stage = Vec::new();
             for name in servers {
                 let id = builder.add(action, name, &previous, Env::new());
@@ -336,7 +342,7 @@ impl Shutdown {
 
             // A stage without servers leaves its share of the deadline to the next one.
             if stage.is_empty() {
-                unused_percent = percent;
+                unused_percent += percent;
             } else {
                 previous = stage;
                 unused_percent = 0;
@@ -359,6 +365,9 @@ impl Shutdown {
                 "the run ends within {:#}, and continues after any step that fails",
                 deadline.0
             ),
+            None if self.options.no_backup => {
+                "the run continues after any step that fails".to_owned()
+            }
             None => "a failed backup ends the run before anything stops".to_owned(),
         });
         draft.note_rollback("cancelling restarts the pods until the first server powers off; after that, start the pool");
@@ -415,24 +424,6 @@ fn bind_to_boots(draft: &mut Draft, context: &PlanContext<'_>) {
         };
         power::bind_to_boots(step, context, &hosts);
     }
-}
-
-/// Returns whether a run has powered the server off, or its verified BMC last reported that it is off.
-fn is_known_off(context: &PlanContext<'_>, name: &ServerName) -> bool {
-    let PlanContext {
-        fleet, observed, ..
-    } = *context;
-
-    // Both would be out of date for a server that a start has just switched on.
-    let mut runs = fleet.open_runs.values();
-    if runs.any(|run| run.powered_on.contains(name)) {
-        return false;
-    }
-
-    let reading = BmcStatus::of(fleet, observed, name)
-        .and_then(|bmc| bmc.permit(name, PowerAction::Off).ok());
-    fleet.powered_off.contains_key(name)
-        || reading.is_some_and(|reading| reading.power == PowerState::Off)
 }
 
 /// Describes the certificates that could expire while the pool is off, which would keep it from starting.

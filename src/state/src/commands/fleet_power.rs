@@ -5,13 +5,17 @@
 use std::collections::BTreeMap;
 
 use pooldeck_model::{
-    Diagnostic, ErrorKind, Fleet, PoolName, RunId, ServerState,
+    Diagnostic, ErrorKind, Fleet, PoolName, RunId, ServerName, ServerState,
     fleet::open_run::{NewRun, OpenRun},
-    server_state,
+    host::power::PowerState,
+    server_state, shell,
 };
 use pooldeck_planner::{
     ops::{self, Plan, Request, shutdown::ShutdownOptions, start::StartOptions},
-    plan::{Confirmation, PlanContext, format, lint, procedures::power::LISTED_SERVERS},
+    plan::{
+        Confirmation, PlanContext, format, lint,
+        procedures::power::{self, LISTED_SERVERS},
+    },
 };
 
 use super::prepare::{Context, Preview, Work};
@@ -27,9 +31,11 @@ pub(super) fn shut_down(
 ) -> Result<(Preview, Work), Diagnostic> {
     let fleet = &context.snapshot.fleet;
     let observed = &context.snapshot.observed;
+    let planning = plan_context(context);
 
     let mut spares = Vec::new();
     let mut running = Vec::new();
+    let mut unreachable = Vec::new();
     for name in fleet.servers.keys() {
         if fleet.pool_of(name).is_some() {
             continue;
@@ -38,11 +44,9 @@ pub(super) fn shut_down(
             ServerState::Spare if !context.site.is_on(fleet, name) => spares.push(name.clone()),
             ServerState::Disabled => (),
             ServerState::Busy(run) if is_shutdown(fleet, run) => (),
-            _ => {
-                if observed.current_facts(name).is_some() {
-                    running.push(name);
-                }
-            }
+            _ if observed.current_facts(name).is_some() => running.push(name),
+            _ if power::is_known_off(&planning, name) => (),
+            _ => unreachable.push(name),
         }
     }
 
@@ -64,10 +68,16 @@ pub(super) fn shut_down(
             deadline: options.deadline,
         }));
     }
+
+    // Without a BMC, a server that does not respond may have been off for months. That is no failure.
+    let (powered_on, unknown): (Vec<_>, Vec<_>) = unreachable
+        .into_iter()
+        .partition(|name| power::reported_power(&planning, name) == Some(PowerState::On));
     let (mut preview, work) = plan_all(
         context,
         requests,
         open.into_keys().collect(),
+        cannot_shut_down(&powered_on),
         "every pool and spare is already off",
     )?;
 
@@ -75,6 +85,13 @@ pub(super) fn shut_down(
         let names = format::list(running, LISTED_SERVERS);
         preview.warnings.push(format!(
             "these servers keep running, because they are not spare or they run the captain: {names}"
+        ));
+    }
+
+    if !unknown.is_empty() {
+        let names = format::list(unknown, LISTED_SERVERS);
+        preview.warnings.push(format!(
+            "these servers may keep running, because they are unreachable: {names}"
         ));
     }
 
@@ -92,13 +109,7 @@ pub(super) fn start(
 ) -> Result<(Preview, Work), Diagnostic> {
     let fleet = &context.snapshot.fleet;
     let observed = &context.snapshot.observed;
-    let planning = PlanContext {
-        fleet,
-        observed,
-        now: context.now,
-        site: context.site,
-        simulates_drains: true,
-    };
+    let planning = plan_context(context);
 
     let mut servers = Vec::new();
     let mut omitted = Vec::new();
@@ -135,6 +146,7 @@ pub(super) fn start(
         context,
         requests,
         Vec::new(),
+        None,
         "the fleet has no pool, and no spare is off",
     )?;
 
@@ -145,6 +157,29 @@ pub(super) fn start(
         ));
     }
     Ok((preview, work))
+}
+
+fn plan_context<'a>(context: &Context<'a>) -> PlanContext<'a> {
+    PlanContext {
+        fleet: &context.snapshot.fleet,
+        observed: &context.snapshot.observed,
+        now: context.now,
+        site: context.site,
+        simulates_drains: true,
+    }
+}
+
+/// Returns the error for servers that are on, but that a shutdown cannot reach.
+fn cannot_shut_down(servers: &[&ServerName]) -> Option<Diagnostic> {
+    let first = servers.first()?;
+    let names = format::list(servers, LISTED_SERVERS);
+    let message =
+        format!("these servers are powered on but unreachable, so they keep running: {names}");
+    let hint = format!(
+        "to cut the power, run {}",
+        shell!("pooldeck server power {} off", first)
+    );
+    Some(Diagnostic::new(ErrorKind::Unavailable, message).with_hint(hint))
 }
 
 fn is_shutdown(fleet: &Fleet, id: RunId) -> bool {
@@ -169,7 +204,8 @@ fn is_covered(open: &BTreeMap<RunId, &OpenRun>, pool: &PoolName) -> bool {
     open.values().any(|run| run.pools.contains(pool))
 }
 
-/// Plans each request. `open` has the runs that already do a part of the work. `idle` is the message if there is nothing to do.
+/// Plans each request. `open` has the runs that already do a part of the work, and `left_out` is the
+/// error for a part that no request covers. `idle` is the message if there is nothing to do.
 ///
 /// # Errors
 /// The first failure, if no run can start.
@@ -177,6 +213,7 @@ fn plan_all(
     context: &Context<'_>,
     requests: Vec<Request>,
     open: Vec<RunId>,
+    left_out: Option<Diagnostic>,
     idle: &str,
 ) -> Result<(Preview, Work), Diagnostic> {
     let mut preview = Preview::default();
@@ -207,6 +244,10 @@ fn plan_all(
                 failures.push(error);
             }
         }
+    }
+    if let Some(error) = left_out {
+        preview.warnings.push(error.summary());
+        failures.push(error);
     }
     preview.details.extend(
         open.iter()

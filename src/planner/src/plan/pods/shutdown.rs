@@ -53,7 +53,7 @@ pub(crate) fn grace_limit(step: &Step) -> u32 {
 fn reserve(action: Action, timeout_s: u32) -> u32 {
     match action {
         Action::StopPods => timeout_s.div_ceil(3).min(200),
-        _ => (timeout_s - timeout_s / 4).min(540),
+        _ => (timeout_s - timeout_s / 3).min(540),
     }
 }
 

@@ -2,7 +2,8 @@
 
 use pooldeck_model::{
     Diagnostic, ErrorKind, Pool, PoolName, Role, ServerName, hint,
-    host::power::require_verified_bmc, suggest,
+    host::power::{BmcStatus, PowerAction, PowerState, require_verified_bmc},
+    suggest,
 };
 
 use crate::plan::{
@@ -137,4 +138,22 @@ fn shift_ids(steps: &mut [Step], offset: u32) {
             id.0 += offset;
         }
     }
+}
+
+/// Returns whether a run has powered the server off, or its verified BMC last reported that it is off.
+pub fn is_known_off(context: &PlanContext<'_>, name: &ServerName) -> bool {
+    // Both would be out of date for a server that a start has just switched on.
+    let mut runs = context.fleet.open_runs.values();
+    if runs.any(|run| run.powered_on.contains(name)) {
+        return false;
+    }
+
+    context.fleet.powered_off.contains_key(name)
+        || reported_power(context, name) == Some(PowerState::Off)
+}
+
+/// Returns the power state that the server's verified BMC last reported.
+pub fn reported_power(context: &PlanContext<'_>, name: &ServerName) -> Option<PowerState> {
+    let bmc = BmcStatus::of(context.fleet, context.observed, name)?;
+    Some(bmc.permit(name, PowerAction::Off).ok()?.power)
 }
