@@ -13,7 +13,7 @@ use pooldeck_planner::{
 };
 use pooldeck_sim::ScriptFault;
 use pooldeck_state::{
-    run::{Outcome, StepState},
+    run::{AnswerRequest, Outcome, Reply, StepState},
     status::{FleetStatus, power::PowerPreview},
     store::{
         StoreError,
@@ -353,6 +353,21 @@ async fn cancelled_restore_onto_a_named_spare_is_finished_by_the_same_command() 
     site.expect_success(site.start(request).await).await;
     assert_eq!(site.control_planes(POOL), std::slice::from_ref(spare));
     fixture.assert_restored(1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn restore_does_not_continue_without_its_new_control_plane() {
+    let fixture = Fixture::new(1, 1).await;
+    let site = &fixture.site;
+    site.lose(&fixture.old, &[]).await;
+    let run = fixture.start().await;
+    let server = site.run(run).plan().control_planes[0].clone();
+
+    let reply = Reply::Skip;
+    let skip = CommandKind::Decide(AnswerRequest { run, server, reply });
+    let result = site.submit(skip).await;
+    assert!(matches!(result, CommandResult::Rejected(_)), "{result:?}");
+    site.expect_success(run).await;
 }
 
 #[tokio::test(start_paused = true)]

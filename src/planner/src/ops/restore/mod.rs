@@ -20,7 +20,7 @@ use self::{
 };
 use super::{Draft, Operation, backup};
 use crate::plan::{
-    OnCancel, PlanContext, PlanError, WarningKind,
+    OnCancel, PlanContext, PlanError, ServerGroup, WarningKind,
     command::CommandLine,
     config::{
         cidr,
@@ -263,6 +263,8 @@ impl Restore {
         // Once the restore is under way, any server may hold the only copy of the data, so a
         // cancellation must wipe none.
         draft.policy.on_cancel = OnCancel::Halt;
+        // Each member of the restored etcd is configured with all the others.
+        draft.policy.groups = vec![ServerGroup::at_least(incoming.len(), &incoming)];
         draft.policy.awaits_cni = context.observed.awaits_cni(&old.pool);
         draft.policy.must_be_enabled = draft
             .steps
