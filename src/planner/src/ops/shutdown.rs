@@ -169,7 +169,7 @@ impl Operation for Shutdown {
 
         let mut builder = StepBuilder::new(OnFailure::RollBack);
         if only_verifies {
-            self.verify_off(&mut builder, &targets);
+            self.verify_off(&mut builder, pool, &targets);
         } else if let Some(run) = passed.owns_cluster {
             // A backup of a cluster that is half restored would become the newest one.
             let caution = format!("the pool is neither backed up nor cordoned during run {run}");
@@ -283,15 +283,26 @@ impl Shutdown {
     }
 
     /// Adds a power-off for each of these unreachable servers. It succeeds if the BMC reports it off.
-    fn verify_off(&self, builder: &mut StepBuilder, servers: &[&ServerName]) {
-        for name in servers {
-            let id = builder.add(Action::PowerOff, name, &[], Env::new());
-            builder.policy(id).on_failure = OnFailure::Proceed;
-            self.options.apply_deadline(builder, id, 100);
+    ///
+    /// A server may respond again by then, so the workers still go first.
+    fn verify_off(&self, builder: &mut StepBuilder, pool: &Pool, servers: &[&ServerName]) {
+        let mut previous = Vec::new();
+        for role in [Role::Worker, Role::ControlPlane] {
+            let mut stage = Vec::new();
+            for name in servers
+                .iter()
+                .filter(|name| pool.members[**name].role == role)
+            {
+                let id = builder.add(Action::PowerOff, name, &previous, Env::new());
+                builder.policy(id).on_failure = OnFailure::Proceed;
+                self.options.apply_deadline(builder, id, 50);
 
-            let step = &mut builder.steps[id.index()];
-            let grace = pods::shutdown::grace_limit(step);
-            step.env = env::env([("GRACE", grace.to_string())]);
+                let step = &mut builder.steps[id.index()];
+                let grace = pods::shutdown::grace_limit(step);
+                step.env = env::env([("GRACE", grace.to_string())]);
+                stage.push(id);
+            }
+            previous = stage;
         }
     }
 
