@@ -293,6 +293,7 @@ async fn alert_lasts_while_the_quota_would_prevent_a_replacement() {
 async fn pool_at_its_quota_is_restored_onto_a_spare() {
     let site = site_without_reserve(&[], 4);
     site.captain();
+    site.idle_for(Duration::from_mins(1)).await;
     succeed(&site, create_with("shop", 1, Some(VIP))).await;
     let backups = BackupDir::new();
     succeed(&site, backups.request("shop")).await;
@@ -302,8 +303,8 @@ async fn pool_at_its_quota_is_restored_onto_a_spare() {
 
     site.lose(&site.control_planes("shop"), &[]).await;
     let restore = site.inspect(backups.restore("shop")).await.unwrap();
-    let run = site.start(restore.into()).await;
-    site.wait_for_outcome(run).await;
+    site.wait_for_outcome(site.start(restore.into()).await)
+        .await;
     assert!(site.sim.nodes("shop").is_some());
 }
 
