@@ -183,8 +183,11 @@ impl InvariantChecker {
             (Action::PowerOn, Some(PowerGoal::On))
                 if plan.pool.is_some() && !is_control_plane(view, run, name) =>
             {
-                let follows_control_plane = with_role(Role::ControlPlane)
-                    .any(|server| has_run_since(view, server, run.record.accepted));
+                // A control plane that is already running need not be part of the run.
+                let pools = plan.pool.iter();
+                let follows_control_plane = pools
+                    .flat_map(|pool| pool.with_role(Role::ControlPlane))
+                    .any(|(server, _)| has_run_since(view, server, run.record.accepted));
                 (Invariant::PowerOrder, follows_control_plane)
             }
             _ => return,

@@ -15,6 +15,8 @@ pub(super) struct Quota {
     cores: u32,
     /// The servers that were claimed for those pools at the last check.
     servers: BTreeSet<ServerName>,
+    /// Whether its token has been stored. The limit is set just before that.
+    has_started: bool,
 }
 
 /// A server whose disk has a claim for a pool in scope.
@@ -63,17 +65,28 @@ impl InvariantChecker {
             prefix,
             cores,
             servers: claimed.into_iter().map(|server| server.name).collect(),
+            has_started: false,
         });
         cores
     }
 
     /// Checks the servers that have been claimed for the scope since the last call.
     pub(super) fn check_quota(&self, view: &CheckContext<'_>) {
-        let mut quota = self.quota.lock().unwrap();
-        let Some(quota) = quota.as_mut() else {
+        let mut current = self.quota.lock().unwrap();
+        let Some(quota) = current.as_mut() else {
             return;
         };
         let claimed = claimed_servers(view.sim, quota.prefix);
+
+        // A quota ends once its scope has neither a token nor a server.
+        let has_token = !view.snapshot.tokens.is_empty();
+        let has_server = !claimed.is_empty() || !view.snapshot.fleet.tenancies.is_empty();
+        quota.has_started |= has_token;
+        if quota.has_started && !has_token && !has_server {
+            *current = None;
+            return;
+        }
+
         let used: u32 = claimed.iter().map(|server| server.cores).sum();
 
         for new in &claimed {

@@ -102,9 +102,14 @@ fn missing_capacity(simulation: &Simulation, snapshot: &Snapshot, pool: &Pool) -
     }
 
     // After a schedule, the reserve or a quota can keep the pool from growing again. A pool that is
-    // restored after its destruction has no workers. An alert must then report more than 5% missing.
+    // restored after its destruction has no workers. A lent worker that fails to join becomes a spare.
+    // An alert must then report more than 5% missing.
     let may_fall_short = runs.iter().any(|run| match &run.plan().request {
         Request::Resize(resize) => resize.cause == ResizeCause::Schedule,
+        Request::Move(_) if run.plan().next.is_some() => {
+            let next = run.next.and_then(|id| snapshot.runs.get(&id));
+            !next.is_some_and(|next| has_succeeded(&next))
+        }
         request => matches!(request, Request::Restore(_)),
     });
     if may_fall_short {

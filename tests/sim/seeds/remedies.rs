@@ -2,10 +2,10 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use pooldeck_model::{Hint, Pool, PoolName, Role, SuggestedCommand};
+use pooldeck_model::{Hint, Pool, PoolName, Role, SuggestedCommand, fleet::open_run::RunKind};
 use pooldeck_state::{
     run::Run,
-    status::{Alert, FleetStatus},
+    status::{Alert, AlertKind, FleetStatus},
     store::{metadata::AlertTarget, snapshot::Snapshot},
 };
 use tokio::time::{Instant, sleep};
@@ -35,6 +35,10 @@ pub async fn follow_remedies(simulation: &Simulation) {
 
     while !simulation.has_violation() {
         switch_on_vms(simulation);
+        if end_partition(simulation, &mut accepted).await {
+            last_progress = Instant::now();
+        }
+
         let unready = store.with(|snapshot| unready_pools(simulation, snapshot));
         let has_open_run = store.with(|snapshot| snapshot.runs.values().any(Run::is_open));
         if unready.is_empty() && !has_open_run {
@@ -122,6 +126,25 @@ fn alerts(simulation: &Simulation) -> Vec<Alert> {
     FleetStatus::new(site.snapshot(), site.sim.clock.now()).alerts
 }
 
+/// Follows the alert about a partition, which suspends the runs of every pool and hides other alerts.
+/// Returns whether a remedy was accepted.
+async fn end_partition(simulation: &Simulation, accepted: &mut BTreeMap<String, usize>) -> bool {
+    let needs_remedy = simulation.site.store.with(|snapshot| {
+        let captain = snapshot.captain.as_ref();
+        let mut runs = snapshot.fleet.open_runs.values();
+        captain.is_some_and(|captain| captain.partition.is_some())
+            && !runs.any(|run| run.kind == RunKind::Start)
+    });
+    if !needs_remedy {
+        return false;
+    }
+
+    let mut alerts = alerts(simulation);
+    alerts.retain(|alert| alert.kind == AlertKind::Partition);
+    let hints = alerts.into_iter().map(|alert| alert.hint).collect();
+    follow_hints(simulation, hints, accepted).await
+}
+
 /// Tries the remedies for `pool`, most severe alert first, and returns whether one was accepted.
 async fn apply_remedy(
     simulation: &Simulation,
@@ -143,7 +166,15 @@ async fn apply_remedy(
     let now = simulation.site.sim.clock.now();
     let preview = pooldeck_client::preview(&simulation.site.store.current(), &test, now);
     hints.extend(preview.err().and_then(|error| error.hint));
+    follow_hints(simulation, hints, accepted).await
+}
 
+/// Tries the commands of `hints`, and then those of their errors. Returns whether one was accepted.
+async fn follow_hints(
+    simulation: &Simulation,
+    mut hints: Vec<Hint>,
+    accepted: &mut BTreeMap<String, usize>,
+) -> bool {
     for _ in 0..MAX_DEPTH {
         let remedies = hints.iter().flat_map(Hint::remedies);
         let remedies: Vec<SuggestedCommand> = remedies.cloned().collect();
