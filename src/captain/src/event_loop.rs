@@ -24,7 +24,7 @@ use pooldeck_state::{
         hold::{Hold, JobKind},
         resume::require_turn,
     },
-    run::{Direction, EventKind, Run},
+    run::{Direction, EventKind, Run, StepState},
     store::{
         Commit, FREE_TO_COMMIT, Store, StoreError,
         heartbeat::{CaptainStatus, GatewayStatus},
@@ -597,13 +597,23 @@ impl Captain {
             .start_ready(&self.state, &self.options.holder, suspended);
     }
 
-    /// Rejects events for a finished run, and the start of a step that was paused or cancelled
-    /// while its first check ran.
+    /// Rejects events for a finished run, a second result of a step, and the start of a step that was
+    /// paused or cancelled while its first check ran.
     fn accepts_events(&self, id: RunId, events: &[EventKind], now: Timestamp) -> bool {
         let Some(run) = self.state.snapshot.runs.get(&id) else {
             return false;
         };
         if !run.is_open() {
+            return false;
+        }
+
+        // A step's deadline can pass after its result, while its task removes the unit.
+        let failing = events.iter().find_map(|event| match event {
+            EventKind::Failed { step, .. } => run.progress_of(*step),
+            _ => None,
+        });
+        let state = failing.map(|progress| &progress.state);
+        if matches!(state, Some(StepState::Verified | StepState::Failed { .. })) {
             return false;
         }
 

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use pooldeck_captain::{CaptainOptions, captain};
 use pooldeck_model::{AutomationMode, Bytes, ConnectErrorKind, RunId, ScriptVerb};
-use pooldeck_sim::fault::ScriptFault;
+use pooldeck_sim::{LinkFault, fault::ScriptFault};
 use pooldeck_state::{commands::Intent, run::Outcome, store::command::CommandResult};
 
 use crate::support::{
@@ -184,6 +184,22 @@ async fn deadline_holds_although_a_step_hangs_and_another_run_is_open() {
     site.idle_for(Duration::from_mins(5)).await;
     site.expect_success(switch(&site, "start", &[]).await).await;
     site.expect_success(rolling).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn captain_survives_a_deadline_that_passes_after_the_result_of_a_step() {
+    // With one of these latencies, the deadline passes while the step's unit is removed.
+    for latency_ms in (3_000..=9_000).step_by(750) {
+        let site = site(&[("web", 1)], 0);
+        let captain = site.captain();
+        switch(&site, "shutdown", &[("deadline", "2m")]).await;
+        let slow = Some(LinkFault::Slow(latency_ms));
+        site.sim.set_link_fault(&site.workers("web")[0], slow);
+
+        sleep_minutes(1).await;
+        assert!(!captain.is_finished(), "{latency_ms} ms");
+        captain.abort();
+    }
 }
 
 #[tokio::test(start_paused = true)]
