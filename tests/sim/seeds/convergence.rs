@@ -101,17 +101,8 @@ fn missing_capacity(simulation: &Simulation, snapshot: &Snapshot, pool: &Pool) -
         return None;
     }
 
-    // After a schedule, the reserve or a quota can keep the pool from growing again. A pool that is
-    // restored after its destruction has no workers. A lent worker that fails to join becomes a spare.
-    // An alert must then report more than 5% missing.
-    let may_fall_short = runs.iter().any(|run| match &run.plan().request {
-        Request::Resize(resize) => resize.cause == ResizeCause::Schedule,
-        Request::Move(_) if run.plan().next.is_some() => {
-            let next = run.next.and_then(|id| snapshot.runs.get(&id));
-            !next.is_some_and(|next| has_succeeded(&next))
-        }
-        request => matches!(request, Request::Restore(_)),
-    });
+    // An alert must report more than 5% missing.
+    let may_fall_short = runs.iter().any(|run| may_leave_pool_short(snapshot, run));
     if may_fall_short {
         let status = FleetStatus::new(snapshot.clone(), simulation.site.sim.clock.now());
         let is_reported = status.alerts.iter().any(|alert| {
@@ -129,6 +120,26 @@ fn missing_capacity(simulation: &Simulation, snapshot: &Snapshot, pool: &Pool) -
         "{}: desired {desired:?}, actual {actual:?}",
         pool.name
     ))
+}
+
+/// Returns whether `run` can leave its pool below the desired size, although it has succeeded.
+fn may_leave_pool_short(snapshot: &Snapshot, run: &Run) -> bool {
+    let plan = run.plan();
+    match &plan.request {
+        // After a schedule, the reserve or a quota can keep the pool from growing again.
+        Request::Resize(resize) => resize.cause == ResizeCause::Schedule,
+        // Under a schedule's maximum, a smaller replacement is enough.
+        Request::Replace(_) => plan.pools().any(|pool| !pool.schedules.is_empty()),
+        // A pool that is restored after its destruction has no workers.
+        Request::Restore(_) => true,
+        // A lent worker becomes a spare if it fails to join, or if its borrower is destroyed.
+        Request::Move(request) if plan.next.is_some() => {
+            let next = run.next.and_then(|id| snapshot.runs.get(&id));
+            let has_joined = next.is_some_and(|next| next.outcome == Some(Outcome::Succeeded));
+            !has_joined || !snapshot.fleet.pools.contains_key(&request.to)
+        }
+        _ => false,
+    }
 }
 
 /// Describes the members whose nodes cannot run pods, without a reason that the operator has accepted.

@@ -84,8 +84,11 @@ fn unready_pools(simulation: &Simulation, snapshot: &Snapshot) -> BTreeMap<PoolN
             continue;
         }
 
-        let problems = unready_nodes(simulation, snapshot, pool)
+        let mut problems = unready_nodes(simulation, snapshot, pool)
             .unwrap_or_else(|| vec!["the API is down".to_owned()]);
+        if blocks_run {
+            problems.push("a run waits for its start".to_owned());
+        }
         if !problems.is_empty() {
             unready.insert(pool.name.clone(), problems);
         }
