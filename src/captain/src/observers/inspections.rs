@@ -97,6 +97,11 @@ impl Inspections {
 
 /// Returns whether `inspection` is recent and complete enough that no new one is due.
 fn is_current(state: &CaptainState, pool: &Pool, inspection: &Inspection, now: Timestamp) -> bool {
+    // Another inspection would get the same timestamp, and so be just as obsolete.
+    if inspection.at == now {
+        return true;
+    }
+
     let cluster = state.snapshot.observed.pools.get(&pool.name);
     let mut onsets = cluster.into_iter().flat_map(|cluster| &cluster.onsets);
     let has_network_fault = onsets.any(|onset| onset.kind == FaultKind::PodNetwork);
