@@ -189,17 +189,21 @@ async fn deadline_holds_although_a_step_hangs_and_another_run_is_open() {
 #[tokio::test(start_paused = true)]
 async fn captain_survives_a_deadline_that_passes_after_the_result_of_a_step() {
     // With one of these latencies, the deadline passes while the step's unit is removed.
-    for latency_ms in (3_000..=9_000).step_by(750) {
+    let mut fatal = Vec::new();
+    for latency_ms in (1_000..=8_000).step_by(250) {
         let site = site(&[("web", 1)], 0);
         let captain = site.captain();
-        switch(&site, "shutdown", &[("deadline", "2m")]).await;
+        switch(&site, "shutdown", &[("deadline", "2m"), ("no_backup", "")]).await;
         let slow = Some(LinkFault::Slow(latency_ms));
         site.sim.set_link_fault(&site.workers("web")[0], slow);
 
         sleep_minutes(1).await;
-        assert!(!captain.is_finished(), "{latency_ms} ms");
+        if captain.is_finished() {
+            fatal.push(latency_ms);
+        }
         captain.abort();
     }
+    assert_eq!(fatal, [0; 0]);
 }
 
 #[tokio::test(start_paused = true)]

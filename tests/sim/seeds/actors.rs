@@ -12,6 +12,7 @@ use super::{
     client::CommandLine,
     faults::random_index,
     generators::{Weights, all_commands, generate},
+    remedies::follow_remedies,
     simulation::{OPERATOR, Simulation},
 };
 
@@ -234,7 +235,15 @@ pub async fn finish_cleanup(simulation: &Simulation) {
         }
         // Request a probe: after a login failure the server is probed only every three minutes.
         drop(simulation.enter("server check", server.as_str()).await);
-        drop(simulation.enter("server clean", server.as_str()).await);
+        if simulation
+            .enter("server clean", server.as_str())
+            .await
+            .is_err()
+        {
+            // Spares that an outage has left off look like a partition, which holds back a cleanup.
+            follow_remedies(simulation).await;
+            drop(simulation.enter("server clean", server.as_str()).await);
+        }
         simulation.wait_until_idle().await;
     }
 }

@@ -132,13 +132,12 @@ fn alerts(simulation: &Simulation) -> Vec<Alert> {
 /// Follows the alert about a partition, which suspends the runs of every pool and hides other alerts.
 /// Returns whether a remedy was accepted.
 async fn end_partition(simulation: &Simulation, accepted: &mut BTreeMap<String, usize>) -> bool {
-    let needs_remedy = simulation.site.store.with(|snapshot| {
-        let captain = snapshot.captain.as_ref();
-        let mut runs = snapshot.fleet.open_runs.values();
-        captain.is_some_and(|captain| captain.partition.is_some())
-            && !runs.any(|run| run.kind == RunKind::Start)
-    });
-    if !needs_remedy {
+    // Unlike the journal's snapshot, this one has the captain's latest heartbeat.
+    let snapshot = simulation.site.snapshot();
+    let mut runs = snapshot.fleet.open_runs.values();
+    let is_starting = runs.any(|run| run.kind == RunKind::Start);
+    let partition = snapshot.captain.and_then(|captain| captain.partition);
+    if is_starting || partition.is_none() {
         return false;
     }
 
