@@ -188,22 +188,26 @@ async fn deadline_holds_although_a_step_hangs_and_another_run_is_open() {
 
 #[tokio::test(start_paused = true)]
 async fn captain_survives_a_deadline_that_passes_after_the_result_of_a_step() {
-    // With one of these latencies, the deadline passes while the step's unit is removed.
-    let mut fatal = Vec::new();
-    for latency_ms in (1_000..=8_000).step_by(250) {
+    // After one of these delays, the connection hangs only when the step's unit is removed.
+    let mut fatal_delays = Vec::new();
+    for delay in (0..20).map(Duration::from_secs) {
         let site = site(&[("web", 1)], 0);
         let captain = site.captain();
+        let worker = site.workers("web").remove(0);
         switch(&site, "shutdown", &[("deadline", "2m"), ("no_backup", "")]).await;
-        let slow = Some(LinkFault::Slow(latency_ms));
-        site.sim.set_link_fault(&site.workers("web")[0], slow);
 
-        sleep_minutes(1).await;
+        site.sim
+            .set_link_fault(&worker, Some(LinkFault::Slow(2_000)));
+        tokio::time::sleep(delay).await;
+        site.sim.set_link_fault(&worker, Some(LinkFault::Hangs));
+
+        sleep_minutes(2).await;
         if captain.is_finished() {
-            fatal.push(latency_ms);
+            fatal_delays.push(delay);
         }
         captain.abort();
     }
-    assert_eq!(fatal, [0; 0]);
+    assert_eq!(fatal_delays, Vec::<Duration>::new());
 }
 
 #[tokio::test(start_paused = true)]
