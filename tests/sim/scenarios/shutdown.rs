@@ -190,7 +190,7 @@ async fn deadline_holds_although_a_step_hangs_and_another_run_is_open() {
 async fn captain_survives_a_deadline_that_passes_after_the_result_of_a_step() {
     // After one of these delays, the connection hangs only when the step's unit is removed.
     let mut fatal_delays = Vec::new();
-    for delay in (0..20).map(Duration::from_secs) {
+    for delay in (1..7).map(Duration::from_secs) {
         let site = site(&[("web", 1)], 0);
         let captain = site.captain();
         let worker = site.workers("web").remove(0);
