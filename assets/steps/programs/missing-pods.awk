@@ -18,9 +18,10 @@ function judge_pod(workload, pod, was_ready) {
     else if (index(" " skipped " ", " " node[pod] " ")) report(workload, "failed its node " node[pod] " is down")
     else if (was_ready && state[pod] != "ready") report(workload, "")
 }
-# A Job replaces a pod that has failed, for as long as it has retries. `ttlSecondsAfterFinished` also deletes a failed Job.
+# A Job replaces a pod that has failed, for as long as it has retries.
+# `ttlSecondsAfterFinished` also deletes a failed Job.
 function judge_job(job, was_ready) {
-    if (!(job in job_state)) report(job, "ended the Job was deleted after its pod was stopped, so its work may be unfinished")
+    if (!(job in job_state)) report(job, "ended the Job was deleted, so its work may be unfinished")
     else if (job_state[job] == "failed") report(job, "ended the Job failed after its pod was stopped; recreate it")
     else if (was_ready && job_lacks_pods[job]) report(job, "")
 }
