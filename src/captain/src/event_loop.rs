@@ -597,8 +597,10 @@ impl Captain {
             .start_ready(&self.state, &self.options.holder, suspended);
     }
 
-    /// Rejects events for a finished run, a second result of a step, and the start of a step that was
-    /// paused or cancelled while its first check ran.
+    /// Returns whether the events that a step's task reports may be journaled.
+    ///
+    /// They are stale if the run has ended, if they fail a step that already has a result, or if they
+    /// start a step that was paused or cancelled during its first check.
     fn accepts_events(&self, id: RunId, events: &[EventKind], now: Timestamp) -> bool {
         let Some(run) = self.state.snapshot.runs.get(&id) else {
             return false;

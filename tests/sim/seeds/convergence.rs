@@ -122,7 +122,7 @@ fn missing_capacity(simulation: &Simulation, snapshot: &Snapshot, pool: &Pool) -
     ))
 }
 
-/// Returns whether `run` can leave its pool below the desired size, although it has succeeded.
+/// Returns whether a pool may legitimately be below its desired size after this successful run.
 fn may_leave_pool_short(snapshot: &Snapshot, run: &Run) -> bool {
     let plan = run.plan();
     match &plan.request {

@@ -171,7 +171,8 @@ async fn apply_remedy(
     follow_hints(simulation, hints, accepted).await
 }
 
-/// Tries the commands of `hints`, and then those of their errors. Returns whether one was accepted.
+/// Runs the commands that `hints` suggest, until one is accepted. If all are rejected, it tries the
+/// commands that their error messages suggest. Returns whether any command was accepted.
 async fn follow_hints(
     simulation: &Simulation,
     mut hints: Vec<Hint>,

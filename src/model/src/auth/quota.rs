@@ -168,8 +168,9 @@ impl<'a> QuotaUsage<'a> {
             .with_hint(format!("{advice}; {change}")))
     }
 
-    /// Returns what the pools and their quarantined servers have, if that is above the quota. A
-    /// failed server cannot be replaced then.
+    /// Returns the scope's total capacity if it exceeds the quota, or `None` otherwise.
+    ///
+    /// The total includes quarantined servers, because they also count when a failed server is replaced.
     pub fn excess_total(&self) -> Option<Capacity> {
         let quarantined: Capacity = self
             .restricted_spares

@@ -204,8 +204,12 @@ fn is_covered(open: &BTreeMap<RunId, &OpenRun>, pool: &PoolName) -> bool {
     open.values().any(|run| run.pools.contains(pool))
 }
 
-/// Plans each request. `open` has the runs that already do a part of the work, and `left_out` is the
-/// error for a part that no request covers. `idle` is the message if there is nothing to do.
+/// Plans one run for each request, and combines their previews.
+///
+/// - `open`: runs in progress that the command also waits for.
+/// - `left_out`: an error for servers that cannot be included. It makes the command fail, but the
+///   other runs still start.
+/// - `idle`: the message to print if there is nothing to do.
 ///
 /// # Errors
 /// The first failure, if no run can start.

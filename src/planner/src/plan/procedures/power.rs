@@ -140,7 +140,8 @@ fn shift_ids(steps: &mut [Step], offset: u32) {
     }
 }
 
-/// Returns whether a run has powered the server off, or its verified BMC last reported that it is off.
+/// Returns whether the server is known to be powered off: either pooldeck shut it down, or its BMC
+/// last reported the power state `Off`.
 pub fn is_known_off(context: &PlanContext<'_>, name: &ServerName) -> bool {
     // Both would be out of date for a server that a start has just switched on.
     let mut runs = context.fleet.open_runs.values();
