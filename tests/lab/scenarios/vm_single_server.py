@@ -4,11 +4,13 @@
 import unittest
 
 from harness.lab import eventually
-from harness.vm import VM, VmScenario
+from harness.vm import VmScenario
+
+VM = "v03"
 
 
 class VmSingleServer(VmScenario):
-    servers, plane = 0, VM
+    servers, named_servers, plane = 0, (VM,), VM
 
     def inotify_limits(self) -> list[int]:
         return [int(limit) for limit in self.lab.sh(VM, "cd /proc/sys/fs/inotify; cat max_user_instances max_user_watches").split()]
@@ -22,11 +24,7 @@ class VmSingleServer(VmScenario):
         instances, watches = self.inotify_limits()
         self.assertEqual(instances, 128)
         self.assertLess(watches, 1048576)
-        # Under emulation, a lease can expire before it is renewed, which would restart these two components.
-        no_election = {"extraArgs": [{"name": "leader-elect", "value": "false"}]}
-        components = {"controllerManager": no_election, "scheduler": no_election}
-        self.lab.configure({"allow_cgroup_v1": False, "cluster_configuration": components})
-        self.lab.pooldeck("fleet", "set", "--ready-timeout", "30m")
+        self.lab.configure({"allow_cgroup_v1": False})
         self.go("pool", "create", "web", "--control-plane-server", VM, "--schedule-on-control-planes")
         self.assertEqual(self.inotify_limits(), [8192, 1048576])
         self.assert_runs_a_pod("before")

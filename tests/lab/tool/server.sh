@@ -24,7 +24,7 @@ bridge_of() { case $1 in r*) echo routed ;; *) echo rack ;; esac; }
 subnet_of() { case $1 in r*) echo "$routed" ;; *) echo "$net" ;; esac; }
 address() { echo "$(subnet_of "$1").$(host_octet "$1")"; }
 
-# Prints the host PID of the server's init process, or of its QEMU.
+# Prints the host PID of the server's init process, or of one process of its VM.
 init_pid() {
   local pid command
   ! is_vm "$1" || { cgroup_pids "$1/box" | tail -n 1; return; }
@@ -81,8 +81,9 @@ provision() {
   [ "$in_hosts" != yes ] || printf '127.0.1.1\t%s.lab\t%s\n' "$name" "$name" >>"$root/etc/hosts"
   echo "nameserver $external" >"$root/etc/resolv.conf"
   # Waiting for an IPv6 router would delay network-online.target, and so the kubelet, by 12 s on every boot.
-  printf '[Match]\nName=host0 eth0\n\n[Network]\nIPv6AcceptRA=no\nAddress=%s/24\nGateway=%s.1\n' "$(address "$name")" "$(subnet_of "$name")" >"$root/etc/systemd/network/10-rack.network"
-  [ "$extra_nic" = - ] || printf '[Match]\nName=%s0\n\n[Link]\nRequiredForOnline=no\n\n[Network]\nAddress=%s.%s/24\n' \
+  printf '[Match]\nName=host0 eth0 vec0\n\n[Network]\nIPv6AcceptRA=no\nAddress=%s/24\nGateway=%s.1\n' "$(address "$name")" "$(subnet_of "$name")" >"$root/etc/systemd/network/10-rack.network"
+  ! has_bond "$name" || configure_bond "$name"
+  [ "$extra_nic" != storage ] || printf '[Match]\nName=%s0\n\n[Link]\nRequiredForOnline=no\n\n[Network]\nAddress=%s.%s/24\n' \
     "$extra_nic" "$storage" "$(host_octet "$name")" >"$root/etc/systemd/network/20-$extra_nic.network"
   # Debian 12 servers cannot reach their sources and get dependencies from the Kubernetes repository, as in an
   # air-gapped site. Other releases have a working Debian mirror.
