@@ -4,9 +4,11 @@
 # missing tool, file or privilege only omits a value.
 # Facts: sudo removes SSH_CONNECTION, so it is read from the parent processes. Only root can see which
 # process owns a socket.
+# A probe also runs on overloaded servers, so it reads files with builtins. Each `$(...)` and pipe starts a process.
 # include: probe-smart.awk
 set -u
 export LC_ALL=C PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
+user_id=$(id -u)
 
 # emit KEY VALUE: prints one line, with control characters removed.
 emit() {
@@ -24,28 +26,53 @@ with_timeout() {
 }
 # Like with_timeout, but also returns if the command hangs in a device driver, where no signal ends it.
 query_device() { { with_timeout "$@" & } 2>/dev/null | timeout $(($1 + 1)) cat; }
-first_line() { if [ -r "$1" ]; then IFS= read -r line <"$1"; printf %s "${line:-}"; fi 2>/dev/null; }
+# capture SECONDS COMMAND...: like with_timeout, but sets `output`.
+capture() {
+    limit=$1 output=
+    shift
+    has "$1" && output=$(timeout -k 1 "$limit" "$@" 2>/dev/null </dev/null)
+}
+# read_line FILE: sets `line` to the first line of the file, or empties it if the file is unreadable.
+read_line() {
+    line=
+    [ ! -r "$1" ] || IFS= read -r line 2>/dev/null <"$1" || :
+}
+first_line() { read_line "$1"; printf %s "$line"; }
+# emit_file KEY FILE: reports the first line of the file.
+emit_file() { read_line "$2"; emit "$1" "$line"; }
+# for_each_line FUNCTION TEXT: calls the function with the words of each line.
+for_each_line() {
+    while IFS= read -r words; do
+        set -f
+        # shellcheck disable=SC2086 # word splitting is intended
+        [ -z "$words" ] || "$1" $words
+        set +f
+    done <<END
+$2
+END
+}
 
 host_facts() {
-    emit hostname "$(first_line /proc/sys/kernel/hostname)"
-    emit machine_id "$(first_line /etc/machine-id)"
-    emit boot_id "$(first_line /proc/sys/kernel/random/boot_id)"
-    emit product_uuid "$(first_line /sys/class/dmi/id/product_uuid)"
-    emit product_serial "$(first_line /sys/class/dmi/id/product_serial)"
-    emit kernel "$(first_line /proc/sys/kernel/osrelease)"
+    emit_file hostname /proc/sys/kernel/hostname
+    emit_file machine_id /etc/machine-id
+    emit_file boot_id /proc/sys/kernel/random/boot_id
+    emit_file product_uuid /sys/class/dmi/id/product_uuid
+    emit_file product_serial /sys/class/dmi/id/product_serial
+    emit_file kernel /proc/sys/kernel/osrelease
     emit arch "$(uname -m)"
-    emit cores "$(cores)"
-    emit sockets "$(cat /sys/devices/system/cpu/cpu*/topology/physical_package_id 2>/dev/null | sort -u | wc -l)"
+    cores
+    sockets
     while read -r name number _; do
         case $name in
             MemTotal:) emit memory $((number * 1024)) ;;
             MemAvailable:) emit memory_available $((number * 1024)) ;;
-            SwapTotal:) emit swap $((number * 1024)) ;;
+            SwapTotal:) emit swap $((number * 1024)) && break ;;
         esac
     done </proc/meminfo
-    # shellcheck disable=SC2046 # two numbers
-    set -- $(with_timeout 2 df -B1 --output=size,avail /var/lib | tail -n 1)
-    [ $# != 2 ] || { emit disk_total "$1"; emit disk_free "$2"; }
+    capture 10 df -B1 --output=size,avail /var/lib
+    # shellcheck disable=SC2086 # two headings and two numbers
+    set -- $output
+    [ $# != 4 ] || { emit disk_total "$3"; emit disk_free "$4"; }
     os=$(. /etc/os-release 2>/dev/null && printf '%s%s' "${ID:-}" "${VERSION_ID:-}")
     emit os "$os"
     read -r _ ticks </proc/stat && emit cpu_times "$ticks"
@@ -53,32 +80,48 @@ host_facts() {
     read -r up _ </proc/uptime && emit uptime "$up"
     emit clock "$(date +%s.%3N)"
     if [ -e /sys/fs/cgroup/cgroup.controllers ]; then emit cgroup v2; else emit cgroup v1; fi
-    emit systemd "$(with_timeout 2 systemctl --version | sed -n '1s/^systemd \([0-9]*\).*/\1/p')"
-    emit virt "$(with_timeout 2 systemd-detect-virt)"
+    capture 10 systemd-detect-virt
+    emit virt "$output"
     if [ -e /run/reboot-required ] || [ -e /var/run/reboot-required ] || has_new_kernel; then
         emit reboot_required 1
     else
         emit reboot_required 0
     fi
-    if [ "$(id -u)" = 0 ] || with_timeout 2 sudo -n true; then emit sudo ok; else emit sudo no; fi
+    if [ "$user_id" = 0 ] || with_timeout 2 sudo -n true; then emit sudo ok; else emit sudo no; fi
 }
 # Whether a kernel was installed since the boot. Only Ubuntu and unattended-upgrades create /run/reboot-required.
 has_new_kernel() {
+    set -- /boot/vmlinuz-*
+    [ -e "$1" ] || return 1
     booted=$(sed -n 's/^btime //p' /proc/stat)
-    stat -c %Z /boot/vmlinuz-* 2>/dev/null | awk -v booted="$booted" '$1 > booted + 0 { found = 1 } END { exit !found }'
+    for installed in $(stat -c %Z "$@" 2>/dev/null); do [ "$installed" -le "${booted:-0}" ] || return 0; done
+    return 1
 }
 # Counts the CPUs in a list such as `0-3,8`.
 cores() {
-    online=$(first_line /sys/devices/system/cpu/online)
-    [ -n "$online" ] || { with_timeout 2 nproc; return; }
-    count=0
-    for range in $(printf %s "$online" | tr , ' '); do count=$((count + ${range#*-} - ${range%-*} + 1)); done
-    printf %s "$count"
+    read_line /sys/devices/system/cpu/online
+    [ -n "$line" ] || { emit cores "$(with_timeout 10 nproc)"; return; }
+    count=0 ranges=$line,
+    while [ -n "$ranges" ]; do
+        range=${ranges%%,*} ranges=${ranges#*,}
+        count=$((count + ${range#*-} - ${range%-*} + 1))
+    done
+    emit cores "$count"
+}
+sockets() {
+    count=0 seen=' '
+    for file in /sys/devices/system/cpu/cpu*/topology/physical_package_id; do
+        read_line "$file"
+        case $line:$seen in :* | *" $line "*) ;; *) count=$((count + 1)) seen="$seen$line " ;; esac
+    done
+    emit sockets "$count"
 }
 
 # PCI classes: 03 is a display controller and 12 an accelerator. Vendors: 10de is NVIDIA and 1002 is AMD.
 gpus() {
-    smi=$(query_device 3 nvidia-smi --query-gpu=pci.bus_id,memory.total --format=csv,noheader,nounits)
+    smi=
+    ! has nvidia-smi ||
+        smi=$(query_device 3 nvidia-smi --query-gpu=pci.bus_id,memory.total --format=csv,noheader,nounits)
     for class in $(grep -ls '^0x\(03\|12\)' /sys/bus/pci/devices/*/class); do
         dir=${class%/*} driver=$(readlink "${class%/*}/driver") bytes='' model=''
         slot=${dir##*/} driver=${driver##*/} id=$(first_line "$dir/vendor")
@@ -116,26 +159,30 @@ devices() {
     gpus
     for dir in /sys/block/*; do
         # Hidden devices are the paths of a multipath NVMe namespace.
-        [ -e "$dir/device" ] && [ "$(cat "$dir/removable" "$dir/hidden" 2>/dev/null | tr -d '0\n')" = '' ] || continue
-        case ${dir##*/}:$(first_line "$dir/queue/rotational") in
+        [ -e "$dir/device" ] && ! is_set "$dir/removable" && ! is_set "$dir/hidden" || continue
+        read_line "$dir/queue/rotational"
+        case ${dir##*/}:$line in
             nvme*) kind=nvme ;;
             *:0) kind=ssd ;;
             *) kind=hdd ;;
         esac
-        emit disk "${dir##*/} $kind $(first_line "$dir/size")"
+        read_line "$dir/size"
+        emit disk "${dir##*/} $kind $line"
     done
     set -- /var/lib/pooldeck-volumes/pvc-*
     [ ! -e "$1" ] || emit local_volumes "$# $(printf '%s\n' "$@" | sed 's|.*/||; 3q' | xargs -d '\n')"
     for dir in /sys/class/net/*; do
         # Virtual interfaces report arbitrary speeds.
-        [ ! -e "$dir/device" ] && [ ! -e "$dir/bonding" ] || emit link_speed "$(first_line "$dir/speed")"
+        [ ! -e "$dir/device" ] && [ ! -e "$dir/bonding" ] || emit_file link_speed "$dir/speed"
     done
 }
+# is_set FILE: whether a flag in sysfs exists and is not 0.
+is_set() { read_line "$1"; [ "${line:-0}" != 0 ]; }
 # Reports where Ceph and Longhorn keep data, but no namespace or volume name: every token can read a spare's facts.
 # Facts: ceph-volume names its logical volumes `osd-block-UUID` and so on, which also identifies encrypted ones. A
 # client of Rook has logs, crash reports and sockets in /var/lib/rook, and its rbd and nbd devices are remote.
 storage_replicas() {
-    query_device 2 lsblk -rno KNAME,NAME,FSTYPE | awk '
+    query_device 10 lsblk -rno KNAME,NAME,FSTYPE | awk '
         $1 ~ /^(rbd|nbd)/ || seen[$1]++ { next }
         $3 == "ceph_bluestore" || $2 ~ /^ceph-.*-osd--(block|data|db|wal)--/ { print "ceph_osd=/dev/" $1 }
         END { if (NR == 0) print "signatures_unknown=1" }'
@@ -161,11 +208,24 @@ hardware_health() {
     for dir in /sys/devices/system/edac/mc/mc*; do
         [ ! -e "$dir/ue_count" ] || emit ecc "$(first_line "$dir/ue_count") $(first_line "$dir/ce_count")"
     done
-    for dir in /etc /var/lib /var/lib/containerd /var/lib/kubelet /var/lib/etcd; do
+    read_only_mounts
+    ! has smartctl || smart_disks
+}
+read_only_mounts() {
+    set -- /etc /var/lib /var/lib/containerd /var/lib/kubelet /var/lib/etcd
+    may_be_read_only "$@" || return 0
+    for dir; do
         with_timeout 2 findmnt -n -o OPTIONS,TARGET -T "$dir" | tail -n 1
     done | sed -n 's/^\(.*,\)\?\(emergency_\)\?ro\(,[^ ]*\)\?  *//p' | sort -u | while read -r dir; do
         emit read_only "$dir"
     done
+}
+# may_be_read_only DIRECTORY...: since Linux 6.15, a failed ext4 file system still passes the test for write access.
+may_be_read_only() {
+    for dir; do [ ! -e "$dir" ] || [ -w "$dir" ] || return 0; done
+    grep -qs emergency_ro /proc/mounts
+}
+smart_disks() {
     # In parallel, because a failing disk can take seconds. `-n standby` leaves sleeping disks alone.
     with_timeout 2 smartctl --scan | head -n 128 | {
         while read -r device _ type _; do
@@ -183,75 +243,99 @@ smart_summary() {
 }
 
 network() {
-    emit ssh_address "$(ssh_address)"
-    with_timeout 2 ip -o addr show scope global | while read -r _ _ _ address _; do emit address "$address"; done
-    with_timeout 2 ip -o route show | while read -r to via gateway rest; do
-        case $to:$via in
-            default:via)
-                rest=${rest#*dev }
-                [ -n "${default:-}" ] || emit route_default "$gateway ${rest%% *}"
-                default=seen
-                ;;
-            default:*) ;;
-            *) emit route "$to" ;;
-        esac
-    done
-    if with_timeout 2 getent hosts "$(first_line /proc/sys/kernel/hostname)" >/dev/null; then
-        emit dns_self ok
-    else
-        emit dns_self no
-    fi
+    ssh_address
+    capture 10 ip -o addr show scope global
+    for_each_line report_address "$output"
+    capture 10 ip -o route show
+    for_each_line report_route "$output"
+
+    read_line /proc/sys/kernel/hostname
+    if with_timeout 2 getent hosts "$line" >/dev/null; then emit dns_self ok; else emit dns_self no; fi
 }
+# report_address INDEX INTERFACE FAMILY ADDRESS...
+report_address() { emit address "${4:-}"; }
+# report_route DESTINATION...
+report_route() { [ "$1" = default ] || emit route "$1"; }
 ssh_address() {
     found=${SSH_CONNECTION:-}
     pid=$$
     for _ in 1 2 3 4 5 6 7 8; do
         [ -z "$found" ] || break
-        found=$(tr '\0' '\n' 2>/dev/null <"/proc/$pid/environ" | sed -n 's/^SSH_CONNECTION=//p') 2>/dev/null
-        pid=$(sed -n 's/^PPid:[^0-9]*//p' "/proc/$pid/status" 2>/dev/null)
+        found=$(grep -asz '^SSH_CONNECTION=' "/proc/$pid/environ") 2>/dev/null
+        # The parent's ID is the second field after the command name, which can contain spaces (proc_pid_stat(5)).
+        read_line "/proc/$pid/stat"
+        pid=${line##*') '? } pid=${pid%% *}
         [ "${pid:-0}" -gt 1 ] || break
     done
     # shellcheck disable=SC2086 # client address and port, server address and port
     set -- $found
-    printf %s "${3:-}"
+    emit ssh_address "${3:-}"
 }
 
 software() {
-    packages=$(with_timeout 3 dpkg-query -W -f '${Package} ${db:Status-Abbrev} ${Version}\n' \
-        containerd containerd.io kubelet kubeadm kubectl)
-    [ -n "$packages" ] ||
-        packages=$(with_timeout 3 rpm -q --qf '%{NAME} ii %{VERSION}-%{RELEASE}\n' \
-            containerd containerd.io kubelet kubeadm kubectl)
-    emit containerd "$(version containerd "$packages")"
-    emit containerd_revision "$(printf '%s\n' "$packages" | sed -n 's/^containerd.io .i *[^-]*-\([0-9]*\).*/\1/p')"
-    found=$(version kubelet "$packages")
-    emit kubelet "${found:+v$found}"
-    [ -z "$found" ] || [ -e /var/lib/pooldeck/claim ] || [ -e /etc/kubernetes/kubelet.conf ] || spare_images "$found"
+    set -- containerd containerd.io kubelet kubeadm kubectl
+    capture 10 dpkg-query -W -f '${Package} ${db:Status-Abbrev} ${Version}\n' "$@"
+    [ -n "$output" ] || capture 10 rpm -q --qf '%{NAME} ii %{VERSION}-%{RELEASE}\n' "$@"
+    packages=$output
+
+    find_version containerd
+    emit containerd "$version"
+    emit containerd_revision "$revision"
+    find_version kubelet
+    emit kubelet "${version:+v$version}"
+    [ -z "$version" ] || [ -e /var/lib/pooldeck/claim ] || [ -e /etc/kubernetes/kubelet.conf ] ||
+        spare_images "$version"
 }
 # spare_images VERSION: reports the images of a spare that has a node's other packages too.
 # They show whether it is warm.
 spare_images() {
-    [ "$(version kubeadm "$packages") $(version kubectl "$packages")" = "$1 $1" ] && [ -e /opt/cni/bin/portmap ] ||
-        return 0
+    for program in kubeadm kubectl; do
+        find_version $program
+        [ "$version" = "$1" ] || return 0
+    done
+    [ -e /opt/cni/bin/portmap ] || return 0
     for program in iptables tar gzip cmp pkill; do has $program || return 0; done
-    with_timeout 3 ctr -n k8s.io images ls -q | grep -v '^sha256:' | while read -r image; do emit image "$image"; done
+
+    capture 10 ctr -n k8s.io images ls -q
+    for_each_line report_image "$output"
 }
-# version COMMAND PACKAGES: prints the package version, or asks the binary if no package installed it.
-version() {
-    has "$1" || return 0
-    found=$(printf '%s\n' "$2" | sed -n "s/^$1[.io]* .i *\([0-9.]*\).*/\1/p" | head -n 1)
-    [ -n "$found" ] || found=$(with_timeout 2 "$1" --version | sed -n '1s/.*[ v]\([0-9][0-9]*\.[0-9.]*[0-9]\).*/\1/p')
-    printf %s "$found"
+report_image() { case $1 in sha256:*) ;; *) emit image "$1" ;; esac; }
+# find_version COMMAND: sets `version` from `packages`, or asks the binary if no package installed it. For
+# containerd.io, also sets `revision`, which starts the part of its version after the hyphen.
+find_version() {
+    version='' revision='' wanted=$1
+    for_each_line match_package "$packages"
+    has "$1" || { version=; return 0; }
+    [ -n "$version" ] ||
+        version=$(with_timeout 10 "$1" --version | sed -n '1s/.*[ v]\([0-9][0-9]*\.[0-9.]*[0-9]\).*/\1/p')
+}
+# match_package NAME STATUS VERSION: the second letter of the status is `i` for an installed package.
+match_package() {
+    case ${1%.io}:${2:-} in "$wanted":?i) ;; *) return 0 ;; esac
+    [ -n "$version" ] || version=${3%%[!0-9.]*}
+    case $1:$3 in containerd.io:*-*) revision=${3#*-} revision=${revision%%[!0-9]*} ;; esac
 }
 
-# in_pool_pod PID: the host-network pods and the load balancer of the claiming pool must not count as foreign listeners.
-in_pool_pod() { [ -e /var/lib/pooldeck/claim ] && grep -qs -e kubepods -e /kube-api-haproxy.service "/proc/$1/cgroup"; }
+# find_pool_pods SOCKETS: sets pool_pods to the cgroup files of those processes in the output of ss that are the
+# claiming pool's host-network pods or load balancer. They must not count as foreign listeners.
+find_pool_pods() {
+    pool_pods=
+    [ -e /var/lib/pooldeck/claim ] || return 0
+    sockets=$1
+    set --
+    while [ "${sockets#*pid=}" != "$sockets" ]; do
+        sockets=${sockets#*pid=}
+        set -- "$@" "/proc/${sockets%%,*}/cgroup"
+    done
+    [ $# = 0 ] || pool_pods=$(grep -ls -e kubepods -e /kube-api-haproxy.service "$@")
+}
 
 # Reports listening sockets, except those of standard system services. The captain applies the inventory's allow-list.
 listeners() {
-    found=$(with_timeout 3 ss -Hltunp) || { emit blind 'listening sockets (ss)'; return; }
-    [ -n "$found" ] || return 0
-    printf '%s\n' "$found" | while read -r kind _ _ _ socket _ users; do
+    capture 20 ss -Hltunp || { emit blind 'listening sockets (ss)'; return; }
+    [ -n "$output" ] || return 0
+    find_pool_pods "$output"
+    while read -r kind _ _ _ socket _ users; do
         process=${users#*\"} process=${process%%\"*} pid=${users#*pid=} pid=${pid%%,*}
         case $socket in
             127.* | '[::1]'* | '[::ffff:127.'*)
@@ -276,44 +360,48 @@ listeners() {
         esac
         # For root, a socket without a process belongs to the kernel. Tunnels (VXLAN, WireGuard) use UDP, and the NFS
         # client's lock and callback services use dynamic ports. An NFS or iSCSI server is still a workload.
-        if [ -z "$process" ] && [ "$(id -u)" = 0 ]; then
+        if [ -z "$process" ] && [ "$user_id" = 0 ]; then
             [ "$kind" = tcp ] && [ "${socket##*:}" -lt 32768 ] || continue
         fi
-        ! in_pool_pod "$pid" || continue
+        case $pool_pods in *"/proc/$pid/cgroup"*) continue ;; esac
         emit listener "$kind ${socket##*:} ${process:--}"
-    done | sort -u
+    done <<END | sort -u
+$output
+END
 }
-# Reports workloads that may have no listening socket: virtual machines, and pooldeck itself. The host of any captain
-# has the SSH keys of its fleet, which a pool's administrators could read, even while that captain is stopped.
-silent_workloads() {
+# Reports running containers, except the claiming pool's pods, and workloads that may have no listening socket.
+# Those are virtual machines and pooldeck itself. The host of any captain has the SSH keys of its fleet, which a pool's
+# administrators could read, even while that captain is stopped.
+processes() {
     [ ! -e /var/lib/pooldeck/pooldeck.db ] || emit listener 'management host pooldeck'
-    for dir in /proc/[0-9]*; do
-        read -r name 2>/dev/null <"$dir/comm" || continue
-        case $name in
-            pooldeck) emit listener 'management host pooldeck' ;;
-            qemu-* | kvm | VBoxHeadless | vmware-vmx | firecracker | cloud-hyperviso*)
-                emit listener "virtual machine $name"
-                ;;
-        esac
-    done | sort -u
-}
-# Counts running containers, except the claiming pool's pods.
-containers() {
+
+    names='pooldeck|qemu-.*|kvm|VBoxHeadless|vmware-vmx|firecracker|cloud-hyperviso.*'
+    names="$names|containerd-shim.*|conmon.*|lxc-start|incus-agent|kubelet"
+    found=$(grep -sHxE "$names" /proc/[0-9]*/comm)
+    # grep exits with 2 if a process has just ended, and with more if it could not run.
+    [ $? -le 2 ] || { emit blind 'running processes (grep)'; return; }
+
     count=0
-    for dir in /proc/[0-9]*; do
-        read -r name 2>/dev/null <"$dir/comm" || continue
+    set --
+    while IFS=: read -r file name; do
         case $name in
-            containerd-shim*)
-                [ ! -e /var/lib/pooldeck/claim ] ||
-                    ! tr '\0' ' ' 2>/dev/null <"$dir/cmdline" | grep -q -e '-namespace k8s.io ' ||
-                    continue
-                count=$((count + 1))
-                ;;
+            '') ;;
+            pooldeck) emit listener 'management host pooldeck' ;;
+            kubelet) emit kubernetes kubelet-running ;;
+            containerd-shim*) set -- "$@" "${file%comm}cmdline" ;;
             conmon* | lxc-start | incus-agent) count=$((count + 1)) ;;
+            *) emit listener "virtual machine $name" ;;
         esac
-        [ "$name" != kubelet ] || emit kubernetes kubelet-running
-    done 2>/dev/null
-    emit container "$count"
+    done <<END
+$found
+END
+
+    # The arguments in cmdline are separated by null bytes, which the dots match.
+    if [ $# -gt 0 ] && [ -e /var/lib/pooldeck/claim ]; then
+        # shellcheck disable=SC2046 # one word per file
+        set -- $(grep -asL -e '-namespace.k8s\.io.' "$@")
+    fi
+    emit container $((count + $#))
 }
 installed_state() {
     [ ! -e /etc/kubernetes/kubelet.conf ] || emit kubernetes kubelet.conf
@@ -325,27 +413,36 @@ installed_state() {
         [ ! -e "$file" ] || { emit kubernetes cni-conf; break; }
     done
     [ ! -e /sys/class/net/cni0 ] || emit kubernetes cni-link
-    cluster=$(sed -n 's/^ *server: *//p' /etc/kubernetes/admin.conf /etc/kubernetes/kubelet.conf 2>/dev/null |
-        head -n 1)
-    [ -z "$cluster" ] || emit cluster "$cluster"
-    ca=$(sha256sum /etc/kubernetes/pki/ca.crt 2>/dev/null) && emit cluster_ca "${ca%% *}"
-    ! grep -qs '^# pooldeck-begin' /etc/hosts || emit mark hosts
-    ! grep -qs '^# pooldeck-swap' /etc/fstab || emit mark fstab
-    ! grep -qs 'written by pooldeck' /etc/containerd/config.toml || emit mark containerd
+    cluster_identity
+
+    for file in $(grep -lsE '^# pooldeck-(begin|swap)|written by pooldeck' /etc/hosts /etc/fstab \
+        /etc/containerd/config.toml); do
+        case $file in *.toml) emit mark containerd ;; *) emit mark "${file##*/}" ;; esac
+    done
     [ ! -e /etc/sysctl.d/90-pooldeck.conf ] || emit mark sysctl
     [ ! -e /etc/modules-load.d/pooldeck.conf ] || emit mark modules
     [ ! -e /etc/motd.d/pooldeck ] || emit mark motd
     if [ -e /var/lib/etcd/member ]; then
         # The CA key was created together with the pool.
-        backup=$(first_line /var/lib/pooldeck/backed-up)
-        emit backup "${backup:-never $(date -u -r /etc/kubernetes/pki/ca.key +%Y-%m-%dT%H:%M:%SZ 2>/dev/null)}"
+        read_line /var/lib/pooldeck/backed-up
+        emit backup "${line:-never $(date -u -r /etc/kubernetes/pki/ca.key +%Y-%m-%dT%H:%M:%SZ 2>/dev/null)}"
     fi
-    emit manual_procedure \
-        "$(first_line /var/lib/pooldeck/manual.sh | sed -n 's/.*(\(run [0-9]*, event [0-9]*\)).*/\1/p')"
+    read_line /var/lib/pooldeck/manual.sh
+    case $line in *'(run '*', event '*')'*) line=${line##*'(run '} && emit manual_procedure "run ${line%%')'*}" ;; esac
     [ ! -r /var/lib/pooldeck/claim ] || while IFS= read -r line; do emit claim "$line"; done </var/lib/pooldeck/claim
-    with_timeout 3 systemctl list-units --all --plain --no-legend 'pooldeck-*' | while read -r unit _ active sub _; do
-        emit unit "$unit $active/$sub"
+    capture 10 systemctl list-units --all --plain --no-legend 'pooldeck-*'
+    for_each_line report_unit "$output"
+}
+# report_unit UNIT LOAD ACTIVE SUB...
+report_unit() { emit unit "$1 ${3:-}/${4:-}"; }
+cluster_identity() {
+    for file in /etc/kubernetes/admin.conf /etc/kubernetes/kubelet.conf; do
+        [ -r "$file" ] && cluster=$(sed -n '/^ *server: */{s///p;q}' "$file") && [ -n "$cluster" ] || continue
+        emit cluster "$cluster"
+        break
     done
+    file=/etc/kubernetes/pki/ca.crt
+    [ -r $file ] && ca=$(sha256sum $file 2>/dev/null) && emit cluster_ca "${ca%% *}"
 }
 
 certificates() {
@@ -358,11 +455,11 @@ certificates() {
         /etc/kubernetes/admin.conf /etc/kubernetes/controller-manager.conf /etc/kubernetes/scheduler.conf
 }
 kubelet_credentials() {
-    [ "$(id -u)" = 0 ] || return 0
+    [ "$user_id" = 0 ] || return 0
     # A reinstalled member has no claim either.
     [ -s /etc/kubernetes/kubelet.conf ] || { emit kubelet_certificate no-kubeconfig; return; }
     [ -e /var/lib/pooldeck/claim ] || return 0
-    emit restart_failed "$(first_line /run/pooldeck/restart-failed)"
+    emit_file restart_failed /run/pooldeck/restart-failed
     file=/var/lib/kubelet/pki/kubelet-client-current.pem
     if grep -q "$file" /etc/kubernetes/kubelet.conf; then
         expiries kubelet_certificate "$file" | grep . || emit kubelet_certificate missing
@@ -373,15 +470,15 @@ kubelet_credentials() {
 }
 node_services() {
     [ -e /var/lib/pooldeck/claim ] || return 0
-    emit ip_forward "$(first_line /proc/sys/net/ipv4/ip_forward)"
+    emit_file ip_forward /proc/sys/net/ipv4/ip_forward
     for name in containerd kube-api-keepalived kube-api-haproxy; do
         [ $name = containerd ] || [ -e "/etc/systemd/system/$name.service" ] || continue
-        with_timeout 2 systemctl -q is-active $name
+        with_timeout 10 systemctl -q is-active $name
         # 3 means inactive; anything else is a timeout or another error.
         [ $? != 3 ] || emit stopped_service $name
     done
-    [ "$(with_timeout 2 systemctl show kubelet -p SubState --value)" != auto-restart ] ||
-        emit kubernetes kubelet-restarting
+    capture 10 systemctl show kubelet -p SubState --value
+    [ "$output" != auto-restart ] || emit kubernetes kubelet-restarting
 }
 # expiries KEY FILE...: reports when the first certificate of each PEM file or kubeconfig expires; private keys are
 # skipped. openssl may be missing and is slow to start, so this searches the DER encoding for the validity: two adjacent
@@ -418,8 +515,7 @@ probe() {
     network
     software
     listeners
-    silent_workloads
-    containers
+    processes
     installed_state
     certificates
     kubelet_credentials

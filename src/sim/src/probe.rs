@@ -121,7 +121,6 @@ fn machine_lines(lines: &mut ProbeWriter, machine: &SimHost, now: Timestamp) {
         format!("{}.{:03}", clock.div_euclid(1000), clock.rem_euclid(1000)),
     );
     lines.out("cgroup", "v2");
-    lines.out("systemd", 252);
     lines.out("virt", "none");
     lines.out("reboot_required", 0);
     lines.out("sudo", "ok");
@@ -157,7 +156,6 @@ fn network_lines(lines: &mut ProbeWriter, machine: &SimHost) {
     let address = machine.hardware.address;
     lines.out("ssh_address", address);
     lines.out("address", format!("{address}/15"));
-    lines.out("route_default", "198.18.0.1 dev eth0");
     lines.out("route", "198.18.0.0/15");
     lines.out("dns_self", "ok");
 }

@@ -27,6 +27,7 @@ mod preflight;
 mod prepare;
 mod prepare_addons;
 mod prewarm;
+mod probe;
 mod reconfigure_control_plane;
 mod reconfigure_kubelet;
 mod recovery;

@@ -1,0 +1,121 @@
+//! `probe.sh`: the workloads, software and mounts that it finds. `hardware_probe` covers the devices.
+
+use jiff::Timestamp;
+use pooldeck_external::ssh::probe;
+use pooldeck_model::Facts;
+
+use crate::harness::{Host, Reply, Step};
+
+const CLAIM: &str = "/var/lib/pooldeck/claim";
+
+/// Runs functions of the probe, and parses what they report.
+fn facts(host: &mut Host, functions: &str) -> Facts {
+    let lines = host.shell(&Step::new("probe"), functions).text;
+    let text = format!("pooldeck-probe-1\n{lines}\npooldeck-probe-end\n");
+    probe::parse(&text, Timestamp::UNIX_EPOCH).unwrap().0
+}
+
+fn add_process(host: &Host, pid: u32, name: &str, arguments: &str, cgroup: &str) {
+    for (file, text) in [
+        ("comm", format!("{name}\n")),
+        ("cmdline", arguments.replace(' ', "\0")),
+        ("cgroup", format!("0::{cgroup}\n")),
+    ] {
+        host.root().write(&format!("/proc/{pid}/{file}"), &text);
+    }
+}
+
+#[test]
+fn pods_count_as_containers_only_on_an_unclaimed_server() {
+    let mut host = Host::new();
+    add_process(
+        &host,
+        10,
+        "containerd-shim",
+        "shim -namespace k8s.io -id a",
+        "/",
+    );
+    add_process(
+        &host,
+        11,
+        "containerd-shim",
+        "shim -namespace moby -id b",
+        "/",
+    );
+    add_process(&host, 12, "conmon", "conmon", "/");
+    add_process(&host, 13, "qemu-system-x86", "qemu", "/");
+    add_process(&host, 14, "kubelet", "kubelet", "/");
+    add_process(&host, 15, "kubelet-watcher", "kubelet-watcher", "/");
+
+    let member = facts(&mut host, "processes");
+    assert_eq!(member.containers, 2);
+    assert_eq!(member.listeners, ["virtual machine qemu-system-x86"]);
+    assert_eq!(member.kubernetes, ["kubelet-running"]);
+
+    host.root().remove(CLAIM);
+    assert_eq!(facts(&mut host, "processes").containers, 3);
+}
+
+#[test]
+fn listener_in_a_pod_is_foreign_only_on_an_unclaimed_server() {
+    let mut host = Host::new();
+    add_process(&host, 20, "nginx", "nginx", "/kubepods.slice/pod1");
+    add_process(&host, 2, "slapd", "slapd", "/system.slice/slapd.service");
+    host.root().install_command("/usr/bin/ss");
+    let sockets = [
+        r#"tcp LISTEN 0 511 *:80 *:* users:(("nginx",pid=20,fd=6))"#,
+        r#"tcp LISTEN 0 128 *:389 *:* users:(("slapd",pid=2,fd=7))"#,
+    ];
+    host.reply("ss", Reply::lines(sockets));
+    assert_eq!(facts(&mut host, "listeners").listeners, ["tcp 389 slapd"]);
+
+    host.root().remove(CLAIM);
+    let listeners = facts(&mut host, "listeners").listeners;
+    assert_eq!(listeners, ["tcp 389 slapd", "tcp 80 nginx"]);
+}
+
+#[test]
+fn versions_come_from_the_installed_packages() {
+    let mut host = Host::new();
+    host.root().install_command("/usr/bin/kubelet");
+    let packages = [
+        "containerd rc  1.6.20~ds1-1",
+        "containerd.io hi  2.3.7-12~debian.12~bookworm",
+        "kubelet hi  1.37.3-1.1",
+    ];
+    host.reply("dpkg-query", Reply::lines(packages));
+
+    let found = facts(&mut host, "software");
+    assert_eq!(found.containerd.as_deref(), Some("2.3.7"));
+    assert_eq!(found.containerd_revision, Some(12));
+    assert_eq!(found.kubelet.as_deref(), Some("v1.37.3"));
+}
+
+#[test]
+fn cores_and_sockets_are_counted() {
+    let mut host = Host::new();
+    let cpus = "/sys/devices/system/cpu";
+    host.root()
+        .write(&format!("{cpus}/online"), "0-3,8,10-11\n");
+    for (cpu, socket) in [(0, "0\n"), (1, "10\n"), (2, "0\n"), (3, "1\n")] {
+        let path = format!("{cpus}/cpu{cpu}/topology/physical_package_id");
+        host.root().write(&path, socket);
+    }
+
+    let found = facts(&mut host, "cores; sockets");
+    assert_eq!((found.capacity.cores, found.sockets), (7, 3));
+}
+
+#[test]
+fn failed_file_system_is_found_although_it_seems_writable() {
+    let mut host = Host::new();
+    host.root().install_command("/usr/bin/findmnt");
+    host.reply("findmnt", Reply::lines(["rw,relatime,emergency_ro /"]));
+    assert_eq!(facts(&mut host, "read_only_mounts").devices.faults, []);
+    assert!(!host.called("findmnt"));
+
+    let mounts = "/dev/vda1 / ext4 rw,relatime,emergency_ro 0 0\n";
+    host.root().write("/proc/mounts", mounts);
+    let devices = facts(&mut host, "read_only_mounts").devices;
+    assert!(devices.serious_fault().is_some());
+}
