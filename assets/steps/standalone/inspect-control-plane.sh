@@ -36,11 +36,25 @@ inspect_etcd() {
     done
     say "$members"
     record quota sed -n 's/^ *- --quota-backend-bytes=//p' /etc/kubernetes/manifests/etcd.yaml
-    record alarms etcd "$address" /v3/maintenance/alarm '{"action":"GET"}' &
-    for host in $(peer_hosts); do
-        record "member/$host" etcd "$host" /v3/maintenance/status '{}' &
-    done
-    wait
+    statuses=$(for host in $(peer_hosts); do record "member/$host" etcd "$host" /v3/maintenance/status '{}' & done)
+    # One write for each line, so that it cannot mix with other records.
+    say "$statuses" | while IFS= read -r status; do say "$status"; done
+
+    # Each start of kubectl takes 0.1 s of CPU, so the alarms are listed only if there may be any.
+    if shows_no_alarm "$statuses"; then
+        say 'alarms ok {}'
+    else
+        record alarms etcd "$address" /v3/maintenance/alarm '{"action":"GET"}'
+    fi
+}
+# shows_no_alarm STATUSES: a member's status lists all alarms of its cluster in `errors`, which is omitted if it is
+# empty (StatusResponse in etcd's rpc.proto).
+shows_no_alarm() {
+    case $1 in
+        *'"errors"'*) false ;;
+        *' ok {'*) true ;;
+        *) false ;;
+    esac
 }
 
 # Prints this node's address in the overlay, and then those of the nodes that do not answer through it.

@@ -85,7 +85,11 @@ impl Etcd {
         let header = format!(r#""header":{{"member_id":"{}","revision":"9"}}"#, member.id);
         let fields = match path {
             "kv/range" | "kv/deleterange" => String::new(),
-            "maintenance/status" => r#","dbSize":"4096","dbSizeInUse":"2048""#.to_owned(),
+            "maintenance/status" => {
+                let alarms = self.alarms.iter();
+                let errors = alarms.map(|alarm| json!(format!("alarm:{alarm}")).to_string());
+                r#","dbSize":"4096","dbSizeInUse":"2048""#.to_owned() + &list("errors", errors)
+            }
             "maintenance/alarm" if request["action"] == "GET" => {
                 let alarms = self.alarms.iter();
                 list(

@@ -142,3 +142,23 @@ fn retries_if_etcd_stops_reporting_its_size() {
     let outcome = host.attempt(&defragment());
     outcome.assert_stopped("apply exited 75");
 }
+
+#[test]
+fn inspection_lists_the_alarms_unless_a_status_shows_that_there_are_none() {
+    let inspect = |host: &mut Host| {
+        let step = Step::new("inspect-control-plane").with("CONTROL_PLANES", ADDRESS);
+        let output = host.shell(&step, "inspect_etcd").text;
+        let alarms = output.lines().find(|line| line.starts_with("alarms "));
+        alarms.unwrap().to_owned()
+    };
+    let mut host = Host::new();
+    host.system.etcd.add(ADDRESS);
+    assert_eq!(inspect(&mut host), "alarms ok {}");
+    assert!(!host.called("/v3/maintenance/alarm"));
+
+    host.system.etcd.alarms.push("NOSPACE".to_owned());
+    assert!(inspect(&mut host).contains("NOSPACE"));
+
+    host.system.etcd.set_running(ADDRESS, false);
+    assert!(inspect(&mut host).starts_with("alarms failed"));
+}
