@@ -37,7 +37,7 @@ while [ ! -e "$dir/result" ]; do
     fi
     if [ -n "$open" ]; then
         # flock returns as soon as the unit exits. Poll less often while there is no output, because each poll forks.
-        if [ "$quiet" -lt 3 ]; then pause=0.1; elif [ "$quiet" -lt 6 ]; then pause=0.4; else pause=1; fi
+        if [ "$quiet" -lt 2 ]; then pause=0.5; else pause=2; fi
         ! flock -s -w "$pause" 5 || [ -e "$dir/result" ] || { print_new_lines; absent; }
     else
         tries=$((tries + 1))
