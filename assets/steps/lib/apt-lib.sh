@@ -6,6 +6,9 @@
 # include: packages-lib signing-key-lib
 # include: split-apt-sources.awk
 apt_version() { dpkg-query -W -f '${db:Status-Abbrev}${Version}' "$1" 2>/dev/null | sed -n 's/^.i //p'; }
+apt_versions() {
+    dpkg-query -W -f '${db:Status-Abbrev}${Package} ${Version}\n' "$@" 2>/dev/null | sed -n 's/^.i //p'
+}
 # apt_query FORMAT NAME...: fails only if the database is unreadable. dpkg-query exits 1 for an unknown name.
 apt_query() { dpkg-query -W -f "$@" 2>/dev/null || [ $? = 1 ]; }
 apt_unreadable() { retry_later 'cannot read the package database' 'run `dpkg --audit` on the server'; }

@@ -10,17 +10,29 @@ export CONTAINERD_SUPPRESS_DEPRECATION_WARNINGS=1
 cri_images="plugins.'io.containerd.cri.v1.images'"
 cri_runtime="plugins.'io.containerd.cri.v1.runtime'"
 
-containerd_version() { containerd --version 2>/dev/null | sed -n 's/^[^ ]* [^ ]* v\{0,1\}\([0-9.]*[0-9]\).*/\1/p'; }
+containerd_version() {
+    has containerd || return 0
+    containerd --version 2>/dev/null | sed -n 's/^[^ ]* [^ ]* v\{0,1\}\([0-9.]*[0-9]\).*/\1/p'
+}
 # containerd_is_compatible [VERSION]: defaults to the installed version.
 # shellcheck disable=SC2120 # prepare.sh passes a version
-containerd_is_compatible() { printf '%s\n' "${POOLDECK_CONTAINERD_MIN:-0}" "${1:-$(containerd_version)}" | sort -CV; }
+containerd_is_compatible() {
+    [ -n "${1:-}" ] || has containerd || return 1
+    printf '%s\n' "${POOLDECK_CONTAINERD_MIN:-0}" "${1:-$(containerd_version)}" | sort -CV
+}
 # Prints the configuration file that the service uses.
 containerd_file() {
-    systemctl show -p ExecStart containerd 2>/dev/null | sed -nE 's/.* (--config|-c)[ =](\/[^ ]+).*/\2/p' | grep . ||
-        say /etc/containerd/config.toml
+    exec_start=$(systemctl show -p ExecStart containerd 2>/dev/null) || :
+    case $exec_start in
+        *' --config'[\ =]/*) exec_start=${exec_start##* --config?} ;;
+        *' -c'[\ =]/*) exec_start=${exec_start##* -c?} ;;
+        *) exec_start=/etc/containerd/config.toml ;;
+    esac
+    say "${exec_start%% *}"
 }
 containerd_dump() { timeout 20 containerd --config "$1" config dump 2>/dev/null; }
 containerd_root() {
+    has containerd || { say /var/lib/containerd; return; }
     containerd_dump "$(containerd_file)" | sed -n 's/^root = .\(.*\).$/\1/p' | grep . || say /var/lib/containerd
 }
 
@@ -46,6 +58,7 @@ toml_array() {
 containerd_load() { containerd_settings=$(containerd_dump "$(containerd_file)" | toml_settings); }
 # containerd_get TABLE KEY: prints a string, or the strings of an array one per line.
 containerd_get() {
+    containerd_has "$1 $2 = " || return 0
     say "$containerd_settings" | awk -F "'" -v key="$1 $2 = " '
         index($0, key) == 1 { $0 = substr($0, length(key)); for (i = 2; i < NF; i += 2) print $i }'
 }
@@ -53,8 +66,11 @@ containerd_has() { case $containerd_settings in *"$1"*) ;; *) return 1 ;; esac; 
 # In containerd 2.2.0, the default `config_path` is a colon-separated list that the transfer service reads as one
 # directory. See https://github.com/containerd/containerd/issues/12636.
 registry_config_path() {
-    containerd_get "$cri_images.registry" config_path | grep -vxF /etc/containerd/certs.d:/etc/docker/certs.d |
-        grep . || say /etc/containerd/certs.d
+    config_path=$(containerd_get "$cri_images.registry" config_path)
+    case $config_path in
+        '' | /etc/containerd/certs.d:/etc/docker/certs.d) say /etc/containerd/certs.d ;;
+        *) say "$config_path" ;;
+    esac
 }
 
 # Prints `REGISTRY URL...` for each registry with mirrors. An insecure registry is tried over HTTPS first, then HTTP.

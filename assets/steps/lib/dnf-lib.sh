@@ -4,6 +4,12 @@
 # The versionlock plugin is not installed by default, so holds use `excludepkgs` (dnf.conf(5)).
 # include: packages-lib signing-key-lib
 dnf_version() { ! installed=$(rpm -q --qf '%{VERSION}-%{RELEASE}\n' "$1" 2>/dev/null) || say "$installed"; }
+dnf_versions() {
+    for name; do
+        found_version=$(dnf_version "$name")
+        [ -z "$found_version" ] || say "$name $found_version"
+    done
+}
 # Unlike `rpm -q NAME`, which exits 1 for a missing package too, this fails only if the database is unreadable.
 dnf_installed_names() { rpm -qa --qf '%{NAME}\n'; }
 dnf_present() {

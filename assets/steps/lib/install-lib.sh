@@ -23,10 +23,11 @@ missing_modules_package() {
 }
 missing_packages() {
     ! needs_containerd || say containerd.io
-    [ -n "$(packages_version kubernetes-cni)" ] || say kubernetes-cni
+    installed_versions=$(packages versions kubernetes-cni kubelet kubeadm kubectl) || :
+    case $installed_versions in *'kubernetes-cni '*) ;; *) say kubernetes-cni ;; esac
     missing_distribution_packages
     for name in kubelet kubeadm kubectl; do
-        case $(packages_version "$name") in "$node_version-"*) ;; *) say "$name" ;; esac
+        case $installed_versions in *"$name $node_version-"*) ;; *) say "$name" ;; esac
     done
 }
 # Whether select_packages requires the Kubernetes repository. For the distribution's packages it is optional.

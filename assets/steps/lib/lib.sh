@@ -7,6 +7,7 @@
 #
 # Facts: flock is from util-linux. Daemons are started by systemd, so they cannot inherit the lock (descriptor 9).
 # Without a flag, the Rust coreutils' sync ignores its operands and flushes every file system, so always pass -d or -f.
+# These functions run in every step, so they prefer builtins. Each `$(...)` and pipe starts a process.
 # include: installed-lib
 # include: host-paths.awk hosts-without-block.awk
 set -u
@@ -63,12 +64,20 @@ unsatisfied() { say "$1"; return 1; }
 inconclusive() { say "$1"; exit 3; }
 has() { command -v "$1" >/dev/null 2>&1; }
 # is_running NAME: whether a process has this kernel name (comm, at most 15 characters).
-is_running() { cat /proc/[0-9]*/comm 2>/dev/null | grep -qx "$1"; }
+is_running() { grep -qsx "$1" /proc/[0-9]*/comm; }
 
 # The claim file has one `key=value` per line.
-claim_value() { sed -n "s/^$1=//p" "$STATE/claim" 2>/dev/null | head -n 1; }
+claim_value() { read_claim "$1"; [ -z "$claimed" ] || say "$claimed"; }
+# read_claim KEY: sets `claimed` to the key's first value, or empties it.
+read_claim() {
+    claimed=
+    [ -r "$STATE/claim" ] || return 0
+    while IFS= read -r claim_line || [ -n "$claim_line" ]; do
+        case $claim_line in "$1"=*) claimed=${claim_line#*=} && break ;; esac
+    done <"$STATE/claim"
+}
 # Whether the pool's etcd is not pooldeck's to manage, even if it runs on this server.
-has_external_etcd() { [ "$(claim_value etcd)" = external ]; }
+has_external_etcd() { read_claim etcd; [ "$claimed" = external ]; }
 # write_claim [LINES]: claims this server for the run's pool.
 # shellcheck disable=SC2120 # only adopt.sh adds lines
 write_claim() {
@@ -100,14 +109,15 @@ require_claim() {
         if may_run_unclaimed; then return 0; fi
         fail 'no fleet has claimed this server' 'the claim was released; create a new plan'
     fi
-    fleet=$(claim_value fleet) epoch=$(claim_value epoch) at=$(claim_value at)
+    read_claim fleet && fleet=$claimed
+    read_claim epoch && epoch=$claimed
     case $fleet:$epoch in
         :* | *: | *:*[!0-9]*)
             fail "cannot parse $STATE/claim" 'inspect the file; remove it only if no fleet is using this server'
             ;;
     esac
     if [ "$fleet" != "$POOLDECK_FLEET" ]; then
-        at=${at#*T}
+        at=$(claim_value at) at=${at#*T}
         exit_with 78 "claimed by fleet $(printf %.4s "$fleet"), $(claim_value holder), $(printf %.5s "$at")" \
             'release the server from that fleet, or choose another server'
     fi
@@ -128,7 +138,8 @@ needs_proxy() { false; }
 
 # Exits 77 if the address now leads to a different machine.
 require_machine_id() {
-    machine=$(cat /etc/machine-id 2>/dev/null)
+    machine=
+    [ ! -r /etc/machine-id ] || read -r machine </etc/machine-id || :
     [ "${POOLDECK_HOST_MACHINE:-$machine}" = "$machine" ] && return 0
     exit_with 77 "machine ID mismatch: expected $POOLDECK_HOST_MACHINE, found $machine" \
         'check the address in the inventory and the network cabling'
@@ -146,12 +157,11 @@ take_lock() {
 # Shows the owning pool and the last run at login.
 update_motd() {
     [ -e "$STATE/claim" ] || return 0
-    mkdir -p /etc/motd.d
+    read_claim pool
+    motd="pooldeck: this server belongs to pool $claimed; last changed by run $POOLDECK_RUN ($POOLDECK_HOLDER)"
+    ! file_equals /etc/motd.d/pooldeck "$motd" || return 0
     # Best effort: on a full disk, this step may be the cleanup that frees space.
-    (
-        motd_owner="pooldeck: this server belongs to pool $(claim_value pool)"
-        write_file /etc/motd.d/pooldeck 644 "$motd_owner; last changed by run $POOLDECK_RUN ($POOLDECK_HOLDER)"
-    ) || rm -f /etc/motd.d/pooldeck.pooldeck-new
+    (write_file /etc/motd.d/pooldeck 644 "$motd") || rm -f /etc/motd.d/pooldeck.pooldeck-new
 }
 
 main() {
@@ -191,8 +201,8 @@ main() {
 # write_file FILE MODE TEXT: replaces the file atomically if its content differs, and then sets changed=yes. Syncing
 # before the rename prevents an empty file after a power failure.
 write_file() {
-    if [ -f "$1" ] && [ "$(cat "$1")" = "$3" ]; then return 0; fi
-    mkdir -p "$(dirname "$1")" &&
+    if file_equals "$1" "$3"; then return 0; fi
+    { [ -d "${1%/*}/" ] || mkdir -p "${1%/*}"; } &&
         (umask 077; printf '%s\n' "$3" >"$1.pooldeck-new") &&
         chmod "$2" "$1.pooldeck-new" &&
         sync -d "$1.pooldeck-new" &&
@@ -241,7 +251,7 @@ restore_files() {
     remembered directories | sort -r | while read -r directory; do rmdir "$directory" 2>/dev/null || :; done
 }
 # Markers record what pooldeck created on this host, one word per line, so that cleanup removes nothing else.
-has_marker() { grep -qsx "$1" "$STATE/made"; }
+has_marker() { [ -e "$STATE/made" ] && grep -qsx "$1" "$STATE/made"; }
 set_marker() { has_marker "$1" || printf '%s\n' "$1" >>"$STATE/made"; }
 clear_marker() { ! has_marker "$1" || { sed -i "/^$1\$/d" "$STATE/made"; }; }
 
@@ -545,9 +555,9 @@ kubeadm_run() {
 stop_on_kubelet_crash() {
     while sleep 1; do
         grep -q '^\[kubelet-start\]' "$kubeadm_dir/output" || continue
-        crash_signs=$(systemctl show kubelet -p SubState -p NRestarts |
-            grep -cE '^(SubState=auto-restart|NRestarts=[1-9])') || :
-        [ "$crash_signs" = 2 ] || continue
+        kubelet_state=$(systemctl show kubelet -p SubState -p NRestarts) || continue
+        case $kubelet_state in *SubState=auto-restart*) ;; *) continue ;; esac
+        case $kubelet_state in *NRestarts=[1-9]*) ;; *) continue ;; esac
         : >"$kubeadm_dir/crashed"
         kill "$1"
         return

@@ -2,6 +2,7 @@
 # The package interface. apt-lib.sh and dnf-lib.sh implement these operations as apt_OPERATION and dnf_OPERATION:
 #
 #   version NAME                  prints the installed version, if any
+#   versions NAME...              prints `NAME VERSION` for those that are installed
 #   present NAME...               prints those that are installed, even partially
 #   owns FILE                     whether a package installed the file
 #   ships FILE                    whether a configuration file has the content that its package ships
@@ -32,17 +33,23 @@ export NOT_UPGRADED="$HELD_PACKAGES kubernetes-cni cri-tools"
 # The only packages that an installation may remove: containerd.io conflicts with them.
 export REPLACEABLE='containerd|runc'
 
-# Prints `apt`, `dnf`, or nothing for an unsupported distribution.
-package_manager() (
-    [ ! -r /etc/os-release ] || . /etc/os-release
-    case " ${ID:-} ${ID_LIKE:-} " in
-        *' debian '* | *' ubuntu '*) say apt ;;
-        *' rhel '* | *' centos '* | *' fedora '*) ! has dnf || say dnf ;;
+# Sets `manager` to `apt` or `dnf`, or empties it for an unsupported distribution.
+find_package_manager() {
+    manager='' os_family=' '
+    [ ! -r /etc/os-release ] || while IFS='=' read -r os_key os_value || [ -n "$os_key" ]; do
+        os_value=${os_value#[\"\']} os_value=${os_value%[\"\']}
+        case $os_key in ID | ID_LIKE) os_family="$os_family$os_value " ;; esac
+    done </etc/os-release
+    case $os_family in
+        *' debian '* | *' ubuntu '*) manager=apt ;;
+        *' rhel '* | *' centos '* | *' fedora '*) ! has dnf || manager=dnf ;;
     esac
-)
+}
+package_manager() { find_package_manager; [ -z "$manager" ] || say "$manager"; }
 # packages OPERATION ARGUMENT...
 packages() {
-    operation=$(package_manager)_$1
+    find_package_manager
+    operation=${manager}_$1
     shift
     has "$operation" || fail 'unsupported distribution' 'use Debian, Ubuntu or a RHEL-compatible distribution with dnf'
     "$operation" "$@"
@@ -61,11 +68,11 @@ packages_problems() {
 
 # Prints the process that holds a package lock, such as `pid 812, unattended-upgr`.
 packages_lock_holder() {
-    for lock in $(packages lock_files); do
-        inode=$(stat -c %i "$lock" 2>/dev/null) || continue
-        pid=$(awk -v inode="$inode" '{split($6, part, ":")} part[3] == inode {print $5; exit}' /proc/locks)
-        [ -z "$pid" ] || { say "pid $pid, $(cat "/proc/$pid/comm" 2>/dev/null)"; return 0; }
-    done
+    # shellcheck disable=SC2046 # one word per file
+    inodes=$(stat --printf '%i ' $(packages lock_files) 2>/dev/null) || :
+    [ -n "$inodes" ] || return 0
+    pid=$(awk -v inodes=" $inodes" '{split($6, part, ":")} index(inodes, " " part[3] " ") {print $5; exit}' /proc/locks)
+    [ -z "$pid" ] || say "pid $pid, $(cat "/proc/$pid/comm" 2>/dev/null)"
 }
 packages_free() { [ -z "$(packages_lock_holder)" ]; }
 packages_wait() {
@@ -128,7 +135,12 @@ packages_offered() { packages available "$1" | grep -v '^[0-9.]*~' | sort -uV; }
 # PREFIX.
 packages_select() {
     offered=$(packages_offered "$1")
-    selected=$(say "$offered" | awk -v prefix="$2" 'substr($1, 1, length(prefix)) == prefix ""' | tail -n 1)
+    selected=
+    while read -r offer; do
+        case $offer in "$2"*) selected=$offer ;; esac
+    done <<END
+$offered
+END
     [ -n "$selected" ] || fail "the package repository has no $1${2:+ $2*}
 newest available: $(say "${offered:-none}" | tail -n 3 | cut -d ' ' -f 1 | xargs)" \
         'check `version`, `packages` and `containerd_packages` in `pooldeck_kubernetes`'

@@ -9,22 +9,27 @@ MANIFEST_TYPES='application/vnd.oci.image.index.v1+json, application/vnd.docker.
 MANIFEST_TYPES="$MANIFEST_TYPES, application/vnd.oci.image.manifest.v1+json"
 MANIFEST_TYPES="$MANIFEST_TYPES, application/vnd.docker.distribution.manifest.v2+json, */*"
 
-url_host() { say "$1" | cut -d / -f 3; }
+# find_url_host URL: sets url_host to the host and port.
+find_url_host() { url_host=${1#*://} url_host=${url_host%%/*}; }
 
 # resolve_image IMAGE: succeeds if a mirror or the registry has the image. Otherwise sets `problem` to `login`,
 # `missing`, `denied` or `unreachable`, in this order of precedence, and `problem_host` and `problem_cause` to match.
+# Call find_image_endpoints first.
 resolve_image() {
     image_registry=${1%%/*} image_path=${1#*/}
     image_reference=${image_path##*:}
     case $image_path in *@*) image_reference=${image_path#*@} ;; esac
     image_path=${image_path%%[:@]*}
     problems=
-    for endpoint in $(image_endpoints); do
+    for endpoint in $image_endpoints; do
         request_manifest "$endpoint"
         case $http_status in
             # A registry's portal, a proxy and a login page all answer with HTML.
             200)
-                http_header content-type | grep -qi html || return 0
+                case $http_content_type in
+                    *[Hh][Tt][Mm][Ll]*) ;;
+                    *) prefer_endpoint "$endpoint" && return 0 ;;
+                esac
                 problem='4 unreachable' http_status='' http_error='the response is a web page instead of a manifest'
                 ;;
             401 | 403) if [ -n "$login_rejected" ]; then problem='1 login'; else problem='3 denied'; fi ;;
@@ -33,7 +38,8 @@ resolve_image() {
             '' | 400) problem='5 unreachable' ;;
             *) problem='4 unreachable' ;;
         esac
-        problems="$problems$problem $(url_host "$endpoint") ${http_status:+HTTP $http_status}$http_error
+        find_url_host "$endpoint"
+        problems="$problems$problem $url_host ${http_status:+HTTP $http_status}$http_error
 "
     done
     # shellcheck disable=SC2034 # for the caller
@@ -42,20 +48,29 @@ $(printf %s "$problems" | sort -s -k 1,1)
 END
     return 1
 }
-# Prints the API URLs that containerd tries for image_registry: its mirrors, then the registry itself.
-image_endpoints() {
-    {
-        registry_endpoints | awk -v name="$image_registry" '$1 == name { for (i = 2; i <= NF; i++) print $i }'
-        say "https://$image_registry" | sed 's|//docker.io$|//registry-1.docker.io|'
-    } | sed 's|/*$||; \|/v2/.|b; \|/v2$|b; s|$|/v2|' | awk '!seen[$0]++'
+# find_image_endpoints REGISTRY: sets image_endpoints to the API URLs that containerd tries: the registry's mirrors,
+# then the registry itself.
+find_image_endpoints() {
+    image_endpoints=$({
+        registry_endpoints | awk -v name="$1" '$1 == name { for (i = 2; i <= NF; i++) print $i }'
+        if [ "$1" = docker.io ]; then say https://registry-1.docker.io; else say "https://$1"; fi
+    } | sed 's|/*$||; \|/v2/.|b; \|/v2$|b; s|$|/v2|' | awk '!seen[$0]++')
+}
+# prefer_endpoint URL: makes later lookups try this endpoint first, because those before it may have to time out.
+prefer_endpoint() {
+    others=
+    for other in $image_endpoints; do [ "$other" = "$1" ] || others="$others $other"; done
+    image_endpoints=$1$others
 }
 # request_manifest ENDPOINT: sets http_status as for http_request, and login_rejected if the password was refused.
 request_manifest() {
     manifest_url=$1/$image_path/manifests/$image_reference login_rejected=
-    [ "$(url_host "$1")" = "$image_registry" ] || manifest_url="$manifest_url?ns=$image_registry"
+    find_url_host "$1"
+    [ "$url_host" = "$image_registry" ] || manifest_url="$manifest_url?ns=$image_registry"
     head_or_get "$manifest_url"
     [ "$http_status" = 401 ] || return 0
-    manifest_url=$http_url challenge=$(http_header www-authenticate) login=$(registry_login "$(url_host "$http_url")")
+    find_url_host "$http_url"
+    manifest_url=$http_url challenge=$(http_header www-authenticate) login=$(registry_login "$url_host")
     case $challenge in
         [Bb]earer*)
             token_url=$(challenge_value realm)
@@ -97,18 +112,31 @@ http_request() {
         http_status='' http_error=''
         case $http_url in http://* | https://*) ;; *) http_error='invalid URL in the response'; return 0 ;; esac
         http_body=$(http_send "$1" "$http_url" 2>"${http_log:?}")
-        http_status=$(sed -n 's|^ *HTTP/[0-9.]* \([0-9]*\).*|\1|p' "$http_log" | tail -n 1)
+        read_http_log
         [ -n "$http_status" ] || http_error=$(grep . "$http_log" | head -n 1 | redact_urls | grep . || say 'timed out')
         case $http_status in 30[12378]) ;; *) return 0 ;; esac
         origin=$(say "$http_url" | cut -d / -f -3) http_url=$(http_header location)
         case $http_url in "$origin"/*) ;; /*) http_url=$origin$http_url ;; *) authorization= ;; esac
     done
 }
+# Sets http_status and http_content_type from the last response in http_log.
+read_http_log() {
+    http_content_type=
+    while read -r header_name header_value; do
+        case $header_name in
+            HTTP/[0-9]*) http_status=${header_value%%[!0-9]*} ;;
+            [Cc]ontent-[Tt]ype:) http_content_type=$header_value ;;
+        esac
+    done <"$http_log"
+}
 http_header() { tr -d '\r' <"$http_log" | sed -n "s/^ *$1: *//Ip" | head -n 1; }
 # http_send METHOD URL: prints the body, and writes the response headers or the error to stderr.
 http_send() {
     export http_proxy="${http_proxy:-${HTTP_PROXY:-}}" https_proxy="${https_proxy:-${HTTPS_PROXY:-}}"
-    ! say "${no_proxy:-}" | tr , '\n' | awk -v url="$2" "$NO_PROXY_MATCHES_AWK" || unset http_proxy https_proxy
+    if [ -z "$http_proxy$https_proxy" ] ||
+        say "${no_proxy:-}" | tr , '\n' | awk -v url="$2" "$NO_PROXY_MATCHES_AWK"; then
+        unset http_proxy https_proxy
+    fi
     unset HTTP_PROXY HTTPS_PROXY no_proxy NO_PROXY
     if has curl; then
         [ "$1" = GET ] || set -- "$@" --head -o /dev/null
@@ -117,10 +145,14 @@ http_send() {
             curl -q -K - -gsS --connect-timeout 10 -m 30 --suppress-connect-headers -D /dev/fd/2 \
                 -H "Accept: $MANIFEST_TYPES" "$@"
     else
-        # wget cannot read its configuration from a pipe, so it gets a file in memory that has no name.
-        wget_config=$(mktemp -p /dev/shm) && exec 5>"$wget_config" && rm "$wget_config" || return
-        say "${authorization:+header = Authorization: $authorization}" >&5
-        timeout 30 wget --config=/dev/fd/5 -nv -S -O - -t 1 --connect-timeout=10 --max-redirect=0 --no-hsts \
+        config_option=--no-config
+        if [ -n "$authorization" ]; then
+            # wget cannot read its configuration from a pipe, so it gets a file in memory that has no name.
+            wget_config=$(mktemp -p /dev/shm) && exec 5>"$wget_config" && rm "$wget_config" || return
+            say "header = Authorization: $authorization" >&5
+            config_option=--config=/dev/fd/5
+        fi
+        timeout 30 wget $config_option -nv -S -O - -t 1 --connect-timeout=10 --max-redirect=0 --no-hsts \
             --no-netrc ${ca_bundle:+"--ca-certificate=$ca_bundle"} --header "Accept: $MANIFEST_TYPES" --method "$@"
     fi
 }

@@ -1,4 +1,4 @@
-# shellcheck shell=sh
+# shellcheck shell=sh disable=SC2154 # load_repository sets variables with eval
 # Downloads the signing keys of package repositories, selects the pinned key and reads its expiry.
 # Facts: extending a key adds a newer self-signature and keeps the fingerprint. pkgs.k8s.io has one copy of its key for
 # each minor version, which changes only when that version gets a release. gpgv rejects an expired key, but sqv accepts
@@ -10,10 +10,10 @@ KEY_NOTICE_DAYS=30
 
 # load_repository packages|containerd_packages: sets the variables that describe this repository.
 load_repository() {
-    repository=$1 prefix=POOLDECK_$(say "$1" | tr '[:lower:]' '[:upper:]')
-    repository_source=$(printenv "$prefix") key_url=$(printenv "${prefix}_KEY") || :
-    key_pin=$(printenv "${prefix}_KEY_FINGERPRINT") key_copies=$(printenv "${prefix}_KEY_COPIES") || :
-    key_original=$(printenv "${prefix}_KEY_ORIGINAL") || :
+    repository=$1 prefix=POOLDECK_PACKAGES
+    [ "$1" = packages ] || prefix=POOLDECK_CONTAINERD_PACKAGES
+    eval "repository_source=\${$prefix:-} key_url=\${${prefix}_KEY:-} key_pin=\${${prefix}_KEY_FINGERPRINT:-}"
+    eval "key_copies=\${${prefix}_KEY_COPIES:-} key_original=\${${prefix}_KEY_ORIGINAL:-}"
     export repository_source
 }
 
@@ -117,7 +117,11 @@ pgp_armor() {
     printf -- '-----BEGIN PGP PUBLIC KEY BLOCK-----\n\n%s\n=%s\n-----END PGP PUBLIC KEY BLOCK-----\n' \
         "$(base64 -w 64 "$1")" "$(three_bytes "$crc" | base64)"
 }
-three_bytes() { printf %b "$(printf '\\0%o' $(($1 >> 16)) $(($1 >> 8 & 255)) $(($1 & 255)))"; }
+three_bytes() {
+    for value in $(($1 >> 16)) $(($1 >> 8 & 255)) $(($1 & 255)); do
+        printf %b "\\0$((value >> 6))$((value >> 3 & 7))$((value & 7))"
+    done
+}
 # byte_range FILE OFFSET LENGTH
 byte_range() { head -c $(($2 + $3)) "$1" | tail -c "$3"; }
 # pgp_keys FILE: prints `FINGERPRINT OFFSET LENGTH EXPIRY SIGNED` for each primary key with its user IDs, subkeys and

@@ -6,7 +6,7 @@
 # include: containerd-lib install-lib packages-lib registry-lib signing-key-lib sources-lib
 
 has_kubeadm_images() {
-    present_images | grep -q . && load_image_list && [ -z "$(kubeadm_images | without_present_images)" ]
+    [ -n "$(present_images)" ] && load_image_list && [ -z "$(kubeadm_images | without_present_images)" ]
 }
 # Whether the server must download anything before it can join. A warm spare need not.
 needs_sources() { needs_kubernetes_repository || needs_images; }
@@ -18,7 +18,7 @@ check_connections() {
     # Outside a run the pool is not known. It may not use the extra images, and a spare that has other software than the
     # inventory names may be warm for it.
     if [ -n "${POOLDECK_POOL:-}" ]; then extra=error; else extra=warning; fi
-    if present_images | grep -q /kube-proxy:; then severity=$extra; else severity=error; fi
+    case $(present_images) in */kube-proxy:*) severity=$extra ;; *) severity=error ;; esac
     # In parallel, so that all connection timeouts fit into the captain's time limit.
     { ! needs_kubernetes_repository || check_connection "${POOLDECK_MIRRORS%% *}" "$severity"; } &
     { ! needs_containerd || check_connection "${POOLDECK_CONTAINERD_PACKAGES:-}" "$severity"; } &
@@ -73,7 +73,9 @@ url_address() {
 }
 # connect URL: opens a TCP connection. On failure, sets `cause`.
 connect() {
-    address=$(url_address "$1" | tr -d '[]')
+    address=$(url_address "$1")
+    # An IPv6 address is in brackets.
+    case $address in '['*) address=${address#?} address=${address%]*}${address##*]} ;; esac
     # shellcheck disable=SC2016 # for the inner shell
     cause=$(timeout 6 bash --norc -c ': <"/dev/tcp/$1/$2"' - "${address%:*}" "${address##*:}" 2>&1) && return 0
     cause=$(say "${cause:-Connection timed out}" | sed 's/.*: //; q')
@@ -187,10 +189,10 @@ report_selection() {
 report_kubernetes_versions() {
     missing=$(missing_packages)
     for package in kubernetes-cni kubelet kubeadm kubectl; do
-        if ! say "$missing" | grep -qx $package; then
-            say "package $package $(packages_version $package)"
-            continue
-        fi
+        case $missing in
+            *"$package"*) ;;
+            *) say "package $package $(packages_version $package)" && continue ;;
+        esac
         if [ $package = kubernetes-cni ]; then prefix=; else prefix=${node_version:?}-; fi
         packages_select $package "$prefix"
         report_selection $package
@@ -244,6 +246,7 @@ verify_registry() {
     if ! has curl && ! has wget; then check_connection "$(registry_url "$1")" "$severity"; return; fi
     # shellcheck disable=SC2046 # one word per image
     set -- $(say "$images" | awk -F / -v registry="$1" '$1 == registry')
+    find_image_endpoints "${1%%/*}"
     # The first image goes alone, because a registry may lock an account after a few rejected logins.
     verify_image "$1" || return 0
     shift

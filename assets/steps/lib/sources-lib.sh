@@ -123,7 +123,7 @@ sandbox_image() { say "$listed" | grep '/pause:'; }
 must_pull_through_cri() {
     containerd_has "${cri_images:?}.registry." ||
         ! containerd_has "$cri_images snapshotter = 'overlayfs'" ||
-        registry_config_path | grep -q :
+        case $(registry_config_path) in *:*) true ;; *) false ;; esac
 }
 kubeadm_images() {
     if [ "${POOLDECK_ROLE:-worker}" = worker ]; then
@@ -137,7 +137,7 @@ wanted_images() {
     kubeadm_images
     must_pull_through_cri || extra_images
 }
-present_images() { timeout 3 ctr -n k8s.io images ls -q 2>/dev/null </dev/null; }
+present_images() { has ctr && timeout 3 ctr -n k8s.io images ls -q 2>/dev/null </dev/null; }
 # Filters the images on stdin. If containerd does not respond, none counts as present.
 without_present_images() { grep -vxF "$(present_images)" || :; }
 images_missing() {

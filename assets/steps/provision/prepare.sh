@@ -83,14 +83,23 @@ $error" 'install the modules package for the running kernel'
 $(printf %s "$modules" | tr " " "\n")"
 }
 sysctls='net.ipv4.ip_forward net.bridge.bridge-nf-call-iptables net.bridge.bridge-nf-call-ip6tables'
+# read_sysctl KEY: sets `file` to its path and `value` to its value, which is empty if it does not exist.
+read_sysctl() {
+    file=/proc/sys parts=$1. value=''
+    while [ -n "$parts" ]; do file=$file/${parts%%.*} parts=${parts#*.}; done
+    # dash reads one byte at a time, and these files end after the first read.
+    [ ! -r "$file" ] || value=$(cat "$file")
+}
+# Records the value that read_sysctl found for undo, unless an earlier attempt has recorded one.
+save_sysctl() { grep -qs "^$file " "$STATE/kept/sysctl" || printf '%s %s\n' "$file" "$value" >>"$STATE/kept/sysctl"; }
 set_sysctls() {
     text="# $MARK"
     for key in $sysctls; do
-        file=/proc/sys/$(printf %s "$key" | tr . /)
         text="$text
 $key = 1"
-        [ "$(cat "$file")" != 1 ] || continue
-        grep -qs "^$file " "$STATE/kept/sysctl" || printf '%s %s\n' "$file" "$(cat "$file")" >>"$STATE/kept/sysctl"
+        read_sysctl "$key"
+        [ "$value" != 1 ] || continue
+        save_sysctl
         echo 1 >"$file" || fail "failed to set sysctl $key" 'check that /proc/sys is writable'
     done
     [ ! -e "$STATE/kept/sysctl" ] || sync -d "$STATE/kept/sysctl"
@@ -101,14 +110,14 @@ $key = 1"
 kubernetes_sysctls='net.ipv4.conf.all.route_localnet vm.overcommit_memory kernel.panic kernel.panic_on_oops'
 save_sysctls() {
     for key in $kubernetes_sysctls; do
-        file=/proc/sys/$(printf %s "$key" | tr . /)
-        [ ! -r "$file" ] || grep -qs "^$file " "$STATE/kept/sysctl" ||
-            printf '%s %s\n' "$file" "$(cat "$file")" >>"$STATE/kept/sysctl"
+        read_sysctl "$key"
+        [ -z "$value" ] || save_sysctl
     done
 }
 wrong_sysctls() {
     for key in $sysctls; do
-        [ "$(cat "/proc/sys/$(printf %s "$key" | tr . /)" 2>/dev/null)" = 1 ] || say "$key is not 1"
+        read_sysctl "$key"
+        [ "$value" = 1 ] || say "$key is not 1"
     done
 }
 
