@@ -92,7 +92,8 @@ wait_for() {
     kubectl --kubeconfig /etc/kubernetes/admin.conf wait --for="$1" "node/$POOLDECK_NODE" --timeout="$2s" \
         >/dev/null 2>&1
 }
-is_ready() { wait_for condition=Ready 5; }
+# A node normally becomes Ready within one wait. Each timeout costs several kubectl calls, which look for the cause.
+is_ready() { wait_for condition=Ready 15; }
 # The runtime's reason code appears only inside the message.
 is_ready_for_cni() { readiness | grep -qE '^(True|False .*NetworkPluginNotReady)'; }
 # Another CNI can be in any namespace, and may need kube-proxy.

@@ -57,7 +57,8 @@ apply() {
                 'allow TCP port 10250 from the control planes, and use a BusyBox image as `smoke_image`'
             ;;
     esac
-    response=$({ delete_pod && remove_taint; } 2>&1) ||
+    # The taint goes first, because the control plane's test may be waiting for CoreDNS to start on this node.
+    response=$({ remove_taint && delete_pod; } 2>&1) ||
         write_failed 'remove the test pod and the startup taint' "$response"
     k_write 'annotate the node' annotate node "$POOLDECK_NODE" --overwrite "pooldeck/smoke-tested=$test_id"
     say "node $POOLDECK_NODE passed the smoke test"
@@ -106,7 +107,7 @@ EOT
     return 1
 }
 delete_pod() { k -n kube-system delete pod "$pod" --ignore-not-found --wait=false >/dev/null; }
-pod_is_running() { k -n kube-system wait --for=condition=Ready "pod/$pod" --timeout=5s >/dev/null 2>&1; }
+pod_is_running() { k -n kube-system wait --for=condition=Ready "pod/$pod" --timeout=15s >/dev/null 2>&1; }
 
 # Prints the addresses of the Ready CoreDNS pods on other nodes. With POOLDECK_LOCAL_PEER=1, those on this node serve if
 # no other node has one.
@@ -121,7 +122,7 @@ find_peers() {
     ready_peers && return 0
     # Each start of kubectl takes 0.1 s of CPU, so many new nodes that poll would starve the control plane's own pods.
     k -n kube-system wait --for=condition=Ready pods -l k8s-app=kube-dns \
-        --field-selector "$selector,spec.nodeName!=" --timeout=5s >/dev/null 2>&1 || :
+        --field-selector "$selector,spec.nodeName!=" --timeout=15s >/dev/null 2>&1 || :
     ready_peers
 }
 # dns_pod_states FIELD_SELECTOR: prints `pod CONTAINERS_READY READY` for each CoreDNS pod.
