@@ -1,5 +1,5 @@
 # shellcheck shell=sh
-# Installs a worker's packages and images on a spare. The proxy, CA certificates, mirrors and credentials are configured
+# Installs a node's packages and images on a spare. The proxy, CA certificates, mirrors and credentials are configured
 # only for the download, so the server is a clean spare afterwards.
 # include: cleanup-lib install-lib packages-lib sources-lib
 needs_proxy() { true; }

@@ -1,8 +1,8 @@
-//! `server prewarm`: installs a worker's packages and images on spares, which stay spares.
+//! `server prewarm`: installs a node's packages and images on spares, which stay spares.
 
 use std::collections::BTreeSet;
 
-use pooldeck_model::{ErrorKind, PoolName, ServerName, hint::Words};
+use pooldeck_model::{ErrorKind, PoolName, Role, ServerName, hint::Words};
 use serde::{Deserialize, Serialize};
 
 use super::{Draft, Operation};
@@ -46,7 +46,7 @@ impl Operation for Prewarm {
             })?;
 
             // Skip a server that is already warm, or that is named twice.
-            if software.is_installed(spare.facts) || !cold.insert(name.clone()) {
+            if software.is_installed_for_control_plane(spare.facts) || !cold.insert(name.clone()) {
                 continue;
             }
 
@@ -55,6 +55,8 @@ impl Operation for Prewarm {
             let identity = env([("POOL", CLAIMED_FOR.to_owned())]);
             let mut sources = software.env();
             sources.extend(identity.clone());
+            // A spare can get either role, and a control plane's images include those of a worker.
+            sources.extend(env([("ROLE", Role::ControlPlane.as_str().to_owned())]));
             let claim = builder.add(Action::Claim, name, &[], identity.clone());
             builder.policy(claim).on_undo.push(StateChange::Release);
             let steps =

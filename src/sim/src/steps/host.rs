@@ -320,18 +320,28 @@ pub async fn undo_prepare(shell: &Shell) -> Result<(), ScriptExit> {
     Ok(())
 }
 
-fn worker_images(call: &ScriptCall) -> Vec<String> {
-    let kube_proxy = format!("kube-proxy:{}", call.env("POOLDECK_VERSION"));
-    let kubeadm = ["pause:3.10", "coredns:v1.14.7", &kube_proxy]
-        .map(|name| format!("{}/{name}", call.env("POOLDECK_IMAGES")));
+/// Returns the images that the script pulls, which depend on the server's role.
+fn node_images(call: &ScriptCall) -> Vec<String> {
+    let version = call.env("POOLDECK_VERSION");
+    let mut names = vec![
+        "pause:3.10".to_owned(),
+        "coredns:v1.14.7".to_owned(),
+        format!("kube-proxy:{version}"),
+    ];
+    if call.env("POOLDECK_ROLE") == "control-plane" {
+        names.push(format!("kube-apiserver:{version}"));
+    }
+
+    let registry = call.env("POOLDECK_IMAGES");
+    let kubeadm = names.iter().map(|name| format!("{registry}/{name}"));
     let extra = call.env("POOLDECK_EXTRA_IMAGES").split_whitespace();
     extra.map(str::to_owned).chain(kubeadm).collect()
 }
 
-/// Returns whether the host has all packages and images of a worker.
+/// Returns whether the host has all packages and images of its role.
 fn is_warm(machine: &SimHost, call: &ScriptCall) -> bool {
     machine.disk.packages.as_deref() == Some(call.env("POOLDECK_VERSION"))
-        && worker_images(call)
+        && node_images(call)
             .iter()
             .all(|image| machine.disk.images.contains(image))
 }
@@ -348,6 +358,6 @@ pub fn is_prewarmed(machine: &SimHost, call: &ScriptCall) -> Result<(), ScriptEx
 /// Installs the packages and images, then restores the host's configuration.
 pub async fn prewarm(shell: &Shell) -> Result<(), ScriptExit> {
     prepare(shell).await?;
-    shell.machine(|machine| machine.disk.images.extend(worker_images(&shell.call)));
+    shell.machine(|machine| machine.disk.images.extend(node_images(&shell.call)));
     undo_prepare(shell).await
 }

@@ -74,6 +74,16 @@ impl<'a> NodeSoftware<'a> {
             && has_pause_and_dns
             && self.extra_images.iter().copied().all(has)
     }
+
+    /// Returns whether the probe found the images of a control plane too.
+    pub fn is_installed_for_control_plane(&self, facts: &Facts) -> bool {
+        // The step pulls all of them together, and only kubeadm knows the tag of etcd.
+        let api_server = format!(
+            "{}/kube-apiserver:v{}",
+            self.repos.images, self.repos.version
+        );
+        self.is_installed(facts) && facts.images.contains(&api_server)
+    }
 }
 
 pub(crate) fn is_warm_for(pool: &Pool, facts: &Facts) -> bool {
