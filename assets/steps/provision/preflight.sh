@@ -61,19 +61,22 @@ check_programs() {
 }
 
 # existing PATH...: prints the paths that exist on one line, and fails if there are none.
-existing() {
-    paths=
-    for path; do [ ! -e "$path" ] || paths="$paths $path"; done
-    [ -n "$paths" ] && say "${paths# }"
+existing() { find_existing "$@" && say "$files"; }
+# Like `existing`, but sets `files`.
+find_existing() {
+    files=
+    for path; do [ ! -e "$path" ] || files="${files:+$files }$path"; done
+    [ -n "$files" ]
 }
 
 # find_mount PATH: sets `mount`, `fstype` and `options`, and `parent` to the deepest part of PATH that exists.
 find_mount() {
     parent=$1
     until [ -e "${parent:=/}" ]; do parent=${parent%/*}; done
+    # shellcheck disable=SC2046 # three words for each mount; findmnt escapes spaces
+    set -- $(findmnt -rn -o TARGET,FSTYPE,OPTIONS -T "$parent")
     # Of several mounts on one directory, the last is visible.
-    # shellcheck disable=SC2046 # three words; findmnt escapes spaces
-    set -- $(findmnt -rn -o TARGET,FSTYPE,OPTIONS -T "$parent" | tail -n 1)
+    [ $# -le 3 ] || shift $(($# - 3))
     mount=${1:-} fstype=${2:-} options=,${3:-},
 }
 # check_directory PATH blocker|warning PROGRAMS: the directory must be writable and allow execution.
@@ -182,9 +185,10 @@ check_routing() {
         warning default-route 'there is no default route, so host-network pods cannot reach Services' \
             'add a default route, or a route for the service CIDR'
     # The last file in name order wins (sysctl.d(5)), and `sysctl --system` reads sysctl.conf after all of them.
-    grep -lsE '^ *net\.(ipv4\.(ip_forward|conf\.all\.forwarding)|bridge\.bridge-nf-call-iptables) *= *0' \
-        /etc/sysctl.d/*.conf /etc/sysctl.conf |
-        awk -F / '$NF > "90-pooldeck.conf"' | xargs -r realpath | while read -r file; do
+    files=$(grep -lsE '^ *net\.(ipv4\.(ip_forward|conf\.all\.forwarding)|bridge\.bridge-nf-call-iptables) *= *0' \
+        /etc/sysctl.d/*.conf /etc/sysctl.conf)
+    [ -n "$files" ] || return 0
+    say "$files" | awk -F / '$NF > "90-pooldeck.conf"' | xargs -r realpath | while read -r file; do
         consequence='breaks the pod network when sysctls are reloaded'
         warning sysctl-override "$file disables IP forwarding or bridge filtering, which $consequence" \
             'remove the ip_forward, forwarding and bridge-nf-call-iptables settings from it'
@@ -238,32 +242,33 @@ check_kubelet_flags() {
 check_kubernetes_files() {
     # Cleanup empties these directories, so they must not contain unrelated files either.
     files=$(
-        find /etc/kubernetes ! -type d ! -path '*/manifests/.*' \
+        [ ! -e /etc/kubernetes ] || find /etc/kubernetes ! -type d ! -path '*/manifests/.*' \
             \( ! -path '*/tmp/*' -o -path '*/kubeadm-backup-etcd-*' \) 2>/dev/null | head -n 5
         existing /var/lib/kubelet/config.yaml /var/lib/kubelet/pki/kubelet-client-current.pem
     )
     [ -z "$files" ] ||
         blocker kubernetes-files "found files of another Kubernetes installation: $files" \
             'if it is no longer needed, run `kubeadm reset` and remove them'
-    files=$(find /var/lib/kubelet/ -type f ! -name .kubelet-keep 2>/dev/null | head -n 5)
+    files=
+    [ ! -e /var/lib/kubelet ] || files=$(find /var/lib/kubelet/ -type f ! -name .kubelet-keep 2>/dev/null | head -n 5)
     [ -z "$files" ] ||
         blocker kubelet-directory "/var/lib/kubelet is not empty: $files" \
             'move the content elsewhere; it would be deleted when the server leaves a pool'
-    ! files=$(existing /etc/cni/net.d/*) ||
+    ! find_existing /etc/cni/net.d/* ||
         blocker cni-configuration "containerd would use this network configuration for pods: $files" \
             'move it out of /etc/cni/net.d; Podman and nerdctl also keep theirs there'
     # kubeadm requires an empty directory, even on a dedicated disk.
-    ! files=$(existing /var/lib/etcd/*) ||
+    ! find_existing /var/lib/etcd/* ||
         blocker etcd-directory "/var/lib/etcd is not empty: $files" 'move the content elsewhere, including lost+found'
-    running=$(cat /proc/[0-9]*/comm 2>/dev/null | grep -E '^(kubelet$|containerd-shim|conmon|lxc-start)' | sort -u)
+    running=$(grep -hsE '^(kubelet$|containerd-shim|conmon|lxc-start)' /proc/[0-9]*/comm)
     [ -z "$running" ] ||
-        blocker containers "unmanaged containers or a kubelet are running: $running" \
+        blocker containers "unmanaged containers or a kubelet are running: $(say "$running" | sort -u)" \
             'stop them, or choose another server'
 }
 check_other_installers() {
     wants=/etc/systemd/system/multi-user.target.wants
-    ! files=$(existing "$wants"/k3s*.service "$wants"/rke2-*.service "$wants"/k0s*.service \
-        "$wants"/snap.microk8s.*kubelite.service) ||
+    ! find_existing "$wants"/k3s*.service "$wants"/rke2-*.service "$wants"/k0s*.service \
+        "$wants"/snap.microk8s.*kubelite.service ||
         blocker other-distribution "another Kubernetes distribution starts at boot: $files" \
             'run its uninstaller, such as k3s-uninstall.sh'
     # k3s links kubectl and ctr to its own binary.
@@ -283,10 +288,11 @@ check_interfaces() {
 }
 # Any server may be selected as a control plane, so all ports must be free.
 check_ports() {
+    vxlan_port=$(flannel_port)
     ss -Hltunp | while read -r protocol _ _ _ socket _ users; do
         port=${socket##*:}/$protocol process=${users#*\"} && process=${process%%\"*}
         case $port in
-            6443/tcp | 2379/tcp | 238[01]/tcp | 1024[89]/tcp | 1025[0679]/tcp | "$(flannel_port)/udp")
+            6443/tcp | 2379/tcp | 238[01]/tcp | 1024[89]/tcp | 1025[0679]/tcp | "$vxlan_port/udp")
                 blocker port-in-use "port $port is in use by ${process:-the kernel}" \
                     'Kubernetes needs this port; stop or move what uses it'
                 ;;
@@ -297,6 +303,8 @@ check_ports() {
 # run_checks SOURCE_CHECK...: prints the findings and sets `errors` to the blocking ones.
 run_checks() {
     findings=$(list_findings "$@") || inconclusive 'preflight did not finish'
+    errors=
+    [ -n "$findings" ] || return 0
     errors=$(say "$findings" | grep '^::finding:: error' | sort -u)
     # The captain would take any other line, such as a version that was found, for the cause of an error.
     say "$findings" | grep "^${errors:+::finding::}." | sort -u
@@ -305,7 +313,11 @@ run_checks() {
 
 # Verifying the sources takes credentials and more time than a check has, so `apply` does it and records the result.
 passed=/run/pooldeck/preflight
-verifies_sources() { [ -n "${POOLDECK_RUN:-}" ] && [ -n "${POOLDECK_MIRRORS:-}" ] && [ -n "$POOLDECK_PACKAGES" ]; }
+# POOLDECK_SOURCES_VERIFIED: `server check` has just verified the same sources on this server.
+verifies_sources() {
+    [ -z "${POOLDECK_SOURCES_VERIFIED:-}" ] &&
+        [ -n "${POOLDECK_RUN:-}" ] && [ -n "${POOLDECK_MIRRORS:-}" ] && [ -n "$POOLDECK_PACKAGES" ]
+}
 check() {
     if verifies_sources && needs_sources; then
         file_equals "$passed" "$POOLDECK_FLEET $POOLDECK_RUN" || unsatisfied 'the sources are not verified yet'

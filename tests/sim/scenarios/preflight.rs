@@ -192,3 +192,33 @@ async fn expiring_key_on_a_member_alerts_only_for_its_pool() {
     }
     captain.abort();
 }
+
+#[tokio::test(start_paused = true)]
+async fn run_relies_only_on_a_recent_and_clean_check_of_the_sources() {
+    for (minutes, broke_before_check, is_verified_again) in
+        [(1, false, false), (11, false, true), (1, true, true)]
+    {
+        let site = TestSite::uniform(&[("web", 1)], 1);
+        site.captain();
+        let request = resize("web", "+1");
+        let plan = site.plan(&request).await.unwrap();
+        let server = &plan.summary.incoming[0].server;
+        let remove_image = || {
+            let finding = PreflightFinding::error("image", "the image is missing", "copy it");
+            site.sim
+                .machine(server, |host| host.disk.source_findings.push(finding));
+        };
+
+        if broke_before_check {
+            remove_image();
+        }
+        site.submit(CommandKind::CheckSources(vec![server.clone()]))
+            .await;
+        remove_image();
+        site.idle_for(Duration::from_mins(minutes)).await;
+
+        let outcome = site.wait_for_outcome(site.start(request).await).await;
+        let has_failed = outcome != Outcome::Succeeded;
+        assert_eq!(has_failed, is_verified_again, "{minutes} min: {outcome:?}");
+    }
+}

@@ -382,7 +382,7 @@ fn evaluate(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
         Action::RenewCerts => certificates::is_renewed(machine, call),
         Action::VerifyCerts => certificates::is_served(world, call),
         Action::RenewKubeletCert => certificates::kubelet_is_current(machine),
-        Action::Preflight => preflight::check(machine),
+        Action::Preflight => preflight::check(machine, call),
         Action::Prepare => host::is_prepared(machine, call),
         Action::Prewarm => host::is_prewarmed(machine, call),
         Action::InstallAddon => addons::is_installed(world, call),

@@ -95,8 +95,12 @@ pub fn output(machine: &SimHost, script: &Script) -> ScriptOutput {
     }
 }
 
-pub(super) fn check(machine: &SimHost) -> Result<(), ScriptExit> {
-    verdict([findings(machine), machine.disk.source_findings.clone()].concat())
+pub(super) fn check(machine: &SimHost, call: &ScriptCall) -> Result<(), ScriptExit> {
+    let mut found = findings(machine);
+    if call.env("POOLDECK_SOURCES_VERIFIED").is_empty() {
+        found.extend(machine.disk.source_findings.clone());
+    }
+    verdict(found)
 }
 
 /// Fails if any finding is an error.
@@ -112,5 +116,7 @@ fn verdict(findings: Vec<PreflightFinding>) -> Result<(), ScriptExit> {
 
 pub(super) async fn apply(shell: &Shell) -> Result<(), ScriptExit> {
     shell.sleep(500).await;
-    shell.machine(|machine| check(machine)).unwrap_or(Ok(()))
+    shell
+        .machine(|machine| check(machine, &shell.call))
+        .unwrap_or(Ok(()))
 }

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::{
-    PreflightFinding, Repos, Script, ScriptVerb, ServerName, ServerState,
+    Pool, PreflightFinding, Repos, Script, ScriptVerb, Server, ServerName, ServerState,
+    SourceReport,
     host::preflight::{SIGNING_KEY, check_facts, expiring_keys, pool_keys},
     server_state,
 };
@@ -15,6 +17,9 @@ use crate::{
     },
     steps::Action,
 };
+
+/// How long a run relies on the sources that `server check` has verified.
+const MAX_SOURCE_REPORT_AGE: SignedDuration = SignedDuration::from_mins(10);
 
 /// Returns the read-only check for a server with these inventory settings. It needs no secret.
 ///
@@ -42,6 +47,29 @@ pub fn source_check(run: &RunEnv, server: &ServerName, repos: &Repos) -> Option<
         .env
         .extend(NodeSoftware::of_inventory(repos).ok()?.env());
     Some(script.with("POOLDECK_STEP", &name))
+}
+
+/// Returns whether `report` shows that the server could recently download everything that it needs to
+/// join `pool`. The preflight step then checks only the connections to those sources.
+pub fn has_verified_sources(
+    report: &SourceReport,
+    server: &Server,
+    pool: &Pool,
+    now: Timestamp,
+) -> bool {
+    let is_recent = (now - MAX_SOURCE_REPORT_AGE..=now).contains(&report.at);
+    if !is_recent || !report.findings.is_empty() || !report.is_about(&server.repos) {
+        return false;
+    }
+
+    // The report covers the inventory's software, and a pool can have another version or other sources.
+    match (
+        NodeSoftware::of_inventory(&server.repos),
+        NodeSoftware::of_pool(pool),
+    ) {
+        (Ok(verified), Ok(needed)) => verified.env() == needed.env(),
+        _ => false,
+    }
 }
 
 /// Adds expiring signing keys, the warnings of joining servers, and the servers that only the script's findings exclude.
