@@ -34,6 +34,7 @@ const fn grace(grace_seconds: u32) -> Termination {
     Termination {
         grace_seconds,
         never_restarts: false,
+        has_files_in_memory: false,
     }
 }
 
@@ -154,4 +155,24 @@ async fn preview_and_start_name_a_pod_that_does_not_return() {
         error.message,
         format!("{} did not recover", lost.replace('/', "/Pod/"))
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn preview_names_every_workload_that_keeps_files_in_memory() {
+    let site = TestSite::uniform(&[("web", 2)], 0);
+    let in_memory = Termination {
+        has_files_in_memory: true,
+        ..Termination::default()
+    };
+    let names: Vec<_> = (1..=5)
+        .map(|number| add_pod(&site, &format!("shop/cache{number}"), 0, in_memory, 0))
+        .collect();
+    site.captain();
+
+    let request = site.request("pool shutdown", &[("pool", "web")]);
+    let cautions = site.plan(&request).await.unwrap().summary.cautions;
+    let caution = cautions.iter().find(|text| text.contains("medium: Memory"));
+    for name in names {
+        assert!(caution.unwrap().contains(&name), "{name}: {cautions:?}");
+    }
 }

@@ -69,13 +69,13 @@ pub(super) fn template(workload: Workload, meta: &ObjectMeta, spec: &PodSpec) ->
         safe_to_evict: autoscaler_annotation(meta, "safe-to-evict")
             .and_then(|value| value.parse().ok()),
         needs_local_data: needs_local_data(meta, spec),
-        termination: termination(spec),
+        termination: termination(meta, spec),
         workload,
         ..PodTemplate::default()
     }
 }
 
-fn termination(spec: &PodSpec) -> Termination {
+fn termination(meta: &ObjectMeta, spec: &PodSpec) -> Termination {
     let grace_seconds = match spec.termination_grace_period_seconds {
         Some(seconds) => u32::try_from(seconds.max(0)).unwrap_or(u32::MAX),
         None => Termination::default().grace_seconds,
@@ -83,6 +83,7 @@ fn termination(spec: &PodSpec) -> Termination {
     Termination {
         grace_seconds,
         never_restarts: spec.restart_policy.as_deref() == Some("Never"),
+        has_files_in_memory: volumes::in_memory(spec).any(|volume| !is_disposable(meta, volume)),
     }
 }
 
@@ -339,8 +340,26 @@ mod tests {
             let expected = Termination {
                 grace_seconds,
                 never_restarts,
+                has_files_in_memory: false,
             };
             assert_eq!(pod.termination, expected);
+        }
+    }
+
+    #[test]
+    fn memory_volume_has_files_unless_it_is_only_shared_memory() {
+        for (medium, path, expected) in [
+            ("Memory", "/cache", true),
+            ("Memory", "/dev/shm", false),
+            ("", "/cache", false),
+        ] {
+            let spec = serde_json::json!({
+                "volumes": [{"name": "scratch", "emptyDir": {"medium": medium}}],
+                "containers": [{"name": "app", "volumeMounts": [{"name": "scratch", "mountPath": path}]}],
+            });
+            let spec = serde_json::from_value(spec).unwrap();
+            let termination = termination(&ObjectMeta::default(), &spec);
+            assert_eq!(termination.has_files_in_memory, expected, "{medium} {path}");
         }
     }
 }

@@ -292,6 +292,31 @@ pub(super) fn local_data(spec: &PodSpec) -> impl Iterator<Item = &str> {
         .map(|volume| volume.name.as_str())
 }
 
+/// Returns the names of the pod's `emptyDir` volumes with `medium: Memory`. It omits those that are
+/// mounted only on `/dev/shm`, where they hold shared memory instead of files.
+pub(super) fn in_memory(spec: &PodSpec) -> impl Iterator<Item = &str> {
+    let is_in_memory = |volume: &&Volume| {
+        let medium = volume
+            .empty_dir
+            .as_ref()
+            .and_then(|empty_dir| empty_dir.medium.as_deref());
+        medium == Some("Memory")
+    };
+    let holds_files = |name: &&str| {
+        let mut mounts = spec
+            .containers
+            .iter()
+            .flat_map(|container| &container.volume_mounts)
+            .flatten();
+        mounts.any(|mount| mount.name == *name && mount.mount_path != "/dev/shm")
+    };
+
+    let volumes = spec.volumes.iter().flatten().filter(is_in_memory);
+    volumes
+        .map(|volume| volume.name.as_str())
+        .filter(holds_files)
+}
+
 fn holds_local_data(spec: &PodSpec, volume: &Volume) -> bool {
     if let Some(empty_dir) = &volume.empty_dir
         && empty_dir.medium.as_deref() != Some("Memory")

@@ -12,6 +12,8 @@ pub struct Termination {
     pub grace_seconds: u32,
     /// `restartPolicy: Never`.
     pub never_restarts: bool,
+    /// The pod keeps files in an `emptyDir` with `medium: Memory`, which a shutdown empties.
+    pub has_files_in_memory: bool,
 }
 
 /// Kubernetes' defaults.
@@ -20,6 +22,7 @@ impl Default for Termination {
         Self {
             grace_seconds: 30,
             never_restarts: false,
+            has_files_in_memory: false,
         }
     }
 }

@@ -389,7 +389,7 @@ fn deploy_web_extras(cluster: &mut SimCluster, pool: &Pool) {
     // It takes a while to stop, so a shutdown with a short deadline has to kill it.
     let termination = Termination {
         grace_seconds: 120,
-        never_restarts: false,
+        ..Termination::default()
     };
     cluster
         .terminations

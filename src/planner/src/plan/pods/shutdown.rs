@@ -3,7 +3,7 @@
 //! A shutdown evicts nothing. Each pod stops on its node and starts there again, unless it has
 //! `restartPolicy: Never`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::SignedDuration;
 use pooldeck_model::{
@@ -24,7 +24,8 @@ use crate::{
 const UNOBSERVED_GRACE_S: u32 = 3600;
 /// The preview mentions a longer grace period than this, in seconds.
 const LONG_GRACE_S: u32 = 600;
-const LISTED_WORKLOADS: usize = 3;
+/// `fleet shutdown` shows only the cautions and no table, so they name more workloads than usual.
+const LISTED_WORKLOADS: usize = 20;
 
 /// Returns the timeout that lets a step with `action` wait for the longest grace period in the pool.
 pub(crate) fn timeout(action: Action, cluster: Option<&ClusterStatus>) -> u32 {
@@ -82,9 +83,14 @@ pub(crate) fn describe(summary: &mut PlanSummary, cluster: Option<&ClusterStatus
 
     let mut workloads: BTreeMap<&Workload, WorkloadImpact> = BTreeMap::new();
     let mut longest_wait = None;
+    let mut in_memory = BTreeSet::new();
     for (pod, count, limit) in stopped_pods(cluster, steps) {
         let wait = pod.termination.grace_seconds.min(limit);
         longest_wait = longest_wait.max(Some((wait, &pod.workload)));
+
+        if pod.termination.has_files_in_memory {
+            in_memory.insert(&pod.workload);
+        }
 
         let impact = workloads.entry(&pod.workload).or_default();
         impact.pods += count;
@@ -108,6 +114,13 @@ pub(crate) fn describe(summary: &mut PlanSummary, cluster: Option<&ClusterStatus
     at_risk.sort_by_cached_key(WorkloadImpact::result);
     summary.cautions.extend(cautions(&at_risk));
     summary.pods.stopped = at_risk;
+
+    if !in_memory.is_empty() {
+        summary.cautions.push(format!(
+            "these workloads lose the files in their emptyDir volumes with `medium: Memory`: {}",
+            list(in_memory, LISTED_WORKLOADS)
+        ));
+    }
 
     if let Some((seconds, workload)) = longest_wait
         && seconds > LONG_GRACE_S
