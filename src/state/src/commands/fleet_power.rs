@@ -30,25 +30,12 @@ pub(super) fn shut_down(
     options: ShutdownOptions,
 ) -> Result<(Preview, Work), Diagnostic> {
     let fleet = &context.snapshot.fleet;
-    let observed = &context.snapshot.observed;
     let planning = plan_context(context);
-
-    let mut spares = Vec::new();
-    let mut running = Vec::new();
-    let mut unreachable = Vec::new();
-    for name in fleet.servers.keys() {
-        if fleet.pool_of(name).is_some() {
-            continue;
-        }
-        match server_state(fleet, observed.servers.get(name), name, context.now) {
-            ServerState::Spare if !context.site.is_on(fleet, name) => spares.push(name.clone()),
-            ServerState::Disabled => (),
-            ServerState::Busy(run) if is_shutdown(fleet, run) => (),
-            _ if observed.current_facts(name).is_some() => running.push(name),
-            _ if power::is_known_off(&planning, name) => (),
-            _ => unreachable.push(name),
-        }
-    }
+    let FreeServers {
+        spares,
+        running,
+        unreachable,
+    } = FreeServers::classify(&planning);
 
     // The command also waits for shutdowns that are already open. Otherwise a UPS hook would stop
     // the captain in the middle of one.
@@ -100,6 +87,48 @@ pub(super) fn shut_down(
         preview.require_name(&CONFIRMATION, "every workload of every pool stops");
     }
     Ok((preview, work))
+}
+
+/// The servers outside pools, by what a shutdown does to them.
+#[derive(Default)]
+struct FreeServers<'a> {
+    /// The shutdown powers these off.
+    spares: Vec<ServerName>,
+    /// These respond, but must keep running.
+    running: Vec<&'a ServerName>,
+    /// These do not respond, and may be on.
+    unreachable: Vec<&'a ServerName>,
+}
+
+impl<'a> FreeServers<'a> {
+    fn classify(context: &PlanContext<'a>) -> Self {
+        let PlanContext {
+            fleet, observed, ..
+        } = *context;
+
+        let mut servers = Self::default();
+        for name in fleet.servers.keys() {
+            if fleet.pool_of(name).is_some() {
+                continue;
+            }
+
+            match server_state(fleet, observed.servers.get(name), name, context.now) {
+                // The captain must outlive the shutdown that it executes.
+                ServerState::Spare if !context.site.is_on(fleet, name) => {
+                    servers.spares.push(name.clone());
+                }
+                // pooldeck is not responsible for a disabled server, so it is not mentioned.
+                ServerState::Disabled => (),
+                // An earlier shutdown is already powering it off.
+                ServerState::Busy(run) if is_shutdown(fleet, run) => (),
+                // Any other server may have workloads or data that pooldeck does not know.
+                _ if observed.current_facts(name).is_some() => servers.running.push(name),
+                _ if power::is_known_off(context, name) => (),
+                _ => servers.unreachable.push(name),
+            }
+        }
+        servers
+    }
 }
 
 /// Prepares the start of every pool, and of the spares that are off but not in standby.
