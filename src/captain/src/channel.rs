@@ -1,6 +1,7 @@
 //! The channel from background tasks to the captain's event loop.
 
-use pooldeck_external::ssh::TransportError;
+use jiff::Timestamp;
+use pooldeck_external::ssh::{TransportError, probe::Sample};
 use pooldeck_model::{
     ClusterStatus, Diagnostic, ErrorKind, PoolName, RunId, ServerName,
     cluster::control_plane::Inspection, hint, host::evidence::Evidence, script::script_output,
@@ -37,6 +38,13 @@ pub enum CaptainInput {
     Probed {
         server: ServerName,
         result: Result<Box<ProbeResult>, TransportError>,
+    },
+    /// A server answered a sample while its probe was still running.
+    Overloaded {
+        server: ServerName,
+        sample: Sample,
+        /// When the sample was requested.
+        at: Timestamp,
     },
     /// A new snapshot of a cluster.
     Cluster {

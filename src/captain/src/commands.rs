@@ -56,6 +56,9 @@ use crate::{
 /// How long a command waits for pool members to be probed before it uses their cached status.
 const MEMBER_PROBE_WAIT: SignedDuration = SignedDuration::from_secs(10);
 
+/// Maximum age of a preview's probe for its confirmation to reuse it, as it does with `--yes`.
+const MAX_REUSED_PROBE_AGE: SignedDuration = SignedDuration::from_secs(5);
+
 /// A live watch updates at least every 10 seconds. Re-planning against older data would only
 /// compare the preview with itself.
 const MAX_CLUSTER_STATUS_AGE: SignedDuration = SignedDuration::from_secs(30);
@@ -620,6 +623,9 @@ impl Handler<'_> {
 
         let listed = &self.state.snapshot.fleet.servers;
         let mut names = servers_to_probe(self.state, command);
+        if let CommandKind::Confirm(plan) = &command.kind {
+            names.retain(|name| confirmation_needs_probe(self.state, plan, name, now));
+        }
         if checks_whole_fleet(command) {
             names = listed.keys().cloned().collect();
             self.prober.probe_all(now);
@@ -821,6 +827,39 @@ fn servers_to_probe(state: &CaptainState, command: &Command) -> Vec<ServerName> 
         CommandKind::Refresh(stale) => stale.servers.iter().cloned().collect(),
         _ => Vec::new(),
     }
+}
+
+/// Returns whether a server of the plan must be probed again before the plan is admitted.
+fn confirmation_needs_probe(
+    state: &CaptainState,
+    plan: &Plan,
+    server: &ServerName,
+    now: Timestamp,
+) -> bool {
+    let snapshot = &state.snapshot;
+
+    // The probe of an overloaded member would outlast the wait for it. A spare must still be verified.
+    if snapshot.observed.is_overloaded(server) && !plan.policy.joining.contains(server) {
+        return false;
+    }
+
+    let status = snapshot.observed.servers.get(server);
+    let working = status.filter(|status| status.error.is_none());
+    let Some(probed_at) = working.and_then(|status| status.facts_at) else {
+        return true;
+    };
+    if !(now - MAX_REUSED_PROBE_AGE..=now).contains(&probed_at) {
+        return true;
+    }
+
+    // Unlike a periodic probe, one that a preview has requested always includes preflight.
+    let was_requested = snapshot.commands.values().any(|command| {
+        let is_recent = (now - MAX_REUSED_PROBE_AGE..=probed_at).contains(&command.at);
+        let is_refresh =
+            matches!(&command.kind, CommandKind::Refresh(stale) if stale.servers.contains(server));
+        is_recent && is_refresh && command.result.is_some()
+    });
+    !was_requested
 }
 
 /// Returns the pools whose control planes the command probes, or whose power it reads or cuts.

@@ -12,7 +12,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use jiff::Timestamp;
 use pooldeck_external::{
     k8s::ClusterApi,
-    ssh::{Transport, TransportError},
+    ssh::{Transport, TransportError, probe::Sample},
 };
 use pooldeck_model::{
     BootId, Bytes, ClusterStatus, Diagnostic, Epoch, ErrorKind, MachineId, PoolName, RunId,
@@ -57,6 +57,7 @@ use crate::{
         inspections::Inspections,
         inventory_watch,
         local_certificates::LocalCertificates,
+        overload,
         package_checks::PackageChecks,
         partition::detect_partition,
         prober::{ProbeResult, Prober, merge_probe},
@@ -321,6 +322,9 @@ impl Captain {
             CaptainInput::Line { run, step, text } => self.cache.line(run, step, now, text),
             CaptainInput::Probed { server, result } => {
                 self.on_probe_result(&server, result, now)?;
+            }
+            CaptainInput::Overloaded { server, sample, at } => {
+                self.on_overloaded(&server, &sample, at, now);
             }
             CaptainInput::Cluster { pool, mut status } => {
                 if let Some(sample) = status.usage.take() {
@@ -742,6 +746,27 @@ impl Captain {
                 return Ok(ExitReason::Idle);
             }
         }
+    }
+
+    /// Stores a sample that was taken at `at`, during a slow probe.
+    fn on_overloaded(
+        &mut self,
+        server: &ServerName,
+        sample: &Sample,
+        at: Timestamp,
+        now: Timestamp,
+    ) {
+        self.prober.mark_slow(server);
+
+        let snapshot = &mut self.state.snapshot;
+        let status = snapshot.observed.servers.entry(server.clone()).or_default();
+        let previous_error = status.error.as_ref().map(|error| error.kind);
+        overload::merge_sample(status, sample, at);
+        activity_log::connection(server, previous_error, status.error.as_ref());
+        self.cache.server(server, status);
+
+        self.usage
+            .sample_server(snapshot, server, &mut self.cache, now);
     }
 
     /// Stores a probe result, then applies it to open runs and waiting commands.

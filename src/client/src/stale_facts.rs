@@ -136,6 +136,11 @@ fn can_probe(snapshot: &Snapshot, server: &ServerName) -> bool {
         return false;
     }
 
+    // A preview must not wait for an overloaded server, or add to its load.
+    if snapshot.observed.is_overloaded(server) {
+        return false;
+    }
+
     // A probe by name would use the admin credentials of a cluster that is not ours.
     let is_foreign = facts.has_admin_kubeconfig() && snapshot.fleet.pool_of(server).is_none();
     !is_foreign

@@ -200,6 +200,12 @@ impl Observed {
         status.facts.as_ref()
     }
 
+    /// Returns whether the server answers SSH, but its last probe was slow or is still running.
+    pub fn is_overloaded(&self, server: &ServerName) -> bool {
+        let status = self.servers.get(server);
+        status.is_some_and(|status| status.error.is_none() && status.overloaded_since.is_some())
+    }
+
     /// Returns a member's containerd version: the installed one, unless its Node still reports an older one.
     pub fn containerd(&self, pool: &Pool, server: &ServerName) -> Option<ContainerdVersion> {
         let facts = self.facts(server)?;
@@ -236,6 +242,10 @@ pub struct ServerStatus {
     pub facts_at: Option<Timestamp>,
     /// Why the last attempt failed, or `None` if it succeeded.
     pub error: Option<ConnectError>,
+    /// Since when the server has answered SSH but been slow to probe. Read it through
+    /// [`Observed::is_overloaded`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overloaded_since: Option<Timestamp>,
     /// Fingerprint of the SSH host key (`SHA256:…`).
     pub host_key: Option<String>,
     pub facts: Option<Facts>,

@@ -322,6 +322,11 @@ impl Transport for Simulator {
     }
 
     async fn probe(&self, server: &Server) -> Result<ProbeOutput, TransportError> {
+        let delay = self.machine(&server.name, |host| host.faults.probe_delay);
+        if let Some(delay) = delay.filter(|delay| !delay.is_zero()) {
+            self.clock.sleep(delay).await;
+        }
+
         let session = self.connect(server, Purpose::Probe).await?;
         let text = self.with(|world| probe::text(world, &server.name, self.clock.now()));
         Self::respond(server, &session, text)

@@ -27,6 +27,7 @@ pub mod maintenance;
 mod manual;
 mod network;
 mod notifications;
+mod overload;
 mod partition;
 mod patching;
 mod paused_runs;

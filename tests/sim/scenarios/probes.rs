@@ -244,3 +244,32 @@ async fn command_ends_with_its_last_probe_instead_of_the_next_tick() {
     assert!(submitted_at <= probed_at);
     assert!(site.sim.clock.now().duration_since(probed_at).as_secs() < 5);
 }
+
+#[tokio::test(start_paused = true)]
+async fn confirmation_reuses_only_a_probe_that_its_preview_has_just_requested() {
+    for (pause, is_reused) in [(0, true), (6, false)] {
+        let (site, _, _) = start().await;
+        let request = resize("batch", "+4");
+        let plan = site.plan(&request).await.unwrap();
+        let joining = plan.policy.joining.first().unwrap();
+        let now = site.sim.clock.now();
+        let stale = stale_for_preview(
+            &site.snapshot(),
+            Some(&request),
+            Some(&plan),
+            MAX_FACTS_AGE,
+            now,
+        );
+        site.submit(CommandKind::Refresh(stale)).await;
+        let previewed = status(&site, joining).facts_at;
+
+        tokio::time::sleep(Duration::from_secs(pause)).await;
+        site.start(request).await;
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        assert_eq!(
+            status(&site, joining).facts_at == previewed,
+            is_reused,
+            "after {pause} s"
+        );
+    }
+}

@@ -32,7 +32,7 @@ const MAX_CONCURRENT: usize = 8;
 /// Time between diagnoses of a new fault. It is short enough to see the end of a brief loss of pod
 /// traffic before that would be reported.
 const NEW_FAULT_INTERVAL: SignedDuration = SignedDuration::from_secs(12);
-/// Time between diagnoses of a fault that has lasted for [`OLD_FAULT_AGE`].
+/// Time between diagnoses of a fault that has lasted for [`OLD_FAULT_AGE`], or of an overloaded server.
 const OLD_FAULT_INTERVAL: SignedDuration = SignedDuration::from_mins(1);
 const OLD_FAULT_AGE: SignedDuration = SignedDuration::from_mins(15);
 /// Time between network tests of a healthy node. With its probes, that is under one sudo call a minute.
@@ -143,6 +143,12 @@ impl Diagnoses {
     ) -> Vec<(&'a ServerName, Depth)> {
         let mut due = Vec::new();
         for (name, interval) in suspects(snapshot, pool, now) {
+            let interval = if snapshot.observed.is_overloaded(name) {
+                OLD_FAULT_INTERVAL
+            } else {
+                interval
+            };
+
             // A recent routine test does not replace a thorough diagnosis.
             let last = self.started.get(name);
             if last.is_none_or(|last| last.depth == Depth::Routine || interval <= last.age(now)) {
@@ -191,6 +197,7 @@ impl Diagnoses {
             let node = cluster.nodes.get(name.as_str());
             node.is_some_and(|node| node.ready && node.pod_cidr.is_some())
                 && snapshot.observed.current_facts(name).is_some()
+                && !snapshot.observed.is_overloaded(name)
                 && ROUTINE_INTERVAL <= self.age(name, now)
         });
         testable.max_by_key(|name| self.age(name, now))

@@ -160,6 +160,10 @@ fn is_due(state: &CaptainState, pool: &Pool, name: &ServerName, now: Timestamp) 
         return false;
     };
 
+    if snapshot.observed.is_overloaded(name) {
+        return false;
+    }
+
     let released = snapshot
         .fleet
         .released_at

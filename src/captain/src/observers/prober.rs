@@ -2,7 +2,8 @@
 //!
 //! A sample is cheap, needs no privileges and reports usage. Its interval grows with the size of the
 //! fleet. A probe collects all facts as root, so it follows a sample only every few minutes, on
-//! request, and when the facts may have changed.
+//! request, and when the facts may have changed. An [overloaded](super::overload) server gets fewer
+//! of both.
 //!
 //! Some probes of an enabled server outside pools also run preflight, and report both together.
 //! If an operator requests a probe of a control plane by name, it also describes the cluster.
@@ -34,6 +35,7 @@ use pooldeck_state::store::Revision;
 use secrecy::ExposeSecret;
 use tokio::{sync::mpsc, task::JoinSet, time::timeout};
 
+use super::overload::{self, OVERLOADED_SAMPLE_TIMEOUT, SAMPLE_TIMEOUT, SLOW_PROBE};
 use crate::{
     channel::CaptainInput,
     options::{CaptainOptions, Clock},
@@ -45,23 +47,28 @@ const MAX_CONCURRENT_PROBES: usize = 64;
 /// Maximum number of servers polled over SSH at once, per CPU core of the captain's host.
 ///
 /// Opening an SSH connection takes up to 0.4 s of CPU time on that host. Opening too many at once
-/// saturates its CPU, so polls exceed [`PROBE_TIMEOUT`] and healthy servers appear unreachable.
+/// saturates its CPU, so polls exceed [`SAMPLE_TIMEOUT`] and healthy servers appear unreachable.
 const MAX_PROBES_PER_CORE: usize = 32;
 /// Probe interval for an unused server that denies access. By default fail2ban bans an address
 /// after five failures in ten minutes, which locks out every user of a jump host. `server check` or
 /// new connection settings probe immediately.
 const ACCESS_DENIED_INTERVAL: SignedDuration = SignedDuration::from_mins(3);
 
-/// A probe normally takes 100 ms. A server that connects but hangs counts as unreachable.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Preflight starts a few hundred processes and waits for connections, so a slow server needs longer.
+/// Preflight waits for connections to the package repositories and the registries.
 const PREFLIGHT_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// Longest time between two probes. See [`probe_interval`].
 const MAX_PROBE_INTERVAL: SignedDuration = SignedDuration::from_mins(5);
 /// Minimum time between probes that a change triggers, as when a kubelet crash-loops or sudo keeps failing.
 const MIN_PROBE_INTERVAL: SignedDuration = SignedDuration::from_secs(15);
+/// Like [`MIN_PROBE_INTERVAL`], for a server that is joining a pool. Every step changes its facts.
+const MIN_JOINING_PROBE_INTERVAL: SignedDuration = SignedDuration::from_mins(1);
+/// Like [`MIN_PROBE_INTERVAL`], for an overloaded server.
+const MIN_OVERLOADED_PROBE_INTERVAL: SignedDuration = SignedDuration::from_mins(2);
+/// Minimum time between the samples of an overloaded server.
+const OVERLOADED_SAMPLE_INTERVAL: SignedDuration = SignedDuration::from_secs(10);
 /// Time until a failed preflight check is repeated. With its probe, preflight makes two sudo calls.
 const FAILED_PREFLIGHT_INTERVAL: SignedDuration = SignedDuration::from_mins(2);
 
@@ -88,6 +95,13 @@ struct ProbeReport {
     preflight: Option<PreflightReport>,
     /// `None` unless it was requested and the server is a control plane.
     discovery: Option<Box<Discovery>>,
+}
+
+impl ProbeReport {
+    fn was_slow(&self) -> bool {
+        let Range { start, end } = self.round_trip;
+        start + SLOW_PROBE <= end
+    }
 }
 
 /// The conditions under which a server's current facts were collected.
@@ -159,6 +173,8 @@ pub struct Prober {
     /// Servers whose next probe includes a discovery.
     discoveries: BTreeSet<ServerName>,
     in_flight: BTreeSet<ServerName>,
+    /// The servers of `in_flight` whose probe has taken longer than [`SLOW_PROBE`].
+    slow_probes: BTreeSet<ServerName>,
     last_samples: BTreeMap<ServerName, LastSample>,
     /// A server without a baseline is probed after its next sample.
     baselines: BTreeMap<ServerName, Baseline>,
@@ -187,6 +203,7 @@ impl Prober {
             preflights: BTreeMap::new(),
             discoveries: BTreeSet::new(),
             in_flight: BTreeSet::new(),
+            slow_probes: BTreeSet::new(),
             last_samples: BTreeMap::new(),
             baselines: BTreeMap::new(),
             expired: BTreeSet::new(),
@@ -208,6 +225,7 @@ impl Prober {
         }
 
         let fleet = &state.snapshot.fleet;
+        let observed = &state.snapshot.observed;
         let min_interval =
             SignedDuration::try_from((options.intervals)().sample).unwrap_or(SignedDuration::MAX);
         let interval = min_interval.max(fleet.sample_interval());
@@ -218,6 +236,7 @@ impl Prober {
             let interval = match &server.name {
                 name if is_denied_and_unused(state, name) => interval.max(ACCESS_DENIED_INTERVAL),
                 name if fails_after_login(state, name) => interval.max(MIN_PROBE_INTERVAL),
+                name if observed.is_overloaded(name) => interval.max(OVERLOADED_SAMPLE_INTERVAL),
                 // CPU usage is unknown until the second sample, so a large fleet does not delay that.
                 name if min_interval < interval && awaits_cpu_sample(state, name) => min_interval,
                 _ => interval,
@@ -239,7 +258,9 @@ impl Prober {
 
         due.sort_by_key(|(sampled_at, _)| *sampled_at);
         let limit = MAX_CONCURRENT_PROBES.min(MAX_PROBES_PER_CORE * options.cores);
-        let free = limit.saturating_sub(self.in_flight.len());
+        // A slow probe can take minutes, during which the captain only waits.
+        let active = self.in_flight.difference(&self.slow_probes).count();
+        let free = limit.saturating_sub(active);
         for (_, server) in due.into_iter().take(free) {
             self.sample_now(state, server, now);
         }
@@ -433,6 +454,11 @@ impl Prober {
         self.last_samples.insert(server.name.clone(), last);
         self.transport.update_access(server);
 
+        let sample_timeout = if state.snapshot.observed.is_overloaded(&server.name) {
+            OVERLOADED_SAMPLE_TIMEOUT
+        } else {
+            SAMPLE_TIMEOUT
+        };
         let transport = Arc::clone(&self.transport);
         let sender = self.sender.clone();
         let server = server.clone();
@@ -440,10 +466,12 @@ impl Prober {
         self.tasks.spawn(async move {
             let result = async {
                 let refresh = matches!(condition, ProbeCondition::Always);
-                let sample = with_timeout(transport.sample(&server, refresh)).await?;
-                let sample = probe::parse_sample(&sample);
+                let sample =
+                    overload::take_sample(&*transport, &server, refresh, sample_timeout).await?;
                 let probe = if condition.is_met(&sample) {
-                    Some(run_probe(&*transport, &server, preflight, discovery, &clock).await?)
+                    let probe =
+                        run_probe(&*transport, &server, preflight, discovery, &sender, &clock);
+                    Some(probe.await?)
                 } else {
                     None
                 };
@@ -484,7 +512,7 @@ impl Prober {
         }
 
         // Other changes are rate-limited, except for a new boot ID.
-        let is_allowed = !is_within(baseline.at, MIN_PROBE_INTERVAL, now);
+        let is_allowed = !is_within(baseline.at, min_probe_interval(state, name), now);
         if is_allowed && self.expired.contains(name) {
             return ProbeCondition::Always;
         }
@@ -494,6 +522,11 @@ impl Prober {
         }
     }
 
+    /// Frees the slot of a probe that is slow, so that it does not delay other servers.
+    pub fn mark_slow(&mut self, server: &ServerName) {
+        self.slow_probes.insert(server.clone());
+    }
+
     /// Marks the sample as finished and returns when it was sent.
     pub fn finish(
         &mut self,
@@ -501,6 +534,7 @@ impl Prober {
         result: Option<&ProbeResult>,
     ) -> Option<Timestamp> {
         self.in_flight.remove(server);
+        self.slow_probes.remove(server);
         let sent = self.last_samples.get(server)?.at;
 
         if let Some(ProbeResult {
@@ -550,17 +584,34 @@ fn probe_interval(server: &ServerName) -> SignedDuration {
     MAX_PROBE_INTERVAL - SignedDuration::from_secs((hasher.finish() % 60).cast_signed())
 }
 
+/// Returns the minimum time between two probes that changes of the server trigger.
+fn min_probe_interval(state: &CaptainState, server: &ServerName) -> SignedDuration {
+    let snapshot = &state.snapshot;
+    if snapshot.observed.is_overloaded(server) {
+        return MIN_OVERLOADED_PROBE_INTERVAL;
+    }
+
+    // The manual procedure is uploaded only after a probe has found the claim, so that probe must not wait.
+    let facts = snapshot.observed.current_facts(server);
+    let is_claimed = facts.is_some_and(|facts| facts.claim.is_some());
+    let run = snapshot
+        .fleet
+        .busy
+        .get(server)
+        .and_then(|id| snapshot.runs.get(id));
+    let is_joining = run.is_some_and(|run| {
+        run.plan().policy.joining.contains(server) && run.paused.is_none() && run.waiting.is_empty()
+    });
+    if is_claimed && is_joining {
+        MIN_JOINING_PROBE_INTERVAL
+    } else {
+        MIN_PROBE_INTERVAL
+    }
+}
+
 /// Returns whether `at` is less than `age` ago. It is not if the clock went backwards.
 fn is_within(at: Timestamp, age: SignedDuration, now: Timestamp) -> bool {
     (SignedDuration::ZERO..age).contains(&now.duration_since(at))
-}
-
-async fn with_timeout<R>(
-    request: impl Future<Output = Result<R, TransportError>>,
-) -> Result<R, TransportError> {
-    timeout(PROBE_TIMEOUT, request)
-        .await
-        .map_err(|_| timeout_error())?
 }
 
 /// Probes the server, and then runs the preflight and discovery scripts if they are given.
@@ -569,10 +620,11 @@ async fn run_probe(
     server: &Server,
     preflight: Option<Script>,
     discovery: Option<Script>,
+    sender: &mpsc::Sender<CaptainInput>,
     clock: &Clock,
 ) -> Result<ProbeReport, TransportError> {
     let sent = clock();
-    let output = with_timeout(transport.probe(server)).await?;
+    let output = overload::await_probe(transport, server, sender, clock).await?;
     let received = clock();
 
     // The event loop parses the output later. Here, only the two scripts need the facts.
@@ -631,10 +683,10 @@ async fn discover(
     server: &Server,
     script: &Script,
 ) -> Result<DiscoveredCluster, String> {
-    match timeout(PROBE_TIMEOUT, transport.fetch(server, script)).await {
+    match timeout(DISCOVERY_TIMEOUT, transport.fetch(server, script)).await {
         Ok(Ok(output)) => DiscoveredCluster::parse(output.expose_secret()),
         Ok(Err(error)) => Err(error.summary()),
-        Err(_) => Err(format!("timed out after {}s", PROBE_TIMEOUT.as_secs())),
+        Err(_) => Err(format!("timed out after {}s", DISCOVERY_TIMEOUT.as_secs())),
     }
 }
 
@@ -670,16 +722,6 @@ pub(crate) fn is_unused(state: &CaptainState, server: &ServerName) -> bool {
         && fleet.pool_of(server).is_none()
 }
 
-fn timeout_error() -> TransportError {
-    let seconds = PROBE_TIMEOUT.as_secs();
-    let error = Diagnostic::new(
-        ErrorKind::Timeout,
-        format!("the probe timed out after {seconds}s"),
-    )
-    .with_hint("check whether the server is overloaded or still booting");
-    TransportError::new(ConnectErrorKind::Unreachable, error)
-}
-
 /// Merges a sample or probe into the server's status. The data is dated `sent`, because the probe may
 /// have missed later changes.
 pub fn merge_probe(
@@ -691,7 +733,9 @@ pub fn merge_probe(
     now: Timestamp,
 ) -> ServerStatus {
     let mut status = before.unwrap_or_default();
-    status.last_attempt = Some(sent);
+    // The samples during a slow probe are newer than the probe itself.
+    let latest_sample = status.last_attempt.filter(|at| (sent..=now).contains(at));
+    status.last_attempt = latest_sample.or(Some(sent));
 
     let failure = match result.map(|result| (result.sample, result.probe)) {
         // A sample leaves any error in place, because it checks neither sudo nor the machine ID.
@@ -714,6 +758,9 @@ pub fn merge_probe(
         Err(error) => Some(error),
     };
 
+    if failure.is_some() {
+        status.overloaded_since = None;
+    }
     status.error = failure.map(|error| {
         let since = match &status.error {
             Some(old) if is_same_outage(old.kind, error.kind) => old.since,
@@ -730,7 +777,7 @@ fn is_same_outage(old: ConnectErrorKind, new: ConnectErrorKind) -> bool {
 }
 
 /// Stores a usage reading, and derives the CPU usage from its difference to the previous one.
-fn merge_usage(status: &mut ServerStatus, mut usage: Usage, sent: Timestamp) {
+pub(super) fn merge_usage(status: &mut ServerStatus, mut usage: Usage, sent: Timestamp) {
     // An average over an outage is not the current usage.
     if status.error.is_none()
         && let Some(previous) = &status.usage
@@ -748,6 +795,8 @@ fn merge_report(
     report: ProbeReport,
     sent: Timestamp,
 ) -> Result<(), TransportError> {
+    let was_slow = report.was_slow();
+    status.overloaded_since = was_slow.then(|| status.overloaded_since.unwrap_or(sent));
     status.host_key = report.output.host_key.or(status.host_key.take());
     status.preflight = report.preflight.or(status.preflight.take());
 
@@ -783,7 +832,12 @@ fn merge_report(
     }
     status.facts = Some(facts);
     status.facts_at = Some(sent);
-    merge_usage(status, usage, sent);
+
+    // The samples during a slow probe have newer usage.
+    let has_newer_usage = was_slow && status.usage.is_some() && Some(sent) < status.last_seen;
+    if !has_newer_usage {
+        merge_usage(status, usage, sent);
+    }
     Ok(())
 }
 

@@ -7,7 +7,7 @@ use pooldeck_model::{
     BootId, ConnectErrorKind, Script, ScriptVerb, Server, ServerName,
     script::{exit, script_output},
 };
-use pooldeck_planner::steps::Sources;
+use pooldeck_planner::steps::{PROBE, Sources};
 use secrecy::{ExposeSecret, SecretString};
 use tokio::time::{sleep, timeout};
 use tracing::{debug, instrument};
@@ -23,8 +23,11 @@ use super::{
     spawn, sudo,
 };
 
-/// Server-side timeout for a check, fetch or probe.
+/// Server-side timeout for a check or fetch.
 const SCRIPT_TIMEOUT_SECS: u64 = 30;
+
+/// Server-side timeout for a probe, which must also finish on an overloaded server.
+const PROBE_TIMEOUT_SECS: u64 = 120;
 
 /// Server-side timeout for the transfer of a backup.
 const TRANSFER_TIMEOUT_SECS: u64 = 3600;
@@ -131,19 +134,20 @@ impl OpenSsh {
         ))
     }
 
-    /// Runs `fragments` with a timeout, and keeps the last `max_bytes` of their stdout.
+    /// Runs `fragments`, which must end within `limit_secs`, and keeps the last `max_bytes` of their stdout.
     async fn execute(
         &self,
         server: &Server,
         variables: &[(&str, &str)],
         fragments: &[&str],
+        limit_secs: u64,
         max_bytes: usize,
     ) -> Result<CommandOutput, TransportError> {
         let run = async {
             let command = self.start_command(server, 0, variables, fragments).await?;
             command.wait(max_bytes).await
         };
-        Self::with_timeout(server, run).await
+        Self::with_limit(server, limit_secs, run).await
     }
 
     /// Awaits `run` for as long as a login and a short command may take.
@@ -151,7 +155,16 @@ impl OpenSsh {
         server: &Server,
         run: impl Future<Output = Result<T, TransportError>>,
     ) -> Result<T, TransportError> {
-        let limit = Duration::from_secs(SCRIPT_TIMEOUT_SECS + NETWORK_GRACE_SECS);
+        Self::with_limit(server, SCRIPT_TIMEOUT_SECS, run).await
+    }
+
+    /// Awaits `run` for as long as a login and a command of `limit_secs` may take.
+    async fn with_limit<T>(
+        server: &Server,
+        limit_secs: u64,
+        run: impl Future<Output = Result<T, TransportError>>,
+    ) -> Result<T, TransportError> {
+        let limit = Duration::from_secs(limit_secs + NETWORK_GRACE_SECS);
         timeout(limit, run).await.unwrap_or_else(|_| {
             let cause = format!("no response within {}s", limit.as_secs());
             Err(error::transport_error(
@@ -178,7 +191,12 @@ impl OpenSsh {
         max_bytes: usize,
     ) -> Result<CommandOutput, TransportError> {
         let text = self.render(server, script)?;
-        let limit = SCRIPT_TIMEOUT_SECS.to_string();
+        let limit_secs = if script.name == PROBE {
+            PROBE_TIMEOUT_SECS
+        } else {
+            SCRIPT_TIMEOUT_SECS
+        };
+        let limit = limit_secs.to_string();
         let variables = [
             ("VERB", script.verb.as_str()),
             ("LIMIT", &limit),
@@ -192,7 +210,7 @@ impl OpenSsh {
         };
         let fragments = [redirect, shell::PROXIES, shell::EXEC];
         let output = self
-            .execute(server, &variables, &fragments, max_bytes)
+            .execute(server, &variables, &fragments, limit_secs, max_bytes)
             .await?;
 
         // The variables and the output may be secret, so neither is logged.
@@ -452,9 +470,15 @@ impl Transport for OpenSsh {
 
         let names: Vec<&str> = units.iter().map(|unit| unit.0.as_str()).collect();
         let variables = [("UNITS", &*names.join(" "))];
-        self.execute(server, &variables, &[shell::REMOVE], MAX_OUTPUT_BYTES)
-            .await
-            .map(drop)
+        self.execute(
+            server,
+            &variables,
+            &[shell::REMOVE],
+            SCRIPT_TIMEOUT_SECS,
+            MAX_OUTPUT_BYTES,
+        )
+        .await
+        .map(drop)
     }
 
     async fn sample(&self, server: &Server, refresh: bool) -> Result<String, TransportError> {
@@ -463,7 +487,7 @@ impl Transport for OpenSsh {
     }
 
     async fn probe(&self, server: &Server) -> Result<ProbeOutput, TransportError> {
-        let script = Script::new("probe", ScriptVerb::Check);
+        let script = Script::new(PROBE, ScriptVerb::Check);
         let result = self
             .execute_script(server, &script, Stderr::Separate, MAX_FETCH_BYTES)
             .await;

@@ -210,6 +210,7 @@ fn observe(world: &mut SimState, server: &Server, pool: Option<&Pool>) -> Option
         last_seen: Some(last_seen),
         facts_at: Some(last_seen),
         error: is_down.then(|| error().since(last_seen)),
+        overloaded_since: None,
         host_key: output.host_key,
         facts: Some(facts),
         usage: Some(usage),

@@ -82,6 +82,8 @@ pub enum ServerCondition {
     /// SSH works, but the Node cannot be read.
     ApiUnreachable,
     ConnectFailed(ConnectErrorKind),
+    /// Answers SSH, but is slow to probe.
+    Overloaded,
     /// Unreachable over SSH and NotReady.
     Down,
     /// A pool member with this fault.
@@ -133,6 +135,7 @@ impl ServerCondition {
             Self::Partitioned => (Health::Unknown, "unknown"),
             Self::ApiUnreachable => (Health::Unknown, "no API"),
             Self::ConnectFailed(kind) => (Health::Degraded, kind.label()),
+            Self::Overloaded => (Health::Degraded, "overloaded"),
             Self::Down => (Health::Down, "down"),
             Self::Fault(kind) => (Health::Degraded, kind.label()),
             Self::AwaitingCni => (Health::Changing, "no CNI"),
@@ -228,6 +231,9 @@ impl ServerRow {
             .map(|fault| without_failed_remedy(snapshot, name, fault, now));
         let since = match error {
             Some(error) => Some(error.since),
+            None if condition == ServerCondition::Overloaded => {
+                observed.and_then(|status| status.overloaded_since)
+            }
             None => pool
                 .and_then(|pool| node_condition_since(node(snapshot, &pool.name, name)?, condition))
                 .or_else(|| fault.as_ref()?.since),
@@ -409,6 +415,11 @@ impl Signals<'_> {
             }
             ServerState::Member(pool) => member_condition(snapshot, pool, name, self.fault, now),
 
+            ServerState::Unknown(_) | ServerState::Spare
+                if snapshot.observed.is_overloaded(name) =>
+            {
+                ServerCondition::Overloaded
+            }
             ServerState::Unknown(_) => connect_failed.unwrap_or(ServerCondition::PendingProbe),
             ServerState::InUse(_) => ServerCondition::InUse,
             ServerState::Foreign(_) => ServerCondition::Foreign,
@@ -619,7 +630,7 @@ fn is_planned(
         ServerCondition::Down | ServerCondition::Fault(FaultKind::NotReady) => {
             is_rebooting(snapshot, name, now)
         }
-        ServerCondition::Fault(_) => is_changing(snapshot, name, now),
+        ServerCondition::Fault(_) | ServerCondition::Overloaded => is_changing(snapshot, name, now),
         ServerCondition::ConnectFailed(kind) => {
             kind.is_offline() && is_rebooting(snapshot, name, now)
         }
@@ -707,6 +718,7 @@ fn member_condition(
         (_, Some(pressure)) => C::Pressure(pressure.kind),
         (Some(node), _) if node.cordoned => C::Cordoned,
         _ if !snapshot.is_listed(name) => C::NotListed,
+        _ if snapshot.observed.is_overloaded(name) => C::Overloaded,
         _ => C::Ok,
     };
 

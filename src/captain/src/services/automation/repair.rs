@@ -242,6 +242,11 @@ fn node_inhibitor<'a>(
         return Some(reason.to_owned());
     }
 
+    // Tests time out on an overloaded server, so a service that is only slow can look broken.
+    if node.is_some() && scan.snapshot.observed.is_overloaded(name) {
+        return Some("it is overloaded".to_owned());
+    }
+
     if let Some(reason) = recent_attempt(scan, pool, |earlier| earlier.heal_target() == Some(name))
     {
         return Some(reason);
