@@ -122,10 +122,10 @@ http_request() {
 # Sets http_status and http_content_type from the last response in http_log.
 read_http_log() {
     http_content_type=
-    while read -r header_name header_value; do
-        case $header_name in
-            HTTP/[0-9]*) http_status=${header_value%%[!0-9]*} ;;
-            [Cc]ontent-[Tt]ype:) http_content_type=$header_value ;;
+    while read -r header; do
+        case $header in
+            HTTP/[0-9]*' '*) http_status=${header#* } http_status=${http_status%%[!0-9]*} ;;
+            [Cc][Oo][Nn][Tt][Ee][Nn][Tt]-[Tt][Yy][Pp][Ee]:*) http_content_type=${header#*:} ;;
         esac
     done <"$http_log"
 }

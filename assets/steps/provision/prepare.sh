@@ -87,7 +87,7 @@ sysctls='net.ipv4.ip_forward net.bridge.bridge-nf-call-iptables net.bridge.bridg
 read_sysctl() {
     file=/proc/sys parts=$1. value=''
     while [ -n "$parts" ]; do file=$file/${parts%%.*} parts=${parts#*.}; done
-    # dash reads one byte at a time, and these files end after the first read.
+    # `read` would get only the first byte, because dash reads one at a time and these files end after one read.
     [ ! -r "$file" ] || value=$(cat "$file")
 }
 # Records the value that read_sysctl found for undo, unless an earlier attempt has recorded one.

@@ -5,6 +5,7 @@
 # Facts: sudo removes SSH_CONNECTION, so it is read from the parent processes. Only root can see which
 # process owns a socket.
 # A probe also runs on overloaded servers, so it reads files with builtins. Each `$(...)` and pipe starts a process.
+# No timeout exceeds 5 seconds, so that a single hung command does not make the server count as overloaded.
 # include: probe-smart.awk
 set -u
 export LC_ALL=C PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
@@ -69,7 +70,7 @@ host_facts() {
             SwapTotal:) emit swap $((number * 1024)) && break ;;
         esac
     done </proc/meminfo
-    capture 10 df -B1 --output=size,avail /var/lib
+    capture 5 df -B1 --output=size,avail /var/lib
     # shellcheck disable=SC2086 # two headings and two numbers
     set -- $output
     [ $# != 4 ] || { emit disk_total "$3"; emit disk_free "$4"; }
@@ -80,7 +81,7 @@ host_facts() {
     read -r up _ </proc/uptime && emit uptime "$up"
     emit clock "$(date +%s.%3N)"
     if [ -e /sys/fs/cgroup/cgroup.controllers ]; then emit cgroup v2; else emit cgroup v1; fi
-    capture 10 systemd-detect-virt
+    capture 5 systemd-detect-virt
     emit virt "$output"
     if [ -e /run/reboot-required ] || [ -e /var/run/reboot-required ] || has_new_kernel; then
         emit reboot_required 1
@@ -100,7 +101,7 @@ has_new_kernel() {
 # Counts the CPUs in a list such as `0-3,8`.
 cores() {
     read_line /sys/devices/system/cpu/online
-    [ -n "$line" ] || { emit cores "$(with_timeout 10 nproc)"; return; }
+    [ -n "$line" ] || { emit cores "$(with_timeout 5 nproc)"; return; }
     count=0 ranges=$line,
     while [ -n "$ranges" ]; do
         range=${ranges%%,*} ranges=${ranges#*,}
@@ -182,7 +183,7 @@ is_set() { read_line "$1"; [ "${line:-0}" != 0 ]; }
 # Facts: ceph-volume names its logical volumes `osd-block-UUID` and so on, which also identifies encrypted ones. A
 # client of Rook has logs, crash reports and sockets in /var/lib/rook, and its rbd and nbd devices are remote.
 storage_replicas() {
-    query_device 10 lsblk -rno KNAME,NAME,FSTYPE | awk '
+    query_device 5 lsblk -rno KNAME,NAME,FSTYPE | awk '
         $1 ~ /^(rbd|nbd)/ || seen[$1]++ { next }
         $3 == "ceph_bluestore" || $2 ~ /^ceph-.*-osd--(block|data|db|wal)--/ { print "ceph_osd=/dev/" $1 }
         END { if (NR == 0) print "signatures_unknown=1" }'
@@ -244,9 +245,9 @@ smart_summary() {
 
 network() {
     ssh_address
-    capture 10 ip -o addr show scope global
+    capture 5 ip -o addr show scope global
     for_each_line report_address "$output"
-    capture 10 ip -o route show
+    capture 5 ip -o route show
     for_each_line report_route "$output"
 
     read_line /proc/sys/kernel/hostname
@@ -261,7 +262,8 @@ ssh_address() {
     pid=$$
     for _ in 1 2 3 4 5 6 7 8; do
         [ -z "$found" ] || break
-        found=$(grep -asz '^SSH_CONNECTION=' "/proc/$pid/environ") 2>/dev/null
+        # bash warns about the null byte.
+        { found=$(grep -asz '^SSH_CONNECTION=' "/proc/$pid/environ"); } 2>/dev/null
         # The parent's ID is the second field after the command name, which can contain spaces (proc_pid_stat(5)).
         read_line "/proc/$pid/stat"
         pid=${line##*') '? } pid=${pid%% *}
@@ -274,8 +276,8 @@ ssh_address() {
 
 software() {
     set -- containerd containerd.io kubelet kubeadm kubectl
-    capture 10 dpkg-query -W -f '${Package} ${db:Status-Abbrev} ${Version}\n' "$@"
-    [ -n "$output" ] || capture 10 rpm -q --qf '%{NAME} ii %{VERSION}-%{RELEASE}\n' "$@"
+    capture 5 dpkg-query -W -f '${Package} ${db:Status-Abbrev} ${Version}\n' "$@"
+    [ -n "$output" ] || capture 5 rpm -q --qf '%{NAME} ii %{VERSION}-%{RELEASE}\n' "$@"
     packages=$output
 
     find_version containerd
@@ -296,7 +298,7 @@ spare_images() {
     [ -e /opt/cni/bin/portmap ] || return 0
     for program in iptables tar gzip cmp pkill; do has $program || return 0; done
 
-    capture 10 ctr -n k8s.io images ls -q
+    capture 5 ctr -n k8s.io images ls -q
     for_each_line report_image "$output"
 }
 report_image() { case $1 in sha256:*) ;; *) emit image "$1" ;; esac; }
@@ -307,7 +309,7 @@ find_version() {
     for_each_line match_package "$packages"
     has "$1" || { version=; return 0; }
     [ -n "$version" ] ||
-        version=$(with_timeout 10 "$1" --version | sed -n '1s/.*[ v]\([0-9][0-9]*\.[0-9.]*[0-9]\).*/\1/p')
+        version=$(with_timeout 5 "$1" --version | sed -n '1s/.*[ v]\([0-9][0-9]*\.[0-9.]*[0-9]\).*/\1/p')
 }
 # match_package NAME STATUS VERSION: the second letter of the status is `i` for an installed package.
 match_package() {
@@ -321,18 +323,21 @@ match_package() {
 find_pool_pods() {
     pool_pods=
     [ -e /var/lib/pooldeck/claim ] || return 0
-    sockets=$1
-    set --
-    while [ "${sockets#*pid=}" != "$sockets" ]; do
-        sockets=${sockets#*pid=}
-        set -- "$@" "/proc/${sockets%%,*}/cgroup"
-    done
-    [ $# = 0 ] || pool_pods=$(grep -ls -e kubepods -e /kube-api-haproxy.service "$@")
+    files=' '
+    # Only the first of the processes that share a socket counts, as in `listeners`.
+    while read -r socket; do
+        case $socket in *pid=*) pid=${socket#*pid=} file=/proc/${pid%%,*}/cgroup ;; *) continue ;; esac
+        case $files in *" $file "*) ;; *) files="$files$file " ;; esac
+    done <<END
+$1
+END
+    # shellcheck disable=SC2086 # one word per file
+    [ "$files" = ' ' ] || pool_pods=$(grep -ls -e kubepods -e /kube-api-haproxy.service $files </dev/null)
 }
 
 # Reports listening sockets, except those of standard system services. The captain applies the inventory's allow-list.
 listeners() {
-    capture 20 ss -Hltunp || { emit blind 'listening sockets (ss)'; return; }
+    capture 5 ss -Hltunp || { emit blind 'listening sockets (ss)'; return; }
     [ -n "$output" ] || return 0
     find_pool_pods "$output"
     while read -r kind _ _ _ socket _ users; do
@@ -430,7 +435,7 @@ installed_state() {
     read_line /var/lib/pooldeck/manual.sh
     case $line in *'(run '*', event '*')'*) line=${line##*'(run '} && emit manual_procedure "run ${line%%')'*}" ;; esac
     [ ! -r /var/lib/pooldeck/claim ] || while IFS= read -r line; do emit claim "$line"; done </var/lib/pooldeck/claim
-    capture 10 systemctl list-units --all --plain --no-legend 'pooldeck-*'
+    capture 3 systemctl list-units --all --plain --no-legend 'pooldeck-*'
     for_each_line report_unit "$output"
 }
 # report_unit UNIT LOAD ACTIVE SUB...
@@ -473,11 +478,11 @@ node_services() {
     emit_file ip_forward /proc/sys/net/ipv4/ip_forward
     for name in containerd kube-api-keepalived kube-api-haproxy; do
         [ $name = containerd ] || [ -e "/etc/systemd/system/$name.service" ] || continue
-        with_timeout 10 systemctl -q is-active $name
+        with_timeout 3 systemctl -q is-active $name
         # 3 means inactive; anything else is a timeout or another error.
         [ $? != 3 ] || emit stopped_service $name
     done
-    capture 10 systemctl show kubelet -p SubState --value
+    capture 3 systemctl show kubelet -p SubState --value
     [ "$output" != auto-restart ] || emit kubernetes kubelet-restarting
 }
 # expiries KEY FILE...: reports when the first certificate of each PEM file or kubeconfig expires; private keys are

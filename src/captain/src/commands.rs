@@ -623,8 +623,8 @@ impl Handler<'_> {
 
         let listed = &self.state.snapshot.fleet.servers;
         let mut names = servers_to_probe(self.state, command);
-        if let CommandKind::Confirm(plan) = &command.kind {
-            names.retain(|name| confirmation_needs_probe(self.state, plan, name, now));
+        if matches!(command.kind, CommandKind::Confirm(_)) {
+            names.retain(|name| confirmation_needs_probe(self.state, name, now));
         }
         if checks_whole_fleet(command) {
             names = listed.keys().cloned().collect();
@@ -829,17 +829,12 @@ fn servers_to_probe(state: &CaptainState, command: &Command) -> Vec<ServerName> 
     }
 }
 
-/// Returns whether a server of the plan must be probed again before the plan is admitted.
-fn confirmation_needs_probe(
-    state: &CaptainState,
-    plan: &Plan,
-    server: &ServerName,
-    now: Timestamp,
-) -> bool {
+/// Returns whether a server must be probed again before a plan that involves it is admitted.
+fn confirmation_needs_probe(state: &CaptainState, server: &ServerName, now: Timestamp) -> bool {
     let snapshot = &state.snapshot;
 
-    // The probe of an overloaded member would outlast the wait for it. A spare must still be verified.
-    if snapshot.observed.is_overloaded(server) && !plan.policy.joining.contains(server) {
+    // The probe of an overloaded member would outlast the wait for it.
+    if snapshot.observed.is_overloaded(server) && snapshot.fleet.pool_of(server).is_some() {
         return false;
     }
 
@@ -857,7 +852,7 @@ fn confirmation_needs_probe(
         let is_recent = (now - MAX_REUSED_PROBE_AGE..=probed_at).contains(&command.at);
         let is_refresh =
             matches!(&command.kind, CommandKind::Refresh(stale) if stale.servers.contains(server));
-        is_recent && is_refresh && command.result.is_some()
+        is_recent && is_refresh && matches!(command.result, Some(CommandResult::Done(_)))
     });
     !was_requested
 }

@@ -761,7 +761,7 @@ impl Captain {
         let snapshot = &mut self.state.snapshot;
         let status = snapshot.observed.servers.entry(server.clone()).or_default();
         let previous_error = status.error.as_ref().map(|error| error.kind);
-        overload::merge_sample(status, sample, at);
+        overload::merge_sample(status, snapshot.fleet.machines.get(server), sample, at);
         activity_log::connection(server, previous_error, status.error.as_ref());
         self.cache.server(server, status);
 

@@ -102,8 +102,10 @@ pub struct HostFaults {
     pub degraded_raid: bool,
     /// The fractions of CPU and memory in use, whatever the pods request.
     pub load: Option<(f64, f64)>,
-    /// How much longer a probe takes. Samples are not delayed, as on an overloaded server.
+    /// How much longer a probe takes, as on an overloaded server.
     pub probe_delay: Duration,
+    /// How much longer a sample takes.
+    pub sample_delay: Duration,
     /// The disk holds a `local-path` volume that Kubernetes does not know.
     pub orphaned_volume: bool,
     /// The disk holds Longhorn replicas, which no cleanup deletes.

@@ -14,7 +14,7 @@ use pooldeck_model::{
 use secrecy::SecretString;
 
 use crate::{
-    fault::Disconnect,
+    fault::{Disconnect, HostFaults},
     host::SimUnit,
     inspection, probe,
     simulator::{SimState, Simulator},
@@ -103,6 +103,14 @@ impl Simulator {
             return Err(transport_error(server, ConnectErrorKind::Disconnected));
         }
         Ok(attempt.session)
+    }
+
+    /// Sleeps for the time that `select` takes from the server's faults.
+    async fn delay(&self, server: &Server, select: fn(&HostFaults) -> Duration) {
+        let delay = self.machine(&server.name, |host| select(&host.faults));
+        if let Some(delay) = delay.filter(|delay| !delay.is_zero()) {
+            self.clock.sleep(delay).await;
+        }
     }
 
     /// Returns `result` unless the session is scheduled to disconnect.
@@ -314,6 +322,7 @@ impl Transport for Simulator {
     }
 
     async fn sample(&self, server: &Server, _: bool) -> Result<String, TransportError> {
+        self.delay(server, |faults| faults.sample_delay).await;
         match self.connect(server, Purpose::Probe).await {
             // A sample does not use sudo.
             Err(error) if error.kind != ConnectErrorKind::SudoRefused => Err(error),
@@ -322,11 +331,7 @@ impl Transport for Simulator {
     }
 
     async fn probe(&self, server: &Server) -> Result<ProbeOutput, TransportError> {
-        let delay = self.machine(&server.name, |host| host.faults.probe_delay);
-        if let Some(delay) = delay.filter(|delay| !delay.is_zero()) {
-            self.clock.sleep(delay).await;
-        }
-
+        self.delay(server, |faults| faults.probe_delay).await;
         let session = self.connect(server, Purpose::Probe).await?;
         let text = self.with(|world| probe::text(world, &server.name, self.clock.now()));
         Self::respond(server, &session, text)

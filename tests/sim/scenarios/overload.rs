@@ -9,7 +9,10 @@ use pooldeck_state::{
     store::{command::CommandKind, decision::DecisionState},
 };
 
-use crate::support::{automation::sleep_minutes, site::TestSite};
+use crate::support::{
+    automation::sleep_minutes,
+    site::{TestSite, resize},
+};
 
 /// Returns a site with auto-heal and a spare, and a worker whose probes have just started to take `seconds`.
 async fn start(seconds: u64) -> (TestSite, ServerName) {
@@ -84,8 +87,10 @@ async fn overloaded_server_can_be_rebooted_and_drained() {
             [("pool", "web"), ("remove", worker.as_str())],
         ),
     ] {
+        assert_eq!(condition(&site, &worker), ServerCondition::Overloaded);
         let run = site.start(site.request(path, &fields)).await;
         site.expect_success(run).await;
+        sleep_minutes(2).await;
     }
 }
 
@@ -125,4 +130,35 @@ async fn server_that_dies_during_a_slow_probe_is_unreachable() {
     tokio::time::sleep(Duration::from_secs(20)).await;
     let error = site.snapshot().observed.servers[&worker].error.clone();
     assert_eq!(error.unwrap().kind, ConnectErrorKind::Unreachable);
+}
+
+#[tokio::test(start_paused = true)]
+async fn server_whose_samples_are_slow_too_does_not_stay_unreachable() {
+    let (site, worker) = start(0).await;
+    delay_probes(&site, &worker, 60);
+    site.sim.machine(&worker, |host| {
+        host.faults.sample_delay = Duration::from_secs(20);
+    });
+    sleep_minutes(2).await;
+
+    for _ in 0..60 {
+        assert_eq!(condition(&site, &worker), ServerCondition::Overloaded);
+        tokio::time::sleep(Duration::from_secs(10)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn resize_selects_another_spare_than_an_overloaded_one() {
+    let site = TestSite::uniform(&[("web", 1)], 2).at_production_rates();
+    site.captain();
+    let request = resize("web", "+1");
+    let first_choice = site.plan(&request).await.unwrap().policy.joining.clone();
+    let slow = first_choice.first().unwrap();
+    delay_probes(&site, slow, 40);
+    site.submit(CommandKind::Check(vec![slow.clone()])).await;
+    assert_eq!(condition(&site, slow), ServerCondition::Overloaded);
+
+    let run = site.start(request).await;
+    site.expect_success(run).await;
+    assert!(!site.run(run).has_joined(slow));
 }

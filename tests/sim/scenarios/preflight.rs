@@ -195,10 +195,18 @@ async fn expiring_key_on_a_member_alerts_only_for_its_pool() {
 
 #[tokio::test(start_paused = true)]
 async fn run_relies_only_on_a_recent_and_clean_check_of_the_sources() {
-    for (minutes, broke_before_check, is_verified_again) in
-        [(1, false, false), (11, false, true), (1, true, true)]
-    {
-        let site = TestSite::uniform(&[("web", 1)], 1);
+    for (minutes, broke_before_check, has_other_sources, is_verified_again) in [
+        (1, false, false, false),
+        (11, false, false, true),
+        (1, true, false, true),
+        (1, false, true, true),
+    ] {
+        let mut site = TestSite::uniform(&[("web", 1)], 1);
+        if has_other_sources {
+            for server in site.fleet.inventory.values_mut() {
+                server.repos.images = Some("harbor.example/k8s".to_owned());
+            }
+        }
         site.captain();
         let request = resize("web", "+1");
         let plan = site.plan(&request).await.unwrap();

@@ -1,20 +1,20 @@
 //! Tells an overloaded server from one that has failed.
 //!
-//! A probe starts dozens of processes, but a sample normally starts none. A server whose probe is
-//! slow while it still answers samples is overloaded. That is not a connection error, so runs can
+//! A probe starts dozens of processes, but a sample starts at most a few. A server whose probe
+//! is slow while it still answers samples is overloaded. That is not a connection error, so runs can
 //! still use the server.
 
-use std::{pin::pin, time::Duration};
+use std::time::Duration;
 
 use jiff::Timestamp;
 use pooldeck_external::ssh::{
     ProbeOutput, Transport, TransportError,
     probe::{self, Sample},
 };
-use pooldeck_model::{ConnectErrorKind, Diagnostic, ErrorKind, Server, ServerStatus};
+use pooldeck_model::{ConnectErrorKind, Diagnostic, ErrorKind, MachineId, Server, ServerStatus};
 use tokio::{
     sync::mpsc,
-    time::{Instant, sleep, timeout},
+    time::{sleep, timeout},
 };
 
 use crate::{channel::CaptainInput, options::Clock};
@@ -26,11 +26,29 @@ pub(super) const SLOW_PROBE: Duration = Duration::from_secs(10);
 /// failure. The server itself ends a probe after two minutes, unless that hangs too.
 const HUNG_PROBE: Duration = Duration::from_secs(150);
 
-/// Timeout for a sample of an overloaded server. SSH takes as long to give up on a connection.
-pub(super) const OVERLOADED_SAMPLE_TIMEOUT: Duration = Duration::from_secs(45);
+/// Timeout for a sample of a server that may be slow. It equals SSH's keepalive timeout, which is
+/// three times `ServerAliveInterval=15`.
+const LONG_SAMPLE_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// Timeout for a sample of any other server, including the login.
-pub(super) const SAMPLE_TIMEOUT: Duration = Duration::from_secs(15);
+const SAMPLE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Returns how long the server has to answer its next sample.
+pub(super) fn sample_timeout(status: Option<&ServerStatus>) -> Duration {
+    let Some(status) = status else {
+        return SAMPLE_TIMEOUT;
+    };
+
+    // The first timeout is short, so that a failure is reported soon. If the retries had the same
+    // timeout, a server that is only slow would stay unreachable.
+    let error = status.error.as_ref();
+    let is_unreachable = error.is_some_and(|error| error.kind == ConnectErrorKind::Unreachable);
+    if is_unreachable || status.overloaded_since.is_some() {
+        LONG_SAMPLE_TIMEOUT
+    } else {
+        SAMPLE_TIMEOUT
+    }
+}
 
 /// Takes a sample. A server that does not respond within `limit` is unreachable.
 pub(super) async fn take_sample(
@@ -50,64 +68,82 @@ pub(super) async fn take_sample(
 }
 
 /// Probes the server. While the probe is slow, reports samples as [`CaptainInput::Overloaded`].
+/// The first of those samples must be answered within `sample_timeout`.
 ///
 /// # Errors
 /// If the probe fails or hangs, or the server stops answering samples.
 pub(super) async fn await_probe(
     transport: &dyn Transport,
     server: &Server,
+    sample_timeout: Duration,
     sender: &mpsc::Sender<CaptainInput>,
     clock: &Clock,
 ) -> Result<ProbeOutput, TransportError> {
-    let started = Instant::now();
-    let mut probe = pin!(transport.probe(server));
-    let mut sample_timeout = SAMPLE_TIMEOUT;
-
-    while started.elapsed() < HUNG_PROBE {
-        // The probe is also slow if the server has just lost power. Only a new sample rules that out.
-        let next_sample = async {
-            sleep(SLOW_PROBE).await;
-            let at = clock();
-            let sample = take_sample(transport, server, false, sample_timeout).await;
-            (at, sample)
-        };
-        let (at, sample) = tokio::select! {
-            biased;
-            output = &mut probe => return output,
-            sampled = next_sample => sampled,
-        };
-
-        let input = CaptainInput::Overloaded {
-            server: server.name.clone(),
-            sample: sample?,
-            at,
-        };
-        drop(sender.send(input).await);
-        sample_timeout = OVERLOADED_SAMPLE_TIMEOUT;
+    tokio::select! {
+        biased;
+        output = transport.probe(server) => output,
+        () = sleep(HUNG_PROBE) => Err(hung_probe_error()),
+        error = report_samples(transport, server, sample_timeout, sender, clock) => Err(error),
     }
+}
 
+/// Reports a sample after each [`SLOW_PROBE`], and returns the error of the first that fails.
+///
+/// A probe is also slow if the server has just lost power. Only a new sample rules that out.
+async fn report_samples(
+    transport: &dyn Transport,
+    server: &Server,
+    mut limit: Duration,
+    sender: &mpsc::Sender<CaptainInput>,
+    clock: &Clock,
+) -> TransportError {
+    loop {
+        sleep(SLOW_PROBE).await;
+        let at = clock();
+        let sample = match take_sample(transport, server, false, limit).await {
+            Ok(sample) => sample,
+            Err(error) => return error,
+        };
+
+        let server = server.name.clone();
+        drop(
+            sender
+                .send(CaptainInput::Overloaded { server, sample, at })
+                .await,
+        );
+        limit = LONG_SAMPLE_TIMEOUT;
+    }
+}
+
+fn hung_probe_error() -> TransportError {
     let message = format!("the probe did not finish within {}s", HUNG_PROBE.as_secs());
     let error = Diagnostic::new(ErrorKind::Timeout, message)
         .with_hint("check the server's load, and `dmesg` for a failed disk or a hung NFS mount");
-    Err(TransportError::new(
-        ConnectErrorKind::InvalidResponse,
-        error,
-    ))
+    TransportError::new(ConnectErrorKind::InvalidResponse, error)
 }
 
 /// Updates the status of a server that answered `sample` at `at`, while its probe was still running.
-pub fn merge_sample(status: &mut ServerStatus, sample: &Sample, at: Timestamp) {
-    // The sample shows that SSH works. After a reboot the facts are outdated, so the error then
-    // stays until the probe replaces them.
-    let has_rebooted = status
-        .facts
-        .as_ref()
-        .is_some_and(|facts| facts.boot != sample.boot);
-    if !has_rebooted {
-        status.error.take_if(|error| error.kind.is_offline());
-    }
-
+///
+/// `pinned` is the machine ID that was first observed under the server's name.
+pub fn merge_sample(
+    status: &mut ServerStatus,
+    pinned: Option<&MachineId>,
+    sample: &Sample,
+    at: Timestamp,
+) {
     status.overloaded_since.get_or_insert(at);
     status.last_attempt = Some(at);
+
+    // The facts of another boot or another machine say nothing about this one. Everything else then
+    // waits for the probe.
+    let has_other_facts = status.facts.as_ref().is_some_and(|facts| {
+        facts.boot != sample.boot || pinned.is_some() && facts.machine.as_ref() != pinned
+    });
+    if has_other_facts {
+        return;
+    }
+
+    // The sample shows that SSH works, but it tests neither sudo nor other commands.
+    status.error.take_if(|error| error.kind.is_offline());
     super::prober::merge_usage(status, sample.usage, at);
 }

@@ -35,7 +35,7 @@ use pooldeck_state::store::Revision;
 use secrecy::ExposeSecret;
 use tokio::{sync::mpsc, task::JoinSet, time::timeout};
 
-use super::overload::{self, OVERLOADED_SAMPLE_TIMEOUT, SAMPLE_TIMEOUT, SLOW_PROBE};
+use super::overload::{self, SLOW_PROBE};
 use crate::{
     channel::CaptainInput,
     options::{CaptainOptions, Clock},
@@ -47,7 +47,7 @@ const MAX_CONCURRENT_PROBES: usize = 64;
 /// Maximum number of servers polled over SSH at once, per CPU core of the captain's host.
 ///
 /// Opening an SSH connection takes up to 0.4 s of CPU time on that host. Opening too many at once
-/// saturates its CPU, so polls exceed [`SAMPLE_TIMEOUT`] and healthy servers appear unreachable.
+/// saturates its CPU, so polls time out and healthy servers appear unreachable.
 const MAX_PROBES_PER_CORE: usize = 32;
 /// Probe interval for an unused server that denies access. By default fail2ban bans an address
 /// after five failures in ten minutes, which locks out every user of a jump host. `server check` or
@@ -258,9 +258,10 @@ impl Prober {
 
         due.sort_by_key(|(sampled_at, _)| *sampled_at);
         let limit = MAX_CONCURRENT_PROBES.min(MAX_PROBES_PER_CORE * options.cores);
-        // A slow probe can take minutes, during which the captain only waits.
-        let active = self.in_flight.difference(&self.slow_probes).count();
-        let free = limit.saturating_sub(active);
+        // A slow probe can take minutes, during which the captain only waits. As many again may run
+        // beside them. More would add to the load if the captain's own host is what makes them slow.
+        let slow = self.slow_probes.len().min(limit);
+        let free = (limit + slow).saturating_sub(self.in_flight.len());
         for (_, server) in due.into_iter().take(free) {
             self.sample_now(state, server, now);
         }
@@ -454,11 +455,8 @@ impl Prober {
         self.last_samples.insert(server.name.clone(), last);
         self.transport.update_access(server);
 
-        let sample_timeout = if state.snapshot.observed.is_overloaded(&server.name) {
-            OVERLOADED_SAMPLE_TIMEOUT
-        } else {
-            SAMPLE_TIMEOUT
-        };
+        let status = state.snapshot.observed.servers.get(&server.name);
+        let sample_timeout = overload::sample_timeout(status);
         let transport = Arc::clone(&self.transport);
         let sender = self.sender.clone();
         let server = server.clone();
@@ -469,9 +467,27 @@ impl Prober {
                 let sample =
                     overload::take_sample(&*transport, &server, refresh, sample_timeout).await?;
                 let probe = if condition.is_met(&sample) {
-                    let probe =
-                        run_probe(&*transport, &server, preflight, discovery, &sender, &clock);
-                    Some(probe.await?)
+                    let sent = clock();
+                    let output = overload::await_probe(
+                        &*transport,
+                        &server,
+                        sample_timeout,
+                        &sender,
+                        &clock,
+                    )
+                    .await?;
+                    let round_trip = sent..clock();
+                    Some(
+                        complete_probe(
+                            &*transport,
+                            &server,
+                            output,
+                            round_trip,
+                            preflight,
+                            discovery,
+                        )
+                        .await?,
+                    )
                 } else {
                     None
                 };
@@ -496,7 +512,7 @@ impl Prober {
             return ProbeCondition::Always;
         };
 
-        // Only a probe can clear an error, because a sample checks neither sudo nor the machine ID.
+        // An error always needs a probe, because a sample checks neither sudo nor the machine ID.
         let status = state.snapshot.observed.servers.get(name);
         if status.is_none_or(|status| status.error.is_some()) {
             return ProbeCondition::Always;
@@ -614,18 +630,16 @@ fn is_within(at: Timestamp, age: SignedDuration, now: Timestamp) -> bool {
     (SignedDuration::ZERO..age).contains(&now.duration_since(at))
 }
 
-/// Probes the server, and then runs the preflight and discovery scripts if they are given.
-async fn run_probe(
+/// Adds the results of the preflight and discovery scripts, if they are given, to a probe's output.
+async fn complete_probe(
     transport: &dyn Transport,
     server: &Server,
+    output: ProbeOutput,
+    round_trip: Range<Timestamp>,
     preflight: Option<Script>,
     discovery: Option<Script>,
-    sender: &mpsc::Sender<CaptainInput>,
-    clock: &Clock,
 ) -> Result<ProbeReport, TransportError> {
-    let sent = clock();
-    let output = overload::await_probe(transport, server, sender, clock).await?;
-    let received = clock();
+    let received = round_trip.end;
 
     // The event loop parses the output later. Here, only the two scripts need the facts.
     let mut facts = None;
@@ -657,7 +671,7 @@ async fn run_probe(
     Ok(ProbeReport {
         discovery,
         output,
-        round_trip: sent..received,
+        round_trip,
         settings: ProbeSettings::of(server),
         preflight,
     })

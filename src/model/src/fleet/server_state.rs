@@ -204,7 +204,13 @@ fn state_from_probe(
         return ServerState::Unknown(format!("last probed {} min ago", age.as_mins()));
     }
 
-    state_from_facts(fleet, fleet.machines.get(server), facts, status)
+    // A spare is probed again before it joins a pool, and that probe would take too long.
+    match state_from_facts(fleet, fleet.machines.get(server), facts, status) {
+        ServerState::Spare if status.overloaded_since.is_some() => {
+            ServerState::Unknown("overloaded".to_owned())
+        }
+        state => state,
+    }
 }
 
 /// Lists workloads started since the server left its pool. They block cleanup until an operator

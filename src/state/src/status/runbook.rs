@@ -233,9 +233,7 @@ pub(super) fn for_condition(condition: ServerCondition, name: &ServerName) -> Hi
         ServerCondition::Cordoned => "run `kubectl uncordon` unless this is intended",
         ServerCondition::NotCordoned => "run `kubectl cordon`, or end the maintenance",
         ServerCondition::NotListed => "add it back to the inventory, or remove it from its pool",
-        ServerCondition::Overloaded => {
-            "find the cause with `top`; it can still be drained and rebooted"
-        }
+        ServerCondition::Overloaded => "find the cause with `top` and `dmesg`",
         ServerCondition::Waiting => "see its run for the cause",
         ServerCondition::Pressure(PressureKind::Memory) => "add a server, or set memory limits",
         ServerCondition::Pressure(PressureKind::Disk) => "check `du -xhd1 /var/lib`",

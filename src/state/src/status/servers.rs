@@ -415,9 +415,7 @@ impl Signals<'_> {
             }
             ServerState::Member(pool) => member_condition(snapshot, pool, name, self.fault, now),
 
-            ServerState::Unknown(_) | ServerState::Spare
-                if snapshot.observed.is_overloaded(name) =>
-            {
+            ServerState::Unknown(_) if is_overloaded_now(snapshot, name, now) => {
                 ServerCondition::Overloaded
             }
             ServerState::Unknown(_) => connect_failed.unwrap_or(ServerCondition::PendingProbe),
@@ -441,6 +439,14 @@ impl Signals<'_> {
             ServerState::Spare => ServerCondition::Ok,
         }
     }
+}
+
+/// Returns whether the server is overloaded, according to a sample that is not stale.
+fn is_overloaded_now(snapshot: &Snapshot, name: &ServerName, now: Timestamp) -> bool {
+    let status = snapshot.observed.servers.get(name);
+    let last_seen = status.and_then(|status| status.last_seen);
+    snapshot.observed.is_overloaded(name)
+        && last_seen.is_some_and(|at| now.duration_since(at) <= snapshot.fleet.stale_after())
 }
 
 /// Returns whether a suspected network partition explains why the server is unreachable.

@@ -1,4 +1,4 @@
-//! Warm spares: servers that already have the packages and images of a worker.
+//! Warm spares: servers that already have the packages and images of a node.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +20,7 @@ use crate::plan::{
 /// Servers with the same cores are comparable if their memory differs by at most this much.
 const COMPARABLE_MEMORY_PERCENT: u64 = 5;
 
-/// What a worker downloads before it can join.
+/// What a server downloads before it can join.
 pub(crate) struct NodeSoftware<'a> {
     pub repos: ResolvedRepos,
     /// Images besides those of kubeadm.
@@ -53,7 +53,7 @@ impl<'a> NodeSoftware<'a> {
         variables
     }
 
-    /// Returns whether the probe found all of it on the server.
+    /// Returns whether the probe found everything that a worker needs.
     pub fn is_installed(&self, facts: &Facts) -> bool {
         let registry = &self.repos.images;
         let version = format!("v{}", self.repos.version);
