@@ -149,6 +149,11 @@ dns_timed_out() {
         retry_later 'cannot read from the API server'
     [ -z "$rejection" ] ||
         time_out "$1" "Deployment kube-system/coredns: $(one_line "$rejection")" "$(api_hint "$rejection")"
-    time_out "$1" "$(pod_warnings -l k8s-app=kube-dns)" \
-        "$(pod_hint -l k8s-app=kube-dns || say 'see `kubectl -n kube-system describe deployment coredns`')"
+
+    # The second replica cannot be scheduled until a second node is tested. That must not hide why the first is stuck.
+    dns_pods=--field-selector=spec.nodeName!=
+    unready_pods -l k8s-app=kube-dns "$dns_pods" | grep -q . || dns_pods=--field-selector=metadata.namespace=kube-system
+    time_out "$1" "$(pod_warnings -l k8s-app=kube-dns "$dns_pods")" "$(
+        pod_hint -l k8s-app=kube-dns "$dns_pods" || say 'see `kubectl -n kube-system describe deployment coredns`'
+    )"
 }

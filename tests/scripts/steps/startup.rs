@@ -173,6 +173,36 @@ fn scheduling_failure_is_the_cause_only_until_the_pod_has_a_node() {
 }
 
 #[test]
+fn unscheduled_coredns_replica_does_not_hide_the_one_that_is_stuck() {
+    let mut host = new_node();
+    host.system.cluster.objects.extend([
+        json!({
+            "kind": "Pod",
+            "metadata": {"namespace": "kube-system", "name": "coredns-0", "uid": "u0", "labels": {"k8s-app": "kube-dns"}},
+            "spec": {},
+            "status": {"phase": "Pending"},
+        }),
+        json!({
+            "kind": "Event",
+            "metadata": {"namespace": "kube-system", "name": "unscheduled"},
+            "involvedObject": {"uid": "u0"},
+            "type": "Warning",
+            "reason": "FailedScheduling",
+        }),
+    ]);
+    let creating = waiting("ContainerCreating", 0);
+    let event = "Warning FailedCreatePodSandBox";
+    add_pod(&mut host, "verify-pool", &creating, event);
+
+    let (error, _) = apply(&mut host, "verify-pool");
+
+    let cause = error.cause.unwrap_or_default();
+    assert!(cause.contains("FailedCreatePodSandBox"), "{cause}");
+    assert!(!cause.contains("FailedScheduling"), "{cause}");
+    assert!(error.hint.unwrap().contains("CNI plugins"));
+}
+
+#[test]
 fn rejected_daemon_set_is_quoted_early_and_woken_from_its_backoff() {
     let mut host = with_rejected_daemon_set(3);
     let (error, seconds) = apply(&mut host, "await-ready");
