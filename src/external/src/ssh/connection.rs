@@ -346,6 +346,8 @@ impl StderrLog {
     /// Fits the 13-line host key warning plus output from two jump hosts.
     const MAX_LINES: usize = 40;
     const MAX_LINE_CHARS: usize = 400;
+    /// Starts of the lines that ssh logs at its exit, after the reason (clientloop.c in OpenSSH).
+    const STATISTICS: [&str; 2] = ["Transferred: sent ", "Bytes per second: "];
 
     fn push(&self, line: &str) {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
@@ -353,6 +355,11 @@ impl StderrLog {
             if let Some(key) = debug.strip_prefix("Server host key: ") {
                 state.host_key = key.split_whitespace().nth(1).map(str::to_owned);
             }
+            return;
+        }
+
+        // The last line is shown as the cause of a lost connection.
+        if Self::STATISTICS.iter().any(|start| line.starts_with(start)) {
             return;
         }
 
@@ -531,5 +538,21 @@ mod tests {
             assert!(line.capacity() < 1 << 20);
             line.clear();
         }
+    }
+
+    #[test]
+    fn transfer_statistics_do_not_hide_why_a_connection_closed() {
+        let log = StderrLog::default();
+        let reason = "Connection to 10.0.0.9 closed by remote host.";
+        for line in [
+            reason,
+            "Transferred: sent 6201804, received 152668 bytes, in 703.5 seconds",
+            "Bytes per second: sent 8815.2, received 217.0",
+            "debug1: Exit status -1",
+        ] {
+            log.push(line);
+        }
+
+        assert_eq!(log.text(), reason);
     }
 }
