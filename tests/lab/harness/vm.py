@@ -12,7 +12,7 @@ MAX_RESUMES = 2
 
 class VmScenario(Scenario):
     servers, named_servers = 1, (VM,)
-    plane = PLANE
+    plane, worker = PLANE, VM
 
     def go(self, *args):
         """Runs a request until it succeeds.
@@ -47,7 +47,10 @@ class VmScenario(Scenario):
         return self.lab.kubectl(self.plane, *args, **options)
 
     def create(self):
-        self.go("pool", "create", "web", "--control-plane-server", PLANE, "--server", VM)
+        self.go("pool", "create", "web", "--control-plane-server", PLANE, "--server", self.worker)
+
+    def is_off(self, server: str) -> bool:
+        return any(line.split()[::2] == [server, "off"] for line in self.lab.ctl("list").splitlines())
 
     def start_pod(self, name: str, node: str, script: str, volume: dict | None = None, **container):
         """Starts a BusyBox pod with the label `app=NAME`. The volume is mounted at /data."""
@@ -65,7 +68,7 @@ class VmScenario(Scenario):
 
     def assert_traffic(self):
         """Requests a pod on the VM from a pod on the control plane, and through its NodePort from outside the cluster."""
-        self.start_pod("server", VM, "echo hello >/tmp/index.html; exec httpd -f -p 8080 -h /tmp")
+        self.start_pod("server", self.worker, "echo hello >/tmp/index.html; exec httpd -f -p 8080 -h /tmp")
         self.k("expose", "pod", "server", "--port=8080", "--type=NodePort")
         self.k("wait", "--for=condition=Ready", "pod/server", "--timeout=400s")
         self.start_pod("client", PLANE, "until timeout 5 wget -qO- http://server.default.svc.cluster.local:8080 | grep hello; do sleep 1; done")

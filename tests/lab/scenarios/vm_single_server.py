@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""A single-server pool with its own kernel: a control plane on cgroup v2, inotify limits and a reboot."""
+"""A single-server pool with its own kernel: a control plane on cgroup v2, inotify limits, a reboot, a shutdown and a start."""
 
 import unittest
 
@@ -37,6 +37,15 @@ class VmSingleServer(VmScenario):
         self.assertEqual(self.inotify_limits(), [8192, 1048576])
         self.assert_runs_a_pod("after")
         eventually("the pool is ready", lambda: self.lab.json("pool", "show", "web")["state"] == "ready", 300, interval=5)
+
+    def test_3_shutdown_and_start(self):
+        self.lab.pooldeck("pool", "shutdown", "web", "--confirm", "web", "--wait")
+        eventually("the server is off", lambda: self.is_off(VM))
+
+        # It has no BMC.
+        self.lab.ctl("on", VM)
+        self.lab.pooldeck("pool", "start", "web", "--yes", "--wait")
+        self.assert_runs_a_pod("started")
 
 
 if __name__ == "__main__":
