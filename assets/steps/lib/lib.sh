@@ -284,13 +284,14 @@ flannel_port() { say "${POOLDECK_FLANNEL_PORT:-8472}"; }
 
 # Monotonic time in seconds since boot.
 uptime_seconds() { read -r up _ </proc/uptime && printf '%s' "${up%.*}"; }
-# wait_until SECONDS COMMAND...: polls every 200 ms; returns 1 on timeout.
+# wait_until SECONDS COMMAND...: polls until the command succeeds; returns 1 on timeout. It polls every 200 ms for two
+# seconds and then every second, because a command such as kubectl would otherwise keep a core busy.
 wait_until() {
-    until_second=$(($(uptime_seconds) + $1))
+    until_second=$(($(uptime_seconds) + $1)) quick_polls=10
     shift
     until "$@" >/dev/null 2>&1; do
         [ "$(uptime_seconds)" -lt "$until_second" ] || return 1
-        sleep 0.2
+        if [ $((quick_polls -= 1)) -ge 0 ]; then sleep 0.2; else sleep 1; fi
     done
 }
 # run_logged SECONDS DESCRIPTION LOG PROGRAM...: runs a program with a timeout and its output in LOG. Prints the
