@@ -32,6 +32,7 @@ control_plane_ready() {
 }
 
 dns_available() { [ -n "$(k -n kube-system get deployment coredns -o 'jsonpath={.status.availableReplicas}')" ]; }
+is_only_node() { others=$(k get nodes "--field-selector=metadata.name!=$POOLDECK_NODE" -o name) && [ -z "$others" ]; }
 
 apply() {
     if has_rebooted; then
@@ -48,8 +49,11 @@ apply() {
     trap 'exit 75' TERM HUP
     if [ "$(systemctl is-system-running)" != stopping ]; then
         require_our_cluster
-        # CoreDNS replicas that the drain moved cannot start while the API server is down.
-        [ -z "${POOLDECK_ETCD:-}" ] || wait_until 120 dns_available || say 'warning: no CoreDNS replica is available'
+        # CoreDNS replicas that the drain moved cannot start while the API server is down. In a pool of one node, they
+        # cannot start before the uncordon.
+        if [ -n "${POOLDECK_ETCD:-}" ] && ! is_only_node; then
+            wait_until 120 dns_available || say 'warning: no CoreDNS replica is available'
+        fi
         # The preview may be old, so check quorum immediately before taking a member down.
         wait_until 30 control_plane_ready || reason=$(control_plane_ready) ||
             fail "refusing to reboot a control plane: $reason" 'all control planes must be healthy to keep etcd quorum'

@@ -79,6 +79,25 @@ fn control_plane_is_not_rebooted_beside_stale_etcd_members() {
     host.execute(&step).assert_done();
 }
 
+#[test]
+fn control_plane_waits_for_coredns_only_if_another_node_can_run_it() {
+    for has_other_node in [true, false] {
+        let mut host = rebootable(control_plane(), true);
+        let cluster = &mut host.system.cluster;
+        cluster.get_mut("Deployment", "coredns").unwrap()["status"] = json!({});
+        cluster
+            .objects
+            .retain(|object| object["kind"] != "Node" || object["metadata"]["name"] == NODE);
+        if has_other_node {
+            cluster.add(json!({"kind": "Node", "metadata": {"name": "s09"}}));
+        }
+
+        host.execute(&control_plane_step("reboot")).assert_done();
+
+        assert_eq!(host.called("get deployment coredns"), has_other_node);
+    }
+}
+
 /// Returns a node whose services still run a version that is no longer installed.
 fn node_to_restart(containerd_dump: Reply) -> Host {
     let mut host = Host::new();
