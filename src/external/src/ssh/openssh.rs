@@ -151,11 +151,11 @@ impl OpenSsh {
     }
 
     /// Awaits `run` for as long as a login and a short command may take.
-    pub(super) async fn with_timeout<T>(
+    pub(super) fn with_timeout<T>(
         server: &Server,
         run: impl Future<Output = Result<T, TransportError>>,
-    ) -> Result<T, TransportError> {
-        Self::with_limit(server, SCRIPT_TIMEOUT_SECS, run).await
+    ) -> impl Future<Output = Result<T, TransportError>> {
+        Self::with_limit(server, SCRIPT_TIMEOUT_SECS, run)
     }
 
     /// Awaits `run` for as long as a login and a command of `limit_secs` may take.
