@@ -8,8 +8,9 @@ exec 2>/dev/null
 
 # /proc/net would need no process, but it also lists every pod route, and dash reads files one byte at a time.
 # kube-ipvs0 has one address for each Service. The queue lengths that ss prints change with traffic.
+# The timeouts keep a slow command from delaying the sample, which would make the server count as unreachable.
 network_checksum() {
-    { ip -4 -brief addr show scope global; ss -Hltn; } </dev/null |
+    { timeout 3 ip -4 -brief addr show scope global; timeout 3 ss -Hltn; } </dev/null |
         awk '$1 == "LISTEN" { print $4; next } $1 != "kube-ipvs0" { $2 = ""; print }' | cksum
 }
 

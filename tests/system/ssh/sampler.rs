@@ -3,6 +3,7 @@
 use std::{
     fs,
     net::TcpListener,
+    os::unix::fs::PermissionsExt,
     process::{Command, Stdio},
     time::Duration,
 };
@@ -62,6 +63,29 @@ async fn fingerprint_changes_with_listening_ports() {
     let _listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let after = parse_sample(&ssh.sample(&server, true).await.unwrap());
     assert_ne!(before.fingerprint, after.fingerprint);
+}
+
+#[test]
+fn sample_does_not_wait_for_a_hung_command() {
+    let dir = tempfile::tempdir().unwrap();
+    let ss = dir.path().join("ss");
+    let ended = dir.path().join("ended");
+    fs::write(
+        &ss,
+        format!("#!/bin/sh\nsleep 60 && touch {}\n", ended.display()),
+    )
+    .unwrap();
+    fs::set_permissions(&ss, fs::Permissions::from_mode(0o755)).unwrap();
+    let path = format!("PATH={}:", dir.path().display());
+    let sampler = include_str!("../../../assets/transport/sample.sh").replace("PATH=", &path);
+
+    let output = Command::new("sh")
+        .args(["-c", r#"echo | sh -c "$0""#, &sampler])
+        .output()
+        .unwrap();
+
+    assert!(String::from_utf8_lossy(&output.stdout).contains("fingerprint="));
+    assert!(!ended.exists());
 }
 
 #[tokio::test]
