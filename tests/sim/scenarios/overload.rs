@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use jiff::SignedDuration;
 use pooldeck_model::{Automation::AutoHeal, AutomationMode, ConnectErrorKind, ServerName};
 use pooldeck_state::{
-    status::{FleetStatus, ServerCondition},
+    status::{FleetStatus, ServerCondition, details},
     store::{command::CommandKind, decision::DecisionState},
 };
 
@@ -42,6 +42,15 @@ fn condition(site: &TestSite, server: &ServerName) -> ServerCondition {
     row.unwrap().condition
 }
 
+/// Returns the labels of the fields with which `server show` describes the server's state.
+fn detail_labels(site: &TestSite, server: &ServerName) -> Vec<&'static str> {
+    let now = site.sim.clock.now();
+    let status = FleetStatus::new(site.snapshot(), now);
+    let row = status.servers.iter().find(|row| row.name == *server);
+    let fields = details::server_state(&status, row.unwrap(), now);
+    fields.into_iter().map(|(label, _)| label).collect()
+}
+
 #[tokio::test(start_paused = true)]
 async fn slow_server_is_overloaded_and_probed_less_until_it_recovers() {
     let (site, worker) = start(40).await;
@@ -67,6 +76,7 @@ async fn slow_server_is_overloaded_and_probed_less_until_it_recovers() {
     );
     assert_eq!(condition(&site, &worker), ServerCondition::Overloaded);
     assert!(site.has_alert(&format!("{worker}/overloaded")));
+    assert!(detail_labels(&site, &worker).contains(&"Overloaded"));
     site.expect_runs(&[]).await;
 
     delay_probes(&site, &worker, 0);

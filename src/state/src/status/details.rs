@@ -102,6 +102,19 @@ fn availability_fields(status: &FleetStatus, row: &ServerRow, now: Timestamp) ->
         fields.push(("Cleanup", text));
     }
 
+    let observed = &status.snapshot.observed;
+    let overloaded_since = observed
+        .servers
+        .get(name)
+        .and_then(|server| server.overloaded_since);
+    if observed.is_overloaded(name)
+        && let Some(since) = overloaded_since
+    {
+        let age = exact_age(since, now);
+        let text = format!("for {age}: SSH works, but probes are slow; find the cause with `top`");
+        fields.push(("Overloaded", text));
+    }
+
     if row.pool.is_some() {
         let node = describe_node(status, row, now).unwrap_or_else(|| "unknown".to_owned());
         fields.push(("Node", node));
