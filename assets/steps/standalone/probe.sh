@@ -53,6 +53,19 @@ $2
 END
 }
 
+disk_space() {
+    capture 5 df -B1 --output=size,avail /var/lib
+    # shellcheck disable=SC2086 # two headings and two numbers
+    set -- $output
+    if [ $# = 4 ]; then
+        emit disk_total "$3"
+        emit disk_free "$4"
+    elif [ ! -e /var/lib/pooldeck/claim ]; then
+        # A spare must not pass preflight with a full disk. On a member, a failed check would block its cleanup.
+        emit blind 'free disk space (df)'
+    fi
+}
+
 host_facts() {
     emit_file hostname /proc/sys/kernel/hostname
     emit_file machine_id /etc/machine-id
@@ -70,10 +83,7 @@ host_facts() {
             SwapTotal:) emit swap $((number * 1024)) && break ;;
         esac
     done </proc/meminfo
-    capture 5 df -B1 --output=size,avail /var/lib
-    # shellcheck disable=SC2086 # two headings and two numbers
-    set -- $output
-    [ $# != 4 ] || { emit disk_total "$3"; emit disk_free "$4"; }
+    disk_space
     os=$(. /etc/os-release 2>/dev/null && printf '%s%s' "${ID:-}" "${VERSION_ID:-}")
     emit os "$os"
     read -r _ ticks </proc/stat && emit cpu_times "$ticks"

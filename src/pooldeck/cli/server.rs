@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use pooldeck_model::{
-    PreflightFinding, ServerName, ServerState, SourceReport, name::natural_cmp, shell,
+    PreflightFinding, ServerName, ServerState, ServerStatus, SourceReport, name::natural_cmp, shell,
 };
 use pooldeck_planner::plan::format;
 use pooldeck_state::{
@@ -227,6 +227,7 @@ pub fn check(ctx: &mut CliContext<'_>, names: &[ServerName], command: &CommandKi
     ctx.note(accepted)?;
 
     let is_selected = |name: &ServerName| names.is_empty() || names.contains(name);
+    let before = status.snapshot;
     let status = pooldeck_client::await_probes(&opened, is_selected, since)?;
     let rows = status.servers.iter().filter(|row| is_selected(&row.name));
     let mut lines = server_table(rows.clone(), ctx.now());
@@ -245,14 +246,28 @@ pub fn check(ctx: &mut CliContext<'_>, names: &[ServerName], command: &CommandKi
         let findings = status.findings(row);
 
         // Likewise, a server is allowed to be used for something else.
-        let must_pass =
-            are_named || matches!(row.state, ServerState::Ineligible(_) | ServerState::Spare);
-        let never_seen = observed.is_none_or(|observed| observed.last_seen.is_none());
+        let must_pass = are_named
+            || matches!(
+                row.state,
+                ServerState::Ineligible(_) | ServerState::Spare | ServerState::Unknown(_)
+            );
         let fails_preflight = must_pass && findings.iter().any(PreflightFinding::is_error);
-        failed |= error.is_some() || never_seen || fails_preflight;
 
-        if error.is_some() || !findings.is_empty() {
+        let is_off = matches!(row.state, ServerState::Standby | ServerState::ShutDown);
+        let previous = before.observed.servers.get(&row.name);
+        let is_unfinished = !is_off && !has_new_probe(previous, observed, since);
+        let never_seen = observed.is_none_or(|observed| observed.last_seen.is_none());
+        failed |= error.is_some() || never_seen || is_unfinished || fails_preflight;
+
+        if error.is_some() || is_unfinished || !findings.is_empty() {
             lines.extend([String::new(), format!("{}:", row.name)]);
+        }
+        if is_unfinished && error.is_none() {
+            lines.extend([
+                "  error: the probe has not finished, so its results are from an earlier one"
+                    .to_owned(),
+                "    hint: check the server's load with `top`, and try again".to_owned(),
+            ]);
         }
         if let Some(error) = error {
             lines.push(format!("  error: {}", error.message()));
@@ -272,4 +287,34 @@ pub fn check(ctx: &mut CliContext<'_>, names: &[ServerName], command: &CommandKi
         ctx.print_all(lines)?;
     }
     Ok(CliExit::failure_if(failed))
+}
+
+/// Returns whether a probe has ended since a check was requested at `since`.
+fn has_new_probe(
+    before: Option<&ServerStatus>,
+    after: Option<&ServerStatus>,
+    since: Timestamp,
+) -> bool {
+    // The times are from the captain's clock, which can be behind this host's.
+    let probed_at = after.and_then(ServerStatus::probed_at);
+    probed_at >= Some(since) || probed_at > before.and_then(ServerStatus::probed_at)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn check_needs_a_new_probe_even_if_the_clocks_differ() {
+        let at = |second| Timestamp::from_second(second).unwrap();
+        let probed = |second| ServerStatus {
+            facts_at: Some(at(second)),
+            ..ServerStatus::default()
+        };
+        let is_new = |second| has_new_probe(Some(&probed(10)), Some(&probed(second)), at(100));
+
+        assert!(!is_new(10));
+        assert!(is_new(95) && is_new(101));
+        assert!(!has_new_probe(None, None, at(100)));
+    }
 }

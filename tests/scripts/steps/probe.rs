@@ -75,6 +75,18 @@ fn listener_in_a_pod_is_foreign_only_on_an_unclaimed_server() {
 }
 
 #[test]
+fn unknown_disk_space_is_a_failed_check_only_on_an_unclaimed_server() {
+    let mut host = Host::new();
+    host.root().install_command("/usr/bin/df");
+    host.reply("df", Reply::error("Input/output error"));
+    assert_eq!(facts(&mut host, "disk_space").failed_check, None);
+
+    host.root().remove(CLAIM);
+    let failed_check = facts(&mut host, "disk_space").failed_check;
+    assert_eq!(failed_check.as_deref(), Some("free disk space (df)"));
+}
+
+#[test]
 fn versions_come_from_the_installed_packages() {
     let mut host = Host::new();
     host.root().install_command("/usr/bin/kubelet");

@@ -254,6 +254,14 @@ pub fn check_facts(facts: &Facts) -> Vec<PreflightFinding> {
         ));
     }
 
+    if let Some(check) = &facts.failed_check {
+        found.push(error(
+            "incomplete",
+            &format!("failed to check {check}"),
+            "run that command on the server, to see whether it fails or is slow",
+        ));
+    }
+
     found
 }
 
@@ -288,6 +296,19 @@ fn check_os(os: &str) -> Option<PreflightFinding> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn check_that_the_probe_could_not_run_is_an_error() {
+        let facts = Facts {
+            failed_check: Some("listening sockets (ss)".to_owned()),
+            ..Facts::default()
+        };
+
+        let findings = check_facts(&facts);
+
+        let finding = findings.iter().find(|finding| finding.id == "incomplete");
+        assert!(finding.is_some_and(PreflightFinding::is_error));
+    }
 
     #[test]
     fn unknown_distribution_is_an_error_and_unknown_release_a_warning() {
