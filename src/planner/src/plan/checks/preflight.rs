@@ -39,7 +39,7 @@ pub fn script(repos: &Repos, checks_keys: bool) -> Script {
 }
 
 /// Returns the script that verifies the repositories and images of these inventory settings, or `None`
-/// if they are invalid. It needs their passwords, and prints a [`SourceReport`](pooldeck_model::SourceReport).
+/// if they are invalid. It needs their passwords, and prints a [`SourceReport`].
 pub fn source_check(run: &RunEnv, server: &ServerName, repos: &Repos) -> Option<Script> {
     let name = Action::Preflight.script();
     let mut script = run.script(name, ScriptVerb::Fetch, server, RunsOn::Target);
