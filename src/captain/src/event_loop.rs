@@ -57,10 +57,9 @@ use crate::{
         inspections::Inspections,
         inventory_watch,
         local_certificates::LocalCertificates,
-        overload,
         package_checks::PackageChecks,
         partition::detect_partition,
-        prober::{ProbeResult, Prober, merge_probe},
+        prober::{ProbeResult, Prober, merge_overloaded_sample, merge_probe},
         stored_data,
         usage_recorder::{self, UsageRecorder},
     },
@@ -761,7 +760,7 @@ impl Captain {
         let snapshot = &mut self.state.snapshot;
         let status = snapshot.observed.servers.entry(server.clone()).or_default();
         let previous_error = status.error.as_ref().map(|error| error.kind);
-        overload::merge_sample(status, snapshot.fleet.machines.get(server), sample, at);
+        merge_overloaded_sample(status, snapshot.fleet.machines.get(server), sample, at);
         activity_log::connection(server, previous_error, status.error.as_ref());
         self.cache.server(server, status);
 

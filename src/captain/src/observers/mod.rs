@@ -6,7 +6,7 @@ pub mod gateway;
 pub(crate) mod inspections;
 pub(crate) mod inventory_watch;
 pub(crate) mod local_certificates;
-pub(crate) mod overload;
+mod overload;
 pub(crate) mod package_checks;
 pub(crate) mod partition;
 pub(crate) mod prober;

@@ -6,12 +6,11 @@
 
 use std::time::Duration;
 
-use jiff::Timestamp;
 use pooldeck_external::ssh::{
     ProbeOutput, Transport, TransportError,
     probe::{self, Sample},
 };
-use pooldeck_model::{ConnectErrorKind, Diagnostic, ErrorKind, MachineId, Server, ServerStatus};
+use pooldeck_model::{ConnectErrorKind, Diagnostic, ErrorKind, Server, ServerStatus};
 use tokio::{
     sync::mpsc,
     time::{sleep, timeout},
@@ -120,30 +119,4 @@ fn hung_probe_error() -> TransportError {
     let error = Diagnostic::new(ErrorKind::Timeout, message)
         .with_hint("check the server's load, and `dmesg` for a failed disk or a hung NFS mount");
     TransportError::new(ConnectErrorKind::InvalidResponse, error)
-}
-
-/// Updates the status of a server that answered `sample` at `at`, while its probe was still running.
-///
-/// `pinned` is the machine ID that was first observed under the server's name.
-pub fn merge_sample(
-    status: &mut ServerStatus,
-    pinned: Option<&MachineId>,
-    sample: &Sample,
-    at: Timestamp,
-) {
-    status.overloaded_since.get_or_insert(at);
-    status.last_attempt = Some(at);
-
-    // The facts of another boot or another machine say nothing about this one. Everything else then
-    // waits for the probe.
-    let has_other_facts = status.facts.as_ref().is_some_and(|facts| {
-        facts.boot != sample.boot || pinned.is_some() && facts.machine.as_ref() != pinned
-    });
-    if has_other_facts {
-        return;
-    }
-
-    // The sample shows that SSH works, but it tests neither sudo nor other commands.
-    status.error.take_if(|error| error.kind.is_offline());
-    super::prober::merge_usage(status, sample.usage, at);
 }

@@ -790,8 +790,34 @@ fn is_same_outage(old: ConnectErrorKind, new: ConnectErrorKind) -> bool {
     old == new || (old.is_unresponsive() && new.is_unresponsive())
 }
 
+/// Updates the status of a server that answered `sample` at `at`, while its probe was still running.
+///
+/// `pinned` is the machine ID that was first observed under the server's name.
+pub fn merge_overloaded_sample(
+    status: &mut ServerStatus,
+    pinned: Option<&MachineId>,
+    sample: &Sample,
+    at: Timestamp,
+) {
+    status.overloaded_since.get_or_insert(at);
+    status.last_attempt = Some(at);
+
+    // The facts of another boot or another machine say nothing about this one. Everything else then
+    // waits for the probe.
+    let has_other_facts = status.facts.as_ref().is_some_and(|facts| {
+        facts.boot != sample.boot || pinned.is_some() && facts.machine.as_ref() != pinned
+    });
+    if has_other_facts {
+        return;
+    }
+
+    // The sample shows that SSH works, but it tests neither sudo nor other commands.
+    status.error.take_if(|error| error.kind.is_offline());
+    merge_usage(status, sample.usage, at);
+}
+
 /// Stores a usage reading, and derives the CPU usage from its difference to the previous one.
-pub(super) fn merge_usage(status: &mut ServerStatus, mut usage: Usage, sent: Timestamp) {
+fn merge_usage(status: &mut ServerStatus, mut usage: Usage, sent: Timestamp) {
     // An average over an outage is not the current usage.
     if status.error.is_none()
         && let Some(previous) = &status.usage

@@ -413,7 +413,12 @@ impl Engine {
         let started_at = timeout_start(run, &progress, job.verb).unwrap_or(now);
         extend_deadline(&mut step, progress.grace);
         add_hold_env(&mut step, run, now.duration_since(started_at));
-        add_preflight_env(&mut step, state, run, &target, now);
+        if let Some(pool) = &run.plan().pool
+            && let Some(status) = state.snapshot.observed.servers.get(&target.name)
+            && let Some(report) = &status.sources
+        {
+            preflight::reuse_source_report(&mut step, report, &target, pool, now);
+        }
 
         // A control plane that denied access to one step would deny it to all. One whose drain has
         // stopped still works, and may be the only one that can uncordon it.
@@ -565,25 +570,6 @@ fn add_hold_env(step: &mut Step, run: &Run, waited: SignedDuration) {
         ("REPORTED", reported.unwrap_or_default()),
         ("UNNEEDED", unneeded.to_owned()),
     ]));
-}
-
-/// Tells a preflight step if `server check` has just verified the sources, which takes seconds.
-fn add_preflight_env(
-    step: &mut Step,
-    state: &CaptainState,
-    run: &Run,
-    target: &Server,
-    now: Timestamp,
-) {
-    let status = state.snapshot.observed.servers.get(&target.name);
-    if step.action == Action::Preflight
-        && let Some(pool) = &run.plan().pool
-        && let Some(report) = status.and_then(|status| status.sources.as_deref())
-        && preflight::has_verified_sources(report, target, pool, now)
-    {
-        step.env
-            .insert("POOLDECK_SOURCES_VERIFIED".to_owned(), "1".to_owned());
-    }
 }
 
 /// Returns the server under which `step` is listed. A control plane stands in for a former member that

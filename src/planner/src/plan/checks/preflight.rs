@@ -49,9 +49,24 @@ pub fn source_check(run: &RunEnv, server: &ServerName, repos: &Repos) -> Option<
     Some(script.with("POOLDECK_STEP", &name))
 }
 
+/// Tells a preflight step if `server check` has just verified the sources, which takes seconds. The
+/// step then checks only the connections to them. Other steps are left unchanged.
+pub fn reuse_source_report(
+    step: &mut Step,
+    report: &SourceReport,
+    server: &Server,
+    pool: &Pool,
+    now: Timestamp,
+) {
+    if step.action == Action::Preflight && has_verified_sources(report, server, pool, now) {
+        step.env
+            .insert("POOLDECK_SOURCES_VERIFIED".to_owned(), "1".to_owned());
+    }
+}
+
 /// Returns whether `report` shows that the server could recently download everything that it needs to
-/// join `pool`. The preflight step then checks only the connections to those sources.
-pub fn has_verified_sources(
+/// join `pool`.
+fn has_verified_sources(
     report: &SourceReport,
     server: &Server,
     pool: &Pool,
