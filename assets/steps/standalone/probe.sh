@@ -76,13 +76,7 @@ host_facts() {
     emit arch "$(uname -m)"
     cores
     sockets
-    while read -r name number _; do
-        case $name in
-            MemTotal:) emit memory $((number * 1024)) ;;
-            MemAvailable:) emit memory_available $((number * 1024)) ;;
-            SwapTotal:) emit swap $((number * 1024)) && break ;;
-        esac
-    done </proc/meminfo
+    memory
     disk_space
     os=$(. /etc/os-release 2>/dev/null && printf '%s%s' "${ID:-}" "${VERSION_ID:-}")
     emit os "$os"
@@ -126,6 +120,15 @@ sockets() {
         case $line:$seen in :* | *" $line "*) ;; *) count=$((count + 1)) seen="$seen$line " ;; esac
     done
     emit sockets "$count"
+}
+memory() {
+    while read -r name number _; do
+        case $name in
+            MemTotal:) emit memory $((number * 1024)) ;;
+            MemAvailable:) emit memory_available $((number * 1024)) ;;
+            SwapTotal:) emit swap $((number * 1024)) && break ;;
+        esac
+    done </proc/meminfo
 }
 
 # PCI classes: 03 is a display controller and 12 an accelerator. Vendors: 10de is NVIDIA and 1002 is AMD.

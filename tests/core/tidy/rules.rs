@@ -111,12 +111,13 @@ fn first_names(code: &str, prefix: &str) -> Vec<String> {
     names
 }
 
-/// Finds ignored tests, except the slow simulations that CI runs.
+/// Finds ignored tests, except the slow simulations that CI runs and the replays of recorded hardware.
 pub fn ignored_tests(files: &Files) -> Vec<String> {
     let mark = concat!("#[ign", "ore");
     let slow = format!("{mark} = \"slow; .ci/run runs it\"]");
     files
         .iter()
+        .filter(|(path, _)| !path.starts_with("tests/scripts/captures/"))
         .flat_map(|(path, text)| {
             if path.starts_with("tests/sim/") {
                 lines_with(path, &text.replace(&slow, ""), mark, "ignored test")

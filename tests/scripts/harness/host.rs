@@ -2,7 +2,9 @@
 
 use std::{collections::BTreeMap, fmt::Write, rc::Rc};
 
-use pooldeck_model::{ScriptVerb, script::exit};
+use jiff::Timestamp;
+use pooldeck_external::ssh::probe;
+use pooldeck_model::{Facts, ScriptVerb, script::exit};
 
 use super::{
     Call, Reply, Root, Step,
@@ -113,6 +115,13 @@ impl Host {
         let (functions, _) = script.trim_end().rsplit_once('\n').unwrap();
         let code = format!("{functions}\n{commands}\n");
         self.run_with(&code, "", &step.stdin, &mut |_, _, _| None)
+    }
+
+    /// Runs functions of the probe, and parses what they report.
+    pub fn probe(&mut self, functions: &str) -> Facts {
+        let lines = self.shell(&Step::new("probe"), functions).text;
+        let text = format!("pooldeck-probe-1\n{lines}\npooldeck-probe-end\n");
+        probe::parse(&text, Timestamp::UNIX_EPOCH).unwrap().0
     }
 
     /// Like [`Self::execute`], but also ends after an attempt if `stop` returns true.

@@ -1,19 +1,8 @@
 //! `probe.sh`: the workloads, software and mounts that it finds. `hardware_probe` covers the devices.
 
-use jiff::Timestamp;
-use pooldeck_external::ssh::probe;
-use pooldeck_model::Facts;
-
-use crate::harness::{Host, Reply, Step};
+use crate::harness::{Host, Reply};
 
 const CLAIM: &str = "/var/lib/pooldeck/claim";
-
-/// Runs functions of the probe, and parses what they report.
-fn facts(host: &mut Host, functions: &str) -> Facts {
-    let lines = host.shell(&Step::new("probe"), functions).text;
-    let text = format!("pooldeck-probe-1\n{lines}\npooldeck-probe-end\n");
-    probe::parse(&text, Timestamp::UNIX_EPOCH).unwrap().0
-}
 
 fn add_process(host: &Host, pid: u32, name: &str, arguments: &str, cgroup: &str) {
     for (file, text) in [
@@ -47,13 +36,13 @@ fn pods_count_as_containers_only_on_an_unclaimed_server() {
     add_process(&host, 14, "kubelet", "kubelet", "/");
     add_process(&host, 15, "kubelet-watcher", "kubelet-watcher", "/");
 
-    let member = facts(&mut host, "processes");
+    let member = host.probe("processes");
     assert_eq!(member.containers, 2);
     assert_eq!(member.listeners, ["virtual machine qemu-system-x86"]);
     assert_eq!(member.kubernetes, ["kubelet-running"]);
 
     host.root().remove(CLAIM);
-    assert_eq!(facts(&mut host, "processes").containers, 3);
+    assert_eq!(host.probe("processes").containers, 3);
 }
 
 #[test]
@@ -67,10 +56,10 @@ fn listener_in_a_pod_is_foreign_only_on_an_unclaimed_server() {
         r#"tcp LISTEN 0 128 *:389 *:* users:(("slapd",pid=2,fd=7))"#,
     ];
     host.reply("ss", Reply::lines(sockets));
-    assert_eq!(facts(&mut host, "listeners").listeners, ["tcp 389 slapd"]);
+    assert_eq!(host.probe("listeners").listeners, ["tcp 389 slapd"]);
 
     host.root().remove(CLAIM);
-    let listeners = facts(&mut host, "listeners").listeners;
+    let listeners = host.probe("listeners").listeners;
     assert_eq!(listeners, ["tcp 389 slapd", "tcp 80 nginx"]);
 }
 
@@ -79,10 +68,10 @@ fn unknown_disk_space_is_a_failed_check_only_on_an_unclaimed_server() {
     let mut host = Host::new();
     host.root().install_command("/usr/bin/df");
     host.reply("df", Reply::error("Input/output error"));
-    assert_eq!(facts(&mut host, "disk_space").failed_check, None);
+    assert_eq!(host.probe("disk_space").failed_check, None);
 
     host.root().remove(CLAIM);
-    let failed_check = facts(&mut host, "disk_space").failed_check;
+    let failed_check = host.probe("disk_space").failed_check;
     assert_eq!(failed_check.as_deref(), Some("free disk space (df)"));
 }
 
@@ -97,7 +86,7 @@ fn versions_come_from_the_installed_packages() {
     ];
     host.reply("dpkg-query", Reply::lines(packages));
 
-    let found = facts(&mut host, "software");
+    let found = host.probe("software");
     assert_eq!(found.containerd.as_deref(), Some("2.3.7"));
     assert_eq!(found.containerd_revision, Some(12));
     assert_eq!(found.kubelet.as_deref(), Some("v1.37.3"));
@@ -114,7 +103,7 @@ fn cores_and_sockets_are_counted() {
         host.root().write(&path, socket);
     }
 
-    let found = facts(&mut host, "cores; sockets");
+    let found = host.probe("cores; sockets");
     assert_eq!((found.capacity.cores, found.sockets), (7, 3));
 }
 
@@ -123,11 +112,11 @@ fn failed_file_system_is_found_although_it_seems_writable() {
     let mut host = Host::new();
     host.root().install_command("/usr/bin/findmnt");
     host.reply("findmnt", Reply::lines(["rw,relatime,emergency_ro /"]));
-    assert_eq!(facts(&mut host, "read_only_mounts").devices.faults, []);
+    assert_eq!(host.probe("read_only_mounts").devices.faults, []);
     assert!(!host.called("findmnt"));
 
     let mounts = "/dev/vda1 / ext4 rw,relatime,emergency_ro 0 0\n";
     host.root().write("/proc/mounts", mounts);
-    let devices = facts(&mut host, "read_only_mounts").devices;
+    let devices = host.probe("read_only_mounts").devices;
     assert!(devices.serious_fault().is_some());
 }
