@@ -125,16 +125,7 @@ async fn get(url: Url, ca_certificates: &[String]) -> Result<Vec<u8>, Diagnostic
         .build()
         .map_err(http::error)?;
 
-    let mut response = http::send(client.get(url)).await?;
-    let mut content = Vec::new();
-    while let Some(chunk) = response.chunk().await.map_err(http::error)? {
-        content.extend_from_slice(&chunk);
-        if content.len() > MAX_BYTES {
-            let message = format!("it is larger than {} MiB", MAX_BYTES >> 20);
-            return Err(Diagnostic::new(ErrorKind::InvalidInput, message));
-        }
-    }
-    Ok(content)
+    http::read_body(http::send(client.get(url)).await?, MAX_BYTES).await
 }
 
 /// Returns a chart as a `.tgz` archive, after checking its version and any pinned checksum.

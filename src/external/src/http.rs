@@ -6,6 +6,7 @@ use pooldeck_model::{Diagnostic, ErrorKind};
 use reqwest::{
     Certificate, Client, ClientBuilder, RequestBuilder, Response, StatusCode, Url, redirect::Policy,
 };
+use serde_json::Value;
 
 const TIMEOUT: Duration = Duration::from_secs(15);
 const MAX_REDIRECTS: usize = 3;
@@ -80,6 +81,37 @@ pub async fn send(request: RequestBuilder) -> Result<Response, Diagnostic> {
         _ => ErrorKind::Unavailable,
     };
     Err(Diagnostic::new(kind, format!("HTTP {}", response.status())))
+}
+
+/// Reads a body of at most `max_bytes`, which is a whole number of MiB.
+///
+/// # Errors
+/// `InvalidInput` if it is larger, and `Unavailable` if the transfer fails.
+pub async fn read_body(mut response: Response, max_bytes: usize) -> Result<Vec<u8>, Diagnostic> {
+    let mut body = Vec::new();
+    while let Some(chunk) = response.chunk().await.map_err(error)? {
+        body.extend_from_slice(&chunk);
+        if body.len() > max_bytes {
+            let message = format!("the response is larger than {} MiB", max_bytes >> 20);
+            return Err(Diagnostic::new(ErrorKind::InvalidInput, message));
+        }
+    }
+    Ok(body)
+}
+
+/// Parses a JSON body of at most `max_bytes`.
+///
+/// # Errors
+/// Always `Unavailable`, because the request itself was not rejected.
+pub async fn read_json(response: Response, max_bytes: usize) -> Result<Value, Diagnostic> {
+    let body = read_body(response, max_bytes).await;
+    let body = body.map_err(|error| Diagnostic {
+        kind: ErrorKind::Unavailable,
+        ..error
+    })?;
+    serde_json::from_slice(&body).map_err(|error| {
+        Diagnostic::new(ErrorKind::Unavailable, "the response is not JSON").with_cause(error)
+    })
 }
 
 /// Converts an error, keeping only its root cause.

@@ -68,6 +68,7 @@ pub fn settings(defaults: &Server) -> ProxmoxSettings {
 
 /// The guests and faults of the cluster.
 #[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent faults")]
 pub struct SimProxmox {
     pub guests: BTreeMap<u32, SimGuest>,
     /// The changes that were accepted, such as `clone 100`.
@@ -80,6 +81,8 @@ pub struct SimProxmox {
     pub storage_full: bool,
     /// Fault injection: guest agents never answer.
     pub no_agent: bool,
+    /// The template has the `protection` option, which its clones inherit.
+    pub protected_template: bool,
 }
 
 /// A VM.
@@ -281,8 +284,9 @@ impl ProxmoxApi for Simulator {
     fn clone_template<'a>(&'a self, vm: &'a Vm, _: &'a ProxmoxSettings) -> ProxmoxFuture<'a, ()> {
         Box::pin(async {
             self.proxmox_call(|world| {
-                let guest = new_guest(vm, world.now() + CLONE_TIME);
+                let mut clone = new_guest(vm, world.now() + CLONE_TIME);
                 let proxmox = &mut world.proxmox;
+                clone.guest.protected = proxmox.protected_template;
                 if proxmox.guests.contains_key(&vm.vmid) {
                     return Err(rejection("the VMID is in use"));
                 }
@@ -290,7 +294,7 @@ impl ProxmoxApi for Simulator {
                     return Err(rejection("no space left on device"));
                 }
 
-                proxmox.guests.insert(vm.vmid, guest);
+                proxmox.guests.insert(vm.vmid, clone);
                 proxmox.respond("clone", vm.vmid)
             })
             .await?;
@@ -312,6 +316,13 @@ impl ProxmoxApi for Simulator {
         })
     }
 
+    fn unprotect<'a>(&'a self, guest: &'a Guest) -> ProxmoxFuture<'a, ()> {
+        self.proxmox_call(|world| {
+            world.proxmox.get(guest)?.guest.protected = false;
+            world.proxmox.respond("unprotect", guest.vmid)
+        })
+    }
+
     /// Applies a change to a VM. Each start creates a new simulated host for it.
     fn change<'a>(&'a self, guest: &'a Guest, change: Change<'a>) -> ProxmoxFuture<'a, ()> {
         self.proxmox_call(move |world| {
@@ -320,6 +331,9 @@ impl ProxmoxApi for Simulator {
 
             let name = match (change, current.guest.running) {
                 (Change::Start | Change::Destroy, true) => return Err(rejection("it is running")),
+                (Change::Destroy, false) if current.guest.protected => {
+                    return Err(rejection("protection mode enabled"));
+                }
                 (Change::Resize(disk, size), _) => {
                     current.guest.boot_disk = Some((disk.to_owned(), size));
                     "resize"

@@ -25,6 +25,7 @@ NODES = {"pve1": 20 << 30, "pve2": 10 << 30}  # bytes of memory in use, of 64 Gi
 TEMPLATE = {
     "name": "debian-12",
     "template": 1,
+    "protection": 1,
     "boot": "order=scsi0",
     "scsi0": "ceph:base-9000-disk-0,size=2252M",
     "ide2": "ceph:vm-9000-cloudinit,media=cdrom",
@@ -96,7 +97,7 @@ class Proxmox:
             ("GET", r"nodes/(\w+)/tasks/([^/]+)/status", self.task_status, ""),
             ("POST", f"{VM}/clone", self.clone, "newid name description target full storage pool"),
             ("GET", f"{VM}/config", lambda guest: {**guest.config, "digest": guest.digest()}, ""),
-            ("PUT", f"{VM}/config", self.configure, "digest sockets cores memory balloon agent onboot ciuser sshkeys ipconfig0"),
+            ("PUT", f"{VM}/config", self.configure, "digest sockets cores memory balloon agent onboot ciuser sshkeys ipconfig0 protection"),
             ("PUT", f"{VM}/resize", self.resize, "disk size"),
             ("GET", f"{VM}/status/current", lambda guest: {"status": "running" if guest.running else "stopped"}, ""),
             ("POST", f"{VM}/status/start", self.start, ""),
@@ -222,6 +223,8 @@ class Proxmox:
     def destroy(self, guest, purge=None):
         if guest.running:
             raise Rejected(500, "VM is running - destroy failed")
+        if int(guest.config.get("protection", 0)):
+            raise Rejected(500, f"can't remove VM {self.vmid(guest)} - protection mode enabled")
 
         def work():
             if guest.server:

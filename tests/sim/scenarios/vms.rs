@@ -507,3 +507,28 @@ async fn partition_does_not_use_up_the_time_limit_of_a_starting_vm() {
         .await;
     assert_eq!(vm.unwrap().phase, VmPhase::Ready);
 }
+
+#[tokio::test(start_paused = true)]
+async fn protection_of_the_template_is_cleared_but_that_of_an_operator_is_kept() {
+    let site = site(&[("web", 1)], |_| ());
+    site.proxmox(|proxmox| proxmox.protected_template = true);
+    site.captain();
+    site.create_vm().await.unwrap();
+    site.await_spare_vm().await;
+    assert!(!site.proxmox(|proxmox| proxmox.guests[&100].guest.protected));
+
+    let protect = |protected| {
+        site.proxmox(|proxmox| proxmox.guests.get_mut(&100).unwrap().guest.protected = protected);
+    };
+    protect(true);
+    site.delete_vm(false).await.unwrap();
+    let vm = site
+        .await_vm(|vm| vm.is_some_and(|vm| vm.error.is_some()))
+        .await;
+    let hint = vm.unwrap().error.unwrap().hint.unwrap();
+    assert!(hint.contains("qm set 100 --protection 0"), "{hint}");
+    assert!(site.proxmox(|proxmox| proxmox.guests[&100].guest.running));
+
+    protect(false);
+    site.await_vm(|vm| vm.is_none()).await;
+}

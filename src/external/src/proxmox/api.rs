@@ -6,6 +6,7 @@
 
 use std::{net::Ipv4Addr, time::Duration};
 
+use hyper::ext::ReasonPhrase;
 use pooldeck_model::{
     Bytes, Diagnostic, ErrorKind,
     host::{
@@ -29,6 +30,9 @@ const TASK_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum length of error text quoted from Proxmox. Errors are stored, and a guest can influence
 /// their text.
 const MAX_CAUSE_CHARS: usize = 300;
+
+/// `cluster/resources` has about 400 bytes for each guest. A guest controls what its agent returns.
+const MAX_RESPONSE_BYTES: usize = 8 << 20;
 
 /// Connects to a real Proxmox cluster over HTTPS, without a proxy.
 pub struct NetworkProxmox;
@@ -114,10 +118,10 @@ impl Api {
 
         let status = response.status();
         tracing::debug!("{method} {path}: {status}");
-        let body = response.json::<Value>().await;
+        let reason = response.extensions().get::<ReasonPhrase>().cloned();
+        let body = http::read_json(response, MAX_RESPONSE_BYTES).await;
         if status.is_success() {
-            let mut body = body.map_err(http::error)?;
-            return body.get_mut("data").map(Value::take).ok_or_else(invalid);
+            return body?.get_mut("data").map(Value::take).ok_or_else(invalid);
         }
 
         // Callers use the kind to tell a rejection from an unknown outcome, which is `Unavailable`.
@@ -142,16 +146,20 @@ impl Api {
                 "Proxmox answered {method} /{path} with HTTP {}",
                 status.as_u16()
             ),
-            cause: body.ok().and_then(|body| self.explanation(&body)),
+            cause: self.explanation(reason.as_ref(), &body.unwrap_or_default()),
             hint: hint.map(Into::into),
         })
     }
 
     /// Returns the `message` of an error response, and its `errors` by parameter.
-    fn explanation(&self, body: &Value) -> Option<String> {
+    ///
+    /// Before libpve-http-server-perl 5.2.0, the message is only in the status line, as `reason`.
+    fn explanation(&self, reason: Option<&ReasonPhrase>, body: &Value) -> Option<String> {
         let mut parts = Vec::new();
         if let Some(message) = body["message"].as_str() {
             parts.push(message.trim().to_owned());
+        } else if let Some(reason) = reason {
+            parts.push(String::from_utf8_lossy(reason.as_bytes()).trim().to_owned());
         }
         for (parameter, error) in body["errors"].as_object().into_iter().flatten() {
             if let Some(error) = error.as_str() {
@@ -335,6 +343,18 @@ impl ProxmoxApi for Api {
         })
     }
 
+    /// `PUT /nodes/{node}/qemu/{vmid}/config`.
+    fn unprotect<'a>(&'a self, guest: &'a Guest) -> ProxmoxFuture<'a, ()> {
+        Box::pin(async {
+            let parameters = [
+                ("digest", guest.digest.clone()),
+                ("protection", "0".to_owned()),
+            ];
+            let path = path(guest, "/config");
+            self.call(Method::PUT, &path, &parameters).await.map(drop)
+        })
+    }
+
     /// `PUT resize`, `POST status/start`, `POST status/stop` and `DELETE`, each below
     /// `/nodes/{node}/qemu/{vmid}`.
     fn change<'a>(&'a self, guest: &'a Guest, change: Change<'a>) -> ProxmoxFuture<'a, ()> {
@@ -391,6 +411,11 @@ fn number<T: TryFrom<u64>>(value: &Value) -> Option<T> {
     number.try_into().ok()
 }
 
+/// Reads a boolean, which Proxmox usually sends as 0 or 1.
+fn is_set(value: &Value) -> bool {
+    number(value) == Some(1_u8) || *value == true
+}
+
 fn of_type<'a>(resources: &'a [Value], name: &str) -> impl Iterator<Item = &'a Value> {
     resources
         .iter()
@@ -427,8 +452,7 @@ fn parse_node(resource: &Value) -> Option<ProxmoxNode> {
 
 /// Converts a VM, or returns `None` if it is not a template.
 fn parse_template(resource: &Value) -> Option<Template> {
-    let is_template = number(&resource["template"]) == Some(1_u8) || resource["template"] == true;
-    if !is_template {
+    if !is_set(&resource["template"]) {
         return None;
     }
 
@@ -458,6 +482,7 @@ fn parse_config(config: &Value) -> Guest {
             .iter()
             .filter_map(|key| text(key))
             .any(|drive| drive.contains("cloudinit")),
+        protected: is_set(&config["protection"]),
         boot_disk: boot_disk(config, &drives),
         mac: text("net0").and_then(mac_address).map(str::to_owned),
         digest: text("digest").unwrap_or_default().to_owned(),
@@ -538,8 +563,74 @@ fn parse_addresses(data: &Value, guest: &Guest) -> Vec<Ipv4Addr> {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
+    use tokio::{
+        io::{AsyncReadExt, AsyncWriteExt},
+        net::TcpListener,
+    };
 
     use super::*;
+
+    /// Returns the error of a request that gets this status line and body.
+    async fn error_for(status: &str, body: &str) -> Diagnostic {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = Url::parse(&format!("http://{}", listener.local_addr().unwrap())).unwrap();
+        let response = format!("HTTP/1.1 {status}\r\nConnection: close\r\n\r\n{body}");
+        tokio::spawn(async move {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            let mut request = Vec::new();
+            while !request.ends_with(b"\r\n\r\n") {
+                request.push(stream.read_u8().await.unwrap());
+            }
+            drop(stream.write_all(response.as_bytes()).await);
+        });
+
+        let api = Api {
+            client: http::client(&url, None)
+                .unwrap()
+                .no_proxy()
+                .build()
+                .unwrap(),
+            url,
+            authorization: HeaderValue::from_static("PVEAPIToken=id=secret"),
+            token: "secret".to_owned().into(),
+        };
+        api.get("version").await.unwrap_err()
+    }
+
+    #[tokio::test]
+    async fn cause_comes_from_the_body_or_else_the_status_line() {
+        for (status, body, cause) in [
+            (
+                "500 VM is locked (backup)",
+                r#"{"data":null}"#,
+                Some("VM is locked (backup)"),
+            ),
+            (
+                "500 no spa",
+                r#"{"message":"no space\n"}"#,
+                Some("no space"),
+            ),
+            ("401 bad token secret", "", Some("bad token ***")),
+            ("500 Internal Server Error", "", None),
+        ] {
+            assert_eq!(error_for(status, body).await.cause.as_deref(), cause);
+        }
+    }
+
+    #[tokio::test]
+    async fn oversized_response_leaves_the_outcome_unknown() {
+        let body = format!(r#"{{"data":"{}"}}"#, "x".repeat(MAX_RESPONSE_BYTES));
+        assert_eq!(
+            error_for("200 OK", &body).await.kind,
+            ErrorKind::Unavailable
+        );
+    }
+
+    #[test]
+    fn protection_is_read_from_the_configuration() {
+        assert!(parse_config(&json!({"protection": 1})).protected);
+        assert!(!parse_config(&json!({"protection": 0})).protected);
+    }
 
     #[test]
     fn boot_disk_follows_the_boot_order_and_skips_cdroms() {

@@ -58,6 +58,9 @@ pub trait ProxmoxApi: Send + Sync {
         settings: &'a ProxmoxSettings,
     ) -> ProxmoxFuture<'a, ()>;
 
+    /// Clears the VM's `protection` option, unless the VM has changed since `guest` was read.
+    fn unprotect<'a>(&'a self, guest: &'a Guest) -> ProxmoxFuture<'a, ()>;
+
     /// Resizes a disk, or starts, stops or destroys the VM, and waits for the task to end.
     fn change<'a>(&'a self, guest: &'a Guest, change: Change<'a>) -> ProxmoxFuture<'a, ()>;
 
@@ -78,6 +81,8 @@ pub struct Guest {
     pub lock: Option<String>,
     pub running: bool,
     pub has_cloud_init: bool,
+    /// Whether its `protection` option is set, which makes Proxmox refuse to destroy it.
+    pub protected: bool,
     /// The boot disk's device name, such as `scsi0`, and its size.
     pub boot_disk: Option<(String, Bytes)>,
     /// The MAC address of `net0`.

@@ -63,6 +63,18 @@ pub async fn advance(
         (VmPhase::Cloning, Occupant::Nothing) => clone(api, settings, vm).await?,
         (VmPhase::Cloning, Occupant::Ours(_)) => Progress::Cloned,
 
+        // A clone inherits the template's protection. Once the VM has been ready, only an operator
+        // can have set it.
+        (VmPhase::Starting | VmPhase::Deleting, Occupant::Ours(guest))
+            if guest.protected && vm.connection.is_none() =>
+        {
+            api.unprotect(&guest).await?;
+            Progress::Continue
+        }
+        (VmPhase::Deleting, Occupant::Ours(guest)) if guest.protected => {
+            return Err(protected(&guest));
+        }
+
         (VmPhase::Starting, Occupant::Nothing) => Progress::Failed(missing(vm)),
         (VmPhase::Starting, Occupant::Ours(guest)) if guest.running => {
             Progress::Ready(connect(api, transport, settings, vm, &guest).await?)
@@ -258,6 +270,15 @@ fn agent_error(mut error: Diagnostic) -> Diagnostic {
 fn missing(vm: &Vm) -> Diagnostic {
     let message = format!("VM {} no longer exists in Proxmox", vm.vmid);
     Diagnostic::new(ErrorKind::NotFound, message)
+}
+
+fn protected(guest: &Guest) -> Diagnostic {
+    let message = format!("VM {} is protected in Proxmox", guest.vmid);
+    Diagnostic::new(ErrorKind::FailedPrecondition, message).with_hint(format!(
+        "to allow its deletion, run {} on {}",
+        shell!("qm set {} --protection 0", guest.vmid),
+        guest.node
+    ))
 }
 
 fn unmarked(vm: &Vm) -> Diagnostic {
