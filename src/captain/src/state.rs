@@ -485,9 +485,19 @@ impl CaptainState {
             if !is_restricted || fleet.servers.contains_key(old_name) {
                 continue;
             }
-            let renamed = fleet.servers.values().find(|server| {
-                is_same_machine(old, server, records.get(&server.name).unwrap_or(&unprobed))
-            });
+            // The nodes of one chassis can have the same hardware identity, so that is compared last.
+            let record = |server: &Server| records.get(&server.name).unwrap_or(&unprobed);
+            let has_same_hardware = |server: &Server| {
+                old.hardware != HardwareId::default() && old.hardware == record(server).hardware
+            };
+            let renamed = (fleet.servers.values())
+                .find(|server| is_same_machine(old, server, record(server)))
+                .or_else(|| {
+                    fleet
+                        .servers
+                        .values()
+                        .find(|server| has_same_hardware(server))
+                });
             let Some(server) = renamed else {
                 continue;
             };
@@ -979,16 +989,15 @@ impl CaptainState {
     }
 }
 
-/// Returns whether `server`, whose record is `new`, is the machine that `old` describes.
+/// Returns whether `server`, whose record is `new`, has the machine ID or the address in `old`.
 fn is_same_machine(old: &ServerRecord, server: &Server, new: &ServerRecord) -> bool {
     let same_id = old.machine.is_some() && old.machine == new.machine;
-    let same_hardware = old.hardware != HardwareId::default() && old.hardware == new.hardware;
     // Root can change what the machine reports, but not its address in the inventory.
     let same_address = old.last_inventory_entry.as_ref().is_some_and(|entry| {
         entry.access.host == server.access.host && entry.access.port == server.access.port
     });
 
-    same_id || same_hardware || same_address
+    same_id || same_address
 }
 
 fn has_capacity_changed(stored: Capacity, probed: Capacity) -> bool {

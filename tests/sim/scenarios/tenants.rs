@@ -550,7 +550,18 @@ async fn restriction_follows_a_renamed_server() {
     let old = remove_worker(&site, "shop").await;
     captain.abort();
     let mut server = site.fleet.inventory.remove(&old).unwrap();
-    let new: ServerName = "renamed".parse().unwrap();
+
+    // Another node of its chassis has the same serial number, and sorts before the new name.
+    let sibling = site.fleet.inventory.keys().next().unwrap().clone();
+    let records = site.snapshot().records;
+    let mut record = records[&sibling].clone();
+    record.hardware = records[&old].hardware.clone();
+    site.write(
+        pooldeck_state::store::record::key::server(&sibling),
+        &record,
+    );
+
+    let new: ServerName = "z-renamed".parse().unwrap();
     server.name = new.clone();
     site.fleet.inventory.insert(new.clone(), server);
     site.captain();
