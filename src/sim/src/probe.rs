@@ -135,7 +135,7 @@ fn stamp(text: &str) -> Option<&str> {
 /// Reports problems with the kubelet and keepalived.
 fn kubelet_lines(lines: &mut ProbeWriter, machine: &SimHost) {
     let disk = &machine.disk;
-    if disk.claim.is_some() && disk.kubernetes.is_none() {
+    if disk.kubernetes.is_none() {
         lines.out("kubelet_certificate", "no-kubeconfig");
     } else if disk.certificates.kubelet_expired {
         lines.out(

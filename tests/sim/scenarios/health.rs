@@ -539,11 +539,80 @@ async fn reinstalled_member_joins_again_with_its_new_machine_id() {
             .machine(&server, |host| host.hardware.machine.0 = digit.repeat(32));
         site.lose(&[], std::slice::from_ref(&server)).await;
         site.idle_for(Duration::from_mins(2)).await;
+        assert_eq!(
+            first_remedies(&site, &server),
+            [format!("server repair {server}")]
+        );
         let plan = site.plan(&repair(&server)).await.unwrap();
         assert_ne!(plan.summary.confirm, Confirmation::Yes);
         expect_repair(&site, repair(&server)).await;
         assert_eq!(site.snapshot().fleet.machines[&server].0, digit.repeat(32));
     }
+}
+
+/// Returns the first command that each of the server's alerts suggests, without duplicates.
+fn first_remedies(site: &TestSite, server: &ServerName) -> Vec<String> {
+    let mut remedies = Vec::new();
+    for alert in status(site).alerts {
+        if alert.subject == server.as_str() {
+            let first = alert.hint.remedies().first();
+            remedies.push(first.map_or_else(
+                || alert.hint.to_string(),
+                |remedy| format!("{} {}", remedy.command, remedy.arguments.join(" ")),
+            ));
+        }
+    }
+    remedies.dedup();
+    remedies
+}
+
+#[tokio::test(start_paused = true)]
+async fn reinstalled_worker_is_offered_a_repair_at_every_stage() {
+    // With a second worker, the alert could also suggest removing this one.
+    let site = TestSite::uniform(&[(POOL, 2)], 1);
+    site.captain();
+    sleep_minutes(1).await;
+    let worker = site.workers(POOL).remove(0);
+    let offered = [format!("server repair {worker}")];
+
+    for has_new_identity in [false, true] {
+        site.lose(&[], std::slice::from_ref(&worker)).await;
+        if has_new_identity {
+            site.sim
+                .machine(&worker, |host| host.hardware.machine.0 = "e".repeat(32));
+            site.sim
+                .set_connect_error(&worker, Some(ConnectErrorKind::HostKeyChanged));
+            site.idle_for(Duration::from_mins(2)).await;
+            assert_eq!(first_remedies(&site, &worker), offered);
+            let error = site.try_start(&repair(&worker)).await.unwrap_err();
+            assert!(error.hint.unwrap().contains("server trust"));
+
+            site.sim.set_connect_error(&worker, None);
+            site.submit(CommandKind::Trust(worker.clone())).await;
+        }
+
+        site.idle_for(Duration::from_mins(2)).await;
+        assert_eq!(first_remedies(&site, &worker), offered);
+        site.expect_success(site.start(repair(&worker)).await).await;
+        sleep_minutes(1).await;
+        assert_eq!(first_remedies(&site, &worker), [""; 0]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn reinstalled_only_control_plane_is_offered_a_restore() {
+    let site = site(1).await;
+    let server = site.control_planes(POOL).remove(0);
+    let offered = [format!("pool restore {POOL} --from BACKUP")];
+
+    site.lose(&[], std::slice::from_ref(&server)).await;
+    site.idle_for(Duration::from_mins(2)).await;
+    assert_eq!(first_remedies(&site, &server), offered);
+
+    site.sim
+        .machine(&server, |host| host.hardware.machine.0 = "e".repeat(32));
+    site.idle_for(Duration::from_mins(6)).await;
+    assert_eq!(first_remedies(&site, &server), offered);
 }
 
 #[tokio::test(start_paused = true)]

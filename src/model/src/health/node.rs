@@ -119,8 +119,13 @@ impl NodeCheck<'_> {
         }
 
         let cause = "/etc/kubernetes/kubelet.conf is missing, as after `kubeadm reset`";
-        let remedy = if self.can_rejoin() {
+        // A reinstalled server has no claim, and nothing is left of what others had installed.
+        let is_reinstalled = self.facts?.claim.is_none() && !self.is_only_control_plane();
+        let remedy = if self.can_rejoin() || is_reinstalled {
             Remedy::Node(NodeRemedy::Rejoin)
+        } else if self.is_only_control_plane() {
+            let restore = suggest!("pool restore", "{} --from BACKUP", self.health.pool.name);
+            Remedy::Manual(hint!("run {}", restore))
         } else {
             Remedy::Manual(hint!("run {}", suggest!("server replace", "{}", self.name)))
         };
@@ -130,9 +135,11 @@ impl NodeCheck<'_> {
     /// Returns whether the node may be reset and joined again. It may not if pooldeck did not install
     /// it, or if it has the only copy of etcd's data.
     fn can_rejoin(&self) -> bool {
-        let pool = self.health.pool;
-        let is_alone = self.is_control_plane() && pool.with_role(Role::ControlPlane).count() == 1;
-        !pool.adopted && !is_alone
+        !self.health.pool.adopted && !self.is_only_control_plane()
+    }
+
+    fn is_only_control_plane(&self) -> bool {
+        self.is_control_plane() && self.health.pool.with_role(Role::ControlPlane).count() == 1
     }
 
     /// Reports a kubelet whose client certificate is missing or has expired.

@@ -229,14 +229,20 @@ impl Repair {
         if let Some(error) = status.and_then(|status| status.error.as_ref())
             && !has_new_machine(context, name)
         {
-            return Err(self.reject(
-                &format!("no SSH connection ({})", error.kind.label()),
-                hint!(
+            let replace = suggest!("server replace", "{name}");
+            let hint = match error.kind {
+                ConnectErrorKind::HostKeyChanged | ConnectErrorKind::HostKeyUnknown => hint!(
+                    "verify its host key with {} first, or run {}",
+                    shell!("pooldeck server trust {}", name),
+                    replace
+                ),
+                _ => hint!(
                     "run {} or {}",
                     suggest!("server power", "{name} cycle"),
-                    suggest!("server replace", "{name}")
+                    replace
                 ),
-            ));
+            };
+            return Err(self.reject(&format!("no SSH connection ({})", error.kind.label()), hint));
         }
         Ok(())
     }

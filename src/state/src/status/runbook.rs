@@ -1,7 +1,7 @@
 //! Troubleshooting steps for connection errors, server states and failed steps.
 
 use pooldeck_model::{
-    ConnectErrorKind, Hint, Server, ServerName, ServerState,
+    ConnectErrorKind, Hint, Role, Server, ServerName, ServerState,
     cluster::cluster_health::PressureKind,
     hint,
     hint::Words,
@@ -15,7 +15,8 @@ use crate::store::snapshot::Snapshot;
 
 /// Returns the steps for a server's connection error, or else for its state.
 pub fn for_server(status: &FleetStatus, name: &ServerName) -> Vec<Hint> {
-    if let Some(step) = power_on(&status.snapshot, name) {
+    if let Some(step) = power_on(&status.snapshot, name).or_else(|| rejoin(&status.snapshot, name))
+    {
         return vec![step];
     }
 
@@ -57,6 +58,41 @@ pub fn power_on(snapshot: &Snapshot, name: &ServerName) -> Option<Hint> {
         "it was last seen powered off; run {}",
         suggest!("server power", "{name} on")
     ))
+}
+
+/// Returns the operator's hint for a member with another host key or machine ID, as after a
+/// reinstallation.
+pub fn rejoin(snapshot: &Snapshot, name: &ServerName) -> Option<Hint> {
+    let pool = snapshot.fleet.pool_of(name)?;
+    let status = snapshot.observed.servers.get(name)?;
+    let kind = status.error.as_ref()?.kind;
+
+    // The only control plane has the only copy of etcd's data. If it still has its claim, only its
+    // machine ID has changed.
+    let is_alone = pool.is_control_plane(name) && pool.with_role(Role::ControlPlane).count() == 1;
+    let is_intact = kind == ConnectErrorKind::MachineIdMismatch
+        && status
+            .facts
+            .as_ref()
+            .is_some_and(|facts| facts.claim.is_some());
+    let remedy = if is_alone && !is_intact {
+        suggest!("pool restore", "{} --from BACKUP", pool.name)
+    } else {
+        suggest!("server repair", "{name}")
+    };
+
+    match kind {
+        ConnectErrorKind::MachineIdMismatch => Some(hint!(
+            "if it was reinstalled, run {}; otherwise check which machine has its address",
+            remedy
+        )),
+        ConnectErrorKind::HostKeyChanged => Some(hint!(
+            "if it was reinstalled, run {} and then {}; otherwise suspect a man-in-the-middle attack",
+            shell!("pooldeck server trust {}", name),
+            remedy
+        )),
+        _ => None,
+    }
 }
 
 /// Returns steps in the order to try them. The first one also serves as the alert's hint.
@@ -147,8 +183,7 @@ pub fn for_connect_error(kind: ConnectErrorKind, server: &Server) -> Vec<Hint> {
             "check the login scripts, the key file and the SSH configuration".into(),
         ],
         ConnectErrorKind::MachineIdMismatch => vec![hint!(
-            "check which machine has this address now; if it was reinstalled, run {} for a member of a pool, or else {}",
-            suggest!("server repair", "{name}"),
+            "check which machine has this address now; if it was reinstalled, run {}",
             suggest!("server forget", "{name}")
         )],
     };

@@ -3,7 +3,9 @@
 //! Servers and pools that a run is changing, or has changed since they were observed, are skipped.
 
 use jiff::{SignedDuration, Timestamp};
-use pooldeck_model::{Facts, Hint, Pool, RunId, ServerName, hint, hint::Words, shell, suggest};
+use pooldeck_model::{
+    Facts, Hint, Pool, RunId, ServerName, health::FaultKind, hint, hint::Words, shell, suggest,
+};
 use pooldeck_planner::plan::format::list;
 
 use super::{Alert, AlertKind, AlertTarget};
@@ -162,19 +164,23 @@ fn claim_mismatch(snapshot: &Snapshot, server: &Probed<'_>) -> Option<Alert> {
                 "claimed for pool {} by run {}, but the store has no such member",
                 claim.pool, claim.run
             ),
-            "make sure that no other copy of the store is in use, then enable and clean the server",
+            "make sure that no other copy of the store is in use, then enable and clean the server".into(),
         ),
         (None, Some(pool)) => (
             format!("member of pool {pool} without a claim, so another fleet could take it"),
-            "find out why /var/lib/pooldeck/claim is missing, then remove the server from its pool",
+            match &row.fault {
+                // A reinstallation removes the claim together with the kubelet's configuration.
+                Some(fault) if fault.kind == FaultKind::NotJoined => fault.hint(),
+                _ => "find out why /var/lib/pooldeck/claim is missing, then remove the server from its pool".into(),
+            },
         ),
         (Some(claim), Some(pool)) if !claim.belongs_to(&fleet.id) => (
             format!("member of pool {pool}, but {}", claim.describe()),
-            "contact that fleet's operator; its claim blocks all changes to the server",
+            "contact that fleet's operator; its claim blocks all changes to the server".into(),
         ),
         (Some(claim), Some(pool)) if claim.pool != pool.as_str() => (
             format!("member of pool {pool}, but claimed for pool {}", claim.pool),
-            "another copy of the store may be in use; /var/lib/pooldeck/claim names its captain",
+            "another copy of the store may be in use; /var/lib/pooldeck/claim names its captain".into(),
         ),
         _ => return None,
     };

@@ -127,7 +127,9 @@ fn heal_status(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Option<H
     }
 
     Some(match hint {
-        Some(hint) => runbook::power_on(snapshot, &row.name).unwrap_or(hint),
+        Some(hint) => runbook::power_on(snapshot, &row.name)
+            .or_else(|| runbook::rejoin(snapshot, &row.name))
+            .unwrap_or(hint),
         None => hint!("{}; {}", repair_hint(snapshot, row, now), explain()),
     })
 }
@@ -161,7 +163,9 @@ fn removable_from<'a>(snapshot: &'a Snapshot, row: &ServerRow) -> Option<&'a Poo
 /// the runbook's general advice.
 fn repair_hint(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Hint {
     let name = &row.name;
-    if let Some(hint) = runbook::power_on(snapshot, name) {
+    if let Some(hint) =
+        runbook::power_on(snapshot, name).or_else(|| runbook::rejoin(snapshot, name))
+    {
         return hint;
     }
 
