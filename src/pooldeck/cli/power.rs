@@ -7,7 +7,7 @@ use pooldeck_model::{
 };
 use pooldeck_state::{
     commands,
-    status::power::{PowerPreview, describe_bmc},
+    status::power::{PowerPreview, describe_bmc, describe_bmc_health},
     store::command::CommandKind,
 };
 
@@ -52,6 +52,7 @@ pub fn power(
         preview.title.clone()
     }];
     lines.extend(describe_bmc(snapshot, name, ctx.now()).map(|state| field("BMC", state)));
+    lines.extend(describe_bmc_health(snapshot, name).map(|health| field("BMC health", health)));
     lines.extend(
         preview
             .warnings

@@ -4,6 +4,7 @@ use jiff::Timestamp;
 use pooldeck_model::{
     Diagnostic, ServerName,
     host::{
+        bmc_health::BmcHealth,
         hardware_id::Ownership,
         power::{BmcStatus, PowerAction, PowerState},
     },
@@ -52,6 +53,8 @@ pub(super) struct BmcJson {
     power: Option<PowerState>,
     /// The BMC reported this server's system UUID or serial number.
     verified: bool,
+    /// Null if it is unknown. A fault stays here while the BMC cannot be read.
+    health: Option<BmcHealth>,
     error: Option<Diagnostic>,
 }
 
@@ -70,6 +73,7 @@ impl BmcJson {
             checked_at: status.map(|status| status.at),
             power: reading.map(|reading| reading.power),
             verified: reading.is_some_and(|reading| reading.ownership == Ownership::Verified),
+            health: status.and_then(|status| status.health.clone()),
             error: result.and_then(Result::err),
         })
     }

@@ -6,7 +6,10 @@ use pooldeck_external::power::{BmcConnector, BmcFuture, BmcSession, PowerSwitch,
 use pooldeck_model::{
     Diagnostic, ErrorKind, ServerName,
     auth::credentials::{Credentials, PasswordSource},
-    host::power::{Bmc, PowerState},
+    host::{
+        bmc_health::{BmcHealth, BmcSeverity},
+        power::{Bmc, PowerState},
+    },
 };
 
 use crate::Simulator;
@@ -44,6 +47,10 @@ impl BmcConnector for Simulator {
                 .trim_end_matches(DOMAIN)
                 .parse()?;
             let hardware = self.machine(&server, |host| host.hardware.id());
+            let failed = self.machine(&server, |host| host.faults.failed_subsystem);
+            let fault = failed
+                .flatten()
+                .map(|subsystem| (subsystem, BmcSeverity::Critical));
 
             let switch = Box::new(SimSwitch {
                 sim: self.clone(),
@@ -52,6 +59,7 @@ impl BmcConnector for Simulator {
             Ok(BmcSession {
                 hardware: hardware.unwrap_or_default(),
                 power: switch.read().await?,
+                health: BmcHealth::new(Some(BmcSeverity::Ok), fault),
                 switch,
             })
         })

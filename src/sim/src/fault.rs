@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
-use pooldeck_model::{ConnectErrorKind, ScriptVerb};
+use pooldeck_model::{ConnectErrorKind, ScriptVerb, host::bmc_health::Subsystem};
 
 /// How a script misbehaves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -122,6 +122,8 @@ pub struct HostFaults {
     /// The node becomes Ready, but its pods cannot reach other nodes.
     pub drops_pod_traffic: bool,
     pub bmc_unreachable: bool,
+    /// A hardware fault that only the BMC reports.
+    pub failed_subsystem: Option<Subsystem>,
     /// An edit of its manifest makes the API server exit, so the node also becomes NotReady.
     pub edited_manifest: bool,
     /// etcd exits because its database is corrupt, which also stops the API server.

@@ -95,7 +95,14 @@ class Power(Scenario):
     def test_7_ipmi_is_verified_by_serial_number(self):
         self.assert_refused("s02", self.settings("s01").replace("{", "{ignore_uuid: true, "), "belongs to s01")
 
-    def test_8_password_is_not_stored_or_logged(self):
+    def test_8_health_warning_fires_and_clears(self):
+        for health, is_firing in (("Critical", True), ("OK", False)):
+            (self.lab.dir / "bmc/s02.health").write_text(health)
+            self.assertEqual(self.power("s02", "status")["bmc"]["health"]["severity"], health.lower())
+            self.assertRegex(self.lab.pooldeck("server", "show", "s02"), rf"BMC health:? +{health.lower()}")
+            self.assertEqual("s02/bmc-health" in self.lab.pooldeck("alert", "list", code=None), is_firing)
+
+    def test_9_password_is_not_stored_or_logged(self):
         password = (self.lab.dir / "bmc/password").read_bytes().strip()
         for file in self.lab.state.iterdir():
             self.assertFalse(file.is_file() and password in file.read_bytes(), file)

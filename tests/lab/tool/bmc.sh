@@ -85,7 +85,7 @@ CONF
 
 # Starts the emulators for the existing servers, and adds their settings to the inventory.
 bmcs_up() {
-  local name uuid settings names=DNS:localhost systems=()
+  local name uuid settings systems=()
   install_bmc_tools
   mkdir -p "$dir/bmc"
   [ -s "$dir/bmc/password" ] || openssl rand -hex 8 >"$dir/bmc/password"
@@ -97,15 +97,14 @@ bmcs_up() {
       start_ipmi "$name" "$uuid"
       settings="address: 'ipmi://$(bmc_address "$name")', cipher_suite: 3"
     else
-      names+=,IP:$(bmc_address "$name")
       systems+=("$name,$(bmc_address "$name"),$uuid")
       settings="address: 'https://$(bmc_address "$name")', ca_file: $dir/bmc/tls.crt"
     fi
     echo "pooldeck_bmc: {$settings, username: operator, password_file: $dir/bmc/password}" >"$dir/bmc/$name.yaml"
   done
   kill_cgroup service-redfish
-  openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=bmc -addext "subjectAltName=$names" \
-    -addext basicConstraints=CA:FALSE -keyout "$dir/bmc/tls.key" -out "$dir/bmc/tls.crt" 2>/dev/null
+  # Like a factory certificate, it has CA:TRUE and no subjectAltName.
+  openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=bmc -keyout "$dir/bmc/tls.key" -out "$dir/bmc/tls.crt" 2>/dev/null
   serve redfish "$sushy/bin/python" "$tool/redfish.py" "$dir/bmc" "${systems[@]}"
   wait_for 60 'the Redfish emulator' inside bash -c ': </dev/tcp/127.0.0.1/443'
   for name in $(server_names); do install -D -m 644 "$dir/bmc/$name.yaml" "$dir/inventory/host_vars/$name/bmc.yaml"; done

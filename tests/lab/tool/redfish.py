@@ -1,8 +1,10 @@
 """redfish.py DIR NAME,ADDRESS,UUID...: runs sushy-emulator with a driver for the lab's servers.
 
 Each address lists only its own server, as a real BMC does. DIR has the password and the TLS key pair.
+If DIR/NAME.health exists, that server reports its content as `Status.HealthRollup`.
 """
 
+import json
 import pathlib
 import subprocess
 import sys
@@ -30,6 +32,17 @@ class LabDriver(fakedriver.FakeDriver):
 
     def set_power_state(self, identity, state):
         self.chassis(identity, "set", "power", {"ForceOff": "0", "On": "1"}[state])
+
+
+@main.app.after_request
+def add_health(response):
+    for system in SYSTEMS:
+        file = STATE / f"{system['name']}.health"
+        if flask.request.path.endswith(system["uuid"]) and response.status_code == 200 and file.exists():
+            resource = json.loads(response.get_data())
+            resource["Status"] = {"Health": "OK", "HealthRollup": file.read_text()}
+            response.set_data(json.dumps(resource))
+    return response
 
 
 if __name__ == "__main__":

@@ -1,17 +1,23 @@
-//! Power commands, BMC verification and fencing.
+//! Power commands, BMC verification and health, and fencing.
 
 use std::time::Duration;
 
 use pooldeck_model::{
     ErrorKind, Role, ServerName,
-    host::power::{Fencing, PowerAction, fencing},
+    host::{
+        bmc_health::Subsystem,
+        hardware_id::{HardwareId, Ownership},
+        power::{BmcStatus, Fencing, PowerAction, fencing},
+    },
 };
+use pooldeck_planner::ops::Resize;
 use pooldeck_sim::bmc;
 use pooldeck_state::{
     status::{AlertKind, FleetStatus, power::PowerPreview},
     store::{
         command::{Command, CommandKind, CommandResult},
         incident::IncidentKind,
+        metadata::Severity,
     },
 };
 use tokio::time::sleep;
@@ -132,12 +138,106 @@ async fn bmc_of_another_server_is_reported_and_never_used() {
     site.fleet.inventory.get_mut(&worker).unwrap().bmc = Some(bmc::settings(&other).into());
     site.captain();
     await_alert(&site, &worker).await;
+    assert_eq!(site.snapshot().observed.bmcs[&worker].health, None);
     assert_eq!(
         rejection(&site, confirmed(&worker, PowerAction::Off)).await,
         Some(ErrorKind::Conflict)
     );
     assert!(!site.sim.powered_off().contains(&other));
     assert!(matches!(fenced(&site, &worker), Fencing::Unavailable(_)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn serial_number_that_another_bmc_reports_verifies_nothing() {
+    let site = TestSite::small();
+    let (worker, sibling) = (
+        member(&site, Role::Worker),
+        member(&site, Role::ControlPlane),
+    );
+    site.captain();
+    let mut snapshot = site
+        .wait_until("both BMCs are read", |snapshot| {
+            let bmcs = &snapshot.observed.bmcs;
+            (bmcs.contains_key(&worker) && bmcs.contains_key(&sibling)).then(|| snapshot.clone())
+        })
+        .await;
+    let shared = snapshot.observed.bmcs[&worker].hardware.clone();
+    let ownership = |snapshot: &pooldeck_state::store::snapshot::Snapshot| {
+        shared.ownership(
+            &worker,
+            &snapshot.hardware_ids(&worker, &bmc::settings(&worker)),
+        )
+    };
+
+    // The sibling is in the same chassis, and has never been probed as root.
+    snapshot.records.get_mut(&sibling).unwrap().hardware = HardwareId::default();
+    assert_eq!(ownership(&snapshot), Ownership::Verified);
+    snapshot.observed.bmcs.get_mut(&sibling).unwrap().hardware = shared.clone();
+    assert_eq!(ownership(&snapshot), Ownership::Unverified);
+}
+
+#[tokio::test(start_paused = true)]
+async fn fault_that_a_bmc_reports_is_a_warning_until_the_bmc_clears_it() {
+    let site = TestSite::uniform(&[("web", 1)], 1);
+    let members = site.pool("web").unwrap().members;
+    let mut names = site.fleet.inventory.keys();
+    let spare = names.find(|name| !members.contains_key(*name)).unwrap();
+    let worker = member(&site, Role::Worker);
+    site.captain();
+
+    let status = || FleetStatus::new(site.snapshot(), site.sim.clock.now());
+    let warnings = || {
+        let mut alerts = status().alerts;
+        alerts.retain(|alert| alert.kind == AlertKind::BmcHealth);
+        alerts
+    };
+    let set_fault = |fault: Option<Subsystem>| {
+        for name in [&worker, spare] {
+            site.sim
+                .machine(name, |host| host.faults.failed_subsystem = fault);
+        }
+    };
+    sleep(Duration::from_mins(1)).await;
+    assert_eq!(warnings(), []);
+
+    // The routine poll finds it.
+    set_fault(Some(Subsystem::PowerSupply));
+    site.idle_for(Duration::from_mins(11)).await;
+    let message = "BMC health is critical (power supply)";
+    let alerts = warnings();
+    assert_eq!(alerts.len(), 2);
+    for alert in alerts {
+        assert_eq!(
+            (alert.severity(), alert.message.as_str()),
+            (Severity::Warning, message)
+        );
+    }
+
+    // The spare can still join, with a caution.
+    let current = status();
+    let findings = current.findings(current.server(spare).unwrap());
+    assert!(findings.iter().any(|finding| finding.message == message));
+    let grow = Resize {
+        add: [spare.clone()].into(),
+        ..Resize::unchanged("web".parse().unwrap())
+    };
+    let plan = site.plan(&grow.into()).await.unwrap();
+    assert!(plan.summary.cautions.concat().contains(message));
+
+    // A BMC that does not answer has not cleared the fault.
+    site.sim
+        .machine(&worker, |host| host.faults.bmc_unreachable = true);
+    site.submit(confirmed(&worker, PowerAction::Status)).await;
+    let snapshot = site.snapshot();
+    let bmc = BmcStatus::of(&snapshot.fleet, &snapshot.observed, &worker).unwrap();
+    assert!(bmc.reading.is_err());
+    assert_eq!(warnings().len(), 2);
+
+    site.sim
+        .machine(&worker, |host| host.faults.bmc_unreachable = false);
+    set_fault(None);
+    site.idle_for(Duration::from_mins(11)).await;
+    assert_eq!(warnings(), []);
 }
 
 #[tokio::test(start_paused = true)]

@@ -378,37 +378,28 @@ fn bmc_status(
     session: Result<&BmcSession, &Diagnostic>,
     now: Timestamp,
 ) -> BmcStatus {
-    let reading = session.map_err(Clone::clone).map(|session| {
-        // Only servers that share a value with this one or its BMC affect the comparison.
-        let own = snapshot.records.get(server).map(|record| &record.hardware);
-        let related: Vec<_> = (snapshot.records.iter())
-            .map(|(name, record)| (name, &record.hardware))
-            .filter(|(_, id)| {
-                id.overlaps(&session.hardware) || own.is_some_and(|own| id.overlaps(own))
-            })
-            .filter(|(name, _)| snapshot.fleet.servers.contains_key(*name))
-            .collect();
-        BmcReading {
-            power: session.power,
-            ownership: session.hardware.ownership(server, &related),
+    let session = match session {
+        Ok(session) => session,
+        Err(error) => {
+            let previous = snapshot.observed.bmcs.get(server);
+            let same_bmc = previous.filter(|status| status.address == bmc.address);
+            return BmcStatus {
+                address: bmc.address.clone(),
+                at: now,
+                reading: Err(error.clone()),
+                failures: previous.map_or(1, |status| status.failures.saturating_add(1)),
+                hardware: same_bmc
+                    .map(|status| status.hardware.clone())
+                    .unwrap_or_default(),
+                // A fault is not resolved until the BMC says so.
+                health: same_bmc
+                    .filter(|status| status.finding().is_some())
+                    .and_then(|status| status.health.clone()),
+            };
         }
-    });
+    };
 
-    let previous_failures = snapshot
-        .observed
-        .bmcs
-        .get(server)
-        .map_or(0, |status| status.failures);
-    BmcStatus {
-        address: bmc.address.clone(),
-        at: now,
-        failures: if reading.is_ok() {
-            0
-        } else {
-            previous_failures.saturating_add(1)
-        },
-        reading,
-    }
+    session.status(server, bmc, &snapshot.hardware_ids(server, bmc), now)
 }
 
 /// Returns the members whose Node is missing or NotReady, and the control planes whose probe fails.

@@ -8,7 +8,7 @@ use pooldeck_model::{
     Diagnostic, ErrorKind, ServerName,
     host::{
         hardware_id::HardwareId,
-        power::{Bmc, BmcReading, BmcStatus, PowerAction},
+        power::{Bmc, BmcStatus, PowerAction},
     },
 };
 
@@ -34,13 +34,14 @@ impl StepBmc {
         now: Timestamp,
     ) -> Self {
         let snapshot = &state.snapshot;
+        let settings = snapshot.bmc_for(server, PowerAction::Status).ok();
+        let ids = settings.map(|bmc| snapshot.hardware_ids(server, bmc));
         Self {
             connector: Arc::clone(connector),
             server: server.clone(),
-            settings: snapshot.bmc_for(server, PowerAction::Status).ok().cloned(),
-            hardware: (snapshot.records.iter())
-                .filter(|(name, _)| snapshot.fleet.servers.contains_key(*name))
-                .map(|(name, record)| (name.clone(), record.hardware.clone()))
+            settings: settings.cloned(),
+            hardware: (ids.into_iter().flatten())
+                .map(|(name, id)| (name.clone(), id.clone()))
                 .collect(),
             created_at: now,
             login_failure: BmcStatus::of(&snapshot.fleet, &snapshot.observed, server)
@@ -62,15 +63,7 @@ impl StepBmc {
 
         // A wrong address in the inventory could otherwise switch another server's power.
         let fleet: Vec<_> = self.hardware.iter().map(|(name, id)| (name, id)).collect();
-        let status = BmcStatus {
-            address: bmc.address.clone(),
-            at: self.created_at,
-            reading: Ok(BmcReading {
-                power: session.power,
-                ownership: session.hardware.ownership(&self.server, &fleet),
-            }),
-            failures: 0,
-        };
+        let status = session.status(&self.server, bmc, &fleet, self.created_at);
         status.permit(&self.server, action)?;
         Ok(session)
     }

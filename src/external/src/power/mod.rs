@@ -1,16 +1,20 @@
 //! Power control through baseboard management controllers (BMCs), with Redfish or IPMI.
 
 mod ipmi;
+mod pinning;
 mod redfish;
+mod redfish_health;
 
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use jiff::Timestamp;
 use pooldeck_model::{
-    Diagnostic, ErrorKind,
+    Diagnostic, ErrorKind, ServerName,
     host::{
-        hardware_id::HardwareId,
-        power::{Bmc, PowerAction, PowerState},
+        bmc_health::BmcHealth,
+        hardware_id::{HardwareId, Ownership},
+        power::{Bmc, BmcReading, BmcStatus, PowerAction, PowerState},
     },
 };
 use reqwest::Url;
@@ -30,7 +34,7 @@ pub type BmcFuture<'a, T> = BoxFuture<'a, Result<T, Diagnostic>>;
 
 /// Reaches BMCs. Implemented by [`NetworkBmcs`] and the simulator.
 pub trait BmcConnector: Send + Sync {
-    /// Logs in and reads the machine's identity and power state.
+    /// Logs in and reads the machine's identity, power state and health.
     fn connect<'a>(&'a self, bmc: &'a Bmc) -> BmcFuture<'a, BmcSession>;
 }
 
@@ -51,8 +55,11 @@ pub trait PowerSwitch: Send + Sync {
 
 /// A machine as its BMC has just reported it.
 pub struct BmcSession {
+    /// Without the values that another system of the same BMC has.
     pub hardware: HardwareId,
     pub power: PowerState,
+    /// `None` if the BMC does not report it.
+    pub health: Option<BmcHealth>,
     pub switch: Box<dyn PowerSwitch>,
 }
 
@@ -71,6 +78,30 @@ impl BmcSession {
             session.hardware = session.hardware.without_uuid();
         }
         Ok(session)
+    }
+
+    /// Returns this reading of `bmc`, including whether it belongs to `server`. `fleet` has the
+    /// identities of all servers.
+    pub fn status(
+        &self,
+        server: &ServerName,
+        bmc: &Bmc,
+        fleet: &[(&ServerName, &HardwareId)],
+        at: Timestamp,
+    ) -> BmcStatus {
+        let ownership = self.hardware.ownership(server, fleet);
+        let is_foreign = matches!(ownership, Ownership::Mismatch(_));
+        BmcStatus {
+            address: bmc.address.clone(),
+            at,
+            reading: Ok(BmcReading {
+                power: self.power,
+                ownership,
+            }),
+            failures: 0,
+            hardware: self.hardware.clone(),
+            health: self.health.clone().filter(|_| !is_foreign),
+        }
     }
 
     /// Requests each of the action's states once, and waits until the BMC reports it.
@@ -155,6 +186,7 @@ mod tests {
         let mut session = BmcSession {
             hardware: HardwareId::default(),
             power: PowerState::On,
+            health: None,
             switch: Box::new(StuckOn),
         };
         let error = session.apply(PowerAction::Cycle).await.unwrap_err();

@@ -67,6 +67,23 @@ impl HardwareId {
         Self { uuid: None, ..self }
     }
 
+    pub fn without_serial(self) -> Self {
+        Self {
+            serial: None,
+            ..self
+        }
+    }
+
+    /// Drops the values that `other` has too, since they do not tell the two machines apart.
+    pub fn without_shared(self, other: &Self) -> Self {
+        Self {
+            uuid: self.uuid.filter(|uuid| other.uuid.as_ref() != Some(uuid)),
+            serial: self
+                .serial
+                .filter(|serial| other.serial.as_ref() != Some(serial)),
+        }
+    }
+
     /// Compares this report from the BMC of `server` with the DMI values of the whole fleet.
     ///
     /// The UUID takes precedence, because the nodes of one chassis may share a serial number. A

@@ -1,5 +1,6 @@
 //! A single server: how to reach it, its hardware, and what its probes report.
 
+pub mod bmc_health;
 pub mod claim;
 pub mod connect;
 pub mod devices;

@@ -6,7 +6,11 @@ use jiff::{SignedDuration, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::hardware_id::Ownership;
+use super::{
+    bmc_health::BmcHealth,
+    hardware_id::{HardwareId, Ownership},
+    preflight::PreflightFinding,
+};
 use crate::{
     Diagnostic, ErrorKind, Fleet, Observed, Pool, ServerName, auth::credentials::Credentials,
 };
@@ -181,6 +185,13 @@ pub struct BmcStatus {
     pub reading: Result<BmcReading, Diagnostic>,
     /// Number of consecutive failed attempts.
     pub failures: u32,
+    /// The identity in the last successful reading.
+    #[serde(default)]
+    pub hardware: HardwareId,
+    /// The health in the last successful reading. `None` if the BMC reported none, or belongs to
+    /// another machine. After a failed attempt, only a fault is kept.
+    #[serde(default)]
+    pub health: Option<BmcHealth>,
 }
 
 impl BmcStatus {
@@ -189,6 +200,11 @@ impl BmcStatus {
         let status = observed.bmcs.get(server)?;
         let bmc = fleet.servers.get(server)?.bmc.as_ref()?;
         (status.address == bmc.address).then_some(status)
+    }
+
+    /// Returns the warning for a hardware fault that the BMC reports.
+    pub fn finding(&self) -> Option<PreflightFinding> {
+        self.health.as_ref()?.finding()
     }
 
     /// Returns the reading if the BMC may be used for `action`.

@@ -5,7 +5,7 @@ use pooldeck_model::{
     auth::credentials::{Credentials, PasswordSource},
     cluster::pods::{EvictablePods, NamedPod},
     host::{
-        hardware_id::Ownership,
+        hardware_id::{HardwareId, Ownership},
         power::{Bmc, BmcReading, BmcStatus, PowerState},
     },
 };
@@ -194,6 +194,8 @@ fn add_bmc(fixture: &mut TestFleet, server: &str, ownership: Ownership) {
             ownership,
         }),
         failures: 0,
+        hardware: HardwareId::default(),
+        health: None,
     };
     fixture.observed.bmcs.insert(name(server), status);
     fixture.fleet.servers.get_mut(server).unwrap().bmc = Some(settings.into());

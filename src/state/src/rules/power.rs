@@ -4,7 +4,10 @@ use std::sync::Arc;
 
 use pooldeck_model::{
     Diagnostic, ErrorKind, ServerName,
-    host::power::{Bmc, PowerAction},
+    host::{
+        hardware_id::HardwareId,
+        power::{Bmc, BmcStatus, PowerAction},
+    },
 };
 
 use crate::{
@@ -18,6 +21,33 @@ fn refusal(name: &ServerName, reason: &str, hint: &str) -> Diagnostic {
 }
 
 impl Snapshot {
+    /// Returns the identities of the fleet's servers, with which to verify `bmc` as that of `server`.
+    ///
+    /// A server without a probed identity is represented by its BMC's last report, so that a serial
+    /// number that it shares with `server` is not taken as unique.
+    pub fn hardware_ids(&self, server: &ServerName, bmc: &Bmc) -> Vec<(&ServerName, &HardwareId)> {
+        let unknown = HardwareId::default();
+        let own = self
+            .records
+            .get(server)
+            .map_or(&unknown, |record| &record.hardware);
+
+        let mut ids = Vec::new();
+        for name in self.fleet.servers.keys() {
+            if let Some(record) = self.records.get(name)
+                && record.hardware != unknown
+            {
+                ids.push((name, &record.hardware));
+            } else if let Some(status) = BmcStatus::of(&self.fleet, &self.observed, name)
+                && status.address != bmc.address
+                && status.hardware.overlaps(own)
+            {
+                ids.push((name, &status.hardware));
+            }
+        }
+        ids
+    }
+
     /// Returns the server's BMC, or why `action` is not allowed. Reading it is always allowed.
     pub fn bmc_for(&self, name: &ServerName, action: PowerAction) -> Result<&Arc<Bmc>, Diagnostic> {
         let Some(server) = self.fleet.servers.get(name) else {

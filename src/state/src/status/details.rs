@@ -11,7 +11,7 @@ use super::{
     FleetStatus, PoolRow, ServerRow, addons, automation, backups, certificate_expiries,
     format::{self, count, exact_age},
     hardware,
-    power::describe_bmc,
+    power::{describe_bmc, describe_bmc_health},
     target,
     upgrades::describe_updates,
 };
@@ -50,6 +50,9 @@ pub fn server_state(status: &FleetStatus, row: &ServerRow, now: Timestamp) -> Ve
     fields.push(("Last seen", last_seen));
     if let Some(bmc) = describe_bmc(&status.snapshot, name, now) {
         fields.push(("BMC", bmc));
+    }
+    if let Some(health) = describe_bmc_health(&status.snapshot, name) {
+        fields.push(("BMC health", health));
     }
 
     // The row's usage is unknown while the server is unreachable, and so is its uptime.

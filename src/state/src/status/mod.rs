@@ -51,6 +51,7 @@ use pooldeck_model::{
     Capacity, ClusterStatus, ConnectError, NodeStatus, PoolName, PreflightFinding, RunId,
     ServerName, ServerState, SourceReport,
     health::{Explanation, Fault},
+    host::power::BmcStatus,
     usage::Utilization,
 };
 use pooldeck_planner::plan::{Action, RunsOn};
@@ -251,13 +252,20 @@ impl FleetStatus {
         index.ok().map(|index| &self.servers[index])
     }
 
-    /// Returns the findings of preflight and of the last source check, errors first. Only a reachable
-    /// server that is in no pool has any.
+    /// Returns the findings of preflight, of the BMC and of the last source check, errors first. Only a
+    /// reachable server that is in no pool has any.
     pub fn findings(&self, row: &ServerRow) -> Vec<PreflightFinding> {
-        let mut findings = match self.snapshot.observed.servers.get(&row.name) {
-            Some(status) if status.error.is_none() && row.pool.is_none() => status.findings(),
-            _ => Vec::new(),
-        };
+        let Snapshot {
+            fleet, observed, ..
+        } = &self.snapshot;
+        let mut findings = Vec::new();
+        if let Some(status) = observed.servers.get(&row.name)
+            && status.error.is_none()
+            && row.pool.is_none()
+        {
+            findings = status.findings();
+            findings.extend(BmcStatus::of(fleet, observed, &row.name).and_then(BmcStatus::finding));
+        }
 
         if let Some(report) = self.source_report(row) {
             findings.extend_from_slice(&report.findings);

@@ -34,6 +34,16 @@ pub fn describe_bmc(snapshot: &Snapshot, name: &ServerName, now: Timestamp) -> O
     ))
 }
 
+/// Describes the health that a server's BMC last reported. `None` until a BMC has been contacted.
+pub fn describe_bmc_health(snapshot: &Snapshot, name: &ServerName) -> Option<String> {
+    let status = BmcStatus::of(&snapshot.fleet, &snapshot.observed, name)?;
+    Some(match &status.health {
+        Some(health) if status.reading.is_ok() => health.to_string(),
+        Some(health) => format!("{health} when it last answered"),
+        None => "unknown".to_owned(),
+    })
+}
+
 /// Says in one sentence what `action` does to a server.
 pub fn describe_effect(name: &ServerName, action: PowerAction) -> String {
     match action {

@@ -6,7 +6,10 @@ use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::{
     Pool, PreflightFinding, Repos, Script, ScriptVerb, Server, ServerName, ServerState,
     SourceReport,
-    host::preflight::{SIGNING_KEY, check_facts, expiring_keys, pool_keys},
+    host::{
+        power::BmcStatus,
+        preflight::{SIGNING_KEY, check_facts, expiring_keys, pool_keys},
+    },
     server_state,
 };
 
@@ -116,7 +119,11 @@ fn describe_joining(summary: &mut PlanSummary, context: &PlanContext<'_>) {
         let Some(status) = context.observed.servers.get(&change.server) else {
             continue;
         };
-        for finding in status.findings() {
+        let bmc = BmcStatus::of(context.fleet, context.observed, &change.server);
+        let mut findings = status.findings();
+        findings.extend(bmc.and_then(BmcStatus::finding));
+
+        for finding in findings {
             if finding.id != SIGNING_KEY {
                 warnings.entry(finding).or_default().push(&change.server);
             }

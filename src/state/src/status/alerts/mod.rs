@@ -108,6 +108,7 @@ pub enum AlertKind {
     MaintenanceExpired,
     HardwareMismatch,
     Bmc,
+    BmcHealth,
     Proxmox,
     Vm,
     ClaimMismatch,
@@ -185,6 +186,7 @@ impl AlertKind {
             | Self::MaintenanceExpired
             | Self::HardwareMismatch
             | Self::Bmc
+            | Self::BmcHealth
             | Self::Proxmox
             | Self::Vm
             | Self::ClaimMismatch

@@ -28,6 +28,7 @@ pub(super) fn detect(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Ve
     alerts.extend(unhealthy(snapshot, row, now));
     alerts.extend(quarantined(snapshot, row));
     alerts.extend(unusable_bmc(snapshot, row));
+    alerts.extend(bmc_health(snapshot, row));
     alerts.extend(failing_hardware(snapshot, row));
     alerts
 }
@@ -285,6 +286,22 @@ fn unusable_bmc(snapshot: &Snapshot, row: &ServerRow) -> Option<Alert> {
 
     let hint = error.hint.clone().unwrap_or_default();
     Some(alert(row, AlertKind::Bmc, &error.summary(), hint))
+}
+
+/// Reports a hardware fault that the BMC has found. It has its own ID, so that acknowledging it does
+/// not silence the faults that probes find.
+fn bmc_health(snapshot: &Snapshot, row: &ServerRow) -> Option<Alert> {
+    let finding = BmcStatus::of(&snapshot.fleet, &snapshot.observed, &row.name)?.finding()?;
+    // The BMC of a disabled server is not polled, so the alert would never clear.
+    if !snapshot.is_enabled(&row.name) {
+        return None;
+    }
+    Some(alert(
+        row,
+        AlertKind::BmcHealth,
+        &finding.message,
+        &finding.remedy,
+    ))
 }
 
 /// Reports the worst hardware fault, unless it is already the server's condition.
