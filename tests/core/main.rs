@@ -1,4 +1,4 @@
-//! Tests of the inventory, planner, run state machine and store.
+//! Tests of the inventory, planner, run state machine, store and Redfish client.
 
 #![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
@@ -8,6 +8,7 @@ mod fuzz_corpus;
 mod inventory;
 mod plan;
 mod pool_usage;
+mod redfish;
 mod run;
 mod scheduler;
 mod store;

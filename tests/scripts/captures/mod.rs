@@ -3,6 +3,7 @@
 //! Run it with `tests/long captures=DIRECTORY`. "Recorded hardware" in `docs/testing.md` describes the
 //! directory. Each module replays one kind of recording, and is its own test.
 
+mod redfish;
 mod sysfs;
 
 use std::{collections::BTreeMap, fs, path::PathBuf};
