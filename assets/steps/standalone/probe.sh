@@ -348,41 +348,85 @@ END
     [ "$files" = ' ' ] || pool_pods=$(grep -ls -e kubepods -e /kube-api-haproxy.service $files </dev/null)
 }
 
-# Reports listening sockets, except those of standard system services. The captain applies the inventory's allow-list.
+# is_agent NAME: whether a process or systemd unit of this name only manages, monitors or backs up its own server.
+# The kernel truncates the name of a process to 15 characters.
+is_agent() {
+    case $1 in
+        # The servers among Debian's prometheus-* packages.
+        prometheus-aler* | prometheus-push*) return 1 ;;
+        # Prometheus exporters, also those whose name is cut off.
+        prometheus-* | *[_-]exporte*) ;;
+        ???????????[_-]exp | ??????????[_-]expo | ?????????[_-]expor | ????????[_-]export) ;;
+        # Metrics and checks.
+        telegraf | collectd | snmpd | zabbix[_-]agent* | nrpe | ncpa* | cmk-agent* | check[_-]mk[_-]agent*) ;;
+        netdata | *.plugin | munin-node | monit | gmond | glances | cadvisor | hsflowd | sensu-agent | beszel-agent) ;;
+        pmcd | pmie* | pmlogger* | pmproxy | alloy | grafana-agent* | vmagent* | otelcol*) ;;
+        datadog-agent* | trace-agent | process-agent | system-probe | newrelic-infra* | oneagent*) ;;
+        # Logs.
+        fluent-bit | fluentd | td-agent* | vector | promtail | nxlog | SplunkForwarder | elastic-agent) ;;
+        filebeat | metricbeat | auditbeat | agentbeat) ;;
+        # Security, inventory and configuration.
+        wazuh-agent* | ossec-agentd | osqueryd | falcon-sensor* | glpi-agent* | fusioninventory* | cf-serverd) ;;
+        # The backup clients of Bacula, Bareos, UrBackup, Veeam, IBM, NetBackup, Commvault, Dell and Acronis.
+        bacula-fd | bareos-fd | urbackupclient* | veeam* | dsmcad | bpcd | vnetd | pbx_exchange) ;;
+        cvd | cvlaunchd | ClMgrS | nsrexecd | avagent* | acronis* | aakore) ;;
+        # Guest agents.
+        qemu-ga | vmtoolsd | waagent | amazon-ssm-agen* | google_guest_ag* | google_osconfig* | xe-daemon) ;;
+        # GPUs: NVIDIA's Fabric Manager, DCGM, IMEX and NVSM, and AMD's counterparts.
+        nv-fabricmanage* | nv-hostengine | nvidia-dcgm | nvidia-imex | nvidia-gridd | nvlsm | nvsm*) ;;
+        rdcd | gpuagent) ;;
+        # Dell's OpenManage and iDRAC Service Module, and HPE's management services.
+        dsm_om_* | dsm_sa_* | dsm_ism* | amsd | hpsmhd) ;;
+        *) return 1 ;;
+    esac
+}
+# belongs_to_agent PID: whether the process's unit is an agent. This finds interpreters, helpers and long names.
+belongs_to_agent() {
+    unit=
+    while IFS= read -r group; do
+        case $group in */system.slice/*.service*) unit=${group%%.service*} unit=${unit##*/} && break ;; esac
+    done <"/proc/$1/cgroup"
+    is_agent "${unit%@*}"
+} 2>/dev/null
+
+# Reports listening sockets, except those of system services and agents. The captain applies the inventory's allow-list.
 listeners() {
     capture 5 ss -Hltunp || { emit blind 'listening sockets (ss)'; return; }
     [ -n "$output" ] || return 0
     find_pool_pods "$output"
     while read -r kind _ _ _ socket _ users; do
-        process=${users#*\"} process=${process%%\"*} pid=${users#*pid=} pid=${pid%%,*}
+        process=${users#*\"} process=${process%%\"*} pid=${users#*pid=} pid=${pid%%,*} port=${socket##*:}
+        # A UDP client that has not called connect(2) looks like a listener. The kernel gives it a port from 32768.
+        [ "$kind" = tcp ] || [ "$port" -lt 32768 ] || continue
         case $socket in
-            127.* | '[::1]'* | '[::ffff:127.'*)
+            127.* | '[::1]'* | '::1:'* | '[::ffff:127.'*)
                 # On loopback, ignore only system services: a database or a tunnelled application is still a
                 # workload. The process name is empty without root.
                 case $process in
-                    '' | exim4 | master | sendmail* | cupsd | sshd* | containerd | systemd*) continue ;;
-                    chronyd | ntpd* | dnsmasq | unbound | named | nscd) continue ;;
+                    '' | exim* | master | sendmail* | cupsd | containerd | systemd*) continue ;;
+                    dnsmasq | unbound | named | nscd | kresd | pdns_recursor | stubby | dnscrypt-proxy) continue ;;
                 esac
                 ;;
         esac
-        case ${socket##*:}/$process in
-            */sshd | */systemd-resolve* | */chronyd | */ntpd* | */systemd-timesyn*) continue ;;
-            */systemd-network* | */dhclient | */dhcpcd | 22/systemd | 22/) continue ;;
-            */NetworkManager | */avahi-daemon | */cups-browsed | */lldpd | */rsyslogd | */syslog-ng) continue ;;
-            */tailscaled | */cockpit-* | 9090/systemd) continue ;;
-            # The default mail transfer agents (`master` is Postfix) and the NFS client.
-            25/master | 25/exim* | 25/sendmail* | */rpc.statd | 111/systemd) continue ;;
-            # Monitoring agents.
-            */telegraf | */*_exporter | */prometheus-node* | */zabbix_agent* | */collectd | */fluent-bit) continue ;;
-            */vector | */promtail | */filebeat | */alloy | */nrpe | */snmpd | */rpcbind) continue ;;
+        case $port/$process in
+            */sshd | */sshd-session | 22/systemd | 22/ | 3022/teleport | */cockpit-* | 9090/systemd) continue ;;
+            */chronyd | */ntpd* | */systemd-timesyn* | */ptp4l | */rsyslogd | */syslog-ng) continue ;;
+            */systemd-network* | */systemd-resolve* | */NetworkManager | */dhclient | */dhcpcd) continue ;;
+            */avahi-daemon | */cups-browsed | */lldpd | */tailscaled | */zerotier-one | */netbird) continue ;;
+            # The default mail transfer agents (`master` is Postfix), and the NFS and NIS clients.
+            25/master | 25/exim* | 25/sendmail* | */rpc.statd | */rpcbind | 111/systemd | */ypbind) continue ;;
+            # NRPE, Checkmk and Amanda, which can be started for each connection.
+            5666/systemd | 5666/*inetd | 6556/systemd | 6556/*inetd | 10080/systemd | 10080/*inetd) continue ;;
+            # Agents that have the name of their server. A Splunk server has other ports too.
+            5665/icinga2 | 8089/splunkd) continue ;;
         esac
         # For root, a socket without a process belongs to the kernel. Tunnels (VXLAN, WireGuard) use UDP, and the NFS
         # client's lock and callback services use dynamic ports. An NFS or iSCSI server is still a workload.
         if [ -z "$process" ] && [ "$user_id" = 0 ]; then
-            [ "$kind" = tcp ] && [ "${socket##*:}" -lt 32768 ] || continue
+            [ "$kind" = tcp ] && [ "$port" -lt 32768 ] || continue
         fi
         case $pool_pods in *"/proc/$pid/cgroup"*) continue ;; esac
-        emit listener "$kind ${socket##*:} ${process:--}"
+        is_agent "$process" || belongs_to_agent "$pid" || emit listener "$kind $port ${process:--}"
     done <<END | sort -u
 $output
 END
@@ -393,33 +437,38 @@ END
 processes() {
     [ ! -e /var/lib/pooldeck/pooldeck.db ] || emit listener 'management host pooldeck'
 
-    names='pooldeck|qemu-.*|kvm|VBoxHeadless|vmware-vmx|firecracker|cloud-hyperviso.*'
-    names="$names|containerd-shim.*|conmon.*|lxc-start|incus-agent|kubelet"
+    names='pooldeck|qemu[-:].*|kvm|VBoxHeadless|vmware-vmx|firecracker|cloud-hyperviso.*'
+    names="$names|containerd-shim.*|conmon.*|systemd-nspawn|lxc-start|kubelet"
     found=$(grep -sHxE "$names" /proc/[0-9]*/comm)
     # grep exits with 2 if a process has just ended, and with more if it could not run.
     [ $? -le 2 ] || { emit blind 'running processes (grep)'; return; }
 
-    count=0
+    count=0 lxc=0
     set --
     while IFS=: read -r file name; do
         case $name in
-            '') ;;
+            # The guest agent runs inside a virtual machine, and the helper also while there is none.
+            '' | qemu-ga | qemu-pr-helper) ;;
             pooldeck) emit listener 'management host pooldeck' ;;
             kubelet) emit kubernetes kubelet-running ;;
             containerd-shim*) set -- "$@" "${file%comm}cmdline" ;;
-            conmon* | lxc-start | incus-agent) count=$((count + 1)) ;;
+            conmon* | systemd-nspawn) count=$((count + 1)) ;;
+            lxc-start) lxc=$((lxc + 1)) ;;
             *) emit listener "virtual machine $name" ;;
         esac
     done <<END
 $found
 END
 
+    # The containers of Incus and LXD have LXC's cgroups, but no lxc-start.
+    [ $lxc -gt 0 ] || for dir in /sys/fs/cgroup/lxc.payload.*; do [ ! -e "$dir" ] || lxc=$((lxc + 1)); done
+
     # The arguments in cmdline are separated by null bytes, which the dots match.
     if [ $# -gt 0 ] && [ -e /var/lib/pooldeck/claim ]; then
         # shellcheck disable=SC2046 # one word per file
         set -- $(grep -asL -e '-namespace.k8s\.io.' "$@")
     fi
-    emit container $((count + $#))
+    emit container $((count + lxc + $#))
 }
 installed_state() {
     [ ! -e /etc/kubernetes/kubelet.conf ] || emit kubernetes kubelet.conf

@@ -63,6 +63,83 @@ fn listener_in_a_pod_is_foreign_only_on_an_unclaimed_server() {
     assert_eq!(listeners, ["tcp 389 slapd", "tcp 80 nginx"]);
 }
 
+/// Returns the workloads of an unclaimed server with these sockets, each `PROTOCOL ADDRESS PROCESS UNIT`.
+fn workloads(sockets: &[&str]) -> Vec<String> {
+    let mut host = Host::new();
+    host.root().remove(CLAIM);
+    host.root().install_command("/usr/bin/ss");
+
+    let mut lines = Vec::new();
+    for (pid, socket) in (100..).zip(sockets) {
+        let words: Vec<_> = socket.split(' ').collect();
+        let [protocol, address, name, unit] = words.try_into().unwrap();
+        let cgroup = format!("/system.slice/{unit}.service");
+        add_process(&host, pid, name, name, &cgroup);
+        let users = format!(r#"users:(("{name}",pid={pid},fd=3))"#);
+        lines.push(format!("{protocol} LISTEN 0 5 {address} *:* {users}"));
+    }
+    host.reply("ss", Reply::lines(lines));
+    host.probe("listeners").listeners
+}
+
+#[test]
+fn agents_are_recognized_by_their_process_or_unit() {
+    let agents = [
+        "tcp 127.0.0.1:6666 nv-fabricmanage other",
+        "tcp 127.0.0.1:5555 nv-hostengine other",
+        "tcp *:9102 bacula-fd other",
+        "tcp *:9633 smartctl_export other",
+        "tcp *:9835 nvidia_gpu_expo other",
+        "tcp *:9290 prometheus-ipmi other",
+        "tcp *:6556 xinetd other",
+        "tcp *:9114 elasticsearch_e elasticsearch_exporter",
+        "tcp 127.0.0.1:5001 agent datadog-agent",
+        "tcp *:4949 perl munin-node",
+    ];
+    assert_eq!(workloads(&agents), [""; 0]);
+}
+
+#[test]
+fn services_that_resemble_agents_are_workloads() {
+    for (socket, expected) in [
+        ("tcp 127.0.0.1:5432 postgres postgresql@15-main", "postgres"),
+        ("tcp *:9090 prometheus prometheus", "prometheus"),
+        ("tcp *:9093 prometheus-aler other", "prometheus-aler"),
+        ("tcp *:9103 bacula-sd bacula-sd", "bacula-sd"),
+        ("tcp *:8080 order_export other", "order_export"),
+        ("tcp *:8000 python3 ssh", "python3"),
+        ("tcp *:21 xinetd xinetd", "xinetd"),
+    ] {
+        let found = workloads(&[socket]);
+        assert!(found.concat().ends_with(expected), "{socket}: {found:?}");
+    }
+}
+
+#[test]
+fn udp_client_is_not_a_workload() {
+    let sockets = [
+        "udp 0.0.0.0:50305 host cron",
+        "udp 0.0.0.0:1812 radiusd radiusd",
+        "tcp 0.0.0.0:50051 shop shop",
+    ];
+    assert_eq!(workloads(&sockets), ["tcp 50051 shop", "udp 1812 radiusd"]);
+}
+
+#[test]
+fn guest_agents_are_neither_virtual_machines_nor_containers() {
+    let mut host = Host::new();
+    add_process(&host, 10, "qemu-ga", "qemu-ga", "/");
+    add_process(&host, 11, "incus-agent", "incus-agent", "/");
+    let guest = host.probe("processes");
+    assert_eq!((guest.listeners.len(), guest.containers), (0, 0));
+
+    add_process(&host, 12, "qemu-kvm", "qemu-kvm", "/");
+    host.root().create_dir("/sys/fs/cgroup/lxc.payload.mail");
+    let hypervisor = host.probe("processes");
+    assert_eq!(hypervisor.listeners, ["virtual machine qemu-kvm"]);
+    assert_eq!(hypervisor.containers, 1);
+}
+
 #[test]
 fn unknown_disk_space_is_a_failed_check_only_on_an_unclaimed_server() {
     let mut host = Host::new();
