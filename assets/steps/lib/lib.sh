@@ -519,7 +519,8 @@ require_our_cluster() {
     # An interrupted reset of our control plane leaves no admin.conf and a kubelet.conf that points to this host. Any
     # other address means that the host was joined to a different cluster.
     own=$(local_api_url) own=${own#https://}
-    if has_marker etcd && [ ! -e /etc/kubernetes/admin.conf ] && ip -o addr show | grep -qF " ${own%:*}/"; then
+    if has_marker etcd && [ ! -e /etc/kubernetes/admin.conf ] &&
+        ip -o addr show | grep -qF -e " ${own%:*}/" -e " ${own%:*} peer "; then
         return 0
     fi
     fail "the cluster on this server is \`$(local_api_url)\`, not pool \`$POOLDECK_POOL\`" \

@@ -258,16 +258,28 @@ smart_summary() {
 
 network() {
     ssh_address
-    capture 5 ip -o addr show scope global
-    for_each_line report_address "$output"
-    capture 5 ip -o route show
-    for_each_line report_route "$output"
+    addresses
+    routes
 
     read_line /proc/sys/kernel/hostname
     if with_timeout 2 getent hosts "$line" >/dev/null; then emit dns_self ok; else emit dns_self no; fi
 }
-# report_address INDEX INTERFACE FAMILY ADDRESS...
-report_address() { emit address "${4:-}"; }
+addresses() {
+    capture 5 ip -o addr show scope global
+    for_each_line report_address "$output"
+}
+# report_address INDEX INTERFACE FAMILY ADDRESS...: a point-to-point address has no prefix length; its peer has.
+report_address() {
+    case ${3:-}:${4:-} in
+        */*) emit address "$4" ;;
+        inet:?*) emit address "$4/32" ;;
+        inet6:?*) emit address "$4/128" ;;
+    esac
+}
+routes() {
+    capture 5 ip -o route show
+    for_each_line report_route "$output"
+}
 # report_route DESTINATION...
 report_route() { [ "$1" = default ] || emit route "$1"; }
 ssh_address() {

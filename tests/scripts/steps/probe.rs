@@ -106,6 +106,7 @@ fn services_that_resemble_agents_are_workloads() {
         ("tcp *:9090 prometheus prometheus", "prometheus"),
         ("tcp *:9093 prometheus-aler other", "prometheus-aler"),
         ("tcp *:9103 bacula-sd bacula-sd", "bacula-sd"),
+        ("tcp *:6162 veeamtransport other", "veeamtransport"),
         ("tcp *:8080 order_export other", "order_export"),
         ("tcp *:8000 python3 ssh", "python3"),
         ("tcp *:21 xinetd xinetd", "xinetd"),
@@ -138,6 +139,20 @@ fn guest_agents_are_neither_virtual_machines_nor_containers() {
     let hypervisor = host.probe("processes");
     assert_eq!(hypervisor.listeners, ["virtual machine qemu-kvm"]);
     assert_eq!(hypervisor.containers, 1);
+}
+
+#[test]
+fn point_to_point_address_has_a_prefix_length() {
+    let mut host = Host::new();
+    let addresses = [
+        "2: eth0    inet 192.0.2.7 peer 192.0.2.1/32 scope global eth0",
+        "2: eth0    inet6 2001:db8::7 peer 2001:db8::1/128 scope global",
+        "3: eth1    inet 10.0.0.7/24 brd 10.0.0.255 scope global eth1",
+    ];
+    host.reply("ip addr", Reply::lines(addresses));
+
+    let found = host.probe("addresses").addresses;
+    assert_eq!(found, ["192.0.2.7/32", "2001:db8::7/128", "10.0.0.7/24"]);
 }
 
 #[test]
