@@ -34,7 +34,7 @@ fn steps(name: &str) -> Option<&'static str> {
         "crowd" => {
             "check() { mkdir -p /run/crowd; : >/run/crowd/$$; set -- /run/crowd/*; echo $#; sleep 0.3; rm /run/crowd/$$; }"
         }
-        "probe" | "probe-smart.awk" => scripts::file(name)?,
+        "probe" => scripts::file(name)?,
         _ => return None,
     })
 }

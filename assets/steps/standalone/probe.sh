@@ -6,7 +6,6 @@
 # process owns a socket.
 # A probe also runs on overloaded servers, so it reads files with builtins. Each `$(...)` and pipe starts a process.
 # No timeout exceeds 5 seconds, so that a single hung command does not make the server count as overloaded.
-# include: probe-smart.awk
 set -u
 export LC_ALL=C PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 user_id=$(id -u)
@@ -171,24 +170,72 @@ gpus() {
 devices() {
     emit cpu_model "$(sed -n '/^model name/{s/^[^:]*: *//p;q}' /proc/cpuinfo)"
     gpus
-    for dir in /sys/block/*; do
-        # Hidden devices are the paths of a multipath NVMe namespace.
-        [ -e "$dir/device" ] && ! is_set "$dir/removable" && ! is_set "$dir/hidden" || continue
-        read_line "$dir/queue/rotational"
-        case ${dir##*/}:$line in
-            nvme*) kind=nvme ;;
-            *:0) kind=ssd ;;
-            *) kind=hdd ;;
-        esac
-        read_line "$dir/size"
-        emit disk "${dir##*/} $kind $line"
-    done
+    disks
     set -- /var/lib/pooldeck-volumes/pvc-*
     [ ! -e "$1" ] || emit local_volumes "$# $(printf '%s\n' "$@" | sed 's|.*/||; 3q' | xargs -d '\n')"
     for dir in /sys/class/net/*; do
         # Virtual interfaces report arbitrary speeds.
         [ ! -e "$dir/device" ] && [ ! -e "$dir/bonding" ] || emit_file link_speed "$dir/speed"
     done
+}
+disks() {
+    for dir in /sys/block/*; do
+        name=${dir##*/}
+        # Hidden devices are the paths of a multipath NVMe namespace.
+        [ -e "$dir/device" ] && ! is_set "$dir/hidden" || continue
+        find_attachment "$name"
+        # Some controllers mark the disks in hot-swap bays as removable. A BMC's virtual media are on USB.
+        case $name:$attachment in sd*:usb | sr* | fd* | mmcblk*) ! is_set "$dir/removable" || continue ;; esac
+
+        read_line "$dir/queue/rotational"
+        case $name:$line in
+            nvme*) kind=nvme ;;
+            *:0) kind=ssd ;;
+            *) kind=hdd ;;
+        esac
+        read_line "$dir/size"
+        sectors=${line:-0}
+        read_line "$dir/wwid"
+        [ -n "$line" ] || read_line "$dir/device/wwid"
+        emit disk "$name $kind $sectors $attachment $line"
+    done
+}
+# find_attachment NAME: sets `attachment` to direct, raid, usb or network for a block device or an NVMe controller. For
+# a SCSI device, also sets the number `adapter` and its `driver`.
+find_attachment() {
+    attachment=direct adapter='' driver=''
+    case $1 in
+        rbd*) attachment=network ;;
+        nvme*)
+            controller=${1#nvme}
+            read_line "/sys/class/nvme/nvme${controller%%n*}/transport"
+            [ "${line:-pcie}" = pcie ] || attachment=network
+            ;;
+        sd*)
+            # This resolves the link without a process. The path ends with ADAPTER:CHANNEL:TARGET:LUN.
+            cd -P "/sys/block/$1/device" 2>/dev/null || return 0
+            path=$PWD address=${PWD##*/}
+            adapter=${address%%:*}
+            cd / || :
+            read_line "/sys/class/scsi_host/host$adapter/proc_name"
+            driver=$line
+            case $path in
+                */usb[0-9]*) attachment=usb ;;
+                */session[0-9]* | */rport-*) attachment=network ;;
+                *) ! is_raid_volume "$path" "${address#*:}" || attachment=raid ;;
+            esac
+            ;;
+    esac
+}
+# is_raid_volume DIRECTORY CHANNEL:TARGET:LUN: controllers can also pass disks through, which have other channels.
+is_raid_volume() {
+    case $driver:$2 in
+        megaraid_sas:[23]:* | mpt[23]sas:1:* | mpi3mr:1:* | aacraid:0:* | 3w-* | arcmsr:*) return 0 ;;
+    esac
+    # hpsa and smartpqi.
+    read_line "$1/raid_level"
+    case $line in RAID*) return 0 ;; esac
+    return 1
 }
 # is_set FILE: whether a flag in sysfs exists and is not 0.
 is_set() { read_line "$1"; [ "${line:-0}" != 0 ]; }
@@ -223,7 +270,7 @@ hardware_health() {
         [ ! -e "$dir/ue_count" ] || emit ecc "$(first_line "$dir/ue_count") $(first_line "$dir/ce_count")"
     done
     read_only_mounts
-    ! has smartctl || smart_disks
+    [ "$user_id" != 0 ] || ! has smartctl || smart_disks
 }
 read_only_mounts() {
     set -- /etc /var/lib /var/lib/containerd /var/lib/kubelet /var/lib/etcd
@@ -239,21 +286,48 @@ may_be_read_only() {
     for dir; do [ ! -e "$dir" ] || [ -w "$dir" ] || return 0; done
     grep -qs emergency_ro /proc/mounts
 }
+# Reports the JSON of smartctl for each disk. The captain reads at most 1 MiB from a probe, so the reports are cut off
+# after those of about 80 SATA disks, and the health of the others is unknown.
 smart_disks() {
-    # In parallel, because a failing disk can take seconds. `-n standby` leaves sleeping disks alone.
-    with_timeout 2 smartctl --scan | head -n 128 | {
-        while read -r device _ type _; do
-            # `--scan` reports SATA disks as `scsi`, with which smartctl would omit their attributes.
-            [ "$type" != scsi ] || type=auto
-            case $type in *,*) name=$device:$type ;; *) name=$device ;; esac
-            query_device 3 smartctl --json=g -n standby -H -A -l error -d "$type" "$device" | smart_summary "$name" &
-        done
-        wait
-    }
+    emit smartctl 1
+    with_timeout 2 smartctl --scan | head -n 128 | query_disks | awk '(bytes += length($0) + 1) <= 786432'
 }
-# smart_summary NAME: condenses the `json.PATH = VALUE;` lines of `smartctl --json=g` to one line of NAME=VALUE words.
-smart_summary() {
-    awk -F ' = ' -v name="$1" "$PROBE_SMART_AWK"
+# Queries the disks that `smartctl --scan` lists on stdin. In parallel, because a failing disk can take seconds.
+query_disks() {
+    arrays=' '
+    while read -r device _ type _; do
+        find_attachment "${device#/dev/}"
+        case $driver:$attachment in hpsa:* | smartpqi:raid) smart_array_disks "$device" ;; esac
+        # `--scan` reports SATA disks as `scsi`, with which smartctl would omit their attributes.
+        [ "$type" != scsi ] || type=auto
+        case $attachment in direct | usb) smart_disk "$device" "$type" & ;; esac
+    done
+    wait
+}
+# smart_array_disks DEVICE: queries the disks of an HPE Smart Array, once for each adapter. `--scan` lists those of a
+# MegaRAID controller, but not these, and their numbers can have gaps.
+smart_array_disks() {
+    case $arrays in *" $adapter "*) return 0 ;; esac
+    arrays="$arrays$adapter " bay=0
+    while [ $bay -lt 32 ]; do
+        smart_disk "$1" "cciss,$bay" &
+        bay=$((bay + 1))
+    done
+}
+# smart_disk DEVICE TYPE: prints lines of `smart=NAME PART`, with one empty part after a timeout. Other disks write to
+# the same pipe, which keeps only writes of up to 4 KiB together.
+smart_disk() {
+    case $2 in *,*) name=$1:$2 ;; *) name=$1 ;; esac
+    # A disk that has spun down is left alone, with exit status 3. `-l error` has the SAS counters, `-l ssd` the wear.
+    query_device 3 smartctl --json=c -n standby,3 -H -A -l error -l ssd -d "$2" "$1" | awk -v name="$name" '
+        length(text) < 65536 { text = text $0 }
+        END {
+            do {
+                print "smart=" name " " substr(text, printed + 1, 2000)
+                fflush()
+                printed += 2000
+            } while (printed < length(text) && printed < 65536)
+        }'
 }
 
 network() {

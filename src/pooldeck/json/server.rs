@@ -9,7 +9,8 @@ use pooldeck_model::{
     cluster::cluster_health::Pressure,
     fleet::data_record::{DataRecord, Leftover},
     host::{
-        devices::{DiskKind, GpuVendor},
+        devices::GpuVendor,
+        disks::{DiskKind, UnmonitoredDisk},
         stored_data::StoredData,
     },
     usage::Ratio,
@@ -247,6 +248,8 @@ struct FactsJson {
     cpu_model: Option<String>,
     gpus: Vec<GpuJson>,
     disks: Vec<DiskJson>,
+    /// The disks whose health is unknown.
+    unmonitored_disks: Vec<UnmonitoredDisk>,
     /// Of the fastest network interface.
     link_speed_mbps: Option<u32>,
     /// An error is a fault for which the server should be replaced.
@@ -313,6 +316,7 @@ impl From<&Facts> for FactsJson {
             cpu_model: devices.cpu_model.clone(),
             gpus: gpus.collect(),
             disks: disks.collect(),
+            unmonitored_disks: devices.unmonitored_disks.clone(),
             link_speed_mbps: devices.link_speed,
             hardware_faults: devices.faults.clone(),
             disk_total_bytes: facts.disk_total.0,

@@ -100,6 +100,8 @@ pub struct ScheduledFault {
 #[expect(clippy::struct_excessive_bools, reason = "independent faults")]
 pub struct HostFaults {
     pub degraded_raid: bool,
+    /// The kernel no longer lists the disk.
+    pub missing_disk: bool,
     /// The fractions of CPU and memory in use, whatever the pods request.
     pub load: Option<(f64, f64)>,
     /// How much longer a probe takes, as on an overloaded server.

@@ -96,10 +96,11 @@ fn machine_lines(lines: &mut ProbeWriter, machine: &SimHost, now: Timestamp) {
         lines.out("nvidia_toolkit", 1);
     }
 
-    lines.out(
-        "disk",
-        format_args!("nvme0n1 nvme {}", hardware.disk.0 / 512),
-    );
+    if !machine.faults.missing_disk {
+        let sectors = hardware.disk.0 / 512;
+        lines.out("disk", format_args!("nvme0n1 nvme {sectors} direct"));
+        lines.out("smart", r#"/dev/nvme0 {"smart_status":{"passed":true}}"#);
+    }
     lines.out("link_speed", 25_000);
     if machine.faults.degraded_raid {
         lines.out("raid", "md0 1 idle");

@@ -67,7 +67,7 @@ prop_compose! {
 taints: Vec::new(),
 ignores_gpus: false,
             allowed_services: Vec::new(),
-            expected: ExpectedHardware { gpus: None, cores, memory: memory.map(Bytes) },
+            expected: ExpectedHardware { gpus: None, cores, memory: memory.map(Bytes), disks: cores },
             node_address: None,
             bmc: bmc.map(|name| pooldeck_sim::bmc::settings(&name.parse().unwrap()).into()),
             repos,

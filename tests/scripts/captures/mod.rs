@@ -3,7 +3,10 @@
 //! Run it with `tests/long captures=DIRECTORY`. "Recorded hardware" in `docs/testing.md` describes the
 //! directory. Each module replays one kind of recording, and is its own test.
 
+mod network;
 mod redfish;
+mod smart;
+mod smart_text;
 mod sysfs;
 
 use std::{collections::BTreeMap, fs, path::PathBuf};

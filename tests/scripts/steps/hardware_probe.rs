@@ -1,6 +1,4 @@
-//! Runs the probe's SMART summary and its search for storage replicas, and parses the results.
-//!
-//! The samples follow the field names of smartmontools 7; they were not captured from real disks.
+//! `probe.sh`: GPUs, memory, software RAID and storage replicas. `disk_probe` covers the disks.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use jiff::Timestamp;
@@ -9,81 +7,9 @@ use pooldeck_model::Facts;
 
 use crate::harness::{Host, Reply, Step};
 
-const SATA: &str = r#"json.device.protocol = "ATA";
-json.smart_status.passed = true;
-json.ata_smart_attributes.table[0].id = 5;
-json.ata_smart_attributes.table[0].value = 100;
-json.ata_smart_attributes.table[0].flags.value = 51;
-json.ata_smart_attributes.table[0].raw.value = REALLOCATED;
-json.ata_smart_attributes.table[1].id = 9;
-json.ata_smart_attributes.table[1].raw.value = 41022;
-json.ata_smart_attributes.table[2].id = 197;
-json.ata_smart_attributes.table[2].name = "Current_Pending_Sector";
-json.ata_smart_attributes.table[2].raw.value = PENDING;"#;
-const SAS: &str = r#"json.device.protocol = "SCSI";
-json.smart_status.passed = PASSED;
-json.scsi_grown_defect_list = 0;
-json.scsi_error_counter_log.read.total_errors_corrected = 81234;
-json.scsi_error_counter_log.read.total_uncorrected_errors = UNCORRECTED;
-json.scsi_error_counter_log.write.total_uncorrected_errors = 0;"#;
-const NVME: &str = r#"json.device.protocol = "NVMe";
-json.smart_status.passed = PASSED;
-json.nvme_smart_health_information_log.critical_warning = WARNING;
-json.nvme_smart_health_information_log.percentage_used = WEAR;
-json.nvme_smart_health_information_log.media_errors = 0;"#;
-
 fn parse(lines: &str) -> Facts {
     let text = format!("pooldeck-probe-1\n{lines}\npooldeck-probe-end\n");
     probe::parse(&text, Timestamp::UNIX_EPOCH).unwrap().0
-}
-
-/// Returns whether the finding for a disk is an error, or `None` if there is no finding.
-fn is_serious(sample: &str, values: &[(&str, &str)]) -> Option<bool> {
-    let fill = |text: String, (name, value): &(&str, &str)| text.replace(name, value);
-    let output = values.iter().fold(sample.to_owned(), fill);
-    let step = Step::new("probe").with_stdin(output);
-    let summary = Host::new().shell(&step, "smart_summary /dev/sda").text;
-    assert!(summary.starts_with("smart=/dev/sda passed="), "{summary}");
-    let faults = parse(&summary).devices.faults;
-    faults
-        .first()
-        .map(pooldeck_model::PreflightFinding::is_error)
-}
-
-#[test]
-fn sata_disk_is_judged_by_its_raw_sector_counts() {
-    let disk = |moved, pending| is_serious(SATA, &[("REALLOCATED", moved), ("PENDING", pending)]);
-    assert_eq!(disk("0", "0"), None);
-    assert_eq!(disk("8", "0"), Some(false));
-    assert_eq!(disk("0", "1"), Some(true));
-    let renamed = [
-        ("REALLOCATED", "0"),
-        ("PENDING", "1"),
-        ("_Sector", "_ECC_Cnt"),
-    ];
-    assert_eq!(is_serious(SATA, &renamed), None);
-}
-
-#[test]
-fn sas_disk_ignores_corrected_errors() {
-    let disk = |passed, errors| is_serious(SAS, &[("PASSED", passed), ("UNCORRECTED", errors)]);
-    assert_eq!(disk("true", "0"), None);
-    assert_eq!(disk("true", "2"), Some(false));
-    assert_eq!(disk("false", "0"), Some(true));
-}
-
-#[test]
-fn hot_or_worn_nvme_drive_is_only_a_warning() {
-    let disk = |passed, warning, wear| {
-        is_serious(
-            NVME,
-            &[("PASSED", passed), ("WARNING", warning), ("WEAR", wear)],
-        )
-    };
-    assert_eq!(disk("true", "0", "3"), None);
-    assert_eq!(disk("true", "0", "95"), Some(false));
-    assert_eq!(disk("false", "2", "3"), Some(false));
-    assert_eq!(disk("false", "4", "3"), Some(true));
 }
 
 #[test]

@@ -9,6 +9,7 @@ mod claim;
 mod cleanup;
 mod collect_logs;
 mod diagnose_node;
+mod disk_probe;
 mod dnf;
 mod drain;
 mod drill;

@@ -175,6 +175,26 @@ async fn degraded_raid_is_proposed_for_replacement_with_a_healthy_spare() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn missing_disk_is_an_alert_until_it_returns() {
+    let (site, spares) = site(1, 0);
+    let spare = &spares[0];
+    let alert = format!("{spare}/hardware");
+
+    for (is_missing, disks) in [(false, 1), (true, 0), (false, 1)] {
+        site.sim
+            .machine(spare, |host| host.faults.missing_disk = is_missing);
+        site.idle_for(Duration::from_mins(11)).await;
+
+        site.wait_until("the disks are probed", |snapshot| {
+            let facts = snapshot.observed.current_facts(spare)?;
+            (facts.devices.disks.len() == disks).then_some(())
+        })
+        .await;
+        assert_eq!(site.has_alert(&alert), is_missing);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn volume_that_only_the_server_knows_needs_confirmation() {
     let (site, spares) = site(1, 0);
     succeed(&site, resize("web", "+16")).await;

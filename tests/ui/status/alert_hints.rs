@@ -112,8 +112,7 @@ const FAULTS: [(&str, Fault); 25] = [
     ("s22/hardware-mismatch", |it| {
         it.fleet.servers.get_mut("s22").unwrap().expected = ExpectedHardware {
             cores: Some(64),
-            gpus: None,
-            memory: None,
+            ..ExpectedHardware::default()
         };
     }),
     ("s22/not-cordoned", |it| maintained(it, -60)),
@@ -157,9 +156,8 @@ const FAULTS: [(&str, Fault); 25] = [
     }),
     ("s26/hardware-mismatch", |it| {
         it.fleet.servers.get_mut("s26").unwrap().expected = ExpectedHardware {
-            cores: None,
             memory: Some(Bytes::gib(900)),
-            gpus: None,
+            ..ExpectedHardware::default()
         };
     }),
 ];

@@ -15,6 +15,7 @@
 mod connection;
 mod connection_pool;
 mod devices;
+mod disks;
 mod error;
 #[cfg(test)]
 mod fixture;
@@ -31,6 +32,7 @@ mod sampler;
 pub mod scripts;
 pub mod secrets;
 mod shell;
+mod smart;
 mod spawn;
 pub mod sudo;
 mod sudo_attempts;

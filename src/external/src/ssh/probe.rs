@@ -3,7 +3,7 @@
 //!
 //! The output is untrusted, so its size is bounded and control characters are removed.
 
-use std::{borrow::Cow, str::FromStr};
+use std::{borrow::Cow, collections::BTreeMap, str::FromStr};
 
 use jiff::Timestamp;
 use pooldeck_model::{
@@ -23,6 +23,10 @@ const MAX_VALUES: usize = 16 * MAX_VALUES_PER_KEY;
 
 /// Limit on all values together, which are stored for every server.
 const MAX_TOTAL_BYTES: usize = 160 * 1024;
+
+/// Limits on the output of smartctl, which is judged and then dropped. A SATA disk has about 10 KiB.
+const MAX_SMART_REPORTS: usize = 256;
+const MAX_SMART_REPORT_BYTES: usize = 64 * 1024;
 
 /// The probe output is incomplete or too large.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -148,7 +152,10 @@ pub fn parse_sample(text: &str) -> Sample {
         .filter_map(|pair| pair.split_once('='))
         .take(MAX_VALUES_PER_KEY)
         .map(|(key, value)| (key, sanitize(value)));
-    let values = ProbeValues(pairs.collect());
+    let values = ProbeValues {
+        pairs: pairs.collect(),
+        ..ProbeValues::default()
+    };
 
     Sample {
         usage: values.usage(),
@@ -157,8 +164,13 @@ pub fn parse_sample(text: &str) -> Sample {
     }
 }
 
-/// Key-value pairs in output order. There are few enough for linear search.
-pub(super) struct ProbeValues<'a>(Vec<(&'a str, Cow<'a, str>)>);
+#[derive(Default)]
+pub(super) struct ProbeValues<'a> {
+    /// Keys and values in output order. There are few enough for linear search.
+    pairs: Vec<(&'a str, Cow<'a, str>)>,
+    /// The output of smartctl, by disk. Neither is sanitized.
+    smart_reports: BTreeMap<&'a str, String>,
+}
 
 /// Collects the `key=value` lines between the two markers.
 fn parse_values(text: &str) -> Result<ProbeValues<'_>, ProbeError> {
@@ -167,11 +179,11 @@ fn parse_values(text: &str) -> Result<ProbeValues<'_>, ProbeError> {
         return Err(ProbeError::NoOutput);
     }
 
-    let mut values = ProbeValues(Vec::with_capacity(64));
+    let mut values = ProbeValues::default();
     let mut repeats = 0;
     for line in lines {
         if line == END {
-            let bytes: usize = values.0.iter().map(|(_, value)| value.len()).sum();
+            let bytes: usize = values.pairs.iter().map(|(_, value)| value.len()).sum();
             if bytes > MAX_TOTAL_BYTES {
                 return Err(ProbeError::TooLarge);
             }
@@ -180,15 +192,19 @@ fn parse_values(text: &str) -> Result<ProbeValues<'_>, ProbeError> {
         let Some((key, value)) = line.split_once('=') else {
             continue;
         };
+        if key == "smart" {
+            values.append_smart_report(value);
+            continue;
+        }
 
         // Cap consecutive values of one key, so that they cannot crowd out later keys.
-        let last = values.0.last().map(|(last, _)| *last);
+        let last = values.pairs.last().map(|(last, _)| *last);
         repeats = if last == Some(key) { repeats + 1 } else { 0 };
         if repeats < MAX_VALUES_PER_KEY
-            && values.0.len() < MAX_VALUES
+            && values.pairs.len() < MAX_VALUES
             && key.len() < MAX_VALUE_CHARS
         {
-            values.0.push((key, sanitize(value)));
+            values.pairs.push((key, sanitize(value)));
         }
     }
 
@@ -205,9 +221,27 @@ fn sanitize(value: &str) -> Cow<'_, str> {
     Cow::Owned(printable.take(MAX_VALUE_CHARS).collect())
 }
 
-impl ProbeValues<'_> {
+impl<'a> ProbeValues<'a> {
+    /// Adds `DISK PART` to that disk's report. A report that exceeds the limit stays incomplete.
+    fn append_smart_report(&mut self, line: &'a str) {
+        let (disk, part) = line.split_once(' ').unwrap_or((line, ""));
+        if self.smart_reports.len() == MAX_SMART_REPORTS && !self.smart_reports.contains_key(disk) {
+            return;
+        }
+
+        let report = self.smart_reports.entry(disk).or_default();
+        let room = MAX_SMART_REPORT_BYTES - report.len();
+        report.push_str(&part[..part.floor_char_boundary(room)]);
+    }
+
+    /// Returns each disk with its output of smartctl, ordered by name.
+    pub(super) fn smart_reports(&self) -> impl Iterator<Item = (&str, &str)> {
+        let reports = self.smart_reports.iter();
+        reports.map(|(disk, report)| (*disk, report.as_str()))
+    }
+
     pub(super) fn all(&self, key: &str) -> impl Iterator<Item = &str> {
-        let all = self.0.iter().filter(move |(name, _)| *name == key);
+        let all = self.pairs.iter().filter(move |(name, _)| *name == key);
         all.map(|(_, value)| &**value).take(MAX_VALUES_PER_KEY)
     }
 
@@ -396,6 +430,23 @@ mod tests {
         let (facts, _) = parse(&text, Timestamp::UNIX_EPOCH).unwrap();
         assert_eq!(facts.listeners.len(), MAX_VALUES_PER_KEY);
         assert_eq!(facts.hostname, "s01");
+    }
+
+    #[test]
+    fn bounds_smart_reports() {
+        let healthy = r#"{"smart_status": {"passed": true}}"#;
+        let padding = " ".repeat(MAX_SMART_REPORT_BYTES);
+        let mut lines = vec![
+            format!("smart=/dev/a {healthy}"),
+            format!("smart=/dev/b {padding}{healthy}"),
+        ];
+        lines.extend((0..1000).map(|disk| format!("smart=/dev/sd{disk} {{}}")));
+
+        let text = format!("{BEGIN}\n{}\n{END}", lines.join("\n"));
+        let (facts, _) = parse(&text, Timestamp::UNIX_EPOCH).unwrap();
+        let unmonitored = facts.devices.unmonitored_disks;
+        assert_eq!(unmonitored[0].name, "b");
+        assert_eq!(unmonitored.len(), MAX_SMART_REPORTS - 1);
     }
 
     #[test]

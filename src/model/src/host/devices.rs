@@ -3,7 +3,11 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{preflight::PreflightFinding, stored_data::StoredData};
+use super::{
+    disks::{Disk, UnmonitoredDisk},
+    preflight::PreflightFinding,
+    stored_data::StoredData,
+};
 use crate::{
     Bytes, Capacity, ExpectedHardware, Facts, cluster::scheduling::is_default, text::plural::count,
 };
@@ -15,10 +19,6 @@ pub const MIN_MEMORY_PERCENT: u64 = 94;
 /// The hardware that the probe reports besides [`Capacity`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[expect(
-    clippy::struct_excessive_bools,
-    reason = "independent facts about a server"
-)]
 pub struct Devices {
     pub cpu_model: Option<String>,
     #[serde(skip_serializing_if = "is_default")]
@@ -32,9 +32,12 @@ pub struct Devices {
     /// Whether the server is a virtual machine.
     #[serde(skip_serializing_if = "is_default")]
     pub is_virtual: bool,
-    /// Whether `smartctl` reported the health of any disk.
+    /// The disks whose health is unknown, ordered by the reason. Empty for a virtual machine.
     #[serde(skip_serializing_if = "is_default")]
-    pub has_smart_data: bool,
+    pub unmonitored_disks: Vec<UnmonitoredDisk>,
+    /// The internal disks that earlier probes found, and that have not been replaced.
+    #[serde(skip_serializing_if = "is_default")]
+    pub missing_disks: Vec<Disk>,
     /// Faults of the disks, memory and file systems. An error is a fault that needs a replacement.
     #[serde(skip_serializing_if = "is_default")]
     pub faults: Vec<PreflightFinding>,
@@ -113,35 +116,6 @@ pub struct Gpu {
     pub has_driver: bool,
 }
 
-#[derive(
-    Debug,
-    Clone,
-    Copy,
-    PartialEq,
-    Eq,
-    Serialize,
-    Deserialize,
-    JsonSchema,
-    strum::Display,
-    strum::EnumString,
-)]
-#[serde(rename_all = "lowercase")]
-#[strum(serialize_all = "lowercase")]
-pub enum DiskKind {
-    Nvme,
-    Ssd,
-    Hdd,
-}
-
-/// A local block device. A hardware RAID volume counts as one.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Disk {
-    /// The kernel's name, such as `sda`.
-    pub name: String,
-    pub kind: DiskKind,
-    pub size: Bytes,
-}
-
 impl Devices {
     /// Returns the model of the first GPU, even if that has disappeared.
     pub fn gpu_model(&self) -> Option<&str> {
@@ -162,15 +136,6 @@ impl Devices {
                 memory.unwrap_or_default()
             )
         });
-        groups.collect::<Vec<_>>().join(", ")
-    }
-
-    /// Lists the disks by kind and size: `2 × 894.3 GiB nvme`.
-    pub fn describe_disks(&self) -> String {
-        let groups = self
-            .disks
-            .chunk_by(|a, b| a.kind == b.kind && a.size == b.size)
-            .map(|same| format!("{} × {} {}", same.len(), same[0].size, same[0].kind));
         groups.collect::<Vec<_>>().join(", ")
     }
 
@@ -214,14 +179,17 @@ impl Facts {
         self.devices.gpus.clear();
     }
 
-    /// Adds a fault if the `earlier` probe of the same machine found more CPUs, memory or GPUs. A
-    /// dimension that meets the inventory's `expected` value is not a fault.
+    /// Adds a fault if the `earlier` probe of the same machine found more CPUs, memory, GPUs or
+    /// disks. A dimension that meets the inventory's `expected` value is not a fault.
     pub fn detect_missing_hardware(&mut self, earlier: &Self, expected: ExpectedHardware) {
         let now = self.capacity;
         // Zero means that the probe could not read the value.
         if self.machine != earlier.machine || now.cores == 0 || now.memory.0 == 0 {
             return;
         }
+
+        self.devices
+            .detect_missing_disks(&earlier.devices, expected.disks);
 
         // Compare with the largest capacity seen, or the fault would vanish at the next probe.
         let before = earlier

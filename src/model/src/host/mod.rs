@@ -4,6 +4,7 @@ pub mod bmc_health;
 pub mod claim;
 pub mod connect;
 pub mod devices;
+pub mod disks;
 pub mod evidence;
 pub mod hardware_id;
 pub mod packages;

@@ -191,4 +191,7 @@ pub struct ExpectedHardware {
     /// `pooldeck_expect_gpus`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gpus: Option<u32>,
+    /// `pooldeck_expect_disks`: the number of internal disks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disks: Option<u32>,
 }

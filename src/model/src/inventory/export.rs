@@ -185,6 +185,7 @@ fn vars(server: &Server) -> BTreeMap<&'static str, Value> {
         ("pooldeck_zone", json!(server.zone)),
         ("pooldeck_expect_gpus", json!(server.expected.gpus)),
         ("pooldeck_expect_cores", json!(server.expected.cores)),
+        ("pooldeck_expect_disks", json!(server.expected.disks)),
         ("pooldeck_address", json!(server.node_address)),
         ("pooldeck_bmc", json!(server.bmc)),
     ]);

@@ -33,7 +33,7 @@ pub(super) const KEY: &str = "pooldeck_proxmox";
 const ANY_VM: &str = "{{ inventory_hostname }}";
 
 /// Variables that describe one machine, or that a VM gets from its record.
-const NOT_INHERITED: [&str; 7] = [
+const NOT_INHERITED: [&str; 8] = [
     "ansible_ssh_host",
     "ansible_host",
     "pooldeck_use",
@@ -41,6 +41,7 @@ const NOT_INHERITED: [&str; 7] = [
     "pooldeck_bmc",
     "pooldeck_expect_cores",
     "pooldeck_expect_memory",
+    "pooldeck_expect_disks",
 ];
 
 /// Parses the Proxmox settings from the `pooldeck_proxmox` variable of Ansible's `all` group.

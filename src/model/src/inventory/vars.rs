@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{ExpectedHardware, FileLocation, Server, ServerName, SshAccess};
 
-const POOLDECK_KEYS: [&str; 15] = [
+const POOLDECK_KEYS: [&str; 16] = [
     "pooldeck_use",
     "pooldeck_zone",
     "pooldeck_labels",
@@ -22,6 +22,7 @@ const POOLDECK_KEYS: [&str; 15] = [
     "pooldeck_expect_gpus",
     "pooldeck_expect_cores",
     "pooldeck_expect_memory",
+    "pooldeck_expect_disks",
     "pooldeck_address",
     "pooldeck_allowed_services",
     "pooldeck_kubernetes",
@@ -189,6 +190,7 @@ impl Settings {
                 gpus: self.get("pooldeck_expect_gpus", errors, value::number),
                 cores: self.get("pooldeck_expect_cores", errors, value::number),
                 memory: self.get("pooldeck_expect_memory", errors, value::bytes),
+                disks: self.get("pooldeck_expect_disks", errors, value::number),
             },
             allowed_services: self
                 .get("pooldeck_allowed_services", errors, value::services)

@@ -11,7 +11,7 @@ use crate::{
     cluster::scheduling::{
         HOSTNAME_LABEL, Labels, Operator, Requirement, Selector, Taint, is_default,
     },
-    host::devices::{Devices, DiskKind},
+    host::{devices::Devices, disks::DiskKind},
     name::{MAX_DNS_NAME_LEN, is_label},
 };
 

@@ -109,7 +109,6 @@ const PROGRAMS: &[ScriptFile] = &[
     program!("node-summary.gotmpl"),
     program!("object-references.awk"),
     program!("pgp-keys.awk"),
-    program!("probe-smart.awk"),
     program!("reconcile-cluster-nodes.gotmpl"),
     program!("remove-chains.awk"),
     program!("removed-apis.awk"),

@@ -4,8 +4,6 @@ use pooldeck_model::{Facts, Pool, Server};
 
 use super::{PoolRow, details::Field};
 
-const NO_SMART_DATA: &str = "unknown: no SMART data; install smartmontools 7 or newer";
-
 /// Describes a server's devices, labels and taints. Omits what it does not have.
 pub fn server_fields(server: Option<&Server>, facts: &Facts) -> Vec<Field> {
     let devices = &facts.devices;
@@ -19,8 +17,6 @@ pub fn server_fields(server: Option<&Server>, facts: &Facts) -> Vec<Field> {
         .flat_map(|server| &server.taints)
         .map(ToString::to_string)
         .collect();
-    let is_unmonitored =
-        !devices.disks.is_empty() && !devices.is_virtual && !devices.has_smart_data;
 
     let mut fields = vec![
         ("CPU model", devices.cpu_model.clone().unwrap_or_default()),
@@ -28,7 +24,7 @@ pub fn server_fields(server: Option<&Server>, facts: &Facts) -> Vec<Field> {
         ("Disks", devices.describe_disks()),
         (
             "Disk health",
-            if is_unmonitored { NO_SMART_DATA } else { "" }.to_owned(),
+            devices.describe_unmonitored_disks().unwrap_or_default(),
         ),
         ("Link", devices.describe_link().unwrap_or_default()),
         ("Labels", labels.join(", ")),

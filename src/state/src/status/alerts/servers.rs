@@ -339,6 +339,16 @@ fn hardware_mismatch(snapshot: &Snapshot, row: &ServerRow) -> Option<String> {
         ));
     }
 
+    if let Some(disks) = expected.disks
+        && let Some(facts) = snapshot.observed.current_facts(&row.name)
+    {
+        let found = facts.devices.internal_disks().count();
+        if found < disks as usize {
+            let found = format::count(found, "disk");
+            return Some(format!("{found} found, {disks} expected"));
+        }
+    }
+
     let memory = expected.memory?;
     let short = actual.memory.0 * 100 < memory.0 * MIN_MEMORY_PERCENT;
     short.then(|| format!("{} found, {memory} expected", actual.memory))
