@@ -146,6 +146,17 @@ nft 'add table inet site; add chain inet site input { type filter hook input pri
     add rule inet site input udp dport 8472 drop'
 """
 
+AGENT_PACKAGES = ("qemu-guest-agent", "prometheus-node-exporter", "snmpd", "smartmontools")
+# A container has no virtio port for the guest agent.
+START_AGENTS = """
+systemd-run -u guest-agent qemu-ga --method unix-listen --path /run/qemu-ga.sock
+systemctl start prometheus-node-exporter snmpd
+"""
+TWO_DISKS = """
+mount -t tmpfs tmpfs /sys/block
+for disk in sda sdb; do mkdir -p /sys/block/$disk/device; echo 2097152 >/sys/block/$disk/size; done
+"""
+
 
 class Hosts(Scenario):
     servers = 5
@@ -251,6 +262,33 @@ class Hosts(Scenario):
         self.assertEqual(set(self.lab.nodes(self.hardened)), {self.hardened, self.worker})
         self.assertEqual(self.lab.leftovers("s03") + self.lab.leftovers("s04"), [])
         self.assert_passes("s03")
+
+    def test_09_server_with_agents_joins(self):
+        self.apply("s03", "nft delete table inet site")
+        self.lab.ctl("install", "s03", *AGENT_PACKAGES)
+        self.apply("s03", START_AGENTS)
+        running = "pgrep -x qemu-ga && ss -Hltnp | grep prometheus-node && ss -Hlunp | grep snmpd"
+        eventually("the agents run", lambda: self.lab.sh("s03", running))
+        self.assert_passes("s03")
+        self.lab.pooldeck("pool", "resize", "web", "--add", "s03", "--yes", "--wait")
+        self.assertTrue(self.lab.nodes(self.hardened)["s03"])
+        self.lab.sh("s03", running)
+
+    def test_10_unreadable_and_missing_disks_are_named(self):
+        def warnings_after(script: str) -> str:
+            self.apply("s04", script)
+            return "; ".join(item["message"] for item in self.check("s04")["findings"])
+
+        self.lab.ctl("install", "s04", "smartmontools")
+        # A container sees the host's disks, so the first probe may miss some of those.
+        warnings_after("rm -f /etc/default/kubelet" + TWO_DISKS)
+        self.assertIn("unknown for sda, sdb (no SMART data)", self.lab.pooldeck("server", "show", "s04"))
+
+        self.assertIn("disk /dev/sda cannot be read", warnings_after("mknod /dev/sda b 240 0"))
+        self.assertNotIn("cannot be read", warnings_after("rm /dev/sda"))
+        self.assertRegex(warnings_after("mv /sys/block/sdb /run"), "sdb .* disappeared")
+        self.assertIn("disappeared", self.lab.pooldeck("alert", "list", code=None))
+        self.assertNotIn("sdb", warnings_after("mv /run/sdb /sys/block"))
 
 
 if __name__ == "__main__":
