@@ -237,6 +237,8 @@ fn registration(name: &ServerName, member: &Member) -> Value {
         "imagePullPolicy": "IfNotPresent",
         "imagePullSerial": false,
         "kubeletExtraArgs": [
+            // kubeadm adds this only if the host name differs already, but it can change at any boot.
+            {"name": "hostname-override", "value": name.as_str()},
             {"name": "node-ip", "value": member.address},
             {"name": "config-dir", "value": "/etc/kubernetes/kubelet.conf.d"},
         ],
