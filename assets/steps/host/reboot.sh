@@ -9,6 +9,7 @@
 # Facts: the kernel generates a new boot ID on every boot. A Node stays Ready for 40 to 50 s after its host goes down,
 # so Ready counts only together with the current boot ID, which kubelet posts in the same status update. kubelet's
 # credentials can read its own Node.
+# include: host-settings-lib
 boot_id=$(cat /proc/sys/kernel/random/boot_id)
 marker=reboot-$POOLDECK_RUN
 
@@ -57,6 +58,7 @@ apply() {
         # The preview may be old, so check quorum immediately before taking a member down.
         wait_until 30 control_plane_ready || reason=$(control_plane_ready) ||
             fail "refusing to reboot a control plane: $reason" 'all control planes must be healthy to keep etcd quorum'
+        keep_node_name
         set_marker "$marker-$boot_id"
         sync -d "$STATE/made"
         say "rebooting from boot ID $boot_id"

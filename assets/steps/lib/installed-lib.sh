@@ -48,6 +48,13 @@ update_installed_copies() (
     while read -r _ _ file; do [ -e "$file" ] || rm -f "$INSTALLED$file"; done <"$checksums"
     write_file "$INSTALLED/kubeadm" 600 "$(kubeadm_identity)"
 )
+# edit_with_copy FILE SED_SCRIPT: edits a tracked file and its copy alike, so that changes by hand still differ from the
+# copy. The script must be idempotent.
+edit_with_copy() {
+    [ ! -e "$INSTALLED$1" ] || rewrite "$INSTALLED$1" sed "$2" "$INSTALLED$1"
+    rewrite "$1" sed "$2" "$1"
+    [ ! -e "${checksums:-}" ] || cksum "$1" >>"$checksums"
+}
 
 # Prints `changed|missing|added PATH` for each file that differs from its copy.
 drifted_files() {

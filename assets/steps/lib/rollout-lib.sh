@@ -1,7 +1,7 @@
 # shellcheck shell=sh
 # Shared by the steps of `pool upgrade` and `pool reconfigure`. They also run on adopted nodes, so they assume only
 # kubeadm's own files. POOLDECK_ETCD lists the addresses of all control planes, and is unset on workers.
-# include: etcd-lib
+# include: etcd-lib host-settings-lib
 MANIFESTS=/etc/kubernetes/manifests
 PATCHES=/etc/kubernetes/patches
 
@@ -97,6 +97,7 @@ kubelet_heartbeat() {
 # Restarts the kubelet and waits until it has run for ten seconds, renewed its lease and is Ready. On failure, sets
 # `reason`. Ready alone proves nothing, because a Node keeps that condition for 40 s after its kubelet has stopped.
 restart_kubelet() {
+    keep_node_name
     say 'restarting the kubelet'
     restarted=$(date +%s) since_restart=$(uptime_seconds)
     systemctl daemon-reload

@@ -4,7 +4,7 @@
 # The check is never satisfied, because it needs a running server. The captain decides the result from the BMC and from
 # SSH (src/captain/src/runs/step_task/power.rs).
 # POOLDECK_GRACE: the longest that a container may take to exit, in seconds. It is unset on a spare.
-# include: shutdown-lib
+# include: host-settings-lib shutdown-lib
 
 may_run_unclaimed() { true; }
 
@@ -25,6 +25,8 @@ apply() {
         [ ! -e "$STATE/claim" ] || fail "this server is claimed for pool \`$(claim_value pool)\`" 'create a new plan'
     else
         require_our_cluster
+        # A full disk must not prevent the shutdown.
+        (keep_node_name) >/dev/null 2>&1 || :
         systemctl stop kubelet || :
         # The API server needs etcd to finish its requests. It would then wait a minute for open watches.
         stop_containers 5 "$(running_containers 'labels."io.kubernetes.container.name"==kube-apiserver')"

@@ -5,7 +5,7 @@
 # Facts: every supported system has bash and util-linux, but may lack curl.
 # tests/lab/scenarios/hosts.py cites bug reports.
 # include: cleanup-lib containerd-lib firewall-lib install-lib packages-lib signing-key-lib source-check-lib
-# include: sources-lib
+# include: next-boot-lib sources-lib
 needs_proxy() { true; }
 
 # blocker|warning ID MESSAGE REMEDY. The IDs are stable and listed in docs/guides/servers.md.
@@ -184,11 +184,7 @@ check_routing() {
     [ -n "$(ip -4 route show table all default)" ] ||
         warning default-route 'there is no default route, so host-network pods cannot reach Services' \
             'add a default route, or a route for the service CIDR'
-    # The last file in name order wins (sysctl.d(5)), and `sysctl --system` reads sysctl.conf after all of them.
-    files=$(grep -lsE '^ *net\.(ipv4\.(ip_forward|conf\.all\.forwarding)|bridge\.bridge-nf-call-iptables) *= *0' \
-        /etc/sysctl.d/*.conf /etc/sysctl.conf)
-    [ -n "$files" ] || return 0
-    say "$files" | awk -F / '$NF > "90-pooldeck.conf"' | xargs -r realpath | while read -r file; do
+    overridden_sysctls planned | cut -d ' ' -f 3- | sort -u | while read -r file; do
         consequence='breaks the pod network when sysctls are reloaded'
         warning sysctl-override "$file disables IP forwarding or bridge filtering, which $consequence" \
             'remove the ip_forward, forwarding and bridge-nf-call-iptables settings from it'

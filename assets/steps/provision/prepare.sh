@@ -4,7 +4,7 @@
 # only if it or its configuration changed.
 # Facts: a kubelet enabled before its configuration exists waits out RestartSec=10, so it is kept disabled.
 # `ctr` ships with containerd, but `crictl` may be missing.
-# include: cleanup-lib containerd-lib firewall-lib install-lib packages-lib sources-lib
+# include: cleanup-lib containerd-lib firewall-lib host-settings-lib install-lib packages-lib sources-lib
 needs_proxy() { true; }
 
 work=/run/pooldeck/prepare
@@ -56,7 +56,6 @@ managed=0"
     reload_network_manager
 }
 
-modules='overlay br_netfilter'
 module_loaded() {
     case $1 in
         overlay) grep -qw overlay /proc/filesystems ;;
@@ -72,17 +71,15 @@ install_kernel_modules() {
         install_distribution_packages "$package"
 }
 load_modules() {
-    for module in $modules; do
+    for module in $NODE_MODULES; do
         module_loaded "$module" && continue
         modprobe -q "$module" || install_kernel_modules
         error=$(modprobe "$module" 2>&1) || fail "failed to load kernel module $module
 $error" 'install the modules package for the running kernel'
         set_marker "module-$module"
     done
-    write_file /etc/modules-load.d/pooldeck.conf 644 "# $MARK
-$(printf %s "$modules" | tr " " "\n")"
+    write_module_list
 }
-sysctls='net.ipv4.ip_forward net.bridge.bridge-nf-call-iptables net.bridge.bridge-nf-call-ip6tables'
 # read_sysctl KEY: sets `file` to its path and `value` to its value, which is empty if it does not exist.
 read_sysctl() {
     file=/proc/sys parts=$1. value=''
@@ -93,17 +90,14 @@ read_sysctl() {
 # Records the value that read_sysctl found for undo, unless an earlier attempt has recorded one.
 save_sysctl() { grep -qs "^$file " "$STATE/kept/sysctl" || printf '%s %s\n' "$file" "$value" >>"$STATE/kept/sysctl"; }
 set_sysctls() {
-    text="# $MARK"
-    for key in $sysctls; do
-        text="$text
-$key = 1"
+    for key in $NODE_SYSCTLS; do
         read_sysctl "$key"
         [ "$value" != 1 ] || continue
         save_sysctl
         echo 1 >"$file" || fail "failed to set sysctl $key" 'check that /proc/sys is writable'
     done
     [ ! -e "$STATE/kept/sysctl" ] || sync -d "$STATE/kept/sysctl"
-    write_file /etc/sysctl.d/90-pooldeck.conf 644 "$text"
+    write_sysctl_file
 }
 # The kubelet and kube-proxy change these, so save them for undo. Leaving route_localnet on would expose
 # loopback services to the network.
@@ -115,7 +109,7 @@ save_sysctls() {
     done
 }
 wrong_sysctls() {
-    for key in $sysctls; do
+    for key in $NODE_SYSCTLS; do
         read_sysctl "$key"
         [ "$value" = 1 ] || say "$key is not 1"
     done

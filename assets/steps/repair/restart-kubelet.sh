@@ -5,7 +5,7 @@
 # POOLDECK_AWAITS_NETWORK=1: a later step restores the pod network, so the Node only has to exist.
 # POOLDECK_ALWAYS=1: also restarts them on a healthy node, once per run.
 # Facts: containers outlive both services. A kubelet registers its Node only at startup, and forgets restart backoffs.
-# include: rollout-lib
+# include: host-settings-lib rollout-lib
 failed=/run/pooldeck/restart-failed
 role=node-role.kubernetes.io/control-plane
 
@@ -54,6 +54,12 @@ require_manifests() {
 }
 # A node whose service is disabled would fail again at its next boot.
 enable_unit() { systemctl -q is-enabled "$1" || systemctl enable "$1"; }
+# The kubelet's unit restores the block in /etc/hosts only if all of it is gone.
+restore_endpoint_hosts() {
+    entries=$(sed -n '/^# pooldeck-begin endpoint$/,/^# pooldeck-end endpoint$/{/^# pooldeck-/!p}' \
+        "$STATE/kept/hosts" 2>/dev/null) || :
+    [ -z "$entries" ] || hosts_has endpoint "$entries" || hosts_put endpoint "$entries"
+}
 restart() {
     [ -z "${POOLDECK_ETCD:-}" ] || require_manifests
     for unit in containerd kubelet; do say "$unit is $(systemctl is-active "$unit")"; done
@@ -63,6 +69,8 @@ restart() {
     ! systemctl -q is-active containerd || reason=$(containerd config dump 2>&1 >/dev/null) ||
         fail "containerd's configuration is invalid
 $reason" "fix /etc/containerd/config.toml on $POOLDECK_NODE"
+    keep_node_name
+    restore_endpoint_hosts
     systemctl daemon-reload
     restarted=$(date +%s)
     say 'restarting containerd and the kubelet'

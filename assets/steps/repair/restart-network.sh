@@ -38,11 +38,12 @@ check() { has_marker "$marker" || unsatisfied 'this run has not restarted the po
 
 apply() {
     require_our_cluster
-    [ "$(cat /proc/sys/net/ipv4/ip_forward)" = 1 ] || {
-        say 'enabling IP forwarding'
-        echo 1 >/proc/sys/net/ipv4/ip_forward
-    }
-    [ "$POOLDECK_CNI" != flannel ] || { remove_stale_interfaces; release_unused_addresses; }
+    enable_sysctl net/ipv4/ip_forward
+    if [ "$POOLDECK_CNI" = flannel ]; then
+        enable_sysctl net/bridge/bridge-nf-call-iptables
+        remove_stale_interfaces
+        release_unused_addresses
+    fi
     before=$(network_pods 2>&1) || retry_later "cannot list the node's pods
 $before"
     say "$before" | while read -r namespace pod _; do
@@ -55,6 +56,12 @@ $before"
             "see \`kubectl get events -A --field-selector type=Warning\` and the logs of that pod"
     clear_marker 'network-restarted-.*'
     set_marker "$marker"
+}
+
+enable_sysctl() {
+    [ -e "/proc/sys/$1" ] && [ "$(cat "/proc/sys/$1")" != 1 ] || return 0
+    say "enabling sysctl $1"
+    echo 1 >"/proc/sys/$1"
 }
 
 read_pod_cidr() { k_node get node "$POOLDECK_NODE" -o 'jsonpath={.spec.podCIDR}'; }

@@ -6,7 +6,7 @@
 # POOLDECK_COMPONENTS: the static pods that this node must run. POOLDECK_ETCD: the other etcd members.
 # Facts: containerd keeps each container's exit status in a JSON file. The kubelet links each container's log to
 # /var/log/containers/POD_NAMESPACE_CONTAINER-ID.log, and keeps the previous container of a pod that restarts.
-# include: etcd-lib installed-lib overlay-lib
+# include: etcd-lib installed-lib next-boot-lib overlay-lib
 # include: crashed-containers.awk failed-plugin.awk last-error.awk
 manifests=/etc/kubernetes/manifests
 recently() { say $(($(date +%s) - 400)); }
@@ -138,16 +138,36 @@ obstacles() {
     done
 }
 host() {
-    [ "$(wc -l </proc/swaps)" -le 1 ] || grep -qsE 'failSwapOn"?: *false' /var/lib/kubelet/config.yaml || say swap
-    if [ -e /etc/modules-load.d/pooldeck.conf ]; then
+    [ "$(wc -l </proc/swaps)" -le 1 ] || allows_swap || say swap
+    if was_prepared; then
         grep -qw overlay /proc/filesystems || say 'module overlay'
         [ -e /proc/sys/net/bridge ] || say 'module br_netfilter'
     fi
     read -r hostname </proc/sys/kernel/hostname
-    [ "$(say "$hostname" | tr '[:upper:]' '[:lower:]')" = "$POOLDECK_NODE" ] ||
-        grep -qs -e --hostname-override /var/lib/kubelet/kubeadm-flags.env /etc/default/kubelet \
-            /etc/sysconfig/kubelet || say "hostname $hostname"
+    [ "$(say "$hostname" | tr '[:upper:]' '[:lower:]')" = "$POOLDECK_NODE" ] || ! kubelet_uses_hostname ||
+        say "hostname $hostname"
     ! grep -s . "$STATE/kept/hosts" | grep -qvxFf /etc/hosts || say hosts
+}
+# The running kubelet decides, because its unit may not read the file that has the flag.
+kubelet_uses_hostname() {
+    [ -e /etc/kubernetes/kubelet.conf ] || return 1
+    pid=$(timeout 3 systemctl show kubelet -p MainPID --value)
+    if [ "${pid:-0}" = 0 ]; then
+        ! has_hostname_override
+    else
+        ! grep -qaF -e --hostname-override "/proc/$pid/cmdline"
+    fi
+}
+# Prints what keeps Flannel's plugin from attaching pods.
+flannel_files() {
+    is_running flanneld || return 0
+    for file in /run/flannel/subnet.env /opt/cni/bin/flannel /etc/cni/net.d/10-flannel.conflist; do
+        [ -s "$file" ] || say "flannel-file $file"
+    done
+    for plugin in loopback bridge host-local portmap; do [ -x "/opt/cni/bin/$plugin" ] || say "cni-plugin $plugin"; done
+    # A node's /24 has 253 addresses for pods.
+    set -- /var/lib/cni/networks/cbr0/[0-9]*
+    [ $# -lt 253 ] || say no-pod-addresses
 }
 api() {
     [ -s /etc/kubernetes/kubelet.conf ] || return 0
@@ -170,7 +190,7 @@ etcd_identity() {
 check() {
     section overlay &
     [ -z "${POOLDECK_THOROUGH:-}" ] ||
-        for part in containerd_unit cri kubelet_unit containers drift obstacles host api firewall \
+        for part in containerd_unit cri kubelet_unit containers drift obstacles host flannel_files api firewall \
             ${POOLDECK_ETCD:+etcd_identity}; do
             section "$part" &
         done

@@ -1,11 +1,12 @@
 # shellcheck shell=sh
 # Reports host facts, resource usage and running workloads as `key=value` lines in one round trip.
-# Read-only and self-contained: it uses no library, claim or lock. External commands have timeouts, and a
+# Read-only and self-contained: it uses no lib.sh, claim or lock. External commands have timeouts, and a
 # missing tool, file or privilege only omits a value.
 # Facts: sudo removes SSH_CONNECTION, so it is read from the parent processes. Only root can see which
 # process owns a socket.
 # A probe also runs on overloaded servers, so it reads files with builtins. Each `$(...)` and pipe starts a process.
 # No timeout exceeds 5 seconds, so that a single hung command does not make the server count as overloaded.
+# include: next-boot-lib
 set -u
 export LC_ALL=C PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 user_id=$(id -u)
@@ -633,6 +634,28 @@ node_services() {
     capture 3 systemctl show kubelet -p SubState --value
     [ "$output" != auto-restart ] || emit kubernetes kubelet-restarting
 }
+node_configuration() {
+    [ "$user_id" = 0 ] && [ -e /var/lib/pooldeck/claim ] && [ -s /etc/kubernetes/kubelet.conf ] || return 0
+    line=
+    while IFS='=' read -r key value; do [ "$key" != server ] || line=$value; done </var/lib/pooldeck/claim
+    next_boot_problems "$line" 2>/dev/null | while read -r problem; do emit next_boot "$problem"; done
+
+    read_line /proc/sys/net/bridge/bridge-nf-call-iptables
+    [ "$line" = 1 ] || ! uses_flannel || emit bridge_filter 0
+    cni_configurations
+}
+# Reports the files from which containerd chooses the pod network, if there are several, with the CNIs that each names.
+cni_configurations() {
+    set --
+    for file in /etc/cni/net.d/*; do
+        case $file in *.conf | *.conflist | *.json) [ ! -f "$file" ] || [ $# = 16 ] || set -- "$@" "$file" ;; esac
+    done
+    [ $# -gt 1 ] || return 0
+    for file; do
+        plugins=$(grep -sowE 'flannel|calico|cilium|multus|istio|linkerd' "$file" | sort -u | paste -sd ,)
+        emit cni_configuration "${plugins:--} ${file##*/}"
+    done
+}
 # expiries KEY FILE...: reports when the first certificate of each PEM file or kubeconfig expires; private keys are
 # skipped. openssl may be missing and is slow to start, so this searches the DER encoding for the validity: two adjacent
 # times, with two-digit years until 2049 (RFC 5280, 4.1.2.5).
@@ -673,6 +696,7 @@ probe() {
     certificates
     kubelet_credentials
     node_services
+    node_configuration
     printf 'pooldeck-probe-end\n'
 }
 probe

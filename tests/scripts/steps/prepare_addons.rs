@@ -6,7 +6,7 @@ use crate::harness::{FaultSearch, Host, Reply, Step};
 const DIRECTORY: &str = "/etc/kubelet.d";
 const DROP_IN: &str = "/etc/kubelet.d/60-pooldeck-serving.conf";
 const FLAGS: &str = "/var/lib/kubelet/kubeadm-flags.env";
-const KUBEADM_FLAGS: &str = "KUBELET_KUBEADM_ARGS=\"--v=2\"\n";
+const KUBEADM_FLAGS: &str = "KUBELET_KUBEADM_ARGS=\"--hostname-override=s01 --v=2\"\n";
 const CERTIFICATE: &str = "/var/lib/kubelet/pki/kubelet-server-current.pem";
 
 fn prepare() -> Step {

@@ -140,6 +140,19 @@ fn restarted_services_also_start_at_the_next_boot() {
 }
 
 #[test]
+fn restart_restores_an_endpoint_that_was_deleted_between_its_markers() {
+    let mut host = node_to_restart(Reply::ok());
+    let block = |entry| format!("# pooldeck-begin endpoint\n{entry}# pooldeck-end endpoint\n");
+    let complete = block("192.0.2.21 web.pooldeck.internal\n");
+    host.root().write("/var/lib/pooldeck/kept/hosts", &complete);
+    host.root().write("/etc/hosts", &block(""));
+
+    host.execute(&restart()).assert_done();
+
+    assert_eq!(host.root().read("/etc/hosts").unwrap(), complete);
+}
+
+#[test]
 fn running_containerd_with_an_invalid_configuration_is_not_restarted() {
     let mut host = node_to_restart(Reply::error("containerd: failed to load TOML"));
     host.execute(&restart()).assert_stopped("is invalid");
