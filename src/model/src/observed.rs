@@ -29,7 +29,9 @@ use crate::{
     },
     health::FaultOnset,
     host::{
+        boot_problem::BootProblem,
         claim::Claim,
+        cni_configuration::CniConfiguration,
         connect::ConnectError,
         devices::{Devices, count_gpus},
         evidence::Evidence,
@@ -404,6 +406,16 @@ pub struct Facts {
     /// Which of containerd and the virtual IP's systemd units are not active on a claimed server.
     #[serde(skip_serializing_if = "is_default")]
     pub stopped_services: Vec<String>,
+    /// A node with Flannel does not pass bridged traffic to iptables, which Services need.
+    #[serde(skip_serializing_if = "is_default")]
+    pub bridge_filter_disabled: bool,
+    /// The network configurations of a claimed node in name order, if it has several.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub cni_configurations: Vec<CniConfiguration>,
+    /// Only reported by claimed nodes. Read it through
+    /// [`PoolHealth::boot_fault`](crate::health::PoolHealth::boot_fault).
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub boot_problems: Vec<BootProblem>,
 }
 
 impl Facts {

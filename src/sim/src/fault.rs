@@ -130,6 +130,11 @@ pub struct HostFaults {
     pub edited_manifest: bool,
     /// etcd exits because its database is corrupt, which also stops the API server.
     pub damaged_etcd: bool,
+    /// What the next boot undoes, as the lines of `assets/steps/lib/next-boot-lib.sh`. Only the probe
+    /// reports them: a simulated boot still succeeds.
+    pub boot_problems: Vec<&'static str>,
+    /// A configuration of Calico precedes that of Flannel, so pods have no network.
+    pub leftover_cni: bool,
 }
 
 impl HostFaults {

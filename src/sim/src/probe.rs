@@ -62,9 +62,10 @@ pub fn sample(world: &mut SimState, server: &ServerName, now: Timestamp) -> Stri
     let kubelet = machine.boot.kubelet;
     let address = machine.hardware.address;
     let keepalived = machine.boot.keepalived_stopped;
+    let settings = (&machine.faults.boot_problems, machine.faults.leftover_cni);
     lines.out(
         "fingerprint",
-        format_args!("{kubelet}/{keepalived}/{address} {ports:?}"),
+        format_args!("{kubelet}/{keepalived}/{address} {ports:?} {settings:?}"),
     );
     lines.0.replace('\n', ";")
 }
@@ -133,7 +134,7 @@ fn stamp(text: &str) -> Option<&str> {
     rest.split_once(')').map(|(stamp, _)| stamp)
 }
 
-/// Reports problems with the kubelet and keepalived.
+/// Reports problems with the kubelet, keepalived and the configuration of the node.
 fn kubelet_lines(lines: &mut ProbeWriter, machine: &SimHost) {
     let disk = &machine.disk;
     if disk.kubernetes.is_none() {
@@ -150,6 +151,14 @@ fn kubelet_lines(lines: &mut ProbeWriter, machine: &SimHost) {
     }
     if machine.boot.keepalived_stopped {
         lines.out("stopped_service", "kube-api-keepalived");
+    }
+
+    for problem in &machine.faults.boot_problems {
+        lines.out("next_boot", problem);
+    }
+    if machine.faults.leftover_cni {
+        lines.out("cni_configuration", "calico 10-calico.conflist");
+        lines.out("cni_configuration", "flannel 10-flannel.conflist");
     }
 }
 

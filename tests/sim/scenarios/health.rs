@@ -309,7 +309,7 @@ async fn each_node_fault_gets_its_own_remedy() {
     site.sim.cluster(POOL, |it| {
         it.nodes.get_mut(worker.as_str()).unwrap().network_problem = problem;
     });
-    expect("pod-network", "restart its pod network").await;
+    expect("pod-network", "or try `pooldeck server repair").await;
     site.sim.machine(&worker, |it| it.boot.kubelet = false);
     expect("not-ready", "restart its kubelet").await;
 }
@@ -630,4 +630,54 @@ async fn machine_of_another_server_is_never_accepted() {
         refusal.contains(&format!("the machine of {other}")),
         "{refusal}"
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn warning_of_the_next_boot_outlasts_a_repair_until_the_sites_file_changes() {
+    let site = site(1).await;
+    let worker = site.workers(POOL)[0].clone();
+    let id = format!("{worker}/next-boot");
+    let alert = || status(&site).alert(&id.parse().unwrap()).cloned();
+
+    site.sim.machine(&worker, |host| {
+        host.faults.boot_problems = vec![
+            "sysctl net.ipv4.ip_forward /etc/sysctl.conf",
+            "disabled kubelet",
+        ];
+    });
+    let both = site.wait_until(&id, |_| alert()).await;
+    assert!(both.message.starts_with("kubelet is disabled"), "{both:?}");
+    assert_eq!(status(&site).pools[0].state, PoolState::Ok);
+
+    site.expect_success(site.start(repair(&worker)).await).await;
+    sleep_minutes(1).await;
+    let remaining = alert().unwrap();
+    assert!(
+        remaining.message.starts_with("/etc/sysctl.conf"),
+        "{remaining:?}"
+    );
+    assert!(remaining.hint.remedies().is_empty(), "{remaining:?}");
+    assert!(
+        refusal(&site, repair(&worker))
+            .await
+            .contains("/etc/sysctl.conf")
+    );
+
+    site.sim
+        .machine(&worker, |host| host.faults.boot_problems.clear());
+    sleep_minutes(1).await;
+    assert_eq!(alert(), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn leftover_cni_configuration_is_named_and_removed() {
+    let site = site(1).await;
+    let worker = site.workers(POOL)[0].clone();
+    site.sim
+        .machine(&worker, |host| host.faults.leftover_cni = true);
+
+    let alert = expect_alert(&site, &format!("{worker}/pod-network")).await;
+
+    assert!(alert.message.contains("10-calico.conflist"), "{alert:?}");
+    expect_repair(&site, repair(&worker)).await;
 }

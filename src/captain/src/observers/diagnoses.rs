@@ -203,7 +203,7 @@ impl Diagnoses {
         testable.max_by_key(|name| self.age(name, now))
     }
 
-    /// Stores the result of a diagnosis, and journals a crash in the run that is waiting for the server.
+    /// Stores the result of a diagnosis, and journals a failure in the run that is waiting for the server.
     pub fn finish(
         &mut self,
         state: &mut CaptainState,
@@ -219,7 +219,7 @@ impl Diagnoses {
             return Ok(());
         };
 
-        let cause = evidence.first_crash().map(ToString::to_string);
+        let cause = evidence.lasting_failure();
         status.evidence = Some(evidence);
         cache.server(server, status);
         if let Some(pool) = snapshot.fleet.pool_of(server).map(|pool| pool.name.clone()) {

@@ -10,7 +10,9 @@ use pooldeck_model::{
     BackupStatus, BootId, Bytes, Capacity, Claim, Diagnostic, ErrorKind, Facts, MachineId,
     RemoteName, Usage,
     cluster::cluster_health::{Certificate, KubeletCertificate},
-    host::hardware_id::HardwareId,
+    host::{
+        boot_problem::BootProblem, cni_configuration::CniConfiguration, hardware_id::HardwareId,
+    },
     usage::CpuTimes,
 };
 
@@ -107,11 +109,7 @@ pub fn parse(text: &str, now: Timestamp) -> Result<(Facts, Usage), ProbeError> {
         claim: values.claim(),
         manual_procedure: values.optional("manual_procedure"),
         reboot_required: values.first("reboot_required") == "1",
-        certificates: values
-            .list("certificate")
-            .iter()
-            .filter_map(|line| Certificate::parse(line))
-            .collect(),
+        certificates: values.parsed("certificate", Certificate::parse),
         external_ca: values.first("external_ca") == "1",
         backup: BackupStatus::parse(values.first("backup")),
         kubelet_certificate_issued: values.timestamp("kubelet_certificate_issued"),
@@ -119,6 +117,9 @@ pub fn parse(text: &str, now: Timestamp) -> Result<(Facts, Usage), ProbeError> {
         restart_failed: values.first("restart_failed").parse().ok(),
         forwarding_disabled: values.first("ip_forward") == "0",
         stopped_services: values.list("stopped_service"),
+        bridge_filter_disabled: values.first("bridge_filter") == "0",
+        cni_configurations: values.parsed("cni_configuration", CniConfiguration::parse),
+        boot_problems: values.parsed("next_boot", BootProblem::parse),
     };
 
     Ok((facts, values.usage()))
@@ -140,7 +141,7 @@ pub struct Sample {
     pub usage: Usage,
     pub boot: Option<BootId>,
     /// An opaque value that changes with the PIDs of the kubelet, keepalived and HAProxy, IPv4
-    /// forwarding, the IPv4 addresses and the listening TCP ports.
+    /// forwarding, the IPv4 addresses, the listening TCP ports and a node's settings.
     pub fingerprint: String,
 }
 
@@ -282,6 +283,12 @@ impl<'a> ProbeValues<'a> {
             }
         }
         all
+    }
+
+    /// Returns the values of `key` that `parse` accepts.
+    fn parsed<T>(&self, key: &str, parse: impl Fn(&str) -> Option<T>) -> Vec<T> {
+        let lines = self.list(key);
+        lines.iter().filter_map(|line| parse(line)).collect()
     }
 
     fn usage(&self) -> Usage {

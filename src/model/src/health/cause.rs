@@ -6,9 +6,12 @@
 use super::{Explanation, Fault, FaultKind, NodeRemedy, Remedy, node::NodeCheck};
 use crate::{
     Facts,
-    host::evidence::{
-        CONTROL_PLANE_COMPONENTS, ChangedFile, Evidence, Failure, FailureState, HostChange,
-        NETWORK_CONTAINERS,
+    host::{
+        boot_problem::BootProblemKind,
+        evidence::{
+            CONTROL_PLANE_COMPONENTS, ChangedFile, Evidence, Failure, FailureState, HostChange,
+            NETWORK_CONTAINERS,
+        },
     },
 };
 
@@ -81,6 +84,13 @@ impl NodeCheck<'_> {
 
     /// Returns whether the fault's remedy is a restart or reboot that no observation calls for.
     fn is_guess(&self, fault: &Fault, evidence: &Evidence) -> bool {
+        // A restart does not help a network pod that cannot be created or cannot pull its image.
+        if fault.kind == FaultKind::PodNetwork {
+            return fault.remedy == Remedy::Node(NodeRemedy::RestartNetwork)
+                && self.node.is_some_and(|node| node.network_problem.is_some())
+                && self.wrong_network_setting().is_none();
+        }
+
         let is_restart = matches!(
             fault.remedy,
             Remedy::Node(NodeRemedy::Restart | NodeRemedy::Reboot)
@@ -118,7 +128,7 @@ impl NodeCheck<'_> {
         }
 
         if kind == FaultKind::PodNetwork {
-            return network(evidence);
+            return self.network(evidence);
         }
 
         if self.is_control_plane() {
@@ -139,7 +149,7 @@ impl NodeCheck<'_> {
 
         // The network pods explain the node's state only if its kubelet reports a missing CNI.
         if self.node?.lacks_cni {
-            network(evidence)
+            self.network(evidence)
         } else {
             None
         }
@@ -313,11 +323,12 @@ impl NodeCheck<'_> {
 
         let mut changes = evidence.host.iter();
         if let Some(change) = changes.find(|change| matches!(change, HostChange::Hostname(_))) {
-            let action = format!("run {}", shell!("hostnamectl set-hostname {}", self.name));
-            return Some(Cause::new(
-                change,
-                self.fix_first(&action, NodeRemedy::Restart),
-            ));
+            // Registering a missing Node restores its name too.
+            let remedy = match self.node {
+                Some(_) => NodeRemedy::RestoreName,
+                None => NodeRemedy::Register,
+            };
+            return Some(Cause::new(change, Remedy::Node(remedy)));
         }
 
         let Some(error) = &evidence.api_error else {
@@ -339,7 +350,7 @@ impl NodeCheck<'_> {
         }
 
         if evidence.host.contains(&HostChange::Hosts) {
-            // A restart is enough, because the kubelet's unit puts the entries back.
+            // The step that restarts the kubelet puts the entries back.
             let text = format!("{text}; {}", HostChange::Hosts);
             return Some(Cause::new(text, Remedy::Node(NodeRemedy::Restart)));
         }
@@ -368,6 +379,61 @@ impl NodeCheck<'_> {
         );
         Some(Cause::new(text, Remedy::Node(NodeRemedy::Restart)))
     }
+
+    /// Explains a failure of the pod network by a kernel module, a network pod or Flannel's files.
+    fn network<'e>(&self, evidence: &Evidence) -> Option<Cause<'e>> {
+        let failure = NETWORK_CONTAINERS
+            .iter()
+            .find_map(|name| evidence.failure(name));
+
+        let mut changes = evidence.host.iter();
+        if let Some(module) = changes.find(|change| matches!(change, HostChange::Module(_))) {
+            let text = match failure {
+                Some(failure) => format!("{failure}; {module}"),
+                None => module.to_string(),
+            };
+            return Some(self.missing_module(&text));
+        }
+
+        if let Some(failure) = failure {
+            let remedy = Remedy::After("fix that error".into(), NodeRemedy::RestartNetwork);
+            return Some(Cause::new(failure, remedy));
+        }
+
+        // Flannel's files do not matter while containerd uses another CNI.
+        if !self.foreign_cni_files().is_empty() {
+            return None;
+        }
+        evidence.host.iter().find_map(|change| {
+            let remedy = match change {
+                HostChange::CniPlugin(_) => {
+                    let action = format!("reinstall the package kubernetes-cni on {}", self.name);
+                    Remedy::Manual(action.into())
+                }
+                HostChange::FlannelFile(_) | HostChange::NoPodAddresses => {
+                    Remedy::Node(NodeRemedy::RestartNetwork)
+                }
+                _ => return None,
+            };
+            Some(Cause::new(change, remedy))
+        })
+    }
+
+    /// Adds the site's file that disables a kernel module to `text`. No repair can load it then.
+    fn missing_module<'e>(&self, text: &str) -> Cause<'e> {
+        let problems = self.health.boot_problems(self.name);
+        let disabled = problems
+            .iter()
+            .find(|problem| problem.kind == BootProblemKind::Module);
+
+        if let Some(problem) = disabled
+            && let Some(action) = problem.manual_fix()
+        {
+            let remedy = self.fix_first(&action, NodeRemedy::RestoreConfiguration);
+            return Cause::new(format!("{text}; {problem}"), remedy);
+        }
+        Cause::new(text, Remedy::Node(NodeRemedy::RestoreConfiguration))
+    }
 }
 
 /// Returns the failure of containerd, or else that of the kubelet, which depends on it.
@@ -375,20 +441,4 @@ fn service_failure(evidence: &Evidence) -> Option<&Failure> {
     evidence
         .failure("containerd")
         .or(evidence.failure("kubelet"))
-}
-
-/// Explains a failure of the CNI's or kube-proxy's pod.
-fn network<'e>(evidence: &Evidence) -> Option<Cause<'e>> {
-    let failure = NETWORK_CONTAINERS
-        .iter()
-        .find_map(|name| evidence.failure(name))?;
-
-    let mut changes = evidence.host.iter();
-    if let Some(module) = changes.find(|change| matches!(change, HostChange::Module(_))) {
-        let remedy = Remedy::Node(NodeRemedy::RestoreConfiguration);
-        return Some(Cause::new(format!("{failure}; {module}"), remedy));
-    }
-
-    let remedy = Remedy::After("fix that error".into(), NodeRemedy::RestartNetwork);
-    Some(Cause::new(failure, remedy))
 }

@@ -315,7 +315,7 @@ fn webhooks(cluster: &ClusterStatus) -> Option<Diagnosis> {
 }
 
 /// Returns the suffix that counts the items that a cause does not name.
-fn and_more(count: usize) -> String {
+pub(super) fn and_more(count: usize) -> String {
     if count == 0 {
         String::new()
     } else {

@@ -10,6 +10,7 @@
 //! Faults are derived again on every call. Only the time at which each began is stored, as a
 //! [`FaultOnset`], so that a brief one is not [reported](Fault::is_persistent).
 
+mod boot;
 mod cause;
 mod cluster;
 mod node;
@@ -94,6 +95,8 @@ pub enum FaultKind {
     Hardware,
     /// The node has GPUs, but its device plugin advertises none.
     Gpu,
+    /// The node's next boot undoes a setting that it needs.
+    NextBoot,
 }
 
 impl FaultKind {
@@ -126,6 +129,7 @@ impl FaultKind {
             Self::Untested => "untested",
             Self::Hardware => "hardware",
             Self::Gpu => "no GPUs",
+            Self::NextBoot => "next boot",
         }
     }
 
@@ -192,6 +196,7 @@ impl FaultKind {
             | Self::NodeMissing
             | Self::NotReady
             | Self::Hardware
+            | Self::NextBoot
             | Self::Untested => 0,
         })
     }
@@ -214,6 +219,12 @@ pub enum NodeRemedy {
     RestoreConfiguration,
     /// Replaces the etcd member with an empty one, which gets its data from the others.
     RebuildEtcd,
+    /// Gives the kubelet `--hostname-override`, and restarts it.
+    RestoreName,
+    /// Removes the network configurations that precede the pool's, and restarts the pod network.
+    RemoveCniConfiguration,
+    /// Writes pooldeck's sysctls and modules again, enables the services and keeps the node name.
+    RestoreBootSettings,
 }
 
 impl NodeRemedy {
@@ -228,6 +239,9 @@ impl NodeRemedy {
             Self::Reboot => "reboot it",
             Self::RestoreConfiguration => "restore its configuration",
             Self::RebuildEtcd => "rebuild its etcd member",
+            Self::RestoreName => "restart its kubelet under its node name",
+            Self::RemoveCniConfiguration => "remove the other CNI's configuration",
+            Self::RestoreBootSettings => "restore its boot settings",
         }
     }
 
@@ -235,7 +249,9 @@ impl NodeRemedy {
     pub const fn needs_operator(self) -> Option<&'static str> {
         match self {
             Self::Rejoin => Some("it resets the node"),
-            Self::RestoreConfiguration => Some("it reverts manual changes"),
+            Self::RestoreConfiguration
+            | Self::RemoveCniConfiguration
+            | Self::RestoreBootSettings => Some("it reverts manual changes"),
             Self::RebuildEtcd => Some("it replaces the member's data"),
             _ => None,
         }
@@ -289,7 +305,8 @@ pub struct Fault {
     pub explanation: Explanation,
     /// Lines that support the cause, such as the differences in a file. For display only.
     pub evidence: Vec<String>,
-    /// The files that [`NodeRemedy::RestoreConfiguration`] puts back.
+    /// The files that [`NodeRemedy::RestoreConfiguration`] puts back, or
+    /// [`NodeRemedy::RemoveCniConfiguration`] removes.
     pub changed_files: Vec<String>,
     /// When the captain first observed it. `None` until its next update.
     pub since: Option<Timestamp>,

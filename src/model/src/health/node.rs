@@ -4,8 +4,9 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use super::{Diagnosis, EtcdStatus, Fault, FaultKind, NodeRemedy, PoolHealth, Remedy};
 use crate::{
-    Bytes, Cni, Facts, NodeStatus, Role, ServerName, cluster::cluster_health::KubeletCertificate,
-    host::evidence::Failure,
+    Bytes, Cni, Facts, NodeStatus, Role, ServerName,
+    cluster::cluster_health::KubeletCertificate,
+    host::{boot_problem::BootProblemKind, cni_configuration::CniConfiguration, evidence::Failure},
 };
 
 /// Free disk space that the kubelet and containerd need to write their state.
@@ -28,6 +29,9 @@ impl PoolHealth<'_> {
         };
 
         let mut fault = self.fault(Some(name), check.first_diagnosis()?);
+        if fault.remedy == Remedy::Node(NodeRemedy::RemoveCniConfiguration) {
+            fault.changed_files = check.foreign_cni_files();
+        }
         check.explain(&mut fault);
         Some(fault)
     }
@@ -62,6 +66,7 @@ impl NodeCheck<'_> {
             Self::control_plane,
             // A Ready node whose pods cannot start or communicate.
             Self::startup_taint,
+            Self::foreign_cni,
             Self::pod_network,
             Self::routes,
             Self::overlay,
@@ -228,6 +233,14 @@ impl NodeCheck<'_> {
         // NotReady is expected until the operator has installed the pool's CNI.
         if node.ready || (node.lacks_cni && self.health.observed.awaits_cni(self.health.pool)) {
             return None;
+        }
+
+        // containerd has no network at all if its first configuration is invalid.
+        if node.lacks_cni
+            && let Some(foreign) = self.foreign_cni()
+        {
+            let cause = format!("NotReady because {}", foreign.cause);
+            return Some(Diagnosis::new(FaultKind::NotReady, cause, foreign.remedy));
         }
 
         let (symptom, own_remedy) = self.not_ready_symptom(node);
@@ -412,21 +425,97 @@ impl NodeCheck<'_> {
         Some(Diagnosis::new(FaultKind::Untested, cause, remedy))
     }
 
+    /// Returns the paths of the network configurations that containerd prefers to the pool's, up to
+    /// the first that leads to the pool's network.
+    pub(super) fn foreign_cni_files(&self) -> Vec<String> {
+        let cni = self.health.pool.cni;
+        let Some(facts) = self.facts else {
+            return Vec::new();
+        };
+
+        CniConfiguration::preceding(&facts.cni_configurations, cni)
+            .iter()
+            .take_while(|file| !file.leads_to(cni))
+            .map(CniConfiguration::path)
+            .collect()
+    }
+
+    /// Reports another CNI's configuration. It needs no symptom: if its plugin still works, new pods
+    /// start, but on a network that no other node reaches.
+    fn foreign_cni(&self) -> Option<Diagnosis> {
+        let files = self.foreign_cni_files();
+        let cause = format!(
+            "containerd attaches new pods with {}, which sorts before the configuration of {}",
+            files.first()?,
+            self.health.pool.cni
+        );
+        let remedy = Remedy::Node(NodeRemedy::RemoveCniConfiguration);
+        Some(Diagnosis::new(FaultKind::PodNetwork, cause, remedy))
+    }
+
+    /// Returns the configuration that containerd uses, if it may be a leftover: it precedes the
+    /// pool's, or pooldeck does not know which of several is the pool's.
+    fn doubtful_cni_file(&self) -> Option<String> {
+        let all = &self.facts?.cni_configurations;
+        let first = match self.health.pool.cni {
+            Cni::None => all.first(),
+            cni => CniConfiguration::preceding(all, cni).first(),
+        };
+        first.map(CniConfiguration::path)
+    }
+
     /// Reports a Ready node whose own configuration or network pods leave its pods without a network.
     fn pod_network(&self) -> Option<Diagnosis> {
         let node = self.node.filter(|node| node.ready)?;
-        let cause = if let Some(cause) = self.stale_pod_cidr(node) {
-            cause
-        } else if self.facts.is_some_and(|facts| facts.forwarding_disabled) {
-            "IP forwarding is disabled (net.ipv4.ip_forward)".to_owned()
+        let restart = Remedy::Node(NodeRemedy::RestartNetwork);
+
+        let (cause, remedy) = if let Some(cause) = self.wrong_network_setting() {
+            (cause, restart)
         } else {
-            node.network_problem.clone()?
+            let symptom = node.network_problem.clone()?;
+            match self.doubtful_cni_file() {
+                Some(file) => {
+                    let action = format!("if {file} is a leftover, remove it on {}", self.name);
+                    (
+                        format!("{symptom}; of several CNI configurations, containerd uses {file}"),
+                        Remedy::After(action.into(), NodeRemedy::RestartNetwork),
+                    )
+                }
+                None => (symptom, restart),
+            }
         };
 
-        let remedy = self
-            .pool_remedy()
-            .unwrap_or(Remedy::Node(NodeRemedy::RestartNetwork));
+        let remedy = self.pool_remedy().unwrap_or(remedy);
         Some(Diagnosis::new(FaultKind::PodNetwork, cause, remedy))
+    }
+
+    /// Describes a setting of the host's network that a restart of the pod network corrects, and
+    /// the site's file that has the same effect.
+    pub(super) fn wrong_network_setting(&self) -> Option<String> {
+        if let Some(cause) = self.stale_pod_cidr(self.node?) {
+            return Some(cause);
+        }
+
+        let facts = self.facts?;
+        let symptom = if facts.forwarding_disabled {
+            "IP forwarding is disabled (net.ipv4.ip_forward)"
+        } else if facts.bridge_filter_disabled && self.health.pool.cni == Cni::Flannel {
+            "bridged traffic bypasses the rules of Services (net.bridge.bridge-nf-call-iptables)"
+        } else {
+            return None;
+        };
+
+        let problems = self.health.boot_problems(self.name);
+        let setting = problems.iter().find(|problem| {
+            matches!(
+                problem.kind,
+                BootProblemKind::Sysctl | BootProblemKind::SysctlReload
+            )
+        });
+        Some(match setting {
+            Some(setting) => format!("{symptom}; {setting}"),
+            None => symptom.to_owned(),
+        })
     }
 
     /// Reports routes that Flannel has lost, as after a restart of the host's network. If other nodes

@@ -115,6 +115,12 @@ pub enum HostChange {
     SeparateEtcd,
     /// etcd's data directory has no write-ahead log.
     NoEtcdData,
+    /// This plugin of the package `kubernetes-cni`, which Flannel calls, is missing.
+    CniPlugin(String),
+    /// This file, which Flannel's pod writes when it starts, is missing.
+    FlannelFile(String),
+    /// Every address of the node's pod CIDR is reserved.
+    NoPodAddresses,
 }
 
 impl Evidence {
@@ -223,6 +229,19 @@ impl Evidence {
             .find(|failure| failure.has_crashed())
     }
 
+    /// Describes what keeps the node from becoming Ready, however long a step waits for it.
+    pub fn lasting_failure(&self) -> Option<String> {
+        let mut failures = self.failures.iter();
+        let masked = failures.find(|failure| failure.state == FailureState::Masked);
+        if let Some(failure) = masked.or_else(|| self.first_crash()) {
+            return Some(failure.to_string());
+        }
+
+        let mut changes = self.host.iter();
+        let hostname = changes.find(|change| matches!(change, HostChange::Hostname(_)));
+        hostname.map(ToString::to_string)
+    }
+
     /// Returns what keeps `component` from starting.
     pub fn obstacle(&self, component: &str) -> Option<&str> {
         let found = self.obstacles.iter().find(|(name, _)| name == component);
@@ -282,6 +301,9 @@ impl HostChange {
             "hosts" => Some(Self::Hosts),
             "separate-etcd" => Some(Self::SeparateEtcd),
             "no-etcd-data" => Some(Self::NoEtcdData),
+            "cni-plugin" => plain_name(subject).map(Self::CniPlugin),
+            "flannel-file" => plain_name(subject).map(Self::FlannelFile),
+            "no-pod-addresses" => Some(Self::NoPodAddresses),
             _ => None,
         }
     }
@@ -362,6 +384,9 @@ impl fmt::Display for HostChange {
             Self::Swap => f.write_str("swap is on"),
             Self::Module(name) => write!(f, "the kernel module {name} is not loaded"),
             Self::Hostname(name) => write!(f, "its host name has changed to {name}"),
+            Self::CniPlugin(name) => write!(f, "the CNI plugin /opt/cni/bin/{name} is missing"),
+            Self::FlannelFile(path) => write!(f, "{path}, which flannel writes, is missing"),
+            Self::NoPodAddresses => f.write_str("every address of its pod CIDR is reserved"),
             Self::Hosts => f.write_str("/etc/hosts has lost the entries that pooldeck added"),
             Self::NoEtcdData => f.write_str("its etcd member has lost its data directory"),
             Self::SeparateEtcd => f.write_str(

@@ -1,7 +1,9 @@
 //! A single server: how to reach it, its hardware, and what its probes report.
 
 pub mod bmc_health;
+pub mod boot_problem;
 pub mod claim;
+pub mod cni_configuration;
 pub mod connect;
 pub mod devices;
 pub mod disks;

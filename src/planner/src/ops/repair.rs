@@ -3,7 +3,7 @@
 use pooldeck_model::{
     ConnectErrorKind, Hint, Pool, PoolName, ServerName,
     fleet::open_run::NewRun,
-    health::{Explanation, Fault, FaultKind, NodeRemedy},
+    health::{Explanation, Fault, FaultKind, NodeRemedy, Remedy},
     hint,
     host::evidence::HostChange,
     shell, suggest,
@@ -46,6 +46,16 @@ impl Operation for Repair {
             self.draft_with_test(context, pool, builder, &repaired, remedy)
         };
         self.describe(&mut draft, pool, fault, remedy);
+
+        // The fault can return for as long as one of the site's files causes it. The preview of a
+        // reboot names those files already.
+        if remedy != NodeRemedy::Reboot
+            && let Some(boot) = context.health(pool).boot_fault(name)
+            && let Remedy::Manual(action) | Remedy::After(action, _) = boot.remedy
+        {
+            let caution = format!("the repair does not change the site's own settings: {action}");
+            draft.summary.cautions.push(caution);
+        }
         Ok(draft)
     }
 
@@ -103,7 +113,19 @@ impl Repair {
                 summary.warn(WarningKind::Disruption, name, message);
                 draft.require_name(&pool.name, format!("the etcd data of {name} is replaced"));
             }
-            NodeRemedy::Restart | NodeRemedy::RenewCertificate => {
+            NodeRemedy::RemoveCniConfiguration => {
+                summary.effects.push(format!(
+                    "moves {} to /var/lib/pooldeck/replaced",
+                    fault.changed_files.join(" and ")
+                ));
+                let caution = "recreates its CNI and kube-proxy pods, and restarts the pods on the other CNI's network";
+                summary.cautions.push(caution.to_owned());
+            }
+            NodeRemedy::RestoreBootSettings => {
+                let effect = "enables the node's services, makes the kubelet keep its node name, and writes pooldeck's files again; nothing restarts";
+                summary.effects.push(effect.to_owned());
+            }
+            NodeRemedy::Restart | NodeRemedy::RestoreName | NodeRemedy::RenewCertificate => {
                 summary
                     .effects
                     .push("restarts containerd and the kubelet; containers keep running".to_owned());
@@ -259,9 +281,14 @@ impl Repair {
             suggest!("pool reboot", "{} --server {name}", pool.name)
         );
 
-        let Some(fault) = context.health(pool).node_fault(name) else {
+        let health = context.health(pool);
+        let mut fault = health.node_fault(name);
+        if fault.is_none() {
             // If the API is unreachable, report that instead of calling the node healthy.
             context.cluster(pool)?;
+            fault = health.boot_fault(name);
+        }
+        let Some(fault) = fault else {
             return Err(self.reject("no fault is observed on it", &drain_first));
         };
 
@@ -339,7 +366,15 @@ impl Repair {
         let network = self.restart_network(context, pool);
 
         match remedy {
-            NodeRemedy::Restart => vec![restart],
+            // Every restart makes the kubelet keep its node name.
+            NodeRemedy::Restart | NodeRemedy::RestoreName => vec![restart],
+            NodeRemedy::RemoveCniConfiguration => {
+                let files = env::env([("CNI_FILES", fault.changed_files.join(" "))]);
+                vec![(Action::RestoreConfiguration, files), network]
+            }
+            NodeRemedy::RestoreBootSettings => {
+                vec![(Action::RestoreConfiguration, flag("NEXT_BOOT", true))]
+            }
             NodeRemedy::RestoreConfiguration => {
                 let evidence = context.health(pool).evidence(name);
                 let has_swap =
@@ -395,12 +430,16 @@ fn has_new_machine(context: &PlanContext<'_>, name: &ServerName) -> bool {
 /// Returns whether `plan` is that of a repair that applied `remedy` to `server`.
 pub fn applies(plan: &super::Plan, server: &ServerName, remedy: NodeRemedy) -> bool {
     let action = match remedy {
-        NodeRemedy::Restart | NodeRemedy::Register => Action::RestartKubelet,
+        NodeRemedy::Restart | NodeRemedy::RestoreName | NodeRemedy::Register => {
+            Action::RestartKubelet
+        }
         NodeRemedy::RestartNetwork => Action::RestartNetwork,
         NodeRemedy::RenewCertificate => Action::RenewKubeletCert,
         NodeRemedy::Rejoin => return plan.policy.rejoins.as_ref() == Some(server),
         NodeRemedy::Reboot => Action::Reboot,
-        NodeRemedy::RestoreConfiguration => Action::RestoreConfiguration,
+        NodeRemedy::RestoreConfiguration
+        | NodeRemedy::RemoveCniConfiguration
+        | NodeRemedy::RestoreBootSettings => Action::RestoreConfiguration,
         NodeRemedy::RebuildEtcd => Action::RebuildEtcdMember,
     };
 

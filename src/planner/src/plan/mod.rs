@@ -50,7 +50,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::context::{ControlPlaneCount, PlanContext};
 use self::{
-    checks::{availability, health, local_volumes, preflight, stored_data},
+    checks::{availability, health, local_volumes, next_boot, preflight, stored_data},
     draft::Draft,
     procedures::{gates, gpus, power},
     script::env,
@@ -93,6 +93,8 @@ pub(crate) fn complete<R: PlanRequest>(
     stored_data::describe(&mut draft, context);
     local_volumes::confirm_deletion(&mut draft, context);
     health::account_for_faults(&mut draft, context)?;
+    next_boot::describe(&mut draft, context);
+    next_boot::note_node_names(&mut draft);
     availability::warn_unavailable(&mut draft, context);
     preflight::add_cautions(&mut draft, context);
     draft.note_node_test();

@@ -3,16 +3,25 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use pooldeck_model::{
-    Role,
+    Facts, NodeStatus, Role,
     cluster::control_plane::Inspection,
-    health::{Fault, FaultKind, NodeRemedy, PoolHealth, Remedy},
-    host::evidence::Evidence,
+    health::{Explanation, Fault, FaultKind, NodeRemedy, PoolHealth, Remedy},
+    host::{boot_problem::BootProblem, cni_configuration::CniConfiguration, evidence::Evidence},
 };
 
 use super::fixtures::{fleet_of, name, now, server};
 
 /// Returns the fault of `node` in a pool with three control planes, if its diagnosis prints `output`.
 fn fault(node: &str, is_ready: bool, output: &str) -> Option<Fault> {
+    fault_after(node, output, |status, _| status.ready = is_ready)
+}
+
+/// Like [`fault`], after any `change` to the node's observations.
+fn fault_after(
+    node: &str,
+    output: &str,
+    change: impl FnOnce(&mut NodeStatus, &mut Facts),
+) -> Option<Fault> {
     let names = ["c1", "c2", "c3", "w4"];
     let mut fixture = fleet_of(names.map(server)).pool("web", "c1", &names[1..]);
     let pool = fixture.fleet.pools.get_mut("web").unwrap();
@@ -21,13 +30,17 @@ fn fault(node: &str, is_ready: bool, output: &str) -> Option<Fault> {
     }
     let cluster = fixture.observed.pools.get_mut("web").unwrap();
     cluster.inspection = Some(Inspection::healthy(pool, now()));
-    cluster.nodes.get_mut(node).unwrap().ready = is_ready;
+    let status = fixture.observed.servers.get_mut(node).unwrap();
+    change(
+        cluster.nodes.get_mut(node).unwrap(),
+        status.facts.as_mut().unwrap(),
+    );
     let evidence = Evidence {
         at: now(),
         is_thorough: true,
         ..Evidence::parse(&format!("{output}\nend"), str::to_owned).unwrap()
     };
-    fixture.observed.servers.get_mut(node).unwrap().evidence = Some(Arc::new(evidence));
+    status.evidence = Some(Arc::new(evidence));
     let pool = &fixture.fleet.pools["web"];
     PoolHealth::new(&fixture.fleet, &fixture.observed, pool, now()).node_fault(&name(node))
 }
@@ -98,4 +111,83 @@ fn etcd_is_rebuilt_at_once_only_if_its_manifest_is_known_to_be_unchanged() {
     );
     let untracked = remedy("container etcd 2 panic\nuntracked");
     assert!(matches!(untracked, Remedy::After(..)), "{untracked:?}");
+}
+
+#[test]
+fn changed_host_name_is_repaired_in_place() {
+    let fault = fault("w4", false, "hostname w4.novalocal").unwrap();
+    assert!(fault.cause.contains("w4.novalocal"), "{}", fault.cause);
+    assert_eq!(fault.remedy, Remedy::Node(NodeRemedy::RestoreName));
+}
+
+/// Returns the fault of a Ready worker with these CNI files, whose new pods fail if `has_symptom`.
+fn network_fault(files: &[&str], has_symptom: bool, output: &str) -> Option<Fault> {
+    fault_after("w4", output, |node, facts| {
+        node.network_problem = has_symptom.then(|| "pod a/b has no sandbox".to_owned());
+        let files = files
+            .iter()
+            .map(|line| CniConfiguration::parse(line).unwrap());
+        facts.cni_configurations = files.collect();
+    })
+}
+
+#[test]
+fn cni_configuration_is_a_fault_only_if_it_bypasses_the_pools() {
+    const FLANNEL: &str = "flannel 10-flannel.conflist";
+    let leftover = network_fault(
+        &["- 05-a.conf", "calico 10-calico.conflist", FLANNEL],
+        false,
+        "",
+    )
+    .unwrap();
+    assert_eq!(
+        leftover.remedy,
+        Remedy::Node(NodeRemedy::RemoveCniConfiguration)
+    );
+    assert_eq!(
+        leftover.changed_files,
+        [
+            "/etc/cni/net.d/05-a.conf",
+            "/etc/cni/net.d/10-calico.conflist"
+        ]
+    );
+    assert_eq!(
+        network_fault(&[FLANNEL, "- 87-podman.conflist"], false, ""),
+        None
+    );
+
+    // Multus is suspected only once pods fail.
+    let multus = ["multus 00-multus.conf", FLANNEL];
+    assert_eq!(network_fault(&multus, false, ""), None);
+    let hint = network_fault(&multus, true, "").unwrap().hint();
+    assert!(
+        hint.starts_with("if /etc/cni/net.d/00-multus.conf"),
+        "{hint}"
+    );
+}
+
+#[test]
+fn network_restart_is_advised_only_for_a_cause_that_it_removes() {
+    let fault = |output| network_fault(&[], true, output).unwrap();
+
+    let restart = fault("flannel-file /run/flannel/subnet.env");
+    assert_eq!(restart.remedy, Remedy::Node(NodeRemedy::RestartNetwork));
+    assert_eq!(restart.explanation, Explanation::Found);
+
+    assert_eq!(fault("cni-plugin loopback").remedy.on_node(), None);
+    assert_eq!(fault("").explanation, Explanation::Unknown);
+}
+
+#[test]
+fn module_that_the_site_disables_needs_the_operator_first() {
+    let fault = fault_after("w4", "module br_netfilter", |_, facts| {
+        facts.bridge_filter_disabled = true;
+        let problem = BootProblem::parse("module br_netfilter /etc/modprobe.d/cis.conf");
+        facts.boot_problems.extend(problem);
+    });
+    let hint = fault.unwrap().hint();
+    assert!(
+        hint.starts_with("remove br_netfilter from /etc/modprobe.d/cis.conf"),
+        "{hint}"
+    );
 }

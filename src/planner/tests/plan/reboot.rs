@@ -1,12 +1,18 @@
 //! Planning a rolling reboot.
 
-use pooldeck_model::{NodeStatus, host::packages::PackageReport};
+use pooldeck_model::{
+    NodeStatus,
+    host::{boot_problem::BootProblem, packages::PackageReport},
+};
 use pooldeck_planner::{
     ops::{Create, Plan, Reboot, Request},
     plan::{Action, Confirmation, OnFailure, WarningKind, lint::lint},
 };
 
-use super::fixtures::{TestFleet, create, fleet_of, name, pool, server};
+use super::{
+    adopt::facts,
+    fixtures::{TestFleet, create, fleet_of, name, pool, server},
+};
 
 /// A pool with workers w4 to w6 and control planes counted from c1.
 pub(super) fn web(control_planes: u8) -> TestFleet {
@@ -134,4 +140,27 @@ fn rejects_servers_that_cannot_be_rebooted_safely() {
         let error = fixture.plan(&reboot(1, &[server])).unwrap_err().to_string();
         assert!(error.contains(reason), "{error}");
     }
+}
+
+#[test]
+fn preview_names_what_the_boot_undoes_and_needs_the_name_if_the_node_would_break() {
+    let plan = |line: &str, server: &str| {
+        let mut fixture = web(3);
+        fixture.fleet.pools.get_mut("web").unwrap().protected = false;
+        let problem = BootProblem::parse(line);
+        facts(&mut fixture, "w4").boot_problems.extend(problem);
+        fixture.plan(&reboot(1, &[server])).unwrap().summary
+    };
+    let names = |cautions: &[String], text: &str| cautions.iter().any(|line| line.contains(text));
+
+    let sysctl = "sysctl net.ipv4.ip_forward /etc/sysctl.conf";
+    let overridden = plan(sysctl, "w4");
+    assert!(names(&overridden.cautions, "on w4, /etc/sysctl.conf"));
+    assert_eq!(overridden.confirm, Confirmation::Yes);
+    assert!(!names(&plan(sysctl, "w5").cautions, "sysctl.conf"));
+
+    assert_ne!(plan("masked kubelet", "w4").confirm, Confirmation::Yes);
+
+    // The reboot makes the kubelet keep its name.
+    assert!(!names(&plan("hostname db", "w4").cautions, "host name"));
 }

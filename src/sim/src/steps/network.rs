@@ -68,7 +68,10 @@ pub async fn smoke_test(shell: &Shell) -> Result<(), ScriptExit> {
         let passed = shell.world(|world| {
             let host = world.machines.get(name);
             is_up = host.is_some_and(|host| host.is_up(world.now()) && host.boot.kubelet);
-            let works = is_up && host.is_some_and(|host| !host.faults.drops_pod_traffic);
+            let works = is_up
+                && host.is_some_and(|host| {
+                    !host.faults.drops_pod_traffic && !host.faults.leftover_cni
+                });
 
             let cluster = cluster(world, call).map_err(retryable)?;
             require_same_node(cluster, call)?;

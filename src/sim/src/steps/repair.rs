@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pooldeck_model::cluster::etcd::EtcdAlarm;
+use pooldeck_model::{cluster::etcd::EtcdAlarm, host::boot_problem::BootProblem};
 use pooldeck_planner::steps::Action;
 
 use super::{ScriptCall, ScriptExit, Shell, generic};
@@ -126,6 +126,12 @@ pub async fn restore(shell: &Shell, action: Action) -> Result<(), ScriptExit> {
             host.faults.damaged_etcd = false;
         } else if shell.call.is_set("POOLDECK_FILES") {
             host.faults.edited_manifest = false;
+        } else if shell.call.is_set("POOLDECK_CNI_FILES") {
+            host.faults.leftover_cni = false;
+        } else if shell.call.is_set("POOLDECK_NEXT_BOOT") {
+            host.faults.boot_problems.retain(|line| {
+                BootProblem::parse(line).is_some_and(|problem| problem.manual_fix().is_some())
+            });
         }
     });
     generic::run(shell, action.spec()).await

@@ -95,6 +95,13 @@ impl PowerPreview {
         } else if matches!(action, PowerAction::On | PowerAction::Cycle) {
             preview.warn_of_boot(snapshot, name);
         }
+
+        if action != PowerAction::Status
+            && let Some(pool) = fleet.pool_of(name)
+            && let Some(fault) = PoolHealth::new(fleet, observed, pool, now).boot_fault(name)
+        {
+            preview.warnings.push(format!("on {name}, {}", fault.cause));
+        }
         Ok(preview)
     }
 

@@ -676,6 +676,12 @@ impl<'a> Failure<'_, 'a> {
         if remedy == NodeRemedy::Reboot && self.pool.is_control_plane(self.name) {
             return None;
         }
+
+        // Do not reboot a node whose boot configuration would break it.
+        let health = self.scan.context.health(self.pool);
+        if remedy == NodeRemedy::Reboot && health.reboot_breaks(self.name) {
+            return None;
+        }
         Some(remedy)
     }
 

@@ -133,6 +133,14 @@ fn next_action<'a>(scan: &Scan<'a>, pool: &'a Pool) -> Result<Verdict, Verdict> 
         ));
     }
 
+    let health = scan.context.health(pool);
+    if let Some(name) = members.due.iter().find(|name| health.reboot_breaks(name))
+        && let Some(fault) = health.reboot_fault(name)
+    {
+        let reason = format!("{reason}, but on {name}, {}", fault.cause);
+        return Ok(Verdict::blocked(reason, fault.hint()));
+    }
+
     // Nobody reads the preview of an automatic run, so heed its warnings here. If there is no plan,
     // `Scan::check` reports the error.
     let request = Request::from(Reboot {

@@ -3,6 +3,7 @@
 pub(crate) mod availability;
 pub mod health;
 pub(crate) mod local_volumes;
+pub(crate) mod next_boot;
 pub mod preflight;
 pub mod quota;
 pub mod removal;

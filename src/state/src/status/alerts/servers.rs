@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use pooldeck_model::{
     ConnectErrorKind, ErrorKind, Hint, PoolName, Role, ServerName, ServerState,
-    health::FaultKind,
+    health::{FaultKind, PoolHealth},
     hint,
     host::{
         devices::MIN_MEMORY_PERCENT,
@@ -15,7 +15,7 @@ use pooldeck_model::{
 
 use super::{Alert, AlertKind, AlertTarget};
 use crate::{
-    status::{Health, ServerCondition, ServerRow, automation, format, runbook},
+    status::{Health, ServerCondition, ServerRow, automation, downtime, format, runbook},
     store::snapshot::Snapshot,
 };
 
@@ -30,6 +30,7 @@ pub(super) fn detect(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Ve
     alerts.extend(unusable_bmc(snapshot, row));
     alerts.extend(bmc_health(snapshot, row));
     alerts.extend(failing_hardware(snapshot, row));
+    alerts.extend(next_boot(snapshot, row, now));
     alerts
 }
 
@@ -265,6 +266,26 @@ fn cleanup_hint(snapshot: &Snapshot, name: &ServerName) -> Hint {
     } else {
         hint!("run {}", suggest!("server clean", "{name}"))
     }
+}
+
+/// Reports configuration that the member's next boot applies, and that its node cannot work with.
+fn next_boot(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Option<Alert> {
+    let pool = snapshot.fleet.pools.get(row.pool.as_ref()?)?;
+    let health = PoolHealth::new(&snapshot.fleet, &snapshot.observed, pool, now);
+    let fault = health.boot_fault(&row.name)?;
+
+    // A restore keeps the old control planes from starting.
+    if downtime::is_incomplete(snapshot, pool) {
+        return None;
+    }
+
+    let message = format!("{} (pool {})", fault.cause, pool.name);
+    Some(alert(
+        row,
+        AlertKind::Fault(fault.kind),
+        &message,
+        fault.hint(),
+    ))
 }
 
 /// Reports a BMC that could not fence its server.
