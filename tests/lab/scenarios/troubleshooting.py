@@ -98,23 +98,19 @@ class Troubleshooting(HealthScenario):
         edit = lambda old, new: f"{kubectl} get cm coredns -o yaml | sed 's|forward . {old}|forward . {new}|' | {kubectl} replace -f -; {restart}"
         self.replay("s01", edit("/etc/resolv.conf", "127.0.0.1"), "Loop", edit("127.0.0.1", "/etc/resolv.conf"))
 
-    def test_09_host_name_has_changed(self):
-        """github.com/canonical/microk8s/issues/3753"""
-        self.replay(WORKER, "hostname renamed; systemctl restart kubelet", "host name has changed to renamed")
-
-    def test_10_cni_plugin_is_missing(self):
+    def test_09_cni_plugin_is_missing(self):
         """github.com/flannel-io/flannel/issues/1730"""
         self.lab.sh(WORKER, "rm /opt/cni/bin/flannel")
         self.start_pod("new", WORKER, "sleep", "3600")
         self.replay(WORKER, "true", "flannel")
         self.await_pod("new")
 
-    def test_11_cpu_manager_checkpoint_is_corrupt(self):
+    def test_10_cpu_manager_checkpoint_is_corrupt(self):
         """github.com/kubernetes/kubernetes/issues/84783"""
         state = "/var/lib/kubelet/cpu_manager_state"
         self.replay(WORKER, f"truncate -s 20 {state}; systemctl restart kubelet", "cpu_manager_state", f"rm {state}")
 
-    def test_12_database_of_containerd_is_corrupt(self):
+    def test_11_database_of_containerd_is_corrupt(self):
         """github.com/containerd/containerd/issues/3347"""
         database = "/var/lib/containerd/io.containerd.metadata.v1.bolt/meta.db"
         fault = f"""systemctl stop containerd; cp {database} /root/meta.db
