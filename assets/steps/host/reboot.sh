@@ -9,7 +9,7 @@
 # Facts: the kernel generates a new boot ID on every boot. A Node stays Ready for 40 to 50 s after its host goes down,
 # so Ready counts only together with the current boot ID, which kubelet posts in the same status update. kubelet's
 # credentials can read its own Node.
-# include: host-settings-lib
+# include: host-settings-lib reboot-lib
 boot_id=$(cat /proc/sys/kernel/random/boot_id)
 marker=reboot-$POOLDECK_RUN
 
@@ -48,7 +48,7 @@ apply() {
     fi
     # The shutdown terminates this script. That must lead to a retry, not a failure.
     trap 'exit 75' TERM HUP
-    if [ "$(systemctl is-system-running)" != stopping ]; then
+    if ! is_shutting_down; then
         require_our_cluster
         # CoreDNS replicas that the drain moved cannot start while the API server is down. In a pool of one node, they
         # cannot start before the uncordon.
@@ -62,9 +62,7 @@ apply() {
         set_marker "$marker-$boot_id"
         sync -d "$STATE/made"
         say "rebooting from boot ID $boot_id"
-        systemctl reboot || [ "$(systemctl is-system-running)" = stopping ] ||
-            fail '`systemctl reboot` failed' 'check `systemd-inhibit --list`, or reboot the server manually'
+        request_reboot
     fi
-    sleep 120 || :
-    keep_waiting 'the server has not shut down yet' 'check `systemctl list-jobs` on the server'
+    await_shutdown
 }

@@ -4,7 +4,7 @@
 # of another cluster.
 # Facts: `kubeadm reset` leaves /etc/cni/net.d, cni0, routes, about 130 iptables rules, /etc/kubernetes/pki,
 # kubelet mounts and CNI state behind.
-# include: containerd-lib firewall-lib packages-lib
+# include: containerd-lib firewall-lib network-state-lib packages-lib
 # include: remove-chains.awk
 
 # Stops the kubelet, which could otherwise mount a volume while its files are deleted. systemctl also fails if the
@@ -14,6 +14,12 @@ disable_kubelet() {
         retry_later 'failed to stop kubelet' 'check `systemctl status kubelet`'
 }
 
+# Records what the pod network has loaded into the kernel, before the files that show it are deleted.
+record_network_state() {
+    ! has_other_cni || : >"$OTHER_CNI_FLAG"
+    ! proxy_uses_nftables || : >"$NFTABLES_FLAG"
+}
+
 # Runs `kubeadm reset` without its etcd phase, which wipes the data even if removing the member fails. Members
 # are removed through a healthy control plane instead, and `clean` deletes the data. admin.conf is deleted
 # first so that kubeadm does not wait for a dead API server. kubeadm deletes the contents of any mount that it
@@ -21,6 +27,7 @@ disable_kubelet() {
 reset_kubernetes() {
     require_our_cluster
     disable_kubelet
+    record_network_state
     volume_mounts | unmount_all
     require_no_mounts
     rm -f /etc/kubernetes/admin.conf /etc/kubernetes/super-admin.conf
@@ -38,6 +45,7 @@ reset_kubernetes() {
 remove_kubernetes() {
     require_our_cluster
     disable_kubelet
+    record_network_state
     remove_containers
     remove_images
     remove_mounts
@@ -45,8 +53,8 @@ remove_kubernetes() {
     remove_interfaces
     remove_policy_rules
     remove_chains 'KUBE-|CNI-|FLANNEL-'
-    remove_cni_addons
-    for family in ip ip6; do ! has nft || nft delete table "$family" kube-proxy 2>/dev/null || :; done
+    remove_proxy_tables
+    remove_cni_files
     # kube-proxy enables this, and its firewall rule that protects loopback services is now gone. An adopted node has no
     # saved value.
     [ "$(claim_value origin)" != adopted ] || echo 0 >/proc/sys/net/ipv4/conf/all/route_localnet
@@ -164,24 +172,28 @@ remove_ip_sets() {
         ipset destroy "$ip_set" || :
     done
 }
-# Removes what Calico and Cilium leave on a node. Their pods' interfaces went away with the pods.
-remove_cni_addons() {
-    if [ -e /sys/class/net/vxlan.calico ] || [ -d /var/lib/calico ]; then
-        # Felix's comments start with `cali:`, and iptables-save quotes them.
-        remove_chains cali- '"cali:'
-        remove_ip_sets cali
-        # Felix marks its routes with protocol 80.
-        ip route flush proto 80
-        rm -rf /var/lib/calico /var/log/calico /opt/cni/bin/calico /opt/cni/bin/calico-ipam /run/calico/*.sock
-    fi
-    if [ -e /sys/class/net/cilium_host ] || [ -d /run/cilium ]; then
-        remove_chains '(OLD_)?CILIUM_'
-        rm -rf /sys/fs/bpf/cilium /sys/fs/bpf/tc/globals/cilium_* /opt/cni/bin/cilium-cni /run/cilium/state \
-            /etc/sysctl.d/99-zzz-override_cilium.conf
-    fi
-    for link in vxlan.calico cilium_host cilium_vxlan; do
-        [ ! -e "/sys/class/net/$link" ] || ip link delete "$link"
+# Prints the address family of each of kube-proxy's nftables tables. Fails if `nft` is missing or does not work.
+# Fact: Debian 12's nft crashes on the contents of these tables, but can list their names.
+proxy_tables() {
+    has nft && nft_tables=$(nft list tables 2>/dev/null) || return 1
+    say "$nft_tables" | awk '$3 == "kube-proxy" { print $2 }'
+}
+# Deletes kube-proxy's nftables tables. Unless they are then seen to be gone, the server needs a reboot.
+remove_proxy_tables() {
+    families=$(proxy_tables) || return 0
+    for family in $families; do
+        : >"$NFTABLES_FLAG"
+        nft delete table "$family" kube-proxy || :
     done
+    if families=$(proxy_tables) && [ -z "$families" ]; then rm -f "$NFTABLES_FLAG"; fi
+}
+# Removes the files of Calico and Cilium. Their rules, interfaces and eBPF maps stay until the reboot, because the
+# server may lose its network if only some of them are removed.
+remove_cni_files() {
+    [ -e "$OTHER_CNI_FLAG" ] || return 0
+    rm -rf --one-file-system /var/lib/calico /var/log/calico
+    rm -f /opt/cni/bin/calico /opt/cni/bin/calico-ipam /opt/cni/bin/cilium-cni \
+        /etc/sysctl.d/99-zzz-override_cilium.conf
 }
 remove_files() {
     # A directory that is a mount point or a symlink is the site's configuration, and is only emptied.
@@ -350,4 +362,14 @@ list_leftovers() {
     done
     containers=$(ctr_list containers) || { say 'containerd is not responding and still has images'; return 1; }
     [ -z "$containers" ] || say "$(say "$containers" | wc -l) containers remain"
+}
+
+# Prints one line for each part of the pod network that only a reboot removes.
+list_kernel_leftovers() {
+    [ ! -e "$OTHER_CNI_FLAG" ] || say "the CNI's rules, interfaces and eBPF programs stay until the server reboots"
+    if families=$(proxy_tables) && [ -n "$families" ]; then
+        say "kube-proxy's nftables rules still exist"
+    elif [ -e "$NFTABLES_FLAG" ]; then
+        say "kube-proxy's nftables rules could not be removed, and stay until the server reboots"
+    fi
 }

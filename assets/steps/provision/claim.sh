@@ -2,7 +2,7 @@
 # Claims this server for a pool by writing /var/lib/pooldeck/claim. Undo removes the claim.
 # Never claims another fleet's server or moves a server between pools.
 # Facts: before apply, `main` holds the lock and has rejected a foreign or newer claim (exit 78, 79).
-# include: cleanup-lib
+# include: cleanup-lib network-state-lib
 may_run_unclaimed() { true; }
 
 check() {
@@ -28,8 +28,9 @@ undo() {
             'no action is needed; the server stays in that pool'
     hosts_drop name
     # Keep the claim while changes remain: it records which fleet must clean them up.
-    if [ -s "$STATE/made" ] || [ -e "$STATE/kept" ] || has_local_volumes; then
+    if [ -s "$STATE/made" ] || [ -e "$STATE/kept" ] || has_local_volumes || awaits_reboot; then
         list_leftovers || :
+        list_kernel_leftovers
         fail 'the rollback left changes on this server' 'if it stays pending cleanup, run `pooldeck server clean`'
     fi
     rm -rf "$STATE/made" "$STATE/claim" /etc/motd.d/pooldeck

@@ -1,12 +1,12 @@
 # shellcheck shell=sh
 # Reports host facts, resource usage and running workloads as `key=value` lines in one round trip.
-# Read-only and self-contained: it uses no lib.sh, claim or lock. External commands have timeouts, and a
+# Read-only and self-contained: it uses no claim or lock, nor lib.sh. External commands have timeouts, and a
 # missing tool, file or privilege only omits a value.
 # Facts: sudo removes SSH_CONNECTION, so it is read from the parent processes. Only root can see which
 # process owns a socket.
 # A probe also runs on overloaded servers, so it reads files with builtins. Each `$(...)` and pipe starts a process.
 # No timeout exceeds 5 seconds, so that a single hung command does not make the server count as overloaded.
-# include: next-boot-lib
+# include: network-state-lib next-boot-lib
 set -u
 export LC_ALL=C PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 user_id=$(id -u)
@@ -567,6 +567,7 @@ installed_state() {
         [ ! -e "$file" ] || { emit kubernetes cni-conf; break; }
     done
     [ ! -e /sys/class/net/cni0 ] || emit kubernetes cni-link
+    if [ -e /var/lib/pooldeck/claim ] && cleanup_needs_reboot; then emit kubernetes reboot-before-reuse; fi
     cluster_identity
 
     for file in $(grep -lsE '^# pooldeck-(begin|swap)|written by pooldeck' /etc/hosts /etc/fstab \

@@ -3,7 +3,7 @@
 # Anything that cannot be inspected makes the result unknown. cleanup-lib.sh defines what to look for.
 # include: cleanup-lib
 check() {
-    traces=$(list_leftovers) || inconclusive "$traces"
+    traces=$(list_leftovers && list_kernel_leftovers) || inconclusive "$traces"
     [ -z "$traces" ] || unsatisfied "$traces"
 }
 

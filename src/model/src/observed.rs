@@ -456,6 +456,14 @@ impl Facts {
         self.kubernetes.iter().any(|mark| mark == "kubelet-running")
     }
 
+    /// Returns whether the pod network has state in the kernel that a cleanup cannot remove, such as the
+    /// eBPF programs of Cilium. See `assets/steps/lib/network-state-lib.sh`.
+    pub fn needs_reboot_before_reuse(&self) -> bool {
+        self.kubernetes
+            .iter()
+            .any(|mark| mark == "reboot-before-reuse")
+    }
+
     /// Returns whether the kubelet has exited and systemd is about to start it again.
     pub fn restarts_kubelet(&self) -> bool {
         self.kubernetes

@@ -216,6 +216,7 @@ pub struct KubeadmState {
 
 /// State that a reboot discards.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct BootState {
     pub id: BootId,
     pub since: Timestamp,
@@ -227,6 +228,8 @@ pub struct BootState {
     pub kubelet: bool,
     /// `systemctl poweroff` has been called.
     pub is_stopping: bool,
+    /// `/run/pooldeck/other-cni-loaded`: a former pool's CNI has left state in the kernel.
+    pub other_cni_loaded: bool,
     /// `/run/pooldeck/restart-failed`.
     pub restart_failed: Option<Timestamp>,
     /// The last run that restarted containerd and the kubelet.
@@ -364,6 +367,7 @@ impl BootState {
             restarting_until: Timestamp::MIN,
             kubelet: false,
             is_stopping: false,
+            other_cni_loaded: false,
             restart_failed: None,
             restarted_in: String::new(),
             keepalived_stopped: false,

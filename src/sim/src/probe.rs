@@ -19,6 +19,7 @@ const OUTPUT_CAPACITY: usize = 2048;
 /// Returns a server's probe output.
 pub fn text(world: &mut SimState, server: &ServerName, now: Timestamp) -> ProbeOutput {
     let load = load(world, server, now);
+    let has_other_cni = world.has_other_cni(server);
     let Some(machine) = world.machines.get_mut(server) else {
         return ProbeOutput {
             text: String::new(),
@@ -33,6 +34,9 @@ pub fn text(world: &mut SimState, server: &ServerName, now: Timestamp) -> ProbeO
     network_lines(&mut lines, machine);
     package_lines(&mut lines, machine);
     workload_lines(&mut lines, machine);
+    if machine.disk.claim.is_some() && (has_other_cni || machine.boot.other_cni_loaded) {
+        lines.out("kubernetes", "reboot-before-reuse");
+    }
     cluster_lines(&mut lines, machine);
     pooldeck_lines(&mut lines, machine);
     kubelet_lines(&mut lines, machine);

@@ -13,7 +13,7 @@ use pooldeck_model::{
 
 use crate::{
     clock::Clock,
-    cluster::{PodController, SimCluster},
+    cluster::{PodController, SimCluster, SimCni},
     fault::{ApiFault, Disconnect, LinkFault, ScheduledFault, ScriptFault},
     host::{BootState, SimHost},
     prng::Prng,
@@ -380,6 +380,14 @@ impl SimState {
             let wait = jiff::SignedDuration::from_secs(seconds);
             machine.up_from = now.checked_add(wait).unwrap_or(now);
         }
+    }
+
+    /// Returns whether the server is a node of a cluster with a CNI other than Flannel.
+    pub fn has_other_cni(&self, server: &ServerName) -> bool {
+        let machine = self.machines.get(server);
+        let kubeadm = machine.and_then(|machine| machine.disk.kubernetes.as_ref());
+        let cluster = kubeadm.and_then(|kubeadm| self.clusters.get(&kubeadm.cluster));
+        cluster.is_some_and(|cluster| cluster.cni == Some(SimCni::Other))
     }
 
     /// Returns the cluster whose API is available on this server.

@@ -21,7 +21,7 @@ const SITE_HOSTS: &str = "192.0.2.5 nas\n";
 const SITE_FILE: &str = "/etc/containerd/certs.d/docker.io/hosts.toml";
 
 /// Returns a step as the planner creates it for a server that leaves its pool.
-fn step(name: &'static str) -> Step {
+pub(super) fn step(name: &'static str) -> Step {
     Step::new(name).with("ROLE", "worker")
 }
 
@@ -51,7 +51,7 @@ fn spare() -> Host {
 }
 
 /// Returns a control plane after `reset`.
-fn reset_node() -> Host {
+pub(super) fn reset_node() -> Host {
     let host = spare();
     let root = host.root();
     root.write("/var/lib/pooldeck/made", "kubernetes\netcd\n");
@@ -109,12 +109,6 @@ fn add_kube_proxy_rules(host: &mut Host) {
         "-A KUBE-SERVICES -j REJECT",
     ];
     host.system.iptables.add("filter", &rules);
-}
-
-fn add_calico_rules(host: &mut Host) {
-    host.root().create_dir("/var/lib/calico");
-    let jump = r#"-A INPUT -m comment --comment "cali:Cz_u1IQiXIMmKD4c" -j cali-INPUT"#;
-    host.system.iptables.add("filter", &[":cali-INPUT", jump]);
 }
 
 fn add_direct_route(host: &mut Host) {
@@ -262,7 +256,6 @@ fn clean_restores_the_site_after_any_fault() {
     let mut host = reset_node();
     let site_network = host.system.network.clone();
     add_kube_proxy_rules(&mut host);
-    add_calico_rules(&mut host);
     add_direct_route(&mut host);
     save_holds(&host);
     host.system.runtime.images.insert("private:1".to_owned());
@@ -303,14 +296,6 @@ fn clean_keeps_etcd_data_that_pooldeck_did_not_create() {
 }
 
 #[test]
-fn clean_removes_calico_rules_after_a_failed_listing() {
-    let mut host = reset_node();
-    add_calico_rules(&mut host);
-    execute_after_outage(&mut host, &step("clean"), "iptables-save");
-    assert_eq!(host.system.iptables, site_rules());
-}
-
-#[test]
 fn clean_removes_direct_routes_after_a_failed_listing() {
     let mut host = reset_node();
     let site_network = host.system.network.clone();
@@ -325,27 +310,6 @@ fn clean_releases_holds_after_a_failed_query() {
     save_holds(&host);
     execute_after_outage(&mut host, &step("clean"), "dpkg-query");
     assert!(!host.system.packages.held.contains("kubelet"));
-}
-
-#[test]
-fn clean_removes_a_calico_rule_from_a_table_without_calico_chains() {
-    let mut host = reset_node();
-    add_calico_rules(&mut host);
-    let rule = r#"-A PREROUTING -m comment --comment "cali:6gwbT8clXdHdC1b1" -j ACCEPT"#;
-    host.system.iptables.add("raw", &[rule]);
-    host.shell(&step("clean"), "mkdir /run/pooldeck; remove_cni_addons");
-    assert_eq!(host.system.iptables, site_rules());
-}
-
-#[test]
-fn clean_keeps_a_site_rule_whose_comment_resembles_calico() {
-    let mut host = reset_node();
-    let rule = r#"-A INPUT -m comment --comment "mexicali: office" -j ACCEPT"#;
-    host.system.iptables.add("filter", &[rule]);
-    let expected = host.system.iptables.clone();
-    add_calico_rules(&mut host);
-    host.shell(&step("clean"), "mkdir /run/pooldeck; remove_cni_addons");
-    assert_eq!(host.system.iptables, expected);
 }
 
 #[test]

@@ -23,6 +23,7 @@ mod init;
 mod join;
 mod kubeadm_errors;
 mod load_balancer;
+mod network_state;
 mod next_boot;
 mod node;
 mod preflight;

@@ -2,12 +2,12 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use pooldeck_model::{Role, RunId, ScriptVerb, ServerName, ServerState, server_state};
+use pooldeck_model::{Facts, Role, RunId, ScriptVerb, ServerName, ServerState, server_state};
 use pooldeck_planner::{
     ops::{Clean, Request},
     plan::Confirmation,
 };
-use pooldeck_sim::{ApiFault, ScriptFault};
+use pooldeck_sim::{ApiFault, ScriptFault, cluster::SimCni};
 use pooldeck_state::{
     run::{Outcome, Run},
     status::FleetStatus,
@@ -18,6 +18,7 @@ use pooldeck_state::{
         snapshot::Snapshot,
     },
 };
+use tokio::task::JoinHandle;
 
 use super::interference::edit_inventory;
 use crate::{
@@ -400,4 +401,70 @@ async fn plain_stop_halts_an_automatic_cleanup() {
     assert!(site.run(run).is_open());
     site.submit(CommandKind::ClearStop).await;
     assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
+}
+
+/// Returns a site whose pool `web` runs a CNI that the operator installed.
+async fn site_with_other_cni() -> (TestSite, JoinHandle<impl Sized>) {
+    let site = TestSite::small();
+    site.sim
+        .cluster("web", |cluster| cluster.cni = Some(SimCni::Other));
+    let captain = site.captain();
+
+    let web = site.pool("web").unwrap();
+    site.wait_until("the CNI to be probed", |snapshot| {
+        let mut statuses = web
+            .members
+            .keys()
+            .map(|name| snapshot.observed.servers.get(name));
+        let is_probed = statuses.all(|status| {
+            let facts = status.and_then(|status| status.facts.as_ref());
+            facts.is_some_and(Facts::needs_reboot_before_reuse)
+        });
+        is_probed.then_some(())
+    })
+    .await;
+    (site, captain)
+}
+
+#[tokio::test(start_paused = true)]
+async fn server_with_another_cni_is_rebooted_before_it_is_a_spare() {
+    let (site, captain) = site_with_other_cni().await;
+    let id = site.start(remove_worker(&site, "web")).await;
+    let server = site.run(id).plan().summary.outgoing[0].server.clone();
+    let boot_id = || site.sim.machine(&server, |machine| machine.boot.id.clone());
+    let before = boot_id();
+
+    let outcome = site.wait_for_outcome(id).await;
+    assert_eq!(
+        outcome,
+        Outcome::Succeeded,
+        "{}",
+        describe_run(&site.run(id))
+    );
+    assert_ne!(boot_id(), before);
+    assert!(site.snapshot().fleet.pending_cleanups.is_empty());
+    captain.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn rolled_back_server_with_another_cni_is_cleaned_with_a_reboot() {
+    let (site, captain) = site_with_other_cni().await;
+    let id = site.start(resize("web", "+4")).await;
+    let server = site.run(id).plan().summary.incoming[0].server.clone();
+    let boot_id = || site.sim.machine(&server, |machine| machine.boot.id.clone());
+    let before = boot_id();
+    let control_plane = site.run(id).plan().control_planes[0].clone();
+    let fault = ScriptFault::Fails(1);
+    site.sim
+        .inject_fault(&control_plane, "smoke-test", ScriptVerb::Apply, fault, 1);
+
+    assert_ne!(site.wait_for_outcome(id).await, Outcome::Succeeded);
+    site.wait_until("the server to be cleaned", |snapshot| {
+        let status = snapshot.observed.servers.get(&server);
+        let state = server_state(&snapshot.fleet, status, &server, site.sim.clock.now());
+        (state == ServerState::Spare).then_some(())
+    })
+    .await;
+    assert_ne!(boot_id(), before);
+    captain.abort();
 }

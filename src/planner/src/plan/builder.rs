@@ -808,3 +808,19 @@ pub(crate) fn end_maintenance(
         .push(StateChange::EndMaintenance);
     builder.steps
 }
+
+/// Replaces the ID of each step, and every reference to one, with `new_id` of it.
+pub(crate) fn renumber(steps: &mut [Step], new_id: impl Fn(StepId) -> StepId) {
+    for step in steps {
+        step.id = new_id(step.id);
+
+        let undo = match &mut step.policy.undo {
+            UndoRule::After(steps) => &mut steps[..],
+            UndoRule::CleansUpAfter(step) => std::slice::from_mut(step),
+            UndoRule::InReverse | UndoRule::Never => &mut [],
+        };
+        for id in step.needs.iter_mut().chain(undo) {
+            *id = new_id(*id);
+        }
+    }
+}

@@ -52,7 +52,7 @@ pub use self::context::{ControlPlaneCount, PlanContext};
 use self::{
     checks::{availability, health, local_volumes, next_boot, preflight, stored_data},
     draft::Draft,
-    procedures::{gates, gpus, power},
+    procedures::{gates, gpus, power, reuse},
     script::env,
 };
 pub use self::{
@@ -84,6 +84,7 @@ pub(crate) fn complete<R: PlanRequest>(
     context: &PlanContext<'_>,
 ) -> Result<Plan<R>, PlanError> {
     power::wake_spares(&mut draft, context);
+    reuse::reboot_before_release(&mut draft, context);
 
     availability::check_idle_runs(&draft, context)?;
     availability::check_host_keys(&draft, context)?;

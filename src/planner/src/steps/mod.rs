@@ -135,6 +135,7 @@ registry! {
     RemoveNode => node::REMOVE_NODE,
     Reset => teardown::RESET,
     Clean => teardown::CLEAN,
+    ClearKernelState => teardown::CLEAR_KERNEL_STATE,
     VerifyClean => teardown::VERIFY_CLEAN,
     Release => teardown::RELEASE,
     CheckEtcd => control_plane::CHECK_ETCD,

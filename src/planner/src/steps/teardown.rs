@@ -1,6 +1,6 @@
 //! Steps that turn a node back into a spare server.
 
-use super::{Action, AppliesTo, Phase, RunsOn, StepSpec, Undo};
+use super::{Action, AppliesTo, NodeEffect, Phase, RunsOn, StepSpec, Undo};
 
 pub(super) const STOP_KUBELET: StepSpec = StepSpec {
     description: "Stop and disable kubelet",
@@ -53,13 +53,30 @@ pub(super) const CLEAN: StepSpec = StepSpec {
     )
 };
 
+pub(super) const CLEAR_KERNEL_STATE: StepSpec = StepSpec {
+    description: "Reboot the server to remove the pod network's state from the kernel",
+    label: "rebooting",
+    hint: "check the server's console",
+    effect: NodeEffect::Reboots,
+    // Excludes the time during which the server is unreachable.
+    timeout_s: 900,
+    applies_to: AppliesTo::Leaving,
+    after: &[Action::Clean],
+    ..StepSpec::new(
+        script!("teardown", "clear-kernel-state"),
+        RunsOn::Target,
+        Undo::Irreversible,
+        Phase::Clean,
+    )
+};
+
 pub(super) const VERIFY_CLEAN: StepSpec = StepSpec {
     description: "Verify that nothing of the pool remains",
     label: "verifying",
     hint: "remove the items listed in the step's log, then retry",
     waits_only: true,
     applies_to: AppliesTo::Leaving,
-    after: &[Action::Clean],
+    after: &[Action::Clean, Action::ClearKernelState],
     ..StepSpec::new(
         script!("teardown", "verify-clean"),
         RunsOn::Target,

@@ -22,6 +22,7 @@ mod reboot;
 mod renew_certs;
 mod resize;
 mod restore;
+mod reuse;
 mod rollout;
 mod scripts;
 mod security;

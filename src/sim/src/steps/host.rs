@@ -129,7 +129,8 @@ pub fn write_claim(machine: &mut SimHost, call: &ScriptCall, extra: BTreeMap<Str
 /// Undoes a claim, unless the host still has changes that need a cleanup.
 pub async fn unclaim(shell: &Shell) -> Result<(), ScriptExit> {
     shell.sleep(40).await;
-    let undone = shell.machine(|machine| machine.disk.markers.is_empty());
+    let undone =
+        shell.machine(|machine| machine.disk.markers.is_empty() && !machine.boot.other_cni_loaded);
     if undone == Some(false) {
         return Err(ScriptExit::fail(
             "the rollback left changes on this server",

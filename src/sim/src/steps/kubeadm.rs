@@ -1,7 +1,9 @@
 //! Models of the scripts that add a host to a cluster or remove it: init, join, token, reset and
 //! clean.
 
-use pooldeck_model::{Role, STARTUP_TAINT, ScriptVerb};
+use std::time::Duration;
+
+use pooldeck_model::{Role, STARTUP_TAINT, ScriptVerb, script::exit};
 use secrecy::SecretString;
 
 use super::{ScriptCall, ScriptExit, Shell, adopt, recovery::cluster_config};
@@ -379,7 +381,9 @@ pub async fn reset(shell: &Shell) -> Result<(), ScriptExit> {
         )
         .await;
     let undo = shell.call.verb == ScriptVerb::Undo;
+    let has_other_cni = shell.world(|world| world.has_other_cni(&shell.call.server));
     change_own_host(shell, |machine| {
+        machine.boot.other_cni_loaded |= has_other_cni;
         reset_files(machine);
         // An undo also deletes the etcd data, since the pool was never ready.
         if undo {
@@ -452,15 +456,43 @@ pub async fn clean(shell: &Shell) -> Result<(), ScriptExit> {
     Ok(())
 }
 
-pub fn has_no_traces(machine: &SimHost) -> Result<(), ScriptExit> {
+fn has_no_traces(machine: &SimHost) -> Result<(), ScriptExit> {
     let traces = machine.traces();
     ScriptExit::require(traces.is_empty(), &traces.join("\n"))
+}
+
+pub fn is_kernel_clear(machine: &SimHost) -> Result<(), ScriptExit> {
+    ScriptExit::require(
+        !machine.boot.other_cni_loaded,
+        "the CNI's rules, interfaces and eBPF programs stay until the server reboots",
+    )
+}
+
+pub fn clear_kernel_state(shell: &Shell) -> Result<(), ScriptExit> {
+    // The shutdown terminates the script, which exits 75 shortly before the host goes down.
+    let sim = shell.sim.clone();
+    let server = shell.call.server.clone();
+    tokio::spawn(async move {
+        sim.clock.sleep(Duration::from_millis(500)).await;
+        if sim.machine(&server, |machine| machine.boot.other_cni_loaded) == Some(true) {
+            sim.reboot(&server);
+        }
+    });
+    Err(ScriptExit {
+        code: exit::RETRY,
+        text: "the server is shutting down".to_owned(),
+    })
+}
+
+pub fn is_verified_clean(machine: &SimHost) -> Result<(), ScriptExit> {
+    has_no_traces(machine)?;
+    is_kernel_clear(machine)
 }
 
 pub async fn verify_clean(shell: &Shell) -> Result<(), ScriptExit> {
     shell.sleep(150).await;
     let result = shell
-        .machine(|machine| has_no_traces(machine))
+        .machine(|machine| is_verified_clean(machine))
         .unwrap_or(Ok(()));
     result.map_err(|error| {
         ScriptExit::fail(

@@ -398,7 +398,8 @@ fn evaluate(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
         Action::StopKubelet => kubeadm::is_stopped(machine),
         Action::Reset => kubeadm::is_reset(machine),
         Action::Clean => kubeadm::is_cleaned(machine),
-        Action::VerifyClean => kubeadm::has_no_traces(machine),
+        Action::ClearKernelState => kubeadm::is_kernel_clear(machine),
+        Action::VerifyClean => kubeadm::is_verified_clean(machine),
 
         // A cluster that was wiped manually has no API to ask, and nothing left to undo or remove.
         // These two arms must precede the ordinary checks of the same actions.
@@ -517,6 +518,7 @@ async fn step(shell: &Shell) -> Result<(), ScriptExit> {
         }
         (Action::StopKubelet, Apply) => kubeadm::stop_kubelet(shell).await,
         (Action::Clean, Apply) => kubeadm::clean(shell).await,
+        (Action::ClearKernelState, Apply) => kubeadm::clear_kernel_state(shell),
         (Action::VerifyClean, Apply) => kubeadm::verify_clean(shell).await,
         (Action::AwaitReady, Apply) => node::await_ready(shell).await,
         (Action::AwaitReady, Undo) | (Action::RemoveNode, Apply) => node::remove(shell).await,

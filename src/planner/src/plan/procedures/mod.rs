@@ -8,5 +8,6 @@ pub mod gpus;
 pub(crate) mod node_test;
 pub(crate) mod passing;
 pub mod power;
+pub(crate) mod reuse;
 pub(crate) mod rollout;
 pub mod warm;

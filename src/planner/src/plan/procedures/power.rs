@@ -7,7 +7,8 @@ use pooldeck_model::{
 };
 
 use crate::plan::{
-    Action, PlanContext, PlanError, Step, StepId, StepPolicy, UndoRule,
+    Action, PlanContext, PlanError, Step, StepId, StepPolicy,
+    builder::renumber,
     draft::Draft,
     format,
     script::env::{Env, space_separated},
@@ -96,7 +97,7 @@ pub(crate) fn wake_spares<R>(draft: &mut Draft<R>, context: &PlanContext<'_>) {
     // A step's ID is its index, and it may depend only on earlier steps. The new steps therefore go
     // first, and all others are renumbered.
     let count = u32::try_from(claims.len()).unwrap_or(u32::MAX);
-    shift_ids(&mut draft.steps, count);
+    renumber(&mut draft.steps, |id| StepId(id.0 + count));
 
     let mut steps = Vec::new();
     for (id, claim) in (0..).map(StepId).zip(&claims) {
@@ -122,22 +123,6 @@ pub(crate) fn wake_spares<R>(draft: &mut Draft<R>, context: &PlanContext<'_>) {
         .summary
         .effects
         .push(format!("wakes {names} from standby"));
-}
-
-/// Adds `offset` to the ID of each step, and to every reference to one.
-fn shift_ids(steps: &mut [Step], offset: u32) {
-    for step in steps {
-        step.id.0 += offset;
-
-        let undo = match &mut step.policy.undo {
-            UndoRule::After(steps) => &mut steps[..],
-            UndoRule::CleansUpAfter(step) => std::slice::from_mut(step),
-            UndoRule::InReverse | UndoRule::Never => &mut [],
-        };
-        for id in step.needs.iter_mut().chain(undo) {
-            id.0 += offset;
-        }
-    }
 }
 
 /// Returns whether the server is known to be powered off: either pooldeck shut it down, or its BMC
