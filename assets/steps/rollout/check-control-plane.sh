@@ -2,6 +2,7 @@
 # Checks a control plane before kubeadm regenerates its static pods. Changes only pooldeck's own records.
 # POOLDECK_VERSION: the version that it will run.
 # POOLDECK_REMOVED_IN: a minor version such as 1.37. No client may have used an API that this release removes.
+# POOLDECK_REMOVED_GATES: the feature gates that POOLDECK_VERSION no longer has. A component does not start with one.
 # POOLDECK_MANAGED: flags and mount paths that the inventory sets, so their values in the manifests need not be kept.
 # POOLDECK_PENDING: what reconfigure-control-plane.sh has to regenerate. It is recorded before the ConfigMap changes, so
 # that a later run finishes a cancelled one.
@@ -23,6 +24,7 @@ apply() {
         fail "the API server runs $running, which is newer than $POOLDECK_VERSION" \
             "cancel the run, and finish the upgrade to $running first"
     [ -z "${POOLDECK_REMOVED_IN:-}" ] || require_no_removed_apis
+    [ -z "${POOLDECK_REMOVED_GATES:-}" ] || require_no_removed_gates
     require_no_manual_edits
     # An interrupted reconfiguration left this copy. If the current manifests work, a rollback must return to them.
     if [ -d "$STATE/kept/manifests" ] && local_control_plane_ready >/dev/null; then rm -rf "$STATE/kept/manifests"; fi
@@ -43,6 +45,20 @@ require_no_removed_apis() {
     hint="$hint so then cancel the run and pass \`--allow-removed-apis\`"
     fail "clients have used APIs that Kubernetes $POOLDECK_REMOVED_IN removes
 $removed" "$hint"
+}
+
+# kubeadm generates the new flags and files from these ConfigMaps. A flag has `NAME=true`, and a file `NAME: true`.
+require_no_removed_gates() {
+    settings=$(k_node -n kube-system get configmap kubeadm-config kubelet-config kube-proxy --ignore-not-found \
+        -o 'jsonpath={.items[*].data}') || retry_later 'cannot read from the API server'
+    removed=
+    for gate in $POOLDECK_REMOVED_GATES; do
+        case $settings in *[!A-Za-z0-9]"$gate"[=:]*) removed="$removed $gate" ;; esac
+    done
+    [ -n "$removed" ] || return 0
+    hint='cancel the run, remove them from the inventory and run `pooldeck pool reconfigure`;'
+    hint="$hint in an adopted pool, edit the ConfigMaps kubeadm-config, kubelet-config and kube-proxy"
+    fail "Kubernetes $POOLDECK_VERSION does not start with these feature gates:$removed" "$hint"
 }
 
 # Prints the flags and mount paths of the manifests on stdin. kubeadm mounts whichever CA directories the host has.

@@ -260,7 +260,7 @@ fn release_entry(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<Rele
 
     raw.parse().or_else(|| {
         let message = format!("`{key}` has an invalid release");
-        let hint = "write each as `{version: 1.38.0, end_of_life: 2028-02-28, containerd: 2.3.0}`";
+        let hint = "write each as `{version: 1.39.0, end_of_life: 2028-06-28, containerd: 2.3.0}`";
         reject(node, errors, message, hint)
     })
 }
@@ -295,6 +295,7 @@ impl RawRelease {
             containerd_series,
             containerd,
             images: Vec::new(),
+            removed_feature_gates: Vec::new(),
         })
     }
 }

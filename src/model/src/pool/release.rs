@@ -27,10 +27,13 @@ pub struct Release {
     pub containerd: Version,
     /// The containerd series to install if the repository has it, such as `2.3`, or `2` for the newest.
     pub containerd_series: String,
-    /// kubeadm's images for `version` that have tags of their own, without the registry. Empty for a
-    /// site's release.
+    /// kubeadm's images for `version` that have tags of their own, without the registry. Empty if they
+    /// are not known, as for a site's release.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub images: Vec<String>,
+    /// The feature gates of the previous minor version with which a component of this one does not start.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub removed_feature_gates: Vec<String>,
 }
 
 impl Release {
@@ -149,4 +152,11 @@ pub fn parse_version(text: &str) -> Result<Version, Diagnostic> {
 /// Formats the minor version: `1.37`.
 pub fn minor(version: &Version) -> String {
     format!("{}.{}", version.major, version.minor)
+}
+
+/// Returns whether `version`, such as `v1.37.3`, belongs to Kubernetes 1.`minor` or a later release.
+/// Returns `false` if it is not a version.
+pub fn is_at_least(version: &str, minor: u64) -> bool {
+    let bare = version.strip_prefix('v').unwrap_or(version);
+    Version::parse(bare).is_ok_and(|version| version.minor >= minor)
 }

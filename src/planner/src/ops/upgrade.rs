@@ -534,6 +534,10 @@ impl Upgrade {
         if !self.allow_removed_apis {
             checks.extend(env::env([("REMOVED_IN", release::minor(target))]));
         }
+        if let Some(release) = targets.repos.releases().of(target) {
+            let gates = release.removed_feature_gates.join(" ");
+            checks.extend(env::env([("REMOVED_GATES", gates)]));
+        }
         let backup = if upgrades_control_plane(pool, targets) {
             rollout.check_and_back_up(builder, &checks)
         } else {

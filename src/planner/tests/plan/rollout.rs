@@ -151,7 +151,7 @@ fn unsafe_upgrades_are_rejected() {
     type Change = fn(&mut TestFleet);
     let cases: [(&str, Change, &str); 8] = [
         ("1.36.7", |_| (), "downgrades are not supported"),
-        ("1.38.0", |_| (), "1.38 is not supported"),
+        ("1.39.0", |_| (), "1.39 is not supported"),
         ("1.37.4-rc.1", |_| (), "not a stable release"),
         (
             "1.37",
@@ -321,26 +321,36 @@ fn containerd_is_upgraded_first_where_it_is_too_old() {
     );
 }
 
+/// Returns a pool whose nodes all run `version`.
+fn web_at(version: &str) -> TestFleet {
+    let mut fixture = web(3);
+    let cluster = fixture.observed.pools.get_mut("web").unwrap();
+    for node in cluster.nodes.values_mut() {
+        version.clone_into(&mut node.version);
+    }
+    fixture
+}
+
+#[test]
+fn upgrade_to_the_newest_release_is_untested_and_checks_its_feature_gates() {
+    let plan = plan(&web_at("v1.37.3"), upgrade("1.38"));
+    let unknown = plan.summary.unknown.join("\n");
+    assert!(unknown.contains("v1.38.0 is untested"), "{unknown}");
+
+    let gates = variable(&plan, Action::CheckControlPlane, "REMOVED_GATES");
+    assert!(gates.contains(" DynamicResourceAllocation "), "{gates}");
+}
+
 #[test]
 fn inventory_adds_an_untested_release() {
-    let mut fixture = web(3);
-    let request = Request::from(upgrade("1.38"));
+    let mut fixture = web_at("v1.38.0");
+    let request = Request::from(upgrade("1.39"));
     assert!(fixture.plan(&request).is_err());
     let release =
-        "[{version: 1.38.2, end_of_life: 2099-01-01, containerd: 2.2.0, containerd_series: '2.3'}]";
+        "[{version: 1.39.2, end_of_life: 2099-01-01, containerd: 2.2.0, containerd_series: '2.3'}]";
     for server in fixture.fleet.servers.values_mut() {
         server.repos.releases = serde_yaml::from_str(release).unwrap();
     }
-    for node in fixture
-        .observed
-        .pools
-        .get_mut("web")
-        .unwrap()
-        .nodes
-        .values_mut()
-    {
-        node.version = "v1.37.3".to_owned();
-    }
     let unknown = fixture.plan(&request).unwrap().summary.unknown.join("\n");
-    assert!(unknown.contains("v1.38.2 is untested"), "{unknown}");
+    assert!(unknown.contains("v1.39.2 is untested"), "{unknown}");
 }

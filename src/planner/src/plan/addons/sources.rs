@@ -54,15 +54,15 @@ impl Source {
 /// Returns the repositories and images of a pool without add-ons, as upstream publishes them.
 ///
 /// # Errors
-/// If `version` is not the default patch release of a supported minor version, such as `1.37`.
+/// If `version` is not the default patch release of a minor version whose images are known, such as `1.37`.
 pub fn of_pool(version: &str) -> Result<Vec<Source>, PlanError> {
     let repos = Repos::default();
     let version = parse_version(version)?;
     let release = repos.releases.of(&version);
-    if release.is_none_or(|release| release.version != version) {
+    if release.is_none_or(|release| release.version != version || release.images.is_empty()) {
         return Err(PlanError::invalid(
             format!("the images of Kubernetes v{version} are not known"),
-            "pass a minor version such as 1.37, and compare with `kubeadm config images list`",
+            "list those of 1.37, and replace kubeadm's with the output of `kubeadm config images list`",
         ));
     }
 

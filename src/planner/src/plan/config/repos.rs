@@ -219,7 +219,7 @@ impl ResolvedRepos {
     }
 
     /// Returns the images that `kubeadm config images list` prints. Those with tags of their own are
-    /// exact only for the patch release in the release table, and are omitted for a site's release.
+    /// exact only for the patch release in the release table, and are omitted if it lacks them.
     pub fn kubeadm_images(&self) -> Vec<String> {
         let components = ["apiserver", "controller-manager", "scheduler", "proxy"];
         let image = |component| format!("{}/kube-{component}:v{}", self.images, self.version);
