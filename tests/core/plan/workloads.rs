@@ -1,8 +1,9 @@
 //! Previews from API objects. Those in `clusters/` were read from kube-apiserver 1.37.
 
 use pooldeck_external::k8s::snapshot::from_objects;
+use pooldeck_model::cluster::control_plane::Inspection;
 use pooldeck_planner::{
-    ops::{Plan, Request},
+    ops::{Plan, Request, Upgrade},
     plan::{Confirmation, compare::regressions},
 };
 use serde_json::{Value, json};
@@ -279,4 +280,34 @@ fn replicas_share_a_template_without_secrets() {
     let status = &fixture.observed.pools["web"];
     assert_eq!(status.templates.len(), 1);
     assert!(!json!(status).to_string().contains("hunter2"));
+}
+
+#[test]
+fn empty_spread_selector_counts_every_pod_since_1_38() {
+    let others =
+        json!({"matchExpressions": [{"key": HOST, "operator": "NotIn", "values": ["s01"]}]});
+    let spec = json!({
+        "affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [others]}}},
+        "topologySpreadConstraints": [{"topologyKey": HOST, "maxSkew": 1, "whenUnsatisfiable": "DoNotSchedule", "labelSelector": {}}],
+    });
+    let pods = [
+        pod("db", "s02", "1", &json!({})),
+        pod("web", "s03", "1", &spec),
+    ];
+    let is_refused = |version: &str, request: &Request| {
+        let mut fixture = web(&pods);
+        let cluster = fixture.observed.pools.get_mut("web").unwrap();
+        cluster.inspection = Some(Inspection::healthy(&fixture.fleet.pools["web"], now()));
+        for node in cluster.nodes.values_mut() {
+            version.clone_into(&mut node.version);
+        }
+        let refusal = format!("a/web: Unschedulable: topology spread over {HOST}");
+        results(&fixture.plan(request).unwrap()).contains(&refusal)
+    };
+
+    assert!(!is_refused("v1.37.3", &maintain("s03")));
+    assert!(is_refused("v1.38.0", &maintain("s03")));
+    let upgrade = |version| Request::from(Upgrade::new("web".parse().unwrap(), version));
+    assert!(!is_refused("v1.37.3", &upgrade("1.37.4")));
+    assert!(is_refused("v1.37.3", &upgrade("1.38")));
 }

@@ -22,7 +22,8 @@ fn lists_the_apis_that_are_removed_up_to_the_target_release() {
 
 #[test]
 fn lists_the_removed_feature_gates_that_the_cluster_sets() {
-    let kubeadm = r#"{"ClusterConfiguration":"- name: feature-gates\n  value: Kept=true,Flag=true\n"}"#;
+    let kubeadm =
+        r#"{"ClusterConfiguration":"- name: feature-gates\n  value: Kept=true,Flag=true\n"}"#;
     let kubelet = r#"{"kubelet":"featureGates:\n  Field: true\n  NotUnused: false\n"}"#;
     let mut host = Host::new();
     host.reply("kubectl get configmap", Reply::lines([kubeadm, kubelet]));

@@ -267,8 +267,7 @@ fn spread_constraint(constraint: &TopologySpreadConstraint, meta: &ObjectMeta) -
         .map(|labels| Selector([selector(labels).0, own.0].concat()));
 
     SpreadConstraint {
-        // Unlike elsewhere, an empty selector counts no pod.
-        selector: merged.filter(|merged| !merged.0.is_empty()),
+        selector: merged,
         topology_key: constraint.topology_key.clone(),
         max_skew: constraint.max_skew.unsigned_abs(),
         min_domains: constraint.min_domains.map_or(1, i32::unsigned_abs),

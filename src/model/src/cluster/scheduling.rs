@@ -401,7 +401,7 @@ impl AffinityTerm {
 /// A topology spread constraint with `whenUnsatisfiable: DoNotSchedule`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct SpreadConstraint {
-    /// `None` counts no pod.
+    /// `None` counts no pod. Nor does an empty selector before Kubernetes 1.38.
     pub selector: Option<Selector>,
     pub topology_key: String,
     pub max_skew: u32,

@@ -294,6 +294,8 @@ impl Replace {
                 name,
                 format!("{doubt}, so its pods could run twice and corrupt shared storage; power it off first, or pass `--keep-node`"),
             );
+            let detach = removal::immediate_detach(pool, name.as_str());
+            summary.cautions.extend(detach);
         }
 
         // If the preview relies on the server being off, each of its steps checks that again.

@@ -385,7 +385,13 @@ impl Upgrade {
         // separately.
         let own_pool = context.fleet.pools.get(&pool.name).unwrap_or(pool);
         let spares = surge.map(Surge::nodes).unwrap_or_default();
-        let pods = PodImpact::temporary_with(context, own_pool, &batches, &spares);
+
+        // The control planes are upgraded first, so the new scheduler places the workers' pods.
+        let upgraded = Pool {
+            version: format!("v{target}"),
+            ..own_pool.clone()
+        };
+        let pods = PodImpact::temporary_with(context, &upgraded, &batches, &spares);
 
         let mut builder = StepBuilder::new(OnFailure::Pause);
         let mut done = self.prepare(&mut builder, rollout, targets);

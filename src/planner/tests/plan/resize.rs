@@ -360,3 +360,20 @@ fn worker_with_unknown_utilization_is_offered_last() {
     let offers = lending::offers(&context, &pool("lab"), missing, &only, &|_| true);
     assert_eq!(offers[0].servers, [name("w3")]);
 }
+
+#[test]
+fn force_removal_cautions_that_volumes_detach_at_once_since_1_38() {
+    for (version, expected) in [("v1.37.3", false), ("v1.38.0", true)] {
+        let servers = ["s01", "s02", "s03"].map(server);
+        let mut fixture = fleet_of(servers).pool("web", "s01", &["s02", "s03"]);
+        let lost = server("s03").unreachable().status;
+        fixture.observed.servers.insert(name("s03"), lost);
+        version.clone_into(&mut fixture.fleet.pools.get_mut("web").unwrap().version);
+        let nodes = &mut fixture.observed.pools.get_mut("web").unwrap().nodes;
+        nodes.get_mut("s03").unwrap().ready = false;
+
+        let cautions = fixture.plan(&remove(&["s03"])).unwrap().summary.cautions;
+        let is_cautioned = cautions.iter().any(|text| text.contains("block volumes"));
+        assert_eq!(is_cautioned, expected, "{cautions:?}");
+    }
+}

@@ -1,6 +1,6 @@
 //! Warnings and confirmation rules for taking workers out of service.
 
-use pooldeck_model::{Capacity, Pool, ServerName};
+use pooldeck_model::{Capacity, Pool, ServerName, pool::release};
 
 use crate::{
     plan::{
@@ -141,6 +141,14 @@ pub(crate) fn warn_stalled_drains<'a>(
     }
 }
 
+/// Returns a caution if the pool detaches the volumes of a deleted Node at once. Before Kubernetes 1.38,
+/// it waits six minutes for the kubelet to unmount them. See kubernetes/kubernetes#136029.
+pub(crate) fn immediate_detach(pool: &Pool, servers: &str) -> Option<String> {
+    release::is_at_least(&pool.version, 38).then(|| {
+        format!("Kubernetes detaches any block volumes from {servers} at once, which can corrupt those that are still in use")
+    })
+}
+
 /// Describes the consequences of deleting unreachable nodes without a drain.
 fn warn_force_removal<R>(draft: &mut Draft<R>, pool: &Pool, lost: &[ServerName]) {
     if lost.is_empty() {
@@ -158,6 +166,10 @@ fn warn_force_removal<R>(draft: &mut Draft<R>, pool: &Pool, lost: &[ServerName])
     draft.summary.cautions.push(format!(
         "power off {names} first, or pods may keep running alongside their replacements"
     ));
+    draft
+        .summary
+        .cautions
+        .extend(immediate_detach(pool, &names));
     draft.summary.notes.push(CLEANED_LATER.to_owned());
     let names = format::list(lost, 3);
     draft.require_name(&pool.name, format!("{names} cannot be drained"));

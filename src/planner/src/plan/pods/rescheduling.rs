@@ -59,7 +59,7 @@ impl Rescheduling {
         fate: NodeFate,
         joining: &[(String, NodeStatus)],
     ) -> Option<Self> {
-        let cluster = Cluster::new(status, joining);
+        let cluster = Cluster::new(status, joining).with_version(&pool.version);
         let workers = PoolLoad::workers(status, pool)?;
         let mut result = Self {
             drained: batches.iter().flatten().cloned().collect(),

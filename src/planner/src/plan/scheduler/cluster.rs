@@ -9,6 +9,7 @@ use std::{
 use pooldeck_model::{
     ClusterStatus, NodeStatus, STARTUP_TAINT,
     cluster::scheduling::{PodTemplate, SpreadConstraint, Taint, TemplateId},
+    pool::release,
 };
 
 use super::{
@@ -33,6 +34,10 @@ const PER_NODE: &str = "";
 /// Caps amounts at 256 TiB, so that sums over pods and nodes rarely saturate.
 const UNLIMITED: i64 = 1 << 48;
 
+/// The minor version from which a spread constraint with an empty selector counts all pods of its
+/// namespace. Before, it counted none. See kubernetes/kubernetes#141340.
+const EMPTY_SELECTOR_COUNTS_SINCE: u64 = 38;
+
 /// The resources that every list of amounts starts with. Extended resources, such as GPUs, follow.
 pub(super) const STANDARD_RESOURCES: [&str; 3] = ["CPU", "memory", "pods"];
 
@@ -51,6 +56,8 @@ pub struct Cluster<'a> {
     admissions: RefCell<Vec<(&'a PodTemplate, Admitted)>>,
     /// What is left of [`trial::BUDGET`].
     pub(super) trial_budget: Cell<usize>,
+    /// See [`EMPTY_SELECTOR_COUNTS_SINCE`].
+    empty_selector_counts: bool,
 }
 
 pub(super) struct Node<'a> {
@@ -106,8 +113,14 @@ impl<'a> Cluster<'a> {
             .map(String::as_str)
             .collect();
 
+        // No kubelet may be newer than the control plane, so the scheduler has at least this version.
+        let mut versions = status.nodes.values().map(|node| &node.version);
+        let empty_selector_counts =
+            versions.any(|version| release::is_at_least(version, EMPTY_SELECTOR_COUNTS_SINCE));
+
         let mut cluster = Self {
             status,
+            empty_selector_counts,
             nodes: Vec::new(),
             templates: specs
                 .iter()
@@ -135,6 +148,12 @@ impl<'a> Cluster<'a> {
 
         cluster.index_topologies();
         cluster
+    }
+
+    /// Uses the scheduler's rules of `version`, such as `v1.38.0`, if that is newer than the nodes.
+    pub(crate) fn with_version(mut self, version: &str) -> Self {
+        self.empty_selector_counts |= release::is_at_least(version, EMPTY_SELECTOR_COUNTS_SINCE);
+        self
     }
 
     /// Adds a node and binds the pods that it already has.
@@ -342,6 +361,10 @@ impl<'a> Cluster<'a> {
         let Some(selector) = &constraint.selector else {
             return Vec::new();
         };
+        if selector.0.is_empty() && !self.empty_selector_counts {
+            return Vec::new();
+        }
+
         self.matching_templates(|other| {
             !other.terminating
                 && other.workload.namespace == spec.workload.namespace
