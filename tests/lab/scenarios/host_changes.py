@@ -8,6 +8,8 @@ from harness.health import HealthScenario
 from harness.lab import eventually
 
 NODE, FLAGS = "s03", "/var/lib/kubelet/kubeadm-flags.env"
+BOOT_ID = "cat /proc/sys/kernel/random/boot_id"
+DROP_IN = "/etc/systemd/system/kubelet.service.d/20-pooldeck.conf"
 NEXT_BOOT = f"{NODE}/next-boot"
 # Makes the node like one that an earlier release, or plain kubeadm, has joined.
 UNPIN = f"sed -i 's/--hostname-override=[^ \"]* *//' {FLAGS} /var/lib/pooldeck/installed{FLAGS}"
@@ -36,7 +38,11 @@ BRIDGE = {"name": "old-net", "cniVersion": "1.0.0", "type": "bridge", "bridge": 
 # Each has the change, what the alert says, and the operator's correction. Without one, `server repair` corrects it.
 SETTINGS = [
     ("echo 'blacklist br_netfilter' >/etc/modprobe.d/cis.conf", "/etc/modprobe.d/cis.conf", "rm /etc/modprobe.d/cis.conf"),
-    ("echo '/swap none swap sw 0 0' >>/etc/fstab", "/etc/fstab turns on swap", "sed -i /^.swap/d /etc/fstab"),
+    (
+        f"echo '/swap none swap sw 0 0' >>/etc/fstab; sed -i /swapoff/s/^/#/ {DROP_IN}",
+        "/etc/fstab turns on swap",
+        f"sed -i /^.swap/d /etc/fstab; sed -i /swapoff/s/^#// {DROP_IN}",
+    ),
     ("systemctl -q mask kubelet", "kubelet is masked", "systemctl -q unmask kubelet"),
     ("cp /etc/containerd/config.toml /root; echo '[[' >>/etc/containerd/config.toml", "config.toml is invalid", "cp /root/config.toml /etc/containerd"),
     ("echo KUBELET_EXTRA_ARGS=--network-plugin=cni >/etc/default/kubelet", "--network-plugin", "echo KUBELET_EXTRA_ARGS= >/etc/default/kubelet"),
@@ -47,7 +53,7 @@ SETTINGS = [
 
 
 class HostChanges(HealthScenario):
-    servers, named_servers = 1, (NODE,)
+    servers, named_servers = 2, (NODE,)
 
     def reboot_preview(self) -> str:
         """A preview probes its servers, so this does not wait for the captain to notice a change."""
@@ -64,8 +70,7 @@ class HostChanges(HealthScenario):
         self.assertIn("/etc/sysctl.conf", self.await_alert(f"{NODE}/pod-network")["message"])
         self.assertIn("remove net.ipv4.ip_forward from /etc/sysctl.conf", " ".join(self.go("server", "repair", NODE).split()))
 
-        eventually("only the warning remains", lambda: list(self.alerts()) == [NEXT_BOOT], 60)
-        self.assertEqual(self.state(), "ready")
+        eventually("only the warning remains", lambda: (self.state(), list(self.alerts())) == ("ready", [NEXT_BOOT]), 60)
         self.assertIn("/etc/sysctl.conf turns off net.ipv4.ip_forward at the next boot", self.reboot_preview())
 
         self.lab.sh(NODE, "sed -i '/^net.ipv4.ip_forward/d' /etc/sysctl.conf")
@@ -78,7 +83,7 @@ class HostChanges(HealthScenario):
             eventually(f"the preview says `{cause}`", lambda: cause in self.reboot_preview(), 30, interval=2)
             self.assertIn(cause, self.alerts()[NEXT_BOOT]["message"])
             if correction:
-                self.assertEqual(self.alerts()[NEXT_BOOT]["remedies"], [])
+                self.assertNotIn("remedies", self.alerts()[NEXT_BOOT])
                 self.lab.sh(NODE, correction)
 
         self.assertIn("restore its boot settings", self.go("server", "repair", NODE))
@@ -109,7 +114,7 @@ class HostChanges(HealthScenario):
     def test_07_cni_plugin_needs_no_repair(self):
         self.lab.sh(NODE, "mv /opt/cni/bin/bridge /root")
         self.start_pod("new", NODE, "sleep", "3600")
-        self.assertEqual(self.await_cause(NODE, "/opt/cni/bin/bridge is missing")["remedies"], [])
+        self.assertNotIn("remedies", self.await_cause(NODE, "/opt/cni/bin/bridge is missing"))
         self.lab.sh(NODE, "mv /root/bridge /opt/cni/bin")
         self.await_pod("new")
         self.k("delete", "pod", "new")
@@ -141,6 +146,27 @@ class HostChanges(HealthScenario):
 
     def test_10_kubeadm_finds_the_renamed_control_plane(self):
         self.lab.sh("s01", "kubeadm upgrade node phase control-plane --dry-run | grep -q -e '--name=s01$'")
+
+    def test_11_server_is_rebooted_after_another_cni(self):
+        """Stands in for Cilium, whose images the lab cannot build."""
+        self.lab.sh(NODE, "mkdir /run/cilium; ip link add cilium_host type veth peer name cilium_net")
+        booted = self.lab.sh(NODE, BOOT_ID)
+        self.go("pool", "resize", "web", "--add", "s02")
+
+        self.assertIn(f"reboots {NODE} after the cleanup", " ".join(self.go("pool", "resize", "web", "--remove", NODE).split()))
+
+        self.assertNotEqual(self.lab.sh(NODE, BOOT_ID), booted)
+        self.assertNotIn("cilium", self.lab.sh(NODE, "ip -o link"))
+        self.assertEqual((self.lab.leftovers(NODE), self.lab.pending_cleanup(NODE)), ([], None))
+
+    def test_12_nftables_rules_of_kube_proxy_are_removed(self):
+        self.lab.sh("s02", "nft add table ip kube-proxy; nft add table ip6 kube-proxy")
+        booted = self.lab.sh("s02", BOOT_ID)
+
+        self.go("pool", "destroy", "web")
+
+        self.assertNotIn("kube-proxy", self.lab.sh("s02", "nft list tables"))
+        self.assertEqual(self.lab.sh("s02", BOOT_ID), booted)
 
 
 if __name__ == "__main__":
