@@ -25,6 +25,7 @@ use crate::plan::{
     config::repos::{ResolvedRepos, parse_version, untested},
     format,
     script::env::{self, env},
+    sizing::placement,
 };
 
 /// Leaves time to read a preview. The captain inspects the cluster again on confirmation.
@@ -534,6 +535,25 @@ fn steps(pool: &Pool, cluster: &DiscoveredCluster) -> Vec<Step> {
     builder.steps
 }
 
+/// Describes the limits of a pool whose members have different CPU architectures. Returns `None` if
+/// they all have the same.
+fn mixed_architectures(context: &PlanContext<'_>, pool: &Pool) -> Option<String> {
+    let arch = placement::architecture(context, pool)?;
+    let has_other_arch = |name: &&ServerName| {
+        let facts = context.facts(name);
+        facts.is_some_and(|facts| !facts.arch.is_empty() && facts.arch != arch)
+    };
+    let others: Vec<_> = pool.members.keys().filter(has_other_arch).collect();
+    if others.is_empty() {
+        return None;
+    }
+
+    Some(format!(
+        "the cluster mixes CPU architectures, and only {arch} servers can join it: {} can be removed, but cannot be added again or replaced by the same architecture",
+        format::list(&others, 4)
+    ))
+}
+
 /// Lists what pooldeck will not manage in this cluster.
 fn limitations(
     context: &PlanContext<'_>,
@@ -600,6 +620,7 @@ fn limitations(
         }
     }
 
+    found.extend(mixed_architectures(context, pool));
     if settings.image_repository != repos.images {
         found.push(format!(
             "the cluster's images come from {}, but `images` in `pooldeck_kubernetes` is {}",

@@ -109,6 +109,20 @@ fn only_claims_and_lists_what_is_not_managed() {
 }
 
 #[test]
+fn mixed_architectures_are_adopted_with_a_caution() {
+    let mut fixture = unmanaged(|_| ());
+    let cautions = |fixture: &TestFleet| adopt(fixture).unwrap().summary.cautions.join("\n");
+    assert!(!cautions(&fixture).contains("architectures"));
+
+    facts(&mut fixture, "w2").arch = "aarch64".to_owned();
+    let cautions = cautions(&fixture);
+    assert!(
+        cautions.contains("only x86_64 servers can join it: w2 can be removed"),
+        "{cautions}"
+    );
+}
+
+#[test]
 fn cluster_without_workers_or_endpoint_can_be_grown() {
     let mut fixture = unmanaged(|it| {
         it.nodes.pop();

@@ -8,6 +8,7 @@ use pooldeck_model::{
     shell,
 };
 
+use super::placement;
 use crate::plan::{
     Draft, PlanContext,
     checks::stored_data,
@@ -63,9 +64,8 @@ pub fn can_join(context: &PlanContext<'_>, server: &ServerName, pool: &Pool) -> 
         return false;
     }
 
-    let member_facts = pool.members.keys().find_map(|name| context.facts(name));
-    match (facts, member_facts) {
-        (Some(own), Some(member)) => own.arch == member.arch,
+    match (facts, placement::architecture(context, pool)) {
+        (Some(facts), Some(arch)) => facts.arch == arch,
         _ => true,
     }
 }

@@ -42,6 +42,20 @@ pub(crate) fn retain_trusted(
     });
 }
 
+/// Returns the CPU architecture that a server needs to join `pool`, such as `x86_64`, or `None` if no
+/// member has reported one.
+///
+/// An adopted pool can have members of several architectures. Its first control plane decides.
+pub(crate) fn architecture<'a>(context: &PlanContext<'a>, pool: &Pool) -> Option<&'a str> {
+    // A pool that is being restored may have only workers.
+    let control_planes = pool.with_role(Role::ControlPlane).map(|(name, _)| name);
+    control_planes
+        .chain(pool.members.keys())
+        .filter_map(|name| context.facts(name))
+        .map(|facts| facts.arch.as_str())
+        .find(|arch| !arch.is_empty())
+}
+
 /// Excludes candidates that an existing pool may not use, or whose architecture, network or runtime
 /// is incompatible with it.
 pub fn retain_compatible(context: &PlanContext<'_>, pool: &Pool, survey: &mut Survey<'_>) {
@@ -57,20 +71,11 @@ pub(crate) fn retain_compatible_with(
 ) {
     retain_trusted(context, &pool.name, named, survey);
 
-    // A pool that is being restored may have only workers.
-    let control_plane = pool.with_role(Role::ControlPlane).next();
-    let Some((name, _)) = control_plane.or(pool.members.first_key_value()) else {
+    if pool.members.is_empty() {
         return;
-    };
-    let facts = context
-        .observed
-        .servers
-        .get(name)
-        .and_then(|status| status.facts.as_ref());
-    let arch = facts
-        .map(|facts| facts.arch.as_str())
-        .filter(|arch| !arch.is_empty());
+    }
 
+    let arch = architecture(context, pool);
     let version =
         context::current_version(context, pool, &[]).unwrap_or_else(|_| pool.version.clone());
     let version = repos::parse_version(&version).ok();
