@@ -18,7 +18,8 @@ use crate::{
     backup::BackupStatus,
     cluster::{
         cluster_health::{
-            BrokenWebhook, Certificate, KubeletCertificate, Pressure, PressureKind, WarningEvent,
+            BrokenWebhook, Certificate, ElectedComponent, KubeletCertificate, Pressure,
+            PressureKind, UnavailableApi, WarningEvent,
         },
         control_plane::Inspection,
         discovery::Discovery,
@@ -572,8 +573,14 @@ pub struct ClusterStatus {
     pub lacks_cni_daemon_set: bool,
     /// kube-proxy has no `DaemonSet`.
     pub lacks_kube_proxy: bool,
-    /// `None` if they could not be checked.
+    /// `None` if the poll has failed that checks them and the aggregated APIs.
     pub broken_webhooks: Option<Vec<BrokenWebhook>>,
+    /// The aggregated APIs that do not answer, oldest failure first.
+    #[serde(skip_serializing_if = "is_default")]
+    pub unavailable_apis: Vec<UnavailableApi>,
+    /// The components whose leader election Lease has expired.
+    #[serde(skip_serializing_if = "is_default")]
+    pub leaderless: Vec<ElectedComponent>,
     /// Set by the captain, over SSH, even while the API server is unreachable. Read it through
     /// [`PoolHealth`](crate::health::PoolHealth), which ignores an outdated one.
     pub inspection: Option<Arc<Inspection>>,

@@ -171,6 +171,8 @@ pub(crate) fn status(cluster: &SimCluster, now: Timestamp) -> ClusterStatus {
         budgets: Some(cluster.all_budgets(now)),
         volumes_known: true,
         broken_webhooks: Some(cluster.broken_webhooks.clone()),
+        unavailable_apis: cluster.unavailable_apis.clone(),
+        leaderless: cluster.leaderless.clone(),
         addons: Some(Arc::new(
             cluster.observe_addons(heartbeat.unwrap_or(now), now),
         )),

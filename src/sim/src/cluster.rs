@@ -12,7 +12,7 @@ use pooldeck_model::{
     Bytes, Capacity, ServerName,
     cluster::{
         blocked_pod::BlockCause,
-        cluster_health::BrokenWebhook,
+        cluster_health::{BrokenWebhook, ElectedComponent, UnavailableApi},
         etcd::EtcdAlarm,
         pods::{BudgetStatus, EvictablePods, NamedPod, Resources},
         replacement::ReplacementProblem,
@@ -213,6 +213,10 @@ pub struct SimCluster {
     pub etcd_size: Bytes,
     /// Fault injection: they are reported, but reject nothing.
     pub broken_webhooks: Vec<BrokenWebhook>,
+    /// Fault injection: they are reported, but block nothing.
+    pub unavailable_apis: Vec<UnavailableApi>,
+    /// Fault injection: they are reported, but keep working.
+    pub leaderless: Vec<ElectedComponent>,
     /// Fault injection: the IDs of the grants whose deletion an admission policy denies.
     pub protected_grants: Vec<String>,
     pub nodes: BTreeMap<String, SimNode>,
@@ -282,6 +286,8 @@ impl SimCluster {
             etcd_alarm: None,
             etcd_size: ETCD_SIZE,
             broken_webhooks: Vec::new(),
+            unavailable_apis: Vec::new(),
+            leaderless: Vec::new(),
             protected_grants: Vec::new(),
             nodes: BTreeMap::new(),
             pods: Vec::new(),

@@ -5,7 +5,7 @@ use std::{num::NonZeroUsize, time::Duration};
 use pooldeck_model::{
     Automation, AutomationMode, Bytes, ConnectErrorKind, Diagnostic, ServerName,
     cluster::{
-        cluster_health::BrokenWebhook,
+        cluster_health::{BrokenWebhook, ElectedComponent, UnavailableApi},
         etcd::EtcdAlarm,
         logs::{LogQuery, LogSource},
     },
@@ -380,6 +380,96 @@ async fn broken_webhook_withdraws_the_promise_that_pods_reschedule() {
             .any(|it| it.text.contains("reschedule")),
         "{review:?}"
     );
+}
+
+fn alert_ids(site: &TestSite) -> Vec<String> {
+    let alerts = status(site).alerts;
+    alerts
+        .iter()
+        .map(|alert| alert.id.as_str().to_owned())
+        .collect()
+}
+
+fn add_unavailable_api(site: &TestSite, lacks_backend: bool) {
+    let api = UnavailableApi {
+        name: "v1beta1.custom.metrics.k8s.io".to_owned(),
+        problem: "it does not answer".to_owned(),
+        since: Some(site.sim.clock.now()),
+        lacks_backend,
+    };
+    site.sim
+        .cluster(POOL, |cluster| cluster.unavailable_apis.push(api));
+}
+
+#[tokio::test(start_paused = true)]
+async fn api_service_without_a_backend_is_named_and_blocks_no_run() {
+    let site = site(1).await;
+    add_unavailable_api(&site, true);
+
+    let alert = expect_alert(&site, "ha/aggregated-api").await;
+    let remedy = "`kubectl delete apiservice v1beta1.custom.metrics.k8s.io`";
+    assert!(alert.hint.contains(remedy), "{alert:?}");
+
+    let request = reboot(&site.workers(POOL)[0]);
+    assert!(
+        !site
+            .plan(&request)
+            .await
+            .unwrap()
+            .summary
+            .pods_may_not_start
+    );
+    site.expect_success(site.start(request).await).await;
+
+    site.sim
+        .cluster(POOL, |cluster| cluster.unavailable_apis.clear());
+    sleep_minutes(1).await;
+    assert_eq!(status(&site).alerts, []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn api_service_with_a_pod_gets_time_to_start() {
+    let site = site(1).await;
+    add_unavailable_api(&site, false);
+
+    sleep_minutes(5).await;
+    assert_eq!(status(&site).alerts, []);
+
+    sleep_minutes(2).await;
+    assert_eq!(alert_ids(&site), ["ha/aggregated-api"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn expired_lease_is_reported_unless_etcd_explains_it() {
+    let site = site(1).await;
+    site.sim.cluster(POOL, |cluster| {
+        cluster.leaderless.push(ElectedComponent::Scheduler);
+    });
+
+    // An election takes a moment.
+    sleep(Duration::from_secs(30)).await;
+    assert_eq!(status(&site).alerts, []);
+
+    sleep_minutes(1).await;
+    let alert = expect_alert(&site, "ha/leader-election").await;
+    let server = site.control_planes(POOL)[0].clone();
+    let logs = format!("`pooldeck server logs {server} kube-scheduler`");
+    assert!(alert.hint.contains(&logs), "{alert:?}");
+    let plan = site.plan(&reboot(&site.workers(POOL)[0])).await.unwrap();
+    assert!(plan.summary.pods_may_not_start);
+
+    site.sim.cluster(POOL, |cluster| {
+        cluster.etcd_alarm = Some(EtcdAlarm::NoSpace)
+    });
+    sleep_minutes(1).await;
+    assert_eq!(alert_ids(&site), ["ha/etcd-alarm"]);
+
+    site.sim.cluster(POOL, |cluster| {
+        cluster.etcd_alarm = None;
+        cluster.leaderless.clear();
+    });
+    sleep_minutes(1).await;
+    assert_eq!(status(&site).alerts, []);
 }
 
 #[tokio::test(start_paused = true)]

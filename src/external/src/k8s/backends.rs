@@ -1,5 +1,5 @@
-//! Polls the backends of the Services that a cluster depends on: DNS, and admission webhooks that
-//! fail closed.
+//! Polls the backends that a cluster depends on: DNS, admission webhooks that fail closed, aggregated
+//! APIs, and the leaders of the scheduler and the controller manager.
 //!
 //! A webhook for pods is also called, through a dry run of a pod's creation. That finds one that hangs
 //! or has a URL. Other webhooks are checked only if they have a Service.
@@ -23,11 +23,14 @@ use kube::{
     api::{ListParams, PostParams},
     core::{Request, Selector},
 };
-use pooldeck_model::{ClusterStatus, RemoteName, cluster::cluster_health::BrokenWebhook};
+use pooldeck_model::{
+    ClusterStatus, RemoteName,
+    cluster::cluster_health::{BrokenWebhook, ElectedComponent, UnavailableApi},
+};
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
-use super::addons::list;
+use super::{addons::list, api_services, leaders::Leaders};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(15);
 const POLL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -78,14 +81,19 @@ pub(super) struct Backends {
     /// The webhooks for pods that are not known to be broken.
     pod_webhooks: Vec<Webhook>,
     broken_webhooks: Vec<BrokenWebhook>,
+    unavailable_apis: Vec<UnavailableApi>,
+    leaderless: Vec<ElectedComponent>,
     has_dns: bool,
 }
 
 impl Backends {
-    /// Writes the broken webhooks to `status`, and reports a kube-dns Service without ready endpoints
-    /// unless `status` already reports failing CoreDNS pods.
+    /// Writes the results to `status`. Failing CoreDNS pods that it already reports take precedence
+    /// over a kube-dns Service without ready endpoints.
     pub(super) fn record(&self, status: &mut ClusterStatus) {
         status.broken_webhooks = Some(self.broken_webhooks.clone());
+        status.unavailable_apis.clone_from(&self.unavailable_apis);
+        status.leaderless.clone_from(&self.leaderless);
+
         if !self.has_dns && status.dns_problem.is_none() {
             let problem = "the Service kube-system/kube-dns is missing or has no ready endpoint";
             status.dns_problem = Some(problem.to_owned());
@@ -93,11 +101,17 @@ impl Backends {
     }
 }
 
-/// Returns an endless stream of the polls that follow [`observe`]. They add the dry runs, which can be slow.
+/// Returns an endless stream of the polls that follow [`observe`]. They add the leases, which
+/// need two polls, and the dry runs, which can be slow.
 pub(super) fn poll(client: Client) -> BoxStream<'static, Option<Backends>> {
-    let polls = stream::unfold(client, |client| async move {
+    let state = (client, Leaders::default());
+    let polls = stream::unfold(state, |(client, mut leaders)| async move {
         sleep(POLL_INTERVAL).await;
         let mut backends = observe(&client).await;
+
+        if let Some(backends) = backends.as_mut() {
+            backends.leaderless = leaders.find_leaderless(&client).await;
+        }
 
         // Skip the dry runs if a webhook is already known to reject pods.
         if let Some(backends) = backends.as_mut()
@@ -109,13 +123,14 @@ pub(super) fn poll(client: Client) -> BoxStream<'static, Option<Backends>> {
         {
             backends.broken_webhooks.insert(0, unresponsive);
         }
-        Some((backends, client))
+        Some((backends, (client, leaders)))
     });
     polls.boxed()
 }
 
-/// Checks whether kube-dns and the Services of fail-closed admission webhooks have ready endpoints.
-/// Returns `None` if an API request fails or the check times out.
+/// Checks whether kube-dns and the Services of fail-closed admission webhooks have ready endpoints,
+/// and whether the aggregated APIs are available. Returns `None` if an API request fails or the check
+/// times out.
 pub(super) async fn observe(client: &Client) -> Option<Backends> {
     timeout(POLL_TIMEOUT, check_endpoints(client)).await.ok()?
 }
@@ -149,6 +164,8 @@ async fn check_endpoints(client: &Client) -> Option<Backends> {
     Some(Backends {
         pod_webhooks,
         broken_webhooks,
+        unavailable_apis: api_services::find_unavailable(client).await?,
+        leaderless: Vec::new(),
         has_dns: has_backend(client, "kube-system/kube-dns").await?,
     })
 }

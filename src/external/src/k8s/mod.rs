@@ -1,16 +1,19 @@
 //! Read-only view of Kubernetes clusters. All writes go through step scripts.
 //!
 //! [`watch`] follows nodes, pods and the other kinds that planning needs, and caches a small summary
-//! of each object. Add-ons, webhooks and usage are polled. [`snapshot`] combines the summaries into
-//! a [`ClusterStatus`]. On request, [`replacements`] makes dry runs for the workloads of a drain.
+//! of each object. Add-ons, webhooks, aggregated APIs, leases and usage are polled. [`snapshot`]
+//! combines the summaries into a [`ClusterStatus`]. On request, [`replacements`] makes dry runs for
+//! the workloads of a drain.
 //!
 //! A pool's administrators control its API server, so responses, caches and snapshots all have size
 //! limits.
 
 mod addons;
+mod api_services;
 mod backends;
 mod claims;
 mod constraints;
+mod leaders;
 mod limits;
 mod log_delivery;
 mod node_data;
@@ -22,6 +25,8 @@ mod serving_requests;
 pub mod snapshot;
 mod system_pods;
 mod templates;
+#[cfg(test)]
+mod test_client;
 mod usage;
 mod volume_usage;
 mod volumes;

@@ -1,4 +1,5 @@
-//! Cluster health signals: node pressure conditions, warning events and certificate expiry.
+//! Cluster health signals: node pressure conditions, warning events, failed backends and certificate
+//! expiry.
 
 use jiff::{SignedDuration, Timestamp};
 use schemars::JsonSchema;
@@ -84,6 +85,36 @@ pub struct BrokenWebhook {
     pub problem: String,
     /// Its rules match the creation of pods. Its selectors may still exempt some.
     pub rejects_pods: bool,
+}
+
+/// An aggregated API whose `APIService` has the condition `Available=False`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnavailableApi {
+    /// The name of the `APIService`, such as `v1beta1.metrics.k8s.io`.
+    pub name: String,
+    /// What was observed, such as `its Service monitoring/adapter does not exist`. For display only.
+    pub problem: String,
+    /// When the condition last changed.
+    pub since: Option<Timestamp>,
+    /// Its Service does not exist or selects no pod, so it is not merely starting.
+    pub lacks_backend: bool,
+}
+
+/// A control-plane component of which only the elected replica works. `Display` gives the name of its
+/// container and of its Lease.
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, strum::Display,
+)]
+#[serde(rename_all = "kebab-case")]
+pub enum ElectedComponent {
+    #[strum(to_string = "kube-controller-manager")]
+    ControllerManager,
+    #[strum(to_string = "kube-scheduler")]
+    Scheduler,
+}
+
+impl ElectedComponent {
+    pub const ALL: [Self; 2] = [Self::ControllerManager, Self::Scheduler];
 }
 
 /// The credentials with which a pool member's kubelet logs in to the API server.

@@ -1,19 +1,29 @@
-//! Faults of a whole pool: etcd, the API endpoint, the CNI, CoreDNS and admission webhooks.
+//! Faults of a whole pool: etcd, the API endpoint, leader elections, the CNI, CoreDNS, admission
+//! webhooks and aggregated APIs.
 
 use std::net::IpAddr;
+
+use jiff::SignedDuration;
 
 use super::{Diagnosis, ETCD_SIZE_WARNING_PERCENT, Fault, FaultKind, PoolHealth, Remedy};
 use crate::{
     ClusterStatus, Cni, Role,
-    cluster::etcd::{EtcdAlarm, EtcdStatus},
+    cluster::{
+        cluster_health::ElectedComponent,
+        etcd::{EtcdAlarm, EtcdStatus},
+    },
     hint::Words,
 };
+
+/// How long an aggregated API may be unavailable while its pod starts or moves. It is the `for` of the
+/// Kubernetes mixin's `KubeAggregatedAPIDown`.
+const API_STARTUP_TIME: SignedDuration = SignedDuration::from_mins(5);
 
 impl PoolHealth<'_> {
     /// Returns the faults that concern no single server, most severe first.
     pub fn pool_faults(&self) -> Vec<Fault> {
         let etcd = self.etcd().ok().flatten();
-        let mut found = Vec::new();
+        let mut found: Vec<Diagnosis> = Vec::new();
 
         // Faults that stop the whole cluster from accepting changes.
         if let Some(etcd) = etcd {
@@ -22,6 +32,11 @@ impl PoolHealth<'_> {
         }
         // A virtual IP that cannot move has the same remedy as one that is down, so one is enough.
         found.extend(self.endpoint().or_else(|| self.vip_failover()));
+
+        // No Lease can be renewed during an outage.
+        if !found.iter().any(|diagnosis| diagnosis.kind.is_outage()) {
+            found.extend(self.leader_election());
+        }
 
         // Faults that put the control plane at risk.
         if let Some(etcd) = etcd {
@@ -38,6 +53,7 @@ impl PoolHealth<'_> {
             found.extend(self.missing_kube_proxy(cluster));
             found.extend(self.dns(cluster));
             found.extend(webhooks(cluster));
+            found.extend(self.aggregated_api(cluster));
             found.extend(disruptions(cluster));
         }
 
@@ -180,6 +196,36 @@ impl PoolHealth<'_> {
         Some(Diagnosis::manual(FaultKind::VipConflict, cause, hint))
     }
 
+    /// Reports a scheduler or controller manager that has no leader, although a replica seems to work.
+    fn leader_election(&self) -> Option<Diagnosis> {
+        let cluster = self.cluster()?;
+        let component = cluster.leaderless.first()?;
+
+        // If every control plane has a fault of its own, those faults name the cause.
+        let api_servers = &self.control_plane().ok()?.api_servers;
+        let (server, _) = api_servers.iter().find(|(name, api_server)| {
+            let node = cluster.nodes.get(name.as_str());
+            api_server.is_ok()
+                && node.is_some_and(|node| node.ready && node.control_plane_problem.is_none())
+        })?;
+
+        let (effect, kubeconfig) = match component {
+            ElectedComponent::ControllerManager => (
+                "pods are not replaced and Services are not updated",
+                "controller-manager.conf",
+            ),
+            ElectedComponent::Scheduler => ("new pods are not scheduled", "scheduler.conf"),
+        };
+        let cause = format!(
+            "{component} has no leader, so {effect}: it runs on {server}, but its Lease has expired"
+        );
+        let hint = format!(
+            "see {}, and check that /etc/kubernetes/{kubeconfig} can log in and update the Lease",
+            shell!("pooldeck server logs {} {}", server, component)
+        );
+        Some(Diagnosis::manual(FaultKind::LeaderElection, cause, hint))
+    }
+
     fn missing_cni(&self, cluster: &ClusterStatus) -> Option<Diagnosis> {
         if !cluster.lacks_cni_daemon_set || self.pool.cni != Cni::Flannel {
             return None;
@@ -223,6 +269,27 @@ impl PoolHealth<'_> {
         Some(Diagnosis::manual(FaultKind::CoreDns, cause, hint))
     }
 
+    /// Reports the aggregated APIs that have no backend, or whose backend has had time to start.
+    fn aggregated_api(&self, cluster: &ClusterStatus) -> Option<Diagnosis> {
+        let mut failed = cluster.unavailable_apis.iter().filter(|api| {
+            let age = api.since.map(|since| self.now.duration_since(since));
+            api.lacks_backend || age.is_none_or(|age| age >= API_STARTUP_TIME)
+        });
+        let api = failed.next()?;
+
+        // The namespace controller waits until it can list every kind of object.
+        let more = and_more(failed.count());
+        let cause = format!(
+            "APIService {}{more} is unavailable, so namespaces cannot be deleted: {}",
+            api.name, api.problem
+        );
+        let hint = format!(
+            "repair its backend, or run {} if it is no longer used",
+            shell!("kubectl delete apiservice {}", api.name)
+        );
+        Some(Diagnosis::manual(FaultKind::AggregatedApi, cause, hint))
+    }
+
     /// Reports the first health check that could not run.
     fn failed_check(&self) -> Option<Diagnosis> {
         // An unreachable API server is reported separately, and explains every check that cannot run.
@@ -245,8 +312,8 @@ impl PoolHealth<'_> {
                 ("cannot read etcd's alarms".to_owned(), etcd.into())
             }
             _ if cluster.broken_webhooks.is_none() => (
-                "cannot check the admission webhooks".to_owned(),
-                "check that admin.conf may list webhook configurations and EndpointSlices".into(),
+                "cannot check the admission webhooks and aggregated APIs".to_owned(),
+                "check that admin.conf may list webhook configurations, APIServices and EndpointSlices".into(),
             ),
             _ => return None,
         };

@@ -63,6 +63,8 @@ pub enum FaultKind {
     VipConflict,
     /// The virtual IP cannot move to a control plane, because its keepalived or HAProxy is stopped.
     VipFailover,
+    /// No replica of kube-scheduler or kube-controller-manager is the leader, although one runs.
+    LeaderElection,
     CniMissing,
     KubeProxyMissing,
     #[serde(rename = "coredns")]
@@ -70,6 +72,8 @@ pub enum FaultKind {
     CoreDns,
     /// An admission webhook fails closed and does not answer.
     Webhook,
+    /// An aggregated API is unavailable, which blocks the deletion of namespaces.
+    AggregatedApi,
     /// A workload has not recovered from a run.
     Workload,
     /// A check cannot run.
@@ -110,10 +114,12 @@ impl FaultKind {
             Self::ApiEndpoint => "no endpoint",
             Self::VipConflict => "VIP conflict",
             Self::VipFailover => "no failover",
+            Self::LeaderElection => "no leader",
             Self::CniMissing => "no CNI",
             Self::KubeProxyMissing => "no kube-proxy",
             Self::CoreDns => "no DNS",
             Self::Webhook => "webhook down",
+            Self::AggregatedApi => "API missing",
             Self::Workload => "workload down",
             Self::HealthUnknown => "unknown",
             Self::NotJoined => "not joined",
@@ -165,6 +171,8 @@ impl FaultKind {
                 | Self::KubeProxyMissing
                 | Self::CoreDns
                 | Self::Webhook
+                | Self::AggregatedApi
+                | Self::LeaderElection
                 | Self::Workload
                 | Self::ControlPlanePod
                 | Self::PodNetwork
@@ -185,7 +193,8 @@ impl FaultKind {
             // The probe of the previous holder can take this long to show a failover.
             Self::VipConflict => 25,
             Self::CniMissing | Self::CoreDns | Self::ControlPlanePod | Self::KubeProxyMissing => 30,
-            Self::HealthUnknown => 45,
+            Self::HealthUnknown | Self::AggregatedApi => 45,
+            Self::LeaderElection => 60,
             Self::Gpu => 120,
             Self::EtcdAlarm
             | Self::EtcdExtraMember

@@ -31,10 +31,14 @@ pub(super) fn pool_faults(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> V
     let is_changing = control_planes.any(|(name, _)| is_changing(snapshot, name, now));
     let is_down = is_api_down(snapshot, pool, now);
     faults.retain(|fault| match fault.kind {
-        FaultKind::EtcdQuorum | FaultKind::CoreDns | FaultKind::Webhook => !is_down,
+        FaultKind::EtcdQuorum
+        | FaultKind::CoreDns
+        | FaultKind::Webhook
+        | FaultKind::AggregatedApi => !is_down,
         FaultKind::ApiEndpoint
         | FaultKind::VipConflict
         | FaultKind::VipFailover
+        | FaultKind::LeaderElection
         | FaultKind::HealthUnknown => !is_changing,
         _ => true,
     });

@@ -208,7 +208,10 @@ pub(crate) fn account_for_faults<R>(
     let starts_pods = draft.steps.iter().any(Step::evicts) || !draft.policy.joining.is_empty();
     let (blocking, other): (Vec<_>, Vec<_>) = faults.iter().partition(|fault| match fault.kind {
         FaultKind::Webhook => starts_pods && webhook_rejects_pods,
-        FaultKind::PodNetwork | FaultKind::ApiEndpoint | FaultKind::CniMissing => starts_pods,
+        FaultKind::PodNetwork
+        | FaultKind::ApiEndpoint
+        | FaultKind::CniMissing
+        | FaultKind::LeaderElection => starts_pods,
         _ => false,
     });
 
