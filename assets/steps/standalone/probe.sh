@@ -309,10 +309,11 @@ query_disks() {
 # MegaRAID controller, but not these, and their numbers can have gaps.
 smart_array_disks() {
     case $arrays in *" $adapter "*) return 0 ;; esac
-    arrays="$arrays$adapter " bay=0
-    while [ $bay -lt 32 ]; do
-        smart_disk "$1" "cciss,$bay" &
-        bay=$((bay + 1))
+    arrays="$arrays$adapter "
+
+    # The hpsa driver refuses more than ten of these commands at a time.
+    for first in 0 1 2 3 4 5 6 7; do
+        for offset in 0 8 16 24; do smart_disk "$1" "cciss,$((first + offset))"; done &
     done
 }
 # smart_disk DEVICE TYPE: prints lines of `smart=NAME PART`, with one empty part after a timeout. Other disks write to
@@ -455,7 +456,8 @@ is_agent() {
         # Security, inventory and configuration.
         wazuh-agent* | ossec-agentd | osqueryd | falcon-sensor* | glpi-agent* | fusioninventory* | cf-serverd) ;;
         # The backup clients of Bacula, Bareos, UrBackup, Veeam, IBM, NetBackup, Commvault, Dell and Acronis.
-        bacula-fd | bareos-fd | urbackupclient* | veeam* | dsmcad | bpcd | vnetd | pbx_exchange) ;;
+        bacula-fd | bareos-fd | urbackupclient* | dsmcad | bpcd | vnetd | pbx_exchange) ;;
+        veeamservice | veeamagent | veeamjobman | veeamdeploy*) ;;
         cvd | cvlaunchd | ClMgrS | nsrexecd | avagent* | acronis* | aakore) ;;
         # Guest agents.
         qemu-ga | vmtoolsd | waagent | amazon-ssm-agen* | google_guest_ag* | google_osconfig* | xe-daemon) ;;
@@ -635,6 +637,46 @@ node_services() {
     capture 3 systemctl show kubelet -p SubState --value
     [ "$output" != auto-restart ] || emit kubernetes kubelet-restarting
 }
+# Reports how much of its file systems and of the kernel's limits a node uses, and the failed links of its bonds.
+node_resources() {
+    [ -e /var/lib/pooldeck/claim ] || return 0
+    file_systems
+    kernel_limits
+    bond_links
+}
+# The kubelet watches only its own file system and containerd's. A read-only one always looks full.
+file_systems() {
+    set --
+    for dir in /etc /var/log /var/lib /var/lib/containerd /var/lib/kubelet /var/lib/etcd; do
+        [ ! -w "$dir" ] || set -- "$@" "$dir"
+    done
+    [ $# -gt 0 ] || return 0
+    capture 2 df --output=size,avail,itotal,iavail,target "$@"
+    for_each_line report_file_system "$output"
+}
+report_file_system() { emit file_system "$*"; }
+# dash reads one byte at a time, and a numeric sysctl ends after the first read, so `read` would get only one digit.
+kernel_limits() {
+    read -r _ _ _ threads _ </proc/loadavg && emit threads "${threads#*/}"
+    for_each_line report_sysctl "$(grep -sH '' /proc/sys/fs/file-nr /proc/sys/fs/file-max /proc/sys/kernel/pid_max \
+        /proc/sys/kernel/threads-max /proc/sys/net/netfilter/nf_conntrack_count \
+        /proc/sys/net/netfilter/nf_conntrack_max)"
+}
+# report_sysctl FILE:NUMBER...: the key is the name of the file.
+report_sysctl() {
+    file=${1%:*}
+    emit "${file##*/}" "${1##*:}"
+}
+bond_links() {
+    for dir in /sys/class/net/*/bonding; do
+        bond=${dir%/bonding}
+        read_line "$dir/slaves"
+        for link in $line; do
+            read_line "/sys/class/net/$link/bonding_slave/mii_status"
+            [ "$line" != down ] || emit bond_link_down "${bond##*/} $link"
+        done
+    done
+}
 node_configuration() {
     [ "$user_id" = 0 ] && [ -e /var/lib/pooldeck/claim ] && [ -s /etc/kubernetes/kubelet.conf ] || return 0
     line=
@@ -697,6 +739,7 @@ probe() {
     certificates
     kubelet_credentials
     node_services
+    node_resources
     node_configuration
     printf 'pooldeck-probe-end\n'
 }

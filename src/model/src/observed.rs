@@ -23,6 +23,7 @@ use crate::{
         },
         control_plane::Inspection,
         discovery::Discovery,
+        node_problem::NodeProblem,
         pods::{BudgetStatus, EvictablePods, Resources},
         replacement::ReplacementCheck,
         scheduling::{Labels, PendingPods, PodTemplate, Taint, TemplateId, is_default},
@@ -42,6 +43,7 @@ use crate::{
         preflight::{PreflightFinding, PreflightReport, check_facts},
         source_report::SourceReport,
         stored_data::StoredData,
+        warning::HostWarning,
     },
     id::{BootId, MachineId},
     name::{PoolName, ServerName},
@@ -417,6 +419,9 @@ pub struct Facts {
     /// [`PoolHealth::boot_fault`](crate::health::PoolHealth::boot_fault).
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub boot_problems: Vec<BootProblem>,
+    /// Only reported by claimed servers. Alerts read [`ServerStatus::lasting_warnings`].
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<HostWarning>,
 }
 
 impl Facts {
@@ -573,7 +578,7 @@ pub struct ClusterStatus {
     pub lacks_cni_daemon_set: bool,
     /// kube-proxy has no `DaemonSet`.
     pub lacks_kube_proxy: bool,
-    /// `None` if the poll has failed that checks them and the aggregated APIs.
+    /// `None` if the last check of the webhooks and aggregated APIs failed.
     pub broken_webhooks: Option<Vec<BrokenWebhook>>,
     /// The aggregated APIs that do not answer, oldest failure first.
     #[serde(skip_serializing_if = "is_default")]
@@ -680,6 +685,9 @@ pub struct NodeStatus {
     /// updates it only every five minutes.
     pub not_ready_since: Option<Timestamp>,
     pub pressures: Vec<Pressure>,
+    /// The conditions of node-problem-detector that are true.
+    #[serde(skip_serializing_if = "is_default")]
+    pub problems: BTreeSet<NodeProblem>,
     /// The node has a custom taint, so ordinary pods are not scheduled on it.
     pub tainted: bool,
     /// The node still has the startup taint that the smoke test removes.

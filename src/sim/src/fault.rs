@@ -100,6 +100,8 @@ pub struct ScheduledFault {
 #[expect(clippy::struct_excessive_bools, reason = "independent faults")]
 pub struct HostFaults {
     pub degraded_raid: bool,
+    /// One link of its bond is down.
+    pub degraded_bond: bool,
     /// The kernel no longer lists the disk.
     pub missing_disk: bool,
     /// The fractions of CPU and memory in use, whatever the pods request.

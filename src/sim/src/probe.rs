@@ -172,6 +172,9 @@ fn network_lines(lines: &mut ProbeWriter, machine: &SimHost) {
     lines.out("address", format!("{address}/15"));
     lines.out("route", "198.18.0.0/15");
     lines.out("dns_self", "ok");
+    if machine.faults.degraded_bond {
+        lines.out("bond_link_down", "bond0 eno2");
+    }
 }
 
 /// Reports the installed packages and, on an unclaimed host, the prewarmed images.

@@ -26,6 +26,7 @@ mod load_balancer;
 mod network_state;
 mod next_boot;
 mod node;
+mod node_resources;
 mod preflight;
 mod prepare;
 mod prepare_addons;

@@ -760,6 +760,28 @@ async fn warning_of_the_next_boot_outlasts_a_repair_until_the_sites_file_changes
 }
 
 #[tokio::test(start_paused = true)]
+async fn degraded_bond_is_reported_only_once_several_probes_have_found_it() {
+    let site = site(1).await;
+    let worker = site.workers(POOL)[0].clone();
+    let id = format!("{worker}/bond");
+    let alert = || status(&site).alert(&id.parse().unwrap()).cloned();
+
+    site.sim
+        .machine(&worker, |host| host.faults.degraded_bond = true);
+    sleep_minutes(5).await;
+    assert_eq!(alert(), None);
+
+    sleep_minutes(11).await;
+    assert_eq!(alert().unwrap().message, "the link eno2 of bond0 is down");
+    assert_eq!(status(&site).pools[0].state, PoolState::Ok);
+
+    site.sim
+        .machine(&worker, |host| host.faults.degraded_bond = false);
+    sleep_minutes(6).await;
+    assert_eq!(alert(), None);
+}
+
+#[tokio::test(start_paused = true)]
 async fn leftover_cni_configuration_is_named_and_removed() {
     let site = site(1).await;
     let worker = site.workers(POOL)[0].clone();

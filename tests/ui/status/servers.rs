@@ -1,6 +1,8 @@
 //! Server and pool status under maintenance and connection failures.
 
-use pooldeck_model::{ConnectError, ConnectErrorKind, ServerName, ServerState};
+use pooldeck_model::{
+    ConnectError, ConnectErrorKind, ServerName, ServerState, cluster::node_problem::NodeProblem,
+};
 use pooldeck_state::{
     status::{FleetStatus, Health},
     store::{heartbeat::SuspectedPartition, snapshot::Snapshot},
@@ -112,6 +114,28 @@ fn unreachable_api_makes_node_state_unknown() {
         it.observed.pools.get_mut("web").unwrap().error = Some("no way".to_owned());
     };
     assert_eq!(state(cordoned), "no API");
+}
+
+#[test]
+fn node_problem_is_an_alert_while_the_node_is_ready() {
+    let message = |problems: &[NodeProblem], ready: bool| {
+        let mut snapshot = fixture::world().snapshot;
+        let node = of_s04(&mut snapshot);
+        node.problems.extend(problems);
+        node.ready = ready;
+
+        let status = FleetStatus::new(snapshot, fixture::now());
+        let alert = status.alert(&"s04/node-problem".parse().unwrap());
+        alert.map(|alert| alert.message.clone())
+    };
+
+    let problems = [NodeProblem::XfsShutdown, NodeProblem::KernelDeadlock];
+    assert_eq!(
+        message(&problems, true).as_deref(),
+        Some("node-problem-detector reports KernelDeadlock, XfsShutdown")
+    );
+    assert_eq!(message(&problems, false), None);
+    assert_eq!(message(&[], true), None);
 }
 
 fn of_s04(snapshot: &mut Snapshot) -> &mut pooldeck_model::NodeStatus {

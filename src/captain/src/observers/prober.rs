@@ -851,6 +851,7 @@ fn merge_report(
     }
     if let Some(earlier) = &status.facts {
         facts.detect_missing_hardware(earlier, expected);
+        facts.continue_warnings(earlier);
     }
 
     // The server read its clock at some point of the round trip. A slow probe is not clock skew.

@@ -95,6 +95,11 @@ pub(super) fn summarize_node(node: &Node) -> NodeStatus {
             .and_then(|ready| ready.last_transition_time.as_ref())
             .map(|time| time.0),
         pressures: conditions.iter().filter_map(pressure).collect(),
+        problems: conditions
+            .iter()
+            .filter(|condition| condition.status == "True")
+            .filter_map(|condition| condition.type_.parse().ok())
+            .collect(),
         tainted: taints.iter().any(is_blocking_user_taint),
         startup_taint: taints.iter().any(|taint| taint.key == STARTUP_TAINT),
         lacks_cni: ready.is_some_and(reports_missing_cni),
@@ -447,6 +452,21 @@ mod tests {
             "2026-11-21T11:00:00Z"
         );
         assert_eq!(status.not_ready_since, None);
+    }
+
+    #[test]
+    fn only_true_conditions_of_node_problem_detector_are_problems() {
+        let node = json!({"status": {"conditions": [
+            {"type": "NTPProblem", "status": "True"},
+            {"type": "KernelDeadlock", "status": "True"},
+            {"type": "ReadonlyFilesystem", "status": "False"},
+            {"type": "FrequentKubeletRestart", "status": "Unknown"},
+            {"type": "EtcdIsVoter", "status": "True"}
+        ]}});
+        let status = summarize_node(&serde_json::from_value(node).unwrap());
+
+        let problems: Vec<_> = status.problems.iter().map(ToString::to_string).collect();
+        assert_eq!(problems, ["KernelDeadlock", "NTPProblem"]);
     }
 
     #[test]

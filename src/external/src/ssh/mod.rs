@@ -37,6 +37,7 @@ mod spawn;
 pub mod sudo;
 mod sudo_attempts;
 pub mod upload;
+mod warnings;
 
 use std::{fmt, io};
 

@@ -120,6 +120,7 @@ pub fn parse(text: &str, now: Timestamp) -> Result<(Facts, Usage), ProbeError> {
         bridge_filter_disabled: values.first("bridge_filter") == "0",
         cni_configurations: values.parsed("cni_configuration", CniConfiguration::parse),
         boot_problems: values.parsed("next_boot", BootProblem::parse),
+        warnings: super::warnings::parse(&values, now),
     };
 
     Ok((facts, values.usage()))

@@ -6,6 +6,7 @@ pub mod control_plane;
 pub mod discovery;
 pub mod etcd;
 pub mod logs;
+pub mod node_problem;
 pub mod pods;
 pub mod pool_usage;
 pub mod replacement;

@@ -19,3 +19,4 @@ pub(crate) mod ssh_option;
 pub mod stored_data;
 pub(crate) mod sudo_password;
 pub mod vm;
+pub mod warning;

@@ -236,6 +236,10 @@ pub fn server_facts(server: Option<&Server>, facts: &Facts) -> Vec<Field> {
         fields.push(("Disk", disk));
     }
 
+    let warnings = facts.warnings.iter();
+    let warnings: Vec<_> = warnings.map(|warning| warning.message.as_str()).collect();
+    fields.push(("Warnings", warnings.join("; ")));
+
     let os = format!("{}, Linux {}, {}", facts.os, facts.kernel, facts.arch);
     fields.push(("OS", os));
     fields.push(("containerd", or_dash(facts.containerd.as_ref())));

@@ -19,7 +19,9 @@ mod zone_risk;
 use std::cmp::Reverse;
 
 use jiff::Timestamp;
-use pooldeck_model::{Hint, Note, ServerName, addon::AddonName, health::FaultKind};
+use pooldeck_model::{
+    Hint, Note, ServerName, addon::AddonName, health::FaultKind, host::warning::HostWarningKind,
+};
 
 use super::{Health, PoolRow, ServerCondition, ServerRow};
 pub use crate::store::metadata::AlertTarget;
@@ -107,6 +109,9 @@ pub enum AlertKind {
     Server(ServerCondition),
     MaintenanceExpired,
     HardwareMismatch,
+    #[strum(to_string = "{0}")]
+    Host(HostWarningKind),
+    NodeProblem,
     Bmc,
     BmcHealth,
     Proxmox,
@@ -185,6 +190,8 @@ impl AlertKind {
             Self::Server(_)
             | Self::MaintenanceExpired
             | Self::HardwareMismatch
+            | Self::Host(_)
+            | Self::NodeProblem
             | Self::Bmc
             | Self::BmcHealth
             | Self::Proxmox

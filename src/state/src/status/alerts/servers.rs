@@ -31,6 +31,8 @@ pub(super) fn detect(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Ve
     alerts.extend(bmc_health(snapshot, row));
     alerts.extend(failing_hardware(snapshot, row));
     alerts.extend(next_boot(snapshot, row, now));
+    alerts.extend(host_warnings(snapshot, row));
+    alerts.extend(node_problems(snapshot, row));
     alerts
 }
 
@@ -286,6 +288,41 @@ fn next_boot(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Option<Ale
         &message,
         fault.hint(),
     ))
+}
+
+/// Reports a member's lasting warnings, with one alert for each kind.
+fn host_warnings(snapshot: &Snapshot, row: &ServerRow) -> Vec<Alert> {
+    let (Some(_), Some(status)) = (&row.pool, snapshot.observed.servers.get(&row.name)) else {
+        return Vec::new();
+    };
+
+    let mut alerts: Vec<Alert> = Vec::new();
+    for warning in status.lasting_warnings() {
+        let kind = AlertKind::Host(warning.kind);
+        if let Some(existing) = alerts.iter_mut().find(|existing| existing.kind == kind) {
+            existing.message = format!("{}; {}", existing.message, warning.message);
+        } else {
+            let new = alert(row, kind, &warning.message, warning.kind.remedy());
+            alerts.push(new.since(Some(warning.since)));
+        }
+    }
+    alerts
+}
+
+/// Reports the conditions that node-problem-detector has set on a member's Node.
+fn node_problems(snapshot: &Snapshot, row: &ServerRow) -> Option<Alert> {
+    let cluster = snapshot.observed.reachable_cluster(row.pool.as_ref()?)?;
+    let node = cluster.nodes.get(row.name.as_str())?;
+    let first = node.problems.first()?;
+
+    // The conditions of a node that is down are outdated, and it has an alert of its own.
+    if !node.ready {
+        return None;
+    }
+
+    let conditions: Vec<_> = node.problems.iter().map(ToString::to_string).collect();
+    let message = format!("node-problem-detector reports {}", conditions.join(", "));
+    Some(alert(row, AlertKind::NodeProblem, &message, first.remedy()))
 }
 
 /// Reports a BMC that could not fence its server.
