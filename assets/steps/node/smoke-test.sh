@@ -5,8 +5,9 @@
 # Failed traffic is a permanent failure. A pod that does not start is a timeout, because waiting may still help.
 # POOLDECK_SYSTEM_PODS=1: first waits for the node's CNI, kube-proxy and control-plane pods.
 # POOLDECK_GPUS: the node must also advertise that many GPUs. POOLDECK_FORCED=1: an operator has skipped the test.
+# POOLDECK_THOROUGH=1: also tests what else an ordinary pod needs, most of which is the same on every node.
 # include: gpus-lib startup-lib
-# include: smoke-test-traffic.sh
+# include: smoke-test-pod.sh smoke-test-traffic.sh
 pod=pooldeck-smoke-$POOLDECK_NODE
 test_pod=--field-selector=metadata.namespace=kube-system,metadata.name=$pod
 taint=pooldeck/startup
@@ -27,6 +28,7 @@ apply() {
     [ -z "${POOLDECK_GPUS:-}" ] || await_gpus
     say "starting a test pod on $POOLDECK_NODE"
     await_progress "$limit" create_pod false || pod_was_rejected
+    [ -z "${POOLDECK_THOROUGH:-}" ] || await_progress "$limit" pod_is_scheduled false || pod_was_not_scheduled
     await_progress "$limit" pod_is_running pod_progress || pod_did_not_start
     say 'waiting for CoreDNS on another node'
     await_progress "$limit" find_peers dns_progress || {
@@ -52,11 +54,9 @@ apply() {
             test_failed 'full-size packets between pods are lost' \
                 'give the nodes, and the network between them, the same MTU'
             ;;
-        *)
-            test_failed 'cannot run commands in the test pod' \
-                'allow TCP port 10250 from the control planes, and use a BusyBox image as `smoke_image`'
-            ;;
+        *) exec_failed ;;
     esac
+    [ -z "${POOLDECK_THOROUGH:-}" ] || test_thoroughly
     # The taint goes first, because the control plane's test may be waiting for CoreDNS to start on this node.
     response=$({ remove_taint && delete_pod; } 2>&1) ||
         write_failed 'remove the test pod and the startup taint' "$response"
@@ -86,18 +86,32 @@ pod_progress() { readiness | grep -qE '^(True|False)' && starting_pod "$test_pod
 # Only Services need kube-proxy, which can start later than the test pod.
 proxy_progress() { [ "$status" = 12 ] && daemon_progress kube-system; }
 
-# The pod meets the `restricted` Pod Security Standard.
-create_pod() {
-    k -n kube-system create --validate=false -f - <<EOT && return 0
+# submit_pod NAMESPACE [OPTION]: creates the test pod, which meets the `restricted` Pod Security Standard.
+submit_pod() {
+    pod_fields='"nodeName": "'$POOLDECK_NODE'", "automountServiceAccountToken": false'
+    container_fields='"command": ["sleep", "3600"]'
+    if [ -n "${POOLDECK_THOROUGH:-}" ]; then
+        # As for the pod of a DaemonSet, an affinity makes the scheduler choose this node.
+        pod_fields='"affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {
+            "nodeSelectorTerms": [
+                {"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["'$POOLDECK_NODE'"]}]}]}}},
+            "automountServiceAccountToken": true, "volumes": [{"name": "scratch", "emptyDir": {}}]'
+        container_fields='"command": ["sh", "-c", "echo started; exec sleep 3600"],
+            "volumeMounts": [{"name": "scratch", "mountPath": "/mnt"}]'
+    fi
+
+    k create --validate=false -f - -n "$@" <<EOT
 {"apiVersion": "v1", "kind": "Pod",
  "metadata": {"name": "$pod", "labels": {"app.kubernetes.io/name": "pooldeck-smoke", "pooldeck/run": "$POOLDECK_RUN"}},
- "spec": {"nodeName": "$POOLDECK_NODE", "tolerations": [{"operator": "Exists"}],
-  "automountServiceAccountToken": false, "terminationGracePeriodSeconds": 0,
+ "spec": {$pod_fields, "tolerations": [{"operator": "Exists"}], "terminationGracePeriodSeconds": 0,
   "securityContext": {"runAsNonRoot": true, "runAsUser": 65534, "seccompProfile": {"type": "RuntimeDefault"}},
-  "containers": [{"name": "smoke", "image": "$POOLDECK_SMOKE_IMAGE", "imagePullPolicy": "IfNotPresent", \
-"command": ["sleep", "3600"],
+  "containers": [{"name": "smoke", "image": "$POOLDECK_SMOKE_IMAGE", "imagePullPolicy": "IfNotPresent",
+   $container_fields,
    "securityContext": {"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}}}]}}
 EOT
+}
+create_pod() {
+    submit_pod kube-system && return 0
     # The pod of this run's previous attempt may still be starting. Any other is a leftover.
     case $(k -n kube-system get pod "$pod" --ignore-not-found \
         -o 'jsonpath={.metadata.labels.pooldeck/run}{.metadata.deletionTimestamp} {.status.phase}') in
@@ -107,6 +121,7 @@ EOT
     return 1
 }
 delete_pod() { k -n kube-system delete pod "$pod" --ignore-not-found --wait=false >/dev/null; }
+pod_is_scheduled() { k -n kube-system wait --for=condition=PodScheduled "pod/$pod" --timeout=15s >/dev/null 2>&1; }
 pod_is_running() { k -n kube-system wait --for=condition=Ready "pod/$pod" --timeout=15s >/dev/null 2>&1; }
 
 # Prints the addresses of the Ready CoreDNS pods on other nodes. With POOLDECK_LOCAL_PEER=1, those on this node serve if
@@ -143,8 +158,101 @@ test_traffic() {
     # CoreDNS may have moved since an earlier attempt.
     [ "${status:-}" != 11 ] || peers=$(find_peers || say "$peers")
     # shellcheck disable=SC2086 # one word per address
-    timeout 20 kubectl --kubeconfig /etc/kubernetes/admin.conf -n kube-system exec "$pod" -- \
-        sh -c "$SMOKE_TEST_TRAFFIC_SH" - $peers </dev/null
+    in_pod sh -c "$SMOKE_TEST_TRAFFIC_SH" - $peers
+}
+# in_pod COMMAND...
+in_pod() { timeout 20 kubectl --kubeconfig /etc/kubernetes/admin.conf -n kube-system exec "$pod" -- "$@" </dev/null; }
+
+test_thoroughly() {
+    say 'testing admission, logs and the service account'
+    await_progress "$limit" admission_works false ||
+        test_failed 'pods cannot be created in the namespace `default`' "$(api_hint "$output")"
+    await_progress "$limit" log_is_readable false ||
+        test_failed "cannot read the test pod's log" 'check /var/log/pods and `journalctl -u kubelet` on the server'
+    await_progress "$limit" token_is_accepted false ||
+        test_failed "the API server does not accept the test pod's service account token" \
+            'check the clocks of the control planes, and that they have the same /etc/kubernetes/pki/sa.pub'
+
+    say 'testing volumes, a new Service and upstream DNS'
+    await_progress "$limit" apply_service false || test_failed 'the test Service was rejected' "$(api_hint "$output")"
+    # Warnings precede the address.
+    service_address=${output##*address=}
+    external_names=$(find_external_names)
+    [ -n "$external_names" ] || say 'skipping upstream DNS: no external name to test it with'
+    await_progress "$limit" test_from_pod false || case $status in
+        21) test_failed "the test pod's volumes do not work" 'check /var/lib/kubelet and `journalctl -u kubelet`' ;;
+        22)
+            test_failed 'the test pod cannot reach a new Service' \
+                "check the logs of that node's kube-proxy and of kube-controller-manager"
+            ;;
+        23) test_failed 'the test pod cannot resolve a new Service' 'check that CoreDNS can watch the API server' ;;
+        24)
+            test_failed 'the test pod cannot resolve external names' \
+                "check \`forward\` in the ConfigMap kube-system/coredns, and that pods can reach those resolvers"
+            ;;
+        *) exec_failed ;;
+    esac
+}
+# Most webhooks exempt kube-system. A policy or quota that refuses this particular pod works as intended. kubectl shows
+# that as a status reason, except for a validation error and for a webhook that sets no reason.
+admission_works() {
+    response=$(submit_pod default --dry-run=server 2>&1) && return 0
+    case $response in
+        *'(Forbidden)'* | *'(BadRequest)'* | *'(Invalid)'* | *' is invalid'* | *'denied the request'*) ;;
+        *) unsatisfied "$(one_line "$response")" ;;
+    esac
+}
+log_is_readable() {
+    log=$(k -n kube-system logs "$pod" | head -c 1024)
+    [ -n "$log" ] || unsatisfied 'no log was returned'
+}
+# BusyBox has no dependable TLS client, so the control plane presents the token. It stays out of argv and the output.
+token_is_accepted() {
+    # The node controls this text, and the admin's credentials submit it. It must not be able to end the JSON string.
+    token=$(in_pod cat /var/run/secrets/kubernetes.io/serviceaccount/token | head -c 8192)
+    case $token in '' | *[!A-Za-z0-9._-]*)
+        unsatisfied 'the pod has no valid token'
+        return
+        ;;
+    esac
+
+    review=$(
+        printf '{"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": {"token": "%s"}}' "$token" |
+            k create --validate=false -f - -o 'jsonpath={.status.authenticated} {.status.error}'
+    ) || return 1
+    [ "${review%% *}" = true ] || unsatisfied "${review#* }"
+}
+
+# The old rules of a kube-proxy that no longer syncs still serve the old Services, so the test needs a new one. Its
+# backends are the CoreDNS pods, which the test pod has already reached. The garbage collector deletes it with the pod.
+service=pooldeck-smoke-$test_id
+apply_service() {
+    uid=$(k -n kube-system get pod "$pod" -o 'jsonpath={.metadata.uid}') || return 1
+    k -n kube-system apply --validate=false -f - -o 'jsonpath=address={.spec.clusterIP}' <<EOT
+{"apiVersion": "v1", "kind": "Service",
+ "metadata": {"name": "$service",
+  "ownerReferences": [{"apiVersion": "v1", "kind": "Pod", "name": "$pod", "uid": "$uid"}]},
+ "spec": {"selector": {"k8s-app": "kube-dns"}, "ports": [{"port": 53}]}}
+EOT
+}
+# Prints the full names of the test image's registry and of the node, if this host's DNS servers know them. A pool
+# without such names, or whose CoreDNS does not forward, has no upstream DNS to test.
+find_external_names() {
+    k -n kube-system get configmap coredns -o 'jsonpath={.data.Corefile}' 2>/dev/null |
+        grep -q '^[[:space:]]*forward \. ' || return 0
+    read -r own_name </proc/sys/kernel/hostname
+    for short_name in "${POOLDECK_SMOKE_IMAGE%%[:/]*}" "$POOLDECK_NODE"; do
+        full_name=$(timeout 2 getent -s dns ahostsv4 "$short_name" | awk 'NR == 1 { print $3 }')
+        # An address resolves to itself. systemd-resolved also answers for the host's own name, and from /etc/hosts.
+        case $full_name in
+            "$own_name") ;;
+            *.*[a-z]) grep -qswF "$full_name" /etc/hosts || say "$full_name" ;;
+        esac
+    done
+}
+test_from_pod() {
+    # shellcheck disable=SC2086 # one word per name
+    in_pod sh -c "$SMOKE_TEST_POD_SH" - "$service" "$service_address" $external_names
 }
 
 # `kubectl taint` fails if the taint is already gone.
@@ -162,6 +270,11 @@ pod_was_rejected() {
     abandon_test
     time_out 'the test pod was rejected' "$(one_line "$output")" "$(api_hint "$output")"
 }
+pod_was_not_scheduled() {
+    cause=$(pod_warnings "$test_pod") || :
+    abandon_test
+    time_out 'the test pod was not scheduled' "$cause" 'check the log of kube-scheduler on the control planes'
+}
 # The pod's events must be read before it is deleted.
 pod_did_not_start() {
     cause=$(pod_warnings "$test_pod"; node_pressure; pod_warnings "$(daemon_selector '')") || :
@@ -175,6 +288,10 @@ pod_did_not_start() {
     esac
     abandon_test
     time_out 'the test pod did not start' "$cause" "$hint"
+}
+exec_failed() {
+    test_failed 'cannot run commands in the test pod' \
+        'allow TCP port 10250 from the control planes, and use a BusyBox image as `smoke_image`'
 }
 service_failed() {
     message='the test pod cannot reach a Service'

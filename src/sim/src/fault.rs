@@ -125,6 +125,8 @@ pub struct HostFaults {
     pub cni: Option<CniFault>,
     /// The node becomes Ready, but its pods cannot reach other nodes.
     pub drops_pod_traffic: bool,
+    /// kube-proxy no longer syncs, so only the existing Services work.
+    pub stale_proxy_rules: bool,
     pub bmc_unreachable: bool,
     /// A hardware fault that only the BMC reports.
     pub failed_subsystem: Option<Subsystem>,

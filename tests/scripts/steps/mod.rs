@@ -27,6 +27,7 @@ mod network_state;
 mod next_boot;
 mod node;
 mod node_resources;
+mod pool_test;
 mod preflight;
 mod prepare;
 mod prepare_addons;

@@ -353,6 +353,30 @@ async fn node_that_fails_the_pool_test_is_faulty_until_it_passes() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn only_the_pool_test_creates_a_service() {
+    let site = site(1).await;
+    let worker = site.workers(POOL)[0].clone();
+    let test = || {
+        Request::from(TestPool {
+            pool: POOL.parse().unwrap(),
+            servers: Vec::new(),
+        })
+    };
+    site.sim
+        .machine(&worker, |host| host.faults.stale_proxy_rules = true);
+    site.expect_success(site.start(reboot(&worker)).await).await;
+    sleep_minutes(1).await;
+
+    let outcome = site.wait_for_outcome(site.start(test()).await).await;
+    assert!(matches!(outcome, Outcome::Failed(_)), "{outcome:?}");
+    expect_cause(&site, &worker, "cannot reach a new Service").await;
+
+    site.sim
+        .machine(&worker, |host| host.faults.stale_proxy_rules = false);
+    expect_repair(&site, test()).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn broken_webhook_withdraws_the_promise_that_pods_reschedule() {
     let site = site(3).await;
     let webhook = BrokenWebhook {
@@ -459,7 +483,7 @@ async fn expired_lease_is_reported_unless_etcd_explains_it() {
     assert!(plan.summary.pods_may_not_start);
 
     site.sim.cluster(POOL, |cluster| {
-        cluster.etcd_alarm = Some(EtcdAlarm::NoSpace)
+        cluster.etcd_alarm = Some(EtcdAlarm::NoSpace);
     });
     sleep_minutes(1).await;
     assert_eq!(alert_ids(&site), ["ha/etcd-alarm"]);

@@ -1,11 +1,11 @@
-//! `pool test`: runs the test that follows every change to a node, without changing anything else.
+//! `pool test`: tests what an ordinary pod needs from each node, without changing the nodes.
 
 use pooldeck_model::{Pool, PoolName, ServerName, shell};
 use serde::{Deserialize, Serialize};
 
 use super::{Draft, Operation};
 use crate::plan::{
-    Action, OnFailure, PlanContext, PlanError, builder::StepBuilder, command::CommandLine, format,
+    OnFailure, PlanContext, PlanError, builder::StepBuilder, command::CommandLine, format,
     procedures::node_test,
 };
 
@@ -30,7 +30,7 @@ impl Operation for TestPool {
 
         let mut builder = StepBuilder::new(OnFailure::RollBack);
         for name in &targets {
-            node_test::add(&mut builder, context, pool, Action::VerifyNode, name, &[]);
+            node_test::add_thorough(&mut builder, context, pool, name);
         }
 
         let mut draft = Draft::for_pool(self.clone().into(), pool.clone(), builder.steps);

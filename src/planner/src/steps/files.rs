@@ -119,6 +119,7 @@ const PROGRAMS: &[ScriptFile] = &[
     program!("remove-chains.awk"),
     program!("removed-apis.awk"),
     program!("restarted-pods.awk"),
+    program!("smoke-test-pod.sh"),
     program!("smoke-test-traffic.sh"),
     program!("split-apt-sources.awk"),
     program!("toml-set.awk"),

@@ -72,6 +72,7 @@ pub async fn smoke_test(shell: &Shell) -> Result<(), ScriptExit> {
                 && host.is_some_and(|host| {
                     !host.faults.drops_pod_traffic && !host.faults.leftover_cni
                 });
+            let misses_new_services = host.is_some_and(|host| host.faults.stale_proxy_rules);
 
             let cluster = cluster(world, call).map_err(retryable)?;
             require_same_node(cluster, call)?;
@@ -80,6 +81,13 @@ pub async fn smoke_test(shell: &Shell) -> Result<(), ScriptExit> {
             };
             if !works || !node.ready || node.network_problem.is_some() {
                 return Ok(false);
+            }
+
+            if misses_new_services && call.is_set("POOLDECK_THOROUGH") {
+                return Err(ScriptExit::fail(
+                    "the test pod cannot reach a new Service",
+                    "check the logs of that node's kube-proxy and of kube-controller-manager",
+                ));
             }
 
             node.startup_taint = false;

@@ -18,15 +18,34 @@ pub(crate) fn add(
     name: &ServerName,
     needs: &[StepId],
 ) -> StepId {
-    let mut variables = variables(context, pool, name);
-    // A run can test a node several times.
-    variables.extend(env::env([("TEST", builder.steps.len().to_string())]));
+    let variables = variables(builder, context, pool, name);
     builder.add(action, name, needs, variables)
 }
 
-fn variables(context: &PlanContext<'_>, pool: &Pool, name: &ServerName) -> Env {
+/// Adds the test of `pool test`, which also covers scheduling, admission, logs, tokens, volumes, new
+/// Services and upstream DNS. A change to one node rarely affects those, so other runs save the time.
+pub(crate) fn add_thorough(
+    builder: &mut StepBuilder,
+    context: &PlanContext<'_>,
+    pool: &Pool,
+    name: &ServerName,
+) {
+    let mut variables = variables(builder, context, pool, name);
+    variables.extend(env::env([("THOROUGH", "1".to_owned())]));
+    builder.add(Action::VerifyNode, name, &[], variables);
+}
+
+/// Returns the variables of a test that becomes the next step of `builder`.
+fn variables(
+    builder: &StepBuilder,
+    context: &PlanContext<'_>,
+    pool: &Pool,
+    name: &ServerName,
+) -> Env {
     let mut variables = env::smoke_test(context, pool, name);
     variables.extend(env::env([
+        // A run can test a node several times.
+        ("TEST", builder.steps.len().to_string()),
         ("SYSTEM_PODS", "1".to_owned()),
         ("LOCAL_PEER", "1".to_owned()),
     ]));
