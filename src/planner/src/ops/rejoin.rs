@@ -241,10 +241,10 @@ impl<'a> Rejoin<'a> {
             let copy = "its manifests, kubelet configuration and etcd data are kept in /var/lib/pooldeck/replaced";
             draft.summary.cautions.push(copy.to_owned());
         } else {
-            let caution = format!(
+            let message = format!(
                 "pods with local volumes on {name} find only the data that its reinstallation has kept"
             );
-            draft.summary.cautions.push(caution);
+            draft.summary.warn(WarningKind::Disruption, name, message);
             let repos = ResolvedRepos::of(&pool.repos, &parse_version(&pool.version)?)?;
             draft.note_repos(context, &repos);
         }
