@@ -246,10 +246,13 @@ proptest! {
     ) {
         let workers: Vec<_> = workers.iter().map(|(cores, pods)| (*cores, &pods[..])).collect();
         let fixture = pool_of(&workers);
-        let shrink = |cores| fixture.plan(&resize("web", &format!("-{cores}"), "").into()).unwrap();
-        let Some(size) = shrink(cores).summary.pods.certain_size else { return Ok(()) };
+        let shrink = |cores| fixture.plan(&resize("web", &format!("-{cores}"), "").into());
 
-        let plan = shrink(size.decrease.cores);
+        // A request that no set of whole workers comes close to is rejected.
+        let offered = shrink(cores).ok().and_then(|plan| plan.summary.pods.certain_size);
+        let Some(size) = offered else { return Ok(()) };
+
+        let plan = shrink(size.decrease.cores).unwrap();
         prop_assert_eq!(plan.summary.after, size.capacity);
         prop_assert!(!plan.is_empty());
         prop_assert!(plan.summary.pods.workloads().iter().all(|impact| impact.unschedulable + impact.uncertain == 0));
