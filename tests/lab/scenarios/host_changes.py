@@ -145,7 +145,8 @@ class HostChanges(HealthScenario):
         self.await_healthy(120)
 
     def test_10_kubeadm_finds_the_renamed_control_plane(self):
-        self.lab.sh("s01", "kubeadm upgrade node phase control-plane --dry-run | grep -q -e '--name=s01$'")
+        """The command fails unless it can read the server's Node."""
+        self.assertIn("kube-apiserver.yaml", self.lab.sh("s01", "kubeadm upgrade node phase control-plane --dry-run"))
 
     def test_11_server_is_rebooted_after_another_cni(self):
         """Stands in for Cilium, whose images the lab cannot build."""
