@@ -154,7 +154,7 @@ class HostChanges(HealthScenario):
         booted = self.lab.sh(NODE, BOOT_ID)
         self.go("pool", "resize", "web", "--add", "s02")
 
-        self.assertIn(f"reboots {NODE} after the cleanup", " ".join(self.go("pool", "resize", "web", "--remove", NODE).split()))
+        self.assertIn(f"Reboots {NODE} after the cleanup", " ".join(self.go("pool", "resize", "web", "--remove", NODE).split()))
 
         self.assertNotEqual(self.lab.sh(NODE, BOOT_ID), booted)
         self.assertNotIn("cilium", self.lab.sh(NODE, "ip -o link"))
