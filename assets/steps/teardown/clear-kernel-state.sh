@@ -12,7 +12,7 @@ apply() {
     # The shutdown terminates this script. That must lead to a retry, not a failure.
     trap 'exit 75' TERM HUP
     if ! is_shutting_down; then
-        # A kubelet belongs to a cluster that somebody has joined the server to since the cleanup.
+        # The cleanup stopped the kubelet, so a running one means that the server has joined another cluster.
         ! is_running kubelet ||
             fail 'refusing to reboot a server that runs a kubelet' 'find out who started it, and stop it'
         # The cleanup leaves an external etcd running, and nothing here knows whether its quorum can lose this member.

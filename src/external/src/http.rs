@@ -102,7 +102,7 @@ pub async fn read_body(mut response: Response, max_bytes: usize) -> Result<Vec<u
 /// Parses a JSON body of at most `max_bytes`.
 ///
 /// # Errors
-/// Always `Unavailable`, because the request itself was not rejected.
+/// `Unavailable` if the body cannot be read, is too large or is not JSON.
 pub async fn read_json(response: Response, max_bytes: usize) -> Result<Value, Diagnostic> {
     let body = read_body(response, max_bytes).await;
     let body = body.map_err(|error| Diagnostic {

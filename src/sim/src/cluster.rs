@@ -213,9 +213,9 @@ pub struct SimCluster {
     pub etcd_size: Bytes,
     /// Fault injection: they are reported, but reject nothing.
     pub broken_webhooks: Vec<BrokenWebhook>,
-    /// Fault injection: they are reported, but block nothing.
+    /// Fault injection: aggregated APIs to report as unavailable. Simulated requests still succeed.
     pub unavailable_apis: Vec<UnavailableApi>,
-    /// Fault injection: they are reported, but keep working.
+    /// Fault injection: components whose leader Lease is reported as expired. Simulated pods still start.
     pub leaderless: Vec<ElectedComponent>,
     /// Fault injection: the IDs of the grants whose deletion an admission policy denies.
     pub protected_grants: Vec<String>,

@@ -1,4 +1,4 @@
-//! Reports of `smartctl`, for one disk each.
+//! Replays recorded `smartctl` output through the probe. Each file describes one disk.
 
 use serde_json::Value;
 

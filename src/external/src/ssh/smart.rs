@@ -31,8 +31,10 @@ const UNREADABLE_SECTORS: [(u64, &str); 3] = [
     (198, "Offline_Uncorrectable"),
 ];
 
-/// The ATA attributes whose normalized value falls from 100 as an SSD wears, whatever their name
-/// suggests. The ID matters too: Western Digital's `Media_Wearout_Indicator`, 230, rises instead.
+/// The IDs and names of the ATA attributes whose normalized value falls from 100 as an SSD wears.
+///
+/// Both must match, because vendors reuse names: Western Digital's attribute 230 is called
+/// `Media_Wearout_Indicator`, but its value rises.
 const REMAINING_LIFE: [(u64, &str); 9] = [
     (177, "Wear_Leveling_Count"),
     (202, "Perc_Rated_Life_Used"),

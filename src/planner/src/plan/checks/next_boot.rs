@@ -10,7 +10,8 @@ use crate::plan::{Action, PlanContext, WarningKind, draft::Draft, format};
 /// How many different causes a preview quotes, and how many servers it names for each.
 const LISTED: usize = 3;
 
-/// Adds the boot faults of the members that the plan reboots, shuts down or starts.
+/// Warns in the preview of settings that would break a node at its next boot, for each member that
+/// the plan reboots, shuts down or starts.
 pub(crate) fn describe<R>(draft: &mut Draft<R>, context: &PlanContext<'_>) {
     let Some(pool) = existing_pool(draft, context) else {
         return;

@@ -290,7 +290,8 @@ fn next_boot(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Option<Ale
     ))
 }
 
-/// Reports a member's lasting warnings, with one alert for each kind.
+/// Returns one alert for each kind of host warning, such as a nearly full disk, that a pool member
+/// has had for longer than that kind allows.
 fn host_warnings(snapshot: &Snapshot, row: &ServerRow) -> Vec<Alert> {
     let (Some(_), Some(status)) = (&row.pool, snapshot.observed.servers.get(&row.name)) else {
         return Vec::new();
