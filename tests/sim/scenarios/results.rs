@@ -182,7 +182,8 @@ async fn preview_shows_each_gate_and_rejects_one_that_matches_nothing() {
     let (site, workers) = start().await;
     set_gate(&site, "cm/storage --for jsonpath={.data.health}=ok").await;
     let plan = site.plan(&reboot(&workers)).await.unwrap();
-    assert!(plan.summary.cautions.concat().contains("is open now"));
+    assert!(plan.summary.effects.concat().contains("is open now"));
+    assert!(!plan.summary.cautions.concat().contains("gate"));
 
     site.sim
         .cluster(POOL, |cluster| cluster.missing_objects.push("storage"));

@@ -313,7 +313,8 @@ pub(crate) fn evaluate<R>(
                 ));
             }
             GateState::Unknown(_) => draft.summary.unknown.push(line),
-            _ => draft.summary.cautions.push(line),
+            GateState::Closed(_) => draft.summary.cautions.push(line),
+            GateState::Open(_) | GateState::Exists(_) => draft.summary.effects.push(line),
         }
     }
     Ok(())
