@@ -125,8 +125,14 @@ fn list(ctx: &mut CliContext<'_>, only: Option<&PoolName>) -> CliResult {
     });
     let enabled: Vec<_> = enabled.collect();
 
-    let mut lines = catalog_table(&catalog);
-    lines.push(String::new());
+    let mut lines = Vec::new();
+
+    // Someone who names a pool asks about its add-ons, and needs the catalog only if it has none.
+    if only.is_none() || enabled.is_empty() {
+        lines.extend(catalog_table(&catalog));
+        lines.push(String::new());
+    }
+
     if enabled.is_empty() {
         lines.push("No add-on is enabled.".to_owned());
     } else {

@@ -46,6 +46,11 @@ fn addons_are_defined_enabled_listed_and_disabled() {
     let listed = fleet.json("addon list");
     assert_matches_schema(&listed, "AddonListJson");
     assert_eq!(listed["enabled"]["web"][0]["name"], json!("own"));
+    let of_pool = fleet.run("addon list web").stdout;
+    assert!(
+        of_pool.contains("own") && !of_pool.contains("metallb"),
+        "{of_pool}"
+    );
     assert!(
         fleet
             .run("addon enable web own --yes")
