@@ -123,6 +123,13 @@ impl NodeCheck<'_> {
             return None;
         }
 
+        // A server is probed rarely while it joins, so its facts can be older than its Node.
+        let mut open_runs = self.health.fleet.open_runs.values();
+        let is_joining = open_runs.any(|run| run.moving.contains(self.name));
+        if is_joining && self.node.is_some_and(|node| node.ready) {
+            return None;
+        }
+
         let cause = "/etc/kubernetes/kubelet.conf is missing, as after `kubeadm reset`";
         // A reinstalled server has no claim, and nothing is left of what others had installed.
         let is_reinstalled = self.facts?.claim.is_none() && !self.is_only_control_plane();

@@ -3,13 +3,14 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use pooldeck_model::{
-    Facts, NodeStatus, Role,
-    cluster::control_plane::Inspection,
+    Facts, NodeStatus, Role, RunId,
+    cluster::{cluster_health::KubeletCertificate, control_plane::Inspection},
+    fleet::open_run::OpenRun,
     health::{Explanation, Fault, FaultKind, NodeRemedy, PoolHealth, Remedy},
     host::{boot_problem::BootProblem, cni_configuration::CniConfiguration, evidence::Evidence},
 };
 
-use super::fixtures::{fleet_of, name, now, server};
+use super::fixtures::{TestFleet, fleet_of, name, now, server};
 
 /// Returns the fault of `node` in a pool with three control planes, if its diagnosis prints `output`.
 fn fault(node: &str, is_ready: bool, output: &str) -> Option<Fault> {
@@ -56,6 +57,26 @@ fn kubelet_that_keeps_exiting_is_a_fault_although_its_node_is_ready() {
     .unwrap();
     assert_eq!(fault.kind, FaultKind::Kubelet);
     assert_eq!(fault.cause, "kubelet exits with status 1: `bad checkpoint`");
+}
+
+#[test]
+fn facts_from_before_a_join_are_no_fault_of_the_ready_node() {
+    let mut fixture = fleet_of(["c1", "w2"].map(server)).pool("web", "c1", &["w2"]);
+    let status = fixture.observed.servers.get_mut("w2").unwrap();
+    status.facts.as_mut().unwrap().kubelet_certificate = Some(KubeletCertificate::NoKubeconfig);
+    let fault_kind = |fixture: &TestFleet| {
+        let pool = &fixture.fleet.pools["web"];
+        let health = PoolHealth::new(&fixture.fleet, &fixture.observed, pool, now());
+        health.node_fault(&name("w2")).map(|fault| fault.kind)
+    };
+    assert_eq!(fault_kind(&fixture), Some(FaultKind::NotJoined));
+
+    let resize = OpenRun {
+        moving: [name("w2")].into(),
+        ..OpenRun::default()
+    };
+    fixture.fleet.open_runs.insert(RunId(1), resize);
+    assert_eq!(fault_kind(&fixture), None);
 }
 
 #[test]
