@@ -34,6 +34,7 @@ use tokio::sync::watch;
 
 use super::{
     adopt::{inspect, servers, unmanaged_site},
+    cleanup::force_remove_worker,
     interference::edit_inventory,
     state_backup::{await_backups, backups, maintenance},
 };
@@ -815,6 +816,29 @@ async fn quota_of_a_revoked_token_is_recovered() {
         stored.value,
         serde_json::to_string(&before["shop*"]).unwrap()
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn server_that_is_down_keeps_its_pending_cleanup() {
+    let mut site = TestSite::uniform(&[("web", 2)], 1);
+    let captain = site.captain();
+    let dead = force_remove_worker(&site, "web").await;
+    captain.abort();
+
+    let directory = tempfile::tempdir().unwrap();
+    let keys = [back_up_and_lose_store(&mut site, &directory.path().join("key")).await];
+    let (evidence, mut rebuilt) = collect_and_rebuild(&site).await;
+    rebuilt.configure(SavedConfiguration::newest(&evidence, &keys).unwrap().0);
+    let revision = site.store.revision().unwrap();
+    write(&*site.store, revision, &evidence, &rebuilt, "ops1").unwrap();
+    assert!(site.snapshot().fleet.pending_cleanups.contains_key(&dead));
+
+    let _captain = site.captain();
+    site.sim.power_on(&dead);
+    site.wait_until("the server is cleaned", |_| {
+        (!site.sim.claims().contains_key(&dead)).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(start_paused = true)]

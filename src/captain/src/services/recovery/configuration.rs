@@ -7,8 +7,8 @@ use std::{collections::BTreeMap, io, sync::Arc};
 
 use jiff::Timestamp;
 use pooldeck_model::{
-    AutomationSettings, BackupSettings, FleetSettings, MachineId, Pool, PoolName, Server,
-    ServerName,
+    AutomationSettings, BackupSettings, FleetSettings, MachineId, PendingCleanup, Pool, PoolName,
+    Server, ServerName,
     addon::AddonCatalog,
     auth::{
         access::GrantRecord,
@@ -56,6 +56,9 @@ pub struct Configuration {
     pub kubeconfigs: BTreeMap<PoolName, Timestamp>,
     #[serde(default)]
     pub grants: BTreeMap<String, GrantRecord>,
+    /// Only for servers that are down during a recovery. The others show whether they need a cleanup.
+    #[serde(default)]
+    pub pending_cleanups: BTreeMap<ServerName, PendingCleanup>,
     /// Whether the captain had notification settings. The file itself has secrets, and is not saved.
     #[serde(default)]
     pub notifies: bool,
@@ -185,6 +188,7 @@ impl Configuration {
                 .collect(),
             kubeconfigs: snapshot.kubeconfigs.clone(),
             grants: snapshot.grants.clone(),
+            pending_cleanups: fleet.pending_cleanups.clone(),
             notifies,
             pools: fleet
                 .pools

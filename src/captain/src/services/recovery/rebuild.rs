@@ -181,6 +181,14 @@ impl Recovery {
                 addon::from_untrusted(&recovered.untrusted_addons, &saved.configuration.addons);
         }
 
+        // A server that is down cannot show that it still has a pool's data and keys. When it
+        // returns, the captain checks its machine ID and its claim before it cleans it.
+        for (name, cleanup) in &saved.configuration.pending_cleanups {
+            if self.unreachable.contains_key(name) {
+                self.cleanups.insert(name.clone(), cleanup.clone());
+            }
+        }
+
         self.saved = Some(saved);
     }
 
