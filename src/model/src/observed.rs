@@ -686,7 +686,7 @@ pub struct NodeStatus {
     /// Cluster Autoscaler's `scale-down-disabled` annotation.
     #[serde(skip_serializing_if = "is_default")]
     pub scale_down_disabled: bool,
-    /// The node-local PersistentVolumes that a cleanup keeps, and the `pooldeck/holds-data` annotation.
+    /// The node-local volumes that a cleanup keeps, and the `pooldeck/holds-data` annotation.
     #[serde(skip_serializing_if = "is_default")]
     pub data: StoredData,
     /// Pods that a drain would evict, or `None` if unknown. Behind an `Arc` because this is the

@@ -4,7 +4,7 @@ use pooldeck_external::{k8s::snapshot::from_objects, ssh::probe};
 use pooldeck_model::fleet::data_record::DataRecord;
 use pooldeck_planner::{
     ops::{Move, Plan, Replace, Request},
-    plan::Confirmation,
+    plan::{Confirmation, PlanContext, Site, checks::stored_data::removal_obstacle},
 };
 use serde_json::{Value, json};
 
@@ -218,6 +218,49 @@ fn volumes_are_remembered_without_their_pod_and_their_cluster() {
     let plan = fixture.plan(&destroy("web", true)).unwrap();
     assert_shows(&plan, "db/orders at /srv/orders");
     assert_shows(&plan, "db/pg at /srv/pg");
+}
+
+/// Returns the pod `db/pg-0` on s02, which writes to the `hostPath` `path`.
+fn host_path_pod(path: &str, has_controller: bool) -> Value {
+    let mut pod = json!({"kind": "Pod", "metadata": {"namespace": "db", "name": "pg-0"}, "spec": {
+        "nodeName": "s02",
+        "containers": [{"name": "pg", "volumeMounts": [{"name": "data", "mountPath": "/data"}]}],
+        "volumes": [{"name": "data", "hostPath": {"path": path}}],
+    }});
+    if has_controller {
+        pod["metadata"]["ownerReferences"] = json!([
+            {"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "pg", "uid": "1", "controller": true}
+        ]);
+    }
+    pod
+}
+
+#[test]
+fn data_in_a_host_path_is_recorded_and_keeps_automation_from_removing_its_server() {
+    for (pod, has_data) in [
+        (host_path_pod("/srv/pg", true), true),
+        (host_path_pod("/var/log", true), false),
+        (host_path_pod("/var/lib/pooldeck-volumes", false), false),
+    ] {
+        let mut fixture = fleet();
+        watch(&mut fixture, &json!({}), std::slice::from_ref(&pod));
+        let held = record(&mut fixture, "s02").held.to_string();
+        assert_eq!(held.contains("hostPath of db/pg"), has_data, "{held}");
+
+        let node = json!({"kind": "Node", "metadata": {"name": "s02"}});
+        let cluster = from_objects(&[pod, node], now()).unwrap();
+        let context = PlanContext {
+            fleet: &fixture.fleet,
+            observed: &fixture.observed,
+            now: now(),
+            site: &Site::default(),
+            simulates_drains: false,
+        };
+        assert_eq!(
+            removal_obstacle(&context, &cluster, &name("s02")).as_deref(),
+            has_data.then_some("db/pg-0 has data in a hostPath")
+        );
+    }
 }
 
 #[test]

@@ -6,6 +6,7 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use kube::ResourceExt;
 use pooldeck_model::{
     NodeStatus,
+    cluster::pods::LocalStorage,
     host::stored_data::{DataItem, DataKind, HOLDS_DATA_ANNOTATION, StoredData},
 };
 
@@ -115,6 +116,30 @@ pub(super) fn add_volumes(
                 item.kind = DataKind::MountedVolume;
                 node.data.insert(item);
             }
+        }
+    }
+}
+
+/// Adds the data that each workload keeps in a `hostPath` to the data of its node.
+pub(super) fn add_host_paths(
+    nodes: &mut BTreeMap<String, NodeStatus>,
+    pods: &BTreeMap<String, CachedPod>,
+) {
+    for pod in pods.values() {
+        let (Some(name), Some(eviction)) = (&pod.node, &pod.eviction) else {
+            continue;
+        };
+
+        // Provisioners such as `local-path` create and delete their volumes with bare pods, which
+        // must not mark the node for good.
+        let has_controller = eviction.owner.is_some();
+        if has_controller
+            && eviction.local_data.contains(&LocalStorage::HostPath)
+            && let Some(node) = nodes.get_mut(name)
+        {
+            let detail = format!("hostPath of {}", pod.template.workload);
+            node.data
+                .insert(DataItem::new(DataKind::MountedVolume, &detail));
         }
     }
 }

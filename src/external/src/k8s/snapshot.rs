@@ -264,6 +264,7 @@ pub(super) fn build_status(
 
     if let Some(volumes) = volumes {
         node_data::add_volumes(&mut status.nodes, pods, volumes);
+        node_data::add_host_paths(&mut status.nodes, pods);
     }
 
     // This needs all the labels of the nodes, so it must precede `drop_unused_labels`.

@@ -27,7 +27,7 @@ pub enum DataKind {
     Declared,
     /// A PersistentVolume whose node affinity names the server.
     Volume,
-    /// A node-local PersistentVolume that does not name the server, but that a pod has mounted there.
+    /// A `hostPath`, or a node-local PersistentVolume that does not name the server, that a pod has mounted there.
     MountedVolume,
     /// Stands for the items that a long list omits.
     More,
@@ -50,7 +50,8 @@ impl DataKind {
             Self::CephMonitor => "Ceph monitor data",
             Self::Longhorn => "Longhorn replicas",
             Self::Declared => "declared data",
-            Self::Volume | Self::MountedVolume => "a PersistentVolume",
+            Self::Volume => "a PersistentVolume",
+            Self::MountedVolume => "a volume",
             Self::More => "and more",
         }
     }

@@ -1,6 +1,11 @@
 //! Protects the servers that hold data, and previews the data that stays on a server between pools.
 
-use pooldeck_model::{ClusterStatus, PoolName, ServerName, fleet::data_record::Leftover, shell};
+use pooldeck_model::{
+    ClusterStatus, PoolName, ServerName,
+    cluster::pods::{LocalStorage, NamedPod},
+    fleet::data_record::Leftover,
+    shell,
+};
 
 use crate::plan::{Plan, PlanContext, WarningKind, draft::Draft, format, pods};
 
@@ -8,7 +13,7 @@ use crate::plan::{Plan, PlanContext, WarningKind, draft::Draft, format, pods};
 const LISTED_SERVERS: usize = 5;
 
 /// Returns why only an operator may remove or power off a member, or `None` if it is known to have
-/// neither storage replicas nor local volumes.
+/// no storage replicas, local volumes or pods with data in a `hostPath`.
 pub fn removal_obstacle(
     context: &PlanContext<'_>,
     cluster: &ClusterStatus,
@@ -20,6 +25,11 @@ pub fn removal_obstacle(
         return Some(format!("it holds {replicas}"));
     }
 
+    // Such a pod would start on another node with an empty directory, and look healthy.
+    if let Some(pod) = host_path_user(cluster, server) {
+        return Some(format!("{} has data in a hostPath", pod.name));
+    }
+
     let reason = match pods::has_local_volumes(context, cluster, server) {
         Some(true) => "it has local PersistentVolumes",
         None => "its volumes are unknown",
@@ -27,6 +37,14 @@ pub fn removal_obstacle(
         Some(false) => return None,
     };
     Some(reason.to_owned())
+}
+
+/// Returns a pod on `server` that has data in a `hostPath`, and a controller that would replace it.
+fn host_path_user<'a>(cluster: &'a ClusterStatus, server: &ServerName) -> Option<&'a NamedPod> {
+    let pods = cluster.nodes.get(server.as_str())?.evictable.as_ref()?;
+    pods.named
+        .iter()
+        .find(|pod| pod.owner.is_some() && pod.storage().contains(&LocalStorage::HostPath))
 }
 
 /// Returns why `pool` takes `server` only if an operator names it.
