@@ -78,9 +78,7 @@ impl Operation for Backup {
 
         let summary = &mut draft.summary;
         summary.title = format!("back up {} on {source}", pool.name);
-        summary
-            .cautions
-            .push(backup::describe(&with_target, source));
+        backup::preview(summary, &with_target, source);
         let note =
             "a backup has etcd, the certificates and the cluster configuration, but no volume data";
         summary.notes.push(note.to_owned());

@@ -260,9 +260,7 @@ impl<'a> EtcdRepair<'a> {
             summary.warn(WarningKind::Disruption, member, message);
         }
 
-        summary
-            .cautions
-            .push(backup::describe(pool, self.servers[0]));
+        backup::preview(summary, pool, self.servers[0]);
         if self.defragments {
             summary.cautions.push(format!(
                 "discards etcd's history, then defragments one member at a time: {}",

@@ -67,10 +67,10 @@ impl Operation for RotateEncryptionKey {
                 .to_owned(),
         );
         summary.cautions = vec![
-            backup::describe(pool, first),
             "rewrites every Secret, which changes its resourceVersion but not its data".to_owned(),
             "earlier backups contain the old key, so they stay restorable; restoring one brings that key back".to_owned(),
         ];
+        backup::preview(summary, pool, first);
         Ok(draft)
     }
 

@@ -4,7 +4,7 @@ use pooldeck_model::{ArchivedPool, Pool, ServerName, shell};
 use serde_json::json;
 
 use crate::plan::{
-    Action, StepId,
+    Action, PlanSummary, StepId,
     builder::StepBuilder,
     policy::Transfer,
     script::env::{Env, env},
@@ -28,7 +28,17 @@ pub(crate) fn step(
     step
 }
 
-/// Says where [`step`] leaves the backup, for a preview.
+/// Adds [`describe`] to a preview. Only a backup without a destination needs attention.
+pub(crate) fn preview(summary: &mut PlanSummary, pool: &Pool, control_plane: &ServerName) {
+    let text = describe(pool, control_plane);
+    if pool.backups.is_some() {
+        summary.effects.push(text);
+    } else {
+        summary.cautions.push(text);
+    }
+}
+
+/// Says where [`step`] leaves the backup.
 pub(crate) fn describe(pool: &Pool, control_plane: &ServerName) -> String {
     match &pool.backups {
         Some(settings) => format!(

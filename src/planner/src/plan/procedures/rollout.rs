@@ -233,9 +233,7 @@ impl<'a> Rollout<'a> {
 
         let summary = &mut draft.summary;
         if draft.steps.iter().any(|step| step.action == Action::Backup) {
-            summary
-                .cautions
-                .push(backup::describe(pool, &self.coordinator));
+            backup::preview(summary, pool, &self.coordinator);
         }
 
         if !self.control_planes.is_empty() {
