@@ -120,6 +120,9 @@ impl AsFd for EncryptedFile {
 }
 
 /// Reads the private keys in a file written by `age-keygen`.
+///
+/// # Errors
+/// If there is no path, or the file has no key or is outside the [allowed paths](crate::allowlist).
 pub(super) fn read_identities(path: Option<&Path>) -> Result<Identities, Diagnostic> {
     let path = path.ok_or_else(|| {
         Diagnostic::invalid_input(
@@ -133,8 +136,11 @@ pub(super) fn read_identities(path: Option<&Path>) -> Result<Identities, Diagnos
         "use a file from `pooldeck pool create-backup-key` or `age-keygen` that the captain's user can read",
     );
 
+    let allowed = crate::allowlist::secret_file(path)
+        .map_err(|error| error.context("cannot read the backup's private key"))?;
+
     // The parser's errors give a line number, never the line.
-    let file = File::open(path)
+    let file = File::open(allowed)
         .and_then(|file| IdentityFile::from_buffer(BufReader::new(file)))
         .map_err(|error| unreadable.clone().with_cause(error))?;
     match file.into_identities() {
