@@ -217,8 +217,11 @@ fn write_store(
 }
 
 fn store_in_use() -> Diagnostic {
-    Diagnostic::new(ErrorKind::Conflict, "another pooldeck process is using this store")
-        .with_hint("stop the captain and retry; one that started automatically exits after a minute without clients")
+    Diagnostic::new(
+        ErrorKind::Conflict,
+        "another pooldeck process is using this store",
+    )
+    .with_hint("stop the captain and retry; `pooldeck store status` shows its process ID")
 }
 
 /// The JSON output of `pooldeck recover`.

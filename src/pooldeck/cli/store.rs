@@ -84,6 +84,8 @@ pub struct StoreStatusJson {
     epoch: Option<u64>,
     /// `null` if no captain is active.
     lease_holder: Option<String>,
+    /// The active captain's process ID on its host. `null` if it is unknown.
+    pid: Option<u32>,
     /// Empty for SQLite.
     captains: Vec<CaptainRow>,
     /// Empty for SQLite.
@@ -103,6 +105,11 @@ impl StoreStatusJson {
         };
 
         let lease = snapshot.lease.as_ref();
+        let active_lease = lease.filter(|lease| lease.age <= LEASE_TTL);
+
+        // The heartbeat outlives its captain, whose process ID may have been reused.
+        let heartbeat = snapshot.captain.as_ref().filter(|_| active_lease.is_some());
+
         let servers = snapshot.fleet.servers.keys();
         let reserved = servers.filter(|name| snapshot.host_role(name).is_some());
 
@@ -114,12 +121,20 @@ impl StoreStatusJson {
                 .local_file(RECOVERY_KEY_FILE)
                 .filter(|file| file.exists()),
             epoch: lease.map(|lease| lease.epoch.0),
-            lease_holder: lease
-                .filter(|lease| lease.age <= LEASE_TTL)
-                .map(|lease| lease.holder.clone()),
+            lease_holder: active_lease.map(|lease| lease.holder.clone()),
+            pid: heartbeat.map(|captain| captain.pid),
             captains,
             endpoints,
             reserved_servers: reserved.map(ToString::to_string).collect(),
+        })
+    }
+
+    /// Describes the active captain, if there is one: `ops on jump1, process 812, epoch 3`.
+    fn describe_captain(&self) -> Option<String> {
+        let (holder, epoch) = self.lease_holder.as_ref().zip(self.epoch)?;
+        Some(match self.pid {
+            Some(pid) => format!("{holder}, process {pid}, epoch {epoch}"),
+            None => format!("{holder}, epoch {epoch}"),
         })
     }
 
@@ -148,17 +163,13 @@ fn status(ctx: &mut CliContext<'_>) -> CliResult {
         return ctx.print_json(&status);
     }
 
-    let active = status.lease_holder.as_ref().zip(status.epoch);
     let mut lines = vec![
         field("Store", &status.store),
         field(
             "Fleet",
             format!("{}, revision {}", status.fleet, status.revision),
         ),
-        field(
-            "Captain",
-            or_dash(active.map(|(holder, epoch)| format!("{holder}, epoch {epoch}"))),
-        ),
+        field("Captain", or_dash(status.describe_captain())),
         field("Reserved", status.reserved_servers.join(", ")),
     ];
     if let Some(file) = &status.recovery_key {

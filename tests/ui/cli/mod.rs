@@ -6,7 +6,7 @@ mod automation;
 mod backups;
 mod blocked_drain;
 mod capacity;
-mod captain_log;
+mod captain_process;
 mod confirmation;
 mod credentials;
 mod declarative;
@@ -174,6 +174,18 @@ fn impossible_sizes_are_usage_errors() {
             "{output:?}"
         );
     }
+}
+
+#[test]
+fn one_minimum_can_be_dropped_while_another_remains() {
+    let fleet = CliFleet::new(&SIZES).probed();
+    fleet.json("pool create web --cores 8 --memory 8GiB --yes --wait");
+
+    let without_cores = fleet.run("pool resize web --cores 0 --shrink --plan-only");
+    assert_eq!(without_cores.code, 0, "{without_cores:?}");
+
+    let without_both = fleet.run("pool resize web --cores 0 --memory 0GiB --shrink --plan-only");
+    assert_eq!(without_both.code, 2, "{without_both:?}");
 }
 
 #[test]

@@ -8,6 +8,7 @@ use pooldeck_state::{
     run::{AUTOMATIC, EventKind, Run, STALE_AFTER},
     store::{
         Store, StoreError,
+        heartbeat::CaptainStatus,
         record::{self, cache_key},
     },
 };
@@ -36,6 +37,7 @@ pub async fn acquire_lease(
     options: &CaptainOptions,
 ) -> Result<Option<AcquiredLease>, StoreError> {
     let mut last_held: Option<Instant> = None;
+    let mut has_logged_holder = false;
     loop {
         // A standby has no heartbeat of the previous holder, but has seen when its lease ended.
         let previous_age = match (store.lease()?.map(|lease| lease.age), last_held) {
@@ -56,7 +58,32 @@ pub async fn acquire_lease(
         if options.until_idle && alive {
             return Ok(None);
         }
+
+        // The heartbeat only improves a log message, so a failure to read it is not fatal.
+        if alive
+            && !has_logged_holder
+            && let Ok(Some(holder)) = CaptainStatus::read(store)
+        {
+            log_holder(&holder);
+            has_logged_holder = true;
+        }
         sleep(LEASE_POLL_INTERVAL).await;
+    }
+}
+
+/// Logs which captain this one waits for.
+fn log_holder(holder: &CaptainStatus) {
+    let CaptainStatus {
+        holder: name, pid, ..
+    } = holder;
+
+    // Few operators know that a command has started a captain, and with schedules it never exits.
+    if holder.autostarted {
+        tracing::warn!(
+            "waiting: a temporary captain is active ({name}); stop it with `kill {pid}`, and this one takes over"
+        );
+    } else {
+        tracing::info!("waiting: another captain is active ({name}, process {pid})");
     }
 }
 

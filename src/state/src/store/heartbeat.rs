@@ -18,6 +18,7 @@ use super::{
     Revision, Store, StoreError,
     disk::StoreFile,
     failover::{CaptainProcess, EndpointStatus},
+    record::cache_key,
     snapshot,
 };
 
@@ -105,6 +106,16 @@ pub struct AuditExportStatus {
 }
 
 impl CaptainStatus {
+    /// Returns the latest heartbeat, or `None` if the cache has none. It outlives its captain.
+    pub fn read(store: &dyn Store) -> Result<Option<Self>, StoreError> {
+        let entry = store
+            .read_cache(cache_key::CAPTAIN)?
+            .remove(cache_key::CAPTAIN);
+        entry
+            .map(|text| snapshot::decode(cache_key::CAPTAIN, &text))
+            .transpose()
+    }
+
     /// Returns the facts about the captain's host that the planner needs.
     pub fn site(&self) -> Site {
         Site {

@@ -25,8 +25,6 @@ use pooldeck_state::store::{
     atomic_write::{self, WriteOptions},
     heartbeat::CaptainStatus,
     location::{self, DefaultLocations, StoreLocation},
-    record::cache_key,
-    snapshot,
 };
 
 use super::view::{WallCaptain, WallView};
@@ -217,15 +215,9 @@ impl Publisher {
     /// Updates only the captain's heartbeat. Full reads of a large fleet are too infrequent for
     /// that.
     fn refresh_heartbeat(&mut self) -> Result<(), StoreError> {
-        let json = self
-            .store
-            .read_cache(cache_key::CAPTAIN)?
-            .remove(cache_key::CAPTAIN);
-
         if let Some(view) = &mut self.view
-            && let Some(json) = json
+            && let Some(captain) = CaptainStatus::read(&*self.store)?
         {
-            let captain: CaptainStatus = snapshot::decode(cache_key::CAPTAIN, &json)?;
             view.at = (self.now)();
             view.captain = Some(WallCaptain::new(&captain));
         }
@@ -355,7 +347,7 @@ mod tests {
     use pooldeck_state::store::{
         Commit,
         memory::MemoryStore,
-        record::{EmergencyStop, key},
+        record::{EmergencyStop, cache_key, key},
     };
 
     use super::*;
