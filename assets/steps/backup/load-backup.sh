@@ -31,7 +31,7 @@ apply() {
     for file in ca.key sa.key front-proxy-ca.key etcd/ca.key; do
         [ -s "$RESTORE/pki/$file" ] ||
             fail "the backup has no pki/$file, so new certificates cannot be issued" \
-                'restore this cluster manually; see the backup guide'
+                'restore this cluster manually; see docs/reference/recovery.md#restore-without-pooldeck'
     done
     write_configuration
     find_etcd_image
@@ -99,14 +99,14 @@ keep_encryption() {
     [ -n "$key" ] && ! say "$cluster" | grep -q 'name: encryption-provider-config$' || return 0
     host_key=$(say "$key" | host_paths "$manifest") && [ -n "$host_key" ] ||
         fail "cannot find the EncryptionConfiguration $key in the volumes of the API server" \
-            'restore this cluster manually; see the backup guide'
+            'restore this cluster manually; see docs/reference/recovery.md#restore-without-pooldeck'
     arguments=$(appended extraArgs "{\"name\":\"encryption-provider-config\",\"value\":\"$key\"}")
     key_paths="\"hostPath\":\"$host_key\",\"mountPath\":\"$key\""
     key_volume="{\"name\":\"encryption-config\",$key_paths,\"readOnly\":true,\"pathType\":\"File\"}"
     volumes=$(appended extraVolumes "$key_volume")
     cluster=$(say "$cluster" | patch_yaml "{\"apiServer\":{\"extraArgs\":$arguments,\"extraVolumes\":$volumes}}") ||
         fail 'cannot add the EncryptionConfiguration to the kubeadm configuration' \
-            'restore this cluster manually; see the backup guide'
+            'restore this cluster manually; see docs/reference/recovery.md#restore-without-pooldeck'
     say "added --encryption-provider-config=$key, which was only in the manifest"
 }
 # appended LIST JSON: prints that list of the API server's settings with one more element.

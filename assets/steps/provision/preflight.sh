@@ -202,7 +202,7 @@ check_offload() {
     readlink /sys/class/net/*/device/driver 2>/dev/null | grep -q '/vmxnet3$' || return 0
     remedy='if the smoke test fails, turn off tx-checksum-ip-generic for flannel.1'
     warning vmxnet3 "VMware's vmxnet3 driver can lose Flannel's VXLAN traffic" \
-        "$remedy (see \"Run on VMware\" in the networking guide); on NSX, set \`flannel_port\`"
+        "$remedy (see docs/reference/networking.md#vmware); on NSX, set \`flannel_port\`"
 }
 # The prepare step opens ufw and firewalld. Other rules are not interpreted; the smoke test shows their effect.
 check_firewall() {

@@ -305,7 +305,7 @@ pub fn revoke(ctx: &mut CliContext<'_>, name: &PoolName, subject: &str) -> CliRe
     let is_unlisted = revoked.grants.is_empty();
     let could_write = |grant: &Grant| grant.role != AccessRole::View;
     if is_unlisted || revoked.grants.iter().any(could_write) {
-        ctx.warn("whatever the user has created stays, including other credentials; see \"After a leak\" in the security guide")?;
+        ctx.warn("whatever the user has created stays, including other credentials; see docs/reference/security.md#after-a-leak")?;
     }
 
     if ctx.flags.json {

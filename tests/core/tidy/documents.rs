@@ -2,7 +2,6 @@
 
 use std::{
     collections::BTreeSet,
-    fs,
     path::{Path, PathBuf},
 };
 
@@ -116,19 +115,21 @@ fn resolve<'a>(document: &str, link: &'a str) -> (PathBuf, &'a str) {
     (path, anchor)
 }
 
+/// Returns whether the file and the heading exist to which `link` in `document` refers.
+fn resolves(documents: &Files, document: &str, link: &str) -> bool {
+    let (path, anchor) = resolve(document, link);
+    match documents.get(path.to_str().unwrap()) {
+        Some(target) => anchor.is_empty() || Outline::parse(target).anchors.contains(anchor),
+        None => root().join(path).exists(),
+    }
+}
+
 fn broken_links(documents: &Files) -> Vec<String> {
     let mut violations = Vec::new();
     for (document, markdown) in documents {
         let links = Outline::parse(markdown).links;
         for link in links.iter().filter(|link| !link.contains("://")) {
-            let (path, anchor) = resolve(document, link);
-            let resolves = match documents.get(path.to_str().unwrap()) {
-                Some(target) => {
-                    anchor.is_empty() || Outline::parse(target).anchors.contains(anchor)
-                }
-                None => root().join(path).exists(),
-            };
-            if !resolves {
+            if !resolves(documents, document, link) {
                 violations.push(format!("{document}: broken link {link}"));
             }
         }
@@ -221,15 +222,16 @@ fn index_lists_every_document() {
 #[test]
 fn every_document_that_the_source_names_exists() {
     // Other projects' documents are named by URL, or with the project's name before them.
-    let mention = Regex::new(r"[^/\w](docs/(?:guides|reference)/[\w-]+\.md)").unwrap();
+    let mention = Regex::new(r"[^/\w](docs/(?:guides|reference)/[\w-]+\.md(?:#[\w-]+)?)").unwrap();
     let mut sources = read("src", &["rs"]);
     sources.extend(read("assets", &["sh", "yaml", "service"]));
     sources.extend(read("inventory", &["yaml"]));
 
+    let documents = documents();
     let mut violations = Vec::new();
     for (path, text) in &sources {
         for found in mention.captures_iter(text) {
-            if fs::metadata(root().join(&found[1])).is_err() {
+            if !resolves(&documents, "README.md", &found[1]) {
                 violations.push(format!("{path}: {} does not exist", &found[1]));
             }
         }

@@ -63,6 +63,7 @@ class Lab:
         self.state = self.work / "state"
         self.inventory = self.work / "inventory"
         self.named = ()
+        self.binary = BINARY
 
     def environment(self) -> dict[str, str]:
         return {**os.environ, **self.env}
@@ -125,7 +126,7 @@ class Lab:
         return (
             LAB_SOURCE / "lab",
             "inside",
-            BINARY,
+            self.binary,
             "--inventory",
             inventory or self.inventory,
             "--store",
@@ -283,7 +284,7 @@ class Scenario(unittest.TestCase):
     def captain_pid(self, *exclude: int) -> int:
         """Returns the PID of a controller that is not in `exclude`, or 0."""
         expected = {"captain", f"sqlite:{self.lab.state}/pooldeck.db"}
-        pids = [pid for pid, args in processes().items() if args[0] == str(BINARY) and expected <= {*args}]
+        pids = [pid for pid, args in processes().items() if args[0] == str(self.lab.binary) and expected <= {*args}]
         return next((pid for pid in pids if pid not in exclude), 0)
 
     def stop_captain(self):

@@ -14,7 +14,7 @@ from harness.lab import ARTIFACTS, IMAGES, CheckFailed, eventually, run
 from harness.oidc import OidcProvider
 
 PLANE, WORKER = "s07", "s08"
-# The security guide gives the reason for each.
+# docs/reference/security.md gives the reason for each.
 CIS_FAILURES = {"1.1.12", "1.2.5"}
 UNAUTHORIZED = "unauthorized"
 FINALIZER = {"finalizers": ["example.com/keep"]}

@@ -305,7 +305,7 @@ fn revocation_warnings(snapshot: &Snapshot, token: &Token) -> Vec<String> {
     }
 
     if token.role >= TokenRole::Operator {
-        warnings.push("its grants are revoked, but its runs continue, and whatever it created in a cluster stays; see \"After a leak\" in the security guide".to_owned());
+        warnings.push("its grants are revoked, but its runs continue, and whatever it created in a cluster stays; see docs/reference/security.md#after-a-leak".to_owned());
     }
     if token.role == TokenRole::Admin && !snapshot.kubeconfigs.is_empty() {
         let pools = format::list(snapshot.kubeconfigs.keys(), LISTED_NAMES);

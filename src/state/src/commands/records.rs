@@ -593,7 +593,7 @@ fn check_end_maintenance(snapshot: &Snapshot, server: &ServerName) -> Result<(),
     match fleet.maintenance_windows.get(server) {
         None => Err(Diagnostic::new(
             ErrorKind::FailedPrecondition,
-            format!("`{server}` is not in maintenance"),
+            format!("`{server}` is not in maintenance or quarantined"),
         )
         .with_hint(format!("see {}", shell!("pooldeck server show {}", server)))),
         Some(_) if fleet.pool_of(server).is_some() => Err(Diagnostic::new(

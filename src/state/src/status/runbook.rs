@@ -289,7 +289,9 @@ pub(super) fn for_condition(condition: ServerCondition, name: &ServerName) -> Hi
         ServerCondition::Overloaded => "find the cause with `top` and `dmesg`",
         ServerCondition::Waiting => "see its run for the cause",
         ServerCondition::Pressure(PressureKind::Memory) => "add a server, or set memory limits",
-        ServerCondition::Pressure(PressureKind::Disk) => "check `du -xhd1 /var/lib`",
+        ServerCondition::Pressure(PressureKind::Disk) => {
+            "check `du -xhd1 /var/lib`; the kubelet reports it for 5 more minutes after space is freed"
+        }
         ServerCondition::Pressure(PressureKind::Pid) => "check `ps -eLf` for a process leak",
         ServerCondition::Pressure(PressureKind::Network) => "check the CNI pod on the node",
         _ => return format!("see {}", shell!("pooldeck server show {}", name)).into(),

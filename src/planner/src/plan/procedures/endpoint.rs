@@ -481,7 +481,7 @@ fn describe_client_update<R>(draft: &mut Draft<R>, context: &PlanContext<'_>, po
         ""
     };
     draft.summary.cautions.push(format!(
-        "restarts kube-proxy{flannel} on every node; other pods keep running"
+        "restarts kube-proxy{flannel} on every node; other pods keep running, but Services may fail briefly"
     ));
 
     let skipped = skipped_workers(context, pool);
