@@ -3,7 +3,7 @@
 use std::{future::poll_fn, task::Poll, time::Duration};
 
 use jiff::{SignedDuration, Timestamp};
-use pooldeck_model::Epoch;
+use pooldeck_model::{Epoch, shell};
 use pooldeck_state::{
     run::{AUTOMATIC, EventKind, Run, STALE_AFTER},
     store::{
@@ -80,7 +80,8 @@ fn log_holder(holder: &CaptainStatus) {
     // Few operators know that a command has started a captain, and with schedules it never exits.
     if holder.autostarted {
         tracing::warn!(
-            "waiting: a temporary captain is active ({name}); stop it with `kill {pid}`, and this one takes over"
+            "waiting: a temporary captain is active ({name}); stop it with {}, and this one takes over",
+            shell!("kill {}", pid)
         );
     } else {
         tracing::info!("waiting: another captain is active ({name}, process {pid})");
