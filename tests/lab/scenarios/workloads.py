@@ -131,7 +131,8 @@ class Workloads(Scenario):
         self.deploy_script("records", 6, cpu="500m", claim="records")
         eventually("six pods wait for a volume", lambda: "6 wait for a volume" in self.lab.pooldeck("pool", "show", "web"))
         self.lab.pooldeck("pool", "set", "web", "--autoscale", "propose", "--scale-down-utilization", 0)
-        self.assertEqual(eventually("autoscale decides", self.autoscale)["state"], "idle")
+        # Autoscale first waits to observe the result of the create.
+        eventually("autoscale has nothing to do", lambda: self.autoscale().get("state") == "idle")
 
         self.deploy_script("hungry", 6, cpu="400m")
         eventually("growth is proposed", lambda: self.autoscale().get("state") == "proposed")
