@@ -65,6 +65,21 @@ async fn grow_pauses_at_the_ready_timeout_and_resume_waits_again() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn timeout_names_its_cause_wherever_it_falls_in_an_attempt() {
+    for seconds in [120, 130, 140] {
+        let site = TestSite::small();
+        let timeout = format!("{seconds}s").parse().unwrap();
+        site.configure_fleet(|settings| settings.ready_timeout = timeout);
+        site.captain();
+
+        let fault = slow_for(&site, 5);
+        let (id, _) = start(&site, resize("web", "+4"), Role::Worker, fault).await;
+        let failure = wait_for_timeout(&site, id).await.failure.unwrap();
+        assert!(failure.summary().contains("is starting"), "{failure}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn rejected_cni_pod_pauses_early_and_cancel_rolls_back() {
     for (request, role) in [
         (resize("web", "+4"), Role::Worker),

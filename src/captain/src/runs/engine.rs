@@ -455,6 +455,7 @@ impl Engine {
             transport: Arc::clone(&self.transport),
             reporter: StepReporter::new(self.sender.clone(), run.id(), job.step),
             earlier_failures: progress.failures(job.verb).to_vec(),
+            waiting_for: progress.waiting_for.clone(),
             journal_full: retention::journal_error(&state.snapshot, run, self.journal_limit),
             queued_for: run.queue_time(job.step, state.epoch, now),
             job,

@@ -14,6 +14,7 @@ use crate::{
 };
 
 // The limits of `await_progress` in startup-lib.sh.
+const FIRST_INSPECTION: Duration = Duration::from_secs(15);
 const ATTEMPT: Duration = Duration::from_mins(1);
 const STALLED_AFTER: Duration = Duration::from_mins(2);
 const REJECTED_AFTER: Duration = Duration::from_secs(30);
@@ -235,8 +236,7 @@ pub async fn await_ready(shell: &Shell) -> Result<(), ScriptExit> {
                 return Err(ScriptExit::in_progress(STARTING));
             }
             Some(CniFault::SlowUntil(_)) => {
-                // The two are equal only until the first progress, so this prints once.
-                if idle == elapsed {
+                if elapsed == FIRST_INSPECTION {
                     shell.print(STARTING);
                 }
                 idle = Duration::ZERO;

@@ -125,6 +125,8 @@ pub struct StepTask {
     pub started_at: Timestamp,
     /// Messages of the earlier attempts that failed.
     pub earlier_failures: Vec<String>,
+    /// What the previous attempt was waiting for when it ended.
+    pub waiting_for: Option<String>,
     /// Set if the run's journal has reached its size limit. The attempt then fails with this error
     /// instead of being retried or waiting.
     pub journal_full: Option<Diagnostic>,
@@ -744,13 +746,16 @@ impl StepTask {
             return Err(reason);
         }
 
-        // The last log lines become the cause of the timeout.
+        // The last log lines become the cause of the timeout. This attempt may have been too short
+        // to find that cause, so they follow what the previous one was waiting for.
         let text = format!("timed out after {}s", self.step.timeout_s);
         let record = RecordTag::Timeout.record(&text);
         let log = output
             .lines()
             .filter(|line| script_output::parse(line).is_none());
-        let lines: Vec<&str> = log.chain([record.as_str()]).collect();
+        let mut lines = Vec::from_iter(self.waiting_for.as_deref());
+        lines.extend(log);
+        lines.push(&record);
         Ok(UnitExit::without_code(lines.join("\n")))
     }
 
