@@ -53,7 +53,7 @@ class PreviousRelease(RebootScenario):
         self.create("--control-plane-server", WEB[0], "--server", WEB[1], "--server", WEB[2])
 
         workload = manifests.with_namespace("shop", manifests.deployment(2), manifests.pdb(minAvailable=1))
-        self.lab.kubectl("s01", "apply", "-f", "-", stdin="\n".join(map(json.dumps, workload)))
+        self.lab.kubectl("s01", "apply", "--server-side", "-f", "-", stdin="\n".join(map(json.dumps, workload)))
         self.lab.kubectl("s01", "-n", "shop", "rollout", "status", "deployment/app", "--timeout=120s")
 
     def test_2_previous_release_is_killed_during_two_runs(self):
