@@ -35,7 +35,7 @@ def previous_binary() -> pathlib.Path:
     return binary
 
 
-class PreviousRelease(RebootScenario):
+class StoreUpgrade(RebootScenario):
     servers = 5
 
     def store_format(self) -> int:
@@ -74,7 +74,7 @@ class PreviousRelease(RebootScenario):
 
     def test_3_this_version_finishes_both_runs(self):
         self.lab.binary = BINARY
-        eventually("the old captain's lease has expired", lambda: self.lab.pooldeck("store", "upgrade"), 60, interval=2)
+        eventually("the old captain's lease has expired", lambda: self.lab.pooldeck("store", "upgrade", "--yes"), 60, interval=2)
         self.assertGreater(self.store_format(), FORMAT)
 
         for open_run in self.open_runs:
