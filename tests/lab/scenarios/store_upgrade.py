@@ -93,6 +93,7 @@ class StoreUpgrade(RebootScenario):
         self.lab.pooldeck("pool", "resize", "web", "--add", BATCH[1], "--remove", WEB[2], "--yes", "--confirm", "web", "--wait")
         self.assertEqual(self.lab.nodes("s01"), dict.fromkeys((*WEB[:2], BATCH[1]), True))
 
+        self.lab.kubectl("s01", "-n", "shop", "delete", "pdb", "app")
         self.lab.pooldeck("pool", "destroy", "web", "--yes", "--confirm", "web", "--wait")
         self.assertEqual([found for server in (*WEB, *BATCH) for found in self.lab.leftovers(server)], [])
 
