@@ -686,7 +686,8 @@ pub struct NodeStatus {
     /// Cluster Autoscaler's `scale-down-disabled` annotation.
     #[serde(skip_serializing_if = "is_default")]
     pub scale_down_disabled: bool,
-    /// The node-local volumes that a cleanup keeps, and the `pooldeck/holds-data` annotation.
+    /// The data that stays on the server if it leaves its pool: node-local volumes, and whatever
+    /// its `pooldeck/holds-data` annotation declares.
     #[serde(skip_serializing_if = "is_default")]
     pub data: StoredData,
     /// Pods that a drain would evict, or `None` if unknown. Behind an `Arc` because this is the

@@ -122,7 +122,8 @@ impl AsFd for EncryptedFile {
 /// Reads the private keys in a file written by `age-keygen`.
 ///
 /// # Errors
-/// If there is no path, or the file has no key or is outside the [allowed paths](crate::allowlist).
+/// If `path` is `None` or outside the [allowed paths](crate::allowlist), or if the file is
+/// unreadable or contains no private key.
 pub(super) fn read_identities(path: Option<&Path>) -> Result<Identities, Diagnostic> {
     let path = path.ok_or_else(|| {
         Diagnostic::invalid_input(

@@ -106,7 +106,9 @@ pub struct AuditExportStatus {
 }
 
 impl CaptainStatus {
-    /// Returns the latest heartbeat, or `None` if the cache has none. It outlives its captain.
+    /// Returns the latest heartbeat, or `None` if the cache has none.
+    ///
+    /// A heartbeat stays in the cache after its captain exits, so it does not prove that one is running.
     pub fn read(store: &dyn Store) -> Result<Option<Self>, StoreError> {
         let entry = store
             .read_cache(cache_key::CAPTAIN)?

@@ -125,7 +125,7 @@ pub struct StepTask {
     pub started_at: Timestamp,
     /// Messages of the earlier attempts that failed.
     pub earlier_failures: Vec<String>,
-    /// What the previous attempt was waiting for when it ended.
+    /// The last progress message of an earlier attempt, such as `pod kube-flannel/x is starting`.
     pub waiting_for: Option<String>,
     /// Set if the run's journal has reached its size limit. The attempt then fails with this error
     /// instead of being retried or waiting.
