@@ -148,6 +148,26 @@ fn worst_case_of_a_pool_is_the_prediction_for_its_worst_worker() {
 }
 
 #[test]
+fn worst_case_of_a_pool_reports_lost_data_although_all_pods_fit() {
+    let host_path = json!({"volumes": [{"name": "data", "hostPath": {"path": "/srv/db"}}]});
+    let mut database = replica("db", "s03", &host_path);
+    database["spec"]["containers"][0]["volumeMounts"] =
+        json!([{"name": "data", "mountPath": "/data"}]);
+    let fixture = web(&[
+        replica("page", "s02", &json!({})),
+        replica("cart", "s02", &json!({})),
+        database,
+    ]);
+
+    let worst = worst_worker_failure(&status(&fixture), &fixture.fleet.pools["web"], now());
+
+    assert_eq!(
+        worst.unwrap(),
+        "losing s03. Local data or pods are lost in 1 workload. The other nodes have room for 1 pod"
+    );
+}
+
+#[test]
 fn quorum_comes_from_etcd() {
     let mut fixture = zoned("1231231");
     assert_eq!(predict(&fixture, "r2").keeps_quorum, Some(true));

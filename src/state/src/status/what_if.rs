@@ -307,11 +307,31 @@ pub fn worst_worker_failure(status: &FleetStatus, pool: &Pool, now: Timestamp) -
             .iter()
             .any(|impact| impact.uncertain > impact.likely);
         let is_likely = pods.workloads.iter().any(|impact| impact.likely > 0);
-        (pods.pending, is_uncertain, is_likely, pods.pods)
+        let has_loss = describe_loss(pods).is_some();
+        (pods.pending, has_loss, is_uncertain, is_likely, pods.pods)
     })?;
 
-    let (_, finding) = placement_finding(&pods);
-    Some(format!("losing {name}. {finding}"))
+    let (_, placement) = placement_finding(&pods);
+    Some(match describe_loss(&pods) {
+        Some(loss) => format!("losing {name}. {loss}. {placement}"),
+        None => format!("losing {name}. {placement}"),
+    })
+}
+
+/// Describes how many workloads lose local data, or pods that are not replaced. Returns `None` if
+/// there are none.
+fn describe_loss(pods: &Rescheduling) -> Option<String> {
+    let affected = pods
+        .workloads
+        .iter()
+        .filter(|impact| impact.loses_data() || impact.result().ends_pods())
+        .count();
+    if affected == 0 {
+        return None;
+    }
+
+    let workloads = count(affected, "workload");
+    Some(format!("Local data or pods are lost in {workloads}"))
 }
 
 /// Describes whether the pods of failed nodes find other nodes.
@@ -508,29 +528,26 @@ impl PoolOutcome {
 
         let placement = placement_finding(pods);
 
-        let lose_data = workloads()
-            .filter(|impact| impact.loses_data() || impact.result().ends_pods())
-            .count();
         let stop = workloads().filter(|impact| impact.unaffected == 0).count();
         let waiting = workloads()
             .filter(|impact| impact.awaits_node_deletion())
             .count();
-        let losses = [
+        let outages = [
             (stop, "Every replica stops"),
             (
                 waiting,
                 "StatefulSet pods stay down until their Node is deleted",
             ),
-            (lose_data, "Local data or pods are lost"),
         ];
 
         let mut findings = vec![placement];
-        for (affected, loss) in losses {
+        for (affected, outage) in outages {
             if affected > 0 {
-                let text = format!("{loss} in {}", count(affected, "workload"));
+                let text = format!("{outage} in {}", count(affected, "workload"));
                 findings.push((Health::Degraded, text));
             }
         }
+        findings.extend(describe_loss(pods).map(|text| (Health::Degraded, text)));
 
         // The first finding covers the doubts about finding a node.
         let doubtful = workloads()
