@@ -13,7 +13,7 @@ use pooldeck_sim::cluster::PodController;
 use pooldeck_state::{
     commands::{self, Intent},
     run::Run,
-    status::{FleetStatus, capacity::CapacityWeek, details},
+    status::{AlertKind, AlertTarget, FleetStatus, capacity::CapacityWeek, details},
     store::{
         command::CommandKind,
         decision::DecisionState::{Blocked, Idle},
@@ -844,4 +844,28 @@ async fn cancelling_a_loan_warns_that_the_worker_does_not_return() {
 
     let warnings = preview.unwrap().warnings.concat();
     assert!(warnings.contains("does not return"), "{warnings}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn lender_is_reported_as_short_after_its_worker_is_removed_from_the_borrower() {
+    let site = two_pools(2, 1);
+    site.captain();
+    let is_short = || {
+        let status = FleetStatus::new(site.snapshot(), site.sim.clock.now());
+        status.alerts.iter().any(|alert| {
+            alert.kind == AlertKind::BelowDesired
+                && alert.target == AlertTarget::Pool("web".parse().unwrap())
+        })
+    };
+
+    let lent = site.workers("web")[0].to_string();
+    let loan = [("servers", &*lent), ("to", "batch"), ("until", "1d")];
+    site.start(site.request("server move", &loan)).await;
+    await_sizes(&site, [1, 2]).await;
+    assert!(!is_short());
+
+    let removal = [("pool", "batch"), ("remove", &*lent)];
+    site.start(site.request("pool resize", &removal)).await;
+    await_sizes(&site, [1, 1]).await;
+    assert!(is_short());
 }

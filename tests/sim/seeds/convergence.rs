@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use pooldeck_model::{Pool, ServerName, pool::target::ResizeCause};
-use pooldeck_planner::ops::Request;
+use pooldeck_planner::ops::{Move, Request};
 use pooldeck_state::{
     run::{Outcome, Run, StepState},
     status::{AlertKind, AlertTarget, FleetStatus},
@@ -132,14 +132,31 @@ fn may_leave_pool_short(snapshot: &Snapshot, run: &Run) -> bool {
         Request::Replace(_) => plan.pools().any(|pool| !pool.schedules.is_empty()),
         // A pool that is restored after its destruction has no workers.
         Request::Restore(_) => true,
-        // A lent worker becomes a spare if it fails to join, or if its borrower is destroyed.
+        // A lent worker becomes a spare if it fails to join, if its borrower is destroyed, or if an
+        // operator removes it from the borrower.
         Request::Move(request) if plan.next.is_some() => {
             let next = run.next.and_then(|id| snapshot.runs.get(&id));
             let has_joined = next.is_some_and(|next| next.outcome == Some(Outcome::Succeeded));
-            !has_joined || !snapshot.fleet.pools.contains_key(&request.to)
+            !has_joined
+                || !snapshot.fleet.pools.contains_key(&request.to)
+                || snapshot
+                    .runs
+                    .values()
+                    .any(|later| later.id() > run.id() && removes_by_name(later, request))
         }
         _ => false,
     }
+}
+
+/// Returns whether `run` is an operator's removal of a server of `loan` from its borrower.
+fn removes_by_name(run: &Run, loan: &Move) -> bool {
+    let Request::Resize(resize) = &run.plan().request else {
+        return false;
+    };
+
+    resize.cause == ResizeCause::Operator
+        && resize.pool == loan.to
+        && loan.servers.keys().any(|name| resize.remove.contains(name))
 }
 
 /// Describes the members whose nodes cannot run pods, without a reason that the operator has accepted.
