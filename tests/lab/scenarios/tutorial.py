@@ -155,6 +155,10 @@ class Tutorial(WorkstationScenario):
         return output
 
     def destroy(self, command: str) -> str:
+        # A change in the cluster takes a few seconds to reach the previews.
+        preview = lambda: self.terminal.run(f"{command} --plan-only")
+        eventually("the captain sees that the application is deleted", lambda: "default/hello" not in preview(), 30, 1)
+
         output = self.terminal.run(command)
         self.assertEqual([self.lab.leftovers(server) for server in SERVERS], [[]] * len(SERVERS))
         return output
