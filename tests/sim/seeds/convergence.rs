@@ -148,7 +148,8 @@ fn may_leave_pool_short(snapshot: &Snapshot, run: &Run) -> bool {
     }
 }
 
-/// Returns whether `run` is an operator's removal of a server of `loan` from its borrower.
+/// Returns whether `run` is a manual `pool resize --remove` that takes one of the servers in `loan`
+/// out of the pool that borrowed it.
 fn removes_by_name(run: &Run, loan: &Move) -> bool {
     let Request::Resize(resize) = &run.plan().request else {
         return false;

@@ -301,6 +301,9 @@ pub fn worst_worker_failure(status: &FleetStatus, pool: &Pool, now: Timestamp) -
         let pods = PodImpact::failure(&context, pool, std::slice::from_ref(name)).rescheduling?;
         Some((name, pods))
     });
+
+    // Certain harm ranks above doubts about placement. Pending pods rank above lost data, because
+    // that data may be only an emptyDir.
     let (name, pods) = outcomes.max_by_key(|(_, pods)| {
         let is_uncertain = pods
             .workloads
@@ -318,8 +321,8 @@ pub fn worst_worker_failure(status: &FleetStatus, pool: &Pool, now: Timestamp) -
     })
 }
 
-/// Describes how many workloads lose local data, or pods that are not replaced. Returns `None` if
-/// there are none.
+/// Returns a message with the number of workloads that would lose local data or have a pod that
+/// gets no working replacement. Returns `None` if no workload is affected.
 fn describe_loss(pods: &Rescheduling) -> Option<String> {
     let affected = pods
         .workloads
