@@ -57,6 +57,7 @@ apply() {
         *) exec_failed ;;
     esac
     [ -z "${POOLDECK_THOROUGH:-}" ] || test_thoroughly
+    await_progress "$limit" has_no_readiness_taint false || readiness_taint_remains
     # The taint goes first, because the control plane's test may be waiting for CoreDNS to start on this node.
     response=$({ remove_taint && delete_pod; } 2>&1) ||
         write_failed 'remove the test pod and the startup taint' "$response"
@@ -255,6 +256,19 @@ test_from_pod() {
     in_pod sh -c "$SMOKE_TEST_POD_SH" - "$service" "$service_address" $external_names
 }
 
+# The test pod tolerates these taints, but they keep ordinary pods off the node. kube-controller-manager removes them
+# at its next check of the nodes, which it makes every five seconds (--node-monitor-period).
+has_no_readiness_taint() {
+    taint_keys=$(k get node "$POOLDECK_NODE" -o 'jsonpath={.spec.taints[*].key}') || return 1
+    for readiness_taint in node.kubernetes.io/not-ready node.kubernetes.io/unreachable; do
+        case " $taint_keys " in *" $readiness_taint "*)
+            unsatisfied "the node still has the taint $readiness_taint"
+            return
+            ;;
+        esac
+    done
+}
+
 # `kubectl taint` fails if the taint is already gone.
 remove_taint() {
     [ "$POOLDECK_ROLE" = worker ] || return 0
@@ -288,6 +302,11 @@ pod_did_not_start() {
     esac
     abandon_test
     time_out 'the test pod did not start' "$cause" "$hint"
+}
+readiness_taint_remains() {
+    abandon_test
+    time_out "node \`$POOLDECK_NODE\` does not accept ordinary pods" "$(one_line "$output")" \
+        'check that the node stays Ready, and the log of kube-controller-manager on the control planes'
 }
 exec_failed() {
     test_failed 'cannot run commands in the test pod' \

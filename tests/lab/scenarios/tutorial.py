@@ -118,9 +118,6 @@ class Tutorial(WorkstationScenario):
         return ""
 
     def preview_removal(self, command: str) -> str:
-        # The node controller removes this taint some seconds after the new node is Ready, and the run does not wait for it.
-        eventually("the new node is untainted", lambda: "node.kubernetes.io/not-ready" not in self.terminal.run(command), 15, 1)
-
         output = self.terminal.run(command)
         self.assertRegex(output, r"✓ \d+ pods reschedule")
         return output

@@ -112,14 +112,15 @@ pub(super) fn reply(call: &Call, system: &mut System, root: &Root) -> Option<Rep
     }
 }
 
-/// Sets a node's taint from `KEY[=VALUE]:EFFECT`, or removes it if that ends in `-`.
+/// Sets a node's taint from `KEY[=VALUE]:EFFECT`, or removes it given `KEY[:EFFECT]-`.
 fn set_taint(cluster: &mut Cluster, name: &str, taint: &str) -> Reply {
     let Some(node) = cluster.get_mut("Node", name) else {
         return Reply::error(format!(
             "Error from server (NotFound): nodes \"{name}\" not found"
         ));
     };
-    let (pair, effect) = taint.split_once(':').unwrap_or((taint, ""));
+    let taint_spec = taint.trim_end_matches('-');
+    let (pair, effect) = taint_spec.split_once(':').unwrap_or((taint_spec, ""));
     let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
 
     let old = node.pointer("/spec/taints").and_then(Value::as_array);

@@ -1,6 +1,6 @@
 //! The checks that `smoke-test.sh` adds for `pool test`, and the program that they run in the pod.
 
-use pooldeck_model::{ScriptVerb, script::script_output::diagnose};
+use pooldeck_model::{ErrorKind, ScriptVerb, script::script_output::diagnose};
 use serde_json::{Value, json};
 
 use crate::{
@@ -93,6 +93,52 @@ fn smoke_test_of_other_runs_makes_none_of_the_extra_calls() {
     ] {
         let is_called = host.calls.iter().any(|call| call.has(argument));
         assert!(!is_called, "{argument}");
+    }
+}
+
+/// Returns a pool whose new worker is Ready, but still has this taint beside its startup taint.
+fn pool_with_tainted_worker(key: &str) -> Host {
+    let mut host = pool();
+    host.system.cluster.get_mut("Node", NODE).unwrap()["spec"]["taints"] = json!([
+        {"key": "pooldeck/startup", "effect": "NoSchedule"},
+        {"key": key, "effect": "NoExecute"},
+    ]);
+    host
+}
+
+#[test]
+fn smoke_test_waits_until_the_node_has_lost_its_not_ready_taint() {
+    let mut host = pool_with_tainted_worker("node.kubernetes.io/not-ready");
+    // The node controller removes the taint while the script sleeps.
+    host.fake(|call, system, _| {
+        if call.program == "sleep" {
+            let taints = &mut system.cluster.get_mut("Node", NODE)?["spec"]["taints"];
+            taints.as_array_mut()?.truncate(1);
+        }
+        None
+    });
+
+    host.execute(&smoke_test().with("ROLE", "worker"))
+        .assert_done();
+
+    let node = host.system.cluster.get("Node", NODE).unwrap();
+    assert_eq!(node["spec"]["taints"], json!([]));
+}
+
+#[test]
+fn smoke_test_times_out_if_a_readiness_taint_remains() {
+    for key in [
+        "node.kubernetes.io/not-ready",
+        "node.kubernetes.io/unreachable",
+    ] {
+        let mut host = pool_with_tainted_worker(key);
+
+        let output = host.run(&smoke_test(), ScriptVerb::Apply).text;
+
+        let error = diagnose(&output);
+        assert_eq!(error.kind, ErrorKind::Timeout, "{output}");
+        assert!(error.cause.unwrap().contains(key), "{output}");
+        assert_eq!(host.system.cluster.get("Pod", POD), None);
     }
 }
 
