@@ -177,8 +177,11 @@ fn warn_budgets(summary: &mut PlanSummary, context: &PlanContext<'_>, pool: &Poo
     };
 
     // kubeadm's CoreDNS tolerates the control-plane taint, so its budget can still be met.
-    let needs_worker = |name: &&String| !(name.starts_with("kube-system/") && name.contains("dns"));
-    let names: Vec<String> = budgets.keys().filter(needs_worker).cloned().collect();
+    let names: Vec<String> = budgets
+        .keys()
+        .filter(|name| !is_coredns_budget(name))
+        .cloned()
+        .collect();
     if !names.is_empty() {
         let message = format!(
             "PodDisruptionBudgets cannot be met without workers: {}; delete them first, or use `--without-drain`",
@@ -187,6 +190,14 @@ fn warn_budgets(summary: &mut PlanSummary, context: &PlanContext<'_>, pool: &Poo
         summary.warn(WarningKind::Blocked, &names.join(" "), message);
         summary.notes.push(outcome);
     }
+}
+
+/// Returns whether the budget `NAMESPACE/NAME` is named after the Deployment or Service of CoreDNS.
+fn is_coredns_budget(name: &str) -> bool {
+    matches!(
+        name.trim_end_matches("-pdb"),
+        "kube-system/coredns" | "kube-system/kube-dns"
+    )
 }
 
 /// Returns the policy that says from which point the pool can no longer be kept.

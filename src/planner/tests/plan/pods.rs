@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use pooldeck_model::cluster::{
     cluster_health::{Pressure, PressureKind},
-    pods::{EvictablePods, NamedPod, Resources},
+    pods::{BudgetStatus, EvictablePods, NamedPod, Resources},
     scheduling::{PendingPods, Selector},
 };
 use pooldeck_planner::{
@@ -234,7 +234,7 @@ fn maintenance_and_destroy_report_losses() {
         plan.summary.confirm,
         Confirmation::TypeName { .. }
     ));
-    let budget = pooldeck_model::cluster::pods::BudgetStatus {
+    let budget = BudgetStatus {
         ready: 2,
         required: 1,
         total: 2,
@@ -243,7 +243,7 @@ fn maintenance_and_destroy_report_losses() {
     cluster.budgets = Some(
         [
             ("db/pg".to_owned(), budget),
-            ("kube-system/dns".to_owned(), budget),
+            ("kube-system/coredns".to_owned(), budget),
         ]
         .into(),
     );
@@ -255,6 +255,30 @@ fn maintenance_and_destroy_report_losses() {
             .concat()
             .join("\n")
     );
+}
+
+#[test]
+fn destroy_warns_of_every_budget_except_that_of_coredns() {
+    for (budget, is_blocking) in [
+        ("kube-system/coredns-pdb", false),
+        ("kube-system/kube-dns", false),
+        ("kube-system/external-dns", true),
+        ("shop/coredns", true),
+    ] {
+        let mut fixture = web();
+        let status = BudgetStatus {
+            ready: 2,
+            required: 1,
+            total: 2,
+        };
+        let cluster = fixture.observed.pools.get_mut("web").unwrap();
+        cluster.budgets = Some([(budget.to_owned(), status)].into());
+
+        let plan = fixture.plan(&destroy("web", false)).unwrap();
+
+        let warnings = plan.summary.all_blocked(3).join("\n");
+        assert_eq!(warnings.contains(budget), is_blocking, "{budget}");
+    }
 }
 
 #[test]
