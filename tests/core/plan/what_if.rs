@@ -283,6 +283,42 @@ fn replacement_is_not_promised_above_a_quota() {
 }
 
 #[test]
+fn replacements_in_other_pools_count_towards_a_shared_quota() {
+    let servers = ["c1", "w2", "c3", "w4", "w5", "w6"].map(server);
+    let fixture = fleet_of(servers)
+        .pool("shop", "c1", &["w2"])
+        .pool("web", "c3", &["w4"]);
+    let failure = Failure {
+        zones: Vec::new(),
+        servers: ["w2", "w4"].map(name).into(),
+    };
+
+    // Returns the members that cannot be replaced if `pools` have used up their quota.
+    let over_quota = |pools: &[&str]| {
+        let members = pools
+            .iter()
+            .flat_map(|pool| fixture.fleet.pools[*pool].members.values());
+        let used: Capacity = members.map(|member| member.capacity).sum();
+        let quota = Quota {
+            scope: serde_json::from_value(json!(pools)).unwrap(),
+            limit: Capacity::new(used.cores, Bytes(0)),
+            revoked: false,
+        };
+        let mut fixture = fixture.clone();
+        fixture.fleet.quotas.insert(quota.scope.id(), quota);
+
+        let result = WhatIf::new(&status(&fixture), &failure, now()).unwrap();
+        let healings = result.pools.into_iter().filter_map(|pool| pool.healing);
+        healings
+            .flat_map(|healing| healing.over_quota)
+            .collect::<Vec<_>>()
+    };
+
+    assert_eq!(over_quota(&["shop", "web"]), [name("w4")]);
+    assert!(over_quota(&["web"]).is_empty());
+}
+
+#[test]
 fn unknown_zone_is_rejected_with_the_known_ones() {
     let failure = Failure {
         zones: vec!["r9".to_owned()],

@@ -39,11 +39,7 @@ use super::{
     resilience::{keeps_control_plane, sum},
     workloads::WorkloadTable,
 };
-use crate::{
-    rules::heal::{check_quotas, with_capacities},
-    status::FleetStatus,
-    store::heartbeat::CaptainStatus,
-};
+use crate::{rules::heal::with_capacities, status::FleetStatus, store::heartbeat::CaptainStatus};
 
 /// Maximum number of server names in the text of one finding.
 const LISTED: usize = 5;
@@ -224,7 +220,7 @@ impl WhatIf {
             snapshot,
             context,
             spares,
-            taken: BTreeSet::new(),
+            taken: BTreeMap::new(),
             halted,
         };
 
@@ -580,7 +576,7 @@ impl Healing {
     /// of `pool` forbids them, records that instead.
     fn assign(
         &mut self,
-        context: &PlanContext<'_>,
+        healer: &Healer<'_>,
         pool: &Pool,
         members: &[&ServerName],
         selected: Option<BTreeSet<ServerName>>,
@@ -591,11 +587,9 @@ impl Healing {
             return;
         };
 
-        // Count the spares that are already assigned. The members that they replace still count
-        // towards the quota until they leave the pool.
-        let joining = with_capacities(context, self.spares.union(&selected));
+        let joining = &self.spares | &selected;
         if let Some(failed) = members.first()
-            && check_quotas(context, pool, &joining, failed).is_err()
+            && !healer.quotas_allow(pool, &joining, failed)
         {
             self.over_quota.extend(members.iter().copied().cloned());
             return;
@@ -645,8 +639,8 @@ struct Healer<'a> {
     snapshot: &'a crate::store::snapshot::Snapshot,
     context: PlanContext<'a>,
     spares: Survey<'a>,
-    /// The spares that earlier pools have taken.
-    taken: BTreeSet<ServerName>,
+    /// The spares that earlier pools have taken, each with its pool.
+    taken: BTreeMap<ServerName, PoolName>,
     /// Why auto-heal would start nothing in any pool.
     halted: Option<&'static str>,
 }
@@ -673,7 +667,7 @@ impl Healer<'_> {
         let (contested, mut spares): (Vec<_>, Vec<_>) = survey
             .candidates
             .into_iter()
-            .partition(|spare| self.taken.contains(spare.name()));
+            .partition(|spare| self.taken.contains_key(spare.name()));
         spares.sort_by_key(|spare| !spare.is_warm_for(pool));
 
         if !control_planes.is_empty() {
@@ -682,21 +676,45 @@ impl Healer<'_> {
             } else {
                 None
             };
-            healing.assign(context, pool, &control_planes, selected, &mut spares);
+            healing.assign(self, pool, &control_planes, selected, &mut spares);
         }
 
         for name in &workers {
             // A worker needs no spare if an earlier run has already replaced its capacity.
             if replace::missing_capacity(context, pool, name) != Capacity::default() {
                 let selected = replace::select(context, pool, name, &spares);
-                healing.assign(context, pool, &[name], selected, &mut spares);
+                healing.assign(self, pool, &[name], selected, &mut spares);
             }
         }
-        self.taken.extend(healing.spares.iter().cloned());
+        for spare in &healing.spares {
+            self.taken.insert(spare.clone(), pool.name.clone());
+        }
 
         healing.is_contested = !contested.is_empty();
         healing.manual_because = self.manual_reason(pool, cluster, &control_planes, &workers);
         healing
+    }
+
+    /// Returns whether every quota of `pool` allows `joining` in place of the `failed` member.
+    ///
+    /// The spares that earlier pools of a quota's scope have taken count too. So do the other failed
+    /// members, which a quota includes until they are released.
+    fn quotas_allow(
+        &self,
+        pool: &Pool,
+        joining: &BTreeSet<ServerName>,
+        failed: &ServerName,
+    ) -> bool {
+        let quotas = self.context.fleet.quotas_of(&pool.name);
+        quotas.iter().all(|usage| {
+            let taken_in_scope = self
+                .taken
+                .iter()
+                .filter(|(_, owner)| usage.quota.scope.covers(owner))
+                .map(|(spare, _)| spare);
+            let all_joining = with_capacities(&self.context, taken_in_scope.chain(joining));
+            usage.allows(&all_joining, Some(failed))
+        })
     }
 
     /// Returns the members with `role` that are in `failed`, or already NotReady outside maintenance.
