@@ -269,8 +269,8 @@ class Crash(FaultScenario):
         os.kill(captain_pid, signal.SIGCONT)
         eventually("the stale controller exits", lambda: not processes().get(captain_pid, [""])[0], 60)
         type(self).resumed += 1
-        errors = ("error: lost the lease", "error: the captain lost its lease")
-        output = [line for line in self.log.read_text().splitlines() if line.startswith(errors)]
+        errors = ("error: lost the lease", "ERROR exiting: the captain lost its lease")
+        output = [line for line in self.log.read_text().splitlines() if any(error in line for error in errors)]
         self.assertGreaterEqual(len(output), self.resumed, "the store fences every stale controller")
         self.count("fenced", int(bool(unit)))
         print(
