@@ -20,7 +20,7 @@ J
 }
 # Prints the Flannel objects from the planner's snapshot, adapted to the lab.
 flannel_manifest() {
-    grep '^{' "$here/../core/plan/snapshots/core__plan__network__flannel_manifest.snap" | sed "s/registry.example/$LAB_NET.1:5000/g; s/10.244.0.0/$pods.0.0/"
+    grep '^{' "$here/../../src/planner/tests/plan/snapshots/plan__network__flannel_manifest.snap" | sed "s/registry.example/$LAB_NET.1:5000/g; s/10.244.0.0/$pods.0.0/"
 }
 # variables TARGET STEP: prints the step-specific variables.
 variables() {
