@@ -112,7 +112,7 @@ pub(super) fn reply(call: &Call, system: &mut System, root: &Root) -> Option<Rep
     }
 }
 
-/// Sets a node's taint from `KEY[=VALUE]:EFFECT`, or removes it given `KEY[:EFFECT]-`.
+/// Implements `kubectl taint node`: `KEY[=VALUE]:EFFECT` adds a taint, and `KEY[:EFFECT]-` removes it.
 fn set_taint(cluster: &mut Cluster, name: &str, taint: &str) -> Reply {
     let Some(node) = cluster.get_mut("Node", name) else {
         return Reply::error(format!(

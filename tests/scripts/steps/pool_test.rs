@@ -96,7 +96,7 @@ fn smoke_test_of_other_runs_makes_none_of_the_extra_calls() {
     }
 }
 
-/// Returns a pool whose new worker is Ready, but still has this taint beside its startup taint.
+/// Returns a pool whose new worker has two taints: `pooldeck/startup` and a `NoExecute` taint with `key`.
 fn pool_with_tainted_worker(key: &str) -> Host {
     let mut host = pool();
     host.system.cluster.get_mut("Node", NODE).unwrap()["spec"]["taints"] = json!([

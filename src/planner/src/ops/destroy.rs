@@ -192,7 +192,9 @@ fn warn_budgets(summary: &mut PlanSummary, context: &PlanContext<'_>, pool: &Poo
     }
 }
 
-/// Returns whether the budget `NAMESPACE/NAME` is named after the Deployment or Service of CoreDNS.
+/// Returns whether a PodDisruptionBudget belongs to CoreDNS, judging by its `NAMESPACE/NAME`.
+///
+/// kubeadm creates no such budget, so this matches the names of CoreDNS's Deployment and Service.
 fn is_coredns_budget(name: &str) -> bool {
     matches!(
         name.trim_end_matches("-pdb"),

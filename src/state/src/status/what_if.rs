@@ -639,7 +639,7 @@ struct Healer<'a> {
     snapshot: &'a crate::store::snapshot::Snapshot,
     context: PlanContext<'a>,
     spares: Survey<'a>,
-    /// The spares that earlier pools have taken, each with its pool.
+    /// Maps each spare that this prediction has already assigned to the pool that gets it.
     taken: BTreeMap<ServerName, PoolName>,
     /// Why auto-heal would start nothing in any pool.
     halted: Option<&'static str>,
@@ -695,10 +695,10 @@ impl Healer<'_> {
         healing
     }
 
-    /// Returns whether every quota of `pool` allows `joining` in place of the `failed` member.
+    /// Returns whether `pool` stays within its quotas if the `joining` spares replace the `failed` server.
     ///
-    /// The spares that earlier pools of a quota's scope have taken count too. So do the other failed
-    /// members, which a quota includes until they are released.
+    /// Several pools can share a quota, so the total includes the spares that this prediction has
+    /// already assigned to those pools. Other failed servers count until an operator releases them.
     fn quotas_allow(
         &self,
         pool: &Pool,
