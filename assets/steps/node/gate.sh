@@ -88,6 +88,9 @@ delete_ended_states() {
         case $owner in '' | *[!0-9]*) continue ;; esac
         case " ${POOLDECK_PASSED_RUNS:-} " in *" $owner "*) continue ;; esac
         [ "$owner" -lt "$POOLDECK_RUN" ] || continue
+        # A cancelled run also leaves the records of its drains. They are deleted before its gate state, because a
+        # later attempt finds the run by that state.
+        k -n kube-system delete configmaps -l "pooldeck/drain=$owner" --wait=false >/dev/null 2>&1 || return 0
         k -n kube-system delete "$state" --ignore-not-found --wait=false >/dev/null 2>&1 || return 0
     done
 }

@@ -260,6 +260,32 @@ fn final_check_deletes_only_the_records_of_ended_runs() {
 }
 
 #[test]
+fn final_check_deletes_the_drain_records_of_a_cancelled_run() {
+    let mut host = after_drain(3);
+    let (cancelled, paused) = ("3", "5");
+    for (run, node) in [(cancelled, "s01"), (paused, "s02")] {
+        let gate_state =
+            json!({"namespace": "kube-system", "name": format!("pooldeck-gate-run-{run}")});
+        let drain_record = json!({
+            "namespace": "kube-system",
+            "name": format!("pooldeck-drain-{node}"),
+            "labels": {"pooldeck/drain": run},
+        });
+        for metadata in [gate_state, drain_record] {
+            let object = json!({"kind": "ConfigMap", "metadata": metadata});
+            host.system.cluster.add(object);
+        }
+    }
+
+    let step = gate(&[]).with("FINAL", "1").with("PASSED_RUNS", paused);
+    host.execute(&step.with("STEP", "9")).assert_done();
+
+    let exists = |name| host.system.cluster.get("ConfigMap", name).is_some();
+    assert!(!exists("pooldeck-drain-s01"));
+    assert!(exists("pooldeck-drain-s02"));
+}
+
+#[test]
 fn final_check_names_a_lost_workload_and_its_reason() {
     let mut host = after_drain(0);
     let container = json!({"ready": false, "state": {"waiting": {"reason": "ImagePullBackOff"}}});
