@@ -61,7 +61,10 @@ pull_flannel() {
 }
 
 pull_images() {
-    config=$(kubeadm_config) || retry_later 'cannot read from the API server'
+    # Installing kubeadm on a control plane can slow its API server down for longer than three attempts take.
+    config=$(kubeadm_config) ||
+        keep_waiting 'cannot read from the API server' \
+            "check the control planes with \`pooldeck pool show $POOLDECK_POOL\`"
     say "$config" | sed "s/^kubernetesVersion: .*/kubernetesVersion: $POOLDECK_VERSION/" >"$work/kubeadm.yaml"
     listed=$(timeout 20 kubeadm config images list --config "$work/kubeadm.yaml" 2>"$work/log") ||
         fail "$(with_cause "kubeadm $POOLDECK_VERSION rejects the cluster's configuration" "$work/log" '^error')" \

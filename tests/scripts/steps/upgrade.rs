@@ -134,6 +134,18 @@ fn prepare_refuses_a_repository_without_the_kubelet() {
     assert_eq!(host.system.packages.installed["kubeadm"], "1.36.8-1.1");
 }
 
+#[test]
+fn prepare_waits_for_an_unresponsive_api_server() {
+    let mut host = worker();
+    host.reply("kubectl kubeadm-config", Reply::error("request timed out"));
+
+    let outcome = host.attempt(&worker_step("prepare-upgrade"));
+
+    // Progress makes the captain retry until the deadline, instead of three times.
+    outcome.assert_stopped("::progress:: cannot read from the API server");
+    outcome.assert_stopped("pooldeck pool show");
+}
+
 fn flannel_pod(node: &str, images: [&str; 2], started: &str) -> Value {
     let name = format!("flannel-{node}");
     json!({

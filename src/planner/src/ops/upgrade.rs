@@ -566,13 +566,27 @@ impl Upgrade {
             .as_ref()
             .map(|repos| flannel::images(repos, FlannelRelease::LATEST).join(" "));
         let mut prepared = Vec::new();
+        let mut previous_control_plane = None;
         for name in &names {
             let work = targets.nodes.get(name).copied().unwrap_or_default();
             let mut variables = self.node_env(rollout, name, work);
             if let Some(images) = &images {
                 variables.insert("POOLDECK_FLANNEL_IMAGES".to_owned(), images.clone());
             }
-            prepared.push(builder.add(Action::PrepareUpgrade, name, &backup, variables));
+
+            // Unpacking packages and images competes with etcd for the disk and the CPU. Control
+            // planes therefore take turns, so that a majority of the members stays responsive.
+            let is_control_plane = pool.is_control_plane(name);
+            let mut needs = backup.clone();
+            if is_control_plane {
+                needs.extend(previous_control_plane);
+            }
+
+            let step = builder.add(Action::PrepareUpgrade, name, &needs, variables);
+            if is_control_plane {
+                previous_control_plane = Some(step);
+            }
+            prepared.push(step);
         }
         prepared
     }

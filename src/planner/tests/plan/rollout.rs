@@ -119,13 +119,24 @@ fn upgrade_orders_control_planes_then_a_canary_then_batches() {
     ];
     let waves = waves(&plan, &actions);
     let sizes = waves.iter().map(|wave| wave.split(',').count());
-    assert_eq!(sizes.take(4).collect::<Vec<_>>(), [3, 1, 7, 1]);
+    assert_eq!(sizes.take(6).collect::<Vec<_>>(), [3, 1, 5, 1, 1, 1]);
     assert_eq!(plan.summary.quorum.lowest, (2, 3));
     assert_eq!(plan.pool.as_ref().unwrap().version, "v1.36.8");
     assert!(variable(&plan, Action::UpgradeKubelet, "PACKAGES").contains("/v1.37/"));
     assert_eq!(
         variable(&plan, Action::CheckControlPlane, "REMOVED_IN"),
         "1.37"
+    );
+}
+
+#[test]
+fn upgrade_prepares_one_control_plane_at_a_time() {
+    let plan = plan(&web(3), upgrade("1.37"));
+
+    let waves = waves(&plan, &[Action::PrepareUpgrade]).join("; ");
+    assert_eq!(
+        waves.replace("prepare-upgrade ", ""),
+        "c1, w4, w5, w6, w7; c2; c3"
     );
 }
 
