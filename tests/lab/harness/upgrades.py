@@ -48,7 +48,7 @@ def added_seconds(run_: dict, log: list[dict], node: str) -> float:
     step in NODE_STEPS to the end of its last. Two parts are subtracted: the `drain` step, and the time from kubeadm's
     first line of output to its last. The result therefore includes the wait for the workloads at the gate, the package
     installation, the kubelet's restart, the node's test, the gaps between steps and kubeadm's own startup. It excludes
-    what runs once for the pool: the checks, the backup, `prepare-upgrade` on all nodes in parallel and the verification.
+    what runs once for the pool: the checks, the backup, `prepare-upgrade` and the verification.
     """
     at = lambda text: datetime.fromisoformat(text).timestamp()
     steps = [it for it in run_["steps"] if it["server"] == node and it["action"] in NODE_STEPS and it["started"] and it["ended"]]

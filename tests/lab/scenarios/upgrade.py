@@ -18,6 +18,17 @@ class Upgrade(PreviousRelease):
     planes, workers = ("s21", "s22", "s23"), ("s24", "s25")
     named_servers = planes + workers
 
+    def await_kubeadm(self, server: str):
+        """Waits until `kubeadm upgrade` has started on a server. Fails early if the run pauses."""
+        markers = self.lab.dir / f"servers/{server}/var-lib/pooldeck/made"
+
+        def has_started() -> bool:
+            run = self.last_run()
+            self.assertNotEqual(run["state"], "paused", run)
+            return "kubeadm-upgrade" in markers.read_text()
+
+        eventually(f"kubeadm runs on {server}", has_started, 1200, interval=2)
+
     def test_1_create(self):
         self.configure(
             cluster_configuration=api_flags("event-ttl=2h"),
@@ -32,8 +43,7 @@ class Upgrade(PreviousRelease):
         started = time.monotonic()
         with Writer(self.lab, "web") as writer, serving_replicas() as counts:
             self.pool("upgrade", "--version", self.new, wait="--no-wait")
-            markers = self.lab.dir / "servers/s22/var-lib/pooldeck/made"
-            eventually("kubeadm runs on s22", lambda: "kubeadm-upgrade" in markers.read_text(), 1200)
+            self.await_kubeadm("s22")
             os.kill(eventually("a captain is running", self.captain_pid), signal.SIGKILL)
             self.lab.pooldeck("run", "show", self.last_run()["id"], "--wait", timeout=3600)
         self.assertEqual(self.last_run()["outcome"], "succeeded")
