@@ -5,9 +5,12 @@ use pooldeck_model::{
     Hint, Role,
 };
 use pooldeck_planner::ops::Request;
-use pooldeck_state::store::{
-    command::{CommandKind, CommandResult},
-    snapshot::Snapshot,
+use pooldeck_state::{
+    status::AlertTarget,
+    store::{
+        command::{CommandKind, CommandResult},
+        snapshot::Snapshot,
+    },
 };
 use pooldeck_tui::Msg;
 
@@ -272,4 +275,21 @@ fn confirmation_says_what_the_command_will_do() {
             .shows(title)
             .shows(effect);
     }
+}
+
+#[test]
+fn server_page_does_not_repeat_a_step_that_an_alert_extends() {
+    let step = "check power and network";
+    let mut status = fixture::world();
+    let target = AlertTarget::Server(fixture::name("s17"));
+    let alert = status
+        .alerts
+        .iter_mut()
+        .find(|alert| alert.target == target);
+    alert.unwrap().hint = format!("{step}; auto-heal: a repair starts in 1m").into();
+
+    let mut ui = Driver::on(status, ":s17 Enter");
+
+    ui.shows("a repair starts in 1m");
+    assert_eq!(ui.text().matches(step).count(), 1, "{}", ui.text());
 }

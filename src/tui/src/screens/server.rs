@@ -204,8 +204,14 @@ fn diagnosis(ctx: &Context, row: &ServerRow, text: &mut Paragraphs) {
         .filter(|alert| alert.target == target)
     {
         text.finding(alert.health, &format::sentence(&alert.message));
-        if !steps.contains(&alert.hint) {
-            steps.push(alert.hint.clone());
+
+        // An alert's hint may repeat a step, and append what auto-heal will do.
+        let repeated = steps
+            .iter_mut()
+            .find(|step| alert.hint.starts_with(step.as_str()));
+        match repeated {
+            Some(step) => step.clone_from(&alert.hint),
+            None => steps.push(alert.hint.clone()),
         }
     }
     for line in row.fault.iter().flat_map(|fault| &fault.evidence) {
