@@ -15,11 +15,15 @@ use pooldeck_model::{ClusterStatus, Pool, Role, Server};
 use secrecy::SecretString;
 use serde_json::{Value, json};
 
+/// The number of application pods. The system pods are additional.
 pub const PODS: usize = 30_000;
 const REPLICAS: usize = 15;
 const PAGE: usize = 250;
 const HOST: &str = "kubernetes.io/hostname";
 const ZONE: &str = "topology.kubernetes.io/zone";
+
+/// The name of each `DaemonSet`, and the key of the label that has this name in its upstream manifest.
+const DAEMON_SETS: [(&str, &str); 2] = [("flannel", "app"), ("kube-proxy", "k8s-app")];
 
 /// An API server that the captain reaches directly, instead of through SSH.
 pub struct LocalApi(kube::Config);
@@ -107,6 +111,8 @@ fn serve(pool: &Pool, mut stream: &TcpStream) -> io::Result<()> {
     let (mut items, mut next) = (Vec::new(), None);
     if request.contains("/nodes?") {
         items = nodes(pool);
+    } else if request.contains("/daemonsets?") {
+        items = daemon_sets();
     } else if request.contains("/pods?") {
         let token = request
             .split(['?', '&', ' '])
@@ -116,6 +122,9 @@ fn serve(pool: &Pool, mut stream: &TcpStream) -> io::Result<()> {
             (first..first + PAGE).map(|number| pod(number, workers[number * 7 % workers.len()])),
         );
         next = (first + PAGE < PODS).then(|| (first + PAGE).to_string());
+        if next.is_none() {
+            items.extend(system_pods(pool));
+        }
     }
     stream.write_all(
         json!({"metadata": {"resourceVersion": "1", "continue": next}, "items": items})
@@ -147,6 +156,52 @@ fn nodes(pool: &Pool) -> Vec<Value> {
             },
         })
     }).collect()
+}
+
+fn daemon_sets() -> Vec<Value> {
+    let daemon_set = |(name, label): (&str, &str)| {
+        json!({
+            "metadata": {"namespace": "kube-system", "name": name},
+            "spec": {
+                "selector": {"matchLabels": {label: name}},
+                "template": {"metadata": {"labels": {label: name}}, "spec": {"containers": [{"name": name}]}},
+            },
+        })
+    };
+    DAEMON_SETS.map(daemon_set).into()
+}
+
+/// Returns the pods of Flannel, kube-proxy and CoreDNS, without which every preview is uncertain.
+fn system_pods(pool: &Pool) -> Vec<Value> {
+    let mut pods = Vec::new();
+    for node in pool.members.keys() {
+        for (name, label) in DAEMON_SETS {
+            pods.push(system_pod("DaemonSet", name, label, node.as_str()));
+        }
+    }
+    for (node, _) in pool.with_role(Role::ControlPlane) {
+        pods.push(system_pod(
+            "ReplicaSet",
+            "kube-dns",
+            "k8s-app",
+            node.as_str(),
+        ));
+    }
+    pods
+}
+
+fn system_pod(owner_kind: &str, owner: &str, label: &str, node: &str) -> Value {
+    json!({
+        "metadata": {
+            "namespace": "kube-system",
+            "name": format!("{owner}-{node}"),
+            "resourceVersion": "1",
+            "labels": {label: owner},
+            "ownerReferences": [{"apiVersion": "apps/v1", "kind": owner_kind, "uid": "1", "name": owner, "controller": true}],
+        },
+        "spec": {"nodeName": node, "containers": [{"name": owner}]},
+        "status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]},
+    })
 }
 
 /// Of 2,000 workloads, a tenth each has anti-affinity, topology spread, a node selector, a host

@@ -174,7 +174,7 @@ fn large_cluster(report: &mut Report) {
             .flat_map(|it| it.nodes.values())
             .map(|it| it.pods as usize)
             .sum::<usize>()
-            == api::PODS
+            >= api::PODS
     });
     let error = Snapshot::read(&*store).unwrap().observed.pools;
     let error = error.values().find_map(|it| it.error.as_ref());
