@@ -1,7 +1,10 @@
 //! `pool destroy`: removes every member and returns the servers to the spare state.
 
+use std::collections::BTreeSet;
+
 use pooldeck_model::{
-    BackupStatus, Diagnostic, Pool, PoolName, Role, ServerName, hint, shell, suggest,
+    BackupStatus, ClusterStatus, Diagnostic, Pool, PoolName, Role, ServerName,
+    cluster::scheduling::Workload, hint, shell, suggest,
 };
 use serde::{Deserialize, Serialize};
 
@@ -179,7 +182,7 @@ fn warn_budgets(summary: &mut PlanSummary, context: &PlanContext<'_>, pool: &Poo
     // kubeadm's CoreDNS tolerates the control-plane taint, so its budget can still be met.
     let names: Vec<String> = budgets
         .keys()
-        .filter(|name| !is_coredns_budget(name))
+        .filter(|name| !is_coredns_budget(cluster, name))
         .cloned()
         .collect();
     if !names.is_empty() {
@@ -192,14 +195,19 @@ fn warn_budgets(summary: &mut PlanSummary, context: &PlanContext<'_>, pool: &Poo
     }
 }
 
-/// Returns whether a PodDisruptionBudget belongs to CoreDNS, judging by its `NAMESPACE/NAME`.
+/// Returns whether the PodDisruptionBudget `NAMESPACE/NAME` selects CoreDNS pods and no others.
 ///
-/// kubeadm creates no such budget, so this matches the names of CoreDNS's Deployment and Service.
-fn is_coredns_budget(name: &str) -> bool {
-    matches!(
-        name.trim_end_matches("-pdb"),
-        "kube-system/coredns" | "kube-system/kube-dns"
-    )
+/// kubeadm creates no such budget, so it can have any name.
+fn is_coredns_budget(cluster: &ClusterStatus, budget: &str) -> bool {
+    let workloads: BTreeSet<&Workload> = cluster
+        .templates
+        .iter()
+        .filter(|template| template.budget.as_deref() == Some(budget))
+        .map(|template| &template.workload)
+        .collect();
+
+    let coredns = Workload::new("Deployment", "kube-system/coredns");
+    workloads == BTreeSet::from([&coredns])
 }
 
 /// Returns the policy that says from which point the pool can no longer be kept.

@@ -240,13 +240,7 @@ fn maintenance_and_destroy_report_losses() {
         total: 2,
     };
     let cluster = fixture.observed.pools.get_mut("web").unwrap();
-    cluster.budgets = Some(
-        [
-            ("db/pg".to_owned(), budget),
-            ("kube-system/coredns".to_owned(), budget),
-        ]
-        .into(),
-    );
+    cluster.budgets = Some([("db/pg".to_owned(), budget)].into());
     let end = fixture.plan(&destroy("web", false)).unwrap();
     assert_eq!(accepted_losses(&end, "s02").as_deref(), Some("*"));
     assert_eq!(lint(&end), Vec::<String>::new());
@@ -259,11 +253,14 @@ fn maintenance_and_destroy_report_losses() {
 
 #[test]
 fn destroy_warns_of_every_budget_except_that_of_coredns() {
-    for (budget, is_blocking) in [
-        ("kube-system/coredns-pdb", false),
-        ("kube-system/kube-dns", false),
-        ("kube-system/external-dns", true),
-        ("shop/coredns", true),
+    let (coredns, external_dns) = ("kube-system/coredns", "kube-system/external-dns");
+    for (budget, workloads, is_blocking) in [
+        ("kube-system/coredns", vec![coredns], false),
+        ("kube-system/cluster-dns", vec![coredns], false),
+        ("kube-system/kube-dns", vec![external_dns], true),
+        ("kube-system/all-dns", vec![coredns, external_dns], true),
+        ("kube-system/unused", vec![], true),
+        ("shop/coredns", vec!["shop/coredns"], true),
     ] {
         let mut fixture = web();
         let status = BudgetStatus {
@@ -273,6 +270,11 @@ fn destroy_warns_of_every_budget_except_that_of_coredns() {
         };
         let cluster = fixture.observed.pools.get_mut("web").unwrap();
         cluster.budgets = Some([(budget.to_owned(), status)].into());
+        for workload in workloads {
+            let mut template = deployment(workload, resources(100, 1));
+            template.budget = Some(budget.to_owned());
+            Arc::make_mut(&mut cluster.templates).push(template);
+        }
 
         let plan = fixture.plan(&destroy("web", false)).unwrap();
 
