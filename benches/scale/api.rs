@@ -15,15 +15,39 @@ use pooldeck_model::{ClusterStatus, Pool, Role, Server};
 use secrecy::SecretString;
 use serde_json::{Value, json};
 
-/// The number of application pods. The system pods are additional.
+/// The number of application pods, excluding those in `kube-system`.
 pub const PODS: usize = 30_000;
 const REPLICAS: usize = 15;
 const PAGE: usize = 250;
 const HOST: &str = "kubernetes.io/hostname";
 const ZONE: &str = "topology.kubernetes.io/zone";
 
-/// The name of each `DaemonSet`, and the key of the label that has this name in its upstream manifest.
-const DAEMON_SETS: [(&str, &str); 2] = [("flannel", "app"), ("kube-proxy", "k8s-app")];
+/// A workload in `kube-system`, whose pods have the label `LABEL_KEY=NAME`.
+///
+/// pooldeck recognizes these workloads by their upstream labels, such as `k8s-app=kube-proxy`.
+struct SystemWorkload {
+    kind: &'static str,
+    name: &'static str,
+    label_key: &'static str,
+}
+
+const DAEMON_SETS: [SystemWorkload; 2] = [
+    SystemWorkload {
+        kind: "DaemonSet",
+        name: "flannel",
+        label_key: "app",
+    },
+    SystemWorkload {
+        kind: "DaemonSet",
+        name: "kube-proxy",
+        label_key: "k8s-app",
+    },
+];
+const COREDNS: SystemWorkload = SystemWorkload {
+    kind: "ReplicaSet",
+    name: "kube-dns",
+    label_key: "k8s-app",
+};
 
 /// An API server that the captain reaches directly, instead of through SSH.
 pub struct LocalApi(kube::Config);
@@ -112,7 +136,7 @@ fn serve(pool: &Pool, mut stream: &TcpStream) -> io::Result<()> {
     if request.contains("/nodes?") {
         items = nodes(pool);
     } else if request.contains("/daemonsets?") {
-        items = daemon_sets();
+        items = DAEMON_SETS.iter().map(daemon_set).collect();
     } else if request.contains("/pods?") {
         let token = request
             .split(['?', '&', ' '])
@@ -122,6 +146,8 @@ fn serve(pool: &Pool, mut stream: &TcpStream) -> io::Result<()> {
             (first..first + PAGE).map(|number| pod(number, workers[number * 7 % workers.len()])),
         );
         next = (first + PAGE < PODS).then(|| (first + PAGE).to_string());
+
+        // The system pods go on the last page, so that they do not shift the continue tokens.
         if next.is_none() {
             items.extend(system_pods(pool));
         }
@@ -158,48 +184,46 @@ fn nodes(pool: &Pool) -> Vec<Value> {
     }).collect()
 }
 
-fn daemon_sets() -> Vec<Value> {
-    let daemon_set = |(name, label): (&str, &str)| {
-        json!({
-            "metadata": {"namespace": "kube-system", "name": name},
-            "spec": {
-                "selector": {"matchLabels": {label: name}},
-                "template": {"metadata": {"labels": {label: name}}, "spec": {"containers": [{"name": name}]}},
-            },
-        })
-    };
-    DAEMON_SETS.map(daemon_set).into()
+fn daemon_set(workload: &SystemWorkload) -> Value {
+    let labels = json!({workload.label_key: workload.name});
+    json!({
+        "metadata": {"namespace": "kube-system", "name": workload.name},
+        "spec": {
+            "selector": {"matchLabels": labels},
+            "template": {"metadata": {"labels": labels}, "spec": {"containers": [{"name": workload.name}]}},
+        },
+    })
 }
 
-/// Returns the pods of Flannel, kube-proxy and CoreDNS, without which every preview is uncertain.
+/// Returns Ready pods for Flannel, kube-proxy and CoreDNS.
+///
+/// If the CNI is missing, a preview warns that evicted pods may not start. The benchmark must measure
+/// a preview in which they reschedule.
 fn system_pods(pool: &Pool) -> Vec<Value> {
     let mut pods = Vec::new();
     for node in pool.members.keys() {
-        for (name, label) in DAEMON_SETS {
-            pods.push(system_pod("DaemonSet", name, label, node.as_str()));
+        for workload in &DAEMON_SETS {
+            pods.push(system_pod(workload, node.as_str()));
         }
     }
+
+    // CoreDNS runs on the control planes, so that no measured removal evicts it.
     for (node, _) in pool.with_role(Role::ControlPlane) {
-        pods.push(system_pod(
-            "ReplicaSet",
-            "kube-dns",
-            "k8s-app",
-            node.as_str(),
-        ));
+        pods.push(system_pod(&COREDNS, node.as_str()));
     }
     pods
 }
 
-fn system_pod(owner_kind: &str, owner: &str, label: &str, node: &str) -> Value {
+fn system_pod(workload: &SystemWorkload, node: &str) -> Value {
     json!({
         "metadata": {
             "namespace": "kube-system",
-            "name": format!("{owner}-{node}"),
+            "name": format!("{}-{node}", workload.name),
             "resourceVersion": "1",
-            "labels": {label: owner},
-            "ownerReferences": [{"apiVersion": "apps/v1", "kind": owner_kind, "uid": "1", "name": owner, "controller": true}],
+            "labels": {workload.label_key: workload.name},
+            "ownerReferences": [{"apiVersion": "apps/v1", "kind": workload.kind, "uid": "1", "name": workload.name, "controller": true}],
         },
-        "spec": {"nodeName": node, "containers": [{"name": owner}]},
+        "spec": {"nodeName": node, "containers": [{"name": workload.name}]},
         "status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]},
     })
 }
