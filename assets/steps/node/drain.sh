@@ -275,6 +275,8 @@ unconfirmed_pods() {
 deadline() {
     since=$(k get node "$POOLDECK_NODE" --ignore-not-found \
         -o 'jsonpath={.metadata.annotations.pooldeck/drain-started}') || return
+    # A kubelet can annotate its Node, and Bash runs commands in arithmetic.
+    case ${since#*.} in '' | 0* | *[!0-9]* | ????????????*) since= ;; esac
     case $since in
         "$POOLDECK_RUN."*) since=${since##*.} ;;
         *)
