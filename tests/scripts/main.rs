@@ -13,4 +13,6 @@
 mod captures;
 mod fakes;
 mod harness;
+#[path = "../support/hostile.rs"]
+mod hostile;
 mod steps;

@@ -12,7 +12,13 @@ from urllib.parse import parse_qs, urlsplit
 
 import yaml
 
-KINDS = {"nodes": "Node", "persistentvolumes": "PersistentVolume", "pods": "Pod", "widgets": "Widget"}
+KINDS = {
+    "events": "Event",
+    "nodes": "Node",
+    "persistentvolumes": "PersistentVolume",
+    "pods": "Pod",
+    "widgets": "Widget",
+}
 SHORT_NAMES = {"persistentvolumes": ["pv"]}
 
 

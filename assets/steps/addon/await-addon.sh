@@ -31,8 +31,7 @@ rolled_out() {
     rollout_fields="$rollout_fields|{.status.availableReplicas}{.status.numberAvailable}"
     rollout_fields="$rollout_fields|{.status.replicas}|{.spec.updateStrategy.type}"
     expected=$(addon_field workloads) &&
-        nodes=$(k get nodes \
-            -o 'jsonpath={range .items[*]}{.status.conditions[?(@.type=="Ready")].status}{"\n"}{end}') &&
+        nodes=$(k_rows '{.status.conditions[?(@.type=="Ready")].status}' nodes) &&
         found=$(k get deployments,daemonsets,statefulsets -A -l "pooldeck/addon=$POOLDECK_ADDON" \
             -o "jsonpath={range .items[*]}$rollout_fields{\"\\n\"}{end}") || return
     { say "$found"; say "$expected"; } | awk -F '|' -v down="$(say "$nodes" | grep -cvx True)" "$ADDON_ROLLOUT_AWK"

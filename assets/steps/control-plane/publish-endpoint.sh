@@ -16,10 +16,8 @@ daemon_sets() {
 unfinished_pods() {
     ready_status='{.status.conditions[?(@.type=="Ready")].status}'
     columns="{.metadata.name}|{.spec.nodeName}|{.metadata.annotations.$annotation}|$ready_status"
-    nodes=$(k get nodes -o "jsonpath={range .items[*]}$ready_status {.metadata.name}{\"\\n\"}{end}") &&
-        pods=$(k -n "$1" get pods -l "$2" -o "jsonpath={range .items[*]}$columns{\"\\n\"}{end}") || return
-    say "$pods" | awk -F '|' -v ready=" $(say "$nodes" | sed -n 's/^True //p' | xargs) " \
-        -v revision="$POOLDECK_REVISION" '
+    nodes=$(ready_node_names) && pods=$(k_rows "$columns" pods -n "$1" -l "$2") || return
+    say "$pods" | awk -F '|' -v ready=" $nodes " -v revision="$POOLDECK_REVISION" '
         $2 == "" || !index(ready, " " $2 " ") { next }
         $3 != revision { print "outdated", $1; next }
         $4 != "True" { print "starting", $1 }'

@@ -20,7 +20,7 @@ check() {
         k --server="https://$address:6443" get --raw=/readyz >/dev/null 2>&1 ||
             { unsatisfied "the API server on $address is not ready"; return; }
     done
-    say "node $POOLDECK_NODE is Ready with new boot ID ${node% *}"
+    say "node $POOLDECK_NODE is Ready with new boot ID $(one_line "${node% *}")"
 }
 
 apply() {

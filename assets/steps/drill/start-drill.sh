@@ -66,7 +66,7 @@ $(
 }
 replicas_are_ready() {
     columns='{.spec.nodeName} {.status.conditions[?(@.type=="Ready")].status}'
-    nodes=$(k_drill get pods -l app=sample -o "jsonpath={range .items[*]}$columns{\"\\n\"}{end}") &&
+    nodes=$(k_rows "$columns" pods -n "$(drill_namespace)" -l app=sample) &&
         say "$nodes" | grep -qxF "$POOLDECK_DRILL_NODE True" && say "$nodes" | grep -qxF "$POOLDECK_NODE True"
 }
 load_succeeds() { [ "$(k_drill logs load --tail=5 2>/dev/null | grep -cE '^window [0-9]+ [1-9][0-9]* 0( |$)')" = 5 ]; }

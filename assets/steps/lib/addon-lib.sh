@@ -90,9 +90,10 @@ delete_objects() {
 # namespace is, or if it may be owned by a listed object.
 retain_volumes() {
     [ -n "$1" ] || return 0
-    claims_query='{range .items[?(@.spec.volumeName)]}claim {.spec.volumeName} {.metadata.name} {.metadata.namespace}'
-    claims_query=$claims_query' {.metadata.ownerReferences[*].name}{"\n"}{end}'
-    claims=$(k get pvc -A -o "jsonpath=$claims_query") || retry_later 'cannot read from the API server'
+    claims_query='claim {.spec.volumeName} {.metadata.name} {.metadata.namespace} {.metadata.ownerReferences[*].name}'
+    claims=$(k_rows "{.status.phase}:$claims_query" pvc -A) || retry_later 'cannot read from the API server'
+    # Until a claim is bound, its volumeName can be any text.
+    claims=$(say "$claims" | sed -nE '/^(Pending|Lost):/d; s/^[A-Za-z]*:(claim [a-z0-9])/\1/p')
     for volume in $({ say "$1"; say "$claims"; } | awk "$VOLUMES_TO_RETAIN_AWK"); do
         k patch pv "$volume" --type=merge -p '{"spec":{"persistentVolumeReclaimPolicy":"Retain"}}' >/dev/null ||
             retry_later "failed to protect the volume $volume"

@@ -326,6 +326,21 @@ redact_urls() { sed 's|://[^/ ]*@|://|g'; }
 
 # kubectl as cluster admin, on a control plane.
 k() { kubectl --kubeconfig /etc/kubernetes/admin.conf --request-timeout=15s "$@"; }
+# k_rows COLUMNS ARGUMENT...: prints one line for each object of `kubectl get ARGUMENT...`. COLUMNS is a JSONPath
+# template. Use it for annotations, owners and any status that a kubelet writes: Kubernetes does not validate them, so a
+# line break could add a row for another object. They can also contain a separator, so they go after the names.
+k_rows() {
+    k_columns=$1
+    shift
+    # The byte 0xFF is not valid in UTF-8, so no value contains it.
+    k_lines=$(k get "$@" -o "jsonpath={range .items[*]}$k_columns{\"\\xff\"}{end}") || return
+    printf %s "$k_lines" | tr '\n\377' '?\n'
+}
+# Prints the names of the Ready nodes on one line.
+ready_node_names() {
+    node_rows=$(k_rows '{.metadata.name} {.status.conditions[?(@.type=="Ready")].status}' nodes) || return
+    say "$node_rows" | awk 'NF == 2 && $2 == "True" { print $1 }' | xargs
+}
 # k_write ACTION ARGUMENT...: like k without output, but ends the step with the API server's error if the request fails.
 k_write() {
     k_action=$1
@@ -438,11 +453,11 @@ local_node_ready() {
 # pod_warnings SELECTOR...: prints the last crash message and Warning events of up to three matching pods that are not
 # Ready.
 pod_warnings() {
-    readiness_query='{range .items[*]}{.metadata.namespace} {.metadata.name} {.metadata.uid} node={.spec.nodeName}'
-    readiness_query=$readiness_query' {.status.conditions[?(@.type=="Ready")].status}{"\n"}{end}'
+    readiness_query='{.metadata.namespace} {.metadata.name} {.metadata.uid} node={.spec.nodeName}'
+    readiness_query=$readiness_query' {.status.conditions[?(@.type=="Ready")].status}'
     crash_query='{.status.initContainerStatuses[*].lastState.terminated.message}'
     crash_query=$crash_query'{.status.containerStatuses[*].lastState.terminated.message}'
-    k get pods -A "$@" -o "jsonpath=$readiness_query" | grep -v ' True$' | head -n 3 |
+    k_rows "$readiness_query" pods -A "$@" | grep -v ' True$' | head -n 3 |
         while read -r pod_namespace pod_name pod_uid pod_node _; do
             event_selector=type=Warning,involvedObject.uid=$pod_uid
             # Scheduling failures are obsolete once the pod has a node. CoreDNS has them in every new cluster.
@@ -452,7 +467,7 @@ pod_warnings() {
                 k -n "$pod_namespace" get events --field-selector "$event_selector" \
                     -o 'jsonpath={range .items[*]}{.reason}: {.message}{"\n"}{end}' |
                     awk 'NF && !seen[$1]++' | tail -n 2
-            } | sed -E "s/ \"[0-9a-f]{64}\"//; s/^/pod $pod_name: /"
+            } | sed -E 's/ "[0-9a-f]{64}"//' | awk -v pod="$pod_name" '{ print "pod " pod ": " $0 }'
         done
 }
 # Fails if the Node named POOLDECK_NODE is no longer the planned machine.

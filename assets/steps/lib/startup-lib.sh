@@ -44,7 +44,7 @@ unready_pods() {
     pod_query=$pod_query'|{.status.initContainerStatuses[?(@.ready==false)].restartCount}'
     pod_query=$pod_query' {.status.containerStatuses[?(@.ready==false)].restartCount}'
     pod_query=$pod_query'|{.status.containerStatuses[?(@.started==false)].state.running.startedAt}'
-    k get pods -A "$@" -o 'jsonpath={range .items[*]}'"$pod_query"'{"\n"}{end}' | awk -F '|' "$UNREADY_PODS_AWK"
+    k_rows "$pod_query" pods -A "$@" | awk -F '|' "$UNREADY_PODS_AWK"
 }
 # last_event NAMESPACE FIELD_SELECTOR JSONPATH: prints fields of the latest matching event, or nothing.
 last_event() {
@@ -52,7 +52,7 @@ last_event() {
         -o "jsonpath={range .items[-1:]}$3{end}" 2>/dev/null || :
 }
 # last_pod_event NAMESPACE UID: prints `TYPE REASON`. The warning about too many name servers is harmless.
-last_pod_event() { last_event "$1" "involvedObject.uid=$2,reason!=DNSConfigForming" '{.type} {.reason}'; }
+last_pod_event() { one_line "$(last_event "$1" "involvedObject.uid=$2,reason!=DNSConfigForming" '{.type} {.reason}')"; }
 
 # starting_pod SELECTOR...: describes a matching pod that is on its way to Ready. Returns 1 if there is none.
 starting_pod() {

@@ -11,7 +11,7 @@ workload_pods() {
     pod_columns=$pod_columns'|{.spec.restartPolicy}|{.metadata.labels.pod-template-hash}|{.metadata.creationTimestamp}'
     pod_columns=$pod_columns'|{.status.containerStatuses[*].restartCount}'
     pod_columns=$pod_columns'|{.metadata.ownerReferences[?(@.controller==true)]}'
-    pod_rows=$(k get pods "$@" -o "jsonpath={range .items[*]}$pod_columns{\"\\n\"}{end}") || return
+    pod_rows=$(k_rows "$pod_columns" pods "$@") || return
     say "$pod_rows" | awk -F '|' "$WORKLOAD_PODS_AWK"
 }
 

@@ -12,7 +12,8 @@ function percentile(percent,    ms, seen) {
     }
 }
 
-$1 != "window" {
+# The log comes from a worker, which can write anything.
+!/^window [0-9]+ [0-9]+ [0-9]+( [0-9]+:[0-9]+)*$/ || length($2 $3 $4) > 16 {
     next
 }
 {
@@ -31,6 +32,9 @@ $4 > 0 {
 {
     for (i = 5; i <= NF; i++) {
         split($i, pair, ":")
+        # No request takes a minute, and `percentile` needs time and memory for each millisecond.
+        if (pair[1] + 0 > 60000)
+            continue
         histogram[pair[1]] += pair[2]
         samples += pair[2]
         if (pair[1] + 0 > slowest)

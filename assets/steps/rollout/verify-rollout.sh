@@ -15,7 +15,7 @@ nodes_are_healthy() {
             { unsatisfied "the API server on $address does not run $POOLDECK_VERSION"; return; }
     done
     columns='{.metadata.name} {.status.nodeInfo.kubeletVersion} {.status.conditions[?(@.type=="Ready")].status}'
-    nodes=$(k get nodes -o "jsonpath={range .items[*]}$columns{\"\\n\"}{end}" 2>&1) || inconclusive "$nodes"
+    nodes=$(k_rows "$columns" nodes 2>&1) || inconclusive "$nodes"
     node=$(
         for node in ${POOLDECK_NODES:-}; do
             say "$node $POOLDECK_VERSION True"
@@ -39,11 +39,10 @@ pending_proxy_pods() {
         -o 'jsonpath={.metadata.annotations.deprecated\.daemonset\.template\.generation}') || return
     fields='{.metadata.name} {.spec.nodeName} {.metadata.labels.pod-template-generation}'
     fields=$fields' {.status.conditions[?(@.type=="Ready")].status}{.metadata.deletionTimestamp}'
-    pods=$(k -n kube-system get pods -l k8s-app=kube-proxy -o "jsonpath={range .items[*]}$fields{\"\\n\"}{end}") ||
-        return
+    pods=$(k_rows "$fields" pods -n kube-system -l k8s-app=kube-proxy) || return
     say "$pods" | awk -v skipped=" $POOLDECK_SKIPPED " -v generation="$generation" '
         !NF || index(skipped, " " $2 " ") { next }
-        $4 != "True" { print "starting", $1; next }
+        NF != 4 || $4 != "True" { print "starting", $1; next }
         $3 != generation { print "outdated", $1 }'
 }
 replace_proxy_pod() {

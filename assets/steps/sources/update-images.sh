@@ -36,8 +36,8 @@ unfinished_pods() {
     fields="$fields|{.status.conditions[?(@.type==\"PodScheduled\")].status}"
     reasons='{.status.initContainerStatuses[*].state.waiting.reason}'
     reasons="$reasons {.status.containerStatuses[*].state.waiting.reason}"
-    pods=$(k -n "$1" get pods -l "$3" --field-selector 'status.phase!=Failed,status.phase!=Succeeded' \
-        -o "jsonpath={range .items[*]}$fields|$reasons{\"\\n\"}{end}") || return
+    pods=$(k_rows "$fields|$reasons" pods -n "$1" -l "$3" \
+        --field-selector 'status.phase!=Failed,status.phase!=Succeeded') || return
     say "$pods" | awk -F '|' -v nodes=" $ready_nodes " -v owner="$2" \
         -v wanted="${wanted%|*}" -v missing="${wanted##*|}" '
         NF == 0 { next }
@@ -46,9 +46,7 @@ unfinished_pods() {
         END { while (missing-- > 0) print owner, "" }'
 }
 list_unfinished() {
-    fields='{.status.conditions[?(@.type=="Ready")].status} {.metadata.name}'
-    nodes=$(k get nodes -o "jsonpath={range .items[*]}$fields{\"\\n\"}{end}") || return
-    ready_nodes=$(say "$nodes" | sed -n 's/^True //p' | xargs)
+    ready_nodes=$(ready_node_names) || return
     unfinished_pods kube-flannel daemonset/kube-flannel-ds app=flannel &&
         unfinished_pods kube-system daemonset/kube-proxy k8s-app=kube-proxy &&
         unfinished_pods kube-system deployment/coredns k8s-app=kube-dns

@@ -23,8 +23,8 @@ nodes() { k get nodes -o go-template="$DISCOVER_NODES_GOTMPL"; }
 static_pods() {
     api_path='{.metadata.annotations.kubeadm\.kubernetes\.io/kube-apiserver\.advertise-address\.endpoint}'
     etcd_path='{.metadata.annotations.kubeadm\.kubernetes\.io/etcd\.advertise-client-urls}'
-    k -n kube-system get pods -l 'tier=control-plane,component in (kube-apiserver,etcd)' \
-        -o "jsonpath={range .items[*]}{.metadata.labels.component} {.spec.nodeName} $api_path$etcd_path{\"\\n\"}{end}"
+    k_rows "{.metadata.labels.component} {.spec.nodeName} $api_path$etcd_path" pods -n kube-system \
+        -l 'tier=control-plane,component in (kube-apiserver,etcd)'
 }
 # Prints `DaemonSet NAMESPACE/NAME`, and `Deployment kube-system/coredns` if that exists.
 workloads() {

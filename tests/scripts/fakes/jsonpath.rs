@@ -5,6 +5,8 @@
 
 use serde_json::Value;
 
+use crate::harness::BYTE_FF;
+
 /// Renders a template. Several results of one expression are joined with spaces.
 pub(super) fn render(template: &str, value: &Value) -> String {
     let mut output = String::new();
@@ -17,6 +19,8 @@ pub(super) fn render(template: &str, value: &Value) -> String {
             let body;
             (body, rest) = split_at_end(rest);
             output.extend(select(path, value).iter().map(|item| render(body, item)));
+        } else if expression == r#""\xff""# {
+            output.push(BYTE_FF);
         } else if expression.starts_with('"') {
             output += &serde_json::from_str::<String>(expression).unwrap();
         } else {

@@ -62,6 +62,11 @@ impl Host {
         }
     }
 
+    /// Runs the following scripts with one of [`super::SHELLS`].
+    pub fn use_shell(&mut self, shell: &'static [&'static str]) {
+        self.sandbox.shell = shell;
+    }
+
     pub fn root(&self) -> &Root {
         &self.sandbox.root
     }

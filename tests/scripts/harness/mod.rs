@@ -12,5 +12,6 @@ pub use self::{
     faults::FaultSearch,
     host::Host,
     root::Root,
+    shell::{BYTE_FF, SHELLS},
     step::{Outcome, Step},
 };

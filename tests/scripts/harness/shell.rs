@@ -44,6 +44,12 @@ timeout() {
 }
 "#;
 
+/// The `sh` of the Debian family and that of the RHEL family, which also evaluates commands in arithmetic.
+pub const SHELLS: [&[&str]; 2] = [&["/bin/sh"], &["/bin/bash", "--posix"]];
+
+/// Stands for the byte 0xFF in a [`Reply`], whose text must be UTF-8.
+pub const BYTE_FF: char = '\u{f8ff}';
+
 /// The exit code of a script, and its standard output and error as one text.
 #[derive(Debug, Clone)]
 pub struct Output {
@@ -55,6 +61,8 @@ pub struct Output {
 pub(super) struct Sandbox {
     directory: TempDir,
     pub root: Root,
+    /// One of [`SHELLS`].
+    pub shell: &'static [&'static str],
 }
 
 impl Sandbox {
@@ -79,7 +87,11 @@ impl Sandbox {
 
         let root = Root::create(&directory.path().join("root"));
         root.link("/bin", tools);
-        Self { directory, root }
+        Self {
+            directory,
+            root,
+            shell: SHELLS[0],
+        }
     }
 
     /// Runs `code` with `sh` until it exits, and then kills its background jobs. The paths in `code`
@@ -114,8 +126,9 @@ impl Sandbox {
         }
 
         let group = ProcessGroup::new();
-        let mut shell = Command::new("/bin/sh");
+        let mut shell = Command::new(self.shell[0]);
         shell
+            .args(&self.shell[1..])
             .arg(file("script"))
             .arg(argument)
             .current_dir(self.root.real_path(""))
@@ -197,7 +210,8 @@ impl Sandbox {
                 quote(&stdout)
             ),
         };
-        fs::write(reply_file, code).unwrap();
+        let parts: Vec<_> = code.split(BYTE_FF).map(str::as_bytes).collect();
+        fs::write(reply_file, parts.join(&0xff)).unwrap();
         give_to_script(reply_file);
 
         // The slot gets a new FIFO, so that its next user cannot read this shim's notification.

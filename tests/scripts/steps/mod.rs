@@ -19,6 +19,7 @@ mod etcd_maintenance;
 mod etcd_members;
 mod gate;
 mod hardware_probe;
+mod hostile_objects;
 mod init;
 mod join;
 mod kubeadm_errors;
