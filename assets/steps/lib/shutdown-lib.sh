@@ -90,29 +90,50 @@ read_pod_specs() {
 
 # save_metadata ID: writes the output of container-metadata.awk to a file that is named after the container.
 save_metadata() {
-    ctr -n k8s.io containers info "$1" | sed -n 's/^ *"value": "\(.*\)".*/\1/p' | base64 -d |
-        awk "$CONTAINER_METADATA_AWK" >"$STOP_DIRECTORY/$1" &&
+    timeout 20 ctr -n k8s.io containers info "$1" | sed -n 's/^ *"value": "\(.*\)".*/\1/p' | base64 -d |
+        timeout 20 awk "$CONTAINER_METADATA_AWK" >"$STOP_DIRECTORY/$1" &&
         [ "$(grep -cE '^(pod|name) ' "$STOP_DIRECTORY/$1")" = 2 ]
 }
 container_value() { metadata_values "$STOP_DIRECTORY/$1" "$2"; }
 
-# stop_containers SECONDS IDS: stops the containers' pods in parallel, each within its grace period or SECONDS.
+# describe_container ID IDS: saves the container's metadata, and prints `NAMESPACE/POD ID COUNT`. COUNT is how many of
+# IDS belong to that pod, or 0 if that is unknown.
+describe_container() {
+    if ! wait_until 2 save_metadata "$1"; then
+        # Without its metadata, a container may miss a hook, which then counts as failed.
+        printf 'pod unknown/%.12s\nname unknown\nhook unsupported\n' "$1" >"$STOP_DIRECTORY/$1" || :
+        printf 'unknown/%.12s %s 0\n' "$1" "$1"
+        return
+    fi
+
+    pod=$(container_value "$1" pod)
+    pod_filter="labels.\"io.kubernetes.pod.namespace\"==\"${pod%/*}\",labels.\"io.kubernetes.pod.name\"==\"${pod#*/}\""
+    say "$pod $1 $(timeout 20 ctr -n k8s.io containers ls -q "$pod_filter" | grep -cxF "$2" || :)"
+}
+
+# stop_containers SECONDS IDS: stops the containers' pods in parallel, each within its grace period or SECONDS. IDS has
+# one per line. A pod's stop begins once its own containers are described, so that it never waits for another pod.
 stop_containers() {
     mkdir -p "$STOP_DIRECTORY"
     : >>"$STOP_DIRECTORY/pods"
-    stopping=$(for container in $2; do
-        # Without its metadata, a container may miss a hook, which then counts as failed.
-        wait_until 2 save_metadata "$container" ||
-            printf 'pod unknown/%.12s\nname unknown\nhook unsupported\n' "$container" >"$STOP_DIRECTORY/$container"
-        say "$(container_value "$container" pod) $container"
-    done)
-
-    for pod in $(say "$stopping" | cut -d ' ' -f 1 | sort -u); do
-        stop_pod "$1" "$(say "$stopping" | awk -v pod="$pod" '$1 == pod { print $2 }')" &
-    done
-    wait
+    { for container in $2; do describe_container "$container" "$2" & done; wait; } | stop_described_pods "$1"
     for container in $2; do rm -f "$STOP_DIRECTORY/$container"; done
 }
+# stop_described_pods SECONDS: reads the lines of describe_container, and stops each pod once it is complete.
+stop_described_pods() {
+    described=
+    while read -r pod container count; do
+        described=$(say "$described"; say "$pod $container")
+        [ "$(described_containers | wc -l)" = "$count" ] || continue
+        stop_pod "$1" "$(described_containers)" &
+        described=$(say "$described" | awk -v pod="$pod" '$1 != pod')
+    done
+
+    # These pods have a container that could not be described or counted.
+    for pod in $(say "$described" | cut -d ' ' -f 1 | sort -u); do stop_pod "$1" "$(described_containers)" & done
+    wait
+}
+described_containers() { say "$described" | awk -v pod="$pod" '$1 == pod { print $2 }'; }
 
 # stop_pod SECONDS IDS: stops the containers of `pod` in the kubelet's order. All hooks start at once. A container gets
 # its stop signal after its own hook, but a sidecar only after the main containers and the later sidecars have exited.
@@ -156,6 +177,8 @@ stop_container() {
     signal=$(container_value "$1" signal)
     wait_until 2 send_signal "${signal:-SIGTERM}" "$1"
     earliest=$(($(uptime_seconds) + 2))
+    # Sidecars stop in turn, so a pod with many of them could otherwise outlast the shutdown's deadline.
+    [ "$earliest" -le $((kill_at + 10)) ] || earliest=$((kill_at + 10))
     until has_exited "$1"; do
         if [ "$(uptime_seconds)" -ge $((kill_at > earliest ? kill_at : earliest)) ]; then
             # A pod without a grace period asks to be killed.

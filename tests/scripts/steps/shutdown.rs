@@ -10,7 +10,8 @@ use serde_json::{Value, json};
 
 use crate::{
     fakes::NODE,
-    harness::{FaultSearch, Host, Reply, Step},
+    harness::{FaultSearch, Host, Reply, SHELLS, Step},
+    hostile,
 };
 
 /// Starts a container of the pod `NAMESPACE/NAME`, which stops on SIGINT within 90 seconds. `name` is also its ID.
@@ -240,6 +241,49 @@ fn failed_hook_is_reported_and_the_container_still_gets_its_signal() {
             ["shop/db-0: the preStop hook of container postgres failed"]
         );
         assert!(host.called("kill -s SIGINT") && !outcome.output.contains("secret"));
+    }
+}
+
+#[test]
+fn oversized_hook_counts_as_failed() {
+    let objects = hostile::objects();
+    let hooks = objects
+        .iter()
+        .filter_map(|object| object.pointer("/spec/containers/0/lifecycle/preStop"));
+    for hook in hooks {
+        for shell in SHELLS {
+            let mut host = host_with_hook(Some(hook.clone()));
+            host.use_shell(shell);
+
+            let outcome = host.execute(&stop_pods("400"));
+            outcome.assert_done();
+            assert_eq!(
+                unclean_stops(&outcome.output),
+                ["shop/db-0: the preStop hook of container postgres failed"]
+            );
+            assert!(host.called("kill -s SIGINT postgres") && !host.called("tasks exec"));
+        }
+    }
+}
+
+#[test]
+fn slow_metadata_does_not_delay_the_signal_of_another_pod() {
+    // The loop ends without the signal too, so that a failure does not hang the test.
+    let commands = r#"ctr() {
+        [ "$4 ${5:-}" != 'info slow' ] || for _ in $(seq 5000); do [ ! -e signalled ] || break; touch waiting; done
+        command ctr "$@" || return
+        [ "$4" != kill ] || : >signalled
+    }
+    timeout() { [ "$1" != -k ] || shift 2; shift; "$@"; }
+    stop_containers 90 'slow
+postgres'"#;
+    for shell in SHELLS {
+        let mut host = host();
+        host.use_shell(shell);
+        add_container(&mut host, "tenant/slow", "slow", None);
+
+        host.shell(&stop_pods("90"), commands);
+        assert_order(&host, &["SIGINT postgres", "info slow", "SIGINT slow"]);
     }
 }
 
