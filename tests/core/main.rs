@@ -5,6 +5,8 @@
 mod backup_archive;
 mod declarative;
 mod fuzz_corpus;
+#[path = "../support/hostile.rs"]
+mod hostile;
 mod inventory;
 mod plan;
 mod pool_usage;

@@ -538,7 +538,7 @@ async fn attack() {
     for limit in [
         "the step's output exceeds the limit of 8 MiB",
         "an entry's header exceeds the limit of 8192 bytes",
-        "exceeds the limit of 4 MiB",
+        "exceeds the limit of 12 MiB",
     ] {
         let alert = observe(store, limit, |it| {
             let alerts = FleetStatus::new(it.clone(), Timestamp::now()).alerts;

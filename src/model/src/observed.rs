@@ -24,6 +24,7 @@ use crate::{
         control_plane::Inspection,
         discovery::Discovery,
         node_problem::NodeProblem,
+        omission::Omission,
         pods::{BudgetStatus, EvictablePods, Resources},
         replacement::ReplacementCheck,
         scheduling::{Labels, PendingPods, PodTemplate, Taint, TemplateId, is_default},
@@ -578,6 +579,9 @@ pub struct ClusterStatus {
     pub daemon_sets: Vec<TemplateId>,
     /// Whether PersistentVolumes could be listed. If not, pods with local volumes are not flagged.
     pub volumes_known: bool,
+    /// The objects that exceed a limit of the watch. An oversized pod is marked in its template instead.
+    #[serde(skip_serializing_if = "is_default")]
+    pub omissions: Vec<Omission>,
     /// `None` until the first poll, and after a failed one.
     pub addons: Option<Arc<AddonObservations>>,
     /// Why CoreDNS does not work.

@@ -15,7 +15,7 @@ use super::{
 
 pub const HOST: &str = "kubernetes.io/hostname";
 
-fn objects(file: &str) -> Vec<Value> {
+pub fn objects(file: &str) -> Vec<Value> {
     let path = format!(
         "{}/tests/core/plan/clusters/{file}.json",
         env!("CARGO_MANIFEST_DIR")
@@ -43,7 +43,7 @@ pub fn pod(app: &str, node: &str, cpu: &str, spec: &Value) -> Value {
     json!({"kind": "Pod", "metadata": meta, "spec": spec, "status": status})
 }
 
-fn results(plan: &Plan) -> Vec<String> {
+pub fn results(plan: &Plan) -> Vec<String> {
     preview::review(plan)
         .workloads
         .rows

@@ -3,7 +3,10 @@
 use pooldeck_model::{
     Bytes, ConnectError, ConnectErrorKind, Diagnostic, ErrorKind, ExpectedHardware, Maintenance,
     Note, RunId,
-    cluster::cluster_health::{BrokenWebhook, Pressure, PressureKind},
+    cluster::{
+        cluster_health::{BrokenWebhook, Pressure, PressureKind},
+        omission::{Omission, Origin},
+    },
     health::PoolHealth,
     host::power::PowerAction,
     pool::loan::Loan,
@@ -47,7 +50,14 @@ fn maintained(it: &mut Snapshot, until: i64) {
 }
 
 /// Each expected alert ID, with the fault that causes it.
-const FAULTS: [(&str, Fault); 25] = [
+const FAULTS: [(&str, Fault); 26] = [
+    ("lab/object-limit", |it| {
+        it.observed.pools.get_mut("lab").unwrap().omissions = vec![Omission {
+            origin: Origin::Namespace("shop".to_owned()),
+            kind: "pods".to_owned(),
+            oversized: None,
+        }];
+    }),
     ("fleet/stopped", |it| {
         let by = "ops1".to_owned();
         it.stop = Some(EmergencyStop {

@@ -15,7 +15,7 @@ use pooldeck_model::cluster::{
     termination::Termination,
 };
 
-use super::{requests, volumes};
+use super::{oversized, requests, volumes};
 
 /// Returns one of Cluster Autoscaler's annotations.
 pub(super) fn autoscaler_annotation<'a>(meta: &'a ObjectMeta, name: &str) -> Option<&'a str> {
@@ -59,7 +59,9 @@ pub(super) fn template(workload: Workload, meta: &ObjectMeta, spec: &PodSpec) ->
             .flatten()
             .filter_map(toleration)
             .collect(),
-        unmodelled: unmodelled(spec, &affinity),
+        unmodelled: oversized::is_truncated(meta)
+            .then_some(Unmodelled::Oversized)
+            .or_else(|| unmodelled(spec, &affinity)),
         affinity,
         anti_affinity,
         spread,

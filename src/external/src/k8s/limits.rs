@@ -4,21 +4,27 @@
 //! that: `{},` in a list becomes a struct of about 2 KiB. The decoded size is therefore estimated
 //! from the JSON's structure while it arrives.
 
-use std::sync::{Arc, OnceLock};
+use std::{
+    future::ready,
+    sync::{Arc, OnceLock},
+};
 
 use axum::{BoxError, body::Body, http::Request};
-use futures::StreamExt;
+use futures::{StreamExt, TryStreamExt};
 use kube::Client;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::usage::POD_METRICS;
+use super::{
+    object_filter::{MAX_OBJECT_BYTES, ObjectFilter},
+    usage::POD_METRICS,
+};
 
-/// Size limit for one watch event. etcd stores up to 1.5 MiB of protobuf, and JSON is larger.
-const MAX_EVENT_BYTES: usize = 4 << 20;
+/// Limit on the incomplete responses of a pool's watches, after their [`ObjectFilter`]. It fits a full
+/// page of each kind.
+const MAX_WATCH_BYTES: usize = 64 << 20;
 
-/// Limit on the incomplete responses of a pool's watches, and separately on those of its polls.
-/// The metrics of 30,000 pods take about 20 MiB.
-const MAX_BUFFERED_BYTES: usize = 32 << 20;
+/// Limit on the incomplete responses of a pool's polls. The metrics of 30,000 pods take about 20 MiB.
+const MAX_POLL_BYTES: usize = 32 << 20;
 
 /// Limit on the estimated size of one decoded response. A typical pod takes 125 KiB.
 const MAX_DECODED_BYTES: usize = 128 << 20;
@@ -32,31 +38,31 @@ const VALUE_COST: usize = 64;
 /// Describes the first limit that a watch has exceeded.
 pub(super) type Violation = Arc<OnceLock<String>>;
 
-/// Returns a client whose responses fail once they exceed a limit.
+/// Returns a client for watches and their lists, which truncates oversized objects.
 ///
-/// A poll only fails, like any other request. A watch would retry forever and leave its objects
-/// stale, so its failure is also recorded in the [`Violation`].
-pub(super) fn bounded(client: Client) -> (Client, Violation) {
+/// A watch that exceeds a limit would retry forever and leave its objects stale, so its failure is also
+/// recorded in the [`Violation`].
+pub(super) fn for_watches(client: Client) -> (Client, Violation) {
     let violation = Violation::default();
-    let watch_violation = Arc::clone(&violation);
+    let client = bounded(client, MAX_WATCH_BYTES, Some(Arc::clone(&violation)));
+    (client, violation)
+}
 
-    // The budgets are separate, so that a large poll cannot make a watch fail.
-    let watch_budget = Arc::new(Semaphore::new(MAX_BUFFERED_BYTES));
-    let poll_budget = Arc::new(Semaphore::new(MAX_BUFFERED_BYTES));
+/// Returns a client for all other requests, which only fail if they exceed a limit. Its budget is
+/// separate, so that a large poll cannot make a watch fail.
+pub(super) fn for_polls(client: Client) -> Client {
+    bounded(client, MAX_POLL_BYTES, None)
+}
+
+fn bounded(client: Client, max_bytes: usize, violation: Option<Violation>) -> Client {
+    let budget = Arc::new(Semaphore::new(max_bytes));
 
     let service = tower::service_fn(move |request: Request<kube::client::Body>| {
         let query = request.uri().query().unwrap_or_default();
-        let is_stream = has_parameter(query, "watch=true");
-        // A watch starts with a paginated list.
-        let is_watch = is_stream || has_parameter(query, "limit=");
+        let is_stream = query.split('&').any(|parameter| parameter == "watch=true");
 
-        let budget = if is_watch {
-            &watch_budget
-        } else {
-            &poll_budget
-        };
-        let mut meter = Meter::new(request.uri().path(), Arc::clone(budget));
-        let violation = is_watch.then(|| Arc::clone(&watch_violation));
+        let mut meter = Meter::new(request.uri().path(), Arc::clone(&budget), max_bytes);
+        let violation = violation.clone();
         let client = client.clone();
 
         async move {
@@ -70,71 +76,95 @@ pub(super) fn bounded(client: Client) -> (Client, Violation) {
 
             // The client reads an error response as a whole.
             meter.is_stream = is_stream && response.status().is_success();
-            Ok::<_, kube::Error>(response.map(|body| metered(body, meter, violation)))
+            let has_objects = violation.is_some() && response.status().is_success();
+            let filter = has_objects.then(|| ObjectFilter::new(is_stream));
+            Ok::<_, kube::Error>(response.map(|body| metered(body, filter, meter, violation)))
         }
     });
 
-    (Client::new(service, "default"), violation)
+    Client::new(service, "default")
 }
 
-fn has_parameter(query: &str, prefix: &str) -> bool {
-    query
-        .split('&')
-        .any(|parameter| parameter.starts_with(prefix))
-}
-
-/// Wraps `body` so that it fails, and sets `violation`, at the first chunk that `meter` rejects.
-fn metered(body: kube::client::Body, mut meter: Meter, violation: Option<Violation>) -> Body {
+/// Wraps `body` so that it fails, and sets `violation`, at the first chunk that exceeds a limit.
+fn metered(
+    body: kube::client::Body,
+    mut filter: Option<ObjectFilter>,
+    mut meter: Meter,
+    violation: Option<Violation>,
+) -> Body {
     let chunks = Body::new(body).into_data_stream().map(move |chunk| {
         let chunk = chunk.map_err(axum::Error::into_inner)?;
-        if let Err(reason) = meter.add(&chunk) {
+        let chunk = match &mut filter {
+            Some(filter) => filter
+                .filter(&chunk)
+                .map_err(|_| meter.exceeds("an object", MAX_OBJECT_BYTES)),
+            // A copy, because a small slice would keep its whole read buffer allocated.
+            None => Ok(chunk.to_vec()),
+        };
+
+        let accepted = chunk.and_then(|chunk| meter.add(&chunk).map(|()| chunk));
+        accepted.map_err(|reason| {
             if let Some(violation) = &violation {
                 violation.get_or_init(|| reason.clone());
             }
-            return Err(BoxError::from(reason));
-        }
-
-        // A copy, because a small slice would keep its whole read buffer allocated.
-        Ok(chunk.to_vec())
+            BoxError::from(reason)
+        })
     });
-    Body::from_stream(chunks)
+
+    // The filter has no output until an object is complete.
+    Body::from_stream(chunks.try_filter(|chunk| ready(!chunk.is_empty())))
 }
 
 /// Measures one response, or each line of a watch.
 struct Meter {
     path: String,
     is_stream: bool,
-    /// Pod metrics are decoded into small structs, and their other fields are skipped.
-    is_metrics: bool,
     /// One permit for each byte that may be buffered.
     budget: Arc<Semaphore>,
-    current: Document,
+    /// The size of the whole budget.
+    max_bytes: usize,
+    /// The part of the current document that has arrived.
+    buffered: Option<OwnedSemaphorePermit>,
+    structure: Structure,
 }
 
-/// The part of a JSON document that has arrived.
+/// Measures a JSON document while it arrives.
 #[derive(Default)]
-struct Document {
-    buffered: Option<OwnedSemaphorePermit>,
-    decoded_bytes: usize,
-    in_string: bool,
+pub(super) struct Structure {
+    pub bytes: usize,
+    /// The estimated decoded size: the length, and a cost for each object and value.
+    pub decoded_bytes: usize,
+    /// The number of open objects and arrays.
+    pub depth: usize,
+    pub max_depth: usize,
+    pub in_string: bool,
     is_escaped: bool,
+    /// Pod metrics are decoded into small structs, and their other fields are skipped.
+    is_metrics: bool,
     /// The last byte outside a string, other than whitespace.
     previous: u8,
 }
 
 impl Meter {
-    fn new(path: &str, budget: Arc<Semaphore>) -> Self {
+    fn new(path: &str, budget: Arc<Semaphore>, max_bytes: usize) -> Self {
         Self {
             path: path.to_owned(),
             is_stream: false,
-            is_metrics: path == POD_METRICS,
             budget,
-            current: Document::default(),
+            max_bytes,
+            buffered: None,
+            structure: Structure {
+                is_metrics: path == POD_METRICS,
+                ..Structure::default()
+            },
         }
     }
 
     /// Accounts for the next chunk. The error names the limit that it exceeds.
     fn add(&mut self, chunk: &[u8]) -> Result<(), String> {
+        if chunk.is_empty() {
+            return Ok(());
+        }
         if !self.is_stream {
             return self.extend(chunk);
         }
@@ -142,8 +172,9 @@ impl Meter {
         for part in chunk.split_inclusive(|byte| *byte == b'\n') {
             self.extend(part)?;
             if part.ends_with(b"\n") {
-                // The event is complete. Dropping its document returns its bytes to the budget.
-                self.current = Document::default();
+                // The event is complete. Dropping its permits returns its bytes to the budget.
+                self.buffered = None;
+                self.structure = Structure::default();
             }
         }
         Ok(())
@@ -154,19 +185,15 @@ impl Meter {
         // Each chunk has some overhead, however small it is.
         let count = u32::try_from(bytes.len() + VALUE_COST).unwrap_or(u32::MAX);
         let Ok(mut buffered) = Arc::clone(&self.budget).try_acquire_many_owned(count) else {
-            return Err(self.exceeds("buffered data", MAX_BUFFERED_BYTES));
+            return Err(self.exceeds("buffered data", self.max_bytes));
         };
-        if let Some(earlier) = self.current.buffered.take() {
+        if let Some(earlier) = self.buffered.take() {
             buffered.merge(earlier);
         }
+        self.buffered = Some(buffered);
 
-        if self.is_stream && buffered.num_permits() > MAX_EVENT_BYTES {
-            return Err(self.exceeds("a watch event", MAX_EVENT_BYTES));
-        }
-        self.current.buffered = Some(buffered);
-
-        self.current.scan(bytes, self.is_metrics);
-        if self.current.decoded_bytes > MAX_DECODED_BYTES {
+        self.structure.scan(bytes);
+        if self.structure.decoded_bytes > MAX_DECODED_BYTES {
             return Err(self.exceeds("a decoded response", MAX_DECODED_BYTES));
         }
         Ok(())
@@ -179,26 +206,40 @@ impl Meter {
     }
 }
 
-impl Document {
-    /// Adds the estimated decoded size of `bytes`: their length, and a cost for each object and
-    /// value that starts in them. Punctuation inside strings is not counted as structure.
-    fn scan(&mut self, bytes: &[u8], is_metrics: bool) {
-        self.decoded_bytes += bytes.len();
+impl Structure {
+    pub(super) fn scan(&mut self, bytes: &[u8]) {
         for &byte in bytes {
-            if self.in_string {
-                self.in_string = self.is_escaped || byte != b'"';
-                self.is_escaped = !self.is_escaped && byte == b'\\';
-            } else if !byte.is_ascii_whitespace() {
-                self.decoded_bytes += match (self.previous, byte) {
-                    (b'[' | b',', b'{') if !is_metrics => ELEMENT_COST,
-                    (b'{', b'"') if !is_metrics => MAP_COST,
-                    (_, b',' | b'[' | b'{') => VALUE_COST,
-                    _ => 0,
-                };
-                self.previous = byte;
-                self.in_string = byte == b'"';
-            }
+            self.push(byte);
         }
+    }
+
+    /// Adds one byte. Punctuation inside strings is not counted as structure.
+    pub(super) fn push(&mut self, byte: u8) {
+        self.bytes += 1;
+        self.decoded_bytes += 1;
+        if self.in_string {
+            self.in_string = self.is_escaped || byte != b'"';
+            self.is_escaped = !self.is_escaped && byte == b'\\';
+            return;
+        }
+        if byte.is_ascii_whitespace() {
+            return;
+        }
+
+        self.decoded_bytes += match (self.previous, byte) {
+            (b'[' | b',', b'{') if !self.is_metrics => ELEMENT_COST,
+            (b'{', b'"') if !self.is_metrics => MAP_COST,
+            (_, b',' | b'[' | b'{') => VALUE_COST,
+            _ => 0,
+        };
+        match byte {
+            b'[' | b'{' => self.depth += 1,
+            b']' | b'}' => self.depth = self.depth.saturating_sub(1),
+            _ => (),
+        }
+        self.max_depth = self.max_depth.max(self.depth);
+        self.previous = byte;
+        self.in_string = byte == b'"';
     }
 }
 
@@ -207,29 +248,29 @@ mod tests {
     use super::*;
 
     fn meter(path: &str) -> Meter {
-        Meter::new(path, Arc::new(Semaphore::new(MAX_BUFFERED_BYTES)))
+        Meter::new(
+            path,
+            Arc::new(Semaphore::new(MAX_POLL_BYTES)),
+            MAX_POLL_BYTES,
+        )
     }
 
     #[test]
     fn watch_is_limited_per_line() {
         let mut watch = meter("/pods");
         watch.is_stream = true;
-        let part = " ".repeat(3 << 20);
-        for _ in 0..2 {
-            watch.add(format!("{part}\n").as_bytes()).unwrap();
-        }
-        assert_eq!(watch.budget.available_permits(), MAX_BUFFERED_BYTES);
-        watch.add(part.as_bytes()).unwrap();
+        watch.add(b"{}\n{}\n").unwrap();
+        assert_eq!(watch.budget.available_permits(), MAX_POLL_BYTES);
         assert_eq!(
-            watch.add(part.as_bytes()).unwrap_err(),
-            "a watch event from /pods exceeds the limit of 4 MiB"
+            watch.add(&vec![b'a'; MAX_POLL_BYTES]).unwrap_err(),
+            "buffered data from /pods exceeds the limit of 32 MiB"
         );
     }
 
     #[test]
     fn concurrent_responses_share_a_budget() {
         let budget = Arc::new(Semaphore::new(1500));
-        let [mut first, mut second] = [(); 2].map(|()| Meter::new("/", Arc::clone(&budget)));
+        let [mut first, mut second] = [(); 2].map(|()| Meter::new("/", Arc::clone(&budget), 1500));
         first.add(&[b'\n'; 1000]).unwrap();
         assert!(second.add(&[b'\n'; 1000]).is_err());
         drop(first);

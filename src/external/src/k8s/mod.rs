@@ -6,7 +6,8 @@
 //! the workloads of a drain.
 //!
 //! A pool's administrators control its API server, so responses, caches and snapshots all have size
-//! limits.
+//! limits. A namespace's user or a worker must not be able to reach those: [`oversized`] truncates a
+//! large object, and [`watch_cache`] omits objects of the namespace that has the most.
 
 mod addons;
 mod api_services;
@@ -17,6 +18,9 @@ mod leaders;
 mod limits;
 mod log_delivery;
 mod node_data;
+mod object_filter;
+mod origin;
+mod oversized;
 mod pdb;
 mod pods;
 pub mod replacements;

@@ -1,6 +1,6 @@
 //! A bounded cache of a cluster's Warning events, grouped by reason and object.
 
-use std::collections::BTreeMap;
+use std::{cmp::Reverse, collections::BTreeMap};
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Event;
@@ -102,13 +102,24 @@ fn merge(all: &mut BTreeMap<WarningKey, WarningEvent>, warning: WarningEvent) ->
 
     all.insert(key, warning);
     if all.len() > MAX_CACHED {
+        // A flood in one namespace must not displace the warnings of the others.
+        let mut counts: BTreeMap<_, usize> = BTreeMap::new();
+        for warning in all.values() {
+            *counts.entry(namespace(warning)).or_default() += 1;
+        }
         let oldest = all
             .iter()
-            .min_by_key(|(_, warning)| warning.last)
+            .max_by_key(|(_, warning)| (counts[namespace(warning)], Reverse(warning.last)))
             .map(|(key, _)| key.clone());
         all.remove(&oldest.unwrap_or_default());
     }
     true
+}
+
+/// Returns the namespace of the warning's object, or an empty string if it has none.
+fn namespace(warning: &WarningEvent) -> &str {
+    let (kind_and_namespace, _) = warning.object.split_once('/').unwrap_or_default();
+    kind_and_namespace.rsplit(' ').next().unwrap_or_default()
 }
 
 /// Converts a Kubernetes Event of type `Warning`. Returns `None` for other types, and for an Event
@@ -136,7 +147,10 @@ fn to_warning(event: &Event) -> Option<WarningEvent> {
         Some(namespace) if !namespace.is_empty() => format!("{namespace}/{name}"),
         _ => name.to_owned(),
     };
-    let kind = object.kind.as_deref().unwrap_or_default().to_lowercase();
+    let kind = object.kind.as_deref().unwrap_or_default();
+    // The event's author chooses the kind, which must not imitate or displace the namespace.
+    let kind = kind.chars().filter(char::is_ascii_alphanumeric);
+    let kind = kind.take(63).collect::<String>().to_lowercase();
 
     Some(WarningEvent {
         reason: sanitize(event.reason.as_deref().unwrap_or_default()),

@@ -1,7 +1,7 @@
 //! Watches a cluster through an SSH tunnel to a control plane, so the API needs no route or DNS
 //! entry.
 
-use std::{fmt::Debug, io, sync::Arc, time::Duration};
+use std::{fmt::Debug, sync::Arc, time::Duration};
 
 use ::kube::{
     Api, Client, Config, Resource,
@@ -17,17 +17,21 @@ use k8s_openapi::api::{
     policy::v1::PodDisruptionBudget,
     storage::v1::StorageClass,
 };
-use pooldeck_model::{ClusterStatus, NodeStatus, Pool, Server, pool::endpoint::API_PORT};
+use pooldeck_model::{
+    ClusterStatus, NodeStatus, Pool, Server, cluster::omission::Omission, pool::endpoint::API_PORT,
+};
 use secrecy::{ExposeSecret, SecretString};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, timeout};
 
 use super::{
-    ClusterApi, WatchError, addons, backends, claims, limits, pdb, pods,
+    ClusterApi, WatchError, addons, backends, claims, limits,
+    origin::{self, Watched},
+    pdb, pods,
     replacements::{CheckRequests, Checker},
     snapshot, usage, volumes,
     warnings::WarningCache,
-    watch_cache::WatchCache,
+    watch_cache::{self, WatchCache},
 };
 use crate::ssh::{openssh::OpenSsh, relay::Relay};
 
@@ -44,8 +48,12 @@ const UNREACHABLE_AFTER: Duration = Duration::from_secs(15);
 /// Limit for the first complete list of nodes and pods.
 const LIST_TIMEOUT: Duration = Duration::from_mins(2);
 
-/// Objects in one page of a list. The full objects of a page are in memory together.
-const PAGE_SIZE: u32 = 100;
+/// Objects in one page of a list. The full objects of a page are in memory together, and a page
+/// of the largest that are not truncated must be within the [`limits`].
+const PAGE_SIZE: u32 = 50;
+
+/// How often a kind is listed again while objects of it are omitted.
+const RELIST_INTERVAL: Duration = Duration::from_mins(5);
 
 /// Limits on a pool's objects: twice those of the `scale` benchmark, with 1,000 nodes and 30,000 pods.
 const MAX_NODES: usize = 2000;
@@ -53,8 +61,11 @@ const MAX_PODS: usize = 60_000;
 const MAX_VOLUMES: usize = 60_000;
 const MAX_OTHER_OBJECTS: usize = 10_000;
 
-/// Limit on the summaries of all objects.
-const MAX_CACHED_BYTES: usize = 96 << 20;
+/// Limits on the summaries of one kind. That of a typical pod takes about 1 KiB.
+const MAX_POD_BYTES: usize = 96 << 20;
+const MAX_NODE_BYTES: usize = 48 << 20;
+const MAX_VOLUME_BYTES: usize = 48 << 20;
+const MAX_OTHER_BYTES: usize = 16 << 20;
 
 /// Limit on a snapshot as JSON, which is stored and read by every client.
 const MAX_SNAPSHOT_BYTES: usize = 16 << 20;
@@ -138,7 +149,7 @@ async fn connect(mut config: Config, port: u16) -> Result<Client, String> {
     let url = format!("https://127.0.0.1:{port}").parse();
     config.cluster_url = url.map_err(|_| "invalid tunnel URL".to_owned())?;
     let client = Client::try_from(config).map_err(|error| error.to_string())?;
-    ping(&limits::bounded(client.clone()).0).await?;
+    ping(&limits::for_polls(client.clone())).await?;
     Ok(client)
 }
 
@@ -196,19 +207,11 @@ pub async fn stream_snapshots(
     requests: &mut CheckRequests,
     on_update: &mut (dyn FnMut(ClusterStatus) + Send),
 ) -> WatchError {
-    let (client, violation) = limits::bounded(client);
+    let (watch_client, violation) = limits::for_watches(client.clone());
+    let client = limits::for_polls(client);
     let mut caches = Caches::new();
 
-    let options = watcher::Config::default().page_size(PAGE_SIZE);
-    let mut node_events = watch_all::<Node>(&client, options.clone());
-    let mut pod_events = watch_all::<Pod>(&client, options.clone());
-    let mut pdb_events = watch_all::<PodDisruptionBudget>(&client, options.clone());
-    let mut volume_events = watch_all::<PersistentVolume>(&client, options.clone());
-    let mut claim_events = watch_all::<PersistentVolumeClaim>(&client, options.clone());
-    let mut class_events = watch_all::<StorageClass>(&client, options.clone());
-    let mut daemon_set_events = watch_all::<DaemonSet>(&client, options.clone());
-    // Filter on the server: about 90% of events are not warnings.
-    let mut warning_events = watch_all::<Event>(&client, options.fields("type=Warning"));
+    let mut events = Events::new(watch_client);
 
     let mut addon_polls = addons::poll(client.clone());
     let mut addons = None;
@@ -222,32 +225,33 @@ pub async fn stream_snapshots(
 
     let mut snapshot_timer = timer(SNAPSHOT_INTERVAL);
     let mut ping_timer = timer(PING_INTERVAL);
+    let mut relist_timer = timer(RELIST_INTERVAL);
     let mut state = WatchState::new();
 
     loop {
         tokio::select! {
-            event = node_events.try_next() => {
+            event = events.nodes.try_next() => {
                 state.apply(event, |event| caches.nodes.apply(event, snapshot::summarize_node));
             }
-            event = pod_events.try_next() => {
+            event = events.pods.try_next() => {
                 state.apply(event, |event| caches.pods.apply(event, pods::summarize_pod));
             }
-            event = pdb_events.try_next() => {
+            event = events.budgets.try_next() => {
                 state.apply_optional(event, &mut caches.budgets, pdb::summarize_pdb);
             }
-            event = volume_events.try_next() => {
+            event = events.volumes.try_next() => {
                 state.apply_optional(event, &mut caches.volumes, volumes::summarize_volume);
             }
-            event = claim_events.try_next() => {
+            event = events.claims.try_next() => {
                 state.apply_optional(event, &mut caches.claims, claims::summarize_claim);
             }
-            event = class_events.try_next() => {
+            event = events.classes.try_next() => {
                 state.apply_optional(event, &mut caches.classes, claims::provisions_on_demand);
             }
-            event = daemon_set_events.try_next() => {
+            event = events.daemon_sets.try_next() => {
                 state.apply_optional(event, &mut caches.daemon_sets, pods::summarize_daemon_set);
             }
-            event = warning_events.try_next() => {
+            event = events.warnings.try_next() => {
                 state.apply(event, |event| caches.warnings.apply(event));
             }
 
@@ -271,6 +275,7 @@ pub async fn stream_snapshots(
                 state.may_publish |= checker.is_idle();
             }
 
+            _ = relist_timer.tick() => events.relist_incomplete(&caches),
             _ = ping_timer.tick() => {
                 state.record_ping(ping(&client).await);
                 checker.queue.expire(Timestamp::now());
@@ -290,7 +295,7 @@ pub async fn stream_snapshots(
         if let Some(reason) = violation.get() {
             return WatchError::OverLimit(reason.clone());
         }
-        if let Err(reason) = caches.check_size() {
+        if let Err(reason) = caches.enforce_limits() {
             return WatchError::OverLimit(reason);
         }
 
@@ -306,6 +311,7 @@ pub async fn stream_snapshots(
         let mut status =
             snapshot::build_status(objects, warnings, &pool.patching, state.observed_at);
         status.replacements = checker.queue.results();
+        status.omissions = caches.omissions();
         status.addons.clone_from(&addons);
         if let Some(backends) = &backends {
             backends.record(&mut status);
@@ -315,8 +321,12 @@ pub async fn stream_snapshots(
             status.usage = Some(Box::new(poll.into_sample(objects.pods, &status.nodes)));
         }
 
-        if let Err(reason) = check_snapshot_size(&status) {
-            return WatchError::OverLimit(reason);
+        if origin::json_bytes(&status) > MAX_SNAPSHOT_BYTES {
+            if let Err(reason) = caches.shrink(&status) {
+                return WatchError::OverLimit(reason);
+            }
+            // The next event or tick builds a smaller one.
+            continue;
         }
         on_update(status);
         state.changed = false;
@@ -329,6 +339,60 @@ fn timer(period: Duration) -> Interval {
     let mut timer = interval(period);
     timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
     timer
+}
+
+type EventStream<K> = BoxStream<'static, WatchResult<watcher::Event<K>>>;
+
+/// The watches of all kinds.
+struct Events {
+    client: Client,
+    nodes: EventStream<Node>,
+    pods: EventStream<Pod>,
+    budgets: EventStream<PodDisruptionBudget>,
+    volumes: EventStream<PersistentVolume>,
+    claims: EventStream<PersistentVolumeClaim>,
+    classes: EventStream<StorageClass>,
+    daemon_sets: EventStream<DaemonSet>,
+    warnings: EventStream<Event>,
+}
+
+impl Events {
+    fn new(client: Client) -> Self {
+        Self {
+            nodes: watch_all(&client, None),
+            pods: watch_all(&client, None),
+            budgets: watch_all(&client, None),
+            volumes: watch_all(&client, None),
+            claims: watch_all(&client, None),
+            classes: watch_all(&client, None),
+            daemon_sets: watch_all(&client, None),
+            // Filter on the server: about 90% of events are not warnings.
+            warnings: watch_all(&client, Some("type=Warning")),
+            client,
+        }
+    }
+
+    /// Restarts the watches whose caches have omitted objects, because these may fit now.
+    fn relist_incomplete(&mut self, caches: &Caches) {
+        let client = &self.client;
+        relist_if_incomplete(client, &mut self.nodes, &caches.nodes);
+        relist_if_incomplete(client, &mut self.pods, &caches.pods);
+        relist_if_incomplete(client, &mut self.budgets, &caches.budgets);
+        relist_if_incomplete(client, &mut self.volumes, &caches.volumes);
+        relist_if_incomplete(client, &mut self.claims, &caches.claims);
+        relist_if_incomplete(client, &mut self.classes, &caches.classes);
+        relist_if_incomplete(client, &mut self.daemon_sets, &caches.daemon_sets);
+    }
+}
+
+fn relist_if_incomplete<K, T>(client: &Client, events: &mut EventStream<K>, cache: &WatchCache<T>)
+where
+    K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + 'static,
+    T: PartialEq + Debug,
+{
+    if cache.is_incomplete() {
+        *events = watch_all(client, None);
+    }
 }
 
 /// The summaries of all watched objects.
@@ -347,13 +411,13 @@ struct Caches {
 impl Caches {
     fn new() -> Self {
         Self {
-            nodes: WatchCache::new(),
-            pods: WatchCache::new(),
-            budgets: WatchCache::new(),
-            volumes: WatchCache::new(),
-            claims: WatchCache::new(),
-            classes: WatchCache::new(),
-            daemon_sets: WatchCache::new(),
+            nodes: WatchCache::new("nodes", MAX_NODES, MAX_NODE_BYTES),
+            pods: WatchCache::new("pods", MAX_PODS, MAX_POD_BYTES),
+            budgets: WatchCache::new("PodDisruptionBudgets", MAX_OTHER_OBJECTS, MAX_OTHER_BYTES),
+            volumes: WatchCache::new("PersistentVolumes", MAX_VOLUMES, MAX_VOLUME_BYTES),
+            claims: WatchCache::new("PersistentVolumeClaims", MAX_VOLUMES, MAX_OTHER_BYTES),
+            classes: WatchCache::new("StorageClasses", MAX_OTHER_OBJECTS, MAX_OTHER_BYTES),
+            daemon_sets: WatchCache::new("DaemonSets", MAX_OTHER_OBJECTS, MAX_OTHER_BYTES),
             warnings: WarningCache::default(),
         }
     }
@@ -371,25 +435,49 @@ impl Caches {
         })
     }
 
-    /// Fails if one cache exceeds its limits, or if they are too large together.
-    fn check_size(&self) -> Result<(), String> {
-        let bytes = self.nodes.measure("nodes", MAX_NODES)?
-            + self.pods.measure("pods", MAX_PODS)?
-            + self.volumes.measure("PersistentVolumes", MAX_VOLUMES)?
-            + self.claims.measure("PersistentVolumeClaims", MAX_VOLUMES)?
-            + self
-                .budgets
-                .measure("PodDisruptionBudgets", MAX_OTHER_OBJECTS)?
-            + self.classes.measure("StorageClasses", MAX_OTHER_OBJECTS)?
-            + self.daemon_sets.measure("DaemonSets", MAX_OTHER_OBJECTS)?;
+    /// Omits objects until each cache is within its limits. Fails if the cluster as a whole is too large.
+    fn enforce_limits(&mut self) -> Result<(), String> {
+        self.nodes.enforce_limits()?;
+        self.pods.enforce_limits()?;
+        self.budgets.enforce_limits()?;
+        self.volumes.enforce_limits()?;
+        self.claims.enforce_limits()?;
+        self.classes.enforce_limits()?;
+        self.daemon_sets.enforce_limits()
+    }
 
-        if bytes > MAX_CACHED_BYTES {
-            let limit = MAX_CACHED_BYTES >> 20;
-            return Err(format!(
-                "the cluster's objects exceed the limit of {limit} MiB"
-            ));
+    /// Omits objects of the origin that contributes the most to `status`, which is too large.
+    fn shrink(&mut self, status: &ClusterStatus) -> Result<(), String> {
+        let bytes = origin::status_bytes(status, |name| self.pods.origin_of(name));
+        if let Some(origin) = watch_cache::dominant(bytes) {
+            let had_pods = self.pods.halve(&origin);
+            let had_daemon_sets = self.daemon_sets.halve(&origin);
+            // A volume that no pod mounts is listed like a pod.
+            if had_pods || had_daemon_sets || self.volumes.halve(&origin) {
+                return Ok(());
+            }
         }
-        Ok(())
+
+        let limit = MAX_SNAPSHOT_BYTES >> 20;
+        Err(format!(
+            "the cluster's status exceeds the limit of {limit} MiB"
+        ))
+    }
+
+    /// Returns the value of [`ClusterStatus::omissions`].
+    fn omissions(&self) -> Vec<Omission> {
+        let mut all: Vec<_> = self.pods.missing().collect();
+        all.extend(self.nodes.missing().chain(self.nodes.truncated()));
+        all.extend(self.budgets.missing().chain(self.budgets.truncated()));
+        all.extend(self.volumes.missing().chain(self.volumes.truncated()));
+        all.extend(self.claims.missing().chain(self.claims.truncated()));
+        all.extend(self.classes.missing());
+        all.extend(
+            self.daemon_sets
+                .missing()
+                .chain(self.daemon_sets.truncated()),
+        );
+        all
     }
 }
 
@@ -442,7 +530,7 @@ impl WatchState {
 
     /// Like [`Self::apply`], for a kind that a snapshot can do without. If it cannot be listed, its
     /// cache becomes unknown instead of going stale.
-    fn apply_optional<K: Resource, T: PartialEq + Debug>(
+    fn apply_optional<K: Watched, T: PartialEq + Debug>(
         &mut self,
         event: WatchResult<Option<watcher::Event<K>>>,
         cache: &mut WatchCache<T>,
@@ -477,37 +565,14 @@ impl WatchState {
     }
 }
 
-/// Fails if `status` is too large as JSON, without holding that JSON in memory.
-fn check_snapshot_size(status: &ClusterStatus) -> Result<(), String> {
-    /// Discards this many bytes, then fails.
-    struct Allowance(usize);
-
-    impl io::Write for Allowance {
-        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            let left = self.0.checked_sub(bytes.len());
-            self.0 = left.ok_or(io::ErrorKind::FileTooLarge)?;
-            Ok(bytes.len())
-        }
-
-        fn flush(&mut self) -> io::Result<()> {
-            Ok(())
-        }
-    }
-
-    serde_json::to_writer(Allowance(MAX_SNAPSHOT_BYTES), status).map_err(|_| {
-        let limit = MAX_SNAPSHOT_BYTES >> 20;
-        format!("the cluster's status exceeds the limit of {limit} MiB")
-    })
-}
-
-/// Watches a resource in all namespaces, retrying with backoff.
-fn watch_all<K>(
-    client: &Client,
-    options: watcher::Config,
-) -> BoxStream<'static, WatchResult<watcher::Event<K>>>
+/// Watches a resource in all namespaces, retrying with backoff. `fields` is a field selector.
+fn watch_all<K>(client: &Client, fields: Option<&str>) -> EventStream<K>
 where
     K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + 'static,
 {
+    let mut options = watcher::Config::default().page_size(PAGE_SIZE);
+    options.field_selector = fields.map(str::to_owned);
+
     let api = Api::<K>::all(client.clone());
     watcher(api, options).default_backoff().boxed()
 }

@@ -1,20 +1,29 @@
 //! A cache of summarized objects, maintained from watch events.
+//!
+//! A full cache omits objects of the [`Origin`] that has the most, so that one namespace cannot displace
+//! the others. They return with the next list.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fmt::{self, Debug, Write},
 };
 
 use kube::{Resource, ResourceExt, runtime::watcher::Event};
-use pooldeck_model::RemoteName;
+use pooldeck_model::{
+    RemoteName,
+    cluster::omission::{Omission, Origin},
+};
 
-/// Limit on one summary. That of a typical pod takes about 1 KiB.
-const MAX_SUMMARY_BYTES: usize = 64 * 1024;
+use super::{origin::Watched, oversized};
 
 /// Summaries by `NAMESPACE/NAME`. A relist is staged and swapped in atomically, so readers never
-/// see a partial list.
+/// see a partial list. It needs up to twice the memory.
 #[derive(Debug)]
 pub(super) struct WatchCache<T> {
+    /// In the plural.
+    kind: &'static str,
+    max_count: usize,
+    max_bytes: usize,
     current: Summaries<T>,
     staged: Summaries<T>,
     synced: bool,
@@ -23,34 +32,105 @@ pub(super) struct WatchCache<T> {
 #[derive(Debug)]
 struct Summaries<T> {
     items: BTreeMap<String, T>,
-    /// The sum of [`size`] over `items`.
+    /// Has the same keys as `items`.
+    entries: BTreeMap<String, Entry>,
+    /// The sum of [`Entry::bytes`].
     bytes: usize,
-    /// The size of the largest summary that was ever inserted.
-    largest: usize,
+    /// The origins that have lost objects.
+    incomplete: BTreeSet<Origin>,
 }
 
-impl<T: Debug> Summaries<T> {
+/// What the limits need to know about a cached object.
+#[derive(Debug, PartialEq)]
+struct Entry {
+    origin: Origin,
+    /// See [`size`].
+    bytes: usize,
+    is_in_use: bool,
+    is_truncated: bool,
+}
+
+impl<T: PartialEq + Debug> Summaries<T> {
     const fn new() -> Self {
         Self {
             items: BTreeMap::new(),
+            entries: BTreeMap::new(),
             bytes: 0,
-            largest: 0,
+            incomplete: BTreeSet::new(),
         }
     }
 
-    fn insert(&mut self, name: String, summary: T) {
+    /// Adds or replaces an object, and returns whether that is a visible change.
+    fn insert<K: Watched>(&mut self, mut object: K, summarize: fn(&K) -> T) -> bool {
+        oversized::truncate_owners(object.meta_mut());
+        let name = name(&object);
+        let summary = summarize(&object);
+        let entry = Entry {
+            origin: object.origin(),
+            bytes: size(&name, &summary),
+            is_in_use: object.is_in_use(),
+            is_truncated: oversized::is_truncated(object.meta()),
+        };
+        if self.items.get(&name) == Some(&summary) && self.entries.get(&name) == Some(&entry) {
+            return false;
+        }
+
         self.remove(&name);
-        let size = size(&name, &summary);
-        self.bytes += size;
-        self.largest = self.largest.max(size);
+        self.bytes += entry.bytes;
+        self.entries.insert(name.clone(), entry);
         self.items.insert(name, summary);
+        true
     }
 
     fn remove(&mut self, name: &str) -> bool {
-        let removed = self.items.remove(name);
-        self.bytes -= removed.as_ref().map_or(0, |summary| size(name, summary));
-        removed.is_some()
+        self.bytes -= self.entries.remove(name).map_or(0, |entry| entry.bytes);
+        self.items.remove(name).is_some()
     }
+
+    /// Halves the origin with the largest total `cost`. Returns `false` if none is [`dominant`].
+    fn halve_largest(&mut self, cost: fn(&Entry) -> usize) -> bool {
+        let mut totals = BTreeMap::new();
+        for entry in self.entries.values() {
+            *totals.entry(&entry.origin).or_default() += cost(entry);
+        }
+        let origin = dominant(totals).cloned();
+        origin.is_some_and(|origin| self.halve(&origin, cost))
+    }
+
+    /// Omits objects of `origin` until at most half of their `cost` is left: first those that are not in
+    /// use, and first the largest. Returns `false` if it has none.
+    fn halve(&mut self, origin: &Origin, cost: fn(&Entry) -> usize) -> bool {
+        let mut own: Vec<_> = self.entries.iter().collect();
+        own.retain(|(_, entry)| entry.origin == *origin);
+        if own.is_empty() {
+            return false;
+        }
+        own.sort_by_key(|(_, entry)| (!entry.is_in_use, entry.bytes));
+
+        let allowance = own.iter().map(|(_, entry)| cost(entry)).sum::<usize>() / 2;
+        let mut total = 0;
+        let mut omitted = Vec::new();
+        for (name, entry) in own {
+            total += cost(entry);
+            if total > allowance {
+                omitted.push(name.clone());
+            }
+        }
+
+        for name in omitted {
+            self.remove(&name);
+        }
+        self.incomplete.insert(origin.clone());
+        true
+    }
+}
+
+/// Returns the key with the largest amount, if that is at least a twentieth of all. Otherwise no single
+/// one is to blame, and the cluster itself is too large.
+pub(super) fn dominant<K>(amounts: BTreeMap<K, usize>) -> Option<K> {
+    let total: usize = amounts.values().sum();
+    let (key, amount) = amounts.into_iter().max_by_key(|(_, amount)| *amount)?;
+    (amount >= total / 20).then_some(key)
 }
 
 /// Estimates the memory of a summary from its `Debug` output, which covers every copied string.
@@ -71,8 +151,11 @@ fn size(name: &str, summary: &dyn Debug) -> usize {
 }
 
 impl<T: PartialEq + Debug> WatchCache<T> {
-    pub(super) const fn new() -> Self {
+    pub(super) const fn new(kind: &'static str, max_count: usize, max_bytes: usize) -> Self {
         Self {
+            kind,
+            max_count,
+            max_bytes,
             current: Summaries::new(),
             staged: Summaries::new(),
             synced: false,
@@ -86,56 +169,90 @@ impl<T: PartialEq + Debug> WatchCache<T> {
 
     /// Resets the cache to unknown and returns whether it was synced.
     pub(super) fn invalidate(&mut self) -> bool {
-        std::mem::replace(self, Self::new()).synced
+        let empty = Self::new(self.kind, self.max_count, self.max_bytes);
+        std::mem::replace(self, empty).synced
     }
 
-    /// Returns the estimated size of the summaries. A relist needs up to twice as much.
+    pub(super) fn origin_of(&self, name: &str) -> Option<&Origin> {
+        Some(&self.current.entries.get(name)?.origin)
+    }
+
+    /// Returns whether objects have been omitted since the last list began.
+    pub(super) fn is_incomplete(&self) -> bool {
+        !self.current.incomplete.is_empty()
+    }
+
+    /// Returns the origins that have lost objects.
+    pub(super) fn missing(&self) -> impl Iterator<Item = Omission> {
+        self.current.incomplete.iter().map(|origin| Omission {
+            origin: origin.clone(),
+            kind: self.kind.to_owned(),
+            oversized: None,
+        })
+    }
+
+    /// Returns one truncated object for each origin that has any.
+    pub(super) fn truncated(&self) -> impl Iterator<Item = Omission> {
+        let mut names = BTreeMap::new();
+        for (name, entry) in &self.current.entries {
+            if entry.is_truncated {
+                names.entry(&entry.origin).or_insert(name);
+            }
+        }
+        names.into_iter().map(|(origin, name)| Omission {
+            origin: origin.clone(),
+            kind: self.kind.to_owned(),
+            oversized: Some(name.clone()),
+        })
+    }
+
+    /// Omits half of the bytes of `origin`. Returns `false` if it has no objects.
+    pub(super) fn halve(&mut self, origin: &Origin) -> bool {
+        self.current.halve(origin, |entry| entry.bytes)
+    }
+
+    /// Omits objects until the cache is within its limits.
     ///
     /// # Errors
-    /// If there are more than `max_count`, or one is too large. `kind` is plural.
-    pub(super) fn measure(&self, kind: &str, max_count: usize) -> Result<usize, String> {
-        let Self {
-            current, staged, ..
-        } = self;
-        if current.items.len().max(staged.items.len()) > max_count {
-            return Err(format!(
-                "the number of {kind} exceeds the limit of {max_count}"
-            ));
+    /// If no origin is [`dominant`].
+    pub(super) fn enforce_limits(&mut self) -> Result<(), String> {
+        let kind = self.kind;
+        for summaries in [&mut self.current, &mut self.staged] {
+            while summaries.items.len() > self.max_count {
+                if !summaries.halve_largest(|_| 1) {
+                    let limit = self.max_count;
+                    return Err(format!("the number of {kind} exceeds the limit of {limit}"));
+                }
+            }
+            while summaries.bytes > self.max_bytes {
+                if !summaries.halve_largest(|entry| entry.bytes) {
+                    let limit = self.max_bytes >> 20;
+                    return Err(format!("the {kind} exceed the limit of {limit} MiB"));
+                }
+            }
         }
-
-        if current.largest.max(staged.largest) > MAX_SUMMARY_BYTES {
-            let limit = MAX_SUMMARY_BYTES / 1024;
-            return Err(format!(
-                "one of the {kind} exceeds the limit of {limit} KiB"
-            ));
-        }
-
-        Ok(current.bytes.max(staged.bytes))
+        Ok(())
     }
 
     /// Applies an event and returns whether the visible contents changed.
-    pub(super) fn apply<K: Resource>(&mut self, event: Event<K>, summarize: fn(&K) -> T) -> bool {
+    pub(super) fn apply<K: Watched>(&mut self, event: Event<K>, summarize: fn(&K) -> T) -> bool {
         match event {
-            Event::Apply(object) => {
-                let summary = summarize(&object);
-                if self.current.items.get(&name(&object)) == Some(&summary) {
-                    return false;
-                }
-                self.current.insert(name(&object), summary);
-                true
-            }
+            Event::Apply(object) => self.current.insert(object, summarize),
             Event::Delete(object) => self.current.remove(&name(&object)),
             Event::Init => {
                 self.staged = Summaries::new();
                 false
             }
             Event::InitApply(object) => {
-                self.staged.insert(name(&object), summarize(&object));
+                self.staged.insert(object, summarize);
                 false
             }
             Event::InitDone => {
                 let staged = std::mem::replace(&mut self.staged, Summaries::new());
-                let changed = !self.synced || staged.items != self.current.items;
+                let changed = !self.synced
+                    || staged.items != self.current.items
+                    || staged.entries != self.current.entries
+                    || staged.incomplete != self.current.incomplete;
                 self.current = staged;
                 self.synced = true;
                 changed
@@ -172,7 +289,7 @@ mod tests {
     }
 
     fn replay(events: Vec<Event<Node>>) -> (WatchCache<bool>, Vec<bool>) {
-        let mut cache = WatchCache::new();
+        let mut cache = WatchCache::new("nodes", 100, 1 << 20);
         let changed = events
             .into_iter()
             .map(|event| cache.apply(event, cordoned))
@@ -220,23 +337,24 @@ mod tests {
     }
 
     #[test]
-    fn limits_cover_an_unfinished_list() {
-        let listed = ["a", "b"].map(|name| Event::InitApply(node(name, true)));
-        let (mut cache, _) = replay(listed.into());
-        assert_eq!(cache.measure("nodes", 2), Ok("atruebtrue".len()));
-        assert!(cache.measure("nodes", 1).is_err());
-        cache.apply(Event::InitDone, cordoned);
-        cache.apply(Event::Apply(node("a", false)), cordoned);
-        cache.apply(Event::Delete(node("b", true)), cordoned);
-        assert_eq!(cache.measure("nodes", 1), Ok("afalse".len()));
+    fn unfinished_list_without_a_dominant_origin_exceeds_the_limit() {
+        let listed = (0..=100).map(|number| Event::InitApply(node(&format!("n{number}"), true)));
+        let (mut cache, _) = replay(listed.collect());
+        assert_eq!(
+            cache.enforce_limits().unwrap_err(),
+            "the number of nodes exceeds the limit of 100"
+        );
     }
 
     #[test]
-    fn oversized_summary_exceeds_the_limits() {
-        let mut cache = WatchCache::new();
-        let event = Event::InitApply(node("a", true));
-        cache.apply(event, |_| "x".repeat(MAX_SUMMARY_BYTES));
-        assert!(cache.measure("nodes", 2).is_err());
+    fn omitted_object_returns_with_the_next_list() {
+        let (mut cache, _) = replay(vec![Event::InitApply(node("a", true)), Event::InitDone]);
+        assert!(cache.halve(&Origin::Node("a".to_owned())));
+        assert!(cache.is_incomplete() && cache.items().unwrap().is_empty());
+
+        cache.apply(Event::InitApply(node("a", true)), cordoned);
+        assert!(cache.apply(Event::InitDone, cordoned));
+        assert!(!cache.is_incomplete() && cache.items().unwrap().len() == 1);
     }
 
     #[test]

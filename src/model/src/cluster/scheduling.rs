@@ -214,6 +214,9 @@ pub enum Unmodelled {
     NamespaceSelector,
     #[strum(to_string = "a numeric toleration")]
     NumericToleration,
+    /// The pod was truncated, so any of its constraints may be missing.
+    #[strum(to_string = "a pod above the size limit")]
+    Oversized,
 }
 
 /// Unscheduled pods of one template.

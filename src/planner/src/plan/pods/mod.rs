@@ -505,6 +505,12 @@ pub(crate) fn unknown(
                 .to_owned(),
         );
     }
+    if !cluster.omissions.is_empty() {
+        lines.push(format!(
+            "some objects are not included: {}",
+            list(&cluster.omissions, 3)
+        ));
+    }
     lines
 }
 

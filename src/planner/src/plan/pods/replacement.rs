@@ -87,11 +87,18 @@ impl<'a> EvictedPods<'a> {
 
     /// Returns why the present state does not show that the replacements would work.
     pub fn doubt(&self) -> Option<Concern> {
+        let mut omissions = self.status.omissions.iter();
+        let omission = omissions
+            .find(|omission| omission.is_in_namespace(&self.workload.namespace))
+            .map(ToString::to_string);
+
         let reason = if self
             .inspected()
             .any(|pods| pods.unready.contains(self.workload))
         {
             "a pod is not Ready now"
+        } else if let Some(omission) = &omission {
+            omission
         } else if !self.status.volumes_known {
             "PersistentVolumes cannot be listed"
         } else if self.status.budgets.is_none() && self.is_drained() {

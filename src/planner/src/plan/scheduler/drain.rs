@@ -417,7 +417,9 @@ impl<'c, 'a> Drain<'c, 'a> {
         // A custom scheduler need not apply the filters, so they prove nothing about its pods.
         let (at_most, obstacle) = Limit::new(self, id, preemptor).at_most();
         let has_custom_scheduler = spec.unmodelled == Some(Unmodelled::Scheduler) && !spec.pinned;
-        let unschedulable = if has_custom_scheduler {
+        // A truncated pod may have lost a toleration or an alternative of its node affinity.
+        let is_truncated = spec.unmodelled == Some(Unmodelled::Oversized);
+        let unschedulable = if has_custom_scheduler || is_truncated {
             0
         } else {
             pods.saturating_sub(at_most.max(rescheduled))

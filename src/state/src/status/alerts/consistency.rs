@@ -42,6 +42,8 @@ pub(super) fn detect(snapshot: &Snapshot, servers: &[ServerRow], now: Timestamp)
     let mut alerts: Vec<_> = pools
         .filter_map(|pool| unmanaged_nodes(snapshot, pool))
         .collect();
+    let pools = fleet.pools.values();
+    alerts.extend(pools.filter_map(|pool| omitted_objects(snapshot, pool)));
     alerts.extend(fleet.duplicates.iter().map(duplicate_host));
 
     let mut probed = Vec::new();
@@ -139,6 +141,19 @@ fn unmanaged_nodes(snapshot: &Snapshot, pool: &Pool) -> Option<Alert> {
     );
     let target = AlertTarget::Pool(name.clone());
     Some(Alert::new(target, AlertKind::UnmanagedNode, message, hint).critical())
+}
+
+/// Reports the objects that the watch leaves out or truncates.
+fn omitted_objects(snapshot: &Snapshot, pool: &Pool) -> Option<Alert> {
+    let omissions = &snapshot.observed.pools.get(&pool.name)?.omissions;
+    if omissions.is_empty() {
+        return None;
+    }
+
+    let message = format!("previews are incomplete: {}", list(omissions, 3));
+    let hint = "delete or shrink these objects, and limit a namespace with `kubectl create quota`";
+    let target = AlertTarget::Pool(pool.name.clone());
+    Some(Alert::new(target, AlertKind::ObjectLimit, message, hint))
 }
 
 fn duplicate_host((name, original): (&ServerName, &ServerName)) -> Alert {

@@ -105,6 +105,7 @@ pub enum AlertKind {
     NetworkPolicy,
     ServingCertificate,
     UnmanagedNode,
+    ObjectLimit,
 
     #[strum(to_string = "{0}")]
     Server(ServerCondition),
@@ -188,7 +189,8 @@ impl AlertKind {
             | Self::Addon(_)
             | Self::NetworkPolicy
             | Self::ServingCertificate
-            | Self::UnmanagedNode => Area::Pools,
+            | Self::UnmanagedNode
+            | Self::ObjectLimit => Area::Pools,
             Self::Server(_)
             | Self::MaintenanceExpired
             | Self::HardwareMismatch
