@@ -1,5 +1,6 @@
 # shellcheck shell=sh disable=SC2154
-# Runs one step of a manual procedure the way the captain does: check, apply or undo, check again.
+# Runs one step of a manual procedure the way the captain does: check, apply or undo, check again. A step that consists
+# of kubectl commands has no check.
 # src/state/src/run/manual.rs appends the step_ID, token_ID and source_NAME functions and the call to manual_main.
 # step_ID and token_ID export the script's variables and set step_sources, step_hosts, step_machines and
 # step_reversible.
@@ -38,7 +39,7 @@ manual_prepare() {
     POOLDECK_HOLDER="${SUDO_USER:-root} on $(uname -n)"
     POOLDECK_AT=$(date -u +%Y-%m-%dT%H:%M:%SZ)
     export POOLDECK_HOST_MACHINE POOLDECK_EPOCH POOLDECK_HOLDER POOLDECK_AT
-    # A drain's deadline counts from its first attempt, which may be long ago. The operator decides when to give up.
+    # A step's deadline counts from its first attempt, which may be long ago. The operator decides when to give up.
     [ -z "${POOLDECK_DEADLINE:-}" ] || POOLDECK_DEADLINE=999999999
 }
 
@@ -91,10 +92,31 @@ manual_undo() {
     manual_exit 0 'undone'
 }
 
+# manual_kubectl VERB [FLAG...]
+manual_kubectl() {
+    step_verb=$1
+    shift
+    [ "$step_verb" != check ] || manual_exit 2 'error: this step has no check; it is safe to repeat or undo'
+    [ "$step_verb" = apply ] || [ "$step_reversible" = true ] || manual_exit 2 'error: this step cannot be undone'
+
+    export POOLDECK_DRAIN_FLAGS=
+    for flag in "$@"; do
+        case $flag in
+            [!-]* | *[!A-Za-z0-9=./,_-]*) manual_exit 2 "error: \`$flag\` is not a flag of the form --NAME[=VALUE]" ;;
+        esac
+        POOLDECK_DRAIN_FLAGS="$POOLDECK_DRAIN_FLAGS $flag"
+    done
+
+    manual_run "$step_verb" </dev/null
+    step_code=$?
+    [ "$step_code" = 0 ] || manual_fail "$step_code"
+    manual_exit 0 'done'
+}
+
 manual_main() {
-    case $#:${1:-} in
-        2:apply | 2:undo | 2:check) step_function=step_$2 ;;
-        2:token) step_function=token_$2 ;;
+    case ${2:+step}:${1:-} in
+        step:apply | step:undo | step:check) step_function=step_$2 ;;
+        step:token) step_function=token_$2 ;;
         *)
             manual_exit 2 \
                 'usage: sh manual.sh apply|undo|check|token STEP (the steps are listed at the top of this file)'
@@ -102,7 +124,17 @@ manual_main() {
     esac
     command -v "$step_function" >/dev/null || manual_exit 2 "error: \`$1 $2\` is not part of this procedure"
     "$step_function"
+    case $#:${POOLDECK_APPLY_COMMANDS:-} in
+        2:* | *':kubectl drain '*) ;;
+        *) manual_exit 2 'error: only a drain takes flags' ;;
+    esac
+
     manual_prepare
+    if [ -n "${POOLDECK_APPLY_COMMANDS+set}" ]; then
+        step_verb=$1
+        shift 2
+        manual_kubectl "$step_verb" "$@"
+    fi
     case $1 in
         apply) manual_apply "$2" ;;
         undo) manual_undo ;;

@@ -8,10 +8,11 @@ use std::{
 };
 
 use async_trait::async_trait;
+use pooldeck_cluster::api::ClusterWrite;
 use pooldeck_external::k8s::{
-    ClusterApi, WatchError, replacements::CheckRequests, watch::stream_snapshots,
+    ClusterApi, SessionError, WatchError, replacements::CheckRequests, watch::stream_snapshots,
 };
-use pooldeck_model::{ClusterStatus, Pool, Role, Server};
+use pooldeck_model::{ClusterStatus, Pool, Role, Script, Server};
 use secrecy::SecretString;
 use serde_json::{Value, json};
 
@@ -97,6 +98,14 @@ impl ClusterApi for LocalApi {
             on_update,
         )
         .await
+    }
+
+    async fn open_session(
+        &self,
+        _: &Server,
+        _: &Script,
+    ) -> Result<Box<dyn ClusterWrite>, SessionError> {
+        unimplemented!("the benchmark runs no steps")
     }
 }
 

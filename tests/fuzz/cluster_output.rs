@@ -1,4 +1,4 @@
-//! Fuzzes the parsers for cluster output: drain results, API lists, quantities and certificates.
+//! Fuzzes the parsers for cluster output: API lists, quantities and certificates.
 
 use pooldeck_captain::services::recovery::{ClusterDescription, HostHistory};
 use pooldeck_external::k8s::snapshot;
@@ -6,21 +6,12 @@ use pooldeck_model::{
     cluster::cluster_health::{Certificate, PressureKind},
     units::quantity::parse_milli,
 };
-use pooldeck_state::run::BlockedPod;
 
 use super::{now, text};
 
 /// Feeds the input to every parser. A `---` line separates the node list from the pod list.
 pub fn cluster_output(data: &[u8]) {
     let text = text(data);
-    let blocked = BlockedPod::parse_all(&text);
-    let lines: Vec<String> = blocked.iter().map(BlockedPod::to_line).collect();
-    assert_eq!(
-        BlockedPod::parse_all(&lines.join("\n")),
-        blocked,
-        "drain output must round-trip"
-    );
-
     for line in text.lines() {
         if let Some(certificate) = Certificate::parse(line) {
             let expires = certificate.expires.strftime("%Y%m%d%H%M%S");

@@ -6,7 +6,7 @@ use pooldeck_external::ssh::probe;
 use pooldeck_model::{Epoch, RunId, ServerStatus, script::script_output};
 use pooldeck_planner::plan::Action;
 use pooldeck_state::{
-    run::{BlockedPod, Event, EventKind, StepResult},
+    run::{Event, EventKind, StepResult},
     status::FleetStatus,
     store::record::{cache_key, key},
 };
@@ -30,12 +30,8 @@ pub fn node_output(data: &[u8]) {
     let results = results.into_iter().flatten().map(EventKind::Reported);
     let running = run.progress().find(|(_, progress)| progress.is_active());
     let step = running.expect("a step is running").0.id;
-    let pods = BlockedPod::parse_all(&output);
     let reason = script_output::diagnose_on(server, &output);
-    let kinds = results.chain([
-        EventKind::Blocked { step, pods },
-        EventKind::Failed { step, reason },
-    ]);
+    let kinds = results.chain([EventKind::Failed { step, reason }]);
     let (mut store, mut events) = (STORE.to_owned(), run.events);
     for kind in kinds {
         let (at, epoch) = (now(), Epoch(1));

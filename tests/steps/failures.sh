@@ -108,9 +108,8 @@ interrupted_join() {
     done
     expect 0 s07 join apply
     expect 0 s07 join check
-    expect 0 s07 await-ready apply
-    expect 0 s07 await-ready check
-    expect 0 s07 await-ready undo
+    await_node s07
+    cluster delete node s07 >/dev/null
     expect 0 s07 join undo
     expect 1 s07 join check
     interrupt s07 join 1
@@ -154,8 +153,8 @@ can_reach() {
     cluster exec "$1" -- /bin/busybox sh -c 'ip=$(busybox nslookup "${1%:*}" | busybox awk "/^Address: /{print \$2}")
         printf "GET / HTTP/1.0\r\n\r\n" | busybox nc -w 3 "$ip" "${1#*:}"' - "$2" 2>/dev/null | grep -q '200 OK'
 }
-# Pod networking before and after a power loss, and drains.
-reboot_and_drain() {
+# Pod networking before and after a power loss.
+power_loss() {
     timed
     workloads
     assert_connectivity
@@ -164,63 +163,10 @@ reboot_and_drain() {
     SECONDS=0
     until cluster get --raw=/readyz >/dev/null 2>&1; do sleep 0.5; [ "$SECONDS" -lt 90 ] || die 'no API after the reboot'; done
     for s in s01 s02 s07; do expect 0 $s prepare check; done
-    expect 75 s01 verify-pool apply
+    await_dns
     cluster wait --for=condition=Ready pod -l app=client --timeout=60s >/dev/null
     cluster wait --for=condition=Available deployment/web --timeout=60s >/dev/null
     assert_connectivity
-    drains
-}
-drains() {
-    number=50 run=3
-    cluster apply -f - >/dev/null <<J
-{"apiVersion":"policy/v1","kind":"PodDisruptionBudget","metadata":{"name":"allows-none"},"spec":{"maxUnavailable":0,"selector":{"matchLabels":{"app":"web"},"matchExpressions":[{"key":"app","operator":"In","values":["web","shop"]}]}}}
-J
-    expect 0 s07 cordon apply
-    expect 1 s07 drain check
-    deadline=40 expect 75 s07 drain apply; assert_output ' pdb default/allows-none '
-    deadline=40 expect 1 s07 drain apply; assert_output 'drain timed out after 40s'
-    run=5 override=pdb:default/other deadline=40 expect 75 s07 drain apply; assert_output ' pdb default/allows-none '
-    run=5 override=pdb:default/allows-none deadline=40 expect 0 s07 drain apply; assert_output 'forced by the operator'
-    expect 0 s07 cordon undo
-    cluster apply -f - >/dev/null <<J
-{"apiVersion":"v1","kind":"List","items":[
-{"apiVersion":"v1","kind":"Pod","metadata":{"name":"bare"},"spec":{"nodeName":"s07","terminationGracePeriodSeconds":1,"containers":[{"name":"a","image":"$LAB_NET.1:5000/busybox:1","command":["/bin/busybox","sleep","9999"]}]}},
-{"apiVersion":"apps/v1","kind":"Deployment","metadata":{"name":"local"},"spec":{"replicas":1,"selector":{"matchLabels":{"app":"local"}},"template":{"metadata":{"labels":{"app":"local"}},
- "spec":{"nodeName":"s07","terminationGracePeriodSeconds":1,"volumes":[{"name":"v","hostPath":{"path":"/srv"}}],"containers":[{"name":"a","image":"$LAB_NET.1:5000/busybox:1","command":["/bin/busybox","sleep","9999"],"volumeMounts":[{"name":"v","mountPath":"/srv"}]}]}}}}]}
-J
-    cluster wait --for=condition=Available deployment/local --timeout=30s >/dev/null
-    cluster delete pdb allows-none >/dev/null
-    before=$(cluster get pods -o name)
-    expect 0 s07 cordon apply
-    deadline=0 expect 1 s07 drain apply; assert_output 'Pod/bare data-loss bare'; assert_output 'data-loss local'
-    may_lose=default/Pod/bare deadline=0 expect 1 s07 drain apply; assert_output 'data-loss local'
-    may_lose=default/Deployment/local deadline=0 expect 1 s07 drain apply; assert_output 'Pod/bare data-loss bare'
-    [ "$before" = "$(cluster get pods -o name)" ] || die 'a refused drain evicted something'
-    expect 0 s07 cordon undo
-    expect 1 s07 cordon check
-    cluster delete pod/bare deployment/local --wait=true >/dev/null
-    parallel_drains
-}
-parallel_drains() {
-    number=60 run=4
-    mkdir -p "$log/other"
-    expect 0 s07 cordon apply
-    run=2 expect 0 s07 cordon undo; assert_output 'not cordoned by this run'
-    exclusive=1 expect 0 s07 cordon check
-    exclusive=1 run=2 expect 1 s07 cordon check
-    exclusive=1 run=2 expect 1 s07 cordon apply; assert_output 'cordoned by an operator or another run'
-    expect 0 s02 cordon apply
-    expect 0 s02 drain apply &
-    log=$log/other expect 0 s07 drain apply
-    wait
-    expect 0 s02 drain check
-    expect 0 s07 drain check
-    cordoned=2 expect 1 s07 uncordon apply; assert_output 'cordoned by an operator or another run'
-    expect 0 s07 cordon check
-    expect 1 s07 uncordon check
-    expect 0 s07 uncordon apply
-    expect 0 s07 uncordon check
-    expect 1 s07 cordon check
 }
 
 # Undoes every step in reverse order and verifies that the servers are clean.
@@ -229,16 +175,14 @@ rollback() {
     timed
     workloads
     for s in s02 s07 s01; do
-        for step in await-ready join init prepare claim; do
+        cluster delete node "$s" >/dev/null
+        for step in join init prepare claim; do
             case $step/${role[$s]} in
                 join/control-plane | init/worker) continue ;;
             esac
             expect 0 "$s" "$step" undo
-            [ "$step" = await-ready ] || expect 1 "$s" "$step" check
+            expect 1 "$s" "$step" check
             [ "$step" = claim ] || expect 0 "$s" "$step" undo
-            # Once the control plane is wiped, undo must not need the API server.
-            [ "$step" != init ] || ends=${address[s01]} expect 0 "$s" await-ready undo
-            [ "$step" != init ] || ends=${address[s01]} undone=1 expect 1 "$s" await-ready check
         done
         expect 0 "$s" verify-clean check
     done

@@ -34,15 +34,6 @@ variables() {
                 POOLDECK_INSECURE_REGISTRY=1 "POOLDECK_NODE_NETWORKS=$LAB_NET.0/24" "POOLDECK_ENDPOINT=$endpoint" "POOLDECK_ENDPOINT_IP=${address[s01]}" "POOLDECK_POD_CIDR=$pods.0.0/16" POOLDECK_CNI=flannel \
                 "POOLDECK_CONTAINERD_PACKAGES=http://$LAB_NET.1:8080/containerd bookworm stable" "POOLDECK_CONTAINERD_PACKAGES_KEY=http://$LAB_NET.1:8080/containerd/gpg" POOLDECK_CONTAINERD_MIN=2.2.0 ;;
         network) printf '%s\n' POOLDECK_FLANNEL_ROUTING= "POOLDECK_FLANNEL_IMAGES=$LAB_NET.1:5000/flannel:v0.28.11 $LAB_NET.1:5000/flannel-cni-plugin:lab" ;;
-        smoke-test) printf '%s\n' "POOLDECK_NODE=$s" "POOLDECK_MACHINE_ID=$(on "$s" cat /etc/machine-id)" "POOLDECK_SMOKE_IMAGE=$LAB_NET.1:5000/busybox:1" ;;
-        await-ready)
-            printf '%s\n' "POOLDECK_NODE=$s" POOLDECK_CNI=flannel "POOLDECK_MACHINE_ID=$(on "$s" cat /etc/machine-id)" "POOLDECK_NODE_IP=${address[$s]}" \
-                "POOLDECK_VERSION=$version" "POOLDECK_LABELS=topology.kubernetes.io/zone=row-1 rack=r1 disk=ssd" "POOLDECK_ENDS=${ends:-}" "POOLDECK_UNDONE=${undone:-0}" ;;
-        cordon) printf '%s\n' "POOLDECK_NODE=$s" "POOLDECK_MACHINE_ID=$(on "$s" cat /etc/machine-id)" "POOLDECK_EXCLUSIVE=${exclusive:-0}" ;;
-        remove-node) printf '%s\n' "POOLDECK_NODE=$s" "POOLDECK_MACHINE_ID=$(on "$s" cat /etc/machine-id)" ;;
-        uncordon) printf '%s\n' "POOLDECK_NODE=$s" "POOLDECK_MACHINE_ID=$(on "$s" cat /etc/machine-id)" "POOLDECK_CORDONED=${cordoned:-$run}" ;;
-        drain) printf '%s\n' "POOLDECK_NODE=$s" "POOLDECK_MACHINE_ID=$(on "$s" cat /etc/machine-id)" "POOLDECK_DEADLINE=${deadline:-60}" "POOLDECK_OVERRIDE=${override:-}" "POOLDECK_MAY_LOSE=${may_lose:-}" ;;
         token) say POOLDECK_TTL=600 ;;
-        verify-pool) printf '%s\n' "POOLDECK_NODES=${nodes:-s01 s02 s07}" "POOLDECK_ADDED=${nodes:-s01 s02 s07}" "POOLDECK_VERSION=$version" ;;
     esac
 }

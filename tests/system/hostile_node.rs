@@ -21,8 +21,11 @@ use async_trait::async_trait;
 use jiff::{SignedDuration, Timestamp};
 use pooldeck::api::{ApiServer, ServerOptions};
 use pooldeck_captain::{CaptainOptions, InventoryProvider, captain};
+use pooldeck_cluster::api::ClusterWrite;
 use pooldeck_external::{
-    k8s::{ClusterApi, WatchError, replacements::CheckRequests, watch::stream_snapshots},
+    k8s::{
+        ClusterApi, SessionError, WatchError, replacements::CheckRequests, watch::stream_snapshots,
+    },
     ssh::{
         ProbeOutput, ScriptOutput, Stream, Transport, TransportError, UnitName, UnitState,
         openssh::OpenSsh,
@@ -100,7 +103,7 @@ impl Transport for Rack {
         self.ssh.transfer(&self.sshd, &bomb, stream).await
     }
     async fn start(&self, server: &Server, unit: &UnitName, script: &Script) -> Response<()> {
-        if self.hostile.contains(&server.name) && script.name == "cordon" {
+        if self.hostile.contains(&server.name) && script.name == "reboot" {
             let flood = Script::new("flood", ScriptVerb::Apply);
             return self.ssh.start(&self.sshd, unit, &flood).await;
         }
@@ -155,6 +158,14 @@ impl ClusterApi for Rack {
             Some(error) => error,
             None => stream_snapshots(client(self.api), pool, || true, requests, on_update).await,
         }
+    }
+
+    async fn open_session(
+        &self,
+        control_plane: &Server,
+        call: &Script,
+    ) -> Result<Box<dyn ClusterWrite>, SessionError> {
+        self.sim.open_session(control_plane, call).await
     }
 }
 
@@ -217,7 +228,7 @@ fn pod(number: usize) -> Value {
         "metadata": {
             "namespace": "shop-production", "name": format!("{app}-7d9f8b6c5d-{number:05}"),
             "labels": {"app": app, "pod-template-hash": "7d9f8b6c5d", "app.kubernetes.io/part-of": "shop"},
-            "ownerReferences": [{"kind": "ReplicaSet", "name": format!("{app}-7d9f8b6c5d"), "controller": true}],
+            "ownerReferences": [{"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": format!("{app}-7d9f8b6c5d"), "controller": true}],
         },
         "spec": {
             "nodeName": format!("n{}", number % 300),

@@ -3,6 +3,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
+mod api_session;
 mod cleanup_script;
 #[cfg(feature = "etcd")]
 mod etcd;

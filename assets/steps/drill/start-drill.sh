@@ -10,8 +10,8 @@
 # Facts: the official httpd image has `httpd` and `ab` in PATH and its files in /usr/local/apache2.
 # With `nodeTaintsPolicy: Honor`, a cordoned node does not count as a topology domain.
 # `matchFields` accepts one value per term.
-# include: drill-lib startup-lib
-# include: drill-load.sh
+# include: drill-lib
+# include: drill-load.sh starting-pods.awk
 check() {
     if [ "${POOLDECK_UNDONE:-0}" = 1 ]; then
         found=$(find_drill_remains 2>&1) || inconclusive "$found"
@@ -47,13 +47,32 @@ create() {
 $(say "$output" | grep -v 'serverside-applied$')" "check the cluster's admission policies and quotas"
 }
 
+# Describes a pod of the drill that is on its way to Ready. Returns 1 if there is none. The kubelet records an event for
+# each stage of a pod's start, and repeats a Warning for as long as it fails.
+starting_pod() {
+    pod_query='{.metadata.name} {.metadata.uid}|{.status.phase}|{.metadata.deletionTimestamp}'
+    pod_query=$pod_query'|{.status.conditions[?(@.type=="Ready")].status}'
+    pod_query=$pod_query'|{.status.containerStatuses[*].state.waiting.reason}'
+    pod_query=$pod_query'|{.status.containerStatuses[?(@.ready==false)].restartCount}'
+    k_rows "$pod_query" pods -n "$(drill_namespace)" | awk -F '|' "$STARTING_PODS_AWK" |
+        while read -r pod_name pod_uid; do
+            # The warning about too many name servers is harmless.
+            event=$(k_drill get events --field-selector "involvedObject.uid=$pod_uid,reason!=DNSConfigForming" \
+                --sort-by=.metadata.resourceVersion -o 'jsonpath={range .items[-1:]}{.type} {.reason}{end}' \
+                2>/dev/null) || :
+            event=$(one_line "$event")
+            [ "${event%% *}" != Warning ] || continue
+            say "pod $(drill_namespace)/$pod_name is starting${event:+ (${event#Normal })}"
+            break
+        done | grep .
+}
+
 # expect CONDITION MESSAGE HINT: waits for 90 seconds, and longer while a pod is starting.
 expect() {
     deadline=$(($(uptime_seconds) + 90))
     until "$1"; do
         if [ "$(uptime_seconds)" -ge "$deadline" ]; then
-            ! starting=$(starting_pod --field-selector "metadata.namespace=$(drill_namespace)") ||
-                keep_waiting "$starting"
+            ! starting=$(starting_pod) || keep_waiting "$starting"
             find_drill_namespace >/dev/null || retry_later 'cannot read from the API server'
             fail "$2
 $(

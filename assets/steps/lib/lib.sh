@@ -15,7 +15,7 @@ umask 022
 unset KUBECONFIG
 export LC_ALL=C DEBIAN_FRONTEND=noninteractive PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 export STATE=/var/lib/pooldeck RESTORE=/var/lib/pooldeck/restore MARK='written by pooldeck'
-export KUBECACHEDIR=/run/pooldeck/kubectl
+export KUBECACHEDIR=/run/pooldeck/kubectl API_SESSIONS=/run/pooldeck/api-sessions
 
 say() { printf '%s\n' "$*"; }
 # report TAG TEXT: prints each line of TEXT as a record for src/model/src/script/script_output.rs.
@@ -45,13 +45,6 @@ fail() { exit_with 1 "$@"; }
 # retry_later MESSAGE [HINT]: a transient failure (EX_TEMPFAIL). The step is retried with backoff, and fails when the
 # first line of MESSAGE occurs for the third time. The hint is shown then too, so it must not promise a retry.
 retry_later() { exit_with 75 "$@"; }
-# time_out MESSAGE CAUSE HINT: a wait stopped making progress. The plan may let the operator choose to wait again.
-time_out() {
-    report timeout "$1"
-    [ -z "$2" ] || report error "$2"
-    report hint "$3"
-    exit 1
-}
 # keep_waiting MESSAGE [HINT]: an expected wait. The step is retried until its deadline.
 keep_waiting() {
     [ -z "${2:-}" ] || report hint "$2"
@@ -469,14 +462,6 @@ pod_warnings() {
                     awk 'NF && !seen[$1]++' | tail -n 2
             } | sed -E 's/ "[0-9a-f]{64}"//' | awk -v pod="$pod_name" '{ print "pod " pod ": " $0 }'
         done
-}
-# Fails if the Node named POOLDECK_NODE is no longer the planned machine.
-require_same_node() {
-    machine=$(k get node "$POOLDECK_NODE" --ignore-not-found -o 'jsonpath={.status.nodeInfo.machineID}') ||
-        retry_later 'cannot read from the API server'
-    [ -z "$machine" ] || [ "$machine" = "$POOLDECK_MACHINE_ID" ] ||
-        fail "node \`$POOLDECK_NODE\` has a different machine ID ($machine)" \
-            'the node was replaced outside pooldeck; create a new plan'
 }
 # Whether a pool being destroyed or rolled back was already removed manually, leaving nothing to drain or delete: this
 # control plane is wiped, and none of those in POOLDECK_ENDS has an API server listening.

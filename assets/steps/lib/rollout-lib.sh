@@ -131,29 +131,3 @@ write_coredns_patch() {
     write_file "$PATCHES/corednsdeployment+strategic.json" 600 '{"spec":{"template":{"spec":{'"$affinity"'
 "containers":[{"name":"coredns","readinessProbe":{"periodSeconds":1,"failureThreshold":15}}]}}}}'
 }
-
-# hold_has_time SECONDS: whether a step that holds back a batch may still wait after that long. The captain sets
-# POOLDECK_REMAINING to the time until the step's timeout, which has a margin
-# (src/planner/src/plan/procedures/gates.rs).
-hold_has_time() { [ "$1" -lt $((${POOLDECK_REMAINING:-$POOLDECK_LIMIT} - 30)) ]; }
-# hold_until FUNCTION: polls until the function prints nothing. Its lines name what the step waits for. Returns 1 when
-# the time is up, with the message in `waiting`. The captain records a message only when an attempt ends, so this ends
-# the attempt once the message differs from POOLDECK_REPORTED.
-hold_until() {
-    hold_started=$(uptime_seconds)
-    while waiting=$("$1") && [ -n "$waiting" ]; do
-        waiting=$(say "$waiting" | awk '
-            NR <= 3 { text = text (NR > 1 ? ", " : "") $0 }
-            END { print "waiting for " text (NR > 3 ? " and " NR - 3 " more" : "") }' |
-            tr -cd '[:print:]' | cut -c -600)
-        held=$(($(uptime_seconds) - hold_started))
-        hold_has_time "$held" || return 1
-        case ${POOLDECK_REPORTED-$waiting} in
-            '') report_after=0 ;;
-            "$waiting") report_after=300 ;;
-            *) report_after=15 ;;
-        esac
-        [ "$held" -lt "$report_after" ] || keep_waiting "$waiting"
-        sleep 3
-    done
-}

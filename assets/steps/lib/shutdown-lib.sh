@@ -1,18 +1,11 @@
 # shellcheck shell=sh
 # Shared by the steps that shut down and start a pool.
 #
-# Facts: the node lifecycle controller evicts nothing while every node that it counts is NotReady, and it does not count
-# a node with the label exclude-disruption. `ctr containers info` prints the CRI's metadata of a container in base64.
+# Facts: `ctr containers info` prints the CRI's metadata of a container in base64.
 # The kubelet's own graceful node shutdown is no alternative: it fails every pod, which deletes its emptyDir data.
 # include: prestop-lib
 # include: container-metadata.awk unclean-stops.awk
 
-# Labels the nodes that the shutdown has cordoned, so that a start leaves other cordons in place.
-CORDONED=pooldeck/shutdown
-EXCLUDED=node.kubernetes.io/exclude-disruption
-# The ConfigMap that describes the workloads before the shutdown. `missing` has a line of `WORKLOAD PODS` for each one
-# that lacked pods, and `stopped` is the output of pods_to_follow.
-SHUTDOWN_RECORD=pooldeck-shutdown
 # Has the file `pods` (see read_pod_specs), and the metadata of each container while it stops.
 STOP_DIRECTORY=/run/pooldeck/shutdown-$POOLDECK_RUN
 # The input of unclean-stops.awk.
@@ -31,30 +24,6 @@ require_confirmed_boot() {
     case " $POOLDECK_CONFIRMED_BOOTS " in *" $(cat /proc/sys/kernel/random/boot_id) "*) return 0 ;; esac
     fail 'the shutdown was not confirmed for this boot of the server, so it keeps running' \
         'if the power has returned, run `pooldeck fleet start`; otherwise repeat the shutdown'
-}
-
-# Prints the names of the shutdown's objects and labelled nodes.
-shutdown_marks() {
-    k -n kube-system get configmap "$SHUTDOWN_RECORD" --ignore-not-found -o name &&
-        k get nodes -l "$CORDONED" -o name && k get nodes -l "$EXCLUDED=pooldeck" -o name
-}
-
-remove_shutdown_marks() {
-    marked=$(k get nodes -l "$CORDONED" -o name) || keep_waiting 'waiting for the API server'
-    if [ -n "$marked" ]; then
-        k_write 'uncordon the nodes' uncordon -l "$CORDONED"
-        k_write 'unlabel the nodes' label nodes -l "$CORDONED" "$CORDONED-"
-    fi
-    k_write 'unlabel the control planes' label nodes -l "$EXCLUDED=pooldeck" "$EXCLUDED-"
-    k_write 'delete the record of the shutdown' -n kube-system delete configmap "$SHUTDOWN_RECORD" --ignore-not-found \
-        --timeout=20s
-}
-
-# store_config_map NAME ARGUMENT...: creates or updates a ConfigMap in kube-system.
-store_config_map() {
-    response=$(k -n kube-system create configmap "$@" --dry-run=client -o json |
-        k apply --server-side --force-conflicts --validate=false -f - 2>&1) ||
-        write_failed "write the ConfigMap $1" "$response"
 }
 
 # running_containers [FILTER]: prints the IDs of the pods' running containers, without sandboxes. FILTER is ctr's.

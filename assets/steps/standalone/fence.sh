@@ -3,6 +3,7 @@
 #
 # kubectl steps are stopped immediately. Steps that change this host run until their own timeout, because interrupting
 # apt or kubeadm is worse than waiting. Units of this or a later epoch are never stopped.
+# The API sessions of earlier captains are closed after the epoch is recorded, so that none can open again.
 #
 # Facts: units are named pooldeck-FLEET-*. Each unit's script is in /run/pooldeck/UNIT/ and exports its epoch and
 # timeout.
@@ -16,6 +17,7 @@ check() {
     [ "$(claim_value fleet)" = "$POOLDECK_FLEET" ] || { unsatisfied 'claimed by another fleet'; return; }
     [ "$(claim_value epoch)" -ge "$POOLDECK_EPOCH" ] ||
         { unsatisfied "the claim has epoch $(claim_value epoch)"; return; }
+    [ -z "$(older_sessions)" ] || { unsatisfied 'an older captain still has an API session'; return; }
     older=$(older_units '') || inconclusive 'cannot list the running units'
     [ -z "$older" ] || unsatisfied "still running: $(say "$older" | tr '\n' ' ')"
 }
@@ -53,6 +55,23 @@ kill_unit() {
     systemctl stop --no-block "$1"
 }
 
+# Prints the processes that relay the writes of this fleet's older captains. Each holds a file open; see api-session.sh.
+older_sessions() {
+    for session_file in "$API_SESSIONS/$POOLDECK_FLEET".*; do
+        [ -e "$session_file" ] && [ "${session_file##*.}" -lt "$POOLDECK_EPOCH" ] || continue
+        # `find` fails if a process exits meanwhile.
+        find /proc/[0-9]*/fd -maxdepth 1 -lname "$session_file" 2>/dev/null | cut -d / -f 3
+    done
+}
+# Succeeds once no process is left. A relay may start another between the search and the signal.
+close_older_sessions() {
+    relays=$(older_sessions)
+    [ -n "$relays" ] || return 0
+    # shellcheck disable=SC2086 # one word per process
+    kill -s KILL $relays
+    return 1
+}
+
 before_lock() {
     for unit in $(older_units control-plane); do
         say "stopping $unit of an older captain"
@@ -79,5 +98,6 @@ apply() {
     [ -e "$STATE/claim" ] || { say "recorded epoch $POOLDECK_EPOCH (server is unclaimed)"; return 0; }
     rewrite "$STATE/claim" claim_text
     sync -d "$STATE/claim"
+    wait_until 10 close_older_sessions || retry_later 'failed to close the API sessions of an older captain'
     say "recorded epoch $POOLDECK_EPOCH"
 }

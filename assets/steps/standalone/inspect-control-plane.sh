@@ -1,12 +1,10 @@
 # shellcheck shell=sh
 # Reports etcd's members and alarms, the readiness of the API servers in POOLDECK_CONTROL_PLANES, and whether the
 # endpoint POOLDECK_API answers, if that is set. With Flannel, also tests the overlay network to each node. Read-only.
-# Also evaluates the gates in POOLDECK_GATES, and counts the pods of POOLDECK_WORKLOADS (NAMESPACE/KIND/NAME).
 # src/model/src/cluster/control_plane.rs parses the output.
 # Facts: a member list that is not linearizable needs no quorum. Concurrent writes of up to 4096 bytes to a pipe do not
 # mix.
-# include: certificates-lib gate-lib overlay-lib workloads-lib
-# include: gate-summary.awk
+# include: certificates-lib overlay-lib
 
 # record SUBJECT COMMAND...: prints `SUBJECT ok|failed OUTPUT` as one line. Of an error, it keeps the innermost cause.
 record() {
@@ -65,76 +63,12 @@ inspect_overlay() {
     silent_nodes "$(ip -4 route show root "$network" | awk '$2 == "via" { sub("/.*", "", $1); print $1 }')"
 }
 
-# Prints `open|closed|invalid TEXT` for the gate whose fields are in variables. Fails if that is unknown.
-inspect_gate() {
-    if [ "$kind" = job ]; then
-        found=$(k -n "$namespace" get cronjob "$name" --ignore-not-found -o name) || return
-        [ -z "$found" ] || { say "exists cronjob/$name"; return; }
-        say "invalid cronjob/$name (not found in namespace $namespace)"
-        return
-    fi
-    summary=$(object_states | awk "$GATE_SUMMARY_AWK")
-    case $summary in
-        # A request that timed out printed no error.
-        'failed '*' ()') say 'timed out' && false ;;
-        # These are reasons of a Status, which kubectl prints in parentheses.
-        'failed '*'(TooManyRequests)'* | 'failed '*'(ServiceUnavailable)'* | 'failed '*'(InternalError)'* | \
-            'failed '*'(Timeout)'*) say "${summary#failed }" && false ;;
-        # An API server that still responds has rejected the gate's type or path.
-        'failed '*) k get --raw=/readyz >/dev/null && say "invalid ${summary#failed }" ;;
-        *) say "$summary" ;;
-    esac
-}
-# Prints `WANTED AVAILABLE` for `workload`, or nothing if it is deleted. A Job that has ended wants no pods.
-inspect_workload() {
-    set -- -n "${workload%%/*}"
-    case $workload in
-        */Deployment/* | */StatefulSet/* | */DaemonSet/*)
-            k "$@" get "${workload#*/}" --ignore-not-found -o "jsonpath=$REPLICA_COUNTS"
-            return
-            ;;
-        */Job/*) counts=$(job_counts "$@" "--field-selector=metadata.name=${workload##*/}") ;;
-        */PodDisruptionBudget/*) counts=$(operator_budgets "$@" "--field-selector=metadata.name=${workload##*/}") ;;
-        *) counts=$(count_owned_pods "$@" 2>/dev/null) ;;
-    esac || return
-    say "$counts" | cut -d ' ' -f 2,3
-}
-# A controller that does not say how many pods it wants is taken to want those that exist, and at least one. Otherwise
-# scaling it down would never end its alert.
-count_owned_pods() {
-    wanted=$(wanted_pods "$workload") && owned=$(workload_pods "$@") || return
-    say "$owned" | awk -v workload="$workload" -v wanted="$wanted" '
-        $1 == workload && $4 ~ /ready|unschedulable/ { pods++; ready += $4 == "ready" }
-        END { print workload, (wanted != "" ? wanted : pods ? pods : 1), ready + 0 }'
-}
-# A slow request must not delay the report on etcd, so these have a short time limit and bypass the endpoint.
-inspect_objects() {
-    k() {
-        timeout 8 kubectl --kubeconfig /etc/kubernetes/admin.conf --server=https://127.0.0.1:6443 \
-            --tls-server-name=kubernetes "$@"
-    }
-    for workload in ${POOLDECK_WORKLOADS:-}; do
-        record "workload/$workload" inspect_workload &
-    done
-    [ -z "${POOLDECK_GATES:-}" ] || say "$POOLDECK_GATES" | {
-        index=0
-        # shellcheck disable=SC2034 # object_states reads them
-        while read -r kind namespace name type selector path value; do
-            record "gate/$index" inspect_gate </dev/null &
-            index=$((index + 1))
-        done
-        wait
-    }
-    wait
-}
-
 check() {
     [ -r /etc/kubernetes/admin.conf ] || inconclusive 'cannot read /etc/kubernetes/admin.conf'
     for address in $POOLDECK_CONTROL_PLANES; do record "api/$address" api_is_ready "$address" & done
     [ -z "$POOLDECK_API" ] ||
         record endpoint k --server="https://$POOLDECK_API" --request-timeout=5s get --raw=/livez/ping &
     [ ! -e /sys/class/net/flannel.1 ] || record overlay inspect_overlay &
-    inspect_objects &
     has_external_etcd || inspect_etcd
     wait
     say end

@@ -23,6 +23,11 @@ pub enum CaptainInput {
         /// Signalled once the events are durable; dropped if they are rejected.
         ack: oneshot::Sender<()>,
     },
+    /// A step is about to write to a cluster.
+    ConfirmLease {
+        /// Signalled if this captain is still the active one.
+        ack: oneshot::Sender<()>,
+    },
     /// A step task has exited.
     TaskExited {
         run: RunId,
@@ -114,15 +119,31 @@ impl StepReporter {
         acked.await.map_err(|_| Aborted)
     }
 
-    /// Logs a line of output. The line is dropped if the channel is half full, so that a flood
-    /// cannot displace the snapshots of other pools.
+    /// Waits until the store has confirmed that this captain is still the active one. It may have been
+    /// suspended since its last commit.
+    ///
+    /// # Errors
+    /// [`Aborted`] if it is not, or if that is unknown.
+    pub async fn confirm_lease(&self) -> Result<(), Aborted> {
+        let (ack, acked) = oneshot::channel();
+        let input = CaptainInput::ConfirmLease { ack };
+        self.sender.send(input).await.map_err(|_| Aborted)?;
+        acked.await.map_err(|_| Aborted)
+    }
+
+    /// Logs a line of a script's output, which may be a record.
     pub fn line(&self, line: &str) {
+        if let Some(text) = script_output::display(line) {
+            self.text(text);
+        }
+    }
+
+    /// Logs a line as it is. The line is dropped if the channel is half full, so that a flood
+    /// cannot displace the snapshots of other pools.
+    pub fn text(&self, text: String) {
         if self.sender.capacity() < self.sender.max_capacity() / 2 {
             return;
         }
-        let Some(text) = script_output::display(line) else {
-            return;
-        };
 
         drop(self.sender.try_send(CaptainInput::Line {
             run: self.run,

@@ -154,7 +154,12 @@ impl Captain {
             revocations: Revocations::default(),
             audit: AuditExport::resume(&state.snapshot),
             state,
-            engine: Engine::new(Arc::clone(&transport), sender.clone(), &options),
+            engine: Engine::new(
+                Arc::clone(&transport),
+                Arc::clone(&cluster),
+                sender.clone(),
+                &options,
+            ),
             prober: Prober::new(
                 Arc::clone(&transport),
                 sender.clone(),
@@ -310,6 +315,15 @@ impl Captain {
                     ack.send(()).ok();
                 }
             }
+            CaptainInput::ConfirmLease { ack } => {
+                // Reading is cheaper than renewing, which fails if this captain was superseded.
+                self.state.store.sync()?;
+                let lease = self.state.store.lease()?;
+                if lease.is_none_or(|lease| lease.epoch != self.state.epoch) {
+                    self.state.store.renew(self.state.epoch)?;
+                }
+                ack.send(()).ok();
+            }
             CaptainInput::TaskExited { run, job } => {
                 self.engine.on_task_exit(run, job);
                 let stored = self.state.snapshot.runs.get(&run);
@@ -394,8 +408,13 @@ impl Captain {
         self.prober.start_due(&self.state, &self.options, now);
         self.watches
             .sync(&self.state, &self.transport, &self.cluster, &self.sender);
-        self.inspections
-            .start_due(&self.state, &self.transport, &self.sender, now);
+        self.inspections.start_due(
+            &self.state,
+            &self.transport,
+            &self.cluster,
+            &self.sender,
+            now,
+        );
         self.start_ready_steps();
         Ok(None)
     }

@@ -546,6 +546,7 @@ impl Usage {
 /// The latest watch results for a pool's cluster.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent observations")]
 pub struct ClusterStatus {
     /// Time of the last response from the API server.
     pub last_seen: Option<Timestamp>,
@@ -579,6 +580,10 @@ pub struct ClusterStatus {
     pub daemon_sets: Vec<TemplateId>,
     /// Whether PersistentVolumes could be listed. If not, pods with local volumes are not flagged.
     pub volumes_known: bool,
+    /// Whether ReplicaSets or Jobs could not be listed. If so, their pods are not attributed to a
+    /// Deployment or a CronJob.
+    #[serde(skip_serializing_if = "is_default")]
+    pub owners_unknown: bool,
     /// The objects that exceed a limit of the watch. An oversized pod is marked in its template instead.
     #[serde(skip_serializing_if = "is_default")]
     pub omissions: Vec<Omission>,

@@ -1,27 +1,33 @@
 //! Implements [`ClusterApi`] for simulated clusters.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use async_trait::async_trait;
 use jiff::Timestamp;
+use pooldeck_cluster::api::ClusterWrite;
 use pooldeck_external::k8s::{
-    ClusterApi, WatchError,
+    ClusterApi, SessionError, WatchError,
     replacements::{CheckQueue, CheckRequests},
 };
 use pooldeck_model::{
-    ClusterStatus, NodeStatus, Pool, STARTUP_TAINT, Server, ServerName,
+    ClusterStatus, NodeStatus, Pool, Script, Server, ServerName,
     cluster::{
         cluster_health::WarningEvent,
         pods::Resources,
         pool_usage::{SAMPLE_INTERVAL, UsageSample},
         replacement::{ReplacementCheck, ReplacementFinding},
-        scheduling::Taint,
+        scheduling::{HOSTNAME_LABEL, Labels},
     },
+    pool::labels::MANAGED_ANNOTATION,
 };
 use secrecy::{ExposeSecret, SecretString};
 
 use crate::{
-    cluster::{SHUTDOWN_CORDON, SimCluster, SimNode, SimPod},
+    cluster::{SimCluster, SimNode, SimPod},
     fault::ApiFault,
     pool_usage,
     simulator::{SimState, Simulator},
@@ -31,6 +37,9 @@ use crate::{
 const WATCH_TIMEOUT: Duration = Duration::from_secs(3);
 
 const MAX_SCHEDULING_WARNINGS: usize = 20;
+
+/// Marks the nodes that a shutdown has cordoned.
+const SHUTDOWN_LABEL: &str = "pooldeck/shutdown";
 
 #[async_trait]
 impl ClusterApi for Simulator {
@@ -81,6 +90,14 @@ impl ClusterApi for Simulator {
                 () = tokio::time::sleep(self.with(|world| world.watch_interval)) => (),
             }
         }
+    }
+
+    async fn open_session(
+        &self,
+        control_plane: &Server,
+        call: &Script,
+    ) -> Result<Box<dyn ClusterWrite>, SessionError> {
+        self.open_hooked_session(control_plane, call, None).await
     }
 }
 
@@ -264,20 +281,29 @@ fn warnings(cluster: &SimCluster, now: Timestamp) -> Vec<WarningEvent> {
     scheduling.chain(recurring).collect()
 }
 
-/// Returns the taints that follow from the node's state, then those that were set on it.
-fn taints(node: &SimNode) -> Vec<Taint> {
-    let mut taints = Vec::new();
-    if node.control_plane && !node.runs_workloads {
-        taints.push(Taint::no_schedule(Taint::CONTROL_PLANE));
+/// Returns the current values of the labels and taints that pooldeck has set.
+fn managed(node: &SimNode) -> String {
+    let annotation = node.annotations.get(MANAGED_ANNOTATION);
+    let ids: BTreeSet<_> = annotation.iter().flat_map(|ids| ids.split(' ')).collect();
+
+    let marks = ids.into_iter().filter_map(|id| match id.split_once(':') {
+        None => Some(format!("{id}={}", node.labels.get(id)?)),
+        Some((key, effect)) => {
+            let mut taints = node.taints.iter();
+            let taint = taints.find(|taint| taint.key == key && taint.effect == effect);
+            taint.map(ToString::to_string)
+        }
+    });
+    marks.collect::<Vec<_>>().join(" ")
+}
+
+/// Returns a node's labels, with its hostname only if a pod's constraint refers to that.
+fn labels(cluster: &SimCluster, name: &str, node: &SimNode) -> Labels {
+    let mut labels = node.labels.clone();
+    if !cluster.one_per_node.is_empty() {
+        labels.insert(HOSTNAME_LABEL.to_owned(), name.to_owned());
     }
-    if node.startup_taint {
-        taints.push(Taint::no_schedule(STARTUP_TAINT));
-    }
-    if node.cordoned.is_some() {
-        taints.push(Taint::no_schedule(Taint::UNSCHEDULABLE));
-    }
-    taints.extend(node.taints.iter().cloned());
-    taints
+    labels
 }
 
 /// Returns the status of each Node, before [`add_pods`] has counted its pods.
@@ -286,23 +312,23 @@ fn nodes(cluster: &SimCluster, now: Timestamp) -> BTreeMap<String, NodeStatus> {
     let status = cluster.nodes.iter().map(|(name, node)| {
         let status = NodeStatus {
             ready: node.ready,
-            cordoned: node.cordoned.is_some(),
-            cordoned_by_shutdown: node.cordoned.as_deref() == Some(SHUTDOWN_CORDON),
+            cordoned: node.unschedulable,
+            cordoned_by_shutdown: node.labels.contains_key(SHUTDOWN_LABEL),
             version: node.version.clone(),
             machine: node.machine.clone(),
             allocatable_millicores: u64::from(node.allocatable.cores) * 1000,
             allocatable_memory: node.allocatable.memory,
             // The simulated scheduler has no pod limit.
             max_pods: 0,
-            labels: node.labels.clone(),
-            taints: taints(node),
+            labels: labels(cluster, name, node),
+            taints: node.all_taints(),
             evictable: Some(Arc::new(
                 evictable.remove(name.as_str()).unwrap_or_default(),
             )),
             not_ready_since: (!node.ready && !cluster.lacks_cni(node, now))
                 .then_some(node.last_heartbeat),
             pressures: Vec::new(),
-            managed: node.managed.clone(),
+            managed: managed(node),
             extended: crate::cluster::gpu_resource(cluster.advertised_gpus(node)),
             tainted: node.startup_taint || !node.taints.is_empty(),
             startup_taint: node.startup_taint,

@@ -29,6 +29,10 @@ impl Clock {
         self.start
     }
 
+    pub const fn speedup(&self) -> u32 {
+        self.speedup
+    }
+
     pub fn now(&self) -> Timestamp {
         self.start
             .checked_add(self.origin.elapsed())

@@ -6,6 +6,9 @@ use jiff::Timestamp;
 use pooldeck_model::{ConnectErrorKind, ScriptVerb, host::bmc_health::Subsystem};
 
 /// How a script misbehaves.
+///
+/// For a step on the Kubernetes API, an exit code is that of its session. A false failure loses the
+/// response to its first write, and a false success discards its changes to Nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ScriptFault {
     /// Exits with this code without doing its work.
@@ -51,6 +54,10 @@ pub enum ApiFault {
     StaleWatch,
     /// Responses are delayed by [`Self::DELAY`].
     Slow,
+    /// Half of the updates of Nodes and of the evictions fail with a conflict.
+    Conflicts,
+    /// Half of the writes are carried out without a response.
+    LosesResponses,
 }
 
 impl ApiFault {

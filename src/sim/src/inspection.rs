@@ -42,9 +42,6 @@ pub fn output(world: &SimState, server: &ServerName, script: &Script) -> String 
     lines.push(reachability_line("endpoint", answers));
 
     lines.extend(etcd_lines(world, *id, cluster));
-    if world.api_on(server).is_some() {
-        lines.extend(object_lines(world, cluster, script));
-    }
     lines.push("end".to_owned());
     lines.join("\n")
 }
@@ -66,33 +63,6 @@ fn is_vip_held(world: &SimState, vip: &str) -> bool {
             && balancer
                 .is_some_and(|balancer| balancer.addresses.iter().any(|address| address == vip))
     })
-}
-
-/// Returns the states of the gates, and the pod counts of the workloads, that `script` asks for.
-fn object_lines(world: &SimState, cluster: &SimCluster, script: &Script) -> Vec<String> {
-    let variable = |name| script.env.get(name).map_or("", String::as_str);
-    let mut lines = Vec::new();
-
-    for (index, record) in variable("POOLDECK_GATES").lines().enumerate() {
-        let name = record.split(' ').nth(2).unwrap_or_default();
-        let state = if cluster.missing_objects.contains(&name) {
-            format!("invalid {name} (not found)")
-        } else if record.starts_with("job ") {
-            format!("exists cronjob/{name}")
-        } else if cluster.closed_gates.contains_key(name) {
-            format!("closed {name} (degraded)")
-        } else {
-            format!("open {name} (healthy)")
-        };
-        lines.push(format!("gate/{index} ok {state}"));
-    }
-
-    for workload in variable("POOLDECK_WORKLOADS").split_whitespace() {
-        let name = workload.replacen("/Deployment/", "/", 1);
-        let (available, wanted) = cluster.ready_count(&name, world.now());
-        lines.push(format!("workload/{workload} ok {wanted} {available}"));
-    }
-    lines
 }
 
 /// Returns an entry of etcd's member list.

@@ -2,8 +2,9 @@
 //!
 //! The simulator lets the production captain run without servers. It implements the five traits
 //! through which the captain reaches them: `Transport`, `ClusterApi`, `BmcConnector`,
-//! `ProxmoxConnector` and `Downloader`. The planner, the run engine and the parsers are the real
-//! ones. No script is executed: each has a model in Rust that changes the simulated state.
+//! `ProxmoxConnector` and `Downloader`. The planner, the run engine, the parsers and the steps of
+//! `pooldeck-cluster` are the real ones. No script is executed: each has a model in Rust that changes
+//! the simulated state.
 //!
 //! # Main types
 //!
@@ -28,6 +29,9 @@
 //!    host's disk and registers its Node.
 //! 4. The captain reads the unit's output and exit code with `Transport::follow`, and checks again.
 //! 5. The watch in `api.rs` reports the new Node, and `probe.rs` reports the host's new state.
+//!
+//! A step on the Kubernetes API, such as the drain, has no model. The captain runs it on a
+//! [session], which answers its requests as an API server would.
 //!
 //! # Time and determinism
 //!
@@ -57,6 +61,7 @@ pub mod populate;
 pub mod prng;
 mod probe;
 pub mod proxmox;
+pub mod session;
 pub mod simulator;
 mod steps;
 mod transport;

@@ -281,7 +281,7 @@ fn install(sim_fleet: &SimFleet, pool: &Pool, fleet: &FleetId, deploy: fn(&mut S
             cluster.addons = crate::addons::SimAddons::of(pool);
             for node in cluster.nodes.values_mut() {
                 node.annotations
-                    .insert("pooldeck/joined", "true".to_owned());
+                    .insert("pooldeck/joined".to_owned(), "true".to_owned());
             }
             deploy(cluster, pool);
         }

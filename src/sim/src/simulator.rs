@@ -10,19 +10,21 @@ use jiff::Timestamp;
 use pooldeck_model::{
     BootId, Bytes, Claim, ConnectErrorKind, Role, Script, ScriptVerb, ServerName,
 };
+use pooldeck_planner::steps::Action;
 
 use crate::{
     clock::Clock,
-    cluster::{PodController, SimCluster, SimCni},
+    cluster::{COREDNS, POD_STARTUP, PodController, SimCluster, SimCni},
     fault::{ApiFault, Disconnect, LinkFault, ScheduledFault, ScriptFault},
     host::{BootState, SimHost},
     prng::Prng,
     proxmox::SimProxmox,
+    session::PodRemoval,
     steps::{self, ScriptCall},
 };
 
 /// How long a host is unreachable after it is powered on or rebooted.
-const BOOT_SECONDS: i64 = 8;
+pub(crate) const BOOT_SECONDS: i64 = 8;
 
 /// A handle to the simulated hosts and clusters. Clones share state.
 #[derive(Debug, Clone)]
@@ -157,6 +159,9 @@ impl Simulator {
 
     /// Evaluates a check directly, without faults or latency.
     pub fn is_satisfied(&self, server: &ServerName, check: &Script) -> bool {
+        if let Some(step) = Action::from_script(check.name).and_then(Action::cluster_step) {
+            return self.passes_check(step, server, check);
+        }
         self.with(|world| steps::is_satisfied(world, &ScriptCall::new(server, check)))
     }
 
@@ -170,9 +175,9 @@ impl Simulator {
         self.with(|world| std::mem::take(&mut world.triggered))
     }
 
-    /// Returns `(run, pod owner)` for each eviction that lost data since the last call.
-    pub fn take_data_losses(&self) -> Vec<(String, String)> {
-        self.with(|world| std::mem::take(&mut world.data_losses))
+    /// Returns the pods that steps have evicted or deleted since the last call.
+    pub fn take_pod_removals(&self) -> Vec<PodRemoval> {
+        self.with(|world| std::mem::take(&mut world.pod_removals))
     }
 
     /// Sets or clears a fault of a pool's API.
@@ -218,6 +223,15 @@ impl Simulator {
                 cluster.budgets.insert(workload.to_owned(), min_available);
             }
         });
+
+        // They start with the clock's speedup, because a PDB does not protect a pod that is Pending.
+        let ready_at = self.clock.now() + self.clock.scaled(POD_STARTUP.unsigned_abs());
+        self.cluster(pool, |cluster| {
+            let new = cluster.pods.iter_mut().rev().take(pods);
+            for pod in new.filter(|pod| pod.workload == workload && pod.node.is_some()) {
+                pod.ready_at = ready_at;
+            }
+        });
     }
 
     pub fn powered_off(&self) -> Vec<ServerName> {
@@ -257,7 +271,7 @@ pub struct SimState {
     /// Fault injection: the files of add-ons do not have their checksums.
     pub altered_downloads: bool,
     pub prng: Prng,
-    /// Number of commands sent. Probes are excluded because their timing varies.
+    /// Number of commands and API writes sent. Probes are excluded because their timing varies.
     pub commands: u64,
     /// Scheduled disconnects, by command index.
     pub disconnects: BTreeMap<u64, Disconnect>,
@@ -270,8 +284,7 @@ pub struct SimState {
     pub started: Vec<StartedUnit>,
     /// `[fleet, run, step]` of each step applied through the default model.
     pub completed_steps: BTreeSet<[String; 3]>,
-    /// `(run, pod owner)` for each eviction that lost data.
-    pub data_losses: Vec<(String, String)>,
+    pub pod_removals: Vec<PodRemoval>,
     /// The boots that a script has powered off, or whose pods it has stopped.
     pub stopped_boots: Vec<StoppedBoot>,
     /// The hosts that were switched on through their BMCs.
@@ -287,7 +300,7 @@ pub struct StoppedBoot {
     pub run: String,
 }
 
-/// A unit that passed its host's claim and epoch checks.
+/// A unit or an API session that passed its host's claim and epoch checks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StartedUnit {
     pub server: ServerName,
@@ -323,7 +336,7 @@ impl SimState {
             triggered: BTreeMap::new(),
             started: Vec::new(),
             completed_steps: BTreeSet::new(),
-            data_losses: Vec::new(),
+            pod_removals: Vec::new(),
             stopped_boots: Vec::new(),
             bmc_starts: Vec::new(),
         }
@@ -448,14 +461,9 @@ impl SimState {
         let mut cluster = SimCluster::new(pool.to_owned(), server.clone());
 
         for _ in 0..2 {
-            cluster.add_pod(
-                "kube-system/coredns",
-                PodController::Deployment,
-                100,
-                Bytes(70 << 20),
-            );
+            cluster.add_pod(COREDNS, PodController::Deployment, 100, Bytes(70 << 20));
         }
-        cluster.budgets.insert("kube-system/coredns".to_owned(), 1);
+        cluster.budgets.insert(COREDNS.to_owned(), 1);
 
         self.clusters.insert(id, cluster);
         id

@@ -22,9 +22,16 @@ use crate::{
 };
 
 /// One command's SSH session and its scheduled disconnect.
-struct SimSession {
+pub struct SshSession {
     disconnect: Option<Disconnect>,
     _session: Option<Arc<()>>,
+}
+
+impl SshSession {
+    /// Returns whether the connection drops before the command's result arrives.
+    pub const fn is_cut(&self) -> bool {
+        self.disconnect.is_some()
+    }
 }
 
 /// What a session is opened for.
@@ -41,7 +48,7 @@ struct ConnectAttempt {
     latency: Duration,
     error: Option<ConnectErrorKind>,
     /// Counts as open during the latency, even if the attempt fails.
-    session: SimSession,
+    session: SshSession,
 }
 
 fn attempt_connection(world: &mut SimState, server: &Server, purpose: Purpose) -> ConnectAttempt {
@@ -56,7 +63,7 @@ fn attempt_connection(world: &mut SimState, server: &Server, purpose: Purpose) -
         return ConnectAttempt {
             latency: usual_latency,
             error: Some(ConnectErrorKind::Unreachable),
-            session: SimSession {
+            session: SshSession {
                 disconnect,
                 _session: None,
             },
@@ -79,7 +86,7 @@ fn attempt_connection(world: &mut SimState, server: &Server, purpose: Purpose) -
     ConnectAttempt {
         latency,
         error,
-        session: SimSession {
+        session: SshSession {
             disconnect,
             _session: Some(Arc::clone(&machine.session)),
         },
@@ -92,7 +99,7 @@ impl Simulator {
         &self,
         server: &Server,
         purpose: Purpose,
-    ) -> Result<SimSession, TransportError> {
+    ) -> Result<SshSession, TransportError> {
         let attempt = self.with(|world| attempt_connection(world, server, purpose));
         self.clock.sleep(attempt.latency).await;
 
@@ -105,6 +112,11 @@ impl Simulator {
         Ok(attempt.session)
     }
 
+    /// Opens the session for a command that runs for as long as the session is kept.
+    pub(crate) async fn open_ssh(&self, server: &Server) -> Result<SshSession, TransportError> {
+        self.connect(server, Purpose::Command).await
+    }
+
     /// Sleeps for the time that `select` takes from the server's faults.
     async fn delay(&self, server: &Server, select: fn(&HostFaults) -> Duration) {
         let delay = self.machine(&server.name, |host| select(&host.faults));
@@ -114,7 +126,7 @@ impl Simulator {
     }
 
     /// Returns `result` unless the session is scheduled to disconnect.
-    fn respond<R>(server: &Server, session: &SimSession, result: R) -> Result<R, TransportError> {
+    fn respond<R>(server: &Server, session: &SshSession, result: R) -> Result<R, TransportError> {
         match session.disconnect {
             None => Ok(result),
             Some(_) => Err(transport_error(server, ConnectErrorKind::Disconnected)),
@@ -122,7 +134,7 @@ impl Simulator {
     }
 
     /// Returns the boot ID of a host that has power. If it changes, a session to the host is lost.
-    fn boot_id(&self, server: &ServerName) -> Option<BootId> {
+    pub(crate) fn boot_id(&self, server: &ServerName) -> Option<BootId> {
         self.machine(server, |machine| {
             machine.power.then(|| machine.boot.id.clone())
         })

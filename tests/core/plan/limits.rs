@@ -22,10 +22,17 @@ use crate::hostile;
 /// The objects of an API server as JSON, each with its resource, such as `pods`.
 type Objects = Vec<(String, String)>;
 
+/// An object that makes the server refuse all requests for its resource.
+const FORBIDDEN: &str = "forbidden";
+
 fn encode(objects: impl IntoIterator<Item = Value>) -> Objects {
     let encode = |mut object: Value| {
         object["metadata"]["resourceVersion"] = "1".into();
         let resource = format!("{}s", object["kind"].as_str().unwrap().to_lowercase());
+        if object[FORBIDDEN] == true {
+            return (resource, FORBIDDEN.to_owned());
+        }
+
         // Go's encoder escapes `<`.
         (resource, object.to_string().replace('<', r"\u003c"))
     };
@@ -39,6 +46,12 @@ fn serve(mut stream: &TcpStream, listed: &Objects, watched: &Objects) -> io::Res
     let target = request.split(' ').nth(1).unwrap_or_default();
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     let resource = path.rsplit('/').next().unwrap();
+    if listed
+        .iter()
+        .any(|(own, json)| own == resource && json == FORBIDDEN)
+    {
+        return stream.write_all(b"HTTP/1.1 403 Forbidden\r\nConnection: close\r\n\r\n");
+    }
     stream.write_all(b"HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n")?;
 
     if query.contains("watch=true") {
@@ -173,13 +186,32 @@ async fn hostile_objects_keep_their_node_owner_and_requests() {
 }
 
 #[tokio::test]
+async fn failure_to_list_replica_sets_only_renames_their_workloads() {
+    let mut pod = tenant_pod("app-5d9f", &json!({}));
+    pod["metadata"]["ownerReferences"][0]["kind"] = "ReplicaSet".into();
+    let owner =
+        json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "app", "controller": true});
+    let metadata = json!({"namespace": "tenant", "name": "app-5d9f", "ownerReferences": [owner]});
+
+    for (is_forbidden, workload) in [(false, "tenant/app"), (true, "tenant/app-5d9f")] {
+        let set = json!({"kind": "ReplicaSet", "metadata": metadata, FORBIDDEN: is_forbidden});
+        let status = observe(vec![pod.clone(), set], Vec::new()).await;
+        assert_eq!(status.owners_unknown, is_forbidden);
+
+        let plan = preview(status);
+        assert_eq!(plan_result(&plan, workload), "Reschedules");
+        assert_eq!(plan_result(&plan, "a/shop"), "Reschedules");
+    }
+}
+
+#[tokio::test]
 async fn oversized_pod_is_uncertain() {
     let mut all = hostile::objects().into_iter();
     let wide = all.find(|object| object["metadata"]["name"] == "wide");
     let plan = preview(observe(vec![wide.unwrap()], Vec::new()).await);
     assert_eq!(
         plan_result(&plan, "tenant/wide"),
-        "Uncertain: a pod above the size limit is not modelled"
+        "Uncertain: a pod above the size limit is not modelled; loses ephemeral data"
     );
     assert_eq!(plan_result(&plan, "a/shop"), "Reschedules");
 }

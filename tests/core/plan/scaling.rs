@@ -41,7 +41,8 @@ fn node(name: &str) -> Value {
 fn pod(number: u32, cpu: &str, spec: &Value) -> Value {
     let mut spec = spec.clone();
     spec["containers"] = json!([{"resources": {"requests": {"cpu": cpu}}}]);
-    let owner = json!({"kind": "StatefulSet", "name": "app", "controller": true});
+    let owner =
+        json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "app", "controller": true});
     let meta = json!({"namespace": "x", "name": number.to_string(), "ownerReferences": [owner]});
     let status = json!({"conditions": [{"type": "PodScheduled", "reason": "Unschedulable"}]});
     json!({"kind": "Pod", "metadata": meta, "spec": spec, "status": status})

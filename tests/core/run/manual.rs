@@ -247,11 +247,12 @@ fn every_step_gets_its_real_script_and_variables() {
         let mut checked = BTreeSet::new();
         for step in &plan.steps {
             commands.push(format!("step_{}; printf '%s,' $step_sources", step.id.0));
-            let parts = pooldeck_planner::steps::parts(
-                pooldeck_planner::steps::source,
-                step.action.script(),
-            )
-            .unwrap();
+            let script = match step.action.cluster_step() {
+                Some(_) => "manual-kubectl",
+                None => step.action.script(),
+            };
+            let parts =
+                pooldeck_planner::steps::parts(pooldeck_planner::steps::source, script).unwrap();
             let names: Vec<_> = parts
                 .iter()
                 .map(|part| part.name.replace(['-', '.'], "_"))
@@ -323,6 +324,96 @@ fn runner_trusts_the_check_and_not_the_exit_code() {
             (code, output.to_owned()),
             "{functions}; {command}"
         );
+    }
+}
+
+/// Runs `commands` with a kubectl that prints its arguments, and without the checks of the host and the Node.
+fn with_fake_kubectl(script: &str, commands: &str) -> (i32, String) {
+    let fakes = r#"manual_prepare() { :; }
+        manual_run() (
+            eval "$(for name in $step_sources; do "source_$name"; done)"
+            pool_is_destroyed() { false; }
+            require_condition() { :; }
+            say() { case $1 in kubectl*) printf '%s\n' "$1" ;; esac; }
+            exec 3>&1
+            kubectl() { { printf '<%s>' "$@"; echo; } >&3; }
+            "$1"
+        )"#;
+    shell(script, &format!("{fakes}\n{commands}"))
+}
+
+#[test]
+fn runner_executes_exactly_the_listed_kubectl_commands() {
+    let fleet = web().fleet;
+    for plan in every_kind() {
+        let run = advance(plan.clone(), plan.steps.len() / 2).run;
+        let procedure = ManualProcedure::new(&run, &fleet);
+        let checklist = procedure.checklist().join("\n");
+        let (mut by_runner, mut by_hand) = (Vec::new(), Vec::new());
+        for step in procedure.sections.iter().flat_map(|section| &section.steps) {
+            assert_eq!(step.kubectl.is_some(), step.action.cluster_step().is_some());
+            let Some(kubectl) = &step.kubectl else {
+                continue;
+            };
+            assert!(!kubectl.commands.is_empty(), "{step:?}");
+            assert!(
+                kubectl
+                    .commands
+                    .iter()
+                    .all(|command| checklist.contains(command))
+            );
+
+            let verb = if step.undo { "undo" } else { "apply" };
+            by_runner.push(format!("(manual_main {verb} {})", step.id));
+            by_hand.extend(kubectl.commands.clone());
+        }
+
+        let script = procedure.script();
+        let printing_kubectl = r#"kubectl() { printf '<%s>' "$@"; echo; }"#;
+        assert_eq!(
+            with_fake_kubectl(&script, &by_runner.join("\n")),
+            shell(
+                &script,
+                &format!("{printing_kubectl}\n{}", by_hand.join("\n"))
+            )
+        );
+    }
+}
+
+#[test]
+fn drain_loses_data_only_with_the_flags_of_the_operator() {
+    let mut plan = web().plan(&destroy("web", false)).unwrap();
+    let id = |action| {
+        plan.steps
+            .iter()
+            .position(|step| step.action == action)
+            .unwrap()
+    };
+    let (drain, cordon) = (id(Action::Drain), id(Action::Cordon));
+    plan.steps[drain].env.insert(
+        "POOLDECK_MAY_LOSE".to_owned(),
+        "db/StatefulSet/pg/volume debug/Pod/shell".to_owned(),
+    );
+    let node = &plan.steps[drain].target;
+    let script = script_of(&plan);
+    assert!(script.contains("Previewed loss: the local PersistentVolume of db/StatefulSet/pg\n"));
+    assert!(script.contains("Previewed loss: the pod or local data of debug/Pod/shell\n"));
+
+    let run = |arguments: String| with_fake_kubectl(&script, &format!("manual_main {arguments}"));
+    let plain = format!("<drain><{node}><--ignore-daemonsets><--timeout=15m>");
+    assert_eq!(run(format!("apply {drain}")), (0, format!("{plain}\n")));
+    assert_eq!(
+        run(format!("apply {drain} --force")),
+        (0, format!("{plain}<--force>\n"))
+    );
+    for refused in [
+        format!("apply {drain} '--force;id'"),
+        format!("apply {drain} s09"),
+        format!("apply {cordon} --force"),
+        format!("undo {drain}"),
+        format!("check {drain}"),
+    ] {
+        assert_eq!(run(refused), (2, String::new()));
     }
 }
 

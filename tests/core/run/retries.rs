@@ -3,7 +3,7 @@
 use jiff::SignedDuration;
 use pooldeck_model::{Diagnostic, Epoch, ErrorKind};
 use pooldeck_planner::plan::Action;
-use pooldeck_state::run::{BlockedPod, EventKind, Reply};
+use pooldeck_state::run::{BlockCause, BlockedPod, EventKind, Reply};
 
 use super::{driver::RunDriver, plans};
 
@@ -90,8 +90,15 @@ fn overridden_pdb_is_ignored_in_late_reports() {
     let mut driver = RunDriver::new(plan.unwrap());
     let drain = driver.run.plan().steps.iter().find(drains).unwrap();
     let (step, server) = (drain.id, drain.target.clone());
-    let blocked_pod = |budget: &str| {
-        BlockedPod::parse(&format!("{budget}-1 StatefulSet/pg pdb {budget} 2 2")).unwrap()
+    let blocked_pod = |budget: &str| BlockedPod {
+        pod: format!("{budget}-1"),
+        owner: "StatefulSet pg".to_owned(),
+        cause: BlockCause::Pdb {
+            name: budget.to_owned(),
+            ready: 2,
+            total: 2,
+            unhealthy: false,
+        },
     };
     let report = EventKind::Blocked {
         step,

@@ -133,10 +133,12 @@ fn every_script_is_embedded_and_every_action_has_one() {
     );
     assert_eq!(stale, ["assets/steps/provision/join.sh: is not embedded"]);
 
+    let mut scripted = Action::ALL.to_vec();
+    scripted.retain(|action| action.cluster_step().is_none());
     assert_none(&embedded(
         &read("assets/steps", &shell::EXTENSIONS),
         scripts::file,
-        &Action::ALL,
+        &scripted,
     ));
     let sources: String = read("src", &["rs"]).into_values().collect();
     for path in read("assets", &["sh"])

@@ -144,6 +144,7 @@ pub fn impure(files: &Files) -> Vec<String> {
         let pure = [
             "src/captain/src/services/automation/",
             "src/client/src/declarative/",
+            "src/cluster/src/",
             "src/model/src/",
             "src/state/src/rules/",
             "src/planner/src/steps/",

@@ -207,7 +207,6 @@ fn act_on_objects(
 fn has_type(object: &Value, resource: &str) -> bool {
     let kind = object["kind"].as_str().unwrap().to_lowercase();
     match resource.to_lowercase().split('.').next().unwrap() {
-        "pdb" => kind == "poddisruptionbudget",
         "pv" => kind == "persistentvolume",
         "pvc" => kind == "persistentvolumeclaim",
         resource => resource == kind || resource.strip_suffix('s') == Some(&kind),

@@ -12,7 +12,7 @@ pub(super) fn resolve(address: &str) -> &str {
     }
 }
 
-/// Implements `bash -c ': </dev/tcp/ADDRESS/PORT'`.
+/// Implements `bash [--norc] -c ': </dev/tcp/ADDRESS/PORT'`.
 pub(super) fn probe(call: &Call, system: &System) -> Option<Reply> {
     let target = call.option("-c")?.strip_prefix(": </dev/tcp/")?;
     let (address, port) = target.split_once('/')?;

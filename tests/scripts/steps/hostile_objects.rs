@@ -50,7 +50,9 @@ fn pod_status_is_not_executed_when_warnings_are_quoted() {
 
 #[test]
 fn event_cannot_add_a_record_to_the_progress() {
-    let commands = "starting_pod --field-selector metadata.name=starting";
+    let commands = "drill_namespace() { echo tenant; }
+        k_rows() { say 'starting starting|Pending||False||'; }
+        starting_pod";
     run(&Step::new("start-drill"), commands, |_, output| {
         assert!(output.starts_with("pod tenant/starting is starting"));
     });
@@ -114,23 +116,6 @@ fn owner_of_a_claim_cannot_choose_the_volumes_that_are_patched() {
     let step = Step::new("remove-addon").with("ADDON", "prometheus");
     let commands = "retain_volumes 'v1 Namespace monitoring'";
     run(&step, commands, |host, _| assert!(!host.called("patch")));
-}
-
-#[test]
-fn inspection_sees_one_row_for_each_pod() {
-    let objects = hostile::objects();
-    let pods = objects
-        .iter()
-        .filter(|object| object["kind"] == "Pod" && object["metadata"]["namespace"] == "tenant");
-    let expected = format!("{}\n", pods.count());
-    let commands = "awk() { cat; }; workload_pods -n tenant | grep -c .";
-    run(
-        &Step::new("inspect-control-plane"),
-        commands,
-        |_, output| {
-            assert_eq!(output, expected);
-        },
-    );
 }
 
 #[test]

@@ -402,7 +402,7 @@ fn member_stops_its_services_before_it_powers_off() {
 
 #[test]
 fn shutdown_steps_refuse_a_boot_that_was_not_confirmed() {
-    for name in ["cordon-pool", "stop-pods", "power-off"] {
+    for name in ["api-session", "manual-kubectl", "stop-pods", "power-off"] {
         let step = Step::new(name).with("GRACE", "5");
         let mut host = host();
         let refused = step.clone().with("CONFIRMED_BOOTS", "b00 0b007 unknown");

@@ -121,7 +121,7 @@ fn clusters(world: &SimState, text: &mut String) {
         }
         writeln!(text, "cluster {pool} on {etcd:?}").unwrap();
         for (name, node) in &cluster.nodes {
-            let (tainted, cordoned) = (node.startup_taint, &node.cordoned);
+            let (tainted, cordoned) = (node.startup_taint, node.cordoned());
             let (labels, ready) = (&node.labels, node.ready);
             writeln!(text, "  {name} {tainted} {cordoned:?} {labels:?} {ready}").unwrap();
         }

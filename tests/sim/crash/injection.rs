@@ -6,18 +6,23 @@ use std::{
     pin::pin,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     task::Poll,
 };
 
 use async_trait::async_trait;
 use pooldeck_captain::captain;
-use pooldeck_external::ssh::{
-    ProbeOutput, ScriptOutput, Transport, TransportError, UnitName, UnitState,
+use pooldeck_cluster::api::ClusterWrite;
+use pooldeck_external::{
+    k8s::{ClusterApi, SessionError, WatchError, replacements::CheckRequests},
+    ssh::{ProbeOutput, ScriptOutput, Transport, TransportError, UnitName, UnitState},
 };
-use pooldeck_model::{Script, Server};
-use pooldeck_sim::Disconnect;
+use pooldeck_model::{ClusterStatus, Pool, Script, Server};
+use pooldeck_sim::{
+    Disconnect,
+    session::{RequestHook, is_inspection},
+};
 use pooldeck_state::store::Store;
 use secrecy::SecretString;
 use tokio::{sync::Notify, task::JoinHandle};
@@ -33,7 +38,7 @@ use crate::{
 pub enum CrashPoint {
     /// At the nth commit. The flag tells whether that commit is persisted.
     Commit(u64, bool),
-    /// At the nth remote command: before sending, in flight, or before reading the result.
+    /// At the nth remote command or API write: before sending, in flight, or before reading the result.
     Command(u64, Disconnect),
     /// At the nth poll of the captain's future.
     Poll(u64),
@@ -80,7 +85,7 @@ impl CrashSequence {
                     transport: Arc::new(CheckedTransport::new(&sim, &store)),
                     counters: Arc::clone(&shared),
                     point,
-                    killed: Notify::new(),
+                    killed: Arc::default(),
                 });
                 let commits = store.commits.load(Ordering::SeqCst);
                 *store.crash_at.lock().unwrap() = match point {
@@ -92,8 +97,12 @@ impl CrashSequence {
                     shared.injected.fetch_add(1, Ordering::SeqCst);
                 }
                 let dyn_store: Arc<dyn Store> = store.clone();
-                let api = Arc::new(sim.clone());
-                let captain = captain(dyn_store, crashing.clone(), api, options.clone());
+                let captain = captain(
+                    dyn_store,
+                    crashing.clone(),
+                    crashing.clone(),
+                    options.clone(),
+                );
                 let exit = Box::pin(crashing.run_until_killed(captain)).await;
                 shared.injected.fetch_add(1, Ordering::SeqCst);
                 let by_store = store.crashed.swap(false, Ordering::SeqCst);
@@ -124,11 +133,12 @@ impl CrashSequence {
 }
 
 /// A transport that kills its captain at the crash point.
+#[derive(Clone)]
 struct CrashingTransport {
     transport: Arc<CheckedTransport>,
     counters: Arc<Counters>,
     point: Option<CrashPoint>,
-    killed: Notify,
+    killed: Arc<Notify>,
 }
 
 impl CrashingTransport {
@@ -280,5 +290,78 @@ impl Transport for CrashingTransport {
 
     async fn probe(&self, server: &Server) -> Result<ProbeOutput, TransportError> {
         self.transport.probe(server).await
+    }
+}
+
+#[async_trait]
+impl ClusterApi for CrashingTransport {
+    async fn watch(
+        &self,
+        pool: &Pool,
+        control_plane: &Server,
+        kubeconfig: SecretString,
+        requests: &mut CheckRequests,
+        on_update: &mut (dyn FnMut(ClusterStatus) + Send),
+    ) -> WatchError {
+        self.transport
+            .watch(pool, control_plane, kubeconfig, requests, on_update)
+            .await
+    }
+
+    async fn open_session(
+        &self,
+        control_plane: &Server,
+        call: &Script,
+    ) -> Result<Box<dyn ClusterWrite>, SessionError> {
+        if is_inspection(call) {
+            return self.transport.open_session(control_plane, call).await;
+        }
+
+        let hook = Arc::new(CrashingSession {
+            transport: self.clone(),
+            dies_after_write: AtomicBool::new(false),
+        });
+        let open = self
+            .transport
+            .open_hooked_session(control_plane, call, hook);
+
+        // Unlike a command, a session does not outlive the captain.
+        match self.next_command() {
+            None => open.await,
+            Some(Disconnect::Before) => self.die().await,
+            Some(Disconnect::During | Disconnect::After) => {
+                drop(open.await);
+                self.die().await
+            }
+        }
+    }
+}
+
+/// Counts each write of a session as a command. A crash between two reads would leave nothing new.
+struct CrashingSession {
+    transport: CrashingTransport,
+    dies_after_write: AtomicBool,
+}
+
+#[async_trait]
+impl RequestHook for CrashingSession {
+    async fn before(&self, is_write: bool) {
+        if !is_write {
+            return;
+        }
+
+        match self.transport.next_command() {
+            None => (),
+            Some(Disconnect::Before) => self.transport.die().await,
+            Some(Disconnect::During | Disconnect::After) => {
+                self.dies_after_write.store(true, Ordering::SeqCst);
+            }
+        }
+    }
+
+    async fn after_write(&self) {
+        if self.dies_after_write.load(Ordering::SeqCst) {
+            self.transport.die::<()>().await;
+        }
     }
 }

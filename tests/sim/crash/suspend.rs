@@ -14,11 +14,16 @@ use std::{
 
 use async_trait::async_trait;
 use pooldeck_captain::{ExitReason, captain};
-use pooldeck_external::ssh::{
-    ProbeOutput, ScriptOutput, Transport, TransportError, UnitName, UnitState,
+use pooldeck_cluster::api::ClusterWrite;
+use pooldeck_external::{
+    k8s::{ClusterApi, SessionError, WatchError, replacements::CheckRequests},
+    ssh::{ProbeOutput, ScriptOutput, Transport, TransportError, UnitName, UnitState},
 };
-use pooldeck_model::{Script, Server};
-use pooldeck_sim::Simulator;
+use pooldeck_model::{ClusterStatus, Pool, Script, Server};
+use pooldeck_sim::{
+    Simulator,
+    session::{RequestHook, is_inspection},
+};
 use pooldeck_state::store::{Store, StoreError};
 use secrecy::SecretString;
 use tokio::{
@@ -36,17 +41,18 @@ enum SuspendPoint {
     Never,
     /// Right after the nth commit.
     Commit(u64),
-    /// Right before the nth remote command is sent.
+    /// Right before the nth remote command or API write is sent.
     Command(u64),
 }
 
 /// A transport that blocks in both directions while its captain is suspended.
+#[derive(Clone)]
 struct SuspendingTransport {
     sim: Simulator,
     point: SuspendPoint,
-    commands: AtomicU64,
+    commands: Arc<AtomicU64>,
     /// Ensures that the captain is suspended only once.
-    was_suspended: AtomicBool,
+    was_suspended: Arc<AtomicBool>,
     awake: watch::Sender<bool>,
 }
 
@@ -134,6 +140,54 @@ impl Transport for SuspendingTransport {
     }
 }
 
+#[async_trait]
+impl ClusterApi for SuspendingTransport {
+    async fn watch(
+        &self,
+        pool: &Pool,
+        control_plane: &Server,
+        kubeconfig: SecretString,
+        requests: &mut CheckRequests,
+        on_update: &mut (dyn FnMut(ClusterStatus) + Send),
+    ) -> WatchError {
+        self.sim
+            .watch(pool, control_plane, kubeconfig, requests, on_update)
+            .await
+    }
+
+    async fn open_session(
+        &self,
+        control_plane: &Server,
+        call: &Script,
+    ) -> Result<Box<dyn ClusterWrite>, SessionError> {
+        if is_inspection(call) {
+            return self.sim.open_session(control_plane, call).await;
+        }
+
+        let hook = Arc::new(self.clone());
+        self.pass(
+            self.sim
+                .open_hooked_session(control_plane, call, Some(hook)),
+        )
+        .await
+    }
+}
+
+#[async_trait]
+impl RequestHook for SuspendingTransport {
+    async fn before(&self, is_write: bool) {
+        if is_write {
+            self.pass(async {}).await;
+        } else {
+            self.wait_until_resumed().await;
+        }
+    }
+
+    async fn after_write(&self) {
+        self.wait_until_resumed().await;
+    }
+}
+
 struct SuspendedCaptain {
     transport: Arc<SuspendingTransport>,
     task: JoinHandle<Result<ExitReason, StoreError>>,
@@ -144,15 +198,15 @@ impl SuspendedCaptain {
         let transport = Arc::new(SuspendingTransport {
             sim: site.sim.clone(),
             point,
-            commands: AtomicU64::new(0),
-            was_suspended: AtomicBool::new(false),
+            commands: Arc::default(),
+            was_suspended: Arc::default(),
             awake: watch::Sender::new(true),
         });
-        let (store, sim, options) = (site.store.clone(), site.sim.clone(), site.options());
+        let (store, options) = (site.store.clone(), site.options());
         let shared = Arc::clone(&transport);
         let task = tokio::spawn(async move {
             let (dyn_store, connection) = (store.clone() as Arc<dyn Store>, Arc::clone(&shared));
-            let mut captain = pin!(captain(dyn_store, connection, Arc::new(sim), options));
+            let mut captain = pin!(captain(dyn_store, connection.clone(), connection, options));
             loop {
                 shared.wait_until_resumed().await;
                 // Poll until the captain exits or is suspended.

@@ -1,5 +1,6 @@
 //! Safety properties, checked against the simulated servers after every commit and remote command.
 
+mod drain;
 mod power;
 mod quota;
 
@@ -21,6 +22,7 @@ use pooldeck_sim::{
     cluster::{PodController, SimPod},
     host::SimHost,
     prng::CANARY,
+    session::PodRemoval,
 };
 use pooldeck_state::{
     run::{Event, EventKind, Outcome, Run, StepProgress, StepState},
@@ -62,10 +64,14 @@ pub enum Invariant {
     Quorum,
     /// A server reboots or leaves its pool only after its drain was verified.
     Drained,
-    /// A `PodDisruptionBudget` is overridden only when an operator names it.
+    /// A `PodDisruptionBudget` is overridden, or an eviction skipped, only when an operator names it.
     PdbRespected,
     /// A drain deletes local data or unmanaged pods only if the preview listed them.
     LossesConfirmed,
+    /// Only the drain of its node, or the removal of that node, takes a user's pod.
+    EvictedByDrain,
+    /// A drain leaves a workload's last Ready pod while the replacement of another is starting.
+    Paced,
     /// A claim is released only after the server is clean.
     CleanBeforeRelease,
     /// Once a newer captain works on a server, older ones start nothing there.
@@ -142,8 +148,10 @@ struct TrackedState {
     /// Epoch in which each run first started a step on each server.
     first_epochs: BTreeMap<(RunId, ServerName), Epoch>,
     claimed: BTreeSet<ServerName>,
-    /// The available pods of each Deployment when a run cordoned its first node.
+    /// The available pods of each Deployment and `StatefulSet` when a run cordoned its first node.
     available: BTreeMap<RunId, BTreeMap<String, usize>>,
+    /// The paced evictions of a Ready pod that left its workload another.
+    evicted_replicas: Vec<PodRemoval>,
 }
 
 impl InvariantChecker {
@@ -198,7 +206,7 @@ impl InvariantChecker {
     pub fn check_state(&self, view: &CheckContext<'_>) {
         self.check_membership(view);
         self.check_executions(view);
-        self.check_evictions(view);
+        self.check_pod_removals(view);
         self.check_quorum(view);
         self.check_stopped_boots(view);
         self.check_quota(view);
@@ -348,26 +356,6 @@ impl InvariantChecker {
                 });
             }
         });
-    }
-
-    /// Checks the lossy evictions since the last call.
-    fn check_evictions(&self, view: &CheckContext<'_>) {
-        for (run, workload) in view.sim.take_data_losses() {
-            let id = RunId(run.parse().unwrap());
-            let run = view.snapshot.runs.get(&id);
-            let run = run.or_else(|| view.lost?.runs.get(&id));
-            let confirmed = run.is_some_and(|run| {
-                let mut confirmed = run.plan().summary.pods.losing();
-                let is_destroy = matches!(run.plan().request, Request::Destroy(_));
-                is_destroy || confirmed.any(|it| it.pod.workload_key() == workload)
-            });
-            self.require(
-                Invariant::LossesConfirmed,
-                view.violations,
-                confirmed,
-                || format!("{workload} lost data or a pod that the preview did not list"),
-            );
-        }
     }
 
     /// Checks the scripts started since the last call.
@@ -656,7 +644,12 @@ impl InvariantChecker {
         };
         view.sim.cluster(pool.as_str(), |cluster| {
             for (workload, available) in before {
-                let pods = || cluster.pods.iter().filter(|pod| pod.workload == workload);
+                let pods = || {
+                    cluster
+                        .pods
+                        .iter()
+                        .filter(|pod| pod.workload == workload && !pod.is_replaced)
+                };
                 let working = pods().filter(|pod| pod.node.is_some() && !cluster.is_failing(pod));
                 let (working, needed) = (working.count(), available.min(pods().count()));
                 self.require(
@@ -683,10 +676,12 @@ impl InvariantChecker {
         // A node that is down already is drained without a gate, and has no available pods to lose.
         if plan.steps.iter().any(Step::is_gate) {
             let available = view.sim.cluster(pool.name.as_str(), |cluster| {
-                let pods = cluster
-                    .pods
-                    .iter()
-                    .filter(|pod| pod.owner == PodController::Deployment);
+                let pods = cluster.pods.iter().filter(|pod| {
+                    matches!(
+                        pod.owner,
+                        PodController::Deployment | PodController::StatefulSet
+                    )
+                });
                 let workloads: BTreeSet<_> = pods.map(|pod| &pod.workload).collect();
                 let count = |name: &String| (name.clone(), cluster.ready_count(name, now).0);
                 workloads.into_iter().map(count).collect()
@@ -989,6 +984,11 @@ pub fn is_drained(view: &CheckContext<'_>, run: &Run, step: &Step) -> bool {
     }
     let verified = drains.all(|(_, progress)| progress.state == StepState::Verified);
     let pool = run.plan().request.pool().map_or("", PoolName::as_str);
+    let forced = run.overrides().remove(&step.target).unwrap_or_default();
+    let is_left_behind = |pod: &SimPod| {
+        forced.contains(&format!("force-refused:{}", pod.name))
+            || forced.contains(&format!("recreated:{}", pod.controller().key()))
+    };
     let empty = view.sim.cluster(pool, |cluster| {
         let here = |pod: &SimPod| {
             pod.node.as_deref() == Some(step.target.as_str()) && pod.owner != PodController::Node
@@ -996,7 +996,7 @@ pub fn is_drained(view: &CheckContext<'_>, run: &Run, step: &Step) -> bool {
         !cluster
             .pods
             .iter()
-            .any(|pod| here(pod) && pod.terminates_at.is_none())
+            .any(|pod| here(pod) && pod.terminates_at.is_none() && !is_left_behind(pod))
     });
     verified && (step.action != Action::StopKubelet || empty != Some(false))
 }

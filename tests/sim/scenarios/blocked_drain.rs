@@ -2,17 +2,20 @@
 
 use std::time::Duration;
 
-use pooldeck_model::{Bytes, ConnectErrorKind, Role, RunId, ScriptVerb, ServerName};
+use pooldeck_cluster::api::{Refusal, RefusedBy};
+use pooldeck_model::{
+    Bytes, ConnectErrorKind, Role, RunId, ScriptVerb, ServerName, cluster::termination::Termination,
+};
 use pooldeck_planner::{
     ops::Request,
     plan::{Action, IfBlocked},
 };
 use pooldeck_sim::{
-    cluster::{PodController, SimCluster, SimPod},
+    cluster::{Obstacles, PodController, SimCluster, SimPod},
     fault::ScriptFault,
 };
 use pooldeck_state::{
-    run::{AnswerRequest, BlockedPod, Outcome, Reply, Run, StepState},
+    run::{AnswerRequest, Outcome, Reply, Run, StepState},
     store::command::{CommandKind, CommandResult},
 };
 
@@ -42,7 +45,7 @@ async fn blocked_drain_reverts_removal_without_forcing() {
             let cordoned = cluster
                 .nodes
                 .values()
-                .filter(|node| node.cordoned.is_some())
+                .filter(|node| node.unschedulable)
                 .count();
             (
                 cordoned,
@@ -78,7 +81,7 @@ async fn drain_evicts_only_unmanaged_pods_listed_in_preview() {
         // This pod appears after the preview, so its loss was not confirmed.
         let add_late_pod = async {
             let is_schedulable =
-                |cluster: &mut SimCluster| cluster.nodes[&server].cordoned.is_none();
+                |cluster: &mut SimCluster| cluster.nodes[&server].cordoned().is_none();
             while late && site.sim.cluster("web", is_schedulable).unwrap() {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
@@ -129,7 +132,7 @@ async fn cordon_undo_is_verified() {
     );
     let (run, server) = start_blocked_drain(&site, IfBlocked::Revert).await;
     let outcome = site.wait_for_outcome(run).await;
-    let cordoned = |cluster: &mut SimCluster| cluster.nodes[server.as_str()].cordoned.is_some();
+    let cordoned = |cluster: &mut SimCluster| cluster.nodes[server.as_str()].unschedulable;
     let cordoned = site.sim.cluster("web", cordoned).unwrap();
     let reported =
         matches!(&outcome, Outcome::Stuck(reason) if reason.to_string().contains("cordon"));
@@ -422,7 +425,7 @@ async fn skip_answer_uncordons_and_keeps_server() {
     );
     assert!(site.pool("web").unwrap().members.contains_key(&server));
     let cordoned = site.sim.cluster("web", |cluster| {
-        cluster.nodes[server.as_str()].cordoned.is_some()
+        cluster.nodes[server.as_str()].unschedulable
     });
     assert_eq!(cordoned, Some(false));
     site.assert_consistent();
@@ -617,68 +620,130 @@ async fn skip_answer_drops_powered_off_joining_server() {
     captain.abort();
 }
 
+/// Starts a pod on `server` whose eviction is blocked by a cause of this kind.
+fn add_held_pod(site: &TestSite, server: &ServerName, cause: &str) {
+    const WORKLOAD: &str = "db/held";
+
+    let now = site.sim.clock.now();
+    let refusal = |by| {
+        let message = "no".to_owned();
+        Some(Refusal { by, message })
+    };
+    site.sim.cluster("web", |cluster| {
+        let mut obstacles = Obstacles::default();
+        let pod = cluster.add_pod(WORKLOAD, PodController::Deployment, 10, Bytes(1 << 20));
+        pod.node = Some(server.to_string());
+        pod.ready_at = now;
+
+        match cause {
+            "multiple-pdbs" => {
+                obstacles.has_second_budget = true;
+                cluster.budgets.insert(WORKLOAD.to_owned(), 0);
+            }
+            "finalizers" => pod.finalizer = Some("example.org/cleanup"),
+            "grace-period" => {
+                let termination = Termination {
+                    grace_seconds: 600,
+                    ..Termination::default()
+                };
+                cluster
+                    .terminations
+                    .insert(WORKLOAD.to_owned(), termination);
+                cluster.exit_seconds.insert(WORKLOAD.to_owned(), 600);
+            }
+            "stuck-terminating" => obstacles.never_stops = true,
+            "webhook" => obstacles.eviction = refusal(RefusedBy::Webhook("a".to_owned())),
+            "data-loss" => pod.owner = PodController::None,
+            "recreated" => {
+                pod.tolerates_cordon = true;
+                pod.node_selector = Some(("disk", "ssd"));
+                let labels = &mut cluster.nodes.get_mut(server.as_str()).unwrap().labels;
+                labels.insert("disk".to_owned(), "ssd".to_owned());
+            }
+            "api-error" => obstacles.eviction = refusal(RefusedBy::Policy),
+            "force-refused" => {
+                obstacles.eviction = refusal(RefusedBy::Policy);
+                obstacles.deletion = refusal(RefusedBy::Policy);
+            }
+            _ => (),
+        }
+        cluster.obstacles.insert(WORKLOAD.to_owned(), obstacles);
+    });
+    if cause == "kubelet-down" {
+        site.sim.machine(server, |host| host.boot.kubelet = false);
+    }
+}
+
+/// Waits until only causes of this kind block the drain, and returns the reply that forces them.
+async fn await_cause(site: &TestSite, run: RunId, server: &ServerName, cause: &str) -> Reply {
+    site.wait_until(cause, |snapshot| {
+        let drain = snapshot.runs[&run].blocked_drain(server)?;
+        let mut kinds = drain.pods.iter().map(|pod| pod.cause.kind());
+        kinds
+            .all(|kind| kind == cause)
+            .then(|| Reply::Force(drain.overrides()))
+    })
+    .await
+}
+
 #[tokio::test(start_paused = true)]
 async fn every_answer_works_for_every_cause() {
     for cause in [
-        "multiple-pdbs a/b a/c",
-        "finalizers a/b",
-        "grace-period 600",
+        "multiple-pdbs",
+        "finalizers",
+        "grace-period",
         "stuck-terminating",
         "kubelet-down",
-        "webhook a no",
-        "data-loss bare",
+        "webhook",
+        "data-loss",
         "recreated",
-        "api-error no",
-        "force-refused no",
+        "api-error",
+        "force-refused",
     ] {
-        let site = Scenario::Shrink.setup().await.at_default_rates();
-        let captain = site.captain();
-        let cause = BlockedPod::parse(&format!("a/b Pod/b {cause}"))
-            .unwrap()
-            .cause;
-        site.sim
-            .deploy("web", "db/held", 12, None, (10, Bytes(1 << 20)));
-        let first = site
-            .pool("web")
-            .unwrap()
-            .with_role(Role::Worker)
-            .next()
-            .unwrap()
-            .0
-            .to_string();
-        site.sim.cluster("web", |it| {
-            it.holds.insert("db/held".to_owned(), cause.clone());
-            it.pods.last_mut().unwrap().node = Some(first);
-        });
         for answer in ["skip", "cancel", "force"] {
-            let (run, server) = drain_until_blocked(&site, &[]).await;
-            let state = site.run(run);
-            let drain = state.blocked_drain(&server).unwrap();
-            assert_eq!(drain.pods[0].cause, cause);
+            let site = Scenario::Shrink.setup().await.at_default_rates();
+            let captain = site.captain();
+            let server = site.workers("web")[0].clone();
+
+            // The pod appears after the preview, which would otherwise warn of it or ask for consent.
+            let delay = ScriptFault::Slow(5);
+            let pool = site.pool("web").unwrap();
+            let (control_plane, _) = pool.with_role(Role::ControlPlane).next().unwrap();
+            site.sim
+                .inject_fault(control_plane, "cordon", ScriptVerb::Apply, delay, 1);
+            let run = site.start(remove_worker(&site, "web")).await;
+            add_held_pod(&site, &server, cause);
+
             let reply = |reply| answer_command(run, &server, reply, Some(&format!("web {server}")));
+            if cause == "force-refused" {
+                let force = await_cause(&site, run, &server, "api-error").await;
+                site.submit(reply(force)).await;
+            }
+            let force = await_cause(&site, run, &server, cause).await;
             assert_eq!(
                 site.submit(reply(Reply::Wait)).await,
                 CommandResult::Run(run)
             );
+
             let (command, outcome) = match answer {
                 "skip" => (
                     reply(Reply::Skip),
                     Outcome::SucceededWithout(vec![server.clone()]),
                 ),
                 "cancel" => (CommandKind::Cancel(run).into(), Outcome::Cancelled),
-                _ => (reply(Reply::Force(drain.overrides())), Outcome::Succeeded),
+                _ => (reply(force), Outcome::Succeeded),
             };
             site.submit(command).await;
             assert_eq!(site.wait_for_outcome(run).await, outcome, "{cause}");
             assert_eq!(site.sim.cluster("web", has_cordon), Some(false));
+            site.assert_consistent();
+            captain.abort();
         }
-        site.assert_consistent();
-        captain.abort();
     }
 }
 
 fn has_cordon(cluster: &mut SimCluster) -> bool {
-    cluster.nodes.values().any(|node| node.cordoned.is_some())
+    cluster.nodes.values().any(|node| node.unschedulable)
 }
 
 #[tokio::test(start_paused = true)]

@@ -188,7 +188,9 @@ async fn cancelling_a_refused_removal_keeps_the_member() {
     sleep_minutes(1).await;
     site.assert_control_planes("web", 3);
     let cordoned = site.sim.cluster("web", |it| {
-        it.nodes[leaving[0].server.as_str()].cordoned.clone()
+        it.nodes[leaving[0].server.as_str()]
+            .cordoned()
+            .map(str::to_owned)
     });
     assert_eq!(cordoned, Some(None));
     site.assert_consistent();

@@ -52,7 +52,7 @@ async fn drill_reports_a_network_fault_and_leaves_nothing() {
     assert_eq!(report.service_recovery_seconds, Some(3));
     assert!(report.node_recovery_seconds > Some(0), "{report:?}");
     let is_clean = site.sim.cluster("web", |cluster| {
-        cluster.drills.is_empty() && cluster.nodes.values().all(|node| node.cordoned.is_none())
+        cluster.drills.is_empty() && cluster.nodes.values().all(|node| node.cordoned().is_none())
     });
     assert_eq!(is_clean, Some(true));
     site.assert_consistent();

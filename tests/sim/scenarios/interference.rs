@@ -258,7 +258,11 @@ async fn external_uncordon_awaits_operator_then_cordons_again() {
     let captain = site.captain();
     let (run, leaving) = start_slow_drain_check(&site).await;
     site.sim.cluster("web", |cluster| {
-        cluster.nodes.get_mut(leaving.as_str()).unwrap().cordoned = None;
+        cluster
+            .nodes
+            .get_mut(leaving.as_str())
+            .unwrap()
+            .unschedulable = false;
     });
     let reason = site.wait_until_awaiting_operator(run, &leaving).await;
     assert!(

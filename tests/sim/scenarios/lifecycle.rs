@@ -8,9 +8,10 @@ use std::{
 
 use async_trait::async_trait;
 use pooldeck_captain::captain;
-use pooldeck_external::k8s::{ClusterApi, WatchError, replacements::CheckRequests};
+use pooldeck_cluster::api::ClusterWrite;
+use pooldeck_external::k8s::{ClusterApi, SessionError, WatchError, replacements::CheckRequests};
 use pooldeck_model::{
-    Claim, ClusterStatus, Pool, PoolName, Role, RunId, ScriptVerb, Server, ServerName,
+    Claim, ClusterStatus, Pool, PoolName, Role, RunId, Script, ScriptVerb, Server, ServerName,
 };
 use pooldeck_planner::{
     ops::{Destroy, Request},
@@ -168,6 +169,14 @@ impl ClusterApi for CountingApi {
         self.sim
             .watch(pool, control_plane, kubeconfig, requests, on_update)
             .await
+    }
+
+    async fn open_session(
+        &self,
+        control_plane: &Server,
+        call: &Script,
+    ) -> Result<Box<dyn ClusterWrite>, SessionError> {
+        self.sim.open_session(control_plane, call).await
     }
 }
 

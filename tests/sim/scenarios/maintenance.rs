@@ -174,7 +174,7 @@ fn node_state(site: &TestSite, server: &ServerName) -> (Option<String>, usize) {
             pod.node.as_deref() == Some(server.as_str()) && pod.owner != PodController::Node
         };
         let here = pods.filter(is_evictable);
-        (node.cordoned.clone(), here.count())
+        (node.cordoned().map(str::to_owned), here.count())
     };
     site.sim.cluster("web", read_node).unwrap()
 }
@@ -261,7 +261,11 @@ async fn worker_in_maintenance_stays_drained_until_returned() {
     let reported = world.alerts.iter().find(|it| it.subject == server.as_str());
     assert_eq!(reported, None);
     site.sim.cluster("web", |cluster| {
-        cluster.nodes.get_mut(server.as_str()).unwrap().cordoned = None;
+        cluster
+            .nodes
+            .get_mut(server.as_str())
+            .unwrap()
+            .unschedulable = false;
     });
     tokio::time::sleep(Duration::from_mins(1)).await;
     let world = FleetStatus::new(site.snapshot(), site.sim.clock.now());
@@ -273,7 +277,7 @@ async fn worker_in_maintenance_stays_drained_until_returned() {
     );
     site.sim.cluster("web", |cluster| {
         let node = cluster.nodes.get_mut(server.as_str()).unwrap();
-        node.cordoned = Some(run.to_string());
+        node.set_cordon(Some(&run.to_string()));
     });
     tokio::time::sleep(Duration::from_mins(1)).await;
 
@@ -326,7 +330,7 @@ async fn return_fails_on_foreign_cordon() {
     run_to_success(&site, &request, "maintain").await;
     let foreign_cordon = |cluster: &mut SimCluster| {
         let node = cluster.nodes.get_mut(server.as_str()).unwrap();
-        node.cordoned = Some("admin".to_owned());
+        node.set_cordon(Some("admin"));
     };
     site.sim.cluster("web", foreign_cordon).unwrap();
     let run = site.start(return_request(&server)).await;

@@ -14,6 +14,7 @@ mod control_plane_changes;
 pub mod control_planes;
 mod doctor;
 mod drill;
+mod evictions;
 mod fencing;
 mod hardware;
 mod health;

@@ -50,7 +50,7 @@ pub(super) fn cluster<R>(site: &TestSite, change: impl FnOnce(&mut SimCluster) -
 
 pub(super) fn cordoned(site: &TestSite) -> Vec<String> {
     cluster(site, |it| {
-        let nodes = it.nodes.iter().filter(|it| it.1.cordoned.is_some());
+        let nodes = it.nodes.iter().filter(|it| it.1.unschedulable);
         nodes.map(|it| it.0.clone()).collect()
     })
 }

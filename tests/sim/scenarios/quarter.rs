@@ -94,7 +94,11 @@ async fn quarter(seed: u64) {
     .await;
     if seed % 2 == 1 {
         site.sim.cluster("web", |cluster| {
-            cluster.nodes.get_mut(broken.as_str()).unwrap().cordoned = Some(String::new());
+            cluster
+                .nodes
+                .get_mut(broken.as_str())
+                .unwrap()
+                .unschedulable = true;
         });
         site.sim.break_down(&broken);
     }

@@ -48,7 +48,7 @@ fn cordoned_nodes(site: &TestSite, pool: &str) -> Option<usize> {
         cluster
             .nodes
             .values()
-            .filter(|node| node.cordoned.is_some())
+            .filter(|node| node.unschedulable)
             .count()
     })
 }
@@ -236,7 +236,11 @@ async fn foreign_cordon_pauses_before_the_drain_and_survives_cancel() {
     let run = site.start(reboot("web", 1, false)).await;
     site.wait_until("cordoned", |_| {
         site.sim.cluster("web", |cluster| {
-            cluster.nodes.get_mut(worker.as_str()).unwrap().cordoned = Some(String::new());
+            cluster
+                .nodes
+                .get_mut(worker.as_str())
+                .unwrap()
+                .unschedulable = true;
         })
     })
     .await;

@@ -256,7 +256,11 @@ async fn ended_run_reports_the_skipped_node_that_it_leaves_cordoned() {
     let alert = format!("run-{run}/{server}-cordoned");
     await_alert(&site, &alert, true).await;
     site.sim.cluster(POOL, |cluster| {
-        cluster.nodes.get_mut(server.as_str()).unwrap().cordoned = None;
+        cluster
+            .nodes
+            .get_mut(server.as_str())
+            .unwrap()
+            .unschedulable = false;
     });
     await_alert(&site, &alert, false).await;
 }

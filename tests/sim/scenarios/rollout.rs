@@ -223,7 +223,7 @@ async fn surge_keeps_the_capacity_and_returns_the_spare() {
     site.wait_until("the spare has left", |snapshot| {
         site.sim.cluster("web", |cluster| {
             let nodes = cluster.nodes.values();
-            let in_service = nodes.filter(|it| !it.control_plane && it.cordoned.is_none());
+            let in_service = nodes.filter(|it| !it.control_plane && it.cordoned().is_none());
             assert!(in_service.count() >= before.with_role(Role::Worker).count());
         });
         snapshot.runs.get(&last)?.outcome.clone()

@@ -119,7 +119,16 @@ async fn storage_gets_the_default_grace_period_with_the_options_for_a_ups() {
     site.captain();
 
     let run = shut_down(&site, &[("deadline", "5m"), ("no_backup", "")]).await;
-    assert_eq!(predicted(&site, run), []);
+
+    // Only the control plane, which is powered off last, has less time.
+    let proxy = "kube-system/kube-proxy".to_owned();
+    assert_eq!(
+        predicted(&site, run),
+        [(proxy, WorkloadResult::MayBeKilled)]
+    );
+    let plan = site.run(run).plan().clone();
+    let impact = plan.summary.pods.listed_workloads().next().unwrap();
+    assert_eq!(impact.pods_with(WorkloadResult::MayBeKilled), 1);
     site.expect_success(run).await;
 }
 

@@ -38,7 +38,7 @@ async fn await_stop(site: &TestSite, run: RunId, ready_pods: usize) {
     .await;
     let now = site.sim.clock.now();
     site.sim.cluster(POOL, |cluster| {
-        assert!(cluster.nodes.values().all(|node| node.cordoned.is_none()));
+        assert!(cluster.nodes.values().all(|node| node.cordoned().is_none()));
         assert_eq!(cluster.ready_count("shop/page", now).0, ready_pods);
     });
     assert_eq!(site.workers(POOL).len(), 3);
@@ -176,7 +176,7 @@ async fn gate_that_the_drain_closes_keeps_the_server_until_it_is_forced() {
     force(&site, run, &workers[0]).await;
     let outcome = site.wait_for_outcome(run).await;
     assert!(
-        matches!(&outcome, Outcome::Degraded(error) if error.cause.as_deref() == Some("storage")),
+        matches!(&outcome, Outcome::Degraded(error) if error.cause.as_deref() == Some("cm/storage (degraded, not ok)")),
         "{outcome:?}"
     );
     site.assert_consistent();
@@ -229,7 +229,14 @@ async fn continuing_needs_the_name_if_the_server_has_gained_replicas() {
 #[tokio::test(start_paused = true)]
 async fn record_of_a_stopped_drain_stays_until_the_run_is_cancelled() {
     let (site, workers) = start().await;
-    let records = || site.sim.cluster(POOL, |cluster| cluster.drains.len());
+    let records = || {
+        site.sim.cluster(POOL, |cluster| {
+            let names = cluster.config_maps.keys();
+            names
+                .filter(|name| name.starts_with("pooldeck-drain-"))
+                .count()
+        })
+    };
     remove_image(&site);
     let run = remove(&site, &workers[..1]).await;
     await_stop(&site, run, 1).await;

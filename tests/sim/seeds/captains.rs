@@ -184,8 +184,8 @@ async fn run_captain(
     });
     let mut captain = Some(Box::pin(captain(
         killable,
+        Arc::new(transport.clone()),
         Arc::new(transport),
-        Arc::new(sim.clone()),
         options.clone(),
     )));
     poll_fn(move |context| {

@@ -190,7 +190,7 @@ pub fn unready_nodes(
                 && step.target == *name
                 && matches!(progress.state, StepState::Failed { .. })
         });
-        let is_cordoned = node.cordoned.is_some() && !is_in_maintenance && !has_failed_test;
+        let is_cordoned = node.unschedulable && !is_in_maintenance && !has_failed_test;
 
         // A node stays Ready for a while after its kubelet has stopped.
         let has_kubelet = sim.machine(name, |host| host.power && host.boot.kubelet) == Some(true);
@@ -198,7 +198,8 @@ pub fn unready_nodes(
         if !is_ready || node.startup_taint || is_cordoned {
             problems.push(format!(
                 "node {name} is ready: {is_ready}, tainted: {}, cordoned: {:?}",
-                node.startup_taint, node.cordoned
+                node.startup_taint,
+                node.cordoned()
             ));
         }
     }

@@ -56,7 +56,7 @@ fn inject_fault<'a>(simulation: &'a Simulation, prng: &mut Prng) -> ActiveFault<
     let server = pick_server(simulation, prng);
     let sim = &simulation.site.sim;
     let duration = Duration::from_secs(prng.between(FAULT_SECONDS.0, FAULT_SECONDS.1));
-    match prng.below(36) {
+    match prng.below(38) {
         0..=2 => kill_captain(simulation, prng),
         3 => {
             return Box::pin(suspend_captain(
@@ -120,7 +120,7 @@ fn inject_fault<'a>(simulation: &'a Simulation, prng: &mut Prng) -> ActiveFault<
                 it.site.sim.set_clock_skew(&server, 0.0);
             });
         }
-        18 | 19 => return inject_api_fault(simulation, prng, duration),
+        18 | 19 | 26 | 27 => return inject_api_fault(simulation, prng, duration),
         20 => sim.with(|world| {
             let clusters = world.clusters.values_mut();
             clusters.for_each(|it| it.stale_tokens += 1);
@@ -173,6 +173,8 @@ fn inject_api_fault<'a>(
         ("API unresponsive", ApiFault::Unavailable),
         ("API stale", ApiFault::StaleWatch),
         ("API slow", ApiFault::Slow),
+        ("API has conflicts", ApiFault::Conflicts),
+        ("API loses responses", ApiFault::LosesResponses),
     ];
     let (label, kind) = kinds[random_index(prng, kinds.len())];
     let Some(pool) = pools.get(random_index(prng, pools.len())).cloned() else {

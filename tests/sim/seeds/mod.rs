@@ -23,6 +23,7 @@ mod remedies;
 mod simulation;
 mod stats;
 mod themes;
+mod workloads;
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},

@@ -42,6 +42,7 @@ use super::{
     remedies::follow_remedies,
     stats::SimulationStats,
     themes::{self, Theme},
+    workloads,
 };
 use crate::{
     invariants::Invariant,
@@ -381,6 +382,7 @@ pub async fn simulate(seed: u64, verbose: bool) -> SimulationResult {
     let simulation = Simulation::new(seed, verbose);
     let fork_prng = |salt: u64| Prng::new(pooldeck_sim::prng::mix(seed) ^ salt);
     simulation.trace(|| format!("theme: {}", simulation.theme.name));
+    workloads::deploy(&simulation, fork_prng(16));
     automation::enable(&simulation, fork_prng(7));
 
     let scenario = async {

@@ -49,7 +49,7 @@ impl SimulationStats {
                 .sum()
         };
         format!(
-            "seeds={} faults={} kills={} suspends={} cuts={} reboots={} power={} outages={} script_faults={} requests={} runs={} commits={} commands={} invariants={} evaluations={} violations={violations}\nautomatic runs: {:?}\noutcomes: {:?}\n{}",
+            "seeds={} faults={} kills={} suspends={} cuts={} reboots={} power={} outages={} script_faults={} requests={} runs={} commits={} commands={} invariants={} evaluations={} violations={violations}\nautomatic runs: {:?}\noutcomes: {:?}\nevaluations: {:?}\n{}",
             self.seeds,
             kind(""),
             kind("kill"),
@@ -67,6 +67,7 @@ impl SimulationStats {
             self.invariants.values().sum::<u64>(),
             self.automatic_runs,
             self.outcomes,
+            self.invariants,
             self.command_table(),
         )
     }

@@ -101,17 +101,16 @@ impl TestSite {
             });
             self.sim.reboot(name);
         }
+
+        // Facts from before a server was claimed have no claim either.
+        let lost_at = self.sim.clock.now();
         self.wait_until("the loss is observed", |it| {
             let is_off = |name: &ServerName| {
                 fencing(&it.fleet, &it.observed, name, self.sim.clock.now()) == Fencing::Off
             };
             let is_erased = |name: &ServerName| {
-                it.observed.servers[name]
-                    .facts
-                    .as_ref()
-                    .unwrap()
-                    .claim
-                    .is_none()
+                let status = &it.observed.servers[name];
+                status.facts_at >= Some(lost_at) && status.facts.as_ref().unwrap().claim.is_none()
             };
             (off.iter().all(is_off)
                 && erased.iter().all(is_erased)

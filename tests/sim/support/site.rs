@@ -184,7 +184,13 @@ impl TestSite {
 
     /// Spawns a captain whose remote commands are checked against the invariants.
     pub fn captain(&self) -> JoinHandle<Result<ExitReason, StoreError>> {
-        self.captain_with_transport(Arc::new(CheckedTransport::new(&self.sim, &self.store)))
+        let transport = Arc::new(CheckedTransport::new(&self.sim, &self.store));
+        tokio::spawn(captain(
+            self.store.clone(),
+            transport.clone(),
+            transport,
+            self.options(),
+        ))
     }
 
     pub fn captain_with_transport(
@@ -204,11 +210,17 @@ impl TestSite {
     pub fn restarting_captain(&self) -> JoinHandle<()> {
         let store = Arc::clone(&self.store);
         let transport = Arc::new(CheckedTransport::new(&self.sim, &self.store));
-        let (sim, options) = (Arc::new(self.sim.clone()), self.options());
+        let options = self.options();
         tokio::spawn(async move {
             loop {
                 let shared: Arc<dyn Store> = store.clone();
-                let exit = captain(shared, transport.clone(), sim.clone(), options.clone()).await;
+                let exit = captain(
+                    shared,
+                    transport.clone(),
+                    transport.clone(),
+                    options.clone(),
+                )
+                .await;
                 let killed = store.crashed.swap(false, Ordering::SeqCst);
                 store.require(Invariant::NoUnexpectedExit, killed, || {
                     format!("a captain ended by itself: {exit:?}")

@@ -1,19 +1,25 @@
-//! Transport wrapper that checks invariants around every remote command.
+//! Transport wrapper that checks invariants around every remote command and API write.
 
 use std::sync::{Arc, atomic::Ordering};
 
 use async_trait::async_trait;
-use pooldeck_external::ssh::{
-    ProbeOutput, ScriptOutput, Transport, TransportError, UnitName, UnitState,
+use pooldeck_cluster::api::ClusterWrite;
+use pooldeck_external::{
+    k8s::{ClusterApi, SessionError, WatchError, replacements::CheckRequests},
+    ssh::{ProbeOutput, ScriptOutput, Transport, TransportError, UnitName, UnitState},
 };
-use pooldeck_model::{Script, Server};
-use pooldeck_sim::Simulator;
+use pooldeck_model::{ClusterStatus, Pool, Script, ScriptVerb, Server};
+use pooldeck_sim::{
+    Simulator,
+    session::{RequestHook, is_inspection},
+};
 use secrecy::SecretString;
 use tokio::sync::watch;
 
 use super::store::CheckedStore;
 
 /// One captain's connection to the simulated servers. Blocks while that captain is suspended.
+#[derive(Clone)]
 pub struct CheckedTransport {
     pub sim: Simulator,
     pub store: Arc<CheckedStore>,
@@ -28,6 +34,32 @@ impl CheckedTransport {
             store: Arc::clone(store),
             suspended: watch::channel(false).1,
         }
+    }
+
+    /// Opens a session whose requests pass through `hook`.
+    pub async fn open_hooked_session(
+        &self,
+        server: &Server,
+        call: &Script,
+        hook: Arc<dyn RequestHook>,
+    ) -> Result<Box<dyn ClusterWrite>, SessionError> {
+        if is_inspection(call) {
+            return self.sim.open_session(server, call).await;
+        }
+
+        self.before_send(call).await;
+        let session = self.sim.open_hooked_session(server, call, Some(hook)).await;
+
+        // Reads take no time, so the step's check sees the cluster as it is now.
+        if call.verb == ScriptVerb::Check {
+            self.store
+                .invariants
+                .record_check(&server.name, call, &self.sim);
+        } else {
+            self.store.check_invariants();
+        }
+        self.wait_until_resumed().await;
+        session
     }
 
     /// A suspended process neither sends nor receives.
@@ -140,5 +172,41 @@ impl Transport for CheckedTransport {
         let text = self.sim.probe(server).await;
         self.wait_until_resumed().await;
         text
+    }
+}
+
+#[async_trait]
+impl ClusterApi for CheckedTransport {
+    async fn watch(
+        &self,
+        pool: &Pool,
+        control_plane: &Server,
+        kubeconfig: SecretString,
+        requests: &mut CheckRequests,
+        on_update: &mut (dyn FnMut(ClusterStatus) + Send),
+    ) -> WatchError {
+        self.sim
+            .watch(pool, control_plane, kubeconfig, requests, on_update)
+            .await
+    }
+
+    async fn open_session(
+        &self,
+        control_plane: &Server,
+        call: &Script,
+    ) -> Result<Box<dyn ClusterWrite>, SessionError> {
+        self.open_hooked_session(control_plane, call, Arc::new(self.clone()))
+            .await
+    }
+}
+
+#[async_trait]
+impl RequestHook for CheckedTransport {
+    async fn before(&self, _: bool) {
+        self.wait_until_resumed().await;
+    }
+
+    async fn after_write(&self) {
+        self.wait_until_resumed().await;
     }
 }

@@ -444,8 +444,9 @@ async fn relay_works_without_forwarding_and_with_one_session_per_connection() {
         .await
         .unwrap();
     let sent: Vec<u8> = (0..=255).collect();
+    // A pool's watches need more sessions than one SSH connection has.
     let mut streams = Vec::new();
-    for _ in 0..3 {
+    for _ in 0..12 {
         let mut stream = tokio::net::TcpStream::connect(("127.0.0.1", relay.port))
             .await
             .unwrap();

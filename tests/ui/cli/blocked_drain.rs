@@ -16,6 +16,16 @@ pub fn with_pdb(fleet: CliFleet) -> CliFleet {
     fleet.await_healthy("web");
     let requests = (10, Bytes(1 << 20));
     fleet.rack.deploy("web", "db/pg", 4, Some(4), requests);
+
+    // The scheduler would prefer whichever worker has no CoreDNS pod.
+    fleet.rack.cluster("web", |cluster| {
+        for pod in &mut cluster.pods {
+            if pod.workload == "db/pg" {
+                pod.node = Some("s02".to_owned());
+            }
+        }
+    });
+
     // The captain would reject a plan that was made before it observed the pods.
     eventually("the pods are observed", || {
         let preview = fleet.json("pool resize web --remove s02 --plan-only");

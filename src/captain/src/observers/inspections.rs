@@ -1,4 +1,7 @@
 //! Inspects each pool's etcd, API servers and endpoint over SSH, through one control plane at a time.
+//!
+//! An inspection also evaluates the pool's gates, and counts the pods of the workloads that a run has
+//! left unavailable.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,11 +11,11 @@ use std::{
 
 use futures::FutureExt;
 use jiff::{SignedDuration, Timestamp};
-use pooldeck_external::ssh::Transport;
+use pooldeck_external::{k8s::ClusterApi, ssh::Transport};
 use pooldeck_model::{
     Pool, PoolName, Role, Script, Server,
     cluster::{
-        control_plane::{ControlPlaneStatus, Inspection, MAX_WORKLOADS},
+        control_plane::{ControlPlaneStatus, Inspection},
         etcd::EtcdStatus,
     },
     health::{FaultKind, INSPECTION_INTERVAL},
@@ -20,6 +23,7 @@ use pooldeck_model::{
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
+use super::object_inspection::ObjectInspection;
 use crate::{channel::CaptainInput, runs::workload_outcome, state::CaptainState};
 
 /// Time between inspections while something is down. It is short enough to observe the end of a
@@ -50,6 +54,7 @@ impl Inspections {
         &mut self,
         state: &CaptainState,
         transport: &Arc<dyn Transport>,
+        api: &Arc<dyn ClusterApi>,
         sender: &mpsc::Sender<CaptainInput>,
         now: Timestamp,
     ) {
@@ -76,13 +81,21 @@ impl Inspections {
             }
 
             let observers = observers(state, pool);
+            let servers = observers.iter().map(|(server, _)| server);
+            let objects = ObjectInspection::new(state, pool, servers, Arc::clone(api));
             let transport = Arc::clone(transport);
             let sender = sender.clone();
             let name = pool.name.clone();
             let pool = pool.clone();
             let task = tokio::spawn(async move {
+                let inspect_all = async {
+                    let (view, objects) =
+                        tokio::join!(best_view(&*transport, &pool, &observers), objects.run());
+                    view.map(|status| objects.add_to(status))
+                };
+
                 // Without a result, the pool would never be inspected again.
-                let result = AssertUnwindSafe(best_view(&*transport, &pool, &observers))
+                let result = AssertUnwindSafe(inspect_all)
                     .catch_unwind()
                     .await
                     .unwrap_or_else(|_| Err("internal error: the inspection panicked".to_owned()));
@@ -159,13 +172,7 @@ fn observers(state: &CaptainState, pool: &Pool) -> Vec<(Server, Script)> {
             .is_none_or(Result::is_err)
     });
 
-    let disruptions = state.snapshot.disruptions(&pool.name);
-    let workloads: Vec<_> = disruptions
-        .iter()
-        .take(MAX_WORKLOADS)
-        .map(|disruption| disruption.workload.workload.as_str())
-        .collect();
-    let script = ControlPlaneStatus::script(pool).with("POOLDECK_WORKLOADS", &workloads.join(" "));
+    let script = ControlPlaneStatus::script(pool);
 
     names
         .into_iter()

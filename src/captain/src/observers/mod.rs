@@ -6,6 +6,7 @@ pub mod gateway;
 pub(crate) mod inspections;
 pub(crate) mod inventory_watch;
 pub(crate) mod local_certificates;
+mod object_inspection;
 mod overload;
 pub(crate) mod package_checks;
 pub(crate) mod partition;

@@ -13,7 +13,9 @@ use std::{
 
 use futures::FutureExt;
 use jiff::{SignedDuration, Timestamp};
-use pooldeck_external::{download::Downloader, power::BmcConnector, ssh::Transport};
+use pooldeck_external::{
+    download::Downloader, k8s::ClusterApi, power::BmcConnector, ssh::Transport,
+};
 use pooldeck_model::{
     Diagnostic, RunId, Script, ScriptVerb, Server, ServerName,
     cluster::control_plane::ControlPlaneStatus,
@@ -72,6 +74,7 @@ struct TaskControl {
 /// Schedules step tasks and tracks the running ones.
 pub struct Engine {
     transport: Arc<dyn Transport>,
+    cluster: Arc<dyn ClusterApi>,
     sender: mpsc::Sender<CaptainInput>,
     tasks: JoinSet<()>,
     running: BTreeMap<(RunId, StepId), TaskControl>,
@@ -88,11 +91,13 @@ pub struct Engine {
 impl Engine {
     pub fn new(
         transport: Arc<dyn Transport>,
+        cluster: Arc<dyn ClusterApi>,
         sender: mpsc::Sender<CaptainInput>,
         options: &CaptainOptions,
     ) -> Self {
         Self {
             transport,
+            cluster,
             sender,
             tasks: JoinSet::new(),
             running: BTreeMap::new(),
@@ -411,7 +416,6 @@ impl Engine {
         };
 
         let started_at = timeout_start(run, &progress, job.verb).unwrap_or(now);
-        extend_deadline(&mut step, progress.grace);
         add_hold_env(&mut step, run, now.duration_since(started_at));
         if let Some(pool) = &run.plan().pool
             && let Some(status) = state.snapshot.observed.servers.get(&target.name)
@@ -453,6 +457,7 @@ impl Engine {
 
         Some(StepTask {
             transport: Arc::clone(&self.transport),
+            cluster: Arc::clone(&self.cluster),
             reporter: StepReporter::new(self.sender.clone(), run.id(), job.step),
             earlier_failures: progress.failures(job.verb).to_vec(),
             waiting_for: progress.waiting_for.clone(),
@@ -526,14 +531,6 @@ fn timeout_start(run: &Run, progress: &StepProgress, verb: ScriptVerb) -> Option
     Some(progress.started_at? + progress.grace)
 }
 
-/// Adds the time spent in pauses and outages to the script's own deadline, if it has one.
-fn extend_deadline(step: &mut Step, grace: SignedDuration) {
-    if let Some(deadline) = step.env.get_mut("POOLDECK_DEADLINE") {
-        let seconds: i64 = deadline.parse().unwrap_or_default();
-        *deadline = (seconds + grace.as_secs()).to_string();
-    }
-}
-
 /// Returns the inspection that must precede an attempt that stops an etcd member.
 fn quorum_check(
     state: &CaptainState,
@@ -555,9 +552,9 @@ fn quorum_check(
     })
 }
 
-/// Passes the remaining timeout and the last progress message to a gate or a wait for pods.
+/// Passes the remaining timeout and the last progress message to a gate, a wait for pods or a drain.
 fn add_hold_env(step: &mut Step, run: &Run, waited: SignedDuration) {
-    if step.effect() != NodeEffect::Holds {
+    if !matches!(step.effect(), NodeEffect::Holds | NodeEffect::Evicts) {
         return;
     }
 

@@ -5,8 +5,9 @@ use k8s_openapi::{
         self as api, NodeSelector, NodeSelectorRequirement, PodAffinityTerm, PodSpec,
         TopologySpreadConstraint,
     },
-    apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta},
+    apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
+use pooldeck_cluster::objects::{is_truncated, local_data, selector, was_created_with_node_name};
 use pooldeck_model::cluster::{
     scheduling::{
         AffinityTerm, HostPort, NodeAffinity, NodeTerm, PodTemplate, Requirement, Selector,
@@ -15,7 +16,7 @@ use pooldeck_model::cluster::{
     termination::Termination,
 };
 
-use super::{oversized, requests, volumes};
+use super::{requests, volumes};
 
 /// Returns one of Cluster Autoscaler's annotations.
 pub(super) fn autoscaler_annotation<'a>(meta: &'a ObjectMeta, name: &str) -> Option<&'a str> {
@@ -59,7 +60,7 @@ pub(super) fn template(workload: Workload, meta: &ObjectMeta, spec: &PodSpec) ->
             .flatten()
             .filter_map(toleration)
             .collect(),
-        unmodelled: oversized::is_truncated(meta)
+        unmodelled: is_truncated(meta)
             .then_some(Unmodelled::Oversized)
             .or_else(|| unmodelled(spec, &affinity)),
         affinity,
@@ -110,27 +111,16 @@ fn required_node_affinity(spec: &PodSpec) -> Option<&NodeSelector> {
         .as_ref()
 }
 
-/// Returns whether the pod has local data that its annotations do not declare disposable.
+/// Returns whether the pod has local data that its annotations do not declare disposable, or is too
+/// large to tell.
 fn needs_local_data(meta: &ObjectMeta, spec: &PodSpec) -> bool {
-    volumes::local_data(spec).any(|volume| !is_disposable(meta, volume))
+    is_truncated(meta) || local_data::volumes(spec).any(|volume| !is_disposable(meta, &volume.name))
 }
 
 /// Returns whether the pod's `safe-to-evict-local-volumes` annotation lists `volume`.
 pub(super) fn is_disposable(meta: &ObjectMeta, volume: &str) -> bool {
     let disposable = autoscaler_annotation(meta, "safe-to-evict-local-volumes").unwrap_or_default();
     disposable.split(',').any(|listed| listed.trim() == volume)
-}
-
-/// Returns whether the pod's creator chose its node, instead of the scheduler.
-///
-/// Every scheduled pod has a `nodeName`, but a binding does not record a manager for the field.
-fn was_created_with_node_name(meta: &ObjectMeta) -> bool {
-    meta.managed_fields
-        .iter()
-        .flatten()
-        .filter(|entry| entry.subresource.is_none())
-        .filter_map(|entry| entry.fields_v1.as_ref())
-        .any(|fields| fields.0["f:spec"].get("f:nodeName").is_some())
 }
 
 /// Returns the first feature of the pod whose effect on scheduling pooldeck cannot predict.
@@ -276,19 +266,6 @@ fn spread_constraint(constraint: &TopologySpreadConstraint, meta: &ObjectMeta) -
         honors_affinity: constraint.node_affinity_policy.as_deref() != Some("Ignore"),
         honors_taints: constraint.node_taints_policy.as_deref() == Some("Honor"),
     }
-}
-
-pub(super) fn selector(selector: &LabelSelector) -> Selector {
-    let mut all = Selector::equal(selector.match_labels.iter().flatten());
-    let expressions = selector.match_expressions.iter().flatten();
-    all.0.extend(expressions.filter_map(|expression| {
-        requirement(
-            &expression.key,
-            &expression.operator,
-            expression.values.as_deref(),
-        )
-    }));
-    all
 }
 
 pub(super) fn node_affinity(selector: &NodeSelector) -> NodeAffinity {

@@ -21,7 +21,7 @@ use super::{
 
 /// Limit on the incomplete responses of a pool's watches, after their [`ObjectFilter`]. It fits a full
 /// page of each kind.
-const MAX_WATCH_BYTES: usize = 64 << 20;
+const MAX_WATCH_BYTES: usize = 80 << 20;
 
 /// Limit on the incomplete responses of a pool's polls. The metrics of 30,000 pods take about 20 MiB.
 const MAX_POLL_BYTES: usize = 32 << 20;

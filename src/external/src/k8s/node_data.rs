@@ -108,7 +108,7 @@ pub(super) fn add_volumes(
 
         for claim in &eviction.claims {
             if let Some(volume) = unplaced.get(claim.as_str())
-                && volume.is_local_to(name)
+                && volume.location.is_local_to(name)
                 && let AfterCleanup::Stays(item) = &volume.after_cleanup
                 && let Some(node) = nodes.get_mut(name)
             {
@@ -132,7 +132,7 @@ pub(super) fn add_host_paths(
 
         // Provisioners such as `local-path` create and delete their volumes with bare pods, which
         // must not mark the node for good.
-        let has_controller = eviction.owner.is_some();
+        let has_controller = !pod.template.workload.is_bare_pod();
         if has_controller
             && eviction.local_data.contains(&LocalStorage::HostPath)
             && let Some(node) = nodes.get_mut(name)

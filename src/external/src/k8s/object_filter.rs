@@ -167,6 +167,17 @@ mod tests {
     }
 
     #[test]
+    fn claim_outlasts_the_other_volumes_of_an_oversized_pod() {
+        let others = r#"{"name":"a","configMap":{"name":"a"}},"#.repeat(5000);
+        let claim = r#"{"name":"b","persistentVolumeClaim":{"claimName":"database"}}"#;
+        let event =
+            format!(r#"{{"object":{{"metadata":{{}},"spec":{{"volumes":[{others}{claim}]}}}}}}"#);
+
+        let truncated = filtered(true, &event);
+        assert!(truncated.len() < event.len() && truncated.contains("database"));
+    }
+
+    #[test]
     fn endless_object_is_rejected() {
         let mut filter = ObjectFilter::new(true);
         filter.filter(br#"{"object":{"a":""#).unwrap();

@@ -3,19 +3,26 @@
 use std::{collections::BTreeMap, io};
 
 use k8s_openapi::api::{
-    apps::v1::DaemonSet,
+    apps::v1::{DaemonSet, ReplicaSet},
+    batch::v1::Job,
     core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod},
     policy::v1::PodDisruptionBudget,
     storage::v1::StorageClass,
 };
-use kube::{Resource, ResourceExt};
+use kube::{Resource, ResourceExt, core::PartialObjectMeta};
+use pooldeck_cluster::objects::{Budget, is_static};
 use pooldeck_model::{ClusterStatus, RemoteName, cluster::omission::Origin};
 use serde::Serialize;
 
-use super::pods::is_static;
+use super::watch_cache;
 
 /// A kind that a [`WatchCache`](super::watch_cache::WatchCache) holds.
-pub(super) trait Watched: Resource {
+pub(super) trait Watched: Resource + Sized {
+    /// Returns the cache key of the object, under which it is also displayed.
+    fn key(&self) -> String {
+        watch_cache::name(self)
+    }
+
     fn origin(&self) -> Origin {
         self.meta()
             .namespace
@@ -36,7 +43,7 @@ fn namespace(name: &str) -> Origin {
 impl Watched for Pod {
     fn origin(&self) -> Origin {
         let own = self.metadata.namespace.as_deref().unwrap_or_default();
-        if !is_static(self) {
+        if !is_static(&self.metadata) {
             return namespace(own);
         }
         let node = RemoteName::sanitize(node_of(self).unwrap_or_default());
@@ -69,9 +76,17 @@ impl Watched for PersistentVolume {
     }
 }
 
+impl Watched for PodDisruptionBudget {
+    /// A preview names a budget as the drain does.
+    fn key(&self) -> String {
+        Budget::of(self).path()
+    }
+}
+
 impl Watched for DaemonSet {}
+impl Watched for PartialObjectMeta<Job> {}
+impl Watched for PartialObjectMeta<ReplicaSet> {}
 impl Watched for PersistentVolumeClaim {}
-impl Watched for PodDisruptionBudget {}
 impl Watched for StorageClass {}
 
 /// Returns the bytes of `status` as JSON that describe the pods and `DaemonSet`s of each origin.
@@ -99,7 +114,11 @@ pub(super) fn status_bytes<'a>(
     for pods in evictable {
         let named = pods.named.iter().map(|pod| (&pod.name, json_bytes(pod)));
         let awaited = pods.awaited.iter().map(|name| (name, name.len()));
-        for (name, size) in named.chain(awaited) {
+        let held = pods
+            .held_by_finalizers
+            .iter()
+            .map(|pod| (pod.0, json_bytes(&pod)));
+        for (name, size) in named.chain(awaited).chain(held) {
             let (own, _) = name.split_once('/').unwrap_or_default();
             *bytes.entry(namespace(own)).or_default() += size;
         }

@@ -5,10 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::{
-    api::core::v1::{Container, PodSpec, ResourceRequirements},
-    apimachinery::pkg::apis::meta::v1::ObjectMeta,
-};
+use k8s_openapi::api::core::v1::{Container, PodSpec, ResourceRequirements};
+use pooldeck_cluster::objects::TRUNCATED_ANNOTATION;
 use pooldeck_model::cluster::pods::Resources;
 use serde::Deserialize;
 use serde_json::{Map, Value, value::RawValue};
@@ -29,30 +27,8 @@ const MIN_SHARE: usize = 1024;
 /// `managedFields` can have.
 const MAX_DEPTH: usize = 32;
 
-/// The longest name of most kinds. Kubernetes does not limit those in an owner reference.
+/// The longest name of most kinds.
 const MAX_NAME_CHARS: usize = 253;
-
-/// Marks a truncated object. An author who sets it only makes that object uncertain.
-const ANNOTATION: &str = "pooldeck/truncated";
-
-/// Returns whether parts of the object are missing.
-pub(super) fn is_truncated(meta: &ObjectMeta) -> bool {
-    let mut annotations = meta.annotations.iter();
-    annotations.any(|all| all.contains_key(ANNOTATION))
-}
-
-/// Truncates the kinds and names of the owners, which identify a workload in previews and plans.
-pub(super) fn truncate_owners(meta: &mut ObjectMeta) {
-    for owner in meta.owner_references.iter_mut().flatten() {
-        for text in [&mut owner.kind, &mut owner.name] {
-            if let Some((end, _)) = text.char_indices().nth(MAX_NAME_CHARS) {
-                text.truncate(end);
-                let annotations = meta.annotations.get_or_insert_default();
-                annotations.insert(ANNOTATION.to_owned(), String::new());
-            }
-        }
-    }
-}
 
 /// Returns the cost of a document in bytes: its length, or a sixteenth of its decoded size if that is
 /// more.
@@ -71,7 +47,11 @@ pub(super) fn is_oversized(structure: &Structure) -> bool {
 pub(super) fn truncate(json: &[u8]) -> Option<Value> {
     let raw: &RawValue = serde_json::from_slice(json).ok()?;
     let (mut object, _) = shrink(raw, TRUNCATED_WEIGHT, 0)?;
-    insert(&mut object, &["metadata", "annotations", ANNOTATION], "")?;
+    insert(
+        &mut object,
+        &["metadata", "annotations", TRUNCATED_ANNOTATION],
+        "",
+    )?;
 
     // Containers may have been dropped. Pod-level requests take precedence over theirs.
     if let Some(total) = pod_requests(raw) {
@@ -168,14 +148,19 @@ fn share<'a>(
     Some((kept, budget - left))
 }
 
-/// Returns whether an element is a pod's controller or a Ready condition.
+/// Returns whether an element is a pod's controller, a Ready condition or a volume with a claim.
 fn is_essential_item(json: &str) -> bool {
-    json.contains(r#""controller":true"#) || json.contains(r#""type":"Ready""#)
+    let marks = [
+        r#""controller":true"#,
+        r#""type":"Ready""#,
+        r#""persistentVolumeClaim":"#,
+    ];
+    marks.iter().any(|mark| json.contains(mark))
 }
 
-/// Returns whether a label or annotation may identify a role, a mirror pod or a Deployment.
+/// Returns whether a label or annotation may identify a role or a mirror pod.
 fn is_essential_key(key: &str) -> bool {
-    key.contains("kubernetes.io/") || key.starts_with("pooldeck/") || key == "pod-template-hash"
+    key.contains("kubernetes.io/") || key.starts_with("pooldeck/")
 }
 
 /// Returns the CPU and memory that a pod's containers request, or `None` for another kind. All sidecars

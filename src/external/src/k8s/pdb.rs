@@ -3,62 +3,16 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
-use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use pooldeck_model::cluster::{pods, scheduling::Selector};
+use pooldeck_cluster::objects::Budget;
+use pooldeck_model::cluster::pods;
 
-use super::{
-    constraints,
-    pods::{CachedPod, is_custom_resource, label_value},
-};
+use super::pods::{CachedPod, label_value};
 
 /// How many of a pod's overlapping PDBs are named.
 const MAX_NAMED_PER_POD: usize = 4;
 
-/// The fields of a PDB that affect eviction.
-#[derive(Debug, Clone, PartialEq)]
-pub(super) struct CachedPdb {
-    selector: Option<Selector>,
-    allows_disruption: bool,
-    /// `unhealthyPodEvictionPolicy: AlwaysAllow`.
-    always_evict_unhealthy: bool,
-    counts: pods::BudgetStatus,
-    /// A custom resource owns it.
-    pub has_operator: bool,
-}
-
-pub(super) fn summarize_pdb(pdb: &PodDisruptionBudget) -> CachedPdb {
-    let spec = pdb.spec.as_ref();
-    let status = pdb.status.as_ref();
-    let policy = spec.and_then(|spec| spec.unhealthy_pod_eviction_policy.as_deref());
-
-    CachedPdb {
-        selector: spec
-            .and_then(|spec| spec.selector.as_ref())
-            .map(constraints::selector),
-        allows_disruption: status.is_some_and(|status| status.disruptions_allowed > 0),
-        has_operator: pdb
-            .metadata
-            .owner_references
-            .iter()
-            .flatten()
-            .any(is_custom_resource),
-        always_evict_unhealthy: policy == Some("AlwaysAllow"),
-        counts: pods::BudgetStatus {
-            ready: status.map_or(0, |status| non_negative(status.current_healthy)),
-            required: status.map_or(0, |status| non_negative(status.desired_healthy)),
-            total: status.map_or(0, |status| non_negative(status.expected_pods)),
-        },
-    }
-}
-
-fn non_negative(count: i32) -> u32 {
-    u32::try_from(count).unwrap_or(0)
-}
-
 /// Returns the PDBs that match at least one pod and require at least one to be healthy.
-pub(super) fn active(
-    budgets: &BTreeMap<String, CachedPdb>,
-) -> BTreeMap<String, pods::BudgetStatus> {
+pub(super) fn active(budgets: &BTreeMap<String, Budget>) -> BTreeMap<String, pods::BudgetStatus> {
     budgets
         .iter()
         .filter(|(_, pdb)| pdb.counts.required > 0 && pdb.counts.total > 0)
@@ -82,7 +36,7 @@ pub(super) enum Eviction<'a> {
 pub(super) fn predict<'a>(
     name: &str,
     pod: &CachedPod,
-    budgets: &'a BTreeMap<String, CachedPdb>,
+    budgets: &'a BTreeMap<String, Budget>,
     now: Timestamp,
 ) -> Eviction<'a> {
     let (Some((namespace, _)), Some(info)) = (name.split_once('/'), &pod.eviction) else {
@@ -97,7 +51,7 @@ pub(super) fn predict<'a>(
         // The API ignores PDBs for these pods, however many match.
         [(name, _), ..] if info.pending || pod.terminating => Eviction::Exempt(name),
         // This precedes the next arm, because such a pod uses no disruption even if one is allowed.
-        [(name, only)] if !info.is_healthy(now) && only.exempts_unhealthy_pods() => {
+        [(name, only)] if !info.readiness.is_healthy(now) && only.exempts_unhealthy_pods() => {
             Eviction::Exempt(name)
         }
         [(_, only)] if only.allows_disruption => Eviction::Allowed,
@@ -111,31 +65,11 @@ pub(super) fn predict<'a>(
 pub(super) fn covering<'a>(
     namespace: &str,
     labels: &str,
-    budgets: &'a BTreeMap<String, CachedPdb>,
-) -> impl Iterator<Item = (&'a String, &'a CachedPdb)> {
+    budgets: &'a BTreeMap<String, Budget>,
+) -> impl Iterator<Item = (&'a String, &'a Budget)> {
     // `0` is the character after `/`.
     let in_namespace = budgets.range(format!("{namespace}/")..format!("{namespace}0"));
-    in_namespace.filter(move |(_, pdb)| pdb.selects(labels))
-}
-
-impl CachedPdb {
-    /// Returns whether unhealthy pods can be evicted without using a disruption.
-    ///
-    /// The default policy, `IfHealthyBudget`, exempts them only while enough other pods are healthy.
-    const fn exempts_unhealthy_pods(&self) -> bool {
-        let pods::BudgetStatus {
-            ready, required, ..
-        } = self.counts;
-        self.always_evict_unhealthy || (ready >= required && required > 0)
-    }
-
-    /// Matches labels formatted as `app=pg,tier=db,`. An empty selector matches all pods and a
-    /// missing one matches none.
-    fn selects(&self, labels: &str) -> bool {
-        self.selector
-            .as_ref()
-            .is_some_and(|selector| selector.matches_with(|key| label_value(labels, key)))
-    }
+    in_namespace.filter(move |(_, pdb)| pdb.selects(|key| label_value(labels, key)))
 }
 
 #[cfg(test)]
@@ -145,13 +79,13 @@ mod tests {
     use super::*;
     use crate::k8s::pods::summarize_pod;
 
-    fn make_pdb(selector: &Value, allowed: u32, policy: &str) -> CachedPdb {
+    fn make_pdb(selector: &Value, allowed: u32, policy: &str) -> Budget {
         let all = json!({
             "metadata": {"name": "b"},
             "spec": {"selector": selector, "unhealthyPodEvictionPolicy": policy},
             "status": {"disruptionsAllowed": allowed, "currentHealthy": 1, "desiredHealthy": 2, "expectedPods": 2}
         });
-        summarize_pdb(&serde_json::from_value(all).unwrap())
+        Budget::of(&serde_json::from_value(all).unwrap())
     }
 
     #[test]
@@ -178,7 +112,7 @@ mod tests {
             (expression("DoesNotExist", &[]), "app=,", false),
         ] {
             assert_eq!(
-                make_pdb(&selector, 0, "").selects(labels),
+                make_pdb(&selector, 0, "").selects(|key| label_value(labels, key)),
                 expected,
                 "{selector} {labels}"
             );
@@ -204,7 +138,7 @@ mod tests {
         let mut terminating = ready.clone();
         terminating["metadata"] = json!({
             "deletionTimestamp": now,
-            "ownerReferences": [{"kind": "StatefulSet", "controller": true}]
+            "ownerReferences": [{"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "pg", "controller": true}]
         });
 
         let all = json!({});

@@ -1,18 +1,13 @@
 //! Summarizes pods and classifies how a drain would affect them.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt::Write,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::{
-    api::{
-        apps::v1::DaemonSet,
-        core::v1::{ContainerStatus, Pod, PodSpec, PodStatus},
-    },
-    apimachinery::pkg::apis::meta::v1::OwnerReference,
+use k8s_openapi::api::{
+    apps::v1::DaemonSet,
+    core::v1::{Pod, PodSpec, PodStatus},
 };
+use pooldeck_cluster::objects::{Budget, Deletion, Owner, Owners, Readiness, local_data};
 use pooldeck_model::{
     NodeStatus,
     cluster::{
@@ -23,12 +18,16 @@ use pooldeck_model::{
 
 use super::{
     constraints,
-    pdb::{self, CachedPdb, Eviction},
+    pdb::{self, Eviction},
     replacements,
     system_pods::PodReadiness,
     usage::PodDetails,
     volumes::{self, CachedVolume},
 };
+
+/// Time after its deletion from which a pod's finalizers are reported. A working controller, such as
+/// that of Jobs, removes its finalizer at once.
+const FINALIZER_DELAY: SignedDuration = SignedDuration::from_secs(3);
 
 /// The fields of a pod that planning needs.
 #[derive(Debug, Clone, PartialEq)]
@@ -37,6 +36,10 @@ pub(super) struct CachedPod {
     /// The phase is `Succeeded` or `Failed`.
     pub finished: bool,
     pub terminating: bool,
+    /// Set if only finalizers keep the pod, and a drain would wait for it.
+    pub held_deletion: Option<Box<Deletion>>,
+    /// Its direct controller. `None` for a bare pod, and for one that belongs to its node.
+    pub controller: Option<Owner>,
     /// The scheduler found no node for it and has not nominated one.
     pub unschedulable: bool,
     /// Formatted as `app=pg,tier=db,`. Labels cannot contain either separator.
@@ -52,10 +55,6 @@ pub(super) struct CachedPod {
 /// What determines whether a pod can be evicted and what it would lose.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct EvictionInfo {
-    /// The controlling workload, such as `StatefulSet redis`.
-    pub owner: Option<String>,
-    /// A custom resource controls the pod.
-    pub has_operator: bool,
     /// See [`replacements::revision`].
     pub revision: u64,
     /// The kinds of its disk-backed emptyDirs, ephemeral volumes and writable hostPaths.
@@ -65,24 +64,10 @@ pub(super) struct EvictionInfo {
     /// Those of `claims` that are deleted with the pod.
     pub ephemeral_claims: Vec<String>,
     pub pending: bool,
-    pub ready: bool,
-    /// When a container was last restarted after a run of less than [`STABLE_AFTER`].
-    pub restarted_at: Option<Timestamp>,
+    pub readiness: Readiness,
 }
 
-/// Minimum run time of a container that is not crash-looping.
-const STABLE_AFTER: SignedDuration = SignedDuration::from_mins(1);
-
 impl EvictionInfo {
-    /// Returns whether the pod is Ready and likely to stay so. Without a readiness probe, a
-    /// crash-looping pod is Ready for a moment after each restart, and a drain outlasts that.
-    pub fn is_healthy(&self, now: Timestamp) -> bool {
-        self.ready
-            && self
-                .restarted_at
-                .is_none_or(|at| STABLE_AFTER <= now.duration_since(at))
-    }
-
     /// Returns the kinds of the pod's PersistentVolumes whose data is only on `node`.
     fn local_volumes(
         &self,
@@ -94,7 +79,7 @@ impl EvictionInfo {
             let Some(volume) = volumes.get(claim.as_str()) else {
                 continue;
             };
-            if !volume.is_local_to(node) {
+            if !volume.location.is_local_to(node) {
                 continue;
             }
 
@@ -108,19 +93,8 @@ impl EvictionInfo {
     }
 }
 
-/// Returns when a running container started, if its previous run was shorter than [`STABLE_AFTER`].
-fn restart_after_crash(container: &ContainerStatus) -> Option<Timestamp> {
-    let last = container.last_state.as_ref()?.terminated.as_ref()?;
-    let started = last.started_at.as_ref()?.0;
-    let finished = last.finished_at.as_ref()?.0;
-    if finished.duration_since(started) >= STABLE_AFTER {
-        return None;
-    }
-
-    let running = container.state.as_ref()?.running.as_ref()?;
-    Some(running.started_at.as_ref()?.0)
-}
-
+/// Summarizes a pod. Its workload is its direct controller until
+/// [`CachedOwners::resolve`](super::owners::CachedOwners::resolve) updates it.
 pub(super) fn summarize_pod(pod: &Pod) -> CachedPod {
     let phase = pod
         .status
@@ -129,11 +103,18 @@ pub(super) fn summarize_pod(pod: &Pod) -> CachedPod {
     let spec = pod.spec.as_ref();
     let finished = matches!(phase, Some("Succeeded" | "Failed"));
     let pending = phase == Some("Pending");
-    let eviction = if finished {
-        None
+
+    let workload = Owners::default().workload_of(&pod.metadata);
+    let is_drained = !workload.is_node_bound();
+    let eviction = if is_drained && !finished {
+        eviction_info(pod, &workload, pending)
     } else {
-        eviction_info(pod, pending)
+        None
     };
+
+    // A drain waits for a finished pod too.
+    let held_deletion = Deletion::of(&pod.metadata)
+        .filter(|deletion| is_drained && deletion.is_held_by_finalizers());
 
     let mut labels = String::new();
     for (key, value) in pod.metadata.labels.iter().flatten() {
@@ -144,10 +125,12 @@ pub(super) fn summarize_pod(pod: &Pod) -> CachedPod {
         node: spec.and_then(|spec| spec.node_name.clone()),
         finished,
         terminating: pod.metadata.deletion_timestamp.is_some(),
+        held_deletion: held_deletion.map(Box::new),
+        controller: Owner::of(&pod.metadata).filter(|_| is_drained),
         unschedulable: pod.status.as_ref().is_some_and(is_unschedulable),
         labels,
         template: Box::new(constraints::template(
-            workload(pod),
+            workload,
             &pod.metadata,
             spec.unwrap_or(&PodSpec::default()),
         )),
@@ -202,99 +185,41 @@ pub(super) fn label_value<'a>(labels: &'a str, key: &str) -> Option<&'a str> {
         .map(|(_, value)| value)
 }
 
-fn workload(pod: &Pod) -> Workload {
-    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    let name = pod.metadata.name.as_deref().unwrap_or_default();
-    let name = format!("{namespace}/{name}");
-    if is_static(pod) {
-        return Workload::new("Node", &name);
-    }
-
-    NamedPod {
-        name,
-        owner: owner_name(pod),
-        ..NamedPod::default()
-    }
-    .workload()
-}
-
-/// Returns whether the pod is the API's mirror of a static pod.
-pub(super) fn is_static(pod: &Pod) -> bool {
-    pod.metadata
-        .annotations
-        .iter()
-        .any(|all| all.contains_key("kubernetes.io/config.mirror"))
-}
-
-/// Returns the owner that would replace the pod.
-pub(super) fn controller_of(pod: &Pod) -> Option<&OwnerReference> {
-    let mut owners = pod.metadata.owner_references.iter().flatten();
-    owners.find(|owner| owner.controller == Some(true))
-}
-
-/// Returns whether `owner` is a custom resource. Their API groups must contain a dot, and those of
-/// the built-in workloads do not.
-pub(super) fn is_custom_resource(owner: &OwnerReference) -> bool {
-    owner.api_version.contains('.')
-}
-
-/// Returns `KIND NAME` of the workload that controls the pod.
-fn owner_name(pod: &Pod) -> Option<String> {
-    let meta = &pod.metadata;
-    let owner = controller_of(pod)?;
-
-    let hash = meta
-        .labels
-        .as_ref()
-        .and_then(|all| all.get("pod-template-hash"));
-    Some(workload_name(&owner.kind, &owner.name, hash))
-}
-
-/// Returns what a drain needs to know about an unfinished pod, or `None` if a drain ignores it.
-fn eviction_info(pod: &Pod, pending: bool) -> Option<Box<EvictionInfo>> {
-    let meta = &pod.metadata;
-    let owner = controller_of(pod);
-    if is_static(pod) || owner.is_some_and(|owner| owner.kind == "DaemonSet") {
+/// Returns what a drain needs to know about an unfinished pod, or `None` if it has been replaced.
+fn eviction_info(pod: &Pod, workload: &Workload, pending: bool) -> Option<Box<EvictionInfo>> {
+    // A StatefulSet of any API group reuses the pod's name, so the replacement cannot start until
+    // this one is gone.
+    let is_stateful = workload.kind.split('.').next() == Some("StatefulSet");
+    if pod.metadata.deletion_timestamp.is_some() && !is_stateful {
         return None;
     }
-
-    // A StatefulSet reuses the pod's name, so the replacement cannot start until this one is gone.
-    let is_stateful = owner.is_some_and(|owner| owner.kind == "StatefulSet");
-    if meta.deletion_timestamp.is_some() && !is_stateful {
-        return None;
-    }
-
-    let mut conditions = pod
-        .status
-        .iter()
-        .flat_map(|status| &status.conditions)
-        .flatten();
-    let containers = pod
-        .status
-        .iter()
-        .flat_map(|status| &status.container_statuses);
 
     Some(Box::new(EvictionInfo {
-        restarted_at: containers.flatten().filter_map(restart_after_crash).max(),
-        owner: owner_name(pod),
-        has_operator: owner.is_some_and(is_custom_resource),
         revision: replacements::revision(pod),
         local_data: volumes::local_storage(pod),
-        ephemeral_claims: volumes::ephemeral_claims(pod).collect(),
-        claims: volumes::claims(pod),
+        ephemeral_claims: local_data::ephemeral_claims(pod).collect(),
+        claims: local_data::claims(pod).collect(),
         pending,
-        ready: conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True"),
+        readiness: pod.status.as_ref().map(Readiness::of).unwrap_or_default(),
     }))
+}
+
+impl CachedPod {
+    /// Returns the value of [`NamedPod::owner`].
+    fn owner(&self) -> Option<String> {
+        let Workload { kind, name, .. } = &self.template.workload;
+        self.controller.is_some().then(|| format!("{kind} {name}"))
+    }
 }
 
 /// Returns the effect of draining each node.
 ///
-/// Pods that would lose data or that a PDB blocks are listed by name, and so are unready workloads.
-/// Pods that are exempt from their PDB are counted. `budgets` and `volumes` are `None` if they could not
-/// be listed.
+/// Pods that would lose data, that a PDB blocks or that finalizers hold are listed by name, and so are
+/// unready workloads. Pods that are exempt from their PDB are counted. `budgets` and `volumes` are
+/// `None` if they could not be listed.
 pub(super) fn drain_impact<'a>(
     pods: &'a BTreeMap<String, CachedPod>,
-    budgets: Option<&BTreeMap<String, CachedPdb>>,
+    budgets: Option<&BTreeMap<String, Budget>>,
     volumes: Option<&BTreeMap<String, CachedVolume>>,
     nodes: &'a BTreeMap<String, NodeStatus>,
     now: Timestamp,
@@ -303,6 +228,13 @@ pub(super) fn drain_impact<'a>(
     let mut impact: BTreeMap<&str, EvictablePods> = BTreeMap::new();
 
     for (name, pod) in pods {
+        if let (Some(node), Some(deletion)) = (&pod.node, &pod.held_deletion)
+            && now.duration_since(deletion.due) >= FINALIZER_DELAY
+        {
+            let held = &mut impact.entry(node).or_default().held_by_finalizers;
+            held.insert(name.clone(), deletion.finalizers.clone());
+        }
+
         let (Some(node), Some(eviction)) = (&pod.node, &pod.eviction) else {
             continue;
         };
@@ -323,24 +255,30 @@ pub(super) fn drain_impact<'a>(
         };
 
         let may_be_released = match (&blocked_by[..], budgets) {
-            ([budget], Some(all)) => eviction.has_operator || all[budget].has_operator,
+            ([budget], Some(all)) => {
+                let owners = [&pod.controller, &all[budget].owner];
+                owners
+                    .into_iter()
+                    .flatten()
+                    .any(|owner| owner.is_custom_resource)
+            }
             _ => false,
         };
 
         let local_volumes = eviction.local_volumes(&volumes, node);
         let named = NamedPod {
             name: name.clone(),
-            owner: eviction.owner.clone(),
+            owner: pod.owner(),
             local_data: !eviction.local_data.is_empty(),
             local_volume: !local_volumes.is_empty(),
             storage: &eviction.local_data | &local_volumes,
-            unhealthy: !blocked_by.is_empty() && !eviction.is_healthy(now),
+            unhealthy: !blocked_by.is_empty() && !eviction.readiness.is_healthy(now),
             blocked_by,
             may_be_released,
         };
 
         // On a node that is down, no pod is Ready, whatever its own health.
-        if is_node_ready && !eviction.is_healthy(now) {
+        if is_node_ready && !eviction.readiness.is_healthy(now) {
             let unready = &mut impact.entry(node).or_default().unready;
             unready.insert(pod.template.workload.clone());
         }
@@ -357,45 +295,14 @@ pub(super) fn drain_impact<'a>(
     impact
 }
 
-/// Returns `KIND NAME` of a pod's workload. Generated `ReplicaSet` and Job names change, so they
-/// resolve to their Deployment or `CronJob`.
-pub(super) fn workload_name(kind: &str, name: &str, hash: Option<&String>) -> String {
-    let kind = url_escape(kind);
-    let name = url_escape(name);
-    let (prefix, suffix) = name.rsplit_once('-').unwrap_or(("", &name));
-    // A CronJob's Jobs end in the Unix time in minutes, which has eight digits until 2160.
-    let is_schedule_time = suffix.len() == 8 && suffix.bytes().all(|byte| byte.is_ascii_digit());
-
-    match kind.as_str() {
-        "ReplicaSet" if hash.is_some_and(|hash| hash == suffix) => format!("Deployment {prefix}"),
-        "Job" if is_schedule_time => format!("CronJob {prefix}"),
-        _ => format!("{kind} {name}"),
-    }
-}
-
-/// Escapes like Go's `urlquery`, which `drain-pods.gotmpl` uses. Kubernetes does not validate an owner's
-/// kind or name, and both are passed to scripts.
-pub(super) fn url_escape(text: &str) -> String {
-    let mut escaped = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'~' => {
-                escaped.push(char::from(byte));
-            }
-            b' ' => escaped.push('+'),
-            // Writing to a `String` cannot fail.
-            _ => write!(escaped, "%{byte:02X}").unwrap_or_default(),
-        }
-    }
-    escaped
-}
-
 #[cfg(test)]
 mod tests {
+    use pooldeck_cluster::objects;
+    use pooldeck_model::cluster::blocked_pod::PodLoss;
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::k8s::volumes;
+    use crate::k8s::{snapshot, volumes};
 
     fn impact_of(list: &Value) -> EvictablePods {
         impact_with_volumes(list, None)
@@ -430,9 +337,10 @@ mod tests {
     }
 
     fn owned_pod(name: &str, kind: &str, owner: &str, volumes: &Value) -> Value {
-        let owners = json!([{"apiVersion": "v1", "kind": kind, "name": owner, "uid": "u", "controller": true}]);
+        let group = if kind == "Job" { "batch" } else { "apps" };
+        let owners = json!([{"apiVersion": format!("{group}/v1"), "kind": kind, "name": owner, "uid": "u", "controller": true}]);
         json!({
-            "metadata": {"namespace": "a", "name": name, "labels": {"pod-template-hash": "5d9f"}, "ownerReferences": owners},
+            "metadata": {"namespace": "a", "name": name, "ownerReferences": owners},
             "spec": {"volumes": volumes}, "status": {"phase": "Running"}
         })
     }
@@ -449,23 +357,17 @@ mod tests {
         terminating["metadata"]["deletionTimestamp"] = json!("2026-11-21T12:00:00Z");
         let all = impact_of(&json!([
             owned_pod("shop-1", "ReplicaSet", "shop-5d9f", &disk),
-            owned_pod("own-1", "ReplicaSet", "own-7777", &disk),
-            owned_pod("backup-1", "Job", "backup-29391040", &disk),
+            owned_pod("backup-1", "Job", "backup", &disk),
             owned_pod("cache-0", "StatefulSet", "cache", &memory),
             owned_pod("log-1", "DaemonSet", "log", &disk),
             {"metadata": {"name": "etcd", "annotations": {"kubernetes.io/config.mirror": "x"}}},
-            {"metadata": {"name": "shell"}, "status": {"phase": "Running"}},
+            {"metadata": {"namespace": "a", "name": "shell"}, "status": {"phase": "Running"}},
             finished, terminating,
         ]));
         let workloads: Vec<String> = all.named.iter().map(NamedPod::workload_key).collect();
         assert_eq!(
             workloads,
-            [
-                "a/CronJob/backup",
-                "a/ReplicaSet/own-7777",
-                "a/Pod/shell",
-                "a/Deployment/shop"
-            ]
+            ["a/Job/backup", "a/Pod/shell", "a/ReplicaSet/shop-5d9f"]
         );
     }
 
@@ -511,54 +413,98 @@ mod tests {
         );
     }
 
-    /// `tests/steps/drain-rule` checks `drain.sh` against the same file.
-    #[test]
-    fn preview_finds_the_same_losses_as_the_drain() {
-        #[derive(serde::Deserialize)]
-        struct Fixture {
-            pods: Vec<Pod>,
-            persistentvolumes: Vec<k8s_openapi::api::core::v1::PersistentVolume>,
-        }
-
+    /// Returns the objects of `testdata/drain-rule.yaml` that have this kind.
+    fn fixture(kind: &str) -> Vec<Value> {
         let mut yaml: serde_yaml::Value =
             serde_yaml::from_str(include_str!("testdata/drain-rule.yaml")).unwrap();
         yaml.apply_merge().unwrap();
-        let fixture: Fixture = serde_yaml::from_value(yaml).unwrap();
-        let volumes = fixture.persistentvolumes.iter().map(|volume| {
-            let name = volume.metadata.name.clone().unwrap();
-            (name, volumes::summarize_volume(volume))
-        });
-        let volumes = volumes.collect();
-        let ready = NodeStatus {
-            ready: true,
-            ..NodeStatus::default()
-        };
-        let nodes = BTreeMap::from([("s01".to_owned(), ready)]);
 
-        for pod in &fixture.pods {
-            let name = pod.metadata.name.as_ref().unwrap();
-            let pods = BTreeMap::from([(name.clone(), summarize_pod(pod))]);
-            let impact = drain_impact(&pods, None, Some(&volumes), &nodes, Timestamp::UNIX_EPOCH);
-            let listed = impact["s01"].named.iter().find(|named| named.name == *name);
-            let loss = listed.map(|named| match (named.local_volume, &named.owner) {
-                (true, _) => "volume",
-                (false, None) => "bare",
-                (false, Some(_)) => "local",
-            });
+        let list = yaml[kind.to_lowercase() + "s"].clone();
+        let mut objects: Vec<Value> = serde_yaml::from_value(list).unwrap();
+        for object in &mut objects {
+            object["kind"] = kind.into();
+        }
+        objects
+    }
 
-            let expected = &pod.metadata.annotations.as_ref().unwrap()["expected"];
-            let (state, owner) = expected.split_once(' ').unwrap_or((expected, ""));
-            let loses_data = ["volume", "bare", "local"].contains(&state);
-            assert_eq!(loss, loses_data.then_some(state), "{name}");
-            if !owner.is_empty() {
-                assert_eq!(listed.unwrap().owner.as_deref(), Some(owner), "{name}");
+    fn decode<K: serde::de::DeserializeOwned>(object: &Value) -> K {
+        serde_json::from_str(&object.to_string()).unwrap()
+    }
+
+    /// Returns what the preview reports for the fixture's node.
+    fn preview_at(now: &str) -> EvictablePods {
+        let kinds = ["Node", "Pod", "PersistentVolume", "ReplicaSet", "Job"];
+        let status = snapshot::from_objects(&kinds.map(fixture).concat(), now.parse().unwrap());
+        EvictablePods::clone(status.unwrap().nodes["s01"].evictable.as_ref().unwrap())
+    }
+
+    /// Returns the fixture's pods as the drain reads them, each with its `expected` annotation.
+    fn drain_pods() -> Vec<(objects::Pod, String)> {
+        let mut owners = Owners::default();
+        for kind in ["ReplicaSet", "Job"] {
+            for object in fixture(kind) {
+                let name = object["metadata"]["name"].as_str().unwrap();
+                let parent = Owner::of(&decode(&object["metadata"]));
+                owners.insert("a", Owner::built_in(kind, name), parent);
             }
+        }
+
+        let read = |pod: &Value| {
+            let expected = decode(&pod["metadata"]["annotations"]["expected"]);
+            (objects::Pod::of(&decode(pod), &owners), expected)
+        };
+        fixture("Pod").iter().map(read).collect()
+    }
+
+    #[test]
+    fn preview_finds_the_same_losses_as_the_drain() {
+        let preview = preview_at("2026-04-01T00:00:00Z");
+        let volumes: Vec<_> = fixture("PersistentVolume")
+            .iter()
+            .map(|volume| objects::Volume::of(&decode(volume)))
+            .collect();
+
+        for (pod, expected) in drain_pods() {
+            let path = pod.path();
+            let (state, workload) = expected.split_once(' ').unwrap_or((&expected, ""));
+            let is_drained = pod.is_on("s01") && !pod.workload.is_node_bound();
+            assert_eq!(is_drained, state != "stays", "{path}");
+            assert!(state != "recreated" || pod.ignores_cordon, "{path}");
+
+            let loss = pod.loss(pod.mounts_local_volume(&volumes, "s01"));
+            let loss = loss.filter(|_| is_drained);
+            assert_eq!(loss, state.parse().ok(), "{path}");
+            if !workload.is_empty() {
+                let Workload { kind, name, .. } = &pod.workload;
+                assert_eq!(format!("{kind} {name}"), workload, "{path}");
+            }
+
+            let needed = loss.map(|loss| pod.workload.consent_key(loss == PodLoss::Volume));
+            let mut named = preview.named.iter();
+            let listed = named.find(|named| named.name == path && !named.is_unused_volume());
+            assert_eq!(listed.map(NamedPod::workload_key), needed, "{path}");
         }
     }
 
     #[test]
-    fn url_escape_removes_whitespace() {
-        assert_eq!(url_escape("redis-7.2"), "redis-7.2");
-        assert_eq!(url_escape("y\nkube-system x"), "y%0Akube-system+x");
+    fn preview_names_the_pods_that_finalizers_hold() {
+        let held = preview_at("2026-03-01T00:01:00Z").held_by_finalizers;
+        let names: Vec<_> = held.keys().collect();
+        assert_eq!(names, ["a/finalizers", "a/succeeded-with-finalizer"]);
+        assert_eq!(held["a/finalizers"], ["x/a", "x/b"]);
+
+        let just_deleted = preview_at("2026-03-01T00:00:01Z");
+        assert!(just_deleted.held_by_finalizers.is_empty());
+    }
+
+    #[test]
+    fn preview_names_a_budget_as_the_drain_does() {
+        let budget = json!({
+            "kind": "PodDisruptionBudget",
+            "metadata": {"namespace": "a", "name": "x\""},
+            "status": {"desiredHealthy": 1, "expectedPods": 1},
+        });
+        let status = snapshot::from_objects(&[budget], Timestamp::UNIX_EPOCH).unwrap();
+        assert!(status.budgets.unwrap().contains_key("a/x%22"));
     }
 }

@@ -6,8 +6,13 @@ use std::{
 };
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Node, NodeCondition, Taint};
-use kube::ResourceExt;
+use k8s_openapi::api::{
+    apps::v1::ReplicaSet,
+    batch::v1::Job,
+    core::v1::{Node, NodeCondition, Taint},
+};
+use kube::{ResourceExt, core::PartialObjectMeta};
+use pooldeck_cluster::objects::Budget;
 use pooldeck_model::{
     ClusterStatus, NodeStatus, STARTUP_TAINT,
     cluster::{
@@ -23,7 +28,9 @@ use serde_json::Value;
 use super::{
     claims::{Claims, provisions_on_demand, summarize_claim},
     constraints, node_data,
-    pdb::{self, CachedPdb},
+    origin::Watched,
+    owners::{CachedOwners, summarize_owner},
+    pdb,
     pods::{CachedPod, drain_impact, label_value, summarize_daemon_set, summarize_pod},
     requests, system_pods,
     templates::TemplateTable,
@@ -33,7 +40,7 @@ use super::{
 
 const MAX_IDENTIFIER_CHARS: usize = 64;
 
-/// The label of a node that a shutdown has cordoned. See `assets/steps/lib/shutdown-lib.sh`.
+/// The label of a node that a shutdown has cordoned.
 const SHUTDOWN_LABEL: &str = "pooldeck/shutdown";
 
 /// Converts a Node. The pod totals are filled in by `build_status`.
@@ -188,13 +195,13 @@ fn pressure(condition: &NodeCondition) -> Option<Pressure> {
 pub(super) struct CachedObjects<'a> {
     pub nodes: &'a BTreeMap<String, NodeStatus>,
     pub pods: &'a BTreeMap<String, CachedPod>,
-    pub budgets: Option<&'a BTreeMap<String, CachedPdb>>,
+    pub budgets: Option<&'a BTreeMap<String, Budget>>,
     pub volumes: Option<&'a BTreeMap<String, CachedVolume>>,
     pub claims: Option<Claims<'a>>,
     pub daemon_sets: Option<&'a BTreeMap<String, CachedPod>>,
 }
 
-/// Builds a status from the items of `kubectl get nodes,pods,pdb,pv,pvc,sc,ds -A -o json
+/// Builds a status from the items of `kubectl get nodes,pods,pdb,pv,pvc,sc,ds,rs,jobs -A -o json
 /// --show-managed-fields`.
 ///
 /// # Errors
@@ -203,11 +210,23 @@ pub fn from_objects(
     objects: &[Value],
     observed_at: Timestamp,
 ) -> serde_json::Result<ClusterStatus> {
+    let replica_sets = cache::<PartialObjectMeta<ReplicaSet>, _>(objects, summarize_owner)?;
+    let jobs = cache::<PartialObjectMeta<Job>, _>(objects, summarize_owner)?;
+    let owners = CachedOwners {
+        replica_sets: Some(&replica_sets),
+        jobs: Some(&jobs),
+    };
+
+    let mut pods = cache(objects, summarize_pod)?;
+    for pod in pods.values_mut() {
+        owners.resolve(pod);
+    }
+
     Ok(build_status(
         CachedObjects {
             nodes: &cache(objects, summarize_node)?,
-            pods: &cache(objects, summarize_pod)?,
-            budgets: Some(&cache(objects, pdb::summarize_pdb)?),
+            pods: &pods,
+            budgets: Some(&cache(objects, Budget::of)?),
             volumes: Some(&cache(objects, summarize_volume)?),
             claims: Some(Claims {
                 claims: &cache(objects, summarize_claim)?,
@@ -222,17 +241,17 @@ pub fn from_objects(
 }
 
 /// Deserializes and summarizes the objects of kind `K`, keyed as in a watch cache.
-fn cache<K: k8s_openapi::Resource + kube::Resource + DeserializeOwned, T>(
+fn cache<K: Watched<DynamicType = ()> + DeserializeOwned, T>(
     objects: &[Value],
     summarize: fn(&K) -> T,
 ) -> serde_json::Result<BTreeMap<String, T>> {
     let mut summaries = BTreeMap::new();
     for json in objects {
-        if json["kind"] == K::KIND {
+        if json["kind"] == *K::kind(&()) {
             // Parse from text, as kube does. Deserializing from the `Value` would compile another copy
             // of every Kubernetes type's deserializer.
             let object: K = serde_json::from_str(&json.to_string())?;
-            summaries.insert(super::watch_cache::name(&object), summarize(&object));
+            summaries.insert(object.key(), summarize(&object));
         }
     }
     Ok(summaries)

@@ -11,6 +11,7 @@ use k8s_openapi::{
     apimachinery::pkg::api::resource::Quantity,
 };
 use kube::{Api, Client, ResourceExt, api::ListParams, core::Request};
+use pooldeck_cluster::objects::is_static;
 use pooldeck_model::{
     Bytes, Diagnostic, ErrorKind, NodeStatus, Pool, PoolName,
     cluster::{
@@ -24,7 +25,7 @@ use serde::Deserialize;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use super::{
-    pods::{CachedPod, is_static, label_value},
+    pods::{CachedPod, label_value},
     requests,
     volume_usage::VolumeUsage,
 };
@@ -74,7 +75,7 @@ impl PodDetails {
 /// The Ready condition is no substitute, because every failed probe resets it.
 fn startup_seconds(pod: &Pod) -> Option<u32> {
     // A mirror pod is created after its containers.
-    if is_static(pod) {
+    if is_static(&pod.metadata) {
         return None;
     }
 

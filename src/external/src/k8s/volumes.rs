@@ -1,22 +1,14 @@
 //! Finds data that exists on only one node and is lost when the node is removed.
 //!
-//! A `PersistentVolume` is node-local if it is a `hostPath` or `local` volume, or if its node
-//! affinity allows only that node's name or only one hostname label. For a name, the label key is
-//! ignored: local-path, `TopoLVM`, `OpenEBS` and `DirectPV` each use their own, and network storage
-//! also sets affinities (a zone, an array, `openebs.io/csi-node: mayastor`). A volume that lists
-//! several nodes is replicated.
-//!
-//! Keep this rule in sync with `drain-pods.gotmpl` and `drain-local-claims.gotmpl` in
-//! `assets/steps/programs`. Both sides are tested with `testdata/drain-rule.yaml`.
+//! [`objects::Volume`] and [`local_data`] define what is local. This module classifies it for a preview.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::Path,
 };
 
-use k8s_openapi::api::core::v1::{
-    NodeSelector, PersistentVolume, PersistentVolumeSpec, Pod, PodSpec, Volume,
-};
+use k8s_openapi::api::core::v1::{PersistentVolume, Pod, PodSpec, Volume};
+use pooldeck_cluster::objects::{self, local_data};
 use pooldeck_model::{
     NodeStatus,
     cluster::{
@@ -27,128 +19,41 @@ use pooldeck_model::{
 
 use super::{constraints, node_data::AfterCleanup, pods::CachedPod};
 
-/// The fields of a `PersistentVolume` that determine where its data is.
+/// The fields of a `PersistentVolume` that planning needs.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct CachedVolume {
-    /// The bound PVC, such as `db/data-pg-0`.
-    claim: Option<String>,
+    pub location: objects::Volume,
     pub after_cleanup: AfterCleanup,
-    /// A `hostPath` or `local` volume.
-    on_host: bool,
-    /// Its node affinity names one host, which may have left the cluster.
-    is_pinned: bool,
-    /// Values of the single-valued `In` expressions in its node affinity.
-    affinity_values: Vec<String>,
     pub affinity: Option<NodeAffinity>,
 }
 
 pub(super) fn summarize_volume(volume: &PersistentVolume) -> CachedVolume {
-    let Some(spec) = &volume.spec else {
-        return CachedVolume::default();
-    };
-
-    let affinity = required_affinity(spec);
-    let places = affinity.map(single_values).unwrap_or_default();
+    let spec = volume.spec.as_ref();
+    let affinity = spec.and_then(|spec| spec.node_affinity.as_ref()?.required.as_ref());
 
     CachedVolume {
-        claim: bound_claim(volume),
+        location: objects::Volume::of(volume),
         after_cleanup: AfterCleanup::of(volume),
-        on_host: spec.host_path.is_some() || spec.local.is_some(),
-        is_pinned: places
-            .iter()
-            .any(|&(key, _)| key == "kubernetes.io/hostname"),
-        affinity_values: places.iter().map(|&(_, value)| value.to_owned()).collect(),
         affinity: affinity.map(constraints::node_affinity),
     }
-}
-
-/// Returns `NAMESPACE/NAME` of the PVC that the volume is bound to.
-fn bound_claim(volume: &PersistentVolume) -> Option<String> {
-    // A Released volume still references its old PVC, whose name may have been reused.
-    if volume.status.as_ref()?.phase.as_deref() != Some("Bound") {
-        return None;
-    }
-
-    let claim = volume.spec.as_ref()?.claim_ref.as_ref()?;
-    let namespace = claim.namespace.as_deref().unwrap_or_default();
-    let name = claim.name.as_deref().unwrap_or_default();
-    Some(format!("{namespace}/{name}"))
-}
-
-fn required_affinity(spec: &PersistentVolumeSpec) -> Option<&NodeSelector> {
-    spec.node_affinity.as_ref()?.required.as_ref()
-}
-
-/// Returns the key and value of each single-valued `In` expression in a node affinity.
-fn single_values(affinity: &NodeSelector) -> Vec<(&str, &str)> {
-    // Terms are alternatives, so several terms mean several locations.
-    let [term] = &affinity.node_selector_terms[..] else {
-        return Vec::new();
-    };
-
-    let mut values = Vec::new();
-    for expression in term.match_expressions.iter().flatten() {
-        if expression.operator == "In"
-            && let Some([value]) = expression.values.as_deref()
-        {
-            values.push((expression.key.as_str(), value.as_str()));
-        }
-    }
-    values
-}
-
-/// Returns the pod's PVCs, as `NAMESPACE/NAME`.
-pub(super) fn claims(pod: &Pod) -> Vec<String> {
-    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    volumes_of(pod)
-        .filter_map(|volume| volume.persistent_volume_claim.as_ref())
-        .map(|claim| format!("{namespace}/{}", claim.claim_name))
-        .chain(ephemeral_claims(pod))
-        .collect()
-}
-
-/// Returns the PVCs of the pod's generic ephemeral volumes, which Kubernetes names `POD-VOLUME`.
-pub(super) fn ephemeral_claims(pod: &Pod) -> impl Iterator<Item = String> {
-    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    let name = pod.metadata.name.as_deref().unwrap_or_default();
-    volumes_of(pod)
-        .filter(|volume| volume.ephemeral.is_some())
-        .map(move |volume| format!("{namespace}/{name}-{}", volume.name))
-}
-
-fn volumes_of(pod: &Pod) -> impl Iterator<Item = &Volume> {
-    pod.spec.iter().flat_map(|spec| &spec.volumes).flatten()
 }
 
 /// Indexes bound volumes by PVC name.
 pub(super) fn by_claim(volumes: &BTreeMap<String, CachedVolume>) -> BTreeMap<&str, &CachedVolume> {
     volumes
         .values()
-        .filter_map(|volume| Some((volume.claim()?, volume)))
+        .filter_map(|volume| Some((volume.location.claim.as_deref()?, volume)))
         .collect()
 }
 
 impl CachedVolume {
-    fn claim(&self) -> Option<&str> {
-        self.claim.as_deref()
-    }
-
     pub(super) fn affinity_values(&self) -> impl Iterator<Item = &str> {
-        self.affinity_values.iter().map(String::as_str)
-    }
-
-    /// Whether the data exists only on `node`, given that a pod there mounts the volume.
-    pub(super) fn is_local_to(&self, node: &str) -> bool {
-        self.on_host || self.is_pinned_to(node)
-    }
-
-    fn is_pinned_to(&self, node: &str) -> bool {
-        self.is_pinned || self.affinity_values.iter().any(|place| place == node)
+        self.location.affinity_values.iter().map(String::as_str)
     }
 
     /// Classifies a volume that is local to `node`.
     pub(super) fn storage_on(&self, node: &str) -> LocalStorage {
-        if !self.is_pinned_to(node) {
+        if !self.location.is_pinned_to(node) {
             LocalStorage::HostPath
         } else if self.is_deleted_by_cleanup() {
             LocalStorage::LocalPathVolume
@@ -189,7 +94,7 @@ pub(super) fn unused<'a>(
             .find_map(|value| nodes.get_key_value(value));
         if let Some((node, _)) = named_node {
             unused.push((node.as_str(), NamedPod::unused_volume(claim)));
-        } else if volume.on_host && !volume.is_pinned {
+        } else if volume.location.on_host && !volume.location.is_pinned {
             // A hostPath volume without affinity could be on any node.
             for node in nodes.keys() {
                 unused.push((node.as_str(), NamedPod::unused_volume(claim)));
@@ -198,26 +103,6 @@ pub(super) fn unused<'a>(
     }
     unused
 }
-
-/// Host paths that exist on every node and hold no pod data. Keep in sync with `drain-pods.gotmpl`
-/// and `testdata/drain-rule.yaml`.
-const SYSTEM_HOST_PATHS: [&str; 11] = [
-    "/dev",
-    "/etc/localtime",
-    "/etc/machine-id",
-    "/etc/os-release",
-    "/etc/timezone",
-    "/proc",
-    "/run/containerd/containerd.sock",
-    "/run/docker.sock",
-    "/run/xtables.lock",
-    "/sys",
-    "/var/run/docker.sock",
-];
-
-/// The types of hostPath that can hold data, unlike sockets and devices.
-const DATA_HOST_PATH_TYPES: [&str; 5] =
-    ["", "Directory", "DirectoryOrCreate", "File", "FileOrCreate"];
 
 /// Directories that every node has, with sockets, logs or files of the operating system.
 const SYSTEM_DIRECTORIES: [&str; 16] = [
@@ -255,41 +140,26 @@ pub(super) fn is_system_path(path: &str) -> bool {
             .any(|directory| path.starts_with(directory))
 }
 
-/// Classifies the pod's [`local_data`].
+/// Classifies the pod's [`local_data`]. The result is empty only if the pod has none.
 pub(super) fn local_storage(pod: &Pod) -> BTreeSet<LocalStorage> {
     let mut kinds = BTreeSet::new();
-    let Some(spec) = &pod.spec else {
-        return kinds;
-    };
-
-    let mut has_disposable_path = false;
-    for volume in volumes_of(pod).filter(|volume| holds_local_data(spec, volume)) {
+    for volume in pod.spec.iter().flat_map(local_data::volumes) {
         let Some(source) = &volume.host_path else {
             kinds.insert(LocalStorage::Scratch);
             continue;
         };
-        if is_system_path(&source.path) || constraints::is_disposable(&pod.metadata, &volume.name) {
-            has_disposable_path = true;
-        } else {
+        if !is_system_path(&source.path) && !constraints::is_disposable(&pod.metadata, &volume.name)
+        {
             kinds.insert(LocalStorage::HostPath);
         }
     }
 
-    // The drain needs consent for any writable path. Beside real data, it is not worth a mention.
-    if has_disposable_path && kinds.is_empty() {
+    // The drain also needs consent for a disposable path, and for a truncated pod. Beside real data,
+    // these are not worth a mention.
+    if kinds.is_empty() && local_data::exists(pod) {
         kinds.insert(LocalStorage::Scratch);
     }
     kinds
-}
-
-/// Returns the names of the pod's disk-backed emptyDirs, ephemeral volumes, and writable hostPath
-/// directories and files. Memory-backed emptyDirs, read-only mounts, devices and sockets do not count.
-pub(super) fn local_data(spec: &PodSpec) -> impl Iterator<Item = &str> {
-    spec.volumes
-        .iter()
-        .flatten()
-        .filter(|volume| holds_local_data(spec, volume))
-        .map(|volume| volume.name.as_str())
 }
 
 /// Returns the names of the pod's `emptyDir` volumes with `medium: Memory`. It omits those that are
@@ -315,35 +185,6 @@ pub(super) fn in_memory(spec: &PodSpec) -> impl Iterator<Item = &str> {
     volumes
         .map(|volume| volume.name.as_str())
         .filter(holds_files)
-}
-
-fn holds_local_data(spec: &PodSpec, volume: &Volume) -> bool {
-    if let Some(empty_dir) = &volume.empty_dir
-        && empty_dir.medium.as_deref() != Some("Memory")
-    {
-        return true;
-    }
-    if volume.ephemeral.is_some() {
-        return true;
-    }
-
-    let Some(host_path) = &volume.host_path else {
-        return false;
-    };
-    DATA_HOST_PATH_TYPES.contains(&host_path.type_.as_deref().unwrap_or_default())
-        && !SYSTEM_HOST_PATHS.contains(&host_path.path.as_str())
-        && is_mounted_writable(spec, &volume.name)
-}
-
-fn is_mounted_writable(spec: &PodSpec, volume: &str) -> bool {
-    // Init containers include sidecars.
-    spec.init_containers
-        .iter()
-        .flatten()
-        .chain(&spec.containers)
-        .flat_map(|container| &container.volume_mounts)
-        .flatten()
-        .any(|mount| mount.name == volume && mount.read_only != Some(true))
 }
 
 #[cfg(test)]
@@ -409,7 +250,11 @@ mod tests {
             ),
         ] {
             let volume = make_volume(kind, &terms, "Bound");
-            assert_eq!(volume.is_local_to("s09"), expected, "{kind} {terms}");
+            assert_eq!(
+                volume.location.is_local_to("s09"),
+                expected,
+                "{kind} {terms}"
+            );
         }
     }
 
@@ -471,7 +316,8 @@ mod tests {
             ]}
         });
         let pod = serde_json::from_value(pod).unwrap();
-        assert_eq!(claims(&pod), ["db/data-pg-0", "db/pg-0-scratch"]);
+        let claims: Vec<_> = local_data::claims(&pod).collect();
+        assert_eq!(claims, ["db/data-pg-0", "db/pg-0-scratch"]);
     }
 
     #[test]
@@ -481,7 +327,7 @@ mod tests {
                 "volumes": [{"name": "v", "hostPath": {"path": "/srv/pg", "type": kind}}],
                 "containers": [{"name": "c", "volumeMounts": [{"name": "v", "mountPath": "/d", "readOnly": read_only}]}],
             });
-            local_data(&serde_json::from_value(spec).unwrap()).count() > 0
+            local_data::volumes(&serde_json::from_value(spec).unwrap()).count() > 0
         };
         assert!(loses("", false) && loses("DirectoryOrCreate", false));
         assert!(!loses("", true) && !loses("Socket", false));

@@ -6,29 +6,41 @@ use std::{fmt::Debug, sync::Arc, time::Duration};
 use ::kube::{
     Api, Client, Config, Resource,
     config::{KubeConfigOptions, Kubeconfig, KubeconfigError},
+    core::PartialObjectMeta,
     runtime::{WatchStreamExt, watcher},
 };
 use async_trait::async_trait;
-use futures::{StreamExt, TryStreamExt, stream::BoxStream};
+use futures::{
+    StreamExt, TryStreamExt,
+    stream::{self, BoxStream},
+};
 use jiff::Timestamp;
 use k8s_openapi::api::{
-    apps::v1::DaemonSet,
+    apps::v1::{DaemonSet, ReplicaSet},
+    batch::v1::Job,
     core::v1::{Event, Node, PersistentVolume, PersistentVolumeClaim, Pod},
     policy::v1::PodDisruptionBudget,
     storage::v1::StorageClass,
 };
+use pooldeck_cluster::{
+    api::ClusterWrite,
+    objects::{Budget, Owner},
+};
 use pooldeck_model::{
-    ClusterStatus, NodeStatus, Pool, Server, cluster::omission::Omission, pool::endpoint::API_PORT,
+    ClusterStatus, NodeStatus, Pool, Script, Server, cluster::omission::Omission,
+    pool::endpoint::API_PORT,
 };
 use secrecy::{ExposeSecret, SecretString};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, timeout};
 
 use super::{
-    ClusterApi, WatchError, addons, backends, claims, limits,
+    ClusterApi, SessionError, WatchError, addons, backends, claims, limits,
     origin::{self, Watched},
-    pdb, pods,
+    owners::{CachedOwners, summarize_owner},
+    pods,
     replacements::{CheckRequests, Checker},
+    session::Session,
     snapshot, usage, volumes,
     warnings::WarningCache,
     watch_cache::{self, WatchCache},
@@ -48,6 +60,9 @@ const UNREACHABLE_AFTER: Duration = Duration::from_secs(15);
 /// Limit for the first complete list of nodes and pods.
 const LIST_TIMEOUT: Duration = Duration::from_mins(2);
 
+/// How long the first snapshot waits for ReplicaSets and Jobs, without which it names other workloads.
+const OWNERS_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Objects in one page of a list. The full objects of a page are in memory together, and a page
 /// of the largest that are not truncated must be within the [`limits`].
 const PAGE_SIZE: u32 = 50;
@@ -59,6 +74,7 @@ const RELIST_INTERVAL: Duration = Duration::from_mins(5);
 const MAX_NODES: usize = 2000;
 const MAX_PODS: usize = 60_000;
 const MAX_VOLUMES: usize = 60_000;
+const MAX_OWNERS: usize = 60_000;
 const MAX_OTHER_OBJECTS: usize = 10_000;
 
 /// Limits on the summaries of one kind. That of a typical pod takes about 1 KiB.
@@ -96,7 +112,7 @@ impl ClusterApi for KubeApi {
         requests: &mut CheckRequests,
         on_update: &mut (dyn FnMut(ClusterStatus) + Send),
     ) -> WatchError {
-        let config = match sanitized_config(pool, &kubeconfig).await {
+        let mut config = match sanitized_config(&kubeconfig).await {
             Ok(config) => config,
             Err(error) => {
                 let reason = format!("invalid kubeconfig for pool `{}`: {error}", pool.name);
@@ -104,6 +120,8 @@ impl ClusterApi for KubeApi {
             }
         };
 
+        // The client connects to 127.0.0.1, so the name to verify cannot come from its URL.
+        config.tls_server_name = Some(pool.tls_name());
         let port = config.cluster_url.port_u16().unwrap_or(API_PORT);
         // kube-apiserver listens on all addresses, including loopback.
         let forward = match self.ssh.forward(control_plane, "127.0.0.1", port).await {
@@ -142,6 +160,16 @@ impl ClusterApi for KubeApi {
             control_plane.name
         ))
     }
+
+    async fn open_session(
+        &self,
+        control_plane: &Server,
+        call: &Script,
+    ) -> Result<Box<dyn ClusterWrite>, SessionError> {
+        Ok(Box::new(
+            Session::open(&self.ssh, control_plane, call).await?,
+        ))
+    }
 }
 
 /// Returns a client once the API server has responded through the tunnel on the local `port`.
@@ -155,10 +183,7 @@ async fn connect(mut config: Config, port: u16) -> Result<Client, String> {
 
 /// Builds a client configuration from inline credentials only. The kubeconfig comes from a server
 /// and is untrusted, so exec plugins, local file paths, proxies and TLS opt-outs are removed.
-async fn sanitized_config(
-    pool: &Pool,
-    kubeconfig: &SecretString,
-) -> Result<Config, KubeconfigError> {
+pub(super) async fn sanitized_config(kubeconfig: &SecretString) -> Result<Config, KubeconfigError> {
     let mut kubeconfig = Kubeconfig::from_yaml(kubeconfig.expose_secret())?;
 
     for user in kubeconfig
@@ -187,19 +212,16 @@ async fn sanitized_config(
     let mut config = Config::from_custom_kubeconfig(kubeconfig, &options).await?;
     config.proxy_url = None;
     config.accept_invalid_certs = false;
-
-    // The client connects to 127.0.0.1, so the name to verify cannot come from its URL.
-    config.tls_server_name = Some(pool.tls_name());
     config.connect_timeout = Some(REQUEST_TIMEOUT);
     Ok(config)
 }
 
 /// Publishes snapshots until the API becomes unreachable or exceeds a limit.
 ///
-/// The first snapshot is published as soon as the nodes and pods are listed. After that, changes are
-/// combined into at most one snapshot a second. A failed request is retried, and ends the watch only
-/// if the API stays silent or the first list takes too long. `is_connected` reports whether the SSH
-/// tunnel is still open.
+/// The first snapshot is published as soon as the nodes, the pods and their owners are listed. After
+/// that, changes are combined into at most one snapshot a second. A failed request is retried, and ends
+/// the watch only if the API stays silent or the first list takes too long. `is_connected` reports
+/// whether the SSH tunnel is still open.
 pub async fn stream_snapshots(
     client: Client,
     pool: &Pool,
@@ -234,10 +256,16 @@ pub async fn stream_snapshots(
                 state.apply(event, |event| caches.nodes.apply(event, snapshot::summarize_node));
             }
             event = events.pods.try_next() => {
-                state.apply(event, |event| caches.pods.apply(event, pods::summarize_pod));
+                state.apply(event, |event| caches.apply_pod(event));
+            }
+            event = events.replica_sets.try_next() => {
+                state.apply_optional(event, &mut caches.replica_sets, summarize_owner);
+            }
+            event = events.jobs.try_next() => {
+                state.apply_optional(event, &mut caches.jobs, summarize_owner);
             }
             event = events.budgets.try_next() => {
-                state.apply_optional(event, &mut caches.budgets, pdb::summarize_pdb);
+                state.apply_optional(event, &mut caches.budgets, Budget::of);
             }
             event = events.volumes.try_next() => {
                 state.apply_optional(event, &mut caches.volumes, volumes::summarize_volume);
@@ -295,23 +323,28 @@ pub async fn stream_snapshots(
         if let Some(reason) = violation.get() {
             return WatchError::OverLimit(reason.clone());
         }
-        if let Err(reason) = caches.enforce_limits() {
+        if let Err(reason) = caches.enforce_limits(&mut events) {
             return WatchError::OverLimit(reason);
+        }
+
+        if !caches.owners().are_listed() && state.started.elapsed() < OWNERS_TIMEOUT {
+            continue;
+        }
+        let is_due = state.changed && state.may_publish;
+        if is_due && caches.objects().is_some() {
+            caches.resolve_workloads();
         }
 
         let Some(objects) = caches.objects() else {
             continue;
         };
         checker.start_due(objects);
-        if !state.changed || !state.may_publish {
+        if !is_due {
             continue;
         }
 
-        let warnings = Some(&caches.warnings);
-        let mut status =
-            snapshot::build_status(objects, warnings, &pool.patching, state.observed_at);
+        let mut status = caches.status(objects, pool, state.observed_at);
         status.replacements = checker.queue.results();
-        status.omissions = caches.omissions();
         status.addons.clone_from(&addons);
         if let Some(backends) = &backends {
             backends.record(&mut status);
@@ -348,6 +381,8 @@ struct Events {
     client: Client,
     nodes: EventStream<Node>,
     pods: EventStream<Pod>,
+    replica_sets: EventStream<PartialObjectMeta<ReplicaSet>>,
+    jobs: EventStream<PartialObjectMeta<Job>>,
     budgets: EventStream<PodDisruptionBudget>,
     volumes: EventStream<PersistentVolume>,
     claims: EventStream<PersistentVolumeClaim>,
@@ -361,6 +396,8 @@ impl Events {
         Self {
             nodes: watch_all(&client, None),
             pods: watch_all(&client, None),
+            replica_sets: watch_all(&client, None),
+            jobs: watch_all(&client, None),
             budgets: watch_all(&client, None),
             volumes: watch_all(&client, None),
             claims: watch_all(&client, None),
@@ -377,6 +414,8 @@ impl Events {
         let client = &self.client;
         relist_if_incomplete(client, &mut self.nodes, &caches.nodes);
         relist_if_incomplete(client, &mut self.pods, &caches.pods);
+        relist_if_incomplete(client, &mut self.replica_sets, &caches.replica_sets);
+        relist_if_incomplete(client, &mut self.jobs, &caches.jobs);
         relist_if_incomplete(client, &mut self.budgets, &caches.budgets);
         relist_if_incomplete(client, &mut self.volumes, &caches.volumes);
         relist_if_incomplete(client, &mut self.claims, &caches.claims);
@@ -395,11 +434,29 @@ where
     }
 }
 
+/// Enforces the limits of a kind that must never end the watch. If no single origin is to blame, the
+/// kind becomes unknown until the next relist.
+fn suspend_if_too_large<K, T>(events: &mut EventStream<K>, cache: &mut WatchCache<T>)
+where
+    K: Send + 'static,
+    T: PartialEq + Debug,
+{
+    if let Err(reason) = cache.enforce_limits() {
+        tracing::warn!("{reason}");
+        cache.omit_all();
+        *events = stream::pending().boxed();
+    }
+}
+
 /// The summaries of all watched objects.
 struct Caches {
     nodes: WatchCache<NodeStatus>,
     pods: WatchCache<pods::CachedPod>,
-    budgets: WatchCache<pdb::CachedPdb>,
+    /// The controller of each ReplicaSet.
+    replica_sets: WatchCache<Option<Owner>>,
+    /// The controller of each Job.
+    jobs: WatchCache<Option<Owner>>,
+    budgets: WatchCache<Budget>,
     volumes: WatchCache<volumes::CachedVolume>,
     claims: WatchCache<claims::CachedClaim>,
     /// Whether each storage class provisions volumes on demand.
@@ -413,12 +470,43 @@ impl Caches {
         Self {
             nodes: WatchCache::new("nodes", MAX_NODES, MAX_NODE_BYTES),
             pods: WatchCache::new("pods", MAX_PODS, MAX_POD_BYTES),
+            replica_sets: WatchCache::new("ReplicaSets", MAX_OWNERS, MAX_OTHER_BYTES),
+            jobs: WatchCache::new("Jobs", MAX_OWNERS, MAX_OTHER_BYTES),
             budgets: WatchCache::new("PodDisruptionBudgets", MAX_OTHER_OBJECTS, MAX_OTHER_BYTES),
             volumes: WatchCache::new("PersistentVolumes", MAX_VOLUMES, MAX_VOLUME_BYTES),
             claims: WatchCache::new("PersistentVolumeClaims", MAX_VOLUMES, MAX_OTHER_BYTES),
             classes: WatchCache::new("StorageClasses", MAX_OTHER_OBJECTS, MAX_OTHER_BYTES),
             daemon_sets: WatchCache::new("DaemonSets", MAX_OTHER_OBJECTS, MAX_OTHER_BYTES),
             warnings: WarningCache::default(),
+        }
+    }
+
+    fn owners(&self) -> CachedOwners<'_> {
+        CachedOwners::new(&self.replica_sets, &self.jobs)
+    }
+
+    /// Applies an event to the pods, and returns whether they have changed.
+    fn apply_pod(&mut self, event: watcher::Event<Pod>) -> bool {
+        let ends_list = matches!(event, watcher::Event::InitDone);
+        let owners = CachedOwners::new(&self.replica_sets, &self.jobs);
+        let has_changed = self.pods.apply(event, |pod| {
+            let mut summary = pods::summarize_pod(pod);
+            owners.resolve(&mut summary);
+            summary
+        });
+
+        // A check can start before the next snapshot, and must find the pods of its workload.
+        if ends_list {
+            self.resolve_workloads();
+        }
+        has_changed
+    }
+
+    /// Updates the workloads of all pods, because a pod can be seen before its ReplicaSet or Job.
+    fn resolve_workloads(&mut self) {
+        let owners = CachedOwners::new(&self.replica_sets, &self.jobs);
+        for pod in self.pods.summaries_mut() {
+            owners.resolve(pod);
         }
     }
 
@@ -435,8 +523,25 @@ impl Caches {
         })
     }
 
+    /// Builds the part of a snapshot that comes from the caches. `objects` is [`Self::objects`].
+    fn status(
+        &self,
+        objects: snapshot::CachedObjects<'_>,
+        pool: &Pool,
+        observed_at: Timestamp,
+    ) -> ClusterStatus {
+        ClusterStatus {
+            owners_unknown: !self.owners().are_listed(),
+            omissions: self.omissions(),
+            ..snapshot::build_status(objects, Some(&self.warnings), &pool.patching, observed_at)
+        }
+    }
+
     /// Omits objects until each cache is within its limits. Fails if the cluster as a whole is too large.
-    fn enforce_limits(&mut self) -> Result<(), String> {
+    fn enforce_limits(&mut self, events: &mut Events) -> Result<(), String> {
+        suspend_if_too_large(&mut events.replica_sets, &mut self.replica_sets);
+        suspend_if_too_large(&mut events.jobs, &mut self.jobs);
+
         self.nodes.enforce_limits()?;
         self.pods.enforce_limits()?;
         self.budgets.enforce_limits()?;
@@ -467,6 +572,7 @@ impl Caches {
     /// Returns the value of [`ClusterStatus::omissions`].
     fn omissions(&self) -> Vec<Omission> {
         let mut all: Vec<_> = self.pods.missing().collect();
+        all.extend(self.replica_sets.missing().chain(self.jobs.missing()));
         all.extend(self.nodes.missing().chain(self.nodes.truncated()));
         all.extend(self.budgets.missing().chain(self.budgets.truncated()));
         all.extend(self.volumes.missing().chain(self.volumes.truncated()));
@@ -583,5 +689,64 @@ async fn ping(client: &Client) -> Result<(), String> {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(error)) => Err(error.to_string()),
         Err(_) => Err(format!("timed out after {}s", REQUEST_TIMEOUT.as_secs())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn owned_by<K: DeserializeOwned>(name: &str, kind: &str, owner: &str) -> K {
+        let owner: Value =
+            json!({"apiVersion": "apps/v1", "kind": kind, "name": owner, "controller": true});
+        let metadata = json!({"namespace": "a", "name": name, "ownerReferences": [owner]});
+        serde_json::from_str(&json!({"metadata": metadata}).to_string()).unwrap()
+    }
+
+    #[test]
+    fn pod_follows_a_replica_set_that_is_seen_later() {
+        let pod = || watcher::Event::Apply(owned_by("pod", "ReplicaSet", "shop-5d9f"));
+        let workload = |caches: &Caches| {
+            caches.pods.items().unwrap()["a/pod"]
+                .template
+                .workload
+                .key()
+        };
+
+        let mut caches = Caches::new();
+        caches.apply_pod(watcher::Event::InitDone);
+        caches.apply_pod(pod());
+        assert_eq!(workload(&caches), "a/ReplicaSet/shop-5d9f");
+
+        let set: PartialObjectMeta<ReplicaSet> = owned_by("shop-5d9f", "Deployment", "shop");
+        for event in [watcher::Event::InitApply(set), watcher::Event::InitDone] {
+            caches.replica_sets.apply(event, summarize_owner);
+        }
+        caches.resolve_workloads();
+        assert_eq!(workload(&caches), "a/Deployment/shop");
+
+        // An update of the pod keeps its workload.
+        caches.apply_pod(pod());
+        assert_eq!(workload(&caches), "a/Deployment/shop");
+    }
+
+    #[test]
+    fn too_many_owners_become_unknown_until_the_next_relist() {
+        let mut cache = WatchCache::new("Jobs", 100, MAX_OTHER_BYTES);
+        cache.apply::<PartialObjectMeta<Job>>(watcher::Event::InitDone, summarize_owner);
+        for number in 0..=100 {
+            let mut job: PartialObjectMeta<Job> = owned_by("job", "CronJob", "backup");
+            job.metadata.namespace = Some(format!("team-{number}"));
+            cache.apply(watcher::Event::Apply(job), summarize_owner);
+        }
+
+        let mut events: EventStream<PartialObjectMeta<Job>> = stream::empty().boxed();
+        suspend_if_too_large(&mut events, &mut cache);
+        assert!(cache.items().is_none() && cache.is_incomplete());
+
+        let omission = cache.missing().next().unwrap();
+        assert_eq!(omission.to_string(), "the cluster has too many Jobs");
     }
 }

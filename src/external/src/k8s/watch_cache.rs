@@ -14,7 +14,7 @@ use pooldeck_model::{
     cluster::omission::{Omission, Origin},
 };
 
-use super::{origin::Watched, oversized};
+use super::origin::Watched;
 
 /// Summaries by `NAMESPACE/NAME`. A relist is staged and swapped in atomically, so readers never
 /// see a partial list. It needs up to twice the memory.
@@ -61,15 +61,14 @@ impl<T: PartialEq + Debug> Summaries<T> {
     }
 
     /// Adds or replaces an object, and returns whether that is a visible change.
-    fn insert<K: Watched>(&mut self, mut object: K, summarize: fn(&K) -> T) -> bool {
-        oversized::truncate_owners(object.meta_mut());
-        let name = name(&object);
-        let summary = summarize(&object);
+    fn insert<K: Watched>(&mut self, object: &K, summarize: impl Fn(&K) -> T) -> bool {
+        let name = object.key();
+        let summary = summarize(object);
         let entry = Entry {
             origin: object.origin(),
             bytes: size(&name, &summary),
             is_in_use: object.is_in_use(),
-            is_truncated: oversized::is_truncated(object.meta()),
+            is_truncated: pooldeck_cluster::objects::is_truncated(object.meta()),
         };
         if self.items.get(&name) == Some(&summary) && self.entries.get(&name) == Some(&entry) {
             return false;
@@ -134,7 +133,7 @@ pub(super) fn dominant<K>(amounts: BTreeMap<K, usize>) -> Option<K> {
 }
 
 /// Estimates the memory of a summary from its `Debug` output, which covers every copied string.
-fn size(name: &str, summary: &dyn Debug) -> usize {
+pub(super) fn size(name: &str, summary: &dyn Debug) -> usize {
     struct Counter(usize);
 
     impl Write for Counter {
@@ -167,10 +166,21 @@ impl<T: PartialEq + Debug> WatchCache<T> {
         self.synced.then_some(&self.current.items)
     }
 
+    /// Returns the summaries for an update in place. The limits keep counting their original size.
+    pub(super) fn summaries_mut(&mut self) -> impl Iterator<Item = &mut T> {
+        self.current.items.values_mut()
+    }
+
     /// Resets the cache to unknown and returns whether it was synced.
     pub(super) fn invalidate(&mut self) -> bool {
         let empty = Self::new(self.kind, self.max_count, self.max_bytes);
         std::mem::replace(self, empty).synced
+    }
+
+    /// Resets the cache to unknown, and records that the cluster as a whole has too many objects.
+    pub(super) fn omit_all(&mut self) {
+        self.invalidate();
+        self.current.incomplete.insert(Origin::Cluster);
     }
 
     pub(super) fn origin_of(&self, name: &str) -> Option<&Origin> {
@@ -235,16 +245,20 @@ impl<T: PartialEq + Debug> WatchCache<T> {
     }
 
     /// Applies an event and returns whether the visible contents changed.
-    pub(super) fn apply<K: Watched>(&mut self, event: Event<K>, summarize: fn(&K) -> T) -> bool {
+    pub(super) fn apply<K: Watched>(
+        &mut self,
+        event: Event<K>,
+        summarize: impl Fn(&K) -> T,
+    ) -> bool {
         match event {
-            Event::Apply(object) => self.current.insert(object, summarize),
-            Event::Delete(object) => self.current.remove(&name(&object)),
+            Event::Apply(object) => self.current.insert(&object, summarize),
+            Event::Delete(object) => self.current.remove(&object.key()),
             Event::Init => {
                 self.staged = Summaries::new();
                 false
             }
             Event::InitApply(object) => {
-                self.staged.insert(object, summarize);
+                self.staged.insert(&object, summarize);
                 false
             }
             Event::InitDone => {
@@ -261,7 +275,7 @@ impl<T: PartialEq + Debug> WatchCache<T> {
     }
 }
 
-/// Returns the cache key of an object, under which it is also displayed.
+/// Returns `NAMESPACE/NAME` of an object, or only its name, without characters that are unsafe to display.
 pub(super) fn name(object: &impl Resource) -> String {
     let name = RemoteName::sanitize(&object.name_any());
     match object.namespace() {

@@ -132,6 +132,15 @@ impl ConnectionPool {
         }
     }
 
+    /// Returns the first connection from `index` on which a session is free, or else the last.
+    pub(super) fn first_free(&self, server: &Server, index: usize) -> usize {
+        let server = &self.with_current_access(server);
+        let is_free = |index: &usize| self.host(server, *index).sessions.available_permits() > 0;
+        (index..MAX_CONNECTIONS)
+            .find(is_free)
+            .unwrap_or(MAX_CONNECTIONS - 1)
+    }
+
     /// Waits for a free session, connecting first if necessary.
     pub(super) async fn acquire(
         &self,

@@ -39,7 +39,7 @@ const NETWORK_GRACE_SECS: u64 = 45;
 const MAX_OUTPUT_BYTES: usize = 64 * 1024;
 
 /// Size limit for probe output and fetched secrets.
-const MAX_FETCH_BYTES: usize = 1024 * 1024;
+pub(crate) const MAX_FETCH_BYTES: usize = 1024 * 1024;
 
 /// Delays before each reconnect when a session cannot be opened.
 const RECONNECT_DELAYS_MS: [u64; 4] = [50, 100, 200, 400];
@@ -216,6 +216,33 @@ impl OpenSsh {
         // The variables and the output may be secret, so neither is logged.
         debug!(code = output.code, "script exited");
         Ok(output)
+    }
+
+    /// Starts a script that may run for an hour, on a connection from `index`. With `reads_stdin`, it gets the session's stdin.
+    pub(super) async fn start_transfer<'a>(
+        &self,
+        server: &'a Server,
+        index: usize,
+        script: &Script,
+        reads_stdin: bool,
+    ) -> Result<RemoteCommand<'a>, TransportError> {
+        let text = self.render(server, script)?;
+        let limit = TRANSFER_TIMEOUT_SECS.to_string();
+        let variables = [
+            ("VERB", script.verb.as_str()),
+            ("LIMIT", &limit),
+            ("SCRIPT", &text),
+            ("STREAM", if reads_stdin { "1" } else { "" }),
+            ("SECRET", secret(script)),
+        ];
+
+        // The short timeout covers only the start. The server enforces `LIMIT` on the rest.
+        let fragments = [shell::PROXIES, shell::EXEC];
+        Self::with_timeout(
+            server,
+            self.start_command(server, index, &variables, &fragments),
+        )
+        .await
     }
 
     /// Requests a sample from the server's sampler, starting one if necessary.
@@ -402,21 +429,8 @@ impl Transport for OpenSsh {
         script: &Script,
         stream: Stream<'_>,
     ) -> Result<ScriptOutput, TransportError> {
-        let text = self.render(server, script)?;
-        let limit = TRANSFER_TIMEOUT_SECS.to_string();
         let is_upload = matches!(stream, Stream::Upload(_));
-        let variables = [
-            ("VERB", script.verb.as_str()),
-            ("LIMIT", &limit),
-            ("SCRIPT", &text),
-            ("STREAM", if is_upload { "1" } else { "" }),
-            ("SECRET", secret(script)),
-        ];
-
-        // The short timeout covers only the start. The server enforces `LIMIT` on the rest.
-        let fragments = [shell::PROXIES, shell::EXEC];
-        let started = self.start_command(server, 0, &variables, &fragments);
-        let command = Self::with_timeout(server, started).await?;
+        let command = self.start_transfer(server, 0, script, is_upload).await?;
         let output = command.transfer(stream).await?;
         debug!(code = output.code, "transfer ended");
         Ok(output)

@@ -19,6 +19,7 @@ use std::{
 
 use openssh::{Child, ChildStderr, ChildStdin, ChildStdout, Session, Stdio};
 use pooldeck_model::{ConnectErrorKind, Diagnostic, ErrorKind, Server};
+use secrecy::SecretString;
 use tokio::{
     io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::TcpStream,
@@ -28,7 +29,7 @@ use tokio::{
 };
 
 use super::{
-    ScriptOutput, Stream, TransportError,
+    OutputTail, ScriptOutput, Stream, TransportError,
     connection::SshConnection,
     connection_pool::SessionPermit,
     error,
@@ -38,6 +39,8 @@ use super::{
 };
 
 const MAX_LINE_BYTES: usize = 16 * 1024;
+/// A header has a kubeconfig, whose CA can be a bundle.
+const MAX_HEADER_BYTES: usize = 256 * 1024;
 const CHUNK_BYTES: usize = 8 * 1024;
 const MAX_STDERR_BYTES: usize = 4 * 1024;
 
@@ -58,6 +61,24 @@ pub(super) struct RemoteCommand<'a> {
     output: BufReader<ChildStdout>,
     stderr: JoinHandle<String>,
     open: SessionGuard,
+}
+
+/// The stdin and stdout of a command that relays a connection. Dropping it ends the command.
+pub(super) struct Pipe {
+    output: BufReader<ChildStdout>,
+    open: SessionGuard,
+}
+
+impl Pipe {
+    /// Copies between `stream` and the command until either side closes.
+    pub(super) async fn connect(mut self, mut stream: TcpStream) {
+        let Some(open) = &mut self.open.0 else { return };
+        let (mut reader, mut writer) = stream.split();
+        tokio::select! {
+            _ = tokio::io::copy(&mut reader, &mut open.stdin) => (),
+            _ = tokio::io::copy_buf(&mut self.output, &mut writer) => (),
+        }
+    }
 }
 
 /// The result of a command that has run to its end.
@@ -312,13 +333,40 @@ impl<'a> RemoteCommand<'a> {
         })
     }
 
-    /// Copies between `stream` and the command's stdin and stdout until either side closes.
-    pub(super) async fn pipe(mut self, mut stream: TcpStream) {
-        let Some(open) = &mut self.open.0 else { return };
-        let (mut reader, mut writer) = stream.split();
-        tokio::select! {
-            _ = tokio::io::copy(&mut reader, &mut open.stdin) => (),
-            _ = tokio::io::copy_buf(&mut self.output, &mut writer) => (),
+    /// Reads up to the first line that starts with `prefix`, and returns the rest of that line. The
+    /// inner error is the result of a script that has exited instead.
+    ///
+    /// # Errors
+    /// If the output ends without an exit code.
+    pub(super) async fn header(
+        &mut self,
+        prefix: &str,
+    ) -> Result<Result<SecretString, ScriptOutput>, TransportError> {
+        let mut output = OutputTail::default();
+        let mut line = Vec::new();
+        while line_up_to(MAX_HEADER_BYTES, &mut self.output, &mut line).await {
+            let text = String::from_utf8_lossy(&std::mem::take(&mut line)).into_owned();
+            if let Some(header) = text.strip_prefix(prefix) {
+                return Ok(Ok(header.into()));
+            }
+
+            let code = text
+                .strip_prefix(&self.marker)
+                .and_then(|code| code.trim().parse().ok());
+            if let Some(code) = code {
+                let output = output.text().trim_end().to_owned();
+                return Ok(Err(ScriptOutput { code, output }));
+            }
+            output.push(text);
+        }
+        Err(self.diagnose().await)
+    }
+
+    /// Returns the command's stdin and stdout.
+    pub(super) fn into_pipe(self) -> Pipe {
+        Pipe {
+            output: self.output,
+            open: self.open,
         }
     }
 
@@ -438,6 +486,15 @@ pub(super) async fn bounded_line(
     reader: &mut (impl AsyncBufRead + Unpin),
     line: &mut Vec<u8>,
 ) -> bool {
+    line_up_to(MAX_LINE_BYTES, reader, line).await
+}
+
+/// Reads one line, truncated to `max_bytes`. Returns false at EOF.
+async fn line_up_to(
+    max_bytes: usize,
+    reader: &mut (impl AsyncBufRead + Unpin),
+    line: &mut Vec<u8>,
+) -> bool {
     let mut read_any = false;
     loop {
         let chunk = match reader.fill_buf().await {
@@ -448,7 +505,7 @@ pub(super) async fn bounded_line(
 
         let end = chunk.iter().position(|c| *c == b'\n');
         let taken = end.unwrap_or(chunk.len());
-        let remaining = MAX_LINE_BYTES.saturating_sub(line.len());
+        let remaining = max_bytes.saturating_sub(line.len());
         line.extend_from_slice(&chunk[..taken.min(remaining)]);
 
         // Also consume what did not fit, so that it is not read as another line.

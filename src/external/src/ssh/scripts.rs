@@ -36,7 +36,10 @@ mod tests {
 
     #[test]
     fn every_action_has_its_script() {
-        for action in Action::ALL {
+        for action in Action::ALL
+            .into_iter()
+            .filter(|action| action.cluster_step().is_none())
+        {
             let text = render(file, &Script::new(action.script(), ScriptVerb::Apply));
             assert!(text.is_some(), "{action:?}");
         }

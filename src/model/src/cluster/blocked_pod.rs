@@ -1,11 +1,9 @@
-//! Why a pod is still on a node that is being drained, as reported by `assets/steps/node/drain.sh`.
+//! Why a pod is still on a node that is being drained.
 
 use std::fmt;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-
-use crate::script::script_output::{self, RecordTag};
 
 /// A pod that holds up a drain.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -175,109 +173,6 @@ impl fmt::Display for BlockCause {
 }
 
 impl BlockedPod {
-    /// Returns the latest report in a drain's output: the `blocked` records after the last `pod` record.
-    pub fn parse_all(output: &str) -> Vec<Self> {
-        let mut pods = Vec::new();
-        for record in output.lines().filter_map(script_output::parse) {
-            match record {
-                (RecordTag::Pod, _) => pods.clear(),
-                (RecordTag::Blocked, text) => pods.extend(Self::parse(text)),
-                _ => (),
-            }
-        }
-        pods
-    }
-
-    /// Parses a `POD OWNER CAUSE DETAIL...` record from `drain.sh`. Returns `None` if it is malformed.
-    ///
-    /// In `db/pg-1 StatefulSet/pg pdb db/pg 1 2`, the PDB `db/pg` blocks the eviction of `db/pg-1`,
-    /// and 1 of the PDB's 2 pods is Ready. A final `unhealthy` would mean that `db/pg-1` is not.
-    pub fn parse(record: &str) -> Option<Self> {
-        let mut words = record.split_whitespace().map(str::to_owned);
-        let pod = words.next()?;
-        let owner = words.next()?;
-        let kind = words.next()?;
-        let details: Vec<_> = words.collect();
-
-        let cause = match (kind.as_str(), &details[..]) {
-            ("pdb", [name, ready, total, flags @ ..]) => BlockCause::Pdb {
-                name: name.clone(),
-                ready: ready.parse().ok()?,
-                total: total.parse().ok()?,
-                unhealthy: flags == ["unhealthy"],
-            },
-            ("multiple-pdbs", _) => BlockCause::MultiplePdbs { names: details },
-            ("finalizers", _) => BlockCause::Finalizers { names: details },
-            ("grace-period", [seconds]) => BlockCause::GracePeriod {
-                seconds: seconds.parse().ok()?,
-            },
-            ("stuck-terminating", []) => BlockCause::StuckTerminating,
-            ("kubelet-down", []) => BlockCause::KubeletDown,
-            ("webhook", [name, message @ ..]) => BlockCause::Webhook {
-                name: name.clone(),
-                message: message.join(" "),
-            },
-            ("data-loss", [loss]) => BlockCause::DataLoss {
-                loss: loss.parse().ok()?,
-            },
-            ("recreated", []) => BlockCause::Recreated,
-            ("api-error", _) => BlockCause::ApiError {
-                message: details.join(" "),
-            },
-            ("force-refused", _) => BlockCause::ForceRefused {
-                message: details.join(" "),
-            },
-            ("replacement", _) => BlockCause::Replacement {
-                message: details.join(" "),
-            },
-            ("closed-gate", _) => BlockCause::ClosedGate {
-                message: details.join(" "),
-            },
-            _ => return None,
-        };
-
-        Some(Self {
-            pod,
-            owner: owner.replacen('/', " ", 1),
-            cause,
-        })
-    }
-
-    /// Formats the pod as the drain script prints it.
-    pub fn to_line(&self) -> String {
-        let details = match &self.cause {
-            BlockCause::Pdb {
-                name,
-                ready,
-                total,
-                unhealthy,
-            } => {
-                let flag = if *unhealthy { " unhealthy" } else { "" };
-                format!("{name} {ready} {total}{flag}")
-            }
-            BlockCause::MultiplePdbs { names } | BlockCause::Finalizers { names } => {
-                names.join(" ")
-            }
-            BlockCause::GracePeriod { seconds } => seconds.to_string(),
-            BlockCause::Webhook { name, message } => format!("{name} {message}"),
-            BlockCause::DataLoss { loss } => loss.to_string(),
-            BlockCause::ApiError { message }
-            | BlockCause::ForceRefused { message }
-            | BlockCause::Replacement { message }
-            | BlockCause::ClosedGate { message } => message.clone(),
-            BlockCause::StuckTerminating | BlockCause::KubeletDown | BlockCause::Recreated => {
-                String::new()
-            }
-        };
-
-        let owner = self.owner.replacen(' ', "/", 1);
-        RecordTag::Blocked.record(&format!(
-            "{} {owner} {} {details}",
-            self.pod,
-            self.cause.kind()
-        ))
-    }
-
     /// Returns the word in `POOLDECK_OVERRIDE` that forces this pod: `CAUSE:POD`, except that a PDB
     /// is overridden as a whole, and a recreated pod or a replacement by its workload.
     pub fn override_key(&self) -> String {
@@ -344,7 +239,11 @@ mod tests {
             ("Deployment/pg", "pod db/pg-5d8f7c-x2x9k", true),
             ("Deployment/pg", "pod db/pg-backup-5d8f7c-x2x9k", false),
         ] {
-            let blocked = BlockedPod::parse(&format!("db/pg-1 {owner} pdb db/pg 1 2")).unwrap();
+            let blocked = BlockedPod {
+                pod: "db/pg-1".to_owned(),
+                owner: owner.replace('/', " "),
+                cause: BlockCause::StuckTerminating,
+            };
             assert_eq!(blocked.has_same_owner(object), expected, "{object}");
         }
     }

@@ -30,9 +30,6 @@ const MAX_MEMBERS: usize = 16;
 /// How many workloads one inspection counts the pods of.
 pub const MAX_WORKLOADS: usize = 16;
 
-/// The length of a namespace, a kind and a name together.
-const MAX_WORKLOAD_BYTES: usize = 340;
-
 /// Maximum length of [`OverlayStatus::unreachable`].
 const MAX_UNREACHABLE_NODES: usize = 200;
 
@@ -72,7 +69,7 @@ pub struct ControlPlaneStatus {
     /// The state of each of the pool's own gates, by its text.
     #[serde(default)]
     pub gates: BTreeMap<String, GateState>,
-    /// The pod counts of the workloads that the script was asked for, by `NAMESPACE/KIND/NAME`.
+    /// The pod counts of the workloads that a run has left unavailable, by `NAMESPACE/KIND/NAME`.
     #[serde(default)]
     pub workloads: BTreeMap<String, Replicas>,
 }
@@ -107,10 +104,8 @@ impl ControlPlaneStatus {
             .map(|(_, member)| member.address.to_string())
             .collect();
         let endpoint = has_load_balancer(pool).then(|| pool.api().to_string());
-        let gates: Vec<_> = pool.patching.gates.iter().map(Gate::record).collect();
 
         Script::new(Self::SCRIPT, ScriptVerb::Check)
-            .with("POOLDECK_GATES", &gates.join("\n"))
             .with("POOLDECK_POOL", &pool.name)
             .with("POOLDECK_CONTROL_PLANES", &addresses.join(" "))
             .with("POOLDECK_API", &endpoint.unwrap_or_default())
@@ -132,10 +127,6 @@ impl ControlPlaneStatus {
             let response = responses.get(&format!("api/{}", member.address));
             (name.clone(), response.map(drop))
         });
-        let gates = pool.patching.gates.iter().enumerate().map(|(index, gate)| {
-            let response = responses.get(&format!("gate/{index}")).map(sanitize);
-            (gate.to_string(), GateState::parse(response))
-        });
 
         let endpoint_error = if has_load_balancer(pool) {
             responses.get("endpoint").err()
@@ -144,8 +135,8 @@ impl ControlPlaneStatus {
         };
 
         Ok(Self {
-            gates: gates.collect(),
-            workloads: responses.workloads(),
+            gates: BTreeMap::new(),
+            workloads: BTreeMap::new(),
             etcd: (!pool.external_etcd).then(|| responses.etcd()),
             api_servers: api_servers.collect(),
             endpoint_error,
@@ -262,15 +253,6 @@ impl Responses<'_> {
             .map_err(|error| sanitize(&format!("invalid response: {error}")))
     }
 
-    /// Returns the pod counts of the first [`MAX_WORKLOADS`] workloads.
-    fn workloads(&self) -> BTreeMap<String, Replicas> {
-        self.0
-            .lines()
-            .filter_map(parse_workload)
-            .take(MAX_WORKLOADS)
-            .collect()
-    }
-
     /// Combines etcd's member list with its alarms and the status of each member.
     fn etcd(&self) -> Result<EtcdStatus, String> {
         let list: MemberList = self.json("members")?;
@@ -332,25 +314,6 @@ impl Responses<'_> {
         let bytes: u64 = self.get("quota").ok()?.trim().parse().ok()?;
         (bytes > 0).then_some(Bytes(bytes))
     }
-}
-
-/// Parses the line `workload/NAME ok WANTED AVAILABLE`. A deleted workload has no numbers.
-fn parse_workload(line: &str) -> Option<(String, Replicas)> {
-    let words: Vec<_> = line.strip_prefix("workload/")?.split_whitespace().collect();
-    let (name, replicas) = match words[..] {
-        [name, "ok"] => (name, Replicas::default()),
-        [name, "ok", wanted, available] => {
-            let wanted = wanted.parse().ok()?;
-            let available = available.parse().ok()?;
-            (name, Replicas { wanted, available })
-        }
-        _ => return None,
-    };
-
-    if name.len() > MAX_WORKLOAD_BYTES {
-        return None;
-    }
-    Some((name.to_owned(), replicas))
 }
 
 /// Truncates untrusted text and removes its control characters.

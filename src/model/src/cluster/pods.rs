@@ -79,6 +79,9 @@ pub struct EvictablePods {
     /// The Jobs to which those pods belong.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub awaited_jobs: BTreeSet<Workload>,
+    /// The finalizers of each deleted pod (`db/pg-0`) that only they keep on the node.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub held_by_finalizers: BTreeMap<String, Vec<String>>,
 }
 
 /// A kind of storage that does not follow a pod to another node.
@@ -169,9 +172,14 @@ impl NamedPod {
         storage
     }
 
+    /// Returns whether nothing recreates the pod: it has no controller, or that is another pod.
+    pub fn is_bare(&self) -> bool {
+        self.workload().is_bare_pod()
+    }
+
     /// Returns whether eviction permanently loses the pod or its data.
-    pub const fn loses_data(&self) -> bool {
-        self.local_data || self.local_volume || self.owner.is_none()
+    pub fn loses_data(&self) -> bool {
+        self.local_data || self.local_volume || self.is_bare()
     }
 
     /// Returns the pod's controller, or the pod itself if it has none.
@@ -187,18 +195,9 @@ impl NamedPod {
         }
     }
 
-    /// Returns the key under which an operator accepts data loss: `cache/StatefulSet/redis` or
-    /// `debug/Pod/shell`.
-    ///
-    /// Consent covers all pods of a workload. Losing a PersistentVolume needs separate consent, so
-    /// its key ends in `/volume`. `drain.sh` builds the same keys.
+    /// Returns the [key](Workload::consent_key) under which an operator accepts what the pod loses.
     pub fn workload_key(&self) -> String {
-        let (namespace, short_name) = self.name.split_once('/').unwrap_or(("", &self.name));
-        let suffix = if self.local_volume { "/volume" } else { "" };
-        match &self.owner {
-            Some(owner) => format!("{namespace}/{}{suffix}", owner.replacen(' ', "/", 1)),
-            None => format!("{namespace}/Pod/{short_name}{suffix}"),
-        }
+        self.workload().consent_key(self.local_volume)
     }
 }
 

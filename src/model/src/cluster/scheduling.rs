@@ -21,7 +21,8 @@ pub const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 pub struct Workload {
     pub namespace: String,
     pub name: String,
-    /// Such as `Deployment`. `Pod` for a bare pod and `Node` for a static pod.
+    /// Such as `Deployment`. `Pod` for a bare pod and `Node` for a static pod. A custom resource with
+    /// the name of a built-in kind has its API group appended: `StatefulSet.apps.kruise.io`.
     pub kind: String,
 }
 
@@ -36,9 +37,38 @@ impl Workload {
         }
     }
 
-    /// Returns whether its pods belong to their node, so that a drain ignores them.
+    pub fn named(namespace: &str, kind: &str, name: &str) -> Self {
+        Self {
+            namespace: namespace.to_owned(),
+            name: name.to_owned(),
+            kind: kind.to_owned(),
+        }
+    }
+
+    /// Returns `NAMESPACE/KIND/NAME`, which names it in consents, predictions and the records of steps.
+    pub fn key(&self) -> String {
+        format!("{}/{}/{}", self.namespace, self.kind, self.name)
+    }
+
+    /// Returns the key under which an operator accepts that its pods lose data: `cache/StatefulSet/redis`.
+    ///
+    /// Losing a PersistentVolume needs separate consent, so its key ends in `/volume`.
+    pub fn consent_key(&self, loses_volume: bool) -> String {
+        let suffix = if loses_volume { "/volume" } else { "" };
+        self.key() + suffix
+    }
+
+    /// Parses a [key](Self::key).
+    pub fn from_key(key: &str) -> Option<Self> {
+        let (namespace, rest) = key.split_once('/')?;
+        let (kind, name) = rest.split_once('/')?;
+        Some(Self::named(namespace, kind, name))
+    }
+
+    /// Returns whether its pods belong to their node, so that a drain ignores them. As for `kubectl
+    /// drain`, a DaemonSet of any API group counts.
     pub fn is_node_bound(&self) -> bool {
-        matches!(self.kind.as_str(), "DaemonSet" | "Node")
+        matches!(self.kind.as_str(), "DaemonSet" | "Node") || self.kind.starts_with("DaemonSet.")
     }
 
     pub fn is_bare_pod(&self) -> bool {

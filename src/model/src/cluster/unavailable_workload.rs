@@ -1,4 +1,4 @@
-//! Workloads that have lost available pods during a run, as `assets/steps/node/gate.sh` reports them.
+//! Workloads that have lost available pods during a run, as the gates and the final check report them.
 
 use std::fmt;
 
@@ -81,11 +81,12 @@ impl UnavailableWorkload {
 }
 
 /// Returns whether `part` could be a namespace, kind or name. It cannot be mistaken for a flag.
+/// The name of a PodDisruptionBudget is percent-encoded.
 fn is_name(part: &str) -> bool {
-    part.starts_with(|c: char| c.is_ascii_alphanumeric())
+    part.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '%')
         && part
             .chars()
-            .all(|c| c.is_ascii_alphanumeric() || ".-".contains(c))
+            .all(|c| c.is_ascii_alphanumeric() || ".-_%".contains(c))
 }
 
 /// Formats as `shop/Deployment/page has 0 of 2 pods available: REASON`.
@@ -128,6 +129,14 @@ mod tests {
             "a/*/c",
         ] {
             assert_eq!(workload(name).sanitized(), None, "{name}");
+        }
+    }
+
+    #[test]
+    fn percent_encoded_budget_name_is_accepted() {
+        for name in ["x%22", "a_b", "%2D-raw"] {
+            let key = format!("shop/PodDisruptionBudget/{name}");
+            assert!(workload(&key).sanitized().is_some(), "{name}");
         }
     }
 

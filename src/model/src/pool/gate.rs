@@ -22,7 +22,34 @@ const QUOTES: [char; 2] = ['\'', '"'];
 #[serde(try_from = "String", into = "String")]
 pub struct Gate {
     text: String,
-    record: String,
+    rule: GateRule,
+}
+
+/// What a [`Gate`] waits for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum GateRule {
+    Objects(ObjectGate),
+    /// A Job that is created from this CronJob must succeed.
+    Job {
+        namespace: String,
+        cron_job: String,
+    },
+}
+
+/// A comparison that each of the selected objects must pass.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ObjectGate {
+    /// The type, in any spelling that kubectl accepts.
+    pub resource: String,
+    pub namespace: Option<String>,
+    pub name: Option<String>,
+    /// A label selector.
+    pub selector: Option<String>,
+    /// The field, in the syntax of kubectl's `-o jsonpath`.
+    pub path: String,
+    pub value: String,
+    /// Whether the field must have that value, as opposed to any other.
+    pub must_equal: bool,
 }
 
 /// The current state of a gate. Each variant describes the first object in that state.
@@ -37,24 +64,6 @@ pub enum GateState {
     Exists(String),
     /// The gate could not be evaluated. Contains the error.
     Unknown(String),
-}
-
-impl GateState {
-    /// Parses `STATE TEXT`, as `assets/steps/standalone/inspect-control-plane.sh` prints it.
-    pub fn parse(response: Result<String, String>) -> Self {
-        let line = match response {
-            Ok(line) => line,
-            Err(error) => return Self::Unknown(error),
-        };
-
-        match line.split_once(' ') {
-            Some(("open", text)) => Self::Open(text.to_owned()),
-            Some(("closed", text)) => Self::Closed(text.to_owned()),
-            Some(("invalid", text)) => Self::Invalid(text.to_owned()),
-            Some(("exists", text)) => Self::Exists(text.to_owned()),
-            _ => Self::Unknown(line),
-        }
-    }
 }
 
 /// Formats the state to follow the gate in a sentence: `is open now: cm/vol (healthy)`.
@@ -79,10 +88,8 @@ impl Gate {
         )
     }
 
-    /// Returns the line that `assets/steps/node/gate.sh` reads, with `-` for an omitted field:
-    /// `is|not NAMESPACE NAME TYPE SELECTOR JSONPATH VALUE`, or `job NAMESPACE CRONJOB`.
-    pub fn record(&self) -> &str {
-        &self.record
+    pub const fn rule(&self) -> &GateRule {
+        &self.rule
     }
 }
 
@@ -104,9 +111,7 @@ fn unquote(text: &str) -> &str {
 
 /// The value of `--for`: a comparison of one field with a value.
 struct Condition<'a> {
-    /// `is` or `not`.
-    comparison: &'static str,
-    /// The field, in the syntax of kubectl's `-o jsonpath`.
+    must_equal: bool,
     path: String,
     value: &'a str,
 }
@@ -137,7 +142,7 @@ impl<'a> Condition<'a> {
         }
 
         Some(Self {
-            comparison: "is",
+            must_equal: true,
             path: format!("{{.status.conditions[?(@.type==\"{kind}\")].status}}"),
             value,
         })
@@ -152,9 +157,9 @@ impl<'a> Condition<'a> {
         }
 
         let rest = rest.trim_start_matches(QUOTES);
-        let (comparison, value) = match rest.strip_prefix("!=") {
-            Some(value) => ("not", unquote(value)),
-            None => ("is", unquote(rest.strip_prefix('=')?)),
+        let (must_equal, value) = match rest.strip_prefix("!=") {
+            Some(value) => (false, unquote(value)),
+            None => (true, unquote(rest.strip_prefix('=')?)),
         };
         // With a stray quote, `!=` would match every value.
         if value.is_empty() || value.contains(QUOTES) {
@@ -162,7 +167,7 @@ impl<'a> Condition<'a> {
         }
 
         Some(Self {
-            comparison,
+            must_equal,
             path: format!("{{.{path}}}"),
             value,
         })
@@ -197,8 +202,8 @@ fn parse_options<'a>(words: &[&'a str]) -> Result<Options<'a>, &'static str> {
     Ok(options)
 }
 
-/// Returns the [record](Gate::record) of a gate, or the reason why it is invalid.
-fn parse(words: &[&str]) -> Result<String, &'static str> {
+/// Returns the rule of a gate, or the reason why it is invalid.
+fn parse(words: &[&str]) -> Result<GateRule, &'static str> {
     // These flags of kubectl change nothing, because all namespaces and objects are the default.
     let words: Vec<_> = words
         .iter()
@@ -220,7 +225,7 @@ fn parse(words: &[&str]) -> Result<String, &'static str> {
     }
 
     let Some(from) = options.remove("--from") else {
-        return wait_record(&resource, namespace, &options);
+        return object_gate(&resource, namespace, &options).map(GateRule::Objects);
     };
 
     if resource == "job"
@@ -229,17 +234,20 @@ fn parse(words: &[&str]) -> Result<String, &'static str> {
         && let Some(name) = from.strip_prefix("cronjob/")
         && is_name(name)
     {
-        return Ok(format!("job {namespace} {name}"));
+        return Ok(GateRule::Job {
+            namespace: namespace.to_owned(),
+            cron_job: name.to_owned(),
+        });
     }
     Err("write `job --from cronjob/NAME -n NAMESPACE`")
 }
 
-/// Returns the record of a gate that waits for a condition on `resource`, which is `TYPE[/NAME]`.
-fn wait_record(
+/// Returns a gate that waits for a condition on `resource`, which is `TYPE[/NAME]`.
+fn object_gate(
     resource: &str,
     namespace: Option<&str>,
     options: &Options<'_>,
-) -> Result<String, &'static str> {
+) -> Result<ObjectGate, &'static str> {
     let (kind, name) = match resource.split_once('/') {
         Some((kind, name)) => (kind, Some(name)),
         None => (resource, None),
@@ -260,7 +268,7 @@ fn wait_record(
     }
 
     let Condition {
-        comparison,
+        must_equal,
         path,
         value,
     } = options
@@ -268,12 +276,15 @@ fn wait_record(
         .and_then(|text| Condition::parse(text))
         .ok_or("it needs `--for condition=TYPE[=False]` or `--for jsonpath={.PATH}=VALUE`")?;
 
-    let namespace = namespace.unwrap_or("-");
-    let name = name.unwrap_or("-");
-    let selector = selector.unwrap_or("-");
-    Ok(format!(
-        "{comparison} {namespace} {name} {kind} {selector} {path} {value}"
-    ))
+    Ok(ObjectGate {
+        resource: kind.to_owned(),
+        namespace: namespace.map(str::to_owned),
+        name: name.map(str::to_owned),
+        selector: selector.map(str::to_owned),
+        path,
+        value: value.to_owned(),
+        must_equal,
+    })
 }
 
 impl FromStr for Gate {
@@ -283,19 +294,19 @@ impl FromStr for Gate {
         let words: Vec<_> = text.split_whitespace().collect();
         let text = words.join(" ");
 
-        let record = if text.len() > MAX_LENGTH || text.contains(char::is_control) {
+        let rule = if text.len() > MAX_LENGTH || text.contains(char::is_control) {
             Err("it is too long, or has control characters")
         } else {
             parse(&words)
         };
-        let record = record.map_err(|reason| {
+        let rule = rule.map_err(|reason| {
             Diagnostic::invalid_input(
                 format!("invalid gate `{}`: {reason}", text.escape_debug()),
                 "write it like the arguments of `kubectl wait`, such as 'deployment/db -n shop --for condition=Available'",
             )
         })?;
 
-        Ok(Self { text, record })
+        Ok(Self { text, rule })
     }
 }
 
@@ -323,9 +334,31 @@ impl fmt::Display for Gate {
 mod tests {
     use super::*;
 
+    /// Lists the fields of a rule, with `-` for an omitted one.
+    fn fields(rule: &GateRule) -> String {
+        match rule {
+            GateRule::Job {
+                namespace,
+                cron_job,
+            } => format!("job {namespace} {cron_job}"),
+            GateRule::Objects(gate) => {
+                let comparison = if gate.must_equal { "is" } else { "not" };
+                let [namespace, name, selector] = [&gate.namespace, &gate.name, &gate.selector]
+                    .map(|field| field.as_deref().unwrap_or("-"));
+                let ObjectGate {
+                    resource,
+                    path,
+                    value,
+                    ..
+                } = gate;
+                format!("{comparison} {namespace} {name} {resource} {selector} {path} {value}")
+            }
+        }
+    }
+
     #[test]
-    fn converts_kubectl_syntax_to_records() {
-        for (text, record) in [
+    fn parses_the_syntax_of_kubectl() {
+        for (text, expected) in [
             (
                 "cephcluster/main -n rook-ceph --for jsonpath={.status.ceph.health}=HEALTH_OK",
                 "is rook-ceph main cephcluster - {.status.ceph.health} HEALTH_OK",
@@ -348,7 +381,7 @@ mod tests {
             ),
             ("job --from cronjob/check -n shop", "job shop check"),
         ] {
-            assert_eq!(text.parse::<Gate>().unwrap().record(), record);
+            assert_eq!(fields(text.parse::<Gate>().unwrap().rule()), expected);
         }
     }
 

@@ -80,4 +80,6 @@ pub mod exit {
     /// The claim has a newer epoch. The captain exits if the store confirms that epoch; otherwise
     /// the server waits for an operator.
     pub const FENCED: i32 = 79;
+    /// From `api-session.sh`: the cluster that the run destroys was already wiped manually.
+    pub const CLUSTER_GONE: i32 = 80;
 }

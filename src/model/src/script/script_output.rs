@@ -3,9 +3,7 @@
 //! A record is a line of the form `::TAG:: TEXT`, printed by `report` in `assets/steps/lib/lib.sh`.
 //! Every other line is free-form log output. The exit code says whether a failure is temporary.
 
-use crate::{
-    Diagnostic, ErrorKind, PreflightFinding, ServerName, cluster::blocked_pod::BlockedPod,
-};
+use crate::{Diagnostic, ErrorKind, PreflightFinding, ServerName};
 
 /// How many log lines are quoted as the cause of a failure.
 const CAUSE_LINES: usize = 3;
@@ -22,10 +20,6 @@ pub enum RecordTag {
     Hint,
     /// As the last line: the attempt ends without an error, but the step needs more time.
     Progress,
-    /// What a drain did with one pod.
-    Pod,
-    /// A [`BlockedPod`].
-    Blocked,
     /// A [`PreflightFinding`].
     Finding,
     /// The result of a step, as JSON.
@@ -59,8 +53,7 @@ pub fn records(output: &str, tag: RecordTag) -> impl Iterator<Item = &str> {
 pub fn display(line: &str) -> Option<String> {
     match parse(line) {
         None => Some(line.to_owned()),
-        Some((RecordTag::Pod | RecordTag::Progress, text)) => Some(text.to_owned()),
-        Some((RecordTag::Blocked, text)) => BlockedPod::parse(text).map(|pod| pod.to_string()),
+        Some((RecordTag::Progress, text)) => Some(text.to_owned()),
         Some((RecordTag::Finding, text)) => {
             PreflightFinding::parse(text).map(|finding| finding.to_string())
         }
@@ -157,7 +150,7 @@ mod tests {
     #[test]
     fn final_progress_record_is_not_a_failure() {
         let expected = Diagnostic::new(ErrorKind::InProgress, "not yet").with_cause("a");
-        assert_eq!(diagnose("::pod:: a\n::progress:: not yet"), expected);
+        assert_eq!(diagnose("a\n::progress:: not yet"), expected);
         assert_eq!(
             diagnose("::progress:: not yet\nKilled").kind,
             ErrorKind::StepFailed
@@ -175,7 +168,7 @@ mod tests {
 
     #[test]
     fn error_is_the_message_and_the_log_tail_is_the_cause() {
-        let output = "a\nb\n\nc\n::pod:: d\n::blocked:: pod=d\n::error:: timed out\n::hint:: retry";
+        let output = "a\nb\n\nc\nd\n::error:: timed out\n::hint:: retry";
         let expected = failure("timed out")
             .with_cause("b\nc\nd")
             .with_hint("retry");
@@ -214,11 +207,11 @@ mod tests {
     fn logs_do_not_show_record_syntax() {
         let lines = [
             "log",
-            "::pod:: a evicted",
-            "::blocked:: pod=b",
+            "::progress:: not yet",
+            "::result:: {}",
             "::hint:: wait",
         ];
         let shown: Vec<_> = lines.into_iter().filter_map(display).collect();
-        assert_eq!(shown, ["log", "a evicted", "hint: wait"]);
+        assert_eq!(shown, ["log", "not yet", "hint: wait"]);
     }
 }

@@ -66,6 +66,15 @@ impl Operation for SetScheduling {
             if node_changes.is_empty() && !must_switch {
                 continue;
             }
+
+            // The node can add to its own list of managed marks, so the step removes only those that
+            // this preview shows.
+            let removed = node_changes
+                .iter()
+                .filter(|entry| entry.change == Change::Remove)
+                .map(|entry| entry.mark.as_str());
+            let removed = removed.collect::<Vec<_>>().join(" ");
+            variables.insert("POOLDECK_REMOVED".to_owned(), removed);
             changes.extend(node_changes);
 
             if must_switch {

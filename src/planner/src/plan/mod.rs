@@ -50,7 +50,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::context::{ControlPlaneCount, PlanContext};
 use self::{
-    checks::{availability, health, local_volumes, next_boot, preflight, stored_data},
+    checks::{availability, health, local_volumes, next_boot, preflight, removal, stored_data},
     draft::Draft,
     procedures::{gates, gpus, power, reuse},
     script::env,
@@ -98,6 +98,7 @@ pub(crate) fn complete<R: PlanRequest>(
     next_boot::note_node_names(&mut draft);
     availability::warn_unavailable(&mut draft, context);
     preflight::add_cautions(&mut draft, context);
+    removal::warn_held_pods(&mut draft, context);
     draft.note_node_test();
     gates::evaluate(&mut draft, context)?;
     gates::describe(&mut draft, context);

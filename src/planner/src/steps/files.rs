@@ -1,6 +1,6 @@
 //! Embeds the files of `assets/steps/` that are not the script of a step.
 
-use super::{Action, ScriptFile};
+use super::{Action, Implementation, ScriptFile};
 
 /// Embeds `assets/steps/programs/NAME`.
 macro_rules! program {
@@ -15,6 +15,7 @@ macro_rules! program {
 /// Scripts that run outside plans.
 const STANDALONE_SCRIPTS: &[ScriptFile] = &[
     script!("standalone", "access"),
+    script!("standalone", "api-session"),
     script!("standalone", "approve-certificates"),
     script!("standalone", "check-packages"),
     script!("standalone", "collect-logs"),
@@ -27,7 +28,9 @@ const STANDALONE_SCRIPTS: &[ScriptFile] = &[
     script!("standalone", "host-history"),
     script!("standalone", "inspect-control-plane"),
     script!("standalone", "kubeconfig"),
+    script!("standalone", "manual-kubectl"),
     script!("standalone", "probe"),
+    script!("standalone", "query-control-plane"),
     script!("standalone", "token"),
     script!("standalone", "upload-manual"),
     script!("standalone", "upload-state"),
@@ -41,18 +44,14 @@ const LIBRARIES: &[ScriptFile] = &[
     script!("lib", "cleanup-lib"),
     script!("lib", "config-patch-lib"),
     script!("lib", "containerd-lib"),
-    script!("lib", "detach-lib"),
     script!("lib", "dnf-lib"),
     script!("lib", "drill-lib"),
     script!("lib", "encryption-lib"),
     script!("lib", "etcd-lib"),
     script!("lib", "firewall-lib"),
-    script!("lib", "gate-lib"),
-    script!("lib", "gpus-lib"),
     script!("lib", "host-settings-lib"),
     script!("lib", "install-lib"),
     script!("lib", "installed-lib"),
-    script!("lib", "labels-lib"),
     script!("lib", "lib"),
     script!("lib", "network-state-lib"),
     script!("lib", "next-boot-lib"),
@@ -61,18 +60,13 @@ const LIBRARIES: &[ScriptFile] = &[
     script!("lib", "prestop-lib"),
     script!("lib", "reboot-lib"),
     script!("lib", "registry-lib"),
-    script!("lib", "replacements-lib"),
     script!("lib", "rollout-lib"),
     script!("lib", "security-lib"),
     script!("lib", "shutdown-lib"),
     script!("lib", "signing-key-lib"),
     script!("lib", "source-check-lib"),
     script!("lib", "sources-lib"),
-    script!("lib", "startup-lib"),
-    script!("lib", "stopped-pods-lib"),
     script!("lib", "upgrade-lib"),
-    script!("lib", "workload-cause-lib"),
-    script!("lib", "workloads-lib"),
 ];
 
 /// Files whose text a script gets in a variable.
@@ -89,53 +83,38 @@ const PROGRAMS: &[ScriptFile] = &[
     program!("failed-plugin.awk"),
     program!("describe-nodes.gotmpl"),
     program!("discover-nodes.gotmpl"),
-    program!("drain-local-claims.gotmpl"),
-    program!("drain-next-pods.awk"),
-    program!("drain-pdbs.gotmpl"),
-    program!("drain-pods.gotmpl"),
     program!("drill-load.sh"),
     program!("drill-report.awk"),
     program!("events.gotmpl"),
-    program!("evicted-jobs.awk"),
     program!("firewalld-zones.awk"),
-    program!("gate-other-controllers.awk"),
-    program!("gate-result.awk"),
-    program!("gate-summary.awk"),
-    program!("gate-unavailable-workloads.awk"),
     program!("host-paths.awk"),
     program!("hosts-without-block.awk"),
-    program!("interrupted-pods.awk"),
-    program!("job-counts.awk"),
-    program!("label-changes.awk"),
-    program!("labels-and-taints.gotmpl"),
     program!("last-error.awk"),
-    program!("missing-pods.awk"),
     program!("no-proxy-matches.awk"),
-    program!("node-allocatable.gotmpl"),
-    program!("node-summary.gotmpl"),
     program!("object-references.awk"),
     program!("pgp-keys.awk"),
     program!("reconcile-cluster-nodes.gotmpl"),
     program!("remove-chains.awk"),
     program!("removed-apis.awk"),
-    program!("restarted-pods.awk"),
     program!("smoke-test-pod.sh"),
     program!("smoke-test-traffic.sh"),
     program!("split-apt-sources.awk"),
+    program!("starting-pods.awk"),
     program!("toml-set.awk"),
     program!("unclean-stops.awk"),
-    program!("unready-pods.awk"),
     program!("update-config-map-value.gotmpl"),
-    program!("verify-pool-problems.awk"),
-    program!("verify-pool-summary.gotmpl"),
     program!("volumes-to-retain.awk"),
-    program!("workload-pods.awk"),
 ];
 
 /// Returns the text of a file in any folder of `assets/steps/`. `name` is the file name, without
 /// `.sh` unless the file is in `programs/`.
 pub fn source(name: &str) -> Option<&'static str> {
-    let steps = Action::ALL.iter().map(|action| &action.spec().script);
+    let steps = Action::ALL
+        .iter()
+        .filter_map(|action| match &action.spec().implementation {
+            Implementation::Script(file) => Some(file),
+            Implementation::Cluster(_) => None,
+        });
     let mut files = steps
         .chain(STANDALONE_SCRIPTS)
         .chain(LIBRARIES)

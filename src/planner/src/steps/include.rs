@@ -1,8 +1,8 @@
 //! Resolves the `# include:` lines with which a script names the files that it needs.
 //!
 //! A name without an extension, such as `apt-lib`, is a shell library, which can include others. A name
-//! with one, such as `drain-pods.gotmpl`, is a file in `assets/steps/programs/`. Its text becomes the
-//! value of a shell variable, here `DRAIN_PODS_GOTMPL`.
+//! with one, such as `events.gotmpl`, is a file in `assets/steps/programs/`. Its text becomes the
+//! value of a shell variable, here `EVENTS_GOTMPL`.
 
 use std::collections::BTreeSet;
 

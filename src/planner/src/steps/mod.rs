@@ -1,7 +1,8 @@
 //! The registry of steps and embedded scripts.
 //!
 //! To add a step, write its script in a folder of `assets/steps/`, describe it with a [`StepSpec`]
-//! in the module of the same name, and add one line to `registry!` below.
+//! in the module of the same name, and add one line to `registry!` below. A step that decides about
+//! Kubernetes objects is a [`ClusterStep`] instead of a script.
 
 /// Embeds `assets/steps/FOLDER/NAME.sh`. The folder is not part of the script's name.
 macro_rules! script {
@@ -43,7 +44,10 @@ pub use self::{
     files::source,
     include::{PROBE, Part, Sources, includes, parts},
     node::DRAIN_SECONDS,
-    spec::{AppliesTo, NodeEffect, Outage, Phase, RunsOn, ScriptFile, StepSpec, Undo},
+    spec::{
+        AppliesTo, ClusterStep, Implementation, NodeEffect, Outage, Phase, RunsOn, ScriptFile,
+        StepSpec, Undo,
+    },
 };
 
 /// Defines [`Action`], with one variant for each spec.
@@ -171,9 +175,21 @@ impl Action {
         Self::ALL.into_iter().find(|action| action.script() == name)
     }
 
-    /// Returns the script's file name without `.sh`.
+    /// Returns the name of its implementation: a script's file name without `.sh`, or that of a
+    /// [`ClusterStep`].
     pub const fn script(self) -> &'static str {
-        self.spec().script.name
+        match self.spec().implementation {
+            Implementation::Script(file) => file.name,
+            Implementation::Cluster(step) => step.name(),
+        }
+    }
+
+    /// Returns `None` if a script implements the action.
+    pub const fn cluster_step(self) -> Option<ClusterStep> {
+        match self.spec().implementation {
+            Implementation::Script(_) => None,
+            Implementation::Cluster(step) => Some(step),
+        }
     }
 
     pub const fn runs_on(self) -> RunsOn {
@@ -203,7 +219,10 @@ mod tests {
             let spec = action.spec();
             let texts = [spec.description, spec.label, spec.hint];
             assert!(!texts.contains(&""), "{action:?} lacks a text");
-            let has_undo = spec.script.source.contains("\nundo()");
+            let Implementation::Script(script) = spec.implementation else {
+                continue;
+            };
+            let has_undo = script.source.contains("\nundo()");
             assert!(
                 has_undo || spec.undo != Undo::Reversible,
                 "{action:?} lacks undo()"
@@ -220,7 +239,10 @@ mod tests {
                 json!({"script": action.script(), "runs_on": action.runs_on()}),
             )
         };
-        let expected = json!(BTreeMap::from(Action::ALL.map(entry)));
+        let scripts = Action::ALL
+            .into_iter()
+            .filter(|action| action.cluster_step().is_none());
+        let expected = json!(scripts.map(entry).collect::<BTreeMap<_, _>>());
         let stored = include_str!("../../../../tests/steps/registry.json");
         let stored: serde_json::Value = serde_json::from_str(stored).unwrap();
         assert!(

@@ -1,6 +1,6 @@
 //! Steps that inspect or change Node objects through the Kubernetes API.
 
-use super::{Action, AppliesTo, NodeEffect, Phase, RunsOn, StepSpec, Undo};
+use super::{Action, AppliesTo, ClusterStep, NodeEffect, Phase, RunsOn, StepSpec, Undo};
 
 /// How long a drain waits for blocked evictions.
 pub const DRAIN_SECONDS: u32 = 900;
@@ -33,12 +33,7 @@ pub(super) const AWAIT_READY: StepSpec = StepSpec {
     waits_only: true,
     after: &[Action::Init, Action::Join],
     variables: &["NODE", "CNI", "MACHINE_ID", "NODE_IP", "VERSION"],
-    ..StepSpec::new(
-        script!("node", "await-ready"),
-        RunsOn::ControlPlane,
-        Undo::Reversible,
-        Phase::Ready,
-    )
+    ..StepSpec::in_cluster(ClusterStep::AwaitReady, Undo::Reversible, Phase::Ready)
 };
 
 /// Needs no undo: undoing [`AWAIT_READY`] deletes the Node and the test pod.
@@ -51,12 +46,7 @@ pub(super) const SMOKE_TEST: StepSpec = StepSpec {
     applies_to: AppliesTo::Joining,
     after: &[Action::AwaitReady],
     variables: &["NODE", "MACHINE_ID", "SMOKE_IMAGE"],
-    ..StepSpec::new(
-        script!("node", "smoke-test"),
-        RunsOn::ControlPlane,
-        Undo::NotNeeded,
-        Phase::Test,
-    )
+    ..StepSpec::in_cluster(ClusterStep::SmokeTest, Undo::NotNeeded, Phase::Test)
 };
 
 pub(super) const AWAIT_GPUS: StepSpec = StepSpec {
@@ -69,12 +59,7 @@ pub(super) const AWAIT_GPUS: StepSpec = StepSpec {
     applies_to: AppliesTo::Joining,
     after: &[Action::AwaitReady],
     variables: &["NODE", "GPUS"],
-    ..StepSpec::new(
-        script!("node", "await-gpus"),
-        RunsOn::ControlPlane,
-        Undo::NotNeeded,
-        Phase::Test,
-    )
+    ..StepSpec::in_cluster(ClusterStep::AwaitGpus, Undo::NotNeeded, Phase::Test)
 };
 
 /// Has no undo: repeating the operation with the former settings reverts it.
@@ -84,12 +69,7 @@ pub(super) const LABEL_NODE: StepSpec = StepSpec {
     hint: "check that the pool's Kubernetes API is reachable and accepts writes",
     timeout_s: API_RESTART_SECONDS,
     variables: &["NODE", "MACHINE_ID"],
-    ..StepSpec::new(
-        script!("node", "label-node"),
-        RunsOn::ControlPlane,
-        Undo::NotNeeded,
-        Phase::Ready,
-    )
+    ..StepSpec::in_cluster(ClusterStep::LabelNode, Undo::NotNeeded, Phase::Ready)
 };
 
 /// Waits until the pool's gates are open. The pool's gate timeout replaces `timeout_s`.
@@ -100,12 +80,7 @@ pub(super) const GATE: StepSpec = StepSpec {
     waits_only: true,
     variables: &["BATCH"],
     effect: NodeEffect::Holds,
-    ..StepSpec::new(
-        script!("node", "gate"),
-        RunsOn::ControlPlane,
-        Undo::NotNeeded,
-        Phase::Gate,
-    )
+    ..StepSpec::in_cluster(ClusterStep::Gate, Undo::NotNeeded, Phase::Gate)
 };
 
 /// Ends every run that evicts pods. The pool's gate timeout replaces `timeout_s`.
@@ -127,12 +102,7 @@ pub(super) const AWAIT_PODS: StepSpec = StepSpec {
     after: &[Action::Cordon],
     variables: &["NODE"],
     effect: NodeEffect::Holds,
-    ..StepSpec::new(
-        script!("node", "await-pods"),
-        RunsOn::ControlPlane,
-        Undo::NotNeeded,
-        Phase::Drain,
-    )
+    ..StepSpec::in_cluster(ClusterStep::AwaitPods, Undo::NotNeeded, Phase::Drain)
 };
 
 pub(super) const CORDON: StepSpec = StepSpec {
@@ -142,29 +112,19 @@ pub(super) const CORDON: StepSpec = StepSpec {
     timeout_s: API_RESTART_SECONDS,
     variables: &["NODE", "MACHINE_ID"],
     effect: NodeEffect::Cordons,
-    ..StepSpec::new(
-        script!("node", "cordon"),
-        RunsOn::ControlPlane,
-        Undo::Reversible,
-        Phase::Cordon,
-    )
+    ..StepSpec::in_cluster(ClusterStep::Cordon, Undo::Reversible, Phase::Cordon)
 };
 
 pub(super) const DRAIN: StepSpec = StepSpec {
     description: "Evict the node's pods, respecting PodDisruptionBudgets",
     label: "draining",
     hint: "check the step's log for what holds the remaining pods",
-    // The script gives up first, so that it can report the blocked pods.
+    // The step gives up first, so that it can report the blocked pods.
     timeout_s: DRAIN_SECONDS + 60,
     after: &[Action::Cordon, Action::AwaitPods],
     variables: &["NODE", "MACHINE_ID", "DEADLINE"],
     effect: NodeEffect::Evicts,
-    ..StepSpec::new(
-        script!("node", "drain"),
-        RunsOn::ControlPlane,
-        Undo::Irreversible,
-        Phase::Drain,
-    )
+    ..StepSpec::in_cluster(ClusterStep::Drain, Undo::Irreversible, Phase::Drain)
 };
 
 pub(super) const UNCORDON: StepSpec = StepSpec {
@@ -175,12 +135,7 @@ pub(super) const UNCORDON: StepSpec = StepSpec {
     after: &[Action::Cordon, Action::Drain, Action::AwaitReady],
     variables: &["NODE", "MACHINE_ID"],
     effect: NodeEffect::Uncordons,
-    ..StepSpec::new(
-        script!("node", "uncordon"),
-        RunsOn::ControlPlane,
-        Undo::Irreversible,
-        Phase::Uncordon,
-    )
+    ..StepSpec::in_cluster(ClusterStep::Uncordon, Undo::Irreversible, Phase::Uncordon)
 };
 
 pub(super) const REMOVE_NODE: StepSpec = StepSpec {
@@ -190,12 +145,7 @@ pub(super) const REMOVE_NODE: StepSpec = StepSpec {
     applies_to: AppliesTo::Leaving,
     after: &[Action::StopKubelet],
     variables: &["NODE", "MACHINE_ID"],
-    ..StepSpec::new(
-        script!("node", "remove-node"),
-        RunsOn::ControlPlane,
-        Undo::Irreversible,
-        Phase::Leave,
-    )
+    ..StepSpec::in_cluster(ClusterStep::RemoveNode, Undo::Irreversible, Phase::Leave)
 };
 
 pub(super) const VERIFY_POOL: StepSpec = StepSpec {
@@ -206,10 +156,5 @@ pub(super) const VERIFY_POOL: StepSpec = StepSpec {
     awaits_pods: true,
     waits_only: true,
     variables: &["VERSION"],
-    ..StepSpec::new(
-        script!("node", "verify-pool"),
-        RunsOn::ControlPlane,
-        Undo::NotNeeded,
-        Phase::Verify,
-    )
+    ..StepSpec::in_cluster(ClusterStep::VerifyPool, Undo::NotNeeded, Phase::Verify)
 };

@@ -1,18 +1,13 @@
 //! Steps that shut down and start pools and spares.
 
-use super::{Action, NodeEffect, Phase, RunsOn, StepSpec, Undo};
+use super::{Action, ClusterStep, NodeEffect, Phase, RunsOn, StepSpec, Undo};
 
 pub(super) const CORDON_POOL: StepSpec = StepSpec {
     description: "Record which workloads are unavailable, and mark every node unschedulable",
     label: "cordoning",
     hint: "check that the pool's Kubernetes API is reachable and accepts writes",
     timeout_s: 300,
-    ..StepSpec::new(
-        script!("power", "cordon-pool"),
-        RunsOn::ControlPlane,
-        Undo::Reversible,
-        Phase::Cordon,
-    )
+    ..StepSpec::in_cluster(ClusterStep::CordonPool, Undo::Reversible, Phase::Cordon)
 };
 
 pub(super) const STOP_PODS: StepSpec = StepSpec {
@@ -65,10 +60,5 @@ pub(super) const UNCORDON_POOL: StepSpec = StepSpec {
     label: "uncordoning",
     hint: "check that the pool's Kubernetes API is reachable and accepts writes",
     timeout_s: 300,
-    ..StepSpec::new(
-        script!("power", "uncordon-pool"),
-        RunsOn::ControlPlane,
-        Undo::NotNeeded,
-        Phase::Uncordon,
-    )
+    ..StepSpec::in_cluster(ClusterStep::UncordonPool, Undo::NotNeeded, Phase::Uncordon)
 };

@@ -1,6 +1,6 @@
 //! Steps that turn a spare server into a node.
 
-use super::{Action, AppliesTo, NodeEffect, Phase, RunsOn, StepSpec, Undo};
+use super::{Action, AppliesTo, Implementation, NodeEffect, Phase, RunsOn, StepSpec, Undo};
 
 pub(super) const CLAIM: StepSpec = StepSpec {
     description: "Write this fleet's claim to the server",
@@ -68,7 +68,7 @@ pub(super) const PREPARE: StepSpec = StepSpec {
 pub(super) const PREWARM: StepSpec = StepSpec {
     description: "Install packages and pull images, then restore the configuration",
     label: "prewarming",
-    script: script!("provision", "prewarm"),
+    implementation: Implementation::Script(script!("provision", "prewarm")),
     variables: &["VERSION", "IMAGES"],
     ..PREPARE
 };

@@ -8,8 +8,8 @@ use super::Action;
 /// Everything the program knows about one kind of step.
 #[derive(Debug, Clone, Copy)]
 pub struct StepSpec {
-    /// The script that implements `check`, `apply` and, if reversible, `undo`.
-    pub script: ScriptFile,
+    /// What implements `check`, `apply` and, if reversible, `undo`.
+    pub implementation: Implementation,
     /// What the step does, as an imperative sentence without a full stop.
     pub description: &'static str,
     /// The server's status while the step runs, such as `draining`.
@@ -42,10 +42,30 @@ pub struct StepSpec {
 }
 
 impl StepSpec {
-    /// The base of every spec: a one-minute step on any member, with no constraints.
+    /// The base of a script's spec.
     pub(super) const fn new(script: ScriptFile, runs_on: RunsOn, undo: Undo, phase: Phase) -> Self {
+        Self::base(Implementation::Script(script), runs_on, undo, phase)
+    }
+
+    /// The base of the spec of a step on the Kubernetes API.
+    pub(super) const fn in_cluster(step: ClusterStep, undo: Undo, phase: Phase) -> Self {
+        Self::base(
+            Implementation::Cluster(step),
+            RunsOn::ControlPlane,
+            undo,
+            phase,
+        )
+    }
+
+    /// A one-minute step on any member, with no constraints.
+    const fn base(
+        implementation: Implementation,
+        runs_on: RunsOn,
+        undo: Undo,
+        phase: Phase,
+    ) -> Self {
         Self {
-            script,
+            implementation,
             description: "",
             label: "",
             hint: "",
@@ -66,6 +86,53 @@ impl StepSpec {
     }
 }
 
+/// The code of a step.
+#[derive(Debug, Clone, Copy)]
+pub enum Implementation {
+    /// Runs on a server.
+    Script(ScriptFile),
+    /// Runs in the captain.
+    Cluster(ClusterStep),
+}
+
+/// A step that the crate `pooldeck-cluster` implements with the Kubernetes API.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ClusterStep {
+    AwaitGpus,
+    AwaitPods,
+    AwaitReady,
+    Cordon,
+    CordonPool,
+    Drain,
+    Gate,
+    LabelNode,
+    RemoveNode,
+    SmokeTest,
+    Uncordon,
+    UncordonPool,
+    VerifyPool,
+}
+
+impl ClusterStep {
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::AwaitGpus => "await-gpus",
+            Self::AwaitPods => "await-pods",
+            Self::AwaitReady => "await-ready",
+            Self::Cordon => "cordon",
+            Self::CordonPool => "cordon-pool",
+            Self::Drain => "drain",
+            Self::Gate => "gate",
+            Self::LabelNode => "label-node",
+            Self::RemoveNode => "remove-node",
+            Self::SmokeTest => "smoke-test",
+            Self::Uncordon => "uncordon",
+            Self::UncordonPool => "uncordon-pool",
+            Self::VerifyPool => "verify-pool",
+        }
+    }
+}
+
 /// A file of `assets/steps/`, embedded in the binary.
 #[derive(Debug, Clone, Copy)]
 pub struct ScriptFile {
@@ -74,13 +141,13 @@ pub struct ScriptFile {
     pub source: &'static str,
 }
 
-/// Where a step's script is executed.
+/// Where a step is executed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum RunsOn {
     /// On the server that it changes.
     Target,
-    /// On any healthy control plane, using kubectl.
+    /// On any healthy control plane, or through one, using the Kubernetes API.
     ControlPlane,
 }
 
@@ -88,7 +155,7 @@ pub enum RunsOn {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Undo {
-    /// Runs the script's `undo`.
+    /// Runs the step's `undo`.
     Reversible,
     /// The step leaves nothing that has to be reverted.
     NotNeeded,

@@ -104,6 +104,42 @@ fn drain_accepts_only_previewed_losses() {
 }
 
 #[test]
+fn pod_that_finalizers_hold_is_named_only_if_its_node_is_drained() {
+    let mut fixture = web();
+    let before = fixture.plan(&maintain("s09")).unwrap();
+
+    let cluster = fixture.observed.pools.get_mut("web").unwrap();
+    let finalizers = vec!["example.org/keep".to_owned()];
+    cluster.nodes.get_mut("s09").unwrap().evictable = Some(Arc::new(EvictablePods {
+        held_by_finalizers: [("a/stuck".to_owned(), finalizers)].into(),
+        ..EvictablePods::default()
+    }));
+
+    let expected =
+        "the drain of s09 waits for deleted pods that finalizers hold: a/stuck (example.org/keep)";
+    for request in [maintain("s09"), remove(&["s09"])] {
+        let plan = fixture.plan(&request).unwrap();
+        assert_eq!(plan.summary.all_blocked(3), [expected]);
+        assert_eq!(lint(&plan), Vec::<String>::new());
+    }
+    let after = fixture.plan(&maintain("s09")).unwrap();
+    assert_eq!(regressions(&before, &after).len(), 1);
+
+    let other = fixture.plan(&maintain("s08")).unwrap();
+    assert!(other.summary.all_blocked(3).is_empty());
+}
+
+#[test]
+fn unlisted_owners_are_reported_as_unknown() {
+    let mut fixture = web();
+    let cluster = fixture.observed.pools.get_mut("web").unwrap();
+    cluster.owners_unknown = true;
+
+    let unknown = fixture.plan(&maintain("s09")).unwrap().summary.unknown;
+    assert!(unknown.join("\n").contains("cannot list ReplicaSets"));
+}
+
+#[test]
 fn unschedulable_pods_require_name() {
     let mut fixture = web();
     // Seven workers have 5.5 cores free each, so a pod that requests 6 does not fit.

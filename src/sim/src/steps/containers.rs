@@ -65,9 +65,10 @@ fn stop_pods(cluster: &mut SimCluster, call: &ScriptCall, stage: Stage) -> u32 {
         }
     }
 
-    cluster.pods.retain(|pod| !failed.contains(&pod.name));
-    let workloads = failed.iter().map(|name| name.replacen('/', "/Pod/", 1));
-    cluster.failed_pods.extend(workloads);
+    let ended = cluster
+        .pods
+        .extract_if(.., |pod| failed.contains(&pod.name));
+    cluster.failed_pods.extend(ended);
     if !killed.containers.is_empty() {
         let record = RecordTag::Result.record(&serde_json::json!(killed).to_string());
         cluster.unclean_stops.insert(step_key(call), record);

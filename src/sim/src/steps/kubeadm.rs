@@ -8,6 +8,7 @@ use secrecy::SecretString;
 
 use super::{ScriptCall, ScriptExit, Shell, adopt, recovery::cluster_config};
 use crate::{
+    cluster::COREDNS,
     host::{BackupFiles, KubeadmState, ManualFile, SimCertificates, SimHost},
     prng::{CANARY, Prng},
     simulator::SimState,
@@ -67,6 +68,9 @@ pub async fn init(shell: &Shell) -> Result<(), ScriptExit> {
         if let Some(cluster) = world.clusters.get_mut(&id) {
             cluster.config = cluster_config(shell.env("POOLDECK_KUBEADM"));
             shell.env("POOLDECK_API").clone_into(&mut cluster.endpoint);
+            if !shell.call.is_set("POOLDECK_SINGLE_NODE") {
+                cluster.one_per_node.insert(COREDNS.to_owned());
+            }
         }
         write_kubeadm_files(world, shell, id, &pool, Role::ControlPlane);
         id

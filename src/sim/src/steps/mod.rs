@@ -14,11 +14,9 @@ mod adopt;
 pub mod backup;
 mod certificates;
 mod containers;
-mod drain;
 mod drill;
 mod endpoint;
 mod etcd;
-mod gates;
 mod generic;
 mod host;
 mod kubeadm;
@@ -30,7 +28,6 @@ mod power;
 pub mod preflight;
 mod recovery;
 mod repair;
-mod replacements;
 mod restore;
 mod rollout;
 mod shell;
@@ -38,21 +35,21 @@ mod shell;
 use std::{collections::BTreeMap, time::Duration};
 
 use pooldeck_external::ssh::ScriptOutput;
-use pooldeck_model::{Claim, Script, ScriptVerb, ServerName, script::exit};
+use pooldeck_model::{BootId, Claim, Script, ScriptVerb, ServerName, script::exit};
 use pooldeck_planner::steps::{Action, RunsOn};
 use secrecy::{ExposeSecret, SecretString};
 
-pub use self::shell::unit;
-use self::shell::{ScriptExit, Shell};
+use self::shell::Shell;
+pub use self::shell::{ScriptExit, unit};
 use crate::{
     fault::{ApiFault, ScriptFault},
     host::SimHost,
     simulator::{SimState, Simulator},
 };
 
-const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
+pub const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Exit code of timeout(1).
-const TIMED_OUT: i32 = 124;
+pub const TIMED_OUT: i32 = 124;
 
 /// What a script name refers to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -235,7 +232,7 @@ pub async fn check(sim: &Simulator, call: &ScriptCall) -> ScriptOutput {
 }
 
 /// Delays scripts that use a slow API.
-async fn api_delay(sim: &Simulator, call: &ScriptCall) {
+pub async fn api_delay(sim: &Simulator, call: &ScriptCall) {
     let uses_api =
         matches!(call.kind, ScriptKind::Step(action) if action.runs_on() == RunsOn::ControlPlane);
     let pool = call.env("POOLDECK_POOL");
@@ -247,12 +244,8 @@ async fn api_delay(sim: &Simulator, call: &ScriptCall) {
 /// Returns the output of a satisfied check.
 fn check_output(sim: &Simulator, call: &ScriptCall) -> String {
     match call.kind {
-        ScriptKind::Step(Action::VerifyPool) => node::verify_output(call),
         ScriptKind::Step(Action::MeasureDrill) => sim
             .with(|world| drill::report_record(world, call))
-            .unwrap_or_default(),
-        ScriptKind::Step(Action::Gate) => sim
-            .with(|world| gates::result_record(world, call))
             .unwrap_or_default(),
         ScriptKind::Step(Action::StopPods) => sim
             .with(|world| containers::result_record(world, call))
@@ -345,6 +338,35 @@ fn begin_fetch(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit
     shell::guard(machine, call)
 }
 
+/// Models the checks with which `api-session.sh` begins. Returns the host's boot ID.
+pub fn begin_session(world: &mut SimState, call: &ScriptCall) -> Result<BootId, ScriptExit> {
+    let Some(machine) = world.machines.get(&call.server) else {
+        return Err(ScriptExit::unknown("no such server"));
+    };
+    let boot = machine.boot.id.clone();
+    shell::check_machine_id(machine, call)?;
+
+    if call.verb == ScriptVerb::Apply {
+        power::check_boot(machine, call)?;
+    }
+    if call.verb != ScriptVerb::Check {
+        shell::begin(world, call)?;
+    }
+
+    if node::pool_is_destroyed(world, call) {
+        return Err(ScriptExit {
+            code: exit::CLUSTER_GONE,
+            text: "the cluster no longer exists".to_owned(),
+        });
+    }
+    Ok(boot)
+}
+
+/// Returns whether a newer captain has fenced the host, which closes the caller's API sessions.
+pub fn is_superseded(machine: &SimHost, call: &ScriptCall) -> bool {
+    shell::guard(machine, call).is_err_and(|exit| exit.code == exit::FENCED)
+}
+
 /// Returns the host's claim if it belongs to the caller's fleet.
 fn own_claim<'a>(machine: &'a SimHost, call: &ScriptCall) -> Option<&'a Claim> {
     machine
@@ -389,7 +411,6 @@ fn evaluate(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
         Action::AwaitAddon => addons::is_ready(world, call),
         Action::RemoveAddon => addons::is_removed(world, call),
         Action::Network => network::is_installed(world, call),
-        Action::SmokeTest => network::is_tested(world, call),
         Action::Init => {
             kubeadm::is_initialized(machine, call, world.api_on(&call.server).is_some())
         }
@@ -400,31 +421,7 @@ fn evaluate(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
         Action::Clean => kubeadm::is_cleaned(machine),
         Action::ClearKernelState => kubeadm::is_kernel_clear(machine),
         Action::VerifyClean => kubeadm::is_verified_clean(machine),
-
-        // A cluster that was wiped manually has no API to ask, and nothing left to undo or remove.
-        // These two arms must precede the ordinary checks of the same actions.
-        Action::AwaitReady | Action::Cordon
-            if call.verifies_undo() && node::pool_is_destroyed(world, call) =>
-        {
-            Err(ScriptExit::unsatisfied("the cluster no longer exists"))
-        }
-        Action::Cordon | Action::Drain | Action::RemoveNode
-            if node::pool_is_destroyed(world, call) =>
-        {
-            Ok(())
-        }
-
-        Action::AwaitReady => node::is_ready(world, call),
-        Action::AwaitGpus => node::has_gpus(world, call),
-        Action::LabelNode => node::is_labelled(world, call),
-        Action::Gate => gates::is_open(world, call),
-        Action::AwaitPods => gates::have_pods_finished(world, call),
         Action::UpgradeContainerd => packages::has_containerd(machine, call),
-        Action::Cordon => node::is_cordoned(world, call),
-        Action::Uncordon => node::is_uncordoned(world, call),
-        Action::Drain => drain::is_drained(world, call),
-        Action::CordonPool => power::is_cordoned(world, call),
-        Action::UncordonPool => power::is_uncordoned(world, call),
         Action::StopPods => ScriptExit::require(!machine.boot.kubelet, "the kubelet is running"),
         // A host that answers is not off. The captain verifies this step through the BMC and SSH.
         Action::PowerOff => Err(ScriptExit::unsatisfied("the server is running")),
@@ -433,7 +430,6 @@ fn evaluate(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
         Action::CutPower => drill::has_rebooted(world, call),
         Action::MeasureDrill => drill::is_measured(world, call),
         Action::RemoveDrill => drill::is_removed(world, call),
-        Action::RemoveNode => node::is_removed(world, call),
         Action::CheckEtcd => etcd::is_healthy(world, call),
         Action::RemoveEtcdMember => etcd::is_removed(world, call),
         Action::LoadBalancer => endpoint::is_balancing(machine, call),
@@ -444,7 +440,6 @@ fn evaluate(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
         Action::UpgradeKubelet => rollout::is_kubelet_upgraded(world, call),
         Action::ReconfigureControlPlane => rollout::is_reconfigured(machine),
         Action::VerifyRollout => rollout::is_rolled_out(world, call),
-        Action::VerifyPool => node::is_pool_healthy(world, call),
         _ => generic::check(world, call, action.spec()),
     }
 }
@@ -490,8 +485,6 @@ async fn step(shell: &Shell) -> Result<(), ScriptExit> {
         (Action::RenewCerts, Apply) => certificates::renew(shell).await,
         (Action::VerifyCerts, Apply) => certificates::verify(shell).await,
         (Action::RenewKubeletCert, Apply) => certificates::renew_kubelet(shell).await,
-        (Action::AwaitGpus, Apply) => node::await_gpus(shell).await,
-        (Action::LabelNode, Apply) => node::label(shell).await,
         (Action::Preflight, Apply) => preflight::apply(shell).await,
         (Action::Prepare, Apply) => host::prepare(shell).await,
         (Action::Prewarm, Apply) => host::prewarm(shell).await,
@@ -501,7 +494,6 @@ async fn step(shell: &Shell) -> Result<(), ScriptExit> {
         (Action::AwaitAddon, Apply) => addons::await_ready(shell).await,
         (Action::RemoveAddon, Apply) => addons::remove(shell).await,
         (Action::Network, Apply) => network::install(shell).await,
-        (Action::SmokeTest, Apply) => network::smoke_test(shell).await,
         (Action::Init, Apply) => kubeadm::init(shell).await,
         (Action::Join, Apply) => kubeadm::join(shell).await,
         (Action::Init | Action::Join, Undo) | (Action::Reset, Apply) => kubeadm::reset(shell).await,
@@ -520,19 +512,9 @@ async fn step(shell: &Shell) -> Result<(), ScriptExit> {
         (Action::Clean, Apply) => kubeadm::clean(shell).await,
         (Action::ClearKernelState, Apply) => kubeadm::clear_kernel_state(shell),
         (Action::VerifyClean, Apply) => kubeadm::verify_clean(shell).await,
-        (Action::AwaitReady, Apply) => node::await_ready(shell).await,
-        (Action::AwaitReady, Undo) | (Action::RemoveNode, Apply) => node::remove(shell).await,
-        (Action::Gate, Apply) => gates::gate(shell).await,
-        (Action::AwaitPods, Apply) => gates::await_pods(shell).await,
         (Action::UpdateOs, Apply) => packages::update_os(shell).await,
         (Action::PrepareUpgrade, Apply) => packages::prepare_upgrade(shell).await,
         (Action::UpgradeContainerd, Apply) => packages::upgrade_containerd(shell).await,
-        (Action::Cordon, Apply) => node::cordon(shell).await,
-        (Action::Cordon, Undo) => node::undo_cordon(shell).await,
-        (Action::Uncordon, Apply) => node::uncordon(shell).await,
-        (Action::Drain, Apply) => drain::drain(shell).await,
-        (Action::CordonPool, Apply) => power::cordon(shell).await,
-        (Action::CordonPool, Undo) | (Action::UncordonPool, Apply) => power::uncordon(shell).await,
         (Action::StopPods, Apply) => power::stop_pods(shell).await,
         (Action::StopPods, Undo) | (Action::PowerOn, Apply) => power::start_kubelet(shell).await,
         (Action::PowerOff, Apply) => power::power_off(shell).await,
@@ -551,7 +533,6 @@ async fn step(shell: &Shell) -> Result<(), ScriptExit> {
         (Action::UpgradeKubelet, Apply) => rollout::upgrade_kubelet(shell).await,
         (Action::ReconfigureControlPlane, Apply) => rollout::reconfigure_control_plane(shell).await,
         (Action::VerifyRollout, Apply) => rollout::verify(shell).await,
-        (Action::VerifyPool, Apply) => node::verify(shell).await,
         _ => generic::run(shell, action.spec()).await,
     }
 }

@@ -2,30 +2,21 @@
 
 use std::time::Duration;
 
-use jiff::Timestamp;
 use pooldeck_model::ScriptVerb;
 use pooldeck_planner::plan::procedures::power::CONFIRMED_BOOTS;
 
 use super::{
     ScriptCall,
     containers::{self, Stage},
-    gates, generic,
-    node::{cluster, retryable},
+    generic,
     shell::{ScriptExit, Shell},
 };
-use crate::{
-    cluster::{AvailablePods, SHUTDOWN_CORDON, SimGate},
-    simulator::SimState,
-};
+use crate::{host::SimHost, simulator::SimState};
 
 /// Fails unless the host still has a boot ID that the shutdown was confirmed for.
-fn require_confirmed_boot(shell: &Shell) -> Result<(), ScriptExit> {
-    let confirmed = shell.call.env(CONFIRMED_BOOTS);
-    let is_confirmed = shell.machine(|machine| {
-        let mut boots = confirmed.split(' ');
-        boots.any(|boot| boot == machine.boot.id.0)
-    });
-    if confirmed.is_empty() || is_confirmed == Some(true) {
+pub fn check_boot(machine: &SimHost, call: &ScriptCall) -> Result<(), ScriptExit> {
+    let confirmed = call.env(CONFIRMED_BOOTS);
+    if confirmed.is_empty() || confirmed.split(' ').any(|boot| boot == machine.boot.id.0) {
         return Ok(());
     }
 
@@ -35,93 +26,9 @@ fn require_confirmed_boot(shell: &Shell) -> Result<(), ScriptExit> {
     ))
 }
 
-pub fn is_cordoned(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
-    let cluster = cluster(world, call)?;
-    if call.verifies_undo() {
-        return ScriptExit::require(cluster.shutdown.is_some(), "the nodes are uncordoned");
-    }
-    ScriptExit::require(
-        cluster.nodes.values().all(|node| node.cordoned.is_some()),
-        "some nodes are schedulable",
-    )
-}
-
-/// Cordons every node, and records the pods that each workload already lacks.
-pub async fn cordon(shell: &Shell) -> Result<(), ScriptExit> {
-    require_confirmed_boot(shell)?;
-    shell.sleep(400).await;
-    shell.world(|world| {
-        let now = world.now();
-        let cluster = cluster(world, &shell.call).map_err(retryable)?;
-
-        let workloads = gates::workloads(cluster, now).into_iter();
-        let missing = workloads.map(|(name, (available, wanted))| (name, wanted - available));
-        cluster.shutdown.get_or_insert_with(|| missing.collect());
-
-        for node in cluster.nodes.values_mut() {
-            node.cordoned
-                .get_or_insert_with(|| SHUTDOWN_CORDON.to_owned());
-        }
-        Ok(())
-    })
-}
-
-pub fn is_uncordoned(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
-    let cluster = cluster(world, call)?;
-    ScriptExit::require(cluster.shutdown.is_none(), "the nodes are still cordoned")?;
-    let gate = cluster.gates.get(gates::state_name(call));
-    ScriptExit::require(
-        gate.is_some_and(|gate| gate.run == call.env("POOLDECK_RUN")),
-        "the expected pods are not recorded",
-    )
-}
-
-/// Removes the cordons of a shutdown, and tells the run's final check which pods to wait for.
-pub async fn uncordon(shell: &Shell) -> Result<(), ScriptExit> {
-    shell.sleep(400).await;
-    let call = &shell.call;
-    shell.world(|world| {
-        let now = world.now();
-        let cluster = cluster(world, call).map_err(retryable)?;
-        let missing = cluster.shutdown.take().unwrap_or_default();
-        for node in cluster.nodes.values_mut() {
-            node.cordoned.take_if(|by| by == SHUTDOWN_CORDON);
-        }
-
-        // All pods are expected back, except those that were missing before the shutdown.
-        let expected = gates::workloads(cluster, now)
-            .into_iter()
-            .map(|(name, (_, wanted))| {
-                let pods = wanted.saturating_sub(missing.get(&name).copied().unwrap_or(0));
-                (
-                    name,
-                    AvailablePods {
-                        latest: pods,
-                        most: pods,
-                    },
-                )
-            });
-        let gate = SimGate {
-            run: call.env("POOLDECK_RUN").to_owned(),
-            step: call.env("POOLDECK_STEP").to_owned(),
-            opened_at: Timestamp::UNIX_EPOCH,
-            available: expected.collect(),
-            failed_pods: std::mem::take(&mut cluster.failed_pods),
-            result: String::new(),
-        };
-
-        // A repeated attempt no longer knows what was missing, so it keeps the first one's record.
-        let name = gates::state_name(call);
-        if call.verb == ScriptVerb::Apply
-            && cluster
-                .gates
-                .get(name)
-                .is_none_or(|old| old.run != gate.run)
-        {
-            cluster.gates.insert(name.to_owned(), gate);
-        }
-        Ok(())
-    })
+fn require_confirmed_boot(shell: &Shell) -> Result<(), ScriptExit> {
+    let result = shell.machine(|machine| check_boot(machine, &shell.call));
+    result.unwrap_or(Ok(()))
 }
 
 pub async fn stop_pods(shell: &Shell) -> Result<(), ScriptExit> {

@@ -256,8 +256,9 @@ pub async fn reconcile(shell: &Shell) -> Result<(), ScriptExit> {
             let mut cordons = call.env("POOLDECK_CORDONS").split(' ');
             let current =
                 cordons.find_map(|cordon| cordon.strip_prefix(name.as_str())?.strip_prefix('='));
-            let external = node.cordoned.take().filter(String::is_empty);
-            node.cordoned = current.map(str::to_owned).or(external);
+            if current != node.cordoning_run() {
+                node.set_cordon(current);
+            }
         }
 
         cluster

@@ -51,15 +51,6 @@ impl ScriptExit {
         }
     }
 
-    /// A wait that stopped making progress.
-    pub fn time_out(message: &str, cause: &str, hint: &str) -> Self {
-        let rest = Self::fail(cause, hint);
-        Self {
-            text: [RecordTag::Timeout.record(message), rest.text].join("\n"),
-            ..rest
-        }
-    }
-
     /// A temporary failure.
     pub fn retry(message: &str) -> Self {
         Self {
@@ -214,27 +205,32 @@ async fn main(shell: &Shell) -> Result<(), ScriptExit> {
     let _held = take_lock(shell).await?;
 
     // The epoch is checked under the lock, because a fence may have raised it during the wait.
-    shell
-        .machine(|machine| record_start(machine, call))
-        .unwrap_or(Ok(()))?;
-    shell.sim.with(|world| {
-        let at = world.now();
-        world.started.push(StartedUnit {
-            server: call.server.clone(),
-            script: call.script,
-            verb: call.verb,
-            node: call.env("POOLDECK_NODE").to_owned(),
-            pool: call.env("POOLDECK_POOL").to_owned(),
-            run: call.env("POOLDECK_RUN").to_owned(),
-            step: call.env("POOLDECK_STEP").to_owned(),
-            overrides: call.env("POOLDECK_OVERRIDE").to_owned(),
-            epoch: call.epoch(),
-            at,
-        });
-    });
+    shell.sim.with(|world| begin(world, call))?;
 
     api_delay(&shell.sim, call).await;
     step_with_fault(shell).await
+}
+
+/// Checks the claim and epoch for an apply or undo, and records that it has started.
+pub fn begin(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
+    if let Some(machine) = world.machines.get_mut(&call.server) {
+        record_start(machine, call)?;
+    }
+
+    let at = world.now();
+    world.started.push(StartedUnit {
+        server: call.server.clone(),
+        script: call.script,
+        verb: call.verb,
+        node: call.env("POOLDECK_NODE").to_owned(),
+        pool: call.env("POOLDECK_POOL").to_owned(),
+        run: call.env("POOLDECK_RUN").to_owned(),
+        step: call.env("POOLDECK_STEP").to_owned(),
+        overrides: call.env("POOLDECK_OVERRIDE").to_owned(),
+        epoch: call.epoch(),
+        at,
+    });
+    Ok(())
 }
 
 /// Runs the step, altered by the next fault that is scheduled for it, if any.

@@ -319,14 +319,23 @@ fn eviction_deadline(step: &Step, progress: &StepProgress) -> Option<Timestamp> 
 #[cfg(test)]
 mod tests {
     use jiff::Timestamp;
-    use pooldeck_model::cluster::cluster_health::WarningEvent;
+    use pooldeck_model::cluster::{blocked_pod::BlockCause, cluster_health::WarningEvent};
     use pooldeck_planner::plan::{IfBlocked, StepId};
 
     use super::*;
 
     #[test]
     fn reports_unschedulable_replacement_pod() {
-        let blocked = [BlockedPod::parse("db/pg-1 StatefulSet/pg pdb db/pg 1 2").unwrap()];
+        let blocked = [BlockedPod {
+            pod: "db/pg-1".to_owned(),
+            owner: "StatefulSet pg".to_owned(),
+            cause: BlockCause::Pdb {
+                name: "db/pg".to_owned(),
+                ready: 1,
+                total: 2,
+                unhealthy: false,
+            },
+        }];
         let server = "s11".parse().unwrap();
         let drain = BlockedDrain {
             step: StepId(0),
@@ -366,13 +375,5 @@ mod tests {
                 None
             );
         }
-    }
-
-    #[test]
-    fn only_the_latest_report_counts() {
-        let pod = BlockedPod::parse("db/pg-1 StatefulSet/pg pdb db/pg 1 2").unwrap();
-        let earlier = "::blocked:: db/old-1 Pod/old-1 kubelet-down\n::pod:: 1 pod remains";
-        let output = format!("{earlier}\n{}\ndb/log-1 Pod/log-1 recreated", pod.to_line());
-        assert_eq!(BlockedPod::parse_all(&output), [pod]);
     }
 }

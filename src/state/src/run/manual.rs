@@ -1,7 +1,8 @@
 //! The manual procedure: the remaining steps of a run, exported as a standalone shell script.
 //!
-//! The script embeds the real step scripts and their variables, so a new step needs no code here.
-//! It never contains a secret. See "The manual procedure" in `docs/reference/runs.md`.
+//! The script embeds the real step scripts and their variables, so a new script needs no code here.
+//! The steps that run in the captain become [kubectl commands](super::manual_kubectl).
+//! The procedure never contains a secret. See "The manual procedure" in `docs/reference/runs.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,12 +10,15 @@ use pooldeck_model::{Epoch, Fleet, RunId, Script, ScriptVerb, ServerName, hint::
 use pooldeck_planner::{
     ops::clean,
     plan::{StateChange, Step, UndoRule, script},
-    steps::{self, Action, NodeEffect, RunsOn, Undo},
+    steps::{self, Action, ClusterStep, NodeEffect, RunsOn, Undo},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::{Direction, Event, EventKind, Outcome, RollbackCause, Run, StepState};
+use super::{
+    Direction, Event, EventKind, Outcome, RollbackCause, Run, StepState,
+    manual_kubectl::KubectlCommands,
+};
 
 const RUNNER: &str = include_str!("../../../../assets/manual-runner.sh");
 
@@ -30,10 +34,13 @@ Stop the captain first (`pooldeck stop --all`) and copy manual.sh to each server
 `pooldeck run manual ID --script` prints that file.
 It runs as root, so use only a copy from a host that you trust.
 
-Run the commands of one section in order, as root, on the server shown. Each one
-verifies its result; continue only after it succeeds. Pipe the output of `token`
-into the `apply` that follows it. If pooldeck will resume or cancel the run
-afterwards, skip `release` and `undo claim`.";
+Run the commands of one section in order, as root, on the server shown. Continue
+only after each one succeeds. Pipe the output of `token` into the `apply` that
+follows it. If pooldeck will resume or cancel the run afterwards, skip `release`
+and `undo claim`.
+
+A step that lists kubectl commands runs those, and checks less than pooldeck does.
+Read its notes first. Every other step verifies its result.";
 
 /// The steps that an operator can run to complete a run without pooldeck.
 #[derive(Debug, Clone, Serialize, JsonSchema)]
@@ -84,6 +91,8 @@ pub struct ManualStep {
     /// The control plane to run `token` on first, if the step needs a join token.
     #[schemars(with = "Option<String>")]
     pub token_host: Option<ServerName>,
+    /// What the command runs, for a step that has no script.
+    pub kubectl: Option<KubectlCommands>,
     #[serde(skip)]
     step: Step,
 }
@@ -225,6 +234,12 @@ impl<'a> ManualProcedure<'a> {
             .find(|host| step.effect() != NodeEffect::LeavesEtcd || **host != step.target)
             .unwrap_or(&step.target);
 
+        let kubectl = step.action.cluster_step().map(|cluster_step| {
+            let env = self.source.env(&self.fleet.id);
+            let call = script::script(&step, verb, &env, self.source.plan());
+            KubectlCommands::new(cluster_step, verb, &call.env)
+        });
+
         ManualStep {
             id,
             action: step.action,
@@ -232,6 +247,7 @@ impl<'a> ManualProcedure<'a> {
             target: step.target.clone(),
             host: host.clone(),
             token_host: token_host.cloned(),
+            kubectl,
             step,
         }
     }
@@ -286,6 +302,8 @@ impl<'a> ManualProcedure<'a> {
             for step in section.steps.iter().filter(|step| step.is_selected(only)) {
                 lines.extend(step.token_line());
                 lines.push(step.command_line());
+                let details = step.kubectl.iter().flat_map(KubectlCommands::describe);
+                lines.extend(details.map(|line| format!("      {line}")));
             }
         }
         lines
@@ -329,8 +347,11 @@ impl<'a> ManualProcedure<'a> {
             let description = step.action.spec().description;
             parts.push(format!("# {}: {description}", step.target));
 
-            let call =
+            let mut call =
                 script::script(step, ScriptVerb::Apply, &env, plan).with("POOLDECK_STEP", id);
+            if let Some(cluster_step) = step.action.cluster_step() {
+                call = with_kubectl(call, cluster_step);
+            }
             let sources = scripts
                 .entry(call.name)
                 .or_insert_with(|| script_parts(&call));
@@ -474,6 +495,20 @@ fn cancelled(run: &Run) -> Option<Run> {
         cancelled.apply(&event).ok()?;
     }
     Some(cancelled)
+}
+
+/// Turns the call of a step that has no script into one of `manual-kubectl.sh`.
+fn with_kubectl(mut call: Script, step: ClusterStep) -> Script {
+    let apply = KubectlCommands::new(step, ScriptVerb::Apply, &call.env);
+    let undo = KubectlCommands::new(step, ScriptVerb::Undo, &call.env);
+    let condition = |kubectl: &KubectlCommands| kubectl.only_if.map_or("", <&str>::from);
+
+    call.name = "manual-kubectl";
+    call.with("POOLDECK_NOTES", &apply.notes.join("\n"))
+        .with("POOLDECK_APPLY_IF", &condition(&apply))
+        .with("POOLDECK_APPLY_COMMANDS", &apply.commands.join("\n"))
+        .with("POOLDECK_UNDO_IF", &condition(&undo))
+        .with("POOLDECK_UNDO_COMMANDS", &undo.commands.join("\n"))
 }
 
 /// Returns the code of a script and its includes, each with a name that is valid in a POSIX function name.

@@ -78,6 +78,7 @@ pub mod estimate;
 pub mod event;
 mod gate;
 pub mod manual;
+pub mod manual_kubectl;
 pub mod operator;
 mod passing;
 mod pause;

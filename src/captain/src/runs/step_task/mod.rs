@@ -8,9 +8,12 @@
 //! - `Err(EventKind)` is an outcome, such as a retry or a failure, that the caller must journal.
 //! - `Err(Aborted)` means that the task must stop without journaling anything more.
 //!
+//! A step that runs on the Kubernetes API has no unit; see [`cluster`].
+//!
 //! A task does not repeat its attempt. It journals `Retrying` and exits, and the engine starts the
 //! next attempt when that is due.
 
+mod cluster;
 mod power;
 
 use std::{
@@ -24,6 +27,7 @@ use std::{
 use jiff::{SignedDuration, Timestamp};
 use pooldeck_external::{
     download::Downloader,
+    k8s::ClusterApi,
     power::BmcSession,
     ssh::{
         OutputTail, ScriptOutput, Transport, TransportError, UnitName, UnitState, probe, secrets,
@@ -43,12 +47,11 @@ use pooldeck_planner::{
     plan::{
         OnFailure, RunsOn, Step,
         checks::health::quorum_error,
-        procedures::gates::WORKLOAD_REPORTERS,
         script::{self, RunEnv},
     },
     steps::{AppliesTo, NodeEffect},
 };
-use pooldeck_state::run::{BlockedPod, EventKind, Job, StepResult};
+use pooldeck_state::run::{EventKind, Job, StepResult};
 use tokio::{
     sync::{Notify, watch},
     time::{sleep, timeout},
@@ -92,6 +95,7 @@ const ABANDON_TIMEOUT: Duration = Duration::from_secs(10);
 /// loop.
 pub struct StepTask {
     pub transport: Arc<dyn Transport>,
+    pub cluster: Arc<dyn ClusterApi>,
     pub reporter: StepReporter,
     pub job: Job,
     pub step: Step,
@@ -174,7 +178,7 @@ impl StepTask {
     /// Runs the attempt and journals its outcome, unless `abandon` is cancelled first.
     pub async fn run(mut self, abandon: CancellationToken) {
         let finished = abandon.run_until_cancelled(Box::pin(self.attempt())).await;
-        if finished.is_none() {
+        if finished.is_none() && self.step.action.cluster_step().is_none() {
             // Best effort: a server that does not respond is probably off, and then runs no unit.
             drop(timeout(ABANDON_TIMEOUT, self.clean_up(&self.unit())).await);
         }
@@ -266,16 +270,16 @@ impl StepTask {
             return self.reporter.record(vec![event]).await;
         }
 
+        if let Some(kind) = self.step.action.cluster_step() {
+            return self.apply_in_cluster(kind).await;
+        }
+
         let unit = self.unit();
         let disconnected_before = self.disconnected_ms.load(Ordering::Relaxed);
         let UnitExit { mut code, output } = match self.remote_exec(&unit).await? {
             Ok(result) => result,
             Err(event) => return self.reporter.record(vec![event]).await,
         };
-        // A gate reports what it waits for before it opens.
-        if self.step.effect() == NodeEffect::Holds && self.journal_full.is_none() {
-            self.record_result(&output).await?;
-        }
 
         let checked = self.run_check().await?;
         // A disconnect may have been a reboot, after which services need time to start. Discard a
@@ -291,9 +295,7 @@ impl StepTask {
         };
 
         // The unit is removed last: until the outcome is journaled, a new captain needs its result.
-        let mut events = Vec::from_iter(self.blocked_event(&output, &event));
-        events.push(event);
-        self.reporter.record(events).await?;
+        self.reporter.record(vec![event]).await?;
         self.clean_up(&unit).await;
         Ok(())
     }
@@ -375,31 +377,6 @@ impl StepTask {
         Ok(())
     }
 
-    /// Extracts the blocked pods from a drain's output.
-    fn blocked_event(&self, output: &str, event: &EventKind) -> Option<EventKind> {
-        if !self.step.evicts() {
-            return None;
-        }
-
-        // An empty list clears the pods that earlier attempts reported.
-        let step = self.step.id;
-        if matches!(event, EventKind::Verified { .. }) {
-            return Some(EventKind::Blocked {
-                step,
-                pods: Vec::new(),
-            });
-        }
-
-        // An attempt that failed before any eviction must not clear the known blocked pods.
-        if !has_record(output, RecordTag::Pod) || self.journal_full.is_some() {
-            return None;
-        }
-        Some(EventKind::Blocked {
-            step,
-            pods: BlockedPod::parse_all(output),
-        })
-    }
-
     /// Journals the start of the undo, runs it and journals its outcome.
     async fn undo(&self) -> Result<(), Aborted> {
         let step = self.step.id;
@@ -413,17 +390,24 @@ impl StepTask {
         }
 
         let unit = self.unit();
-        let event = match self.run_undo(&unit).await? {
+        let cluster_step = self.step.action.cluster_step();
+        let outcome = match cluster_step {
+            Some(kind) => self.undo_in_cluster(kind).await?,
+            None => self.run_undo(&unit).await?,
+        };
+        let event = match outcome {
             EventKind::Failed { step, reason } => EventKind::UndoFailed { step, reason },
             other => other,
         };
 
         self.reporter.record(vec![event]).await?;
-        self.clean_up(&unit).await;
+        if cluster_step.is_none() {
+            self.clean_up(&unit).await;
+        }
         Ok(())
     }
 
-    /// Runs the undo script and returns its outcome. A step is undone once its check is unsatisfied.
+    /// Runs the undo script and returns its outcome.
     async fn run_undo(&self, unit: &UnitName) -> Result<EventKind, Aborted> {
         let UnitExit { code, output } = match self.remote_exec(unit).await? {
             Ok(result) => result,
@@ -435,15 +419,20 @@ impl StepTask {
             Some(exit::FOREIGN_CLAIM) if self.step.action.runs_on() == RunsOn::Target => {
                 EventKind::Undone { step: self.step.id }
             }
-            Some(exit::OK) => match self.run_check().await? {
-                // For example, a running kubelet may have registered its Node again.
-                Ok(CheckOutcome::Satisfied) => {
-                    self.retry_or_fail(Diagnostic::new(ErrorKind::StepFailed, "undo had no effect"))
-                }
-                Ok(CheckOutcome::Unsatisfied(_)) => EventKind::Undone { step: self.step.id },
-                Err(event) => event,
-            },
+            Some(exit::OK) => self.verify_undo().await?,
             _ => self.on_unsatisfied(code, &output, "undo failed without output"),
+        })
+    }
+
+    /// Returns the outcome of an undo that has finished. A step is undone once its check is unsatisfied.
+    async fn verify_undo(&self) -> Result<EventKind, Aborted> {
+        Ok(match self.run_check().await? {
+            // For example, a running kubelet may have registered its Node again.
+            Ok(CheckOutcome::Satisfied) => {
+                self.retry_or_fail(Diagnostic::new(ErrorKind::StepFailed, "undo had no effect"))
+            }
+            Ok(CheckOutcome::Unsatisfied(_)) => EventKind::Undone { step: self.step.id },
+            Err(event) => event,
         })
     }
 
@@ -468,25 +457,6 @@ impl StepTask {
     ///
     /// `code` and `output` are those of the script, and `check` is the output of the check.
     fn on_unsatisfied(&self, code: Option<i32>, output: &str, check: &str) -> EventKind {
-        // An open gate counts for only a minute, which may have passed without a captain. It is
-        // then repeated, with its whole timeout.
-        if self.resumed && code == Some(exit::OK) && WORKLOAD_REPORTERS.contains(&self.step.action)
-        {
-            let now = (self.clock)();
-            let reason = Diagnostic::new(
-                ErrorKind::Unavailable,
-                "its result expired while no captain was running",
-            );
-            return self
-                .fail_if_journal_full(&reason)
-                .unwrap_or(EventKind::Retrying {
-                    step: self.step.id,
-                    reason,
-                    after: now,
-                    unreachable_for: now.duration_since(self.started_at),
-                });
-        }
-
         let reason = if output.is_empty() {
             self.diagnose(check)
         } else {
@@ -494,8 +464,6 @@ impl StepTask {
         };
         let retryable = match code {
             Some(exit::RETRY) | None => true,
-            // A controller can put a pod back on the node just after the drain.
-            Some(exit::OK) => self.step.evicts(),
             Some(exit::MACHINE_ID_MISMATCH) => !self.mismatch_is_final(),
             _ => false,
         };
@@ -517,9 +485,7 @@ impl StepTask {
             });
         }
 
-        // A drain has its own policy for pods that cannot be evicted in time, so its retries do not
-        // count as failures.
-        if code == Some(exit::RETRY) && !self.step.evicts() {
+        if code == Some(exit::RETRY) {
             return self.retry_or_fail(reason);
         }
         self.wait_or_fail(reason)
@@ -588,6 +554,10 @@ impl StepTask {
 
     /// Runs the check until it is conclusive. The inner `Err` is the event that ends the attempt.
     async fn run_check(&self) -> Result<Result<CheckOutcome, EventKind>, Aborted> {
+        if let Some(kind) = self.step.action.cluster_step() {
+            return self.check_in_cluster(kind).await;
+        }
+
         let mut inconclusive = 0;
         let mut outage = ConnectionOutage::default();
 
@@ -734,12 +704,9 @@ impl StepTask {
     /// supplies the result record that the script could not print.
     fn on_unit_stopped(&self, output: &OutputTail) -> Result<UnitExit, Diagnostic> {
         if *self.interrupt.borrow() {
-            // A gate keeps showing what it waited for.
-            let text = match self.step.env.get("POOLDECK_REPORTED") {
-                Some(reported) if !reported.is_empty() => reported,
-                _ => "interrupted",
-            };
-            return Ok(UnitExit::without_code(RecordTag::Progress.record(text)));
+            return Ok(UnitExit::without_code(
+                RecordTag::Progress.record("interrupted"),
+            ));
         }
 
         if let Some(reason) = output.overflow() {
@@ -932,6 +899,10 @@ impl StepTask {
     fn fail_if_journal_full(&self, cause: &Diagnostic) -> Option<EventKind> {
         let reason = self.journal_full.clone()?.with_cause(&cause.message);
         Some(self.failed(reason))
+    }
+
+    fn was_disconnected(&self) -> bool {
+        self.disconnected_ms.load(Ordering::Relaxed) > 0
     }
 
     fn is_overdue(&self) -> bool {

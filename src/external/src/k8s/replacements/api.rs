@@ -10,9 +10,10 @@ use kube::{Client, core::Status};
 use pooldeck_model::cluster::replacement::ReplacementProblem;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use url::form_urlencoded::byte_serialize;
 
 use super::Checked;
-use crate::k8s::{backends::printable, pods::url_escape};
+use crate::k8s::backends::printable;
 
 /// Makes the API server omit everything but `metadata`. It has no fallback to the whole object.
 const METADATA_ONLY: &str = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1";
@@ -110,7 +111,7 @@ impl Namespace {
         let root = if api_version == "v1" { "api" } else { "apis" };
         format!(
             "/{root}/{api_version}/namespaces/{}/{plural}",
-            url_escape(&self.name)
+            byte_serialize(self.name.as_bytes()).collect::<String>()
         )
     }
 
@@ -123,7 +124,7 @@ impl Namespace {
         Ok(format!(
             "{}/{}",
             self.path(api_version, plural),
-            url_escape(name)
+            byte_serialize(name.as_bytes()).collect::<String>()
         ))
     }
 

@@ -4,7 +4,7 @@
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::{api::core::v1::Pod, apimachinery::pkg::apis::meta::v1::OwnerReference};
 use kube::ResourceExt;
 use pooldeck_model::cluster::replacement::ReplacementProblem;
 use serde_json::{Value, json};
@@ -14,7 +14,6 @@ use super::{
     api::{self, Namespace, items},
     job,
 };
-use crate::k8s::pods::controller_of;
 
 const REVISION_LABEL: &str = "controller-revision-hash";
 const POD_NAME_LABEL: &str = "statefulset.kubernetes.io/pod-name";
@@ -39,6 +38,12 @@ enum Kind {
 pub(super) struct Controller {
     kind: Kind,
     object: Value,
+}
+
+/// Returns the reference to the pod's controller, with its UID and API version.
+fn controller_of(pod: &Pod) -> Option<&OwnerReference> {
+    let mut owners = pod.owner_references().iter();
+    owners.find(|owner| owner.controller == Some(true))
 }
 
 /// Returns a hash that is equal for pods whose checks have the same result.

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::{Container, KeyToPath, PodSpec, Volume};
+use pooldeck_cluster::objects::local_data;
 use pooldeck_model::cluster::replacement::ReplacementProblem;
 use serde_json::Value;
 
@@ -110,7 +111,9 @@ fn node_dependency(spec: &PodSpec) -> Option<String> {
     }
 
     // A writable path is reported as data that stays behind.
-    let data: Vec<_> = volumes::local_data(spec).collect();
+    let data: Vec<_> = local_data::volumes(spec)
+        .map(|volume| volume.name.as_str())
+        .collect();
     used_volumes(spec)
         .filter(|volume| !data.contains(&volume.name.as_str()))
         .filter_map(|volume| volume.host_path.as_ref())

@@ -1,14 +1,15 @@
 # Pods and PersistentVolumes that define what a drain of the node s01 would lose.
 #
-# The preview (volumes.rs, pods.rs) and the drain itself (assets/steps/node/drain.sh) implement the same rule. A unit test in
-# pods.rs checks the first against this file, and tests/steps/drain-rule the second.
+# Unit tests in pods.rs check both the preview and the drain's rules (`pooldeck_cluster::objects`) against this file.
 #
-# The annotation `expected` is `STATE [KIND OWNER]`. drain-pods.gotmpl defines the states; `stays` is for a pod that the
-# drain ignores. Fields that no rule reads are omitted.
+# The annotation `expected` is `STATE [KIND OWNER]`. The states `volume`, `bare` and `local` are losses that need consent.
+# `evict` loses nothing, `terminating` is leaving already, `recreated` ignores the cordon, and the drain ignores `stays`.
+# Fields that no rule reads are omitted.
 
 defaults:
   - &bare {namespace: a, uid: u, creationTimestamp: "2026-01-01T00:00:00Z"}
   - &controller {apiVersion: apps/v1, uid: u, controller: true}
+  - &batch_controller {apiVersion: batch/v1, uid: u, controller: true}
   - &owned
     namespace: a
     uid: u
@@ -32,6 +33,20 @@ nodes:
     spec:
       unschedulable: true
       taints: [{key: node.kubernetes.io/unschedulable, effect: NoSchedule, timeAdded: "2026-02-01T00:00:00Z"}]
+    status: {conditions: [{type: Ready, status: "True"}]}
+
+replicasets:
+  - metadata: {namespace: a, name: shop-5d9f, ownerReferences: [{<<: *controller, kind: Deployment, name: shop}]}
+  - metadata: {namespace: a, name: adopted, ownerReferences: [{<<: *controller, kind: Deployment, name: shop}]}
+  - metadata:
+      namespace: a
+      name: canary-5d9f
+      ownerReferences: [{<<: *controller, apiVersion: argoproj.io/v1alpha1, kind: Rollout, name: canary}]
+
+jobs:
+  - metadata: {namespace: a, name: backup-29391040, ownerReferences: [{<<: *batch_controller, kind: CronJob, name: backup}]}
+  - metadata: {namespace: a, name: migrate-20260104}
+  - metadata: {namespace: a, name: "20260104"}
 
 pods:
   # emptyDir and other volumes that are deleted with their pod
@@ -51,6 +66,8 @@ pods:
     spec: {<<: *spec, volumes: *ephemeral}
   - metadata: {<<: *owned, name: ephemeral-local, annotations: {expected: volume}}
     spec: {<<: *spec, volumes: *ephemeral}
+  - metadata: {<<: *owned, name: truncated, annotations: {expected: local, pooldeck/truncated: ""}}
+    spec: *spec
 
   # hostPath types
   - metadata: {<<: *owned, name: host-untyped, annotations: {expected: local}}
@@ -183,22 +200,60 @@ pods:
     spec: {<<: *spec, volumes: *local_claim}
   - metadata:
       <<: *bare
-      name: replica-set
-      annotations: {expected: local ReplicaSet shop-5d9f}
-      ownerReferences: [{<<: *controller, kind: ReplicaSet, name: shop-5d9f}]
+      name: adopted
+      annotations: {expected: local Deployment shop}
+      ownerReferences: [{<<: *controller, kind: ReplicaSet, name: adopted}]
+    spec: {<<: *spec, volumes: *empty_dir}
+  - metadata:
+      <<: *bare
+      name: deleted-replica-set
+      annotations: {expected: local ReplicaSet gone-5d9f}
+      labels: {pod-template-hash: 5d9f}
+      ownerReferences: [{<<: *controller, kind: ReplicaSet, name: gone-5d9f}]
+    spec: {<<: *spec, volumes: *empty_dir}
+  - metadata:
+      <<: *bare
+      name: rollout
+      annotations: {expected: local ReplicaSet canary-5d9f}
+      labels: {pod-template-hash: 5d9f}
+      ownerReferences: [{<<: *controller, kind: ReplicaSet, name: canary-5d9f}]
     spec: {<<: *spec, volumes: *empty_dir}
   - metadata:
       <<: *bare
       name: cron-job
       annotations: {expected: local CronJob backup}
-      ownerReferences: [{<<: *controller, kind: Job, name: backup-29391040}]
+      ownerReferences: [{<<: *batch_controller, kind: Job, name: backup-29391040}]
+    spec: {<<: *spec, volumes: *empty_dir}
+  - metadata:
+      <<: *bare
+      name: job-with-date
+      annotations: {expected: local Job migrate-20260104}
+      ownerReferences: [{<<: *batch_controller, kind: Job, name: migrate-20260104}]
+    spec: {<<: *spec, volumes: *empty_dir}
+  - metadata:
+      <<: *bare
+      name: job-named-by-date
+      annotations: {expected: local Job 20260104}
+      ownerReferences: [{<<: *batch_controller, kind: Job, name: "20260104"}]
+    spec: {<<: *spec, volumes: *empty_dir}
+  - metadata:
+      <<: *bare
+      name: kruise
+      annotations: {expected: local StatefulSet.apps.kruise.io db}
+      ownerReferences: [{<<: *controller, apiVersion: apps.kruise.io/v1beta1, kind: StatefulSet, name: db}]
     spec: {<<: *spec, volumes: *empty_dir}
   - metadata:
       <<: *bare
       name: invalid-owner
-      annotations: {expected: local My+Kind x%0Ay}
+      annotations: {expected: bare Pod invalid-owner}
       ownerReferences: [{<<: *controller, kind: My Kind, name: "x\ny"}]
     spec: {<<: *spec, volumes: *empty_dir}
+  - metadata:
+      <<: *bare
+      name: owned-by-pod
+      annotations: {expected: bare Pod driver}
+      ownerReferences: [{<<: *controller, apiVersion: v1, kind: Pod, name: driver}]
+    spec: *spec
   - metadata:
       <<: *bare
       name: daemon-set
@@ -220,17 +275,33 @@ pods:
   - metadata:
       <<: *owned
       name: terminating
-      annotations: {expected: "terminating,30,2026-03-01T00:00:00Z"}
+      annotations: {expected: terminating}
       deletionTimestamp: "2026-03-01T00:00:00Z"
       deletionGracePeriodSeconds: 30
+      finalizers: [x/a]
     spec: {<<: *spec, volumes: *local_claim}
   - metadata:
       <<: *bare
       name: finalizers
-      annotations: {expected: "terminating,0,2026-03-01T00:00:00Z,x/a,x/b"}
+      annotations: {expected: terminating}
       deletionTimestamp: "2026-03-01T00:00:00Z"
       deletionGracePeriodSeconds: 0
       finalizers: [x/a, x/b]
+    spec: *spec
+  - metadata: &held
+      namespace: a
+      name: succeeded-with-finalizer
+      annotations: {expected: terminating}
+      deletionTimestamp: "2026-03-01T00:00:00Z"
+      deletionGracePeriodSeconds: 0
+      finalizers: [x/a]
+    spec: *spec
+    status: {phase: Succeeded}
+  - metadata:
+      <<: *held
+      name: daemon-set-with-finalizer
+      annotations: {expected: stays}
+      ownerReferences: [{<<: *controller, kind: DaemonSet, name: agent}]
     spec: *spec
 
   # Pods that ignore the cordon

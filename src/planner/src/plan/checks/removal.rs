@@ -1,5 +1,7 @@
 //! Warnings and confirmation rules for taking workers out of service.
 
+use std::collections::BTreeSet;
+
 use pooldeck_model::{Capacity, Pool, ServerName, pool::release};
 
 use crate::{
@@ -138,6 +140,39 @@ pub(crate) fn warn_stalled_drains<'a>(
             );
             summary.warn(WarningKind::Blocked, name, message);
         }
+    }
+}
+
+/// Warns about the deleted pods that finalizers keep on the nodes that the plan drains. A drain
+/// waits until they are gone.
+pub(crate) fn warn_held_pods<R>(draft: &mut Draft<R>, context: &PlanContext<'_>) {
+    let Some(pool) = &draft.pool else {
+        return;
+    };
+    let drains = draft.steps.iter().filter(|step| step.evicts());
+    let drained: BTreeSet<&ServerName> = drains.map(|step| &step.target).collect();
+
+    for name in drained {
+        let node = context.node(pool, name);
+        let Some(pods) = node.and_then(|node| node.evictable.as_ref()) else {
+            continue;
+        };
+        if pods.held_by_finalizers.is_empty() {
+            continue;
+        }
+
+        let held = pods
+            .held_by_finalizers
+            .iter()
+            .map(|(pod, finalizers)| format!("{pod} ({})", finalizers.join(" and ")));
+        let message = format!(
+            "the drain of {name} waits for deleted pods that finalizers hold: {}",
+            format::list(held, 3)
+        );
+
+        // Pod names change, so they are not part of what the operator confirms.
+        let subject = format!("finalizers on {name}");
+        draft.summary.warn(WarningKind::Blocked, &subject, message);
     }
 }
 

@@ -30,7 +30,7 @@ impl Loss {
         }
 
         let mut data = DataFate::of(pod, may_move, node);
-        if pod.owner.is_none() {
+        if pod.is_bare() {
             // The pod does not wait for anything, and its temporary data is part of it.
             data.retain(|fate| fate.result().is_failure());
             losses.insert(Self::Pod);

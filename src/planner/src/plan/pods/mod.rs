@@ -160,7 +160,7 @@ impl PodImpact {
             .collect();
 
         for affected in &mut self.affected {
-            affected.may_move = affected.pod.owner.is_some();
+            affected.may_move = !affected.pod.is_bare();
         }
 
         if context.simulates_drains
@@ -283,8 +283,8 @@ impl PodImpact {
             .filter(|affected| !affected.pod.blocked_by.is_empty() && !affected.pod.may_be_released)
     }
 
-    /// Lists, separated by spaces, the workloads whose loss the preview shows. The drain script
-    /// refuses to lose any other.
+    /// Lists, separated by spaces, the workloads whose loss the preview shows. The drain refuses
+    /// to lose any other.
     pub fn accepted_losses(&self) -> String {
         let workloads: BTreeSet<String> = self
             .losing()
@@ -502,6 +502,12 @@ pub(crate) fn unknown(
     if !cluster.volumes_known {
         lines.push(
             "cannot list PersistentVolumes; pods with a local volume will not be evicted"
+                .to_owned(),
+        );
+    }
+    if cluster.owners_unknown {
+        lines.push(
+            "cannot list ReplicaSets or Jobs; their pods with local data may block the drain"
                 .to_owned(),
         );
     }

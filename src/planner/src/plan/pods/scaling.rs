@@ -373,6 +373,9 @@ pub fn scale_down_blocker(
             return Some(format!("PodDisruptionBudget {budget} blocks {}", pod.name));
         }
     }
+    if let Some(pod) = evictable.held_by_finalizers.keys().next() {
+        return Some(format!("a finalizer holds the deleted pod {pod}"));
+    }
     if let Some(obstacle) = stored_data::removal_obstacle(context, status, server) {
         return Some(obstacle);
     }

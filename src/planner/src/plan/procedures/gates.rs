@@ -41,8 +41,7 @@ pub const FINAL_CHECK: Action = Action::VerifyWorkloads;
 /// The steps that report workloads. The result of the first supersedes that of the second.
 pub const WORKLOAD_REPORTERS: [Action; 2] = [FINAL_CHECK, Action::Gate];
 
-/// Seconds by which a step's timeout exceeds its wait, so that the script ends the wait itself. Keep
-/// it in sync with `hold_until` in `assets/steps/lib/rollout-lib.sh`.
+/// Seconds by which a step's timeout exceeds its wait, so that the step ends the wait itself.
 pub const HOLD_MARGIN_SECONDS: u32 = 30;
 
 /// The label that the Job controller gives to its pods.
@@ -174,10 +173,10 @@ fn awaited_pods<'a>(context: &PlanContext<'a>, pool: &Pool, name: &ServerName) -
         .map_or(&[], |pods| &pods.awaited)
 }
 
-/// Returns the pool's variables for `gate.sh`, `drain.sh` and `await-pods.sh`.
+/// Returns the pool's variables for a gate, a drain and a wait for pods.
 pub(crate) fn pool_env<R>(pool: &Pool, plan: &Plan<R>) -> Env {
     let settings = &pool.patching;
-    let gates: Vec<_> = settings.gates.iter().map(Gate::record).collect();
+    let gates: Vec<_> = settings.gates.iter().map(ToString::to_string).collect();
     let selectors: Vec<_> = settings.wait_for.iter().map(ToString::to_string).collect();
     env::env([
         (
@@ -185,7 +184,6 @@ pub(crate) fn pool_env<R>(pool: &Pool, plan: &Plan<R>) -> Env {
             u8::from(settings.workload_gate).to_string(),
         ),
         ("GATES", gates.join("\n")),
-        ("POOL_SIZE", pool.members.len().to_string()),
         ("WAIT_FOR", selectors.join("\n")),
         ("PREDICTED_LOSSES", predicted_losses(plan)),
         ("PREDICTED_WAITS", predicted_waits(plan)),
@@ -273,12 +271,10 @@ fn predicted_waits<R>(plan: &Plan<R>) -> String {
 }
 
 fn pod_counts(counts: &BTreeMap<Workload, u32>) -> String {
-    env::space_separated(counts.iter().map(|(workload, count)| {
-        format!(
-            "{}/{}/{}={count}",
-            workload.namespace, workload.kind, workload.name
-        )
-    }))
+    let words = counts
+        .iter()
+        .map(|(workload, count)| format!("{}={count}", workload.key()));
+    env::space_separated(words)
 }
 
 /// Adds the current state of each of the pool's own gates to the preview.

@@ -205,7 +205,7 @@ pub(crate) fn await_ready(
     variables
 }
 
-/// Returns the variables of `assets/steps/lib/labels-lib.sh`.
+/// Returns the variables that give a Node its labels and taints.
 pub(crate) fn labels(context: &PlanContext<'_>, pool: &Pool, name: &ServerName) -> Env {
     let server = context.fleet.servers.get(name);
     let labels = server

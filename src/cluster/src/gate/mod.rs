@@ -1,0 +1,296 @@
+//! Holds back the next batch of nodes until the workloads have recovered from the last one, and checks
+//! them at the end of a run.
+//!
+//! A gate waits until each workload has as many available pods as when the run's previous gate
+//! opened, and until the pool's own gates are open. The final check waits for the most pods that any
+//! gate has seen. It also succeeds if they keep failing or the time is up, and its result names them.
+//!
+//! | Variable | Meaning |
+//! |---|---|
+//! | `FINAL` | This is the final check. |
+//! | `WORKLOAD_GATE` | A gate waits for the workloads. Otherwise it only records them. |
+//! | `PREDICTED_LOSSES` | The pods that need not return |
+//! | `OVERRIDE` | What the operator has forced in earlier drains |
+//! | `SKIPPED` | The nodes that the run leaves out. Their DaemonSet pods need not be available. |
+//! | `REPORT_GATES` | The final check does not wait for the pool's own gates. |
+//! | `FORCED`, `UNNEEDED` | An operator has opened this gate, or its whole batch was skipped. |
+//! | `PASSED_RUNS` | The earlier runs that are still open. The final check deletes the state of all others. |
+
+mod availability;
+pub(crate) mod await_pods;
+mod hold;
+mod observer;
+pub mod pool_gates;
+pub mod recovery;
+pub(crate) mod state;
+
+use std::time::Duration;
+
+use jiff::SignedDuration;
+use pooldeck_model::cluster::unavailable_workload::GateFinding;
+
+use self::{
+    availability::Shortfall,
+    observer::{Observation, Observer},
+    pool_gates::PoolGates,
+    state::GateState,
+};
+use crate::{
+    Check, StepError,
+    api::ClusterRead,
+    cause::CauseKind,
+    context::Context,
+    drain::record::{self, Record},
+    variables::Variables,
+};
+
+/// How long an open gate counts, so that a run that is resumed later checks again.
+const VALIDITY: SignedDuration = SignedDuration::from_mins(1);
+
+/// The pauses after which an open gate is observed again. Controllers take a moment to report what the
+/// previous batch has disrupted, and a crashing pod is briefly Ready.
+const GATE_PAUSES: &[Duration] = &[Duration::from_secs(5)];
+const FINAL_PAUSES: &[Duration] = &[Duration::from_secs(5), Duration::from_secs(4)];
+
+/// How many workloads and closed gates a result names.
+const MAX_REPORTED_WORKLOADS: usize = 12;
+const MAX_REPORTED_GATES: usize = 3;
+
+pub(crate) async fn check(
+    api: &dyn ClusterRead,
+    variables: Variables<'_>,
+) -> Result<Check, StepError> {
+    if variables.flag("UNNEEDED") {
+        return Ok(Check::SATISFIED);
+    }
+
+    let state = GateState::load(api, variables).await?;
+    let is_open = state.opened.as_ref().is_some_and(|opened| {
+        opened.step == variables.text("STEP") && api.now().duration_since(opened.at) < VALIDITY
+    });
+
+    // A result that cannot be read must not pass for an empty one, so the gate is then repeated.
+    Ok(match state.findings {
+        Some(findings) if is_open => Check::Satisfied {
+            note: None,
+            findings: Some(findings),
+        },
+        _ => Check::Unsatisfied("the gate has not opened".to_owned()),
+    })
+}
+
+pub(crate) async fn apply(context: &Context<'_>) -> Result<(), StepError> {
+    let Context { api, variables, .. } = *context;
+    let state = GateState::load(api, variables).await?;
+    let drains = Record::merge(Record::of_run(api, variables.run()).await?.into_values());
+    let is_final = variables.flag("FINAL");
+    if is_final && state.opened.is_none() {
+        context
+            .log("no gate of this run has recorded the available pods, so all pods are expected");
+    }
+
+    let mut gate = Gate {
+        context,
+        is_final,
+        pool_gates: PoolGates::new(context),
+        observer: Observer::new(context, &state, &drains),
+        is_first: !is_final && state.opened.is_none(),
+        observation: Observation::default(),
+        closed_gates: Vec::new(),
+    };
+    if variables.flag("FORCED") {
+        context.log("the operator has ended the wait");
+        gate.observe(is_final).await?;
+    } else {
+        gate.hold().await?;
+    }
+    gate.pool_gates.delete_jobs().await;
+
+    // The result has room for only some of them.
+    for shortfall in gate.observation.ended_by_shutdown() {
+        context.log(format!(
+            "{}: {}",
+            shortfall.workload.key(),
+            shortfall.cause.reason
+        ));
+    }
+
+    let findings = gate.findings(is_final);
+    let observation = gate.observation;
+    let mut state = state.clone();
+    state.open(context, &observation.counts, findings).await?;
+    if !is_final {
+        context.log(format!("the gate for {} is open", variables.text("BATCH")));
+        return Ok(());
+    }
+
+    state::delete_ended(context).await;
+    // After a failure the records stay, because a repeated check must find the same Jobs.
+    if !observation
+        .shortfalls
+        .iter()
+        .any(|shortfall| shortfall.workload.is_job())
+    {
+        record::delete_all(context, variables.run()).await;
+    }
+    Ok(())
+}
+
+/// One attempt of a gate or of the final check.
+struct Gate<'a> {
+    context: &'a Context<'a>,
+    is_final: bool,
+    /// The run has disrupted nothing yet.
+    is_first: bool,
+    pool_gates: PoolGates<'a>,
+    observer: Observer<'a>,
+    /// The latest state of the workloads.
+    observation: Observation,
+    /// Why the pool's own gates were closed at that time.
+    closed_gates: Vec<String>,
+}
+
+impl Gate<'_> {
+    /// Returns when the gate is open, or when the final check has no time left.
+    async fn hold(&mut self) -> Result<(), StepError> {
+        loop {
+            let reasons = self.lasting_reasons().await?;
+            if reasons.is_empty() {
+                return Ok(());
+            }
+
+            let waiting = hold::describe(&reasons);
+            if hold::has_time(self.context.variables, self.context.waited()) {
+                hold::pause(self.context, waiting).await?;
+            } else if self.is_final {
+                return Ok(());
+            } else {
+                return Err(StepError::timed_out(
+                    format!("timed out {waiting}"),
+                    "repair what the gate waits for, or correct the pool's gates",
+                ));
+            }
+        }
+    }
+
+    /// Returns what the gate waits for. It is empty only if there was nothing for some seconds.
+    async fn lasting_reasons(&mut self) -> Result<Vec<String>, StepError> {
+        let pauses = match (self.is_first, self.is_final) {
+            (true, _) => &[],
+            (false, false) => GATE_PAUSES,
+            (false, true) => FINAL_PAUSES,
+        };
+
+        let mut reasons = self.reasons().await?;
+        for pause in pauses {
+            if reasons.is_empty() {
+                self.context.api.sleep(*pause).await;
+                reasons = self.reasons().await?;
+            }
+        }
+
+        // A Job's result would be outdated by the time that the other gates open.
+        if !reasons.is_empty() {
+            self.pool_gates.delete_jobs().await;
+            return Ok(reasons);
+        }
+
+        if self.context.variables.flag("REPORT_GATES") {
+            return Ok(Vec::new());
+        }
+        self.closed_gates = self.pool_gates.closed_by_jobs().await?;
+        Ok(self.closed_gates.clone())
+    }
+
+    /// Returns the workloads and the gates on objects that hold the step now.
+    async fn reasons(&mut self) -> Result<Vec<String>, StepError> {
+        self.observe(true).await?;
+        let variables = self.context.variables;
+
+        let awaits_workloads = if self.is_final {
+            !self.keep_failing()
+        } else {
+            variables.flag("WORKLOAD_GATE")
+        };
+
+        let mut reasons = Vec::new();
+        for shortfall in self
+            .observation
+            .shortfalls
+            .iter()
+            .filter(|_| awaits_workloads)
+        {
+            let needed = if self.is_final {
+                shortfall.needed
+            } else {
+                shortfall.at_previous_gate
+            };
+            if shortfall.available < needed && !variables.has_given_up(&shortfall.workload) {
+                reasons.push(shortfall.describe(needed));
+            }
+        }
+
+        if !variables.flag("REPORT_GATES") {
+            reasons.extend(self.closed_gates.iter().cloned());
+        }
+        Ok(reasons)
+    }
+
+    async fn observe(&mut self, with_pool_gates: bool) -> Result<(), StepError> {
+        self.observation = self.observer.observe().await?;
+        self.context.reporter.report_findings(self.findings(false));
+
+        if with_pool_gates {
+            self.closed_gates = self.pool_gates.closed_by_objects().await?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether it is pointless for the final check to wait longer for the workloads.
+    fn keep_failing(&self) -> bool {
+        // The pods that a shutdown has ended must not hide those that are starting.
+        let causes: Vec<_> = self
+            .observation
+            .diagnosed()
+            .map(|shortfall| shortfall.cause.kind)
+            .collect();
+        if causes.is_empty() {
+            return true;
+        }
+        if causes.contains(&CauseKind::Starting) {
+            return false;
+        }
+
+        // An application often exits until the services that it needs have started, and then waits for
+        // the kubelet's restart backoff.
+        let may_recover = causes.iter().any(|cause| {
+            matches!(
+                cause,
+                CauseKind::Crashing
+                    | CauseKind::Restarted
+                    | CauseKind::Dependent
+                    | CauseKind::Missing
+            )
+        });
+        self.context.waited() >= Duration::from_mins(if may_recover { 3 } else { 1 })
+    }
+
+    fn findings(&self, with_pool_gates: bool) -> Vec<GateFinding> {
+        let gates = self
+            .closed_gates
+            .iter()
+            .filter(|_| with_pool_gates)
+            .take(MAX_REPORTED_GATES);
+        let workloads = self
+            .observation
+            .shortfalls
+            .iter()
+            .take(MAX_REPORTED_WORKLOADS);
+
+        let mut findings: Vec<_> = gates
+            .map(|gate| GateFinding::ClosedGate { gate: gate.clone() })
+            .collect();
+        findings.extend(workloads.map(Shortfall::finding));
+        findings
+    }
+}

@@ -1,0 +1,93 @@
+//! A PodDisruptionBudget, and the pods that it covers.
+
+use k8s_openapi::{
+    api::policy::v1::PodDisruptionBudget, apimachinery::pkg::apis::meta::v1::LabelSelector,
+};
+use pooldeck_model::cluster::{
+    pods::BudgetStatus,
+    scheduling::{Requirement, Selector, Workload},
+};
+
+use super::{Owner, count};
+use crate::text::one_word;
+
+/// The fields of a PodDisruptionBudget that affect evictions and gates.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Budget {
+    pub namespace: String,
+    /// Encoded by [`one_word`].
+    pub name: String,
+    /// An empty selector matches all pods of the namespace, and a missing one matches none.
+    pub selector: Option<Selector>,
+    pub allows_disruption: bool,
+    /// `unhealthyPodEvictionPolicy: AlwaysAllow`.
+    pub always_evicts_unhealthy: bool,
+    pub counts: BudgetStatus,
+    /// Its first owner, which need not be a controller.
+    pub owner: Option<Owner>,
+}
+
+impl Budget {
+    pub fn of(budget: &PodDisruptionBudget) -> Self {
+        let metadata = &budget.metadata;
+        let spec = budget.spec.as_ref();
+        let status = budget.status.as_ref();
+        let policy = spec.and_then(|spec| spec.unhealthy_pod_eviction_policy.as_deref());
+        let mut owners = metadata.owner_references.iter().flatten();
+
+        Self {
+            namespace: metadata.namespace.clone().unwrap_or_default(),
+            name: one_word(metadata.name.as_deref().unwrap_or_default()),
+            selector: spec.and_then(|spec| spec.selector.as_ref()).map(selector),
+            allows_disruption: status.is_some_and(|status| status.disruptions_allowed > 0),
+            always_evicts_unhealthy: policy == Some("AlwaysAllow"),
+            counts: BudgetStatus {
+                ready: count(status.map(|status| status.current_healthy)),
+                required: count(status.map(|status| status.desired_healthy)),
+                total: count(status.map(|status| status.expected_pods)),
+            },
+            owner: owners.find_map(Owner::from_reference),
+        }
+    }
+
+    /// Returns `NAMESPACE/NAME`.
+    pub fn path(&self) -> String {
+        format!("{}/{}", self.namespace, self.name)
+    }
+
+    /// Returns the name under which gates count its healthy pods.
+    pub fn workload(&self) -> Workload {
+        Workload::named(&self.namespace, "PodDisruptionBudget", &self.name)
+    }
+
+    /// Returns whether it covers a pod of its namespace. `label` looks up the pod's labels.
+    pub fn selects<'a>(&self, label: impl Fn(&str) -> Option<&'a str>) -> bool {
+        let selector = self.selector.as_ref();
+        selector.is_some_and(|selector| selector.matches_with(label))
+    }
+
+    /// Returns whether unhealthy pods can be evicted without using a disruption.
+    ///
+    /// The default policy, `IfHealthyBudget`, exempts them only while enough other pods are healthy.
+    pub const fn exempts_unhealthy_pods(&self) -> bool {
+        let BudgetStatus {
+            ready, required, ..
+        } = self.counts;
+        self.always_evicts_unhealthy || (ready >= required && required > 0)
+    }
+}
+
+/// Converts a label selector. A requirement with an unknown operator is left out.
+pub fn selector(selector: &LabelSelector) -> Selector {
+    let mut all = Selector::equal(selector.match_labels.iter().flatten());
+    for expression in selector.match_expressions.iter().flatten() {
+        if let Ok(operator) = expression.operator.parse() {
+            all.0.push(Requirement {
+                key: expression.key.clone(),
+                operator,
+                values: expression.values.clone().unwrap_or_default(),
+            });
+        }
+    }
+    all
+}

@@ -1,0 +1,16 @@
+//! Runs the real steps against a fake API server, whose objects each test sets by hand.
+
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
+
+mod drain;
+mod gate;
+mod harness;
+#[path = "../../../../tests/support/hostile.rs"]
+mod hostile;
+mod hostile_objects;
+mod node;
+mod previous_release;
+mod replacements;
+mod smoke_test;
+mod startup;
+mod stopped_pods;
