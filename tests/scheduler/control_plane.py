@@ -121,7 +121,7 @@ def control_plane(controllers=True):
             common = "--kubeconfig=kubeconfig --leader-elect=false --secure-port=0 --kube-api-qps=1000 --kube-api-burst=1000"
             if controllers:
                 start(kubernetes / "kube-scheduler", common)
-                start(kubernetes / "kube-controller-manager", common, "--controllers=deployment,replicaset,daemonset,disruption,nodelifecycle --node-monitor-grace-period=1h")
+                start(kubernetes / "kube-controller-manager", common, "--controllers=deployment,replicaset,statefulset,job,daemonset,disruption,nodelifecycle --node-monitor-grace-period=1h")
             start(kwok / "kwok", "--kubeconfig=kubeconfig --manage-all-nodes --cidr=10.244.0.0/16", *(f"--config={source}/kustomize/stage/{it}.yaml" for it in stages))
             yield api
         except Exception:
