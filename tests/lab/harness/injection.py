@@ -9,7 +9,7 @@ from contextlib import suppress
 
 from .lab import LAB_SOURCE, CheckFailed, Scenario, eventually
 from .lab import run as command
-from .observe import OverlapDetector, Run, is_step, run_of, running_steps, running_units, server_root, step_of
+from .observe import OverlapDetector, Run, is_step, run_of, running_steps, server_root, step_of, steps_on_hosts
 
 SERVERS = ("s01", "s02", "s03")
 # The planner picks the first of the smallest eligible servers.
@@ -127,7 +127,10 @@ class FaultScenario(Scenario):
         return self.lab.dir / "servers" / server / "var-lib"
 
     def host_records(self, run: Run) -> tuple[set[int], list[int]]:
-        """Returns the steps with a successful result file on a host, and each step's apply count."""
+        """Returns the steps with a successful result file on a host, and each step's apply count.
+
+        A step that runs in the captain has no result file, but its applies are counted too.
+        """
         lines, results = [], set()
         for server in SERVERS:
             root = server_root(self.disk(server))
@@ -189,10 +192,10 @@ class FaultScenario(Scenario):
         completed, started, pids = {}, {}, [eventually("a controller is running", self.captain_pid, 60, interval=0.01)]
 
         def has_started(step: int) -> bool:
-            """For slow steps, allows up to a second for the unit to start on the host."""
+            """For slow steps, allows up to a second for the unit or API session to start on the host."""
             since = started.setdefault(step, time.monotonic())
             is_starting = run.steps[step]["action"] in SLOW_STEPS and time.monotonic() < since + 1
-            return not is_starting or step in {step_of(unit) for unit in running_units() if run_of(unit) == run.number}
+            return not is_starting or step in steps_on_hosts(run.number)
 
         def is_due(point, running, new_events):
             phase, label = point

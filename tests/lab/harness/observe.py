@@ -57,6 +57,27 @@ def running_units() -> set[str]:
     return {name for name in names if is_step(name)}
 
 
+def api_sessions() -> set[tuple[int, int, int]]:
+    """Returns the run, step and epoch of each API session through which a captain can write.
+
+    The steps that run in the captain have such a session on a control plane instead of a unit.
+    """
+    found = set()
+    for descriptor in proc_files("fd/8"):
+        with suppress(OSError, KeyError):
+            if "/run/pooldeck/api-sessions/" in os.readlink(descriptor):
+                entries = (descriptor.parent.parent / "environ").read_bytes().decode(errors="replace").split("\0")
+                variables = dict(entry.partition("=")[::2] for entry in entries)
+                found.add(tuple(int(variables[f"POOLDECK_{name}"]) for name in ("RUN", "STEP", "EPOCH")))
+    return found
+
+
+def steps_on_hosts(run_number: int) -> set[int]:
+    """Returns the steps of a run that have a unit or an API session on any server."""
+    units = {step_of(unit) for unit in running_units() if run_of(unit) == run_number}
+    return units | {step for run, step, _ in api_sessions() if run == run_number}
+
+
 def is_step(unit: str) -> bool:
     """Excludes the units for fencing and background uploads."""
     return not any(marker in unit for marker in ("-fence-", "-copy-", "-manual-"))
@@ -136,7 +157,7 @@ def running_steps(events) -> set[int]:
 
 
 class OverlapDetector(threading.Thread):
-    """Records any step that has two attempts running at the same time."""
+    """Records any step that has two units, or the API sessions of two captains, at the same time."""
 
     def __init__(self):
         super().__init__(daemon=True)
@@ -151,3 +172,5 @@ class OverlapDetector(threading.Thread):
                 for other in now
                 if one < other and one.rsplit("-", 2)[0] == other.rsplit("-", 2)[0]
             }
+            sessions = api_sessions()
+            self.overlaps |= {(one, other) for one in sessions for other in sessions if one < other and one[:2] == other[:2]}

@@ -30,7 +30,7 @@ from harness.injection import (
     sample,
 )
 from harness.lab import IMAGES, eventually
-from harness.observe import Run, bytes_read, descendants, processes
+from harness.observe import Run, bytes_read, descendants, processes, steps_on_hosts
 from harness.sessions import SshSessions
 
 # Faults per request when not exhaustive. Each costs about ten seconds.
@@ -57,12 +57,8 @@ spec:
 # A step command is detected as a burst larger than any probe, within 25 samples (250 ms). Probes are seconds
 # apart.
 COMMAND_BYTES, BURST_SAMPLES = 20_000, 25
-# Steps that run on the control plane instead of their target.
-ON_THE_CONTROL_PLANE = {
-    name
-    for name, spec in json.loads((Path(__file__).parent / "../../steps/registry.json").read_text()).items()
-    if spec["runs_on"] == "control-plane"
-}
+# The steps that are scripts. The others run in the captain, through an API session on the control plane.
+SCRIPTS = json.loads((Path(__file__).parent / "../../steps/registry.json").read_text())
 
 
 def kill_points(run: Run) -> list:
@@ -205,8 +201,9 @@ class Crash(FaultScenario):
         return fenced
 
     def host(self, run: Run, step: int) -> str:
-        """Returns the server on which the step's script runs."""
-        return CONTROL_PLANE if run.steps[step]["action"] in ON_THE_CONTROL_PLANE else run.steps[step]["target"]
+        """Returns the server on which the step's script or API session runs."""
+        runs_on = SCRIPTS.get(run.steps[step]["action"], {}).get("runs_on")
+        return run.steps[step]["target"] if runs_on == "target" else CONTROL_PLANE
 
     def suspend_in_flight(
         self, run: Run, captain_pid: int, phases: list[str], slow, missed: set[int]
@@ -248,7 +245,8 @@ class Crash(FaultScenario):
         for pid in pids:
             os.kill(pid, signal.SIGSTOP)
         unit = f"/run/pooldeck/pooldeck-*-{run.number}-{step}-*-apply"
-        if step in run.running_steps() and not self.lab.sh(host, f"ls -d {unit} 2>/dev/null || true"):
+        has_arrived = step in steps_on_hosts(run.number) or self.lab.sh(host, f"ls -d {unit} 2>/dev/null || true")
+        if step in run.running_steps() and not has_arrived:
             return step, pids
         missed.add(step)
         for pid in pids:
@@ -263,6 +261,7 @@ class Crash(FaultScenario):
         host = self.host(run, step)
         results = f"cd /run/pooldeck && grep -l '^79 ' pooldeck-*-{run.number}-{step}-*-apply/result || true"
         unit = ""
+        # A refused API session leaves no result. The caller checks that the host has logged no further apply.
         with suppress(AssertionError):
             unit = eventually("the stale command is fenced", lambda: self.lab.sh(host, results), 20).split("/")[0]
             self.assertIn("a newer captain", self.lab.sh(host, f"cat /run/pooldeck/{unit}/output"))

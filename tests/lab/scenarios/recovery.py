@@ -152,6 +152,8 @@ class Recovery(FaultScenario):
         again = {step for step in again if (run.steps[step]["action"], False) not in LEFT_TO_CONTROLLER}
         # These only observe, and their results expire after a minute.
         again = {step for step in again if run.steps[step]["action"] not in ("gate", "verify-workloads")}
+        # Their kubectl commands verify neither the replacement pods nor the network, so the captain does that now.
+        again = {step for step in again if run.steps[step]["action"] not in ("drain", "smoke-test")}
         self.assert_no_violations(again, f"the captain repeated manual steps: {run.describe(again)}")
         self.count("manual")
         self.assert_pool_members(*(sorted({*before} - self.past_point_of_no_return(run)) if roll_back else after))

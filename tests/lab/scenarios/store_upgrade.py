@@ -3,36 +3,20 @@
 
 import json
 import os
-import pathlib
 import signal
 import sqlite3
 import unittest
 from contextlib import closing
 
 from harness import manifests
-from harness.lab import BINARY, LAB_SOURCE, eventually, run
+from harness.lab import BINARY, eventually, run
 from harness.observe import Run
 from harness.reboots import RebootScenario
+from harness.releases import previous_binary
 
 # The last commit of 0.1.0, and its store format.
 COMMIT, FORMAT = "5381dbf7", 19
 WEB, BATCH = ("s01", "s03", "s04"), ("s02", "s05")
-
-
-def previous_binary() -> pathlib.Path:
-    """Returns POOLDECK_PREVIOUS, or compiles the previous release in the lab's cache."""
-    if named := os.environ.get("POOLDECK_PREVIOUS"):
-        return pathlib.Path(named).resolve()
-
-    cache = pathlib.Path(os.environ.get("POOLDECK_LAB_CACHE", "~/.cache/pooldeck-lab")).expanduser()
-    source = cache / f"pooldeck-{COMMIT}"
-    binary = source / "target/debug/pooldeck"
-    if not binary.exists():
-        source.mkdir(exist_ok=True)
-        run("git", "-C", LAB_SOURCE.parent.parent, "archive", "--output", source / "source.tar", COMMIT)
-        run("tar", "-xf", source / "source.tar", "-C", source)
-        run("cargo", "build", "--locked", "--manifest-path", source / "Cargo.toml", "--target-dir", source / "target", timeout=3600)
-    return binary
 
 
 class StoreUpgrade(RebootScenario):
@@ -48,7 +32,7 @@ class StoreUpgrade(RebootScenario):
         return Run(self.lab.state / "pooldeck.db", self.last_run()["id"], [])
 
     def test_1_previous_release_creates_a_pool(self):
-        self.lab.binary = previous_binary()
+        self.lab.binary = previous_binary(COMMIT)
         self.assertEqual(run(self.lab.binary, "--version")[0].split(), ["pooldeck", "0.1.0"])
         self.create("--control-plane-server", WEB[0], "--server", WEB[1], "--server", WEB[2])
 

@@ -137,6 +137,11 @@ class Verdicts(DrainScenario):
             rows = self.predictions(*removal(REMOVED))
             return rows["deployment"]["result"] != "unschedulable" and rows
 
+        # A warning that appears after a preview makes the captain reject its confirmation.
+        def sees_the_webhook():
+            return "admission webhook down.example.org" in json.dumps(self.lab.json(*removal(REMOVED), "--plan-only"))
+
+        eventually("the captain sees the broken webhook", sees_the_webhook, 120, 2)
         rows = eventually("the captain sees the uncordoned node", sees_the_uncordon, 60, 2)
         self.before_drain.write_text(json.dumps({"rows": rows, "refused": self.refused_evictions()}))
         self.preview(*removal(REMOVED))
