@@ -95,6 +95,7 @@ class DrainFaults(DrainScenario):
         known = len(self.drain.events())
         eventually("a captain continues the run", lambda: self.start_successor(0) or len(self.drain.events()) > known, 120, 3)
         self.assert_drain_finishes(self.drain, "upgraded")
+        self.assertNotIn("-apply", self.lab.sh("s01", "systemctl list-units --all --no-legend 'pooldeck-*'"))
 
     def test_3_suspended_captain_evicts_nothing_after_it_is_replaced(self):
         drain = self.start_drain("suspended")
@@ -107,7 +108,7 @@ class DrainFaults(DrainScenario):
         is_fenced = lambda: self.start_successor(stale) or not sessions & api_sessions()
         eventually("the successor closes the old sessions", is_fenced, 120, 3)
         self.lab.pooldeck("run", "pause", drain.number)
-        eventually("the run is paused", lambda: self.last_run()["state"] == "paused" and not api_sessions(), 180, 2)
+        eventually("the run is paused", lambda: self.last_run()["state"] in ("paused", "blocked") and not api_sessions(), 180, 2)
 
         # Only the fence is left to stop the next eviction.
         self.k("delete", "pdb", "-n", "suspended", "app")

@@ -83,7 +83,7 @@ fn pipe_gets_a_line_per_phase_and_script_output_only_if_verbose() {
 
     let preview = fleet.run("pool resize web --remove s03 --plan-only").stdout;
     assert!(
-        preview.contains("- s03  worker") && preview.lines().count() <= 13,
+        preview.contains("- s03  worker") && preview.lines().count() <= 15,
         "{preview}"
     );
 

@@ -110,7 +110,13 @@ impl StepTask {
         }
 
         events.push(event);
-        self.reporter.record(events).await
+        self.reporter.record(events).await?;
+
+        // Release 0.2.0 ran this step as a script, whose unit would be reported as orphaned.
+        if self.resumed {
+            self.clean_up(&self.unit()).await;
+        }
+        Ok(())
     }
 
     /// Returns the event that ends a resumed attempt, unless it has work to do.
