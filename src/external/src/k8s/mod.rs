@@ -9,8 +9,8 @@
 //! [`pooldeck_cluster::objects`].
 //!
 //! A pool's administrators control its API server, so responses, caches and snapshots all have size
-//! limits. A namespace's user or a worker must not be able to reach those: [`oversized`] truncates a
-//! large object, and [`watch_cache`] omits objects of the namespace that has the most.
+//! limits. A namespace's user or a worker must not be able to reach those: `oversized` truncates a
+//! large object, and `watch_cache` omits objects of the namespace that has the most.
 
 mod addons;
 mod api_services;
