@@ -60,6 +60,10 @@ END
     fi
     case $2 in
         schedulable) [ "$unschedulable" != true ] || nothing_to_do 'the node is already cordoned' ;;
+        cordoned)
+            [ "$unschedulable" = true ] ||
+                fail "node \`$POOLDECK_NODE\` is not cordoned" 'apply its cordon step first'
+            ;;
         own-cordon)
             owner=${POOLDECK_CORDONED:-$POOLDECK_RUN}
             [ "$cordoned_by" = "$owner" ] || nothing_to_do "the node has no cordon of run $owner"

@@ -68,6 +68,15 @@ fn cordon_of_others_is_neither_taken_over_nor_removed() {
 }
 
 #[test]
+fn node_is_drained_only_after_its_cordon() {
+    let step = step("cordoned", DELETE);
+    let mut host = Host::new();
+    assert_eq!(run(&mut host, &step, ScriptVerb::Apply), (1, false));
+    node(&mut host)["spec"]["unschedulable"] = true.into();
+    assert_eq!(run(&mut host, &step, ScriptVerb::Apply), (0, true));
+}
+
+#[test]
 fn lost_node_that_has_recovered_is_not_removed() {
     let step = step("not-ready", DELETE);
     let mut host = Host::new();

@@ -36,6 +36,7 @@ pub struct KubectlCommands {
 pub enum NodeCondition {
     SameMachine,
     Schedulable,
+    Cordoned,
     /// The annotation `pooldeck/cordoned` names the run whose cordon the step removes.
     OwnCordon,
     NotReady,
@@ -83,6 +84,7 @@ impl KubectlCommands {
             NodeCondition::SameMachine => "Only if the Node is still this machine:",
             NodeCondition::Schedulable => "Only if the Node is this machine, and not cordoned yet:",
             NodeCondition::OwnCordon => "Only if the Node still has this step's cordon:",
+            NodeCondition::Cordoned => "Only if the Node is this machine, and cordoned:",
             NodeCondition::NotReady => "Only if the Node is this machine, and not Ready:",
         });
 
@@ -154,7 +156,8 @@ impl<'a> Builder<'a> {
     }
 
     fn drain(&mut self) {
-        self.result.only_if = Some(NodeCondition::SameMachine);
+        // kubectl would cordon the node itself, and pooldeck would take that cordon for an operator's.
+        self.result.only_if = Some(NodeCondition::Cordoned);
         self.kubectl("drain NODE --ignore-daemonsets --timeout=15m", &[]);
 
         self.note("Not checked: replacement pods, the pool's gates and consent per workload. All pods leave at once.");
