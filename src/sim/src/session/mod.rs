@@ -212,7 +212,6 @@ impl ApiSession {
                 self.sim.clock.sleep(steps::CHECK_TIMEOUT).await;
                 return Err(fail(steps::TIMED_OUT));
             }
-            (Some(ScriptFault::Hangs), _) => std::future::pending().await,
             (Some(ScriptFault::Slow(seconds)), _) => {
                 self.sim.clock.sleep(Duration::from_secs(seconds)).await;
                 self.opened_at = self.sim.clock.now();
@@ -268,6 +267,11 @@ impl ApiSession {
     ) -> ApiResult<R> {
         if let Some(hook) = &self.hook {
             hook.before(false).await;
+        }
+
+        // The step's deadline ends this. The opening of a real session has a timeout of its own.
+        if matches!(self.fault, Some(ScriptFault::Hangs)) {
+            std::future::pending::<()>().await;
         }
 
         self.sim.with(|world| {
