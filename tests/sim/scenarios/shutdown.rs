@@ -313,6 +313,32 @@ async fn start_ends_the_shutdown_although_a_member_was_disabled_meanwhile() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn start_during_a_shutdown_restarts_the_kubelet_of_a_server_in_maintenance() {
+    let site = site(&[("web", 2)], 0);
+    site.captain();
+    let (server, maintain) = super::maintenance::maintenance_request(&site);
+    site.expect_success(site.start(maintain).await).await;
+
+    let other = &site.workers("web")[1];
+    site.sim.inject_fault(
+        other,
+        "stop-pods",
+        ScriptVerb::Apply,
+        ScriptFault::Slow(60),
+        1,
+    );
+    switch(&site, "shutdown", &[("deadline", "5m")]).await;
+    let has_kubelet = || site.sim.machine(&server, |host| host.boot.kubelet).unwrap();
+    site.wait_until("its kubelet has stopped", |_| {
+        (!has_kubelet()).then_some(())
+    })
+    .await;
+
+    site.expect_success(switch(&site, "start", &[]).await).await;
+    assert!(has_kubelet());
+}
+
+#[tokio::test(start_paused = true)]
 async fn fleet_shutdown_waits_for_a_shutdown_that_is_already_open() {
     let site = site(&[("web", 2)], 0);
     site.captain();

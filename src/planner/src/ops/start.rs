@@ -104,10 +104,11 @@ impl Operation for Start {
         let pool = power::find_pool(context, &self.pool)?;
         let passed = passing::check(context.fleet, pool, NewRun::Start)?;
 
-        let (targets, omitted): (Vec<_>, Vec<_>) = pool
-            .members
-            .keys()
-            .partition(|name| may_start(context, name));
+        // An unfinished shutdown may have stopped the kubelet of a server that it has not powered off.
+        let ends_shutdown = !passed.superseded.is_empty();
+        let (targets, omitted): (Vec<_>, Vec<_>) = pool.members.keys().partition(|name| {
+            may_start(context, name) || (ends_shutdown && runs_in_maintenance(context, name))
+        });
         let (control_planes, workers): (Vec<_>, Vec<_>) = targets
             .iter()
             .copied()
@@ -234,6 +235,15 @@ pub(crate) fn may_start(context: &PlanContext<'_>, name: &ServerName) -> bool {
     let is_out_of_service =
         fleet.maintenance_windows.contains_key(name) || fleet.quarantined.contains_key(name);
     fleet.powered_off.contains_key(name) || !is_out_of_service
+}
+
+/// Returns whether the server is in maintenance, and responds.
+fn runs_in_maintenance(context: &PlanContext<'_>, name: &ServerName) -> bool {
+    let fleet = context.fleet;
+    fleet.maintenance_windows.contains_key(name)
+        && fleet.must_stay_off(name).is_none()
+        && context.server(name).is_ok_and(|server| server.enabled)
+        && context.observed.current_facts(name).is_some()
 }
 
 /// Returns whether an open run is adding the member to its cluster, or removing it.
