@@ -56,7 +56,7 @@ pub enum ApiFault {
     Slow,
     /// Half of the updates of Nodes and of the evictions fail with a conflict.
     Conflicts,
-    /// Half of the writes are carried out without a response.
+    /// Half of the writes are applied, but their response is lost.
     LosesResponses,
 }
 

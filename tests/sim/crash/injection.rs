@@ -337,7 +337,7 @@ impl ClusterApi for CrashingTransport {
     }
 }
 
-/// Counts each write of a session as a command. A crash between two reads would leave nothing new.
+/// Counts each write of a session as a command. Reads change nothing, so they do not count.
 struct CrashingSession {
     transport: CrashingTransport,
     dies_after_write: AtomicBool,

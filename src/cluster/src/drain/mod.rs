@@ -1,6 +1,6 @@
 //! Drains a node through the eviction API. This folder has the whole policy.
 //!
-//! A drain repeats one round until the node is empty. It reads the cluster anew for each round.
+//! A drain repeats one round until the node is empty. It reads the cluster again for each round.
 //!
 //! 1. `candidate`: which pods must leave, and what each of them loses. If any would lose data
 //!    without the operator's consent, nothing is evicted.

@@ -55,7 +55,7 @@ enum ObjectState {
     Invalid,
 }
 
-/// Returns the state of a gate, with the first object in that state. A mistake never opens a gate.
+/// Returns the state of a gate, with the first object in that state. An invalid gate is never open.
 fn judge(gate: &ObjectGate, objects: GateObjects) -> GateState {
     let resource = &gate.resource;
     let objects = match objects {
