@@ -285,6 +285,8 @@ impl Reader {
                 .take(fields, "wait_for")
                 .map(|node| texts(&self.list::<LabelSelector>(node))),
             wait_limit: self.field(fields, "wait_limit", str::parse),
+            replace_first: self.field(fields, "replace_first", boolean),
+            protect_empty_dirs: self.field(fields, "protect_empty_dirs", boolean),
             window: self.field(fields, "window", |text| match text {
                 "" => Ok(String::new()),
                 _ => text.parse::<Window>().map(String::from),

@@ -1,4 +1,4 @@
-//! A pool's settings for gates, for pods that drains wait for, and for automatic OS patching.
+//! A pool's settings for gates, for drains, and for automatic OS patching.
 
 use std::str::FromStr;
 
@@ -17,7 +17,7 @@ use crate::{
 /// size of stored plans, which contain both lists.
 const MAX_ITEMS: usize = 16;
 
-/// A pool's gates, `--wait-for` selectors, maintenance window and auto-patch mode.
+/// A pool's gates, rules for drains, maintenance window and auto-patch mode.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PatchingSettings {
@@ -28,6 +28,10 @@ pub struct PatchingSettings {
     /// Selectors of the pods that may finish before their node is drained.
     pub wait_for: Vec<LabelSelector>,
     pub wait_limit: SignedDuration,
+    /// Whether a drain starts the replacement of a Deployment's last Ready pod before it evicts that.
+    pub replace_first: bool,
+    /// Whether every disk-backed `emptyDir` counts as data, instead of only those that show signs of it.
+    pub protect_empty_dirs: bool,
     pub window: Option<Window>,
     pub auto_patch: AutomationMode,
     /// How long a server may need patching before an alert is raised.
@@ -42,6 +46,8 @@ impl Default for PatchingSettings {
             gate_timeout: SignedDuration::from_mins(15),
             wait_for: Vec::new(),
             wait_limit: SignedDuration::from_hours(1),
+            replace_first: true,
+            protect_empty_dirs: false,
             window: None,
             auto_patch: AutomationMode::Off,
             patch_within: SignedDuration::from_hours(30 * 24),
@@ -77,6 +83,21 @@ impl PatchingSettings {
     pub fn describe_wait(&self) -> String {
         let selectors: Vec<_> = self.wait_for.iter().map(ToString::to_string).collect();
         with_limit(&selectors, self.wait_limit)
+    }
+
+    /// Formats the rules for drains: `start replacements first; emptyDirs are scratch space`.
+    pub fn describe_drains(&self) -> String {
+        let order = if self.replace_first {
+            "start replacements first"
+        } else {
+            "evict first"
+        };
+        let empty_dirs = if self.protect_empty_dirs {
+            "every emptyDir is data"
+        } else {
+            "emptyDirs are scratch space"
+        };
+        format!("{order}; {empty_dirs}")
     }
 
     /// Formats the mode and the window: `auto, Sun 02:00-06:00 UTC`.
@@ -170,6 +191,12 @@ pub struct PatchingUpdate {
     /// How long a drain waits for those pods before it evicts them (initially 1h)
     #[arg(long, value_name = "DURATION")]
     pub wait_limit: Option<Interval>,
+    /// Start a Deployment's new pod before evicting its last Ready one: true (initially) or false
+    #[arg(long, value_name = "BOOL")]
+    pub replace_first: Option<bool>,
+    /// Treat every emptyDir on disk as data, whose loss needs confirmation: true or false (initially)
+    #[arg(long, value_name = "BOOL")]
+    pub protect_empty_dirs: Option<bool>,
     /// Maintenance window, such as 'Sun 02:00-06:00 Europe/Berlin'; an empty value removes it
     #[arg(long)]
     pub window: Option<String>,
@@ -190,6 +217,8 @@ impl PatchingUpdate {
             gate_timeout: Some(Interval(settings.gate_timeout)),
             wait_for: Some(settings.wait_for.iter().map(ToString::to_string).collect()),
             wait_limit: Some(Interval(settings.wait_limit)),
+            replace_first: Some(settings.replace_first),
+            protect_empty_dirs: Some(settings.protect_empty_dirs),
             window: Some(
                 settings
                     .window
@@ -211,6 +240,8 @@ impl PatchingUpdate {
             workload_gate: self.workload_gate.unwrap_or(old.workload_gate),
             gate_timeout: duration_or(self.gate_timeout, old.gate_timeout),
             wait_limit: duration_or(self.wait_limit, old.wait_limit),
+            replace_first: self.replace_first.unwrap_or(old.replace_first),
+            protect_empty_dirs: self.protect_empty_dirs.unwrap_or(old.protect_empty_dirs),
             auto_patch: self.auto_patch.unwrap_or(old.auto_patch),
             patch_within: duration_or(self.patch_within, old.patch_within),
             ..old.clone()

@@ -269,7 +269,8 @@ impl Pool {
         let mode = self.patching.describe_auto_patch();
         let gates = self.patching.describe_gates();
         let wait = self.patching.describe_wait();
-        format!("auto-patch {mode}; gates: {gates}; drains wait for: {wait}")
+        let drains = self.patching.describe_drains();
+        format!("auto-patch {mode}; gates: {gates}; drains wait for: {wait}; drains {drains}")
     }
 
     /// Formats the backup schedule and its abbreviated encryption keys, such as

@@ -79,6 +79,7 @@ pub fn flag_groups(path: &str) -> &'static [TaskGroup] {
             ("Patching", &["window", "auto-patch", "patch-within"]),
             ("Labels and protection", &["env", "protected", "unprotected", "usage-label", "selector", "control-plane-selector"]),
             ("Gates", &["workload-gate", "gate", "gate-timeout", "wait-for", "wait-limit"]),
+            ("Drains", &["replace-first", "protect-empty-dirs"]),
             ("Certificate renewal", &["renew-certs"]),
         ],
         "pool upgrade" => &[

@@ -138,6 +138,9 @@ pub fn fields(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Vec<(&'static
     if !patching.wait_for.is_empty() {
         fields.push(("Wait for", patching.describe_wait()));
     }
+    if !patching.replace_first || patching.protect_empty_dirs {
+        fields.push(("Drains", patching.describe_drains()));
+    }
     fields.push(("Priority", pool.automation.priority.to_string()));
     fields
 }

@@ -181,6 +181,7 @@ pub static FORMS: &[Form] = &[
     settings("Configure patching of {}", "window auto_patch", "Sets when servers get OS updates and reboot."),
     settings("Configure tag and selectors of {}", "env selector", "Tags the pool, and limits which servers can join it."),
     settings("Configure gates of {}", "workload_gate gates", "Sets what a run waits for before it drains the next servers."),
+    settings("Configure drains of {}", "replace_first protect_empty_dirs", "Sets how pods leave a server, and what counts as their data."),
     settings("Configure certificate renewal of {}", "renew_certs", "Sets what happens 30 days before the certificates expire."),
     form("pool set-endpoint", "Set API endpoint of {}", "vip endpoint", "Gives the API an address that survives the loss of a control plane. Fill in either the virtual IP or the load balancer.").in_menu(),
     form("pool set-scheduling", "Set labels and taints of {}", "", "Applies the inventory's labels and taints to the nodes.").in_menu(),

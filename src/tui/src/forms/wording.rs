@@ -118,6 +118,8 @@ static FIELDS: &[(&str, &str, &str, &str)] = &[
     ("pool set", "gate_timeout", "Gate timeout", "The run pauses after waiting this long, such as 15m"),
     ("pool set", "wait_for", "Let pods finish", "Labels of pods that a drain waits for, such as app=job. \"\" removes them."),
     ("pool set", "wait_limit", "Evict them after", "The longest wait for those pods, such as 1h"),
+    ("pool set", "replace_first", "Replace first", "Starts a Deployment's new pod before evicting its last Ready one"),
+    ("pool set", "protect_empty_dirs", "Protect emptyDirs", "Asks before any emptyDir on disk is lost, even scratch space"),
     ("pool set", "window", "Window", "Such as Sun 02:00-06:00. In your time zone, unless you add one such as UTC. \"\" removes it."),
     ("pool set", "auto_patch", "Auto-patch", "propose raises an alert for you to confirm; auto acts in the window"),
     ("pool set", "patch_within", "Alert after", "How long updates or a reboot may be due, such as 30d"),

@@ -35,13 +35,15 @@ type Migration = fn(&mut BTreeMap<String, String>) -> Result<(), StoreError>;
 pub(super) const OLDEST_FORMAT: u32 = 19;
 
 /// The version of the store's record format that this build reads and writes.
-pub const FORMAT: u32 = 22;
+pub const FORMAT: u32 = 23;
 
 /// One migration for each format after [`OLDEST_FORMAT`], in order.
 const MIGRATIONS: [Migration; (FORMAT - OLDEST_FORMAT) as usize] = [
     mark_replicas_unknown,
     loans::restore_desired_sizes,
     migrate_to_22,
+    // Format 23 adds drain settings and verdicts, which have defaults but which 0.2.0 would drop or reject.
+    |_| Ok(()),
 ];
 
 /// Migrates to format 20, in which a server record without `data` means that it holds none.
